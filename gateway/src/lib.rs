@@ -17,6 +17,7 @@ pub mod clock;
 pub mod context;
 pub mod control;
 pub mod drain;
+pub mod etcd;
 pub mod flow;
 pub mod forward;
 pub mod forwarded;

@@ -6,17 +6,12 @@ use std::path::{Path, PathBuf};
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum MigrateError {
-    /// An address or a prefix cannot be understood, or flags do not fit together.
+    /// A prefix cannot be understood, or flags do not fit together.
     #[error("{0}")]
     Usage(String),
-    /// A certificate or a key cannot be used.
-    #[error("cannot use {path}: {reason}")]
-    Certificate {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong with it.
-        reason: String,
-    },
+    /// An address or a certificate cannot be used.
+    #[error(transparent)]
+    Access(#[from] crate::etcd::AccessError),
     /// Nobody answers.
     #[error("cannot reach the {role} at {endpoint}: {reason}")]
     Unreachable {

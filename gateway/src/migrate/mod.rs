@@ -16,7 +16,6 @@
 //! It knows the wire of etcd and the handle of a store; nothing of Kubernetes, and no configuration
 //! file.
 
-mod access;
 mod compare;
 mod copy;
 mod error;
@@ -34,7 +33,7 @@ mod target;
 mod walk;
 mod work;
 
-pub use access::{Access, TlsFiles};
+pub use crate::etcd::{Access, TlsFiles};
 pub use compare::Equal;
 pub use copy::{IntoLive, Origin};
 pub use error::MigrateError;

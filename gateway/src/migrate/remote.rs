@@ -8,36 +8,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::StreamExt as _;
-use futures_util::stream;
-use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
-use rustls::pki_types::ServerName;
 use sluice_metastore::etcd::client::etcdserverpb as pb;
-use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
-use tokio_rustls::TlsConnector;
-use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Request, Response, Status, Streaming};
+use tonic::transport::Channel;
+use tonic::{Code, Response, Status, Streaming};
 
 use pb::kv_client::KvClient;
 use pb::lease_client::LeaseClient;
 use pb::maintenance_client::MaintenanceClient;
 use pb::watch_client::WatchClient;
 
-use super::access::Address;
+use super::MigrateError;
 use super::report::Report;
-use super::{Access, MigrateError};
+use crate::etcd::{Access, Address, one_watch, open};
 
 /// A page of one value as large as an etcd was ever set to take, or of many small ones.
 const MESSAGE_BYTES: usize = 64 << 20;
 /// A page of [`MESSAGE_BYTES`] over a line of 10 Mbit/s.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// A connection that takes longer is taken for none.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// etcd's own client pings as often; a server refuses what is more frequent than 5 s.
-const PING_EVERY: Duration = Duration::from_secs(30);
 /// A member that is restarted is back by then.
 const RETRY_FOR: Duration = Duration::from_secs(120);
 const PAUSE_FIRST: Duration = Duration::from_millis(100);
@@ -197,18 +187,9 @@ impl Remote {
                 fragment: true,
                 ..Default::default()
             };
-            let create = pb::WatchRequest {
-                request_union: Some(pb::watch_request::RequestUnion::CreateRequest(create)),
-            };
-            // The stream of requests stays open as long as the answers are read.
-            let requests = stream::iter([create]).chain(stream::pending());
-            let mut request = Request::new(requests);
-            // A member cut off from its cluster must end the stream rather than be silent.
-            let yes = tonic::metadata::MetadataValue::from_static("true");
-            request.metadata_mut().insert("hasleader", yes);
             let client = WatchClient::new(channel);
             let mut client = client.max_decoding_message_size(EVENTS_BYTES);
-            client.watch(request).await
+            client.watch(one_watch(create)).await
         })
         .await
     }
@@ -317,55 +298,4 @@ pub(super) fn is_passing(status: &Status) -> bool {
         Code::Unknown | Code::Internal => !status.message().starts_with("etcdserver"),
         _ => false,
     }
-}
-
-async fn open(address: &Address, tls: Option<Arc<ClientConfig>>) -> Result<Channel, String> {
-    let endpoint = Endpoint::from_shared(address.url.clone())
-        .map_err(|error| error.to_string())?
-        .connect_timeout(CONNECT_TIMEOUT)
-        .http2_keep_alive_interval(PING_EVERY)
-        .keep_alive_timeout(CONNECT_TIMEOUT)
-        .initial_stream_window_size(16 << 20)
-        .initial_connection_window_size(32 << 20);
-    let tls = tls.filter(|_| address.is_tls);
-    let (host, port) = (address.host.clone(), address.port);
-    let connector = tower::service_fn(move |_uri: http::Uri| {
-        let (host, tls) = (host.clone(), tls.clone());
-        async move { dial(&host, port, tls).await }
-    });
-    let connected = endpoint.connect_with_connector(connector).await;
-    connected.map_err(|error| causes(&error))
-}
-
-/// A byte stream to an etcd, encrypted or not.
-trait Stream: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin {}
-impl<T: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin> Stream for T {}
-
-async fn dial(
-    host: &str,
-    port: u16,
-    tls: Option<Arc<ClientConfig>>,
-) -> std::io::Result<TokioIo<Box<dyn Stream>>> {
-    let stream = TcpStream::connect((host, port)).await?;
-    stream.set_nodelay(true)?;
-    let Some(tls) = tls else {
-        return Ok(TokioIo::new(Box::new(stream)));
-    };
-    let name = ServerName::try_from(host.to_owned()).map_err(std::io::Error::other)?;
-    let stream = TlsConnector::from(tls).connect(name, stream).await?;
-    Ok(TokioIo::new(Box::new(stream)))
-}
-
-/// An error with what lies beneath it, where the useful part is.
-fn causes(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(inner) = cause {
-        let more = inner.to_string();
-        if !text.contains(&more) {
-            text = format!("{text}: {more}");
-        }
-        cause = inner.source();
-    }
-    text
 }

@@ -7,7 +7,21 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
 
-use super::MigrateError;
+/// Why an etcd cannot even be tried.
+#[derive(Debug, thiserror::Error)]
+pub enum AccessError {
+    /// An address cannot be understood, or does not fit the certificates.
+    #[error("{0}")]
+    Usage(String),
+    /// A certificate or a key cannot be used.
+    #[error("cannot use {path}: {reason}")]
+    Certificate {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong with it.
+        reason: String,
+    },
+}
 
 /// Where an etcd is and how to be let in.
 #[derive(Clone, Debug, Default)]
@@ -31,9 +45,9 @@ pub struct TlsFiles {
 
 /// One address of an etcd.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Address {
+pub(crate) struct Address {
     /// As it is written.
-    pub(super) url: String,
+    pub(crate) url: String,
     pub(super) host: String,
     pub(super) port: u16,
     pub(super) is_tls: bool,
@@ -41,14 +55,14 @@ pub(super) struct Address {
 
 impl Access {
     /// Reads the addresses.
-    pub(super) fn addresses(&self) -> Result<Vec<Address>, MigrateError> {
+    pub(crate) fn addresses(&self) -> Result<Vec<Address>, AccessError> {
         let given = self.endpoints.split(',').map(str::trim);
         let addresses: Vec<Address> = given
             .filter(|url| !url.is_empty())
             .map(address)
             .collect::<Result<_, _>>()?;
         if addresses.is_empty() {
-            return Err(MigrateError::Usage(
+            return Err(AccessError::Usage(
                 "no endpoint is given: write https://HOST:PORT".to_owned(),
             ));
         }
@@ -56,9 +70,9 @@ impl Access {
     }
 }
 
-fn address(url: &str) -> Result<Address, MigrateError> {
+fn address(url: &str) -> Result<Address, AccessError> {
     let fault = || {
-        MigrateError::Usage(format!(
+        AccessError::Usage(format!(
             "{url} is not an endpoint: write https://HOST:PORT or http://HOST:PORT"
         ))
     };
@@ -82,20 +96,20 @@ fn address(url: &str) -> Result<Address, MigrateError> {
 
 impl TlsFiles {
     /// Builds the client's side; `None` when no address asks for TLS.
-    pub(super) fn client(
+    pub(crate) fn client(
         &self,
         addresses: &[Address],
-    ) -> Result<Option<Arc<ClientConfig>>, MigrateError> {
+    ) -> Result<Option<Arc<ClientConfig>>, AccessError> {
         if addresses.iter().all(|address| !address.is_tls) {
             if self.cacert.is_some() || self.cert.is_some() || self.key.is_some() {
-                return Err(MigrateError::Usage(
+                return Err(AccessError::Usage(
                     "certificates are given, yet no endpoint is https://".to_owned(),
                 ));
             }
             return Ok(None);
         }
         let cacert = self.cacert.as_deref().ok_or_else(|| {
-            MigrateError::Usage(
+            AccessError::Usage(
                 "an https:// endpoint needs --cacert, the CA that signs it".to_owned(),
             )
         })?;
@@ -121,7 +135,7 @@ impl TlsFiles {
                     .map_err(|error| unusable(key, &error))?
             }
             _ => {
-                return Err(MigrateError::Usage(
+                return Err(AccessError::Usage(
                     "--cert and --key are given together or not at all".to_owned(),
                 ));
             }
@@ -131,7 +145,7 @@ impl TlsFiles {
     }
 }
 
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, MigrateError> {
+fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, AccessError> {
     let read = CertificateDer::pem_file_iter(path)
         .and_then(Iterator::collect::<Result<Vec<_>, _>>)
         .map_err(|error| unusable(path, &error))?;
@@ -141,8 +155,8 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, MigrateErro
     Ok(read)
 }
 
-fn unusable(path: &Path, reason: &dyn std::fmt::Display) -> MigrateError {
-    MigrateError::Certificate {
+fn unusable(path: &Path, reason: &dyn std::fmt::Display) -> AccessError {
+    AccessError::Certificate {
         path: path.to_owned(),
         reason: reason.to_string(),
     }
