@@ -13,6 +13,7 @@ mod cluster;
 mod decode;
 mod diagnostic;
 mod discovery;
+mod global;
 mod kept;
 mod kubegateway;
 mod load;
@@ -38,6 +39,7 @@ pub use cluster::{
 pub use decode::API_VERSION;
 pub use diagnostic::{Diagnostic, Diagnostics};
 pub use discovery::{Discovery, Dns, Slice};
+pub use global::{ClientTls, GlobalLimits};
 pub use kept::{KeptError, load_kept, load_kept_rules, pack};
 pub use kubegateway::{Imported, import};
 pub use load::{

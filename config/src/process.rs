@@ -5,6 +5,7 @@
 use serde::Deserialize;
 
 use crate::address::{HostPattern, ListenAddress, Network};
+use crate::global::GlobalLimits;
 use crate::located::Located;
 use crate::moment::Moment;
 use crate::path::FilePath;
@@ -52,6 +53,8 @@ pub struct GatewayConfig {
     pub log: Log,
     /// Where traces of requests go; without it none are made.
     pub tracing: Option<Tracing>,
+    /// Where replicas count together; without it no rate may be `global`.
+    pub global_limits: Option<GlobalLimits>,
 }
 
 /// The listener of the Kubernetes side.
@@ -374,6 +377,11 @@ impl GatewayConfig {
         }
         if let Some(path) = self.tracing.as_mut().and_then(|it| it.ca_file.as_mut()) {
             visit("tracing.caFile", path, true);
+        }
+        if let Some(tls) = self.global_limits.as_mut().and_then(|it| it.tls.as_mut()) {
+            visit("globalLimits.tls.caFile", &mut tls.ca_file, true);
+            visit("globalLimits.tls.certFile", &mut tls.cert_file, true);
+            visit("globalLimits.tls.keyFile", &mut tls.key_file, true);
         }
     }
 }

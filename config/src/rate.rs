@@ -134,6 +134,9 @@ pub struct Rate {
     pub per_second: Count,
     /// Requests at once after a pause; as many as `perSecond` without it.
     pub burst: Option<Count>,
+    /// Whether it holds for all replicas together, and not for each.
+    #[serde(default)]
+    pub global: Located<bool>,
     /// What has a bucket of its own: each user without it, all requests together when empty.
     #[serde(default = "default_key")]
     pub key: Located<Vec<KeyField>>,

@@ -1069,3 +1069,30 @@ fn only_rules_that_enforce_on_the_same_cluster_hide() {
         );
     }
 }
+
+#[test]
+fn global_rates_need_a_store_and_a_burst() {
+    let limits =
+        "globalLimits:\n  replicas: 3\n  key: /registry/x\n  endpoints:\n  - https://e:2379\n";
+    check_process(
+        &format!("{PROCESS}{limits}"),
+        &[
+            "g.yaml:8:8: globalLimits.key `/registry/x` is empty or one of Kubernetes' (write one \
+             such as /sluice/limits)",
+            "g.yaml:10:5: endpoint `https://e:2379` needs certificates (give `globalLimits.tls`)",
+        ],
+    );
+    let rule = format!("{RATES}  - name: a\n    rate:\n      global: true\n      perSecond: 9\n");
+    check_rules(
+        &format!("{rule}      burst: 8\n"),
+        &[
+            "r.yaml:9:15: rule `a` is global with a burst below perSecond (raise `burst`: what \
+           other replicas admit is taken out of it in lumps)",
+        ],
+    );
+    let process = format!("{PROCESS}rulesDir: .\n");
+    let dir = folder(&[("g", &process), ("c.yaml", CLUSTER), ("r.yaml", &rule)]);
+    let said = load(&dir.path().join("g")).unwrap_err().to_string();
+    let fault = "rule `a` is global, but the process has no `globalLimits`";
+    assert!(said.contains(fault), "{said}");
+}

@@ -181,6 +181,22 @@ impl Gateway {
     pub fn process(&mut self) -> Option<&mut Process> {
         self.process.as_mut()
     }
+
+    /// The value of a series of its metrics: the first line that begins so.
+    ///
+    /// # Panics
+    /// When they cannot be read, or have no such series.
+    pub async fn metric(&self, series: &str) -> f64 {
+        let answer = self
+            .admin
+            .once("GET", "/metrics", "")
+            .await
+            .expect("metrics");
+        let text = String::from_utf8_lossy(&answer.body).into_owned();
+        let line = text.lines().find(|line| line.starts_with(series));
+        let value = line.and_then(|line| line.rsplit(' ').next()?.parse().ok());
+        value.unwrap_or_else(|| panic!("no series {series} in:\n{text}"))
+    }
 }
 
 impl Drop for Gateway {

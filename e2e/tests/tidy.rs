@@ -224,7 +224,9 @@ fn gateway_modules_keep_their_ranks() {
         ("status.rs", leaf.clone()),
         ("material.rs", leaf.clone()),
         ("body.rs", leaf.clone()),
+        ("etcd", leaf.clone()),
         ("http2", leaf),
+        ("replicas", with(&["forward", "upstream", "api", "request"])),
         ("upstream", with(&["forward", "api", "flow"])),
         ("forward", with(&["api", "flow", "audit", "profile"])),
         (

@@ -30,6 +30,7 @@ pub mod migrate;
 pub mod networks;
 pub mod pipeline;
 pub mod profile;
+mod replicas;
 pub mod request;
 pub mod snapshot;
 mod socket;

@@ -178,6 +178,7 @@ impl Fixture {
         let live = LiveState::new(Instant::now(), 3);
         let rule = RuleSpec {
             rate: Some(RateSpec {
+                is_global: false,
                 quota: Quota::per_second(NonZeroU32::MIN, NonZeroU32::MIN).unwrap(),
                 key: vec![KeyField::User],
             }),

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use sluice_ratelimit::{
-    Breaker, BreakerPolicy, Bucket, InFlight, Key, Keyed, Limits, Moment, Quota, RuleId, decide,
+    Breaker, BreakerPolicy, Bucket, InFlight, Key, Keyed, Moment, Quota, RuleId, decide,
 };
 
 const ROUNDS: u32 = 9;
@@ -44,11 +44,8 @@ fn main() {
         in_flight.acquire(10, now, 0)
     });
     measure("decision with both, cached entries", |now| {
-        let limits = Limits {
-            rate: Some((&bucket, &quota)),
-            in_flight: Some((&in_flight, 10)),
-        };
-        decide(limits, now, 0)
+        let rate = || bucket.check(&quota, now, 0);
+        decide(Some((&in_flight, 10)), rate, now, 0)
     });
     let breaker = Breaker::new();
     measure("breaker, closed", |now| {

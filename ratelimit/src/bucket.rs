@@ -29,9 +29,12 @@ use governor::state::{InMemoryState, StateStore};
 use parking_lot::Mutex;
 
 use crate::decision::{Reason, Rejection};
-use crate::moment::Moment;
+use crate::moment::{Moment, nanos};
 use crate::quota::Quota;
 use crate::spread::Spread;
+
+/// The longest that others' word keeps a bucket empty, whatever they say: clients give up after it.
+const OWED_MAX: Duration = Duration::from_secs(60);
 
 /// A token bucket without its quota.
 #[derive(Debug)]
@@ -93,6 +96,21 @@ impl Bucket {
         }
     }
 
+    /// Takes out what was admitted elsewhere, as the nanoseconds in which it comes back, whether or
+    /// not it is there: the rest is owed. At most `bursts` of its own quota are, and [`OWED_MAX`].
+    pub(crate) fn charge(&self, spent: u64, bursts: u64, now: Moment) {
+        let fill = self.filling().fill;
+        let most = fill.saturating_add(fill.saturating_mul(bursts).min(nanos(OWED_MAX)));
+        let now = now.as_nanos();
+        let take = |at: Option<Nanos>| {
+            let at = at.map_or(0, Nanos::as_u64).max(now);
+            let charged = at.saturating_add(spent).min(now.saturating_add(most));
+            Ok::<_, ()>(((), Nanos::from(charged.max(at))))
+        };
+        // The closure never fails, so neither does the charge.
+        let _ = self.full_at.measure_and_replace(&NotKeyed::NonKey, take);
+    }
+
     /// Whether nothing would be lost by forgetting the bucket.
     #[must_use]
     pub fn is_full(&self, now: Moment) -> bool {
@@ -118,6 +136,14 @@ impl Bucket {
         }
     }
 
+    fn filling(&self) -> Filling {
+        let interval = self.interval_nanos.load(Ordering::Acquire);
+        Filling {
+            interval,
+            fill: interval.saturating_mul(u64::from(self.burst.load(Ordering::Acquire))),
+        }
+    }
+
     fn holds(&self, quota: &Quota) -> bool {
         self.interval_nanos.load(Ordering::Acquire) == quota.interval_nanos()
             && self.burst.load(Ordering::Acquire) == quota.burst().get()
@@ -135,11 +161,7 @@ impl Bucket {
         if self.holds(quota) {
             return;
         }
-        let interval = self.interval_nanos.load(Ordering::Acquire);
-        let old = Filling {
-            interval,
-            fill: interval.saturating_mul(u64::from(self.burst.load(Ordering::Acquire))),
-        };
+        let old = self.filling();
         let new = Filling {
             interval: quota.interval_nanos(),
             fill: quota.fill_nanos(),
@@ -163,12 +185,18 @@ struct Filling {
 }
 
 /// The moment of being full under `new`, where it was `full_at` under `old`: the admissions left
-/// stay the same, rounded down, but for those above the new burst.
+/// stay the same, rounded down, but for those above the new burst. What is owed stays owed, and
+/// takes no longer than it would have.
 fn convert(full_at: u64, old: Filling, new: Filling, now: u64) -> u64 {
-    let left = old.fill.saturating_sub(full_at.saturating_sub(now));
-    let scaled = u128::from(left) * u128::from(new.interval) / u128::from(old.interval.max(1));
-    let left = u64::try_from(scaled).unwrap_or(u64::MAX).min(new.fill);
+    let scale = |nanos: u64| {
+        let scaled = u128::from(nanos) * u128::from(new.interval) / u128::from(old.interval.max(1));
+        u64::try_from(scaled).unwrap_or(u64::MAX)
+    };
+    let missing = full_at.saturating_sub(now);
+    let left = scale(old.fill.saturating_sub(missing)).min(new.fill);
+    let owed = missing.saturating_sub(old.fill);
     now.saturating_add(new.fill - left)
+        .saturating_add(scale(owed).min(owed))
 }
 
 type Limiter<'a> = RateLimiter<NotKeyed, Kept<'a>, CallClock, NoOpMiddleware<Nanos>>;

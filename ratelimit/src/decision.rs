@@ -3,10 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::bucket::Bucket;
 use crate::inflight::{InFlight, Permit};
 use crate::moment::Moment;
-use crate::quota::Quota;
 
 /// Which limit rejected; a closed set, fit for labels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -58,29 +56,23 @@ pub enum Decision {
     Reject(Rejection),
 }
 
-/// The limits one decision is made by; each may be missing.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Limits<'a> {
-    /// How often.
-    pub rate: Option<(&'a Bucket, &'a Quota)>,
-    /// How many at once.
-    pub in_flight: Option<(&'a Arc<InFlight>, u32)>,
-}
-
-/// Asks all limits. The permit comes first, since it can be given back: nothing is taken out of a
-/// bucket for one who is rejected.
+/// Asks a bound on how many at once, if there is one, and then `rate`. The permit comes first, since
+/// it can be given back: nothing is taken out of a bucket for one who is rejected.
 #[must_use]
-pub fn decide(limits: Limits<'_>, now: Moment, noise: u64) -> Decision {
-    let permit = match limits.in_flight {
+pub fn decide(
+    in_flight: Option<(&Arc<InFlight>, u32)>,
+    rate: impl FnOnce() -> Result<(), Rejection>,
+    now: Moment,
+    noise: u64,
+) -> Decision {
+    let permit = match in_flight {
         None => Permit::unlimited(),
         Some((in_flight, max)) => match in_flight.acquire(max, now, noise) {
             Ok(permit) => permit,
             Err(rejection) => return Decision::Reject(rejection),
         },
     };
-    if let Some((bucket, quota)) = limits.rate
-        && let Err(rejection) = bucket.check(quota, now, noise)
-    {
+    if let Err(rejection) = rate() {
         return Decision::Reject(rejection);
     }
     Decision::Admit(permit)

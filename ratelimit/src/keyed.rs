@@ -86,30 +86,39 @@ impl<V: Idle> Keyed<V> {
     /// The key's entry, made by `make` if there is none; the rule's shared entry when there is no
     /// room for one.
     pub fn get(&self, key: &Key, now: Moment, make: impl FnOnce() -> V) -> Arc<V> {
+        self.own(key, now, make).unwrap_or_else(|make| {
+            self.shared_hits.fetch_add(1, Ordering::Relaxed);
+            let shared = self.shared.entry(key.rule());
+            Arc::clone(&shared.or_insert_with(|| Arc::new(make())))
+        })
+    }
+
+    /// The key's own entry; `make` back when there is no room for one.
+    pub(crate) fn own<F: FnOnce() -> V>(
+        &self,
+        key: &Key,
+        now: Moment,
+        make: F,
+    ) -> Result<Arc<V>, F> {
         if let Some(found) = self.entries.get(key.as_bytes()) {
-            return Arc::clone(&found);
+            return Ok(Arc::clone(&found));
         }
         self.insert(key, now, make)
     }
 
     #[cold]
-    fn insert(&self, key: &Key, now: Moment, make: impl FnOnce() -> V) -> Arc<V> {
+    fn insert<F: FnOnce() -> V>(&self, key: &Key, now: Moment, make: F) -> Result<Arc<V>, F> {
         let has_room = self.reserve() || (self.sweep_if_due(now) && self.reserve());
         if !has_room {
-            self.shared_hits.fetch_add(1, Ordering::Relaxed);
-            let shared = self
-                .shared
-                .entry(key.rule())
-                .or_insert_with(|| Arc::new(make()));
-            return Arc::clone(&shared);
+            return Err(make);
         }
-        match self.entries.entry(key.as_bytes().into()) {
+        Ok(match self.entries.entry(key.as_bytes().into()) {
             Entry::Occupied(found) => {
                 self.keys.fetch_sub(1, Ordering::Relaxed);
                 Arc::clone(found.get())
             }
             Entry::Vacant(room) => Arc::clone(&room.insert(Arc::new(make()))),
-        }
+        })
     }
 
     fn reserve(&self) -> bool {

@@ -8,6 +8,7 @@
 //! | question | answered by |
 //! | --- | --- |
 //! | how often | [`Bucket`], by GCRA |
+//! | how often, over several processes | [`Global`], told what the others have [`Spent`] |
 //! | how many at once, and who is next | [`InFlight`], handing out [`Permit`]s and [`Place`]s |
 //! | how much, known only afterwards | [`Debt`] |
 //! | whether at all | [`Breaker`] |
@@ -19,6 +20,7 @@ mod breaker;
 mod bucket;
 mod debt;
 mod decision;
+mod global;
 mod inflight;
 mod key;
 mod keyed;
@@ -32,7 +34,8 @@ pub use breaker::{
 };
 pub use bucket::Bucket;
 pub use debt::Debt;
-pub use decision::{Decision, Limits, Reason, Rejection, decide};
+pub use decision::{Decision, Reason, Rejection, decide};
+pub use global::{Global, GlobalKey, Spent};
 pub use inflight::{InFlight, Joined, Permit, Place};
 pub use key::{Key, RuleId};
 pub use keyed::{Idle, KEYS_MAX_DEFAULT, Keyed};

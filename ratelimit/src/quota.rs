@@ -86,6 +86,13 @@ impl Quota {
         self.gcra.burst_size()
     }
 
+    /// One of so many equal parts, with a burst of one at least; the whole where a part would take
+    /// more than a month to fill.
+    pub(crate) fn part(&self, of: NonZeroU32) -> Quota {
+        let burst = NonZeroU32::new(self.burst().get() / of).unwrap_or(NonZeroU32::MIN);
+        Quota::every(self.interval().saturating_mul(of.get()), burst).unwrap_or(*self)
+    }
+
     /// Nanoseconds between two admissions.
     pub(crate) fn interval_nanos(&self) -> u64 {
         nanos(self.interval())

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 use sluice_ratelimit::{
-    Bucket, Decision, InFlight, Key, Keyed, Limits, Moment, Permit, Quota, Reason, RuleId, decide,
+    Bucket, Decision, InFlight, Key, Keyed, Moment, Permit, Quota, Reason, RuleId, decide,
 };
 
 const RULE: RuleId = RuleId::new(1);
@@ -124,20 +124,22 @@ fn who_is_refused_by_the_one_limit_pays_nothing_at_the_other() {
     let quota = quota(1, 1);
     let bucket = Bucket::new(&quota);
     let in_flight = Arc::new(InFlight::default());
-    let limits = Limits {
-        rate: Some((&bucket, &quota)),
-        in_flight: Some((&in_flight, 1)),
+    let ask = |now| {
+        decide(
+            Some((&in_flight, 1)),
+            || bucket.check(&quota, now, 0),
+            now,
+            0,
+        )
     };
     let other = in_flight.acquire(1, at(1), 0).unwrap();
-    assert!(
-        matches!(decide(limits, at(1), 0), Decision::Reject(r) if r.reason == Reason::InFlight)
-    );
+    assert!(matches!(ask(at(1)), Decision::Reject(r) if r.reason == Reason::InFlight));
     drop(other);
-    let Decision::Admit(permit) = decide(limits, at(1), 0) else {
+    let Decision::Admit(permit) = ask(at(1)) else {
         panic!("the bucket was charged for a rejected request");
     };
     drop(permit);
-    assert!(matches!(decide(limits, at(1), 0), Decision::Reject(r) if r.reason == Reason::Rate));
+    assert!(matches!(ask(at(1)), Decision::Reject(r) if r.reason == Reason::Rate));
     assert_eq!(in_flight.held(), 0, "a rejected request keeps no permit");
 }
 

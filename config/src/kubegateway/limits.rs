@@ -161,6 +161,7 @@ fn rate(bucket: &Located<Bucket>, said: &mut Said<'_>) -> Option<Limit> {
     Some(Limit::Rate(Rate {
         per_second,
         burst: Some(burst),
+        global: Located::default(),
         key: Located {
             value: Vec::new(),
             at: bucket.at,

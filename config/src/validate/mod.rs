@@ -98,6 +98,9 @@ pub(crate) fn together(
         }
     }
     for rates in &rules.rates {
+        if process.global_limits.is_none() {
+            rate::check_none_global(rates, &mut Report::new(&rates.source, faults));
+        }
         let cluster = &rates.spec.cluster;
         if cluster.as_str() == LOCAL_CLUSTER && process.api.is_none() {
             let message = "rules for cluster `local`, but the process file has no `api`";

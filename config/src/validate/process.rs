@@ -1,6 +1,7 @@
 //! The process file by itself.
 
-use crate::address::Network;
+use crate::address::{Network, Scheme};
+use crate::global::GlobalLimits;
 use crate::located::Located;
 use crate::process::{Api, Etcd, EtcdAccess, GatewayConfig, Tracing};
 
@@ -66,6 +67,9 @@ pub(super) fn check(config: &GatewayConfig, report: &mut Report<'_>) {
     if let Some(tracing) = &config.tracing {
         check_tracing(tracing, report);
     }
+    if let Some(limits) = &config.global_limits {
+        check_global_limits(limits, report);
+    }
     let listen = &config.listen;
     check_networks(
         "listen.proxyProtocolFrom",
@@ -103,6 +107,29 @@ fn check_tracing(tracing: &Tracing, report: &mut Report<'_>) {
     if **samples > 1_000_000 {
         let message = format!("`{}` of a million is more than all", **samples);
         report.fault(samples.at, message, "write 1000000 for all");
+    }
+}
+
+fn check_global_limits(limits: &GlobalLimits, report: &mut Report<'_>) {
+    if limits.endpoints.is_empty() {
+        let help = "name an etcd, such as https://10.0.0.1:2379";
+        report.fault(limits.endpoints.at, "globalLimits has no endpoints", help);
+    }
+    for url in limits.endpoints.iter() {
+        let (why, help) = match (url.scheme(), &limits.tls) {
+            (Scheme::Https, None) => ("needs certificates", "give `globalLimits.tls`"),
+            (Scheme::Http, Some(_)) => ("has no use for `tls`", "write https, or remove `tls`"),
+            (Scheme::Https, Some(_)) | (Scheme::Http, None) => continue,
+        };
+        report.fault(url.at, format!("endpoint `{}` {why}", **url), help);
+    }
+    let key = &limits.key;
+    if key.is_empty() || key.starts_with("/registry/") {
+        let message = format!(
+            "globalLimits.key `{}` is empty or one of Kubernetes'",
+            **key
+        );
+        report.fault(key.at, message, "write one such as /sluice/limits");
     }
 }
 

@@ -69,7 +69,27 @@ fn check_limits(rule: &RateRule, report: &mut Report<'_>) {
     for key in keys.into_iter().flatten() {
         check_key(key, report);
     }
+    if let Some(rate) = &rule.rate
+        && *rate.global
+        && rate.burst.is_some_and(|burst| burst < rate.per_second)
+    {
+        let message = format!("rule `{}` is global with a burst below perSecond", **name);
+        let help = "raise `burst`: what other replicas admit is taken out of it in lumps";
+        report.fault(rate.global.at, message, help);
+    }
     check_queues(rule, report);
+}
+
+/// For a process that has nobody to count with.
+pub(super) fn check_none_global(rates: &RateRules, report: &mut Report<'_>) {
+    for rule in rates.spec.rules.iter() {
+        if let Some(rate) = rule.rate.as_ref().filter(|rate| *rate.global) {
+            let name = &*rule.name;
+            let message = format!("rule `{name}` is global, but the process has no `globalLimits`");
+            let help = "add it to the process file and restart, or remove `global`";
+            report.fault(rate.global.at, message, help);
+        }
+    }
 }
 
 /// The longest that a request may be kept waiting: clients give up after about as much.

@@ -212,16 +212,7 @@ impl Front {
 
     /// The value of a series of the gateway's metrics: the first line that begins so.
     pub(crate) async fn metric(&self, series: &str) -> f64 {
-        let answer = self
-            .gateway
-            .admin
-            .once("GET", "/metrics", "")
-            .await
-            .unwrap();
-        let text = String::from_utf8_lossy(&answer.body).into_owned();
-        let line = text.lines().find(|line| line.starts_with(series));
-        let value = line.and_then(|line| line.rsplit(' ').next()?.parse().ok());
-        value.unwrap_or_else(|| panic!("no series {series} in:\n{text}"))
+        self.gateway.metric(series).await
     }
 
     /// Bytes of memory that the gateway has now.

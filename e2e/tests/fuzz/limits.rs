@@ -5,7 +5,7 @@ use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
-use sluice_ratelimit::{Bucket, Decision, InFlight, Limits, Moment, Permit, Quota, Reason, decide};
+use sluice_ratelimit::{Bucket, Decision, InFlight, Moment, Permit, Quota, Reason, decide};
 
 use crate::feed::Feed;
 use crate::harness::{Target, Verdict};
@@ -118,13 +118,10 @@ fn ask(
     max: u32,
     held: &mut Vec<Permit>,
 ) -> Result<(), String> {
-    let limits = Limits {
-        rate: Some((bucket, &model.quota)),
-        in_flight: Some((in_flight, max)),
-    };
+    let rate = || bucket.check(&model.quota, now, noise);
     let interval = model.quota.interval().as_nanos();
     let has_room = held.len() < usize::try_from(max).unwrap();
-    match decide(limits, now, noise) {
+    match decide(Some((in_flight, max)), rate, now, noise) {
         Decision::Admit(permit) => {
             if !has_room || model.left < interval {
                 return Err(format!(

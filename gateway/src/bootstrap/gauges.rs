@@ -12,6 +12,7 @@ use crate::control::ControlHandle;
 use crate::flow::LiveState;
 use crate::listener::ListenerCounters;
 use crate::memory::{Level, Memory};
+use crate::replicas::Replicas;
 use crate::snapshot::{RoutingSnapshot, Target};
 use crate::telemetry::{Gauge, GaugeSource, Reading};
 use crate::upstream::{Cluster, ClusterCounters, EndpointView, ProbeState};
@@ -25,6 +26,7 @@ pub(super) struct Sources {
     pub(super) recorder: Recorder,
     pub(super) store: Option<Store>,
     pub(super) memory: Arc<Memory>,
+    pub(super) replicas: Option<Arc<Replicas>>,
 }
 
 pub(super) fn source(sources: Sources) -> GaugeSource {
@@ -57,6 +59,8 @@ impl Sources {
             Gauge::RuleWouldRefuse => self.rules(|counts| counts.would_refuse),
             Gauge::RuleWaited => self.rules(|counts| counts.waited),
             Gauge::RuleWaiting => self.rules(|counts| counts.waiting),
+            Gauge::GlobalInTouch => self.replicas(|it| one(u64::from(it.is_in_touch()))),
+            Gauge::GlobalReports => self.replicas(|it| by("kind", &it.reports())),
             Gauge::BreakerOpen => self.breakers(),
             Gauge::EndpointReady => {
                 self.endpoints(|view| u64::from(view.probe == ProbeState::Ready))
@@ -116,11 +120,12 @@ impl Sources {
             ("proxy_header", &counters.headers_refused),
             ("hasty_resets", &counters.closed_for_hurry),
         ];
-        let reading = |(reason, count): (&str, &AtomicU64)| Reading {
-            value: count.load(Ordering::Relaxed),
-            labels: vec![("reason", reason.to_owned())],
-        };
-        all.into_iter().map(reading).collect()
+        by("reason", &all)
+    }
+
+    /// Nothing without global limits.
+    fn replicas(&self, read: impl Fn(&Replicas) -> Vec<Reading>) -> Vec<Reading> {
+        self.replicas.as_deref().map(read).unwrap_or_default()
     }
 
     fn rules(&self, value: impl Fn(&crate::flow::RuleCounts) -> u64) -> Vec<Reading> {
@@ -192,4 +197,13 @@ fn one(value: u64) -> Vec<Reading> {
         value,
         labels: Vec::new(),
     }]
+}
+
+/// Counters that differ in one label.
+fn by(label: &'static str, counts: &[(&str, &AtomicU64)]) -> Vec<Reading> {
+    let reading = |&(word, count): &(&str, &AtomicU64)| Reading {
+        value: count.load(Ordering::Relaxed),
+        labels: vec![(label, word.to_owned())],
+    };
+    counts.iter().map(reading).collect()
 }

@@ -20,11 +20,12 @@ use crate::admin;
 use crate::api::{ApiOptions, ApiServer};
 use crate::audit::Recorder;
 use crate::clock;
-use crate::control::{Control, ControlOptions};
+use crate::control::{self, AssembleError, Control, ControlOptions};
 use crate::drain::Drain;
 use crate::flow::LiveState;
 use crate::pipeline::Gateway;
 use crate::profile::Profiles;
+use crate::replicas::Replicas;
 use crate::snapshot::Target;
 use crate::telemetry::{Telemetry, Traces};
 
@@ -73,8 +74,7 @@ impl Process {
         let listeners = sockets.open(&config).await?;
         let profiles = Profiles::new();
         let recorder = super::start_audit(&config, &profiles)?;
-        let seed = u64::from(clock::wall().subsec_nanos()) ^ u64::from(std::process::id());
-        let live = LiveState::new(clock::now(), seed);
+        let (live, replicas) = live_state(&config)?;
         let serves_api = config.api.is_some();
         let early = if serves_api {
             None
@@ -116,6 +116,7 @@ impl Process {
         let parts = Parts {
             config: &config,
             live,
+            replicas,
             profiles,
             recorder,
             store,
@@ -138,6 +139,7 @@ impl Process {
 struct Parts<'a> {
     config: &'a GatewayConfig,
     live: Arc<LiveState>,
+    replicas: Option<Arc<Replicas>>,
     profiles: Profiles,
     recorder: Recorder,
     store: Option<Store>,
@@ -151,6 +153,7 @@ impl Parts<'_> {
         let Parts {
             config,
             live,
+            replicas,
             profiles,
             recorder,
             store,
@@ -176,6 +179,7 @@ impl Parts<'_> {
             recorder: recorder.clone(),
             store: store.clone(),
             memory: Arc::clone(&memory),
+            replicas: replicas.clone(),
         }));
         let requests = telemetry.requests();
         let traces = super::start_traces(config)?;
@@ -201,16 +205,11 @@ impl Parts<'_> {
             asked_to_end: asked_to_end.clone(),
         });
         let stop_admin = CancellationToken::new();
-        let admin = match (admin, admin_tls) {
-            (Some(listener), Some(tls)) => Some(tokio::spawn(admin::serve(
-                listener,
-                Arc::new(move || tls.current()),
-                admin::router(handles),
-                stop_admin.clone(),
-            ))),
-            _ => None,
-        };
-        tokio::spawn(sweep(live, stop_rest.child_token()));
+        let admin = admin.zip(admin_tls).map(|(listener, tls)| {
+            let (tls, router) = (Arc::new(move || tls.current()), admin::router(handles));
+            tokio::spawn(admin::serve(listener, tls, router, stop_admin.clone()))
+        });
+        tend_limits(live, replicas, &stop_rest);
         Ok(Process {
             drain,
             pace: Pace {
@@ -272,6 +271,26 @@ async fn until_probed(control: &Control) -> Result<(), HandoverError> {
             return Err(HandoverError::NotReady { after, why });
         }
         tokio::time::sleep(PROBED_LOOK).await;
+    }
+}
+
+/// The state of all limits, and what keeps it in step with other replicas', where there are such.
+fn live_state(
+    config: &GatewayConfig,
+) -> Result<(Arc<LiveState>, Option<Arc<Replicas>>), AssembleError> {
+    let seed = u64::from(clock::wall().subsec_nanos()) ^ u64::from(std::process::id());
+    let live = match &config.global_limits {
+        Some(limits) => LiveState::among(limits.replicas.get(), clock::now(), seed),
+        None => LiveState::new(clock::now(), seed),
+    };
+    let replicas = control::lower_replicas(config).map(|spec| Replicas::new(spec, &live));
+    Ok((live, replicas.transpose()?))
+}
+
+fn tend_limits(live: Arc<LiveState>, replicas: Option<Arc<Replicas>>, stop: &CancellationToken) {
+    tokio::spawn(sweep(live, stop.child_token()));
+    if let Some(replicas) = replicas {
+        tokio::spawn(replicas.run(stop.child_token()));
     }
 }
 

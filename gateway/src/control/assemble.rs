@@ -15,12 +15,13 @@ use super::clients::{self, ClientsFault};
 use super::content::Digest;
 use super::lower::{
     AuthnPlan, ClusterPlan, TlsPlan, lower_admin, lower_api, lower_cluster, lower_listen,
-    lower_rates,
+    lower_rates, lower_replicas,
 };
 use crate::authn::Authenticator;
 use crate::flow::{FlowTable, LiveState, SpecFault};
 use crate::listener::{ClientCertificates, ServerIdentity, TlsError, TlsSource, TlsSpec};
 use crate::material::Material;
+use crate::replicas::Replicas;
 use crate::snapshot::{Route, RoutingSnapshot, Target};
 use crate::upstream::{Cluster, DiscoverySpec, UpstreamError};
 
@@ -71,6 +72,9 @@ pub enum AssembleError {
         /// Why.
         source: std::io::Error,
     },
+    /// The way to where replicas count together.
+    #[error("globalLimits: {0}")]
+    Replicas(#[from] crate::etcd::AccessError),
     /// The process file has an `api` and nobody serves it.
     #[error("the process file has an api, but no metastore API was started")]
     NoApi,
@@ -288,6 +292,9 @@ pub fn unusable(process: &GatewayConfig, rules: &RuleSet) -> Vec<String> {
     found.extend(listener.err());
     if let Some(plan) = lower_admin(process) {
         found.extend(admin_spec(&plan).err());
+    }
+    if let Some(spec) = lower_replicas(process) {
+        found.extend(Replicas::new(spec, &live).err().map(AssembleError::from));
     }
     found.iter().map(ToString::to_string).collect()
 }

@@ -46,6 +46,7 @@ pub use self::clients::ClientsFault;
 pub use self::expiry::expired;
 pub use self::issuer::DiscoveryFault;
 pub use self::state::{ConfigFault, ConfigState, ConfigView};
+pub(crate) use lower::lower_replicas;
 
 /// Requests to reload that wait at once; more are answered as soon as there is room.
 const ASKING_MAX: usize = 16;

@@ -4,13 +4,16 @@
 //! that: taking a rule out and putting it back refills nothing.
 
 use std::collections::HashMap;
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use serde::Serialize;
-use sluice_ratelimit::{Bucket, Epoch, InFlight, KEYS_MAX_DEFAULT, Keyed, Moment, Reason, RuleId};
+use sluice_ratelimit::{
+    Bucket, Epoch, Global, InFlight, KEYS_MAX_DEFAULT, Keyed, Moment, Reason, RuleId,
+};
 
 use super::breakers::Breakers;
 
@@ -32,6 +35,7 @@ pub struct LiveState {
     seed: u64,
     pub(super) buckets: Keyed<Bucket>,
     pub(super) in_flight: Keyed<InFlight>,
+    pub(crate) global: Global,
     breakers: Breakers,
     rules: Mutex<Rules>,
     waiting: AtomicU64,
@@ -49,11 +53,18 @@ impl LiveState {
     /// their clients back in step.
     #[must_use]
     pub fn new(now: Instant, seed: u64) -> Arc<Self> {
+        LiveState::among(NonZeroU32::MIN, now, seed)
+    }
+
+    /// As [`LiveState::new`], in one of so many replicas that count global rates together.
+    #[must_use]
+    pub fn among(replicas: NonZeroU32, now: Instant, seed: u64) -> Arc<Self> {
         Arc::new(LiveState {
             epoch: Epoch::new(now),
             seed,
             buckets: Keyed::new(KEYS_MAX_DEFAULT),
             in_flight: Keyed::new(KEYS_MAX_DEFAULT),
+            global: Global::new(replicas, KEYS_MAX_DEFAULT),
             breakers: Breakers::new(now),
             rules: Mutex::default(),
             waiting: AtomicU64::new(0),
@@ -84,13 +95,15 @@ impl LiveState {
     /// How many keys have a bucket or a count of their own.
     #[must_use]
     pub fn keys_len(&self) -> usize {
-        self.buckets.len() + self.in_flight.len()
+        self.buckets.len() + self.in_flight.len() + self.global.buckets().len()
     }
 
     /// How many decisions fell to a shared bucket because there were too many keys.
     #[must_use]
     pub fn keys_shared(&self) -> u64 {
-        self.buckets.shared_hits() + self.in_flight.shared_hits()
+        self.buckets.shared_hits()
+            + self.in_flight.shared_hits()
+            + self.global.buckets().shared_hits()
     }
 
     /// Forgets what is idle: for a timer, every ten seconds or so.
@@ -108,6 +121,7 @@ impl LiveState {
         let is_gone = |rule: RuleId| gone.contains(&(rule.get() / KINDS));
         self.buckets.sweep(now, is_gone);
         self.in_flight.sweep(now, is_gone);
+        self.global.buckets().sweep(now, |_| false);
     }
 
     /// Whether one more may wait; if so it is counted until it is let go by [`LiveState::go_on`].
@@ -123,7 +137,7 @@ impl LiveState {
         self.waiting.fetch_sub(1, Ordering::Relaxed);
     }
 
-    pub(super) fn moment(&self, now: Instant) -> Moment {
+    pub(crate) fn moment(&self, now: Instant) -> Moment {
         self.epoch.moment(now)
     }
 

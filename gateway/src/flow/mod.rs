@@ -12,6 +12,7 @@
 
 mod admission;
 mod breakers;
+mod global;
 mod live;
 mod matcher;
 mod refuse;

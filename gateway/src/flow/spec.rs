@@ -147,6 +147,8 @@ impl Mode {
 pub struct RateSpec {
     /// How often.
     pub quota: Quota,
+    /// Whether it holds for all replicas together.
+    pub is_global: bool,
     /// One bucket for each combination of these; empty for one bucket.
     pub key: Vec<KeyField>,
 }

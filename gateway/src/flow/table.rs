@@ -11,13 +11,14 @@ use std::time::Instant;
 
 use serde::Serialize;
 use sluice_ratelimit::{
-    Bucket, Decision, Idle, InFlight, Joined, Key, Keyed, Limits, Moment, Permit, Reason,
-    Rejection, RuleId, decide,
+    Bucket, Decision, Idle, InFlight, Joined, Key, Keyed, Moment, Permit, Reason, Rejection,
+    RuleId, decide,
 };
 use tokio::sync::oneshot;
 
 use super::admission::{Admission, Ticket};
 use super::breakers::Who;
+use super::global;
 use super::live::{LiveState, RuleCounts, RuleState};
 use super::matcher::{Matcher, Subject};
 use super::refuse;
@@ -91,6 +92,35 @@ impl<S, V: Idle> Limit<S, V> {
             Some(only) => Arc::clone(only),
             None => map.get(&key(self.id, fields, asked), asked.at, make),
         }
+    }
+}
+
+impl Limit<RateSpec, Bucket> {
+    fn of_rate(spec: &RateSpec, counts: &RuleState, live: &LiveState) -> Self {
+        if spec.is_global {
+            return Limit {
+                spec: spec.clone(),
+                id: global::rule(&counts.cluster, &counts.id),
+                only: None,
+            };
+        }
+        let make = |it: &RateSpec| Bucket::new(&it.quota);
+        Limit::new(spec, |it| &it.key, counts.short_id(), &live.buckets, make)
+    }
+
+    /// Takes one admission out.
+    fn check(&self, live: &LiveState, asked: &Asked<'_>) -> Result<(), Rejection> {
+        let RateSpec {
+            quota,
+            is_global,
+            key: fields,
+        } = &self.spec;
+        if *is_global {
+            let name = global::name(&key(self.id, fields, asked));
+            return live.global.check(name, quota, asked.at, asked.noise);
+        }
+        let bucket = self.entry(fields, &live.buckets, asked, || Bucket::new(quota));
+        bucket.check(quota, asked.at, asked.noise)
     }
 }
 
@@ -291,9 +321,7 @@ impl FlowTable {
         let joined = count.join((*max, queue.max), asked.at, asked.noise, call);
         let joined = joined.map_err(|rejection| rule.refuse(asked, &rejection))?;
         if let Some(limit) = &rule.rate {
-            let RateSpec { quota, key } = &limit.spec;
-            let bucket = limit.entry(key, &self.live.buckets, asked, || Bucket::new(quota));
-            let checked = bucket.check(quota, asked.at, asked.noise);
+            let checked = limit.check(&self.live, asked);
             checked.map_err(|rejection| rule.refuse(asked, &rejection))?;
         }
         match (joined, turn) {
@@ -345,10 +373,7 @@ fn lower(
             |_| InFlight::default(),
         )
     };
-    let rate = rate.as_ref().map(|spec| {
-        let make = |it: &RateSpec| Bucket::new(&it.quota);
-        Limit::new(spec, |it| &it.key, counts.short_id(), &live.buckets, make)
-    });
+    let rate = rate.as_ref().map(|it| Limit::of_rate(it, &counts, live));
     Rule {
         matcher,
         mode: *mode,
@@ -382,11 +407,6 @@ impl Rule {
         } else {
             &self.in_flight
         };
-        let bucket = self.rate.as_ref().map(|limit| {
-            let RateSpec { quota, key } = &limit.spec;
-            let make = || Bucket::new(quota);
-            (limit.entry(key, &live.buckets, asked, make), quota)
-        });
         let count = at_once.as_ref().map(|limit| {
             let InFlightSpec { max, key, queue: _ } = &limit.spec;
             (
@@ -394,11 +414,13 @@ impl Rule {
                 *max,
             )
         });
-        let limits = Limits {
-            rate: bucket.as_ref().map(|(bucket, quota)| (&**bucket, *quota)),
-            in_flight: count.as_ref().map(|(count, max)| (count, *max)),
+        let in_flight = count.as_ref().map(|(count, max)| (count, *max));
+        let rate = || {
+            self.rate
+                .as_ref()
+                .map_or(Ok(()), |it| it.check(live, asked))
         };
-        decide(limits, asked.at, asked.noise)
+        decide(in_flight, rate, asked.at, asked.noise)
     }
 
     #[cold]
@@ -450,7 +472,15 @@ fn key(rule: RuleId, fields: &[KeyField], asked: &Asked<'_>) -> Key {
 
 fn rate_text(rate: &RateSpec) -> String {
     let (interval, burst) = (rate.quota.interval(), rate.quota.burst());
-    format!("one each {interval:?}, {burst} in a burst{}", by(&rate.key))
+    let over = if rate.is_global {
+        ", over all replicas"
+    } else {
+        ""
+    };
+    format!(
+        "one each {interval:?}, {burst} in a burst{}{over}",
+        by(&rate.key)
+    )
 }
 
 fn in_flight_text(limit: &InFlightSpec) -> String {

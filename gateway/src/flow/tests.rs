@@ -28,6 +28,7 @@ fn rule(id: &str, matches: MatchSpec) -> RuleSpec {
 fn rate(per_second: u32, burst: u32, key: &[KeyField]) -> Option<RateSpec> {
     let number = |n| NonZeroU32::new(n).unwrap();
     Some(RateSpec {
+        is_global: false,
         quota: Quota::per_second(number(per_second), number(burst)).unwrap(),
         key: key.to_vec(),
     })
@@ -426,6 +427,7 @@ fn a_reload_keeps_buckets_and_permits() {
 fn removed_rules_are_forgotten_in_the_end() {
     let mut slow = rule("slow", MatchSpec::default());
     slow.rate = Some(RateSpec {
+        is_global: false,
         quota: Quota::every(Duration::from_secs(86_400), NonZeroU32::MIN).unwrap(),
         key: vec![KeyField::User],
     });
@@ -471,6 +473,7 @@ fn refusals_say_who_refused_and_when_to_come_back() {
 
     let mut hourly = rule("hourly", MatchSpec::default());
     hourly.rate = Some(RateSpec {
+        is_global: false,
         quota: Quota::every(Duration::from_secs(3600), NonZeroU32::MIN).unwrap(),
         key: Vec::new(),
     });

@@ -24,6 +24,10 @@ pub enum Gauge {
     RuleWaited,
     /// Requests that wait now.
     RuleWaiting,
+    /// Whether global rates are counted with the other replicas.
+    GlobalInTouch,
+    /// Reports of replicas that were read.
+    GlobalReports,
     /// A breaker that is not closed.
     BreakerOpen,
     /// Whether an endpoint is ready.
@@ -66,7 +70,7 @@ pub enum Gauge {
     SnapshotAt,
 }
 
-const ALL: [Gauge; 27] = [
+const ALL: [Gauge; 29] = [
     Gauge::Connections,
     Gauge::ConnectionsGivenUp,
     Gauge::RuleAdmitted,
@@ -74,6 +78,8 @@ const ALL: [Gauge; 27] = [
     Gauge::RuleWouldRefuse,
     Gauge::RuleWaited,
     Gauge::RuleWaiting,
+    Gauge::GlobalInTouch,
+    Gauge::GlobalReports,
     Gauge::BreakerOpen,
     Gauge::EndpointReady,
     Gauge::EndpointInflight,
@@ -146,6 +152,8 @@ fn name(gauge: Gauge) -> (&'static str, bool) {
         Gauge::RuleWouldRefuse => (names::RULE_WOULD_REFUSE, true),
         Gauge::RuleWaited => (names::RULE_WAITED, true),
         Gauge::RuleWaiting => (names::RULE_WAITING, false),
+        Gauge::GlobalInTouch => (names::GLOBAL_IN_TOUCH, false),
+        Gauge::GlobalReports => (names::GLOBAL_REPORTS, true),
         Gauge::BreakerOpen => (names::BREAKER_OPEN, false),
         Gauge::EndpointReady => (names::ENDPOINT_READY, false),
         Gauge::EndpointInflight => (names::ENDPOINT_INFLIGHT, false),

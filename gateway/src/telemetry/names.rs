@@ -31,6 +31,10 @@ pub(super) const RULE_WOULD_REFUSE: &str = "sluice_rule_would_refuse_total";
 pub(super) const RULE_WAITED: &str = "sluice_rule_waited_total";
 /// Requests that wait for their turn under a rule now.
 pub(super) const RULE_WAITING: &str = "sluice_rule_waiting_requests";
+/// 1 while global rates are counted with the other replicas, 0 while this one keeps to its share.
+pub(super) const GLOBAL_IN_TOUCH: &str = "sluice_global_limits_in_touch";
+/// Reports of replicas that were read, by kind.
+pub(super) const GLOBAL_REPORTS: &str = "sluice_global_limits_reports_total";
 /// Breakers that are not closed, by scope, name and phase: 1 while they are.
 pub(super) const BREAKER_OPEN: &str = "sluice_breaker_open";
 /// Endpoints, by cluster and endpoint: 1 when ready, else 0.

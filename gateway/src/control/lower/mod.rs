@@ -10,6 +10,7 @@ mod rate;
 
 pub(super) use clients::{AuthnPlan, FrontProxiesPlan, IssuerPlan, KeysPlan, TokensPlan};
 pub(super) use cluster::{ClusterPlan, lower_cluster};
+pub(crate) use process::lower_replicas;
 pub(super) use process::{TlsPlan, lower_admin, lower_api, lower_listen};
 pub(super) use rate::lower_rates;
 

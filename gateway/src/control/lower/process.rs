@@ -5,7 +5,9 @@ use sluice_config as config;
 
 use super::AuthnPlan;
 use super::cluster::material;
+use crate::etcd::{Access, TlsFiles};
 use crate::material::Material;
+use crate::replicas::ReplicasSpec;
 
 /// The files of a listener's certificate.
 #[derive(Clone, Debug)]
@@ -75,5 +77,27 @@ pub(in crate::control) fn lower_api(process: &config::GatewayConfig) -> Option<A
             client_ca_file: client_ca_file.as_ref().or(listen_ca).map(material),
             ..AuthnPlan::default()
         },
+    })
+}
+
+pub(crate) fn lower_replicas(process: &config::GatewayConfig) -> Option<ReplicasSpec> {
+    let config::GlobalLimits {
+        endpoints,
+        tls,
+        key,
+        replicas: _,
+    } = process.global_limits.as_ref()?;
+    let urls: Vec<String> = endpoints.iter().map(|url| url.to_string()).collect();
+    let tls = tls.as_ref().map(|tls| TlsFiles {
+        cacert: Some(tls.ca_file.as_path().to_owned()),
+        cert: Some(tls.cert_file.as_path().to_owned()),
+        key: Some(tls.key_file.as_path().to_owned()),
+    });
+    Some(ReplicasSpec {
+        access: Access {
+            endpoints: urls.join(","),
+            tls: tls.unwrap_or_default(),
+        },
+        key: key.value.clone().into(),
     })
 }

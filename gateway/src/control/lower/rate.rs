@@ -95,10 +95,12 @@ fn lower_rate(rate: &config::Rate) -> Result<RateSpec, QuotaError> {
     let config::Rate {
         per_second,
         burst,
+        global,
         key,
     } = rate;
     let burst = burst.unwrap_or(*per_second);
     Ok(RateSpec {
+        is_global: **global,
         quota: Quota::per_second(per_second.get(), burst.get())?,
         key: lower_key(key),
     })

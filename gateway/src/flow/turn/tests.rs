@@ -182,6 +182,7 @@ async fn the_rate_is_judged_before_the_wait() {
     let two = NonZeroU32::new(2).unwrap();
     let rule = RuleSpec {
         rate: Some(RateSpec {
+            is_global: false,
             quota: Quota::per_second(one, two).unwrap(),
             key: Vec::new(),
         }),

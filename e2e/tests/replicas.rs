@@ -1,0 +1,179 @@
+//! Three gateways under one global rate, meeting at a store of ours and at a real etcd, which are
+//! killed and stopped under them. The arithmetic is held in simulated time by `ratelimit`'s tests.
+#![expect(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    reason = "tests fail loudly"
+)]
+
+use std::time::{Duration, Instant};
+
+use rustix::process::Signal;
+use sluice_e2e::etcd::Etcd;
+use sluice_e2e::fake::{self, Fake};
+use sluice_e2e::parts::Parts;
+use sluice_e2e::pki::Authority;
+use sluice_e2e::ports;
+use sluice_e2e::process::eventually;
+use sluice_e2e::site::Site;
+use sluice_e2e::sluice::Gateway;
+use sluice_e2e::store::Store;
+use tokio::time::{MissedTickBehavior, interval, sleep};
+
+const RULES: &str = "\
+apiVersion: sluice.io/v1alpha1
+kind: RateRules
+metadata: { name: limits }
+spec:
+  cluster: main
+  rules:
+  - name: users
+    rate: { perSecond: 100, burst: 100, key: [user], global: true }
+";
+
+const IN_TOUCH: &str = "sluice_global_limits_in_touch";
+
+/// Within this a replica keeps to its share.
+const FALLBACK_MAX: Duration = Duration::from_secs(1);
+
+struct Replica {
+    gateway: Gateway,
+    site: Site,
+    _upstream: Fake,
+}
+
+/// `store` is what `globalLimits` says beside their number.
+async fn three(store: &str) -> Vec<Replica> {
+    let mut all = Vec::new();
+    for _ in 0..3 {
+        let site = Site::make();
+        let process = format!("{}globalLimits: {{ replicas: 3, {store} }}\n", site.front());
+        site.write("sluice.yaml", &process);
+        site.write("rules/limits.yaml", RULES);
+        let leaf = site.own.issue("upstream", &[], &[]);
+        let upstream = Fake::start(0, &leaf, |_| async { fake::answer(200, "{}") }).await;
+        site.cluster("main", upstream.port, "own.crt", "  default: true\n");
+        let mut gateway = site.gateway();
+        gateway.start();
+        gateway.ready().await;
+        all.push(Replica {
+            gateway,
+            site,
+            _upstream: upstream,
+        });
+    }
+    all
+}
+
+async fn until_in_touch(all: &[Replica]) {
+    for one in all {
+        eventually("a replica in touch", Duration::from_secs(60), || async {
+            let is = one.gateway.metric(IN_TOUCH).await > 0.5;
+            is.then_some(()).ok_or("it is alone".to_owned())
+        })
+        .await;
+    }
+}
+
+#[derive(Debug, Default)]
+struct Offered {
+    admitted: u32,
+    refused: u32,
+    took: Duration,
+}
+
+impl Offered {
+    /// That a rate and a burst of a second's worth were admitted, to five per cent.
+    #[track_caller]
+    fn was_held_to(&self, rate: f64) {
+        let due = rate * (self.took.as_secs_f64() + 1.0);
+        println!("{due:.0} due: {self:?}");
+        let off = (f64::from(self.admitted) - due).abs();
+        assert!(off <= due / 20.0, "{due:.0} due: {self:?}");
+    }
+}
+
+/// A user asks these replicas in turn, at most so often a second.
+async fn offer(at: &[Replica], user: &str, per_second: u32, seconds: u64) -> Offered {
+    let mut connections = Vec::new();
+    for Replica { site, .. } in at {
+        let leaf = site.users.issue(user, &[], &[]);
+        connections.push(site.client(Some(&leaf)).http2().await.unwrap());
+    }
+    let mut ticks = interval(Duration::from_secs(1) / per_second);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    let (began, mut offered) = (Instant::now(), Offered::default());
+    for connection in connections.iter().cycle() {
+        ticks.tick().await;
+        let answer = connection.send("GET", "/api/v1/pods", "").await.unwrap();
+        if answer.status == 200 {
+            offered.admitted += 1;
+        } else {
+            assert_eq!(answer.status, 429);
+            assert!(answer.json().to_string().contains("over all replicas"));
+            offered.refused += 1;
+        }
+        offered.took = began.elapsed();
+        if offered.took.as_secs() >= seconds {
+            break;
+        }
+    }
+    offered
+}
+
+async fn the_sum_is_the_rate(all: &[Replica]) {
+    until_in_touch(all).await;
+    let (alice, bob) = tokio::join!(offer(all, "alice", 1_000, 15), offer(all, "bob", 50, 15));
+    alice.was_held_to(100.0);
+    assert_eq!(bob.refused, 0, "{bob:?}");
+}
+
+async fn each_keeps_to_its_share(all: &[Replica]) {
+    sleep(FALLBACK_MAX).await;
+    for one in all {
+        assert!(one.gateway.metric(IN_TOUCH).await < 0.5);
+    }
+    offer(&all[..1], "carol", 500, 4)
+        .await
+        .was_held_to(100.0 / 3.0);
+}
+
+async fn one_replica_has_the_whole_rate(all: &[Replica]) {
+    until_in_touch(all).await;
+    offer(&all[..1], "dave", 500, 4).await.was_held_to(100.0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a15_three_replicas_admit_one_rate_and_outlive_their_store() {
+    let dir = tempfile::tempdir().unwrap();
+    let authority = Authority::new(dir.path(), "store-ca");
+    let serving = authority.issue("store", &[], &[]);
+    let own = authority.issue("replica", &[], &[]);
+    let mut store = Store::new(dir.path(), Some((authority.ca.clone(), serving)));
+    let (url, ca, cert, key) = (store.url(), &authority.ca, &own.cert, &own.key);
+    let tls = format!("{{ caFile: {ca:?}, certFile: {cert:?}, keyFile: {key:?} }}");
+    // They are ready before there is a store.
+    let all = three(&format!("endpoints: [{url:?}], tls: {tls}")).await;
+    store.start(&[]).await;
+    the_sum_is_the_rate(&all).await;
+    store.process.take().unwrap().kill();
+    each_keeps_to_its_share(&all).await;
+    store.start(&[]).await;
+    one_replica_has_the_whole_rate(&all).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a15_replicas_meet_at_an_etcd_and_outlive_its_silence() {
+    let Some(parts) = Parts::find(&["etcd"]) else {
+        return;
+    };
+    let dir = tempfile::tempdir().unwrap();
+    let etcd = Etcd::start(&parts, dir.path()).await;
+    let gone = format!("http://127.0.0.1:{}", ports::free());
+    let all = three(&format!("endpoints: [{gone:?}, {:?}]", etcd.url)).await;
+    the_sum_is_the_rate(&all).await;
+    etcd.process.signal(Signal::STOP);
+    each_keeps_to_its_share(&all).await;
+    etcd.process.signal(Signal::CONT);
+    one_replica_has_the_whole_rate(&all).await;
+}
