@@ -279,12 +279,15 @@ impl Default for Timeouts {
 pub struct Tunnels {
     /// How many may stand at once; those beyond are answered with 429.
     pub max: Count,
+    /// After how long one is closed through which nothing but pings has passed; never without it.
+    pub idle_timeout: Option<Located<TimeSpan>>,
 }
 
 impl Default for Tunnels {
     fn default() -> Self {
         Tunnels {
             max: const { Count::of(10_000) },
+            idle_timeout: None,
         }
     }
 }

@@ -198,6 +198,9 @@ fn check_times(spec: &ClusterSpec, report: &mut Report<'_>) {
     let timeouts = &spec.timeouts;
     report.not_zero("timeouts.connect", &timeouts.connect);
     report.not_zero("timeouts.head", &timeouts.head);
+    if let Some(idle) = &spec.tunnels.idle_timeout {
+        report.not_zero("tunnels.idleTimeout", idle);
+    }
     let percent = &spec.breaker.failure_percent;
     if **percent > 100 {
         let message = format!("breaker.failurePercent is {}", **percent);

@@ -33,5 +33,6 @@ async fn commands_run_through_the_front() {
     forwarded::a_log_is_followed_line_by_line(&stage).await;
     silence::silence_and_reloads_end_nothing(&stage).await;
     commands::the_audit_has_each_tunnel_once(&stage);
+    silence::a10_an_idle_session_is_closed_and_told_why(&stage).await;
     ending::an_end_says_why(&mut stage).await;
 }

@@ -66,3 +66,25 @@ pub(crate) async fn silence_and_reloads_end_nothing(stage: &Stage) {
     }
     reload(stage, &before).await;
 }
+
+/// kubectl pings each five seconds, which is no use of a session.
+pub(crate) async fn a10_an_idle_session_is_closed_and_told_why(stage: &Stage) {
+    let before = std::fs::read_to_string(stage.stack.rules.join("cluster.yaml")).unwrap();
+    reload(
+        stage,
+        &format!("{before}  tunnels: {{ idleTimeout: 7s }}\n"),
+    )
+    .await;
+    let mut sessions = Vec::new();
+    for way in stage.protocols() {
+        let mut session = Session::start(way.command(&ECHO));
+        session.talk("before").await;
+        sessions.push(session);
+    }
+    for session in sessions {
+        let end = session.end().await;
+        assert_eq!(end.code, Some(1), "{}", end.errors);
+        assert!(end.errors.contains("was idle"), "{}", end.errors);
+    }
+    reload(stage, &before).await;
+}

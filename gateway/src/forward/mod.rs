@@ -21,6 +21,7 @@ mod failure;
 mod framing;
 mod headers;
 mod identity;
+mod idle;
 mod patience;
 mod shape;
 mod tenure;
@@ -137,7 +138,10 @@ async fn run(
         return Err(failure::method_refused(request.method()));
     }
     if shape.is_upgrade {
-        return Box::pin(upgrade::forward(cluster, &view, ctx, subset, request)).await;
+        return Box::pin(upgrade::forward(
+            cluster, &view, ctx, shape, subset, request,
+        ))
+        .await;
     }
     headers::prepare(request.headers_mut(), &view, ctx)?;
     if shape.is_watch {

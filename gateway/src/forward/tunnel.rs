@@ -1,17 +1,21 @@
 //! A tunnel that stands: bytes in both directions until both sides have ended, one breaks, or the
-//! gateway has to end it, which the client is told between two frames. Silence ends no tunnel: TCP
-//! keepalive on both sides finds peers that are gone. Bound: [`COPY_BYTES`] a direction.
+//! gateway has to end it, which the client is told between two frames. Silence ends a tunnel only
+//! where an operator has said so: TCP keepalive on both sides finds peers that are gone.
+//! Bound: [`COPY_BYTES`] a direction.
 
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use hyper::upgrade::{OnUpgrade, Upgraded};
+use futures_util::FutureExt as _;
+use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio_util::sync::CancellationToken;
 
+use super::idle::Idleness;
 use super::tenure::Tenure;
 use super::wire::{Why, Wire};
 use crate::context::{Names, Tether};
@@ -23,12 +27,9 @@ const HANDOVER_MAX: Duration = Duration::from_secs(10);
 /// Bytes in flight in each direction of a tunnel.
 const COPY_BYTES: usize = 16 * 1024;
 
-/// How long the end of a frame is waited for, when it is time to end.
-const BETWEEN_MAX: Duration = Duration::from_millis(200);
-
-/// How long a client has to close its side once it was told why: closed before it has read that,
-/// its socket would lose it.
-const FAREWELL_MAX: Duration = Duration::from_millis(500);
+/// From when it is time to end until both sockets are closed: for the rest of a frame, and for the
+/// client to read why and close its side. Closed before that, its socket would lose the word.
+const FAREWELL_MAX: Duration = Duration::from_millis(700);
 
 /// See the module.
 pub(super) struct Tunnel {
@@ -64,13 +65,14 @@ impl Tunnel {
         client: OnUpgrade,
         upstream: OnUpgrade,
         ending: CancellationToken,
+        idle_max: Option<Duration>,
     ) {
         let Tunnel {
             _ticket,
             open,
             tenure,
             names,
-            mut wire,
+            wire,
             tether,
         } = self;
         let joined = async { tokio::try_join!(client, upstream) };
@@ -82,34 +84,28 @@ impl Tunnel {
             tracing::debug!(%request, trace_id, "a side left before its tunnel stood");
             return;
         };
-        let (client, upstream): (TokioIo<Upgraded>, TokioIo<Upgraded>) =
-            (TokioIo::new(client), TokioIo::new(upstream));
-        let (mut from_client, mut to_client) = tokio::io::split(client);
-        let (mut from_upstream, mut to_upstream) = tokio::io::split(upstream);
-        let counters = &open.0;
-        let up = Count(&traffic.up, &counters.tunnel_bytes_up);
-        let down = Count(&traffic.down, &counters.tunnel_bytes_down);
-        let said = CancellationToken::new();
-        let upward = async {
-            tokio::select! {
-                copied = up.copy(&mut from_client, &mut to_upstream) => copied,
-                // Bytes of a client that was told are still read, and go nowhere.
-                () = async { said.cancelled().await; tokio::time::sleep(FAREWELL_MAX).await } => Ok(()),
-            }
+        let (mut from_client, mut to_client) = tokio::io::split(TokioIo::new(client));
+        let (mut from_upstream, mut to_upstream) = tokio::io::split(TokioIo::new(upstream));
+        let idleness = Idleness::default();
+        let direction = |counts| Direction {
+            counts,
+            wire: wire.clone(),
+            idleness: &idleness,
         };
-        let downward = async {
-            let ending = (&ending, tether.as_deref());
-            let told = down.copy_framed(&mut from_upstream, &mut to_client, &mut wire, ending);
-            if let Some(why) = told.await? {
-                traffic.over(why.word());
-                said.cancel();
-            }
-            Ok(())
+        let mut up = direction([&traffic.up, &open.0.tunnel_bytes_up]);
+        let mut down = direction([&traffic.down, &open.0.tunnel_bytes_down]);
+        let end = time_to_end(&ending, tether.as_deref(), idleness.lasted(idle_max));
+        let end = end.inspect(|why| traffic.over(why.word())).shared();
+        let upward = up.copy(&mut from_client, &mut to_upstream);
+        let downward = down.copy_until(&mut from_upstream, &mut to_client, end.clone());
+        let copied = tokio::select! {
+            copied = async { tokio::try_join!(upward, downward) } => copied.map(drop),
+            // Beside both directions: a client that reads nothing must not keep its way in.
+            () = end.then(|_| tokio::time::sleep(FAREWELL_MAX)) => Ok(()),
         };
-        let copied: io::Result<((), ())> = tokio::try_join!(upward, downward);
         let (up, down) = (traffic.up(), traffic.down());
         match copied {
-            Ok(_) => {
+            Ok(()) => {
                 traffic.over("closed");
                 tracing::debug!(%request, trace_id, up, down, "tunnel ended");
             }
@@ -121,18 +117,48 @@ impl Tunnel {
     }
 }
 
-/// Where the bytes of one direction are counted.
-struct Count<'a>(&'a AtomicU64, &'a AtomicU64);
+/// Waits until the gateway has to end a tunnel.
+async fn time_to_end(
+    ending: &CancellationToken,
+    tether: Option<&Tether>,
+    idle: impl Future<Output = ()>,
+) -> Why {
+    match ending.run_until_cancelled(idle).await {
+        Some(()) => Why::Idle,
+        None if tether.is_some_and(Tether::is_disowned) => Why::Disowned,
+        None => Why::Stopping,
+    }
+}
 
-impl Count<'_> {
-    fn add(&self, bytes: usize) {
-        self.0.fetch_add(bytes as u64, Ordering::Relaxed);
-        self.1.fetch_add(bytes as u64, Ordering::Relaxed);
+/// The bytes of one direction.
+struct Direction<'a> {
+    counts: [&'a AtomicU64; 2],
+    wire: Wire,
+    idleness: &'a Idleness,
+}
+
+impl Direction<'_> {
+    async fn pass(
+        &mut self,
+        buffer: &[u8],
+        count: usize,
+        to: &mut (impl AsyncWrite + Unpin),
+    ) -> io::Result<()> {
+        let bytes = buffer.get(..count).unwrap_or_default();
+        if self.wire.walk(bytes) {
+            self.idleness.interrupt();
+        }
+        to.write_all(bytes).await?;
+        to.flush().await?;
+        for counted in self.counts {
+            counted.fetch_add(count as u64, Ordering::Relaxed);
+        }
+        Ok(())
     }
 
     /// Copies to the end, and passes the end on.
     async fn copy(
-        &self,
+        &mut self,
         from: &mut (impl AsyncRead + Unpin),
         to: &mut (impl AsyncWrite + Unpin),
     ) -> io::Result<()> {
@@ -142,62 +168,38 @@ impl Count<'_> {
             if count == 0 {
                 return to.shutdown().await;
             }
-            pass(&buffer, count, to).await?;
-            self.add(count);
+            self.pass(&buffer, count, to).await?;
         }
     }
 
-    /// As [`Count::copy`]; when it is time to end, says so behind a whole frame, and then why.
-    async fn copy_framed(
-        &self,
+    /// As [`Direction::copy`]; once there is a reason to end, says it behind a whole frame.
+    async fn copy_until(
+        &mut self,
         from: &mut (impl AsyncRead + Unpin),
         to: &mut (impl AsyncWrite + Unpin),
-        wire: &mut Wire,
-        (ending, tether): (&CancellationToken, Option<&Tether>),
-    ) -> io::Result<Option<Why>> {
+        end: impl Future<Output = Why>,
+    ) -> io::Result<()> {
         let mut buffer = vec![0; COPY_BYTES];
-        let mut is_ending = false;
-        let mut torn = std::pin::pin!(async {
-            ending.cancelled().await;
-            tokio::time::sleep(BETWEEN_MAX).await;
-        });
+        let (mut end, mut reason) = (pin!(end), None);
         loop {
-            if is_ending && wire.is_between() {
-                let why = match tether {
-                    Some(tether) if tether.is_disowned() => Why::Disowned,
-                    _ => Why::Stopping,
-                };
-                to.write_all(&wire.farewell(why)).await?;
-                to.shutdown().await?;
-                return Ok(Some(why));
+            if let Some(why) = reason.filter(|_| self.wire.is_between()) {
+                to.write_all(&self.wire.farewell(why)).await?;
+                return to.shutdown().await;
             }
             let count = tokio::select! {
-                biased; // what has come is passed on, but not for ever
-                // Inside a frame nothing can be said.
-                () = &mut torn, if is_ending => {
-                    return Err(io::Error::other("ended inside a frame, where nothing can be said"));
-                }
-                count = from.read(&mut buffer) => count?,
-                () = ending.cancelled(), if !is_ending => {
-                    is_ending = true;
+                biased; // an upstream that always has more must not put the end off
+                why = &mut end, if reason.is_none() => {
+                    reason = Some(why);
                     continue;
                 }
+                count = from.read(&mut buffer) => count?,
             };
             if count == 0 {
-                to.shutdown().await?;
-                return Ok(None);
+                return to.shutdown().await;
             }
-            wire.walk(buffer.get(..count).unwrap_or_default());
-            pass(&buffer, count, to).await?;
-            self.add(count);
+            self.pass(&buffer, count, to).await?;
         }
     }
-}
-
-async fn pass(buffer: &[u8], count: usize, to: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
-    to.write_all(buffer.get(..count).unwrap_or_default())
-        .await?;
-    to.flush().await
 }
 
 /// Counts a tunnel as long as it stands.

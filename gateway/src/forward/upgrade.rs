@@ -3,8 +3,8 @@
 //! The request goes out on an HTTP/1.1 connection of its own, which is never pooled. Only when the
 //! upstream has answered 101 with the protocol asked for are the two sockets joined, and nothing
 //! the client sends before that is passed on (CVE-2018-1002105). Every other answer is an ordinary
-//! response, after which the connection is closed. Redirects are errors (CVE-2020-8559). A tunnel
-//! has no timeout; what it does once it stands is said in `tunnel`.
+//! response, after which the connection is closed. Redirects are errors (CVE-2020-8559). What a
+//! tunnel does once it stands is said in `tunnel`.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -26,7 +26,7 @@ use super::failure::Failure;
 use super::patience::Patience;
 use super::tunnel::Tunnel;
 use super::wire::Wire;
-use super::{Served, Tenure, failure, headers};
+use super::{Served, Shape, Tenure, failure, headers};
 use crate::body::Body;
 use crate::clock;
 use crate::context::RequestContext;
@@ -49,6 +49,7 @@ pub(super) async fn forward(
     cluster: &Arc<Cluster>,
     view: &Arc<View>,
     ctx: &RequestContext,
+    shape: Shape,
     subset: Option<&str>,
     mut request: Request<Body>,
 ) -> Result<(Response<Body>, Served), Refusal> {
@@ -92,7 +93,8 @@ pub(super) async fn forward(
     watch.answered(&endpoint, answer.status(), false);
     let served = Served { endpoint, attempts };
     let response = if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
-        join(cluster, ctx, client, answer, ticket, &protocol)?
+        let idle_max = view.spec.tunnel_idle_max.filter(|_| !shape.is_watch);
+        join(cluster, ctx, (client, answer), ticket, &protocol, idle_max)?
     } else {
         relay(view, ctx, answer, ticket)?
     };
@@ -223,10 +225,10 @@ async fn ask(mut sender: Http1, request: Request<Body>) -> Result<Response<Incom
 fn join(
     cluster: &Cluster,
     ctx: &RequestContext,
-    client: OnUpgrade,
-    mut answer: Response<Incoming>,
+    (client, mut answer): (OnUpgrade, Response<Incoming>),
     ticket: Ticket,
     protocol: &HeaderValue,
+    idle_max: Option<Duration>,
 ) -> Result<Response<Body>, Refusal> {
     let given = answer.headers().get(UPGRADE);
     let is_given = given.is_some_and(|g| g.as_bytes().eq_ignore_ascii_case(protocol.as_bytes()));
@@ -248,7 +250,7 @@ fn join(
     let ends = (tenure.clone(), ctx.names());
     let tunnel = Tunnel::new(ticket, &cluster.counters, ends, wire, tether);
     let tracker = &ctx.connection.drain.tracker;
-    tracker.spawn(tunnel.run(client, upstream, ctx.ending()));
+    tracker.spawn(tunnel.run(client, upstream, ctx.ending(), idle_max));
     let mut response = answer.map(|_| Body::Empty);
     response.extensions_mut().insert(tenure);
     let headers = response.headers_mut();

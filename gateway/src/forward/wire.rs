@@ -1,4 +1,4 @@
-//! Where one frame of a tunnel ends and the next begins, in the direction to the client, and what
+//! Where one frame of a tunnel ends and the next begins, which of them are only pings, and what
 //! can be said to the client there before the tunnel is closed.
 //!
 //! A tunnel's bytes pass untouched; only when the gateway has to end it, it waits for the end of a
@@ -19,6 +19,7 @@ const ERROR_STREAM: [u8; 4] = [0, 0, 0, 1];
 /// Types of SPDY control frames.
 const SYN_REPLY: u8 = 2;
 const RST_STREAM: u8 = 3;
+const PING: u8 = 6;
 const GOAWAY: u8 = 7;
 
 /// Close codes of RFC 6455: all that was to be said has been said; the server goes away.
@@ -32,6 +33,8 @@ pub(super) enum Why {
     Stopping,
     /// Its caller is nobody any more.
     Disowned,
+    /// Nobody uses it.
+    Idle,
 }
 
 impl Why {
@@ -40,6 +43,7 @@ impl Why {
         match self {
             Why::Stopping => "drained",
             Why::Disowned => "disowned",
+            Why::Idle => "idle",
         }
     }
 
@@ -48,6 +52,7 @@ impl Why {
         match self {
             Why::Stopping => "the gateway is stopping; try again, and another one will answer",
             Why::Disowned => "the credential that this began with does not hold any more",
+            Why::Idle => "the session was idle for longer than the gateway allows",
         }
     }
 
@@ -56,6 +61,7 @@ impl Why {
         let (reason, code) = match self {
             Why::Stopping => ("ServiceUnavailable", 503),
             Why::Disowned => ("Unauthorized", 401),
+            Why::Idle => ("Timeout", 408),
         };
         let text = self.text();
         format!(
@@ -81,7 +87,7 @@ enum ErrorStream {
 }
 
 /// Follows the frames of one direction.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Wire {
     framing: Framing,
     head: [u8; 14],
@@ -111,10 +117,12 @@ impl Wire {
         }
     }
 
-    /// Takes in bytes that pass.
-    pub(super) fn walk(&mut self, mut bytes: &[u8]) {
+    /// Takes in bytes that pass, and says whether content of more than pings was among them.
+    pub(super) fn walk(&mut self, mut bytes: &[u8]) -> bool {
+        let mut is_used = false;
         while let Some((&first, rest)) = bytes.split_first() {
             if self.content_left > 0 {
+                is_used |= !self.is_in_ping();
                 let left = usize::try_from(self.content_left).unwrap_or(usize::MAX);
                 let taken = left.min(bytes.len());
                 self.content_left -= taken as u64;
@@ -130,6 +138,15 @@ impl Wire {
                 self.content_left = content;
                 self.head_seen = 0;
             }
+        }
+        is_used
+    }
+
+    /// Whether the last whole head is that of a ping or of the answer to one.
+    fn is_in_ping(&self) -> bool {
+        match self.framing {
+            Framing::Spdy { .. } => matches!(self.head, [0x80, _, 0, PING, ..]),
+            Framing::WebSocket { .. } => matches!(self.head, [0x89 | 0x8a, ..]),
         }
     }
 

@@ -41,6 +41,8 @@ pub struct ClusterSpec {
     pub timeouts: TimeoutSpec,
     /// Tunnels that may stand at once.
     pub tunnels_max: NonZeroU32,
+    /// How long nothing but pings may pass through a tunnel; `None` for ever.
+    pub tunnel_idle_max: Option<Duration>,
 }
 
 impl ClusterSpec {
@@ -63,6 +65,7 @@ impl ClusterSpec {
             breaker: BreakerSpec::default(),
             timeouts: TimeoutSpec::default(),
             tunnels_max: TUNNELS_MAX,
+            tunnel_idle_max: None,
         }
     }
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Request, StatusCode};
 use http_body_util::Full;
+use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use sluice_gateway::upstream::{ClusterSpec, IdentityMode};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -246,12 +247,7 @@ async fn tunnels_end_with_the_drain_and_say_why() {
 /// A tunnel in the middle of a frame ends, too; nothing can be said there.
 #[tokio::test]
 async fn torn_tunnel_ends_with_the_drain() {
-    let head = "HTTP/1.1 101 Switching\r\nConnection: Upgrade\r\nUpgrade: SPDY/3.1\r\n\r\n";
-    let fake = upstream(head, true).await;
-    let rig = Rig::of([fake.url()]).await;
-    let request = bare(asking("POST", EXEC, "SPDY/3.1"));
-    let response = rig.http1().await.send_request(request).await.unwrap();
-    let mut tunnel = TokioIo::new(hyper::upgrade::on(response).await.unwrap());
+    let (_fake, rig, mut tunnel) = echoing("SPDY/3.1", None).await;
     tunnel.write_all(b"a").await.unwrap();
     assert_eq!(tunnel.read_u8().await.unwrap(), b'a');
     let drained = rig.drain.finish(Duration::from_millis(100)).await;
@@ -318,4 +314,62 @@ async fn a_browsers_token_passes_through_in_its_subprotocol() {
     let without = bare(asking("GET", EXEC, "websocket"));
     let response = rig.http1().await.send_request(without).await;
     assert_eq!(response.unwrap().status(), StatusCode::UNAUTHORIZED);
+}
+
+/// A tunnel to an upstream that echoes.
+async fn echoing(protocol: &str, idle_max: Option<Duration>) -> (Fake, Rig, TokioIo<Upgraded>) {
+    let head = format!("HTTP/1.1 101 OK\r\nConnection: Upgrade\r\nUpgrade: {protocol}\r\n\r\n");
+    let fake = upstream(&head, true).await;
+    let mut spec = ClusterSpec::new("test", [fake.url()]);
+    spec.tunnel_idle_max = idle_max;
+    let rig = Rig::with(spec, alice()).await;
+    let request = bare(asking("POST", EXEC, protocol));
+    let response = rig.http1().await.send_request(request).await.unwrap();
+    let tunnel = TokioIo::new(hyper::upgrade::on(response).await.unwrap());
+    (fake, rig, tunnel)
+}
+
+#[tokio::test]
+async fn a10_content_keeps_a_tunnel_open_and_pings_do_not() {
+    const IDLE_MAX: Duration = Duration::from_secs(2);
+    let run = async |protocol, content: &[u8], ping: &[u8]| {
+        let (_fake, _rig, mut tunnel) = echoing(protocol, Some(IDLE_MAX)).await;
+        let mut ticks = tokio::time::interval(IDLE_MAX / 20);
+        let mut comes_back = async |frame: &[u8]| {
+            ticks.tick().await;
+            let mut back = vec![0; frame.len()];
+            tunnel.write_all(frame).await.unwrap();
+            tunnel.read_exact(&mut back).await.unwrap();
+            back == frame
+        };
+        for _ in 0..30 {
+            assert!(comes_back(content).await, "{protocol}");
+        }
+        let mut pings = 0;
+        while comes_back(ping).await {
+            pings += 1;
+            assert!(pings < 200, "{protocol}: pings keep it open");
+        }
+    };
+    tokio::join!(
+        run("websocket", &[0x82, 2, 1, b'a'], &[0x89, 1, b'p']),
+        run(
+            "SPDY/3.1",
+            &[0, 0, 0, 3, 0, 0, 0, 1, b'a'],
+            &[0x80, 3, 0, 6, 0, 0, 0, 4, 0, 0, 0, 1]
+        ),
+    );
+}
+
+#[tokio::test]
+async fn a_client_that_reads_nothing_does_not_keep_its_tunnel() {
+    let (_fake, rig, mut tunnel) = echoing("SPDY/3.1", None).await;
+    // Until its own echo has filled every buffer on the way.
+    let (bytes, stuck) = (vec![1; 1 << 16], Duration::from_millis(500));
+    while let Ok(written) = tokio::time::timeout(stuck, tunnel.write_all(&bytes)).await {
+        written.unwrap();
+    }
+    rig.drain.finish(Duration::from_millis(100)).await;
+    let open = &rig.cluster.counters().tunnels_open;
+    until(|| open.load(std::sync::atomic::Ordering::Relaxed) == 0).await;
 }

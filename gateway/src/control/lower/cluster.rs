@@ -54,7 +54,7 @@ pub(in crate::control) fn lower_cluster(
         ejection,
         breaker,
         timeouts,
-        tunnels: config::Tunnels { max: tunnels_max },
+        tunnels: config::Tunnels { max, idle_timeout },
     } = spec;
     let identity = identity(**mode);
     let names = Arc::new(request_headers(names));
@@ -62,13 +62,7 @@ pub(in crate::control) fn lower_cluster(
         name: name.value.clone(),
         hosts: hosts.iter().map(|host| host.as_str().to_owned()).collect(),
         is_default: **default,
-        serving: serving.as_ref().map(|serving| {
-            let config::Serving {
-                cert_file,
-                key_file,
-            } = &**serving;
-            (material(cert_file), material(key_file))
-        }),
+        serving: serving.as_deref().map(shown),
         upstream: ClusterSpec {
             name: name.value.clone(),
             endpoints: endpoints.iter().map(endpoint).collect(),
@@ -87,7 +81,8 @@ pub(in crate::control) fn lower_cluster(
             ejection: ejections(ejection),
             breaker: endpoint_breaker(breaker),
             timeouts: waits(timeouts),
-            tunnels_max: tunnels_max.get(),
+            tunnels_max: max.get(),
+            tunnel_idle_max: idle_timeout.as_ref().map(|idle| idle.get()),
         },
         authn: authn(clients, identity, &names),
     }
@@ -100,6 +95,14 @@ pub(in crate::control) fn material(file: &config::FilePath) -> Material {
         Some(text) => Material::inline(place, Arc::clone(text)),
         None => Material::from(place),
     }
+}
+
+fn shown(serving: &config::Serving) -> (Material, Material) {
+    let config::Serving {
+        cert_file,
+        key_file,
+    } = serving;
+    (material(cert_file), material(key_file))
 }
 
 fn endpoint(endpoint: &config::Endpoint) -> EndpointSpec {
