@@ -81,6 +81,9 @@ pub struct ClusterSpec {
     /// Bounds of exec, attach, port-forward and proxied sockets.
     #[serde(default)]
     pub tunnels: Tunnels,
+    /// Whether the subresource `proxy` may name a loopback, link-local or metadata address.
+    #[serde(default)]
+    pub allow_local_proxy: bool,
 }
 
 /// A certificate shown to the clients of one cluster.

@@ -50,6 +50,7 @@ pub(super) fn translate(shape: &shape::Cluster, said: &mut Said<'_>) -> Option<U
         breaker: Breaker::default(),
         timeouts: Timeouts::default(),
         tunnels: Tunnels::default(),
+        allow_local_proxy: false,
     };
     own_calls(calls, said);
     said.differs(

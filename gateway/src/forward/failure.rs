@@ -131,6 +131,16 @@ pub(super) fn method_refused(method: &Method) -> Refusal {
     )
 }
 
+pub(super) fn local_proxy() -> Refusal {
+    Refusal::new(
+        Stage::Forward,
+        StatusCode::FORBIDDEN,
+        "Forbidden",
+        "proxying to a loopback, link-local or metadata address is forbidden, unless the cluster \
+         has `allowLocalProxy`",
+    )
+}
+
 pub(super) fn foreign_redirect() -> Refusal {
     Refusal::new(
         Stage::Forward,

@@ -22,6 +22,7 @@ mod framing;
 mod headers;
 mod identity;
 mod idle;
+mod local;
 mod patience;
 mod shape;
 mod tenure;
@@ -136,6 +137,9 @@ async fn run(
     let view = cluster.view();
     if request.method() == Method::CONNECT || request.method() == Method::TRACE {
         return Err(failure::method_refused(request.method()));
+    }
+    if shape.is_proxied_locally && !view.spec.allows_local_proxy {
+        return Err(failure::local_proxy());
     }
     if shape.is_upgrade {
         return Box::pin(upgrade::forward(

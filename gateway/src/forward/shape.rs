@@ -2,6 +2,7 @@
 
 use std::hash::BuildHasher as _;
 
+use super::local;
 use crate::request::{RequestInfo, Verb};
 
 /// See the module.
@@ -19,6 +20,8 @@ pub struct Shape {
     pub is_telling: bool,
     /// A server behind the apiserver answers it, with redirects of its own.
     pub is_proxied: bool,
+    /// That server is named as the apiserver's own machine or link.
+    pub is_proxied_locally: bool,
     /// It reads one object of the apiserver's own: how long that takes tells of the endpoint.
     pub is_point_read: bool,
     /// It takes what an apiserver's cache has, which may be older than what another's showed.
@@ -37,13 +40,15 @@ impl Shape {
             info.subresource(),
             "exec" | "attach" | "portforward" | "proxy"
         );
+        let is_proxied = info.is_proxied() || info.verb() == Verb::Proxy;
         Shape {
             is_upgrade: info.is_upgrade() && (has_tunnels || info.is_watch()),
             is_watch: info.is_watch(),
             is_long_running: info.is_long_running(),
             is_own: is_own(info),
             is_telling: is_own(info) && is_read(info),
-            is_proxied: info.is_proxied() || info.verb() == Verb::Proxy,
+            is_proxied,
+            is_proxied_locally: is_proxied && local::is_named(info.resource(), info.name()),
             is_point_read: is_own(info) && info.verb() == Verb::Get,
             reads_cache: reads_cache(info),
             is_resumed: info.is_watch() && !matches!(info.resource_version(), "" | "0"),

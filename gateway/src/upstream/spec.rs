@@ -43,6 +43,8 @@ pub struct ClusterSpec {
     pub tunnels_max: NonZeroU32,
     /// How long nothing but pings may pass through a tunnel; `None` for ever.
     pub tunnel_idle_max: Option<Duration>,
+    /// Whether apiservers are asked to proxy to what is named as their own machine or link.
+    pub allows_local_proxy: bool,
 }
 
 impl ClusterSpec {
@@ -66,6 +68,7 @@ impl ClusterSpec {
             timeouts: TimeoutSpec::default(),
             tunnels_max: TUNNELS_MAX,
             tunnel_idle_max: None,
+            allows_local_proxy: false,
         }
     }
 }

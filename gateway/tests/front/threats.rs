@@ -16,7 +16,7 @@ use sluice_gateway::upstream::{Cluster, ClusterSpec};
 
 use crate::fake::{Fake, Options, fine};
 use crate::pipeline::Whole;
-use crate::rig::{get, text};
+use crate::rig::{Rig, alice, get, text};
 
 const ACCESS: &str = "gateway/src/api/tests/access.rs";
 const ADMIN: &str = "gateway/tests/admin.rs";
@@ -71,8 +71,9 @@ const TABLE: &[Row] = &[
     ),
     (
         4,
-        "a rule refuses proxying by resource, name and namespace; a tunnel is audited and limited as one",
+        "proxying to local addresses is refused, other proxying by rules; a tunnel is limited as one",
         &[
+            (THREATS, "proxying_to_local_addresses_is_refused"),
             (
                 LOWER,
                 "refusing_rules_refuse_in_their_own_way_and_only_when_enforced",
@@ -351,6 +352,36 @@ fn each_threat_has_the_tests_that_are_named() {
                 found,
                 "threat {number} ({outcome}): no test {test} in {file}"
             );
+        }
+    }
+}
+
+#[tokio::test]
+async fn proxying_to_local_addresses_is_refused() {
+    let rows = [
+        ("nodes/https:169.254.169.254:80/proxy/latest", 403),
+        ("nodes/127.0.0.1:6443/proxy", 403),
+        ("nodes/:127.1.2.3:1/proxy/", 403),
+        ("nodes/%31%32%37.0.0.1%3A80/proxy/", 403),
+        ("nodes/http:%5B::ffff:127.0.0.1%5D:80/proxy/", 403),
+        ("nodes/::1/proxy/", 403),
+        ("nodes/fd00:ec2::254/proxy/", 403),
+        ("nodes/LocalHost.:1/proxy/", 403),
+        ("proxy/nodes/0.0.0.0/metrics", 403),
+        ("namespaces/n/pods/169.254.1.1/proxy/", 403),
+        ("namespaces/n/services/https:localhost:80/proxy/", 200),
+        ("nodes/10.0.0.1:10250/proxy/127.0.0.1", 200),
+        ("nodes/127.0.0.1/status", 200),
+    ];
+    let fake = Fake::start(Options::default(), fine()).await;
+    for is_allowed in [false, true] {
+        let mut spec = ClusterSpec::new("test", [fake.url()]);
+        spec.allows_local_proxy = is_allowed;
+        let rig = Rig::with(spec, alice()).await;
+        let mut client = rig.http2().await;
+        for (path, code) in rows {
+            let status = client.get(&format!("/api/v1/{path}")).await.status();
+            assert_eq!(status, if is_allowed { 200 } else { code }, "{path}");
         }
     }
 }

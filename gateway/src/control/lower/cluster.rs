@@ -55,6 +55,7 @@ pub(in crate::control) fn lower_cluster(
         breaker,
         timeouts,
         tunnels: config::Tunnels { max, idle_timeout },
+        allow_local_proxy,
     } = spec;
     let identity = identity(**mode);
     let names = Arc::new(request_headers(names));
@@ -81,6 +82,7 @@ pub(in crate::control) fn lower_cluster(
             ejection: ejections(ejection),
             breaker: endpoint_breaker(breaker),
             timeouts: waits(timeouts),
+            allows_local_proxy: *allow_local_proxy,
             tunnels_max: max.get(),
             tunnel_idle_max: idle_timeout.as_ref().map(|idle| idle.get()),
         },
