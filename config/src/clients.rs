@@ -13,6 +13,8 @@ pub struct Clients {
     /// CAs of client certificates, PEM.
     #[serde(rename = "clientCAFile")]
     pub client_ca_file: Option<FilePath>,
+    /// Revocation lists of those CAs, PEM.
+    pub crl_file: Option<FilePath>,
     /// Front proxies that say who calls, in the headers of `identity.requestHeaders`.
     pub front_proxy: Option<FrontProxy>,
     /// Bearer tokens, judged by the cluster's TokenReview, unless one of the issuers below has
@@ -26,6 +28,21 @@ pub struct Clients {
     /// Whether callers who show nothing go on as `system:anonymous`.
     #[serde(default)]
     pub anonymous: bool,
+    /// Whether the cluster is asked if streams that run are still allowed.
+    pub reauthorize: Option<Reauthorize>,
+}
+
+/// How often the cluster is asked about streams that run, and about whose.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct Reauthorize {
+    /// SubjectAccessReviews a second; more streams than that covers take turns.
+    #[serde(default = "default_max_per_second")]
+    pub max_per_second: Count,
+    /// Groups whose members are not asked about. Exact text: no `*`, no negation; an empty list
+    /// excepts nobody.
+    #[serde(default)]
+    pub except_groups: Vec<String>,
 }
 
 /// Front proxies before the gateway.
@@ -190,6 +207,9 @@ impl Clients {
     pub(crate) fn each_path(&mut self, visit: &mut dyn FnMut(&str, &mut FilePath, bool)) {
         if let Some(path) = &mut self.client_ca_file {
             visit("spec.clients.clientCAFile", path, true);
+        }
+        if let Some(path) = &mut self.crl_file {
+            visit("spec.clients.crlFile", path, true);
         }
         if let Some(proxy) = &mut self.front_proxy {
             visit("spec.clients.frontProxy.caFile", &mut proxy.ca_file, true);

@@ -30,7 +30,7 @@ mod validate;
 pub use address::{EndpointUrl, HostPattern, ListenAddress, Network, Scheme};
 pub use balance::{Balance, Subset};
 pub use clients::{
-    ClaimName, Clients, FrontProxy, Oidc, RequiredClaim, ServiceAccounts, TokenReview,
+    ClaimName, Clients, FrontProxy, Oidc, Reauthorize, RequiredClaim, ServiceAccounts, TokenReview,
 };
 pub use cluster::{
     Breaker, ClusterSpec, Credentials, Ejection, Endpoint, Health, Identity, IdentityMode,

@@ -211,6 +211,8 @@ fn clients(shown: &SecureServing, at: Position, said: &mut Said<'_>) -> Located<
         service_accounts: None,
         oidc: Vec::new(),
         anonymous: true,
+        crl_file: None,
+        reauthorize: None,
     };
     Located { value, at }
 }

@@ -26,6 +26,14 @@ pub(super) fn check(clients: &Located<Clients>, has_credentials: bool, report: &
         let message = "tokenReview needs a credential of the gateway";
         report.fault(clients.at, message, "add `credentials`");
     }
+    if clients.reauthorize.is_some() && !has_credentials {
+        let message = "reauthorize needs a credential of the gateway";
+        report.fault(clients.at, message, "add `credentials`");
+    }
+    if let (Some(file), None) = (&clients.crl_file, &clients.client_ca_file) {
+        let message = "crlFile is of no use without certificates";
+        report.fault(file.at(), message, "add `clientCAFile`, or remove it");
+    }
     let mut issuers: Vec<&str> = Vec::new();
     if let Some(accounts) = &clients.service_accounts {
         check_accounts(accounts, clients, has_credentials, report);

@@ -12,7 +12,7 @@ pub(crate) const PODS: &str = "/api/v1/namespaces/n/pods";
 pub(crate) struct Stage {
     pub(crate) site: Site,
     upstream: Fake,
-    _gateway: Gateway,
+    pub(crate) gateway: Gateway,
 }
 
 impl Stage {
@@ -32,7 +32,7 @@ impl Stage {
         Stage {
             site,
             upstream,
-            _gateway: gateway,
+            gateway,
         }
     }
 

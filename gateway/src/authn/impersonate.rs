@@ -25,7 +25,6 @@ const QUESTIONS_MAX: usize = 64;
 /// Of these, open at once: a slow authorizer makes eight rounds of it.
 const QUESTIONS_AT_ONCE: usize = 8;
 
-const REVIEW_PATH: &str = "/apis/authorization.k8s.io/v1/subjectaccessreviews";
 const AUTHENTICATION_GROUP: &str = "authentication.k8s.io";
 
 /// Whom a request asks to be made as.
@@ -116,30 +115,15 @@ impl Impersonation {
     }
 
     async fn ask(&self, caller: &UserInfo, question: &Question) -> Result<bool, ReviewerOutage> {
-        let extra: serde_json::Map<String, Value> = caller
-            .extra
-            .iter()
-            .map(|(k, v)| (k.clone(), json!(v)))
-            .collect();
-        let review = json!({
-            "apiVersion": "authorization.k8s.io/v1",
-            "kind": "SubjectAccessReview",
-            "spec": {
-                "user": caller.name,
-                "uid": caller.uid,
-                "groups": caller.groups,
-                "extra": extra,
-                "resourceAttributes": {
-                    "verb": "impersonate",
-                    "group": question.group,
-                    "resource": question.resource,
-                    "subresource": question.subresource,
-                    "namespace": question.namespace,
-                    "name": question.name,
-                },
-            },
+        let what = json!({
+            "verb": "impersonate",
+            "group": question.group,
+            "resource": question.resource,
+            "subresource": question.subresource,
+            "namespace": question.namespace,
+            "name": question.name,
         });
-        let status = review::ask(self.reviewer.as_ref(), REVIEW_PATH, &review).await?;
+        let status = review::access(self.reviewer.as_ref(), caller, what).await?;
         Ok(status.get("allowed") == Some(&Value::Bool(true)))
     }
 }

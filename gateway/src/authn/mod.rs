@@ -12,6 +12,7 @@ mod front_proxy;
 mod impersonate;
 pub mod jwt;
 mod review;
+mod rights;
 mod token;
 mod x509;
 
@@ -31,6 +32,7 @@ use crate::status::{Refusal, Stage};
 pub use front_proxy::FrontProxies;
 pub use impersonate::Impersonation;
 pub use review::{ReviewFuture, Reviewer, ReviewerOutage};
+pub use rights::{Rights, RightsOptions};
 pub use token::{TokenReviews, TokenReviewsOptions};
 pub use x509::{ClientAuthority, ClientAuthorityError};
 
@@ -50,6 +52,7 @@ pub struct Authenticator {
     local: Option<LocalTokens>,
     tokens: Option<Arc<TokenReviews>>,
     impersonation: Option<Impersonation>,
+    rights: Option<Arc<Rights>>,
     anonymous: Option<Arc<UserInfo>>,
 }
 
@@ -66,6 +69,8 @@ pub struct AuthenticatorOptions {
     pub tokens: Option<Arc<TokenReviews>>,
     /// Who judges `--as`; `None` leaves the headers to whoever serves the request.
     pub impersonation: Option<Impersonation>,
+    /// Who says whether running streams are still allowed; `None` asks nobody.
+    pub rights: Option<Arc<Rights>>,
     /// Whether callers who show nothing come in as `system:anonymous`.
     pub anonymous: bool,
 }
@@ -80,6 +85,7 @@ impl Authenticator {
             local,
             tokens,
             impersonation,
+            rights,
             anonymous,
         } = options;
         let anonymous = anonymous.then(|| Arc::new(UserInfo::anonymous()));
@@ -89,8 +95,15 @@ impl Authenticator {
             local,
             tokens,
             impersonation,
+            rights,
             anonymous,
         }
+    }
+
+    /// Who says whether running streams are still allowed, if anybody does.
+    #[must_use]
+    pub fn rights(&self) -> Option<Arc<Rights>> {
+        self.rights.clone()
     }
 
     /// Says who a request is made by. `wall` is the present as time since the Unix epoch.

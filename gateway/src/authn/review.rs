@@ -3,7 +3,11 @@
 use std::pin::Pin;
 
 use bytes::Bytes;
-use serde_json::Value;
+use serde_json::{Map, Value, json};
+
+use crate::identity::UserInfo;
+
+const ACCESS_PATH: &str = "/apis/authorization.k8s.io/v1/subjectaccessreviews";
 
 /// Nobody could be asked: an outage, never a verdict.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -36,4 +40,25 @@ pub(super) async fn ask(
             "the answer of {path} has no status"
         ))),
     }
+}
+
+/// The `status` of a `SubjectAccessReview`: may `user` do what these resource attributes say?
+pub(super) async fn access(
+    reviewer: &dyn Reviewer,
+    user: &UserInfo,
+    what: Value,
+) -> Result<Value, ReviewerOutage> {
+    let extra = user.extra.iter().map(|(k, v)| (k.clone(), json!(v)));
+    let review = json!({
+        "apiVersion": "authorization.k8s.io/v1",
+        "kind": "SubjectAccessReview",
+        "spec": {
+            "user": user.name,
+            "uid": user.uid,
+            "groups": user.groups,
+            "extra": extra.collect::<Map<_, _>>(),
+            "resourceAttributes": what,
+        },
+    });
+    ask(reviewer, ACCESS_PATH, &review).await
 }

@@ -4,6 +4,7 @@
 //! As in kube-apiserver: CN is the name, every O a group, an attribute of its own the UID
 //! (kubernetes-semantics 2.2). Nothing of the subject alternative names is read.
 
+use std::collections::HashSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,12 +12,12 @@ use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use rustls::RootCertStore;
-use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
+use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
 use rustls_pki_types::pem::PemObject as _;
-use rustls_pki_types::{CertificateDer, UnixTime};
+use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, UnixTime};
 use sha2::{Digest as _, Sha256};
-use x509_parser::prelude::{FromDer as _, X509Certificate};
+use x509_parser::prelude::{CertificateRevocationList, FromDer as _, X509Certificate};
 
 use crate::context::KnownCaller;
 use crate::identity::{AUTHENTICATED, UserInfo};
@@ -37,6 +38,16 @@ pub enum ClientAuthorityError {
     /// The file cannot be read or holds no PEM certificates.
     #[error("cannot read client CA certificates from {path}: {reason}")]
     Unreadable {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong with it.
+        reason: String,
+    },
+    /// The file of revocation lists cannot be used.
+    #[error(
+        "cannot use {path}: {reason}; give revocation lists of version 2 in PEM, one an issuer"
+    )]
+    Revocations {
         /// The file.
         path: PathBuf,
         /// What is wrong with it.
@@ -69,6 +80,22 @@ impl ClientAuthority {
     /// # Errors
     /// When it cannot be read, holds none, or holds one that cannot be a root.
     pub fn load(from: &Material) -> Result<Self, ClientAuthorityError> {
+        Self::revoking(from, None)
+    }
+
+    /// As [`ClientAuthority::load`], without the certificates that revocation lists name. An issuer
+    /// without a list has revoked nothing, and a list that is overdue still counts.
+    ///
+    /// # Errors
+    /// As there, and when the lists cannot be read or used.
+    pub fn revoking(
+        from: &Material,
+        lists: Option<&Material>,
+    ) -> Result<Self, ClientAuthorityError> {
+        let of_lists = |reason: String| ClientAuthorityError::Revocations {
+            path: lists.unwrap_or(from).place().to_owned(),
+            reason,
+        };
         let fault = |reason: String| ClientAuthorityError::Unreadable {
             path: from.place().to_owned(),
             reason,
@@ -78,19 +105,20 @@ impl ClientAuthority {
         for cert in CertificateDer::pem_slice_iter(&pem) {
             roots.push(cert.map_err(|e| fault(e.to_string()))?);
         }
-        Self::new(roots).map_err(fault)
-    }
-
-    /// Takes certificates as roots.
-    fn new(roots: Vec<CertificateDer<'static>>) -> Result<Self, String> {
+        let revoked = lists.map(read_lists).transpose().map_err(of_lists)?;
         let mut store = RootCertStore::empty();
         for root in &roots {
-            store.add(root.clone()).map_err(|e| e.to_string())?;
+            store.add(root.clone()).map_err(|e| fault(e.to_string()))?;
         }
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(store), provider)
+            .with_crls(revoked.unwrap_or_default())
+            .allow_unknown_revocation_status()
             .build()
-            .map_err(|e| e.to_string())?;
+            .map_err(|error| match error {
+                VerifierBuilderError::InvalidCrl(_) => of_lists(error.to_string()),
+                _ => fault(error.to_string()),
+            })?;
         let generation = NEXT_GENERATION.fetch_add(1, Ordering::Relaxed);
         Ok(ClientAuthority {
             verifier,
@@ -154,6 +182,25 @@ impl ClientAuthority {
         let until = Duration::from_secs(u64::try_from(until).unwrap_or(0));
         Ok((read_subject(&parsed, leaf)?, until))
     }
+}
+
+/// At least one, since an emptied file must not let the revoked in again; and one an issuer, since
+/// only the first would be looked at.
+fn read_lists(from: &Material) -> Result<Vec<CertificateRevocationListDer<'static>>, String> {
+    let pem = from.read().map_err(|e| e.to_string())?;
+    let (mut lists, mut issuers) = (Vec::new(), HashSet::new());
+    for list in CertificateRevocationListDer::pem_slice_iter(&pem) {
+        let list = list.map_err(|e| e.to_string())?;
+        let (_, parsed) = CertificateRevocationList::from_der(&list).map_err(|e| e.to_string())?;
+        if !issuers.insert(parsed.issuer().to_string()) {
+            return Err(format!("it holds two lists of {}", parsed.issuer()));
+        }
+        lists.push(list);
+    }
+    if lists.is_empty() {
+        return Err("it holds no list".to_owned());
+    }
+    Ok(lists)
 }
 
 fn read_subject(

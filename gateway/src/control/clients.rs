@@ -12,7 +12,7 @@ use super::reviewer::ClusterReviewer;
 use crate::authn::jwt::{Issuer, KeyRing, KeySet, KeysFault, LocalTokens, Tokens};
 use crate::authn::{
     Authenticator, AuthenticatorOptions, ClientAuthority, ClientAuthorityError, FrontProxies,
-    Impersonation, TokenReviews,
+    Impersonation, Rights, TokenReviews,
 };
 use crate::upstream::Cluster;
 
@@ -54,7 +54,10 @@ pub(super) fn authenticator(
     cluster: Option<&Arc<Cluster>>,
 ) -> Result<Authenticator, ClientsFault> {
     let authority = match &plan.client_ca_file {
-        Some(file) => Some(Arc::new(ClientAuthority::load(file)?)),
+        Some(file) => Some(Arc::new(ClientAuthority::revoking(
+            file,
+            plan.crl_file.as_ref(),
+        )?)),
         None => None,
     };
     let front_proxies = match &plan.front_proxies {
@@ -80,12 +83,16 @@ pub(super) fn authenticator(
     let impersonation = cluster
         .filter(|_| plan.judges_impersonation)
         .map(|cluster| Impersonation::new(reviewer(cluster)));
+    let rights = cluster
+        .zip(plan.rights.clone())
+        .map(|(cluster, options)| Arc::new(Rights::new(reviewer(cluster), options)));
     Ok(Authenticator::new(AuthenticatorOptions {
         front_proxies,
         authority,
         local: (!issuers.is_empty()).then(|| LocalTokens::new(issuers)),
         tokens,
         impersonation,
+        rights,
         anonymous: plan.anonymous,
     }))
 }

@@ -51,7 +51,7 @@ impl Why {
     fn text(self) -> &'static str {
         match self {
             Why::Stopping => "the gateway is stopping; try again, and another one will answer",
-            Why::Disowned => "the credential that this began with does not hold any more",
+            Why::Disowned => "the credential or right that this began with does not hold any more",
             Why::Idle => "the session was idle for longer than the gateway allows",
         }
     }

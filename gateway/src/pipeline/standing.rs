@@ -6,8 +6,8 @@
 //! authority that is trusted no more. What does not hold any more ends the request between two
 //! frames. An outage of whoever judges is no verdict, and ends nothing.
 //!
-//! Rights are judged again where they are judged here, in the Kubernetes API of our own; those of an
-//! upstream are its own affair, and a kube-apiserver does not end watches for them either.
+//! Rights are judged again in the Kubernetes API of our own, and by an upstream where its operator
+//! wants that. Those questions take turns, which the credential does not wait for.
 //!
 //! Bound: one sleeping task and one copy of the head a long-running request.
 
@@ -57,27 +57,50 @@ impl Standing {
         tether: Arc<Tether>,
     ) -> Self {
         let task = tokio::spawn(async move {
-            loop {
-                tokio::time::sleep(every).await;
-                let snapshot = snapshot.load_full();
-                let route = snapshot.routes().find(|route| route.name == caller.route);
-                // A cluster that is gone is its forwarder's affair. Boxed: the task sleeps mostly.
-                if let Some(route) = route
-                    && !Box::pin(caller.holds(route)).await
-                {
-                    let (request, trace_id) = (caller.names.id, caller.names.trace_id());
-                    let user = &caller.user.name;
-                    tracing::debug!(%request, trace_id, user, "ends a request of nobody");
-                    tether.disown();
-                    return;
-                }
+            tokio::select! {
+                () = caller.until_nobody(&snapshot, every) => {}
+                () = caller.until_forbidden(&snapshot, every) => {}
             }
+            let (request, trace_id) = (caller.names.id, caller.names.trace_id());
+            let user = &caller.user.name;
+            tracing::debug!(%request, trace_id, user, "ends a request that does not hold any more");
+            tether.disown();
         });
         Standing(task.abort_handle())
     }
 }
 
 impl Caller {
+    /// Its cluster as it is now; one that is gone is its forwarder's affair.
+    fn route(&self, snapshot: &ArcSwap<RoutingSnapshot>) -> Option<Arc<Route>> {
+        let snapshot = snapshot.load();
+        snapshot.routes().find(|it| it.name == self.route).cloned()
+    }
+
+    async fn until_nobody(&self, snapshot: &ArcSwap<RoutingSnapshot>, every: Duration) {
+        loop {
+            tokio::time::sleep(every).await;
+            // Boxed, as below: the task sleeps mostly.
+            if let Some(route) = self.route(snapshot)
+                && !Box::pin(self.holds(&route)).await
+            {
+                return;
+            }
+        }
+    }
+
+    async fn until_forbidden(&self, snapshot: &ArcSwap<RoutingSnapshot>, every: Duration) {
+        loop {
+            tokio::time::sleep(every).await;
+            let route = self.route(snapshot);
+            if let Some(rights) = route.and_then(|route| route.authenticator.rights())
+                && Box::pin(rights.are_withdrawn(&self.user, &self.headers, &self.info)).await
+            {
+                return;
+            }
+        }
+    }
+
     async fn holds(&self, route: &Route) -> bool {
         let judging = route.authenticator.authenticate_from(
             self.source,

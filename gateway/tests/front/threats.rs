@@ -37,6 +37,7 @@ const LISTENING: &str = "gateway/tests/front/listening.rs";
 const LOWER: &str = "gateway/src/control/lower/tests.rs";
 const MAPPING: &str = "gateway/src/authn/jwt/tests/mapping.rs";
 const REQUEST: &str = "gateway/src/request/tests.rs";
+const REVOKED: &str = "e2e/tests/identity/revoked.rs";
 const SECURE: &str = "gateway/tests/front/secure.rs";
 const SIGNED: &str = "gateway/src/authn/jwt/tests/mod.rs";
 const SLOW: &str = "e2e/tests/faults/clients.rs";
@@ -220,6 +221,7 @@ const TABLE: &[Row] = &[
                 "a_stream_ends_with_the_authority_of_its_callers_certificate",
             ),
             (IDENTITY, "an_authority_changes_while_streams_run"),
+            (REVOKED, "threat_15_a_watch_ends_with_its_callers_role"),
         ],
     ),
     (
@@ -227,6 +229,10 @@ const TABLE: &[Row] = &[
         "each bad certificate is refused; a session is judged anew, and ends with its authorities",
         &[
             (AUTHN, "each_bad_certificate_is_401"),
+            (
+                REVOKED,
+                "threat_16_a_revoked_certificate_is_401_on_its_open_connection",
+            ),
             (
                 AUTHN,
                 "a_certificate_of_another_cluster_or_without_a_name_is_401_not_anonymous",

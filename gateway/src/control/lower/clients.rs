@@ -8,8 +8,8 @@ use http::HeaderName;
 use sluice_config as config;
 
 use super::cluster::material;
-use crate::authn::TokenReviewsOptions;
 use crate::authn::jwt::ClaimMapping;
+use crate::authn::{RightsOptions, TokenReviewsOptions};
 use crate::identity::RequestHeaders;
 use crate::material::Material;
 use crate::upstream::IdentityMode;
@@ -18,12 +18,14 @@ use crate::upstream::IdentityMode;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::control) struct AuthnPlan {
     pub(in crate::control) client_ca_file: Option<Material>,
+    pub(in crate::control) crl_file: Option<Material>,
     pub(in crate::control) front_proxies: Option<FrontProxiesPlan>,
     pub(in crate::control) tokens: Option<TokenReviewsOptions>,
     pub(in crate::control) issuers: Vec<IssuerPlan>,
     /// Whether the gateway judges `--as` itself; else the headers go on to whoever serves.
     pub(in crate::control) judges_impersonation: bool,
     pub(in crate::control) anonymous: bool,
+    pub(in crate::control) rights: Option<RightsOptions>,
 }
 
 /// Front proxies before the gateway.
@@ -74,7 +76,10 @@ impl AuthnPlan {
             KeysPlan::Cluster { .. } => &[],
             KeysPlan::Discovery { ca_file, .. } => std::slice::from_ref(ca_file),
         });
-        let of_certificates = self.authorities().filter_map(Material::file);
+        let of_certificates = self
+            .authorities()
+            .chain(&self.crl_file)
+            .filter_map(Material::file);
         of_certificates.chain(of_issuers.map(PathBuf::as_path))
     }
 
@@ -113,11 +118,13 @@ pub(super) fn authn(
 ) -> AuthnPlan {
     let config::Clients {
         client_ca_file,
+        crl_file,
         front_proxy,
         token_review,
         service_accounts,
         oidc,
         anonymous,
+        reauthorize,
     } = clients;
     let tokens = token_review.as_ref().map(token_reviews);
     let accounts = service_accounts.as_ref().map(|it| service_accounts_of(it));
@@ -134,6 +141,7 @@ pub(super) fn authn(
     });
     AuthnPlan {
         client_ca_file: client_ca_file.as_ref().map(material),
+        crl_file: crl_file.as_ref().map(material),
         front_proxies,
         tokens,
         issuers: accounts
@@ -143,6 +151,18 @@ pub(super) fn authn(
         // A caller's own token carries the caller's own `--as`: the apiserver judges it.
         judges_impersonation: identity != IdentityMode::PassThrough,
         anonymous: *anonymous,
+        rights: reauthorize.as_ref().map(rights),
+    }
+}
+
+fn rights(written: &config::Reauthorize) -> RightsOptions {
+    let config::Reauthorize {
+        max_per_second,
+        except_groups,
+    } = written;
+    RightsOptions {
+        per_second: max_per_second.get(),
+        except_groups: except_groups.clone(),
     }
 }
 

@@ -1,0 +1,166 @@
+//! Whether a cluster still allows what a running stream was allowed when it began.
+//!
+//! A kube-apiserver authorises a watch or a session once, however long it lasts. Here the same
+//! attributes are put to it again, selectors included, by which it judges kubelets. Only a plain no
+//! counts: an outage, or an authorizer that failed, is no verdict.
+//!
+//! Bound: so many questions a second, in the order in which they came. It knows no streams.
+
+use std::num::NonZeroU32;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use http::HeaderMap;
+use serde_json::{Value, json};
+use tokio::sync::Mutex;
+use tokio::time::{Interval, MissedTickBehavior};
+
+use super::impersonate::{self, Target};
+use super::review::{self, Reviewer};
+use crate::identity::UserInfo;
+use crate::request::RequestInfo;
+
+/// How often a cluster is asked, and about whom.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RightsOptions {
+    /// Questions a second at most.
+    pub per_second: NonZeroU32,
+    /// Members of these are not asked about.
+    pub except_groups: Vec<String>,
+}
+
+/// See the module.
+pub struct Rights {
+    reviewer: Arc<dyn Reviewer>,
+    options: RightsOptions,
+    /// Held while a turn is waited for: the lock is fair, and who leaves its line takes no turn.
+    turns: Mutex<Option<Interval>>,
+    /// The last question had no answer, and that was said.
+    is_out: AtomicBool,
+}
+
+impl Rights {
+    /// Judges by asking `reviewer`.
+    #[must_use]
+    pub fn new(reviewer: Arc<dyn Reviewer>, options: RightsOptions) -> Self {
+        Rights {
+            reviewer,
+            options,
+            turns: Mutex::default(),
+            is_out: AtomicBool::new(false),
+        }
+    }
+
+    /// Whether the cluster says that this request of `user`'s is not allowed; waits for its turn.
+    pub async fn are_withdrawn(
+        &self,
+        user: &UserInfo,
+        headers: &HeaderMap,
+        info: &RequestInfo,
+    ) -> bool {
+        // Where `--as` passes through, `user` is not whom the cluster has judged.
+        let Ok(target) = impersonate::read(headers) else {
+            return false;
+        };
+        let acting = target.map(Target::into_user);
+        let user = acting.as_ref().unwrap_or(user);
+        let is_excepted = |group| self.options.except_groups.contains(group);
+        if !info.is_resource() || user.groups.iter().any(is_excepted) {
+            return false;
+        }
+        self.turn().await;
+        let answer = review::access(self.reviewer.as_ref(), user, attributes(info)).await;
+        let was_out = self.is_out.swap(answer.is_err(), Ordering::Relaxed);
+        if let (Err(outage), false) = (&answer, was_out) {
+            tracing::warn!(%outage, "streams cannot be authorised again, and go on");
+        }
+        answer.is_ok_and(|status| is_no(&status))
+    }
+
+    async fn turn(&self) {
+        let mut turns = self.turns.lock().await;
+        let ticks = turns.get_or_insert_with(|| {
+            let every = Duration::from_secs(1) / self.options.per_second.get();
+            let mut ticks = tokio::time::interval(every.max(Duration::from_nanos(1)));
+            ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            ticks
+        });
+        ticks.tick().await;
+    }
+}
+
+fn attributes(info: &RequestInfo) -> Value {
+    let selector = |raw: &str| (!raw.is_empty()).then(|| json!({ "rawSelector": raw }));
+    json!({
+        "verb": info.verb_name(),
+        "group": info.group(),
+        "version": info.version(),
+        "resource": info.resource(),
+        "subresource": info.subresource(),
+        "namespace": info.namespace(),
+        "name": info.name(),
+        "fieldSelector": selector(info.field_selector()),
+        "labelSelector": selector(info.label_selector()),
+    })
+}
+
+fn is_no(status: &Value) -> bool {
+    let has_failed = status
+        .get("evaluationError")
+        .is_some_and(|error| error != "");
+    status.get("allowed") == Some(&Value::Bool(false)) && !has_failed
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use futures_util::future::join_all;
+    use http::Method;
+    use tokio::time::Instant;
+
+    use super::*;
+    use crate::authn::ReviewFuture;
+
+    struct Says(Value);
+
+    impl Reviewer for Says {
+        fn post(&self, _path: &'static str, _review: Bytes) -> ReviewFuture<'_> {
+            Box::pin(async { Ok(json!({"status": self.0}).to_string().into()) })
+        }
+    }
+
+    fn rights(status: Value, except: &str) -> Rights {
+        let options = RightsOptions {
+            per_second: NonZeroU32::new(10).unwrap(),
+            except_groups: vec![except.to_owned()],
+        };
+        Rights::new(Arc::new(Says(status)), options)
+    }
+
+    async fn ends(rights: &Rights) -> bool {
+        let (uri, headers) = ("/api/v1/pods?watch=1".parse().unwrap(), HeaderMap::new());
+        let info = RequestInfo::parse(&Method::GET, &uri, &headers).unwrap();
+        rights
+            .are_withdrawn(&UserInfo::anonymous(), &headers, &info)
+            .await
+    }
+
+    #[tokio::test]
+    async fn only_a_plain_no_ends_a_stream() {
+        let no = json!({"allowed": false});
+        assert!(ends(&rights(no.clone(), "others")).await);
+        assert!(!ends(&rights(no, "system:unauthenticated")).await);
+        let failed = json!({"allowed": false, "evaluationError": "a webhook is out"});
+        for status in [json!({"allowed": true}), failed, Value::Null] {
+            assert!(!ends(&rights(status.clone(), "others")).await, "{status}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn many_streams_take_turns() {
+        let (rights, began) = (rights(json!({"allowed": true}), "others"), Instant::now());
+        join_all((0..51).map(|_| ends(&rights))).await;
+        assert_eq!(began.elapsed().as_secs(), 5);
+    }
+}
