@@ -391,6 +391,51 @@ fn nothing_of_one_machine_is_in_the_tree() {
     report("no path of one machine is written down", &faults);
 }
 
+/// A line of this format for each crate that is built.
+fn built(format: &str) -> String {
+    let output = std::process::Command::new(env!("CARGO"))
+        .args([
+            "tree",
+            "--workspace",
+            "--locked",
+            "--offline",
+            "--prefix",
+            "none",
+            "-e",
+            "normal,build,dev",
+            "--format",
+            format,
+        ])
+        .current_dir(root())
+        .output()
+        .unwrap();
+    assert!(
+        output.status.success(),
+        "{}",
+        String::from_utf8_lossy(&output.stderr)
+    );
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+#[test]
+fn dependencies_are_released_and_freely_licensed() {
+    const WORDS: &str = "AND OR WITH Apache-2.0 BSD-2-Clause BSD-3-Clause BSL-1.0 CC0-1.0 ISC \
+                         LLVM-exception MIT MIT-0 Unicode-3.0 Unlicense Zlib";
+    let mut faults = Vec::new();
+    let tree = built("{l}|{p}");
+    assert!(tree.contains("|rustls "), "{tree}");
+    for (licence, name) in tree.lines().filter_map(|line| line.split_once('|')) {
+        let is_known = |word: &str| word.is_empty() || WORDS.split(' ').any(|it| it == word);
+        if licence.is_empty() || !licence.split([' ', '/', '(', ')']).all(is_known) {
+            faults.push(format!("{name} is under `{licence}`"));
+        }
+    }
+    let lock = fs::read_to_string(root().join("Cargo.lock")).unwrap();
+    let of_git = lock.lines().filter(|it| it.starts_with("source = \"git"));
+    faults.extend(of_git.map(str::to_owned));
+    report("a dependency is a release, under a listed licence", &faults);
+}
+
 #[test]
 fn dependencies_are_single_and_of_one_provider() {
     let lock = fs::read_to_string(root().join("Cargo.lock")).unwrap();
@@ -415,26 +460,7 @@ fn dependencies_are_single_and_of_one_provider() {
         assert_eq!(versions(name), 0, "{name} must not be there");
     }
     // A lockfile keeps optional dependencies too: what is built is what counts.
-    let output = std::process::Command::new(env!("CARGO"))
-        .args([
-            "tree",
-            "--workspace",
-            "--locked",
-            "--offline",
-            "--prefix",
-            "none",
-            "-e",
-            "all",
-        ])
-        .current_dir(root())
-        .output()
-        .unwrap();
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
-    let tree = String::from_utf8_lossy(&output.stdout).into_owned();
+    let tree = built("{p}");
     assert!(
         tree.lines().any(|l| l.starts_with("aws-lc-rs ")),
         "aws-lc-rs is not built"

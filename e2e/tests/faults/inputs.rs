@@ -177,3 +177,14 @@ async fn threat_23_denial_by_config() {
     // A second on an idle machine in a debug build.
     assert!(began.elapsed() < Duration::from_secs(10), "in good time");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn threat_18_no_core_is_dumped() {
+    let mut front = Front::of(1).await;
+    front.gateway.start_after("ulimit -S -c $(ulimit -H -c)");
+    front.gateway.ready().await;
+    let id = front.gateway.process().unwrap().id();
+    let limits = std::fs::read_to_string(format!("/proc/{id}/limits")).unwrap();
+    let (_, core) = limits.split_once("Max core file size").unwrap();
+    assert_eq!(core.split_whitespace().next(), Some("0"));
+}

@@ -37,7 +37,8 @@ fn check(args: &CheckArgs) -> Result<String, String> {
         return Err(out);
     }
     let notes: String = control::expired(process, clock::wall())
-        .iter()
+        .into_iter()
+        .chain(control::looping(process, rules))
         .map(|note| format!("note: {note}\n"))
         .collect();
     Ok(format!(
@@ -135,5 +136,13 @@ rulesDir: rules
             said.contains("gateway.yaml: ok\n1 cluster, 0 rules"),
             "{said}"
         );
+
+        fs::write(
+            at("gateway.yaml"),
+            process.replace("127.0.0.1:0", "10.0.0.1:6443"),
+        )
+        .unwrap();
+        let said = check(&args).unwrap();
+        assert!(said.contains("is this gateway itself"), "{said}");
     }
 }

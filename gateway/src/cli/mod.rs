@@ -16,6 +16,7 @@ pub mod rules;
 use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::bootstrap::{BootstrapError, Ended};
 
@@ -58,6 +59,7 @@ enum Command {
 /// Reads the command line and does what it says.
 #[must_use]
 pub fn main() -> ExitCode {
+    forgo_core_dumps();
     match Cli::parse().command {
         Command::Run(args) => run::run(args),
         Command::Check(args) => check::run(&args),
@@ -67,6 +69,18 @@ pub fn main() -> ExitCode {
         Command::Metastore(command) => metastore::run(command),
         Command::Version => version::run(),
         Command::Completion(args) => completion::run(&args),
+    }
+}
+
+/// A dump would hold keys, tokens and Secrets. The soft limit only, so that `prlimit` can raise it
+/// for a process that is being debugged.
+fn forgo_core_dumps() {
+    let none = Rlimit {
+        current: Some(0),
+        ..getrlimit(Resource::Core)
+    };
+    if let Err(error) = setrlimit(Resource::Core, none) {
+        eprintln!("sluice: core dumps cannot be switched off: {error}");
     }
 }
 

@@ -13,6 +13,7 @@ mod content;
 mod expiry;
 mod issuer;
 mod kept;
+mod loops;
 mod lower;
 mod reviewer;
 mod state;
@@ -46,6 +47,7 @@ pub use self::clients::ClientsFault;
 pub use self::expiry::expired;
 pub use self::issuer::DiscoveryFault;
 pub use self::state::{ConfigFault, ConfigState, ConfigView};
+pub use loops::looping;
 pub(crate) use lower::lower_replicas;
 
 /// Requests to reload that wait at once; more are answered as soon as there is room.
@@ -169,7 +171,7 @@ impl Control {
         let mut assembler = Assembler::new(Arc::clone(live), local.cloned());
         let snapshot = assembler.assemble(1, &process, rules, &tls)?;
         kept::keep(&process, rules);
-        tell_differences(rules);
+        tell_oddities(&process, rules);
         let state = ConfigState::default();
         state.applied(1, in_force.short(), clock::wall());
         Ok(Control {
@@ -292,7 +294,7 @@ impl Control {
             .map_err(|error| error.to_string())?;
         self.published.store(Arc::new(snapshot));
         kept::keep(&self.process, &rules);
-        tell_differences(&rules);
+        tell_oddities(&self.process, &rules);
         self.generation = generation;
         if let (Some(source), Some(spec)) = (&self.admin_tls, admin) {
             source.replace(&spec).map_err(|e| format!("admin {e}"))?;
@@ -357,8 +359,11 @@ fn files_of(process: &GatewayConfig, rules: &RuleSet) -> Vec<PathBuf> {
     files
 }
 
-/// That something is not as it was in the peer's form it is written in.
-fn tell_differences(rules: &RuleSet) {
+/// What is in force and may not be what was meant.
+fn tell_oddities(process: &GatewayConfig, rules: &RuleSet) {
+    for sentence in looping(process, rules) {
+        tracing::warn!("{sentence}");
+    }
     let differences = rules.differences.len();
     if differences > 0 {
         tracing::info!(

@@ -259,7 +259,10 @@ const TABLE: &[Row] = &[
     (
         18,
         "a token is in no log at any level, in no metric, no audit event and no answer",
-        &[(THREATS, "tokens_are_in_no_output")],
+        &[
+            (THREATS, "tokens_are_in_no_output"),
+            (INPUTS, "threat_18_no_core_is_dumped"),
+        ],
     ),
     (
         19,
@@ -335,6 +338,7 @@ const TABLE: &[Row] = &[
         "one provider of cryptography, no dependency twice, none from elsewhere, no unsafe code",
         &[
             (TIDY, "dependencies_are_single_and_of_one_provider"),
+            (TIDY, "dependencies_are_released_and_freely_licensed"),
             (
                 TIDY,
                 "manifests_take_dependencies_and_lints_from_the_workspace",
