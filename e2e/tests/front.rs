@@ -107,7 +107,7 @@ async fn real_apiservers_behind_one_front() {
     stack.start().await;
     grant_dev(&stack).await;
 
-    certificates_and_tokens_name_their_users(&stack).await;
+    a29_certificates_and_tokens_name_their_users(&stack).await;
     a_bad_credential_is_401_and_none_is_401(&stack).await;
     a_strangers_certificate_does_not_fail_the_handshake(&stack).await;
     a_service_account_is_whom_the_apiserver_says(&stack).await;
@@ -223,7 +223,7 @@ async fn whoami(client: &Client) -> Value {
     answer.json()["status"]["userInfo"].clone()
 }
 
-async fn certificates_and_tokens_name_their_users(stack: &Stack) {
+async fn a29_certificates_and_tokens_name_their_users(stack: &Stack) {
     let admin = whoami(&stack.admin()).await;
     assert_eq!(admin["username"], "admin");
     assert!(

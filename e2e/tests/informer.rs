@@ -7,7 +7,12 @@ use std::time::{Duration, Instant};
 
 use serde_json::json;
 use sluice_e2e::dev::Dev;
+use sluice_e2e::etcd::Etcd;
+use sluice_e2e::kubectl::Credential;
+use sluice_e2e::lines::Lines;
 use sluice_e2e::parts::Parts;
+use sluice_e2e::process::eventually;
+use sluice_e2e::stack::{Stack, StackOptions, Store};
 use sluice_e2e::workload::{define_gadgets, ended_well, informer, make, written};
 
 /// How long anything that is waited for may take.
@@ -57,5 +62,56 @@ async fn informers_live_through_kills_and_hold_what_a_fresh_list_says() {
         );
         assert_eq!(asked.streamed > 0, space == "streamed", "{space}");
         assert!(asked.failures > 0, "no kill was felt");
+    }
+}
+
+/// No list is kept in front of a cluster, and none is needed: informers go on from where they were.
+#[tokio::test(flavor = "multi_thread")]
+async fn fault_19_informers_do_not_list_again_when_the_front_restarts() {
+    const INFORMERS: u64 = 3;
+    let Some(parts) = Parts::find(&["informer", "kube-apiserver", "kubectl", "etcd"]) else {
+        return;
+    };
+    let home = tempfile::tempdir().unwrap();
+    let etcd = Etcd::start(&parts, home.path()).await;
+    let options = StackOptions {
+        store: Store::Etcd(etcd.url.clone()),
+        apiservers: 1,
+        ..StackOptions::default()
+    };
+    let mut stack = Stack::new(&parts, home.path(), &options);
+    stack.start().await;
+    let admin = stack.admin();
+    define_gadgets(&admin).await;
+    // From its cache: a first list that failed would count as a second.
+    eventually("gadgets to be watched", LIMIT, || async {
+        let opened = Lines::open(&admin, "/apis/example.com/v1/gadgets?watch=1").await;
+        opened.map(drop).map_err(|e| e.to_string())
+    })
+    .await;
+    let config = stack
+        .kubectl(&parts, "admin", &Credential::Certificate(&stack.pki.admin))
+        .config;
+    for (space, is_killed) in [("drained", false), ("killed", true)] {
+        make(
+            &admin,
+            "/api/v1/namespaces",
+            &json!({"metadata": {"name": space}}),
+        )
+        .await;
+        let mut client = informer(&parts, home.path(), &config, space, "true", WRITES);
+        written(&client, 100).await;
+        if !is_killed {
+            stack.stop_gateway(LIMIT);
+        }
+        stack.kill_and_restart_gateway();
+        stack.gateway.ready().await;
+        let asked = ended_well(&mut client);
+        assert!(asked.watches >= INFORMERS, "{space}: not felt: {asked:?}");
+        assert_eq!(
+            asked.lists + asked.streamed,
+            INFORMERS,
+            "{space}: {asked:?}"
+        );
     }
 }

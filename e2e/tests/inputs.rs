@@ -565,7 +565,7 @@ async fn a_reload_with_a_fault_changes_nothing(site: &Site, admin: &Client) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn hosts_find_their_cluster_or_none() {
+async fn a21_hosts_find_their_cluster_or_none() {
     let site = Site::make();
     site.write("sluice.yaml", &site.front());
     let leaf = serving(&site);

@@ -221,7 +221,7 @@ impl Stage {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_request_is_a_span_with_its_parts_and_goes_on_upstream() {
+async fn a25_a_request_is_a_span_with_its_parts_and_goes_on_upstream() {
     let mut stage = stage().await;
     let user = stage.site.user();
     let connection = user.http2().await.unwrap();

@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn hosts_and_server_names_find_their_cluster_or_the_default() {
+    async fn a31_hosts_and_server_names_find_their_cluster_or_the_default() {
         let hosts = |list: &[&str]| list.iter().map(|h| (*h).to_owned()).collect::<Vec<_>>();
         let snapshot = RoutingSnapshot::new(
             1,

@@ -10,7 +10,7 @@ async fn config(admin: &Client) -> serde_json::Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn faulty_rules_at_a_start_give_way_to_those_last_in_force() {
+async fn a19_faulty_rules_at_a_start_give_way_to_those_last_in_force() {
     let behind = Behind::of("lastGoodFile: last-good.json\n").await;
     let site = &behind.site;
     let serves = || async {

@@ -54,7 +54,7 @@ async fn one_request_comes_through() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn ten_thousand_requests_of_one_connection_are_halved() {
+async fn a17_ten_thousand_requests_of_one_connection_are_halved() {
     let fakes = [
         Fake::start(Options::default(), fine()).await,
         Fake::start(Options::default(), fine()).await,

@@ -234,7 +234,7 @@ async fn goaways_are_noticed_by_nobody() {
 }
 
 #[tokio::test]
-async fn request_that_cannot_be_sent_goes_elsewhere() {
+async fn a07_request_that_cannot_be_sent_goes_elsewhere() {
     let fake = Fake::start(Options::default(), fine()).await;
     let rig = Rig::of([nowhere(), fake.url()]).await;
     let mut client = rig.http2().await;
@@ -417,7 +417,7 @@ async fn failing_endpoint_is_left_out_and_others_answer() {
 }
 
 #[tokio::test]
-async fn when_all_are_out_one_is_tried_anyway() {
+async fn a18_when_all_are_out_one_is_tried_anyway() {
     let is_sick = Arc::new(AtomicBool::new(true));
     let sick = Arc::clone(&is_sick);
     let flapping = script(move |exchange| {

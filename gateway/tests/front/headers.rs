@@ -103,7 +103,7 @@ fn attacked(path: &str) -> Request<Full<Bytes>> {
 }
 
 #[tokio::test]
-async fn client_copies_die_and_the_callers_identity_is_told() {
+async fn a03_client_copies_die_and_the_callers_identity_is_told() {
     let dir = tempfile::tempdir().unwrap();
     let (fake, heads) = recorder().await;
     let rows: [(IdentityMode, &[&str]); 2] = [
@@ -300,7 +300,7 @@ async fn nameless_user_is_never_sent_as_the_gateway_itself() {
 }
 
 #[tokio::test]
-async fn uri_reaches_the_upstream_byte_for_byte() {
+async fn a09_uri_reaches_the_upstream_byte_for_byte() {
     let (fake, heads) = recorder().await;
     let rig = Rig::of([fake.url()]).await;
     let mut client = rig.http2().await;
@@ -325,7 +325,7 @@ async fn uri_reaches_the_upstream_byte_for_byte() {
 }
 
 #[tokio::test]
-async fn answers_pass_with_warnings_and_trailers() {
+async fn a23_answers_pass_with_warnings_and_trailers() {
     let answering = script(|mut exchange| async move {
         let response = http::Response::builder()
             .header("audit-id", "from-upstream")

@@ -90,7 +90,7 @@ const TABLE: &[Row] = &[
         &[
             (
                 HEADERS,
-                "client_copies_die_and_the_callers_identity_is_told",
+                "a03_client_copies_die_and_the_callers_identity_is_told",
             ),
             (
                 HEADERS,
@@ -104,7 +104,7 @@ const TABLE: &[Row] = &[
         6,
         "each header of an impersonation is authorised; none can be read in two ways",
         &[
-            (IMPERSONATE, "each_impersonation_header_is_authorised"),
+            (IMPERSONATE, "a04_each_impersonation_header_is_authorised"),
             (
                 IMPERSONATE,
                 "headers_that_can_be_read_in_two_ways_are_400_and_nobody_is_asked",
@@ -160,7 +160,7 @@ const TABLE: &[Row] = &[
         "one reading of a path, a kube-apiserver's, and the bytes travel on as they came",
         &[
             (REQUEST, "paths_resolve_as_in_kube_apiserver"),
-            (HEADERS, "uri_reaches_the_upstream_byte_for_byte"),
+            (HEADERS, "a09_uri_reaches_the_upstream_byte_for_byte"),
         ],
     ),
     (
@@ -247,7 +247,7 @@ const TABLE: &[Row] = &[
             ),
             (
                 HOSTS,
-                "hosts_and_server_names_find_their_cluster_or_the_default",
+                "a31_hosts_and_server_names_find_their_cluster_or_the_default",
             ),
         ],
     ),

@@ -40,7 +40,7 @@ fn bare(builder: http::request::Builder) -> Request<Full<Bytes>> {
 }
 
 #[tokio::test]
-async fn spdy_and_websocket_echo() {
+async fn a27_spdy_and_websocket_echo() {
     let dir = tempfile::tempdir().unwrap();
     let token = dir.path().join("token");
     std::fs::write(&token, "own").unwrap();
