@@ -156,6 +156,12 @@ def gateway():
             middle = statistics.median(added)
             verdict = "ok" if middle <= most else "over"
             print(f"  {case:<22}{name} {middle:+.3f} ms ({added[0]:+.3f} to {added[-1]:+.3f})   at most +{most} ms: {verdict}")
+    if found := ratio("new connection", "nginx", "cpu_us"):
+        print("\nA connection (full TLS 1.3 handshake with a client certificate, HTTP/2, one request; one round):")
+        print(f"  CPU {found[0]:.2f}x of nginx's   at most 0.8x: {'ok' if found[0] <= 0.8 else 'over'}")
+        idle = {who: median(case, who, "idle_kib") for case, who in rows if case == "new connection"}
+        each = ", ".join(f"{who} {kib}" for who, kib in idle.items())
+        print(f"  KiB at rest: {each}   at most 16: {'ok' if idle['sluice'] <= 16 else 'over'}")
 
 
 table()

@@ -75,6 +75,7 @@ bench_gateway() {
     need nginx h2load ss taskset python3 openssl gcc || return 0
     local load="python3 $HERE/gateway-load/gwload.py" base=28030 front=28060 dir=$OUT/gw
     gateway_fronts
+    ulimit -Sn "$(ulimit -Hn)"
     local -A ports=([direct]=$base [haproxy]=$((base + 2)) [nginx]=$((base + 3)) [envoy]=$((base + 6)) [sluice]=$front)
     $load gen "$dir" --port-base $base >&2
     # From the start: its worker is another process, which a later taskset of its PID would not reach.
@@ -127,6 +128,12 @@ YAML
         say "$who: $told"
     done
     local path=/api/v1/namespaces/default/configmaps/cm-0001
+    # Once, and first: memory that a load has left would be used again unseen.
+    for who in "${FRONTS[@]}" sluice; do
+        say "gateway, new connections, $who"
+        taskset -c 1 $load connect "$dir" --to "127.0.0.1:${ports[$who]}" --path $path \
+            --pid "$(cat "$dir/run/$who.pid")" --pin-server 0 --label "$who" | tee -a "$ROWS"
+    done
     for round in $(seq "$ROUNDS"); do
         for who in direct "${FRONTS[@]}" sluice; do
             say "round $round of $ROUNDS: gateway, $who"
