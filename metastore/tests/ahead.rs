@@ -9,6 +9,7 @@ use std::sync::mpsc::channel;
 use bytes::Bytes;
 use sluice_metastore::engine::embedded::faulty::{FaultyDisk, On, Survival};
 use sluice_metastore::engine::embedded::{Embedded, EmbeddedOptions};
+use sluice_metastore::engine::memory::Gate;
 use sluice_metastore::engine::{AppendOutcome, Batch, Engine, Epoch, Recovered};
 use sluice_metastore::events::Watch;
 use sluice_metastore::read::{At, Range};
@@ -303,6 +304,46 @@ fn the_lock_comes_before_the_rest() {
         reader.recover_rest(epoch, &mut |_, _| Ok(())).is_err(),
         "once"
     );
+}
+
+#[test]
+fn another_checkpoint_of_the_same_revision_is_read_anew() {
+    let disk = FaultyDisk::new();
+    let mut writer = Writer::over(&disk, 0);
+    writer.append(3);
+    writer.checkpoint();
+    let reader = open(&disk, 0);
+    let mut heard = Heard::default();
+    assert!(heard.ahead(&reader));
+    let (at, mut less) = (Revision::new(writer.last), std::iter::once(payload(1)));
+    writer
+        .engine
+        .checkpoint(writer.epoch, at, &mut less)
+        .unwrap();
+    drop(writer);
+    let epoch = reader.acquire("reader").unwrap();
+    assert!(!heard.rest(&reader, epoch));
+    assert_eq!(Heard::whole(&reader, epoch).chunks, [payload(1)]);
+}
+
+/// The next holder would take the half-made file for its own, and have zeros written over its log.
+#[test]
+fn the_lock_is_kept_while_a_spare_is_being_made() {
+    let (disk, gate) = (FaultyDisk::new(), Gate::new());
+    disk.hold(On::Sync, "spare.tmp", &gate);
+    let writer = Writer::over(&disk, 1);
+    gate.wait_reached();
+    let (closed, closing) = channel();
+    std::thread::spawn(move || {
+        writer.engine.close();
+        closed.send(())
+    });
+    let early = closing.recv_timeout(std::time::Duration::from_millis(200));
+    let was_free = open(&disk, 0).acquire("reader").is_ok();
+    gate.release();
+    assert!(early.is_err() && !was_free);
+    closing.recv().unwrap();
+    open(&disk, 0).acquire("reader").unwrap();
 }
 
 fn options(memory_limit_bytes: Option<usize>) -> StoreOptions {

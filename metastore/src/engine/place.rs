@@ -16,7 +16,7 @@ use crate::Error;
 pub struct Source {
     /// For messages: the name that it had when it was opened.
     path: PathBuf,
-    file: Arc<dyn File>,
+    pub(super) file: Arc<dyn File>,
 }
 
 impl fmt::Debug for Source {

@@ -17,6 +17,7 @@ use crate::{Error, Revision};
 /// What was read.
 #[derive(Debug)]
 pub(super) struct Ahead {
+    base: Option<checkpoint::Header>,
     /// Revision and bytes of the checkpoint.
     checkpoint: Option<(Revision, u64)>,
     headers: Vec<segment::Header>,
@@ -36,6 +37,7 @@ pub(super) fn read(files: &dyn Files, sink: &mut Sink<'_>) -> Result<Ahead, Erro
     let mut replay = Replay::new(files, at, sink).ahead();
     replay.all(&headers)?;
     Ok(Ahead {
+        base,
         checkpoint,
         headers,
         progress: replay.progress(),
@@ -50,6 +52,7 @@ pub(super) fn go_on(
     sink: &mut Sink<'_>,
 ) -> Result<Option<Found>, Error> {
     let Ahead {
+        base: was,
         checkpoint,
         headers: were,
         progress,
@@ -58,7 +61,12 @@ pub(super) fn go_on(
     let (headers, stale) = recover::read_headers(files, &names)?;
     let at = checkpoint.map(|(at, _)| at);
     let base = newest(files, &names)?;
-    if base.map(|header| header.at) != at || !progress.is_beginning_of(files, &headers, &were)? {
+    // After a compaction one revision has another checkpoint, under the same name.
+    let is_as_long = checkpoint.is_none_or(|(at, bytes)| {
+        let file = files.open(&checkpoint::name(at));
+        file.and_then(|file| file.len()).is_ok_and(|it| it == bytes)
+    });
+    if base != was || !is_as_long || !progress.is_beginning_of(files, &headers, &were)? {
         return Ok(None);
     }
     recover::check_reach(files, &headers, base.as_ref(), None)?;

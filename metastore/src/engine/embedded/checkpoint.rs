@@ -273,12 +273,11 @@ fn check_name(name: &str, header: &Header) -> Result<(), ReadError> {
 /// Reads a checkpoint through, handing out each chunk and where it lies; answers header and bytes. Nothing may be
 /// made of the chunks before this has answered.
 pub(super) fn read(
-    files: &dyn Files,
+    file: &dyn File,
     name: &str,
     each: &mut dyn FnMut(Bytes, u64) -> Result<(), Error>,
 ) -> Result<(Header, u64), ReadError> {
-    let file = files.open(name)?;
-    let mut window = Window::new(&*file)?;
+    let mut window = Window::new(file)?;
     let begin = window.view(0, HEADER_BYTES)?.unwrap_or_default();
     let (header, seed) = Header::decode(begin)?;
     check_name(name, &header)?;

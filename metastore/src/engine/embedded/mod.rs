@@ -270,6 +270,8 @@ impl Embedded {
 
     /// Everything after the last append: the end of the log is marked, the lock let go.
     fn shut(&self) {
+        // First: the next holder makes its spares under the same names.
+        self.shared.spares.stop();
         let (sender, closed) = sync_channel(1);
         self.shared.queue.push(Request::Close(sender));
         if self.is_own_thread() {
@@ -446,7 +448,6 @@ impl Drop for Embedded {
     fn drop(&mut self) {
         self.shut();
         self.shared.queue.stop();
-        self.shared.spares.stop();
         let current = std::thread::current().id();
         for thread in self.threads.drain(..) {
             if thread.thread().id() != current {

@@ -81,7 +81,8 @@ pub(super) fn read_checkpoint(
         let source = Arc::clone(&source);
         sink(Recovered::Chunk(chunk), Some(Kept { source, offset }))
     };
-    let read = checkpoint::read(files, &name, chunk);
+    // By the same handle: another holder may put a new file under the name meanwhile.
+    let read = checkpoint::read(&*source.file, &name, chunk);
     let (_, bytes) = read.map_err(|error| unreadable(files, &name, error, ""))?;
     Ok((at, bytes))
 }
@@ -160,7 +161,9 @@ fn choose_base(
     let mut damage = None;
     while let Some(name) = candidates.pop() {
         let read = if log_is_whole || !candidates.is_empty() || damage.is_some() {
-            checkpoint::read(files, name, &mut |_, _| Ok(())).map(|(header, _)| header)
+            let file = files.open(name).map_err(checkpoint::ReadError::Io);
+            file.and_then(|file| checkpoint::read(&*file, name, &mut |_, _| Ok(())))
+                .map(|(header, _)| header)
         } else {
             checkpoint::peek(files, name)
         };

@@ -37,6 +37,8 @@ pub(super) fn is_leftover(name: &str) -> bool {
 pub(super) struct Spares {
     state: Mutex<State>,
     changed: Condvar,
+    /// Held by the thread while it touches files.
+    at_work: Mutex<()>,
     wanted: usize,
     segment_bytes: u64,
     /// Size of the reserve; zero for none.
@@ -59,6 +61,7 @@ impl Spares {
         Spares {
             state: Mutex::default(),
             changed: Condvar::new(),
+            at_work: Mutex::default(),
             wanted,
             segment_bytes,
             reserve_bytes,
@@ -128,16 +131,17 @@ impl Spares {
         std::mem::take(&mut self.state.lock().has_reserve)
     }
 
-    /// Ends the thread.
+    /// Ends the thread, and waits for a file that it is making: it touches none afterwards.
     pub(super) fn stop(&self) {
         self.state.lock().is_stopped = true;
         self.changed.notify_one();
+        drop(self.at_work.lock());
     }
 
     /// The thread: makes spares when asked, until stopped.
     pub(super) fn run(self: &Arc<Self>, files: &dyn Files) {
         loop {
-            {
+            let _at_work = {
                 let mut state = self.state.lock();
                 while !state.is_stopped && !state.is_asked {
                     if state.is_short {
@@ -150,7 +154,8 @@ impl Spares {
                     return;
                 }
                 state.is_asked = false;
-            }
+                self.at_work.lock()
+            };
             let is_kept = self.keep_reserve(files);
             let is_made = self.make_spares(files);
             if is_kept && is_made && self.has_room(files) {
