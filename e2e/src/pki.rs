@@ -35,12 +35,30 @@ impl Authority {
     /// When the files cannot be written.
     #[must_use]
     pub fn new(dir: &Path, name: &str) -> Self {
+        Authority::made(dir, name, None)
+    }
+
+    /// Makes an intermediate with this serial number.
+    ///
+    /// # Panics
+    /// When the files cannot be written.
+    #[must_use]
+    pub fn intermediate(&self, name: &str, serial: u64) -> Self {
+        Authority::made(&self.dir, name, Some((self, serial)))
+    }
+
+    fn made(dir: &Path, name: &str, below: Option<(&Authority, u64)>) -> Self {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let key = KeyPair::generate().expect("a key");
-        let issuer = CertifiedIssuer::self_signed(params, key).expect("a self-signed certificate");
+        params.serial_number = below.map(|(_, serial)| serial.into());
+        let issuer = match below {
+            Some((above, _)) => CertifiedIssuer::signed_by(params, key, &above.issuer),
+            None => CertifiedIssuer::self_signed(params, key),
+        };
+        let issuer = issuer.expect("a signed certificate");
         let ca = dir.join(format!("{name}.crt"));
         std::fs::write(&ca, issuer.pem()).expect("the directory is writable");
         Authority {

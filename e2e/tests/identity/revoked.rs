@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use serde_json::json;
 use sluice_e2e::lines::Lines;
 use sluice_e2e::parts::Parts;
+use sluice_e2e::pki::Authority;
 use sluice_e2e::process::eventually;
 use sluice_e2e::site::Site;
 use sluice_e2e::stack::{Stack, StackOptions};
@@ -16,6 +17,9 @@ use crate::stage::{PODS, Stage};
 async fn threat_16_a_revoked_certificate_is_401_on_its_open_connection() {
     let site = Site::make();
     site.write("users.crl", &site.users.revoke(&[]));
+    let team = site.users.intermediate("team", 8);
+    let bundle = [&site.users.ca, &team.ca].map(|it| std::fs::read_to_string(it).unwrap());
+    site.write("users.crt", &bundle.concat());
     let clients = "clients: { clientCAFile: ../users.crt, crlFile: ../users.crl }";
     let stage = Stage::open(site, clients).await;
     let site = &stage.site;
@@ -24,11 +28,17 @@ async fn threat_16_a_revoked_certificate_is_401_on_its_open_connection() {
         .issue_with("jane", &[], &[], |it| it.serial_number = Some(7.into()));
     let jane = site.client(Some(&leaf)).http2().await.unwrap();
     assert_eq!(jane.send("GET", PODS, "").await.unwrap().status, 200);
-    let (none, hers) = (site.users.revoke(&[]), site.users.revoke(&[7]));
+    let member = site.client(Some(&team.issue("member", &[], &[])));
+    assert_eq!(stage.ask(&member, &[]).await.0.status, 200);
+    let elsewhere = tempfile::tempdir().unwrap();
+    let namesake = Authority::new(elsewhere.path(), "users");
+    let (none, hers) = (site.users.revoke(&[]), site.users.revoke(&[7, 8]));
     // A faulty file changes nothing: she stays out.
     for (list, fault) in [
         (hers.clone(), None),
         (String::new(), Some("holds no list")),
+        (namesake.revoke(&[]), Some("has not signed")),
+        (site.own.revoke(&[]), Some("none of the client CAs")),
         (none + &hers, Some("two lists of CN=users")),
     ] {
         site.write("users.crl", &list);
@@ -38,6 +48,7 @@ async fn threat_16_a_revoked_certificate_is_401_on_its_open_connection() {
         assert_eq!(reload.status == 200, fault.is_none(), "{said}");
         assert!(fault.is_none_or(|it| said.contains(it)), "{said}");
         assert_eq!(jane.send("GET", PODS, "").await.unwrap().status, 401);
+        assert_eq!(stage.ask(&member, &[]).await.0.status, 401);
         assert_eq!(stage.ask(&site.user(), &[]).await.0.status, 200);
     }
 }

@@ -12,6 +12,7 @@ mod front_proxy;
 mod impersonate;
 pub mod jwt;
 mod review;
+mod revoked;
 mod rights;
 mod token;
 mod x509;

@@ -69,8 +69,17 @@ impl Rights {
         if !info.is_resource() || user.groups.iter().any(is_excepted) {
             return false;
         }
+        for verb in verbs(info) {
+            if self.is_refused(user, attributes(verb, info)).await {
+                return true;
+            }
+        }
+        false
+    }
+
+    async fn is_refused(&self, user: &UserInfo, what: Value) -> bool {
         self.turn().await;
-        let answer = review::access(self.reviewer.as_ref(), user, attributes(info)).await;
+        let answer = review::access(self.reviewer.as_ref(), user, what).await;
         let was_out = self.is_out.swap(answer.is_err(), Ordering::Relaxed);
         if let (Err(outage), false) = (&answer, was_out) {
             tracing::warn!(%outage, "streams cannot be authorised again, and go on");
@@ -90,10 +99,19 @@ impl Rights {
     }
 }
 
-fn attributes(info: &RequestInfo) -> Value {
+/// A session by WebSocket is a `get`, and since Kubernetes 1.35 needs `create` as well.
+fn verbs(info: &RequestInfo) -> impl Iterator<Item = &str> {
+    let is_session = matches!(
+        (info.verb_name(), info.group(), info.subresource()),
+        ("get", "", "exec" | "attach" | "portforward")
+    );
+    std::iter::once(info.verb_name()).chain(is_session.then_some("create"))
+}
+
+fn attributes(verb: &str, info: &RequestInfo) -> Value {
     let selector = |raw: &str| (!raw.is_empty()).then(|| json!({ "rawSelector": raw }));
     json!({
-        "verb": info.verb_name(),
+        "verb": verb,
         "group": info.group(),
         "version": info.version(),
         "resource": info.resource(),
@@ -154,6 +172,17 @@ mod tests {
         let failed = json!({"allowed": false, "evaluationError": "a webhook is out"});
         for status in [json!({"allowed": true}), failed, Value::Null] {
             assert!(!ends(&rights(status.clone(), "others")).await, "{status}");
+        }
+    }
+
+    #[test]
+    fn a_session_by_websocket_needs_create_too() {
+        for (part, expected) in [("exec", &["get", "create"][..]), ("log", &["get"])] {
+            let uri = format!("/api/v1/namespaces/n/pods/p/{part}")
+                .parse()
+                .unwrap();
+            let info = RequestInfo::parse(&Method::GET, &uri, &HeaderMap::new()).unwrap();
+            assert_eq!(verbs(&info).collect::<Vec<_>>(), expected);
         }
     }
 

@@ -4,7 +4,6 @@
 //! As in kube-apiserver: CN is the name, every O a group, an attribute of its own the UID
 //! (kubernetes-semantics 2.2). Nothing of the subject alternative names is read.
 
-use std::collections::HashSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,10 +14,11 @@ use rustls::RootCertStore;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
 use rustls_pki_types::pem::PemObject as _;
-use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, UnixTime};
+use rustls_pki_types::{CertificateDer, UnixTime};
 use sha2::{Digest as _, Sha256};
-use x509_parser::prelude::{CertificateRevocationList, FromDer as _, X509Certificate};
+use x509_parser::prelude::{FromDer as _, X509Certificate};
 
+use super::revoked;
 use crate::context::KnownCaller;
 use crate::identity::{AUTHENTICATED, UserInfo};
 use crate::material::Material;
@@ -45,7 +45,7 @@ pub enum ClientAuthorityError {
     },
     /// The file of revocation lists cannot be used.
     #[error(
-        "cannot use {path}: {reason}; give revocation lists of version 2 in PEM, one an issuer"
+        "cannot use {path}: {reason}; give each client CA's own revocation list, version 2, PEM"
     )]
     Revocations {
         /// The file.
@@ -105,7 +105,8 @@ impl ClientAuthority {
         for cert in CertificateDer::pem_slice_iter(&pem) {
             roots.push(cert.map_err(|e| fault(e.to_string()))?);
         }
-        let revoked = lists.map(read_lists).transpose().map_err(of_lists)?;
+        let revoked = lists.map(|lists| revoked::read(lists, &mut roots));
+        let revoked = revoked.transpose().map_err(of_lists)?;
         let mut store = RootCertStore::empty();
         for root in &roots {
             store.add(root.clone()).map_err(|e| fault(e.to_string()))?;
@@ -182,25 +183,6 @@ impl ClientAuthority {
         let until = Duration::from_secs(u64::try_from(until).unwrap_or(0));
         Ok((read_subject(&parsed, leaf)?, until))
     }
-}
-
-/// At least one, since an emptied file must not let the revoked in again; and one an issuer, since
-/// only the first would be looked at.
-fn read_lists(from: &Material) -> Result<Vec<CertificateRevocationListDer<'static>>, String> {
-    let pem = from.read().map_err(|e| e.to_string())?;
-    let (mut lists, mut issuers) = (Vec::new(), HashSet::new());
-    for list in CertificateRevocationListDer::pem_slice_iter(&pem) {
-        let list = list.map_err(|e| e.to_string())?;
-        let (_, parsed) = CertificateRevocationList::from_der(&list).map_err(|e| e.to_string())?;
-        if !issuers.insert(parsed.issuer().to_string()) {
-            return Err(format!("it holds two lists of {}", parsed.issuer()));
-        }
-        lists.push(list);
-    }
-    if lists.is_empty() {
-        return Err("it holds no list".to_owned());
-    }
-    Ok(lists)
 }
 
 fn read_subject(

@@ -1,7 +1,8 @@
-//! Targets of the subresource `proxy` that would turn an apiserver on its own machine, its link or
-//! its cloud's metadata service (CVE-2022-3294).
+//! Targets of the subresource `proxy` that are named as an apiserver's own machine, its link or its
+//! cloud's metadata service.
 //!
-//! Judged by the name alone: nothing is resolved, and no object is known here.
+//! Judged by the name alone, for no object is known here. An object of another name with such an
+//! address in its status passes: that is the apiserver's to refuse, or a rule's on `*/proxy`.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 

@@ -225,7 +225,7 @@ impl Gateway {
                 source: client.ip(),
                 headers: request.headers().clone(),
                 info: info.clone(),
-                user,
+                user: ArcSwap::new(user),
                 route: Arc::clone(&route.name),
                 names: trace.names(),
             };

@@ -34,8 +34,8 @@ pub(super) struct Caller {
     pub(super) source: IpAddr,
     pub(super) headers: HeaderMap,
     pub(super) info: RequestInfo,
-    /// Whom it was found to be.
-    pub(super) user: Arc<UserInfo>,
+    /// Whom it was found to be, the last time: a token keeps its name and may lose a group.
+    pub(super) user: ArcSwap<UserInfo>,
     pub(super) route: Arc<str>,
     pub(super) names: Names,
 }
@@ -62,7 +62,7 @@ impl Standing {
                 () = caller.until_forbidden(&snapshot, every) => {}
             }
             let (request, trace_id) = (caller.names.id, caller.names.trace_id());
-            let user = &caller.user.name;
+            let user = &caller.user.load().name;
             tracing::debug!(%request, trace_id, user, "ends a request that does not hold any more");
             tether.disown();
         });
@@ -94,7 +94,8 @@ impl Caller {
             tokio::time::sleep(every).await;
             let route = self.route(snapshot);
             if let Some(rights) = route.and_then(|route| route.authenticator.rights())
-                && Box::pin(rights.are_withdrawn(&self.user, &self.headers, &self.info)).await
+                && Box::pin(rights.are_withdrawn(&self.user.load_full(), &self.headers, &self.info))
+                    .await
             {
                 return;
             }
@@ -117,9 +118,10 @@ impl Caller {
                 );
             }
         };
-        if verdict.user.name != self.user.name {
+        if verdict.user.name != self.user.load().name {
             return false;
         }
+        self.user.store(Arc::clone(&verdict.user));
         let Target::Api(api) = &route.target else {
             return true;
         };

@@ -2,7 +2,7 @@
 //! authorities that change while streams run, and streams that end with their caller's credential.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,8 +11,8 @@ use http_body_util::BodyExt as _;
 use rustls::HandshakeKind;
 use serde_json::json;
 use sluice_gateway::authn::{
-    AuthenticatorOptions, ClientAuthority, ReviewFuture, Reviewer, ReviewerOutage, TokenReviews,
-    TokenReviewsOptions,
+    AuthenticatorOptions, ClientAuthority, ReviewFuture, Reviewer, ReviewerOutage, Rights,
+    RightsOptions, TokenReviews, TokenReviewsOptions,
 };
 use sluice_gateway::upstream::{Cluster, ClusterSpec};
 use tokio::sync::{Notify, Semaphore};
@@ -246,14 +246,7 @@ async fn a_stream_ends_with_its_callers_token_and_not_with_an_outage() {
         ..AuthenticatorOptions::default()
     };
     let whole = Whole::rejudging(cluster, options).await;
-    let mut bot = whole.rig.http2().await;
-    let mut request = get("/api/v1/pods?watch=true");
-    let headers = request.headers_mut();
-    headers.insert("authorization", "Bearer token".parse().unwrap());
-    let watch = bot.send(request).await.unwrap();
-    assert_eq!(watch.status(), StatusCode::OK);
-    let mut watch = watch.into_body();
-    assert!(next(&mut watch).await.is_some());
+    let (_bot, mut watch) = bots_watch(&whole).await;
 
     until(|| reviewer.asked.load(Ordering::Relaxed) >= 4).await;
     reviewer.says.store(OUT, Ordering::Relaxed);
@@ -283,4 +276,64 @@ async fn a_stream_ends_with_the_authority_of_its_callers_certificate() {
     assert!(next(&mut watch).await.is_some());
     whole.admit(options(&new));
     assert_eq!(next(&mut watch).await, None, "whole, between two events");
+}
+
+/// A watch by token, behind its first event.
+async fn bots_watch(whole: &Whole) -> (Client, hyper::body::Incoming) {
+    let mut bot = whole.rig.http2().await;
+    let mut request = get("/api/v1/pods?watch=true");
+    let headers = request.headers_mut();
+    headers.insert("authorization", "Bearer token".parse().unwrap());
+    let watch = bot.send(request).await.unwrap();
+    assert_eq!(watch.status(), StatusCode::OK);
+    let mut watch = watch.into_body();
+    assert!(next(&mut watch).await.is_some());
+    (bot, watch)
+}
+
+/// Allows admins everything, and says of every token that it is one's until that is over.
+#[derive(Default)]
+struct Admins {
+    is_over: AtomicBool,
+    allowed: AtomicUsize,
+}
+
+impl Reviewer for Admins {
+    fn post(&self, path: &'static str, review: Bytes) -> ReviewFuture<'_> {
+        let status = if path.ends_with("tokenreviews") {
+            let is_over = self.is_over.load(Ordering::Relaxed);
+            let group = if is_over { "others" } else { "admins" };
+            json!({"authenticated": true, "user": {"username": "bot", "groups": [group]}})
+        } else {
+            let is_admin = String::from_utf8_lossy(&review).contains("admins");
+            self.allowed.fetch_add(is_admin.into(), Ordering::Relaxed);
+            json!({ "allowed": is_admin })
+        };
+        Box::pin(async move { Ok(json!({ "status": status }).to_string().into()) })
+    }
+}
+
+#[tokio::test]
+async fn a_stream_ends_when_its_caller_leaves_the_group_that_allowed_it() {
+    let admins = Arc::new(Admins::default());
+    let fake = Fake::start(Options::default(), on_demand(&Arc::new(Semaphore::new(0)))).await;
+    let cluster = Cluster::spawn(ClusterSpec::new("test", [fake.url()])).unwrap();
+    let tokens = TokenReviewsOptions {
+        accepted_for: Duration::from_millis(10),
+        ..TokenReviewsOptions::default()
+    };
+    let rights = RightsOptions {
+        per_second: tokens.per_second,
+        except_groups: Vec::new(),
+    };
+    let options = AuthenticatorOptions {
+        tokens: Some(Arc::new(TokenReviews::new(admins.clone(), tokens))),
+        rights: Some(Arc::new(Rights::new(admins.clone(), rights))),
+        ..AuthenticatorOptions::default()
+    };
+    let whole = Whole::rejudging(cluster, options).await;
+    let (_bot, mut watch) = bots_watch(&whole).await;
+    until(|| admins.allowed.load(Ordering::Relaxed) >= 3).await;
+    admins.is_over.store(true, Ordering::Relaxed);
+    assert_eq!(next(&mut watch).await, None);
 }
