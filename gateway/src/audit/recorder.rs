@@ -24,8 +24,9 @@ const EVENT_BYTES: usize = 512;
 /// than writing its line, and a process that is killed has lost no more than this.
 const GATHER: Duration = Duration::from_millis(100);
 
-/// Events for which it waits no longer: some 300 KiB, which a core's cache still has.
-const GATHERED_MAX: usize = 512;
+/// Events for which it waits no longer: where it shares a core with requests, they stand still
+/// while a batch is written, and 512 showed in their 99th percentile.
+const GATHERED_MAX: usize = 128;
 
 /// Where events go. Called from one thread only.
 pub trait Sink: Send {
