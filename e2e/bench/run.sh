@@ -4,6 +4,7 @@
 # usage: run.sh [store|lists|gateway]... default: all; the store takes about ten minutes
 #   ROUNDS=5 SECONDS_EACH=8 run.sh      more rounds, longer rows
 #   RATES=0,1000 run.sh gateway         requests a second, 0 for as fast as it goes
+#   PEERS=haproxy run.sh gateway        beside these alone
 #   SLUICE=/path/to/sluice run.sh       a binary built already
 #
 # Rules: peers and we take turns within a round; the server under test has core 0, load and origin
@@ -68,6 +69,7 @@ gateway_fronts() {
         FRONTS+=(envoy)
         say "envoy $("$ENVOY" --version | grep -o 'version: .*')"
     fi
+    [ -z "${PEERS:-}" ] || read -ra FRONTS <<<"$PEERS"
     say "$("$SLUICE" --version)"
 }
 

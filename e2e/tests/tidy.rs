@@ -224,6 +224,7 @@ fn gateway_modules_keep_their_ranks() {
         ("status.rs", leaf.clone()),
         ("material.rs", leaf.clone()),
         ("body.rs", leaf.clone()),
+        ("lanes.rs", leaf.clone()),
         ("etcd", leaf.clone()),
         ("http2", leaf),
         ("replicas", with(&["forward", "upstream", "api", "request"])),

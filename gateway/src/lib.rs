@@ -23,6 +23,7 @@ pub mod forward;
 pub mod forwarded;
 mod http2;
 pub mod identity;
+mod lanes;
 pub mod listener;
 pub mod material;
 pub mod memory;

@@ -32,6 +32,7 @@ mod files;
 mod frames;
 mod handover;
 mod inputs;
+mod lanes;
 mod lines;
 mod memory;
 mod priority;

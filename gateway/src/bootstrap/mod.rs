@@ -78,7 +78,7 @@ pub fn run(
     }
     // Before there are threads: the variables that say so are taken away.
     let offered = activation::take(&Role::of(&loaded.process))?;
-    let runtime = gateway_runtime()?;
+    let runtime = gateway_runtime(&loaded.process)?;
     let served = runtime.block_on(until_ended(config, loaded, (upgrade, offered), greeting));
     ending::shut_down(runtime, &served);
     served
@@ -134,8 +134,14 @@ async fn until_ended(
 
 /// The runtime of a gateway. With one core there is nobody to share work with: one thread that
 /// gives every task its turn gathers more requests for each write, and wakes nobody.
-fn gateway_runtime() -> Result<tokio::runtime::Runtime, BootstrapError> {
-    if std::thread::available_parallelism().is_ok_and(|cores| cores.get() > 1) {
+/// With more, requests that are only forwarded keep to lanes; the API of our own has long work to do
+/// for some, which others must be able to pass.
+fn gateway_runtime(config: &GatewayConfig) -> Result<tokio::runtime::Runtime, BootstrapError> {
+    let cores = std::thread::available_parallelism().map_or(1, usize::from);
+    if cores > 1 {
+        if config.api.is_none() {
+            crate::lanes::open(cores)?;
+        }
         return runtime();
     }
     Ok(tokio::runtime::Builder::new_current_thread()

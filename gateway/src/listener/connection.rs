@@ -76,21 +76,17 @@ impl Serving {
         }
     }
 
-    /// Serves one connection to its end. What its beginning takes is given back before it rests.
-    pub(super) async fn connection(&self, tcp: TcpStream, peer: SocketAddr, part: ConnectionDrain) {
-        let begun = Box::pin(self.begin(tcp, peer, part));
-        if let Some(served) = begun.await {
-            served.await;
-        }
-    }
-
     /// All up to HTTP, and the rest of the connection's life. `None` when it was none.
-    async fn begin(
+    pub(super) async fn begin(
         &self,
-        mut tcp: TcpStream,
+        tcp: std::net::TcpStream,
         peer: SocketAddr,
         part: ConnectionDrain,
     ) -> Option<Life<'_>> {
+        let taken = TcpStream::from_std(tcp);
+        let mut tcp = taken
+            .inspect_err(|error| tracing::warn!(%error, "cannot serve a connection"))
+            .ok()?;
         self.counters.accepted.fetch_add(1, Ordering::Relaxed);
         let accepted = clock::now();
         let deadline = tokio::time::Instant::now() + self.options.handshake_timeout;

@@ -19,14 +19,14 @@ mod tls;
 mod unjudged;
 
 use std::convert::Infallible;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, TcpStream};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use http::{Request, Response};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tower::util::BoxCloneSyncService;
 
@@ -35,6 +35,7 @@ pub use tls::{ClientCertificates, ServerIdentity, TlsError, TlsSource, TlsSpec};
 
 use crate::body::Body;
 use crate::drain::Drain;
+use crate::lanes;
 use crate::memory::{Level, Memory};
 use connection::Serving;
 
@@ -186,10 +187,14 @@ impl Listener {
             }
             let serving = Arc::clone(&serving);
             let part = drain.connection();
-            let tracker = part.tracker.clone();
-            tracker.spawn(async move {
-                let _place = place;
-                serving.connection(tcp, peer, part).await;
+            let tracked = part.tracker.token();
+            lanes::spawn(move || async move {
+                let _held = (place, tracked);
+                // Boxed: what a beginning takes is given back before the connection rests.
+                let begun = Box::pin(serving.begin(tcp, peer, part));
+                if let Some(life) = begun.await {
+                    life.await;
+                }
             });
         }
     }
@@ -203,7 +208,9 @@ async fn accept(
     places: &Arc<Semaphore>,
 ) -> Option<(TcpStream, SocketAddr, Place)> {
     let place = Arc::clone(places).acquire_owned().await.ok()?;
-    match socket.accept().await {
+    // Out of this runtime: it is served by its lane's.
+    let accepted = socket.accept().await;
+    match accepted.and_then(|(stream, peer)| Ok((stream.into_std()?, peer))) {
         Ok((stream, peer)) => Some((stream, peer, place)),
         Err(error) => {
             tracing::warn!(%error, "cannot accept a connection");

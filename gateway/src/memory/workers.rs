@@ -31,10 +31,14 @@ pub(crate) async fn give_back() {
     }
 }
 
-/// Has as many of the runtime's threads look through their pages as have nothing better to do.
+/// Has as many of the runtime's threads look through their pages as have nothing better to do,
+/// and every lane.
 pub fn stir(workers: &Handle) {
     for _ in 0..workers.metrics().num_workers() {
         workers.spawn(async { look_through() });
+    }
+    for lane in crate::lanes::all() {
+        lane.spawn(async { look_through() });
     }
 }
 

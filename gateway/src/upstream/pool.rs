@@ -5,6 +5,9 @@
 //! on few connections is deliberate: each further one costs batching. A connection leaves the
 //! list when its driver ends (closed, or GOAWAY) or its credentials have been replaced; streams
 //! on it run to their end. Bounds: [`CONNECTIONS_MAX`], and a wait as long as a connect may take.
+//!
+//! A request prefers the connections of its own lane. Where these have no room it takes another lane's
+//! at once, and has one opened for those after it: no lane waits, or fails, while another has room.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -19,6 +22,7 @@ use super::connect::{Address, ConnectError, Connector};
 use super::http2::{Ask, Http2, Http2Driver};
 use super::received::Received;
 use super::send::{SendBody, SendFailure, send};
+use crate::lanes::{self, Lane};
 
 /// Connections to one endpoint. kube-apiserver publishes 100 streams when left alone: 25,600
 /// streams are beyond what one apiserver serves.
@@ -52,11 +56,15 @@ struct Opening {
     /// How many attempts have failed, ever; a waiter gives up on a failure younger than itself.
     failures: u64,
     last_failure: Option<ConnectError>,
+    /// The failures at the last sweep: after another none is opened that nobody waits for.
+    failures_swept: u64,
 }
 
 /// One connection.
 struct Pooled {
     sender: Http2,
+    /// Where its driver runs.
+    lane: Lane,
     generation: u64,
     in_flight: AtomicUsize,
     streams_max: AtomicUsize,
@@ -78,6 +86,9 @@ impl Pool {
         connector: &Arc<Connector>,
     ) -> Result<Lease, ConnectError> {
         if let Some(lease) = self.inner.take(connector.generation) {
+            if lease.connection.lane != lanes::here() {
+                self.inner.open_for_lane(to, connector);
+            }
             return Ok(lease);
         }
         self.lease_slowly(to, connector).await
@@ -124,7 +135,8 @@ impl Pool {
     /// sweep, but for one.
     pub(crate) fn sweep(&self, generation: u64) {
         let inner = &self.inner;
-        let _guard = inner.opening.lock();
+        let mut opening = inner.opening.lock();
+        opening.failures_swept = opening.failures;
         let mut kept: Vec<Arc<Pooled>> = Vec::new();
         for connection in inner.connections.load().iter() {
             let is_used = connection.was_used.swap(false, Ordering::Relaxed)
@@ -150,7 +162,10 @@ impl Drop for Pool {
 impl Inner {
     fn take(&self, generation: u64) -> Option<Lease> {
         let connections = self.connections.load();
-        let found = connections.iter().find(|c| c.take(generation))?;
+        let here = lanes::here();
+        let own = connections.iter().filter(|c| c.lane == here);
+        let others = connections.iter().filter(|c| c.lane != here);
+        let found = own.chain(others).find(|c| c.take(generation))?;
         Some(Lease {
             connection: Arc::clone(found),
         })
@@ -178,16 +193,35 @@ impl Inner {
             return Err(ConnectError::Full(open));
         }
         while opening.under_way < wanted.min(CONNECTIONS_MAX - open) {
-            opening.under_way += 1;
-            let inner = Arc::clone(self);
-            let (to, connector) = (Arc::clone(to), Arc::clone(connector));
-            // A task of its own, so that the connection outlives whoever wanted it first.
-            tokio::spawn(async move {
-                let opened = connector.http2(&to).await;
-                inner.finish_opening(opened, connector.generation);
-            });
+            self.open(&mut opening, to, connector);
         }
         Ok(())
+    }
+
+    /// Starts a connect that nobody waits for, one at a time.
+    #[cold]
+    fn open_for_lane(self: &Arc<Self>, to: &Arc<Address>, connector: &Arc<Connector>) {
+        let mut opening = self.opening.lock();
+        let is_calm = opening.under_way == 0 && opening.failures == opening.failures_swept;
+        if is_calm && self.connections.load().len() < CONNECTIONS_MAX {
+            self.open(&mut opening, to, connector);
+        }
+    }
+
+    fn open(
+        self: &Arc<Self>,
+        opening: &mut Opening,
+        to: &Arc<Address>,
+        connector: &Arc<Connector>,
+    ) {
+        opening.under_way += 1;
+        let inner = Arc::clone(self);
+        let (to, connector) = (Arc::clone(to), Arc::clone(connector));
+        // A task of its own, so that the connection outlives whoever wanted it first.
+        tokio::spawn(async move {
+            let opened = connector.http2(&to).await;
+            inner.finish_opening(opened, connector.generation);
+        });
     }
 
     fn finish_opening(
@@ -202,6 +236,7 @@ impl Inner {
             Ok((sender, driver)) => {
                 let connection = Arc::new(Pooled {
                     sender,
+                    lane: lanes::here(),
                     generation,
                     in_flight: AtomicUsize::new(0),
                     streams_max: AtomicUsize::new(driver.streams_max()),
