@@ -146,7 +146,7 @@ fn decoding_faults_have_place_value_and_advice() {
         (
             cluster("hosts:", "host:"),
             &[
-                "r.yaml:5:3: unknown field `host` (did you mean `hosts`? known: hosts, default, serving, endpoints, discovery, subsets, balance, tls, credentials, identity, clients, health, ejection, breaker, timeouts, tunnels)",
+                "r.yaml:5:3: unknown field `host` (did you mean `hosts`? known: hosts, default, serving, endpoints, discovery, subsets, balance, tls, credentials, identity, clients, health, ejection, breaker, timeouts, tunnels, allowLocalProxy)",
             ][..],
         ),
         (
@@ -894,7 +894,7 @@ fn every_document_of_every_file_is_heard() {
         lines(&faults, dir.path()),
         [
             "a.yaml:7:11: host `x:1` must be a name without port",
-            "b.yml:5:3: unknown field `host` (did you mean `hosts`? known: hosts, default, serving, endpoints, discovery, subsets, balance, tls, credentials, identity, clients, health, ejection, breaker, timeouts, tunnels)",
+            "b.yml:5:3: unknown field `host` (did you mean `hosts`? known: hosts, default, serving, endpoints, discovery, subsets, balance, tls, credentials, identity, clients, health, ejection, breaker, timeouts, tunnels, allowLocalProxy)",
             "b.yml:18:13: rule `a` has no limit (give `rate`, `inFlight` or `longRunning`, or say `exempt: true` or `refuse`)"
         ]
     );
@@ -948,7 +948,7 @@ fn process_and_rules_are_checked_together() {
             "rulesDir: .\ndrain: 1s\n",
             "kind: x\n",
             &[
-                "conf/g.conf:7:1: unknown field `drain` (known: apiVersion, kind, listen, admin, metastore, api, rulesDir, lastGoodFile, zone, audit, memoryLimit, upgradeSocket, shutdownDelay, drainTimeout, log, tracing)",
+                "conf/g.conf:7:1: unknown field `drain` (known: apiVersion, kind, listen, admin, metastore, api, rulesDir, lastGoodFile, zone, audit, memoryLimit, upgradeSocket, shutdownDelay, drainTimeout, log, tracing, globalLimits)",
             ][..],
         ),
     ] {
