@@ -85,7 +85,7 @@ fn a_fault_in_a_file_is_named_with_its_place_and_what_to_write() {
         (
             "drainTimeout: 2s",
             "drainTimeout: 2",
-            "2\n",
+            "2\nlog",
             &["`2` is not a duration", "ms, s, m or h"],
         ),
         (

@@ -43,7 +43,7 @@ pub(crate) async fn silence_and_reloads_end_nothing(stage: &Stage) {
     let mut followed = Session::start(way.command(&["logs", "-f", "--tail=1", POD]));
     let last = followed.line().await;
 
-    reload(stage, &short.replace("2s", "1s")).await;
+    reload(stage, &short.replace("connect: 2s", "connect: 1s")).await;
     tokio::time::sleep(SILENCE / 2).await;
     reload(stage, &short).await;
     tokio::time::sleep(SILENCE).await;

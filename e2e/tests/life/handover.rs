@@ -126,16 +126,23 @@ async fn the_data_directory_changes_hands_and_no_request_fails() {
     let rest = rest_of(&mut watch).await;
     versions.extend(rest);
 
-    // One that gets the directory and cannot use it gives it back.
+    // One that cannot even look at its directory never asks for it; one that gets it and cannot use
+    // it gives it back.
     site.write("data-is-a-file", "");
-    let broken = format!("{text}upgradeSocket: upgrade.sock\n");
-    site.write(
-        "broken.yaml",
-        &broken.replace("dataDir: data", "dataDir: data-is-a-file"),
-    );
-    let mut broken = gateway.successor_with(&site.path("broken.yaml"));
-    assert_eq!(broken.wait_exit(LIMIT).code(), Some(1));
-    logged(gateway.process().unwrap(), "this one serves on").await;
+    std::fs::create_dir_all(site.path("no-lock/sluice.lock")).unwrap();
+    for (dir, said) in [
+        ("data-is-a-file", "went away before it was ready"),
+        ("no-lock", "this one serves on"),
+    ] {
+        let broken = text.replace("dataDir: data", &format!("dataDir: {dir}"));
+        site.write(
+            "broken.yaml",
+            &format!("{broken}upgradeSocket: upgrade.sock\n"),
+        );
+        let mut broken = gateway.successor_with(&site.path("broken.yaml"));
+        assert_eq!(broken.wait_exit(LIMIT).code(), Some(1));
+        logged(gateway.process().unwrap(), said).await;
+    }
     writes.more(20).await;
     reads.more(20).await;
 
