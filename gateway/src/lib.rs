@@ -12,6 +12,7 @@ pub mod authn;
 mod authorities;
 pub mod body;
 pub mod bootstrap;
+mod causes;
 pub mod cli;
 pub mod clock;
 pub mod context;

@@ -15,6 +15,8 @@ use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
+use crate::causes::causes;
+
 /// Until the answer must be there; the admin API answers from memory.
 const PATIENCE: Duration = Duration::from_secs(10);
 
@@ -157,7 +159,7 @@ impl AdminClient {
             .unwrap_or_else(|_| Err(format!("no answer within {patience} s").into()))
             .map_err(|fault| AdminClientError::Reach {
                 server: self.server.to_string(),
-                fault: chain(&*fault),
+                fault: causes(&*fault),
             })?;
         let value: Value = serde_json::from_slice(&body)
             .unwrap_or_else(|_| Value::from(String::from_utf8_lossy(&body).trim()));
@@ -201,20 +203,6 @@ impl AdminClient {
 }
 
 type Exchanged = Result<(StatusCode, Bytes), Box<dyn std::error::Error + Send + Sync>>;
-
-/// An error with its causes; hyper's own texts name none.
-fn chain(fault: &dyn std::error::Error) -> String {
-    let mut text = fault.to_string();
-    let mut next = fault.source();
-    while let Some(cause) = next {
-        let cause_text = cause.to_string();
-        if !text.contains(&cause_text) {
-            text = format!("{text}: {cause_text}");
-        }
-        next = cause.source();
-    }
-    text
-}
 
 fn client_config(
     authority: &Path,

@@ -11,6 +11,7 @@ use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint};
 
 use super::Address;
+use crate::causes::causes;
 
 /// A connection that takes longer is taken for none.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -56,18 +57,4 @@ async fn dial(
     let name = ServerName::try_from(host.to_owned()).map_err(std::io::Error::other)?;
     let stream = TlsConnector::from(tls).connect(name, stream).await?;
     Ok(TokioIo::new(Box::new(stream)))
-}
-
-/// An error with what lies beneath it, where the useful part is.
-fn causes(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(inner) = cause {
-        let more = inner.to_string();
-        if !text.contains(&more) {
-            text = format!("{text}: {more}");
-        }
-        cause = inner.source();
-    }
-    text
 }
