@@ -37,11 +37,30 @@ pub enum Body {
     Full(Bytes),
     /// Straight from a connection.
     Incoming(Incoming),
+    /// Fetched as the client has room for it.
+    Paced(Box<dyn Paced>),
     /// Anything else.
     Boxed(UnsyncBoxBody<Bytes, BodyError>),
     /// Another body, with somebody who is told how it went.
     Watched(Box<Watched<dyn Witness>>),
 }
+
+/// A body that fetches hardly more than its client has room for.
+pub trait Paced: HttpBody<Data = Bytes, Error = BodyError> + Send + Unpin {
+    /// There is room for so many bytes from here on.
+    fn offer(&mut self, room: u64);
+}
+
+impl std::fmt::Debug for dyn Paced {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Paced")
+    }
+}
+
+/// Among a response's extensions: its client may leave it unread as long as it likes, as one does
+/// who pages through a log.
+#[derive(Clone, Copy, Debug)]
+pub struct Endless;
 
 /// Is told how a body went, from its first byte to its end.
 pub trait Witness: Send {
@@ -122,6 +141,15 @@ impl Body {
         Body::Watched(Box::new(watched))
     }
 
+    /// Says how many bytes the client has room for, before a frame is asked for.
+    pub fn offer(&mut self, room: u64) {
+        match self {
+            Body::Paced(paced) => paced.offer(room),
+            Body::Watched(watched) => watched.inner.offer(room),
+            Body::Empty | Body::Full(_) | Body::Incoming(_) | Body::Boxed(_) => {}
+        }
+    }
+
     /// Reads all of it, up to `limit` bytes.
     ///
     /// # Errors
@@ -170,6 +198,12 @@ impl From<Incoming> for Body {
     }
 }
 
+/// hyper hands out parts of its buffer, and takes a new buffer while one is held: who keeps what came
+/// byte by byte would keep 8 KiB for each.
+fn own(part: Bytes) -> Bytes {
+    Bytes::copy_from_slice(&part)
+}
+
 impl HttpBody for Body {
     type Data = Bytes;
     type Error = BodyError;
@@ -188,7 +222,8 @@ impl HttpBody for Body {
             }
             Body::Incoming(incoming) => Pin::new(incoming)
                 .poll_frame(cx)
-                .map(|f| f.map(|r| r.map_err(BodyError::from))),
+                .map(|f| f.map(|r| Ok(r?.map_data(own)))),
+            Body::Paced(paced) => Pin::new(&mut **paced).poll_frame(cx),
             Body::Boxed(boxed) => Pin::new(boxed).poll_frame(cx),
             Body::Watched(watched) => watched.poll(cx),
         }
@@ -199,6 +234,7 @@ impl HttpBody for Body {
             Body::Empty => true,
             Body::Full(bytes) => bytes.is_empty(),
             Body::Incoming(incoming) => incoming.is_end_stream(),
+            Body::Paced(paced) => paced.is_end_stream(),
             Body::Boxed(boxed) => boxed.is_end_stream(),
             Body::Watched(watched) => watched.inner.is_end_stream(),
         }
@@ -209,6 +245,7 @@ impl HttpBody for Body {
             Body::Empty => SizeHint::with_exact(0),
             Body::Full(bytes) => SizeHint::with_exact(bytes.len() as u64),
             Body::Incoming(incoming) => incoming.size_hint(),
+            Body::Paced(paced) => paced.size_hint(),
             Body::Boxed(boxed) => boxed.size_hint(),
             Body::Watched(watched) => watched.inner.size_hint(),
         }

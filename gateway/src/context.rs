@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::num::NonZeroU128;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
@@ -39,6 +40,8 @@ pub struct Connection {
     pub known: ArcSwapOption<KnownCaller>,
     /// What was last found of it as a front proxy's.
     pub known_proxy: ArcSwapOption<KnownCaller>,
+    /// Bytes of an answer that the client had room for when it asked last; HTTP/1.1 sets no end.
+    pub room: AtomicU64,
 }
 
 /// The verdict on a connection's client certificate.
@@ -82,6 +85,7 @@ impl Connection {
             lines: ArcSwapOption::const_empty(),
             known: ArcSwapOption::const_empty(),
             known_proxy: ArcSwapOption::const_empty(),
+            room: AtomicU64::new(u64::MAX),
         }
     }
 }

@@ -25,6 +25,16 @@ pub(crate) fn tune(socket: &TcpStream, unacknowledged_max: Duration) {
     }
 }
 
+/// Has the close of a connection that is given up be a reset.
+///
+/// A client that writes behind an orderly close meets "broken pipe", for which client-go's informers
+/// list again; after "connection reset by peer" they go on (apimachinery's `IsProbableEOF`).
+pub(crate) fn reset_on_close(socket: &TcpStream) {
+    if let Err(error) = sockopt::set_socket_linger(socket, Some(Duration::ZERO)) {
+        tracing::debug!(%error, "socket option not set");
+    }
+}
+
 fn try_tune(socket: &TcpStream, unacknowledged_max: Duration) -> std::io::Result<()> {
     socket.set_nodelay(true)?;
     sockopt::set_socket_keepalive(socket, true)?;

@@ -3,8 +3,8 @@
 //! An apiserver that is killed has often sent a head whose content never comes. While nothing of
 //! the answer has reached the client, another endpoint can be asked; so a read's head waits for
 //! its first content, and a small answer for all of it. A client can do nothing with a head alone:
-//! nobody waits longer for a whole answer. Bounds: [`HELD_MAX`] bytes, [`FIRST_MAX`] for the
-//! first content and [`REST_MAX`] for what follows it; whatever is there then is passed on. An
+//! nobody waits longer for a whole answer. Bounds: [`HELD_MAX`] bytes or the client's room,
+//! [`FIRST_MAX`] for the first content and [`REST_MAX`] for what follows it; whatever is there then is passed on. An
 //! answer in one frame needs no allocation. It knows nothing of retries.
 
 use std::collections::VecDeque;
@@ -85,7 +85,8 @@ impl Opened {
     ) -> Poll<Result<(), ReceiveError>> {
         loop {
             let is_all = self.beginning.is_over || self.incoming.is_end_stream();
-            let is_full = self.beginning.bytes >= HELD_MAX;
+            let is_full = self.beginning.bytes >= HELD_MAX
+                || (self.beginning.bytes > 0 && !self.incoming.has_room());
             if is_all || is_full || self.is_whole() || is_enough(self) {
                 return Poll::Ready(Ok(()));
             }

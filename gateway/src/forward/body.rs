@@ -18,7 +18,8 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 use super::beginning::Opened;
 use super::framing::{Framer, Framing};
 use super::patience::Patience;
-use crate::body::{Body, BodyError};
+use super::youth::Youth;
+use crate::body::{Body, BodyError, Paced};
 use crate::clock;
 use crate::context::Names;
 use crate::upstream::{Estimates, Lease, Outcome, ReceiveError, Received, Seat, Ticket, View};
@@ -108,7 +109,7 @@ pub(super) fn plain(opened: Opened, mut hold: Hold, patience: Patience) -> Body 
     if plain.opened.is_spent() {
         return Body::Empty;
     }
-    Body::boxed(plain)
+    Body::Paced(Box::new(plain))
 }
 
 /// The body of a watch.
@@ -117,6 +118,7 @@ pub(super) fn watch(
     hold: Hold,
     headers: &HeaderMap,
     ending: CancellationToken,
+    youth: Youth,
 ) -> Body {
     Body::boxed(Events {
         incoming,
@@ -124,6 +126,7 @@ pub(super) fn watch(
         hold: Some(hold),
         framer: Framer::new(framing(headers)),
         trailers: None,
+        youth,
         ending: Some(Box::pin(ending.cancelled_owned())),
         is_ending: false,
         is_over: false,
@@ -215,6 +218,12 @@ impl HttpBody for Plain {
     }
 }
 
+impl Paced for Plain {
+    fn offer(&mut self, room: u64) {
+        self.opened.incoming.offer(room);
+    }
+}
+
 impl Plain {
     /// The upstream's part is reset with the hold's end.
     fn give_up(&mut self, why: &'static str) -> BodyError {
@@ -242,6 +251,7 @@ struct Events {
     seat: Arc<Seat>,
     hold: Option<Hold>,
     framer: Framer,
+    youth: Youth,
     trailers: Option<Frame<Bytes>>,
     ending: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
     is_ending: bool,
@@ -259,9 +269,11 @@ impl HttpBody for Events {
         let this = self.get_mut();
         loop {
             if let Some(data) = this.framer.pop() {
+                this.youth.observe(&data);
                 return Poll::Ready(Some(Ok(Frame::data(data))));
             }
             if this.is_over {
+                ready!(this.youth.poll_over(cx));
                 return Poll::Ready(this.trailers.take().map(Ok));
             }
             if this.poll_ending(cx) && !this.framer.is_torn() {
@@ -303,7 +315,7 @@ impl Events {
         if !self.is_ending && self.seat.poll_asked(cx).is_ready() {
             self.is_ending = true;
         }
-        self.is_ending
+        self.is_ending && self.youth.poll_over(cx).is_ready()
     }
 
     fn finish(&mut self) {

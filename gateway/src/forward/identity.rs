@@ -82,6 +82,7 @@ pub(super) fn lines(
     let address = address.map_err(|_| unspeakable("address"))?;
     lines.push((X_FORWARDED_FOR, address));
     lines.push((VIA, via().clone()));
+    lines.shrink_to_fit(); // they live as long as the connection
     Ok(HeaderLines {
         user: Arc::clone(user),
         client,

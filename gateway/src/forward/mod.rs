@@ -29,6 +29,7 @@ mod tenure;
 mod tunnel;
 mod upgrade;
 mod wire;
+mod youth;
 
 use std::hash::BuildHasher as _;
 use std::sync::Arc;
@@ -47,8 +48,8 @@ use crate::context::RequestContext;
 use crate::request::RequestInfo;
 use crate::status::Refusal;
 use crate::upstream::{
-    Ask, Cluster, IdentityMode, Kept, Lease, LoadClass, Outcome, Received, SendBody, SendFailure,
-    Ticket, Tried, View, Wish,
+    Appetite, Ask, Cluster, IdentityMode, Kept, Lease, LoadClass, Outcome, Received, SendBody,
+    SendFailure, Ticket, Tried, View, Wish,
 };
 use attempts::Stopwatch;
 use beginning::Opened;
@@ -56,6 +57,7 @@ use body::{Hold, Size};
 use doubt::Doubt;
 use failure::Failure;
 use patience::Patience;
+use youth::Youth;
 
 pub use attempts::{Attempt, Attempts, Fault};
 pub use shape::Shape;
@@ -157,6 +159,10 @@ async fn run(
     let (parts, body) = request.into_parts();
     let mut outgoing = Outgoing::new(cluster, &view, parts, body, shape)?;
     outgoing.watch = watch;
+    // Events are handed on whole, however little room there is.
+    if !shape.is_watch {
+        outgoing.room = ctx.connection.room.load(Ordering::Relaxed);
+    }
     cluster.budget.deposit();
     cluster.doubts.deposit();
     let wish = wish(cluster, &shape, subset, ctx);
@@ -197,6 +203,8 @@ struct Outgoing {
     /// Each attempt spells it out.
     headers: HeaderMap,
     content: Option<Kept>,
+    /// What its client has room for.
+    room: u64,
     tried: Tried,
     attempts: u32,
     replays: u32,
@@ -224,6 +232,7 @@ impl Outgoing {
             path: path.ok_or_else(failure::no_path)?,
             headers: parts.headers,
             content,
+            room: u64::MAX,
             tried: Tried::default(),
             attempts: 0,
             replays: 0,
@@ -302,6 +311,10 @@ impl Outgoing {
             path: &self.path,
             headers: &self.headers,
             length: None,
+            appetite: Appetite {
+                room: self.room,
+                is_long_running: self.shape.is_long_running,
+            },
         };
         let began = clock::now();
         let head_max = view.spec.timeouts.head;
@@ -338,7 +351,8 @@ impl Outgoing {
     /// What is asked for with GET and ends is waited for: see `beginning`.
     async fn open(&self, response: Response<Received>) -> Result<Response<Opened>, Failure> {
         let is_held = self.method == Method::GET && !self.shape.is_long_running;
-        let (parts, incoming) = response.into_parts();
+        let (parts, mut incoming) = response.into_parts();
+        incoming.offer(self.room);
         let opened = if is_held {
             Opened::held(incoming).await.map_err(Failure::Broken)?
         } else {
@@ -478,7 +492,8 @@ impl Outgoing {
         };
         let body = if self.shape.is_watch && parts.status == StatusCode::OK {
             let ending = ctx.ending();
-            body::watch(opened.incoming, hold, &parts.headers, ending)
+            let youth = Youth::begin(self.shape.is_streamed_list);
+            body::watch(opened.incoming, hold, &parts.headers, ending, youth)
         } else {
             let patience = if self.shape.is_long_running {
                 Patience::until(ctx.closing())

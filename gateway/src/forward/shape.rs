@@ -12,6 +12,8 @@ pub struct Shape {
     pub is_upgrade: bool,
     /// It asks for a stream of events.
     pub is_watch: bool,
+    /// These begin with all objects, and a bookmark behind them.
+    pub is_streamed_list: bool,
     /// No bound for its answer's head or length.
     pub is_long_running: bool,
     /// The apiserver itself answers it, but for what admission webhooks refuse.
@@ -44,6 +46,7 @@ impl Shape {
         Shape {
             is_upgrade: info.is_upgrade() && (has_tunnels || info.is_watch()),
             is_watch: info.is_watch(),
+            is_streamed_list: info.send_initial_events() == Some(true),
             is_long_running: info.is_long_running(),
             is_own: is_own(info),
             is_telling: is_own(info) && is_read(info),

@@ -60,16 +60,6 @@ impl Allowance {
         Ok(())
     }
 
-    /// Whether the sender can say nothing until it is told more.
-    pub(crate) fn is_spent(&self) -> bool {
-        self.left == 0
-    }
-
-    /// More may come than was granted at first; the sender has to be told.
-    pub(crate) fn widen(&mut self, bytes: u32) {
-        self.left = self.left.saturating_add(bytes);
-    }
-
     /// Notes what was taken; answers what the sender has to be told, once it is worth a frame: when
     /// it is half of what the sender has left. Half of the whole would never come where others
     /// hold most of a connection's window and do not read.

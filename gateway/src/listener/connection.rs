@@ -9,7 +9,7 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use http::header::{CONNECTION, UPGRADE};
 use http::{HeaderValue, Method, Request, Response, StatusCode, Version};
@@ -18,17 +18,18 @@ use hyper::server::conn::http1;
 use hyper::service::Service;
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
-use tokio::sync::{Notify, Semaphore};
-use tokio_rustls::TlsAcceptor;
+use tokio::sync::Notify;
 use tokio_rustls::server::TlsStream;
 use tower::ServiceExt as _;
 use tower::util::{BoxCloneSyncService, Oneshot};
 
 use super::guard::Guarded;
+use super::handshake::{Failed, Handshakes};
 use super::http2::{Driver, Ended, Limits, Orders, Patience};
 use super::hurry::Hurry;
 use super::parking::{HeadTimer, Nap, Parking};
 use super::proxied;
+use super::spooned::Spooned;
 use super::{Handler, ListenerCounters, ListenerOptions, TlsSource};
 use crate::body::Body;
 use crate::clock;
@@ -39,7 +40,8 @@ use crate::socket;
 /// Sent bytes a client may leave unacknowledged: two lost probes of a slow mobile link.
 const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(30);
 
-type Stream = Guarded<TlsStream<TcpStream>>;
+/// Boxed: a future keeps room for each place that a value is moved through.
+type Stream = Box<Guarded<TlsStream<TcpStream>>>;
 
 type Http = http1::UpgradeableConnection<TokioIo<Stream>, PerConnection>;
 
@@ -54,7 +56,7 @@ pub(super) struct Serving {
     handler: Handler,
     drain: Drain,
     counters: Arc<ListenerCounters>,
-    handshakes: Semaphore,
+    handshakes: Handshakes,
 }
 
 impl Serving {
@@ -67,7 +69,7 @@ impl Serving {
     ) -> Self {
         Serving {
             http: http_builder(&options),
-            handshakes: Semaphore::new(options.handshakes_max),
+            handshakes: Handshakes::new(options.handshakes_max, Arc::clone(&options.memory)),
             options,
             tls,
             handler,
@@ -111,7 +113,11 @@ impl Serving {
         Some(if is_h2 {
             self.http2(stream, facts)
         } else {
-            Box::pin(self.http1(stream, facts))
+            let parking = Arc::new(Parking::default());
+            let head = usize::try_from(self.options.header_bytes_max).unwrap_or(usize::MAX);
+            let patience = self.options.first_request_timeout;
+            let stream = Guarded::new(stream, head, patience, Arc::clone(&parking));
+            Box::pin(self.http1(Box::new(stream), parking, facts))
         })
     }
 
@@ -128,6 +134,7 @@ impl Serving {
             first_request: options.first_request_timeout,
             ping_interval: options.ping_interval,
             ping_timeout: options.ping_timeout,
+            unread: options.unread_timeout,
         };
         let part = facts.drain.clone();
         let leave = async move { self.paced(&part).await };
@@ -137,6 +144,9 @@ impl Serving {
         let mut driver = Driver::new(stream, limits, handler, facts, orders, hurry);
         Box::pin(async move {
             let ended = std::future::poll_fn(|cx| driver.poll(cx)).await;
+            if matches!(ended, Err(Ended::Silent | Ended::Unasked)) {
+                socket::reset_on_close(driver.io().get_ref().0);
+            }
             self.ended(ended, peer);
         })
     }
@@ -184,73 +194,63 @@ impl Serving {
         peer: SocketAddr,
         deadline: tokio::time::Instant,
     ) -> Option<TlsStream<TcpStream>> {
-        let place = tokio::time::timeout_at(deadline, self.handshakes.acquire()).await;
-        let Ok(Ok(_place)) = place else {
-            self.counters
-                .handshakes_shed
-                .fetch_add(1, Ordering::Relaxed);
-            return None;
-        };
-        let acceptor = TlsAcceptor::from(self.tls.current());
-        let done = tokio::time::timeout_at(deadline, acceptor.accept(tcp)).await;
-        let reason = match done {
-            Ok(Ok(stream)) => return Some(stream),
-            Ok(Err(error)) => error.to_string(),
-            Err(_) => "timed out".to_owned(),
-        };
-        self.counters
-            .handshake_failures
-            .fetch_add(1, Ordering::Relaxed);
-        tracing::debug!(%peer, reason, "handshake failed");
-        None
+        let done = self.handshakes.shake(tcp, &self.tls, deadline).await;
+        done.inspect_err(|reason| {
+            let counter = match reason {
+                Failed::Shed => &self.counters.handshakes_shed,
+                Failed::Broken(_) => &self.counters.handshake_failures,
+            };
+            counter.fetch_add(1, Ordering::Relaxed);
+            tracing::debug!(%peer, %reason, "handshake failed");
+        })
+        .ok()
     }
 
     /// HTTP/1.1 by hyper, whose connection is there only while there is something to do.
-    async fn http1(&self, stream: TlsStream<TcpStream>, facts: Arc<Connection>) {
+    async fn http1(&self, mut stream: Stream, parking: Arc<Parking>, facts: Arc<Connection>) {
         let watched = Arc::new(Watched::default());
-        let parking = Arc::new(Parking::default());
         let mut http = self.http.clone();
         http.timer(HeadTimer(Arc::clone(&parking)));
         let mut service = PerConnection {
             handler: self.handler.clone(),
             facts: Arc::clone(&facts),
             watched: Arc::clone(&watched),
+            parking: Arc::clone(&parking),
         };
-        let head = usize::try_from(self.options.header_bytes_max).unwrap_or(usize::MAX);
-        let mut stream = Guarded::new(stream, head, Arc::clone(&parking));
         let mut leave = Leave {
             paced: Box::pin(self.paced(&facts.drain)),
             is_leaving: false,
         };
-        loop {
-            let serving = http.serve_connection(TokioIo::new(stream), service);
-            let awake = Awake {
-                serving: Some(serving.with_upgrades()),
+        let first_by = clock::now() + self.options.first_request_timeout;
+        let mut patience = first_by;
+        while self.rest(&mut stream, patience, &mut leave).await {
+            parking.end();
+            // Boxed, so that it takes nothing while the connection rests.
+            let awake = Box::new(Awake {
+                serving: Some(
+                    http.serve_connection(TokioIo::new(stream), service)
+                        .with_upgrades(),
+                ),
                 facts: &facts,
                 watched: &watched,
                 parking: &parking,
-            };
-            // Boxed, so that it takes nothing while the connection rests.
-            let Some(parked) = Box::pin(self.until_over(awake, &mut leave)).await else {
+            });
+            let Some(parked) = Box::pin(self.until_over(awake, first_by, &mut leave)).await else {
                 return;
             };
             (stream, service) = parked;
             self.counters.parked.fetch_add(1, Ordering::Relaxed);
-            if !self.rest(&mut stream, &parking, &mut leave).await {
-                return;
-            }
-            parking.end();
+            let anew = || clock::now() + self.options.http1_idle_timeout;
+            patience = parking.patience().unwrap_or_else(anew);
         }
     }
 
-    /// Waits for something to do; false when the connection is cut. What it is, the end of the
-    /// stream or of the client's time included, hyper finds for itself.
-    async fn rest(&self, stream: &mut Stream, parking: &Parking, leave: &mut Leave<'_>) -> bool {
-        let patience = parking.patience();
-        let patience = patience.unwrap_or_else(|| clock::now() + self.options.http1_idle_timeout);
+    /// Waits for something to do; false when the connection is cut or broken. What it is, the end of
+    /// the stream or of the client's time included, hyper finds for itself.
+    async fn rest(&self, stream: &mut Stream, patience: Instant, leave: &mut Leave<'_>) -> bool {
         tokio::select! {
             biased; // a request first, as when awake
-            () = std::future::poll_fn(|cx| stream.poll_readable(cx)) => true,
+            head = std::future::poll_fn(|cx| stream.poll_head(cx)) => head.is_ok(),
             () = self.drain.cut() => false,
             () = &mut leave.paced, if !leave.is_leaving => {
                 leave.is_leaving = true;
@@ -264,21 +264,25 @@ impl Serving {
     /// to be parked.
     async fn until_over(
         &self,
-        mut awake: Awake<'_>,
+        mut awake: Box<Awake<'_>>,
+        first_by: Instant,
         leave: &mut Leave<'_>,
     ) -> Option<(Stream, PerConnection)> {
         let watched = awake.watched;
-        let mut first_request = pin!(tokio::time::sleep(self.options.first_request_timeout));
+        let mut first_request = pin!(tokio::time::sleep_until(first_by.into()));
         let mut awaiting_first = !watched.seen_request.load(Ordering::Relaxed);
-        if leave.is_leaving {
-            awake.leave(); // it was told so while it rested
-        }
+        // It was told so while it rested; hyper first reads what has come of a head.
+        let mut was_told = leave.is_leaving && !awaiting_first;
         let mut nap = Nap::new();
         loop {
             tokio::select! {
                 biased; // requests first, the rest is rare
                 over = std::future::poll_fn(|cx| awake.poll(&mut nap, cx)) => return over,
                 () = self.drain.cut() => return None,
+                () = std::future::ready(()), if was_told => {
+                    was_told = false;
+                    awake.leave();
+                }
                 () = &mut leave.paced, if !leave.is_leaving => {
                     leave.is_leaving = true;
                     // hyper closes a connection that has had no request, although one may be on its
@@ -405,10 +409,11 @@ struct PerConnection {
     handler: Handler,
     facts: Arc<Connection>,
     watched: Arc<Watched>,
+    parking: Arc<Parking>,
 }
 
 impl Service<Request<Incoming>> for PerConnection {
-    type Response = Response<Body>;
+    type Response = Response<Spooned>;
     type Error = Infallible;
     type Future = Answering;
 
@@ -427,6 +432,7 @@ impl Service<Request<Incoming>> for PerConnection {
         Answering {
             answer: self.handler.clone().oneshot(request),
             asks_tunnel,
+            parking: Arc::clone(&self.parking),
         }
     }
 }
@@ -440,11 +446,12 @@ pin_project_lite::pin_project! {
         #[pin]
         answer: Answer,
         asks_tunnel: bool,
+        parking: Arc<Parking>,
     }
 }
 
 impl Future for Answering {
-    type Output = Result<Response<Body>, Infallible>;
+    type Output = Result<Response<Spooned>, Infallible>;
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.project();
@@ -455,6 +462,9 @@ impl Future for Answering {
             let close = HeaderValue::from_static("close");
             response.headers_mut().insert(CONNECTION, close);
         }
-        answer
+        answer.map_ok(|response| {
+            let parking = Arc::clone(this.parking);
+            response.map(|body| Spooned { body, parking })
+        })
     }
 }

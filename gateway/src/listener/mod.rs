@@ -10,11 +10,13 @@
 
 mod connection;
 mod guard;
+mod handshake;
 mod http2;
 mod hurry;
 mod options;
 mod parking;
 mod proxied;
+mod spooned;
 mod tls;
 mod unjudged;
 
@@ -71,7 +73,7 @@ pub struct ListenerCounters {
     pub accepted: AtomicU64,
     /// Connections that left before they had shown TLS.
     pub handshake_failures: AtomicU64,
-    /// Connections given up since no handshake place came free in time.
+    /// Connections given up for want of places for handshakes.
     pub handshakes_shed: AtomicU64,
     /// Connections of named balancers that had no PROXY header to be understood.
     pub headers_refused: AtomicU64,

@@ -12,13 +12,15 @@ pub struct ListenerOptions {
     /// Connections at once. A node has two or three; 50,000 nodes behind three replicas need
     /// 50,000 each, and a connection at rest costs some 16 KiB.
     pub connections_max: usize,
-    /// TLS handshakes at once. Each is a millisecond of CPU; more in flight only makes all late.
+    /// TLS handshakes under way, 16 KiB each and 64 more for a hello of the largest size.
+    /// When all places are taken, the silent lose theirs.
     pub handshakes_max: usize,
     /// From accept to the end of the handshake, waiting for a place included.
     pub handshake_timeout: Duration,
-    /// From the handshake to the first request: clients connect because they have one.
+    /// From the handshake to the first request: clients connect because they have one. Over
+    /// HTTP/1.1 also from the first pause in any head to its end.
     pub first_request_timeout: Duration,
-    /// HTTP/1.1: for a request head, and between requests; Go's servers idle out at 90 s.
+    /// HTTP/1.1: between requests; Go's servers idle out at 90 s.
     pub http1_idle_timeout: Duration,
     /// All header fields of a request. Bearer tokens with many groups reach 20 KiB.
     pub header_bytes_max: u32,
@@ -35,6 +37,9 @@ pub struct ListenerOptions {
     pub ping_interval: Duration,
     /// See `ping_interval`.
     pub ping_timeout: Duration,
+    /// HTTP/2: for a client to go on with an answer that has an end; what a kube-apiserver grants
+    /// for all of one.
+    pub unread_timeout: Duration,
     /// Requests reset within `hurry`'s moment that a connection may have in its
     /// window, before it is closed (CVE-2023-44487).
     pub hasty_resets_max: u32,
@@ -51,7 +56,7 @@ impl Default for ListenerOptions {
     fn default() -> Self {
         ListenerOptions {
             connections_max: 65_536,
-            handshakes_max: 256,
+            handshakes_max: 3072,
             handshake_timeout: Duration::from_secs(10),
             first_request_timeout: Duration::from_secs(10),
             http1_idle_timeout: Duration::from_secs(90),
@@ -62,6 +67,7 @@ impl Default for ListenerOptions {
             connection_window: 2 * 1024 * 1024,
             ping_interval: Duration::from_secs(15),
             ping_timeout: Duration::from_secs(10),
+            unread_timeout: Duration::from_secs(60),
             hasty_resets_max: 100,
             proxied_from: Networks::default(),
             forwarded_from: Arc::default(),

@@ -2,7 +2,7 @@
 //!
 //! hyper's connection holds buffers of 8 KiB and more for each direction as long as it lives, also
 //! between two requests. So it is ended quietly once there has been none for a while, and a new one
-//! begins over the same stream with the next byte. Nobody is told: nothing is read or written by
+//! begins over the same stream with the next head. Nobody is told: nothing is read or written by
 //! the change.
 //!
 //! It rests only where nothing is under way, of which there are three witnesses: hyper's timer,
@@ -12,7 +12,7 @@
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
@@ -24,6 +24,9 @@ use parking_lot::Mutex;
 /// take milliseconds in between; to begin anew costs some microseconds.
 const PARK_AFTER: Duration = Duration::from_secs(1);
 
+/// Content that hyper may have and not have sent: a TLS record.
+const FED_MAX: usize = 16 * 1024;
+
 /// What those who handle one connection tell each other; all of them run in its task.
 #[derive(Debug, Default)]
 pub(super) struct Parking {
@@ -33,6 +36,8 @@ pub(super) struct Parking {
     inherited: Mutex<Option<Instant>>,
     is_amid_head: AtomicBool,
     is_unsent: AtomicBool,
+    /// Bytes of content that hyper got since all was sent.
+    fed: AtomicUsize,
     keeps_open: AtomicBool,
 }
 
@@ -51,6 +56,20 @@ impl Parking {
     /// Whether something written may not have left yet.
     pub(super) fn unsent(&self, is_unsent: bool) {
         self.is_unsent.store(is_unsent, Ordering::Relaxed);
+    }
+
+    pub(super) fn feed(&self, bytes: usize) {
+        self.fed.fetch_add(bytes, Ordering::Relaxed);
+    }
+
+    /// Whether hyper has to send what it has before it gets more.
+    pub(super) fn is_fed(&self) -> bool {
+        self.fed.load(Ordering::Relaxed) >= FED_MAX
+    }
+
+    /// All was sent; whether content has waited for that.
+    pub(super) fn flushed(&self) -> bool {
+        self.fed.swap(0, Ordering::Relaxed) >= FED_MAX
     }
 
     /// Whether the stream stays open although hyper closes it.

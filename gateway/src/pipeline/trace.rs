@@ -12,7 +12,7 @@ use super::span;
 use super::standing::Standing;
 use crate::audit::{Event, EventStage, Recorder};
 use crate::authn::Verdict;
-use crate::body::{Body, Witness};
+use crate::body::{Body, Endless, Witness};
 use crate::clock;
 use crate::context::{Names, RequestId, TraceId};
 use crate::flow::Admission;
@@ -288,6 +288,9 @@ impl Trace {
                 tenure.hold((serving, admission, end));
             }
             return response;
+        }
+        if self.standing.is_some() {
+            response.extensions_mut().insert(Endless);
         }
         let account = Account {
             trace: self,

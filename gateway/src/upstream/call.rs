@@ -13,7 +13,7 @@ use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use super::cluster::Cluster;
 use super::endpoint::{LoadClass, Ticket};
 use super::gate::Outcome;
-use super::http2::Ask;
+use super::http2::{Appetite, Ask};
 use super::pick::Tried;
 use super::pool::Lease;
 use super::send::SendBody;
@@ -224,6 +224,7 @@ impl View {
             path: &call.path,
             headers: &headers,
             length: None,
+            appetite: Appetite::ALL,
         };
         let answer = lease
             .send(ask, body, None)

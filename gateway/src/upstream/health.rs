@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 
 use super::cluster::Cluster;
 use super::endpoint::Endpoint;
-use super::http2::{Ask, Http2};
+use super::http2::{Appetite, Ask, Http2};
 use super::send::{SendBody, send};
 use super::spec::HealthSpec;
 use super::view::View;
@@ -222,6 +222,7 @@ async fn ask(
         path: &path,
         headers: &headers,
         length: None,
+        appetite: Appetite::ALL,
     };
     let answer = send(&sender, ask, SendBody::Empty, None)
         .await

@@ -26,6 +26,9 @@ const KEPT_MAX: usize = 3 * 1024 * 1024;
 /// All kept bodies of a cluster: a burst of two hundred ordinary writes of 300 KB.
 const KEPT_ALL_MAX: usize = 64 * 1024 * 1024;
 
+/// What it takes to keep a frame, however little it holds.
+const FRAME_BYTES_MIN: usize = 96;
+
 /// Counts the bytes kept by all requests of a cluster.
 #[derive(Debug, Default)]
 pub(crate) struct Keeper {
@@ -127,11 +130,12 @@ impl Shared {
             self.is_lost = true;
             return;
         }
-        let all = self.keeper.bytes.fetch_add(data.len(), Ordering::Relaxed);
-        self.bytes += data.len();
+        let cost = data.len().max(FRAME_BYTES_MIN);
+        let all = self.keeper.bytes.fetch_add(cost, Ordering::Relaxed);
+        self.bytes += cost;
         self.frames.push_back(data.clone());
         self.position = self.frames.len();
-        if self.bytes > KEPT_MAX || all + data.len() > KEPT_ALL_MAX {
+        if self.bytes > KEPT_MAX || all + cost > KEPT_ALL_MAX {
             self.stop_keeping();
         }
     }
@@ -273,7 +277,7 @@ mod tests {
         let mut second = SendBody::Kept(kept.attempt().unwrap());
         assert!(next(&mut first).unwrap().is_err());
         assert_eq!(rest(&mut second), b"abcdef");
-        assert_eq!(keeper.bytes.load(Ordering::Relaxed), 6);
+        assert_eq!(keeper.bytes.load(Ordering::Relaxed), 3 * FRAME_BYTES_MIN);
         kept.forget();
         assert_eq!(keeper.bytes.load(Ordering::Relaxed), 0);
         assert!(kept.attempt().is_none());

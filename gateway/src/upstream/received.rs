@@ -28,6 +28,8 @@ pub(crate) struct Content {
     stream: http2::Content,
     /// What is still to come, where the head says how much.
     left: Option<u64>,
+    /// What its reader can hand on.
+    room: u64,
 }
 
 /// Why an answer broke off.
@@ -55,7 +57,23 @@ impl Received {
         } else {
             length(headers)
         };
-        Received::Http2(Content { stream, left })
+        Received::Http2(Content {
+            stream,
+            left,
+            room: u64::MAX,
+        })
+    }
+
+    /// The client has room for so many bytes from here on: hardly more is asked of the endpoint.
+    pub(crate) fn offer(&mut self, room: u64) {
+        if let Received::Http2(content) = self {
+            content.room = room;
+        }
+    }
+
+    /// Whether the client has room for more than was taken.
+    pub(crate) fn has_room(&self) -> bool {
+        !matches!(self, Received::Http2(Content { room: 0, .. }))
     }
 }
 
@@ -117,12 +135,13 @@ impl Content {
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, StreamError>>> {
-        let next = ready!(self.stream.poll_next(cx));
+        let next = ready!(self.stream.poll_next(self.room, cx));
         if let Some(Ok(frame)) = &next
             && let Some(data) = frame.data_ref()
         {
             let length = data.len() as u64;
             self.left = self.left.map(|left| left.saturating_sub(length));
+            self.room = self.room.saturating_sub(length);
         }
         Poll::Ready(next)
     }

@@ -726,10 +726,6 @@ async fn stalled_answer_is_given_up_and_a_silent_log_is_not() {
         let is_log = exchange.request.uri().path().ends_with("/log");
         let rounds = if is_log { 1 } else { 2 };
         for _ in 0..rounds {
-            stream.reserve_capacity(chunk.len());
-            while stream.capacity() < chunk.len() {
-                let _ = std::future::poll_fn(|cx| stream.poll_capacity(cx)).await;
-            }
             stream.send_data(chunk.clone(), false).unwrap();
         }
         let _ = std::future::poll_fn(|cx| stream.poll_reset(cx)).await;

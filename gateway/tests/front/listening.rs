@@ -341,3 +341,39 @@ async fn resets_in_a_hurry_close_the_connection() {
     let other = served.ask(config, GET).await.unwrap();
     assert!(other.starts_with(&format!("HTTP/1.1 {}", StatusCode::OK.as_u16())));
 }
+
+/// Before their hello, within it or after it.
+#[tokio::test]
+async fn silent_connections_keep_no_newcomer_out() {
+    const PLACES: usize = 4;
+    let config = Arc::new(Authority::new().client_config(false, &[]));
+    let name = ServerName::try_from("localhost").unwrap();
+    let mut hello = Vec::new();
+    let mut client = rustls::ClientConnection::new(config, name).unwrap();
+    client.write_tls(&mut hello).unwrap();
+    for said in [&[][..], &hello[..20], &hello] {
+        let served = serve(ListenerOptions {
+            handshakes_max: PLACES,
+            handshake_timeout: Duration::from_secs(3600),
+            ..ListenerOptions::default()
+        })
+        .await;
+        let mut silent = Vec::new();
+        for _ in 0..PLACES {
+            let mut tcp = TcpStream::connect(served.address).await.unwrap();
+            tcp.write_all(said).await.unwrap();
+            silent.push(tcp);
+        }
+        let newcomer = tokio::time::timeout(Duration::from_secs(20), served.connect()).await;
+        assert!(newcomer.is_ok(), "after {} bytes", said.len());
+        assert!(served.counters.handshakes_shed.load(Ordering::Relaxed) > 0);
+        if said == hello {
+            let ends = silent
+                .iter_mut()
+                .map(|tcp| Box::pin(async { tcp.read_to_end(&mut Vec::new()).await }));
+            let (end, ..) = futures_util::future::select_all(ends).await;
+            // Else client-go would list again.
+            assert_eq!(end.unwrap_err().kind(), std::io::ErrorKind::ConnectionReset);
+        }
+    }
+}

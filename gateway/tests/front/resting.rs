@@ -211,3 +211,43 @@ async fn a_tunnel_begins_after_a_rest() {
     }
     assert_eq!(rig.counters.parked.load(Ordering::Relaxed), 1);
 }
+
+/// The time between two requests is not the time for a head, on a connection awake or at rest.
+#[tokio::test]
+async fn later_heads_have_no_more_time_than_the_first() {
+    let served = serve(ListenerOptions {
+        first_request_timeout: WHILE,
+        http1_idle_timeout: Duration::from_secs(3600),
+        ..ListenerOptions::default()
+    })
+    .await;
+    let resting = rested(&served, 1).await;
+    let mut awake = served.connect().await;
+    awake.write_all(GET).await.unwrap();
+    answer(&mut awake).await;
+    for mut client in [awake, resting] {
+        let began = Instant::now();
+        client.write_all(b"GET / HTTP/1.1\r\nx: ").await.unwrap();
+        while client.write_all(b"x").await.is_ok() {
+            assert!(
+                began.elapsed() < Duration::from_secs(20),
+                "it is still open"
+            );
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        assert!(began.elapsed() >= WHILE);
+    }
+}
+
+#[tokio::test]
+async fn a_head_that_has_begun_at_rest_is_answered_in_a_drain() {
+    let served = serve(ListenerOptions::default()).await;
+    let mut client = rested(&served, 1).await;
+    let (begun, rest) = GET.split_at(9);
+    client.write_all(begun).await.unwrap();
+    tokio::time::sleep(WHILE / 5).await;
+    served.drain.start(Duration::ZERO);
+    tokio::time::sleep(WHILE / 5).await;
+    client.write_all(rest).await.unwrap();
+    assert!(answer(&mut client).await.starts_with("HTTP/1.1 200"));
+}

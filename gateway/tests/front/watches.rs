@@ -228,3 +228,30 @@ async fn watch_at_a_removed_endpoint_moves() {
     drop(client.get(WATCH).await);
     assert_eq!((leaves.requests(), stays.requests()), (2, 1));
 }
+
+/// client-go would list again.
+#[tokio::test]
+async fn a_watch_without_an_event_does_not_end_within_its_first_second() {
+    let leaving = script(|exchange| async {
+        let mut stream = head(exchange, "application/json");
+        stream.send_data(Bytes::new(), true).unwrap();
+    });
+    const LISTED: &[u8] = b"{1}\n{\"annotations\":{\"k8s.io/initial-events-end\":\"true\"}}\n";
+    for (script, query, arrives) in [
+        (leaving, "", &[][..]),
+        (breaking("application/json", &[b"{half"]), "", &[]),
+        (
+            breaking("application/json", &[LISTED]),
+            "&sendInitialEvents=true",
+            LISTED,
+        ),
+    ] {
+        let fake = Fake::start(Options::default(), script).await;
+        let rig = Rig::of([fake.url()]).await;
+        let mut client = rig.http2().await;
+        let began = std::time::Instant::now();
+        let answer = client.get(&format!("{WATCH}{query}")).await;
+        assert_eq!(read(answer).await, (arrives.to_vec(), true));
+        assert!(began.elapsed() >= Duration::from_secs(1));
+    }
+}

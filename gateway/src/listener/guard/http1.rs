@@ -50,6 +50,7 @@ struct Head {
 pub(super) struct Strict {
     place: Place,
     head: Head,
+    heads: u64,
     empty_lines: u8,
     line: Vec<u8>,
     line_max: usize,
@@ -62,6 +63,7 @@ impl Strict {
         Strict {
             place: Place::RequestLine,
             head: Head::default(),
+            heads: 0,
             empty_lines: 0,
             line: Vec::new(),
             line_max,
@@ -104,6 +106,17 @@ impl Strict {
         self.place == Place::RequestLine && !has_begun
     }
 
+    /// Whether a part of a head has come, and not its end.
+    pub(super) fn is_amid_head(&self) -> bool {
+        let has_begun = !self.line.is_empty() || self.is_overlong;
+        self.place == Place::Fields || (self.place == Place::RequestLine && has_begun)
+    }
+
+    /// How many heads have come whole.
+    pub(super) fn heads(&self) -> u64 {
+        self.heads
+    }
+
     fn keep(&mut self, piece: &[u8]) {
         if self.line.len() + piece.len() > self.line_max {
             self.is_overlong = true;
@@ -134,7 +147,10 @@ impl Strict {
         }
         match self.place {
             Place::RequestLine => self.request_line(line),
-            Place::Fields if line.is_empty() => self.end_head(),
+            Place::Fields if line.is_empty() => {
+                self.heads += 1;
+                self.end_head()
+            }
             Place::Fields => self.field(line),
             Place::ChunkSize => self.chunk_size(line),
             Place::ChunkEnd if line.is_empty() => {

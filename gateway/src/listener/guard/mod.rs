@@ -4,7 +4,7 @@
 //! The library reads generously, as its makers must: it takes bare newlines, lets a content-length
 //! give way to a transfer-encoding. A gateway has readers before and behind it who may see other
 //! requests in the same bytes, so heads and bodies are held to the letter ([`http1`]). That is a
-//! plain state machine; this file only puts it into the stream.
+//! plain state machine; this file puts it into the stream, and bounds the time that a head may take.
 
 mod http1;
 
@@ -12,9 +12,11 @@ use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::Sleep;
 
 use super::parking::Parking;
 use http1::Strict;
@@ -23,12 +25,19 @@ use http1::Strict;
 /// so that the library answers 400 and closes.
 const POISON: &[u8] = b"\0\r\n\r\n";
 
+/// Of a head, what is gathered before the library and its buffers are called for: one with a token.
+const GATHERED_MAX: usize = 2048;
+
 /// A connection's stream with a guard on what is read. It outlives hyper's connection over it.
 pub(super) struct Guarded<S> {
     inner: S,
     guard: Guard,
     /// What was read and judged, and then given back.
     front: Bytes,
+    /// For a head, from its first pause.
+    patience: Duration,
+    /// The number of a head that has paused, and the end of its time.
+    late: Option<(u64, Pin<Box<Sleep>>)>,
     parking: Arc<Parking>,
 }
 
@@ -39,12 +48,19 @@ enum Guard {
 }
 
 impl<S> Guarded<S> {
-    pub(super) fn new(inner: S, head_bytes_max: usize, parking: Arc<Parking>) -> Self {
+    pub(super) fn new(
+        inner: S,
+        head_bytes_max: usize,
+        patience: Duration,
+        parking: Arc<Parking>,
+    ) -> Self {
         let guard = Guard::Strict(Strict::new(head_bytes_max));
         Guarded {
             inner,
             guard,
             front: Bytes::new(),
+            patience,
+            late: None,
             parking,
         }
     }
@@ -58,14 +74,75 @@ impl<S> Guarded<S> {
     }
 }
 
-impl<S: AsyncBufRead + Unpin> Guarded<S> {
-    /// Ready when there is something to read, be it the end or an error; takes nothing.
-    pub(super) fn poll_readable(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if self.front.is_empty() {
-            Pin::new(&mut self.inner).poll_fill_buf(cx).map(drop)
-        } else {
-            Poll::Ready(())
+impl<S: AsyncRead + Unpin> Guarded<S> {
+    /// Ready when a head is there, or much of one, or the end; all of it is read again.
+    pub(super) fn poll_head(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while self.front.is_empty()
+            || (self.unfinished_head().is_some() && self.front.len() < GATHERED_MAX)
+        {
+            let mut room = [0; GATHERED_MAX];
+            let mut read = ReadBuf::new(&mut room);
+            let heads = self.heads();
+            ready!(self.poll_judged(cx, &mut read))?;
+            self.front = [&self.front, read.filled()].concat().into();
+            if read.filled().is_empty() || self.heads() != heads {
+                break;
+            }
         }
+        Poll::Ready(Ok(()))
+    }
+
+    /// How many heads have come whole.
+    fn heads(&self) -> Option<u64> {
+        match &self.guard {
+            Guard::Strict(strict) => Some(strict.heads()),
+            Guard::Poisoned(_) => None,
+        }
+    }
+
+    /// The number of the head of which a part has come.
+    fn unfinished_head(&self) -> Option<u64> {
+        match &self.guard {
+            Guard::Strict(strict) if strict.is_amid_head() => Some(strict.heads()),
+            _ => None,
+        }
+    }
+
+    /// Nothing has come: ready when a head has taken too long.
+    fn poll_late(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
+        let head = self.unfinished_head();
+        self.late.take_if(|(number, _)| Some(*number) != head);
+        let Some(head) = head else {
+            return Poll::Pending;
+        };
+        let begin = || (head, Box::pin(tokio::time::sleep(self.patience)));
+        let (_, timer) = self.late.get_or_insert_with(begin);
+        ready!(timer.as_mut().poll(cx));
+        Poll::Ready(io::ErrorKind::TimedOut.into())
+    }
+
+    fn poll_judged(&mut self, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let before = buf.filled().len();
+        match &mut self.guard {
+            Guard::Poisoned(rest) => give(rest, buf),
+            Guard::Strict(strict) => {
+                if Pin::new(&mut self.inner).poll_read(cx, buf)?.is_pending() {
+                    return self.poll_late(cx).map(Err);
+                }
+                let new = buf.filled().get(before..).unwrap_or_default();
+                let taken = strict.take(new);
+                self.parking.amid_head(!strict.is_between_requests());
+                if let Err(fault) = taken {
+                    tracing::debug!(reason = fault.reason, "a request that is none");
+                    buf.set_filled(before + fault.at);
+                    let mut rest = POISON;
+                    give(&mut rest, buf);
+                    self.guard = Guard::Poisoned(rest);
+                    self.parking.amid_head(true);
+                }
+            }
+        }
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -75,33 +152,11 @@ impl<S: AsyncRead + Unpin> AsyncRead for Guarded<S> {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let this = &mut *self;
-        if !this.front.is_empty() {
-            let now = this.front.len().min(buf.remaining());
-            buf.put_slice(&this.front.split_to(now));
-            return Poll::Ready(Ok(()));
+        if self.front.is_empty() {
+            return self.poll_judged(cx, buf);
         }
-        let before = buf.filled().len();
-        match &mut this.guard {
-            Guard::Poisoned(rest) => {
-                give(rest, buf);
-                return Poll::Ready(Ok(()));
-            }
-            Guard::Strict(strict) => {
-                ready!(Pin::new(&mut this.inner).poll_read(cx, buf))?;
-                let new = buf.filled().get(before..).unwrap_or_default();
-                let taken = strict.take(new);
-                this.parking.amid_head(!strict.is_between_requests());
-                if let Err(fault) = taken {
-                    tracing::debug!(reason = fault.reason, "a request that is none");
-                    buf.set_filled(before + fault.at);
-                    let mut rest = POISON;
-                    give(&mut rest, buf);
-                    this.guard = Guard::Poisoned(rest);
-                    this.parking.amid_head(true);
-                }
-            }
-        }
+        let now = self.front.len().min(buf.remaining());
+        buf.put_slice(&self.front.split_to(now));
         Poll::Ready(Ok(()))
     }
 }
@@ -140,6 +195,9 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Guarded<S> {
         // hyper flushes once it has written all it has.
         let flushed = Pin::new(&mut self.inner).poll_flush(cx);
         self.parking.unsent(!matches!(flushed, Poll::Ready(Ok(()))));
+        if flushed.is_ready() && self.parking.flushed() {
+            cx.waker().wake_by_ref();
+        }
         flushed
     }
 
@@ -169,7 +227,7 @@ mod tests {
     #[test]
     fn nothing_that_is_put_back_holds_no_buffer() {
         let held = Arc::new(());
-        let mut stream = Guarded::new((), 1024, Arc::default());
+        let mut stream = Guarded::new((), 1024, Duration::MAX, Arc::default());
         let mut read = Bytes::from_owner(Buffer(Arc::clone(&held)));
         read.advance(3);
         stream.put_back(read);

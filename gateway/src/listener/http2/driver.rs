@@ -17,23 +17,21 @@ use std::future::Future;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-use http::header::CONTENT_LENGTH;
 use http::request::Parts;
-use http::{Method, Request, Response, StatusCode};
-use http_body::Body as _;
+use http::{Method, Request, Response};
 use tokio::io::{AsyncBufRead, AsyncWrite};
 use tokio_util::task::AbortOnDropHandle;
 use tower::{Service as _, ServiceExt as _};
 
+use super::answer::{Content, Step, say_head, step};
 use super::core::{Core, Event, Limits};
 use super::orders::{Order, Orders};
 use super::upload::Upload;
 use super::wakes::{Bell, ORDERS, Wakes};
-use super::{date, head};
 use crate::body::Body;
 use crate::clock;
 use crate::context::Connection;
@@ -98,11 +96,7 @@ struct Work {
 enum Stage {
     Answering(Answer),
     Sending {
-        body: Body,
-        /// Of the last frame, what had no room yet.
-        rest: Bytes,
-        /// Nothing comes after `rest`.
-        is_last: bool,
+        content: Content,
         /// It stands in one of the lines.
         is_queued: bool,
     },
@@ -119,14 +113,6 @@ enum Read {
     NoRoom,
     /// The client has hung up.
     End,
-}
-
-/// What became of one step of a stream's content.
-enum Step {
-    Again,
-    NoRoom,
-    Waits,
-    Over,
 }
 
 /// One connection.
@@ -185,8 +171,9 @@ impl<'a, S: AsyncBufRead + AsyncWrite + Unpin> Driver<'a, S> {
             wakes,
             orders_waker: Waker::from(Arc::clone(&orders_bell)),
             orders_bell,
-            work: Vec::new(),
-            wakers: Vec::new(),
+            // Left to themselves they would begin with room for four.
+            work: Vec::with_capacity(1),
+            wakers: Vec::with_capacity(1),
             ready: Vec::new(),
             sending: VecDeque::new(),
             blocked: Vec::new(),
@@ -197,6 +184,10 @@ impl<'a, S: AsyncBufRead + AsyncWrite + Unpin> Driver<'a, S> {
             is_unflushed: false,
             is_closing: false,
         }
+    }
+
+    pub(in super::super) fn io(&self) -> &S {
+        &self.io
     }
 
     /// One turn.
@@ -353,6 +344,8 @@ impl<'a, S: AsyncBufRead + AsyncWrite + Unpin> Driver<'a, S> {
         let body = upload.map_or(Body::Empty, Body::boxed);
         let mut request = Request::from_parts(parts, body);
         request.extensions_mut().insert(Arc::clone(&self.facts));
+        let room = self.core.room(place) as u64;
+        self.facts.room.store(room, Ordering::Relaxed);
         while self.wakers.len() <= place {
             let bell = self.core.bell(self.wakers.len());
             self.wakers.push((Arc::clone(&bell), Waker::from(bell)));
@@ -411,14 +404,12 @@ impl<'a, S: AsyncBufRead + AsyncWrite + Unpin> Driver<'a, S> {
                 let Poll::Ready(Ok(response)) = answered else {
                     return;
                 };
-                let Some(body) = say_head(&mut self.core, place, work.is_head, response) else {
+                let Some(content) = say_head(&mut self.core, place, work.is_head, response) else {
                     *slot = None;
                     return;
                 };
                 work.stage = Stage::Sending {
-                    body,
-                    rest: Bytes::new(),
-                    is_last: false,
+                    content,
                     is_queued: true,
                 };
                 self.sending.push_back(place);
@@ -441,7 +432,32 @@ impl<'a, S: AsyncBufRead + AsyncWrite + Unpin> Driver<'a, S> {
                 Order::Ping => self.core.ping(),
             }
         }
+        self.give_up_unread(clock::now());
         Ok(())
+    }
+
+    /// Resets answers that are not taken; see [`lag`](super::lag). Looked at as often as the client's
+    /// silence is.
+    fn give_up_unread(&mut self, now: Instant) {
+        let patience = self.orders.patience().unread;
+        self.blocked.retain(|&place| {
+            let is_overdue = |work: &mut Work| match &mut work.stage {
+                Stage::Sending { content, .. } => content
+                    .lag
+                    .as_mut()
+                    .is_some_and(|lag| lag.observe(now) >= patience),
+                Stage::Answering(_) => false,
+            };
+            let given_up = self
+                .work
+                .get_mut(place)
+                .and_then(|it| it.take_if(is_overdue));
+            if given_up.is_some() {
+                tracing::debug!(peer = %self.facts.peer, "an answer that is not read is given up");
+                self.core.abort(place, Reason::CANCEL);
+            }
+            given_up.is_none()
+        });
     }
 
     /// Makes content and writes, as long as there is both something to say and somebody who takes
@@ -479,13 +495,7 @@ impl<'a, S: AsyncBufRead + AsyncWrite + Unpin> Driver<'a, S> {
             return;
         };
         let Some(Work {
-            stage:
-                Stage::Sending {
-                    body,
-                    rest,
-                    is_last,
-                    is_queued,
-                },
+            stage: Stage::Sending { content, is_queued },
             ..
         }) = slot
         else {
@@ -493,7 +503,7 @@ impl<'a, S: AsyncBufRead + AsyncWrite + Unpin> Driver<'a, S> {
         };
         *is_queued = false;
         let cx = &mut Context::from_waker(waker);
-        match step(&mut self.core, place, (body, rest, is_last), cx) {
+        match step(&mut self.core, place, content, cx) {
             Step::Again => {
                 *is_queued = true;
                 self.sending.push_back(place);
@@ -588,75 +598,5 @@ impl<'a, S: AsyncBufRead + AsyncWrite + Unpin> Driver<'a, S> {
             Poll::Pending => Ok(false),
             Poll::Ready(_) => Ok(true),
         }
-    }
-}
-
-/// Begins an answer, and says it wholly where it has no content; else returns that.
-fn say_head(
-    core: &mut Core,
-    place: usize,
-    is_head: bool,
-    response: Response<Body>,
-) -> Option<Body> {
-    let (mut parts, body) = response.into_parts();
-    let status = parts.status;
-    if status.is_informational() {
-        // Nothing may come first but what is asked for here, and there is no changing of protocols.
-        core.abort(place, Reason::INTERNAL_ERROR);
-        return None;
-    }
-    head::strip(&mut parts.headers);
-    if status == StatusCode::NO_CONTENT {
-        parts.headers.remove(CONTENT_LENGTH);
-    }
-    let is_bare = matches!(status, StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED);
-    let is_whole = body.is_end_stream();
-    let length = body.size_hint().exact();
-    let length = length.filter(|_| !is_whole && !is_bare);
-    let is_last = is_whole || is_bare || is_head;
-    let lines = &parts.headers;
-    core.head(place, status, lines, length, date::now, is_last);
-    (!is_last).then_some(body)
-}
-
-/// One frame of content: that which had no room, or a new one.
-fn step(
-    core: &mut Core,
-    place: usize,
-    (body, rest, is_last): (&mut Body, &mut Bytes, &mut bool),
-    cx: &mut Context<'_>,
-) -> Step {
-    if rest.is_empty() {
-        let frame = match Pin::new(&mut *body).poll_frame(cx) {
-            Poll::Pending => return Step::Waits,
-            Poll::Ready(None) => {
-                core.data(place, rest, true);
-                return Step::Over;
-            }
-            // What an upstream's reset said is not said on: "refused" would promise that nothing was
-            // done, behind half an answer.
-            Poll::Ready(Some(Err(_))) => {
-                core.abort(place, Reason::INTERNAL_ERROR);
-                return Step::Over;
-            }
-            Poll::Ready(Some(Ok(frame))) => frame,
-        };
-        match frame.into_data() {
-            Ok(data) => *rest = data,
-            Err(frame) => {
-                if let Ok(mut lines) = frame.into_trailers() {
-                    head::strip(&mut lines);
-                    core.trailers(place, &lines);
-                }
-                return Step::Over;
-            }
-        }
-        *is_last = body.is_end_stream();
-    }
-    core.data(place, rest, *is_last);
-    match (rest.is_empty(), *is_last) {
-        (true, true) => Step::Over,
-        (false, _) if core.room(place) == 0 => Step::NoRoom,
-        _ => Step::Again,
     }
 }

@@ -13,11 +13,13 @@
 //! Bounds: streams, windows, a header block, a frame, what waits to be written, frames that carry
 //! nothing ([`floods`]), resets in a hurry. It must not know what is asked.
 
+mod answer;
 mod core;
 mod date;
 mod driver;
 mod floods;
 mod head;
+mod lag;
 mod orders;
 mod receive;
 mod streams;

@@ -31,6 +31,8 @@ pub(in super::super) struct Patience {
     pub(in super::super) ping_interval: Duration,
     /// For any sign of life after that.
     pub(in super::super) ping_timeout: Duration,
+    /// For room for an answer that has an end.
+    pub(in super::super) unread: Duration,
 }
 
 /// One connection's.
@@ -65,6 +67,10 @@ impl<'a> Orders<'a> {
         };
         orders.wind();
         orders
+    }
+
+    pub(super) fn patience(&self) -> &Patience {
+        &self.patience
     }
 
     /// Bytes came.

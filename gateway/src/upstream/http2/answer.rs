@@ -13,11 +13,11 @@ use bytes::Bytes;
 use http::HeaderMap;
 use http_body::Frame;
 
-use super::core::NARROW_WINDOW;
 use super::error::StreamError;
 use super::shared::{Shared, State};
 use super::streams::{End, Head, Stream};
-use crate::http2::frames::{self, Reason};
+use super::window::NARROW;
+use crate::http2::frames::Reason;
 
 /// A stream, for whoever reads it; dropped, it is read no more.
 struct Reader {
@@ -112,10 +112,10 @@ fn rest(state: &mut State, place: usize) -> Option<Rest> {
         return None;
     }
     let taken = stream.held_bytes();
-    if taken > NARROW_WINDOW {
+    if taken > NARROW {
         return None;
     }
-    let rest = (std::mem::take(&mut stream.held), stream.trailers.take());
+    let rest = (stream.take_all(), stream.trailers.take());
     state.core.grant(taken);
     state.core.leave_reading(place);
     Some(rest)
@@ -138,13 +138,19 @@ impl Content {
         }
     }
 
+    /// The next frame, for a reader that can hand on `room` bytes.
     pub(crate) fn poll_next(
         &mut self,
+        room: u64,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, StreamError>>> {
         if let Some(reader) = &self.reader {
             let place = reader.place;
-            let next = ready!(reader.shared.change(|state| poll_stream(state, place, cx)));
+            let next = ready!(
+                reader
+                    .shared
+                    .change(|state| poll_stream(state, place, room, cx))
+            );
             match next {
                 Next::Data(data) => return Poll::Ready(Some(Ok(Frame::data(data)))),
                 Next::Rest(rest) => self.has_rest(rest),
@@ -173,19 +179,15 @@ impl Content {
     }
 }
 
-fn poll_stream(state: &mut State, place: usize, cx: &mut Context<'_>) -> Poll<Next> {
+fn poll_stream(state: &mut State, place: usize, room: u64, cx: &mut Context<'_>) -> Poll<Next> {
     if let Some(rest) = rest(state, place) {
         return Poll::Ready(Next::Rest(rest));
     }
     let core = &mut state.core;
-    let may_widen = core.may_widen();
-    let more = core.streams.give_back(place, may_widen);
+    core.refill(place, room);
     let Some(stream) = core.streams.get(place) else {
         return Poll::Ready(Next::Broken(StreamError::GivenUp));
     };
-    if let Some(more) = more {
-        frames::window_update(&mut core.out, stream.id, more);
-    }
     if let Some(data) = stream.take() {
         core.grant(u32::try_from(data.len()).unwrap_or(u32::MAX));
         return Poll::Ready(Next::Data(data));

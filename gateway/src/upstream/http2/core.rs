@@ -18,23 +18,16 @@ use tokio::time::Instant;
 use super::error::StreamError;
 use super::floods::Floods;
 use super::streams::{End, Ending, OUTBOX, Stream, Streams};
+use super::window::{self, Window};
 use crate::http2::flow::{Allowance, Credit};
 use crate::http2::frames::{self, CONTENT_MAX, Fatal, MAX_31, PREFACE, Reason};
 use crate::http2::hpack::{Decoder, Encoder, encoder};
 use crate::http2::pieces::{Pieces, finish_block};
 use crate::http2::settings;
 
-/// Flow-control windows for responses. A stream's is what a list of megabytes needs to run at
-/// 250 MB/s a millisecond away, for [`WIDE_MAX`] of them; that of the others is what a client that
-/// reads nothing may have us hold. The connection's holds as many unread ones as a kube-apiserver
-/// allows streams, so that no number of them stops the others.
-pub(super) const STREAM_WINDOW: u32 = 256 * 1024;
-pub(super) const NARROW_WINDOW: u32 = 16 * 1024;
-pub(super) const CONNECTION_WINDOW: u32 = 64 * 1024 * 1024;
-
-/// Streams of a connection with a whole window: more than lists that are under way at once, and
-/// 4 MiB when nobody reads them.
-const WIDE_MAX: usize = 16;
+/// The connection's window for responses holds those of a thousand streams, which is what a
+/// kube-apiserver is commonly raised to: no number of unread ones stops the others.
+const CONNECTION_WINDOW: u32 = 1100 * window::LASTING;
 
 /// Response header fields of an endpoint: Go's servers send up to 1 MiB, warnings reach 4 KiB.
 pub(super) const HEADER_BYTES_MAX: u32 = 256 * 1024;
@@ -58,6 +51,23 @@ pub(crate) struct Ask<'a> {
     pub(crate) headers: &'a HeaderMap,
     /// Said where `headers` do not say it.
     pub(crate) length: Option<u64>,
+    pub(crate) appetite: Appetite,
+}
+
+/// What is known beforehand of how an answer will be read.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Appetite {
+    /// Bytes that its client has room for.
+    pub(crate) room: u64,
+    pub(crate) is_long_running: bool,
+}
+
+impl Appetite {
+    /// Of a reader that takes all there is.
+    pub(crate) const ALL: Appetite = Appetite {
+        room: u64::MAX,
+        is_long_running: false,
+    };
 }
 
 /// Whether one more request may be sent.
@@ -123,7 +133,7 @@ pub(super) struct Core {
 impl Core {
     pub(super) fn new(now: Instant) -> Self {
         let mut out = PREFACE.to_vec();
-        settings::write_clients(&mut out, NARROW_WINDOW, HEADER_BYTES_MAX);
+        settings::write_clients(&mut out, window::LEAST, HEADER_BYTES_MAX);
         frames::window_update(&mut out, 0, CONNECTION_WINDOW - settings::WINDOW);
         Core {
             has_settings: false,
@@ -206,14 +216,8 @@ impl Core {
         }
         let flags = if has_content { 0 } else { frames::END_STREAM };
         finish_block(&mut self.out, start, id, flags);
-        let window = if self.may_widen() {
-            frames::window_update(&mut self.out, id, STREAM_WINDOW - NARROW_WINDOW);
-            STREAM_WINDOW
-        } else {
-            NARROW_WINDOW
-        };
         self.unanswered += 1;
-        self.streams.insert(Stream {
+        let place = self.streams.insert(Stream {
             id,
             begins_at: self.passed + start as u64,
             deadline,
@@ -224,10 +228,7 @@ impl Core {
             is_head: ask.method == Method::HEAD,
             has_head: false,
             head: None,
-            allowance: Allowance::new(window),
-            window,
-            handed_on: 0,
-            has_run_out: false,
+            window: Window::new(ask.appetite.is_long_running),
             length: None,
             held: VecDeque::new(),
             trailers: None,
@@ -239,7 +240,9 @@ impl Core {
             ending: None,
             is_queued: false,
             writer: None,
-        })
+        });
+        self.refill(place, ask.appetite.room);
+        place
     }
 
     /// Takes content that is to be sent, and its end.
@@ -392,7 +395,7 @@ impl Core {
         stream.head = None;
         stream.trailers = None;
         let unread = stream.held_bytes();
-        stream.held.clear();
+        stream.take_all();
         let is_receiving = stream.is_receiving;
         // What is to be sent is on its way, or somebody is at it.
         let is_sent = stream.has_writer || stream.ending.is_some();
@@ -434,9 +437,11 @@ impl Core {
         }
     }
 
-    /// Whether one more stream may have a whole window.
-    pub(super) fn may_widen(&self) -> bool {
-        self.streams.wide() < WIDE_MAX
+    /// A stream's reader comes for more, and can hand on `room` bytes.
+    pub(super) fn refill(&mut self, place: usize, room: u64) {
+        if let Some((id, more)) = self.streams.refill(place, room) {
+            frames::window_update(&mut self.out, id, more);
+        }
     }
 
     /// Bytes of the connection's window were taken.

@@ -18,6 +18,7 @@ mod outlet;
 mod receive;
 mod shared;
 mod streams;
+mod window;
 
 #[cfg(test)]
 mod tests;
@@ -28,7 +29,7 @@ use std::task::{Context, Poll, ready};
 use tokio::time::Instant;
 
 pub(crate) use self::answer::{Answer, Content};
-pub(crate) use self::core::Ask;
+pub(crate) use self::core::{Appetite, Ask};
 use self::core::{Core, Room};
 pub(crate) use self::driver::{Ended, Http2Driver};
 pub(crate) use self::error::StreamError;

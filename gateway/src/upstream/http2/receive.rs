@@ -240,7 +240,7 @@ impl Core {
             Some((Reason::STREAM_CLOSED, "data behind the end"))
         } else if !stream.has_head {
             Some((Reason::PROTOCOL_ERROR, "data before the head"))
-        } else if stream.allowance.come(head.length).is_err() {
+        } else if stream.window.come(head.length).is_err() {
             Some((Reason::FLOW_CONTROL_ERROR, "more data than was granted"))
         } else if left == Some(None) {
             Some((Reason::PROTOCOL_ERROR, "more content than was said"))
@@ -255,7 +255,6 @@ impl Core {
             return Ok(());
         }
         stream.length = left.flatten();
-        stream.has_run_out |= stream.allowance.is_spent();
         if stream.has_reader {
             let piece = match &content {
                 Content::Here(_) => Bytes::copy_from_slice(data),
@@ -271,10 +270,6 @@ impl Core {
         if is_last {
             stream.end = End::Whole;
             stream.is_receiving = false;
-        } else if unread > 0
-            && let Some(more) = stream.allowance.take(unread)
-        {
-            frames::window_update(&mut self.out, head.stream, more);
         }
         self.wakes.extend(stream.reader.take());
         self.grant(unread);

@@ -12,15 +12,19 @@ use foldhash::fast::FixedState;
 use http::{HeaderMap, StatusCode};
 use tokio::time::Instant;
 
-use super::core::STREAM_WINDOW;
 use super::error::StreamError;
-use crate::http2::flow::{Allowance, Credit};
+use super::window::Window;
+use crate::http2::flow::Credit;
 
 /// Of a content that is sent, what waits here before more is taken from its sender.
 pub(super) const OUTBOX: usize = 64 * 1024;
 
 /// Neighbours in an unread content that are smaller together become one.
 const PIECE: usize = 1024;
+
+/// Streams of a connection with a wide window: more than lists that are under way at once, and
+/// 4 MiB when nobody reads them.
+const WIDE_MAX: usize = 16;
 
 /// How far an answer has come.
 #[derive(Clone, Debug)]
@@ -64,13 +68,7 @@ pub(super) struct Stream {
     pub(super) has_head: bool,
     /// Until somebody takes it.
     pub(super) head: Option<Box<Head>>,
-    pub(super) allowance: Allowance,
-    /// What that was granted as a whole.
-    pub(super) window: u32,
-    /// Taken by the reader since it came last.
-    pub(super) handed_on: u32,
-    /// The endpoint had said all that it may at once.
-    pub(super) has_run_out: bool,
+    pub(super) window: Window,
     /// Of the length that the head said, what has not come yet.
     pub(super) length: Option<u64>,
     pub(super) held: VecDeque<Bytes>,
@@ -102,6 +100,7 @@ impl Stream {
         if piece.is_empty() {
             return;
         }
+        self.window.hold(length(&piece));
         if let Some(last) = self.held.back_mut()
             && last.len() + piece.len() <= PIECE
         {
@@ -118,36 +117,29 @@ impl Stream {
     /// more: by then it was handed on, and a reader whose client does not read does not come.
     pub(super) fn take(&mut self) -> Option<Bytes> {
         let data = self.held.pop_front()?;
-        let count = u32::try_from(data.len()).unwrap_or(u32::MAX);
-        self.handed_on = self.handed_on.saturating_add(count);
+        self.window.take(length(&data));
         Some(data)
     }
 
-    fn is_wide(&self) -> bool {
-        self.window >= STREAM_WINDOW
-    }
-
-    /// Makes a small window whole, if that is what the reader waits for: the endpoint had used it up,
-    /// and nothing is left of what came. How much that is more.
-    fn widen(&mut self) -> Option<u32> {
-        if self.is_wide() || !self.has_run_out || !self.held.is_empty() {
-            return None;
-        }
-        let more = STREAM_WINDOW - self.window;
-        self.window = STREAM_WINDOW;
-        self.allowance.widen(more);
-        Some(more)
+    /// Takes all that has come.
+    pub(super) fn take_all(&mut self) -> VecDeque<Bytes> {
+        self.window.take(self.window.held());
+        std::mem::take(&mut self.held)
     }
 
     pub(super) fn held_bytes(&self) -> u32 {
-        let sum = self.held.iter().map(Bytes::len).sum::<usize>();
-        u32::try_from(sum).unwrap_or(u32::MAX)
+        self.window.held()
     }
 
     /// Whether all has come and all but what `held` has was taken.
     pub(super) fn is_whole(&self) -> bool {
         matches!(self.end, End::Whole)
     }
+}
+
+/// Of a piece, which is a frame at most.
+fn length(piece: &Bytes) -> u32 {
+    u32::try_from(piece.len()).unwrap_or(u32::MAX)
 }
 
 /// All of a connection.
@@ -157,7 +149,7 @@ pub(super) struct Streams {
     free: Vec<usize>,
     /// Those that are open.
     by_id: HashMap<u32, usize, FixedState>,
-    /// How many have a whole window: until their content is taken.
+    /// How many have a wide window.
     wide: usize,
 }
 
@@ -167,27 +159,25 @@ impl Streams {
         self.by_id.len()
     }
 
-    /// How many have a whole window.
+    #[cfg(test)]
     pub(super) fn wide(&self) -> usize {
         self.wide
     }
 
-    /// How much more the endpoint of a stream may send, if it has to be told, now that the reader
-    /// comes for more.
-    pub(super) fn give_back(&mut self, place: usize, may_widen: bool) -> Option<u32> {
+    /// A stream's number and how much more its endpoint may send, if it has to be told, now that the
+    /// reader comes for more.
+    pub(super) fn refill(&mut self, place: usize, room: u64) -> Option<(u32, u32)> {
         let stream = self.places.get_mut(place)?.as_mut()?;
         if !stream.is_receiving {
             return None;
         }
-        let more = stream.allowance.take(std::mem::take(&mut stream.handed_on));
-        let wider = may_widen.then(|| stream.widen()).flatten();
-        if wider.is_some() {
-            self.wide += 1;
+        self.wide -= usize::from(stream.window.is_wide());
+        let more = stream.window.refill(room, self.wide < WIDE_MAX);
+        self.wide += usize::from(stream.window.is_wide());
+        if room == 0 {
+            stream.held.shrink_to(1); // it may stand so for long
         }
-        match (more, wider) {
-            (None, None) => None,
-            (more, wider) => Some(more.unwrap_or(0) + wider.unwrap_or(0)),
-        }
+        Some((stream.id, more?))
     }
 
     pub(super) fn place(&self, id: u32) -> Option<usize> {
@@ -200,7 +190,6 @@ impl Streams {
 
     pub(super) fn insert(&mut self, stream: Stream) -> usize {
         let id = stream.id;
-        self.wide += usize::from(stream.is_wide());
         let place = self.free.pop().unwrap_or(self.places.len());
         match self.places.get_mut(place) {
             Some(free) => *free = Some(stream),
@@ -219,7 +208,7 @@ impl Streams {
         let Some(stream) = slot else { return false };
         let has_closed = !stream.is_open() && self.by_id.remove(&stream.id).is_some();
         if stream.is_idle() {
-            self.wide -= usize::from(stream.is_wide());
+            self.wide -= usize::from(stream.window.is_wide());
             *slot = None;
             self.free.push(place);
         }

@@ -17,7 +17,7 @@ use tower::util::BoxCloneSyncService;
 use super::super::driver::{Driver, Ended};
 use super::super::orders::{Orders, Patience};
 use super::{LIMITS, block, frame, get, open};
-use crate::body::{Body, BodyError};
+use crate::body::{Body, BodyError, Endless};
 use crate::context::Connection;
 use crate::http2::frames::{
     ACK, DATA, END_HEADERS, END_STREAM, HEAD_BYTES, HEADERS, Head, PING, PREFACE, RST_STREAM,
@@ -30,6 +30,7 @@ pub(super) const PATIENCE: Patience = Patience {
     first_request: Duration::from_secs(20),
     ping_interval: Duration::from_secs(20),
     ping_timeout: Duration::from_secs(20),
+    unread: Duration::from_secs(20),
 };
 
 /// Answers with as many bytes as asked for, at once.
@@ -442,4 +443,41 @@ async fn answers_that_may_have_no_content_have_none() {
         }
         assert_eq!(said.join(", "), expected, "{method} {status}");
     }
+}
+
+/// Of three answers without room one is endless, one is read on, and one is taken byte by byte.
+#[tokio::test]
+async fn an_answer_that_is_hardly_read_is_given_up() {
+    let patience = Patience {
+        ping_interval: Duration::from_millis(20),
+        ping_timeout: Duration::from_millis(1000),
+        unread: Duration::from_millis(1000),
+        ..PATIENCE
+    };
+    let first = Arc::new(std::sync::Once::new());
+    let answers = handler(move |_| {
+        let mut response = Response::new(Body::from(vec![0; 32 << 20]));
+        first.call_once(|| assert!(response.extensions_mut().insert(Endless).is_none()));
+        async { response }
+    });
+    let (mut client, _driven) = connect(1 << 20, answers, patience);
+    let more = |stream, bytes: u32| frame(WINDOW_UPDATE, 0, stream, &bytes.to_be_bytes());
+    let asked = [hello(), more(0, 1 << 30), whole(1), whole(3), whole(5)];
+    client.write_all(&asked.concat()).await.unwrap();
+    let (began, mut given_up) = (Instant::now(), Vec::new());
+    while given_up.is_empty() {
+        assert!(began.elapsed() < Duration::from_secs(20), "it is kept");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        let said = [more(3, 16_384), more(5, 1), frame(PING, 0, 0, &[0; 8])];
+        client.write_all(&said.concat()).await.unwrap();
+        loop {
+            match next(&mut client).await.0 {
+                head if head.kind == RST_STREAM => given_up.push(head.stream),
+                head if head.kind == PING && head.has(ACK) => break,
+                _ => {}
+            }
+        }
+    }
+    assert_eq!(given_up, [5]);
+    assert!(began.elapsed() >= patience.unread);
 }

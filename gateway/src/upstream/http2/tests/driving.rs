@@ -15,7 +15,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader, DuplexStream};
 use tokio::time::Instant;
 
 use super::super::driver::Ended;
-use super::super::{Answer, Ask, Closed, Http2, Http2Driver, Outlet, StreamError, begin};
+use super::super::{Answer, Appetite, Ask, Closed, Http2, Http2Driver, Outlet, StreamError, begin};
 use super::{frame, goodbye, ok, reset, settings, whole};
 use crate::http2::frames::{
     DATA, END_STREAM, GOAWAY, HEAD_BYTES, HEADERS, Head, PING, PREFACE, RST_STREAM,
@@ -42,6 +42,7 @@ pub(super) async fn send(
         path: &PathAndQuery::from_static("/p"),
         headers: &HeaderMap::new(),
         length: None,
+        appetite: Appetite::ALL,
     };
     poll_fn(|cx| sender.poll_send(&ask, has_content, deadline, cx)).await
 }
@@ -107,12 +108,22 @@ async fn an_answer_comes_with_its_content_and_trailers() {
     assert!(!content.is_over());
     let rest = [frame(DATA, 0, 1, b"hello"), whole(1, &[("a", "b")])].concat();
     far.write_all(&rest).await.unwrap();
-    let first = poll_fn(|cx| content.poll_next(cx)).await.unwrap().unwrap();
+    let first = poll_fn(|cx| content.poll_next(u64::MAX, cx))
+        .await
+        .unwrap()
+        .unwrap();
     assert_eq!(first.into_data().unwrap(), "hello");
-    let second = poll_fn(|cx| content.poll_next(cx)).await.unwrap().unwrap();
+    let second = poll_fn(|cx| content.poll_next(u64::MAX, cx))
+        .await
+        .unwrap()
+        .unwrap();
     assert_eq!(second.into_trailers().unwrap()["a"], "b");
     assert!(content.is_over());
-    assert!(poll_fn(|cx| content.poll_next(cx)).await.is_none());
+    assert!(
+        poll_fn(|cx| content.poll_next(u64::MAX, cx))
+            .await
+            .is_none()
+    );
     // With the sender it ends, in peace.
     drop(sender);
     until(&mut far, GOAWAY).await;
@@ -245,6 +256,7 @@ async fn without_its_driver_a_connection_is_over() {
         path: &PathAndQuery::from_static("/p"),
         headers: &HeaderMap::new(),
         length: None,
+        appetite: Appetite::ALL,
     };
     let mut cx = Context::from_waker(&waker);
     assert!(sender.poll_send(&ask, false, None, &mut cx).is_pending());

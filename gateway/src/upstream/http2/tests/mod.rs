@@ -11,16 +11,17 @@ use http::uri::{Authority, PathAndQuery};
 use http::{HeaderMap, Method};
 use tokio::time::Instant;
 
-use super::core::{Ask, Core, NARROW_WINDOW, Room, STREAM_WINDOW};
+use super::core::{Appetite, Ask, Core, Room};
 use super::error::StreamError;
 use super::streams::{End, Ending};
+use super::window::{LASTING, LEAST, WIDE};
 use crate::http2::frames::{
     ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, GOAWAY, HEAD_BYTES, HEADERS, Head, PING,
     PREFACE, RST_STREAM, Reason, SETTINGS, WINDOW_UPDATE,
 };
 
 /// What a stream is granted beyond what all have, where it may have a whole window.
-const WIDER: u32 = STREAM_WINDOW - NARROW_WINDOW;
+const WIDER: u32 = WIDE - LEAST;
 
 fn frame(kind: u8, flags: u8, stream: u32, content: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::new();
@@ -75,6 +76,7 @@ fn goodbye(last: u32) -> Vec<u8> {
 }
 
 struct Met {
+    appetite: Appetite,
     core: Core,
     now: Instant,
     places: Vec<(u32, usize)>,
@@ -85,11 +87,12 @@ impl Met {
     fn new() -> Met {
         let now = Instant::now();
         let mut met = Met {
+            appetite: Appetite::ALL,
             core: Core::new(now),
             now,
             places: Vec::new(),
         };
-        assert_eq!(met.said(), ["settings", "window 0 67043329"]);
+        assert_eq!(met.said(), ["settings", "window 0 72024065"]);
         assert_eq!(met.hear(&settings(&[(3, 4)])), "settled");
         met
     }
@@ -103,6 +106,7 @@ impl Met {
             path: &PathAndQuery::from_static("/p"),
             headers: &HeaderMap::new(),
             length: None,
+            appetite: self.appetite,
         };
         assert_eq!(self.core.room(), Room::Free);
         let place = self.core.open(&ask, has_content, None);
@@ -259,6 +263,7 @@ fn a_request_is_one_head_and_one_that_is_long_goes_on() {
         path: &PathAndQuery::from_static("/p?q"),
         headers: &headers,
         length: Some(0),
+        appetite: Appetite::ALL,
     };
     met.core.open(&ask, false, None);
     assert_eq!(met.said(), ["head 5 end", "more 5", "more 5"]);
@@ -366,8 +371,11 @@ fn small_pieces_are_kept_together() {
 /// As a reader does that comes for one piece: what the endpoint is told, and what it gets.
 fn come(met: &mut Met, id: u32) -> (u32, usize) {
     let place = met.place(id);
-    let may_widen = met.core.may_widen();
-    let more = met.core.streams.give_back(place, may_widen).unwrap_or(0);
+    let more = met
+        .core
+        .streams
+        .refill(place, u64::MAX)
+        .map_or(0, |it| it.1);
     let stream = met.core.streams.get(place).unwrap();
     let got = stream.take().map_or(0, |data| data.len());
     met.core.grant(u32::try_from(got).unwrap());
@@ -382,7 +390,7 @@ fn those_who_do_not_read_are_held_little_once_they_are_many() {
     let asked: Vec<u32> = (0..200).map(|_| met.ask()).collect();
     let wide = |met: &mut Met, id: u32| {
         let place = met.place(id);
-        met.core.streams.get(place).unwrap().window == STREAM_WINDOW
+        met.core.streams.get(place).unwrap().window.is_wide()
     };
     let whole = asked.iter().filter(|id| wide(&mut met, **id)).count();
     assert_eq!(whole, 16);
@@ -419,6 +427,23 @@ fn those_who_do_not_read_are_held_little_once_they_are_many() {
         met.drop_reader(*id);
     }
     assert_eq!(met.core.streams.wide(), 0);
+}
+
+#[test]
+fn watches_keep_no_wide_window_from_lists() {
+    let mut met = Met::new();
+    met.hear(&settings(&[(3, 1000)]));
+    met.appetite.is_long_running = true;
+    for _ in 0..100 {
+        let id = met.ask();
+        // It begins with a list.
+        met.hear(&[ok(id), frame(DATA, 0, id, &[b'x'; 16_384])].concat());
+        assert_eq!(come(&mut met, id), (LASTING - 16_384, 16_384));
+    }
+    assert_eq!(met.core.streams.wide(), 0);
+    met.appetite = Appetite::ALL;
+    met.ask();
+    assert_eq!(met.core.streams.wide(), 1);
 }
 
 #[test]
@@ -535,6 +560,7 @@ fn the_late_are_given_up_and_the_others_waited_for() {
             path: &PathAndQuery::from_static("/p"),
             headers: &HeaderMap::new(),
             length: None,
+            appetite: Appetite::ALL,
         };
         let place = met.core.open(&ask, false, Some(met.now + seconds * second));
         met.places.push((2 * seconds - 1, place));

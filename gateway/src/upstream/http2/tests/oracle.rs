@@ -153,7 +153,7 @@ async fn ask(sender: &super::super::Http2, plan: Plan) {
             return;
         }
         let (mut read, mut has_trailers) = (Vec::new(), false);
-        while let Some(frame) = poll_fn(|cx| content.poll_next(cx)).await {
+        while let Some(frame) = poll_fn(|cx| content.poll_next(u64::MAX, cx)).await {
             match frame {
                 Ok(frame) if frame.is_data() => read.extend(frame.into_data().unwrap()),
                 Ok(_) => has_trailers = true,
