@@ -8,7 +8,7 @@
 # parts: kube-apiserver kubectl kube-controller-manager kube-scheduler kwok etcd etcdctl etcdutl
 #        benchmark kubectl-convert
 #        e2e.test (Kubernetes' e2e tests, one program)
-#        loop protobuf informer (the suites' own clients, from e2e/clients)
+#        loop protobuf informer herd (the suites' own clients, from e2e/clients)
 #        nodelet (a kubelet's streams, from e2e/nodelet)
 # Another Kubernetes: SLUICE_K8S_VERSION=1.37.2 build.sh kube-apiserver
 set -u
@@ -153,7 +153,7 @@ for part in "$@"; do
     etcdutl) build_part etcdutl "$ETCD_VERSION" etcd_module go.etcd.io/etcd/etcdutl/v3 "" ;;
     benchmark) build_part benchmark "$BENCHMARK_VERSION" benchmark_module go.etcd.io/etcd/v3/tools/benchmark "" ;;
     kwok) build_part kwok "$KWOK_VERSION" kwok_module sigs.k8s.io/kwok/cmd/kwok "" ;;
-    loop | protobuf | informer) build_part "$part" "$(clients_version)" clients_module "./$part" "" ;;
+    loop | protobuf | informer | herd) build_part "$part" "$(clients_version)" clients_module "./$part" "" ;;
     nodelet) build_part nodelet "$(nodelet_version)" nodelet_module . "" ;;
     *) say "unknown part: $part"; exit 2 ;;
     esac

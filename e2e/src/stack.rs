@@ -242,6 +242,7 @@ impl Files<'_> {
              rulesDir: rules\n\
              audit:\n  path: {}\n  maxSize: 1GiB\n\
              drainTimeout: 5s\n\
+             upgradeSocket: upgrade.sock\n\
              log:\n  level: info\n",
             audit.display()
         );

@@ -1,15 +1,14 @@
-//! Clients in numbers: more than there is room for, slower than there is patience for.
+//! Clients in numbers: more than there is room for.
 
 use std::time::{Duration, Instant};
 
-use http_body_util::{BodyExt as _, Full};
-use sluice_e2e::client::Client;
+use sluice_e2e::client::{Answer, Client};
 use sluice_e2e::process::eventually;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-use crate::rig::{Front, LARGE, LIMIT, QUICK, full};
+use crate::rig::{Front, LIMIT, QUICK, full};
 
 /// Descriptors of the process, and clients that want one each.
 const DESCRIPTORS: usize = 256;
@@ -73,228 +72,78 @@ async fn fault_09_fd_exhaustion() {
     assert!(took < Duration::from_secs(5), "{took:?}");
 }
 
-/// Clients that read nothing, send their heads or their contents byte by byte: each costs a bounded
-/// piece of memory, those with a head that does not end are closed, and a neighbour is served.
-#[tokio::test(flavor = "multi_thread")]
-async fn fault_11_slow_clients() {
-    let mut front = Front::ready(1).await;
-    let neighbour = front.site.user().http2().await.unwrap();
-    let alone = ask(&neighbour).await;
-    let clients = full(100, 2_000);
-
-    let before = front.resident();
-    let mut unread = Vec::new();
-    for _ in 0..clients {
-        let connection = front.site.user().http2().await.unwrap();
-        let request = front.site.user().request("GET", LARGE);
-        let request = request.body(Full::default()).unwrap();
-        // Its head has come; what follows fills the windows and stays there.
-        let answer = connection.open(request).await.unwrap();
-        assert_eq!(answer.status(), 200);
-        unread.push((connection, answer));
-    }
-    at_rest(&mut front).await;
-    let beside = ask(&neighbour).await;
-    let each = (front.resident().saturating_sub(before)) / clients as u64;
-    println!("{clients} that do not read: {} KiB each", each >> 10);
-    // Sixteen of a connection upstream hold a whole window, and all others a small one, a piece of as
-    // much on its way, and what a connection has.
-    assert!(each <= 240 << 10, "{each} bytes each");
-    println!("a neighbour's 50 reads took {alone:?} alone and {beside:?} beside them");
-    let (_, first) = unread.pop().unwrap();
-    let whole = first.into_body().collect().await.unwrap().to_bytes();
-    assert_eq!(whole.len(), crate::rig::LARGE_BYTES, "late is not never");
-    drop(unread);
-
-    let before = front.resident();
-    let began = Instant::now();
-    let mut writers = JoinSet::new();
-    for number in 0..clients {
-        let user = front.site.user();
-        writers.spawn(async move { write_slowly(&user, number % 2 == 0).await });
-    }
-    let beside = ask(&neighbour).await;
-    let each = (front.resident().saturating_sub(before)) / clients as u64;
-    println!(
-        "{clients} slow writers: {} KiB each, a neighbour {beside:?}",
-        each >> 10
-    );
-    assert!(each <= 256 << 10, "{each} bytes each");
-    let closed = writers.join_all().await;
-    let heads = closed.iter().filter(|is_head| **is_head).count();
-    println!("{heads} heads closed within {:?}", began.elapsed());
-    assert_eq!(heads, clients.div_ceil(2));
-}
-
-/// What a client does not take from its socket waits at the apiserver, not in the kernel's buffers on
-/// this side, which are memory of the gateway's as well.
-#[tokio::test(flavor = "multi_thread")]
-async fn fault_11_unread_sockets() {
-    let mut front = Front::ready(1).await;
-    let clients = full(8, 200);
-    let mut unread = Vec::new();
-    for _ in 0..clients {
-        let mut stream = front.site.user().connect_tls("http/1.1").await.unwrap();
-        let head = format!("GET {LARGE} HTTP/1.1\r\nhost: localhost\r\n\r\n");
-        stream.write_all(head.as_bytes()).await.unwrap();
-        unread.push(stream);
-    }
-    at_rest(&mut front).await;
-    let waiting = unsent(front.site.ports[0]);
-    let most = *waiting.iter().max().unwrap();
-    println!(
-        "{} sockets with at most {} KiB unsent",
-        waiting.len(),
-        most >> 10
-    );
-    assert_eq!(waiting.len(), clients);
-    assert!(most > 0, "they have stopped taking");
-    assert!(most <= 256 << 10, "{most} bytes");
-    let mut stream = unread.pop().unwrap();
-    let mut taken = vec![0; crate::rig::LARGE_BYTES];
-    stream.read_exact(&mut taken).await.unwrap();
-}
-
-/// Of each connection that was accepted on a port, the bytes that the kernel has and the peer has not.
-fn unsent(port: u16) -> Vec<usize> {
-    let table = std::fs::read_to_string("/proc/net/tcp").unwrap();
-    let local = format!(":{port:04X}");
-    let rows = table.lines().filter_map(|line| {
-        let fields: Vec<&str> = line.split_ascii_whitespace().collect();
-        // Address, peer, state and queues; 01 stands for established.
-        let is_ours = fields[1].ends_with(&local) && fields[3] == "01";
-        let queue = fields[4].split(':').next()?;
-        is_ours.then(|| usize::from_str_radix(queue, 16).unwrap())
-    });
-    rows.collect()
-}
-
-/// Waits until nothing moves any more.
-async fn at_rest(front: &mut Front) {
-    let mut before = Duration::MAX;
-    for _ in 0..600 {
-        let cpu = front.gateway.process().unwrap().usage().cpu;
-        if cpu.saturating_sub(before) <= Duration::from_millis(10) && before != Duration::MAX {
-            return;
-        }
-        before = cpu;
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
-    panic!("the gateway is still at work");
-}
-
-/// A neighbour's reads, all of them good.
-async fn ask(neighbour: &sluice_e2e::client::Http2) -> Duration {
-    let began = Instant::now();
-    for _ in 0..50 {
-        assert_eq!(neighbour.send("GET", QUICK, "").await.unwrap().status, 200);
-    }
-    began.elapsed()
-}
-
-/// Sends a head (true) or a content byte by byte until it is closed, or long enough. Whether it was
-/// a head and is closed.
-async fn write_slowly(user: &Client, is_head: bool) -> bool {
-    let stream = user.connect_tls("http/1.1").await.unwrap();
-    let (mut reader, mut writer) = tokio::io::split(stream);
-    let text = if is_head {
-        format!(
-            "GET {QUICK} HTTP/1.1\r\nhost: localhost\r\nx-filler: {}",
-            "x".repeat(4096)
-        )
-    } else {
-        let head =
-            format!("POST {QUICK} HTTP/1.1\r\nhost: localhost\r\ncontent-length: 4096\r\n\r\n");
-        writer.write_all(head.as_bytes()).await.unwrap();
-        "x".repeat(4096)
-    };
-    // A head that ends the connection has ten seconds; the margin is the machine's.
-    let limit = if is_head {
-        LIMIT
-    } else {
-        Duration::from_secs(12)
-    };
-    let writing = async {
-        for byte in text.bytes() {
-            if writer.write_all(&[byte]).await.is_err() {
-                break;
-            }
-            tokio::time::sleep(Duration::from_millis(500)).await;
-        }
-        std::future::pending::<()>().await;
-    };
-    let reading = async {
-        let mut rest = Vec::new();
-        // Closed with or without a word; both are an end.
-        let _ = reader.read_to_end(&mut rest).await;
-    };
-    tokio::select! {
-        () = writing => false,
-        () = reading => is_head,
-        () = tokio::time::sleep(limit) => false,
-    }
-}
-
-/// Handshakes that do not end, that are junk, and that lead to nothing: who is in is served, and
-/// memory stays.
+/// Handshakes that do not end, that are junk, and that lead to nothing: who is in is served, newcomers
+/// come in, and memory stays.
 #[tokio::test(flavor = "multi_thread")]
 async fn fault_13_handshake_flood() {
     let mut front = Front::ready(1).await;
-    let inside = front.site.user().http2().await.unwrap();
-    let _ = ask(&inside).await;
-    let before = front.resident();
-    let port = front.site.ports[0];
     let user = front.site.user();
-    let all = full(1_500, 100_000);
-    let flood = tokio::spawn(async move {
-        let mut open = JoinSet::new();
-        for number in 0..all {
-            let user = user.clone();
-            open.spawn(async move {
-                let Ok(mut stream) = TcpStream::connect(("127.0.0.1", port)).await else {
-                    return;
-                };
-                // An error says that the gateway has closed it, as it may.
-                match number % 3 {
-                    0 => {
-                        let _ = stream.write_all(&[22, 3, 1, 2, 0, 1]).await;
-                        tokio::time::sleep(Duration::from_secs(2)).await;
-                    }
-                    1 => {
-                        let _ = stream.write_all(&[b'x'; 1024]).await;
-                        let _ = stream.read(&mut [0; 64]).await;
-                    }
-                    _ => {
-                        drop(stream);
-                        let _ = user.connect_tls("h2").await;
-                    }
-                }
-            });
-            // So many at once as one machine of clients can have.
-            while open.len() >= 500 {
-                open.join_next().await;
-            }
-        }
-        open.join_all().await;
-    });
-    let mut answers = 0;
+    let inside = user.http2().await.unwrap();
+    assert_eq!(inside.send("GET", QUICK, "").await.unwrap().status, 200);
+    let before = front.resident();
+    let (a_second, seconds) = (full(200, 5_000), full(5, 20));
+    let began = Instant::now();
+    let flood = tokio::spawn(flood(user.clone(), front.site.ports[0], a_second, seconds));
+    // By the clock, so that a pause counts for all that was due in it.
+    let mut ticks = tokio::time::interval(Duration::from_millis(20));
+    let (mut reads, mut newcomers) = (JoinSet::new(), JoinSet::new());
     while !flood.is_finished() {
-        assert_eq!(inside.send("GET", QUICK, "").await.unwrap().status, 200);
-        answers += 1;
+        let (due, inside, user) = (ticks.tick().await, inside.clone(), user.clone());
+        let is_good = move |answer: Result<Answer, _>| {
+            let is_in_time = due.elapsed().as_secs() < full(3, 1) as u64;
+            is_in_time && answer.is_ok_and(|answer| answer.status == 200)
+        };
+        reads.spawn(async move { is_good(inside.send("GET", QUICK, "").await) });
+        if reads.len() % 5 == 0 {
+            newcomers.spawn(async move { is_good(user.once("GET", QUICK, "").await) });
+        }
     }
-    flood.await.unwrap();
-    let grown = front.resident().saturating_sub(before) >> 20;
-    println!("{answers} answers to one client beside the flood, {grown} MiB more");
-    assert!(answers >= 50, "{answers}");
-    assert!(grown <= 64, "{grown} MiB");
-    let mut given_up = 0.0;
-    for reason in ["handshake_failed", "handshake_shed"] {
-        let series = format!("sluice_connections_given_up_total{{reason=\"{reason}\"}}");
-        given_up += front.metric(&series).await;
+    let all = a_second * seconds;
+    println!("{all} connections in {:?}", began.elapsed());
+    for (who, asked) in [("reads", reads), ("newcomers", newcomers)] {
+        let asked = asked.join_all().await;
+        let good = asked.iter().filter(|is_good| **is_good).count();
+        println!("{good} of {} {who} were served in time", asked.len());
+        assert!(good * 10 >= asked.len() * 9);
     }
-    println!("{given_up} of {all} are counted as given up");
-    assert!(given_up >= all as f64 / 2.0, "{given_up}");
-    // And newcomers come in.
-    let newcomer = front.site.user().once("GET", QUICK, "").await.unwrap();
-    assert_eq!(newcomer.status, 200);
+    let grown = (front.gateway.process().unwrap().usage().resident_max - before) >> 20;
+    println!("{grown} MiB more at most");
+    assert!(grown <= 64);
+    drop(flood);
+    eventually("those given up to be counted", LIMIT, || async {
+        let mut given_up = 0.0;
+        for reason in ["handshake_failed", "handshake_shed"] {
+            let series = format!("sluice_connections_given_up_total{{reason=\"{reason}\"}}");
+            given_up += front.metric(&series).await;
+        }
+        (given_up >= all as f64 * 0.8)
+            .then_some(())
+            .ok_or(given_up.to_string())
+    })
+    .await;
+}
+
+/// Of ten connections five stop within their hello and stay until they are closed, four say junk, and
+/// one shakes hands and leaves. Ends with those that are still open.
+async fn flood(user: Client, port: u16, a_second: usize, seconds: usize) -> JoinSet<()> {
+    let mut ticks = tokio::time::interval(Duration::from_secs(1).div_f64(a_second as f64));
+    let mut open = JoinSet::new();
+    for number in 0..a_second * seconds {
+        ticks.tick().await;
+        while open.try_join_next().is_some() {}
+        let user = user.clone();
+        open.spawn(async move {
+            let said: &[u8] = match number % 10 {
+                0 => return drop(user.connect_tls("h2").await),
+                1..5 => &[b'x'; 1024],
+                _ => &[22, 3, 1, 2, 0, 1],
+            };
+            // An error says that the gateway has closed it, as it may.
+            if let Ok(mut stream) = TcpStream::connect(("127.0.0.1", port)).await {
+                let _ = stream.write_all(said).await;
+                let _ = stream.read_u8().await;
+            }
+        });
+    }
+    open
 }

@@ -5,13 +5,13 @@
 //! | --- | --- | --- |
 //! | 9 | descriptors run out | `fault_09_fd_exhaustion` |
 //! | 10 | endpoints flap | `fault_10_endpoint_flap` |
-//! | 11 | slow readers, heads and contents | `fault_11_slow_clients` |
+//! | 11 | slow readers, heads and contents | `slow.rs` |
 //! | 12 | half-open connections | `fault_12_half_open` |
 //! | 13 | a flood of handshakes | `fault_13_handshake_flood` |
 //! | 14 | rapid reset and its kind | `fault_14_rapid_reset`; `front/listening.rs`, `resets_in_a_hurry_close_the_connection` |
 //! | 15 | floods of frames, header bombs | `front/floods.rs`, `floods_are_cut_off_and_neighbours_notice_nothing`; `fault_15_header_bomb` |
 //! | 16 | half-written files | `fault_16_config_half_written`; `control/tests.rs` for each way in which files come |
-//! | 19 | a storm of lists | `fault_19_relist_storm`; `informer.rs`, `fault_19_informers_do_not_list_again_after_a_drain` |
+//! | 19 | a storm of lists | `fault_19_informers_do_not_list_again`; `fault_19_relist_storm` for clients that do |
 //! | 20 | memory has an end | `fault_20_memory_limit`, `fault_20_memory_cap` |
 //! | 21 | a storm of 5xx | `fault_21_upstream_5xx_storm` |
 //! | 23 | reloads under load | `life/reloads.rs`, `a_hundred_reloads_are_noticed_by_nobody`; tunnels in `exec` |
@@ -31,13 +31,16 @@ mod clients;
 mod files;
 mod frames;
 mod handover;
+mod herd;
 mod inputs;
 mod lanes;
 mod lines;
 mod memory;
+mod neighbour;
 mod priority;
 mod rig;
 mod rolling;
+mod slow;
 mod storms;
 mod upstreams;
 mod valve;

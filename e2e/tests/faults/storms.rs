@@ -14,7 +14,7 @@ use tokio::task::JoinSet;
 
 use crate::rig::{LIMIT, full};
 
-const OBJECTS: &str = "/api/v1/namespaces/default/configmaps";
+pub(crate) const OBJECTS: &str = "/api/v1/namespaces/default/configmaps";
 
 /// Bytes of an object of the storm.
 const OBJECT_BYTES: usize = 5_000;
@@ -98,15 +98,9 @@ async fn inform(client: Client, synced: Arc<Barrier>, last: &'static str) -> usi
     }
 }
 
-/// The gateway dies under informers that all list again: each of them is in step soon after, and the
-/// memory stays within its bound.
-#[tokio::test(flavor = "multi_thread")]
-async fn fault_19_relist_storm() {
-    let site = Site::make();
-    let mut gateway = site.gateway();
-    gateway.start();
-    gateway.ready().await;
-    let user = site.user().http2().await.unwrap();
+/// Makes the resource, 10 MB at full size; how many objects that is.
+pub(crate) async fn fill(client: &Client) -> usize {
+    let user = client.http2().await.unwrap();
     let objects = full(100, 2_000);
     for number in 0..objects {
         let object = json!({
@@ -119,6 +113,18 @@ async fn fault_19_relist_storm() {
             .unwrap();
         assert_eq!(made.status, 201);
     }
+    objects
+}
+
+/// The gateway dies under informers that all list again: each of them is in step soon after, and the
+/// memory stays within its bound.
+#[tokio::test(flavor = "multi_thread")]
+async fn fault_19_relist_storm() {
+    let site = Site::make();
+    let mut gateway = site.gateway();
+    gateway.start();
+    gateway.ready().await;
+    let objects = fill(&site.user()).await;
     let informers = full(100, 5_000);
     let synced = Arc::new(Barrier::new(informers + 1));
     let mut all = JoinSet::new();

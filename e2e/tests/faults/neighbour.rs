@@ -1,0 +1,36 @@
+//! What an honest client notices of others' doings.
+//!
+//! It asks in turn a gateway that is beset and one that is left alone: what the machine does meanwhile
+//! falls on both alike.
+
+use std::time::Instant;
+
+use crate::rig::{Front, QUICK, full};
+
+/// Its 99th percentile is within 1.2x; in the gate, beside other tests, its median within 3x.
+pub(crate) async fn notices_nothing(beset: &Front) {
+    let alone = Front::ready(1).await;
+    let mut sides = Vec::new();
+    for front in [beset, &alone] {
+        sides.push((front.site.user().http2().await.unwrap(), Vec::new()));
+    }
+    let reads = full(200, 5_000);
+    for _ in 0..reads {
+        for (connection, times) in &mut sides {
+            let began = Instant::now();
+            assert_eq!(connection.send("GET", QUICK, "").await.unwrap().status, 200);
+            times.push(began.elapsed());
+        }
+    }
+    let percentile = full(50, 99);
+    let mut of = |side: usize| {
+        *sides[side]
+            .1
+            .select_nth_unstable(reads * percentile / 100)
+            .1
+    };
+    let (beside, without) = (of(0), of(1));
+    let ratio = beside.div_duration_f64(without);
+    println!("a neighbour's p{percentile}: {beside:?} against {without:?}, {ratio:.2}x");
+    assert!(ratio <= full(30, 12) as f64 / 10.0);
+}

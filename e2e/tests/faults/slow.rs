@@ -1,0 +1,183 @@
+//! Clients that are slower than there is patience for: what each costs, and what a neighbour notices.
+//!
+//! Each crowd meets a process of its own, since memory that another has left would hide its own.
+
+use std::time::{Duration, Instant};
+
+use http_body_util::{BodyExt as _, Full};
+use sluice_e2e::client::Client;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::task::JoinHandle;
+
+use crate::neighbour;
+use crate::rig::{Front, LARGE, LARGE_BYTES, LIMIT, QUICK, full};
+
+/// In this time the gateway has given back what it needed only for a moment.
+const GIVEN_BACK: Duration = Duration::from_secs(7);
+
+/// A gateway with a crowd of which each costs `kib_max` at most. The gate's is too small for a figure
+/// as exact: it has half as much again.
+async fn crowd<T>(
+    kib_max: u64,
+    pause: Duration,
+    join: impl AsyncFn(&Client) -> T,
+) -> (Front, Vec<T>) {
+    let mut front = Front::ready(1).await;
+    let (user, counted) = (front.site.user(), full(300, 2_000));
+    let (mut members, mut resident) = (Vec::new(), Vec::new());
+    // The first are not counted: they bring in code, and fill the cache of TLS sessions.
+    for count in [full(100, 500), counted] {
+        for _ in 0..count {
+            members.push(join(&user).await);
+        }
+        at_rest(&mut front).await;
+        tokio::time::sleep(pause).await;
+        resident.push(front.resident());
+    }
+    let each = resident[1].saturating_sub(resident[0]) / counted as u64;
+    println!("{counted} cost {:.1} KiB each", each as f64 / 1024.0);
+    assert!(each <= kib_max * full(1536, 1024) as u64, "{each} bytes");
+    (front, members)
+}
+
+/// As client-go stops, whose connection is read whatever its callers do: by a window that stays shut.
+#[tokio::test(flavor = "multi_thread")]
+async fn fault_11_unread_answers() {
+    let (front, mut unread) = crowd(16, GIVEN_BACK, async |user| {
+        let request = user.request("GET", LARGE).body(Full::default()).unwrap();
+        let connection = user.http2().await.unwrap();
+        let answer = connection.open(request).await.unwrap();
+        assert_eq!(answer.status(), 200);
+        answer
+    })
+    .await;
+    let whole = unread.pop().unwrap().into_body().collect().await.unwrap();
+    assert_eq!(whole.to_bytes().len(), LARGE_BYTES, "late is not never");
+    neighbour::notices_nothing(&front).await;
+}
+
+/// A socket does not say how much it will take: what was asked of the apiserver for it has to be held,
+/// until the kernel gives the connection up. The rest waits there, and not in the kernel's buffers.
+#[tokio::test(flavor = "multi_thread")]
+async fn fault_11_unread_sockets() {
+    let (front, mut unread) = crowd(112, Duration::ZERO, async |user| {
+        let mut stream = user.connect_tls("http/1.1").await.unwrap();
+        let head = format!("GET {LARGE} HTTP/1.1\r\nhost: localhost\r\n\r\n");
+        stream.write_all(head.as_bytes()).await.unwrap();
+        stream
+    })
+    .await;
+    let waiting = unsent(front.site.ports[0]);
+    assert_eq!(waiting.len(), unread.len(), "all were counted");
+    let most = waiting.into_iter().max().unwrap();
+    println!("at most {} KiB unsent in the kernel", most >> 10);
+    assert!((1..=256 << 10).contains(&most), "{most} bytes");
+    let mut taken = vec![0; LARGE_BYTES];
+    unread.pop().unwrap().read_exact(&mut taken).await.unwrap();
+    neighbour::notices_nothing(&front).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn fault_11_slow_heads() {
+    let begun = format!("GET {QUICK} HTTP/1.1\r\nhost: localhost\r\nx-filler: ");
+    let (front, writers) =
+        crowd(16, Duration::ZERO, async |user| dribble(user, &begun).await).await;
+    let gone = writers.iter().filter(|it| it.is_finished()).count();
+    assert!(
+        gone <= full(100, 0),
+        "{gone} had left before they were counted"
+    );
+    neighbour::notices_nothing(&front).await;
+    for writer in writers {
+        let lasted = tokio::time::timeout(LIMIT, writer).await.unwrap().unwrap();
+        // Ten seconds; the margin is the machine's.
+        assert!(
+            lasted.as_millis() <= full(20_000, 10_500) as u128,
+            "{lasted:?}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn fault_11_slow_contents() {
+    let begun = format!("POST {QUICK} HTTP/1.1\r\nhost: localhost\r\ncontent-length: 4096\r\n\r\n");
+    let (front, writers) =
+        crowd(56, Duration::ZERO, async |user| dribble(user, &begun).await).await;
+    assert!(!writers.last().unwrap().is_finished(), "it is waited for");
+    neighbour::notices_nothing(&front).await;
+}
+
+/// Each crumb comes by a read of its own, and all are kept for another attempt.
+#[tokio::test(flavor = "multi_thread")]
+async fn fault_11_a_content_in_crumbs_costs_little() {
+    const BYTES: usize = 20_000;
+    let mut front = Front::ready(1).await;
+    let user = front.site.user();
+    assert_eq!(user.once("POST", QUICK, "{}").await.unwrap().status, 201);
+    let mut stream = user.connect_tls("http/1.1").await.unwrap();
+    let before = front.resident();
+    let head =
+        format!("POST {QUICK} HTTP/1.1\r\nhost: localhost\r\ncontent-length: {BYTES}\r\n\r\n");
+    stream.write_all(head.as_bytes()).await.unwrap();
+    for _ in 0..BYTES / 4 {
+        stream.write_all(b"xxxx").await.unwrap();
+        tokio::time::sleep(Duration::from_micros(100)).await;
+    }
+    let mut status = [0; 12];
+    stream.read_exact(&mut status).await.unwrap();
+    assert_eq!(&status, b"HTTP/1.1 201");
+    let grown = front
+        .gateway
+        .process()
+        .unwrap()
+        .usage()
+        .resident_max
+        .saturating_sub(before)
+        >> 20;
+    println!("{BYTES} bytes took {grown} MiB");
+    assert!(grown <= 12);
+}
+
+/// Says `begun` and then a byte a second; ends with how long it was listened to.
+async fn dribble(user: &Client, begun: &str) -> JoinHandle<Duration> {
+    let mut stream = user.connect_tls("http/1.1").await.unwrap();
+    let began = Instant::now();
+    stream.write_all(begun.as_bytes()).await.unwrap();
+    tokio::spawn(async move {
+        // Closed with or without a word; both are an end.
+        while tokio::time::timeout(Duration::from_secs(1), stream.read_u8())
+            .await
+            .is_err()
+            && stream.write_all(b"x").await.is_ok()
+        {}
+        began.elapsed()
+    })
+}
+
+/// Of each connection that was accepted on a port, the bytes that the kernel has and the peer has not.
+fn unsent(port: u16) -> Vec<usize> {
+    let table = std::fs::read_to_string("/proc/net/tcp").unwrap();
+    let local = format!(":{port:04X}");
+    let rows = table.lines().filter_map(|line| {
+        let fields: Vec<&str> = line.split_ascii_whitespace().collect();
+        // Address, peer, state and queues; 01 stands for established.
+        let is_ours = fields[1].ends_with(&local) && fields[3] == "01";
+        let queue = fields[4].split(':').next()?;
+        is_ours.then(|| usize::from_str_radix(queue, 16).unwrap())
+    });
+    rows.collect()
+}
+
+/// Waits until nothing moves any more.
+async fn at_rest(front: &mut Front) {
+    let mut before = Duration::MAX;
+    for _ in 0..600 {
+        let cpu = front.gateway.process().unwrap().usage().cpu;
+        if cpu.saturating_sub(before) <= Duration::from_millis(10) && before != Duration::MAX {
+            return;
+        }
+        before = cpu;
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+    panic!("the gateway is still at work");
+}
