@@ -4,7 +4,7 @@ SECONDS ?= 60
 SEED   ?= 1
 
 .DEFAULT_GOAL := help
-.PHONY: help run build test verify verify-fmt verify-lint verify-docs verify-tidy fix-fmt bench fuzz parts conformance robustness faults
+.PHONY: help run build test verify verify-fmt verify-lint verify-docs verify-tidy fix-fmt bench fuzz parts conformance robustness faults audit dist reproduce
 
 help: ## show this
 	@awk -F':.*## ' '/^[a-z-]+:.*## /{printf "  make %-12s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -38,7 +38,7 @@ fix-fmt: ## format the tree
 	$(CARGO) fmt --all
 
 parts: ## build or find the real parts the suites run against
-	e2e/parts/build.sh kube-apiserver kubectl kubectl-convert kube-controller-manager kube-scheduler kwok etcd etcdctl etcdutl benchmark loop protobuf informer nodelet
+	e2e/parts/build.sh kube-apiserver kubectl kubectl-convert kube-controller-manager kube-scheduler kwok etcd etcdctl etcdutl benchmark loop protobuf informer herd nodelet
 
 bench: ## measure beside peers in one run (needs Go, nginx or haproxy, python3)
 	e2e/bench/run.sh
@@ -57,3 +57,12 @@ robustness: ## the store under kills and failing disks for SECONDS=, judged by i
 faults: ## the faults of a gateway at full length, NAME= to choose (fault_10); needs a machine of its own
 	$(CARGO) build --locked --release --bin sluice
 	SLUICE=$(CURDIR)/target/release/sluice SLUICE_FAULTS_FULL=1 $(CARGO) test --locked --workspace --test faults $(NAME) -- --nocapture --test-threads=1
+
+audit: ## the dependencies against RustSec's advisories (fetches them, or ADVISORIES= a copy)
+	e2e/supply.sh audit
+
+dist: ## HEAD's binary with its bill of materials and digests, in target/dist
+	e2e/supply.sh dist
+
+reproduce: ## build HEAD again elsewhere, and compare with target/dist
+	e2e/supply.sh reproduce

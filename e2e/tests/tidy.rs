@@ -437,6 +437,33 @@ fn dependencies_are_released_and_freely_licensed() {
     report("a dependency is a release, under a listed licence", &faults);
 }
 
+/// The gate fetches no advisories (`make audit` does); it holds what reads the wire above known ones.
+#[test]
+fn dependencies_are_above_their_known_advisories() {
+    const MENDED_IN: [(&str, [u32; 3], &str); 8] = [
+        ("aws-lc-sys", [0, 39, 0], "RUSTSEC-2026-0048"),
+        ("bytes", [1, 11, 1], "RUSTSEC-2026-0007"),
+        ("h2", [0, 4, 16], "RUSTSEC-2026-0258"),
+        ("rustix", [1, 1, 6], "RUSTSEC-2026-0486"),
+        ("rustls", [0, 23, 46], "RUSTSEC-2026-0349"),
+        ("rustls-webpki", [0, 103, 16], "RUSTSEC-2026-0382"),
+        ("time", [0, 3, 47], "RUSTSEC-2026-0009"),
+        ("tokio", [1, 54, 1], "RUSTSEC-2026-0384"),
+    ];
+    let tree = built("{p}");
+    let numbers = |version: &str| -> Vec<u32> {
+        let parts = version.split(['.', ' ', '-', '+']).take(3);
+        parts.map(|part| part.parse().unwrap()).collect()
+    };
+    for (name, floor, advisory) in MENDED_IN {
+        let versions = tree
+            .lines()
+            .filter_map(|it| it.strip_prefix(name)?.strip_prefix(" v"));
+        let oldest = versions.map(numbers).min().expect(name);
+        assert!(oldest[..] >= floor[..], "{name} {oldest:?} has {advisory}");
+    }
+}
+
 #[test]
 fn dependencies_are_single_and_of_one_provider() {
     let lock = fs::read_to_string(root().join("Cargo.lock")).unwrap();

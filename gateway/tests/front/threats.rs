@@ -40,7 +40,7 @@ const REQUEST: &str = "gateway/src/request/tests.rs";
 const REVOKED: &str = "e2e/tests/identity/revoked.rs";
 const SECURE: &str = "gateway/tests/front/secure.rs";
 const SIGNED: &str = "gateway/src/authn/jwt/tests/mod.rs";
-const SLOW: &str = "e2e/tests/faults/clients.rs";
+const SLOW: &str = "e2e/tests/faults/slow.rs";
 const SMUGGLING: &str = "gateway/tests/front/smuggling.rs";
 const STORE_HTTP: &str = "metastore/tests/etcd/http.rs";
 const THREATS: &str = "gateway/tests/front/threats.rs";
@@ -189,7 +189,8 @@ const TABLE: &[Row] = &[
         13,
         "what is slow or too large is closed, refused or passed on in pieces, and costs a bounded room",
         &[
-            (SLOW, "fault_11_slow_clients"),
+            (SLOW, "fault_11_slow_heads"),
+            (SLOW, "fault_11_slow_contents"),
             (LISTENING, "headers_have_a_bound"),
             (INPUTS, "threat_13_oversize_input"),
         ],
@@ -339,6 +340,7 @@ const TABLE: &[Row] = &[
         &[
             (TIDY, "dependencies_are_single_and_of_one_provider"),
             (TIDY, "dependencies_are_released_and_freely_licensed"),
+            (TIDY, "dependencies_are_above_their_known_advisories"),
             (
                 TIDY,
                 "manifests_take_dependencies_and_lints_from_the_workspace",

@@ -1,0 +1,55 @@
+#!/usr/bin/env bash
+# What is shipped, and what it is made of.
+#
+#   supply.sh audit       Cargo.lock against RustSec's advisories; ADVISORIES= names a copy of their
+#                         database where it cannot be fetched
+#   supply.sh dist        HEAD's binary, its bill of materials (CycloneDX) and their digests, in target/dist
+#   supply.sh reproduce   HEAD once more in another folder: the same bytes as in target/dist, or it fails
+#
+# The same bytes take the same Rust and C toolchains, which target/dist/TOOLCHAIN names.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+DIST=$PWD/target/dist
+TOOLS=${SLUICE_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/sluice}/tools
+PATH=$PATH:$TOOLS/bin
+
+# A subcommand of cargo's: the one that is installed, else this version.
+need() {
+    command -v "$1" >/dev/null || cargo install --locked --debug --root "$TOOLS" "$1@$2"
+}
+
+# Builds what is committed into the folder $1, with no path and no time of this machine in it.
+build() {
+    local out=$1 crates=${CARGO_HOME:-$HOME/.cargo}
+    need cargo-cyclonedx 0.5.10
+    SOURCE_DATE_EPOCH=$(git log -1 --format=%ct)
+    export SOURCE_DATE_EPOCH CARGO_TARGET_DIR=$WORK/target CARGO_INCREMENTAL=0
+    export RUSTFLAGS="--remap-path-prefix=$WORK=/sluice --remap-path-prefix=$crates=/cargo"
+    export CFLAGS="-ffile-prefix-map=$WORK=/sluice -ffile-prefix-map=$crates=/cargo"
+    git archive HEAD | tar -xC "$WORK"
+    cd "$WORK"
+    mkdir -p "$out"
+    cargo cyclonedx --quiet --format json --spec-version 1.5 --describe binaries
+    sed "s|$WORK|/sluice|g" gateway/sluice_bin.cdx.json >"$out/sluice.cdx.json"
+    cargo build --locked --release --bin sluice
+    cp target/release/sluice "$out/"
+    { rustc --version && cc --version | sed -n 1p; } >"$out/TOOLCHAIN"
+    cd "$out"
+    sha256sum sluice sluice.cdx.json | tee SHA256SUMS
+}
+
+WORK=$(mktemp -d)
+trap 'rm -rf "$WORK"' EXIT
+case ${1:-} in
+audit)
+    need cargo-audit 0.22.1
+    cargo audit --deny warnings ${ADVISORIES:+--no-fetch --db "$ADVISORIES"}
+    ;;
+dist) build "$DIST" ;;
+reproduce)
+    [ -f "$DIST/SHA256SUMS" ] || { echo "nothing to compare with: run \`make dist\` first" >&2 && exit 1; }
+    build "$DIST/again"
+    sha256sum --check "$DIST/SHA256SUMS"
+    ;;
+*) echo "usage: $0 audit | dist | reproduce" >&2 && exit 2 ;;
+esac
