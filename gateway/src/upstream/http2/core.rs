@@ -133,7 +133,7 @@ pub(super) struct Core {
 impl Core {
     pub(super) fn new(now: Instant) -> Self {
         let mut out = PREFACE.to_vec();
-        settings::write_clients(&mut out, window::LEAST, HEADER_BYTES_MAX);
+        settings::write_clients(&mut out, window::NARROW, HEADER_BYTES_MAX);
         frames::window_update(&mut out, 0, CONNECTION_WINDOW - settings::WINDOW);
         Core {
             has_settings: false,

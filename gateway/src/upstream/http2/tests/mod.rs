@@ -14,14 +14,14 @@ use tokio::time::Instant;
 use super::core::{Appetite, Ask, Core, Room};
 use super::error::StreamError;
 use super::streams::{End, Ending};
-use super::window::{LASTING, LEAST, WIDE};
+use super::window::{LASTING, NARROW, WIDE};
 use crate::http2::frames::{
     ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, GOAWAY, HEAD_BYTES, HEADERS, Head, PING,
     PREFACE, RST_STREAM, Reason, SETTINGS, WINDOW_UPDATE,
 };
 
 /// What a stream is granted beyond what all have, where it may have a whole window.
-const WIDER: u32 = WIDE - LEAST;
+const WIDER: u32 = WIDE - NARROW;
 
 fn frame(kind: u8, flags: u8, stream: u32, content: &[u8]) -> Vec<u8> {
     let mut bytes = Vec::new();
