@@ -73,7 +73,8 @@ async fn leases_are_renewed_while_lists_queue() {
     assert!(*longest > SLOW_TAKES * 2, "some waited: {longest:?}");
     assert!(refused.iter().all(|took| *took < WAIT + late));
     assert!(!refused.is_empty() && waits.len() > 3, "{waits:?}");
-    assert!(queued > 0.0 && queued <= 250.0, "{queued}");
+    // Who was called has left the line, and is counted until it has woken.
+    assert!(queued > 0.0 && queued <= (250 + ROOM) as f64, "{queued}");
     front.upstreams[0].told.event(2);
     for watch in &mut watches {
         assert_eq!(watch.event().await.2, 2);

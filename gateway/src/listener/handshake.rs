@@ -19,7 +19,7 @@ use tokio::time::{Instant, timeout_at};
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
 
-use super::TlsSource;
+use super::tls::TlsSource;
 use crate::memory::{Level, Memory};
 use crate::socket;
 

@@ -218,7 +218,10 @@ impl<'a, S: AsyncBufRead + AsyncWrite + Unpin> Driver<'a, S> {
         let is_busy = !self.core.events.is_empty() || !ready.is_empty();
         let began = is_busy.then(clock::now);
         if let Some(began) = began {
-            self.begin(began)?;
+            if let Err(hasty) = self.begin(began) {
+                self.part(Reason::ENHANCE_YOUR_CALM, &hasty.to_string(), cx);
+                return Err(hasty);
+            }
             for place in ready.drain(..) {
                 if place == ORDERS {
                     self.follow_orders()?;
@@ -277,12 +280,17 @@ impl<'a, S: AsyncBufRead + AsyncWrite + Unpin> Driver<'a, S> {
         Ok(Read::More)
     }
 
-    /// The rules were broken: says so, as far as it can be said at once.
-    fn fail(&mut self, fatal: Fatal, cx: &mut Context<'_>) -> Result<bool, Ended> {
-        self.core.farewell(fatal.reason, fatal.why);
+    /// Says why the connection ends, as far as it can be said at once.
+    fn part(&mut self, reason: Reason, why: &str, cx: &mut Context<'_>) {
+        self.core.farewell(reason, why);
         if let Ok(Poll::Ready(())) = self.write(cx) {
             let _ = Pin::new(&mut self.io).poll_shutdown(cx);
         }
+    }
+
+    /// The rules were broken.
+    fn fail(&mut self, fatal: Fatal, cx: &mut Context<'_>) -> Result<bool, Ended> {
+        self.part(fatal.reason, fatal.why, cx);
         if fatal.reason == Reason::ENHANCE_YOUR_CALM {
             tracing::warn!(peer = %self.facts.peer, "closed: {}", fatal.why);
         }

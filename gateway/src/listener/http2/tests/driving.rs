@@ -20,8 +20,8 @@ use super::{LIMITS, block, frame, get, open};
 use crate::body::{Body, BodyError, Endless};
 use crate::context::Connection;
 use crate::http2::frames::{
-    ACK, DATA, END_HEADERS, END_STREAM, HEAD_BYTES, HEADERS, Head, PING, PREFACE, RST_STREAM,
-    SETTINGS, WINDOW_UPDATE,
+    ACK, DATA, END_HEADERS, END_STREAM, GOAWAY, HEAD_BYTES, HEADERS, Head, PING, PREFACE,
+    RST_STREAM, SETTINGS, WINDOW_UPDATE,
 };
 use crate::listener::Handler;
 use crate::listener::hurry::Hurry;
@@ -480,4 +480,17 @@ async fn an_answer_that_is_hardly_read_is_given_up() {
     }
     assert_eq!(given_up, [5]);
     assert!(began.elapsed() >= patience.unread);
+}
+
+#[tokio::test]
+async fn who_resets_in_a_hurry_is_told_to_calm_down() {
+    let (mut client, driven) = connect(1 << 20, handler(|_| std::future::pending()), PATIENCE);
+    let mut said = hello();
+    for id in (1..300).step_by(2) {
+        said.extend([whole(id), frame(RST_STREAM, 0, id, &[0, 0, 0, 8])].concat());
+    }
+    client.write_all(&said).await.unwrap();
+    let goodbye = until(&mut client, |head| head.kind == GOAWAY).await;
+    assert_eq!(goodbye[4..8], [0, 0, 0, 11]);
+    assert!(matches!(driven.await.unwrap(), Err(Ended::Hasty)));
 }
