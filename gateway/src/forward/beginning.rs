@@ -1,11 +1,12 @@
-//! The beginning of an answer to a read, held back until the answer is sure to be one.
+//! The beginning of an answer, held back until the answer is sure to be one.
 //!
 //! An apiserver that is killed has often sent a head whose content never comes. While nothing of
-//! the answer has reached the client, another endpoint can be asked; so a read's head waits for
-//! its first content, and a small answer for all of it. A client can do nothing with a head alone:
-//! nobody waits longer for a whole answer. Bounds: [`HELD_MAX`] bytes or the client's room,
-//! [`FIRST_MAX`] for the first content and [`REST_MAX`] for what follows it; whatever is there then is passed on. An
-//! answer in one frame needs no allocation. It knows nothing of retries.
+//! the answer has reached the client, a read can be had elsewhere and a write can be told what
+//! happened; so a head waits for its first content, and a small answer for all of it. A client can
+//! do nothing with a head alone: nobody waits longer for a whole answer. Bounds: [`HELD_MAX`] bytes
+//! or the client's room, [`FIRST_MAX`] for the first content and [`REST_MAX`] for what follows it;
+//! whatever is there then is passed on. An answer in one frame needs no allocation. It knows
+//! nothing of retries.
 
 use std::collections::VecDeque;
 use std::pin::Pin;

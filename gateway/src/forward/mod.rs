@@ -7,7 +7,7 @@
 //!     broke before the head, GET or HEAD .. again elsewhere, within the budget
 //!     broke before the head, else ......... 504: its fate is not known
 //!     a read's 502, 503, 504 or 500 ....... once elsewhere, within the budget: see `doubt`
-//!     broke before any content of a read's answer: as before its head
+//!     broke before any content of the answer: as before its head
 //!   content came: stream the body; a broken one is reset, a broken watch ends between two events
 //! ```
 //! Upgrades take a connection of their own (`upgrade`). The URI's bytes are never touched. It
@@ -348,9 +348,10 @@ impl Outgoing {
         }
     }
 
-    /// What is asked for with GET and ends is waited for: see `beginning`.
+    /// What was asked in full and has an end is waited for: see `beginning`.
     async fn open(&self, response: Response<Received>) -> Result<Response<Opened>, Failure> {
-        let is_held = self.method == Method::GET && !self.shape.is_long_running;
+        let is_held =
+            !self.shape.is_long_running && self.content.as_ref().is_none_or(Kept::is_read);
         let (parts, mut incoming) = response.into_parts();
         incoming.offer(self.room);
         let opened = if is_held {

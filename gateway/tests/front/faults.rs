@@ -357,7 +357,7 @@ async fn answer_that_breaks_later_is_cut_and_not_asked_for_again() {
     assert_eq!(much.status(), StatusCode::OK);
     assert!(much.into_body().collect().await.is_err());
     until(|| rig.cluster.endpoints()[0].connections == 0).await;
-    let write = post(&format!("{PODS}?after-head"), "{}");
+    let write = post(&format!("{PODS}?in-much"), "{}");
     let write = client.send(write).await.unwrap();
     assert!(write.into_body().collect().await.is_err());
     assert_eq!(breaker.requests(), 3, "each once");
@@ -758,4 +758,22 @@ async fn stalled_answer_is_given_up_and_a_silent_log_is_not() {
     tokio::spawn(async move { drain.finish(Duration::from_millis(50)).await });
     assert!(log.frame().await.unwrap().is_err(), "not a silent end");
     assert_eq!(rig.cluster.endpoints()[0].failed, 1);
+}
+
+#[tokio::test]
+async fn a_write_whose_answer_breaks_behind_its_head_is_told_504() {
+    let dying = script(|mut exchange| async move {
+        content(&mut exchange.request).await;
+        let head = Response::builder().status(201).body(()).unwrap();
+        let _stream = exchange.respond.send_response(head, false).unwrap();
+        // The head has to leave before the connection does.
+        tokio::time::sleep(Duration::from_millis(50)).await;
+        exchange.connection.cut.cancel();
+    });
+    let fake = Fake::start(Options::default(), dying).await;
+    let rig = Rig::of([fake.url()]).await;
+    let told = rig.http2().await.send(post(PODS, "{}")).await.unwrap();
+    assert_eq!(told.status(), StatusCode::GATEWAY_TIMEOUT);
+    assert!(text(told).await.contains("may have been carried out"));
+    assert_eq!(fake.requests(), 1);
 }
