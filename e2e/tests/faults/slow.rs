@@ -4,7 +4,6 @@
 
 use std::time::{Duration, Instant};
 
-use http_body_util::{BodyExt as _, Full};
 use sluice_e2e::client::Client;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinHandle;
@@ -22,7 +21,12 @@ async fn crowd<T>(
     pause: Duration,
     join: impl AsyncFn(&Client) -> T,
 ) -> (Front, Vec<T>) {
-    let mut front = Front::ready(1).await;
+    let mut front = Front::of(1).await;
+    // One huge page is 7 KiB for each of the gate's crowd.
+    front
+        .gateway
+        .start_after(&format!("export MIMALLOC_ALLOW_THP={}", full(0, 1)));
+    front.gateway.ready().await;
     let (user, counted) = (front.site.user(), full(300, 2_000));
     let (mut members, mut resident) = (Vec::new(), Vec::new());
     // The first are not counted: they bring in code, and fill the cache of TLS sessions.
@@ -43,16 +47,34 @@ async fn crowd<T>(
 /// As client-go stops, whose connection is read whatever its callers do: by a window that stays shut.
 #[tokio::test(flavor = "multi_thread")]
 async fn fault_11_unread_answers() {
+    const WINDOW: u32 = 512 * 1024;
     let (front, mut unread) = crowd(16, GIVEN_BACK, async |user| {
-        let request = user.request("GET", LARGE).body(Full::default()).unwrap();
-        let connection = user.http2().await.unwrap();
-        let answer = connection.open(request).await.unwrap();
-        assert_eq!(answer.status(), 200);
-        answer
+        let (mut sender, driver) = h2::client::Builder::new()
+            .initial_window_size(WINDOW)
+            .initial_connection_window_size(1 << 30)
+            .handshake::<_, bytes::Bytes>(user.connect_tls("h2").await.unwrap())
+            .await
+            .unwrap();
+        tokio::spawn(driver);
+        let request = user.request("GET", LARGE).body(()).unwrap();
+        let (answer, _) = sender.send_request(request, true).unwrap();
+        let mut content = answer.await.unwrap().into_body();
+        // Each has stopped before the next comes: what is counted is held, and not on its way.
+        let mut came = 0;
+        while came < WINDOW as usize {
+            came += content.data().await.unwrap().unwrap().len();
+        }
+        content
     })
     .await;
-    let whole = unread.pop().unwrap().into_body().collect().await.unwrap();
-    assert_eq!(whole.to_bytes().len(), LARGE_BYTES, "late is not never");
+    let (mut content, mut came) = (unread.pop().unwrap(), WINDOW as usize);
+    content.flow_control().release_capacity(came).unwrap();
+    while let Some(data) = content.data().await {
+        let bytes = data.unwrap().len();
+        content.flow_control().release_capacity(bytes).unwrap();
+        came += bytes;
+    }
+    assert_eq!(came, LARGE_BYTES, "late is not never");
     neighbour::notices_nothing(&front).await;
 }
 

@@ -186,9 +186,6 @@ async fn an_apiserver_on_the_store_notices_nothing() {
         ..StackOptions::default()
     };
     let mut stack = Stack::new(&parts, dir.path(), &options);
-    let config = dir.path().join("sluice.yaml");
-    let text = std::fs::read_to_string(&config).unwrap();
-    std::fs::write(&config, format!("{text}upgradeSocket: upgrade.sock\n")).unwrap();
     stack.start().await;
     let admin = stack.admin();
     let reads = Load::asking(&admin, 2, |_| Ask {
