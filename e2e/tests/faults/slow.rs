@@ -2,6 +2,7 @@
 //!
 //! Each crowd meets a process of its own, since memory that another has left would hide its own.
 
+use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use sluice_e2e::client::Client;
@@ -90,7 +91,15 @@ async fn fault_11_unread_sockets() {
     })
     .await;
     let waiting = unsent(front.site.ports[0]);
-    assert_eq!(waiting.len(), unread.len(), "all were counted");
+    let ports = unread
+        .iter()
+        .map(|it| it.get_ref().0.local_addr().unwrap().port());
+    let waiting: Vec<usize> = ports
+        .filter_map(|port| waiting.get(&port).copied())
+        .collect();
+    // Most, since the table may leave a row out; the gone would have cost nothing.
+    let open = waiting.len();
+    assert!(open * 20 >= unread.len() * 19, "only {open} are open");
     let most = waiting.into_iter().max().unwrap();
     println!("at most {} KiB unsent in the kernel", most >> 10);
     assert!((1..=256 << 10).contains(&most), "{most} bytes");
@@ -176,8 +185,9 @@ async fn dribble(user: &Client, begun: &str) -> JoinHandle<Duration> {
     })
 }
 
-/// Of each connection that was accepted on a port, the bytes that the kernel has and the peer has not.
-fn unsent(port: u16) -> Vec<usize> {
+/// Of connections that were accepted on a port, by the peer's: the bytes that the kernel has and the
+/// peer has not. The table is no snapshot: rows come twice while other sockets come and go.
+fn unsent(port: u16) -> HashMap<u16, usize> {
     let table = std::fs::read_to_string("/proc/net/tcp").unwrap();
     let local = format!(":{port:04X}");
     let rows = table.lines().filter_map(|line| {
@@ -185,7 +195,8 @@ fn unsent(port: u16) -> Vec<usize> {
         // Address, peer, state and queues; 01 stands for established.
         let is_ours = fields[1].ends_with(&local) && fields[3] == "01";
         let queue = fields[4].split(':').next()?;
-        is_ours.then(|| usize::from_str_radix(queue, 16).unwrap())
+        let peer = u16::from_str_radix(fields[2].split_once(':')?.1, 16).unwrap();
+        is_ours.then(|| (peer, usize::from_str_radix(queue, 16).unwrap()))
     });
     rows.collect()
 }
