@@ -165,13 +165,28 @@ impl Drain {
         self.inner.budget.get().copied().unwrap_or_default()
     }
 
+    /// Ends when a connection has to be told to leave; afterwards its watches are ended, too.
+    pub(crate) async fn paced(&self, part: &ConnectionDrain) {
+        self.started().await;
+        tokio::time::sleep(self.goaway_after(part)).await;
+        let rest = self.watches_after(part) - self.goaway_after(part);
+        let ending = part.ending.clone();
+        // A task of its own: it outlives the connection's HTTP/1.1 half when that was upgraded.
+        tokio::spawn(async move {
+            tokio::select! {
+                () = ending.cancelled() => {}
+                () = tokio::time::sleep(rest) => ending.cancel(),
+            }
+        });
+    }
+
     /// When a connection is told to leave: within the first half of the budget.
-    pub(crate) fn goaway_after(&self, connection: &ConnectionDrain) -> Duration {
+    fn goaway_after(&self, connection: &ConnectionDrain) -> Duration {
         self.budget().mul_f64(connection.share * 0.5)
     }
 
     /// When its watches end: within the second half, with a rest left for the ending itself.
-    pub(crate) fn watches_after(&self, connection: &ConnectionDrain) -> Duration {
+    fn watches_after(&self, connection: &ConnectionDrain) -> Duration {
         self.budget().mul_f64(0.5 + connection.share * 0.4)
     }
 }

@@ -9,14 +9,12 @@
 //! no users, and no configuration.
 
 mod connection;
-mod guard;
 mod handshake;
+mod http1;
 mod http2;
 mod hurry;
 mod options;
-mod parking;
 mod proxied;
-mod spooned;
 mod tls;
 mod unjudged;
 

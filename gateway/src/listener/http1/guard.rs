@@ -3,10 +3,8 @@
 //!
 //! The library reads generously, as its makers must: it takes bare newlines, lets a content-length
 //! give way to a transfer-encoding. A gateway has readers before and behind it who may see other
-//! requests in the same bytes, so heads and bodies are held to the letter ([`http1`]). That is a
+//! requests in the same bytes, so heads and bodies are held to the letter ([`Strict`]). That is a
 //! plain state machine; this file puts it into the stream, and bounds the time that a head may take.
-
-mod http1;
 
 use std::io;
 use std::pin::Pin;
@@ -19,7 +17,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
 
 use super::parking::Parking;
-use http1::Strict;
+use super::strict::Strict;
+use crate::listener::ListenerOptions;
 
 /// What takes the place of bytes that were refused: no reading of HTTP/1.1 makes a request of it,
 /// so that the library answers 400 and closes.
@@ -48,18 +47,14 @@ enum Guard {
 }
 
 impl<S> Guarded<S> {
-    pub(super) fn new(
-        inner: S,
-        head_bytes_max: usize,
-        patience: Duration,
-        parking: Arc<Parking>,
-    ) -> Self {
+    pub(super) fn new(inner: S, options: &ListenerOptions, parking: Arc<Parking>) -> Self {
+        let head_bytes_max = usize::try_from(options.header_bytes_max).unwrap_or(usize::MAX);
         let guard = Guard::Strict(Strict::new(head_bytes_max));
         Guarded {
             inner,
             guard,
             front: Bytes::new(),
-            patience,
+            patience: options.first_request_timeout,
             late: None,
             parking,
         }
@@ -227,7 +222,7 @@ mod tests {
     #[test]
     fn nothing_that_is_put_back_holds_no_buffer() {
         let held = Arc::new(());
-        let mut stream = Guarded::new((), 1024, Duration::MAX, Arc::default());
+        let mut stream = Guarded::new((), &ListenerOptions::default(), Arc::default());
         let mut read = Bytes::from_owner(Buffer(Arc::clone(&held)));
         read.advance(3);
         stream.put_back(read);

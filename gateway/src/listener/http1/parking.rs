@@ -1,4 +1,4 @@
-//! When an HTTP/1.1 connection rests, and what is known of it meanwhile.
+//! When an HTTP/1.1 connection rests, and what its parts tell each other past hyper.
 //!
 //! hyper's connection holds buffers of 8 KiB and more for each direction as long as it lives, also
 //! between two requests. So it is ended quietly once there has been none for a while, and a new one
