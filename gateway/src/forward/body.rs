@@ -16,6 +16,7 @@ use http_body::{Body as HttpBody, Frame, SizeHint};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 use super::beginning::Opened;
+use super::blame;
 use super::framing::{Framer, Framing};
 use super::patience::Patience;
 use super::youth::Youth;
@@ -89,7 +90,7 @@ impl Hold {
         let endpoint = &self.ticket.endpoint;
         let (request, trace_id) = (self.names.id, self.names.trace_id());
         tracing::debug!(%request, trace_id, endpoint = &*endpoint.id, %error, "response body broke");
-        endpoint.observe(Outcome::Failure, &self.view.spec, clock::now());
+        endpoint.observe(blame::of_break(error), &self.view.spec, clock::now());
     }
 }
 

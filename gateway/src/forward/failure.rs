@@ -9,7 +9,7 @@ use http::{Method, StatusCode};
 
 use crate::context::Names;
 use crate::status::{Refusal, Stage};
-use crate::upstream::{ConnectError, Outcome, ReceiveError};
+use crate::upstream::{ConnectError, ReceiveError};
 
 /// See the module.
 #[derive(Debug, thiserror::Error)]
@@ -29,6 +29,12 @@ pub(super) enum Failure {
     /// No head in time.
     #[error("no answer within {0:?}")]
     Timeout(Duration),
+    /// No head of a watch in time, which the apiserver says at once.
+    #[error("the watch was not begun within {0:?}")]
+    Unbegun(Duration),
+    /// The client's content broke off, or broke the rules.
+    #[error("the client's content broke")]
+    BadContent,
     /// The client has not sent all of its content by then.
     #[error("the client's content did not come within {0:?}")]
     SlowContent(Duration),
@@ -38,17 +44,6 @@ pub(super) enum Failure {
 }
 
 impl Failure {
-    /// What it says of the endpoint. Going away is no fault.
-    pub(super) fn outcome(&self) -> Outcome {
-        match self {
-            Failure::Connect(_) | Failure::Broken(_) | Failure::Timeout(_) => Outcome::Failure,
-            Failure::NeverSent
-            | Failure::Refused
-            | Failure::SlowContent(_)
-            | Failure::ContentGone => Outcome::Neutral,
-        }
-    }
-
     /// In a word, for those who count kinds.
     pub(super) fn kind(&self) -> &'static str {
         match self {
@@ -56,7 +51,8 @@ impl Failure {
             Failure::NeverSent => "never sent",
             Failure::Refused => "refused unseen",
             Failure::Broken(_) => "broken",
-            Failure::Timeout(_) => "timeout",
+            Failure::Timeout(_) | Failure::Unbegun(_) => "timeout",
+            Failure::BadContent => "bad content",
             Failure::SlowContent(_) => "slow content",
             Failure::ContentGone => "content gone",
         }
@@ -103,6 +99,14 @@ impl Failure {
                     "upstream={endpoint} has not answered within {after:?}; the request may have \
                      been carried out"
                 ),
+            ),
+            Failure::Unbegun(after) => Refusal::unavailable(
+                Stage::Forward,
+                format!("upstream={endpoint} has not begun the watch within {after:?}"),
+            ),
+            Failure::BadContent => Refusal::bad_request(
+                Stage::Forward,
+                "the request's content broke off, or is not framed as its head says",
             ),
             Failure::SlowContent(after) => Refusal::new(
                 Stage::Forward,

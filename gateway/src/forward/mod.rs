@@ -15,6 +15,7 @@
 
 mod attempts;
 mod beginning;
+mod blame;
 mod body;
 mod doubt;
 mod failure;
@@ -276,7 +277,8 @@ impl Outgoing {
                     return self.respond(view, ctx, response, hold);
                 }
                 Err(failure) => {
-                    let outcome = self.doubt.judge(false, failure.outcome(), (cluster, view));
+                    let said = blame::of_failure(&self.shape, &failure);
+                    let outcome = self.doubt.judge(false, said, (cluster, view));
                     ticket.endpoint.observe(outcome, &view.spec, clock::now());
                     self.watch.failed(&ticket.endpoint.id, &failure);
                     failure.say(&ticket.endpoint.id, ctx.names());
@@ -318,7 +320,9 @@ impl Outgoing {
         };
         let began = clock::now();
         let head_max = view.spec.timeouts.head;
-        let sent = if self.shape.is_long_running {
+        // What others serve may keep its head back until there is something to say.
+        let is_prompt = self.shape.is_watch && self.shape.is_own;
+        let sent = if self.shape.is_long_running && !is_prompt {
             lease.send(ask, body, None).await
         } else if self.content.is_none() {
             lease.send(ask, body, Some((began + head_max).into())).await
@@ -343,6 +347,8 @@ impl Outgoing {
             }
             Err(SendFailure::NeverSent) => Err(Failure::NeverSent),
             Err(SendFailure::Refused { .. }) => Err(Failure::Refused),
+            Err(SendFailure::GivenUp) => Err(Failure::BadContent),
+            Err(SendFailure::TimedOut) if is_prompt => Err(Failure::Unbegun(head_max)),
             Err(SendFailure::TimedOut) => Err(Failure::Timeout(head_max)),
             Err(SendFailure::Broken(error)) => Err(Failure::Broken(error.into())),
         }
@@ -378,8 +384,11 @@ impl Outgoing {
             // An endpoint that cannot be reached will not be reached a moment later.
             Failure::Connect(_) => (self.attempts as usize) < view.len(),
             Failure::NeverSent | Failure::Refused => true,
-            Failure::Broken(_) => self.is_safe() && self.may_replay(cluster),
-            Failure::Timeout(_) | Failure::SlowContent(_) | Failure::ContentGone => false,
+            Failure::Broken(_) | Failure::Unbegun(_) => self.is_safe() && self.may_replay(cluster),
+            Failure::Timeout(_)
+            | Failure::SlowContent(_)
+            | Failure::BadContent
+            | Failure::ContentGone => false,
         }
     }
 
@@ -426,22 +435,18 @@ impl Outgoing {
         if repeats {
             cluster.counters.retries.fetch_add(1, Ordering::Relaxed);
         }
+        let said = blame::of_answer(&self.shape, status);
         if repeats && is_500 {
             self.doubt.hold(ticket);
             return true;
         }
-        let said = if is_fault {
-            Outcome::Failure
-        } else {
-            Outcome::Success
-        };
         let outcome = self.doubt.judge(is_500, said, (cluster, view));
         ticket.endpoint.observe(outcome, &view.spec, clock::now());
         repeats
     }
 
     /// Notes that the caller has to stay away from an endpoint; true when another one can be asked
-    /// meanwhile. Nothing was carried out.
+    /// meanwhile. Never for a write: the 429 may be of a server behind, which has acted.
     fn is_told_to_wait(
         &mut self,
         cluster: &Cluster,
@@ -457,7 +462,9 @@ impl Outgoing {
         if let Some(caller) = wish.caller {
             ticket.endpoint.told_to_wait(caller, wait, now);
         }
-        let repeats = self.attempts < ATTEMPTS_MAX
+        let repeats = self.is_safe()
+            && !self.shape.is_proxied
+            && self.attempts < ATTEMPTS_MAX
             && self.content.as_ref().is_none_or(Kept::is_there)
             && view.has_other(wish, self.tried, now)
             && cluster.budget.withdraw();

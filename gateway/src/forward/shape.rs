@@ -20,6 +20,8 @@ pub struct Shape {
     pub is_own: bool,
     /// A 5xx to it speaks against the endpoint: its own, and a read.
     pub is_telling: bool,
+    /// It names a time or a version, which no apiserver may be able to meet.
+    pub sets_terms: bool,
     /// A server behind the apiserver answers it, with redirects of its own.
     pub is_proxied: bool,
     /// That server is named as the apiserver's own machine or link.
@@ -43,6 +45,7 @@ impl Shape {
             "exec" | "attach" | "portforward" | "proxy"
         );
         let is_proxied = info.is_proxied() || info.verb() == Verb::Proxy;
+        let names_version = !matches!(info.resource_version(), "" | "0");
         Shape {
             is_upgrade: info.is_upgrade() && (has_tunnels || info.is_watch()),
             is_watch: info.is_watch(),
@@ -50,11 +53,12 @@ impl Shape {
             is_long_running: info.is_long_running(),
             is_own: is_own(info),
             is_telling: is_own(info) && is_read(info),
+            sets_terms: info.has_timeout() || names_version || !info.continue_token().is_empty(),
             is_proxied,
             is_proxied_locally: is_proxied && local::is_named(info.resource(), info.name()),
-            is_point_read: is_own(info) && info.verb() == Verb::Get,
+            is_point_read: is_own(info) && info.verb() == Verb::Get && !names_version,
             reads_cache: reads_cache(info),
-            is_resumed: info.is_watch() && !matches!(info.resource_version(), "" | "0"),
+            is_resumed: info.is_watch() && names_version,
             list_kind: list_kind(info),
         }
     }

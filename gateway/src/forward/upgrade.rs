@@ -21,6 +21,7 @@ use hyper::upgrade::OnUpgrade;
 
 use super::attempts::Stopwatch;
 use super::beginning::Opened;
+use super::blame;
 use super::body::{self, Hold};
 use super::failure::Failure;
 use super::patience::Patience;
@@ -78,17 +79,21 @@ pub(super) async fn forward(
     let answer = match ask(sender, request).await {
         Ok(answer) => answer,
         Err(failure) => {
-            ticket
-                .endpoint
-                .observe(Outcome::Failure, &view.spec, clock::now());
+            ticket.endpoint.observe(
+                blame::of_failure(&shape, &failure),
+                &view.spec,
+                clock::now(),
+            );
             watch.failed(&endpoint, &failure);
             failure.say(&endpoint, ctx.names());
             return Err(failure.into_refusal(&endpoint));
         }
     };
-    ticket
-        .endpoint
-        .observe(Outcome::Success, &view.spec, clock::now());
+    ticket.endpoint.observe(
+        blame::of_answer(&shape, answer.status()),
+        &view.spec,
+        clock::now(),
+    );
     watch.has_head();
     watch.answered(&endpoint, answer.status(), false);
     let served = Served { endpoint, attempts };

@@ -253,6 +253,12 @@ impl RequestInfo {
         self.query.resource_version_match.of(self.raw_query())
     }
 
+    /// Whether it says after how long the apiserver is to give it up.
+    #[must_use]
+    pub fn has_timeout(&self) -> bool {
+        self.query.has_timeout
+    }
+
     /// How long a watch may last.
     #[must_use]
     pub fn timeout_seconds(&self) -> Option<u64> {

@@ -22,6 +22,7 @@ pub(super) struct Query {
     pub(super) send_initial_events: Option<bool>,
     pub(super) limit: Option<NonZeroU64>,
     pub(super) timeout_seconds: Option<u64>,
+    pub(super) has_timeout: bool,
     /// A parameter that the server's own decoder will not take.
     pub(super) fault: Option<&'static str>,
 }
@@ -70,7 +71,8 @@ pub(super) fn parse(raw: &str) -> Result<Query, &'static str> {
                     Err(_) => query.fault = Some("timeoutSeconds is not a number"),
                 }
             }
-            _ => {
+            other => {
+                query.has_timeout |= other == "timeout";
                 decode_bytes(raw_value)?;
             }
         }

@@ -152,18 +152,22 @@ impl Cluster {
         };
         let mut tried = Tried::default();
         let mut last = String::new();
-        for _ in 0..ATTEMPTS_MAX {
+        for attempt in 1..=ATTEMPTS_MAX {
             let wish = Wish::any(class);
             let ticket = view.pick(&wish, &mut tried, self.random(), clock::now());
             let Some(ticket) = ticket else { break };
             let endpoint = Arc::clone(&ticket.endpoint);
             let called = view.call(ticket, call).await;
-            let outcome = match called {
+            let outcome = match &called {
+                Ok(opened) if opened.status.is_server_error() => Outcome::Neutral,
                 Ok(_) => Outcome::Success,
                 Err(_) => Outcome::Failure,
             };
             endpoint.observe(outcome, &view.spec, clock::now());
+            let has_other = || attempt < ATTEMPTS_MAX && view.has_other(&wish, tried, clock::now());
             match called {
+                // Reviews and reads change nothing, and one ill apiserver must refuse no logins.
+                Ok(opened) if opened.status.is_server_error() && has_other() => {}
                 Ok(opened) => return Ok(opened),
                 Err(reason) => last = reason,
             }

@@ -50,9 +50,7 @@ pub(super) async fn converge(cluster: Weak<Cluster>, stop: CancellationToken) {
         let Some(cluster) = cluster.upgrade() else {
             return;
         };
-        let (view, now) = (cluster.view(), clock::now());
-        view.rest_outlier(now);
-        view.move_watches(now);
+        cluster.view().look_after(clock::now());
     }
 }
 
@@ -69,6 +67,11 @@ pub(super) async fn leave(endpoint: Arc<Endpoint>) {
 }
 
 impl View {
+    fn look_after(&self, now: Instant) {
+        self.rest_outlier(now);
+        self.move_watches(now);
+    }
+
     fn move_watches(&self, now: Instant) {
         let recent = RESUMES_AFTER + CONVERGE_FOR;
         let good = || self.endpoints().filter(|it| it.is_good(now));
@@ -135,6 +138,51 @@ fn moves(counted: &[(usize, u32)]) -> Vec<usize> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::upstream::{ClusterSpec, ProbeState};
+
+    fn two() -> (View, [Arc<Endpoint>; 2]) {
+        let urls = ["http://a:1", "http://b:1"].map(String::from);
+        let view = View::compile(ClusterSpec::new("test", urls), None).unwrap();
+        let both = [0, 1].map(|at| Arc::clone(view.endpoints().nth(at).unwrap()));
+        for endpoint in &both {
+            endpoint.standing.set(ProbeState::Ready);
+        }
+        (view, both)
+    }
+
+    #[test]
+    fn watches_move_to_who_is_back_once_it_knows_their_versions() {
+        let ((view, [stayed, back]), start) = (two(), Instant::now());
+        let mut seats: Vec<_> = (0..1_000).map(|_| stayed.watches.sit()).collect();
+        back.pace.come_back(start);
+        for look in 0..400 {
+            let before = stayed.watches.count();
+            view.look_after(start + LOOK * look);
+            let moved = before - stayed.watches.count();
+            let is_early = LOOK * look < RESUMES_AFTER;
+            assert!(
+                moved <= if is_early { 0 } else { MOVES_MAX },
+                "{moved} at {look}"
+            );
+            seats.extend((0..moved).map(|_| back.watches.sit()));
+        }
+        assert!((449..=500).contains(&back.watches.count()));
+    }
+
+    #[test]
+    fn only_who_is_both_slow_and_far_slower_rests() {
+        for (fast, slow, rests) in [(10, 600, true), (10, 400, false), (100, 600, false)] {
+            let ((view, [first, second]), now) = (two(), Instant::now());
+            first.measure(Duration::from_millis(fast), now);
+            second.measure(Duration::from_millis(slow), now);
+            view.look_after(now);
+            assert_eq!(
+                (first.is_good(now), second.is_good(now)),
+                (true, !rests),
+                "{fast}, {slow}"
+            );
+        }
+    }
 
     #[test]
     fn excess_moves_in_parts_and_converges() {

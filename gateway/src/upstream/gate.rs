@@ -5,10 +5,9 @@
 //!   Ejected   --until is over: one request is let through-----------> Trial
 //!   Trial     --it succeeds--> Admitting        --it fails--> Ejected, twice as long
 //! ```
-//! A failure is a broken connection, a missing answer, or a 5xx to a read of a built-in group; a
-//! 429 is flow control and 5xx to writes or aggregated groups are others' faults, and neither
-//! counts. The caller never leaves all endpoints out. Pure but for the atomics that keep the
-//! common case, an admitting endpoint that succeeds, free of the lock. Time is an argument.
+//! What is a failure the forwarder says; a trial that says nothing is made again a second later. The
+//! caller never leaves all endpoints out. Pure but for the atomics that keep the common case, an
+//! admitting endpoint that succeeds, free of the lock. Time is an argument.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::{Duration, Instant};
@@ -22,6 +21,9 @@ const EJECTION_MAX: Duration = Duration::from_secs(60);
 
 /// The breaker's window.
 const WINDOW: Duration = Duration::from_secs(1);
+
+/// From a trial that said nothing to the next.
+const RETRIAL_AFTER: Duration = Duration::from_secs(1);
 
 /// A trial that has not come back by then is lost, and another may be made.
 const TRIAL_MAX: Duration = Duration::from_secs(10);
@@ -123,7 +125,10 @@ impl Gate {
         now: Instant,
     ) -> bool {
         match outcome {
-            Outcome::Neutral => false,
+            Outcome::Neutral => {
+                self.observe_nothing(now);
+                false
+            }
             Outcome::Success => self.observe_success(now),
             Outcome::Failure => {
                 self.observe_failure(ejection, breaker, now);
@@ -138,6 +143,18 @@ impl Gate {
         if core.state == State::Admitting {
             self.is_admitting.store(false, Ordering::Relaxed);
             core.eject(ejection.base_time, now);
+        }
+    }
+
+    fn observe_nothing(&self, now: Instant) {
+        if self.is_admitting.load(Ordering::Relaxed) {
+            return;
+        }
+        let mut core = self.core.lock();
+        if matches!(core.state, State::Trial { .. }) {
+            core.state = State::Ejected {
+                until: now + RETRIAL_AFTER,
+            };
         }
     }
 
@@ -280,6 +297,17 @@ mod tests {
             gate.is_open(start + spread * 40),
             "eight in a second are too few to judge"
         );
+    }
+
+    #[test]
+    fn a_trial_that_says_nothing_is_followed_by_one_a_second() {
+        let (gate, start, ejection) = (Gate::default(), Instant::now(), EjectionSpec::default());
+        fail(&gate, 5, start);
+        let over = start + ejection.base_time;
+        gate.enter(over);
+        assert!(!gate.observe(Outcome::Neutral, &ejection, &BreakerSpec::default(), over));
+        assert!(!gate.is_open(over + RETRIAL_AFTER / 2));
+        assert!(gate.is_open(over + RETRIAL_AFTER));
     }
 
     #[test]

@@ -66,7 +66,7 @@ impl Standing {
         }
     }
 
-    fn set(&self, state: ProbeState) {
+    pub(super) fn set(&self, state: ProbeState) {
         let code = match state {
             ProbeState::Unprobed => 0,
             ProbeState::Ready => 1,
@@ -134,6 +134,7 @@ pub(super) async fn watch_over(endpoint: Arc<Endpoint>, cluster: Weak<Cluster>) 
         refusals: 0,
     };
     let mut connection = None;
+    let mut was_hinted = false;
     loop {
         let Some(view) = cluster.upgrade().map(|cluster| cluster.view()) else {
             return;
@@ -158,12 +159,15 @@ pub(super) async fn watch_over(endpoint: Arc<Endpoint>, cluster: Weak<Cluster>) 
         }
         let pause = view.spec.health.interval;
         drop(view);
-        tokio::select! {
+        // Failed requests hurry a probe, but not again after one that found nothing new: each costs an
+        // ill apiserver a call of its etcd.
+        let takes_hint = !was_hinted || judge.against > 0;
+        was_hinted = tokio::select! {
             biased; // the end comes first, a hint before its time
             () = endpoint.stop.cancelled() => return,
-            () = endpoint.probe_now.notified() => {}
-            () = tokio::time::sleep(pause) => {}
-        }
+            () = endpoint.probe_now.notified(), if takes_hint => true,
+            () = tokio::time::sleep(pause) => false,
+        };
     }
 }
 

@@ -330,7 +330,9 @@ impl Lease {
     ) -> Result<Response<Received>, SendFailure> {
         let sent = send(&self.connection.sender, ask, body, deadline).await;
         let is_leaving = match &sent {
-            Ok(_) | Err(SendFailure::Broken(_) | SendFailure::TimedOut) => false,
+            Ok(_) | Err(SendFailure::Broken(_) | SendFailure::TimedOut | SendFailure::GivenUp) => {
+                false
+            }
             Err(SendFailure::NeverSent) => true,
             Err(SendFailure::Refused { is_leaving }) => *is_leaving,
         };

@@ -41,6 +41,13 @@ pub(crate) enum ReceiveError {
     Http2(#[from] StreamError),
 }
 
+impl ReceiveError {
+    /// Whether a connection that many share has ended, and not just this answer.
+    pub(crate) fn is_of_connection(&self) -> bool {
+        matches!(self, ReceiveError::Http2(StreamError::Ended(_)))
+    }
+}
+
 impl From<ReceiveError> for BodyError {
     fn from(error: ReceiveError) -> Self {
         match error {

@@ -78,6 +78,9 @@ pub(crate) enum SendFailure {
     /// The time it was given is over.
     #[error("no answer in time")]
     TimedOut,
+    /// Its own content broke, and the stream was reset for that.
+    #[error("its content broke")]
+    GivenUp,
     /// It left, and what became of it nobody knows.
     #[error("broken: {0}")]
     Broken(StreamError),
@@ -139,6 +142,7 @@ fn judge(error: StreamError) -> SendFailure {
     match error {
         StreamError::Unseen { is_leaving } => SendFailure::Refused { is_leaving },
         StreamError::TimedOut => SendFailure::TimedOut,
+        StreamError::GivenUp => SendFailure::GivenUp,
         error => SendFailure::Broken(error),
     }
 }

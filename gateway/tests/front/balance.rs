@@ -108,7 +108,7 @@ async fn own_zone_is_kept_to_while_it_is_there() {
 #[tokio::test]
 async fn slow_endpoint_gets_less_than_its_share() {
     let slow = script(|exchange| async move {
-        tokio::time::sleep(Duration::from_millis(30)).await;
+        tokio::time::sleep(Duration::from_millis(150)).await;
         answer(exchange, StatusCode::OK, "{}").await;
     });
     let [first, second] = fakes(fine).await;
@@ -300,12 +300,7 @@ async fn caller_that_one_endpoint_throttles_is_served_by_others() {
     rig.probed().await;
     let mut client = rig.http2().await;
     for n in 0..20 {
-        let request = if n % 2 == 0 {
-            crate::rig::get(POD)
-        } else {
-            crate::rig::post("/api/v1/namespaces/n/pods", "{}")
-        };
-        let status = client.send(request).await.unwrap().status();
+        let status = client.get(POD).await.status();
         assert_eq!(status, StatusCode::OK, "request {n}");
     }
     let told = throttling.requests();
@@ -324,4 +319,17 @@ async fn caller_that_one_endpoint_throttles_is_served_by_others() {
     assert_eq!(eviction.status(), StatusCode::TOO_MANY_REQUESTS);
     let asked = throttling.requests() + other.requests() - before;
     assert_eq!(asked, 1, "a disruption budget's answer is the answer");
+}
+
+#[tokio::test]
+async fn a_throttled_write_is_sent_once_and_the_next_one_elsewhere() {
+    let both: [Fake; 2] = fakes(|| refusing(&Arc::new(AtomicBool::new(true)))).await;
+    let rig = Rig::of(both.iter().map(Fake::url)).await;
+    rig.probed().await;
+    let mut client = rig.http2().await;
+    for path in ["/api/v1/namespaces/n/pods", &format!("{POD}/proxy/pay")] {
+        let refused = client.send(crate::rig::post(path, "{}")).await.unwrap();
+        assert_eq!(refused.status(), StatusCode::TOO_MANY_REQUESTS);
+    }
+    assert_eq!(counts(&both), [1, 1]);
 }

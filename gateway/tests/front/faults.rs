@@ -384,8 +384,8 @@ async fn missing_answer_is_504_and_a_watch_may_wait() {
     let response = client.get(PODS).await;
     assert_eq!(response.status(), StatusCode::GATEWAY_TIMEOUT);
     assert!(!response.headers().contains_key("retry-after"));
-    let watch = client.get("/api/v1/pods?watch=1").await;
-    assert_eq!(text(watch).await, "{}\n");
+    let watch = client.get("/apis/example.com/v1/gadgets?watch=1").await;
+    assert_eq!(text(watch).await, "{}\n", "an aggregated server's");
 }
 
 /// One of two answers every read with 503: clients do not see it, it is left out for a while, and

@@ -10,6 +10,7 @@ mod fake;
 mod rig;
 
 mod balance;
+mod blame;
 mod discovery;
 mod doubts;
 mod faults;

@@ -17,7 +17,7 @@ use super::shared::{Shared, State};
 use crate::http2::frames::{Fatal, Reason};
 
 /// In which a half-open connection has to be noticed.
-const PING_INTERVAL: Duration = Duration::from_secs(2);
+const PING_INTERVAL: Duration = Duration::from_millis(1750);
 const PING_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Bytes read in one turn, then others get theirs.

@@ -199,12 +199,13 @@ async fn silence_is_noticed_in_five_seconds_and_a_pong_ends_it() {
     let (sender, driven, mut far) = begun().await;
     let began = Instant::now();
     let (_, said) = until(&mut far, PING).await;
-    assert_eq!(began.elapsed().as_secs(), 2);
+    let heard = Instant::now();
+    assert_eq!((heard - began).as_secs(), 1);
     far.write_all(&frame(PING, 1, 0, &said)).await.unwrap();
     let (answer, _) = send(&sender, &Method::GET, false, None).await.unwrap();
     let answered = answer.await.err().unwrap();
     assert!(matches!(answered, StreamError::Ended(_)));
-    assert_eq!(began.elapsed().as_secs(), 7);
+    assert_eq!(heard.elapsed().as_secs(), 4);
     assert!(matches!(driven.await.unwrap(), Err(Ended::Silent)));
     assert!(sender.is_over());
 }

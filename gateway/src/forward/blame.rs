@@ -1,0 +1,50 @@
+//! What an answer or a failure says of its endpoint. Pure.
+//!
+//! Endpoints are shared, so nothing may count against one that a client, a pod or a webhook can bring
+//! about at will; and nothing that failed may count for one. What is neither says nothing.
+
+use http::StatusCode;
+
+use super::failure::Failure;
+use super::shape::Shape;
+use crate::upstream::{Outcome, ReceiveError};
+
+/// Of an answer's head.
+pub(super) fn of_answer(shape: &Shape, status: StatusCode) -> Outcome {
+    match status {
+        _ if !status.is_server_error() => Outcome::Success,
+        StatusCode::INTERNAL_SERVER_ERROR | StatusCode::GATEWAY_TIMEOUT => {
+            against_if(shape.is_telling && !shape.sets_terms)
+        }
+        _ => against_if(shape.is_telling),
+    }
+}
+
+/// Of an attempt that brought no answer. Going away is no fault.
+pub(super) fn of_failure(shape: &Shape, failure: &Failure) -> Outcome {
+    against_if(match failure {
+        Failure::Connect(_) | Failure::Unbegun(_) => true,
+        Failure::Broken(error) => error.is_of_connection() || (shape.is_own && !shape.sets_terms),
+        // An apiserver ends all else itself, and sooner.
+        Failure::Timeout(_) => !shape.is_long_running,
+        Failure::NeverSent
+        | Failure::Refused
+        | Failure::SlowContent(_)
+        | Failure::BadContent
+        | Failure::ContentGone => false,
+    })
+}
+
+/// Of an answer that broke off on its way. An apiserver resets that of a client which reads too
+/// slowly, and that of a pod which has hung up.
+pub(super) fn of_break(error: &ReceiveError) -> Outcome {
+    against_if(error.is_of_connection())
+}
+
+fn against_if(is_fault: bool) -> Outcome {
+    if is_fault {
+        Outcome::Failure
+    } else {
+        Outcome::Neutral
+    }
+}
