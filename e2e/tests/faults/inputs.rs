@@ -109,11 +109,22 @@ async fn threat_19_audit_of_secrets() {
     }
     let path = "/apis/authentication.k8s.io/v1/tokenreviews";
     let _ = user.once("POST", path, review.to_string()).await.unwrap();
+    for target in [
+        format!("{base}/secrets?access_token={CANARY}&limit=7"),
+        format!("/%zz?a=b&access_token={CANARY}"),
+        format!("https://me:{CANARY}@localhost/api"),
+    ] {
+        let mut stream = user.connect_tls("http/1.1").await.unwrap();
+        let said = format!("GET {target} HTTP/1.1\r\nhost: localhost\r\n\r\n");
+        stream.write_all(said.as_bytes()).await.unwrap();
+        stream.read_u8().await.unwrap();
+    }
     let process = gateway.process().unwrap();
     let log = process.log.clone();
     process.terminate(crate::rig::LIMIT);
     let audit = std::fs::read_to_string(site.path("audit.log")).unwrap();
-    assert!(audit.lines().count() >= 8, "{audit}");
+    assert!(audit.lines().count() >= 11, "{audit}");
+    assert!(audit.contains("?access_token=REDACTED&limit=7"), "{audit}");
     for (what, text) in [
         ("audit", audit),
         ("log", std::fs::read_to_string(log).unwrap()),

@@ -1,8 +1,10 @@
 //! Events as lines of `audit.k8s.io/v1` JSON, written straight into a buffer: at thousands of
 //! requests a second a tree of values a line would cost more than forwarding them.
 //!
-//! The URI is written as it came: secrets do not belong in URIs, and Kubernetes puts none there.
+//! The URI is written as it came, but for the value of `access_token` (RFC 6750, section 2.3).
 //! Header values other than the user agent are never written.
+
+use std::borrow::Cow;
 
 use super::digits;
 use super::event::{AdminChange, Event, EventStage};
@@ -16,14 +18,14 @@ pub(super) fn line(out: &mut Vec<u8>, event: &Event) {
     object.quoted("auditID", |out| digits::uuid(out, event.id.0));
     match (&event.info, event.raw.as_deref()) {
         (Some(info), _) => {
-            object.text("requestURI", info.uri().as_str());
+            object.text("requestURI", &masked(info.uri().as_str()));
             object.text("verb", info.verb_name());
             if info.is_resource() {
                 object.field("objectRef", |out| object_ref(out, info));
             }
         }
         (None, Some((method, uri))) => {
-            object.text("requestURI", uri);
+            object.text("requestURI", &masked(uri));
             object.text("verb", &method.to_lowercase());
         }
         (None, None) => {}
@@ -51,6 +53,23 @@ pub(super) fn line(out: &mut Vec<u8>, event: &Event) {
     object.field("annotations", |out| annotations(out, event));
     object.end();
     out.push(b'\n');
+}
+
+/// Kubernetes takes no token from a query; servers behind `proxy` do, and clients try.
+fn masked(uri: &str) -> Cow<'_, str> {
+    const KEY: &str = "access_token=";
+    let Some((path, query)) = uri.split_once('?').filter(|(_, query)| query.contains(KEY)) else {
+        return Cow::Borrowed(uri);
+    };
+    let mask = |pair| {
+        if str::starts_with(pair, KEY) {
+            "access_token=REDACTED"
+        } else {
+            pair
+        }
+    };
+    let pairs: Vec<&str> = query.split('&').map(mask).collect();
+    Cow::Owned(format!("{path}?{}", pairs.join("&")))
 }
 
 /// Appends a change by an operator as one line.

@@ -15,7 +15,7 @@ use crate::memory::{Level, Memory};
 use crate::replicas::Replicas;
 use crate::snapshot::{RoutingSnapshot, Target};
 use crate::telemetry::{Gauge, GaugeSource, Reading};
-use crate::upstream::{Cluster, ClusterCounters, EndpointView, ProbeState};
+use crate::upstream::{Cluster, ClusterCounters, EndpointView, GateView, ProbeState};
 
 /// Where the values are.
 pub(super) struct Sources {
@@ -65,16 +65,27 @@ impl Sources {
             Gauge::EndpointReady => {
                 self.endpoints(|view| u64::from(view.probe == ProbeState::Ready))
             }
+            Gauge::EndpointEjected => {
+                self.endpoints(|view| u64::from(view.gate != GateView::Admitting))
+            }
             Gauge::EndpointInflight => {
                 self.endpoints(|view| (view.in_flight + view.long_running) as u64)
             }
             Gauge::EndpointRequests => self.endpoints(|view| view.served),
-            Gauge::TunnelsOpen => self.tunnels(|counters| vec![(None, &counters.tunnels_open)]),
-            Gauge::TunnelBytes => self.tunnels(|counters| {
-                vec![
-                    (Some("up"), &counters.tunnel_bytes_up),
-                    (Some("down"), &counters.tunnel_bytes_down),
-                ]
+            Gauge::Retries => self.each_cluster(|it| {
+                by(
+                    "outcome",
+                    &[("sent", &it.retries), ("over_budget", &it.retries_refused)],
+                )
+            }),
+            Gauge::TunnelsOpen => {
+                self.each_cluster(|it| one(it.tunnels_open.load(Ordering::Relaxed)))
+            }
+            Gauge::TunnelBytes => self.each_cluster(|it| {
+                by(
+                    "direction",
+                    &[("up", &it.tunnel_bytes_up), ("down", &it.tunnel_bytes_down)],
+                )
             }),
             Gauge::MemoryUsed => self.memory(Memory::used),
             Gauge::MemoryLimit => self.memory(|memory| memory.limit().unwrap_or_default()),
@@ -83,6 +94,7 @@ impl Sources {
             Gauge::AuditDropped => one(self.recorder.dropped()),
             Gauge::ConfigGeneration => one(self.control.state().view().generation),
             Gauge::ConfigFaulty => one(u64::from(!self.control.state().is_good())),
+            Gauge::ConfigRefused => one(self.control.state().view().refused),
             Gauge::StoreSize => self.store(|store| store.size().on_disk),
             Gauge::StoreInUse => self.store(|store| store.size().in_use),
             Gauge::StoreRevision => self.store(|store| store.revision().get()),
@@ -166,19 +178,12 @@ impl Sources {
         readings
     }
 
-    fn tunnels(
-        &self,
-        values: impl Fn(&ClusterCounters) -> Vec<(Option<&'static str>, &AtomicU64)>,
-    ) -> Vec<Reading> {
+    fn each_cluster(&self, read: impl Fn(&ClusterCounters) -> Vec<Reading>) -> Vec<Reading> {
         let mut readings = Vec::new();
         for cluster in clusters(&self.snapshot.load()) {
-            for (direction, value) in values(cluster.counters()) {
-                let direction = direction.map(|it| ("direction", it.to_owned()));
-                let name = ("cluster", cluster.name());
-                readings.push(Reading {
-                    value: value.load(Ordering::Relaxed),
-                    labels: std::iter::once(name).chain(direction).collect(),
-                });
+            for mut reading in read(cluster.counters()) {
+                reading.labels.insert(0, ("cluster", cluster.name()));
+                readings.push(reading);
             }
         }
         readings

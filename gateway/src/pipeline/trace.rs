@@ -199,7 +199,12 @@ impl Trace {
     }
 
     pub(super) fn unreadable(&mut self, method: &Method, uri: &Uri) {
-        self.event().raw = Some(Box::new((method.to_string(), uri.to_string())));
+        // Without the authority, which may hold a password.
+        let target = uri
+            .path_and_query()
+            .map(ToString::to_string)
+            .unwrap_or_default();
+        self.event().raw = Some(Box::new((method.to_string(), target)));
     }
 
     pub(super) fn routed(&mut self, cluster: &Arc<str>) {

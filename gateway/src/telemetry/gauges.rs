@@ -32,10 +32,14 @@ pub enum Gauge {
     BreakerOpen,
     /// Whether an endpoint is ready.
     EndpointReady,
+    /// 1 while an endpoint is left out for failed or slow requests, whatever its probes say.
+    EndpointEjected,
     /// Requests at an endpoint.
     EndpointInflight,
     /// Requests an endpoint was given.
     EndpointRequests,
+    /// Requests that were sent once more, or would have been but for the budget.
+    Retries,
     /// Tunnels that stand.
     TunnelsOpen,
     /// Bytes that tunnels have carried.
@@ -54,6 +58,8 @@ pub enum Gauge {
     ConfigGeneration,
     /// Whether the files on disk have faults.
     ConfigFaulty,
+    /// Reloads that were refused; the same fault counts once while it lasts.
+    ConfigRefused,
     /// Bytes of the store on disk.
     StoreSize,
     /// Bytes of the store in use.
@@ -70,7 +76,7 @@ pub enum Gauge {
     SnapshotAt,
 }
 
-const ALL: [Gauge; 29] = [
+const ALL: [Gauge; 32] = [
     Gauge::Connections,
     Gauge::ConnectionsGivenUp,
     Gauge::RuleAdmitted,
@@ -82,8 +88,10 @@ const ALL: [Gauge; 29] = [
     Gauge::GlobalReports,
     Gauge::BreakerOpen,
     Gauge::EndpointReady,
+    Gauge::EndpointEjected,
     Gauge::EndpointInflight,
     Gauge::EndpointRequests,
+    Gauge::Retries,
     Gauge::TunnelsOpen,
     Gauge::TunnelBytes,
     Gauge::MemoryUsed,
@@ -93,6 +101,7 @@ const ALL: [Gauge; 29] = [
     Gauge::AuditDropped,
     Gauge::ConfigGeneration,
     Gauge::ConfigFaulty,
+    Gauge::ConfigRefused,
     Gauge::StoreSize,
     Gauge::StoreInUse,
     Gauge::StoreRevision,
@@ -156,8 +165,10 @@ fn name(gauge: Gauge) -> (&'static str, bool) {
         Gauge::GlobalReports => (names::GLOBAL_REPORTS, true),
         Gauge::BreakerOpen => (names::BREAKER_OPEN, false),
         Gauge::EndpointReady => (names::ENDPOINT_READY, false),
+        Gauge::EndpointEjected => (names::ENDPOINT_EJECTED, false),
         Gauge::EndpointInflight => (names::ENDPOINT_INFLIGHT, false),
         Gauge::EndpointRequests => (names::ENDPOINT_REQUESTS, true),
+        Gauge::Retries => (names::RETRIES, true),
         Gauge::TunnelsOpen => (names::TUNNELS_OPEN, false),
         Gauge::TunnelBytes => (names::TUNNEL_BYTES, true),
         Gauge::MemoryUsed => (names::MEMORY_USED, false),
@@ -167,6 +178,7 @@ fn name(gauge: Gauge) -> (&'static str, bool) {
         Gauge::AuditDropped => (names::AUDIT_DROPPED, true),
         Gauge::ConfigGeneration => (names::CONFIG_GENERATION, false),
         Gauge::ConfigFaulty => (names::CONFIG_FAULTY, false),
+        Gauge::ConfigRefused => (names::CONFIG_REFUSED, true),
         Gauge::StoreSize => (names::STORE_SIZE, false),
         Gauge::StoreInUse => (names::STORE_IN_USE, false),
         Gauge::StoreRevision => (names::STORE_REVISION, false),

@@ -39,10 +39,14 @@ pub(super) const GLOBAL_REPORTS: &str = "sluice_global_limits_reports_total";
 pub(super) const BREAKER_OPEN: &str = "sluice_breaker_open";
 /// Endpoints, by cluster and endpoint: 1 when ready, else 0.
 pub(super) const ENDPOINT_READY: &str = "sluice_endpoint_ready";
+/// 1 while an endpoint is left out for failed or slow requests, whatever its probes say.
+pub(super) const ENDPOINT_EJECTED: &str = "sluice_endpoint_ejected";
 /// Requests in flight at an endpoint.
 pub(super) const ENDPOINT_INFLIGHT: &str = "sluice_endpoint_inflight_requests";
 /// Requests an endpoint was given.
 pub(super) const ENDPOINT_REQUESTS: &str = "sluice_endpoint_requests_total";
+/// Requests that were sent once more, or would have been but for the budget.
+pub(super) const RETRIES: &str = "sluice_retries_total";
 /// Tunnels that stand, by cluster.
 pub(super) const TUNNELS_OPEN: &str = "sluice_tunnels_open";
 /// Bytes that tunnels have carried, by cluster and direction: `up` from clients, `down` to them.
@@ -61,6 +65,8 @@ pub(super) const AUDIT_DROPPED: &str = "sluice_audit_events_dropped_total";
 pub(super) const CONFIG_GENERATION: &str = "sluice_config_generation";
 /// 1 while the files on disk are not what is running, since they have faults.
 pub(super) const CONFIG_FAULTY: &str = "sluice_config_faulty";
+/// Reloads that were refused; the same fault counts once while it lasts.
+pub(super) const CONFIG_REFUSED: &str = "sluice_config_refused_total";
 /// Bytes of the store on disk.
 pub(super) const STORE_SIZE: &str = "etcd_mvcc_db_total_size_in_bytes";
 /// Bytes of the store in use.

@@ -11,9 +11,11 @@ use opentelemetry::metrics::{BoundCounter, BoundHistogram, Counter, Histogram, M
 use super::names;
 use crate::request::Verb;
 
-/// Bucket bounds of a kube-apiserver's request durations, in seconds, thinned to what is told apart.
-const BOUNDS: [f64; 14] = [
-    0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 15.0, 60.0,
+/// Bucket bounds of a kube-apiserver's request durations, in seconds, thinned to what is told apart,
+/// and three below them for what the gateway answers itself.
+const BOUNDS: [f64; 17] = [
+    0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5,
+    5.0, 15.0, 60.0,
 ];
 
 /// How a request is counted while it is served.
