@@ -62,6 +62,10 @@ impl std::fmt::Debug for dyn Paced {
 #[derive(Clone, Copy, Debug)]
 pub struct Endless;
 
+/// Among a request's extensions: the listener has waited for its content as long as anybody should.
+#[derive(Clone, Copy, Debug)]
+pub struct Overdue;
+
 /// Is told how a body went, from its first byte to its end.
 pub trait Witness: Send {
     /// Some bytes of it were handed on. Not told once it is over.

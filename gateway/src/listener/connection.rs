@@ -35,6 +35,7 @@ pub(super) struct Serving {
     pub(super) drain: Drain,
     pub(super) counters: Arc<ListenerCounters>,
     handshakes: Handshakes,
+    patience: Arc<Patience>,
 }
 
 impl Serving {
@@ -45,7 +46,14 @@ impl Serving {
         drain: Drain,
         counters: Arc<ListenerCounters>,
     ) -> Self {
+        let patience = Patience {
+            first_request: options.first_request_timeout,
+            ping_interval: options.ping_interval,
+            ping_timeout: options.ping_timeout,
+            unread: options.unread_timeout,
+        };
         Serving {
+            patience: Arc::new(patience),
             handshakes: Handshakes::new(options.handshakes_max, Arc::clone(&options.memory)),
             options,
             tls,
@@ -94,7 +102,8 @@ impl Serving {
         })
     }
 
-    /// Boxed with its stream, so that a connection at rest is held once.
+    /// Boxed with its stream, so that a connection at rest is held once. The box is just within
+    /// 2 KiB; the allocator's next size is 2.5.
     fn http2(&self, stream: TlsStream<TcpStream>, facts: Arc<Connection>) -> Life<'_> {
         let options = &self.options;
         let limits = Limits {
@@ -103,24 +112,18 @@ impl Serving {
             stream_window: options.stream_window,
             connection_window: options.connection_window,
         };
-        let patience = Patience {
-            first_request: options.first_request_timeout,
-            ping_interval: options.ping_interval,
-            ping_timeout: options.ping_timeout,
-            unread: options.unread_timeout,
-        };
         let part = facts.drain.clone();
         let leave = async move { self.drain.paced(&part).await };
-        let orders = Orders::new(self.drain.cut(), leave, patience);
+        let orders = Orders::new(self.drain.cut(), leave, Arc::clone(&self.patience));
         let hurry = Hurry::new(options.hasty_resets_max, facts.accepted);
-        let (peer, handler) = (facts.peer, self.handler.clone());
+        let handler = self.handler.clone();
         let mut driver = Driver::new(stream, limits, handler, facts, orders, hurry);
         Box::pin(async move {
             let ended = std::future::poll_fn(|cx| driver.poll(cx)).await;
             if matches!(ended, Err(Ended::Silent | Ended::Unasked)) {
                 socket::reset_on_close(driver.io().get_ref().0);
             }
-            self.ended(ended, peer);
+            self.ended(ended, driver.peer());
         })
     }
 

@@ -119,3 +119,22 @@ async fn woken() {
     let mut next = Poll::Pending;
     std::future::poll_fn(|_| std::mem::replace(&mut next, Poll::Ready(()))).await;
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_silent_are_shed_only_when_memory_is_short() {
+        for (level, expected) in [(Level::Calm, GRACE * 10), (Level::Tight, GRACE)] {
+            let memory = Memory::of(1 << 30);
+            memory.note(0, level);
+            let (handshakes, began) = (Handshakes::new(1, memory), Instant::now());
+            let waited = handshakes
+                .wait_for::<()>(std::future::pending(), began + GRACE * 10)
+                .await;
+            assert_eq!(matches!(waited, Err(Failed::Shed)), level == Level::Tight);
+            assert_eq!(began.elapsed(), expected);
+        }
+    }
+}

@@ -22,6 +22,9 @@ pub struct ListenerOptions {
     pub first_request_timeout: Duration,
     /// HTTP/1.1: between requests; Go's servers idle out at 90 s.
     pub http1_idle_timeout: Duration,
+    /// HTTP/1.1: for the beginning of a content, before its request is served; what a kube-apiserver
+    /// grants for all of one.
+    pub content_timeout: Duration,
     /// All header fields of a request. Bearer tokens with many groups reach 20 KiB.
     pub header_bytes_max: u32,
     /// HTTP/1.1 header lines of a request; `--as-group` makes one a group.
@@ -60,6 +63,7 @@ impl Default for ListenerOptions {
             handshake_timeout: Duration::from_secs(10),
             first_request_timeout: Duration::from_secs(10),
             http1_idle_timeout: Duration::from_secs(90),
+            content_timeout: Duration::from_secs(60),
             header_bytes_max: 64 * 1024,
             header_count_max: 256,
             streams_max: 250,

@@ -22,7 +22,7 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http_body::Body as _;
 
 use crate::audit::Recorder;
-use crate::body::Body;
+use crate::body::{Body, Overdue};
 use crate::clock;
 use crate::context::{Connection, RequestContext, RequestId, Tether};
 use crate::flow::{Admission, Entry};
@@ -182,6 +182,7 @@ impl Gateway {
         trace.part(span::AUTHN, mark);
         let mut verdict = verdict?;
         trace.known(&verdict);
+        in_time(&request)?;
         let judged = info.is_long_running().then(|| Arc::clone(&verdict.user));
         // In front of a cluster the authenticator has asked it; the API of our own answers itself.
         if let Target::Api(api) = &route.target
@@ -282,6 +283,20 @@ fn route<'a>(
         };
         Refusal::new(Stage::Route, StatusCode::MISDIRECTED_REQUEST, "BadRequest", text)
     })
+}
+
+/// Asked once the caller is known, so that the audit says who was slow.
+fn in_time(request: &Request<Body>) -> Result<(), Refusal> {
+    if request.extensions().get::<Overdue>().is_none() {
+        return Ok(());
+    }
+    let text = "the request's content did not come in time; nothing was carried out";
+    Err(Refusal::new(
+        Stage::Request,
+        StatusCode::REQUEST_TIMEOUT,
+        "Timeout",
+        text,
+    ))
 }
 
 /// Leaves only the head of an answer to HEAD, with the length of what is left out: over HTTP/2

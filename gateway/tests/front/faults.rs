@@ -705,7 +705,9 @@ async fn slow_content_is_the_clients_fault() {
     let rig = Rig::with(spec, alice()).await;
     let mut stream = rig.tls(&[b"http/1.1"]).await;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-    let head = format!("POST {PODS} HTTP/1.1\r\nhost: localhost\r\ncontent-length: 10\r\n\r\nab");
+    let head = format!(
+        "POST {PODS} HTTP/1.1\r\nhost: localhost\r\ntransfer-encoding: chunked\r\n\r\n9\r\nab"
+    );
     stream.write_all(head.as_bytes()).await.unwrap();
     let mut answered = [0; 64];
     let count = stream.read(&mut answered).await.unwrap();

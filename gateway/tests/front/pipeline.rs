@@ -17,7 +17,7 @@ use sluice_gateway::drain::Drain;
 use sluice_gateway::flow::{
     FlowSpec, FlowTable, InFlightSpec, LiveState, MatchSpec, RuleSpec, SendSpec,
 };
-use sluice_gateway::listener::{Listener, TlsSource};
+use sluice_gateway::listener::{Listener, ListenerOptions, TlsSource};
 use sluice_gateway::pipeline::Gateway;
 use sluice_gateway::snapshot::{Route, RoutingSnapshot, Target};
 use sluice_gateway::telemetry::Telemetry;
@@ -106,7 +106,11 @@ impl Whole {
             Some(every) => Gateway::rejudging(Arc::clone(&published), kept, metrics, every),
         };
         let authority = Authority::new();
-        let listener = Listener::bind("127.0.0.1:0".parse().unwrap())
+        let bounds = ListenerOptions {
+            content_timeout: Duration::from_secs(2),
+            ..ListenerOptions::default()
+        };
+        let listener = Listener::bind_with("127.0.0.1:0".parse().unwrap(), bounds)
             .await
             .unwrap();
         let (address, counters) = (listener.address(), listener.counters());
@@ -392,4 +396,43 @@ async fn a_rule_sends_its_requests_to_a_subset() {
     }
     let after = fakes.each_ref().map(Fake::requests);
     assert!(after[0] >= 5 && after[1] >= 5, "{after:?}");
+}
+
+#[tokio::test]
+async fn a_content_that_trickles_reaches_no_apiserver_and_is_audited() {
+    let fake = Fake::start(Options::default(), fine()).await;
+    let whole = Whole::new(&fake, true, None).await;
+    let mut stream = whole.rig.tls(&[b"http/1.1"]).await;
+    let begun = b"POST /api/v1/pods HTTP/1.1\r\nhost: localhost\r\ncontent-length: 9\r\n\r\nab";
+    stream.write_all(begun).await.unwrap();
+    let mut said = String::new();
+    stream.read_to_string(&mut said).await.unwrap();
+    assert!(said.starts_with("HTTP/1.1 408"), "{said}");
+    let event = &whole.events(1).await[0];
+    assert_eq!(
+        (event.code, event.user.is_some(), fake.requests()),
+        (408, true, 0)
+    );
+}
+
+#[tokio::test]
+async fn strangers_cannot_grow_the_metrics() {
+    let fake = Fake::start(Options::default(), fine()).await;
+    let whole = Whole::new(&fake, false, None).await;
+    let mut client = whole.rig.http2().await;
+    let mut series = Vec::new();
+    for round in 1..=40 {
+        for path in ["/apis/g#/v#/namespaces/n#/r#/o#/s#", "/x#", "/api/%zz#"] {
+            let request = Request::builder()
+                .method(&*format!("M{round}"))
+                .uri(format!("https://h#.test{path}?k#=#").replace('#', &round.to_string()))
+                .header("authorization", format!("Bearer t{round}"))
+                .header("user-agent", format!("a{round}"));
+            let refused = client.send(request.body(Full::default()).unwrap()).await;
+            assert!(refused.unwrap().status().is_client_error());
+        }
+        whole.events(round * 3).await;
+        series.push(whole.metrics().lines().count());
+    }
+    assert_eq!(series[1], series[39]);
 }

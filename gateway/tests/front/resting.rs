@@ -251,3 +251,49 @@ async fn a_head_that_has_begun_at_rest_is_answered_in_a_drain() {
     client.write_all(rest).await.unwrap();
     assert!(answer(&mut client).await.starts_with("HTTP/1.1 200"));
 }
+
+const POST: &str = "POST / HTTP/1.1\r\nHost: x\r\n";
+
+/// Its handler reads no content, so that an answer shows when a request is served.
+#[tokio::test]
+async fn a_content_is_waited_for_beyond_the_time_for_a_head() {
+    let served = serve(ListenerOptions {
+        first_request_timeout: WHILE,
+        http1_idle_timeout: WHILE * 2,
+        ..ListenerOptions::default()
+    })
+    .await;
+    let trickle = async |mut client: Client| {
+        let begun = format!("{POST}Content-Length: 2\r\n\r\na");
+        client.write_all(begun.as_bytes()).await.unwrap();
+        assert!(
+            tokio::time::timeout(WHILE * 2, client.read_u8())
+                .await
+                .is_err()
+        );
+        client.write_all(b"b").await.unwrap();
+        assert!(answer(&mut client).await.starts_with("HTTP/1.1 200"));
+        client.write_all(GET).await.unwrap();
+        assert!(answer(&mut client).await.starts_with("HTTP/1.1 200"));
+    };
+    tokio::join!(
+        trickle(rested(&served, 1).await),
+        trickle(served.connect().await)
+    );
+}
+
+#[tokio::test]
+async fn nobody_is_kept_waiting_who_may_wait_for_us() {
+    let served = serve(ListenerOptions::default()).await;
+    for said in [
+        format!("{POST}Content-Length: 2\r\nExpect: 100-continue\r\n\r\n"),
+        format!("{POST}Transfer-Encoding: chunked\r\n\r\n"),
+        format!("{POST}Content-Length: 99999\r\n\r\n{}", "x".repeat(8192)),
+        format!("{POST}\r\n{POST}Content-Length: 2\r\n\r\n"),
+    ] {
+        let mut client = served.connect().await;
+        client.write_all(said.as_bytes()).await.unwrap();
+        let answered = tokio::time::timeout(Duration::from_secs(20), answer(&mut client)).await;
+        assert!(answered.is_ok(), "{said:.80}");
+    }
+}

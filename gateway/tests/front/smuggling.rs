@@ -109,6 +109,36 @@ async fn what_http1_may_mean_twice_is_refused() {
     assert_eq!(fake.requests(), 0);
 }
 
+/// Each control character and space, in each place of each line that says where a content ends.
+#[tokio::test]
+async fn no_stray_byte_hides_a_length() {
+    let fake = Fake::start(Options::default(), fine()).await;
+    let rig = Rig::of([fake.url()]).await;
+    for line in [
+        "#Content-Length: 05",
+        "Content#Length: 05",
+        "Content-Length#: 05",
+        "Content-Length: 0#5",
+        "#Transfer-Encoding: chunked",
+        "Transfer#Encoding: chunked",
+        "Transfer-Encoding#: chunked",
+        "Transfer-Encoding: chun#ked",
+    ] {
+        for stray in ('\0'..=' ').chain(['\x7f', '\u{85}', '\u{a0}']) {
+            let line = line.replace('#', &stray.to_string());
+            let said =
+                format!("POST /api/v1/pods HTTP/1.1\r\nHost: x\r\n{line}\r\n\r\n0\r\n\r\n{SECOND}");
+            let text = answers(&rig, said.as_bytes()).await;
+            let heads = text.matches("HTTP/1.1 ").count();
+            assert!(
+                text.starts_with("HTTP/1.1 400") && heads == 1,
+                "{line:?} became {text:?}"
+            );
+        }
+    }
+    assert_eq!(fake.requests(), 0);
+}
+
 /// An upstream that reads what it is sent, and how many requests began and were whole.
 async fn reader() -> (Fake, Arc<Mutex<(usize, usize)>>) {
     let whole = Arc::new(Mutex::new((0, 0)));

@@ -67,7 +67,7 @@ const TABLE: &[Row] = &[
     ),
     (
         3,
-        "redirects are not followed, and foreign ones not passed on",
+        "redirects are not followed, and foreign ones not passed on but from behind `proxy`",
         &[(HEADERS, "redirect_to_another_host_is_not_passed_on")],
     ),
     (

@@ -24,8 +24,9 @@ use crate::listener::ListenerOptions;
 /// so that the library answers 400 and closes.
 const POISON: &[u8] = b"\0\r\n\r\n";
 
-/// Of a head, what is gathered before the library and its buffers are called for: one with a token.
-const GATHERED_MAX: usize = 2048;
+/// Of a request, what is gathered before the library is called for: what its first buffer takes. Who
+/// trickles less holds neither that, nor a place of a rule's, nor a stream of an apiserver's.
+const GATHERED_MAX: usize = 8 * 1024;
 
 /// A connection's stream with a guard on what is read. It outlives hyper's connection over it.
 pub(super) struct Guarded<S> {
@@ -70,37 +71,53 @@ impl<S> Guarded<S> {
 }
 
 impl<S: AsyncRead + Unpin> Guarded<S> {
-    /// Ready when a head is there, or much of one, or the end; all of it is read again.
-    pub(super) fn poll_head(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        while self.front.is_empty()
-            || (self.unfinished_head().is_some() && self.front.len() < GATHERED_MAX)
-        {
-            let mut room = [0; GATHERED_MAX];
-            let mut read = ReadBuf::new(&mut room);
-            let heads = self.heads();
-            ready!(self.poll_judged(cx, &mut read))?;
-            self.front = [&self.front, read.filled()].concat().into();
-            if read.filled().is_empty() || self.heads() != heads {
-                break;
-            }
-        }
-        Poll::Ready(Ok(()))
+    /// Ready when a head is there, or much of one, or the end: yes where a content is worth waiting
+    /// for. All of it is read again.
+    pub(super) fn poll_head(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<bool>> {
+        let goes_on = ready!(self.poll_gather(cx, Strict::is_amid_head))?;
+        Poll::Ready(Ok(
+            goes_on && self.strict().is_some_and(Strict::is_amid_content)
+        ))
     }
 
-    /// How many heads have come whole.
-    fn heads(&self) -> Option<u64> {
+    /// Ready when that content is there, or much of it, or the end.
+    pub(super) fn poll_content(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.poll_gather(cx, Strict::is_amid_content).map_ok(drop)
+    }
+
+    /// Reads while a part is under way. No when a request or the stream has ended, or there is enough.
+    fn poll_gather(
+        &mut self,
+        cx: &mut Context<'_>,
+        is_amid: fn(&Strict) -> bool,
+    ) -> Poll<io::Result<bool>> {
+        let requests = self.strict().map(Strict::requests);
+        while self.front.is_empty() || self.strict().is_some_and(is_amid) {
+            let mut room = [0; GATHERED_MAX];
+            let mut read = ReadBuf::new(room.get_mut(self.front.len()..).unwrap_or_default());
+            ready!(self.poll_judged(cx, &mut read))?;
+            self.front = [&self.front, read.filled()].concat().into();
+            let has_ended =
+                read.filled().is_empty() || self.strict().map(Strict::requests) != requests;
+            if has_ended || read.remaining() == 0 {
+                return Poll::Ready(Ok(false));
+            }
+        }
+        Poll::Ready(Ok(true))
+    }
+
+    fn strict(&self) -> Option<&Strict> {
         match &self.guard {
-            Guard::Strict(strict) => Some(strict.heads()),
+            Guard::Strict(strict) => Some(strict),
             Guard::Poisoned(_) => None,
         }
     }
 
     /// The number of the head of which a part has come.
     fn unfinished_head(&self) -> Option<u64> {
-        match &self.guard {
-            Guard::Strict(strict) if strict.is_amid_head() => Some(strict.heads()),
-            _ => None,
-        }
+        self.strict()
+            .filter(|it| it.is_amid_head())
+            .map(Strict::requests)
     }
 
     /// Nothing has come: ready when a head has taken too long.

@@ -14,6 +14,7 @@ mod service;
 mod spooned;
 mod strict;
 
+use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -22,6 +23,7 @@ use std::time::Instant;
 use hyper::server::conn::http1;
 use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
+use tokio::time::{timeout, timeout_at};
 use tokio_rustls::server::TlsStream;
 
 use super::ListenerOptions;
@@ -40,6 +42,14 @@ type Stream = Box<Guarded<TlsStream<TcpStream>>>;
 struct Leave<'a> {
     paced: Pin<Box<dyn Future<Output = ()> + Send + 'a>>,
     is_leaving: bool,
+}
+
+/// Why a rest is over.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Waking {
+    Due,
+    /// A content has not come in time; its request is handed on to be refused and audited.
+    Overdue,
 }
 
 impl Serving {
@@ -63,6 +73,7 @@ impl Serving {
             facts: Arc::clone(&facts),
             watched: Arc::clone(&watched),
             parking: Arc::clone(&parking),
+            is_overdue: false.into(),
         };
         let mut leave = Leave {
             paced: Box::pin(self.drain.paced(&facts.drain)),
@@ -70,7 +81,8 @@ impl Serving {
         };
         let first_by = clock::now() + self.options.first_request_timeout;
         let mut patience = first_by;
-        while self.rest(&mut stream, patience, &mut leave).await {
+        while let Some(waking) = self.rest(&mut stream, patience, &mut leave).await {
+            service.is_overdue.set(waking == Waking::Overdue);
             parking.end();
             // Boxed, so that it takes nothing while the connection rests.
             let awake = Box::new(Awake {
@@ -92,18 +104,33 @@ impl Serving {
         }
     }
 
-    /// Waits for something to do; false when the connection is cut or broken. What it is, the end of
-    /// the stream or of the client's time included, hyper finds for itself.
-    async fn rest(&self, stream: &mut Stream, patience: Instant, leave: &mut Leave<'_>) -> bool {
+    /// Waits for something to do; none when the connection is cut or broken. What it is, the end of
+    /// the stream or of the time for a head included, hyper finds for itself.
+    async fn rest(
+        &self,
+        stream: &mut Stream,
+        patience: Instant,
+        leave: &mut Leave<'_>,
+    ) -> Option<Waking> {
+        let request = async {
+            let head = timeout_at(patience.into(), poll_fn(|cx| stream.poll_head(cx))).await;
+            if !head.unwrap_or(Ok(false)).ok()? {
+                return Some(Waking::Due);
+            }
+            let content = poll_fn(|cx| stream.poll_content(cx));
+            match timeout(self.options.content_timeout, content).await {
+                Ok(read) => read.ok().map(|()| Waking::Due),
+                Err(_) => Some(Waking::Overdue),
+            }
+        };
         tokio::select! {
             biased; // a request first, as when awake
-            head = std::future::poll_fn(|cx| stream.poll_head(cx)) => head.is_ok(),
-            () = self.drain.cut() => false,
+            waking = request => waking,
+            () = self.drain.cut() => None,
             () = &mut leave.paced, if !leave.is_leaving => {
                 leave.is_leaving = true;
-                true
+                Some(Waking::Due)
             }
-            () = tokio::time::sleep_until(patience.into()) => true,
         }
     }
 
@@ -124,7 +151,7 @@ impl Serving {
         loop {
             tokio::select! {
                 biased; // requests first, the rest is rare
-                over = std::future::poll_fn(|cx| awake.poll(&mut nap, cx)) => return over,
+                over = poll_fn(|cx| awake.poll(&mut nap, cx)) => return over,
                 () = self.drain.cut() => return None,
                 () = std::future::ready(()), if was_told => {
                     was_told = false;

@@ -2,6 +2,7 @@
 //!
 //! A refused tunnel closes the connection, since the guard has stopped looking at it.
 
+use std::cell::Cell;
 use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use tower::util::{BoxCloneSyncService, Oneshot};
 
 use super::parking::Parking;
 use super::spooned::Spooned;
-use crate::body::Body;
+use crate::body::{Body, Overdue};
 use crate::context::Connection;
 use crate::listener::Handler;
 
@@ -37,6 +38,8 @@ pub(super) struct PerConnection {
     pub(super) facts: Arc<Connection>,
     pub(super) watched: Arc<Watched>,
     pub(super) parking: Arc<Parking>,
+    /// Of the next request.
+    pub(super) is_overdue: Cell<bool>,
 }
 
 impl Service<Request<Incoming>> for PerConnection {
@@ -56,6 +59,9 @@ impl Service<Request<Incoming>> for PerConnection {
             && (request.headers().contains_key(UPGRADE) || request.method() == Method::CONNECT);
         let mut request = request.map(Body::from);
         request.extensions_mut().insert(Arc::clone(&self.facts));
+        if self.is_overdue.take() {
+            request.extensions_mut().insert(Overdue);
+        }
         Answering {
             answer: self.handler.clone().oneshot(request),
             asks_tunnel,

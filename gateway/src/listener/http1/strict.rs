@@ -43,6 +43,8 @@ struct Head {
     length: Option<u64>,
     is_chunked: bool,
     asks_tunnel: bool,
+    /// Its content waits for a word of ours.
+    expects: bool,
 }
 
 /// The state of one connection.
@@ -50,7 +52,7 @@ struct Head {
 pub(super) struct Strict {
     place: Place,
     head: Head,
-    heads: u64,
+    requests: u64,
     empty_lines: u8,
     line: Vec<u8>,
     line_max: usize,
@@ -63,7 +65,7 @@ impl Strict {
         Strict {
             place: Place::RequestLine,
             head: Head::default(),
-            heads: 0,
+            requests: 0,
             empty_lines: 0,
             line: Vec::new(),
             line_max,
@@ -112,9 +114,14 @@ impl Strict {
         self.place == Place::Fields || (self.place == Place::RequestLine && has_begun)
     }
 
-    /// How many heads have come whole.
-    pub(super) fn heads(&self) -> u64 {
-        self.heads
+    /// Whether a content of a stated length is on its way, and waits for nothing of ours.
+    pub(super) fn is_amid_content(&self) -> bool {
+        matches!(self.place, Place::Content(_)) && !self.head.expects && !self.head.asks_tunnel
+    }
+
+    /// How many requests have come whole.
+    pub(super) fn requests(&self) -> u64 {
+        self.requests
     }
 
     fn keep(&mut self, piece: &[u8]) {
@@ -147,10 +154,7 @@ impl Strict {
         }
         match self.place {
             Place::RequestLine => self.request_line(line),
-            Place::Fields if line.is_empty() => {
-                self.heads += 1;
-                self.end_head()
-            }
+            Place::Fields if line.is_empty() => self.end_head(),
             Place::Fields => self.field(line),
             Place::ChunkSize => self.chunk_size(line),
             Place::ChunkEnd if line.is_empty() => {
@@ -222,6 +226,8 @@ impl Strict {
             self.head.is_chunked = true;
         } else if name.eq_ignore_ascii_case(b"upgrade") {
             self.head.asks_tunnel = true;
+        } else if name.eq_ignore_ascii_case(b"expect") {
+            self.head.expects = true;
         }
         Ok(())
     }
@@ -260,6 +266,7 @@ impl Strict {
     }
 
     fn end_request(&mut self) {
+        self.requests += 1;
         self.empty_lines = 0;
         self.place = if self.head.asks_tunnel {
             Place::Tunnel

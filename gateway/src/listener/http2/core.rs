@@ -82,10 +82,10 @@ pub(super) struct Core {
     pub(super) has_settings: bool,
     /// A frame that has not come whole.
     pub(super) pieces: Pieces,
-    pub(super) block: Option<Block>,
+    pub(super) block: Option<Box<Block>>,
     pub(super) decoder: Decoder,
     pub(super) encoder: Encoder,
-    pub(super) known: Option<(Bytes, Authority)>,
+    pub(super) known: Option<Authority>,
     pub(super) floods: Floods,
     pub(super) streams: Streams,
     /// The last stream that a client named.

@@ -15,6 +15,7 @@ use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::future::Future;
 use std::io;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -188,6 +189,10 @@ impl<'a, S: AsyncBufRead + AsyncWrite + Unpin> Driver<'a, S> {
 
     pub(in super::super) fn io(&self) -> &S {
         &self.io
+    }
+
+    pub(in super::super) fn peer(&self) -> SocketAddr {
+        self.facts.peer
     }
 
     /// One turn.

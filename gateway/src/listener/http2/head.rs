@@ -122,10 +122,7 @@ impl Fields {
 
     /// As the head of a request. `known` is the authority of the request before, which is nearly
     /// always the same.
-    pub(super) fn into_request(
-        self,
-        known: &mut Option<(Bytes, Authority)>,
-    ) -> Result<Asked, Malformed> {
+    pub(super) fn into_request(self, known: &mut Option<Authority>) -> Result<Asked, Malformed> {
         if let Some(fault) = self.fault {
             return Err(fault);
         }
@@ -184,15 +181,15 @@ fn judge(name: &HeaderName, value: &[u8]) -> Result<(), Malformed> {
     Ok(())
 }
 
-fn authority(text: Bytes, known: &mut Option<(Bytes, Authority)>) -> Result<Authority, Malformed> {
-    if let Some((spelt, authority)) = known
-        && *spelt == text
+fn authority(text: Bytes, known: &mut Option<Authority>) -> Result<Authority, Malformed> {
+    if let Some(authority) = known
+        && text == authority.as_str()
     {
         return Ok(authority.clone());
     }
-    let authority = Authority::from_maybe_shared(text.clone());
+    let authority = Authority::from_maybe_shared(text);
     let authority = authority.map_err(|_| Malformed("no authority at all"))?;
-    *known = Some((text, authority.clone()));
+    *known = Some(authority.clone());
     Ok(authority)
 }
 

@@ -3,6 +3,7 @@
 
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -41,7 +42,7 @@ pub(in super::super) struct Orders<'a> {
     cut: Boxed<'a>,
     /// Ends when the client has to be told to leave.
     leave: Option<Boxed<'a>>,
-    patience: Patience,
+    patience: Arc<Patience>,
     tick: Pin<Box<Sleep>>,
     /// Until when a first request has to be there.
     unasked_until: Option<Instant>,
@@ -53,17 +54,17 @@ impl<'a> Orders<'a> {
     pub(in super::super) fn new(
         cut: impl Future<Output = ()> + Send + 'a,
         leave: impl Future<Output = ()> + Send + 'a,
-        patience: Patience,
+        patience: Arc<Patience>,
     ) -> Self {
         let now = clock::now();
         let mut orders = Orders {
             cut: Box::pin(cut),
             leave: Some(Box::pin(leave)),
-            patience,
             tick: Box::pin(tokio::time::sleep(Duration::ZERO)),
             unasked_until: Some(now + patience.first_request),
             heard: now,
             pinged: None,
+            patience,
         };
         orders.wind();
         orders

@@ -80,13 +80,13 @@ impl Core {
         if head.has(frames::END_HEADERS) {
             return self.block_came(head.stream, ends_stream, is_bad, block, now);
         }
-        self.block = Some(Block {
+        self.block = Some(Box::new(Block {
             id: head.stream,
             ends_stream,
             is_bad,
             bytes: block.to_vec(),
             pieces: 0,
-        });
+        }));
         Ok(())
     }
 
@@ -103,7 +103,7 @@ impl Core {
                 is_bad,
                 bytes,
                 ..
-            } = block;
+            } = *block;
             return self.block_came(id, ends_stream, is_bad, &bytes, now);
         }
         if block.pieces >= PIECES_MAX {

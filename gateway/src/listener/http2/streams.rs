@@ -61,6 +61,8 @@ impl Streams {
                 self.free.pop();
                 *free = Some(stream);
             }
+            // Left to itself it would begin with room for four.
+            None if place == 0 => self.places = vec![Some(stream)],
             None => self.places.push(Some(stream)),
         }
         self.by_id.insert(id, place);

@@ -52,7 +52,11 @@ pub(super) fn connect(
     patience: Patience,
 ) -> (DuplexStream, tokio::task::JoinHandle<Result<(), Ended>>) {
     let (near, far) = tokio::io::duplex(pipe);
-    let orders = Orders::new(std::future::pending(), std::future::pending(), patience);
+    let orders = Orders::new(
+        std::future::pending(),
+        std::future::pending(),
+        patience.into(),
+    );
     let hurry = Hurry::new(100, Instant::now());
     let io = BufReader::new(near);
     let mut driver = Driver::new(io, LIMITS, handler, known(), orders, hurry);
@@ -63,7 +67,11 @@ pub(super) fn connect(
 /// As [`connect`], and polled by the test alone.
 fn held(pipe: usize, handler: Handler) -> (DuplexStream, Driver<'static, BufReader<DuplexStream>>) {
     let (near, far) = tokio::io::duplex(pipe);
-    let orders = Orders::new(std::future::pending(), std::future::pending(), PATIENCE);
+    let orders = Orders::new(
+        std::future::pending(),
+        std::future::pending(),
+        PATIENCE.into(),
+    );
     let hurry = Hurry::new(100, Instant::now());
     let driver = Driver::new(
         BufReader::new(near),
