@@ -56,7 +56,7 @@ robustness: ## the store under kills and failing disks for SECONDS=, judged by i
 
 faults: ## the faults of a gateway at full length, NAME= to choose (fault_10); needs a machine of its own
 	$(CARGO) build --locked --release --bin sluice
-	SLUICE=$(CURDIR)/target/release/sluice SLUICE_FAULTS_FULL=1 $(CARGO) test --locked --workspace --test faults $(NAME) -- --nocapture --test-threads=1
+	SLUICE=$(CURDIR)/target/release/sluice SLUICE_FAULTS_FULL=1 $(CARGO) test --locked --workspace --config profile.dev.package.sluice-e2e.opt-level=2 --test faults $(NAME) -- --nocapture --test-threads=1
 
 audit: ## the dependencies against RustSec's advisories (fetches them, or ADVISORIES= a copy)
 	e2e/supply.sh audit

@@ -42,6 +42,7 @@ impl Etcd {
                 "--initial-advertise-peer-urls",
                 &peer_url,
             ])
+            .arg("--watch-progress-notify-interval=5s") // as kubeadm sets it
             .args(["--initial-cluster", &format!("one={peer_url}")]);
         let process = Process::start("etcd", dir, &mut command);
         eventually(

@@ -65,6 +65,18 @@ async fn three(store: &str) -> Vec<Replica> {
     all
 }
 
+/// In memory where that can be had: a disk that stalls for a second rightly ends a replica's touch.
+fn store_folder() -> tempfile::TempDir {
+    let has_room =
+        rustix::fs::statvfs("/dev/shm").is_ok_and(|it| it.f_bavail * it.f_frsize > 1 << 30);
+    if has_room {
+        tempfile::tempdir_in("/dev/shm")
+    } else {
+        tempfile::tempdir()
+    }
+    .unwrap()
+}
+
 async fn until_in_touch(all: &[Replica]) {
     for one in all {
         eventually("a replica in touch", Duration::from_secs(60), || async {
@@ -145,7 +157,7 @@ async fn one_replica_has_the_whole_rate(all: &[Replica]) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a15_three_replicas_admit_one_rate_and_outlive_their_store() {
-    let dir = tempfile::tempdir().unwrap();
+    let dir = store_folder();
     let authority = Authority::new(dir.path(), "store-ca");
     let serving = authority.issue("store", &[], &[]);
     let own = authority.issue("replica", &[], &[]);
@@ -167,7 +179,7 @@ async fn a15_replicas_meet_at_an_etcd_and_outlive_its_silence() {
     let Some(parts) = Parts::find(&["etcd"]) else {
         return;
     };
-    let dir = tempfile::tempdir().unwrap();
+    let dir = store_folder();
     let etcd = Etcd::start(&parts, dir.path()).await;
     let gone = format!("http://127.0.0.1:{}", ports::free());
     let all = three(&format!("endpoints: [{gone:?}, {:?}]", etcd.url)).await;

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # A whole control plane on the store, and one behind the gateway, for each Kubernetes version:
-# e2e/tests/plane and e2e/tests/behind with their long tests. Unlike the other suites these are
+# e2e/tests/plane and e2e/tests/behind with their long tests, and e2e/tests/exec by the kubectl of
+# 1.36.2, which is older than one version and newer than another. Unlike the other suites these are
 # ours; what runs in them is Kubernetes'.
 #
 # PLANE_SECONDS=180   how long each long test goes on
@@ -21,11 +22,11 @@ for version in ${PLANE_VERSIONS:-1.36.2 1.35.4 1.37.2}; do
     without=(${upgraded:+--skip apiservers_are_upgraded --skip apiservers_of_two_versions})
     say "plane: Kubernetes $version, see $log"
     (cd "$ROOT" && SLUICE_EXPECT_PARTS=1 SLUICE_K8S_VERSION=$version SLUICE_PLANE_SECONDS=${PLANE_SECONDS:-180} \
-        cargo test --locked --workspace --no-fail-fast --test plane --test behind -- --nocapture --test-threads=1 \
+        SLUICE_EXEC_KUBECTL=${SLUICE_EXEC_KUBECTL:-1.36.2} cargo test --locked --workspace --no-fail-fast --test plane --test behind --test exec -- --nocapture --test-threads=1 \
         ${RUN:+"$RUN"} "${without[@]}") >"$log" 2>&1 || worst=1
     upgraded=1
     # "test NAME ... ok", but what a test says stands between.
-    # Both targets' lines; none at all is a failure.
+    # All targets' lines; none at all is a failure.
     awk -v version="$version" '
         /^test result: / { seen = 1; for (i = 2; i <= NF; i++) {
             if ($i == "passed;") passed += $(i - 1)

@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-use crate::rig::{Front, LIMIT, QUICK, full};
+use crate::rig::{Front, LIMIT, QUICK, full, within};
 
 /// Descriptors of the process, and clients that want one each.
 const DESCRIPTORS: usize = 256;
@@ -68,8 +68,8 @@ async fn fault_09_fd_exhaustion() {
     assert_eq!(status.unwrap(), 200);
     let took = at.saturating_duration_since(released);
     println!("accepted again {took:?} after");
-    // 1 s on a machine that does nothing else.
-    assert!(took < Duration::from_secs(5), "{took:?}");
+    // Less than the ten seconds after which the crowd would have been sent away.
+    assert!(took.as_secs() < full(5, 1) as u64, "{took:?}");
 }
 
 /// Handshakes that do not end, that are junk, and that lead to nothing: who is in is served, newcomers
@@ -99,7 +99,11 @@ async fn fault_13_handshake_flood() {
         }
     }
     let all = a_second * seconds;
-    println!("{all} connections in {:?}", began.elapsed());
+    within(
+        &format!("{all} connections"),
+        began.elapsed(),
+        seconds * 1_050,
+    );
     for (who, asked) in [("reads", reads), ("newcomers", newcomers)] {
         let asked = asked.join_all().await;
         let good = asked.iter().filter(|is_good| **is_good).count();
@@ -109,6 +113,11 @@ async fn fault_13_handshake_flood() {
     let grown = (front.gateway.process().unwrap().usage().resident_max - before) >> 20;
     println!("{grown} MiB more at most");
     assert!(grown <= 64);
+    let shed = "sluice_connections_given_up_total{reason=\"handshake_shed\"}";
+    assert!(
+        front.metric(shed).await >= full(0, all / 4) as f64,
+        "the gate's flood finds places"
+    );
     drop(flood);
     eventually("those given up to be counted", LIMIT, || async {
         let mut given_up = 0.0;

@@ -6,8 +6,9 @@ use sluice_e2e::client::Client;
 use sluice_e2e::lines::Lines;
 use sluice_e2e::load::Load;
 use sluice_e2e::pki::Authority;
+use sluice_e2e::process::eventually;
 
-use crate::rig::{Front, QUICK, WATCH, full};
+use crate::rig::{Front, LIMIT, QUICK, WATCH, full, within};
 
 async fn reload(front: &Front) -> u16 {
     let admin = &front.gateway.admin;
@@ -67,8 +68,21 @@ async fn fault_16_config_half_written() {
     }
     std::fs::remove_file(&path).unwrap();
     assert_eq!(reload(&front).await, 200);
+    let (before, written) = (generation(&front).await, Instant::now());
     std::fs::write(&path, rules).unwrap();
-    assert_eq!(reload(&front).await, 200);
+    eventually("the file to be found unasked", LIMIT, || async {
+        (generation(&front).await > before)
+            .then_some(())
+            .ok_or(String::new())
+    })
+    .await;
+    within("a good file in force", written.elapsed(), 1_000);
+    // More where the watcher has met a file while it was written.
+    let counted = front.metric("sluice_config_refused_total").await;
+    assert!(
+        (refused as f64..=refused as f64 * 1.1).contains(&counted),
+        "{counted} of {refused}"
+    );
     println!("{refused} of {rounds} files refused");
     assert!(refused >= rounds * 3 / 4, "{refused} of {rounds}");
     load.more(20).await;

@@ -7,14 +7,18 @@ use sluice_e2e::client::Client;
 use sluice_e2e::process::eventually;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::rig::{Front, LIMIT, QUICK};
+use crate::neighbour::notices_nothing;
+use crate::rig::{Front, LIMIT, QUICK, full, within};
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
+const PRIORITY: u8 = 2;
 const RST_STREAM: u8 = 3;
 const SETTINGS: u8 = 4;
+const PING: u8 = 6;
 const GOAWAY: u8 = 7;
 const WINDOW_UPDATE: u8 = 8;
+const CONTINUATION: u8 = 9;
 
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
@@ -104,7 +108,7 @@ async fn attack(user: &Client, mut next: impl FnMut(u32) -> Vec<u8>) -> Outcome 
 /// connection ends, the upstream has seen few of them, and afterwards all is quiet.
 #[tokio::test(flavor = "multi_thread")]
 async fn fault_14_rapid_reset() {
-    let mut front = Front::ready(1).await;
+    let mut front = Front::weighed().await;
     let user = front.site.user();
     let neighbour = user.http2().await.unwrap();
     type Next = Box<dyn FnMut(u32) -> Vec<u8>>;
@@ -147,10 +151,10 @@ async fn fault_14_rapid_reset() {
         println!(
             "{name}: {requests} requests in {lasted:?}, goaway {said_goaway}, {reached} upstream"
         );
-        // 1 s is the bound where nothing else runs.
-        assert!(lasted < Duration::from_secs(10), "{name}: {lasted:?}");
-        // A hundred in a hurry, and what was on its way in one reading.
-        assert!(reached <= 400, "{name}: {reached}");
+        within(name, lasted, 1_000);
+        assert!(said_goaway, "{name}");
+        // A hundred in a hurry; a slow machine takes too long over some to call it one.
+        assert!(reached <= full(400, 100), "{name}: {reached}");
         assert_eq!(neighbour.send("GET", QUICK, "").await.unwrap().status, 200);
     }
     let process = front.gateway.process().unwrap();
@@ -159,7 +163,38 @@ async fn fault_14_rapid_reset() {
     let busy = process.usage().cpu - before;
     let share = busy.as_secs_f64() / at.elapsed().as_secs_f64();
     println!("afterwards: {:.1} % of a processor", share * 100.0);
-    assert!(share <= 0.2, "{busy:?}");
+    assert!(share * 100.0 <= full(20, 5) as f64, "{busy:?}");
+    notices_nothing(&front).await;
+}
+
+/// Frames that ask for nothing, each kind by itself.
+#[tokio::test(flavor = "multi_thread")]
+async fn fault_15_floods_cost_no_memory() {
+    let mut front = Front::weighed().await;
+    let user = front.site.user();
+    assert_eq!(user.once("GET", QUICK, "").await.unwrap().status, 200);
+    for (kind, stream, content) in [
+        (CONTINUATION, 1, &head("GET")[..]),
+        (SETTINGS, 0, &[]),
+        (PING, 0, &[0; 8]),
+        (DATA, 1, &[]),
+        (WINDOW_UPDATE, 0, &[0, 0, 0, 1]),
+        (PRIORITY, 1, &[0, 0, 0, 0, 1]),
+    ] {
+        let before = front.resident();
+        let flags = if kind == CONTINUATION { 0 } else { END_HEADERS };
+        let outcome = attack(&user, |number| match number {
+            1 => frame(HEADERS, flags, 1, &head("POST")),
+            _ => frame(kind, 0, stream, content),
+        });
+        within(
+            &format!("frames of kind {kind}"),
+            outcome.await.lasted,
+            1_000,
+        );
+        let most = front.gateway.process().unwrap().usage().resident_max;
+        assert!(most <= before + (8 << 20), "{before}, then {most}");
+    }
 }
 
 fn seen(front: &Front) -> usize {
@@ -171,13 +206,12 @@ fn seen(front: &Front) -> usize {
 /// One large field, said once and meant ten thousand times: it is never unfolded.
 #[tokio::test(flavor = "multi_thread")]
 async fn fault_15_header_bomb() {
-    let mut front = Front::ready(1).await;
+    let mut front = Front::weighed().await;
     let user = front.site.user();
     let neighbour = user.http2().await.unwrap();
     for _ in 0..50 {
         assert_eq!(neighbour.send("GET", QUICK, "").await.unwrap().status, 200);
     }
-    let before = front.resident();
     let mut stream = user.connect_tls("h2").await.unwrap();
     let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
     bytes.extend(frame(SETTINGS, 0, 0, &[]));
@@ -194,6 +228,7 @@ async fn fault_15_header_bomb() {
         (reads == 51).then_some(()).ok_or_else(|| reads.to_string())
     })
     .await;
+    let before = front.resident();
     let mut bytes = Vec::new();
     for number in 1..100 {
         let mut bomb = head("GET");
@@ -206,11 +241,13 @@ async fn fault_15_header_bomb() {
             &bomb,
         ));
     }
-    // Refused by a reset or by the connection's end; both are what is wanted.
+    let began = Instant::now();
+    // It may be closed while this is still being written.
     let _ = stream.write_all(&bytes).await;
     let mut answers = Vec::new();
     let reading = stream.read_to_end(&mut answers);
-    let _ = tokio::time::timeout(Duration::from_secs(2), reading).await;
+    let _ = tokio::time::timeout(LIMIT, reading).await.unwrap();
+    within("closed", began.elapsed(), 1_000);
     let grown = front.resident().saturating_sub(before) >> 10;
     println!(
         "{} KiB of answers, {grown} KiB more memory",

@@ -1,7 +1,7 @@
 //! A binary that takes over from another together with a large store: it reads all of it before it
 //! serves, and what comes meanwhile waits and does not fail.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use sluice_e2e::load::{Ask, Load};
 use sluice_e2e::site::Site;
@@ -9,7 +9,7 @@ use sluice_metastore::etcd::client::etcdserverpb as pb;
 use tokio::task::JoinSet;
 use tonic::transport::Endpoint;
 
-use crate::rig::{LIMIT, full};
+use crate::rig::{LIMIT, full, within};
 
 const CONFIGMAPS: &str = "/api/v1/namespaces/default/configmaps";
 
@@ -20,9 +20,6 @@ const AT_ONCE: usize = 100;
 const WRITERS: usize = 8;
 
 const VALUE_BYTES: usize = 512;
-
-/// Two seconds are promised; a machine that builds meanwhile, and no release build, may take more.
-const WAITS: Duration = Duration::from_secs(10);
 
 /// Puts `keys` keys where no API looks.
 async fn fill(url: String, keys: usize) {
@@ -82,7 +79,7 @@ async fn fault_25_handover_of_a_large_store() {
     println!(
         "{keys} keys handed over within {took:?}; a read took {read:?} at most, a write {written:?}"
     );
-    assert!(read.max(written) <= WAITS, "{read:?}, {written:?}");
+    within("the longest wait", read.max(written), 2_000);
     writes.end("writes while a large store changes hands").await;
     reads.end("reads while a large store changes hands").await;
 

@@ -9,7 +9,7 @@ use sluice_e2e::client::{Client, Http2};
 use sluice_e2e::lines::Lines;
 use tokio::task::JoinSet;
 
-use crate::rig::{Front, SLOW, SLOW_TAKES, WATCH, full};
+use crate::rig::{Front, SLOW, SLOW_TAKES, WATCH, full, within};
 
 /// Lists at once, those that may wait, and for how long.
 const ROOM: usize = 20;
@@ -41,10 +41,11 @@ async fn leases_are_renewed_while_lists_queue() {
     let queued = front.metric(waiting).await;
     stop.store(true, Ordering::Relaxed);
 
-    let renewals: Vec<Duration> = nodes.join_all().await.into_iter().flatten().collect();
-    let slowest = renewals.iter().max().unwrap();
-    println!("{} renewals, the slowest took {slowest:?}", renewals.len());
-    assert!(*slowest < Duration::from_secs(1), "{slowest:?}");
+    let mut renewals: Vec<Duration> = nodes.join_all().await.into_iter().flatten().collect();
+    renewals.sort_unstable();
+    within("the slowest renewal", *renewals.last().unwrap(), 1_000);
+    let median = renewals[renewals.len() / 2];
+    assert!(median < WAIT / 2, "they stand in line: {median:?}");
 
     let said: Vec<Listed> = lists.join_all().await.into_iter().flatten().collect();
     let served: Vec<Duration> = said

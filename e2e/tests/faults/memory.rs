@@ -179,6 +179,8 @@ async fn overload(front: &mut Front, limit_mib: usize, clients: usize) -> usize 
     })
     .await;
     let inside = user.http2().await.unwrap();
+    // A connection without a request has ten seconds.
+    assert_eq!(inside.send("GET", QUICK, "").await.unwrap().status, 200);
     let alone = as_before(&user).await.unwrap();
     let pages = Pages::of(front.gateway.process().unwrap().id());
 

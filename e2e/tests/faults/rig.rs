@@ -44,6 +44,16 @@ pub(crate) fn full(smoke: usize, full: usize) -> usize {
     }
 }
 
+/// Holds a time to the list's figure; in the gate, which shares its machine, to ten seconds more.
+#[track_caller]
+pub(crate) fn within(what: &str, took: Duration, millis_max: usize) {
+    println!("{what}: {took:?}");
+    assert!(
+        took.as_millis() <= (millis_max + full(10_000, 0)) as u128,
+        "{what}: {took:?}"
+    );
+}
+
 /// One scripted kube-apiserver.
 pub(crate) struct Upstream {
     pub(crate) port: u16,
@@ -191,6 +201,37 @@ impl Front {
         front.gateway.start();
         front.gateway.ready().await;
         front
+    }
+
+    /// As [`Front::ready`] with one upstream, for figures of memory: the gate's are as small as a few
+    /// huge pages.
+    pub(crate) async fn weighed() -> Front {
+        let mut front = Front::of(1).await;
+        front
+            .gateway
+            .start_after(&format!("export MIMALLOC_ALLOW_THP={}", full(0, 1)));
+        front.gateway.ready().await;
+        front
+    }
+
+    /// Whether the gateway sends requests to an upstream while others can take them.
+    pub(crate) async fn is_in(&self, upstream: usize) -> bool {
+        let port = self.upstreams[upstream].port;
+        let answer = self
+            .gateway
+            .admin
+            .once("GET", "/metrics", "")
+            .await
+            .unwrap();
+        let (text, endpoint) = (String::from_utf8_lossy(&answer.body), format!(":{port}\""));
+        let is = |series: &str| {
+            let mut lines = text.lines();
+            lines
+                .find(|it| it.starts_with(series) && it.contains(&endpoint))
+                .unwrap()
+                .ends_with(" 1")
+        };
+        is("sluice_endpoint_ready") && !is("sluice_endpoint_ejected")
     }
 
     /// Requests that reached the upstreams.

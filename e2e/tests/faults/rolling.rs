@@ -17,6 +17,12 @@ use crate::rig::full;
 
 const OBJECTS: &str = "/api/v1/namespaces/default/configmaps";
 
+/// Time for the gateway's probes to see that it is not ready any more.
+pub(crate) const GRACEFUL: &[&str] = &[
+    "--shutdown-delay-duration=3s",
+    "--shutdown-watch-termination-grace-period=5s",
+];
+
 /// Watchers, each of which sees all that is made.
 const WATCHERS: usize = 20;
 
@@ -115,11 +121,7 @@ async fn fault_24_rolling_restart() {
     let options = StackOptions {
         store: Store::Etcd(etcd.url.clone()),
         apiservers: full(2, 3),
-        // Time for the gateway's probes to see that it is not ready any more.
-        apiserver_flags: &[
-            "--shutdown-delay-duration=3s",
-            "--shutdown-watch-termination-grace-period=5s",
-        ],
+        apiserver_flags: GRACEFUL,
         ..StackOptions::default()
     };
     let mut stack = Stack::new(&parts, dir.path(), &options);
@@ -159,8 +161,9 @@ async fn fault_24_rolling_restart() {
     }
     let (hard, lost) = making.end().await;
     println!("hard: {hard} writes, others: {lost:?}");
-    // One is on its way at a time.
-    assert!(lost.len() <= stack.apiservers.len(), "{lost:?}");
+    // One for each connection that has not seen its end yet, of which each core has one.
+    let cores = std::thread::available_parallelism().unwrap().get();
+    assert!(lost.len() <= stack.apiservers.len() * cores, "{lost:?}");
     reads.end("reads while apiservers are restarted").await;
 
     // What was made although nobody could say so is made all the same.

@@ -16,18 +16,13 @@ use crate::rig::{Front, LARGE, LARGE_BYTES, LIMIT, QUICK, full};
 const GIVEN_BACK: Duration = Duration::from_secs(7);
 
 /// A gateway with a crowd of which each costs `kib_max` at most. The gate's is too small for a figure
-/// as exact: it has half as much again.
+/// as exact: it has half as much again. Those who dribble never come to rest, and have no `pause`.
 async fn crowd<T>(
     kib_max: u64,
-    pause: Duration,
+    pause: Option<Duration>,
     join: impl AsyncFn(&Client) -> T,
 ) -> (Front, Vec<T>) {
-    let mut front = Front::of(1).await;
-    // One huge page is 7 KiB for each of the gate's crowd.
-    front
-        .gateway
-        .start_after(&format!("export MIMALLOC_ALLOW_THP={}", full(0, 1)));
-    front.gateway.ready().await;
+    let mut front = Front::weighed().await;
     let (user, counted) = (front.site.user(), full(300, 2_000));
     let (mut members, mut resident) = (Vec::new(), Vec::new());
     // The first are not counted: they bring in code, and fill the cache of TLS sessions.
@@ -35,8 +30,10 @@ async fn crowd<T>(
         for _ in 0..count {
             members.push(join(&user).await);
         }
-        at_rest(&mut front).await;
-        tokio::time::sleep(pause).await;
+        if let Some(pause) = pause {
+            at_rest(&mut front).await;
+            tokio::time::sleep(pause).await;
+        }
         resident.push(front.resident());
     }
     let each = resident[1].saturating_sub(resident[0]) / counted as u64;
@@ -49,7 +46,7 @@ async fn crowd<T>(
 #[tokio::test(flavor = "multi_thread")]
 async fn fault_11_unread_answers() {
     const WINDOW: u32 = 512 * 1024;
-    let (front, mut unread) = crowd(16, GIVEN_BACK, async |user| {
+    let (front, mut unread) = crowd(16, Some(GIVEN_BACK), async |user| {
         let (mut sender, driver) = h2::client::Builder::new()
             .initial_window_size(WINDOW)
             .initial_connection_window_size(1 << 30)
@@ -83,7 +80,7 @@ async fn fault_11_unread_answers() {
 /// until the kernel gives the connection up. The rest waits there, and not in the kernel's buffers.
 #[tokio::test(flavor = "multi_thread")]
 async fn fault_11_unread_sockets() {
-    let (front, mut unread) = crowd(112, Duration::ZERO, async |user| {
+    let (front, mut unread) = crowd(112, Some(Duration::ZERO), async |user| {
         let mut stream = user.connect_tls("http/1.1").await.unwrap();
         let head = format!("GET {LARGE} HTTP/1.1\r\nhost: localhost\r\n\r\n");
         stream.write_all(head.as_bytes()).await.unwrap();
@@ -111,8 +108,7 @@ async fn fault_11_unread_sockets() {
 #[tokio::test(flavor = "multi_thread")]
 async fn fault_11_slow_heads() {
     let begun = format!("GET {QUICK} HTTP/1.1\r\nhost: localhost\r\nx-filler: ");
-    let (front, writers) =
-        crowd(16, Duration::ZERO, async |user| dribble(user, &begun).await).await;
+    let (front, writers) = crowd(16, None, async |user| dribble(user, &begun).await).await;
     let gone = writers.iter().filter(|it| it.is_finished()).count();
     assert!(
         gone <= full(100, 0),
@@ -132,17 +128,26 @@ async fn fault_11_slow_heads() {
 #[tokio::test(flavor = "multi_thread")]
 async fn fault_11_slow_contents() {
     let begun = format!("POST {QUICK} HTTP/1.1\r\nhost: localhost\r\ncontent-length: 4096\r\n\r\n");
-    let (front, writers) =
-        crowd(56, Duration::ZERO, async |user| dribble(user, &begun).await).await;
+    let (front, writers) = crowd(16, None, async |user| dribble(user, &begun).await).await;
     assert!(!writers.last().unwrap().is_finished(), "it is waited for");
     neighbour::notices_nothing(&front).await;
+}
+
+/// Chunks may be one side of a dialogue with a pod: their request is served while they come.
+#[tokio::test(flavor = "multi_thread")]
+async fn fault_11_slow_chunks() {
+    let begun = format!(
+        "POST {QUICK} HTTP/1.1\r\nhost: localhost\r\ntransfer-encoding: chunked\r\n\r\nfff\r\n"
+    );
+    let (_front, writers) = crowd(56, None, async |user| dribble(user, &begun).await).await;
+    assert!(!writers.last().unwrap().is_finished(), "it is waited for");
 }
 
 /// Each crumb comes by a read of its own, and all are kept for another attempt.
 #[tokio::test(flavor = "multi_thread")]
 async fn fault_11_a_content_in_crumbs_costs_little() {
     const BYTES: usize = 20_000;
-    let mut front = Front::ready(1).await;
+    let mut front = Front::weighed().await;
     let user = front.site.user();
     assert_eq!(user.once("POST", QUICK, "{}").await.unwrap().status, 201);
     let mut stream = user.connect_tls("http/1.1").await.unwrap();

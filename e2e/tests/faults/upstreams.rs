@@ -12,7 +12,7 @@ use sluice_e2e::load::Load;
 use sluice_e2e::process::eventually;
 use tokio::task::JoinHandle;
 
-use crate::rig::{CONFIGMAPS, Front, LIMIT, QUICK, WATCH, full};
+use crate::rig::{CONFIGMAPS, Front, LIMIT, QUICK, WATCH, full, within};
 use crate::valve::Valve;
 
 /// Writes in the background, each under a name of its own and never twice; what was answered.
@@ -59,6 +59,9 @@ async fn fault_10_endpoint_flap() {
     let reads = Load::start(&front.site.user(), QUICK);
     let writes = Writes::start(&front.site.user());
     reads.more(50).await;
+    front.upstreams[0].stop().await;
+    within("left out", until_out(&front).await, 500);
+    front.upstreams[0].start().await;
     for round in 0..full(24, 1_500) {
         let upstream = &mut front.upstreams[round % 3];
         upstream.stop().await;
@@ -73,6 +76,49 @@ async fn fault_10_endpoint_flap() {
     let written = answers.get(&201).copied().unwrap_or_default();
     assert!(written > 0 && answers.keys().all(|code| [201, 503, 504].contains(code)));
     assert_eq!(front.repeats(), 1, "no write twice");
+}
+
+/// How long it takes until the first upstream is left out.
+async fn until_out(front: &Front) -> Duration {
+    let began = Instant::now();
+    eventually("an endpoint to be left out", LIMIT, || async {
+        (!front.is_in(0).await).then_some(()).ok_or(String::new())
+    })
+    .await;
+    began.elapsed()
+}
+
+/// Among writes too it is soon out and seldom tried, and the sound ones stay in.
+#[tokio::test(flavor = "multi_thread")]
+async fn fault_21_the_breaker_opens_for_one_alone() {
+    let front = Front::ready(3).await;
+    let (reads, writes) = (
+        Load::start(&front.site.user(), QUICK),
+        Writes::start(&front.site.user()),
+    );
+    reads.more(200).await;
+    let told = &front.upstreams[0].told;
+    told.failing.store(503, Ordering::Relaxed);
+    within("left out", until_out(&front).await, 1_000);
+    reads.more(50).await;
+    let asked = || told.reads.load(Ordering::Relaxed) + told.writes.lock().len();
+    let (before, began) = (asked(), Instant::now());
+    while began.elapsed().as_secs() < full(7, 40) as u64 {
+        reads.more(50).await;
+        assert!(!front.is_in(0).await && front.is_in(1).await && front.is_in(2).await);
+    }
+    let tried = (asked() - before) as u64;
+    println!("tried {tried} times in {:?}", began.elapsed());
+    assert!((1..=began.elapsed().as_secs()).contains(&tried));
+    reads.end("reads beside an endpoint that fails").await;
+    writes.end().await;
+    assert_eq!(front.repeats(), 1, "no write twice");
+    assert!(
+        front
+            .metric(r#"sluice_retries_total{cluster="main",outcome="sent"}"#)
+            .await
+            >= 5.0
+    );
 }
 
 /// One of three answers with errors: it is left out, and clients see few of them or none. All of them
@@ -145,7 +191,7 @@ async fn all_fail_and_recover(front: &Front, status: u16) {
         Ok(())
     })
     .await;
-    println!("well again {:?} after the upstreams", healed.elapsed());
+    within("well again", healed.elapsed(), 2_000);
 }
 
 /// Waits until an endpoint is given requests again.
@@ -201,17 +247,8 @@ async fn fault_12_half_open() {
             moved += 1;
         }
     }
-    println!(
-        "{moved} of {open} watches moved within {:?}",
-        frozen.elapsed()
-    );
     assert!((1..=open).contains(&moved), "{moved} of {open}");
-    // 5 s are the bound; the rest is the machine's.
-    assert!(
-        frozen.elapsed() < Duration::from_secs(20),
-        "{:?}",
-        frozen.elapsed()
-    );
+    within("watches moved", frozen.elapsed(), 5_000);
     reads.more(50).await;
     reads.end("reads with a silent endpoint").await;
     eventually("all watches to be at the other endpoint", LIMIT, || async {
@@ -223,7 +260,7 @@ async fn fault_12_half_open() {
     .await;
     front.upstreams[1].told.event(4);
     for watch in &mut watches {
-        while watch.event().await.2 != 4 {}
+        assert_eq!(watch.event().await.2, 4);
     }
 
     // The other side: a client behind a valve that closes.
@@ -246,5 +283,5 @@ async fn fault_12_half_open() {
             .ok_or_else(|| "not yet".to_owned())
     })
     .await;
-    println!("a silent client noticed after {:?}", frozen.elapsed());
+    within("a silent client noticed", frozen.elapsed(), 30_000);
 }

@@ -109,7 +109,7 @@ async fn a_hundred_reloads_are_noticed_by_nobody() {
         assert_eq!(lines.event().await.1, "a", "the watch goes on");
     }
 
-    the_ca_of_clients_is_replaced(&behind, &admin, &mut watches).await;
+    the_ca_of_clients_is_replaced(&behind, &admin).await;
 }
 
 fn certificate(path: &std::path::Path) -> Vec<u8> {
@@ -120,17 +120,16 @@ fn certificate(path: &std::path::Path) -> Vec<u8> {
 
 /// Certificates of the old CA are refused from now on, on connections that stand as well; what was
 /// begun by them goes on.
-async fn the_ca_of_clients_is_replaced(
-    behind: &Behind,
-    admin: &sluice_e2e::client::Http2,
-    watches: &mut [Lines],
-) {
+async fn the_ca_of_clients_is_replaced(behind: &Behind, admin: &sluice_e2e::client::Http2) {
     let site = &behind.site;
     let standing = site.user().http2().await.unwrap();
     assert_eq!(standing.send("GET", QUICK, "").await.unwrap().status, 200);
     let next = tempfile::tempdir().unwrap();
     let users = Authority::new(next.path(), "users");
     let known = users.issue("admin", &["system:masters"], &[]);
+    // A new one: each is judged again 15 s after its beginning, and then ends.
+    let mut watch = Lines::open(&site.user(), WATCH).await.unwrap();
+    assert_eq!(watch.event().await.1, "a");
     fs::copy(&users.ca, &site.users.ca).unwrap();
     let answer = admin.send("POST", "/admin/v1/reload", "").await.unwrap();
     assert!(answer.status.is_success(), "{}", answer.json());
@@ -140,7 +139,5 @@ async fn the_ca_of_clients_is_replaced(
     let answer = site.client(Some(&known)).once("GET", QUICK, "").await;
     assert_eq!(answer.unwrap().status, 200);
     behind.event();
-    for lines in watches {
-        assert_eq!(lines.event().await.1, "a", "the watch goes on");
-    }
+    assert_eq!(watch.event().await.1, "a", "the watch goes on");
 }
