@@ -10,8 +10,10 @@ use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
+use rustls::crypto::aws_lc_rs::sign::any_supported_type;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -81,9 +83,10 @@ impl Client {
                     .map(|c| c.expect("a PEM certificate"))
                     .collect();
                 let key = PrivateKeyDer::from_pem_file(&leaf.key).expect("a key file");
-                builder
-                    .with_client_auth_cert(chain, key)
-                    .expect("a matching key")
+                // Not compared with each other: what does not fit is the server's to find.
+                let key = any_supported_type(&key).expect("a usable key");
+                let shown = SingleCertAndKey::from(CertifiedKey::new(chain, key));
+                builder.with_client_cert_resolver(Arc::new(shown))
             }
         };
         Client {

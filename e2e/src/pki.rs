@@ -3,11 +3,14 @@
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 
+use base64::Engine as _;
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType,
     ExtendedKeyUsagePurpose, IsCa, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams,
-    SanType, date_time_ymd,
+    SanType, SigningKey as _, date_time_ymd,
 };
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject as _;
 
 /// A certificate authority whose files live in one directory.
 pub struct Authority {
@@ -76,6 +79,40 @@ impl Authority {
     #[must_use]
     pub fn issue(&self, common_name: &str, groups: &[&str], dns_names: &[&str]) -> Leaf {
         self.issue_with(common_name, groups, dns_names, |_| ())
+    }
+
+    /// A leaf of X.509 version 1, as `openssl x509 -req` makes them before OpenSSL 3.2.
+    ///
+    /// # Panics
+    /// When the files cannot be written.
+    #[must_use]
+    pub fn issue_version_one(
+        &self,
+        name: &str,
+        adjust: impl FnOnce(&mut CertificateParams),
+    ) -> Leaf {
+        let leaf = self.issue_with(name, &["system:masters"], &[], |params| {
+            params.subject_alt_names.clear();
+            params.key_usages.clear();
+            params.extended_key_usages.clear();
+            adjust(params);
+        });
+        let third = CertificateDer::from_pem_file(&leaf.cert).expect("it was just written");
+        let (fields, rest) = first_value(first_value(&third).0);
+        let (_version, fields) = first_value(fields);
+        let signed = value(SEQUENCE, fields);
+        let mut bits = vec![0];
+        bits.extend(self.issuer.key().sign(&signed).expect("a signature"));
+        let parts = [
+            signed,
+            value(SEQUENCE, first_value(rest).0),
+            value(BIT_STRING, &bits),
+        ];
+        let text =
+            base64::engine::general_purpose::STANDARD.encode(value(SEQUENCE, &parts.concat()));
+        let pem = format!("-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n");
+        std::fs::write(&leaf.cert, pem).expect("the directory is writable");
+        leaf
     }
 
     /// A revocation list of these serial numbers, PEM, long overdue.
@@ -154,4 +191,25 @@ impl Authority {
         std::fs::write(&leaf.public_key, key.public_key_pem()).expect("the directory is writable");
         leaf
     }
+}
+
+const BIT_STRING: u8 = 0x03;
+const SEQUENCE: u8 = 0x30;
+
+/// The content of the first value of some DER, and what follows it.
+fn first_value(der: &[u8]) -> (&[u8], &[u8]) {
+    match der {
+        [_, 0x82, high, low, rest @ ..] => rest.split_at(u16::from_be_bytes([*high, *low]).into()),
+        [_, 0x81, length, rest @ ..] | [_, length, rest @ ..] => rest.split_at((*length).into()),
+        _ => panic!("no DER"),
+    }
+}
+
+fn value(tag: u8, content: &[u8]) -> Vec<u8> {
+    let length: &[u8] = match content.len().to_be_bytes() {
+        [.., 0, short @ ..0x80] => &[short],
+        [.., 0, low] => &[0x81, low],
+        [.., high, low] => &[0x82, high, low],
+    };
+    [&[tag], length, content].concat()
 }

@@ -13,6 +13,7 @@ mod authorities;
 pub mod body;
 pub mod bootstrap;
 mod causes;
+mod certificate;
 pub mod cli;
 pub mod clock;
 pub mod context;

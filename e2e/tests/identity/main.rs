@@ -13,3 +13,4 @@ mod oidc;
 mod proxies;
 mod revoked;
 mod stage;
+mod version_one;

@@ -2,7 +2,9 @@
 //!
 //! Each header is authorised by itself, with the verb `impersonate`, as a kube-apiserver does
 //! (kubernetes-semantics 2.7). The verdicts of one caller and target are kept for a few seconds.
+//! No rate rule has seen the request yet, so a caller pays for its refusals here.
 
+use std::num::NonZeroU32;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,15 +13,23 @@ use http::{HeaderMap, StatusCode};
 use moka::future::Cache;
 use serde_json::{Value, json};
 
+use super::flights::Flights;
 use super::front_proxy::unescape;
-use super::review::{self, Reviewer, ReviewerOutage};
+use super::limits::{Debts, Source};
+use super::review::{self, Reviewer, ReviewerOutage, Unjudged};
 use crate::identity::{ANONYMOUS, AUTHENTICATED, UNAUTHENTICATED, UserInfo};
 use crate::status::{Refusal, Stage};
 
 /// As long as kube-apiserver keeps its own verdicts on impersonation.
 const VERDICT_LIFETIME: Duration = Duration::from_secs(10);
-/// Verdicts kept: one a caller and target, some hundred bytes each.
-const VERDICTS_MAX: u64 = 10_000;
+/// Of verdicts kept: ten thousand with names of the usual length.
+const VERDICTS_BYTES_MAX: u64 = 6 << 20;
+/// Of one, beside its names.
+const VERDICT_BYTES: usize = 512;
+/// Reviews under way, of all callers.
+const REVIEWS_AT_ONCE: usize = 64;
+/// Refusals a second of one caller: people mistype more slowly.
+const REFUSALS_MAX: NonZeroU32 = NonZeroU32::new(10).expect("not zero");
 /// Questions a request may raise, one a header line: more is not a person's doing.
 const QUESTIONS_MAX: usize = 64;
 /// Of these, open at once: a slow authorizer makes eight rounds of it.
@@ -57,6 +67,8 @@ struct Asked {
 pub struct Impersonation {
     reviewer: Arc<dyn Reviewer>,
     verdicts: Cache<Asked, bool>,
+    flights: Flights<Asked, bool>,
+    debts: Debts,
 }
 
 impl Impersonation {
@@ -64,15 +76,21 @@ impl Impersonation {
     #[must_use]
     pub fn new(reviewer: Arc<dyn Reviewer>) -> Self {
         let verdicts = Cache::builder()
-            .max_capacity(VERDICTS_MAX)
+            .weigher(|asked: &Asked, _| asked.question.bytes())
+            .max_capacity(VERDICTS_BYTES_MAX)
             .time_to_live(VERDICT_LIFETIME)
             .build();
-        Impersonation { reviewer, verdicts }
+        Impersonation {
+            reviewer,
+            verdicts,
+            flights: Flights::new(REVIEWS_AT_ONCE),
+            debts: Debts::new(REFUSALS_MAX),
+        }
     }
 
     /// Lets `caller` be `target`, or says why not.
     pub(super) async fn authorize(
-        &self,
+        self: &Arc<Self>,
         caller: &Arc<UserInfo>,
         target: &Target,
     ) -> Result<(), Refusal> {
@@ -85,9 +103,13 @@ impl Impersonation {
                 format!("more than {QUESTIONS_MAX} impersonation headers"),
             ));
         }
-        let judged = questions
+        let mut judged = questions
             .into_iter()
             .map(|question| self.judge(caller, question));
+        // The user first and alone: most who are refused may be nobody else at all.
+        if let Some(user) = judged.next() {
+            user.await?;
+        }
         // In order, so that the same header is told to be at fault each time.
         let mut judged = stream::iter(judged).buffered(QUESTIONS_AT_ONCE);
         while let Some(judged) = judged.next().await {
@@ -96,17 +118,27 @@ impl Impersonation {
         Ok(())
     }
 
-    async fn judge(&self, caller: &Arc<UserInfo>, question: Question) -> Result<(), Refusal> {
+    async fn judge(
+        self: &Arc<Self>,
+        caller: &Arc<UserInfo>,
+        question: Question,
+    ) -> Result<(), Refusal> {
         let asked = Asked {
             caller: Arc::clone(caller),
             question,
         };
-        let asking = self.ask(caller, &asked.question);
-        let allowed = self.verdicts.try_get_with_by_ref(&asked, asking).await;
-        let allowed = allowed.map_err(|outage| {
-            let text = format!("impersonation could not be authorised: {outage}");
-            Refusal::unavailable(Stage::Authn, text)
-        })?;
+        let allowed = self
+            .verdict(&asked)
+            .await
+            .map_err(|unjudged| match unjudged {
+                Unjudged::TooMany(seconds) => {
+                    super::too_many("impersonations were refused", seconds)
+                }
+                Unjudged::Outage(outage) => {
+                    let text = format!("impersonation could not be authorised: {outage}");
+                    Refusal::unavailable(Stage::Authn, text)
+                }
+            })?;
         if allowed {
             Ok(())
         } else {
@@ -114,7 +146,23 @@ impl Impersonation {
         }
     }
 
-    async fn ask(&self, caller: &UserInfo, question: &Question) -> Result<bool, ReviewerOutage> {
+    async fn verdict(self: &Arc<Self>, asked: &Asked) -> Result<bool, Unjudged> {
+        if let Some(allowed) = self.verdicts.get(asked).await {
+            return Ok(allowed);
+        }
+        self.debts.check(Source::User(&asked.caller.name))?;
+        self.flights
+            .share(asked.clone(), Arc::clone(self).ask(asked.clone()))
+            .await
+    }
+
+    async fn ask(self: Arc<Self>, asked: Asked) -> Result<bool, Unjudged> {
+        if let Some(allowed) = self.verdicts.get(&asked).await {
+            return Ok(allowed);
+        }
+        let Asked { caller, question } = &asked;
+        // Others of this caller's may have been refused meanwhile.
+        self.debts.check(Source::User(&caller.name))?;
         let what = json!({
             "verb": "impersonate",
             "group": question.group,
@@ -124,7 +172,17 @@ impl Impersonation {
             "name": question.name,
         });
         let status = review::access(self.reviewer.as_ref(), caller, what).await?;
-        Ok(status.get("allowed") == Some(&Value::Bool(true)))
+        let allowed = status.get("allowed") == Some(&Value::Bool(true));
+        if !allowed {
+            self.debts.charge(Source::User(&caller.name));
+            if !review::is_no(&status) {
+                return Err(
+                    ReviewerOutage("an authorizer of the cluster has failed".to_owned()).into(),
+                );
+            }
+        }
+        self.verdicts.insert(asked, allowed).await;
+        Ok(allowed)
     }
 }
 
@@ -137,6 +195,11 @@ impl Question {
             namespace: String::new(),
             name: name.to_owned(),
         }
+    }
+
+    fn bytes(&self) -> u32 {
+        let names = self.subresource.len() + self.namespace.len() + self.name.len();
+        u32::try_from(VERDICT_BYTES + names).unwrap_or(u32::MAX)
     }
 
     /// 403 in kube-apiserver's words.

@@ -8,13 +8,16 @@
 //! verdict.
 
 mod bearer;
+mod flights;
 mod front_proxy;
 mod impersonate;
 pub mod jwt;
+mod limits;
 mod review;
 mod revoked;
 mod rights;
 mod token;
+mod version_one;
 mod x509;
 
 use std::net::IpAddr;
@@ -25,7 +28,8 @@ use http::{HeaderMap, StatusCode};
 
 use self::bearer::{TOKEN_BYTES_MAX, TokenDigest};
 use self::jwt::{Local, LocalTokens};
-use self::token::{Asked, Unjudged};
+use self::review::Unjudged;
+use self::token::Asked;
 use crate::context::Connection;
 use crate::identity::UserInfo;
 use crate::status::{Refusal, Stage};
@@ -52,7 +56,7 @@ pub struct Authenticator {
     authority: Option<Arc<ClientAuthority>>,
     local: Option<LocalTokens>,
     tokens: Option<Arc<TokenReviews>>,
-    impersonation: Option<Impersonation>,
+    impersonation: Option<Arc<Impersonation>>,
     rights: Option<Arc<Rights>>,
     anonymous: Option<Arc<UserInfo>>,
 }
@@ -89,6 +93,7 @@ impl Authenticator {
             rights,
             anonymous,
         } = options;
+        let impersonation = impersonation.map(Arc::new);
         let anonymous = anonymous.then(|| Arc::new(UserInfo::anonymous()));
         Authenticator {
             front_proxies,
@@ -232,18 +237,21 @@ impl Authenticator {
             Ok(Some(user)) => Ok(user),
             Ok(None) => Err(unauthorized("the bearer token is not valid")),
             Err(Unjudged::Outage(why)) => Err(outage(why)),
-            Err(Unjudged::TooMany(seconds)) => Err(too_many(seconds)),
+            Err(Unjudged::TooMany(seconds)) => Err(too_many(
+                "bearer tokens were not valid, or are being judged",
+                seconds,
+            )),
         }
     }
 }
 
-/// 429: strangers have had too many tokens judged; nothing is said about this one.
-fn too_many(seconds: u32) -> Refusal {
+/// 429: too many reviews were asked for; nothing is said about this one.
+fn too_many(what: &str, seconds: u32) -> Refusal {
     let mut refusal = Refusal::new(
         Stage::Authn,
         StatusCode::TOO_MANY_REQUESTS,
         "TooManyRequests",
-        "too many bearer tokens were not valid, or are being judged; try again later",
+        format!("too many {what}; try again later"),
     );
     refusal.retry_after = Some(seconds);
     refusal

@@ -14,6 +14,17 @@ const ACCESS_PATH: &str = "/apis/authorization.k8s.io/v1/subjectaccessreviews";
 #[error("{0}")]
 pub struct ReviewerOutage(pub String);
 
+/// Why there is no verdict.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(super) enum Unjudged {
+    /// Nobody could be asked.
+    #[error(transparent)]
+    Outage(#[from] ReviewerOutage),
+    /// Too much was asked already; again in so many whole seconds.
+    #[error("too many reviews were asked for")]
+    TooMany(u32),
+}
+
 /// An answer on its way.
 pub type ReviewFuture<'a> =
     Pin<Box<dyn Future<Output = Result<Bytes, ReviewerOutage>> + Send + 'a>>;
@@ -61,4 +72,12 @@ pub(super) async fn access(
         },
     });
     ask(reviewer, ACCESS_PATH, &review).await
+}
+
+/// Whether the `status` of a `SubjectAccessReview` is a plain no, and not an authorizer's failure.
+pub(super) fn is_no(status: &Value) -> bool {
+    let has_failed = status
+        .get("evaluationError")
+        .is_some_and(|error| error != "");
+    status.get("allowed") == Some(&Value::Bool(false)) && !has_failed
 }

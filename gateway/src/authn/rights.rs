@@ -84,7 +84,7 @@ impl Rights {
         if let (Err(outage), false) = (&answer, was_out) {
             tracing::warn!(%outage, "streams cannot be authorised again, and go on");
         }
-        answer.is_ok_and(|status| is_no(&status))
+        answer.is_ok_and(|status| review::is_no(&status))
     }
 
     async fn turn(&self) {
@@ -121,13 +121,6 @@ fn attributes(verb: &str, info: &RequestInfo) -> Value {
         "fieldSelector": selector(info.field_selector()),
         "labelSelector": selector(info.label_selector()),
     })
-}
-
-fn is_no(status: &Value) -> bool {
-    let has_failed = status
-        .get("evaluationError")
-        .is_some_and(|error| error != "");
-    status.get("allowed") == Some(&Value::Bool(false)) && !has_failed
 }
 
 #[cfg(test)]

@@ -14,11 +14,12 @@ use rustls::RootCertStore;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
 use rustls_pki_types::pem::PemObject as _;
-use rustls_pki_types::{CertificateDer, UnixTime};
+use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, UnixTime};
 use sha2::{Digest as _, Sha256};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-use super::revoked;
+use super::{revoked, version_one};
+use crate::certificate;
 use crate::context::KnownCaller;
 use crate::identity::{AUTHENTICATED, UserInfo};
 use crate::material::Material;
@@ -71,6 +72,7 @@ pub(super) enum NotACaller {
 pub struct ClientAuthority {
     verifier: Arc<dyn ClientCertVerifier>,
     roots: Vec<CertificateDer<'static>>,
+    revoked: Vec<CertificateRevocationListDer<'static>>,
     generation: u64,
 }
 
@@ -106,14 +108,14 @@ impl ClientAuthority {
             roots.push(cert.map_err(|e| fault(e.to_string()))?);
         }
         let revoked = lists.map(|lists| revoked::read(lists, &mut roots));
-        let revoked = revoked.transpose().map_err(of_lists)?;
+        let revoked = revoked.transpose().map_err(of_lists)?.unwrap_or_default();
         let mut store = RootCertStore::empty();
         for root in &roots {
             store.add(root.clone()).map_err(|e| fault(e.to_string()))?;
         }
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(store), provider)
-            .with_crls(revoked.unwrap_or_default())
+            .with_crls(revoked.clone())
             .allow_unknown_revocation_status()
             .build()
             .map_err(|error| match error {
@@ -124,6 +126,7 @@ impl ClientAuthority {
         Ok(ClientAuthority {
             verifier,
             roots,
+            revoked,
             generation,
         })
     }
@@ -174,11 +177,22 @@ impl ClientAuthority {
         let Some((leaf, intermediates)) = chain.split_first() else {
             return Err(NotACaller::Unreadable("the chain is empty".to_owned()));
         };
-        self.verifier
-            .verify_client_cert(leaf, intermediates, UnixTime::since_unix_epoch(wall))
-            .map_err(NotACaller::Untrusted)?;
-        let (_, parsed) =
-            X509Certificate::from_der(leaf).map_err(|e| NotACaller::Unreadable(e.to_string()))?;
+        let verified =
+            self.verifier
+                .verify_client_cert(leaf, intermediates, UnixTime::since_unix_epoch(wall));
+        let parsed = match verified {
+            Ok(_) => {
+                X509Certificate::from_der(leaf)
+                    .map_err(|e| NotACaller::Unreadable(e.to_string()))?
+                    .1
+            }
+            Err(error) => {
+                let old = certificate::of_version_one(leaf).ok_or(NotACaller::Untrusted(error))?;
+                version_one::verify(&old, &self.roots, &self.revoked, wall)
+                    .map_err(|error| NotACaller::Untrusted(error.into()))?;
+                old
+            }
+        };
         let until = parsed.validity().not_after.timestamp();
         let until = Duration::from_secs(u64::try_from(until).unwrap_or(0));
         Ok((read_subject(&parsed, leaf)?, until))

@@ -6,9 +6,12 @@
 use std::sync::Arc;
 
 use rustls::client::danger::HandshakeSignatureValid;
+use rustls::crypto::{aws_lc_rs, verify_tls13_signature_with_raw_key};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use rustls_pki_types::{CertificateDer, UnixTime};
+
+use crate::certificate;
 
 /// Certificates beside the leaf: twice what a private authority has.
 const INTERMEDIATES_MAX: usize = 6;
@@ -60,7 +63,9 @@ impl ClientCertVerifier for Unjudged {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.strict.verify_tls12_signature(message, leaf, signature)
+        self.strict
+            .verify_tls12_signature(message, leaf, signature)
+            .or_else(|error| by_key_alone(message, leaf, signature, error))
     }
 
     fn verify_tls13_signature(
@@ -69,10 +74,30 @@ impl ClientCertVerifier for Unjudged {
         leaf: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.strict.verify_tls13_signature(message, leaf, signature)
+        self.strict
+            .verify_tls13_signature(message, leaf, signature)
+            .or_else(|error| by_key_alone(message, leaf, signature, error))
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.strict.supported_verify_schemes()
     }
+}
+
+/// The same proof where the verifier cannot read the certificate for its version. In the schemes of
+/// TLS 1.3, which clients of 1.2 prefer as well.
+fn by_key_alone(
+    message: &[u8],
+    leaf: &CertificateDer<'_>,
+    signature: &DigitallySignedStruct,
+    error: Error,
+) -> Result<HandshakeSignatureValid, Error> {
+    let old = certificate::of_version_one(leaf).ok_or(error)?;
+    let algorithms = aws_lc_rs::default_provider().signature_verification_algorithms;
+    verify_tls13_signature_with_raw_key(
+        message,
+        &old.public_key().raw.into(),
+        signature,
+        &algorithms,
+    )
 }

@@ -204,18 +204,42 @@ async fn many_headers_are_authorised_side_by_side() {
 
 #[tokio::test]
 async fn an_outage_of_the_authorizer_is_503_and_not_403() {
-    let reviewer = Scripted::new(|_: &Value| Err(ReviewerOutage("out".into())));
+    let failed = json!({"allowed": false, "evaluationError": "a webhook is out"});
+    for said in [Err(ReviewerOutage("out".into())), Ok(failed)] {
+        let reviewer = Scripted::new(move |_: &Value| said.clone());
+        let ca = Ca::new();
+        let authn = Authenticator::new(AuthenticatorOptions {
+            authority: Some(ca.authority()),
+            impersonation: Some(Impersonation::new(reviewer)),
+            ..AuthenticatorOptions::default()
+        });
+        let jane = connection(vec![ca.leaf("jane", "")]);
+        let lines = headers(&[("impersonate-user", "bob")]);
+        let refusal = authn
+            .authenticate(&jane, &lines, IN_2026)
+            .await
+            .unwrap_err();
+        assert_eq!((refusal.code.as_u16(), refusal.retry_after), (503, Some(1)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn who_may_be_nobody_else_causes_few_reviews() {
+    let reviewer = Scripted::new(|spec: &Value| Ok(json!({"allowed": spec["user"] == "jane"})));
     let ca = Ca::new();
     let authn = Authenticator::new(AuthenticatorOptions {
         authority: Some(ca.authority()),
-        impersonation: Some(Impersonation::new(reviewer)),
+        impersonation: Some(Impersonation::new(Arc::clone(&reviewer) as _)),
         ..AuthenticatorOptions::default()
     });
-    let jane = connection(vec![ca.leaf("jane", "")]);
+    let [eve, jane] = ["eve", "jane"].map(|name| connection(vec![ca.leaf(name, "")]));
+    for n in 0..1_000 {
+        let name = n.to_string();
+        let lines = headers(&[("impersonate-user", &name), ("impersonate-group", &name)]);
+        let refusal = authn.authenticate(&eve, &lines, IN_2026).await.unwrap_err();
+        assert_eq!(refusal.code, if n <= 50 { 403 } else { 429 }, "{n}");
+    }
+    assert_eq!(reviewer.asked.load(Ordering::SeqCst), 51);
     let lines = headers(&[("impersonate-user", "bob")]);
-    let refusal = authn
-        .authenticate(&jane, &lines, IN_2026)
-        .await
-        .unwrap_err();
-    assert_eq!((refusal.code.as_u16(), refusal.retry_after), (503, Some(1)));
+    assert!(authn.authenticate(&jane, &lines, IN_2026).await.is_ok());
 }

@@ -13,7 +13,6 @@
 //! so that made-up tokens push nobody out. Tokens that were accepted before, or that are well
 //! signed, have places of their own to be asked about in: no flood can put their review off.
 
-mod limits;
 mod read;
 #[cfg(test)]
 mod tests;
@@ -25,23 +24,23 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use moka::future::Cache;
+use moka::policy::EvictionPolicy;
 use serde_json::{Value, json};
-use sluice_ratelimit::Rejection;
-use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use self::limits::Limits;
 use super::bearer::TokenDigest;
+use super::flights::Flights;
 use super::jwt;
-use super::review::{self, Reviewer, ReviewerOutage};
+use super::limits::{Allowance, Debts, Source};
+use super::review::{self, Reviewer, ReviewerOutage, Unjudged};
 use crate::identity::UserInfo;
 
 /// Acceptances kept: a verdict is a few hundred bytes, so this is some ten megabytes, and more
 /// tokens than the pods of a large cluster show one replica in a cache lifetime.
 const ACCEPTED_MAX: u64 = 32_768;
 
-/// Verdicts shared while they are asked for, and refusals kept.
-const VERDICTS_MAX: u64 = 16_384;
+/// Refusals kept.
+const REFUSED_MAX: u64 = 16_384;
 
 /// Unknown tokens judged at once: a review takes milliseconds, so this is thousands a second.
 const STRANGERS_AT_ONCE: usize = 64;
@@ -49,17 +48,11 @@ const STRANGERS_AT_ONCE: usize = 64;
 /// Known tokens judged again at once.
 const KNOWN_AT_ONCE: usize = 32;
 
-/// How long an unknown token waits to be judged: as long as a review may take.
-const REVIEW_WAIT: Duration = Duration::from_secs(5);
-
 /// How long a token waits that has something to go by if nobody answers.
 const KNOWN_WAIT: Duration = Duration::from_secs(1);
 
 /// How long nobody is asked about those after nobody has answered.
 const OUTAGE_PAUSE: Duration = Duration::from_secs(5);
-
-/// The longest wait that is asked for, in seconds; who is at fault does not wait anyway.
-const WAIT_MAX: u64 = 5;
 
 const REVIEW_PATH: &str = "/apis/authentication.k8s.io/v1/tokenreviews";
 
@@ -96,27 +89,18 @@ impl Default for TokenReviewsOptions {
     }
 }
 
-/// Why there is no verdict.
-#[derive(Clone, Debug, thiserror::Error)]
-pub(super) enum Unjudged {
-    /// Nobody could be asked.
-    #[error(transparent)]
-    Outage(#[from] ReviewerOutage),
-    /// Too much was asked already; again in so many whole seconds.
-    #[error("too many bearer tokens were not valid, or are being judged")]
-    TooMany(u32),
-}
-
 /// Judges tokens.
 pub struct TokenReviews {
     reviewer: Arc<dyn Reviewer>,
     options: TokenReviewsOptions,
     accepted: Cache<TokenDigest, Accepted>,
-    /// `None` is a refusal.
-    verdicts: Cache<TokenDigest, Option<Arc<UserInfo>>>,
-    strangers: Semaphore,
-    known: Semaphore,
-    limits: Limits,
+    refused: Cache<TokenDigest, ()>,
+    /// Known tokens that were refused since: the cluster's last word outweighs a signature.
+    revoked: Cache<TokenDigest, ()>,
+    strangers: Flights<TokenDigest, Verdict>,
+    known: Flights<TokenDigest, Verdict>,
+    debts: Debts,
+    allowance: Allowance,
     born: Instant,
     /// Until when nobody is asked about known tokens, in milliseconds after `born`.
     paused: AtomicU64,
@@ -130,24 +114,8 @@ struct Accepted {
     ends: Option<Duration>,
 }
 
-struct Lifetimes {
-    refused_for: Duration,
-}
-
-impl moka::Expiry<TokenDigest, Option<Arc<UserInfo>>> for Lifetimes {
-    fn expire_after_create(
-        &self,
-        _digest: &TokenDigest,
-        verdict: &Option<Arc<UserInfo>>,
-        _now: std::time::Instant,
-    ) -> Option<Duration> {
-        // An acceptance is in the other cache.
-        Some(match verdict {
-            Some(_) => Duration::ZERO,
-            None => self.refused_for,
-        })
-    }
-}
+/// Whom a token stands for; `None` is a refusal.
+type Verdict = Option<Arc<UserInfo>>;
 
 /// One question: a token, from where, and when.
 #[derive(Clone, Copy, Debug)]
@@ -167,22 +135,21 @@ impl TokenReviews {
         let accepted = Cache::builder()
             .max_capacity(ACCEPTED_MAX)
             .time_to_live(options.accepted_for.saturating_add(options.stale_for));
-        let verdicts = Cache::builder()
-            .max_capacity(VERDICTS_MAX)
-            .expire_after(Lifetimes {
-                refused_for: options.refused_for,
-            });
+        let refused = Cache::builder()
+            .max_capacity(REFUSED_MAX)
+            .time_to_live(options.refused_for);
         TokenReviews {
             reviewer,
             accepted: accepted.build(),
-            verdicts: verdicts.build(),
-            strangers: Semaphore::new(STRANGERS_AT_ONCE),
-            known: Semaphore::new(KNOWN_AT_ONCE),
-            limits: Limits::new(
-                options.per_second,
-                options.failures_per_second,
-                born.into_std(),
-            ),
+            refused: refused.build(),
+            revoked: Cache::builder()
+                .max_capacity(REFUSED_MAX)
+                .eviction_policy(EvictionPolicy::lru())
+                .build(),
+            strangers: Flights::new(STRANGERS_AT_ONCE),
+            known: Flights::new(KNOWN_AT_ONCE),
+            debts: Debts::new(options.failures_per_second),
+            allowance: Allowance::new(options.per_second),
             options,
             born,
             paused: AtomicU64::new(0),
@@ -193,7 +160,7 @@ impl TokenReviews {
     ///
     /// # Errors
     /// When there is no verdict; nothing is kept then.
-    pub(super) async fn judge(&self, asked: Asked<'_>) -> Result<Option<Arc<UserInfo>>, Unjudged> {
+    pub(super) async fn judge(self: &Arc<Self>, asked: Asked<'_>) -> Result<Verdict, Unjudged> {
         match self.accepted.get(&asked.digest).await {
             Some(accepted) if self.is_fresh(&accepted) => Ok(Some(accepted.user)),
             Some(accepted) if self.is_good_without_asking(&accepted, asked.wall) => {
@@ -205,15 +172,17 @@ impl TokenReviews {
     }
 
     /// Whether a token that is well signed holds in the cluster's eyes, too. It does while nobody
-    /// can be asked.
-    pub(super) async fn confirms(&self, asked: Asked<'_>) -> bool {
+    /// can be asked, unless it was refused before.
+    pub(super) async fn confirms(self: &Arc<Self>, asked: Asked<'_>) -> bool {
         if let Some(accepted) = self.accepted.get(&asked.digest).await
             && self.is_fresh(&accepted)
         {
             return true;
         }
-        let answer = self.ask_again(asked).await;
-        !matches!(answer, Some(None))
+        match self.ask_again(asked).await {
+            Some(verdict) => verdict.is_some(),
+            None => !self.revoked.contains_key(&asked.digest),
+        }
     }
 
     fn is_fresh(&self, accepted: &Accepted) -> bool {
@@ -228,16 +197,31 @@ impl TokenReviews {
         accepted.at.elapsed() < most && accepted.ends.is_none_or(|ends| wall < ends)
     }
 
-    async fn judge_stranger(&self, asked: Asked<'_>) -> Result<Option<Arc<UserInfo>>, Unjudged> {
-        if let Some(verdict) = self.verdicts.get(&asked.digest).await {
-            return Ok(verdict);
+    /// A verdict that needs no question.
+    async fn kept(&self, digest: TokenDigest) -> Option<Verdict> {
+        match self.accepted.get(&digest).await {
+            Some(accepted) if self.is_fresh(&accepted) => Some(Some(accepted.user)),
+            _ => self.refused.get(&digest).await.map(|()| None),
         }
-        if !self.is_asked_about(asked.token) {
+    }
+
+    async fn judge_stranger(self: &Arc<Self>, asked: Asked<'_>) -> Result<Verdict, Unjudged> {
+        let (digest, source) = (asked.digest, Source::Address(asked.source));
+        if self.refused.get(&digest).await.is_some() || !self.is_asked_about(asked.token) {
             return Ok(None);
         }
-        let asking = self.ask_for_stranger(asked);
-        let verdict = self.verdicts.try_get_with(asked.digest, asking).await;
-        verdict.map_err(|unjudged| unjudged.as_ref().clone())
+        self.debts.check(source)?;
+        let (this, token) = (Arc::clone(self), asked.token.to_owned());
+        let asking = async move {
+            if let Some(verdict) = this.kept(digest).await {
+                return Ok(verdict);
+            }
+            // Others of this source may have been refused meanwhile.
+            this.debts.check(source)?;
+            this.allowance.take()?;
+            this.ask(&token, digest, Some(source)).await
+        };
+        self.strangers.share(digest, asking).await
     }
 
     /// What need not be asked about: in some clusters nobody's token looks so.
@@ -254,38 +238,29 @@ impl TokenReviews {
         }
     }
 
-    async fn ask_for_stranger(&self, asked: Asked<'_>) -> Result<Option<Arc<UserInfo>>, Unjudged> {
-        let account = self.limits.account(asked.source, now());
-        self.limits.check(&account, now()).map_err(too_many)?;
-        let place = tokio::time::timeout(REVIEW_WAIT, self.strangers.acquire()).await;
-        let Ok(Ok(_place)) = place else {
-            let text = format!("more than {STRANGERS_AT_ONCE} tokens are being judged already");
-            return Err(ReviewerOutage(text).into());
-        };
-        // Others of this source may have been refused meanwhile.
-        self.limits.check(&account, now()).map_err(too_many)?;
-        self.limits.take(now()).map_err(too_many)?;
-        let verdict = self.ask(asked).await?;
-        if verdict.is_none() {
-            self.limits.refused(&account, now());
-        }
-        Ok(verdict)
-    }
-
     /// The answer about a token that has something else to go by; `None` when there is none soon.
-    async fn ask_again(&self, asked: Asked<'_>) -> Option<Option<Arc<UserInfo>>> {
-        if let Some(verdict) = self.verdicts.get(&asked.digest).await {
-            return Some(verdict);
+    async fn ask_again(self: &Arc<Self>, asked: Asked<'_>) -> Option<Verdict> {
+        let digest = asked.digest;
+        if self.refused.get(&digest).await.is_some() {
+            return Some(None);
         }
         if self.since_born() < self.paused.load(Ordering::Relaxed) {
             return None;
         }
-        let asking = async {
-            let closed = |_| ReviewerOutage("nobody is asked any more".to_owned());
-            let _place = self.known.acquire().await.map_err(closed)?;
-            Ok::<_, Unjudged>(self.ask(asked).await?)
-        };
-        let asking = self.verdicts.try_get_with(asked.digest, asking);
+        let (this, token) = (Arc::clone(self), asked.token.to_owned());
+        let asking = self.known.share(digest, async move {
+            if let Some(verdict) = this.kept(digest).await {
+                return Ok(verdict);
+            }
+            let verdict = this.ask(&token, digest, None).await?;
+            // However late: slow is not out.
+            this.paused.store(0, Ordering::Relaxed);
+            match verdict {
+                Some(_) => this.revoked.invalidate(&digest).await,
+                None => this.revoked.insert(digest, ()).await,
+            }
+            Ok(verdict)
+        });
         let why = match tokio::time::timeout(KNOWN_WAIT, asking).await {
             Ok(Ok(verdict)) => return Some(verdict),
             Ok(Err(unjudged)) => unjudged.to_string(),
@@ -302,11 +277,17 @@ impl TokenReviews {
         u64::try_from(self.born.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    async fn ask(&self, asked: Asked<'_>) -> Result<Option<Arc<UserInfo>>, ReviewerOutage> {
+    /// Asks and keeps the verdict; `payer` is charged for any answer but a yes.
+    async fn ask(
+        &self,
+        token: &str,
+        digest: TokenDigest,
+        payer: Option<Source<'_>>,
+    ) -> Result<Verdict, Unjudged> {
         let review = json!({
             "apiVersion": "authentication.k8s.io/v1",
             "kind": "TokenReview",
-            "spec": { "token": asked.token },
+            "spec": { "token": token },
         });
         let at = Instant::now();
         let status = review::ask(self.reviewer.as_ref(), REVIEW_PATH, &review).await?;
@@ -317,16 +298,31 @@ impl TokenReviews {
         };
         // A name is what makes a user: an empty one would go upstream as the gateway itself.
         if user.name.is_empty() {
-            self.accepted.invalidate(&asked.digest).await;
+            if let Some(payer) = payer {
+                self.debts.charge(payer);
+            }
+            if let Some(sign) = read::sign_of_outage(&status) {
+                return Err(
+                    ReviewerOutage(format!("the apiserver could not judge it: {sign}")).into(),
+                );
+            }
+            self.refused.insert(digest, ()).await;
+            self.accepted.invalidate(&digest).await;
             return Ok(None);
         }
-        let user = self.keep(asked, user, at).await;
+        let user = self.keep(token, digest, user, at).await;
         Ok(Some(user))
     }
 
     /// Keeps an acceptance; the same user stays the same value, by which others know it again.
-    async fn keep(&self, asked: Asked<'_>, user: UserInfo, at: Instant) -> Arc<UserInfo> {
-        let old = self.accepted.get(&asked.digest).await;
+    async fn keep(
+        &self,
+        token: &str,
+        digest: TokenDigest,
+        user: UserInfo,
+        at: Instant,
+    ) -> Arc<UserInfo> {
+        let old = self.accepted.get(&digest).await;
         let user = match old {
             Some(old) if *old.user == user => old.user,
             _ => Arc::new(user),
@@ -334,22 +330,9 @@ impl TokenReviews {
         let accepted = Accepted {
             user: Arc::clone(&user),
             at,
-            ends: jwt::peek(asked.token).and_then(|peeked| peeked.ends),
+            ends: jwt::peek(token).and_then(|peeked| peeked.ends),
         };
-        self.accepted.insert(asked.digest, accepted).await;
+        self.accepted.insert(digest, accepted).await;
         user
     }
-}
-
-fn now() -> std::time::Instant {
-    Instant::now().into_std()
-}
-
-fn too_many(rejection: Rejection) -> Unjudged {
-    let seconds = rejection
-        .retry_after
-        .as_secs()
-        .saturating_add(1)
-        .min(WAIT_MAX);
-    Unjudged::TooMany(u32::try_from(seconds).unwrap_or(1))
 }

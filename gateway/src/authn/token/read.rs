@@ -1,8 +1,25 @@
-//! A `TokenReview`'s user.
+//! A `TokenReview`'s user, or why it has none.
 
 use serde_json::Value;
 
 use crate::identity::{AUTHENTICATED, UserInfo};
+
+/// Go's and etcd's words for a webhook or a store that did not answer. `status.error` has no code, and
+/// ordinary refusals fill it too.
+const OUTAGES: [&str; 6] = [
+    "connection refused",
+    "context deadline exceeded",
+    "etcdserver: ",
+    "i/o timeout",
+    "no route to host",
+    "no such host",
+];
+
+/// The words by which a refusal is none; no more of its text, which may quote the token.
+pub(super) fn sign_of_outage(status: &Value) -> Option<&'static str> {
+    let error = status.get("error")?.as_str()?;
+    OUTAGES.into_iter().find(|sign| error.contains(sign))
+}
 
 pub(super) fn user(user: &Value) -> UserInfo {
     let text = |value: Option<&Value>| value.and_then(Value::as_str).unwrap_or_default().to_owned();

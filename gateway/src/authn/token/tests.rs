@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 
 use bytes::Bytes;
+use futures_util::future::poll_immediate;
 use http::HeaderMap;
 use tokio::time::advance;
 
@@ -230,17 +231,6 @@ async fn all_strangers_together_have_so_many_questions_a_second() {
     assert_eq!(ask(&authn, &here, "good").await, OK);
 }
 
-#[test]
-fn accounts_of_sources_are_bounded() {
-    let now = std::time::Instant::now();
-    let limits = Limits::new(NonZeroU32::MIN, NonZeroU32::MIN, now);
-    for n in 0..100_000_u32 {
-        let account = limits.account(IpAddr::from(n.to_be_bytes()), now);
-        limits.refused(&account, now);
-    }
-    assert!(limits.sources() <= 16_384, "{}", limits.sources());
-}
-
 #[tokio::test]
 async fn what_no_token_of_the_cluster_looks_like_is_refused_unasked() {
     let of = |issuer: &str| looks_signed(&json!({"iss": issuer}));
@@ -299,16 +289,16 @@ async fn a_signed_token_is_confirmed_and_ends_with_its_pod() {
     let cluster = Arc::new(Cluster::default());
     let (authn, token) = signed(&cluster);
     let here = from("192.0.2.1");
-    // The scripted cluster does not know it: its pod is gone.
-    assert_eq!(ask(&authn, &here, &token).await, BAD);
-    assert_eq!(cluster.asked(), 1);
     // While nobody can say, the signature does.
     Cluster::set(&cluster.is_out, true);
     assert_eq!(ask(&authn, &here, &token).await, OK);
     assert_eq!(ask(&authn, &here, &token).await, OK);
-    assert_eq!(cluster.asked(), 2);
+    assert_eq!(cluster.asked(), 1);
     Cluster::set(&cluster.is_out, false);
     advance(OUTAGE_PAUSE + Duration::from_millis(1)).await;
+    // The scripted cluster does not know it: its pod is gone, and no outage brings it back.
+    assert_eq!(ask(&authn, &here, &token).await, BAD);
+    Cluster::set(&cluster.is_out, true);
     assert_eq!(ask(&authn, &here, &token).await, BAD);
     // Forged ones are nobody's business upstream.
     let (signed, _) = token.rsplit_once('.').unwrap();
@@ -357,4 +347,75 @@ async fn a_flood_of_bad_tokens_holds_up_nobody_else() {
     assert!(codes.iter().all(|code| matches!(code.0, 401 | 429)));
     let refused = codes.iter().filter(|code| code.0 == 429).count();
     assert!(refused >= 10_000 - most, "{refused}");
+}
+
+fn taking(takes: Duration) -> Arc<Cluster> {
+    Arc::new(Cluster {
+        takes,
+        ..Cluster::default()
+    })
+}
+
+#[tokio::test(start_paused = true)]
+async fn askers_who_leave_one_by_one_leave_one_review_behind() {
+    let cluster = taking(Duration::from_secs(4));
+    let (authn, here) = (authenticator(&cluster, forgetful()), from("192.0.2.1"));
+    let mut askers: Vec<_> = (0..300)
+        .map(|_| Box::pin(ask(&authn, &here, "good")))
+        .collect();
+    while askers.len() > 1 {
+        for asker in &mut askers {
+            assert_eq!(poll_immediate(asker).await, None);
+        }
+        advance(Duration::from_millis(10)).await;
+        drop(askers.remove(0));
+    }
+    assert_eq!((askers.remove(0).await, cluster.asked()), (OK, 1));
+}
+
+#[tokio::test(start_paused = true)]
+async fn who_leaves_before_the_refusal_pays_for_it() {
+    let cluster = taking(Duration::from_millis(5));
+    let (authn, bad) = (authenticator(&cluster, forgetful()), from("192.0.2.1"));
+    for n in 0..1_000 {
+        advance(Duration::from_millis(1)).await;
+        poll_immediate(ask(&authn, &bad, &format!("bad-{n}"))).await;
+    }
+    assert!(cluster.asked() < 100, "{}", cluster.asked());
+    assert_eq!(ask(&authn, &from("192.0.2.2"), "good").await, OK);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_review_still_ends_a_token() {
+    let (authn, token) = signed(&taking(KNOWN_WAIT * 2));
+    let here = from("192.0.2.1");
+    assert_eq!(ask(&authn, &here, &token).await, OK);
+    tokio::time::sleep(KNOWN_WAIT * 2).await;
+    assert_eq!(ask(&authn, &here, &token).await, BAD);
+}
+
+#[tokio::test]
+async fn an_outage_behind_the_apiserver_is_no_refusal() {
+    for (error, expected) in [
+        (
+            "[invalid bearer token, service account token has expired]",
+            BAD,
+        ),
+        (
+            "[invalid bearer token, Post \"https://hook\": dial tcp: connection refused]",
+            OUT,
+        ),
+        ("[invalid bearer token, etcdserver: request timed out]", OUT),
+    ] {
+        let reviewer = Scripted::new(move |_: &Value| Ok(json!({ "error": error })));
+        let authn = Authenticator::new(AuthenticatorOptions {
+            tokens: Some(Arc::new(TokenReviews::new(reviewer, forgetful()))),
+            ..AuthenticatorOptions::default()
+        });
+        assert_eq!(
+            ask(&authn, &from("192.0.2.1"), "t").await,
+            expected,
+            "{error}"
+        );
+    }
 }
