@@ -42,6 +42,7 @@ mod reloads;
 mod rig;
 mod rolling;
 mod slow;
+mod spoilers;
 mod storms;
 mod upstreams;
 mod valve;

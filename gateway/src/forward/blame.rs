@@ -7,7 +7,7 @@ use http::StatusCode;
 
 use super::failure::Failure;
 use super::shape::Shape;
-use crate::upstream::{Outcome, ReceiveError};
+use crate::upstream::{Company, ConnectError, Outcome, ReceiveError};
 
 /// Of an answer's head.
 pub(super) fn of_answer(shape: &Shape, status: StatusCode) -> Outcome {
@@ -23,8 +23,10 @@ pub(super) fn of_answer(shape: &Shape, status: StatusCode) -> Outcome {
 /// Of an attempt that brought no answer. Going away is no fault.
 pub(super) fn of_failure(shape: &Shape, failure: &Failure) -> Outcome {
     against_if(match failure {
+        Failure::Connect(ConnectError::Full(_)) => shape.company() == Company::Ordinary,
         Failure::Connect(_) | Failure::Unbegun(_) => true,
-        Failure::Broken(error) => error.is_of_connection() || (shape.is_own && !shape.sets_terms),
+        Failure::Broken(error) if error.is_of_connection() => shape.company() == Company::Ordinary,
+        Failure::Broken(_) => shape.is_own && !shape.sets_terms,
         // An apiserver ends all else itself, and sooner.
         Failure::Timeout(_) => !shape.is_long_running,
         Failure::NeverSent
@@ -37,8 +39,8 @@ pub(super) fn of_failure(shape: &Shape, failure: &Failure) -> Outcome {
 
 /// Of an answer that broke off on its way. An apiserver resets that of a client which reads too
 /// slowly, and that of a pod which has hung up.
-pub(super) fn of_break(error: &ReceiveError) -> Outcome {
-    against_if(error.is_of_connection())
+pub(super) fn of_break(company: Company, error: &ReceiveError) -> Outcome {
+    against_if(error.is_of_connection() && company == Company::Ordinary)
 }
 
 fn against_if(is_fault: bool) -> Outcome {

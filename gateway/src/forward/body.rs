@@ -23,7 +23,9 @@ use super::youth::Youth;
 use crate::body::{Body, BodyError, Paced};
 use crate::clock;
 use crate::context::Names;
-use crate::upstream::{Estimates, Lease, Outcome, ReceiveError, Received, Seat, Ticket, View};
+use crate::upstream::{
+    Company, Estimates, Lease, Outcome, ReceiveError, Received, Seat, Ticket, View,
+};
 
 /// What a response occupies upstream; free again when dropped.
 pub(super) struct Hold {
@@ -31,6 +33,7 @@ pub(super) struct Hold {
     ticket: Ticket,
     /// Tunnels' connections are their own and need none.
     _lease: Option<Lease>,
+    company: Company,
     size: Option<Size>,
     names: Names,
 }
@@ -46,7 +49,7 @@ impl Hold {
     pub(super) fn new(
         view: &Arc<View>,
         ticket: Ticket,
-        lease: Lease,
+        (lease, company): (Lease, Company),
         size: Option<Size>,
         names: Names,
     ) -> Self {
@@ -54,6 +57,7 @@ impl Hold {
             view: Arc::clone(view),
             ticket,
             _lease: Some(lease),
+            company,
             size,
             names,
         }
@@ -77,6 +81,7 @@ impl Hold {
             view: Arc::clone(view),
             ticket,
             _lease: None,
+            company: Company::Proxied,
             size: None,
             names,
         }
@@ -90,7 +95,11 @@ impl Hold {
         let endpoint = &self.ticket.endpoint;
         let (request, trace_id) = (self.names.id, self.names.trace_id());
         tracing::debug!(%request, trace_id, endpoint = &*endpoint.id, %error, "response body broke");
-        endpoint.observe(blame::of_break(error), &self.view.spec, clock::now());
+        endpoint.observe(
+            blame::of_break(self.company, error),
+            &self.view.spec,
+            clock::now(),
+        );
     }
 }
 

@@ -133,12 +133,6 @@ fn travels(name: &HeaderName, mode: IdentityMode) -> bool {
     }
 }
 
-/// The families that say who is asking; no client's copy may live, in trailers neither.
-pub(super) fn is_identity(names: &RequestHeaders, name: &HeaderName) -> bool {
-    let text = name.as_str();
-    begins(text, IMPERSONATE_PREFIX) || begins(text, REMOTE_PREFIX) || names.is_unusual(name)
-}
-
 /// Adds the gateway's own lines.
 fn say(headers: &mut HeaderMap, view: &View, ctx: &RequestContext) -> Result<(), Refusal> {
     let mode = view.spec.identity;

@@ -46,6 +46,7 @@ use http_body::Body as _;
 use crate::body::Body;
 use crate::clock;
 use crate::context::RequestContext;
+use crate::identity::{ANONYMOUS, UNAUTHENTICATED};
 use crate::request::RequestInfo;
 use crate::status::Refusal;
 use crate::upstream::{
@@ -133,7 +134,7 @@ pub async fn forward_shaped(
 async fn run(
     cluster: &Arc<Cluster>,
     ctx: &RequestContext,
-    shape: Shape,
+    mut shape: Shape,
     subset: Option<&str>,
     mut request: Request<Body>,
 ) -> Result<(Response<Body>, Served), Refusal> {
@@ -151,6 +152,9 @@ async fn run(
         .await;
     }
     headers::prepare(request.headers_mut(), &view, ctx)?;
+    // One who is impersonated comes in by the gateway's credential.
+    shape.is_anonymous = view.spec.identity != IdentityMode::Impersonate
+        && (ctx.user.name == ANONYMOUS || ctx.user.groups.iter().any(|it| it == UNAUTHENTICATED));
     if shape.is_watch {
         // Where events end cannot be seen in an encoded stream, so that it could not end between
         // two; apiservers since 1.37 encode the watches that begin with a list.
@@ -158,7 +162,7 @@ async fn run(
     }
     let watch = Stopwatch::of(request.extensions_mut());
     let (parts, body) = request.into_parts();
-    let mut outgoing = Outgoing::new(cluster, &view, parts, body, shape)?;
+    let mut outgoing = Outgoing::new(cluster, parts, body, shape)?;
     outgoing.watch = watch;
     // Events are handed on whole, however little room there is.
     if !shape.is_watch {
@@ -209,6 +213,7 @@ struct Outgoing {
     tried: Tried,
     attempts: u32,
     replays: u32,
+    unreached: usize,
     doubt: Doubt,
     watch: Stopwatch,
 }
@@ -216,17 +221,12 @@ struct Outgoing {
 impl Outgoing {
     fn new(
         cluster: &Arc<Cluster>,
-        view: &View,
         parts: Parts,
         body: Body,
         shape: Shape,
     ) -> Result<Self, Refusal> {
         let path = parts.uri.into_parts().path_and_query;
-        let content = (!body.is_end_stream()).then(|| {
-            let keeper = Arc::clone(&cluster.keeper);
-            let names = Arc::clone(&view.spec.request_headers);
-            Kept::new(body, keeper, (headers::is_identity, names))
-        });
+        let content = (!body.is_end_stream()).then(|| Kept::new(body, Arc::clone(&cluster.keeper)));
         Ok(Outgoing {
             shape,
             method: parts.method,
@@ -237,6 +237,7 @@ impl Outgoing {
             tried: Tried::default(),
             attempts: 0,
             replays: 0,
+            unreached: 0,
             doubt: Doubt::default(),
             watch: Stopwatch::default(),
         })
@@ -255,7 +256,7 @@ impl Outgoing {
     ) -> Result<(Response<Body>, Served), Refusal> {
         loop {
             self.attempts += 1;
-            let random = cluster.random();
+            let (random, untried) = (cluster.random(), self.tried);
             let ticket = view
                 .pick(wish, &mut self.tried, random, clock::now())
                 .ok_or_else(failure::no_endpoint)?;
@@ -273,7 +274,13 @@ impl Outgoing {
                         kind,
                         bytes: 0,
                     });
-                    let hold = Hold::new(view, ticket, lease, size, ctx.names());
+                    let hold = Hold::new(
+                        view,
+                        ticket,
+                        (lease, self.shape.company()),
+                        size,
+                        ctx.names(),
+                    );
                     return self.respond(view, ctx, response, hold);
                 }
                 Err(failure) => {
@@ -282,6 +289,12 @@ impl Outgoing {
                     ticket.endpoint.observe(outcome, &view.spec, clock::now());
                     self.watch.failed(&ticket.endpoint.id, &failure);
                     failure.say(&ticket.endpoint.id, ctx.names());
+                    // A connection has left, not its endpoint, which is better than one that is out.
+                    if matches!(failure, Failure::NeverSent | Failure::Refused)
+                        && !view.has_other(wish, self.tried, clock::now())
+                    {
+                        self.tried = untried;
+                    }
                     self.may_repeat(cluster, view, &failure)
                         .then_some(())
                         .ok_or_else(|| failure.into_refusal(&ticket.endpoint.id))?;
@@ -300,7 +313,7 @@ impl Outgoing {
         let endpoint = &ticket.endpoint;
         self.watch.begin();
         let lease = endpoint
-            .pool
+            .pool(self.shape.company())
             .lease(&endpoint.address, &view.connector)
             .await
             .map_err(Failure::Connect)?;
@@ -382,7 +395,10 @@ impl Outgoing {
         }
         match failure {
             // An endpoint that cannot be reached will not be reached a moment later.
-            Failure::Connect(_) => (self.attempts as usize) < view.len(),
+            Failure::Connect(_) => {
+                self.unreached += 1;
+                self.unreached < view.len()
+            }
             Failure::NeverSent | Failure::Refused => true,
             Failure::Broken(_) | Failure::Unbegun(_) => self.is_safe() && self.may_replay(cluster),
             Failure::Timeout(_)

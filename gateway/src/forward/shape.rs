@@ -4,6 +4,7 @@ use std::hash::BuildHasher as _;
 
 use super::local;
 use crate::request::{RequestInfo, Verb};
+use crate::upstream::Company;
 
 /// See the module.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -26,6 +27,8 @@ pub struct Shape {
     pub is_proxied: bool,
     /// That server is named as the apiserver's own machine or link.
     pub is_proxied_locally: bool,
+    /// The apiserver will take its caller for nobody. Not of its attributes: the forwarder sets it.
+    pub is_anonymous: bool,
     /// It reads one object of the apiserver's own: how long that takes tells of the endpoint.
     pub is_point_read: bool,
     /// It takes what an apiserver's cache has, which may be older than what another's showed.
@@ -56,10 +59,19 @@ impl Shape {
             sets_terms: info.has_timeout() || names_version || !info.continue_token().is_empty(),
             is_proxied,
             is_proxied_locally: is_proxied && local::is_named(info.resource(), info.name()),
+            is_anonymous: false,
             is_point_read: is_own(info) && info.verb() == Verb::Get && !names_version,
             reads_cache: reads_cache(info),
             is_resumed: info.is_watch() && names_version,
             list_kind: list_kind(info),
+        }
+    }
+
+    pub(super) fn company(&self) -> Company {
+        match (self.is_anonymous, self.is_proxied) {
+            (true, _) => Company::Anonymous,
+            (false, true) => Company::Proxied,
+            (false, false) => Company::Ordinary,
         }
     }
 }

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use futures_util::future::{Either, select};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
@@ -31,6 +32,9 @@ const COPY_BYTES: usize = 16 * 1024;
 /// client to read why and close its side. Closed before that, its socket would lose the word.
 const FAREWELL_MAX: Duration = Duration::from_millis(700);
 
+/// From the upstream's end until the client's side is closed for it: time to read what is on its way.
+const LINGER_MAX: Duration = Duration::from_secs(30);
+
 /// See the module.
 pub(super) struct Tunnel {
     _ticket: Ticket,
@@ -44,14 +48,14 @@ pub(super) struct Tunnel {
 impl Tunnel {
     pub(super) fn new(
         ticket: Ticket,
-        counters: &Arc<ClusterCounters>,
+        open: Open,
         (tenure, names): (Tenure, Names),
         wire: Wire,
         tether: Option<Arc<Tether>>,
     ) -> Self {
         Tunnel {
             _ticket: ticket,
-            open: Open::new(counters),
+            open,
             tenure,
             names,
             wire,
@@ -99,7 +103,7 @@ impl Tunnel {
         let upward = up.copy(&mut from_client, &mut to_upstream);
         let downward = down.copy_until(&mut from_upstream, &mut to_client, end.clone());
         let copied = tokio::select! {
-            copied = async { tokio::try_join!(upward, downward) } => copied.map(drop),
+            copied = both(upward, downward) => copied,
             // Beside both directions: a client that reads nothing must not keep its way in.
             () = end.then(|_| tokio::time::sleep(FAREWELL_MAX)) => Ok(()),
         };
@@ -114,6 +118,20 @@ impl Tunnel {
                 tracing::debug!(%request, trace_id, up, down, %error, "tunnel broke");
             }
         }
+    }
+}
+
+/// A client that has said all may wait for its answer for ever; an upstream that has is done.
+async fn both(
+    upward: impl Future<Output = io::Result<()>>,
+    downward: impl Future<Output = io::Result<()>>,
+) -> io::Result<()> {
+    match select(pin!(upward), pin!(downward)).await {
+        Either::Left((Ok(()), downward)) => downward.await,
+        Either::Right((Ok(()), upward)) => tokio::time::timeout(LINGER_MAX, upward)
+            .await
+            .unwrap_or(Ok(())),
+        Either::Left((broken, _)) | Either::Right((broken, _)) => broken,
     }
 }
 
@@ -202,13 +220,17 @@ impl Direction<'_> {
     }
 }
 
-/// Counts a tunnel as long as it stands.
-struct Open(Arc<ClusterCounters>);
+/// Counts a tunnel from the request for it, which takes a connection already, to its end.
+pub(super) struct Open(Arc<ClusterCounters>);
 
 impl Open {
-    fn new(counters: &Arc<ClusterCounters>) -> Self {
-        counters.tunnels_open.fetch_add(1, Ordering::Relaxed);
-        Open(Arc::clone(counters))
+    /// One of `most` places, or how many are taken.
+    pub(super) fn take(counters: &Arc<ClusterCounters>, most: u64) -> Result<Self, u64> {
+        let more = |open| (open < most).then_some(open + 1);
+        counters
+            .tunnels_open
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, more)?;
+        Ok(Open(Arc::clone(counters)))
     }
 }
 

@@ -7,7 +7,6 @@
 //! tunnel does once it stands is said in `tunnel`.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use http::header::{
@@ -25,7 +24,7 @@ use super::blame;
 use super::body::{self, Hold};
 use super::failure::Failure;
 use super::patience::Patience;
-use super::tunnel::Tunnel;
+use super::tunnel::{Open, Tunnel};
 use super::wire::Wire;
 use super::{Served, Shape, Tenure, failure, headers};
 use crate::body::Body;
@@ -55,10 +54,8 @@ pub(super) async fn forward(
     mut request: Request<Body>,
 ) -> Result<(Response<Body>, Served), Refusal> {
     let protocol = protocol(&request)?;
-    let open = cluster.counters.tunnels_open.load(Ordering::Relaxed);
-    if open >= u64::from(view.spec.tunnels_max.get()) {
-        return Err(failure::too_many_tunnels(open));
-    }
+    let open = Open::take(&cluster.counters, view.spec.tunnels_max.get().into())
+        .map_err(failure::too_many_tunnels)?;
     let client = hyper::upgrade::on(&mut request);
     let mut watch = Stopwatch::of(request.extensions_mut());
     let subprotocols = subprotocols(request.headers(), view.spec.identity);
@@ -99,7 +96,7 @@ pub(super) async fn forward(
     let served = Served { endpoint, attempts };
     let response = if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
         let idle_max = view.spec.tunnel_idle_max.filter(|_| !shape.is_watch);
-        join(cluster, ctx, (client, answer), ticket, &protocol, idle_max)?
+        join(open, ctx, (client, answer), ticket, &protocol, idle_max)?
     } else {
         relay(view, ctx, answer, ticket)?
     };
@@ -228,7 +225,7 @@ async fn ask(mut sender: Http1, request: Request<Body>) -> Result<Response<Incom
 
 /// Answers 101 and joins the sockets.
 fn join(
-    cluster: &Cluster,
+    open: Open,
     ctx: &RequestContext,
     (client, mut answer): (OnUpgrade, Response<Incoming>),
     ticket: Ticket,
@@ -253,7 +250,7 @@ fn join(
     let wire = Wire::new(protocol.as_bytes(), chosen.map(HeaderValue::as_bytes));
     let tether = ctx.tether.clone();
     let ends = (tenure.clone(), ctx.names());
-    let tunnel = Tunnel::new(ticket, &cluster.counters, ends, wire, tether);
+    let tunnel = Tunnel::new(ticket, open, ends, wire, tether);
     let tracker = &ctx.connection.drain.tracker;
     tracker.spawn(tunnel.run(client, upstream, ctx.ending(), idle_max));
     let mut response = answer.map(|_| Body::Empty);

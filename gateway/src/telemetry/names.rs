@@ -47,7 +47,7 @@ pub(super) const ENDPOINT_INFLIGHT: &str = "sluice_endpoint_inflight_requests";
 pub(super) const ENDPOINT_REQUESTS: &str = "sluice_endpoint_requests_total";
 /// Requests that were sent once more, or would have been but for the budget.
 pub(super) const RETRIES: &str = "sluice_retries_total";
-/// Tunnels that stand, by cluster.
+/// Tunnels that stand or are asked for, by cluster.
 pub(super) const TUNNELS_OPEN: &str = "sluice_tunnels_open";
 /// Bytes that tunnels have carried, by cluster and direction: `up` from clients, `down` to them.
 pub(super) const TUNNEL_BYTES: &str = "sluice_tunnel_bytes_total";

@@ -11,12 +11,12 @@ use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 
 use super::cluster::Cluster;
-use super::endpoint::{LoadClass, Ticket};
+use super::endpoint::{Company, LoadClass, Ticket};
 use super::gate::Outcome;
-use super::http2::{Appetite, Ask};
+use super::http2::{Appetite, Ask, StreamError};
 use super::pick::Tried;
 use super::pool::Lease;
-use super::send::SendBody;
+use super::send::{SendBody, SendFailure};
 use super::spec::IdentityMode;
 use super::view::View;
 use super::wish::Wish;
@@ -161,15 +161,16 @@ impl Cluster {
             let outcome = match &called {
                 Ok(opened) if opened.status.is_server_error() => Outcome::Neutral,
                 Ok(_) => Outcome::Success,
-                Err(_) => Outcome::Failure,
+                Err((outcome, _)) => *outcome,
             };
             endpoint.observe(outcome, &view.spec, clock::now());
             let has_other = || attempt < ATTEMPTS_MAX && view.has_other(&wish, tried, clock::now());
             match called {
                 // Reviews and reads change nothing, and one ill apiserver must refuse no logins.
-                Ok(opened) if opened.status.is_server_error() && has_other() => {}
+                Ok(Opened { status, .. })
+                    if (status.is_server_error() || status == 429) && has_other() => {}
                 Ok(opened) => return Ok(opened),
-                Err(reason) => last = reason,
+                Err((_, reason)) => last = reason,
             }
         }
         Err(CallError::Unavailable(last))
@@ -205,17 +206,18 @@ pub(super) struct Opened {
 }
 
 impl View {
-    async fn call(&self, ticket: Ticket, call: &Call) -> Result<Opened, String> {
+    /// An error is what it says of the endpoint, and its text.
+    async fn call(&self, ticket: Ticket, call: &Call) -> Result<Opened, (Outcome, String)> {
         let endpoint = &ticket.endpoint;
         let pool = if self.connector.generation == self.own_connector.generation {
-            &endpoint.pool
+            endpoint.pool(Company::Ordinary)
         } else {
             &endpoint.own
         };
         let lease = pool
             .lease(&endpoint.address, &self.own_connector)
             .await
-            .map_err(|error| error.to_string())?;
+            .map_err(|error| (Outcome::Failure, error.to_string()))?;
         let (method, body) = match &call.json {
             Some(json) => (&Method::POST, SendBody::Full(json.clone())),
             None => (&Method::GET, SendBody::Empty),
@@ -233,12 +235,17 @@ impl View {
         let answer = lease
             .send(ask, body, None)
             .await
-            .map_err(|failure| failure.to_string())?;
+            .map_err(|failure| match failure {
+                SendFailure::Broken(StreamError::Ended(_)) => {
+                    (Outcome::Failure, failure.to_string())
+                }
+                _ => (Outcome::Neutral, failure.to_string()),
+            })?;
         let status = answer.status();
         let mut body = Body::boxed(answer.into_body());
         if let Reading::UpTo(most) = call.reading {
             let whole = body.collect_up_to(most).await;
-            body = Body::from(whole.map_err(|error| error.to_string())?);
+            body = Body::from(whole.map_err(|error| (Outcome::Neutral, error.to_string()))?);
         }
         Ok(Opened {
             status,

@@ -29,13 +29,23 @@ pub(crate) enum LoadClass {
     Long,
 }
 
+/// With whom a request shares its connection: those who can end one are kept among themselves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Company {
+    Ordinary,
+    /// Whatever a pod says is passed on by the apiserver, heads of megabytes included.
+    Proxied,
+    /// An apiserver says GOAWAY after each (kubernetes-semantics 2.9).
+    Anonymous,
+}
+
 /// See the module.
 pub(crate) struct Endpoint {
     /// `scheme://host:port`; by it an endpoint is known across reloads.
     pub(crate) id: Arc<str>,
     pub(crate) address: Arc<Address>,
-    /// Connections for clients' requests.
-    pub(crate) pool: Pool,
+    /// Connections for clients' requests, by [`Company`].
+    pub(super) pools: [Pool; 3],
     /// Connections for the gateway's own calls, where those need another credential.
     pub(super) own: Pool,
     pub(super) gate: Gate,
@@ -111,7 +121,7 @@ impl Endpoint {
         Ok(Endpoint {
             id: url.into(),
             address,
-            pool: Pool::default(),
+            pools: Default::default(),
             own: Pool::default(),
             gate: Gate::default(),
             standing: Standing::default(),
@@ -127,6 +137,15 @@ impl Endpoint {
             served: AtomicU64::new(0),
             failed: AtomicU64::new(0),
         })
+    }
+
+    pub(crate) fn pool(&self, company: Company) -> &Pool {
+        let [ordinary, proxied, anonymous] = &self.pools;
+        match company {
+            Company::Ordinary => ordinary,
+            Company::Proxied => proxied,
+            Company::Anonymous => anonymous,
+        }
     }
 
     pub(super) fn load(&self, class: LoadClass) -> u64 {
@@ -196,8 +215,8 @@ impl Endpoint {
             long_running: self.long.load(Ordering::Relaxed),
             served: self.served(),
             failed: self.failed.load(Ordering::Relaxed),
-            connections: self.pool.len(),
-            connections_opened: self.pool.opened(),
+            connections: self.pools.iter().map(Pool::len).sum(),
+            connections_opened: self.pools.iter().map(Pool::opened).sum(),
         }
     }
 }

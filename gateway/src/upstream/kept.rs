@@ -4,7 +4,8 @@
 //! reference count) are kept until the response head has come. A replay begins with what is kept
 //! and goes on with what the client has still to send. Bounds: [`KEPT_MAX`] for one request,
 //! [`Keeper`] for all of a cluster; beyond either nothing is kept and nothing replayed, the
-//! content itself still passes. Trailers pass without the fields a client must not set.
+//! content itself still passes. Trailers do not: Go ends a connection on which they come for a stream
+//! that it has answered, and hands on none that were not announced.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -13,12 +14,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use http::HeaderName;
 use http_body::{Body as _, Frame, SizeHint};
 use parking_lot::Mutex;
 
 use crate::body::{Body, BodyError};
-use crate::identity::RequestHeaders;
 
 /// kube-apiserver refuses larger request bodies.
 const KEPT_MAX: usize = 3 * 1024 * 1024;
@@ -63,18 +62,11 @@ struct Shared {
     is_ended: bool,
     attempt: u32,
     keeper: Arc<Keeper>,
-    forbidden: Forbidden,
 }
 
-/// Which trailer fields to drop: a judge, and the names it goes by.
-pub(crate) type Forbidden = (
-    fn(&RequestHeaders, &HeaderName) -> bool,
-    Arc<RequestHeaders>,
-);
-
 impl Kept {
-    /// Takes the client's content. `forbidden` names the trailer fields to drop.
-    pub(crate) fn new(body: Body, keeper: Arc<Keeper>, forbidden: Forbidden) -> Self {
+    /// Takes the client's content.
+    pub(crate) fn new(body: Body, keeper: Arc<Keeper>) -> Self {
         let shared = Shared {
             rest: body,
             frames: VecDeque::new(),
@@ -85,7 +77,6 @@ impl Kept {
             is_ended: false,
             attempt: 0,
             keeper,
-            forbidden,
         };
         Kept {
             shared: Arc::new(Mutex::new(shared)),
@@ -187,7 +178,10 @@ impl KeptBody {
                     shared.keep(&data);
                     Poll::Ready(Some(Ok(Frame::data(data))))
                 }
-                Err(frame) => Poll::Ready(Some(Ok(shared.sift(frame)))),
+                Err(_trailers) => {
+                    shared.rest = Body::Empty;
+                    Poll::Ready(None)
+                }
             },
             other => {
                 shared.is_ended |= matches!(other, Poll::Ready(None));
@@ -210,29 +204,6 @@ impl KeptBody {
     }
 }
 
-impl Shared {
-    /// Takes out of trailers what a client must not say. Trailers are not kept: a replay after
-    /// them is answered without.
-    fn sift(&mut self, frame: Frame<Bytes>) -> Frame<Bytes> {
-        self.is_lost = true;
-        match frame.into_trailers() {
-            Ok(mut trailers) => {
-                let (is_forbidden, names) = &self.forbidden;
-                let forbidden: Vec<HeaderName> = trailers
-                    .keys()
-                    .filter(|name| is_forbidden(names, name))
-                    .cloned()
-                    .collect();
-                for name in forbidden {
-                    trailers.remove(name);
-                }
-                Frame::trailers(trailers)
-            }
-            Err(frame) => frame,
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
 
@@ -249,11 +220,7 @@ mod tests {
             .collect();
         let body = StreamBody::new(stream::iter(frames));
         let keeper = Arc::new(Keeper::default());
-        let kept = Kept::new(
-            Body::boxed(body),
-            Arc::clone(&keeper),
-            (|_, _| false, Arc::default()),
-        );
+        let kept = Kept::new(Body::boxed(body), Arc::clone(&keeper));
         (kept, keeper)
     }
 

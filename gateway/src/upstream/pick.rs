@@ -15,13 +15,17 @@ pub(super) enum Tier {
     Good,
     /// As good, but too short a time back for what is asked of it.
     Fresh,
-    /// Admitting, and not probed yet, or not by more than a refusal.
+    /// Admitting, and not probed yet.
     Unproven,
     /// Good, and there for when no other is.
     Reserve,
     /// Good, and it has told this caller to come back later.
     Busy,
-    /// Unready or ejected: better than nothing.
+    /// Ready by its own word, and failing: clients ask again after that.
+    Ejected,
+    /// It may be starting, and say 403 to everybody: clients believe that.
+    Refusing,
+    /// Unready: better than nothing.
     Desperate,
     /// Tried already by this request.
     Tried,

@@ -57,20 +57,11 @@ impl Upload {
                     return Poll::Ready(Ok(()));
                 }
             };
-            match frame.into_data() {
-                Ok(data) => {
-                    let is_last = self.body.is_end_stream();
-                    self.outlet.send(data, is_last);
-                    if is_last {
-                        return Poll::Ready(Ok(()));
-                    }
-                }
-                Err(frame) => {
-                    if let Ok(trailers) = frame.into_trailers() {
-                        self.outlet.end_with(trailers);
-                        return Poll::Ready(Ok(()));
-                    }
-                }
+            let is_last = self.body.is_end_stream();
+            self.outlet
+                .send(frame.into_data().unwrap_or_default(), is_last);
+            if is_last {
+                return Poll::Ready(Ok(()));
             }
         }
     }

@@ -146,10 +146,11 @@ impl View {
         }
         match endpoint.standing.get() {
             ProbeState::Unready => Tier::Desperate,
-            _ if !endpoint.gate.is_open(now) => Tier::Desperate,
+            ProbeState::Refusing => Tier::Refusing,
+            _ if !endpoint.gate.is_open(now) => Tier::Ejected,
             _ if endpoint.is_busy_for(wish.caller, now) => Tier::Busy,
             _ if *is_reserve => Tier::Reserve,
-            ProbeState::Unprobed | ProbeState::Refusing => Tier::Unproven,
+            ProbeState::Unprobed => Tier::Unproven,
             ProbeState::Ready | ProbeState::Unjudged => {
                 let pace = &endpoint.pace;
                 if wish.is_resumed && pace.is_back_since_less_than(RESUMES_AFTER, now) {
@@ -183,7 +184,9 @@ impl View {
 
     pub(super) fn sweep(&self) {
         for endpoint in self.endpoints() {
-            endpoint.pool.sweep(self.connector.generation);
+            for pool in &endpoint.pools {
+                pool.sweep(self.connector.generation);
+            }
             endpoint.own.sweep(self.own_connector.generation);
         }
     }

@@ -358,7 +358,7 @@ async fn a23_answers_pass_with_warnings_and_trailers() {
 }
 
 #[tokio::test]
-async fn request_trailers_pass_without_identities() {
+async fn request_trailers_do_not_pass() {
     let (fake, heads) = recorder().await;
     let mut spec = ClusterSpec::new("test", [fake.url()]);
     let name = |text: &'static str| vec![HeaderName::from_static(text)];
@@ -384,7 +384,7 @@ async fn request_trailers_pass_without_identities() {
     let response = sender.send_request(request).await.unwrap();
     assert_eq!(response.status(), StatusCode::OK);
     let (_, headers) = heads.lock().pop().unwrap();
-    assert_eq!(headers["x-checksum"], "1");
+    assert!(!headers.contains_key("x-checksum"));
     let users: Vec<_> = headers.get_all("impersonate-user").iter().collect();
     assert_eq!(users, ["alice"]);
     assert!(!headers.contains_key("x-remote-group"));

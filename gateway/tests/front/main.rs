@@ -23,6 +23,7 @@ mod listening;
 mod pipeline;
 mod resting;
 mod secure;
+mod sharing;
 mod smuggling;
 mod threats;
 mod tunnels;

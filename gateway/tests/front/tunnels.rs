@@ -373,3 +373,33 @@ async fn a_client_that_reads_nothing_does_not_keep_its_tunnel() {
     let open = &rig.cluster.counters().tunnels_open;
     until(|| open.load(std::sync::atomic::Ordering::Relaxed) == 0).await;
 }
+
+#[tokio::test]
+async fn a_place_is_held_from_the_request_until_soon_after_the_upstreams_end() {
+    // It says nothing, until it is told to.
+    let upstream = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let rig = Rig::of([format!("http://{}", upstream.local_addr().unwrap())]).await;
+    let open = || {
+        rig.cluster
+            .counters()
+            .tunnels_open
+            .load(std::sync::atomic::Ordering::Relaxed)
+    };
+    let mut client = rig.http1().await;
+    let asked = client.send_request(bare(asking("POST", EXEC, "SPDY/3.1")));
+    let mut far = loop {
+        let (mut far, _) = upstream.accept().await.unwrap();
+        if far.read_u16().await.unwrap().to_be_bytes() == *b"PO" {
+            break far; // the others are probes
+        }
+    };
+    let while_asked = open();
+    let head = b"HTTP/1.1 101 Switching\r\nConnection: Upgrade\r\nUpgrade: SPDY/3.1\r\n\r\n";
+    far.write_all(head).await.unwrap();
+    let mut tunnel = TokioIo::new(hyper::upgrade::on(asked.await.unwrap()).await.unwrap());
+    far.shutdown().await.unwrap();
+    assert_eq!(tunnel.read(&mut [0]).await.unwrap(), 0);
+    tokio::time::pause();
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    assert_eq!((while_asked, open()), (1, 0));
+}

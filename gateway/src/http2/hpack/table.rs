@@ -105,6 +105,8 @@ impl Field {
             b":scheme" => Some(Field::Scheme(value)),
             b":authority" => Some(Field::Authority(value)),
             b":path" => Some(Field::Path(value)),
+            // No token's, though the library takes it; Go ends the connection that it comes on.
+            _ if name.contains(&b'"') => None,
             // From lower case alone: capitals are malformed here.
             _ => HeaderName::from_lowercase(name)
                 .ok()

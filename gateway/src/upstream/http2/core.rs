@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use super::error::StreamError;
 use super::floods::Floods;
-use super::streams::{End, Ending, OUTBOX, Stream, Streams};
+use super::streams::{End, OUTBOX, Stream, Streams};
 use super::window::{self, Window};
 use crate::http2::flow::{Allowance, Credit};
 use crate::http2::frames::{self, CONTENT_MAX, Fatal, MAX_31, PREFACE, Reason};
@@ -237,7 +237,7 @@ impl Core {
             credit: Credit::new(self.stream_credit),
             outbox: VecDeque::new(),
             outbox_bytes: 0,
-            ending: None,
+            has_end: false,
             is_queued: false,
             writer: None,
         });
@@ -246,7 +246,7 @@ impl Core {
     }
 
     /// Takes content that is to be sent, and its end.
-    pub(super) fn send(&mut self, place: usize, data: Bytes, ending: Option<Ending>) {
+    pub(super) fn send(&mut self, place: usize, data: Bytes, is_last: bool) {
         let Some(stream) = self.streams.get(place).filter(|it| it.is_sending) else {
             return;
         };
@@ -254,10 +254,8 @@ impl Core {
             stream.outbox_bytes += data.len();
             stream.outbox.push_back(data);
         }
-        if ending.is_some() {
-            stream.ending = ending;
-        }
-        let has_work = !stream.outbox.is_empty() || stream.ending.is_some();
+        stream.has_end |= is_last;
+        let has_work = !stream.outbox.is_empty() || stream.has_end;
         if has_work && !std::mem::replace(&mut stream.is_queued, true) {
             self.sending.push_back(stream.id);
         }
@@ -292,8 +290,7 @@ impl Core {
             stream.credit.spend(count);
             self.credit.spend(count);
             let is_all = count == data.len();
-            let is_plain = matches!(stream.ending, Some(Ending::Plain));
-            let is_last = is_all && is_plain && stream.outbox.len() == 1;
+            let is_last = is_all && stream.has_end && stream.outbox.len() == 1;
             let flags = if is_last { frames::END_STREAM } else { 0 };
             let Some(data) = stream.outbox.front_mut() else {
                 return;
@@ -311,29 +308,18 @@ impl Core {
             if is_last {
                 return self.finish_sending(place);
             }
-            if !stream.outbox.is_empty() || stream.ending.is_some() {
+            if !stream.outbox.is_empty() || stream.has_end {
                 self.sending.push_back(id);
             } else {
                 stream.is_queued = false;
             }
             return;
         }
-        match stream.ending.take() {
-            None => stream.is_queued = false,
-            Some(Ending::Plain) => {
-                frames::write(&mut self.out, frames::DATA, frames::END_STREAM, id, &[]);
-                self.finish_sending(place);
-            }
-            Some(Ending::Trailers(lines)) => {
-                let start = self.out.len();
-                frames::begin(&mut self.out, 0, frames::HEADERS, 0, id);
-                self.encoder.begin(&mut self.out);
-                for (name, value) in &lines {
-                    encoder::field(&mut self.out, name, value);
-                }
-                finish_block(&mut self.out, start, id, frames::END_STREAM);
-                self.finish_sending(place);
-            }
+        if stream.has_end {
+            frames::write(&mut self.out, frames::DATA, frames::END_STREAM, id, &[]);
+            self.finish_sending(place);
+        } else {
+            stream.is_queued = false;
         }
     }
 
@@ -398,7 +384,7 @@ impl Core {
         stream.take_all();
         let is_receiving = stream.is_receiving;
         // What is to be sent is on its way, or somebody is at it.
-        let is_sent = stream.has_writer || stream.ending.is_some();
+        let is_sent = stream.has_writer || stream.has_end;
         let is_useless = stream.is_sending && !is_sent;
         self.grant(unread);
         if is_receiving {
@@ -417,7 +403,7 @@ impl Core {
         };
         stream.has_writer = false;
         stream.writer = None;
-        let is_cut = stream.is_sending && stream.ending.is_none();
+        let is_cut = stream.is_sending && !stream.has_end;
         let reason = if stream.is_receiving {
             Reason::CANCEL
         } else {

@@ -5,12 +5,11 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use http::HeaderMap;
 
 use super::answer::wake_later;
 use super::error::StreamError;
 use super::shared::Shared;
-use super::streams::{End, Ending, OUTBOX};
+use super::streams::{End, OUTBOX};
 use crate::http2::frames::Reason;
 
 /// See the module.
@@ -60,19 +59,12 @@ impl Outlet {
     }
 
     pub(crate) fn send(&self, data: Bytes, is_last: bool) {
-        let ending = is_last.then_some(Ending::Plain);
         self.shared.change(|state| {
-            state.core.send(self.place, data, ending);
+            state.core.send(self.place, data, is_last);
             if is_last {
                 state.hurry();
             }
         });
-    }
-
-    pub(crate) fn end_with(&self, trailers: HeaderMap) {
-        let ending = Some(Ending::Trailers(trailers));
-        self.shared
-            .change(|state| state.core.send(self.place, Bytes::new(), ending));
     }
 
     /// Takes the request back.

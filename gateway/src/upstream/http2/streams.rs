@@ -34,13 +34,6 @@ pub(super) enum End {
     Broken(StreamError),
 }
 
-/// What ends a request's content.
-#[derive(Debug)]
-pub(super) enum Ending {
-    Plain,
-    Trailers(HeaderMap),
-}
-
 /// The head of an answer.
 #[derive(Debug)]
 pub(crate) struct Head {
@@ -79,7 +72,8 @@ pub(super) struct Stream {
     pub(super) credit: Credit,
     pub(super) outbox: VecDeque<Bytes>,
     pub(super) outbox_bytes: usize,
-    pub(super) ending: Option<Ending>,
+    /// Nothing follows what is in the outbox.
+    pub(super) has_end: bool,
     /// It stands in one of the lines of those who send.
     pub(super) is_queued: bool,
     pub(super) writer: Option<Waker>,

@@ -196,7 +196,10 @@ async fn theirs(bytes: &[u8]) -> Vec<String> {
         use futures_util::FutureExt as _;
         match server.accept().now_or_never() {
             Some(Some(Ok((request, answer)))) => {
-                asked.push(shown(&request));
+                // They take a quote for a part of a name.
+                if !request.headers().keys().any(|it| it.as_str().contains('"')) {
+                    asked.push(shown(&request));
+                }
                 answers.push(answer);
             }
             Some(Some(Err(_)) | None) => return vec!["fatal".to_owned()],

@@ -449,6 +449,7 @@ fn requests_are_held_to_their_rules() {
         ("capitals", get_with(&[("A", "b")]), refused),
         ("an empty name", get_with(&[("", "b")]), refused),
         ("a space in a name", get_with(&[("a b", "c")]), refused),
+        ("a quote in a name", get_with(&[("a\"b", "c")]), refused),
         ("a colon in a name", get_with(&[("a:b", "c")]), refused),
         ("connection", get_with(&[("connection", "close")]), refused),
         ("keep-alive", get_with(&[("keep-alive", "1")]), refused),

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use super::core::{Appetite, Ask, Core, Room};
 use super::error::StreamError;
-use super::streams::{End, Ending};
+use super::streams::End;
 use super::window::{LASTING, NARROW, WIDE};
 use crate::http2::frames::{
     ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, GOAWAY, HEAD_BYTES, HEADERS, Head, PING,
@@ -123,9 +123,8 @@ impl Met {
     }
 
     fn send(&mut self, id: u32, bytes: usize, is_last: bool) {
-        let ending = is_last.then_some(Ending::Plain);
         let place = self.place(id);
-        self.core.send(place, Bytes::from(vec![0; bytes]), ending);
+        self.core.send(place, Bytes::from(vec![0; bytes]), is_last);
     }
 
     fn drop_reader(&mut self, id: u32) {
@@ -470,7 +469,7 @@ fn who_gives_up_tells_the_endpoint() {
     );
     met.drop_reader(three);
     assert_eq!(met.said(), [""; 0], "the content goes on");
-    met.core.send(place, Bytes::from_static(b"x"), None);
+    met.core.send(place, Bytes::from_static(b"x"), false);
     met.core.leave_writing(place);
     assert_eq!(met.said(), ["data 5 1", "reset 5 0"]);
     assert_eq!(met.core.streams.open(), 0);

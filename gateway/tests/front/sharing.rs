@@ -1,0 +1,115 @@
+//! Connections and endpoints are everybody's: what befalls one request does not befall the others.
+//! What a real apiserver takes ill is in the end-to-end suite, `faults/spoilers.rs`.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use http::{Response, StatusCode};
+use parking_lot::Mutex;
+use sluice_gateway::identity::UserInfo;
+use sluice_gateway::upstream::{CallOptions, ClusterSpec, GateView, IdentityMode};
+
+use crate::fake::{Fake, Options, Script, answer, script};
+use crate::rig::{Rig, post, text};
+
+const POD: &str = "/api/v1/namespaces/n/pods/p";
+
+/// On which connection each request came; a pod's answer has a head of 2 MB.
+async fn noting() -> (Fake, Arc<Mutex<Vec<usize>>>) {
+    let connections = Arc::<Mutex<Vec<usize>>>::default();
+    let noted = Arc::clone(&connections);
+    let act = script(move |mut exchange| {
+        noted.lock().push(exchange.connection.number);
+        let lines = if exchange.request.uri().path().contains("proxy") {
+            250
+        } else {
+            0
+        };
+        let head = (0..lines).fold(Response::builder(), |head, _| {
+            head.header("x", "#".repeat(8_000))
+        });
+        let _ = exchange.respond.send_response(head.body(()).unwrap(), true);
+        async {}
+    });
+    (Fake::start(Options::default(), act).await, connections)
+}
+
+#[tokio::test]
+async fn a_pods_answer_breaks_no_connection_of_the_api() {
+    let (fake, connections) = noting().await;
+    let rig = Rig::of([fake.url()]).await;
+    let mut client = rig.http2().await;
+    for (path, expected) in [(POD, 200), (&format!("{POD}/proxy/"), 504), (POD, 200)] {
+        assert_eq!(client.get(path).await.status(), expected);
+    }
+    let connections = connections.lock();
+    assert_eq!(connections.first(), connections.last());
+    assert_eq!(rig.cluster.endpoints()[0].failed, 0);
+}
+
+/// An apiserver ends each connection on which it has served one (kubernetes-semantics 2.9).
+#[tokio::test]
+async fn the_anonymous_have_connections_of_their_own() {
+    let (fake, connections) = noting().await;
+    let mut spec = ClusterSpec::new("test", [fake.url()]);
+    spec.identity = IdentityMode::FrontProxy;
+    let rig = Rig::with(spec, UserInfo::anonymous()).await;
+    rig.cluster.read(POD, CallOptions::default()).await.unwrap();
+    text(rig.http2().await.get("/version").await).await;
+    let connections = connections.lock();
+    assert_ne!(connections[0], connections[1]);
+}
+
+/// Has not read its roles, and says this to probes.
+fn starting(probe: StatusCode) -> Script {
+    Arc::new(move |exchange| {
+        let is_probe = exchange.request.uri().path() == "/readyz";
+        Box::pin(answer(
+            exchange,
+            if is_probe {
+                probe
+            } else {
+                StatusCode::FORBIDDEN
+            },
+            "{}",
+        ))
+    })
+}
+
+#[tokio::test]
+async fn what_the_only_ready_endpoint_refused_unseen_goes_there_again() {
+    let is_first = AtomicBool::new(true);
+    let refusing_once = script(move |mut exchange| {
+        if is_first.swap(false, Ordering::Relaxed) {
+            exchange.respond.send_reset(h2::Reason::REFUSED_STREAM);
+        }
+        answer(exchange, StatusCode::CREATED, "{}")
+    });
+    let ready = Fake::start(Options::default(), refusing_once).await;
+    let other = Fake::start(
+        Options::default(),
+        starting(StatusCode::INTERNAL_SERVER_ERROR),
+    )
+    .await;
+    let rig = Rig::of([ready.url(), other.url()]).await;
+    rig.probed().await;
+    let answered = rig.http2().await.send(post(POD, "{}")).await;
+    assert_eq!(answered.unwrap().status(), StatusCode::CREATED);
+}
+
+/// Clients ask again after a 503, and give up after a 403.
+#[tokio::test]
+async fn an_ejected_endpoint_is_asked_before_one_that_starts() {
+    for probe in [StatusCode::FORBIDDEN, StatusCode::INTERNAL_SERVER_ERROR] {
+        let ill = script(|it| answer(it, StatusCode::SERVICE_UNAVAILABLE, "{}"));
+        let ill = Fake::start(Options::default(), ill).await;
+        let other = Fake::start(Options::default(), starting(probe)).await;
+        let rig = Rig::of([ill.url(), other.url()]).await;
+        rig.probed().await;
+        let mut client = rig.http2().await;
+        for _ in 0..20 {
+            assert_eq!(client.get(POD).await.status(), 503, "beside {probe}");
+        }
+        assert_eq!(rig.cluster.endpoints()[0].gate, GateView::Ejected);
+    }
+}
