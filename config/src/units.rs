@@ -51,6 +51,12 @@ impl FromStr for TimeSpan {
         if text.is_empty() {
             return Err(fault());
         }
+        // A cache panics at a hundred times that.
+        if total > Duration::from_hours(87_600) {
+            return Err(format!(
+                "`{text}` is longer than ten years; write 87600h at most"
+            ));
+        }
         Ok(TimeSpan(total))
     }
 }

@@ -217,6 +217,10 @@ fn decoding_faults_have_place_value_and_advice() {
             ][..],
         ),
         (
+            cluster("  hosts: [", "  health: { interval: 9999999h }\n  hosts: ["),
+            &["r.yaml:5:23: `9999999h` is longer than ten years (write 87600h at most)"][..],
+        ),
+        (
             cluster("  hosts: [", "  health: { interval: 10x }\n  hosts: ["),
             &[
                 "r.yaml:5:23: `10x` is not a duration (write a number and ms, s, m or h, such as 200ms)",

@@ -7,7 +7,7 @@ listen:
     certFile: tls/server.crt
     keyFile: tls/server.key
 admin:
-  address: 127.0.0.1:9443
+  address: 127.0.0.1:9443   # a load balancer that probes /readyz needs an address it can reach
   tls:
     certFile: tls/admin.crt
     keyFile: tls/admin.key

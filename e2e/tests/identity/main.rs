@@ -8,6 +8,7 @@
     reason = "tests fail loudly"
 )]
 
+mod accounts;
 mod issuer;
 mod oidc;
 mod proxies;

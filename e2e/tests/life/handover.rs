@@ -19,7 +19,7 @@ const LIMIT: Duration = Duration::from_secs(60);
 const CONFIGMAPS: &str = "/api/v1/namespaces/default/configmaps";
 
 /// Waits until a log has a line with this text, and says the line.
-async fn logged(process: &Process, text: &str) -> String {
+pub(crate) async fn logged(process: &Process, text: &str) -> String {
     let log = process.log.clone();
     let found = || {
         let log = std::fs::read_to_string(&log).unwrap_or_default();

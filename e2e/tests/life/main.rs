@@ -11,6 +11,7 @@ mod activation;
 mod addresses;
 mod ending;
 mod handover;
+mod mishaps;
 mod reloads;
 mod restart;
 mod upstream;

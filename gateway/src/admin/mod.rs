@@ -19,6 +19,7 @@ mod answer;
 mod breakers;
 mod handles;
 mod health;
+mod places;
 mod serve;
 mod views;
 

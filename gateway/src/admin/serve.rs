@@ -15,16 +15,15 @@ use hyper_util::server::conn::auto::Builder;
 use hyper_util::server::graceful::{GracefulShutdown, Watcher};
 use rustls::ServerConfig;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tower::ServiceExt as _;
 
 use super::access::Peer;
 use super::handles::Source;
+use super::places::{Place, Places};
 
-/// Connections at once: operators, dashboards, scrapers and probes. Whoever opens more waits in
-/// the kernel's queue, and does not touch the data path.
+/// Connections at once: operators, dashboards, scrapers and probes.
 const CONNECTIONS_MAX: usize = 256;
 
 /// Until the handshake must be done, and each request's head have come.
@@ -44,28 +43,25 @@ pub async fn serve(
     router: Router,
     drain: CancellationToken,
 ) {
-    let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let mut places = Places::new(CONNECTIONS_MAX);
     let graceful = GracefulShutdown::new();
     loop {
-        let slot = tokio::select! {
-            biased;
-            () = drain.cancelled() => break, // first, or a busy listener would never end
-            slot = Arc::clone(&slots).acquire_owned() => slot,
-        };
-        let Ok(slot) = slot else { break }; // never closed
         let accepted = tokio::select! {
             biased;
-            () = drain.cancelled() => break,
+            () = drain.cancelled() => break, // first, or a busy listener would never end
             accepted = listener.accept() => accepted,
         };
         match accepted {
             Ok((stream, address)) => {
+                let Some(place) = drain.run_until_cancelled(places.take()).await else {
+                    break;
+                };
                 let acceptor = TlsAcceptor::from(tls());
                 let connection = Connection {
                     stream,
                     address,
                     router: router.clone(),
-                    _slot: slot,
+                    place,
                 };
                 tokio::spawn(connection.run(acceptor, graceful.watcher()));
             }
@@ -82,7 +78,7 @@ struct Connection {
     stream: TcpStream,
     address: std::net::SocketAddr,
     router: Router,
-    _slot: OwnedSemaphorePermit,
+    place: Place,
 }
 
 impl Connection {
@@ -91,14 +87,17 @@ impl Connection {
             stream,
             address,
             router,
-            _slot,
+            mut place,
         } = self;
-        let handshake = tokio::time::timeout(PATIENCE, acceptor.accept(stream)).await;
-        let Ok(Ok(stream)) = handshake else {
+        let handshake = tokio::time::timeout(PATIENCE, acceptor.accept(stream));
+        let Some(Ok(Ok(stream))) = place.while_held(handshake).await else {
             tracing::debug!(peer = %address, "admin handshake failed");
             return;
         };
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        if !chain.is_empty() {
+            place.keep();
+        }
         let peer = Peer::of_verified_chain(address, chain);
         let service = service_fn(move |mut request: hyper::Request<Incoming>| {
             request.extensions_mut().insert(peer.clone());
@@ -114,7 +113,7 @@ impl Connection {
             .timer(TokioTimer::new())
             .max_concurrent_streams(32);
         let serving = builder.serve_connection(TokioIo::new(stream), service);
-        if let Err(fault) = watcher.watch(serving).await {
+        if let Some(Err(fault)) = place.while_held(watcher.watch(serving)).await {
             tracing::debug!(peer = %address, error = fault, "admin connection broke");
         }
     }

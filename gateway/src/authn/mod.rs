@@ -54,7 +54,7 @@ pub struct Verdict {
 pub struct Authenticator {
     front_proxies: Option<FrontProxies>,
     authority: Option<Arc<ClientAuthority>>,
-    local: Option<LocalTokens>,
+    local: Option<Arc<LocalTokens>>,
     tokens: Option<Arc<TokenReviews>>,
     impersonation: Option<Arc<Impersonation>>,
     rights: Option<Arc<Rights>>,
@@ -93,7 +93,7 @@ impl Authenticator {
             rights,
             anonymous,
         } = options;
-        let impersonation = impersonation.map(Arc::new);
+        let (local, impersonation) = (local.map(Arc::new), impersonation.map(Arc::new));
         let anonymous = anonymous.then(|| Arc::new(UserInfo::anonymous()));
         Authenticator {
             front_proxies,
@@ -104,6 +104,12 @@ impl Authenticator {
             rights,
             anonymous,
         }
+    }
+
+    /// Goes on with the keys and verdicts of another, which judges tokens in the same way.
+    pub fn keep_tokens_of(&mut self, other: &Authenticator) {
+        self.local.clone_from(&other.local);
+        self.tokens.clone_from(&other.tokens);
     }
 
     /// Who says whether running streams are still allowed, if anybody does.
@@ -225,7 +231,15 @@ impl Authenticator {
                     };
                 }
                 Local::Refused(why) => return Err(unauthorized(why)),
-                Local::Outage(why) => return Err(outage(why)),
+                Local::Outage(why) => {
+                    let is_asked = self
+                        .tokens
+                        .as_ref()
+                        .is_some_and(|it| it.is_asked_about(token));
+                    if !is_asked || !local.may_be_reviewed(token, wall) {
+                        return Err(outage(why));
+                    }
+                }
             }
         }
         let Some(tokens) = &self.tokens else {

@@ -98,7 +98,7 @@ impl Process {
                         break Why::HandedOver;
                     }
                     Asked::Gone => {
-                        self.drop_all().await;
+                        self.retire().await;
                         return Ok(Over::Again(spare));
                     }
                 },
@@ -107,6 +107,7 @@ impl Process {
         };
         if why == Why::Asked {
             notify("STOPPING=1");
+            self.make_way();
         }
         let drain = self.drain.clone();
         let mut ending = pin!(self.end(why, spare));
@@ -167,6 +168,17 @@ impl Process {
         Ok(())
     }
 
+    /// A process that comes while this one ends must not wait for that with the sockets in its hands.
+    fn make_way(&mut self) {
+        let (drain, budget, admin) = (self.drain.clone(), self.pace.drain, self.stop_admin.clone());
+        if let Some(giver) = &mut self.giver {
+            giver.leave_when_asked(move || {
+                drain.hand_over(budget);
+                admin.cancel();
+            });
+        }
+    }
+
     /// Starts the next process, where it could take over.
     fn raise(&self) {
         if self.giver.is_none() {
@@ -204,10 +216,9 @@ impl Process {
         tracing::info!("the data directory is free");
     }
 
-    /// Drops everything but the sockets, which others hold as well.
-    async fn drop_all(self) {
-        self.drain.hand_over(Duration::ZERO);
-        self.drain.cut_now();
+    /// Accepts no more on the sockets, which others hold as well, and drains beside what starts next.
+    async fn retire(self) {
+        self.drain.hand_over(self.pace.drain);
         self.stop_rest.cancel();
         self.stop_admin.cancel();
         // Whatever went wrong in them, they are over.
@@ -215,10 +226,11 @@ impl Process {
         if let Some(admin) = self.admin {
             let _ = admin.await;
         }
-        let recorder = self.recorder;
-        let _ = tokio::task::spawn_blocking(move || recorder.flush(AUDIT_FLUSH_MAX)).await;
-        close_traces(self.traces).await;
-        self.telemetry.close();
+        tokio::spawn(async move {
+            self.drain.finish(self.pace.drain).await;
+            close_traces(self.traces).await;
+            self.telemetry.close();
+        });
     }
 }
 

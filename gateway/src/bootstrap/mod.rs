@@ -105,16 +105,17 @@ async fn until_ended(
     let mut sockets = Sockets::bind(&loaded.process, given, offered)?;
     tokio::spawn(memory::give_back());
     let mut greeting = greeting;
-    let mut now = loaded.clone();
+    let (mut now, mut limits) = (loaded.clone(), None);
     loop {
         // Boxed: it is large, and moved into the select.
         let spare = sockets.try_clone()?;
-        let starting = Box::pin(Process::start(now, sockets, taking.take()));
+        let starting = Box::pin(Process::start(now, sockets, taking.take(), limits));
         let process = tokio::select! {
             biased; // nothing is served yet that a signal could tear
             signal = signals.next() => return Ok(Ended::Cut(signal)),
             process = starting => process?,
         };
+        limits = Some(process.limits.clone());
         notify("READY=1");
         if let Some(greeting) = greeting.take() {
             println!("{greeting}");

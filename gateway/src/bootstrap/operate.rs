@@ -1,6 +1,7 @@
 //! What the admin API is handed: the process as operators see and move it.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -122,19 +123,23 @@ fn health(
         }
     });
     let snapshot = Arc::clone(snapshot);
+    let was_ready = AtomicBool::new(false);
     checks.register("clusters", Probe::Ready, move || {
-        clusters_serve(&snapshot.load())
+        clusters_serve(&snapshot.load(), was_ready.load(Ordering::Relaxed))?;
+        was_ready.store(true, Ordering::Relaxed);
+        Ok(())
     });
     checks
 }
 
-/// Whether the clusters of a snapshot are there to be served from.
-pub(super) fn clusters_serve(snapshot: &RoutingSnapshot) -> Result<(), String> {
+/// Whether the clusters of a snapshot are there to be served from. Once the process was ready none is
+/// waited for: a reload that adds one reaches all replicas at once.
+pub(super) fn clusters_serve(snapshot: &RoutingSnapshot, was_ready: bool) -> Result<(), String> {
     let clusters = gauges::clusters(snapshot);
     let has_api = snapshot.routes().count() > clusters.len();
     let found = clusters.iter().map(|cluster| Found {
         name: cluster.name(),
-        is_probed: cluster.is_probed(),
+        is_probed: was_ready || cluster.is_probed(),
         is_usable: cluster.is_ready(),
     });
     can_serve(has_api, &found.collect::<Vec<_>>())

@@ -9,6 +9,7 @@ use std::time::Duration;
 use sluice_config::{GatewayConfig, Loaded};
 use sluice_metastore::backup::schedule;
 use sluice_metastore::store::Store;
+use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -23,6 +24,8 @@ use crate::clock;
 use crate::control::{self, AssembleError, Control, ControlOptions};
 use crate::drain::Drain;
 use crate::flow::LiveState;
+use crate::listener::Listener;
+use crate::memory::Memory;
 use crate::pipeline::Gateway;
 use crate::profile::Profiles;
 use crate::replicas::Replicas;
@@ -60,26 +63,29 @@ pub(super) struct Process {
     pub(super) stop_rest: CancellationToken,
     /// Hears the next process.
     pub(super) giver: Option<Giver>,
+    pub(super) limits: Limits,
 }
 
 impl Process {
-    /// Starts everything on `sockets`; takes over from a running process, if there is one.
+    /// Starts everything on `sockets`; takes over from a running process, if there is one. `limits`
+    /// are those of an earlier start in this process.
     pub(super) async fn start(
         loaded: Loaded,
         sockets: Sockets,
         mut taking: Option<Taking>,
+        limits: Option<Limits>,
     ) -> Result<Self, BootstrapError> {
         let config = loaded.process.value.clone();
         let to_hand_on = sockets.try_clone()?;
         let listeners = sockets.open(&config).await?;
-        let profiles = Profiles::new();
-        let recorder = super::start_audit(&config, &profiles)?;
-        let (live, replicas) = live_state(&config)?;
+        let parts = Parts::start(&config, limits)?;
+        let (live, recorder) = (&parts.limits.live, &parts.recorder);
+        let takes_over = taking.is_some();
         let serves_api = config.api.is_some();
         let early = if serves_api {
             None
         } else {
-            Some(open_control(&loaded, &live, None).await?)
+            Some(open_control(&loaded, live, None).await?)
         };
         let mut ahead = None;
         if let Some(taking) = &mut taking {
@@ -107,64 +113,85 @@ impl Process {
             Some(control) => control,
             None => {
                 let api = start_api(store.as_ref()).await?;
-                open_control(&loaded, &live, api).await?
+                open_control(&loaded, live, api).await?
             }
         };
         if let Some(taking) = taking {
             taking.ready().await?;
         }
-        let parts = Parts {
-            config: &config,
-            live,
-            replicas,
-            profiles,
-            recorder,
-            store,
-            front: listeners.front,
-            admin: listeners.admin,
-        };
-        let mut process = parts.serve(control)?;
+        // Nothing may fail from here on: nobody else serves any more.
+        let mut process = parts.serve(control, store, listeners.front, listeners.admin);
         process.serves_api = serves_api;
         process.etcd = etcd;
         process.stop_etcd = stop_etcd;
         if let Some(path) = &config.upgrade_socket {
-            let giver = Giver::listen(path.as_path(), to_hand_on.into_all())?;
-            process.giver = Some(giver);
+            match Giver::listen(path.as_path(), to_hand_on.into_all()) {
+                Err(error) if takes_over => {
+                    tracing::error!(%error, "no process can take over from this one")
+                }
+                giver => process.giver = Some(giver?),
+            }
         }
         Ok(process)
     }
 }
 
-/// What serving is made of.
-struct Parts<'a> {
-    config: &'a GatewayConfig,
+/// The state of all limits and breakers, and what keeps it in step with other replicas'.
+#[derive(Clone)]
+pub(super) struct Limits {
     live: Arc<LiveState>,
     replicas: Option<Arc<Replicas>>,
-    profiles: Profiles,
-    recorder: Recorder,
-    store: Option<Store>,
-    front: crate::listener::Listener,
-    admin: Option<tokio::net::TcpListener>,
 }
 
-impl Parts<'_> {
+/// What serving is made of and needs neither rules nor store.
+struct Parts<'a> {
+    config: &'a GatewayConfig,
+    limits: Limits,
+    profiles: Profiles,
+    recorder: Recorder,
+    telemetry: Arc<Telemetry>,
+    traces: Option<Traces>,
+    memory: Arc<Memory>,
+    stop_rest: CancellationToken,
+}
+
+impl<'a> Parts<'a> {
+    fn start(config: &'a GatewayConfig, limits: Option<Limits>) -> Result<Self, BootstrapError> {
+        let (profiles, stop_rest) = (Profiles::new(), CancellationToken::new());
+        Ok(Parts {
+            config,
+            recorder: super::start_audit(config, &profiles)?,
+            profiles,
+            limits: limits.map_or_else(|| new_limits(config), Ok)?,
+            telemetry: Arc::new(Telemetry::new()?),
+            traces: super::start_traces(config)?,
+            memory: super::watch_memory(config, stop_rest.child_token())?,
+            stop_rest,
+        })
+    }
+
     /// Follows the files, and accepts.
-    fn serve(self, control: Control) -> Result<Process, BootstrapError> {
+    fn serve(
+        self,
+        control: Control,
+        store: Option<Store>,
+        front: Listener,
+        admin: Option<TcpListener>,
+    ) -> Process {
         let Parts {
             config,
-            live,
-            replicas,
+            limits,
             profiles,
             recorder,
-            store,
-            front,
-            admin,
+            telemetry,
+            traces,
+            memory,
+            stop_rest,
         } = self;
-        let telemetry = Arc::new(Telemetry::new()?);
+        let Limits { live, replicas } = limits.clone();
         let snapshot = control.snapshot();
         let (tls, admin_tls) = (control.tls(), control.admin_tls());
-        let (asked_to_end, stop_rest) = (CancellationToken::new(), CancellationToken::new());
-        let memory = super::watch_memory(config, stop_rest.child_token())?;
+        let asked_to_end = CancellationToken::new();
         let front = front.paced_by(Arc::clone(&memory));
         let control = control.spawn(stop_rest.child_token());
         if let (Some(store), Some(schedule)) = (&store, super::snapshots(config)) {
@@ -182,7 +209,6 @@ impl Parts<'_> {
             replicas: replicas.clone(),
         }));
         let requests = telemetry.requests();
-        let traces = super::start_traces(config)?;
         let gateway = Gateway::tracing(
             Arc::clone(&snapshot),
             recorder.clone(),
@@ -210,7 +236,7 @@ impl Parts<'_> {
             tokio::spawn(admin::serve(listener, tls, router, stop_admin.clone()))
         });
         tend_limits(live, replicas, &stop_rest);
-        Ok(Process {
+        Process {
             drain,
             pace: Pace {
                 delay: config.shutdown_delay.get(),
@@ -229,7 +255,8 @@ impl Parts<'_> {
             asked_to_end,
             stop_rest,
             giver: None,
-        })
+            limits,
+        }
     }
 }
 
@@ -263,7 +290,7 @@ async fn until_probed(control: &Control) -> Result<(), HandoverError> {
     let snapshot = control.snapshot();
     let until = clock::now() + PROBED_MAX;
     loop {
-        let Err(why) = operate::clusters_serve(&snapshot.load()) else {
+        let Err(why) = operate::clusters_serve(&snapshot.load(), false) else {
             return Ok(());
         };
         if clock::now() >= until {
@@ -274,17 +301,17 @@ async fn until_probed(control: &Control) -> Result<(), HandoverError> {
     }
 }
 
-/// The state of all limits, and what keeps it in step with other replicas', where there are such.
-fn live_state(
-    config: &GatewayConfig,
-) -> Result<(Arc<LiveState>, Option<Arc<Replicas>>), AssembleError> {
+fn new_limits(config: &GatewayConfig) -> Result<Limits, AssembleError> {
     let seed = u64::from(clock::wall().subsec_nanos()) ^ u64::from(std::process::id());
     let live = match &config.global_limits {
         Some(limits) => LiveState::among(limits.replicas.get(), clock::now(), seed),
         None => LiveState::new(clock::now(), seed),
     };
     let replicas = control::lower_replicas(config).map(|spec| Replicas::new(spec, &live));
-    Ok((live, replicas.transpose()?))
+    Ok(Limits {
+        live,
+        replicas: replicas.transpose()?,
+    })
 }
 
 fn tend_limits(live: Arc<LiveState>, replicas: Option<Arc<Replicas>>, stop: &CancellationToken) {

@@ -96,6 +96,7 @@ struct Known {
     endpoints: Vec<String>,
     /// What its files hold.
     files: Digest,
+    files_of_issuers: Digest,
     authenticator: Arc<Authenticator>,
 }
 
@@ -225,11 +226,14 @@ impl Assembler {
         endpoints: Vec<String>,
     ) -> Result<Known, AssembleError> {
         let files = Digest::of(plan.files());
-        let existing = self.authenticators.get(name);
+        let existing = self
+            .authenticators
+            .get(name)
+            .filter(|known| is_same_cluster(&known.endpoints, &endpoints));
+        let files_of_issuers = Digest::of(plan.files_of_issuers());
         if let Some(known) = existing
             && known.files == files
             && known.plan == *plan
-            && is_same_cluster(&known.endpoints, &endpoints)
         {
             return Ok(Known {
                 endpoints,
@@ -237,11 +241,19 @@ impl Assembler {
             });
         }
         let made = clients::authenticator(plan, cluster);
-        let authenticator = made.map_err(|source| of_clients(name, source))?;
+        let mut authenticator = made.map_err(|source| of_clients(name, source))?;
+        // A new revocation list must not make strangers of all who come by token.
+        if let Some(known) = existing
+            && known.files_of_issuers == files_of_issuers
+            && (&known.plan.issuers, &known.plan.tokens) == (&plan.issuers, &plan.tokens)
+        {
+            authenticator.keep_tokens_of(&known.authenticator);
+        }
         Ok(Known {
             plan: plan.clone(),
             endpoints,
             files,
+            files_of_issuers,
             authenticator: Arc::new(authenticator),
         })
     }

@@ -4,7 +4,7 @@
 //! are found again by their URL, so a reload forgets no ejection and closes no stream. Tasks: one
 //! prober an endpoint, three keepers a cluster; they end when the last handle is dropped.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -54,6 +54,8 @@ pub struct Cluster {
     parts: Mutex<Parts>,
     /// The way to find endpoints is another one.
     pub(super) discovery_changed: Arc<Notify>,
+    /// Its name was looked up in vain.
+    pub(super) is_unresolved: AtomicBool,
     draws: AtomicU64,
     pub(crate) counters: Arc<ClusterCounters>,
     pub(crate) keeper: Arc<Keeper>,
@@ -95,6 +97,7 @@ impl Cluster {
                 found: Vec::new(),
             }),
             discovery_changed: Arc::default(),
+            is_unresolved: AtomicBool::new(false),
             draws: AtomicU64::new(crate::clock::wall().subsec_nanos().into()),
             counters: Arc::default(),
             keeper: Arc::default(),
@@ -237,12 +240,13 @@ impl Cluster {
         view.endpoints().any(|it| usable(it.standing.get()))
     }
 
-    /// Whether some endpoint has been probed, however that went.
+    /// Whether some endpoint has been probed, however that went, or none is to be found.
     #[must_use]
     pub fn is_probed(&self) -> bool {
         let view = self.view.load();
         let probed = |it: &Arc<Endpoint>| it.standing.get() != ProbeState::Unprobed;
         view.endpoints().any(probed)
+            || (view.len() == 0 && self.is_unresolved.load(Ordering::Relaxed))
     }
 
     /// What has been counted.

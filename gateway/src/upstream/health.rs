@@ -133,12 +133,16 @@ pub(super) async fn watch_over(endpoint: Arc<Endpoint>, cluster: Weak<Cluster>) 
         against: 0,
         refusals: 0,
     };
-    let mut connection = None;
+    let (mut connection, mut generation) = (None, 0);
     let mut was_hinted = false;
     loop {
         let Some(view) = cluster.upgrade().map(|cluster| cluster.view()) else {
             return;
         };
+        // An apiserver looks at a connection's certificate with each request, and the old one will end.
+        if std::mem::replace(&mut generation, view.own_connector.generation) != generation {
+            connection = None;
+        }
         let (verdict, fault) = probe(&endpoint, &view, &mut connection).await;
         let reason = fault.clone().unwrap_or_default();
         endpoint.standing.set_fault(fault);

@@ -18,7 +18,7 @@ use sluice_gateway::upstream::{
 use tokio::sync::Notify;
 use tower::util::BoxCloneSyncService;
 
-use crate::rig::{Authority, Rig, alice, get, text};
+use crate::rig::{Authority, Rig, alice, get, text, until};
 
 /// An upstream that says how many certificates it was shown, and by which credentials.
 fn telling() -> Handler {
@@ -234,4 +234,15 @@ async fn own_credentials_change_while_streams_run() {
         let rest = watch.collect().await.expect("a clean end").to_bytes();
         assert!(rest.is_empty(), "{rest:?}");
     }
+}
+
+#[tokio::test]
+async fn probes_go_by_the_credentials_that_requests_go_by() {
+    let upstream = Upstream::start().await;
+    let mut spec = upstream.spec(IdentityMode::Impersonate);
+    let rig = Rig::with(spec.clone(), alice()).await;
+    until(|| rig.cluster.is_ready()).await;
+    spec.tls.ca_file = upstream.path("other.pem");
+    rig.cluster.apply(spec).unwrap();
+    until(|| !rig.cluster.is_ready()).await;
 }

@@ -12,6 +12,10 @@ spec:
       verbs: [get, update, patch]
       resources: [leases.coordination.k8s.io, nodes/status]
     exempt: true
+  - name: control-plane
+    match:
+      users: [system:kube-controller-manager, system:kube-scheduler]
+    exempt: true
 ---
 apiVersion: sluice.io/v1alpha1
 kind: RateRules

@@ -36,7 +36,7 @@ spec:
       issuers: [https://kubernetes.default.svc.cluster.local]
       confirm: true
       keysStaleFor: 1h
-    anonymous: false
+    anonymous: false   # `kubeadm join` by token needs true: it reads cluster-info as nobody
   health:
     path: /readyz
     interval: 1s

@@ -182,6 +182,17 @@ impl LocalTokens {
         }
     }
 
+    /// Whether the cluster's word may stand in for a signature: for its own service accounts, whose
+    /// claims hold. People may have other names there.
+    pub(super) fn may_be_reviewed(&self, token: &str, wall: Duration) -> bool {
+        Compact::read(token).is_some_and(|read| {
+            self.issuer(&read).is_some_and(|(_, issuer)| {
+                matches!(issuer.tokens, Tokens::ServiceAccounts { .. })
+                    && issuer.user(&read.claims, wall).is_ok()
+            })
+        })
+    }
+
     fn issuer(&self, token: &Compact<'_>) -> Option<(usize, &Issuer)> {
         let name = token.issuer()?;
         let mut issuers = self.issuers.iter().enumerate();

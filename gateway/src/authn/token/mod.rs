@@ -225,7 +225,7 @@ impl TokenReviews {
     }
 
     /// What need not be asked about: in some clusters nobody's token looks so.
-    fn is_asked_about(&self, token: &str) -> bool {
+    pub(super) fn is_asked_about(&self, token: &str) -> bool {
         if self.options.opaque && self.options.issuers.is_empty() {
             return true;
         }

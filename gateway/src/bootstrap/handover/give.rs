@@ -80,6 +80,21 @@ impl Giver {
         self.sockets.lock().retain(is_other);
     }
 
+    /// Answers by itself from now on. Who wants the data directory has it with this process's end.
+    pub(in crate::bootstrap) fn leave_when_asked(&mut self, leave: impl FnOnce() + Send + 'static) {
+        let mut asked = std::mem::replace(&mut self.asked, mpsc::channel(1).1);
+        tokio::spawn(async move {
+            match asked.recv().await {
+                Some(Asked::Leave { left, .. }) => {
+                    leave();
+                    let _ = left.send(()); // or it is gone
+                }
+                Some(Asked::Store(mut free)) => free.closed().await,
+                Some(Asked::Gone) | None => {}
+            }
+        });
+    }
+
     /// What is asked for next.
     ///
     /// # Cancellation

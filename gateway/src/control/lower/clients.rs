@@ -71,16 +71,21 @@ pub(in crate::control) enum TokensPlan {
 impl AuthnPlan {
     /// Every file that it is made of.
     pub(in crate::control) fn files(&self) -> impl Iterator<Item = &Path> {
+        let of_certificates = self
+            .authorities()
+            .chain(&self.crl_file)
+            .filter_map(Material::file);
+        of_certificates.chain(self.files_of_issuers())
+    }
+
+    /// Those that tokens are judged by.
+    pub(in crate::control) fn files_of_issuers(&self) -> impl Iterator<Item = &Path> {
         let of_issuers = self.issuers.iter().flat_map(|issuer| match &issuer.keys {
             KeysPlan::Files(files) => files.as_slice(),
             KeysPlan::Cluster { .. } => &[],
             KeysPlan::Discovery { ca_file, .. } => std::slice::from_ref(ca_file),
         });
-        let of_certificates = self
-            .authorities()
-            .chain(&self.crl_file)
-            .filter_map(Material::file);
-        of_certificates.chain(of_issuers.map(PathBuf::as_path))
+        of_issuers.map(PathBuf::as_path)
     }
 
     /// The authorities of client certificates.

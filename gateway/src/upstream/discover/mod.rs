@@ -10,6 +10,7 @@ mod slice;
 mod tests;
 
 use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -100,9 +101,12 @@ async fn step(cluster: &Weak<Cluster>, reflector: &mut Reflector) -> Duration {
 
 async fn by_name(cluster: Arc<Cluster>, url: String, interval: Duration) -> Duration {
     let taken = match resolve(&url).await {
-        Ok(found) => take(cluster, Source::Name(url), found).await,
+        Ok(found) => take(Arc::clone(&cluster), Source::Name(url), found).await,
         Err(reason) => Err(reason),
     };
+    cluster
+        .is_unresolved
+        .store(taken.is_err(), Ordering::Relaxed);
     match taken {
         Ok(()) => interval,
         Err(reason) => {

@@ -1,0 +1,73 @@
+//! A service account's token where the cluster does not let the gateway read its keys.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use serde_json::json;
+use sluice_e2e::fake::{self, Fake};
+use sluice_e2e::site::Site;
+
+use crate::stage::PODS;
+
+/// Its signature is the cluster's business.
+fn token(audience: &str) -> String {
+    let claims = json!({
+        "iss": "https://i", "aud": audience, "exp": u32::MAX,
+        "kubernetes.io": {"namespace": "n", "serviceaccount": {"name": "a"}},
+    });
+    let parts = [json!({"alg": "RS256"}), claims, json!(0)];
+    parts
+        .map(|it| URL_SAFE_NO_PAD.encode(it.to_string()))
+        .join(".")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_review_stands_in_for_keys_and_outlives_a_new_revocation_list() {
+    let (site, reviews) = (Site::make(), Arc::<AtomicUsize>::default());
+    let (leaf, counted) = (site.own.issue("upstream", &[], &[]), Arc::clone(&reviews));
+    let upstream = Fake::start(0, &leaf, move |request: http::Request<_>| {
+        let path = request.uri().path();
+        counted.fetch_add(path.ends_with("tokenreviews").into(), Ordering::Relaxed);
+        let status = if path.ends_with("jwks") { 403 } else { 200 };
+        async move {
+            fake::answer(
+                status,
+                r#"{"status":{"authenticated":true,"user":{"username":"a"}}}"#,
+            )
+        }
+    })
+    .await;
+    site.write("sluice.yaml", &site.front());
+    site.write("users.crl", &site.users.revoke(&[]));
+    site.cluster("main", upstream.port, "own.crt", "  default: true\n");
+    let rules = std::fs::read_to_string(site.path("rules/main.yaml")).unwrap();
+    let clients = "users.crt, crlFile: ../users.crl, tokenReview: {}, serviceAccounts: { issuers: ['https://i'] }";
+    site.write("rules/main.yaml", &rules.replace("users.crt", clients));
+    let mut gateway = site.gateway();
+    gateway.start();
+    gateway.ready().await;
+    let ask = async |audience| {
+        site.client(None)
+            .with_token(&token(audience))
+            .once("GET", PODS, "")
+            .await
+            .unwrap()
+            .status
+    };
+    assert_eq!(ask("https://i").await, 200);
+    assert_eq!(ask("another").await, 503);
+    site.write("users.crl", &site.users.revoke(&[7]));
+    assert_eq!(
+        gateway
+            .admin
+            .once("POST", "/admin/v1/reload", "")
+            .await
+            .unwrap()
+            .status,
+        200
+    );
+    assert_eq!(ask("https://i").await, 200);
+    assert_eq!(reviews.load(Ordering::Relaxed), 1);
+}
