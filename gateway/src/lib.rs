@@ -33,6 +33,7 @@ pub mod migrate;
 pub mod networks;
 pub mod pipeline;
 pub mod profile;
+mod ration;
 mod replicas;
 pub mod request;
 pub mod snapshot;

@@ -100,3 +100,12 @@ pub struct AdminChange {
     /// The answer's code.
     pub code: u16,
 }
+
+impl Event {
+    /// The user agent, as far as it is UTF-8.
+    #[must_use]
+    pub fn agent(&self) -> Option<&str> {
+        let first = self.user_agent.as_ref()?.as_bytes().utf8_chunks().next();
+        Some(first.map_or("", |chunk| chunk.valid()))
+    }
+}

@@ -40,7 +40,7 @@ pub(super) fn line(out: &mut Vec<u8>, event: &Event) {
         (None, _) => object.raw("user", b"{}"),
     }
     object.address("sourceIPs", event.source.ip());
-    if let Some(agent) = event.user_agent.as_ref().and_then(|v| v.to_str().ok()) {
+    if let Some(agent) = event.agent() {
         object.text("userAgent", agent);
     }
     object.field("responseStatus", |out| status(out, event.code));

@@ -8,6 +8,7 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex};
 
 use super::event::{AdminChange, Event};
+use crate::ration::Ration;
 
 /// Events waiting for the writer: at about half a kilobyte each this is 16 MiB at the most, and at
 /// 10,000 requests a second three seconds of a disk that does not answer.
@@ -16,6 +17,9 @@ const QUEUE_MAX: usize = 32_768;
 /// Bytes of events waiting for the writer: a caller chooses how long a URI is, and 64 KiB each
 /// would be gigabytes in a full queue.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
+
+/// Bytes a second of events without a user: a hundred failed logins.
+const STRANGERS_BYTES_MAX: u64 = 64 << 10;
 
 /// What an event takes beside its texts.
 const EVENT_BYTES: usize = 512;
@@ -57,8 +61,8 @@ pub struct Recorder {
 }
 
 /// What handles and writer share.
-#[derive(Default)]
 struct Shared {
+    strangers: Ration,
     queue: Mutex<Queue>,
     /// Rung when the queue is no longer empty, and when the writer shall not let it grow.
     bell: Condvar,
@@ -89,6 +93,10 @@ impl Recorder {
     pub fn event(&self, event: impl Into<Box<Event>>) {
         let event = event.into();
         let bytes = size(&event);
+        // Without a user, a 403 is the `--as` of somebody who came in.
+        if event.user.is_none() && event.code != 403 && !self.shared.strangers.take(bytes as u64) {
+            return self.shared.lose(1, "too many requests have no user");
+        }
         let before = self.shared.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
         if before + bytes > QUEUE_BYTES_MAX || !self.send(Message::Event(event)) {
             self.shared.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
@@ -103,7 +111,7 @@ impl Recorder {
         }
     }
 
-    /// Events that were lost: the queue was full, or a file could not be written.
+    /// Events that were lost: the queue was full, strangers made too many, or a file could not be written.
     #[must_use]
     pub fn dropped(&self) -> u64 {
         self.shared.dropped.load(Ordering::Relaxed)
@@ -153,7 +161,11 @@ impl Shared {
 
 /// About what a waiting event takes.
 fn size(event: &Event) -> usize {
-    let info = event.info.as_ref().map(|info| info.uri().as_str().len());
+    // As it came, and decoded.
+    let info = event
+        .info
+        .as_ref()
+        .map(|info| 2 * info.uri().as_str().len());
     let raw = event
         .raw
         .as_deref()
@@ -167,7 +179,14 @@ fn size(event: &Event) -> usize {
 /// # Errors
 /// When the thread cannot be started.
 pub fn spawn(sinks: Vec<Box<dyn Sink>>) -> std::io::Result<Recorder> {
-    let shared = Arc::new(Shared::default());
+    let shared = Arc::new(Shared {
+        strangers: Ration::per_second(STRANGERS_BYTES_MAX),
+        queue: Mutex::default(),
+        bell: Condvar::new(),
+        dropped: AtomicU64::new(0),
+        pending: AtomicUsize::new(0),
+        queued_bytes: AtomicUsize::new(0),
+    });
     let writer = Writer {
         shared: Arc::clone(&shared),
         sinks,

@@ -194,6 +194,30 @@ fn long_uris_do_not_fill_the_memory_behind_a_stuck_disk() {
         recorder.event(long.clone());
     }
     let kept = 2_000 - recorder.dropped();
-    assert!((1_000..1_200).contains(&kept), "{kept}");
+    // Each counts twice, since it may be kept decoded as well.
+    assert!((500..600).contains(&kept), "{kept}");
     drop(release);
+}
+
+#[test]
+fn strangers_rotate_no_history_away() {
+    let dir = tempfile::tempdir().unwrap();
+    let recorder = spawn(vec![file(dir.path(), 20 << 20, 1)]).unwrap();
+    let agent = |text: &str| Some(text.parse().unwrap());
+    let known = Event {
+        user_agent: agent("caf\u{e9}/1"),
+        ..event("/api/v1/secrets")
+    };
+    let stranger = Event {
+        user: None,
+        user_agent: agent(&"x".repeat(60_000)),
+        ..event("/")
+    };
+    recorder.event(known.clone());
+    (0..1_000).for_each(|_| recorder.event(stranger.clone()));
+    recorder.event(known);
+    recorder.flush(Duration::from_secs(60));
+    let written = std::fs::read_to_string(dir.path().join("audit.log")).unwrap();
+    assert_eq!(written.matches("caf\u{e9}/1").count(), 2);
+    assert_eq!(written.lines().count() as u64 + recorder.dropped(), 1_002);
 }

@@ -459,15 +459,23 @@ fn key(rule: RuleId, fields: &[KeyField], asked: &Asked<'_>) -> Key {
         match field {
             KeyField::User => key.field(subject.user.name.as_bytes()),
             KeyField::Verb => key.field(subject.info.verb_name().as_bytes()),
-            KeyField::Namespace => key.field(subject.namespace.as_bytes()),
+            KeyField::Namespace => key.field(cut(subject.namespace, LABEL_BYTES_MAX)),
             KeyField::Resource => {
-                key.field(subject.group.as_bytes());
-                key.field(subject.resource.as_bytes());
-                key.field(subject.subresource.as_bytes());
+                key.field(cut(subject.group, DOMAIN_BYTES_MAX));
+                key.field(cut(subject.resource, LABEL_BYTES_MAX));
+                key.field(cut(subject.subresource, LABEL_BYTES_MAX));
             }
         }
     }
     key
+}
+
+/// The longest names that exist in a cluster. A caller chooses what it asks for, and keys are kept.
+const LABEL_BYTES_MAX: usize = 63;
+const DOMAIN_BYTES_MAX: usize = 253;
+
+fn cut(name: &str, bytes_max: usize) -> &[u8] {
+    name.as_bytes().get(..bytes_max).unwrap_or(name.as_bytes())
 }
 
 fn rate_text(rate: &RateSpec) -> String {

@@ -790,3 +790,14 @@ fn headers_of_an_upgrade_do_not_take_a_list_out_of_its_limit() {
     drop(held);
     admit().unwrap();
 }
+
+#[test]
+fn a_key_holds_no_more_of_a_name_than_can_exist() {
+    let mut keyed = rule("keyed", MatchSpec::default());
+    keyed.rate = rate(1, 1, &[KeyField::Namespace]);
+    let gateway = Gateway::new(vec![keyed]);
+    for (end, passes) in [("a", true), ("b", true), ("bc", false)] {
+        let uri = format!("/api/v1/namespaces/{}{end}/pods", "n".repeat(62));
+        assert_eq!(gateway.ask("eve", "GET", &uri).is_ok(), passes, "{end}");
+    }
+}

@@ -19,6 +19,7 @@ use super::{Handler, ListenerCounters, ListenerOptions, TlsSource};
 use crate::clock;
 use crate::context::Connection;
 use crate::drain::{ConnectionDrain, Drain};
+use crate::ration::may_warn;
 use crate::socket;
 
 /// Sent bytes a client may leave unacknowledged: two lost probes of a slow mobile link.
@@ -134,7 +135,9 @@ impl Serving {
                 self.counters
                     .closed_for_hurry
                     .fetch_add(1, Ordering::Relaxed);
-                tracing::warn!(%peer, "closed: {}", Ended::Hasty);
+                if may_warn() {
+                    tracing::warn!(%peer, "closed: {}", Ended::Hasty);
+                }
             }
             Err(error) => tracing::debug!(%peer, %error, "connection ended"),
         }

@@ -29,6 +29,7 @@ use crate::flow::{Admission, Entry};
 use crate::forward;
 use crate::forwarded;
 use crate::memory::Memory;
+use crate::ration::may_warn;
 use crate::request::RequestInfo;
 use crate::snapshot::{Misrouted, Route, RoutingSnapshot, Target};
 use crate::status::{Refusal, Stage};
@@ -135,7 +136,7 @@ impl Gateway {
             Ok((response, admission)) => trace.served(fit(response, is_head), admission),
             Err(refusal) => {
                 trace.refused(&refusal);
-                if refusal.code.is_server_error() {
+                if refusal.code.is_server_error() && may_warn() {
                     let Refusal {
                         stage,
                         code,

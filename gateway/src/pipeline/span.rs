@@ -104,10 +104,11 @@ pub(super) fn end(span: &RequestSpan, event: &Event, (began, now): (Instant, Ins
     }
     let mut name = "request".to_owned();
     if let Some(info) = &event.info {
-        name = format!("{} {}", info.verb_name(), what(info));
+        // No longer than names that exist: a stranger chooses them, and spans wait in a queue.
+        name = format!("{} {:.127}", info.verb_name(), what(info));
         span.fact("k8s.verb", info.verb_name().to_owned());
         if !info.namespace().is_empty() {
-            span.fact("k8s.namespace.name", info.namespace().to_owned());
+            span.fact("k8s.namespace.name", format!("{:.63}", info.namespace()));
         }
     }
     let rest = (began + event.head_took, now);

@@ -178,10 +178,7 @@ impl Trace {
     }
 
     pub(super) fn user_agent(&self) -> Option<&str> {
-        self.seen()
-            .user_agent
-            .as_ref()
-            .and_then(|value| value.to_str().ok())
+        self.seen().agent()
     }
 
     /// Notes what is asked for, and hands it back for the phases.

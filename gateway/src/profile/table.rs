@@ -99,7 +99,7 @@ impl Profiles {
     fn observe(&self, event: &Event) {
         let Some(key) = key(event) else { return };
         let mut table = self.table.lock();
-        if let Some(agent) = event.user_agent.as_ref().and_then(|v| v.to_str().ok())
+        if let Some(agent) = event.agent()
             && let agent = cut(agent)
             && table
                 .agents

@@ -27,6 +27,11 @@ use crate::status::{Refusal, Stage};
 
 pub use self::verb::Verb;
 
+/// Twice the longest method there is, and a DNS name with a port: both are repeated in answers, keys
+/// and spans before anybody is known.
+const METHOD_BYTES_MAX: usize = 34;
+const HOST_BYTES_MAX: usize = 260;
+
 /// The attributes of one request. Texts are empty where an attribute is absent.
 #[derive(Clone, Debug)]
 pub struct RequestInfo {
@@ -50,6 +55,9 @@ impl RequestInfo {
     /// 400 when host, length, path or query can be read in more than one way, or the path names a verb and
     /// no resource.
     pub fn parse(method: &Method, uri: &Uri, headers: &HeaderMap) -> Result<Self, Refusal> {
+        if method.as_str().len() > METHOD_BYTES_MAX {
+            return Err(refuse("method", "it is longer than any"));
+        }
         check_host(uri, headers).map_err(|fault| refuse("host", fault))?;
         if headers.get_all(CONTENT_LENGTH).iter().nth(1).is_some() {
             return Err(refuse("content-length", "more than one is given"));
@@ -314,6 +322,12 @@ fn check_host(uri: &Uri, headers: &HeaderMap) -> Result<(), &'static str> {
     let (host, authority) = (hosts.next(), uri.authority());
     if hosts.next().is_some() {
         return Err("more than one is given");
+    }
+    let longest = host
+        .map(http::HeaderValue::len)
+        .max(authority.map(|it| it.as_str().len()));
+    if longest > Some(HOST_BYTES_MAX) {
+        return Err("it is longer than a name may be");
     }
     if let Some(authority) = authority {
         if authority.as_str().contains('@') {

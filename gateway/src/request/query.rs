@@ -103,6 +103,10 @@ fn keep(slot: &mut Text, raw: &str, at: usize) -> Result<(), &'static str> {
 fn keep_bool(slot: &mut Option<bool>, raw: &str) -> Result<(), &'static str> {
     if slot.is_none() {
         let value = decode(raw)?;
+        // Go folds a long s (U+017F) to that of "false".
+        if !value.is_ascii() {
+            return Err("a boolean that is not ASCII");
+        }
         *slot = Some(value != "0" && !value.eq_ignore_ascii_case("false"));
     }
     Ok(())

@@ -244,3 +244,21 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn what_only_an_attacker_says_is_refused() {
+    let long = "a".repeat(300);
+    for (method, uri, host) in [
+        ("GET", "/api/v1/pods?watch=fal%C5%BFe", None),
+        (&long, "/x", None),
+        ("GET", "/x", Some(&long)),
+        ("GET", &format!("https://{long}/x"), None),
+    ] {
+        let headers = host
+            .iter()
+            .map(|it| (http::header::HOST, it.parse().unwrap()))
+            .collect();
+        let parsed = RequestInfo::parse(&method.parse().unwrap(), &uri.parse().unwrap(), &headers);
+        assert_eq!(parsed.unwrap_err().code, 400, "{method} {uri}");
+    }
+}

@@ -59,7 +59,7 @@ pub(super) const MEMORY_LIMIT: &str = "sluice_memory_limit_bytes";
 pub(super) const MEMORY_LEVEL: &str = "sluice_memory_level";
 /// Requests refused for it, by level.
 pub(super) const MEMORY_SHED: &str = "sluice_memory_shed_total";
-/// Audit events lost: the writer could not keep up, or the file could not be written.
+/// Audit events lost: the writer could not keep up, too many had no user, or the file could not be written.
 pub(super) const AUDIT_DROPPED: &str = "sluice_audit_events_dropped_total";
 /// The configuration's generation.
 pub(super) const CONFIG_GENERATION: &str = "sluice_config_generation";

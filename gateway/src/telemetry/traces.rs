@@ -39,6 +39,9 @@ const BATCH_EVERY: Duration = Duration::from_secs(1);
 
 const TRACESTATE: HeaderName = HeaderName::from_static("tracestate");
 
+/// What W3C Trace Context asks to be passed on (3.3.1.5); each waiting span keeps a copy.
+const TRACESTATE_BYTES_MAX: usize = 512;
+
 /// What the end of the process waits for the last spans.
 const CLOSE_MAX: Duration = Duration::from_secs(2);
 
@@ -107,6 +110,12 @@ impl Traces {
     /// Begins the span of a request that came at `now`, if it is traced; its headers then say whose
     /// part is what comes of it.
     pub fn begin(&self, headers: &mut HeaderMap, now: Instant) -> Option<Box<RequestSpan>> {
+        if headers
+            .get(TRACESTATE)
+            .is_some_and(|it| it.len() > TRACESTATE_BYTES_MAX)
+        {
+            headers.remove(TRACESTATE);
+        }
         let propagator = TraceContextPropagator::new();
         let parent = propagator.extract_with_context(&Context::new(), &HeaderExtractor(headers));
         let wall = UNIX_EPOCH + clock::wall();

@@ -24,8 +24,8 @@ use crate::listener::ListenerOptions;
 /// so that the library answers 400 and closes.
 const POISON: &[u8] = b"\0\r\n\r\n";
 
-/// Of a request, what is gathered before the library is called for: what its first buffer takes. Who
-/// trickles less holds neither that, nor a place of a rule's, nor a stream of an apiserver's.
+/// Of a request, what is gathered before the library is called for: what its first buffer takes. It
+/// makes slow clients cheap, and is no defence: chunks, and requests that find hyper awake, pass it.
 const GATHERED_MAX: usize = 8 * 1024;
 
 /// A connection's stream with a guard on what is read. It outlives hyper's connection over it.

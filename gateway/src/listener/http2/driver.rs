@@ -39,6 +39,7 @@ use crate::context::Connection;
 use crate::http2::frames::{Fatal, Reason};
 use crate::listener::Handler;
 use crate::listener::hurry::Hurry;
+use crate::ration::may_warn;
 
 /// Reads in one turn, each up to a TLS record: then what was asked gets its turn.
 const READS: usize = 8;
@@ -296,7 +297,7 @@ impl<'a, S: AsyncBufRead + AsyncWrite + Unpin> Driver<'a, S> {
     /// The rules were broken.
     fn fail(&mut self, fatal: Fatal, cx: &mut Context<'_>) -> Result<bool, Ended> {
         self.part(fatal.reason, fatal.why, cx);
-        if fatal.reason == Reason::ENHANCE_YOUR_CALM {
+        if fatal.reason == Reason::ENHANCE_YOUR_CALM && may_warn() {
             tracing::warn!(peer = %self.facts.peer, "closed: {}", fatal.why);
         }
         Err(fatal.into())
