@@ -91,6 +91,8 @@ async fn a_store_that_comes_back_costs_no_request_and_no_limit() {
     let _broken = gateway.successor_with(&behind.site.path("broken.yaml"));
     logged(gateway.process().unwrap(), "this one serves on").await;
     assert_eq!(status(&behind.site.user(), "GET", QUICK).await, 429);
+    gateway.process().unwrap().signal(Signal::TERM);
+    logged(gateway.process().unwrap(), "ending: ended").await;
     behind.slow.add_permits(1);
     assert_eq!(under_way.await.unwrap(), 200);
 }

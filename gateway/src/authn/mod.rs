@@ -29,7 +29,7 @@ use http::{HeaderMap, StatusCode};
 use self::bearer::{TOKEN_BYTES_MAX, TokenDigest};
 use self::jwt::{Local, LocalTokens};
 use self::review::Unjudged;
-use self::token::Asked;
+use self::token::{Asked, No};
 use crate::context::Connection;
 use crate::identity::UserInfo;
 use crate::status::{Refusal, Stage};
@@ -223,12 +223,13 @@ impl Authenticator {
             match local.judge(token, asked.digest, wall).await {
                 Local::NotOurs => {}
                 Local::Accepted { user, confirm } => {
-                    return match &self.tokens {
-                        Some(tokens) if confirm && !tokens.confirms(asked).await => {
-                            Err(unauthorized("the bearer token is not valid any more"))
-                        }
-                        _ => Ok(user),
-                    };
+                    if let Some(tokens) = self.tokens.as_ref().filter(|_| confirm) {
+                        let confirmed = tokens.confirms(asked).await;
+                        confirmed.map_err(|no| {
+                            turned_down(no, "the bearer token is not valid any more")
+                        })?;
+                    }
+                    return Ok(user);
                 }
                 Local::Refused(why) => return Err(unauthorized(why)),
                 Local::Outage(why) => {
@@ -248,14 +249,20 @@ impl Authenticator {
             ));
         };
         match tokens.judge(asked).await {
-            Ok(Some(user)) => Ok(user),
-            Ok(None) => Err(unauthorized("the bearer token is not valid")),
+            Ok(verdict) => verdict.map_err(|no| turned_down(no, "the bearer token is not valid")),
             Err(Unjudged::Outage(why)) => Err(outage(why)),
             Err(Unjudged::TooMany(seconds)) => Err(too_many(
                 "bearer tokens were not valid, or are being judged",
                 seconds,
             )),
         }
+    }
+}
+
+fn turned_down(no: No, why: &str) -> Refusal {
+    match no {
+        No::Invalid => unauthorized(why),
+        No::Undecided(sign) => outage(format_args!("behind the apiserver: {sign}")),
     }
 }
 

@@ -11,6 +11,8 @@
 use std::pin::pin;
 use std::time::Duration;
 
+use tokio::task::JoinHandle;
+
 use super::handover::{Asked, Giver, spawn_successor};
 use super::notify::notify;
 use super::process::Process;
@@ -49,7 +51,8 @@ pub(super) enum Over {
     /// The end.
     Ended(Ended),
     /// The process that was to take over has failed, and all has to be started once more, on these.
-    Again(Sockets),
+    /// The task drains what was served before.
+    Again(Sockets, JoinHandle<()>),
 }
 
 /// Why a process ends.
@@ -98,8 +101,7 @@ impl Process {
                         break Why::HandedOver;
                     }
                     Asked::Gone => {
-                        self.retire().await;
-                        return Ok(Over::Again(spare));
+                        return Ok(Over::Again(spare, self.retire().await));
                     }
                 },
                 Some(()) = upgrades.recv() => self.raise(),
@@ -168,7 +170,7 @@ impl Process {
         Ok(())
     }
 
-    /// A process that comes while this one ends must not wait for that with the sockets in its hands.
+    /// A process that comes while this one ends need not wait for that, unless it wants the store.
     fn make_way(&mut self) {
         let (drain, budget, admin) = (self.drain.clone(), self.pace.drain, self.stop_admin.clone());
         if let Some(giver) = &mut self.giver {
@@ -217,7 +219,7 @@ impl Process {
     }
 
     /// Accepts no more on the sockets, which others hold as well, and drains beside what starts next.
-    async fn retire(self) {
+    async fn retire(self) -> JoinHandle<()> {
         self.drain.hand_over(self.pace.drain);
         self.stop_rest.cancel();
         self.stop_admin.cancel();
@@ -228,9 +230,11 @@ impl Process {
         }
         tokio::spawn(async move {
             self.drain.finish(self.pace.drain).await;
+            let recorder = self.recorder;
+            let _ = tokio::task::spawn_blocking(move || recorder.flush(AUDIT_FLUSH_MAX)).await;
             close_traces(self.traces).await;
             self.telemetry.close();
-        });
+        })
     }
 }
 

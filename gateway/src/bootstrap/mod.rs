@@ -106,6 +106,7 @@ async fn until_ended(
     tokio::spawn(memory::give_back());
     let mut greeting = greeting;
     let (mut now, mut limits) = (loaded.clone(), None);
+    let mut retired = Vec::new();
     loop {
         // Boxed: it is large, and moved into the select.
         let spare = sockets.try_clone()?;
@@ -121,8 +122,16 @@ async fn until_ended(
             println!("{greeting}");
         }
         match process.serve(&mut signals, &mut upgrades, spare).await? {
-            Over::Ended(ended) => return Ok(ended),
-            Over::Again(spare) => {
+            Over::Ended(cut @ Ended::Cut(_)) => return Ok(cut),
+            Over::Ended(ended) => {
+                return Ok(tokio::select! {
+                    biased; // a second wish comes before all that it cuts short
+                    signal = signals.next(), if !retired.is_empty() => Ended::Cut(signal),
+                    _ = futures_util::future::join_all(&mut retired) => ended,
+                });
+            }
+            Over::Again(spare, draining) => {
+                retired.push(draining);
                 sockets = spare;
                 tracing::error!(
                     "the next process failed with the data directory: this one serves on"

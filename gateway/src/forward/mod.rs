@@ -442,17 +442,19 @@ impl Outgoing {
             status,
             StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT
         );
+        let said = blame::of_answer(&self.shape, status);
+        // What a client can cause at will must not use up the replays of the others.
+        let is_sure = is_gone && said == Outcome::Failure;
         let repeats = is_fault
             && (is_gone || is_500)
             && self.content.is_none()
             && view.has_other(wish, self.tried, clock::now())
-            && (is_gone || (self.replays == 0 && cluster.doubts.withdraw()))
+            && (is_sure || (self.replays == 0 && cluster.doubts.withdraw()))
             && self.may_replay(cluster);
         if repeats {
             cluster.counters.retries.fetch_add(1, Ordering::Relaxed);
         }
-        let said = blame::of_answer(&self.shape, status);
-        if repeats && is_500 {
+        if repeats && is_500 && said == Outcome::Failure {
             self.doubt.hold(ticket);
             return true;
         }

@@ -184,3 +184,31 @@ async fn one_ill_endpoint_fails_no_review() {
         assert_eq!(called.await.unwrap().0, StatusCode::OK);
     }
 }
+
+#[tokio::test]
+async fn timeouts_that_were_asked_for_use_up_no_replays_and_blame_neither_of_two() {
+    let saying = |status| {
+        Fake::start(
+            Options::default(),
+            script(move |it| answer(it, status, "{}")),
+        )
+    };
+    let both = [
+        saying(StatusCode::INTERNAL_SERVER_ERROR).await,
+        saying(StatusCode::GATEWAY_TIMEOUT).await,
+    ];
+    let rig = Rig::of(both.iter().map(Fake::url)).await;
+    rig.probed().await;
+    let mut client = rig.http2().await;
+    for _ in 0..500 {
+        text(client.get(&format!("{PODS}?timeout=1ns")).await).await;
+    }
+    assert!(rig.cluster.endpoints().iter().all(|it| it.failed == 0));
+    assert_eq!(
+        rig.cluster
+            .counters()
+            .retries_refused
+            .load(Ordering::Relaxed),
+        0
+    );
+}

@@ -183,11 +183,13 @@ impl LocalTokens {
     }
 
     /// Whether the cluster's word may stand in for a signature: for its own service accounts, whose
-    /// claims hold. People may have other names there.
+    /// claims hold, while there are no keys at all. People may have other names there, and a key that
+    /// is missing among others may have been withdrawn.
     pub(super) fn may_be_reviewed(&self, token: &str, wall: Duration) -> bool {
         Compact::read(token).is_some_and(|read| {
             self.issuer(&read).is_some_and(|(_, issuer)| {
                 matches!(issuer.tokens, Tokens::ServiceAccounts { .. })
+                    && issuer.keys.generation().is_none()
                     && issuer.user(&read.claims, wall).is_ok()
             })
         })

@@ -32,7 +32,7 @@ use super::bearer::TokenDigest;
 use super::flights::Flights;
 use super::jwt;
 use super::limits::{Allowance, Debts, Source};
-use super::review::{self, Reviewer, ReviewerOutage, Unjudged};
+use super::review::{self, Reviewer, Unjudged};
 use crate::identity::UserInfo;
 
 /// Acceptances kept: a verdict is a few hundred bytes, so this is some ten megabytes, and more
@@ -94,9 +94,9 @@ pub struct TokenReviews {
     reviewer: Arc<dyn Reviewer>,
     options: TokenReviewsOptions,
     accepted: Cache<TokenDigest, Accepted>,
-    refused: Cache<TokenDigest, ()>,
+    refused: Cache<TokenDigest, No>,
     /// Known tokens that were refused since: the cluster's last word outweighs a signature.
-    revoked: Cache<TokenDigest, ()>,
+    revoked: Cache<TokenDigest, No>,
     strangers: Flights<TokenDigest, Verdict>,
     known: Flights<TokenDigest, Verdict>,
     debts: Debts,
@@ -114,8 +114,16 @@ struct Accepted {
     ends: Option<Duration>,
 }
 
-/// Whom a token stands for; `None` is a refusal.
-type Verdict = Option<Arc<UserInfo>>;
+/// Whom a token stands for.
+type Verdict = Result<Arc<UserInfo>, No>;
+
+/// The cluster has answered, and has not accepted a token. Either way it is not let in.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum No {
+    Invalid,
+    /// One of its judges is out, by these words. Another may have refused it: their errors come joined.
+    Undecided(&'static str),
+}
 
 /// One question: a token, from where, and when.
 #[derive(Clone, Copy, Debug)]
@@ -156,16 +164,16 @@ impl TokenReviews {
         }
     }
 
-    /// Who the token stands for; `None` when it is not valid.
+    /// Who the token stands for.
     ///
     /// # Errors
     /// When there is no verdict; nothing is kept then.
     pub(super) async fn judge(self: &Arc<Self>, asked: Asked<'_>) -> Result<Verdict, Unjudged> {
         match self.accepted.get(&asked.digest).await {
-            Some(accepted) if self.is_fresh(&accepted) => Ok(Some(accepted.user)),
+            Some(accepted) if self.is_fresh(&accepted) => Ok(Ok(accepted.user)),
             Some(accepted) if self.is_good_without_asking(&accepted, asked.wall) => {
                 let user = Arc::clone(&accepted.user);
-                Ok(self.ask_again(asked).await.unwrap_or(Some(user)))
+                Ok(self.ask_again(asked).await.unwrap_or(Ok(user)))
             }
             _ => self.judge_stranger(asked).await,
         }
@@ -173,15 +181,15 @@ impl TokenReviews {
 
     /// Whether a token that is well signed holds in the cluster's eyes, too. It does while nobody
     /// can be asked, unless it was refused before.
-    pub(super) async fn confirms(self: &Arc<Self>, asked: Asked<'_>) -> bool {
+    pub(super) async fn confirms(self: &Arc<Self>, asked: Asked<'_>) -> Result<(), No> {
         if let Some(accepted) = self.accepted.get(&asked.digest).await
             && self.is_fresh(&accepted)
         {
-            return true;
+            return Ok(());
         }
         match self.ask_again(asked).await {
-            Some(verdict) => verdict.is_some(),
-            None => !self.revoked.contains_key(&asked.digest),
+            Some(verdict) => verdict.map(drop),
+            None => self.revoked.get(&asked.digest).await.map_or(Ok(()), Err),
         }
     }
 
@@ -200,15 +208,18 @@ impl TokenReviews {
     /// A verdict that needs no question.
     async fn kept(&self, digest: TokenDigest) -> Option<Verdict> {
         match self.accepted.get(&digest).await {
-            Some(accepted) if self.is_fresh(&accepted) => Some(Some(accepted.user)),
-            _ => self.refused.get(&digest).await.map(|()| None),
+            Some(accepted) if self.is_fresh(&accepted) => Some(Ok(accepted.user)),
+            _ => self.refused.get(&digest).await.map(Err),
         }
     }
 
     async fn judge_stranger(self: &Arc<Self>, asked: Asked<'_>) -> Result<Verdict, Unjudged> {
         let (digest, source) = (asked.digest, Source::Address(asked.source));
-        if self.refused.get(&digest).await.is_some() || !self.is_asked_about(asked.token) {
-            return Ok(None);
+        if let Some(no) = self.refused.get(&digest).await {
+            return Ok(Err(no));
+        }
+        if !self.is_asked_about(asked.token) {
+            return Ok(Err(No::Invalid));
         }
         self.debts.check(source)?;
         let (this, token) = (Arc::clone(self), asked.token.to_owned());
@@ -241,8 +252,8 @@ impl TokenReviews {
     /// The answer about a token that has something else to go by; `None` when there is none soon.
     async fn ask_again(self: &Arc<Self>, asked: Asked<'_>) -> Option<Verdict> {
         let digest = asked.digest;
-        if self.refused.get(&digest).await.is_some() {
-            return Some(None);
+        if let Some(no) = self.refused.get(&digest).await {
+            return Some(Err(no));
         }
         if self.since_born() < self.paused.load(Ordering::Relaxed) {
             return None;
@@ -256,8 +267,8 @@ impl TokenReviews {
             // However late: slow is not out.
             this.paused.store(0, Ordering::Relaxed);
             match verdict {
-                Some(_) => this.revoked.invalidate(&digest).await,
-                None => this.revoked.insert(digest, ()).await,
+                Ok(_) => this.revoked.invalidate(&digest).await,
+                Err(no) => this.revoked.insert(digest, no).await,
             }
             Ok(verdict)
         });
@@ -301,17 +312,13 @@ impl TokenReviews {
             if let Some(payer) = payer {
                 self.debts.charge(payer);
             }
-            if let Some(sign) = read::sign_of_outage(&status) {
-                return Err(
-                    ReviewerOutage(format!("the apiserver could not judge it: {sign}")).into(),
-                );
-            }
-            self.refused.insert(digest, ()).await;
+            let no = read::sign_of_outage(&status).map_or(No::Invalid, No::Undecided);
+            self.refused.insert(digest, no).await;
             self.accepted.invalidate(&digest).await;
-            return Ok(None);
+            return Ok(Err(no));
         }
         let user = self.keep(token, digest, user, at).await;
-        Ok(Some(user))
+        Ok(Ok(user))
     }
 
     /// Keeps an acceptance; the same user stays the same value, by which others know it again.

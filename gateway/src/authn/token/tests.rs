@@ -9,7 +9,7 @@ use tokio::time::advance;
 
 use super::super::jwt::{Issuer, KeyRing, KeySet, LocalTokens, Tokens};
 use super::super::tests::Scripted;
-use super::super::{Authenticator, AuthenticatorOptions, ReviewFuture};
+use super::super::{Authenticator, AuthenticatorOptions, ReviewFuture, ReviewerOutage};
 use super::*;
 use crate::context::Connection;
 
@@ -261,7 +261,7 @@ async fn what_no_token_of_the_cluster_looks_like_is_refused_unasked() {
 }
 
 /// A service account's token by an issuer of our own, and who judges it.
-fn signed(cluster: &Arc<Cluster>) -> (Authenticator, String) {
+fn signed(cluster: &Arc<impl Reviewer + 'static>) -> (Authenticator, String) {
     use super::super::jwt::tests::signer::Signer;
     let signer = Signer::new("ES256", "k");
     let keys = KeySet::read(signer.json_set().as_bytes()).unwrap();
@@ -408,6 +408,12 @@ async fn an_outage_behind_the_apiserver_is_no_refusal() {
         ("[invalid bearer token, etcdserver: request timed out]", OUT),
     ] {
         let reviewer = Scripted::new(move |_: &Value| Ok(json!({ "error": error })));
+        let (authn, token) = signed(&reviewer);
+        assert_eq!(
+            ask(&authn, &from("192.0.2.1"), &token).await,
+            expected,
+            "nor a way in"
+        );
         let authn = Authenticator::new(AuthenticatorOptions {
             tokens: Some(Arc::new(TokenReviews::new(reviewer, forgetful()))),
             ..AuthenticatorOptions::default()

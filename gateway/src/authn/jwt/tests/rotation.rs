@@ -69,6 +69,7 @@ async fn a_new_key_is_fetched_when_a_token_names_it_and_not_more_often_than_stat
     };
     for n in 0..100 {
         assert_eq!(word(&tokens, &made_up(n), WALL).await, TOO_SOON);
+        assert!(!tokens.may_be_reviewed(&made_up(n), WALL));
     }
     assert_eq!(served.fetches(), 1);
     let both = json!({"keys": [old.json(), new.json()]}).to_string();
