@@ -173,7 +173,9 @@ fn check_places(file: &Path, text: &[u8], faults: &Diagnostics) -> Result<(), St
         let index = usize::try_from(fault.at.line - 1).unwrap();
         let line = text.lines().nth(index).unwrap_or_default();
         let is_inside = index <= text.lines().count();
-        let is_line = fault.line.is_empty() || fault.line.trim_end() == line.trim_end();
+        // Of a long line a part is shown, with dots for the rest.
+        let is_part = line.chars().count() > 160 && line.contains(fault.line.trim_matches('.'));
+        let is_line = fault.line.is_empty() || is_part || fault.line.trim_end() == line.trim_end();
         let column = usize::try_from(fault.at.column).unwrap();
         if !is_inside || !is_line || column == 0 || column > line.chars().count() + 1 {
             return Err(format!("a fault is misplaced: {shown:?} in {line:?}"));
