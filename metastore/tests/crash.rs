@@ -129,9 +129,13 @@ fn numbered(number: u64) -> Batch {
 }
 
 fn send(engine: &Embedded, epoch: Epoch, number: u64) -> Receiver<AppendOutcome> {
+    send_batch(engine, epoch, numbered(number))
+}
+
+fn send_batch(engine: &Embedded, epoch: Epoch, batch: Batch) -> Receiver<AppendOutcome> {
     let (sender, receiver) = channel();
     let done = Box::new(move |outcome| sender.send(outcome).unwrap());
-    engine.append(epoch, numbered(number), done);
+    engine.append(epoch, batch, done);
     receiver
 }
 
@@ -383,6 +387,34 @@ fn a_missing_segment_is_found() {
     assert_eq!(start(&image).unwrap_err().kind(), ErrorKind::Corrupt);
 }
 
+/// Leases and compactions take no revision, so that the numbers of what is left still fit.
+#[test]
+fn a_missing_segment_of_housekeeping_is_found() {
+    let disk = FaultyDisk::new();
+    let (engine, epoch, _) = start(&disk).unwrap();
+    append_all(&engine, epoch, 2..=8);
+    checkpoint(&engine, epoch, 8).unwrap();
+    let grant = Batch {
+        previous: Revision::new(8),
+        ..numbered(8)
+    };
+    for _ in 0..40 {
+        let outcome = send_batch(&engine, epoch, grant.clone());
+        assert!(matches!(outcome.recv(), Ok(AppendOutcome::Durable)));
+    }
+    for sequence in 1..=2 {
+        let image = disk.power_cut(Survival::Everything);
+        image.take_away(&format!("{sequence:020}.log"));
+        let engine = open(&image);
+        let found = engine.recover(engine.acquire("test").unwrap(), &mut |_| Ok(()));
+        let error = found.unwrap_err().to_string();
+        assert!(
+            error.contains("lacks what is before log segment"),
+            "{error}"
+        );
+    }
+}
+
 /// A crash after any step of a history with rotation, checkpoints, trims, recycling and restarts.
 #[test]
 fn a_crash_at_any_step_loses_nothing_acknowledged() {
@@ -520,6 +552,8 @@ fn a_failed_sync_ends_writing_for_good() {
         assert_eq!(disk.syncs(), syncs);
         check_image(&disk.power_cut(Survival::Nothing), 5, 5);
         check_image(&disk.power_cut(Survival::Everything), 5, 8);
+        // Started again with no reboot between: what it reads need not be on the disk.
+        check_image(&disk, 5, 8);
     }
 }
 
@@ -550,6 +584,25 @@ fn a_failure_while_a_segment_begins_ends_writing_unless_it_is_room() {
             check_image(&disk.power_cut(Survival::Everything), last, last);
         }
     }
+}
+
+#[test]
+fn nothing_is_written_behind_the_end_that_a_failed_segment_names() {
+    let disk = FaultyDisk::new();
+    let (engine, epoch, _) = start(&disk).unwrap();
+    append_all(&engine, epoch, 2..=5);
+    disk.fail(On::SyncNames, "", 0, Io::StorageFull);
+    let large = Batch {
+        payload: vec![1; 4000].into(),
+        ..numbered(6)
+    };
+    assert_eq!(
+        send_batch(&engine, epoch, large).recv(),
+        Ok(AppendOutcome::NoSpace)
+    );
+    engine.resume(epoch);
+    append_all(&engine, epoch, 6..=6);
+    check_image(&disk.power_cut(Survival::Everything), 6, 6);
 }
 
 #[test]

@@ -36,20 +36,22 @@ const INIT: [&str; 7] = [
 ];
 
 /// What the start after a kill does, once a process.
-const START: [&str; 4] = [
+const START: [&str; 6] = [
     "write lock half",
     "sync lock after",
     "remove spare after",
+    "write segment half",
+    "sync segment after",
     "truncate segment after",
 ];
 
 /// What goes on while there are writes, again and again.
 const GOING_ON: [&str; 36] = [
-    // A commit.
-    "write segment before",
-    "write segment half",
-    "write segment after",
-    "sync segment after",
+    // A commit; the first write to a segment is the start's.
+    "shown / write segment before",
+    "shown / write segment half",
+    "shown / write segment after",
+    "shown / sync segment after",
     "durable",
     "shown",
     "answered",

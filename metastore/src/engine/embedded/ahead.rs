@@ -73,6 +73,7 @@ pub(super) fn go_on(
     recover::remove_leftovers(files, &names)?;
     let mut replay = Replay::going_on(files, at, progress, sink);
     replay.all(&headers)?;
+    replay.make_durable()?;
     Ok(Some(replay.found(checkpoint, stale, &names)))
 }
 

@@ -10,7 +10,8 @@
 //!        16  at       u64   the revision; the file's name says the same
 //!        24  epoch    u64
 //!        32  log      u64   newest segment when it was begun, 0 for none
-//!        40  zeros    20 bytes
+//!        40  needs    u64   oldest segment that it does not stand for, 0 where not said
+//!        48  zeros    12 bytes
 //!        60  crc      u32   crc32c of the 60 bytes before
 //! chunk   0  bytes    u32   below 0xffffffff
 //!         4  crc      u32   crc32c, begun from the header's, of the chunk's number (u64), its
@@ -53,6 +54,8 @@ pub(super) struct Header {
     pub(super) at: Revision,
     pub(super) epoch: u64,
     pub(super) log_sequence: u64,
+    /// Revisions cannot tell whether a segment of housekeeping alone is missing; this can.
+    pub(super) needs_from: u64,
 }
 
 /// Why a checkpoint cannot be used.
@@ -93,7 +96,8 @@ impl Header {
         bytes.put_u64_le(self.at.get());
         bytes.put_u64_le(self.epoch);
         bytes.put_u64_le(self.log_sequence);
-        bytes.put_bytes(0, 20);
+        bytes.put_u64_le(self.needs_from);
+        bytes.put_bytes(0, 12);
         bytes.put_u32_le(crc32c(&bytes));
         bytes
     }
@@ -117,6 +121,7 @@ impl Header {
             at: Revision::new(fields.get_u64_le()),
             epoch: fields.get_u64_le(),
             log_sequence: fields.get_u64_le(),
+            needs_from: fields.get_u64_le(),
         };
         Ok((header, crc))
     }

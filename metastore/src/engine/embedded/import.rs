@@ -92,6 +92,7 @@ impl Filling {
             at,
             epoch,
             log_sequence: 0,
+            needs_from: 1,
         };
         let making = Making::begin(&*files, &header);
         filling.making = Some(making.map_err(|source| filling.write_error(source))?);

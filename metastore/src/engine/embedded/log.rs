@@ -29,7 +29,7 @@ use crate::faults::{self, Fault, injected};
 
 /// One write: beyond this a longer write costs more than another sync.
 const GROUP_BYTES: u64 = 1 << 20;
-/// The largest payload of a batch; far above the store's own limit, far below the frame's `u32`.
+/// The largest payload of a batch; above the store's own limit, far below the frame's `u32`.
 const BATCH_BYTES_MAX: usize = 256 << 20;
 
 /// What callers ask of the thread.
@@ -398,8 +398,17 @@ impl Open {
         Ok(Some(written))
     }
 
-    /// Goes on in a new segment with room for `bytes`. Nothing of the log depends on it before the
-    /// last step, so that a failure leaves everything as it was.
+    /// A segment that has its name says where the one before ends: what went beyond would be lost.
+    fn end_if_named(&mut self, shared: &Shared, next: u64) {
+        let opened = shared.files.open(&segment::name(next));
+        let is_absent = opened.is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
+        if let Some(active) = self.active.as_mut().filter(|_| !is_absent) {
+            active.capacity = active.info.end;
+        }
+    }
+
+    /// Goes on in a new segment with room for `bytes`. A failure before it has its name leaves
+    /// everything as it was.
     fn next_segment(&mut self, shared: &Shared, bytes: u64) -> io::Result<()> {
         let before = self
             .active
@@ -414,7 +423,8 @@ impl Open {
             base: self.tail(shared).unwrap_or(Revision::ZERO),
             previous_end: before.map_or(0, |info| info.end),
         };
-        let (file, capacity) = make_segment_or_draw(shared, &header, capacity, bytes)?;
+        let made = make_segment_or_draw(shared, &header, capacity, bytes);
+        let (file, capacity) = made.inspect_err(|_| self.end_if_named(shared, header.sequence))?;
         if self.active.is_none() {
             give_back_tail(shared, self.newest);
         }

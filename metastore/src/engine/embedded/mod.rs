@@ -135,8 +135,8 @@ struct Catalog {
     /// Segments before this one are older than the state of the next checkpoint, whatever their
     /// revisions.
     checkpointed_before: u64,
-    /// Segments before this one are older than the state of the newest checkpoint.
-    covered_before: u64,
+    /// Segments before this one may go, as the newest checkpoint says; none before this holder made one.
+    needed_from: u64,
     /// Segments that values may be read from: one that still is gets no second life.
     sources: Sources,
     stale: Vec<String>,
@@ -254,7 +254,7 @@ impl Embedded {
             segments: found.segments,
             checkpoint: found.checkpoint,
             checkpointed_before: sequence,
-            covered_before: 0,
+            needed_from: 0,
             sources: found.sources,
             stale: found.stale,
         };
@@ -380,19 +380,13 @@ impl Engine for Embedded {
         let _background = shared.background.lock();
         self.check_epoch(epoch)?;
         let durable = shared.durable.load(Ordering::Acquire);
-        let (newest, log_sequence) = {
+        let (newest, header) = {
             let catalog = shared.catalog.lock();
-            let sequence = catalog.segments.back().map_or(0, |info| info.sequence);
-            (catalog.checkpoint, sequence)
+            (catalog.checkpoint, catalog.next_checkpoint(epoch, at))
         };
         if (durable > 0 && at.get() > durable) || newest.is_some_and(|(newest, _)| at < newest) {
             return Err(misplaced_checkpoint(at));
         }
-        let header = checkpoint::Header {
-            at,
-            epoch: epoch.0,
-            log_sequence,
-        };
         let files = &*shared.files;
         let mut noted = Noted::of(chunks);
         let written = checkpoint::write(files, &header, &mut noted);
@@ -407,7 +401,7 @@ impl Engine for Embedded {
         let _ = shared
             .durable
             .compare_exchange(fresh.0, fresh.1, fresh.2, fresh.3);
-        shared.catalog.lock().take_checkpoint(at, bytes);
+        shared.catalog.lock().take_checkpoint(&header, bytes);
         let source = open_source(files, &name)?;
         let place = |offset| Place {
             source: Arc::clone(&source),
@@ -468,16 +462,31 @@ impl Catalog {
         self.segments.push_back(info);
     }
 
-    fn take_checkpoint(&mut self, at: Revision, bytes: u64) {
+    /// The header of a checkpoint that is begun now. It always needs the newest segment, which may grow.
+    fn next_checkpoint(&self, epoch: Epoch, at: Revision) -> checkpoint::Header {
+        let log_sequence = self.segments.back().map_or(0, |info| info.sequence);
+        // The state is taken after the checkpoint before it has returned, hence it holds all that
+        // was in the log by then.
+        let is_needed =
+            |info: &&Info| !info.is_covered(at) && info.sequence >= self.checkpointed_before;
+        let needed = self.segments.iter().find(is_needed);
+        checkpoint::Header {
+            at,
+            epoch: epoch.0,
+            log_sequence,
+            needs_from: needed.map_or(log_sequence.max(1), |info| info.sequence),
+        }
+    }
+
+    fn take_checkpoint(&mut self, header: &checkpoint::Header, bytes: u64) {
+        let at = header.at;
         if let Some((old, _)) = self.checkpoint.filter(|(old, _)| *old != at) {
             self.stale.push(checkpoint::name(old));
         }
         let name = checkpoint::name(at);
         self.stale.retain(|stale| *stale != name);
         self.checkpoint = Some((at, bytes));
-        // The state was taken after the checkpoint before it had returned, hence it holds all that
-        // was in the log by then.
-        self.covered_before = self.checkpointed_before;
+        self.needed_from = header.needs_from;
         self.checkpointed_before = self.segments.back().map_or(0, |info| info.sequence);
     }
 
@@ -485,12 +494,8 @@ impl Catalog {
     /// read from them.
     fn take_covered(&mut self) -> Vec<(Info, bool)> {
         let mut covered = Vec::new();
-        let Some((at, _)) = self.checkpoint else {
-            return covered;
-        };
-        while self.segments.len() > 1
-            && let Some(first) = self.segments.front()
-            && (first.is_covered(at) || first.sequence < self.covered_before)
+        while let Some(first) = self.segments.front()
+            && first.sequence < self.needed_from
         {
             let source = self.sources.remove(&first.sequence);
             // Once nobody holds it, nobody can come to hold it.

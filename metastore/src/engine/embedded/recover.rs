@@ -48,6 +48,7 @@ pub(super) fn recover(files: &dyn Files, sink: &mut Sink<'_>) -> Result<Found, E
         .transpose()?;
     let mut replay = Replay::new(files, checkpoint.map(|(at, _)| at), sink);
     replay.all(&headers)?;
+    replay.make_durable()?;
     Ok(replay.found(checkpoint, stale, &names))
 }
 
@@ -198,7 +199,10 @@ pub(super) fn check_reach(
 ) -> Result<(), Error> {
     let newest = log.last().map_or(0, |last| last.sequence);
     let (is_reached, needed) = match (base, log.first()) {
-        (Some(base), Some(first)) => (first.base <= base.at, base.log_sequence),
+        (Some(base), Some(first)) => {
+            let is_short = (1..first.sequence).contains(&base.needs_from);
+            (first.base <= base.at && !is_short, base.log_sequence)
+        }
         (Some(base), None) => (true, base.log_sequence),
         (None, Some(first)) => (first.sequence == 1, 0),
         (None, None) => (damage.is_none(), 0),

@@ -101,6 +101,30 @@ impl<'a, 'b> Replay<'a, 'b> {
         self.progress
     }
 
+    /// Makes sure that what was read is on the disk; for the holder of the lock. The last frame may
+    /// be in the page cache alone, after a failed sync even in pages that count as clean: hence it is
+    /// written once more.
+    pub(super) fn make_durable(&self) -> Result<(), Error> {
+        let files = self.files;
+        if let Some(info) = self.progress.segments.back() {
+            let name = segment::name(info.sequence);
+            let from = self.progress.last.map_or(segment::FRAMES_AT, |(at, _)| at);
+            let again = files.open(&name).and_then(|file| {
+                let bytes = usize::try_from(info.end - from).map_err(std::io::Error::other)?;
+                let mut frames = vec![0; bytes];
+                if file.read_at(&mut frames, from)? < bytes {
+                    return Err(std::io::ErrorKind::UnexpectedEof.into());
+                }
+                file.write_at(&frames, from)?;
+                file.sync()
+            });
+            again.map_err(|source| io_error(files, "sync", &name, source))?;
+        }
+        files
+            .sync_names()
+            .map_err(|source| io_error(files, "sync the data directory", "", source))
+    }
+
     /// All of it, with what lies beside the log.
     pub(super) fn found(
         self,
