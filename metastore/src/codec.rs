@@ -175,6 +175,11 @@ pub(crate) fn encode_delete(out: &mut BytesMut, key: &[u8], revision: Revision) 
     out.put_slice(key);
 }
 
+/// What [`encode_delete`] writes at most.
+pub(crate) fn delete_bytes(key: &[u8]) -> usize {
+    key.len() + 16
+}
+
 /// Hands each entry of a payload to `sink`, in order, with where in the payload the encoded version
 /// of a put begins.
 ///

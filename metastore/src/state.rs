@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::codec::{Entry, payload};
+use crate::codec::{Entry, delete_bytes, payload};
 use crate::cold::{Cell, Kept, Residence};
 use crate::engine::Place;
 use crate::events::{Change, Made};
@@ -31,9 +31,11 @@ const CHOSEN: RangeInclusive<i64> = 1..=i64::MAX / 2;
 pub(crate) struct Lease {
     /// What was granted, and what a renewal gives again.
     pub(crate) ttl: Duration,
+    /// Tells it from an earlier lease of its id; of this process alone.
+    pub(crate) serial: u64,
 }
 
-/// A tree value that counts for one and has no history, with its key.
+/// A tree value that has no history, with its key.
 #[derive(Clone, Debug)]
 pub(crate) struct Plain<T>(Bytes, T);
 
@@ -43,7 +45,20 @@ impl<T> Keyed for Plain<T> {
     }
 }
 
-impl<T: Clone> Weigh for Plain<T> {
+/// A key on a lease weighs what its delete will take in the log.
+impl Weigh for Plain<()> {
+    fn weight(&self) -> u64 {
+        delete_bytes(self.0.get(size_of::<LeaseId>()..).unwrap_or_default()) as u64
+    }
+    fn weight_at(&self, _at: u64) -> u64 {
+        self.weight()
+    }
+    fn stamp(&self) -> u64 {
+        0
+    }
+}
+
+impl Weigh for Plain<Lease> {
     fn weight(&self) -> u64 {
         1
     }
@@ -85,6 +100,8 @@ pub(crate) struct State {
     /// The id the store would choose next: greater than every one in its span ever granted, so that
     /// a forgotten one does not come back to mean another lease.
     pub(crate) next_lease: i64,
+    /// Leases granted or read back so far.
+    grants: u64,
     /// Bytes of all versions held.
     pub(crate) bytes: u64,
     /// Where values in memory are counted, in a store that may let them go.
@@ -108,6 +125,7 @@ impl State {
             leases: Tree::new(),
             attached: Tree::new(),
             next_lease: 1,
+            grants: 0,
             bytes: 0,
         }
     }
@@ -231,6 +249,14 @@ impl State {
             .collect()
     }
 
+    /// Bytes that the end of a lease would write.
+    pub(crate) fn lease_bytes(&self, id: LeaseId) -> usize {
+        let next = id.0.cast_unsigned().checked_add(1).map(u64::to_be_bytes);
+        let end = next.as_ref().map(<[u8; 8]>::as_slice);
+        let bytes = self.attached.count(&id.0.to_be_bytes(), end, u64::MAX);
+        usize::try_from(bytes).unwrap_or(usize::MAX)
+    }
+
     /// An id for a lease that names none.
     pub(crate) fn choose_lease(&self) -> LeaseId {
         let mut id = self.next_lease;
@@ -246,7 +272,9 @@ impl State {
             self.next_lease = self.next_lease.max(id.0 + 1);
         }
         let path = Bytes::copy_from_slice(&id.0.to_be_bytes());
-        let lease = Plain(path.clone(), Lease { ttl });
+        self.grants += 1;
+        let serial = self.grants;
+        let lease = Plain(path.clone(), Lease { ttl, serial });
         self.leases.upsert(&path, |present| match present {
             Some(held) => {
                 *held = lease;
@@ -389,7 +417,7 @@ impl State {
         mark.encode(&mut out);
         Entry::Floor(self.floor).encode(&mut out);
         for id in self.lease_ids() {
-            if let Some(Lease { ttl }) = self.lease(id) {
+            if let Some(Lease { ttl, .. }) = self.lease(id) {
                 Entry::Grant { id, ttl }.encode(&mut out);
             }
         }

@@ -7,6 +7,7 @@ use crate::{KeyRange, LeaseId, Record, Revision};
 
 pub(crate) mod check;
 pub(crate) mod evaluate;
+mod reach;
 
 /// What a compare looks at.
 #[derive(Clone, Debug, PartialEq, Eq)]

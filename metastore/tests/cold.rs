@@ -514,3 +514,35 @@ async fn files_go_once_their_values_have_moved() {
     }
     store.close().await;
 }
+
+#[tokio::test]
+async fn a_nested_page_that_a_delete_has_moved_has_its_values() {
+    let disk = FaultyDisk::new();
+    let store = small(&disk).await;
+    put(&store, 0, 0).await;
+    put(&store, 1, 0).await;
+    store.close().await;
+    let store = small(&disk).await;
+    let of = |success| Txn {
+        success,
+        ..Txn::default()
+    };
+    let page = Op::Range(Range {
+        limit: Some(1),
+        ..Range::of(KeyRange::All)
+    });
+    let delete = Op::Delete(Delete {
+        range: KeyRange::Key(name(0)),
+        want_previous: false,
+    });
+    let answer = store
+        .txn(of(vec![delete, Op::Txn(of(vec![page]))]))
+        .await
+        .unwrap();
+    let OpAnswer::Txn(inner) = &answer.answers[1] else {
+        panic!("{answer:?}")
+    };
+    assert!(
+        matches!(&inner.answers[0], OpAnswer::Range(it) if it.records[0].value() == value(1, 0))
+    );
+}

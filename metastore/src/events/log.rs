@@ -214,7 +214,7 @@ impl Chunks {
     }
 
     /// The chunks from the first that ends at or after a revision.
-    fn from(&self, from: Revision) -> impl Iterator<Item = &Arc<Chunk>> {
+    fn from(&self, from: Revision) -> impl DoubleEndedIterator<Item = &Arc<Chunk>> {
         let start = |chunks: &VecDeque<Arc<Chunk>>| chunks.partition_point(|c| c.last < from);
         let slim = self.slim.range(start(&self.slim)..);
         slim.chain(self.whole.range(start(&self.whole)..))
@@ -349,15 +349,18 @@ impl Log {
                 }
             }
         };
-        for chunk in chunks.from(old) {
-            if chunk.last < floor {
-                buried(chunk.mask, chunk.last);
+        // Newest first, and only chunks with a family not met yet are unpacked. A chunk's own end will
+        // not do: who has seen the last change of a quiet family in it has missed nothing.
+        let mut met: Mask = 0;
+        for chunk in chunks.from(old).rev().filter(|chunk| chunk.first < floor) {
+            if chunk.mask & !met == 0 {
                 continue;
             }
             let changes = chunk.changes_from(old);
-            let below = changes.iter().take_while(|change| change.revision < floor);
-            below.for_each(|change| buried(change.family.mask(), change.revision));
-            return;
+            for change in changes.iter().rev().filter(|it| it.revision < floor) {
+                buried(change.family.mask() & !met, change.revision);
+                met |= change.family.mask();
+            }
         }
     }
 
@@ -486,6 +489,18 @@ mod tests {
         assert!(log.is_quiet(pods, Revision::new(3)));
         assert!(log.is_quiet(leases, Revision::new(2)));
         assert!(!log.is_quiet(None, Revision::new(2)));
+    }
+
+    #[test]
+    fn who_has_seen_all_of_a_quiet_family_is_not_overtaken() {
+        let (log, at) = (Log::new(0), Revision::new);
+        log.push(chunk(2, "/registry/pods/x"));
+        (3..2_000).for_each(|revision| log.push(chunk(revision, "/registry/leases/x")));
+        log.bury(at(1), at(1_500));
+        for (key, last) in [("/registry/pods/y", 2), ("/registry/leases/y", 1_499)] {
+            let family = Some(Family::of(key.as_bytes()));
+            assert!(log.is_overtaken(family, at(last)) && !log.is_overtaken(family, at(last + 1)));
+        }
     }
 
     /// The floor rises again and again within one chunk, while a watcher that was overtaken looks.

@@ -138,7 +138,7 @@ impl Sequencer {
             || match request {
                 Request::Txn(txn, _) => self.shared.fits(growth(txn), room),
                 Request::Grant(..) => self.shared.fits(GRANT_BYTES, room),
-                Request::Compact(..) | Request::Revoke(..) | Request::Expire(_) => true,
+                Request::Compact(..) | Request::Revoke(..) | Request::Expire(..) => true,
             }
     }
 
@@ -152,7 +152,10 @@ impl Sequencer {
             Request::Txn(txn, _) => decide_txn(&mut self.state, txn, open),
             Request::Compact(at, _) => self.decide_compact(*at, open),
             Request::Grant(id, ttl, _) => decide_grant(&mut self.state, *id, *ttl, open),
-            Request::Revoke(id, _) | Request::Expire(id) => {
+            Request::Expire(id, lease) if self.state.lease(*id) != *lease => {
+                Verdict::gated(Answer::Refused(Error::LeaseNotFound))
+            }
+            Request::Revoke(id, _) | Request::Expire(id, _) => {
                 decide_revoke(&mut self.state, *id, open)
             }
         };

@@ -32,7 +32,7 @@ impl Sequencer {
         for id in self.shared.expiry.lock().due(now, EXPIRE_STEP) {
             reached(Step::Expiring);
             self.queue.push_back(Waiting {
-                request: Request::Expire(id),
+                request: Request::Expire(id, self.shared.view.load().lease(id)),
                 permit: None,
                 is_second_try: false,
             });

@@ -199,6 +199,10 @@ impl Sequencer {
         if self.shared.failure.get().is_some() {
             return None;
         }
+        // What was undone comes back to the queue without a message.
+        if !self.queue.is_empty() && self.window.has_room() {
+            return Some(Duration::ZERO);
+        }
         let sweep = self.has_sweep().then(|| self.sweep_rests());
         let until = |at: Instant| {
             let left = at.saturating_duration_since(Instant::now());

@@ -218,8 +218,8 @@ impl Sequencer {
                     let expiry = expiry.get_or_insert_with(|| self.shared.expiry.lock());
                     expiry.grant(*id, *ttl, now);
                 }
-                (request @ (Request::Revoke(id, _) | Request::Expire(id)), _) => {
-                    if matches!(request, Request::Expire(_)) {
+                (request @ (Request::Revoke(id, _) | Request::Expire(id, _)), _) => {
+                    if matches!(request, Request::Expire(..)) {
                         add(&self.shared.counters.expired, 1);
                     }
                     let expiry = expiry.get_or_insert_with(|| self.shared.expiry.lock());
@@ -245,7 +245,7 @@ impl Sequencer {
         let mut again = Vec::new();
         for decided in undone.into_iter().flat_map(|batch| batch.decided) {
             let mut waiting = decided.waiting;
-            if let Request::Expire(id) = waiting.request {
+            if let Request::Expire(id, _) = waiting.request {
                 let until = self.shared.now() + EXPIRE_PAUSE;
                 self.shared.expiry.lock().put_off(id, until);
             } else if decided.grows || waiting.is_second_try {

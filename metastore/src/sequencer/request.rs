@@ -6,6 +6,7 @@ use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
 use super::mailbox::{Envelope, Round};
 use crate::cold::Kept;
+use crate::state::Lease;
 use crate::txn::evaluate::restamp;
 use crate::txn::{Txn, TxnAnswer};
 use crate::{Error, LeaseId, Revision};
@@ -46,8 +47,8 @@ pub(crate) enum Request {
     Compact(Revision, Reply<Revision>),
     Grant(LeaseId, Duration, Reply<(LeaseId, Duration)>),
     Revoke(LeaseId, Reply<Revision>),
-    /// A lease's time is over; nobody waits.
-    Expire(LeaseId),
+    /// The time of this lease is over, and not of one that has its id by then; nobody waits.
+    Expire(LeaseId, Option<Lease>),
 }
 
 /// A request and the room it takes.
@@ -69,7 +70,7 @@ impl Waiting {
                 drop(reply.send(Err(error)));
             }
             Request::Grant(_, _, reply) => drop(reply.send(Err(error))),
-            Request::Expire(_) => {}
+            Request::Expire(..) => {}
         }
     }
 }

@@ -15,6 +15,7 @@ use crate::events::{Change, Made};
 use crate::index::History;
 use crate::read::{At, Projection, Range, serve};
 use crate::state::State;
+use crate::txn::reach::{REVISION_BYTES_MAX, Reach};
 use crate::txn::{Compare, Delete, Op, OpAnswer, Put, Relation, Target, Txn, TxnAnswer};
 use crate::{Error, KeyRange, LeaseId, Record, Revision};
 
@@ -49,7 +50,7 @@ impl From<Error> for Refusal {
 /// Runs `txn`, which passed [`super::check::check`], and moves the state on when it wrote.
 ///
 /// # Errors
-/// `LeaseNotFound`, `KeyNotFound`, or what a read in it answered; values that are not in memory.
+/// `LeaseNotFound`, `KeyNotFound`, `TooLarge`, or what a read in it answered; values not in memory.
 pub(crate) fn evaluate(state: &mut State, txn: &Txn) -> Result<Outcome, Refusal> {
     let mut run = Run {
         revision: state.revision.next(),
@@ -58,6 +59,8 @@ pub(crate) fn evaluate(state: &mut State, txn: &Txn) -> Result<Outcome, Refusal>
         looked_at: Revision::ZERO,
         cold: Vec::new(),
         held: Vec::new(),
+        reach: Reach::up_to(REVISION_BYTES_MAX),
+        is_nested: false,
         state,
     };
     let answer = match (txn.compares.as_slice(), txn.success.as_slice()) {
@@ -142,6 +145,9 @@ struct Run<'a> {
     cold: Vec<Kept>,
     /// What it needs, kept in memory until it has run.
     held: Vec<Record>,
+    reach: Reach,
+    /// It runs transactions within itself.
+    is_nested: bool,
 }
 
 impl Run<'_> {
@@ -171,6 +177,7 @@ impl Run<'_> {
         plan.push(succeeded);
         for op in pick(txn, succeeded) {
             if let Op::Txn(inner) = op {
+                self.is_nested = true;
                 self.settle(inner, plan);
             }
         }
@@ -190,9 +197,10 @@ impl Run<'_> {
 
     fn check_ops(&mut self, ops: &[Op]) -> Result<(), Error> {
         for op in ops {
+            self.reach.add(self.state, op)?;
             match op {
                 // Operations before it may make room in its page for keys behind.
-                Op::Range(query) if ops.len() > 1 && query.limit.is_some() => {
+                Op::Range(query) if (ops.len() > 1 || self.is_nested) && query.limit.is_some() => {
                     let limit = None;
                     let query = query.clone();
                     self.need(&Range { limit, ..query })?;

@@ -377,3 +377,25 @@ async fn a_panic_of_the_engine_stops_the_store_and_says_so() {
     assert_eq!(count(&again, key("/old"), None), 1);
     assert_eq!(count(&again, key("/b"), None), 0, "Stopped was the truth");
 }
+
+#[tokio::test]
+async fn the_end_of_a_lease_spares_the_next_of_its_id() {
+    let (clock, id, ttl) = (Clock::new(), LeaseId(7), Duration::from_secs(100));
+    let (engine, store) = fresh_with(clock.options());
+    store.lease_grant(id, ttl).await.unwrap();
+    let gate = Gate::new();
+    engine.script([Script::Slow(gate.clone())]);
+    let meanwhile = async {
+        reached(&gate).await;
+        clock.advance(ttl);
+        taken(&store, 4).await;
+        gate.release();
+    };
+    let (revoked, granted, ()) =
+        tokio::join!(biased; store.lease_revoke(id), store.lease_grant(id, ttl), meanwhile);
+    assert!(revoked.is_ok() && granted.is_ok());
+    store
+        .txn(txn(vec![], vec![put_op("/k", "v", id)], vec![]))
+        .await
+        .unwrap();
+}

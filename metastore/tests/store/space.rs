@@ -7,6 +7,7 @@ use crate::common::*;
 use sluice_metastore::engine::Engine;
 use sluice_metastore::engine::embedded::faulty::FaultyDisk;
 use sluice_metastore::engine::embedded::{Embedded, EmbeddedOptions};
+use sluice_metastore::txn::Op;
 use sluice_metastore::{Error, KeyRange, LeaseId, Store, StoreOptions};
 
 #[tokio::test]
@@ -343,6 +344,23 @@ async fn put_fails(store: &Store) -> bool {
     matches!(refused, Err(Error::NoSpace))
 }
 
+#[tokio::test]
+async fn a_lone_delete_that_finds_the_disk_full_is_answered() {
+    let disk = FaultyDisk::new();
+    let store = on_small_disk(&disk);
+    until(&store, "the reserve is set aside", |_| {
+        disk.content("reserve").is_some()
+    })
+    .await;
+    // A segment has no room for its name twice.
+    let name = "k".repeat(7_000);
+    let at = put(&store, &name, "v").await;
+    disk.set_room(Some(0));
+    let deleting = tokio::time::timeout(Duration::from_secs(10), delete(&store, &name, at));
+    assert!(deleting.await.unwrap().succeeded);
+    assert_eq!(store.stats().undone, 1);
+}
+
 /// Once, a full disk refused deletes and compaction too: they have to be written before they make
 /// room, and there was nothing to write them to.
 #[tokio::test]
@@ -389,4 +407,15 @@ async fn puts_go_on_once_somebody_else_makes_room() {
     until(&store, "the engine looks again", |store| !store.is_full()).await;
     put(&store, "/more", "v").await;
     store.close().await;
+}
+
+#[tokio::test]
+async fn a_revision_beyond_the_engines_bound_is_refused_and_stops_nothing() {
+    let store = on_small_disk(&FaultyDisk::new());
+    put(&store, &"k".repeat(1 << 20), "v").await;
+    // Each counts as if it were alone.
+    let many = Op::Txn(txn(vec![], vec![delete_op(KeyRange::All); 100], vec![]));
+    let refused = store.txn(txn(vec![], vec![many; 3], vec![])).await;
+    assert!(matches!(refused, Err(Error::TooLarge { .. })));
+    assert_eq!(put(&store, "/k", "v").await, 3);
 }

@@ -35,11 +35,8 @@ struct Socket<S> {
 }
 
 impl<S: AsyncWrite + Unpin> Socket<S> {
-    /// Writes what is gathered, then flushes.
+    /// Writes what is gathered, then flushes: with nothing gathered too, since TLS may hold a rest.
     fn poll_drain(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if self.out.is_empty() {
-            return Poll::Ready(Ok(()));
-        }
         while !self.out.is_empty() {
             let written = ready!(Pin::new(&mut self.io).poll_write(cx, &self.out))?;
             if written == 0 {
@@ -180,6 +177,17 @@ mod tests {
         let mut read = vec![0; 7];
         far.read_exact(&mut read).await.unwrap();
         assert_eq!(read, b"one two");
+    }
+
+    /// As TLS does, the writer takes bytes for which the socket has no room.
+    #[tokio::test]
+    async fn what_a_layer_below_has_kept_goes_out() {
+        let (near, mut far) = tokio::io::duplex(16);
+        let (mut http, line) = Line::new(tokio::io::BufWriter::new(near), BytesMut::new());
+        http.write_all(&[7; 100]).await.unwrap();
+        drop(http);
+        tokio::spawn(poll_fn(move |cx| line.poll_drain(cx)));
+        assert_eq!(far.read_to_end(&mut Vec::new()).await.unwrap(), 100);
     }
 
     #[tokio::test]
