@@ -109,6 +109,17 @@ fn check(server: &Server, input: &[u8]) -> Result<Verdict, String> {
         if let Some(metadata) = object["metadata"].as_object_mut() {
             metadata.retain(|field, _| field != "uid" && field != "creationTimestamp");
         }
+        // A second may have passed between the two.
+        let conditions = object
+            .pointer_mut("/status/conditions")
+            .and_then(Value::as_array_mut);
+        for condition in conditions
+            .into_iter()
+            .flatten()
+            .filter_map(Value::as_object_mut)
+        {
+            condition.remove("lastTransitionTime");
+        }
     }
     match first == second {
         true => Ok(Verdict::Accepted),

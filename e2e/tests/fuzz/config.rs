@@ -110,6 +110,8 @@ fn check(dir: &Path, input: &[u8]) -> Result<Verdict, String> {
         let moved_back = moved.map_err(|faults| {
             let back = |mut fault: Diagnostic| {
                 fault.at.line = fault.at.line.saturating_sub(1);
+                fault.message = a_line_up(&fault.message, &file);
+                fault.help = fault.help.map(|help| a_line_up(&help, &file));
                 fault
             };
             faults.into_iter().map(back).collect::<Vec<_>>()
@@ -123,6 +125,19 @@ fn check(dir: &Path, input: &[u8]) -> Result<Verdict, String> {
         Ok(()) => Verdict::Accepted,
         Err(_) => Verdict::Refused,
     })
+}
+
+/// A text with each place in `file` that it names one line up.
+fn a_line_up(text: &str, file: &Path) -> String {
+    let named = format!("{}:", file.display());
+    let pieces = text.split(&named).enumerate().map(|(number, piece)| {
+        let rest = piece.trim_start_matches(|c: char| c.is_ascii_digit());
+        match piece[..piece.len() - rest.len()].parse::<u32>() {
+            Ok(line @ 1..) if number > 0 => format!("{}{rest}", line - 1),
+            _ => piece.to_owned(),
+        }
+    });
+    pieces.collect::<Vec<_>>().join(&named)
 }
 
 /// Loads one text, and checks each fault's place against it.

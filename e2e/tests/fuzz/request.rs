@@ -268,7 +268,7 @@ impl Plain {
     /// Reads a path of plain segments: `None` for one that is not, `Some(None)` for one to refuse.
     fn read(method: &Method, uri: &Uri) -> Option<Option<Self>> {
         let host = uri.authority().map_or("", |it| it.as_str());
-        if method.as_str().len() > 34 || host.len() > 260 {
+        if method.as_str().len() > 34 || host.len() > 260 || host.contains('@') {
             return Some(None);
         }
         let is_plain = |text: &str| {
