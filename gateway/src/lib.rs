@@ -25,6 +25,7 @@ pub mod forward;
 pub mod forwarded;
 mod http2;
 pub mod identity;
+mod json;
 mod lanes;
 pub mod listener;
 pub mod material;

@@ -79,6 +79,16 @@ pub struct Refusal {
 }
 
 impl Refusal {
+    /// Cuts one that quotes its request at length: it is held until it is read, whoever has asked.
+    pub(crate) fn shorten(&mut self) {
+        const BYTES_MAX: usize = 2048;
+        if self.message.len() > BYTES_MAX {
+            self.message
+                .truncate(self.message.floor_char_boundary(BYTES_MAX));
+            self.details = None;
+        }
+    }
+
     /// A refusal without extras.
     #[must_use]
     pub fn new(

@@ -11,6 +11,9 @@ use sluice_metastore as metastore;
 use super::resource::ResourceKind;
 use crate::status::{Refusal, Stage};
 
+/// Wrong fields reported of one object; a list of a thousand wrong items is told by its first ones.
+pub(crate) const CAUSES_MAX: usize = 64;
+
 /// One field that is wrong, as `details.causes` carries it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cause {

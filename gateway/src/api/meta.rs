@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use super::errors::Cause;
+use super::errors::{CAUSES_MAX, Cause};
 use super::names;
 use super::object;
 
@@ -170,6 +170,9 @@ fn check_texts(
         }
     };
     for (key, value) in map {
+        if causes.len() >= CAUSES_MAX {
+            return;
+        }
         if !names::is_qualified(&key.to_ascii_lowercase()) {
             let why = "name part must consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character";
             causes.push(Cause::invalid(&path, key, why));
@@ -196,6 +199,9 @@ fn check_owners(metadata: &Map<String, Value>, causes: &mut Vec<Cause>) {
         }
     };
     for (index, owner) in owners.iter().enumerate() {
+        if causes.len() >= CAUSES_MAX {
+            return;
+        }
         for field in ["apiVersion", "kind", "name", "uid"] {
             let present = owner.get(field).and_then(Value::as_str);
             if present.is_none_or(str::is_empty) {

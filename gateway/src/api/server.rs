@@ -343,7 +343,13 @@ fn is_namespaces(kind: &ResourceKind) -> bool {
 
 /// A path must have a namespace exactly where the kind needs one.
 fn check_place(kind: &ResourceKind, info: &RequestInfo) -> Result<(), Refusal> {
-    let has_namespace = !info.namespace().is_empty() && !is_namespaces(kind);
+    // A namespace counts as lying in itself, and in no other: `namespaces/a/namespaces/b` would be
+    // authorised by the roles of `a`.
+    let has_namespace = if is_namespaces(kind) {
+        info.path().split('/').nth(5) == Some("namespaces")
+    } else {
+        !info.namespace().is_empty()
+    };
     let is_collection = matches!(
         info.verb(),
         Verb::List | Verb::Watch | Verb::DeleteCollection

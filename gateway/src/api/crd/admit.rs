@@ -4,13 +4,17 @@
 use serde_json::{Value, json};
 
 use super::CLEANUP_FINALIZER;
-use super::definition::{at, list, text, texts};
+use super::definition::{at, is_built_in, list, text, texts};
 use super::view::{ByName, conflict};
-use crate::api::errors::Cause;
+use crate::api::errors::{CAUSES_MAX, Cause};
 use crate::api::names;
+use crate::api::object::DEPTH_MAX;
 
 /// Versions one definition may have; each is a row in discovery and a document in OpenAPI.
 const VERSIONS_MAX: usize = 32;
+
+/// Short names, categories, and a version's columns: copied for each version, or made for each row.
+const ENTRIES_MAX: usize = 64;
 
 /// Checks, defaults and sets the status of a definition about to be stored. `timestamp` is now in
 /// Kubernetes' form. What comes back makes a 422; empty is good.
@@ -116,6 +120,13 @@ fn check(object: &Value) -> Vec<Cause> {
         let why = "must be spec.names.plural+\".\"+spec.group";
         causes.push(Cause::invalid("metadata.name", name, why));
     }
+    if is_built_in(group, plural) {
+        causes.push(Cause::invalid(
+            "metadata.name",
+            name,
+            "is a built-in resource: choose another group or plural",
+        ));
+    }
     check_protection(object, group, &mut causes);
     check_names(object, &mut causes);
     let scope = text(object, "spec.scope");
@@ -154,7 +165,17 @@ fn check_protection(object: &Value, group: &str, causes: &mut Vec<Cause>) {
     }
 }
 
+fn check_length(entries: &[Value], field: &str, causes: &mut Vec<Cause>) {
+    if entries.len() > ENTRIES_MAX {
+        let why = format!("must have at most {ENTRIES_MAX} entries");
+        causes.push(Cause::invalid(field, &entries.len().to_string(), &why));
+    }
+}
+
 fn check_names(object: &Value, causes: &mut Vec<Cause>) {
+    for field in ["spec.names.shortNames", "spec.names.categories"] {
+        check_length(list(object, field), field, causes);
+    }
     let mut labels = vec![
         (
             "spec.names.plural",
@@ -170,6 +191,9 @@ fn check_names(object: &Value, causes: &mut Vec<Cause>) {
     let categories = texts(object, "spec.names.categories").into_iter();
     labels.extend(categories.map(|name| ("spec.names.categories", name)));
     for (field, name) in labels {
+        if causes.len() >= CAUSES_MAX {
+            return;
+        }
         if name.is_empty() {
             causes.push(Cause::required(field, "must not be empty"));
         } else if !names::is_label(&name) || name.starts_with(|c: char| c.is_ascii_digit()) {
@@ -254,6 +278,11 @@ fn check_version(version: &Value, field: &str, causes: &mut Vec<Cause>) {
         Some(_) => {}
     }
     let columns = list(version, "additionalPrinterColumns");
+    check_length(
+        columns,
+        &format!("{field}.additionalPrinterColumns"),
+        causes,
+    );
     if let Err((index, error)) = crate::api::table::Columns::custom(columns) {
         let at = format!("{field}.additionalPrinterColumns[{index}].jsonPath");
         let path = columns
@@ -262,14 +291,18 @@ fn check_version(version: &Value, field: &str, causes: &mut Vec<Cause>) {
         causes.push(Cause::invalid(&at, path, &error.to_string()));
     }
     if let Some(scale) = at(version, "subresources.scale") {
-        for name in ["specReplicasPath", "statusReplicasPath"] {
+        for (name, below) in [
+            ("specReplicasPath", ".spec."),
+            ("statusReplicasPath", ".status."),
+        ] {
             let path = text(scale, name);
-            if !path.starts_with('.') || path.contains('[') {
+            let is_deep = path.split('.').count() > DEPTH_MAX;
+            if !path.starts_with(below) || path.contains('[') || is_deep {
                 let at = format!("{field}.subresources.scale.{name}");
                 causes.push(Cause::invalid(
                     &at,
                     path,
-                    "should be a path of field names, .a.b",
+                    &format!("should be a path of under {DEPTH_MAX} field names, {below}a.b"),
                 ));
             }
         }

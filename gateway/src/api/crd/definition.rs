@@ -6,6 +6,7 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use super::schema::Structural;
+use crate::api::builtin;
 use crate::api::resource::{FieldLabel, Generation, ResourceKind, Scale, Schema, Scope};
 use crate::api::table::Columns;
 
@@ -57,6 +58,13 @@ pub(super) fn holds(object: &Value, condition: &str) -> bool {
         .any(|c| text(c, "type") == condition && text(c, "status") == "True")
 }
 
+/// Whether its objects would lie under the keys of a built-in kind, which name no version.
+pub(super) fn is_built_in(group: &str, plural: &str) -> bool {
+    builtin::kinds()
+        .iter()
+        .any(|kind| kind.group == group && kind.plural == plural)
+}
+
 impl Definition {
     /// Compiles a definition; what cannot be used of it (it was checked when stored) is left out.
     #[must_use]
@@ -68,7 +76,7 @@ impl Definition {
             schemas: HashMap::new(),
             object: Value::Null,
         };
-        if holds(&object, "Established") {
+        if holds(&object, "Established") && !is_built_in(&definition.group, &definition.plural) {
             for version in list(&object, "spec.versions") {
                 if version.get("served") == Some(&Value::Bool(true)) {
                     definition.add(&object, version);

@@ -8,10 +8,23 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
-use crate::api::errors::Cause;
+use crate::api::errors::{CAUSES_MAX, Cause};
 
-/// Wrong fields reported of one object; a list of a thousand wrong items is told by its first ones.
-const CAUSES_MAX: usize = 64;
+/// Bytes of defaults put into one object; those within defaults multiply, and no more could be stored.
+const DEFAULTS_BYTES_MAX: usize = 2 << 20;
+
+/// Characters of a path before its last step, and of that: it is copied for all that lies below.
+const PATH_MAX: usize = 512;
+
+/// Fields and choices of the schema looked at for one object: each of its values may meet thousands.
+const LOOKS_MAX: usize = 32 << 20;
+
+/// What one object has used of these bounds.
+#[derive(Default)]
+struct Spent {
+    defaults: usize,
+    looks: usize,
+}
 
 /// A schema or a part of one.
 #[derive(Clone, Debug, Default)]
@@ -169,7 +182,7 @@ impl Structural {
                 .filter_map(|name| fields.remove_entry(*name))
                 .collect();
             self.prune(fields);
-            self.settle(fields, "", &mut causes);
+            self.settle(fields, "", &mut Spent::default(), &mut causes);
             fields.extend(own);
         }
         causes.truncate(CAUSES_MAX);
@@ -183,17 +196,16 @@ impl Structural {
         let mut found = Vec::new();
         for (name, value) in object.as_object().into_iter().flatten() {
             if !matches!(name.as_str(), "apiVersion" | "kind" | "metadata") {
-                self.look_at_field(name, value, name, &mut found);
+                self.look_at_field(name, value, &join("", name), &mut found);
             }
         }
-        found.truncate(CAUSES_MAX);
         found
     }
 
     fn look_at_field(&self, name: &str, value: &Value, path: &str, found: &mut Vec<String>) {
         match self.field(name) {
             Some(schema) => schema.look(value, path, found),
-            None if self.keeps(name) => {}
+            None if self.keeps(name) || found.len() >= CAUSES_MAX => {}
             None => found.push(path.to_owned()),
         }
     }
@@ -202,7 +214,7 @@ impl Structural {
         match value {
             Value::Object(fields) => {
                 for (name, value) in fields {
-                    self.look_at_field(name, value, &format!("{path}.{name}"), found);
+                    self.look_at_field(name, value, &join(path, name), found);
                 }
             }
             Value::Array(items) => {
@@ -259,14 +271,25 @@ impl Structural {
     }
 
     /// Puts defaults in and checks the fields of an object.
-    fn settle(&self, fields: &mut Map<String, Value>, path: &str, causes: &mut Vec<Cause>) {
+    fn settle(
+        &self,
+        fields: &mut Map<String, Value>,
+        path: &str,
+        spent: &mut Spent,
+        causes: &mut Vec<Cause>,
+    ) {
         for (name, schema) in &self.fields {
             if let (Some(default), false) = (&schema.default, fields.contains_key(name)) {
+                spent.defaults += name.len() + default.to_string().len() + 4;
+                if spent.defaults > DEFAULTS_BYTES_MAX {
+                    let why = "the schema's defaults make the object too large";
+                    return causes.push(Cause::forbidden(&join(path, name), why));
+                }
                 fields.insert(name.clone(), default.clone());
             }
         }
         for name in &self.required {
-            if !fields.contains_key(name) {
+            if !fields.contains_key(name) && causes.len() < CAUSES_MAX {
                 causes.push(required(&join(path, name)));
             }
         }
@@ -275,14 +298,27 @@ impl Structural {
                 return;
             }
             if let Some(schema) = self.field(name) {
-                schema.settle_value(value, &join(path, name), causes);
+                schema.settle_value(value, &join(path, name), spent, causes);
             }
         }
     }
 
-    fn settle_value(&self, value: &mut Value, path: &str, causes: &mut Vec<Cause>) {
+    fn settle_value(
+        &self,
+        value: &mut Value,
+        path: &str,
+        spent: &mut Spent,
+        causes: &mut Vec<Cause>,
+    ) {
         if value.is_null() && self.is_nullable {
             return;
+        }
+        spent.looks += self.fields.len() + self.required.len() + self.choices.len();
+        if spent.looks > LOOKS_MAX {
+            return causes.push(Cause::forbidden(
+                path,
+                "too many values for so large a schema",
+            ));
         }
         if !self.kind.fits(value) {
             causes.push(wrong_type(path, value, self.kind));
@@ -293,7 +329,7 @@ impl Structural {
         }
         self.check_bounds(value, path, causes);
         match value {
-            Value::Object(fields) => self.settle(fields, path, causes),
+            Value::Object(fields) => self.settle(fields, path, spent, causes),
             Value::Array(items) => {
                 let Some(schema) = &self.items else {
                     return;
@@ -302,7 +338,7 @@ impl Structural {
                     if causes.len() >= CAUSES_MAX {
                         return;
                     }
-                    schema.settle_value(item, &format!("{path}[{index}]"), causes);
+                    schema.settle_value(item, &format!("{path}[{index}]"), spent, causes);
                 }
             }
             _ => {}
@@ -350,9 +386,9 @@ impl Structural {
 
 fn join(path: &str, name: &str) -> String {
     if path.is_empty() {
-        name.to_owned()
+        format!("{name:.PATH_MAX$}")
     } else {
-        format!("{path}.{name}")
+        format!("{path:.PATH_MAX$}.{name:.PATH_MAX$}")
     }
 }
 

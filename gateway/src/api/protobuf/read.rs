@@ -258,7 +258,7 @@ fn raw(message: &[u8], depth: usize) -> Result<Value, Fault> {
         return Ok(Value::Null);
     }
     // The parser has a bound of its own, so the walk after it is bounded too.
-    let value = serde_json::from_slice(json)
+    let value = crate::json::read(json)
         .map_err(|_| Fault::message("raw content is not JSON: send the object as JSON"))?;
     if levels(&value) > depth {
         return Err(Fault::message(TOO_DEEP));

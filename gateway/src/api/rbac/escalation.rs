@@ -17,6 +17,14 @@ use crate::status::{Refusal, Stage};
 /// Missing permissions named in a refusal; a role of thousands would make a message nobody reads.
 const NAMED_MAX: usize = 16;
 
+/// Bytes that a role may be broken down to: a rule is the product of four lists. Over 100,000
+/// permissions, where `admin` has a few hundred.
+const PARTS_BYTES_MAX: usize = 64 << 20;
+/// What one permission takes beside its four words.
+const PART_BYTES: usize = 256;
+/// Comparisons of a permission with a word that the user holds.
+const COMPARISONS_MAX: usize = 1 << 28;
+
 impl Authorizer {
     /// Whether `user` may write this role or binding, as far as giving permissions away goes; any
     /// object of another resource is let through. `object` is what would be stored.
@@ -70,7 +78,7 @@ impl Authorizer {
             return Err(Refusal::new(stage, code, "NotFound", message));
         };
         let on = on_role("bind", resource, home, name);
-        refuse_missing(user, &on, &missing(&index, user, namespace, &rules))
+        refuse_missing(user, &on, &missing(&index, user, namespace, &rules)?)
     }
 
     fn holds_or_may(
@@ -80,12 +88,14 @@ impl Authorizer {
         namespace: &str,
         wanted: &[Rule],
     ) -> Result<(), Refusal> {
-        let index = self.index();
-        let lacking = missing(&index, user, namespace, wanted);
-        if lacking.is_empty() || self.authorize(user, asked).allowed {
+        if self.authorize(user, asked).allowed {
             return Ok(());
         }
-        refuse_missing(user, asked, &lacking)
+        refuse_missing(
+            user,
+            asked,
+            &missing(&self.index(), user, namespace, wanted)?,
+        )
     }
 }
 
@@ -121,13 +131,42 @@ fn all_rules() -> Vec<Rule> {
     vec![resources, paths]
 }
 
-/// The single permissions among `wanted` that none of the user's rules gives.
-fn missing(index: &Index, user: &UserInfo, namespace: &str, wanted: &[Rule]) -> Vec<Rule> {
+/// The first single permissions among `wanted` that none of the user's rules gives.
+fn missing(
+    index: &Index,
+    user: &UserInfo,
+    namespace: &str,
+    wanted: &[Rule],
+) -> Result<Vec<Rule>, Refusal> {
     let held = index.rules_for(user, namespace);
+    let count = wanted
+        .iter()
+        .map(Rule::parts)
+        .fold(0, usize::saturating_add);
+    let longest = wanted
+        .iter()
+        .flat_map(Rule::words)
+        .map(String::len)
+        .max()
+        .unwrap_or(0);
+    let words = held.len() + held.iter().flat_map(Rule::words).count();
+    if count.saturating_mul(PART_BYTES + 4 * longest) > PARTS_BYTES_MAX
+        || count.saturating_mul(words) > COMPARISONS_MAX
+    {
+        let message = format!(
+            "the role's {count} permissions are too many to compare with those held: split it, or \
+             ask for the verb escalate or bind on it"
+        );
+        return Err(Refusal::new(
+            Stage::Authz,
+            StatusCode::FORBIDDEN,
+            "Forbidden",
+            message,
+        ));
+    }
     let parts = wanted.iter().flat_map(Rule::broken_down);
-    parts
-        .filter(|part| !held.iter().any(|own| own.grants_all_of(part)))
-        .collect()
+    let lacking = parts.filter(|part| !held.iter().any(|own| own.grants_all_of(part)));
+    Ok(lacking.take(NAMED_MAX).collect())
 }
 
 fn refuse_missing(
@@ -138,7 +177,7 @@ fn refuse_missing(
     if lacking.is_empty() {
         return Ok(());
     }
-    let shown: Vec<String> = lacking.iter().take(NAMED_MAX).map(show).collect();
+    let shown: Vec<String> = lacking.iter().map(show).collect();
     let message = format!(
         "{}.{GROUP} \"{}\" is forbidden: user \"{}\" (groups={:?}) is attempting to grant RBAC \
          permissions not currently held:\n{}",

@@ -8,7 +8,7 @@
 //! roles are expanded here, when the index is built: there is no controller that would write
 //! the union into their `rules`.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use super::objects::{Binding, Role, RoleRef, Subject};
@@ -31,8 +31,10 @@ pub(crate) struct Objects {
 /// What one binding gives one subject, ready to be evaluated.
 #[derive(Debug)]
 struct Grant {
-    /// The reason of a decision that rests on it, in a kube-apiserver's words.
-    reason: String,
+    /// The reason of a decision that rests on it, in a kube-apiserver's words: the binding, which
+    /// all its subjects share, and the subject.
+    origin: Arc<str>,
+    subject: String,
     rules: Arc<[Rule]>,
 }
 
@@ -41,13 +43,15 @@ struct Grant {
 struct Subjects {
     users: HashMap<String, Vec<Grant>>,
     groups: HashMap<String, Vec<Grant>>,
+    /// Of each grant: whether to a group, to which name, and where its rules lie.
+    given: HashSet<(bool, String, usize)>,
 }
 
 impl Subjects {
     /// Notes that `subject` of a binding in `namespace` has `rules`; `origin` names the binding and
     /// its role. A subject of an unknown kind is nobody, and so is, in a cluster-wide binding, a
     /// service account without a namespace.
-    fn add(&mut self, subject: &Subject, namespace: &str, origin: &str, rules: &Arc<[Rule]>) {
+    fn add(&mut self, subject: &Subject, namespace: &str, origin: &Arc<str>, rules: &Arc<[Rule]>) {
         let kind = subject.kind.as_str();
         let (map, key, shown) = match kind {
             "User" => (&mut self.users, subject.name.clone(), subject.name.clone()),
@@ -66,8 +70,17 @@ impl Subjects {
             }
             _ => return,
         };
+        let subject = format!("{kind} \"{shown}\"");
+        // The same role again gives nothing more, and would be looked through again.
+        if !self
+            .given
+            .insert((kind == "Group", key.clone(), Arc::as_ptr(rules).addr()))
+        {
+            return;
+        }
         map.entry(key).or_default().push(Grant {
-            reason: format!("RBAC: allowed by {origin} to {kind} \"{shown}\""),
+            origin: Arc::clone(origin),
+            subject,
             rules: Arc::clone(rules),
         });
     }
@@ -88,7 +101,33 @@ impl Subjects {
 pub(crate) struct Index {
     cluster: Subjects,
     namespaces: HashMap<String, Subjects>,
-    roles: HashMap<(String, String), Arc<[Rule]>>,
+    roles: HashMap<(String, String), Rules>,
+}
+
+/// What a role gives, shared by all its bindings.
+#[derive(Debug)]
+struct Rules {
+    everywhere: Arc<[Rule]>,
+    in_a_namespace: Arc<[Rule]>,
+}
+
+impl Rules {
+    fn of(rules: Vec<Rule>) -> Self {
+        let everywhere: Arc<[Rule]> = rules.into();
+        let in_a_namespace = if everywhere.iter().all(Rule::is_for_resources) {
+            Arc::clone(&everywhere)
+        } else {
+            everywhere
+                .iter()
+                .filter(|r| r.is_for_resources())
+                .cloned()
+                .collect()
+        };
+        Rules {
+            everywhere,
+            in_a_namespace,
+        }
+    }
 }
 
 impl Index {
@@ -100,7 +139,7 @@ impl Index {
             if key.0.is_empty() {
                 aggregate(objects, &key.1, role, &mut rules, 0);
             }
-            index.roles.insert(key.clone(), rules.into());
+            index.roles.insert(key.clone(), Rules::of(rules));
         }
         for ((namespace, name), binding) in &objects.bindings {
             let Some(rules) = index.rules_of(&binding.role_ref, namespace) else {
@@ -117,6 +156,7 @@ impl Index {
                     origin,
                 )
             };
+            let origin = Arc::from(origin);
             for subject in &binding.subjects {
                 subjects.add(subject, namespace, &origin, &rules);
             }
@@ -133,16 +173,10 @@ impl Index {
             _ => return None,
         };
         let rules = self.roles.get(&(home.to_owned(), reference.name.clone()))?;
-        if namespace.is_empty() || rules.iter().all(Rule::is_for_resources) {
-            return Some(Arc::clone(rules));
-        }
-        Some(
-            rules
-                .iter()
-                .filter(|r| r.is_for_resources())
-                .cloned()
-                .collect(),
-        )
+        Some(Arc::clone(match namespace {
+            "" => &rules.everywhere,
+            _ => &rules.in_a_namespace,
+        }))
     }
 
     /// Whether any rule of the user covers the request.
@@ -159,7 +193,7 @@ impl Index {
             if grant.rules.iter().any(|rule| rule.covers(asked)) {
                 return Decision {
                     allowed: true,
-                    reason: grant.reason.clone(),
+                    reason: ["RBAC: allowed by ", &grant.origin, " to ", &grant.subject].concat(),
                 };
             }
         }

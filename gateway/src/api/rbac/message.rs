@@ -40,6 +40,7 @@ pub fn forbidden(user: &UserInfo, asked: &Attributes<'_>, reason: &str) -> Refus
         }
     }
     refusal.details = Some(details.into());
+    refusal.shorten();
     refusal
 }
 

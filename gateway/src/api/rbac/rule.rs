@@ -112,6 +112,29 @@ impl Rule {
             })
     }
 
+    /// Its verbs, groups, resources, names and paths.
+    pub(super) fn words(&self) -> impl Iterator<Item = &String> {
+        [
+            &self.verbs,
+            &self.api_groups,
+            &self.resources,
+            &self.resource_names,
+            &self.non_resource_urls,
+        ]
+        .into_iter()
+        .flatten()
+    }
+
+    /// How many steps [`Rule::broken_down`] takes at most.
+    pub(super) fn parts(&self) -> usize {
+        let targets =
+            [&self.api_groups, &self.resources, &self.resource_names].map(|list| list.len().max(1));
+        let targets = targets.into_iter().fold(1, usize::saturating_mul);
+        targets
+            .saturating_add(self.non_resource_urls.len())
+            .saturating_mul(self.verbs.len())
+    }
+
     /// The clause as clauses of one verb and one target each; their union grants the same.
     #[must_use]
     pub fn broken_down(&self) -> Vec<Rule> {

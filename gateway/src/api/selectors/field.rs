@@ -4,6 +4,9 @@
 use super::super::resource::ResourceKind;
 use super::super::seek;
 
+/// Terms that look into the object, which is read anew for each; names and namespaces are in the key.
+const SOUGHT_MAX: usize = 32;
+
 /// A conjunction of terms; empty selects everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FieldSelector {
@@ -36,6 +39,14 @@ impl FieldSelector {
             if !term.is_empty() {
                 terms.push(read_term(kind, text, term)?);
             }
+        }
+        let sought = terms
+            .iter()
+            .filter(|term| matches!(term.place, Place::Path(_)));
+        if sought.count() > SOUGHT_MAX {
+            return Err(format!(
+                "a field selector may have {SOUGHT_MAX} terms beside name and namespace"
+            ));
         }
         Ok(FieldSelector { terms })
     }

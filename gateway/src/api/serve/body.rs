@@ -1,20 +1,18 @@
 //! Request bodies: JSON, YAML and protobuf into one object.
 
-use std::cell::RefCell;
-use std::fmt;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::HeaderMap;
 use http::header::CONTENT_TYPE;
-use serde::de::{DeserializeSeed, Deserializer, Error as _, MapAccess, SeqAccess, Visitor};
-use serde_json::{Map, Number, Value};
+use serde_json::Value;
 
 use crate::api::errors;
 use crate::api::protobuf::{self, TypeMeta};
 use crate::api::resource::ResourceKind;
 use crate::api::storage::Object;
 use crate::body::{Body, BodyError};
+use crate::json::Written;
 use crate::status::Refusal;
 
 /// The greatest body taken, as in a kube-apiserver.
@@ -22,8 +20,6 @@ pub(crate) const BODY_BYTES_MAX: usize = 3 << 20;
 
 /// A body may take as long as a kube-apiserver gives a request.
 const BODY_TIME_MAX: Duration = Duration::from_secs(60);
-/// Duplicates named to a client; more teach it nothing.
-const DUPLICATES_MAX: usize = 16;
 
 /// What is done about fields given twice, and about those that the schema of a custom kind does not
 /// know; built-in kinds have no schema here.
@@ -164,117 +160,20 @@ pub(crate) fn decode(
     }
 }
 
-/// A value, and the paths of fields that occur twice in it; the last one counts.
 fn read_json(bytes: &[u8]) -> Result<(Value, Vec<String>), Refusal> {
-    let found = RefCell::new(Vec::new());
-    let mut reader = serde_json::Deserializer::from_slice(bytes);
-    let seed = Watchful {
-        path: String::new(),
-        found: &found,
-    };
-    let value = seed
-        .deserialize(&mut reader)
-        .and_then(|value| reader.end().map(|()| value));
-    let value = value.map_err(|error| {
-        errors::bad_request(format!("the object provided is unrecognized: {error}"))
-    })?;
-    Ok((value, found.into_inner()))
+    serde_json::from_slice(bytes)
+        .map(|Written { value, duplicates }| (value, duplicates))
+        .map_err(|error| {
+            errors::bad_request(format!("the object provided is unrecognized: {error}"))
+        })
 }
 
 fn read_yaml(bytes: &[u8]) -> Result<Value, Refusal> {
     let text =
         std::str::from_utf8(bytes).map_err(|_| errors::bad_request("the body is not UTF-8"))?;
     serde_saphyr::from_str(text)
+        .map(|Written { value, .. }| value)
         .map_err(|error| errors::bad_request(format!("error parsing YAML: {error}")))
-}
-
-/// Builds a value and notes duplicate fields on the way.
-struct Watchful<'f> {
-    path: String,
-    found: &'f RefCell<Vec<String>>,
-}
-
-impl<'de> DeserializeSeed<'de> for Watchful<'_> {
-    type Value = Value;
-
-    fn deserialize<D: Deserializer<'de>>(self, reader: D) -> Result<Value, D::Error> {
-        reader.deserialize_any(self)
-    }
-}
-
-impl<'de> Visitor<'de> for Watchful<'_> {
-    type Value = Value;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("any JSON")
-    }
-
-    fn visit_bool<E>(self, value: bool) -> Result<Value, E> {
-        Ok(value.into())
-    }
-
-    fn visit_i64<E>(self, value: i64) -> Result<Value, E> {
-        Ok(value.into())
-    }
-
-    fn visit_u64<E>(self, value: u64) -> Result<Value, E> {
-        Ok(value.into())
-    }
-
-    fn visit_f64<E: serde::de::Error>(self, value: f64) -> Result<Value, E> {
-        let number = Number::from_f64(value);
-        number
-            .map(Value::Number)
-            .ok_or_else(|| E::custom("not a number"))
-    }
-
-    fn visit_str<E>(self, value: &str) -> Result<Value, E> {
-        Ok(value.into())
-    }
-
-    fn visit_string<E>(self, value: String) -> Result<Value, E> {
-        Ok(value.into())
-    }
-
-    fn visit_unit<E>(self) -> Result<Value, E> {
-        Ok(Value::Null)
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Value, A::Error> {
-        let mut list = Vec::new();
-        loop {
-            let path = format!("{}[{}]", self.path, list.len());
-            match seq.next_element_seed(Watchful {
-                path,
-                found: self.found,
-            })? {
-                Some(value) => list.push(value),
-                None => return Ok(Value::Array(list)),
-            }
-        }
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Value, A::Error> {
-        let mut object = Map::new();
-        while let Some(key) = map.next_key::<String>()? {
-            let path = if self.path.is_empty() {
-                key.clone()
-            } else {
-                format!("{}.{key}", self.path)
-            };
-            let value = map.next_value_seed(Watchful {
-                path: path.clone(),
-                found: self.found,
-            })?;
-            if object.insert(key, value).is_some() {
-                let mut found = self.found.try_borrow_mut().map_err(A::Error::custom)?;
-                if found.len() < DUPLICATES_MAX {
-                    found.push(path);
-                }
-            }
-        }
-        Ok(Value::Object(object))
-    }
 }
 
 #[cfg(test)]

@@ -20,6 +20,12 @@ const OPERATIONS_MAX: usize = 10_000;
 /// [`DEPTH_MAX`] like any object.
 const REACH_MAX: usize = 4 * DEPTH_MAX;
 
+/// Elements of lists that one JSON patch may shift, a gigabyte; it runs on a thread that serves.
+const SHIFTED_MAX: usize = 32 << 20;
+
+/// How often one may have the whole object measured again.
+const MEASURED_MAX: usize = 256;
+
 /// A patch, read once and applied to each state that it meets.
 #[derive(Debug)]
 pub(crate) enum Patch {
@@ -89,25 +95,31 @@ impl Patch {
 }
 
 fn parse<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, Refusal> {
-    serde_json::from_slice(bytes)
+    crate::json::read(bytes)
+        .and_then(serde_json::from_value)
         .map_err(|error| errors::bad_request(format!("error decoding patch: {error}")))
 }
 
 /// Applies all operations or none. Copies are counted, since a few of them double an object again
 /// and again; so is depth, since a value is taken apart by recursion, on a stack.
 fn apply_json(object: &mut Value, patch: &json_patch::Patch) -> Result<(), String> {
-    let mut copied = 0;
+    let (mut copied, mut shifted, mut measured) = (0, 0, 0);
     let mut reach = object::depth(object);
     for operation in patch.iter() {
         reach = reach.max(reach_of(operation, reach));
         if reach > REACH_MAX {
             // Moves back and forth make it seem deeper than it is.
             reach = reach_of(operation, object::depth(object));
+            measured += 1;
         }
         if reach > REACH_MAX {
             return Err(format!(
                 "the patch nests too deeply: the limit is {DEPTH_MAX} levels"
             ));
+        }
+        shifted += shifts(object, operation);
+        if shifted > SHIFTED_MAX || measured > MEASURED_MAX {
+            return Err("the patch moves too much: split it, or replace the object".into());
         }
         if let PatchOperation::Copy(copy) = operation {
             let from = object.pointer(copy.from.as_str());
@@ -119,6 +131,24 @@ fn apply_json(object: &mut Value, patch: &json_patch::Patch) -> Result<(), Strin
         json_patch::patch(object, std::slice::from_ref(operation)).map_err(|e| e.to_string())?;
     }
     Ok(())
+}
+
+/// Elements behind the places in lists at which an operation puts in or takes out.
+fn shifts(object: &Value, operation: &PatchOperation) -> usize {
+    let behind = |path: &str| {
+        let (list, index) = path.rsplit_once('/')?;
+        object
+            .pointer(list)?
+            .as_array()?
+            .len()
+            .checked_sub(index.parse().ok()?)
+    };
+    let from = match operation {
+        PatchOperation::Replace(_) | PatchOperation::Test(_) => return 0,
+        PatchOperation::Move(moved) => behind(moved.from.as_str()),
+        _ => None,
+    };
+    from.unwrap_or(0) + behind(operation.path().as_str()).unwrap_or(0)
 }
 
 /// How deep an operation may leave an object that is no deeper than `depth`.

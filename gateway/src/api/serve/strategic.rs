@@ -16,11 +16,37 @@ const ORDER: &str = "$setElementOrder/";
 /// Shape of objects without rules.
 const PLAIN: Shape = Shape { fields: &[] };
 
+/// Comparisons of elements for one patch: two lists of some thousands. It runs on a thread that serves.
+const COMPARISONS_MAX: usize = 32 << 20;
+
+/// Comparisons so far.
+struct Work(usize);
+
+impl Work {
+    /// Before each of so many elements is looked for among so many.
+    fn charge(&mut self, each: usize, among: usize) -> Result<(), String> {
+        self.0 = self.0.saturating_add((each + 1).saturating_mul(among + 1));
+        if self.0 > COMPARISONS_MAX {
+            return Err("its lists are too long to merge: replace them by a merge patch".into());
+        }
+        Ok(())
+    }
+}
+
 /// Merges `patch` into `target`.
 ///
 /// # Errors
 /// Says which directive or merge key is wrong; `target` is then half merged.
 pub(crate) fn merge(target: &mut Object, patch: &Object, shape: &Shape) -> Result<(), String> {
+    merge_object(target, patch, shape, &mut Work(0))
+}
+
+fn merge_object(
+    target: &mut Object,
+    patch: &Object,
+    shape: &Shape,
+    work: &mut Work,
+) -> Result<(), String> {
     match patch.get(PATCH).and_then(Value::as_str) {
         None | Some("merge") => {}
         Some("replace") => {
@@ -36,19 +62,20 @@ pub(crate) fn merge(target: &mut Object, patch: &Object, shape: &Shape) -> Resul
     }
     for (field, value) in patch {
         if let Some(list) = field.strip_prefix(DELETE_FROM) {
-            remove_plain(target, list, value)?;
+            remove_plain(target, list, value, work)?;
         }
     }
     for (field, value) in plain_fields(patch) {
-        merge_field(target, field, value, shape)?;
+        merge_field(target, field, value, shape, work)?;
     }
     for (field, value) in patch {
         if let Some(list) = field.strip_prefix(ORDER) {
-            order(target, list, value, shape)?;
+            order(target, list, value, shape, work)?;
         }
     }
     if let Some(kept) = patch.get(RETAIN) {
         let kept = kept.as_array().ok_or("$retainKeys is not a list")?;
+        work.charge(target.len(), kept.len())?;
         target.retain(|field, _| kept.iter().any(|k| k.as_str() == Some(field)));
     }
     Ok(())
@@ -70,6 +97,7 @@ fn merge_field(
     field: &str,
     value: &Value,
     shape: &Shape,
+    work: &mut Work,
 ) -> Result<(), String> {
     match (value, shape.rule(field)) {
         (Value::Null, _) => {
@@ -88,16 +116,18 @@ fn merge_field(
                 Some(Value::Object(old)) => old,
                 _ => Map::new(),
             };
-            merge(&mut merged, patch, inner)?;
+            merge_object(&mut merged, patch, inner, work)?;
             target.insert(field.to_owned(), merged.into());
         }
         (Value::Array(patch), Some(Rule::Keyed(key, inner))) => {
             let mut list = take_list(target, field);
-            merge_keyed(&mut list, patch, key, inner)?;
+            merge_keyed(&mut list, patch, key, inner, work)?;
             target.insert(field.to_owned(), list.into());
         }
         (Value::Array(patch), Some(Rule::Set)) => {
             let mut list = take_list(target, field);
+            work.charge(patch.len(), list.len() + patch.len())?;
+            check_plain(patch)?;
             for value in patch {
                 if !list.contains(value) {
                     list.push(value.clone());
@@ -124,6 +154,7 @@ fn merge_keyed(
     patch: &[Value],
     key: &str,
     shape: &Shape,
+    work: &mut Work,
 ) -> Result<(), String> {
     let directive = |element: &Value| {
         element
@@ -137,12 +168,14 @@ fn merge_keyed(
         *list = plain.cloned().collect();
         return Ok(());
     }
+    work.charge(patch.len(), list.len() + patch.len())?;
     for element in patch {
         let element = element
             .as_object()
             .ok_or("an element of a keyed list is no object")?;
         let id = element.get(key);
         let id = id.ok_or_else(|| format!("an element has no merge key \"{key}\""))?;
+        check_plain([id])?;
         let is_same = |other: &Value| other.get(key) == Some(id);
         match element.get(PATCH).and_then(Value::as_str) {
             Some("delete") => list.retain(|other| !is_same(other)),
@@ -152,10 +185,10 @@ fn merge_keyed(
                     .and_then(|at| list.get_mut(at))
                     .and_then(Value::as_object_mut)
                 {
-                    Some(old) => merge(old, element, shape)?,
+                    Some(old) => merge_object(old, element, shape, work)?,
                     None => {
                         let mut new = Map::new();
-                        merge(&mut new, element, shape)?;
+                        merge_object(&mut new, element, shape, work)?;
                         list.push(new.into());
                     }
                 }
@@ -166,11 +199,18 @@ fn merge_keyed(
     Ok(())
 }
 
-fn remove_plain(target: &mut Object, field: &str, values: &Value) -> Result<(), String> {
+fn remove_plain(
+    target: &mut Object,
+    field: &str,
+    values: &Value,
+    work: &mut Work,
+) -> Result<(), String> {
     let values = values
         .as_array()
         .ok_or("$deleteFromPrimitiveList is not a list")?;
     if let Some(list) = target.get_mut(field).and_then(Value::as_array_mut) {
+        work.charge(list.len(), values.len())?;
+        check_plain(values)?;
         list.retain(|value| !values.contains(value));
     }
     Ok(())
@@ -178,23 +218,29 @@ fn remove_plain(target: &mut Object, field: &str, values: &Value) -> Result<(), 
 
 /// Brings a list's elements into the order given. Elements that the order does not name stay in
 /// front of the named one that they were in front of.
-fn order(target: &mut Object, field: &str, wanted: &Value, shape: &Shape) -> Result<(), String> {
+fn order(
+    target: &mut Object,
+    field: &str,
+    wanted: &Value,
+    shape: &Shape,
+    work: &mut Work,
+) -> Result<(), String> {
     let wanted = wanted.as_array().ok_or("$setElementOrder is not a list")?;
     let key = match shape.rule(field) {
         Some(Rule::Keyed(key, _)) => Some(*key),
         _ => None,
     };
-    let id = |element: &Value| match key {
-        Some(key) => element.get(key).cloned(),
-        None => Some(element.clone()),
-    };
     let Some(list) = target.get_mut(field).and_then(Value::as_array_mut) else {
         return Ok(());
     };
-    let ranks: Vec<Option<Value>> = wanted.iter().map(id).collect();
+    work.charge(list.len(), wanted.len())?;
+    let ranks: Vec<_> = wanted
+        .iter()
+        .map(|element| id(element, key).filter(|id| is_plain(id)))
+        .collect();
     let rank = |element: &Value| {
-        let own = id(element)?;
-        ranks.iter().position(|r| r.as_ref() == Some(&own))
+        let own = id(element, key)?;
+        ranks.iter().position(|r| *r == Some(own))
     };
     // From the back, so that each unnamed element knows which named one follows it.
     let mut follower = ranks.len();
@@ -209,6 +255,22 @@ fn order(target: &mut Object, field: &str, wanted: &Value, shape: &Shape) -> Res
     placed.sort_by_key(|(rank, is_named, index, _)| (*rank, *is_named, *index));
     list.extend(placed.into_iter().map(|(_, _, _, element)| element));
     Ok(())
+}
+
+/// What is looked for in a list is plain, so that each comparison is one.
+fn check_plain<'v>(ids: impl IntoIterator<Item = &'v Value>) -> Result<(), String> {
+    if !ids.into_iter().all(is_plain) {
+        return Err("lists and objects cannot name the elements of a list".into());
+    }
+    Ok(())
+}
+
+fn is_plain(value: &Value) -> bool {
+    !value.is_array() && !value.is_object()
+}
+
+fn id<'v>(element: &'v Value, key: Option<&str>) -> Option<&'v Value> {
+    key.map_or(Some(element), |key| element.get(key))
 }
 
 #[cfg(test)]

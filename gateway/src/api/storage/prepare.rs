@@ -5,6 +5,8 @@
 //! that a kube-apiserver fills in or checks in the built-in kinds' specs is left as the client
 //! wrote it.
 
+use std::collections::HashSet;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Value, json};
@@ -16,6 +18,7 @@ use crate::api::names;
 use crate::api::object::{DEPTH_MAX, depth_of};
 use crate::api::resource::{Generation, ResourceKind};
 use crate::api::seek;
+use crate::json::{RESERVED, has_reserved};
 use crate::status::Refusal;
 
 /// What a namespace holds on to until its content is gone.
@@ -92,7 +95,7 @@ pub(super) fn finish_create(
     let mut causes: Vec<Cause> = names::check(kind, name).into_iter().collect();
     validate(kind, object, &mut causes);
     refuse(kind, name, &causes)?;
-    check_depth(object)
+    check_readable(object)
 }
 
 /// Makes `new` what may follow on `old`.
@@ -112,7 +115,7 @@ pub(super) fn update(
     keep(meta::of(old), meta::of_mut(new), "generation");
     settle(kind, target.name, new);
     if meta::is_deleting(old) {
-        let held = meta::finalizers(old);
+        let held: HashSet<_> = meta::finalizers(old).into_iter().collect();
         if meta::finalizers(new).iter().any(|f| !held.contains(f)) {
             let why = "no new finalizers can be added if the object is being deleted";
             causes.push(Cause::forbidden("metadata.finalizers", why));
@@ -121,7 +124,7 @@ pub(super) fn update(
     check_immutable(kind, old, new, &mut causes);
     validate(kind, new, &mut causes);
     refuse(kind, target.name, &causes)?;
-    check_depth(new)?;
+    check_readable(new)?;
     if kind.generation == Generation::Spec && !same_spec(kind, old, new) {
         raise_generation(new);
     }
@@ -138,12 +141,17 @@ pub(super) fn raise_generation(object: &mut Object) {
     );
 }
 
-/// The last word on what is about to be stored: nobody could read an object beyond the bound again,
-/// whichever way (a patch, a default of a schema) it became one.
-fn check_depth(object: &Object) -> Result<(), Refusal> {
+/// The last word on what is about to be stored: nobody could read an object beyond the bound, or with
+/// a reserved key, again, whichever way (a patch, a default of a schema) it became one.
+fn check_readable(object: &Object) -> Result<(), Refusal> {
     if depth_of(object) > DEPTH_MAX {
         let message = format!("the object is nested too deeply: the limit is {DEPTH_MAX} levels");
         return Err(errors::bad_request(message));
+    }
+    if has_reserved(object) {
+        return Err(errors::bad_request(format!(
+            "no field's name may begin with {RESERVED}"
+        )));
     }
     Ok(())
 }
@@ -261,6 +269,9 @@ fn check_data(kind: &ResourceKind, object: &Object, causes: &mut Vec<Cause>) {
             }
         };
         for (key, value) in map {
+            if causes.len() >= errors::CAUSES_MAX {
+                return;
+            }
             let path = format!("{field}[{key}]");
             let fits = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.');
             if key.is_empty() || key.len() > 253 || !key.bytes().all(fits) || key == ".." {

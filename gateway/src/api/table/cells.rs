@@ -59,7 +59,12 @@ fn joined(parts: impl Iterator<Item = String>) -> Value {
 
 /// The first entries, then how many more there are.
 fn first_few(parts: Vec<String>) -> Value {
-    let more = parts.len().saturating_sub(SHOWN_MAX);
+    first_of(parts.len(), parts)
+}
+
+/// The same of so many that they are not all made.
+fn first_of(count: usize, parts: impl IntoIterator<Item = String>) -> Value {
+    let more = count.saturating_sub(SHOWN_MAX);
     let shown: Vec<String> = parts.into_iter().take(SHOWN_MAX).collect();
     if more == 0 {
         or_none(shown.join(","))
@@ -275,15 +280,22 @@ pub(super) fn service_ports(object: &Value, _: Timestamp) -> Value {
 }
 
 pub(super) fn endpoints(object: &Value, _: Timestamp) -> Value {
-    let mut all = Vec::new();
-    for subset in list(object, "subsets") {
-        for address in list(subset, "addresses") {
-            let ip = text(address, "ip");
-            let ports = list(subset, "ports").iter();
-            all.extend(ports.map(|port| format!("{ip}:{}", number(port, "port"))));
-        }
-    }
-    first_few(all)
+    let subsets = list(object, "subsets")
+        .iter()
+        .map(|it| (list(it, "addresses"), list(it, "ports")));
+    let count = subsets
+        .clone()
+        .map(|(addresses, ports)| addresses.len() * ports.len())
+        .sum();
+    let pairs = subsets.flat_map(|(addresses, ports)| {
+        addresses
+            .iter()
+            .flat_map(move |address| ports.iter().map(move |port| (address, port)))
+    });
+    first_of(
+        count,
+        pairs.map(|(address, port)| format!("{}:{}", text(address, "ip"), number(port, "port"))),
+    )
 }
 
 pub(super) fn slice_ports(object: &Value, _: Timestamp) -> Value {

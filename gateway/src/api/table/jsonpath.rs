@@ -204,7 +204,7 @@ impl<'t> Reader<'t> {
         } else {
             let end = self.rest().find([')', ' ']).unwrap_or(self.rest().len());
             let literal = self.rest().get(..end).unwrap_or_default();
-            let Ok(value) = serde_json::from_str(literal) else {
+            let Ok(value) = crate::json::read(literal.as_bytes()) else {
                 return self.fail("a string, number or boolean was expected");
             };
             self.at += end;

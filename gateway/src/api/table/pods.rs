@@ -1,16 +1,19 @@
 //! What a pod's row says: its status is the most telling of what its containers report.
 
+use std::collections::HashSet;
+
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::age;
 use super::cells::{at, list, number, text};
 
-/// Whether an init container runs beside the others for the pod's whole life.
-fn is_sidecar(pod: &Value, name: &str) -> bool {
-    list(pod, "spec.initContainers")
-        .iter()
-        .any(|c| text(c, "name") == name && text(c, "restartPolicy") == "Always")
+/// Names of the init containers that run beside the others for the pod's whole life.
+fn sidecars(pod: &Value) -> HashSet<&str> {
+    let all = list(pod, "spec.initContainers").iter();
+    all.filter(|c| text(c, "restartPolicy") == "Always")
+        .map(|c| text(c, "name"))
+        .collect()
 }
 
 fn is_ready(status: &Value) -> bool {
@@ -18,15 +21,12 @@ fn is_ready(status: &Value) -> bool {
 }
 
 pub(super) fn ready(pod: &Value, _: Timestamp) -> Value {
-    let sidecars = list(pod, "spec.initContainers")
-        .iter()
-        .filter(|c| text(c, "restartPolicy") == "Always")
-        .count();
-    let total = list(pod, "spec.containers").len() + sidecars;
+    let sidecars = sidecars(pod);
+    let total = list(pod, "spec.containers").len() + sidecars.len();
     let own = list(pod, "status.containerStatuses").iter();
     let running = own.filter(|s| is_ready(s) && at(s, "state.running").is_some());
     let init = list(pod, "status.initContainerStatuses").iter();
-    let beside = init.filter(|s| is_ready(s) && is_sidecar(pod, text(s, "name")));
+    let beside = init.filter(|s| is_ready(s) && sidecars.contains(text(s, "name")));
     json!(format!("{}/{total}", running.count() + beside.count()))
 }
 
@@ -41,6 +41,7 @@ fn ended(terminated: &Value) -> String {
 
 /// What the first unfinished init container holds the pod up with.
 fn initializing(pod: &Value) -> Option<String> {
+    let sidecars = sidecars(pod);
     let statuses = list(pod, "status.initContainerStatuses");
     for (index, status) in statuses.iter().enumerate() {
         let terminated = at(status, "state.terminated");
@@ -48,7 +49,7 @@ fn initializing(pod: &Value) -> Option<String> {
             continue;
         }
         let started = status.get("started") == Some(&Value::Bool(true));
-        if started && is_sidecar(pod, text(status, "name")) {
+        if started && sidecars.contains(text(status, "name")) {
             continue;
         }
         let waits = text(status, "state.waiting.reason");
@@ -61,10 +62,15 @@ fn initializing(pod: &Value) -> Option<String> {
     None
 }
 
+/// The conditions that are true.
+fn holding(pod: &Value) -> impl Iterator<Item = &str> {
+    let all = list(pod, "status.conditions").iter();
+    all.filter(|c| text(c, "status") == "True")
+        .map(|c| text(c, "type"))
+}
+
 fn holds(pod: &Value, condition: &str) -> bool {
-    list(pod, "status.conditions")
-        .iter()
-        .any(|c| text(c, "type") == condition && text(c, "status") == "True")
+    holding(pod).any(|it| it == condition)
 }
 
 pub(super) fn status(pod: &Value, _: Timestamp) -> Value {
@@ -130,12 +136,16 @@ pub(super) fn restarts(pod: &Value, now: Timestamp) -> Value {
         beside.collect()
     } else {
         let own = list(pod, "status.containerStatuses").iter();
+        let sidecars = sidecars(pod);
         beside
-            .filter(|s| is_sidecar(pod, text(s, "name")))
+            .filter(|s| sidecars.contains(text(s, "name")))
             .chain(own)
             .collect()
     };
-    let count: i64 = counted.iter().map(|s| number(s, "restartCount")).sum();
+    let count: i64 = counted
+        .iter()
+        .map(|s| number(s, "restartCount"))
+        .fold(0, i64::saturating_add);
     // Timestamps of one format and zone: the greatest text is the latest.
     let ends = counted
         .iter()
@@ -151,9 +161,10 @@ pub(super) fn readiness_gates(pod: &Value, _: Timestamp) -> Value {
     if gates.is_empty() {
         return json!("<none>");
     }
+    let holding: HashSet<_> = holding(pod).collect();
     let open = gates
         .iter()
-        .filter(|gate| holds(pod, text(gate, "conditionType")))
+        .filter(|gate| holding.contains(text(gate, "conditionType")))
         .count();
     json!(format!("{open}/{}", gates.len()))
 }

@@ -2,10 +2,16 @@
 
 use super::*;
 
-const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
+pub(super) const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 
 /// A request as somebody, by `--as` of the tester.
-async fn ask(client: &Client, name: &str, method: Method, uri: &str, object: Value) -> Answer {
+pub(super) async fn ask(
+    client: &Client,
+    name: &str,
+    method: Method,
+    uri: &str,
+    object: Value,
+) -> Answer {
     let request = Request::builder()
         .method(method)
         .uri(uri)
@@ -21,7 +27,7 @@ async fn ask(client: &Client, name: &str, method: Method, uri: &str, object: Val
     }
 }
 
-async fn get_as(client: &Client, name: &str, uri: &str) -> StatusCode {
+pub(super) async fn get_as(client: &Client, name: &str, uri: &str) -> StatusCode {
     ask(client, name, Method::GET, uri, json!({})).await.code
 }
 

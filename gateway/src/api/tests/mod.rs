@@ -2,6 +2,7 @@
 
 mod access;
 mod crud;
+mod hostile;
 mod lists;
 mod namespaces;
 mod patches;

@@ -6,6 +6,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::{Map, Value};
 
 /// A token taken apart; nothing in it is verified.
@@ -14,8 +15,10 @@ pub(super) struct Compact<'a> {
     pub(super) algorithm: String,
     /// Which of the issuer's keys, if it says so.
     pub(super) key: Option<String>,
-    /// What it claims.
-    pub(super) claims: Map<String, Value>,
+    /// Who it says has signed it.
+    pub(super) issuer: Option<String>,
+    /// Not parsed while keys are waited for: that can take ninety times the room.
+    payload: Vec<u8>,
     /// What is signed.
     pub(super) signed: &'a [u8],
     /// The signature.
@@ -27,7 +30,12 @@ struct Header {
     alg: String,
     kid: Option<String>,
     /// Extensions that a reader must know; none is known here.
-    crit: Option<Value>,
+    crit: Option<IgnoredAny>,
+}
+
+#[derive(Deserialize)]
+struct Issued {
+    iss: Option<String>,
 }
 
 impl<'a> Compact<'a> {
@@ -43,18 +51,39 @@ impl<'a> Compact<'a> {
         if header.crit.is_some() {
             return None;
         }
+        let payload = decode(payload)?;
+        let Issued { iss } = serde_json::from_slice(&payload).ok()?;
         Some(Compact {
             algorithm: header.alg,
             key: header.kid.filter(|kid| !kid.is_empty()),
-            claims: serde_json::from_slice(&decode(payload)?).ok()?,
+            issuer: iss,
+            payload,
             signed: signed.as_bytes(),
             // What cannot be read signs nothing, and is no reason to ask others.
             signature: decode(signature).unwrap_or_default(),
         })
     }
 
-    /// Who it says has signed it.
-    pub(super) fn issuer(&self) -> Option<&str> {
-        self.claims.get("iss")?.as_str()
+    /// What it claims; nothing where that cannot be read, which is meant for nobody.
+    pub(super) fn claims(&self) -> Map<String, Value> {
+        match crate::json::read(&self.payload) {
+            Ok(Value::Object(claims)) => claims,
+            _ => Map::new(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::json::tests::abyss;
+
+    #[test]
+    fn no_token_overflows_the_stack() {
+        let deep = format!(r#"{{"alg":"RS256","iss":"i","crit":{}}}"#, abyss(100));
+        for parts in [[&deep, "{}", ""], [r#"{"alg":"RS256"}"#, &deep, ""]] {
+            let token = parts.map(|part| URL_SAFE_NO_PAD.encode(part)).join(".");
+            assert!(Compact::read(&token).is_none_or(|read| read.claims().is_empty()));
+        }
     }
 }

@@ -164,7 +164,7 @@ impl LocalTokens {
                 return Local::Refused(NOT_SIGNED);
             }
         };
-        match issuer.user(&read.claims, wall) {
+        match issuer.user(&read.claims(), wall) {
             Err(why) => Local::Refused(why),
             Ok((user, until)) => {
                 let known = Known {
@@ -190,13 +190,13 @@ impl LocalTokens {
             self.issuer(&read).is_some_and(|(_, issuer)| {
                 matches!(issuer.tokens, Tokens::ServiceAccounts { .. })
                     && issuer.keys.generation().is_none()
-                    && issuer.user(&read.claims, wall).is_ok()
+                    && issuer.user(&read.claims(), wall).is_ok()
             })
         })
     }
 
     fn issuer(&self, token: &Compact<'_>) -> Option<(usize, &Issuer)> {
-        let name = token.issuer()?;
+        let name = token.issuer.as_ref()?;
         let mut issuers = self.issuers.iter().enumerate();
         issuers.find(|(_, issuer)| issuer.names.iter().any(|known| known == name))
     }
@@ -240,8 +240,8 @@ pub(super) struct Peeked {
 pub(super) fn peek(token: &str) -> Option<Peeked> {
     let read = Compact::read(token)?;
     Some(Peeked {
-        issuer: read.issuer().map(str::to_owned),
-        ends: claims::ends(&read.claims),
+        ends: claims::ends(&read.claims()),
+        issuer: read.issuer,
     })
 }
 
