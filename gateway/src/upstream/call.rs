@@ -1,11 +1,12 @@
 //! Small JSON calls of the gateway itself: reviews, endpoints, keys of service accounts; with its own
 //! credential, a bounded answer and a bounded time. The answer to a watch may be read as it comes. They
-//! change nothing upstream, so they are made again elsewhere when an endpoint fails.
+//! change nothing upstream, so they are made again elsewhere when an endpoint fails or is silent.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, USER_AGENT};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
@@ -138,42 +139,42 @@ impl Cluster {
     }
 
     async fn within(&self, timeout: Duration, call: &Call) -> Result<Opened, CallError> {
-        match tokio::time::timeout(timeout, self.call_somewhere(call)).await {
+        let calling = self.call_somewhere(call, timeout / ATTEMPTS_MAX);
+        match tokio::time::timeout(timeout, calling).await {
             Ok(answer) => answer,
             Err(_) => Err(CallError::Timeout(timeout)),
         }
     }
 
-    async fn call_somewhere(&self, call: &Call) -> Result<Opened, CallError> {
+    /// After `patience` another endpoint is asked as well; a slow one may still be the first to answer.
+    async fn call_somewhere(&self, call: &Call, patience: Duration) -> Result<Opened, CallError> {
         let view = self.view();
-        let class = match call.reading {
+        let wish = Wish::any(match call.reading {
             Reading::UpTo(_) => LoadClass::Short,
             Reading::AsItComes => LoadClass::Long,
-        };
-        let mut tried = Tried::default();
-        let mut last = String::new();
-        for attempt in 1..=ATTEMPTS_MAX {
-            let wish = Wish::any(class);
-            let ticket = view.pick(&wish, &mut tried, self.random(), clock::now());
-            let Some(ticket) = ticket else { break };
-            let endpoint = Arc::clone(&ticket.endpoint);
-            let called = view.call(ticket, call).await;
-            let outcome = match &called {
-                Ok(opened) if opened.status.is_server_error() => Outcome::Neutral,
-                Ok(_) => Outcome::Success,
-                Err((outcome, _)) => *outcome,
-            };
-            endpoint.observe(outcome, &view.spec, clock::now());
-            let has_other = || attempt < ATTEMPTS_MAX && view.has_other(&wish, tried, clock::now());
-            match called {
-                // Reviews and reads change nothing, and one ill apiserver must refuse no logins.
-                Ok(Opened { status, .. })
-                    if (status.is_server_error() || status == 429) && has_other() => {}
-                Ok(opened) => return Ok(opened),
-                Err((_, reason)) => last = reason,
+        });
+        let (mut tried, mut attempts) = (Tried::default(), 0);
+        let mut asked = FuturesUnordered::new();
+        let mut last = Err(String::new());
+        loop {
+            // The same one again only where its connection was at fault.
+            let may_repeat = asked.is_empty() && last.is_err();
+            if attempts < ATTEMPTS_MAX
+                && (may_repeat || view.has_other(&wish, tried, clock::now()))
+                && let Some(ticket) = view.pick(&wish, &mut tried, self.random(), clock::now())
+            {
+                attempts += 1;
+                asked.push(view.attempt(ticket, call));
+            }
+            // Reviews and reads change nothing, and one ill apiserver must refuse no logins.
+            let is_ill = |status: StatusCode| status.is_server_error() || status == 429;
+            match tokio::time::timeout(patience, asked.next()).await {
+                Ok(Some(Ok(opened))) if !is_ill(opened.status) => return Ok(opened),
+                Ok(Some(called)) => last = called,
+                Ok(None) => return last.map_err(CallError::Unavailable),
+                Err(_silent) => {}
             }
         }
-        Err(CallError::Unavailable(last))
     }
 }
 
@@ -206,6 +207,19 @@ pub(super) struct Opened {
 }
 
 impl View {
+    /// Calls one endpoint, and lets the outcome count for or against it.
+    async fn attempt(&self, ticket: Ticket, call: &Call) -> Result<Opened, String> {
+        let endpoint = Arc::clone(&ticket.endpoint);
+        let called = self.call(ticket, call).await;
+        let outcome = match &called {
+            Ok(opened) if opened.status.is_server_error() => Outcome::Neutral,
+            Ok(_) => Outcome::Success,
+            Err((outcome, _)) => *outcome,
+        };
+        endpoint.observe(outcome, &self.spec, clock::now());
+        called.map_err(|(_, reason)| reason)
+    }
+
     /// An error is what it says of the endpoint, and its text.
     async fn call(&self, ticket: Ticket, call: &Call) -> Result<Opened, (Outcome, String)> {
         let endpoint = &ticket.endpoint;

@@ -172,7 +172,22 @@ async fn a_watch_that_is_not_begun_is_asked_elsewhere() {
 
 #[tokio::test]
 async fn one_ill_endpoint_fails_no_review() {
-    let ill = script(|it| answer(it, StatusCode::INTERNAL_SERVER_ERROR, "{}"));
+    reviews_pass_beside(script(|it| {
+        answer(it, StatusCode::INTERNAL_SERVER_ERROR, "{}")
+    }))
+    .await;
+}
+
+#[tokio::test]
+async fn one_hung_endpoint_fails_no_review() {
+    reviews_pass_beside(script(|exchange| async move {
+        let _held = exchange;
+        std::future::pending::<()>().await;
+    }))
+    .await;
+}
+
+async fn reviews_pass_beside(ill: Script) {
     let ill = Fake::start(Options::default(), ill).await;
     let sound = Fake::start(Options::default(), fine()).await;
     let rig = Rig::of([ill.url(), sound.url()]).await;
