@@ -667,6 +667,11 @@ fn the_audit_says_who_did_what(stack: &Stack) {
     find("alice being bob", &|e| {
         e["user"]["username"] == "alice" && e["impersonatedUser"]["username"] == "bob"
     });
+    find("alice trying to be another", &|e| {
+        e["user"]["username"] == "alice"
+            && e["responseStatus"]["code"] == 403
+            && e["annotations"]["sluice.io/refused-by"] == "authn"
+    });
     find("alice being refused", &|e| {
         e["user"]["username"] == "alice"
             && e["responseStatus"]["code"] == 429

@@ -50,3 +50,16 @@ impl Ration {
 pub(crate) fn may_warn() -> bool {
     WARNINGS.take(1)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_flood_gets_the_burst_and_then_the_rate() {
+        let (began, ration) = (clock::now(), Ration::per_second(10));
+        let taken: u64 = (0..100_000).map(|_| u64::from(ration.take(1))).sum();
+        let since = 10 * (began.elapsed().as_secs() + 1);
+        assert!((1_200..=1_201 + since).contains(&taken), "{taken}");
+    }
+}

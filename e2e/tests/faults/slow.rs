@@ -133,6 +133,31 @@ async fn fault_11_slow_contents() {
     neighbour::notices_nothing(&front).await;
 }
 
+/// Over HTTP/2 a request is served while its content comes.
+#[tokio::test(flavor = "multi_thread")]
+async fn fault_11_slow_streams() {
+    let (front, writers) = crowd(32, None, async |user| {
+        let stream = user.connect_tls("h2").await.unwrap();
+        let (mut sender, driver) = h2::client::handshake(stream).await.unwrap();
+        tokio::spawn(driver);
+        let request = user.request("POST", QUICK).header("content-length", 4096);
+        let (mut answer, mut content) = sender
+            .send_request(request.body(()).unwrap(), false)
+            .unwrap();
+        let writing = tokio::spawn(async move {
+            while content.send_data("x".into(), false).is_ok()
+                && tokio::time::timeout(Duration::from_secs(1), &mut answer)
+                    .await
+                    .is_err()
+            {}
+        });
+        writing.abort_handle()
+    })
+    .await;
+    assert!(!writers.last().unwrap().is_finished(), "it is waited for");
+    neighbour::notices_nothing(&front).await;
+}
+
 /// Chunks may be one side of a dialogue with a pod: their request is served while they come.
 #[tokio::test(flavor = "multi_thread")]
 async fn fault_11_slow_chunks() {
@@ -141,6 +166,35 @@ async fn fault_11_slow_chunks() {
     );
     let (_front, writers) = crowd(56, None, async |user| dribble(user, &begun).await).await;
     assert!(!writers.last().unwrap().is_finished(), "it is waited for");
+}
+
+/// Neither a stranger's long head nor the long reason against its certificate waits with a 401.
+#[tokio::test(flavor = "multi_thread")]
+async fn fault_11_unread_refusals() {
+    let mut front = Front::weighed().await;
+    let purpose = rcgen::ExtendedKeyUsagePurpose::Other([vec![1, 2], vec![127; 11_000]].concat());
+    let leaf = front.site.own.issue_with("stranger", &[], &[], |it| {
+        it.extended_key_usages = vec![purpose]
+    });
+    let (stranger, before) = (front.site.client(Some(&leaf)), front.resident());
+    let (path, mut unread) = (format!("{QUICK}?a={}", "a".repeat(40_000)), Vec::new());
+    for _ in 0..5 {
+        let (sender, driver) = h2::client::Builder::new()
+            .initial_window_size(0)
+            .handshake::<_, bytes::Bytes>(stranger.connect_tls("h2").await.unwrap())
+            .await
+            .unwrap();
+        tokio::spawn(driver);
+        for _ in 0..200 {
+            let request = stranger.request("GET", &path).body(()).unwrap();
+            let mut sender = sender.clone().ready().await.unwrap();
+            unread.push(sender.send_request(request, true).unwrap().0.await.unwrap());
+        }
+    }
+    assert!(unread.iter().all(|answer| answer.status() == 401));
+    let grown = front.resident().saturating_sub(before) >> 20;
+    println!("{} refusals took {grown} MiB", unread.len());
+    assert!(grown <= 25);
 }
 
 /// Each crumb comes by a read of its own, and all are kept for another attempt.

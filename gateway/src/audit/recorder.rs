@@ -93,8 +93,7 @@ impl Recorder {
     pub fn event(&self, event: impl Into<Box<Event>>) {
         let event = event.into();
         let bytes = size(&event);
-        // Without a user, a 403 is the `--as` of somebody who came in.
-        if event.user.is_none() && event.code != 403 && !self.shared.strangers.take(bytes as u64) {
+        if event.user.is_none() && !self.shared.strangers.take(bytes as u64) {
             return self.shared.lose(1, "too many requests have no user");
         }
         let before = self.shared.queued_bytes.fetch_add(bytes, Ordering::Relaxed);

@@ -148,6 +148,15 @@ impl Authenticator {
         wall: Duration,
     ) -> Result<Verdict, Refusal> {
         let user = self.caller(source, connection, headers, wall).await?;
+        self.acting(user, headers).await
+    }
+
+    /// The second half of [`Authenticator::authenticate`]: as whom a known caller acts.
+    pub(crate) async fn acting(
+        &self,
+        user: Arc<UserInfo>,
+        headers: &HeaderMap,
+    ) -> Result<Verdict, Refusal> {
         let Some(impersonation) = &self.impersonation else {
             return Ok(Verdict {
                 user,
@@ -170,7 +179,8 @@ impl Authenticator {
         }
     }
 
-    async fn caller(
+    /// The first half of [`Authenticator::authenticate`]: whose the credential is.
+    pub(crate) async fn caller(
         &self,
         source: IpAddr,
         connection: &Connection,

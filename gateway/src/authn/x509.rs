@@ -27,6 +27,9 @@ use crate::material::Material;
 /// How long a certificate that does not hold is not looked at again.
 const REFUSED_FOR: Duration = Duration::from_secs(60);
 
+/// Characters of the reason for that, which may quote the certificate at any length.
+const REASON_MAX: usize = 400;
+
 /// The subject attribute that carries a UID.
 const UID_ATTRIBUTE: &str = "1.3.6.1.4.1.57683.2";
 
@@ -155,7 +158,7 @@ impl ClientAuthority {
             Ok((user, until)) => (Ok(Arc::new(user)), until),
             // It may hold later: a clock that was wrong, a certificate that begins.
             Err(why) => (
-                Err(Arc::from(why.to_string())),
+                Err(Arc::from(format!("{:.REASON_MAX$}", why.to_string()))),
                 wall.saturating_add(REFUSED_FOR),
             ),
         };

@@ -16,6 +16,9 @@ const WAIT_SPREAD: u128 = 3;
 /// Where a kube-apiserver answers how it is, itself and below.
 const PROBES: [&str; 3] = ["/livez", "/readyz", "/healthz"];
 
+/// Of what is never refused: twice that of a lease with the longest names, and its options.
+const ESSENTIAL_URI_BYTES_MAX: usize = 1024;
+
 pub(super) fn is_refused(level: Level, info: &RequestInfo) -> bool {
     match level {
         Level::Calm => false,
@@ -38,6 +41,9 @@ fn is_heavy(info: &RequestInfo) -> bool {
 
 /// Whether others would take the gateway, a node or a leader for dead without it.
 fn is_essential(info: &RequestInfo) -> bool {
+    if info.uri().as_str().len() > ESSENTIAL_URI_BYTES_MAX {
+        return false;
+    }
     if !info.is_resource() {
         let path = info.path();
         return PROBES.iter().any(|probe| {

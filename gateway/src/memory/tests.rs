@@ -294,3 +294,17 @@ fn the_process_is_read_by_its_own_pages() {
     );
     drop(more);
 }
+
+#[test]
+fn no_lease_is_essential_whose_name_is_longer_than_any() {
+    for (bytes, is_refused) in [(253, false), (60_000, true)] {
+        let uri = format!(
+            "/apis/coordination.k8s.io/v1/namespaces/n/leases/{}",
+            "a".repeat(bytes)
+        );
+        assert_eq!(
+            super::shed::is_refused(Level::Scarce, &asked("GET", uri.leak())),
+            is_refused
+        );
+    }
+}

@@ -22,6 +22,7 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http_body::Body as _;
 
 use crate::audit::Recorder;
+use crate::authn::Verdict;
 use crate::body::{Body, Overdue};
 use crate::clock;
 use crate::context::{Connection, RequestContext, RequestId, Tether};
@@ -134,7 +135,8 @@ impl Gateway {
         let is_head = request.method() == Method::HEAD;
         match self.phases(request, (connection, client), &mut trace).await {
             Ok((response, admission)) => trace.served(fit(response, is_head), admission),
-            Err(refusal) => {
+            Err(mut refusal) => {
+                refusal.shorten();
                 trace.refused(&refusal);
                 if refusal.code.is_server_error() && may_warn() {
                     let Refusal {
@@ -153,7 +155,7 @@ impl Gateway {
                 }
                 let mut response = refusal.into_response(&accepted);
                 response.headers_mut().insert(AUDIT_ID, spell(id));
-                trace.served(fit(response, is_head), Admission::default())
+                trace.turned_away(fit(response, is_head))
             }
         }
     }
@@ -176,13 +178,9 @@ impl Gateway {
         let route = route(&snapshot, &connection, &request)?;
         trace.routed(&route.name);
         let mark = trace.mark();
-        let verdict = route
-            .authenticator
-            .authenticate_from(client.ip(), &connection, request.headers(), trace.wall())
-            .await;
+        let verdict = identify(route, (&connection, client), request.headers(), trace).await;
         trace.part(span::AUTHN, mark);
         let mut verdict = verdict?;
-        trace.known(&verdict);
         in_time(&request)?;
         let judged = info.is_long_running().then(|| Arc::clone(&verdict.user));
         // In front of a cluster the authenticator has asked it; the API of our own answers itself.
@@ -191,7 +189,7 @@ impl Gateway {
         {
             let caller = std::mem::replace(&mut verdict.user, user);
             verdict.impersonator = Some(caller);
-            trace.known(&verdict);
+            trace.acts(&verdict);
         }
         let agent = trace.user_agent();
         // A client that is stopped is stopped under whatever name it acts.
@@ -284,6 +282,23 @@ fn route<'a>(
         };
         Refusal::new(Stage::Route, StatusCode::MISDIRECTED_REQUEST, "BadRequest", text)
     })
+}
+
+/// The caller is written down before its `--as` is judged: the audit says who tried.
+async fn identify(
+    route: &Route,
+    (connection, client): (&Connection, SocketAddr),
+    headers: &HeaderMap,
+    trace: &mut Trace,
+) -> Result<Verdict, Refusal> {
+    let authenticator = &route.authenticator;
+    let caller = authenticator
+        .caller(client.ip(), connection, headers, trace.wall())
+        .await?;
+    trace.known(&caller);
+    let verdict = authenticator.acting(caller, headers).await?;
+    trace.acts(&verdict);
+    Ok(verdict)
 }
 
 /// Asked once the caller is known, so that the audit says who was slow.

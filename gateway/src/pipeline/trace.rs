@@ -17,6 +17,7 @@ use crate::clock;
 use crate::context::{Names, RequestId, TraceId};
 use crate::flow::Admission;
 use crate::forward::{Attempts, Served, Tenure, Traffic};
+use crate::identity::UserInfo;
 use crate::memory::Newcomer;
 use crate::request::RequestInfo;
 use crate::status::Refusal;
@@ -209,10 +210,16 @@ impl Trace {
         self.event().facts.cluster = Some(Arc::clone(cluster));
     }
 
-    pub(super) fn known(&mut self, verdict: &Verdict) {
-        let event = self.event();
-        event.user = Some(Arc::clone(&verdict.user));
-        event.impersonator.clone_from(&verdict.impersonator);
+    pub(super) fn known(&mut self, caller: &Arc<UserInfo>) {
+        self.event().user = Some(Arc::clone(caller));
+    }
+
+    /// Notes both names, where the caller acts as another.
+    pub(super) fn acts(&mut self, verdict: &Verdict) {
+        if verdict.impersonator.is_some() {
+            self.known(&verdict.user);
+            self.event().impersonator.clone_from(&verdict.impersonator);
+        }
     }
 
     pub(super) fn admitted(&mut self, admission: &Admission) {
@@ -263,15 +270,8 @@ impl Trace {
         }
     }
 
-    /// Notes the answer's head, and gives its body the rest of the account. What was admitted is
-    /// held until that body has ended.
-    pub(super) fn served(
-        mut self,
-        mut response: Response<Body>,
-        admission: Admission,
-    ) -> Response<Body> {
+    fn answered(&mut self, code: u16) {
         let head_took = clock::now().saturating_duration_since(self.started);
-        let code = response.status().as_u16();
         self.tell_attempts();
         let event = self.event();
         event.head_took = head_took;
@@ -281,6 +281,25 @@ impl Trace {
             self.metrics
                 .answered(cluster, info.verb(), code, timed.then_some(head_took));
         }
+    }
+
+    /// Ends the account with a refusal of our own, at once: no limit counts what is refused, so one
+    /// that nobody reads must not keep its request's texts.
+    pub(super) fn turned_away(mut self, response: Response<Body>) -> Response<Body> {
+        self.answered(response.status().as_u16());
+        self.event().sent = http_body::Body::size_hint(response.body()).lower();
+        self.ended(true);
+        response
+    }
+
+    /// Notes the answer's head, and gives its body the rest of the account. What was admitted is
+    /// held until that body has ended.
+    pub(super) fn served(
+        mut self,
+        mut response: Response<Body>,
+        admission: Admission,
+    ) -> Response<Body> {
+        self.answered(response.status().as_u16());
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             // A tunnel is written down when it begins: a session of hours must not wait for its
             // end, which is another event. Its place under the limits is taken until then.

@@ -16,6 +16,10 @@ const ABUSE: usize = 4;
 /// Lines a head begins with: a kube-apiserver's answer has eight.
 const LINES: usize = 12;
 
+/// Names of one head, which may be a pod's. Some thousands that collide fill a `HeaderMap` so that the
+/// next insert panics, ours or hyper's.
+const NAMES_MAX: usize = 1024;
+
 /// The fields of one block.
 #[derive(Debug)]
 pub(super) struct Fields {
@@ -58,7 +62,9 @@ impl Fields {
                 }
                 if speaks_of_connection(name, value.as_bytes()) {
                     Some("a line that speaks of the connection")
-                } else if self.lines.try_append(name.clone(), value.clone()).is_err() {
+                } else if self.lines.keys_len() >= NAMES_MAX
+                    || self.lines.try_append(name.clone(), value.clone()).is_err()
+                {
                     Some("too many lines")
                 } else {
                     None
@@ -117,4 +123,21 @@ pub(super) fn length(lines: &HeaderMap) -> Result<Option<u64>, &'static str> {
         said = Some(number);
     }
     Ok(said)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn thousands_of_names_cost_their_stream() {
+        for (names, fault) in [(1_000, None), (6_600, Some("too many lines"))] {
+            let mut fields = Fields::new(256 << 10);
+            for number in 0..names {
+                let name = HeaderName::try_from(format!("{number}")).unwrap();
+                assert!(fields.take(&Field::Plain(name, 0.into()), 37));
+            }
+            assert_eq!(fields.into_trailers().err(), fault);
+        }
+    }
 }
