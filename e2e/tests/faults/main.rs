@@ -4,7 +4,7 @@
 //! | number | fault | test |
 //! | --- | --- | --- |
 //! | 9 | descriptors run out | `fault_09_fd_exhaustion` |
-//! | 10 | endpoints flap | `fault_10_endpoint_flap` |
+//! | 10 | endpoints flap | `fault_10_endpoint_flap`, `fault_10_the_sound_do_not_flap_along` |
 //! | 11 | slow readers, heads and contents | `slow.rs` |
 //! | 12 | half-open connections | `fault_12_half_open` |
 //! | 13 | a flood of handshakes | `fault_13_handshake_flood` |

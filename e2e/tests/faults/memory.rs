@@ -13,6 +13,7 @@ use sluice_e2e::client::{Client, Http2};
 use sluice_e2e::process::eventually;
 use tokio::task::JoinSet;
 
+use crate::neighbour;
 use crate::rig::{Front, LARGE, LARGE_BYTES, LIMIT, QUICK, WATCH, full};
 
 const LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/n";
@@ -249,6 +250,8 @@ async fn fault_20_memory_limit() {
     front.gateway.ready().await;
     let most = overload(&mut front, limit_mib, full(20, 200)).await;
     assert!(most <= limit_mib, "{most} MiB");
+    // Afterwards: as quick as a gateway that never had the load.
+    neighbour::notices_nothing(&front).await;
 }
 
 /// By the control group that the gateway finds itself in: what is over there ends a process.

@@ -78,6 +78,26 @@ async fn fault_10_endpoint_flap() {
     assert_eq!(front.repeats(), 1, "no write twice");
 }
 
+/// One flaps, under reads and writes: the two others are never left out with it.
+#[tokio::test(flavor = "multi_thread")]
+async fn fault_10_the_sound_do_not_flap_along() {
+    let mut front = Front::ready(3).await;
+    let reads = Load::start(&front.site.user(), QUICK);
+    let writes = Writes::start(&front.site.user());
+    for turn in 0..full(10, 150) {
+        match turn % 2 {
+            0 => front.upstreams[0].stop().await,
+            _ => front.upstreams[0].start().await,
+        }
+        let began = Instant::now();
+        while began.elapsed() < Duration::from_millis(200) {
+            assert!(front.is_in(1).await && front.is_in(2).await, "turn {turn}");
+        }
+    }
+    reads.end("reads beside an endpoint that flaps").await;
+    writes.end().await;
+}
+
 /// How long it takes until the first upstream is left out.
 async fn until_out(front: &Front) -> Duration {
     let began = Instant::now();

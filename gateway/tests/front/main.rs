@@ -6,11 +6,13 @@
     reason = "tests fail loudly"
 )]
 
+mod ambiguous;
 mod fake;
 mod rig;
 
 mod balance;
 mod blame;
+mod chained;
 mod discovery;
 mod doubts;
 mod faults;

@@ -41,6 +41,7 @@ const REVOKED: &str = "e2e/tests/identity/revoked.rs";
 const SECURE: &str = "gateway/tests/front/secure.rs";
 const SIGNED: &str = "gateway/src/authn/jwt/tests/mod.rs";
 const SLOW: &str = "e2e/tests/faults/slow.rs";
+const CHAINED: &str = "gateway/tests/front/chained.rs";
 const SMUGGLING: &str = "gateway/tests/front/smuggling.rs";
 const STORE_HTTP: &str = "metastore/tests/etcd/http.rs";
 const THREATS: &str = "gateway/tests/front/threats.rs";
@@ -131,6 +132,8 @@ const TABLE: &[Row] = &[
         "what HTTP/1.1 may mean twice is refused, and nothing is left over",
         &[
             (SMUGGLING, "what_http1_may_mean_twice_is_refused"),
+            (CHAINED, "nginx_and_the_gateway_see_the_same_requests"),
+            (CHAINED, "haproxy_and_the_gateway_see_the_same_requests"),
             (
                 SMUGGLING,
                 "chunks_that_may_end_in_two_places_are_never_whole",

@@ -1,0 +1,165 @@
+//! Smuggling by difference: a real nginx or `HAProxy` stands before the gateway and shares its
+//! connections to it among all clients, as smugglers need it.
+//!
+//! The proxy stamps each request that it sees with a number. One that reaches the upstream without a
+//! stamp of its own was content to the proxy; and a victim's that comes back wrong was content to us.
+//! Skipped where the proxy is not installed.
+
+use std::collections::HashSet;
+use std::io::ErrorKind;
+use std::path::Path;
+use std::process::{Child, Command};
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::{HeaderValue, StatusCode};
+use parking_lot::Mutex;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::UnixStream;
+
+use crate::ambiguous::{self, SECOND};
+use crate::fake::{Exchange, Fake, Options, answer, content, script};
+use crate::rig::{Rig, until};
+
+const NGINX: &str = "daemon off; master_process off; pid HOME/pid; error_log HOME/log; events {}
+http {
+  access_log off; client_body_timeout 1s; ignore_invalid_headers off;
+  client_body_temp_path HOME/t; proxy_temp_path HOME/t; fastcgi_temp_path HOME/t;
+  uwsgi_temp_path HOME/t; scgi_temp_path HOME/t;
+  upstream gateway { server GATEWAY max_fails=0; keepalive 1; }
+  server { listen unix:HOME/socket; keepalive_timeout 1s; location / {
+    proxy_pass https://gateway; proxy_http_version 1.1; proxy_request_buffering off;
+    proxy_set_header Connection ''; proxy_set_header X-Stamp $request_id;
+  } }
+}
+";
+
+const HAPROXY: &str = "global
+  nbthread 1
+  maxconn 100
+listen proxy
+  mode http
+  bind HOME/socket
+  timeout connect 20s
+  timeout server 20s
+  timeout client 2s
+  http-reuse always
+  retry-on empty-response
+  http-request set-header X-Stamp %[uuid]
+  server gateway GATEWAY ssl verify none alpn http/1.1
+";
+
+const VICTIM: &str = "GET /victim HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
+
+struct Proxy(Child);
+
+impl Drop for Proxy {
+    fn drop(&mut self) {
+        // It may have ended by itself, and the test has said so.
+        let _ = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+#[tokio::test]
+async fn nginx_and_the_gateway_see_the_same_requests() {
+    compare(("nginx", "-c"), NGINX).await;
+}
+
+#[tokio::test]
+async fn haproxy_and_the_gateway_see_the_same_requests() {
+    compare(("haproxy", "-f"), HAPROXY).await;
+}
+
+async fn compare((program, flag): (&str, &str), settings: &str) {
+    let (fake, stamps) = origin().await;
+    let rig = Rig::of([fake.url()]).await;
+    let home = tempfile::tempdir().unwrap();
+    let (file, socket) = (home.path().join("settings"), home.path().join("socket"));
+    let settings = settings.replace("GATEWAY", &rig.address.to_string());
+    std::fs::write(
+        &file,
+        settings.replace("HOME", home.path().to_str().unwrap()),
+    )
+    .unwrap();
+    let _proxy = match Command::new(program).arg(flag).arg(file).spawn() {
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            return eprintln!("SKIPPED: {program} is not on PATH");
+        }
+        spawned => Proxy(spawned.unwrap()),
+    };
+    until(|| std::os::unix::net::UnixStream::connect(&socket).is_ok()).await;
+    let cases = [
+        ambiguous::heads(),
+        ambiguous::strays(),
+        ambiguous::chunks(),
+        unread(),
+    ]
+    .concat();
+    let mut passed = 0;
+    for case in &cases {
+        let answered = ask(&socket, &format!("{case}{SECOND}")).await;
+        passed += usize::from(answered.starts_with("HTTP/1.1 200"));
+        let answered = ask(&socket, VICTIM).await;
+        assert!(
+            answered.starts_with("HTTP/1.1 202"),
+            "after {case:?}: {answered:?}"
+        );
+        let stamps = stamps.lock();
+        let own: HashSet<_> = stamps.iter().flatten().collect();
+        assert_eq!(own.len(), stamps.len(), "smuggled by {case:?}");
+    }
+    println!("{program}: {passed} of {} went through", cases.len());
+    assert!(passed > 0, "nothing was compared");
+}
+
+/// Requests whose content is a request, and which are served or refused with no need to read it.
+fn unread() -> Vec<String> {
+    let length = SECOND.len();
+    let framed = |line| {
+        [
+            format!("{line} HTTP/1.1\r\nHost: x\r\nContent-Length: {length}\r\n\r\n{SECOND}"),
+            format!(
+                "{line} HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n{length:x}\r\n{SECOND}\r\n0\r\n\r\n"
+            ),
+        ]
+    };
+    [
+        "GET /a",
+        "HEAD /a",
+        "OPTIONS /a",
+        "DELETE /a",
+        "POST /a/%252f",
+    ]
+    .map(framed)
+    .concat()
+}
+
+/// An upstream that notes each request's stamp, and answers 202 to the victim alone.
+async fn origin() -> (Fake, Arc<Mutex<Vec<Option<HeaderValue>>>>) {
+    let stamps = Arc::<Mutex<Vec<_>>>::default();
+    let noted = Arc::clone(&stamps);
+    let act = move |mut exchange: Exchange| {
+        noted
+            .lock()
+            .push(exchange.request.headers().get("x-stamp").cloned());
+        async move {
+            content(&mut exchange.request).await;
+            let status = match exchange.request.uri().path() {
+                "/victim" => StatusCode::ACCEPTED,
+                _ => StatusCode::OK,
+            };
+            answer(exchange, status, "").await;
+        }
+    };
+    (Fake::start(Options::default(), script(act)).await, stamps)
+}
+
+/// All that the proxy answers before it closes.
+async fn ask(socket: &Path, text: &str) -> String {
+    let mut stream = UnixStream::connect(socket).await.unwrap();
+    stream.write_all(text.as_bytes()).await.unwrap();
+    let mut answered = Vec::new();
+    let reading = tokio::time::timeout(Duration::from_secs(30), stream.read_to_end(&mut answered));
+    assert!(reading.await.is_ok(), "open after {text:?}");
+    String::from_utf8_lossy(&answered).into_owned()
+}
