@@ -352,6 +352,9 @@ async fn a_lone_delete_that_finds_the_disk_full_is_answered() {
         disk.content("reserve").is_some()
     })
     .await;
+    // The file has its name a moment before it counts; the next process counts it from the start.
+    store.close().await;
+    let store = on_small_disk(&disk);
     // A segment has no room for its name twice.
     let name = "k".repeat(7_000);
     let at = put(&store, &name, "v").await;

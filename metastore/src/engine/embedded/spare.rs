@@ -156,9 +156,11 @@ impl Spares {
                 state.is_asked = false;
                 self.at_work.lock()
             };
+            // A want of room that shows during this look is not answered by it.
+            let was_short = self.is_short();
             let is_kept = self.keep_reserve(files);
             let is_made = self.make_spares(files);
-            if is_kept && is_made && self.has_room(files) {
+            if was_short && is_kept && is_made && self.has_room(files) {
                 let mut state = self.state.lock();
                 if std::mem::take(&mut state.is_short) {
                     tracing::info!("there is room for log segments again");
@@ -202,7 +204,7 @@ impl Spares {
 
     /// Whether a segment would fit; with spares there is one.
     fn has_room(&self, files: &dyn Files) -> bool {
-        if self.wanted > 0 || !self.is_short() {
+        if self.wanted > 0 {
             return true;
         }
         let fits = files
