@@ -6,6 +6,7 @@
     reason = "tests fail loudly"
 )]
 
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::Duration;
@@ -202,6 +203,25 @@ async fn lease(url: &str, ctl: &Ctl<'_>) {
     ctl.run(&["put", "/leased", "v", "--lease", LEASE]);
 }
 
+/// An etcd that was restored from the file.
+async fn etcd_from(parts: &Parts, dir: &Path, file: &Path) -> Etcd {
+    ok(
+        parts.path("etcdutl"),
+        &[
+            "snapshot",
+            "restore",
+            path(file),
+            "--data-dir",
+            path(&dir.join("etcd")),
+            "--name",
+            "one",
+            "--initial-cluster",
+            "one=http://localhost:2380",
+        ],
+    );
+    Etcd::start(parts, dir).await
+}
+
 /// What `etcdutl` and we say of one file is the same.
 fn same_status(etcdutl: &Path, file: &Path) -> Value {
     let theirs = ok(etcdutl, &["snapshot", "status", path(file), "-w", "json"]);
@@ -241,21 +261,7 @@ async fn an_etcd_and_a_sluice_serve_what_a_sluice_saved() {
     assert!(told.contains("is whole"), "{told}");
     assert_eq!(digest(&told), ctl.hashkv());
 
-    ok(
-        parts.path("etcdutl"),
-        &[
-            "snapshot",
-            "restore",
-            path(&ours),
-            "--data-dir",
-            path(&at("etcd")),
-            "--name",
-            "one",
-            "--initial-cluster",
-            "one=http://localhost:2380",
-        ],
-    );
-    let etcd = Etcd::start(&parts, dir.path()).await;
+    let etcd = etcd_from(&parts, dir.path(), &ours).await;
     let told = snapshot_ok(&["restore", path(&ours), "--data-dir", path(&at("second"))]);
     assert_eq!(digest(&told), ctl.hashkv());
     let second = serve(dir.path(), &at("second"), &[]).await;
@@ -399,4 +405,49 @@ fn names(dir: &Path) -> Vec<String> {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     let paths = entries.map(|entry| PathBuf::from(entry.file_name()));
     paths.map(|name| path(&name).to_owned()).collect()
+}
+
+/// One leaf more than a branch holds, of which compaction takes a row.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_etcd_compacts_the_last_leaf_of_our_snapshot() {
+    let Some(parts) = Parts::find(&["etcd", "etcdctl", "etcdutl"]) else {
+        return;
+    };
+    let dir = tempfile::tempdir().unwrap();
+    let (program, file) = (parts.path("etcdctl"), dir.path().join("ours.db"));
+    let server = serve(dir.path(), &dir.path().join("data"), &[]).await;
+    let ours = Ctl {
+        program,
+        url: &server.url,
+    };
+    for n in 0..124 {
+        ours.run(&["put", &format!("/{n}"), &"v".repeat(3_000)]);
+    }
+    ours.run(&["put", "/123", "v"]);
+    snapshot_ok(&["save", "--endpoint", &server.url, path(&file)]);
+    let etcd = etcd_from(&parts, dir.path(), &file).await;
+    let theirs = Ctl {
+        program,
+        url: &etcd.url,
+    };
+    theirs.run(&["compact", "--physical", &ours.revision().to_string()]);
+    assert_eq!(theirs.keys(0), ours.keys(0));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_holds_secrets_is_its_owners_alone() {
+    let dir = tempfile::tempdir().unwrap();
+    let [served, restored, file] = ["a/served", "b/restored", "s.db"].map(|it| dir.path().join(it));
+    let mut server = serve(dir.path(), &served, &[]).await;
+    snapshot_ok(&["save", "--endpoint", &server.url, path(&file)]);
+    server.process.kill();
+    snapshot_ok(&["restore", path(&file), "--data-dir", path(&restored)]);
+    for folder in [served, restored] {
+        let inside = std::fs::read_dir(&folder)
+            .unwrap()
+            .map(|it| it.unwrap().path());
+        for made in inside.chain([folder, file.clone()]) {
+            assert_eq!(made.metadata().unwrap().mode() & 0o077, 0, "{made:?}");
+        }
+    }
 }

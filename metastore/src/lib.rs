@@ -29,6 +29,7 @@ pub mod import;
 mod index;
 pub mod key;
 pub mod lease;
+mod private;
 pub mod read;
 pub mod record;
 mod recovery;

@@ -1,22 +1,20 @@
 //! A file that is there whole or not at all.
 //!
 //! Written as `NAME.part`, synced, then renamed. A process that is killed leaves the part, which the
-//! next one of the same name writes over; an error takes it away.
+//! next one of the same name replaces; an error takes it away. Of two at once the earlier one fails.
 
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{CWD, RenameFlags};
 
-use crate::Error;
+use crate::{Error, private};
 
 /// Ends the name of a file that is being written.
 pub(super) const PART: &str = ".part";
-/// Whoever reads a snapshot reads every secret in it.
-const MODE: u32 = 0o600;
 
 /// A file being written; taken away again when dropped before [`PartFile::finish`].
 #[derive(Debug)]
@@ -39,8 +37,13 @@ impl PartFile {
         let mut name = path.file_name().map_or_else(OsString::new, OsString::from);
         name.push(PART);
         let part = path.with_file_name(name);
+        // Not written over: it may be a link, open to others, or still in use. One that stays is told below.
+        let _ = fs::remove_file(&part);
         let mut options = OpenOptions::new();
-        options.write(true).create(true).truncate(true).mode(MODE);
+        options
+            .write(true)
+            .create_new(true)
+            .mode(private::FILE_MODE);
         let file = options.open(&part);
         Ok(PartFile {
             path: path.to_owned(),
@@ -80,6 +83,10 @@ impl PartFile {
     /// `NoSpace`, `Io`.
     pub fn finish(mut self) -> Result<(), Error> {
         self.sync()?;
+        if !self.has_its_name() {
+            let why = io::Error::other("another save has taken its place: name another file");
+            return Err(failed("finish", &self.part, why));
+        }
         let renamed =
             rustix::fs::renameat_with(CWD, &self.part, CWD, &self.path, RenameFlags::NOREPLACE);
         match renamed {
@@ -97,12 +104,19 @@ impl PartFile {
             .and_then(|folder| folder.sync_all())
             .map_err(|source| failed("sync", folder, source))
     }
+
+    fn has_its_name(&self) -> bool {
+        match (self.file.metadata(), fs::symlink_metadata(&self.part)) {
+            (Ok(own), Ok(named)) => own.ino() == named.ino(),
+            _ => false,
+        }
+    }
 }
 
 impl Drop for PartFile {
     fn drop(&mut self) {
-        if !self.is_finished {
-            // One that stays is written over by the next of its name.
+        if !self.is_finished && self.has_its_name() {
+            // One that stays is replaced by the next of its name.
             let _ = fs::remove_file(&self.part);
         }
     }
@@ -125,6 +139,19 @@ fn failed(action: &str, path: &Path, source: io::Error) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn two_of_one_name_do_not_mix() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("a");
+        let mut first = PartFile::create(&path).unwrap();
+        first.write(b"first").unwrap();
+        let mut second = PartFile::create(&path).unwrap();
+        assert!(first.finish().is_err() && !path.exists());
+        second.write(b"second").unwrap();
+        second.finish().unwrap();
+        assert_eq!(fs::read(&path).unwrap(), b"second");
+    }
 
     #[test]
     fn a_file_is_there_whole_or_not_at_all() {

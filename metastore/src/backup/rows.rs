@@ -132,8 +132,8 @@ pub(super) struct Orders {
 }
 
 impl Orders {
-    /// Out of the log of changes, which may be ahead of the state.
-    pub(super) fn of(state: &State, log: &Log) -> Self {
+    /// Out of the log of changes, which may be ahead of the state; `None` when it is compacted past it.
+    pub(super) fn of(state: &State, log: &Log) -> Option<Self> {
         let mut orders = Orders {
             floor: state.floor,
             places: BTreeMap::new(),
@@ -142,7 +142,10 @@ impl Orders {
         while next <= state.revision {
             let Some(chunks) = log.chunks_from(next, LOG_CHUNKS) else {
                 // A compaction came between: what is below is given up already.
-                next = log.base().min(state.revision);
+                next = log.base();
+                if next > state.revision {
+                    return None;
+                }
                 orders.floor = next;
                 orders.places.clear();
                 continue;
@@ -158,7 +161,7 @@ impl Orders {
                 next = chunk.last.next();
             }
         }
-        orders
+        Some(orders)
     }
 
     fn learn(&mut self, made: &[Stored]) {
@@ -293,5 +296,18 @@ pub(super) fn meta(state: &State, floor: Revision) -> Listed {
     Listed {
         name: layout::META,
         rows: rows.collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_state_that_compaction_has_passed_has_no_orders() {
+        let (state, log) = (State::new(), Log::new(1 << 20));
+        assert!(Orders::of(&state, &log).is_some());
+        log.drop_below(state.revision.next());
+        assert!(Orders::of(&state, &log).is_none());
     }
 }

@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::file::{PART, PartFile};
 use super::take::Snapshot;
-use crate::{Error, Store};
+use crate::{Error, Store, private};
 
 /// Until a failed one is tried again; less where the interval is.
 const RETRY: Duration = Duration::from_secs(60);
@@ -42,13 +42,12 @@ pub struct Schedule {
 
 /// Takes snapshots until told to stop; one that is under way then is given up.
 pub async fn run(store: Store, schedule: Schedule, stop: CancellationToken) {
-    let mut wait = Duration::ZERO;
+    let mut wait = until_due(&schedule, SystemTime::now());
     loop {
-        let pause = wait.max(until_due(&schedule, SystemTime::now()));
         tokio::select! {
             biased;
             () = stop.cancelled() => return,
-            () = tokio::time::sleep(pause) => {}
+            () = tokio::time::sleep(wait) => {}
         }
         let (task_store, task_schedule, task_stop) =
             (store.clone(), schedule.clone(), stop.clone());
@@ -70,7 +69,7 @@ pub async fn run(store: Store, schedule: Schedule, stop: CancellationToken) {
                 let seconds = now.map_or(0, |since| since.as_secs());
                 counters.snapshot_at.store(seconds, Ordering::Relaxed);
                 tracing::info!(file = %file.display(), "a snapshot was saved");
-                wait = Duration::ZERO;
+                wait = schedule.interval;
             }
             Err(error) => {
                 counters.snapshots_failed.fetch_add(1, Ordering::Relaxed);
@@ -104,7 +103,7 @@ fn take(store: &Store, schedule: &Schedule, stop: &CancellationToken) -> Result<
         keep,
         data_dir,
     } = schedule;
-    fs::create_dir_all(dir).map_err(|source| failed("make", dir, source))?;
+    private::make_folder(dir).map_err(|source| failed("make", dir, source))?;
     remove_parts(dir)?;
     let snapshot = Snapshot::take(store)?;
     check_room(dir, data_dir, snapshot.bytes())?;
@@ -119,7 +118,10 @@ fn take(store: &Store, schedule: &Schedule, stop: &CancellationToken) -> Result<
         file.write(&piece)
     })?;
     file.finish()?;
-    let kept = saved(dir)?;
+    let mut kept = saved(dir)?;
+    // Names after this one's are of a clock that was ahead: they go first, and this one last.
+    let ahead = kept.iter().filter(|other| **other > path).count();
+    kept.rotate_right(ahead);
     let beyond = kept.len().saturating_sub((*keep).max(1));
     for old in kept.iter().take(beyond) {
         fs::remove_file(old).map_err(|source| failed("remove", old, source))?;

@@ -37,8 +37,13 @@ impl Snapshot {
     pub fn take(store: &Store) -> Result<Self, Error> {
         // First the state, then the log of changes, which may be ahead and not behind.
         let shared = store.shared();
-        let state = shared.view();
-        let orders = Orders::of(&state, &shared.log);
+        let (state, orders) = loop {
+            // Each further turn takes another write and another compaction.
+            let state = shared.view();
+            if let Some(orders) = Orders::of(&state, &shared.log) {
+                break (state, orders);
+            }
+        };
         let compacted = orders.floor();
         let versions = Versions::of(&state, &orders)?;
         let mut buckets: Vec<Box<dyn Bucket + Send + Sync>> = vec![

@@ -151,3 +151,16 @@ async fn a_database_without_its_checksum_is_taken_only_when_asked_for() {
     let contents = Contents::read(&file, HashCheck::Skipped, &mut |_, _| {}).unwrap();
     assert_eq!(contents.summary().total_keys, 121);
 }
+
+#[tokio::test]
+async fn no_byte_belongs_to_two_elements() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut forged = snapshot(dir.path()).await;
+    forged.truncate(forged.len() - 32);
+    // The meta page names the leaf of buckets; its first element ends with the size of its value.
+    let root = u64::from_le_bytes(forged[32..40].try_into().unwrap());
+    forged[usize::try_from(root).unwrap() * 4096 + 28] += 1;
+    forged.extend(Sha256::digest(&forged));
+    let reason = reason(look(&dir.path().join("forged"), &forged));
+    assert!(reason.contains("overlap"), "{reason}");
+}

@@ -100,3 +100,22 @@ async fn one_that_cannot_be_saved_is_tried_again_and_hurts_nobody() {
     task.await.unwrap();
     assert!(files(&place).iter().all(|name| name.ends_with(".db")));
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn names_from_the_future_do_not_outlast_new_snapshots() {
+    let dir = tempfile::tempdir().unwrap();
+    for day in 1..=2 {
+        let name = format!("sluice-2999010{day}T000000Z-r1.db");
+        let file = std::fs::File::create(dir.path().join(name)).unwrap();
+        file.set_modified(std::time::UNIX_EPOCH).unwrap();
+    }
+    let (store, stop) = (lived_in().await, CancellationToken::new());
+    let hourly = schedule(dir.path(), Duration::from_secs(3600));
+    let task = tokio::spawn(run(store.clone(), hourly, stop.clone()));
+    until("the first", &store, |store| store.stats().snapshots >= 1).await;
+    stop.cancel();
+    task.await.unwrap();
+    let left = files(dir.path());
+    assert_eq!((left.len(), store.stats().snapshots), (2, 1));
+    read(&dir.path().join(&left[0])).unwrap();
+}

@@ -130,12 +130,19 @@ fn plan_leaves(bucket: &dyn Bucket, next: &mut u64) -> Vec<Leaf> {
 
 fn plan_branches(bucket: &dyn Bucket, below: &[Child], next: &mut u64) -> Vec<Branch> {
     let mut branches: Vec<Branch> = Vec::new();
-    for child in below {
-        let size = ELEMENT_BYTES + bucket.sizes(child.row).0;
-        // Two at least, or the levels would never end.
-        let full = branches
-            .last()
-            .is_none_or(|open| open.bytes + size > PAGE_BYTES && open.children.len() > 1);
+    let size_of = |child: &Child| ELEMENT_BYTES + bucket.sizes(child.row).0;
+    for (at, child) in below.iter().enumerate() {
+        let size = size_of(child);
+        // Two at least in each, so the last two stay together: bbolt panics when it rebalances a
+        // page without a sibling.
+        let needed = match below.get(at + 1..) {
+            Some([]) => None,
+            Some([last]) => Some(size + size_of(last)),
+            _ => Some(size),
+        };
+        let full = branches.last().is_none_or(|open| {
+            open.children.len() > 1 && needed.is_some_and(|it| open.bytes + it > PAGE_BYTES)
+        });
         if full {
             branches.push(Branch {
                 id: 0,

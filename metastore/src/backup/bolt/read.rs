@@ -302,6 +302,7 @@ struct Walk<'a, 'b> {
 
 impl Walk<'_, '_> {
     fn leaf(&mut self, page: &[u8], offset: u64, count: u16) -> Result<(), Fault> {
+        let mut used = 0;
         for index in 0..usize::from(count) {
             let at = offset + (HEADER_BYTES + index * ELEMENT_BYTES) as u64;
             let element = LeafElement::read(page, index);
@@ -314,6 +315,11 @@ impl Walk<'_, '_> {
             let (Some(element), Some((key, value))) = (element, data) else {
                 return damage(at, "an element of a leaf reaches beyond its page");
             };
+            // Or a small file could mean the same bytes ever so often.
+            if element.at < used {
+                return damage(at, "elements of a leaf overlap");
+            }
+            used = element.at + key.len() + value.len();
             if element.flags != self.flags {
                 return damage(
                     at,

@@ -7,11 +7,13 @@
 use std::fs;
 use std::hash::{BuildHasher, RandomState};
 use std::io;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustix::fs::{FallocateFlags, FlockOperation};
+
+use crate::private;
 
 /// A directory of files.
 pub trait Files: Send + Sync + 'static {
@@ -126,15 +128,7 @@ struct Directory {
 impl Directory {
     /// Makes the directory when it is missing, durably.
     fn open(path: &Path) -> io::Result<Self> {
-        if !path.is_dir() {
-            fs::create_dir_all(path)?;
-            if let Some(parent) = path
-                .parent()
-                .filter(|parent| !parent.as_os_str().is_empty())
-            {
-                fs::File::open(parent)?.sync_all()?;
-            }
-        }
+        private::make_folder(path)?;
         Ok(Directory {
             path: path.to_owned(),
         })
@@ -172,6 +166,7 @@ impl Files for Directory {
     fn create(&self, name: &str) -> io::Result<Box<dyn File>> {
         let mut options = fs::OpenOptions::new();
         options.read(true).write(true).create(true).truncate(true);
+        options.mode(private::FILE_MODE);
         Ok(Box::new(options.open(self.path.join(name))?))
     }
 
@@ -191,6 +186,7 @@ impl Files for Directory {
         let path = self.path.join(name);
         let mut options = fs::OpenOptions::new();
         options.read(true).write(true).create(true).truncate(false);
+        options.mode(private::FILE_MODE);
         let file = options.open(&path)?;
         match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => {
