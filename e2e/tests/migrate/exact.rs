@@ -62,6 +62,7 @@ async fn an_etcd_becomes_a_data_directory_to_the_last_revision() {
     let moved = bench.migrate(&[]).await.done();
     let told = format!("source at revision {revision}, here at {revision}");
     assert!(moved.out.contains(&told), "{}", moved.out);
+    assert!(!moved.out.contains("NOT moved"), "{}", moved.out);
     bench.migrate(&[]).await.refused("is not empty");
     bench
         .migrate(&["--resume"])
@@ -222,4 +223,26 @@ async fn what_cannot_be_moved_is_said_and_nothing_is_left() {
         .done();
     bench.same().await;
     bench.etcd.process.kill();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn writes_that_stay_behind_are_told() {
+    let Some(bench) = Bench::start().await else {
+        return;
+    };
+    fill(&bench.source).await;
+    let data = bench.data();
+    let args = [
+        "--from",
+        &bench.etcd.url,
+        "--data-dir",
+        path(&data),
+        "--follow",
+    ];
+    let mut moving = begin("moving", bench.dir.path(), &args);
+    says(&moving, "caught up").await;
+    moving.kill();
+    let ahead = bench.source.put("/registry/late", "v").await;
+    let told = bench.migrate(&["--resume"]).await.done().out;
+    assert!(told.contains(&format!("it is at {ahead} now")), "{told}");
 }

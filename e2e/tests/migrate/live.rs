@@ -107,9 +107,7 @@ async fn a_target_far_behind_is_raised_only_when_asked() {
     let near = dir.path().join("near");
     old(&near, 3000);
     let args = ["--data-dir", path(&near), "--to", &target.url];
-    // The refused one left its mark.
-    migrate(&args).await.refused("unfinished copy");
-    let args = [&args[..], &["--overwrite"]].concat();
+    // The refused one left no mark.
     migrate(&args).await.done();
     let (all, at) = Wire::connect(&target.url).await.all().await;
     assert_eq!(all.len(), 1, "nothing of the move's own is left");
@@ -204,4 +202,25 @@ async fn one_sluice_goes_into_another_over_mutual_tls() {
     let args = ["--from", &from.url, "--to", &from.url, "--overwrite"];
     let same = migrate(&[&args[..], &both].concat()).await;
     same.refused("are the same store");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_folder_without_a_store_empties_no_target() {
+    let dir = tempfile::tempdir().unwrap();
+    let target = serve("target", &dir.path().join("target")).await;
+    let wire = Wire::connect(&target.url).await;
+    wire.put("/registry/kept", "v").await;
+    let volume = dir.path().join("volume");
+    for made in [&volume, &volume.join("lost+found")] {
+        std::fs::create_dir(made).unwrap();
+        let args = [
+            "--data-dir",
+            path(&volume),
+            "--to",
+            &target.url,
+            "--overwrite",
+        ];
+        migrate(&args).await.refused("holds no store");
+        assert_eq!(wire.all().await.0.len(), 1);
+    }
 }

@@ -7,6 +7,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{BufWriter, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use super::event::{AdminChange, Event};
@@ -152,7 +153,12 @@ impl Sink for FileSink {
 }
 
 fn open(path: &Path) -> std::io::Result<(BufWriter<File>, u64)> {
-    let file = OpenOptions::new().create(true).append(true).open(path)?;
+    // Addresses hold the commands of sessions. The group is for who ships the file.
+    let file = OpenOptions::new()
+        .create(true)
+        .append(true)
+        .mode(0o640)
+        .open(path)?;
     let length = file.metadata()?.len();
     Ok((BufWriter::with_capacity(64 * 1024, file), length))
 }

@@ -15,6 +15,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use sluice_metastore::Revision;
 use sluice_metastore::etcd::client::etcdserverpb as pb;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -93,6 +94,7 @@ impl IntoLive {
         };
         let prefixes = self.prefixes.iter().map(|prefix| shown(prefix)).collect();
         let marker = Marker::new(name, prefixes);
+        let is_fresh = target::marker(&target).await?.is_none();
         self.begin(&target, &marker, &spans, &*report).await?;
         if let Side::Live(remote) = &source
             && target::marker(remote).await? == Some(marker)
@@ -108,15 +110,25 @@ impl IntoLive {
                     pass += 1;
                     report.say(&format!("{error}; going on at its newest revision"));
                 }
+                Err(error @ MigrateError::Behind { .. }) if is_fresh && pass == 1 => {
+                    // Nothing was copied, and the mark would let a later run overwrite unasked.
+                    target::unmark(&target).await?;
+                    return Err(error);
+                }
                 other => break other?,
             }
         };
         let revision = target::unmark(&target).await?;
-        if let Side::Dir(store) = source {
-            store.close().await;
-        }
+        let source_ahead = match source {
+            Side::Live(remote) => remote.revision_beyond(at).await,
+            Side::Dir(store) => {
+                store.close().await;
+                None
+            }
+        };
         Ok(Done {
             source_revision: at,
+            source_ahead,
             revision,
             compared,
         })
@@ -132,7 +144,18 @@ impl IntoLive {
                 let place = dir.canonicalize();
                 let place = place.map_err(|e| MigrateError::io("open", dir, e))?;
                 let name = place.display().to_string();
-                Ok((Side::Dir(exact::open(place).await?), name))
+                // Opening makes a new store, and a copy of that would empty the target.
+                if !exact::is_empty(&place)? {
+                    let store = exact::open(place).await?;
+                    if store.revision() > Revision::FIRST {
+                        return Ok((Side::Dir(store), name));
+                    }
+                    store.close().await;
+                }
+                Err(MigrateError::Unfit(format!(
+                    "{name} holds no store that was ever written to: name the data directory, or \
+                     mount its volume"
+                )))
             }
         }
     }

@@ -96,6 +96,7 @@ impl IntoDirectory {
         filling.work.remove()?;
         Ok(Done {
             source_revision: revision,
+            source_ahead: filling.source.revision_beyond(revision).await,
             revision,
             compared,
         })
@@ -139,7 +140,7 @@ impl IntoDirectory {
     }
 }
 
-fn is_empty(dir: &Path) -> Result<bool, MigrateError> {
+pub(super) fn is_empty(dir: &Path) -> Result<bool, MigrateError> {
     match std::fs::read_dir(dir) {
         Ok(mut names) => Ok(names.next().is_none()),
         Err(e) if e.kind() == std::io::ErrorKind::NotFound => Ok(true),
@@ -178,9 +179,13 @@ impl Filling<'_> {
                 "{lost}; scanning anew at revision {}",
                 standing.revision
             ));
-            self.state = State::begin(standing.cluster, standing.revision);
+            // A kill in between must find neither an import without its spool, nor the spool of
+            // another revision.
+            self.state.phase = Phase::Scan;
             self.work.note(&self.state)?;
             self.work.forget_spool()?;
+            self.state = State::begin(standing.cluster, standing.revision);
+            self.work.note(&self.state)?;
             if self.is_made_here {
                 remove(&self.job.dir)?;
                 self.is_made_here = false;

@@ -46,6 +46,8 @@ pub use snapshot::fetch_snapshot;
 pub struct Done {
     /// The source's revision that was moved.
     pub source_revision: i64,
+    /// Where a live source stood at the end, if it was seen to have been written to since.
+    pub source_ahead: Option<i64>,
     /// The revision the other side stands at now.
     pub revision: i64,
     /// What both sides hold; `None` when they were not compared.

@@ -103,6 +103,16 @@ impl Remote {
         self.0.role
     }
 
+    /// Its revision, if that is above this one; one that is stopped by now is not waited for.
+    pub(super) async fn revision_beyond(&self, revision: i64) -> Option<i64> {
+        const PATIENCE: Duration = Duration::from_secs(10);
+        let standing = tokio::time::timeout(PATIENCE, self.standing())
+            .await
+            .ok()?
+            .ok()?;
+        (standing.revision > revision).then_some(standing.revision)
+    }
+
     /// Where it stands now.
     pub(super) async fn standing(&self) -> Result<Standing, MigrateError> {
         let request = pb::RangeRequest {

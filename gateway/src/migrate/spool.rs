@@ -12,6 +12,7 @@
 
 use std::fs::File;
 use std::io::{BufReader, Read, Write};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
 use bytes::{Buf as _, BufMut as _, Bytes};
@@ -46,6 +47,8 @@ impl Spool {
     pub(super) fn open(path: &Path) -> Result<Spool, MigrateError> {
         let fault = |source| MigrateError::io("open", path, source);
         let mut options = File::options();
+        // It holds every secret of the source.
+        options.mode(0o600);
         let file = options.read(true).append(true).create(true).open(path);
         let mut spool = Spool {
             path: path.to_owned(),

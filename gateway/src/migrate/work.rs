@@ -165,7 +165,20 @@ fn folder_of(dir: &Path) -> Result<PathBuf, MigrateError> {
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::MetadataExt as _;
+
     use super::*;
+
+    #[test]
+    fn what_was_read_is_its_owners_alone() {
+        let dir = tempfile::tempdir().unwrap();
+        let work = Work::take(&dir.path().join("store")).unwrap();
+        work.spool().unwrap();
+        assert_eq!(
+            work.folder.join("scan").metadata().unwrap().mode() & 0o077,
+            0
+        );
+    }
 
     #[test]
     fn a_note_is_read_back_and_only_one_process_works_on_it() {

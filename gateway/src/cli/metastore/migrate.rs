@@ -149,6 +149,13 @@ fn told(done: &Done) -> String {
             }
         }
     }
+    if let Some(ahead) = done.source_ahead {
+        text += &format!(
+            "\nNOT moved: what the source took after revision {}; it is at {ahead} now. For a \
+             cut-over stop all that writes to it, and move again",
+            done.source_revision
+        );
+    }
     text
 }
 
