@@ -28,6 +28,9 @@ pub struct Clients {
     /// Whether callers who show nothing go on as `system:anonymous`.
     #[serde(default)]
     pub anonymous: bool,
+    /// Whether the apiservers have the feature gate `ConstrainedImpersonation` on.
+    #[serde(default)]
+    pub constrained_impersonation: bool,
     /// Whether the cluster is asked if streams that run are still allowed.
     pub reauthorize: Option<Reauthorize>,
 }

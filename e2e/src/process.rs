@@ -178,15 +178,15 @@ fn log(name: &str, dir: &Path) -> (PathBuf, File) {
 ///
 /// # Panics
 /// When it is not within `limit`, saying what was waited for and how it stood last.
-pub async fn eventually<F, T>(what: &str, limit: Duration, mut ask: F)
+pub async fn eventually<F, T, V>(what: &str, limit: Duration, mut ask: F) -> V
 where
     F: FnMut() -> T,
-    T: Future<Output = Result<(), String>>,
+    T: Future<Output = Result<V, String>>,
 {
     let started = Instant::now();
     loop {
         match ask().await {
-            Ok(()) => return,
+            Ok(found) => return found,
             Err(last) => {
                 assert!(
                     started.elapsed() < limit,

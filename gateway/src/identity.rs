@@ -2,6 +2,8 @@
 
 use http::HeaderName;
 
+use crate::dns_names::{is_label, is_subdomain};
+
 /// A user as a kube-apiserver's authenticators would report it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct UserInfo {
@@ -40,6 +42,31 @@ impl UserInfo {
     #[must_use]
     pub fn is_member(&self, group: &str) -> bool {
         self.groups.iter().any(|g| g == group)
+    }
+}
+
+/// Namespace and name of a service account's user name; with a name that none can have it is a user's.
+pub(crate) fn service_account(name: &str) -> Option<(&str, &str)> {
+    name.strip_prefix("system:serviceaccount:")?
+        .split_once(':')
+        .filter(|(namespace, name)| is_label(namespace) && is_subdomain(name))
+}
+
+/// Adds the groups that an impersonated user has by its name (kubernetes-semantics 2.7).
+pub(crate) fn add_implied_groups(name: &str, groups: &mut Vec<String>) {
+    if groups.is_empty()
+        && let Some((namespace, _)) = service_account(name)
+    {
+        groups.push("system:serviceaccounts".to_owned());
+        groups.push(format!("system:serviceaccounts:{namespace}"));
+    }
+    let implied = if name == ANONYMOUS {
+        UNAUTHENTICATED
+    } else {
+        AUTHENTICATED
+    };
+    if !groups.iter().any(|g| g == implied || g == UNAUTHENTICATED) {
+        groups.push(implied.to_owned());
     }
 }
 

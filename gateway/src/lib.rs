@@ -18,6 +18,7 @@ pub mod cli;
 pub mod clock;
 pub mod context;
 pub mod control;
+mod dns_names;
 pub mod drain;
 pub mod etcd;
 pub mod flow;

@@ -212,6 +212,7 @@ fn clients(shown: &SecureServing, at: Position, said: &mut Said<'_>) -> Located<
         oidc: Vec::new(),
         anonymous: true,
         crl_file: None,
+        constrained_impersonation: false,
         reauthorize: None,
     };
     Located { value, at }

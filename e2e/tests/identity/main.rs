@@ -9,6 +9,7 @@
 )]
 
 mod accounts;
+mod acting;
 mod issuer;
 mod oidc;
 mod proxies;

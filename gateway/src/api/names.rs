@@ -2,11 +2,8 @@
 
 use super::errors::Cause;
 use super::resource::ResourceKind;
+use crate::dns_names::{LABEL_MAX, is_label, is_subdomain};
 
-/// DNS names.
-const SUBDOMAIN_MAX: usize = 253;
-/// DNS labels, label values and the name part of a label's key.
-const LABEL_MAX: usize = 63;
 /// Letters and digits that spell no words and are not mistaken for one another.
 const SUFFIX_ALPHABET: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
 /// Characters added to `generateName`.
@@ -57,26 +54,6 @@ pub fn check(kind: &ResourceKind, name: &str) -> Option<Cause> {
 #[must_use]
 pub fn is_path_segment(name: &str) -> bool {
     !name.is_empty() && name != "." && name != ".." && !name.contains(['/', '%', '\0'])
-}
-
-/// RFC 1123 subdomain.
-#[must_use]
-pub fn is_subdomain(name: &str) -> bool {
-    name.len() <= SUBDOMAIN_MAX && name.split('.').all(|part| is_label_of(part, usize::MAX))
-}
-
-/// RFC 1123 label.
-#[must_use]
-pub fn is_label(name: &str) -> bool {
-    is_label_of(name, LABEL_MAX)
-}
-
-fn is_label_of(name: &str, max: usize) -> bool {
-    let alnum = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
-    name.len() <= max
-        && name.bytes().all(|b| alnum(b) || b == b'-')
-        && name.bytes().next().is_some_and(alnum)
-        && name.bytes().last().is_some_and(alnum)
 }
 
 /// A label's or annotation's key: an optional DNS prefix and a slash, then a name.

@@ -7,6 +7,7 @@
 //! trusts only that one's authority. It fails closed: an outage of the reviewer is a 503, never a
 //! verdict.
 
+mod attributes;
 mod bearer;
 mod flights;
 mod front_proxy;
@@ -32,12 +33,13 @@ use self::review::Unjudged;
 use self::token::{Asked, No};
 use crate::context::Connection;
 use crate::identity::UserInfo;
+use crate::request::RequestInfo;
 use crate::status::{Refusal, Stage};
 
 pub use front_proxy::FrontProxies;
 pub use impersonate::Impersonation;
 pub use review::{ReviewFuture, Reviewer, ReviewerOutage};
-pub use rights::{Rights, RightsOptions};
+pub use rights::{Acting, Rights, RightsOptions};
 pub use token::{TokenReviews, TokenReviewsOptions};
 pub use x509::{ClientAuthority, ClientAuthorityError};
 
@@ -118,43 +120,29 @@ impl Authenticator {
         self.rights.clone()
     }
 
-    /// Says who a request is made by. `wall` is the present as time since the Unix epoch.
+    /// Says who a request is made by. `wall` is the present as time since the Unix epoch; what is
+    /// refused is charged to `source`, the caller's address.
     ///
     /// # Errors
     /// 401 when what was shown does not hold or nothing was shown and that is not enough; 400 for
     /// impersonation headers that contradict themselves; 403 when `--as` is not allowed; 503 when
     /// nobody could be asked.
-    pub async fn authenticate(
-        &self,
-        connection: &Connection,
-        headers: &HeaderMap,
-        wall: Duration,
-    ) -> Result<Verdict, Refusal> {
-        let source = connection.peer.ip();
-        self.authenticate_from(source, connection, headers, wall)
-            .await
-    }
-
-    /// As [`Authenticator::authenticate`], of a caller whose address is known better than by the
-    /// connection; what is refused is charged to it.
-    ///
-    /// # Errors
-    /// As there.
     pub async fn authenticate_from(
         &self,
         source: IpAddr,
         connection: &Connection,
-        headers: &HeaderMap,
+        (info, headers): (&RequestInfo, &HeaderMap),
         wall: Duration,
     ) -> Result<Verdict, Refusal> {
         let user = self.caller(source, connection, headers, wall).await?;
-        self.acting(user, headers).await
+        self.acting(user, info, headers).await
     }
 
-    /// The second half of [`Authenticator::authenticate`]: as whom a known caller acts.
+    /// The second half of [`Authenticator::authenticate_from`]: as whom a known caller acts.
     pub(crate) async fn acting(
         &self,
         user: Arc<UserInfo>,
+        info: &RequestInfo,
         headers: &HeaderMap,
     ) -> Result<Verdict, Refusal> {
         let Some(impersonation) = &self.impersonation else {
@@ -170,16 +158,16 @@ impl Authenticator {
             }),
             Some(target) => {
                 // Boxed, as what is below: rare, and large for a future that every request moves.
-                Box::pin(impersonation.authorize(&user, &target)).await?;
+                let acting = Box::pin(impersonation.authorize(&user, target, info)).await?;
                 Ok(Verdict {
-                    user: Arc::new(target.into_user()),
+                    user: Arc::new(acting),
                     impersonator: Some(user),
                 })
             }
         }
     }
 
-    /// The first half of [`Authenticator::authenticate`]: whose the credential is.
+    /// The first half of [`Authenticator::authenticate_from`]: whose the credential is.
     pub(crate) async fn caller(
         &self,
         source: IpAddr,

@@ -5,6 +5,7 @@ use std::pin::Pin;
 use bytes::Bytes;
 use serde_json::{Map, Value, json};
 
+use super::attributes::Attributes;
 use crate::identity::UserInfo;
 
 const ACCESS_PATH: &str = "/apis/authorization.k8s.io/v1/subjectaccessreviews";
@@ -53,12 +54,13 @@ pub(super) async fn ask(
     }
 }
 
-/// The `status` of a `SubjectAccessReview`: may `user` do what these resource attributes say?
+/// The `status` of a `SubjectAccessReview`: may `user` do what these attributes say?
 pub(super) async fn access(
     reviewer: &dyn Reviewer,
     user: &UserInfo,
-    what: Value,
+    what: &Attributes,
 ) -> Result<Value, ReviewerOutage> {
+    let (member, what) = what.member();
     let extra = user.extra.iter().map(|(k, v)| (k.clone(), json!(v)));
     let review = json!({
         "apiVersion": "authorization.k8s.io/v1",
@@ -68,7 +70,7 @@ pub(super) async fn access(
             "uid": user.uid,
             "groups": user.groups,
             "extra": extra.collect::<Map<_, _>>(),
-            "resourceAttributes": what,
+            member: what,
         },
     });
     ask(reviewer, ACCESS_PATH, &review).await
@@ -76,8 +78,9 @@ pub(super) async fn access(
 
 /// Whether the `status` of a `SubjectAccessReview` is a plain no, and not an authorizer's failure.
 pub(super) fn is_no(status: &Value) -> bool {
-    let has_failed = status
-        .get("evaluationError")
-        .is_some_and(|error| error != "");
+    let errors = status.get("evaluationError").and_then(Value::as_str);
+    // A selector that cannot be read is told there as well, and is the client's own fault.
+    let mut errors = errors.unwrap_or_default().split_terminator("; ");
+    let has_failed = errors.any(|it| !it.starts_with("spec.resourceAttributes."));
     status.get("allowed") == Some(&Value::Bool(false)) && !has_failed
 }

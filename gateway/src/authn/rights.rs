@@ -12,11 +12,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use http::HeaderMap;
-use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tokio::time::{Interval, MissedTickBehavior};
 
-use super::impersonate::{self, Target};
+use super::attributes::Attributes;
+use super::impersonate;
 use super::review::{self, Reviewer};
 use crate::identity::UserInfo;
 use crate::request::RequestInfo;
@@ -28,6 +28,20 @@ pub struct RightsOptions {
     pub per_second: NonZeroU32,
     /// Members of these are not asked about.
     pub except_groups: Vec<String>,
+    /// What `--as` makes of the caller.
+    pub acting: Acting,
+}
+
+/// Who has judged a request's `--as`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Acting {
+    /// The gateway: the user is whom the cluster was told of.
+    Judged,
+    /// The cluster, from headers that passed through.
+    Passed {
+        /// Whether it has constrained impersonation.
+        is_constrained: bool,
+    },
 }
 
 /// See the module.
@@ -59,25 +73,30 @@ impl Rights {
         headers: &HeaderMap,
         info: &RequestInfo,
     ) -> bool {
-        // Where `--as` passes through, `user` is not whom the cluster has judged.
-        let Ok(target) = impersonate::read(headers) else {
-            return false;
+        let acting = match (self.options.acting, impersonate::read(headers)) {
+            (Acting::Judged, _) => None,
+            (Acting::Passed { is_constrained }, Ok(target)) => {
+                target.map(|it| it.into_user(is_constrained))
+            }
+            (Acting::Passed { .. }, Err(_)) => return false,
         };
-        let acting = target.map(Target::into_user);
         let user = acting.as_ref().unwrap_or(user);
         let is_excepted = |group| self.options.except_groups.contains(group);
         if !info.is_resource() || user.groups.iter().any(is_excepted) {
             return false;
         }
         for verb in verbs(info) {
-            if self.is_refused(user, attributes(verb, info)).await {
+            if self
+                .is_refused(user, &Attributes::of(verb.to_owned(), info))
+                .await
+            {
                 return true;
             }
         }
         false
     }
 
-    async fn is_refused(&self, user: &UserInfo, what: Value) -> bool {
+    async fn is_refused(&self, user: &UserInfo, what: &Attributes) -> bool {
         self.turn().await;
         let answer = review::access(self.reviewer.as_ref(), user, what).await;
         let was_out = self.is_out.swap(answer.is_err(), Ordering::Relaxed);
@@ -108,26 +127,12 @@ fn verbs(info: &RequestInfo) -> impl Iterator<Item = &str> {
     std::iter::once(info.verb_name()).chain(is_session.then_some("create"))
 }
 
-fn attributes(verb: &str, info: &RequestInfo) -> Value {
-    let selector = |raw: &str| (!raw.is_empty()).then(|| json!({ "rawSelector": raw }));
-    json!({
-        "verb": verb,
-        "group": info.group(),
-        "version": info.version(),
-        "resource": info.resource(),
-        "subresource": info.subresource(),
-        "namespace": info.namespace(),
-        "name": info.name(),
-        "fieldSelector": selector(info.field_selector()),
-        "labelSelector": selector(info.label_selector()),
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
     use futures_util::future::join_all;
     use http::Method;
+    use serde_json::{Value, json};
     use tokio::time::Instant;
 
     use super::*;
@@ -145,6 +150,7 @@ mod tests {
         let options = RightsOptions {
             per_second: NonZeroU32::new(10).unwrap(),
             except_groups: vec![except.to_owned()],
+            acting: Acting::Judged,
         };
         Rights::new(Arc::new(Says(status)), options)
     }

@@ -82,7 +82,9 @@ pub(super) fn authenticator(
         .map(|(cluster, options)| Arc::new(TokenReviews::new(reviewer(cluster), options)));
     let impersonation = cluster
         .filter(|_| plan.judges_impersonation)
-        .map(|cluster| Impersonation::new(reviewer(cluster)));
+        .map(|cluster| {
+            Impersonation::new(reviewer(cluster)).with_constrained(plan.constrained_impersonation)
+        });
     let rights = cluster
         .zip(plan.rights.clone())
         .map(|(cluster, options)| Arc::new(Rights::new(reviewer(cluster), options)));

@@ -178,7 +178,13 @@ impl Gateway {
         let route = route(&snapshot, &connection, &request)?;
         trace.routed(&route.name);
         let mark = trace.mark();
-        let verdict = identify(route, (&connection, client), request.headers(), trace).await;
+        let verdict = identify(
+            route,
+            (&connection, client),
+            (&info, request.headers()),
+            trace,
+        )
+        .await;
         trace.part(span::AUTHN, mark);
         let mut verdict = verdict?;
         in_time(&request)?;
@@ -288,7 +294,7 @@ fn route<'a>(
 async fn identify(
     route: &Route,
     (connection, client): (&Connection, SocketAddr),
-    headers: &HeaderMap,
+    (info, headers): (&RequestInfo, &HeaderMap),
     trace: &mut Trace,
 ) -> Result<Verdict, Refusal> {
     let authenticator = &route.authenticator;
@@ -296,7 +302,7 @@ async fn identify(
         .caller(client.ip(), connection, headers, trace.wall())
         .await?;
     trace.known(&caller);
-    let verdict = authenticator.acting(caller, headers).await?;
+    let verdict = authenticator.acting(caller, info, headers).await?;
     trace.acts(&verdict);
     Ok(verdict)
 }

@@ -106,7 +106,7 @@ impl Caller {
         let judging = route.authenticator.authenticate_from(
             self.source,
             &self.connection,
-            &self.headers,
+            (&self.info, &self.headers),
             clock::wall(),
         );
         let verdict = match judging.await {

@@ -9,6 +9,9 @@ use std::num::NonZeroU64;
 
 use super::text::{Span, Text, percent_decode};
 
+/// With more, empty ones included, Go drops the whole query (`urlmaxqueryparams`), selectors and all.
+const PAIRS_MAX: usize = 10_000;
+
 /// The parameters of reads that the gateway itself looks at.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Query {
@@ -36,7 +39,10 @@ pub(super) fn parse(raw: &str) -> Result<Query, &'static str> {
     // Absent and given twice are told apart for numbers, whose zero looks like absence.
     let (mut limit_seen, mut timeout_seen) = (false, false);
     let mut start = 0;
-    for pair in raw.split('&') {
+    for (before, pair) in raw.split('&').enumerate() {
+        if before == PAIRS_MAX {
+            return Err("more than 10,000 parameters");
+        }
         let at = start;
         start += pair.len() + 1;
         if pair.contains(';') {

@@ -11,7 +11,7 @@ use http_body_util::BodyExt as _;
 use rustls::HandshakeKind;
 use serde_json::json;
 use sluice_gateway::authn::{
-    AuthenticatorOptions, ClientAuthority, ReviewFuture, Reviewer, ReviewerOutage, Rights,
+    Acting, AuthenticatorOptions, ClientAuthority, ReviewFuture, Reviewer, ReviewerOutage, Rights,
     RightsOptions, TokenReviews, TokenReviewsOptions,
 };
 use sluice_gateway::upstream::{Cluster, ClusterSpec};
@@ -323,6 +323,9 @@ async fn a_stream_ends_when_its_caller_leaves_the_group_that_allowed_it() {
         ..TokenReviewsOptions::default()
     };
     let rights = RightsOptions {
+        acting: Acting::Passed {
+            is_constrained: false,
+        },
         per_second: tokens.per_second,
         except_groups: Vec::new(),
     };

@@ -318,7 +318,10 @@ async fn refused_with(line: (&'static str, &'static str)) -> u16 {
     let mut headers = HeaderMap::new();
     headers.insert(HeaderName::from_static(line.0), line.1.parse().unwrap());
     let now = Duration::from_secs(1_800_000_000);
-    let known = authenticator.authenticate(&connection, &headers, now).await;
+    let info = RequestInfo::parse(&PODS.0, &PODS.1.parse().unwrap(), &headers).unwrap();
+    let known = authenticator
+        .authenticate_from(address.ip(), &connection, (&info, &headers), now)
+        .await;
     known.map_or_else(|refusal| refusal.code.as_u16(), |_| 200)
 }
 

@@ -7,8 +7,8 @@ use super::CLEANUP_FINALIZER;
 use super::definition::{at, is_built_in, list, text, texts};
 use super::view::{ByName, conflict};
 use crate::api::errors::{CAUSES_MAX, Cause};
-use crate::api::names;
 use crate::api::object::DEPTH_MAX;
+use crate::dns_names;
 
 /// Versions one definition may have; each is a row in discovery and a document in OpenAPI.
 const VERSIONS_MAX: usize = 32;
@@ -111,7 +111,7 @@ fn check(object: &Value) -> Vec<Cause> {
     let plural = text(object, "spec.names.plural");
     if group.is_empty() {
         causes.push(Cause::required("spec.group", "name the API group"));
-    } else if !names::is_subdomain(group) || !group.contains('.') {
+    } else if !dns_names::is_subdomain(group) || !group.contains('.') {
         let why = "should be a domain with at least one dot";
         causes.push(Cause::invalid("spec.group", group, why));
     }
@@ -196,7 +196,7 @@ fn check_names(object: &Value, causes: &mut Vec<Cause>) {
         }
         if name.is_empty() {
             causes.push(Cause::required(field, "must not be empty"));
-        } else if !names::is_label(&name) || name.starts_with(|c: char| c.is_ascii_digit()) {
+        } else if !dns_names::is_label(&name) || name.starts_with(|c: char| c.is_ascii_digit()) {
             let why = "a DNS-1035 label must consist of lower case alphanumeric characters or '-', \
                        start with an alphabetic character, and end with an alphanumeric character";
             causes.push(Cause::invalid(field, &name, why));
@@ -206,7 +206,7 @@ fn check_names(object: &Value, causes: &mut Vec<Cause>) {
         let kind = text(object, field);
         if kind.is_empty() {
             causes.push(Cause::required(field, "must not be empty"));
-        } else if !names::is_label(&kind.to_ascii_lowercase()) {
+        } else if !dns_names::is_label(&kind.to_ascii_lowercase()) {
             let why = "may have mixed case, but should otherwise match a DNS-1035 label";
             causes.push(Cause::invalid(field, kind, why));
         }
@@ -250,7 +250,7 @@ fn check_versions(object: &Value, causes: &mut Vec<Cause>) {
     for (index, version) in versions.iter().enumerate() {
         let field = format!("spec.versions[{index}]");
         let name = text(version, "name");
-        if !names::is_label(name) {
+        if !dns_names::is_label(name) {
             let why = "must be a DNS label";
             causes.push(Cause::invalid(&format!("{field}.name"), name, why));
         }

@@ -9,7 +9,7 @@ use http::HeaderMap;
 use percent_encoding::percent_decode_str;
 
 use super::{Attributes, Authorizer, message};
-use crate::identity::{ANONYMOUS, AUTHENTICATED, UNAUTHENTICATED, UserInfo};
+use crate::identity::{UserInfo, add_implied_groups, service_account};
 use crate::status::{Refusal, Stage};
 
 const PREFIX: &str = "impersonate-";
@@ -17,7 +17,6 @@ const USER: &str = "impersonate-user";
 const GROUP: &str = "impersonate-group";
 const UID: &str = "impersonate-uid";
 const EXTRA: &str = "impersonate-extra-";
-const ACCOUNT: &str = "system:serviceaccount:";
 /// Each group and extra value costs an evaluation; client-go sends a handful. A request with more
 /// than this is a mistake or an attack.
 const PARTS_MAX: usize = 256;
@@ -59,7 +58,7 @@ impl Authorizer {
     }
 
     fn may_be(&self, user: &UserInfo, wanted: &Wanted) -> Result<(), Refusal> {
-        let account = account_of(&wanted.user);
+        let account = service_account(&wanted.user);
         self.may_take(
             user,
             &match account {
@@ -112,13 +111,6 @@ fn part<'a>(
     }
 }
 
-/// Namespace and name of a service account's user name.
-fn account_of(user: &str) -> Option<(&str, &str)> {
-    let (namespace, name) = user.strip_prefix(ACCOUNT)?.split_once(':')?;
-    let plain = !namespace.is_empty() && !name.is_empty() && !name.contains(':');
-    plain.then_some((namespace, name))
-}
-
 fn become_user(wanted: Wanted) -> UserInfo {
     let Wanted {
         user,
@@ -126,23 +118,7 @@ fn become_user(wanted: Wanted) -> UserInfo {
         mut groups,
         extra,
     } = wanted;
-    if groups.is_empty()
-        && let Some((namespace, _)) = account_of(&user)
-    {
-        groups.push("system:serviceaccounts".to_owned());
-        groups.push(format!("system:serviceaccounts:{namespace}"));
-    }
-    let standing = if user == ANONYMOUS {
-        UNAUTHENTICATED
-    } else {
-        AUTHENTICATED
-    };
-    if !groups
-        .iter()
-        .any(|g| g == AUTHENTICATED || g == UNAUTHENTICATED)
-    {
-        groups.push(standing.to_owned());
-    }
+    add_implied_groups(&user, &mut groups);
     UserInfo {
         name: user,
         uid,

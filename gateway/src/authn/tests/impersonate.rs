@@ -243,3 +243,51 @@ async fn who_may_be_nobody_else_causes_few_reviews() {
     let lines = headers(&[("impersonate-user", "bob")]);
     assert!(authn.authenticate(&jane, &lines, IN_2026).await.is_ok());
 }
+
+/// Jane's codes as each of so many users, where the authorizer goes by the verb alone.
+async fn codes(is_constrained: bool, users: usize, says: fn(&str) -> Value) -> Vec<u16> {
+    let reviewer = Scripted::new(move |spec: &Value| {
+        Ok(says(spec["resourceAttributes"]["verb"].as_str().unwrap()))
+    });
+    let ca = Ca::new();
+    let authn = Authenticator::new(AuthenticatorOptions {
+        authority: Some(ca.authority()),
+        impersonation: Some(Impersonation::new(reviewer).with_constrained(is_constrained)),
+        ..AuthenticatorOptions::default()
+    });
+    let (jane, mut codes) = (connection(vec![ca.leaf("jane", "")]), Vec::new());
+    for n in 0..users {
+        let lines = headers(&[("impersonate-user", &n.to_string())]);
+        let known = authn.authenticate(&jane, &lines, IN_2026).await;
+        codes.push(known.map_or_else(|it| it.code.as_u16(), |_| 200));
+    }
+    codes
+}
+
+#[tokio::test]
+async fn constrained_rights_count_only_where_the_cluster_has_them() {
+    let constrained = |verb: &str| json!({"allowed": verb != "impersonate"});
+    assert_eq!(codes(false, 1, constrained).await, [403]);
+    assert_eq!(codes(true, 1, constrained).await, [200]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_mode_that_a_caller_does_not_have_is_not_held_against_it() {
+    let classic = |verb: &str| json!({"allowed": verb == "impersonate"});
+    assert_eq!(codes(true, 200, classic).await, [200; 200]);
+}
+
+#[tokio::test]
+async fn a_mode_without_a_verdict_is_an_outage() {
+    let half = |verb: &str| match verb {
+        "impersonate" => json!({"allowed": false, "evaluationError": "a webhook is out"}),
+        _ => json!({"allowed": false}),
+    };
+    assert_eq!(codes(true, 1, half).await, [503]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn reviews_that_allow_are_bounded_too() {
+    let codes = codes(true, 2_600, |_| json!({"allowed": true})).await;
+    assert_eq!((codes[2_400], codes[2_599]), (200, 429));
+}

@@ -20,6 +20,21 @@ use super::*;
 mod front_proxy;
 mod impersonate;
 
+impl Authenticator {
+    /// Of a list of pods, straight from its client.
+    pub(super) async fn authenticate(
+        &self,
+        connection: &Connection,
+        headers: &HeaderMap,
+        wall: Duration,
+    ) -> Result<Verdict, Refusal> {
+        let uri = "/api/v1/pods".parse().unwrap();
+        let info = RequestInfo::parse(&http::Method::GET, &uri, headers).unwrap();
+        self.authenticate_from(connection.peer.ip(), connection, (&info, headers), wall)
+            .await
+    }
+}
+
 /// Answers every review from one function and counts the questions.
 pub(super) struct Scripted<F> {
     answer: Mutex<F>,

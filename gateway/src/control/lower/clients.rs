@@ -9,7 +9,7 @@ use sluice_config as config;
 
 use super::cluster::material;
 use crate::authn::jwt::ClaimMapping;
-use crate::authn::{RightsOptions, TokenReviewsOptions};
+use crate::authn::{Acting, RightsOptions, TokenReviewsOptions};
 use crate::identity::RequestHeaders;
 use crate::material::Material;
 use crate::upstream::IdentityMode;
@@ -24,6 +24,7 @@ pub(in crate::control) struct AuthnPlan {
     pub(in crate::control) issuers: Vec<IssuerPlan>,
     /// Whether the gateway judges `--as` itself; else the headers go on to whoever serves.
     pub(in crate::control) judges_impersonation: bool,
+    pub(in crate::control) constrained_impersonation: bool,
     pub(in crate::control) anonymous: bool,
     pub(in crate::control) rights: Option<RightsOptions>,
 }
@@ -129,6 +130,7 @@ pub(super) fn authn(
         service_accounts,
         oidc,
         anonymous,
+        constrained_impersonation,
         reauthorize,
     } = clients;
     let tokens = token_review.as_ref().map(token_reviews);
@@ -144,6 +146,13 @@ pub(super) fn authn(
             headers: Arc::clone(headers),
         }
     });
+    let acting = if identity == IdentityMode::PassThrough {
+        Acting::Passed {
+            is_constrained: *constrained_impersonation,
+        }
+    } else {
+        Acting::Judged
+    };
     AuthnPlan {
         client_ca_file: client_ca_file.as_ref().map(material),
         crl_file: crl_file.as_ref().map(material),
@@ -155,12 +164,13 @@ pub(super) fn authn(
             .collect(),
         // A caller's own token carries the caller's own `--as`: the apiserver judges it.
         judges_impersonation: identity != IdentityMode::PassThrough,
+        constrained_impersonation: *constrained_impersonation,
         anonymous: *anonymous,
-        rights: reauthorize.as_ref().map(rights),
+        rights: reauthorize.as_ref().map(|it| rights(it, acting)),
     }
 }
 
-fn rights(written: &config::Reauthorize) -> RightsOptions {
+fn rights(written: &config::Reauthorize, acting: Acting) -> RightsOptions {
     let config::Reauthorize {
         max_per_second,
         except_groups,
@@ -168,6 +178,7 @@ fn rights(written: &config::Reauthorize) -> RightsOptions {
     RightsOptions {
         per_second: max_per_second.get(),
         except_groups: except_groups.clone(),
+        acting,
     }
 }
 
