@@ -94,12 +94,17 @@ impl IntoLive {
         };
         let prefixes = self.prefixes.iter().map(|prefix| shown(prefix)).collect();
         let marker = Marker::new(name, prefixes);
-        let is_fresh = target::marker(&target).await?.is_none();
+        let found = target::marker(&target).await?;
+        // Where nothing was copied the mark must not stay: it lets a later run overwrite unasked.
+        let leave_as_found = async || match &found {
+            Some(earlier) => target::mark(&target, earlier).await,
+            None => target::unmark(&target).await.map(drop),
+        };
         self.begin(&target, &marker, &spans, &*report).await?;
         if let Side::Live(remote) = &source
             && target::marker(remote).await? == Some(marker)
         {
-            target::unmark(&target).await?;
+            leave_as_found().await?;
             let reason = "--from and --to are the same store".to_owned();
             return Err(MigrateError::Usage(reason));
         }
@@ -110,9 +115,8 @@ impl IntoLive {
                     pass += 1;
                     report.say(&format!("{error}; going on at its newest revision"));
                 }
-                Err(error @ MigrateError::Behind { .. }) if is_fresh && pass == 1 => {
-                    // Nothing was copied, and the mark would let a later run overwrite unasked.
-                    target::unmark(&target).await?;
+                Err(error @ MigrateError::Behind { .. }) if pass == 1 => {
+                    leave_as_found().await?;
                     return Err(error);
                 }
                 other => break other?,
