@@ -9,6 +9,9 @@ SEED   ?= 1
 help: ## show this
 	@awk -F':.*## ' '/^[a-z-]+:.*## /{printf "  make %-12s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
+# For a first look the quicker build; `make build` optimises the program as a whole.
+run: export CARGO_PROFILE_RELEASE_LTO = thin
+run: export CARGO_PROFILE_RELEASE_CODEGEN_UNITS = 4
 run: ## all-in-one on the embedded engine: prints a kubeconfig, kubectl works
 	$(CARGO) run --locked --release --bin sluice -- run --dev $(ARGS)
 
