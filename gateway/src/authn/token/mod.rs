@@ -54,6 +54,10 @@ const KNOWN_WAIT: Duration = Duration::from_secs(1);
 /// How long nobody is asked about those after nobody has answered.
 const OUTAGE_PAUSE: Duration = Duration::from_secs(5);
 
+/// How long an acceptance is kept of a token at or past its end, which an apiserver forgives for a
+/// minute: as long as it keeps its own.
+const ENDING_ACCEPTED_FOR: Duration = Duration::from_secs(10);
+
 const REVIEW_PATH: &str = "/apis/authentication.k8s.io/v1/tokenreviews";
 
 /// What is asked about, and how long verdicts are kept.
@@ -110,8 +114,16 @@ pub struct TokenReviews {
 struct Accepted {
     user: Arc<UserInfo>,
     at: Instant,
+    /// For so long nobody is asked again.
+    fresh_for: Duration,
     /// When the token itself ends, as time since the Unix epoch.
     ends: Option<Duration>,
+}
+
+impl Accepted {
+    fn is_fresh(&self) -> bool {
+        self.at.elapsed() < self.fresh_for
+    }
 }
 
 /// Whom a token stands for.
@@ -170,7 +182,7 @@ impl TokenReviews {
     /// When there is no verdict; nothing is kept then.
     pub(super) async fn judge(self: &Arc<Self>, asked: Asked<'_>) -> Result<Verdict, Unjudged> {
         match self.accepted.get(&asked.digest).await {
-            Some(accepted) if self.is_fresh(&accepted) => Ok(Ok(accepted.user)),
+            Some(accepted) if accepted.is_fresh() => Ok(Ok(accepted.user)),
             Some(accepted) if self.is_good_without_asking(&accepted, asked.wall) => {
                 let user = Arc::clone(&accepted.user);
                 Ok(self.ask_again(asked).await.unwrap_or(Ok(user)))
@@ -183,7 +195,7 @@ impl TokenReviews {
     /// can be asked, unless it was refused before.
     pub(super) async fn confirms(self: &Arc<Self>, asked: Asked<'_>) -> Result<(), No> {
         if let Some(accepted) = self.accepted.get(&asked.digest).await
-            && self.is_fresh(&accepted)
+            && accepted.is_fresh()
         {
             return Ok(());
         }
@@ -191,10 +203,6 @@ impl TokenReviews {
             Some(verdict) => verdict.map(drop),
             None => self.revoked.get(&asked.digest).await.map_or(Ok(()), Err),
         }
-    }
-
-    fn is_fresh(&self, accepted: &Accepted) -> bool {
-        accepted.at.elapsed() < self.options.accepted_for
     }
 
     fn is_good_without_asking(&self, accepted: &Accepted, wall: Duration) -> bool {
@@ -208,7 +216,7 @@ impl TokenReviews {
     /// A verdict that needs no question.
     async fn kept(&self, digest: TokenDigest) -> Option<Verdict> {
         match self.accepted.get(&digest).await {
-            Some(accepted) if self.is_fresh(&accepted) => Some(Ok(accepted.user)),
+            Some(accepted) if accepted.is_fresh() => Some(Ok(accepted.user)),
             _ => self.refused.get(&digest).await.map(Err),
         }
     }
@@ -222,7 +230,7 @@ impl TokenReviews {
             return Ok(Err(No::Invalid));
         }
         self.debts.check(source)?;
-        let (this, token) = (Arc::clone(self), asked.token.to_owned());
+        let (this, token, wall) = (Arc::clone(self), asked.token.to_owned(), asked.wall);
         let asking = async move {
             if let Some(verdict) = this.kept(digest).await {
                 return Ok(verdict);
@@ -230,7 +238,7 @@ impl TokenReviews {
             // Others of this source may have been refused meanwhile.
             this.debts.check(source)?;
             this.allowance.take()?;
-            this.ask(&token, digest, Some(source)).await
+            this.ask(&token, digest, wall, Some(source)).await
         };
         self.strangers.share(digest, asking).await
     }
@@ -258,12 +266,12 @@ impl TokenReviews {
         if self.since_born() < self.paused.load(Ordering::Relaxed) {
             return None;
         }
-        let (this, token) = (Arc::clone(self), asked.token.to_owned());
+        let (this, token, wall) = (Arc::clone(self), asked.token.to_owned(), asked.wall);
         let asking = self.known.share(digest, async move {
             if let Some(verdict) = this.kept(digest).await {
                 return Ok(verdict);
             }
-            let verdict = this.ask(&token, digest, None).await?;
+            let verdict = this.ask(&token, digest, wall, None).await?;
             // However late: slow is not out.
             this.paused.store(0, Ordering::Relaxed);
             match verdict {
@@ -293,6 +301,7 @@ impl TokenReviews {
         &self,
         token: &str,
         digest: TokenDigest,
+        wall: Duration,
         payer: Option<Source<'_>>,
     ) -> Result<Verdict, Unjudged> {
         let review = json!({
@@ -317,7 +326,7 @@ impl TokenReviews {
             self.accepted.invalidate(&digest).await;
             return Ok(Err(no));
         }
-        let user = self.keep(token, digest, user, at).await;
+        let user = self.keep(token, digest, user, (at, wall)).await;
         Ok(Ok(user))
     }
 
@@ -327,17 +336,20 @@ impl TokenReviews {
         token: &str,
         digest: TokenDigest,
         user: UserInfo,
-        at: Instant,
+        (at, wall): (Instant, Duration),
     ) -> Arc<UserInfo> {
         let old = self.accepted.get(&digest).await;
         let user = match old {
             Some(old) if *old.user == user => old.user,
             _ => Arc::new(user),
         };
+        let ends = jwt::peek(token).and_then(|peeked| peeked.ends);
+        let left = ends.map_or(Duration::MAX, |ends| ends.saturating_sub(wall));
         let accepted = Accepted {
             user: Arc::clone(&user),
             at,
-            ends: jwt::peek(token).and_then(|peeked| peeked.ends),
+            fresh_for: self.options.accepted_for.min(left.max(ENDING_ACCEPTED_FOR)),
+            ends,
         };
         self.accepted.insert(digest, accepted).await;
         user

@@ -161,6 +161,30 @@ fn looks_signed(claims: &Value) -> String {
     format!("{}.{}.AAAA", part(&json!({"alg": "RS256"})), part(claims))
 }
 
+/// The cluster forgives it a minute, and then nothing is kept for longer than ten seconds.
+#[tokio::test(start_paused = true)]
+async fn threat_15_no_verdict_is_kept_long_past_its_tokens_end() {
+    let began = Instant::now();
+    let reviewer = Scripted::new(move |_: &Value| {
+        let holds = began.elapsed() < Duration::from_secs(20 + 60);
+        Ok(json!({"authenticated": holds, "user": {"username": "bot"}}))
+    });
+    let authn = Authenticator::new(AuthenticatorOptions {
+        tokens: Some(Arc::new(TokenReviews::new(reviewer, forgetful()))),
+        ..AuthenticatorOptions::default()
+    });
+    let token = looks_signed(&json!({"iss": "i", "exp": WALL.as_secs() + 20}));
+    let here = from("192.0.2.1");
+    while ask_at(&authn, &here, &token, WALL + began.elapsed()).await == OK {
+        advance(Duration::from_secs(1)).await;
+    }
+    assert!(
+        (80..=90).contains(&began.elapsed().as_secs()),
+        "{:?}",
+        began.elapsed()
+    );
+}
+
 #[tokio::test(start_paused = true)]
 async fn no_outage_lets_a_token_outlive_its_own_end() {
     let reviewer = Scripted::new({
