@@ -54,6 +54,15 @@ pub struct ConnectionDrain {
     share: f64,
 }
 
+/// What may go on for long on a connection.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Carries {
+    /// They go on elsewhere, and there may be very many: their ends take nearly all of the budget.
+    Watches,
+    /// These cannot, and get half of the budget at least to finish in.
+    Sessions,
+}
+
 /// What a drain left behind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Drained {
@@ -165,11 +174,11 @@ impl Drain {
         self.inner.budget.get().copied().unwrap_or_default()
     }
 
-    /// Ends when a connection has to be told to leave; afterwards its watches are ended, too.
-    pub(crate) async fn paced(&self, part: &ConnectionDrain) {
+    /// Ends when a connection has to be told to leave; afterwards what it carries is ended, too.
+    pub(crate) async fn paced(&self, part: &ConnectionDrain, carries: Carries) {
         self.started().await;
         tokio::time::sleep(self.goaway_after(part)).await;
-        let rest = self.watches_after(part) - self.goaway_after(part);
+        let rest = self.ending_after(part, carries) - self.goaway_after(part);
         let ending = part.ending.clone();
         // A task of its own: it outlives the connection's HTTP/1.1 half when that was upgraded.
         tokio::spawn(async move {
@@ -185,9 +194,14 @@ impl Drain {
         self.budget().mul_f64(connection.share * 0.5)
     }
 
-    /// When its watches end: within the second half, with a rest left for the ending itself.
-    fn watches_after(&self, connection: &ConnectionDrain) -> Duration {
-        self.budget().mul_f64(0.5 + connection.share * 0.4)
+    /// When what it carries ends: after it was told, with a rest left for the ending itself.
+    fn ending_after(&self, connection: &ConnectionDrain, carries: Carries) -> Duration {
+        let from = match carries {
+            Carries::Watches => 0.05,
+            Carries::Sessions => 0.5,
+        };
+        self.budget()
+            .mul_f64(from + connection.share * (0.9 - from))
     }
 }
 
@@ -204,6 +218,24 @@ mod tests {
     fn neighbours_end_apart() {
         let shares: Vec<f64> = (0..4).map(spread).collect();
         assert_eq!(shares, [0.0, 0.5, 0.25, 0.75]);
+    }
+
+    #[test]
+    fn a20_a_hundred_thousand_watches_end_at_two_thousand_a_second() {
+        let drain = Drain::new();
+        drain.start(Duration::from_secs(60));
+        let (mut told, mut ends) = ([0; 60], [0; 60]);
+        // Ten a connection, as a kubelet's.
+        for part in (0..10_000).map(|_| drain.connection()) {
+            let goaway = drain.goaway_after(&part);
+            let end = drain.ending_after(&part, Carries::Watches);
+            let session = drain.ending_after(&part, Carries::Sessions);
+            assert!(goaway < end && (30..54).contains(&session.as_secs()));
+            told[usize::try_from(goaway.as_secs()).unwrap()] += 1;
+            ends[usize::try_from(end.as_secs()).unwrap()] += 10;
+        }
+        assert!(told.iter().all(|&count| count <= 340), "{told:?}");
+        assert!(ends.iter().all(|&count| count <= 2_000), "{ends:?}");
     }
 
     #[tokio::test]

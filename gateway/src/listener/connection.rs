@@ -18,7 +18,7 @@ use super::proxied;
 use super::{Handler, ListenerCounters, ListenerOptions, TlsSource};
 use crate::clock;
 use crate::context::Connection;
-use crate::drain::{ConnectionDrain, Drain};
+use crate::drain::{Carries, ConnectionDrain, Drain};
 use crate::ration::may_warn;
 use crate::socket;
 
@@ -114,7 +114,7 @@ impl Serving {
             connection_window: options.connection_window,
         };
         let part = facts.drain.clone();
-        let leave = async move { self.drain.paced(&part).await };
+        let leave = async move { self.drain.paced(&part, Carries::Watches).await };
         let orders = Orders::new(self.drain.cut(), leave, Arc::clone(&self.patience));
         let hurry = Hurry::new(options.hasty_resets_max, facts.accepted);
         let handler = self.handler.clone();

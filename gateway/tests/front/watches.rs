@@ -163,7 +163,8 @@ async fn a20_drain_says_goodbye_and_ends_watches_between_events() {
     assert_eq!((&arrived[..], is_clean), (&b"{1}\n"[..], true));
     let again = client.send(crate::rig::get("/version")).await;
     assert!(again.is_err(), "the connection was told to go");
-    assert!(tokio::net::TcpStream::connect(rig.address).await.is_err());
+    // The watch may have ended before the listener has taken who was waiting.
+    until(|| std::net::TcpStream::connect(rig.address).is_err()).await;
     until(|| rig.cluster.endpoints()[0].long_running == 0).await;
 }
 

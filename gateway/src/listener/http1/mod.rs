@@ -30,6 +30,7 @@ use super::ListenerOptions;
 use super::connection::{Life, Serving};
 use crate::clock;
 use crate::context::Connection;
+use crate::drain::Carries;
 use awake::Awake;
 use guard::Guarded;
 use parking::{HeadTimer, Nap, Parking};
@@ -76,7 +77,7 @@ impl Serving {
             is_overdue: false.into(),
         };
         let mut leave = Leave {
-            paced: Box::pin(self.drain.paced(&facts.drain)),
+            paced: Box::pin(self.drain.paced(&facts.drain, Carries::Sessions)),
             is_leaving: false,
         };
         let first_by = clock::now() + self.options.first_request_timeout;
