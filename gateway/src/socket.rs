@@ -25,6 +25,17 @@ pub(crate) fn tune(socket: &TcpStream, unacknowledged_max: Duration) {
     }
 }
 
+/// Lets the peer of a tunnel take its time.
+///
+/// Linux counts a window that stays shut as bytes that are not acknowledged, though the peer answers
+/// each probe of it: a container or a pager that pauses would end its session. A peer that is gone is
+/// then found by keepalive, or, with bytes on their way, when the kernel stops sending them again.
+pub(crate) fn allow_pauses(socket: &TcpStream) {
+    if let Err(error) = set_unacknowledged_max(socket, Duration::ZERO) {
+        tracing::debug!(%error, "socket option not set");
+    }
+}
+
 /// Has the close of a connection that is given up be a reset.
 ///
 /// A client that writes behind an orderly close meets "broken pipe", for which client-go's informers
@@ -64,4 +75,22 @@ fn set_unacknowledged_max(socket: &TcpStream, max: Duration) -> std::io::Result<
 #[cfg(not(target_os = "linux"))]
 fn set_unacknowledged_max(_socket: &TcpStream, _max: Duration) -> std::io::Result<()> {
     Ok(())
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn who_may_pause_is_still_asked_whether_it_is_there() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let socket = TcpStream::connect(listener.local_addr().unwrap()).await;
+        let socket = socket.unwrap();
+        tune(&socket, Duration::from_secs(5));
+        assert_eq!(sockopt::tcp_user_timeout(&socket), Ok(5_000));
+        allow_pauses(&socket);
+        assert_eq!(sockopt::tcp_user_timeout(&socket), Ok(0));
+        assert_eq!(sockopt::socket_keepalive(&socket), Ok(true));
+        assert_eq!(sockopt::tcp_keepidle(&socket), Ok(KEEPALIVE_IDLE));
+    }
 }

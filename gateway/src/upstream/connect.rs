@@ -121,6 +121,9 @@ impl Connector {
             .await
             .map_err(|error| ConnectError::Tcp(Arc::new(error)))?;
         socket::tune(&tcp, UNACKNOWLEDGED_MAX);
+        if !is_http2 {
+            socket::allow_pauses(&tcp);
+        }
         if !to.is_tls {
             return Ok(Stream::Plain(BufReader::new(tcp)));
         }

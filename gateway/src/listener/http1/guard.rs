@@ -14,11 +14,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
 use tokio::time::Sleep;
+use tokio_rustls::server::TlsStream;
 
 use super::parking::Parking;
 use super::strict::Strict;
 use crate::listener::ListenerOptions;
+use crate::socket;
 
 /// What takes the place of bytes that were refused: no reading of HTTP/1.1 makes a request of it,
 /// so that the library answers 400 and closes.
@@ -180,7 +183,7 @@ fn give(rest: &mut &'static [u8], buf: &mut ReadBuf<'_>) {
     *rest = later;
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Guarded<S> {
+impl AsyncWrite for Guarded<TlsStream<TcpStream>> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -204,6 +207,9 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Guarded<S> {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.parking.take_tunnel() {
+            socket::allow_pauses(self.inner.get_ref().0);
+        }
         // hyper flushes once it has written all it has.
         let flushed = Pin::new(&mut self.inner).poll_flush(cx);
         self.parking.unsent(!matches!(flushed, Poll::Ready(Ok(()))));

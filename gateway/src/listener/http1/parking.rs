@@ -39,6 +39,8 @@ pub(super) struct Parking {
     /// Bytes of content that hyper got since all was sent.
     fed: AtomicUsize,
     keeps_open: AtomicBool,
+    /// A tunnel was granted, and the socket has not been told.
+    is_new_tunnel: AtomicBool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -56,6 +58,15 @@ impl Parking {
     /// Whether something written may not have left yet.
     pub(super) fn unsent(&self, is_unsent: bool) {
         self.is_unsent.store(is_unsent, Ordering::Relaxed);
+    }
+
+    pub(super) fn grant_tunnel(&self) {
+        self.is_new_tunnel.store(true, Ordering::Relaxed);
+    }
+
+    /// Yes once, after a tunnel was granted.
+    pub(super) fn take_tunnel(&self) -> bool {
+        self.is_new_tunnel.swap(false, Ordering::Relaxed)
     }
 
     pub(super) fn feed(&self, bytes: usize) {

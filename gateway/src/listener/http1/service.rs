@@ -89,11 +89,13 @@ impl Future for Answering {
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.project();
         let mut answer = this.answer.poll(cx);
-        if let (Poll::Ready(Ok(response)), true) = (&mut answer, *this.asks_tunnel)
-            && response.status() != StatusCode::SWITCHING_PROTOCOLS
-        {
-            let close = HeaderValue::from_static("close");
-            response.headers_mut().insert(CONNECTION, close);
+        if let (Poll::Ready(Ok(response)), true) = (&mut answer, *this.asks_tunnel) {
+            if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+                this.parking.grant_tunnel();
+            } else {
+                let close = HeaderValue::from_static("close");
+                response.headers_mut().insert(CONNECTION, close);
+            }
         }
         answer.map_ok(|response| {
             let parking = Arc::clone(this.parking);
