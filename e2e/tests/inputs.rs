@@ -587,6 +587,8 @@ async fn a21_hosts_find_their_cluster_or_none() {
     for name in ["c.test", "127.0.0.1"] {
         let answer = named(name).once("GET", CONFIGMAPS, "").await.unwrap();
         is_status(&answer, 421, &[name, "UpstreamCluster"]);
+        let answer = named(name).once("GET", "/metrics", "").await.unwrap();
+        assert_eq!(answer.status, 421, "the gateway's own are on another port");
     }
     let connection = named("a.test").http2().await.unwrap();
     let request = named("b.test")

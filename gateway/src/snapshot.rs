@@ -151,7 +151,7 @@ mod tests {
             vec![
                 (
                     route("a"),
-                    hosts(&["a.example.com", "*.a.example.com"]),
+                    hosts(&["a.example.com", "*.a.example.com", "10.0.0.10", "fd00::10"]),
                     false,
                 ),
                 (route("b"), hosts(&["b.example.com"]), true),
@@ -164,6 +164,8 @@ mod tests {
         assert_eq!(find(None, Some("x.A.example.com")), Ok("a"));
         assert_eq!(find(None, Some("y.x.a.example.com")), Ok("b"));
         assert_eq!(find(Some("b.example.com"), None), Ok("b"));
+        assert_eq!(find(None, Some("10.0.0.10:6443")), Ok("a"));
+        assert_eq!(find(None, Some("[fd00::10]")), Ok("a"));
         assert_eq!(find(None, Some("[::1]:6443")), Ok("b"));
         assert_eq!(
             find(Some("b.example.com"), Some("a.example.com")),

@@ -112,6 +112,27 @@ async fn a_hundred_reloads_are_noticed_by_nobody() {
     the_ca_of_clients_is_replaced(&behind, &admin).await;
 }
 
+/// Who dials an address names no server in its handshake.
+#[tokio::test(flavor = "multi_thread")]
+async fn a21_a_cluster_at_an_address_shows_its_own_certificate() {
+    let behind = Behind::of("").await;
+    let site = &behind.site;
+    let leaf = site.own.issue("named", &[], &[]);
+    let main = fs::read_to_string(site.path("rules/main.yaml")).unwrap();
+    let named =
+        "  hosts: [127.0.0.1]\n  serving: { certFile: ../named.crt, keyFile: ../named.key }\n";
+    site.write("rules/main.yaml", &format!("{main}{named}"));
+    let mut gateway = site.gateway();
+    gateway.start();
+    gateway.ready().await;
+    let user = site.user();
+    assert_eq!(shown(&user, "127.0.0.1").await, certificate(&leaf.cert));
+    assert_eq!(
+        shown(&user, "a.test").await,
+        certificate(&site.path("sluice.crt"))
+    );
+}
+
 fn certificate(path: &std::path::Path) -> Vec<u8> {
     use rustls::pki_types::CertificateDer;
     use rustls::pki_types::pem::PemObject as _;

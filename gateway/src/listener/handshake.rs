@@ -63,6 +63,7 @@ impl Handshakes {
     ) -> Result<TlsStream<TcpStream>, Failed> {
         let place = timeout_at(deadline, self.places.acquire()).await;
         let _place = place.map_err(|_| Failed::Shed)?;
+        let local = tcp.local_addr()?.ip();
         // Each part is boxed, so that it takes memory only while it lasts.
         let acceptor = Box::pin(LazyConfigAcceptor::new(Acceptor::default(), tcp));
         let hello = Box::new(self.wait_for(acceptor, deadline).await?);
@@ -70,7 +71,7 @@ impl Handshakes {
         if Instant::now() >= deadline {
             return Err(Failed::Shed);
         }
-        let mut answered = Box::pin(hello.into_stream(tls.current()));
+        let mut answered = Box::pin(hello.into_stream(tls.current_at(local)));
         let done = self.wait_for(&mut answered, deadline).await;
         // Still there when it is given up; its client may take the handshake for done.
         if let Some(tcp) = answered.get_ref() {

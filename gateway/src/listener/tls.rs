@@ -1,6 +1,7 @@
 //! What a listener shows and asks for in a TLS handshake, replaceable while it serves.
 //!
-//! Certificates are chosen by server name. A client certificate is asked for and not required.
+//! Certificates are chosen by server name, or, since who dials an address names no server, by the
+//! address that was reached. A client certificate is asked for and not required.
 //! Whose it is, and for which cluster it is good, is decided later by `authn`; this file gives
 //! nobody an identity. As with a kube-apiserver one of an unknown authority does not fail the
 //! handshake, so that whoever has it may still show a token; only that its owner holds the key is
@@ -10,6 +11,7 @@
 //! empty session store.
 
 use std::collections::HashMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
@@ -38,8 +40,8 @@ pub struct ServerIdentity {
     pub certificate_pem: Vec<u8>,
     /// PKCS#8, PKCS#1 or SEC1.
     pub key_pem: Vec<u8>,
-    /// The names it is shown for, lower-case, whatever it carries; none: those that it carries, as
-    /// far as no other identity names them.
+    /// The names and addresses it is shown for, lower-case, whatever it carries; none: the names that
+    /// it carries, as far as no other identity names them.
     pub names: Vec<String>,
 }
 
@@ -92,9 +94,16 @@ pub enum TlsError {
 /// The current TLS configuration of a listener; each handshake takes it once.
 #[derive(Debug)]
 pub struct TlsSource {
-    current: ArcSwap<ServerConfig>,
+    current: ArcSwap<Compiled>,
     /// Tells what `current` was made of.
     digest: Mutex<SpecDigest>,
+}
+
+#[derive(Debug)]
+struct Compiled {
+    anywhere: Arc<ServerConfig>,
+    /// The same, with another certificate for those who name no server.
+    by_address: HashMap<IpAddr, Arc<ServerConfig>>,
 }
 
 type SpecDigest = [u8; 32];
@@ -129,7 +138,14 @@ impl TlsSource {
     /// What the next handshake is made with.
     #[must_use]
     pub fn current(&self) -> Arc<ServerConfig> {
-        self.current.load_full()
+        Arc::clone(&self.current.load().anywhere)
+    }
+
+    /// As [`TlsSource::current`], for a connection that has reached `local`.
+    pub(super) fn current_at(&self, local: IpAddr) -> Arc<ServerConfig> {
+        let compiled = self.current.load();
+        let own = compiled.by_address.get(&local.to_canonical());
+        Arc::clone(own.unwrap_or(&compiled.anywhere))
     }
 }
 
@@ -171,7 +187,7 @@ impl TlsSpec {
     }
 }
 
-fn compile(spec: &TlsSpec) -> Result<ServerConfig, TlsError> {
+fn compile(spec: &TlsSpec) -> Result<Compiled, TlsError> {
     let provider = Arc::new(aws_lc_rs::default_provider());
     let resolver = ByName::compile(spec, &provider)?;
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
@@ -191,10 +207,23 @@ fn compile(spec: &TlsSpec) -> Result<ServerConfig, TlsError> {
         };
         builder.with_client_cert_verifier(verifier)
     };
+    let names = Arc::clone(&resolver.names);
     let mut config = builder.with_cert_resolver(Arc::new(resolver));
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     config.session_storage = rustls::server::ServerSessionMemoryCache::new(SESSIONS);
-    Ok(config)
+    let by_address = names.iter().filter_map(|(name, certified)| {
+        let address = name.parse().ok()?;
+        let mut config = config.clone();
+        config.cert_resolver = Arc::new(ByName {
+            names: Arc::clone(&names),
+            first: Arc::clone(certified),
+        });
+        Some((address, Arc::new(config)))
+    });
+    Ok(Compiled {
+        by_address: by_address.collect(),
+        anywhere: Arc::new(config),
+    })
 }
 
 fn roots(bundles: &[Vec<u8>]) -> Result<RootCertStore, TlsError> {
@@ -231,7 +260,7 @@ fn unusable(what: &'static str, error: &dyn std::fmt::Display) -> TlsError {
 /// Certificates by the DNS names they are given or carry, lower-case; `*.` stands for one label.
 #[derive(Debug)]
 struct ByName {
-    names: HashMap<String, Arc<CertifiedKey>>,
+    names: Arc<HashMap<String, Arc<CertifiedKey>>>,
     first: Arc<CertifiedKey>,
 }
 
@@ -263,6 +292,7 @@ impl ByName {
         }
         names.extend(named);
         let first = first.ok_or(TlsError::NoIdentity)?;
+        let names = Arc::new(names);
         Ok(ByName { names, first })
     }
 
