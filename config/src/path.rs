@@ -47,7 +47,15 @@ impl FilePath {
 
     /// Makes it relative to `base`; an absolute path stays.
     pub(crate) fn resolve(&mut self, base: &Path) {
-        self.path = base.join(&self.path);
+        let (mut base, mut rest) = (base, self.path.as_path());
+        // No way leads up out of a folder that is gone, as that of the rules last in force may be.
+        while let (Ok(above), Some(parent)) = (rest.strip_prefix(".."), base.parent())
+            && base.file_name().is_some()
+            && !base.exists()
+        {
+            (base, rest) = (parent, above);
+        }
+        self.path = base.join(rest);
     }
 }
 

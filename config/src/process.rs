@@ -223,6 +223,20 @@ pub struct Audit {
     /// How many finished files are kept; the oldest goes first.
     #[serde(default = "default_audit_backups")]
     pub max_backups: u16,
+    /// What becomes of requests while events cannot be written.
+    #[serde(default)]
+    pub on_failure: AuditFailure,
+}
+
+/// What becomes of requests while their events cannot be written.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum AuditFailure {
+    /// They are served, and their events are lost.
+    #[default]
+    Drop,
+    /// They are refused, unless a rule exempts them.
+    Block,
 }
 
 /// Traces of requests, sent to a collector by OTLP over HTTP.
@@ -364,7 +378,8 @@ impl GatewayConfig {
             visit("api.clientCAFile", path, true);
         }
         if let Some(path) = &mut self.rules_dir {
-            visit("rulesDir", path, true);
+            // Where rules are kept, its absence is a fault of the rules, for which they stand in.
+            visit("rulesDir", path, self.last_good_file.is_none());
         }
         if let Some(path) = &mut self.last_good_file {
             visit("lastGoodFile", path, false);

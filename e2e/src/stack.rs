@@ -29,7 +29,7 @@ pub struct StackOptions<'a> {
     pub store: Store,
     /// How many apiservers.
     pub apiservers: usize,
-    /// `impersonate` or `frontProxy`.
+    /// `impersonate`, `frontProxy` or `passThrough`.
     pub identity: &'a str,
     /// Groups of the gateway's own user towards the apiservers, where it impersonates: with none it
     /// may do what it is granted and nothing else.
@@ -265,6 +265,10 @@ impl Files<'_> {
             .map(|a| format!("  - url: https://127.0.0.1:{}\n", a.port))
             .collect();
         let ca = self.pki.authority.ca.display();
+        let certificates = match *identity {
+            "passThrough" => String::new(),
+            _ => format!("    clientCAFile: {ca}\n"),
+        };
         format!(
             "apiVersion: sluice.io/v1alpha1\n\
              kind: UpstreamCluster\n\
@@ -273,7 +277,7 @@ impl Files<'_> {
              \x20 tls:\n    caFile: {ca}\n\
              \x20 credentials:\n    clientCertFile: {}\n    clientKeyFile: {}\n\
              \x20 identity:\n    mode: {identity}\n\
-             \x20 clients:\n    clientCAFile: {ca}\n    tokenReview:\n      cacheTTL: 1m\n{clients}\
+             \x20 clients:\n{certificates}    tokenReview:\n      cacheTTL: 1m\n{clients}\
              \x20 health:\n    interval: 500ms\n",
             credential.cert.display(),
             credential.key.display()

@@ -46,6 +46,8 @@ spec:
 const SERVICE_ACCOUNTS: &str =
     "    serviceAccounts:\n      issuers: [\"https://kubernetes.default.svc\"]\n";
 
+const LIMIT: Duration = Duration::from_secs(120);
+
 const CONFIGMAPS: &str = "/api/v1/namespaces/default/configmaps";
 
 /// Held by the test that runs. What one counts, another's kube-apiservers would falsify: while they
@@ -113,6 +115,7 @@ async fn real_apiservers_behind_one_front() {
     a_service_account_is_whom_the_apiserver_says(&stack).await;
     impersonation_is_authorised_and_written_down(&stack, &parts).await;
     identity_headers_of_clients_do_not_survive(&stack).await;
+    users_of_one_connection_are_never_mixed_up(&stack).await;
     kubectl_works_by_certificate_and_by_token(&stack, &parts);
     ten_thousand_requests_of_one_connection_are_spread(&stack).await;
     one_user_is_limited_and_another_is_not(&stack).await;
@@ -144,6 +147,9 @@ async fn a_front_proxy_carries_users_and_asks_as_itself() {
     let mut stack = Stack::new(&parts, dir.path(), &options);
     stack.start().await;
     assert_eq!(whoami(&stack.admin()).await["username"], "admin");
+    let endpoints = stack.gateway.admin.once("GET", "/admin/v1/endpoints", "");
+    let endpoints = endpoints.await.unwrap().json().to_string();
+    assert!(endpoints.contains(r#""probe":"ready""#), "{endpoints}");
     let alice = stack.client(None).with_token("alice-token");
     // Not allowed to ask yet: an outage, and no verdict on the token.
     let unasked = alice.once("GET", CONFIGMAPS, "").await.unwrap();
@@ -181,9 +187,43 @@ async fn a_front_proxy_carries_users_and_asks_as_itself() {
     assert_eq!(answer.json()["status"]["userInfo"]["username"], "bob");
 }
 
+/// Callers' tokens are judged by the apiserver itself, `--as` with them; the gateway's own certificate,
+/// which may do everything, is never shown beside one.
+#[tokio::test(flavor = "multi_thread")]
+async fn tokens_pass_through_to_a_real_apiserver() {
+    let _alone = MACHINE.lock().await;
+    let Some(parts) = Parts::find(&["kube-apiserver", "kubectl", "etcd"]) else {
+        return;
+    };
+    let dir = tempfile::tempdir().unwrap();
+    let etcd = Etcd::start(&parts, dir.path()).await;
+    let options = StackOptions {
+        store: Store::Etcd(etcd.url.clone()),
+        apiservers: 1,
+        identity: "passThrough",
+        tokens: TOKENS,
+        ..StackOptions::default()
+    };
+    let mut stack = Stack::new(&parts, dir.path(), &options);
+    stack.start().await;
+    let alice = stack.client(None).with_token("alice-token");
+    assert_eq!(whoami(&alice).await["uid"], "uid-alice");
+    assert_eq!(alice.once("GET", CONFIGMAPS, "").await.unwrap().status, 403);
+    grant_dev(&stack).await;
+    eventually("her role to count", LIMIT, || async {
+        let status = alice.once("GET", CONFIGMAPS, "").await.unwrap().status;
+        (status == 200).then_some(()).ok_or(status.to_string())
+    })
+    .await;
+    let alice = stack.kubectl(&parts, "alice", &Credential::Token("alice-token"));
+    let name = "-o=jsonpath={.status.userInfo.username}";
+    assert_eq!(alice.ok(&["auth", "whoami", "--as=bob", name]), "bob");
+    a_bad_credential_is_401_and_none_is_401(&stack).await;
+}
+
 /// What the group `dev` may do, and that alice may be bob.
 async fn grant_dev(stack: &Stack) {
-    let admin = stack.admin().http2().await.unwrap();
+    let admin = stack.apiservers[0].direct.http2().await.unwrap();
     let role = json!({
         "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole",
         "metadata": {"name": "dev"},
@@ -233,7 +273,13 @@ async fn a29_certificates_and_tokens_name_their_users(stack: &Stack) {
             .contains(&json!("system:masters"))
     );
     let jane = stack.pki.authority.issue("jane", &["dev"], &[]);
+    let direct = Client::new(
+        stack.apiservers[0].port,
+        &stack.pki.authority.ca,
+        Some(&jane),
+    );
     let jane = whoami(&stack.client(Some(&jane))).await;
+    assert_eq!(jane, whoami(&direct).await);
     assert_eq!(jane["username"], "jane");
     assert_eq!(jane["groups"], json!(["dev", "system:authenticated"]));
     let alice = whoami(&stack.client(None).with_token("alice-token")).await;
@@ -362,6 +408,25 @@ async fn identity_headers_of_clients_do_not_survive(stack: &Stack) {
             403,
             "{name}"
         );
+    }
+}
+
+async fn users_of_one_connection_are_never_mixed_up(stack: &Stack) {
+    let connection = stack.client(None).http2().await.unwrap();
+    let mut asked = tokio::task::JoinSet::new();
+    for (token, name, _) in TOKENS.iter().cycle().take(100) {
+        let request = stack
+            .client(None)
+            .with_token(token)
+            .request("GET", "/api/v1/secrets")
+            .body(http_body_util::Full::default());
+        let connection = connection.clone();
+        asked.spawn(async move { (name, connection.exchange(request.unwrap()).await) });
+    }
+    for (name, answer) in asked.join_all().await {
+        let said = answer.unwrap().json()["message"].take();
+        let user = format!("User \"{name}\" cannot list");
+        assert!(said.as_str().unwrap().contains(&user), "{name}: {said}");
     }
 }
 
@@ -646,8 +711,35 @@ async fn an_outage_of_all_apiservers_is_503_and_not_401(stack: &mut Stack) {
         );
         assert!(answer.headers.contains_key("retry-after"));
     }
+    let is_seen = || async {
+        stack
+            .gateway
+            .admin
+            .once("GET", "/readyz", "")
+            .await
+            .unwrap()
+            .status
+    };
+    eventually("the outage to be seen", LIMIT, || async {
+        (is_seen().await == 500)
+            .then_some(())
+            .ok_or_else(String::new)
+    })
+    .await;
     for apiserver in &mut stack.apiservers {
         apiserver.start();
+    }
+    // Until they have read their roles they forbid her everything.
+    let jane = stack.client(Some(&stack.pki.authority.issue("jane", &["dev"], &[])));
+    let (jane, began) = (jane.http2().await.unwrap(), Instant::now());
+    loop {
+        let answer = jane.send("GET", CONFIGMAPS, "").await.unwrap();
+        assert!(![401, 403].contains(&answer.status.as_u16()), "{answer:?}");
+        assert!(began.elapsed() < LIMIT, "{answer:?}");
+        if answer.status == 200 {
+            break;
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
     }
     for apiserver in &mut stack.apiservers {
         apiserver.ready().await;

@@ -43,3 +43,4 @@ mod socket;
 pub mod status;
 pub mod telemetry;
 pub mod upstream;
+mod via;

@@ -28,6 +28,8 @@ pub enum Stage {
     Limit,
     /// The memory, of which too little is left.
     Memory,
+    /// The audit, which cannot be written.
+    Audit,
     /// Choosing where to send it.
     Route,
     /// Sending it.
@@ -49,6 +51,7 @@ impl Stage {
             Stage::Breaker => "breaker",
             Stage::Limit => "limit",
             Stage::Memory => "memory",
+            Stage::Audit => "audit",
             Stage::Route => "route",
             Stage::Forward => "forward",
             Stage::Api => "api",

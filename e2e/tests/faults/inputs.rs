@@ -11,8 +11,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::rig::{CONFIGMAPS, Front, QUICK, full};
 
-/// A million headers are not read to their end; a hundred megabytes pass through in pieces, or are
-/// refused where they would have to be kept.
+/// A million headers are not read to their end; a hundred megabytes pass through in pieces.
 #[tokio::test(flavor = "multi_thread")]
 async fn threat_13_oversize_input() {
     let mut front = Front::ready(1).await;
@@ -42,15 +41,10 @@ async fn threat_13_oversize_input() {
     );
 
     let content = "x".repeat(full(32, 100) << 20);
-    let length = content.len();
     let answer = user
         .once("POST", &format!("{CONFIGMAPS}/large"), content)
         .await;
-    println!(
-        "{} MiB of content: {:?}",
-        length >> 20,
-        answer.map(|answer| answer.status)
-    );
+    assert_eq!(answer.unwrap().status, 201, "the bound is the upstream's");
     let grown = front.resident().saturating_sub(before) >> 20;
     println!("{grown} MiB more memory");
     assert!(grown <= 48, "{grown} MiB");

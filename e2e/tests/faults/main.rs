@@ -27,6 +27,7 @@
     reason = "tests fail loudly"
 )]
 
+mod audits;
 mod clients;
 mod files;
 mod frames;
@@ -41,6 +42,7 @@ mod priority;
 mod reloads;
 mod rig;
 mod rolling;
+mod routes;
 mod slow;
 mod spoilers;
 mod storms;

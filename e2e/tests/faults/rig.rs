@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use sluice_e2e::fake::{self, Answer, Fake, Streamed};
 use sluice_e2e::pki::Leaf;
 use sluice_e2e::ports;
+use sluice_e2e::process::eventually;
 use sluice_e2e::site::Site;
 use sluice_e2e::sluice::Gateway;
 use tokio::sync::mpsc::{self, UnboundedSender};
@@ -232,6 +233,17 @@ impl Front {
                 .ends_with(" 1")
         };
         is("sluice_endpoint_ready") && !is("sluice_endpoint_ejected")
+    }
+
+    /// Waits until [`Front::is_in`]: one upstream that is probed makes the gateway ready.
+    pub(crate) async fn until_in(&self, upstream: usize) {
+        eventually("an upstream to be probed", LIMIT, || async {
+            self.is_in(upstream)
+                .await
+                .then_some(())
+                .ok_or_else(String::new)
+        })
+        .await;
     }
 
     /// Requests that reached the upstreams.

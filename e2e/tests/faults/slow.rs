@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinHandle;
 
 use crate::neighbour;
-use crate::rig::{Front, LARGE, LARGE_BYTES, LIMIT, QUICK, full};
+use crate::rig::{Front, LARGE, LARGE_BYTES, LIMIT, QUICK, WATCH, full};
 
 /// In this time the gateway has given back what it needed only for a moment.
 const GIVEN_BACK: Duration = Duration::from_secs(7);
@@ -166,6 +166,23 @@ async fn fault_11_slow_chunks() {
     );
     let (_front, writers) = crowd(56, None, async |user| dribble(user, &begun).await).await;
     assert!(!writers.last().unwrap().is_finished(), "it is waited for");
+}
+
+/// The part of A26 that is no time; the rest is `make bench`'s. Connections are counted with their
+/// watches, of which each has as many as a kubelet.
+#[tokio::test(flavor = "multi_thread")]
+async fn a26_an_idle_watch_holds_less_than_16_kib() {
+    const WATCHES: u64 = 10;
+    let (front, all) = crowd(16 * WATCHES, Some(GIVEN_BACK), async |user| {
+        let (connection, mut watches) = (user.http2().await.unwrap(), Vec::new());
+        for _ in 0..WATCHES {
+            let request = user.request("GET", WATCH).body(Default::default());
+            watches.push(connection.open(request.unwrap()).await.unwrap());
+        }
+        watches
+    })
+    .await;
+    assert_eq!(front.upstreams[0].told.open(), all.iter().flatten().count());
 }
 
 /// Neither a stranger's long head nor the long reason against its certificate waits with a 401.

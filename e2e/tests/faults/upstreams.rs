@@ -82,12 +82,8 @@ async fn fault_10_endpoint_flap() {
 #[tokio::test(flavor = "multi_thread")]
 async fn fault_10_the_sound_do_not_flap_along() {
     let mut front = Front::ready(3).await;
-    // One that is probed makes the gateway ready.
-    eventually("the sound to be probed", LIMIT, || async {
-        let are_in = front.is_in(1).await && front.is_in(2).await;
-        are_in.then_some(()).ok_or_else(String::new)
-    })
-    .await;
+    front.until_in(1).await;
+    front.until_in(2).await;
     let reads = Load::start(&front.site.user(), QUICK);
     let writes = Writes::start(&front.site.user());
     for turn in 0..full(10, 150) {

@@ -62,10 +62,14 @@ pub struct Event {
 pub struct Facts {
     /// The cluster it went to.
     pub cluster: Option<Arc<str>>,
-    /// The endpoint that answered.
+    /// The endpoint that was asked last.
     pub endpoint: Option<Arc<str>>,
     /// How many endpoints or connections were tried.
     pub attempts: u32,
+    /// Bytes of its content, where its head says them.
+    pub content_bytes: u64,
+    /// How long it stood in a rule's line.
+    pub waited: Option<Duration>,
     /// The flow rule that matched.
     pub rule: Option<Arc<str>>,
     /// The phase that refused it, when the answer is the gateway's own.

@@ -191,6 +191,16 @@ fn annotations(out: &mut Vec<u8>, event: &Event) {
     if event.broken {
         object.raw("sluice.io/broken-off", b"\"true\"");
     }
+    if let Some(waited) = facts.waited {
+        object.quoted("sluice.io/queue-seconds", |out| {
+            digits::seconds(out, waited)
+        });
+    }
+    if facts.content_bytes > 0 {
+        object.quoted("sluice.io/request-bytes", |out| {
+            digits::number(out, facts.content_bytes);
+        });
+    }
     object.quoted("sluice.io/response-bytes", |out| {
         digits::number(out, event.sent);
     });

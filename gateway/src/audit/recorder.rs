@@ -1,7 +1,7 @@
 //! The bounded hand-over from requests to the writer thread.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::time::Duration;
 
@@ -9,6 +9,7 @@ use parking_lot::{Condvar, Mutex};
 
 use super::event::{AdminChange, Event};
 use crate::ration::Ration;
+use crate::status::{Refusal, Stage};
 
 /// Events waiting for the writer: at about half a kilobyte each this is 16 MiB at the most, and at
 /// 10,000 requests a second three seconds of a disk that does not answer.
@@ -58,6 +59,7 @@ pub struct Recorder {
     shared: Arc<Shared>,
     /// Tells the writer when the last handle is gone.
     _open: Arc<Open>,
+    blocks: bool,
 }
 
 /// What handles and writer share.
@@ -70,6 +72,8 @@ struct Shared {
     /// Messages handed over and not yet written, those the writer has taken among them.
     pending: AtomicUsize,
     queued_bytes: AtomicUsize,
+    /// Of the last events that were to be written, some were not.
+    is_failing: AtomicBool,
 }
 
 #[derive(Default)]
@@ -89,12 +93,33 @@ impl Drop for Open {
 }
 
 impl Recorder {
+    /// Whether requests are refused while events cannot be written.
+    #[must_use]
+    pub fn blocking(self, blocks: bool) -> Self {
+        Recorder { blocks, ..self }
+    }
+
+    /// Refuses a request whose event would be lost, where that was asked for. The events of these
+    /// refusals find out when the disk takes them again.
+    pub(crate) fn admit(&self) -> Result<(), Refusal> {
+        let shared = &self.shared;
+        if self.blocks && (shared.is_failing.load(Ordering::Relaxed) || shared.is_full_by(2)) {
+            let text = "the audit cannot be written, and `audit.onFailure` is `block`";
+            return Err(Refusal::unavailable(Stage::Audit, text));
+        }
+        Ok(())
+    }
+
     /// Hands over a finished request; never waits.
     pub fn event(&self, event: impl Into<Box<Event>>) {
         let event = event.into();
         let bytes = size(&event);
         if event.user.is_none() && !self.shared.strangers.take(bytes as u64) {
             return self.shared.lose(1, "too many requests have no user");
+        }
+        // Whoever is refused in numbers must not have the others blocked.
+        if self.blocks && event.facts.refused_by.is_some() && self.shared.is_full_by(4) {
+            return self.shared.lose(1, "the writer cannot keep up");
         }
         let before = self.shared.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
         if before + bytes > QUEUE_BYTES_MAX || !self.send(Message::Event(event)) {
@@ -148,6 +173,12 @@ impl Recorder {
 }
 
 impl Shared {
+    /// Whether one of so many `parts` of the queue is taken.
+    fn is_full_by(&self, parts: usize) -> bool {
+        self.pending.load(Ordering::Relaxed) >= QUEUE_MAX / parts
+            || self.queued_bytes.load(Ordering::Relaxed) >= QUEUE_BYTES_MAX / parts
+    }
+
     fn lose(&self, count: u64, why: &str) {
         let before = self.dropped.fetch_add(count, Ordering::Relaxed);
         let lost = before + count;
@@ -185,6 +216,7 @@ pub fn spawn(sinks: Vec<Box<dyn Sink>>) -> std::io::Result<Recorder> {
         dropped: AtomicU64::new(0),
         pending: AtomicUsize::new(0),
         queued_bytes: AtomicUsize::new(0),
+        is_failing: AtomicBool::new(false),
     });
     let writer = Writer {
         shared: Arc::clone(&shared),
@@ -196,6 +228,7 @@ pub fn spawn(sinks: Vec<Box<dyn Sink>>) -> std::io::Result<Recorder> {
     Ok(Recorder {
         _open: Arc::new(Open(Arc::clone(&shared))),
         shared,
+        blocks: false,
     })
 }
 
@@ -217,6 +250,7 @@ impl Writer {
             }
             self.flush();
             let lost: u64 = self.sinks.iter_mut().map(|sink| sink.take_lost()).sum();
+            self.shared.is_failing.store(lost > 0, Ordering::Relaxed);
             if lost > 0 {
                 self.shared.lose(lost, "they cannot be written");
             }

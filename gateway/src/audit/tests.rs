@@ -131,6 +131,27 @@ fn a_stuck_disk_costs_events_and_never_waits() {
 }
 
 #[test]
+fn who_blocks_is_refused_while_there_is_room_for_what_was_let_in() {
+    let (release, stuck) = std::sync::mpsc::channel();
+    let recorder = spawn(vec![Box::new(Stuck(stuck))]).unwrap().blocking(true);
+    let (served, mut refused) = (event("/api/v1/pods"), event("/api/v1/pods"));
+    refused.facts.refused_by = Some("audit");
+    (0..20_000).for_each(|_| recorder.event(refused.clone()));
+    assert!(recorder.admit().is_ok(), "refusals block nobody");
+    let lost = recorder.dropped();
+    while recorder.admit().is_ok() {
+        recorder.event(served.clone());
+    }
+    assert!(recorder.clone().blocking(false).admit().is_ok());
+    (0..40_000).for_each(|_| recorder.event(refused.clone()));
+    (0..16_000).for_each(|_| recorder.event(served.clone()));
+    assert_eq!(recorder.dropped() - lost, 40_000, "refusals alone");
+    drop(release);
+    recorder.flush(Duration::from_secs(60));
+    assert!(recorder.admit().is_ok());
+}
+
+#[test]
 fn an_old_file_that_cannot_be_removed_costs_no_event() {
     let dir = tempfile::tempdir().unwrap();
     // A folder by the name of a rotated file cannot be removed as one.

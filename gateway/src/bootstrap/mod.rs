@@ -325,12 +325,15 @@ fn start_traces(config: &GatewayConfig) -> Result<Option<Traces>, BootstrapError
 
 fn start_audit(config: &GatewayConfig, profiles: &Profiles) -> Result<Recorder, BootstrapError> {
     let mut sinks: Vec<Box<dyn Sink>> = vec![Box::new(profiles.sink())];
+    let mut blocks = false;
     if let Some(audit) = &config.audit {
         let sluice_config::Audit {
             path,
             max_size,
             max_backups,
+            on_failure,
         } = audit;
+        blocks = *on_failure == sluice_config::AuditFailure::Block;
         let options = FileOptions {
             path: path.as_path().to_owned(),
             bytes_max: max_size.value.bytes(),
@@ -344,5 +347,5 @@ fn start_audit(config: &GatewayConfig, profiles: &Profiles) -> Result<Recorder, 
         })?;
         sinks.push(Box::new(sink));
     }
-    Ok(audit::spawn(sinks)?)
+    Ok(audit::spawn(sinks)?.blocking(blocks))
 }

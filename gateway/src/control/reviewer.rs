@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use serde_json::Value;
 
 use crate::authn::{ReviewFuture, Reviewer, ReviewerOutage};
 use crate::upstream::{CallOptions, Cluster};
@@ -15,11 +16,24 @@ impl Reviewer for ClusterReviewer {
         Box::pin(async move {
             let answer = self.0.call(path, review, CallOptions::default()).await;
             match answer {
-                Ok((status, answer)) if status.is_success() => Ok(answer),
+                Ok((status, answer)) if status.is_success() => {
+                    // A no is kept and acted on, and may be of one that knows nobody yet.
+                    if self.0.is_starting() && !is_yes(&answer) {
+                        return Err(ReviewerOutage("the apiserver is still starting".to_owned()));
+                    }
+                    Ok(answer)
+                }
                 // A refusal of the gateway's own credential is an outage too, and no verdict.
                 Ok((status, _)) => Err(ReviewerOutage(format!("{path} answered {status}"))),
                 Err(error) => Err(ReviewerOutage(error.to_string())),
             }
         })
     }
+}
+
+/// Of a `TokenReview` or a `SubjectAccessReview`.
+fn is_yes(answer: &[u8]) -> bool {
+    let answer: Value = serde_json::from_slice(answer).unwrap_or_default();
+    let says = |field| answer.pointer(field) == Some(&Value::Bool(true));
+    says("/status/authenticated") || says("/status/allowed")
 }

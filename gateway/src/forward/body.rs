@@ -87,10 +87,6 @@ impl Hold {
         }
     }
 
-    pub(super) fn endpoint_id(&self) -> Arc<str> {
-        Arc::clone(&self.ticket.endpoint.id)
-    }
-
     fn observe_break(&self, error: &ReceiveError) {
         let endpoint = &self.ticket.endpoint;
         let (request, trace_id) = (self.names.id, self.names.trace_id());

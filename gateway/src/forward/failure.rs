@@ -154,21 +154,6 @@ pub(super) fn foreign_redirect() -> Refusal {
     )
 }
 
-/// The upstream's 401 to the gateway: told as one, it would make clients throw good credentials
-/// away and ask their issuers for new ones. A wait is only told for reads, which a webhook's
-/// verdict cannot be behind.
-pub(super) fn not_let_in(endpoint: &str, is_read: bool) -> Refusal {
-    let mut refusal = Refusal::unavailable(
-        Stage::Forward,
-        format!(
-            "upstream={endpoint} does not accept the gateway's own credential; renew the one that \
-             the cluster's `credentials` name"
-        ),
-    );
-    refusal.retry_after = refusal.retry_after.filter(|_| is_read);
-    refusal
-}
-
 pub(super) fn too_many_tunnels(open: u64) -> Refusal {
     let mut refusal = Refusal::new(
         Stage::Forward,
@@ -178,13 +163,4 @@ pub(super) fn too_many_tunnels(open: u64) -> Refusal {
     );
     refusal.retry_after = Some(1);
     refusal
-}
-
-pub(super) fn loop_detected() -> Refusal {
-    Refusal::new(
-        Stage::Forward,
-        StatusCode::LOOP_DETECTED,
-        "InternalError",
-        "the request has passed this gateway before: an endpoint of the cluster leads back to it",
-    )
 }

@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use http::header::{
     AUTHORIZATION, CONNECTION, CONTENT_LENGTH, HOST, SEC_WEBSOCKET_PROTOCOL as SUBPROTOCOL, TE,
-    TRANSFER_ENCODING, VIA,
+    TRANSFER_ENCODING,
 };
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 
-use super::{failure, identity};
+use super::identity;
 use crate::context::{HeaderLines, RequestContext};
 use crate::identity::{ANONYMOUS, REMOTE_PREFIX, RequestHeaders, begins};
 use crate::status::{Refusal, Stage};
@@ -41,7 +41,7 @@ pub(super) fn prepare(
     say(headers, view, ctx)
 }
 
-/// Refuses what two readers may understand differently, and what has been here before.
+/// Refuses what two readers may understand differently.
 fn check(headers: &HeaderMap) -> Result<(), Refusal> {
     if headers.get_all(HOST).iter().nth(1).is_some() {
         return Err(Refusal::bad_request(
@@ -52,12 +52,6 @@ fn check(headers: &HeaderMap) -> Result<(), Refusal> {
     if headers.contains_key(TRANSFER_ENCODING) && headers.contains_key(CONTENT_LENGTH) {
         let message = "both content-length and transfer-encoding are given";
         return Err(Refusal::bad_request(Stage::Forward, message));
-    }
-    let ours = identity::via().as_bytes();
-    let is_ours = |entry: &[u8]| entry.trim_ascii() == ours;
-    let mut vias = headers.get_all(VIA).iter();
-    if vias.any(|value| value.as_bytes().split(|&b| b == b',').any(is_ours)) {
-        return Err(failure::loop_detected());
     }
     Ok(())
 }

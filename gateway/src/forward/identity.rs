@@ -5,7 +5,7 @@
 //! they are not lower-case token characters, since receivers lower-case header names.
 
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use http::header::VIA;
 use http::{HeaderName, HeaderValue, StatusCode};
@@ -53,16 +53,6 @@ impl Names<'_> {
 
 const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
-/// This process in `Via`; a request that shows it has been here before.
-pub(super) fn via() -> &'static HeaderValue {
-    static VALUE: OnceLock<HeaderValue> = OnceLock::new();
-    VALUE.get_or_init(|| {
-        let id = uuid::Uuid::new_v4().simple().to_string();
-        HeaderValue::from_str(&format!("2.0 sluice-{id}"))
-            .unwrap_or(HeaderValue::from_static("2.0 sluice"))
-    })
-}
-
 /// All lines that are the same for every request of a user on a connection.
 pub(super) fn lines(
     user: &Arc<UserInfo>,
@@ -81,7 +71,7 @@ pub(super) fn lines(
     let address = HeaderValue::from_str(&client.ip().to_canonical().to_string());
     let address = address.map_err(|_| unspeakable("address"))?;
     lines.push((X_FORWARDED_FOR, address));
-    lines.push((VIA, via().clone()));
+    lines.push((VIA, crate::via::own()));
     lines.shrink_to_fit(); // they live as long as the connection
     Ok(HeaderLines {
         user: Arc::clone(user),

@@ -7,6 +7,7 @@
 //!     broke before the head, GET or HEAD .. again elsewhere, within the budget
 //!     broke before the head, else ......... 504: its fate is not known
 //!     a read's 502, 503, 504 or 500 ....... once elsewhere, within the budget: see `doubt`
+//!     a 401 or 403 that is not the caller's  a read once elsewhere, else 503: see `denial`
 //!     broke before any content of the answer: as before its head
 //!   content came: stream the body; a broken one is reset, a broken watch ends between two events
 //! ```
@@ -17,6 +18,7 @@ mod attempts;
 mod beginning;
 mod blame;
 mod body;
+mod denial;
 mod doubt;
 mod failure;
 mod framing;
@@ -56,6 +58,7 @@ use crate::upstream::{
 use attempts::Stopwatch;
 use beginning::Opened;
 use body::{Hold, Size};
+use denial::Denial;
 use doubt::Doubt;
 use failure::Failure;
 use patience::Patience;
@@ -71,7 +74,7 @@ const ATTEMPTS_MAX: u32 = 5;
 /// Replays of a request that may have been carried out.
 const REPLAYS_MAX: u32 = 1;
 
-/// Which endpoint answered.
+/// Which endpoint was asked last.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Served {
     /// Its URL.
@@ -97,9 +100,9 @@ pub async fn forward(
     forward_shaped(cluster, ctx, Shape::of(info), request).await
 }
 
-/// Forwards a request to one of a subset of the endpoints, where one is named, and says which
-/// answered; see [`forward`]. The name of a subset that the cluster does not have stands for all of
-/// them.
+/// Forwards a request to one of a subset of the endpoints, where one is named; see [`forward`]. The
+/// name of a subset that the cluster does not have stands for all of them. `served` says which was
+/// asked last, however the request ends.
 ///
 /// # Errors
 /// A [`Refusal`] of stage `forward` when no endpoint gave an answer.
@@ -112,8 +115,9 @@ pub async fn forward_to(
     info: &RequestInfo,
     subset: Option<&str>,
     request: Request<Body>,
-) -> Result<(Response<Body>, Served), Refusal> {
-    run(cluster, ctx, Shape::of(info), subset, request).await
+    served: &mut Option<Served>,
+) -> Result<Response<Body>, Refusal> {
+    run(cluster, ctx, Shape::of(info), subset, request, served).await
 }
 
 /// Forwards a request whose shape is known; see [`forward`].
@@ -126,8 +130,11 @@ pub async fn forward_shaped(
     shape: Shape,
     request: Request<Body>,
 ) -> Result<Response<Body>, Refusal> {
-    let (mut response, served) = run(cluster, ctx, shape, None, request).await?;
-    response.extensions_mut().insert(served);
+    let mut served = None;
+    let mut response = run(cluster, ctx, shape, None, request, &mut served).await?;
+    if let Some(served) = served {
+        response.extensions_mut().insert(served);
+    }
     Ok(response)
 }
 
@@ -137,7 +144,8 @@ async fn run(
     mut shape: Shape,
     subset: Option<&str>,
     mut request: Request<Body>,
-) -> Result<(Response<Body>, Served), Refusal> {
+    served: &mut Option<Served>,
+) -> Result<Response<Body>, Refusal> {
     let view = cluster.view();
     if request.method() == Method::CONNECT || request.method() == Method::TRACE {
         return Err(failure::method_refused(request.method()));
@@ -147,7 +155,7 @@ async fn run(
     }
     if shape.is_upgrade {
         return Box::pin(upgrade::forward(
-            cluster, &view, ctx, shape, subset, request,
+            cluster, &view, ctx, shape, subset, request, served,
         ))
         .await;
     }
@@ -171,7 +179,7 @@ async fn run(
     cluster.budget.deposit();
     cluster.doubts.deposit();
     let wish = wish(cluster, &shape, subset, ctx);
-    outgoing.run(cluster, &view, ctx, &wish).await
+    outgoing.run(cluster, &view, ctx, &wish, served).await
 }
 
 /// What the request asks of the choice of its endpoint.
@@ -253,20 +261,33 @@ impl Outgoing {
         view: &Arc<View>,
         ctx: &RequestContext,
         wish: &Wish<'_>,
-    ) -> Result<(Response<Body>, Served), Refusal> {
+        served: &mut Option<Served>,
+    ) -> Result<Response<Body>, Refusal> {
         loop {
             self.attempts += 1;
             let (random, untried) = (cluster.random(), self.tried);
             let ticket = view
                 .pick(wish, &mut self.tried, random, clock::now())
                 .ok_or_else(failure::no_endpoint)?;
+            let endpoint = &ticket.endpoint;
+            *served = Some(Served {
+                endpoint: Arc::clone(&endpoint.id),
+                attempts: self.attempts,
+            });
             match self.attempt(view, &ticket).await {
                 Ok((response, lease)) => {
-                    let repeats = self.is_worth_another(cluster, view, &ticket, wish, &response);
-                    let endpoint = &ticket.endpoint.id;
-                    self.watch.answered(endpoint, response.status(), repeats);
+                    let denial = Denial::of(&response, &self.shape, view.spec.identity, endpoint);
+                    let repeats = match denial {
+                        Some(_) => self.is_denied(cluster, view, &ticket, wish),
+                        None => self.is_worth_another(cluster, view, &ticket, wish, &response),
+                    };
+                    self.watch
+                        .answered(&endpoint.id, response.status(), repeats);
                     if repeats {
                         continue;
+                    }
+                    if let Some(denial) = denial {
+                        return Err(denial.into_refusal(&self.shape, &endpoint.id, self.is_safe()));
                     }
                     let kind = self.shape.list_kind;
                     let size = (kind != 0).then(|| Size {
@@ -443,23 +464,48 @@ impl Outgoing {
             StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT
         );
         let said = blame::of_answer(&self.shape, status);
-        // What a client can cause at will must not use up the replays of the others.
         let is_sure = is_gone && said == Outcome::Failure;
-        let repeats = is_fault
-            && (is_gone || is_500)
-            && self.content.is_none()
-            && view.has_other(wish, self.tried, clock::now())
-            && (is_sure || (self.replays == 0 && cluster.doubts.withdraw()))
-            && self.may_replay(cluster);
-        if repeats {
-            cluster.counters.retries.fetch_add(1, Ordering::Relaxed);
-        }
+        let repeats =
+            is_fault && (is_gone || is_500) && self.reads_elsewhere(cluster, view, wish, is_sure);
         if repeats && is_500 && said == Outcome::Failure {
             self.doubt.hold(ticket);
             return true;
         }
         let outcome = self.doubt.judge(is_500, said, (cluster, view));
         ticket.endpoint.observe(outcome, &view.spec, clock::now());
+        repeats
+    }
+
+    /// Has an endpoint probed that did not let the gateway in; true when another one is asked.
+    fn is_denied(
+        &mut self,
+        cluster: &Cluster,
+        view: &View,
+        ticket: &Ticket,
+        wish: &Wish<'_>,
+    ) -> bool {
+        let outcome = self.doubt.judge(false, Outcome::Neutral, (cluster, view));
+        ticket.endpoint.observe(outcome, &view.spec, clock::now());
+        ticket.endpoint.suspect();
+        self.is_safe() && self.reads_elsewhere(cluster, view, wish, self.shape.is_own)
+    }
+
+    /// Whether a read that was answered is asked of another. Unless `is_sure`, a client may be able
+    /// to cause that answer at will, and must not use up the replays of the others.
+    fn reads_elsewhere(
+        &mut self,
+        cluster: &Cluster,
+        view: &View,
+        wish: &Wish<'_>,
+        is_sure: bool,
+    ) -> bool {
+        let repeats = self.content.is_none()
+            && view.has_other(wish, self.tried, clock::now())
+            && (is_sure || (self.replays == 0 && cluster.doubts.withdraw()))
+            && self.may_replay(cluster);
+        if repeats {
+            cluster.counters.retries.fetch_add(1, Ordering::Relaxed);
+        }
         repeats
     }
 
@@ -498,7 +544,7 @@ impl Outgoing {
         ctx: &RequestContext,
         response: Response<Opened>,
         hold: Hold,
-    ) -> Result<(Response<Body>, Served), Refusal> {
+    ) -> Result<Response<Body>, Refusal> {
         if let Some(kept) = &self.content {
             kept.forget();
         }
@@ -506,16 +552,7 @@ impl Outgoing {
         if parts.status.is_redirection() && !self.shape.is_proxied {
             refuse_foreign_redirect(&parts.headers)?;
         }
-        // The caller is known: it is the gateway's own credential that did not hold.
-        let is_callers = view.spec.identity == IdentityMode::PassThrough || !self.shape.is_own;
-        if parts.status == StatusCode::UNAUTHORIZED && !is_callers {
-            return Err(failure::not_let_in(&hold.endpoint_id(), self.is_safe()));
-        }
         parts.version = Version::HTTP_11;
-        let served = Served {
-            endpoint: hold.endpoint_id(),
-            attempts: self.attempts,
-        };
         let body = if self.shape.is_watch && parts.status == StatusCode::OK {
             let ending = ctx.ending();
             let youth = Youth::begin(self.shape.is_streamed_list);
@@ -528,7 +565,7 @@ impl Outgoing {
             };
             body::plain(opened, hold, patience)
         };
-        Ok((Response::from_parts(parts, body), served))
+        Ok(Response::from_parts(parts, body))
     }
 }
 

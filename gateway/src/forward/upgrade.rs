@@ -22,6 +22,7 @@ use super::attempts::Stopwatch;
 use super::beginning::Opened;
 use super::blame;
 use super::body::{self, Hold};
+use super::denial::Denial;
 use super::failure::Failure;
 use super::patience::Patience;
 use super::tunnel::{Open, Tunnel};
@@ -52,7 +53,8 @@ pub(super) async fn forward(
     shape: Shape,
     subset: Option<&str>,
     mut request: Request<Body>,
-) -> Result<(Response<Body>, Served), Refusal> {
+    served: &mut Option<Served>,
+) -> Result<Response<Body>, Refusal> {
     let protocol = protocol(&request)?;
     let open = Open::take(&cluster.counters, view.spec.tunnels_max.get().into())
         .map_err(failure::too_many_tunnels)?;
@@ -70,7 +72,7 @@ pub(super) async fn forward(
         .insert(CONNECTION, HeaderValue::from_static("Upgrade"));
     parts.headers.insert(UPGRADE, protocol.clone());
 
-    let (ticket, sender, attempts) = connect(cluster, view, subset, ctx, &mut watch).await?;
+    let (ticket, sender) = connect(cluster, view, subset, ctx, &mut watch, served).await?;
     let endpoint = Arc::clone(&ticket.endpoint.id);
     let request = outgoing(&ticket, &parts)?;
     let answer = match ask(sender, request).await {
@@ -93,14 +95,16 @@ pub(super) async fn forward(
     );
     watch.has_head();
     watch.answered(&endpoint, answer.status(), false);
-    let served = Served { endpoint, attempts };
-    let response = if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
+    if let Some(denial) = Denial::of(&answer, &shape, view.spec.identity, &ticket.endpoint) {
+        ticket.endpoint.suspect();
+        return Err(denial.into_refusal(&shape, &endpoint, false));
+    }
+    if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
         let idle_max = view.spec.tunnel_idle_max.filter(|_| !shape.is_watch);
-        join(open, ctx, (client, answer), ticket, &protocol, idle_max)?
+        join(open, ctx, (client, answer), ticket, &protocol, idle_max)
     } else {
-        relay(view, ctx, answer, ticket)?
-    };
-    Ok((response, served))
+        relay(view, ctx, answer, ticket)
+    }
 }
 
 /// The protocol asked for, if it is one that Kubernetes speaks.
@@ -159,7 +163,8 @@ async fn connect(
     subset: Option<&str>,
     ctx: &RequestContext,
     watch: &mut Stopwatch,
-) -> Result<(Ticket, Http1, u32), Refusal> {
+    served: &mut Option<Served>,
+) -> Result<(Ticket, Http1), Refusal> {
     let wish = Wish {
         subset,
         caller: Some(&ctx.user.name),
@@ -168,11 +173,13 @@ async fn connect(
     let mut tried = Tried::default();
     let names = ctx.names();
     let mut last = None;
-    for attempt in 0..view.len().min(super::ATTEMPTS_MAX as usize) {
+    for attempts in (1..=super::ATTEMPTS_MAX).take(view.len()) {
         let random = cluster.random();
         let Some(ticket) = view.pick(&wish, &mut tried, random, clock::now()) else {
             break;
         };
+        let endpoint = Arc::clone(&ticket.endpoint.id);
+        *served = Some(Served { endpoint, attempts });
         watch.begin();
         match view.connector.http1(&ticket.endpoint.address).await {
             Ok((sender, driver)) => {
@@ -183,8 +190,7 @@ async fn connect(
                         tracing::debug!(%request, trace_id, %error, "connection for a tunnel broke");
                     }
                 });
-                let attempts = u32::try_from(attempt + 1).unwrap_or(u32::MAX);
-                return Ok((ticket, sender, attempts));
+                return Ok((ticket, sender));
             }
             Err(error) => {
                 ticket

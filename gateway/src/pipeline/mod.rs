@@ -35,6 +35,7 @@ use crate::request::RequestInfo;
 use crate::snapshot::{Misrouted, Route, RoutingSnapshot, Target};
 use crate::status::{Refusal, Stage};
 use crate::telemetry::{RequestMetrics, Traces};
+use crate::via;
 use standing::{Caller, Standing};
 use trace::{Ids, Trace};
 
@@ -130,6 +131,7 @@ impl Gateway {
         if let Some(traces) = &self.traces {
             trace.traced(traces.begin(request.headers_mut(), trace.received()));
         }
+        trace.brings(request.body());
         // The head goes away with the request: keep what a refusal is encoded by.
         let accept = request.headers().get(ACCEPT).cloned();
         let is_head = request.method() == Method::HEAD;
@@ -177,6 +179,10 @@ impl Gateway {
         let snapshot = self.snapshot.load_full();
         let route = route(&snapshot, &connection, &request)?;
         trace.routed(&route.name);
+        if matches!(route.target, Target::Upstream(_)) {
+            // Before anybody is asked about its caller: that question would come back as well.
+            via::refuse_loop(request.headers())?;
+        }
         let mark = trace.mark();
         let verdict = identify(
             route,
@@ -210,6 +216,7 @@ impl Gateway {
         trace.part(span::MATCH, mark);
         let entry = entry?;
         if !entry.is_exempt() {
+            self.recorder.admit()?;
             // Neighbouring numbers differ: clients that come together are sent apart.
             let noise = trace.id().0;
             trace.came(self.memory.enter(&info, noise)?);
@@ -217,9 +224,9 @@ impl Gateway {
         let admission = match entry {
             Entry::Admitted(admission) => admission,
             Entry::Waiting(waiting) => {
-                let mark = trace.mark();
+                let began = clock::now();
                 let turn = waiting.turn(clock::now).await;
-                trace.part(span::LIMIT_WAIT, mark);
+                trace.waited(began);
                 turn?
             }
         };
@@ -255,10 +262,8 @@ impl Gateway {
                 if let Some(attempts) = trace.attempts() {
                     request.extensions_mut().insert(attempts);
                 }
-                let forwarding = forward::forward_to(cluster, &context, &info, subset, request);
-                let (response, served) = forwarding.await?;
-                trace.endpoint(served);
-                response
+                let served = trace.served_by();
+                forward::forward_to(cluster, &context, &info, subset, request, served).await?
             }
             Target::Api(api) => api.serve(&context, &info, request).await,
         };

@@ -60,6 +60,7 @@ pub(super) struct Trace {
     /// Where the forwarder tells its attempts of a request that is traced, and how many it has told.
     attempts: Option<Attempts>,
     told: u32,
+    served: Option<Served>,
 }
 
 impl Trace {
@@ -100,6 +101,7 @@ impl Trace {
             span: None,
             attempts: None,
             told: 0,
+            served: None,
         }
     }
 
@@ -130,6 +132,11 @@ impl Trace {
     }
 
     fn tell_attempts(&mut self) {
+        if let Some(served) = self.served.take() {
+            let facts = &mut self.event().facts;
+            facts.endpoint = Some(served.endpoint);
+            facts.attempts = served.attempts;
+        }
         if let (Some(span), Some(attempts)) = (&self.span, &self.attempts) {
             for attempt in attempts.take() {
                 span::attempt(span, attempt, self.told);
@@ -238,10 +245,20 @@ impl Trace {
         self.newcomer = newcomer;
     }
 
-    pub(super) fn endpoint(&mut self, served: Served) {
-        let facts = &mut self.event().facts;
-        facts.endpoint = Some(served.endpoint);
-        facts.attempts = served.attempts;
+    /// Where the forwarder says whom it has asked.
+    pub(super) fn served_by(&mut self) -> &mut Option<Served> {
+        &mut self.served
+    }
+
+    /// It has waited for its turn since `began`.
+    pub(super) fn waited(&mut self, began: Instant) {
+        self.event().facts.waited = Some(clock::now().saturating_duration_since(began));
+        self.part(span::LIMIT_WAIT, Some(began));
+    }
+
+    /// Notes the length that its content is said to have.
+    pub(super) fn brings(&mut self, content: &Body) {
+        self.event().facts.content_bytes = http_body::Body::size_hint(content).lower();
     }
 
     pub(super) fn refused(&mut self, refusal: &Refusal) {

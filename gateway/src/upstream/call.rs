@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
-use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, USER_AGENT};
+use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, USER_AGENT, VIA};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 
@@ -22,7 +22,7 @@ use super::spec::IdentityMode;
 use super::view::View;
 use super::wish::Wish;
 use crate::body::Body;
-use crate::clock;
+use crate::{clock, via};
 
 /// Whom the gateway names as itself where it is a front proxy; that user needs the cluster role
 /// `system:auth-delegator`, as whoever asks for reviews does.
@@ -156,9 +156,9 @@ impl Cluster {
         let (mut tried, mut attempts) = (Tried::default(), 0);
         let mut asked = FuturesUnordered::new();
         let mut last = Err(String::new());
+        // The same one again only where its connection was at fault just now.
+        let mut may_repeat = true;
         loop {
-            // The same one again only where its connection was at fault.
-            let may_repeat = asked.is_empty() && last.is_err();
             if attempts < ATTEMPTS_MAX
                 && (may_repeat || view.has_other(&wish, tried, clock::now()))
                 && let Some(ticket) = view.pick(&wish, &mut tried, self.random(), clock::now())
@@ -167,8 +167,10 @@ impl Cluster {
                 asked.push(view.attempt(ticket, call));
             }
             // Reviews and reads change nothing, and one ill apiserver must refuse no logins.
-            let is_ill = |status: StatusCode| status.is_server_error() || status == 429;
-            match tokio::time::timeout(patience, asked.next()).await {
+            let is_ill = |status: StatusCode| matches!(status.as_u16(), 401 | 429 | 500..);
+            let next = tokio::time::timeout(patience, asked.next()).await;
+            may_repeat = matches!(next, Ok(Some(Err(_))));
+            match next {
                 Ok(Some(Ok(opened))) if !is_ill(opened.status) => return Ok(opened),
                 Ok(Some(called)) => last = called,
                 Ok(None) => return last.map_err(CallError::Unavailable),
@@ -236,7 +238,13 @@ impl View {
             Some(json) => (&Method::POST, SendBody::Full(json.clone())),
             None => (&Method::GET, SendBody::Empty),
         };
-        let headers = self.own_headers(call.json.is_some());
+        let mut headers = self.own_headers();
+        // A kube-apiserver serves key sets as nothing but what they are.
+        let accept = HeaderValue::from_static("application/json, application/jwk-set+json");
+        headers.insert(ACCEPT, accept);
+        if call.json.is_some() {
+            headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        }
         let ask = Ask {
             method,
             is_tls: endpoint.address.is_tls,
@@ -270,14 +278,9 @@ impl View {
     }
 
     /// What the gateway says of itself.
-    fn own_headers(&self, has_json: bool) -> HeaderMap {
+    pub(super) fn own_headers(&self) -> HeaderMap {
         let mut headers = HeaderMap::new();
-        if has_json {
-            headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-        }
-        // A kube-apiserver serves key sets as nothing but what they are.
-        let accept = HeaderValue::from_static("application/json, application/jwk-set+json");
-        headers.insert(ACCEPT, accept);
+        headers.insert(VIA, via::own());
         headers.insert(USER_AGENT, HeaderValue::from_static("sluice"));
         if let Some(bearer) = &self.bearer {
             headers.insert(AUTHORIZATION, bearer.clone());

@@ -240,6 +240,14 @@ impl Cluster {
         view.endpoints().any(|it| usable(it.standing.get()))
     }
 
+    /// Whether an answer may be that of an apiserver which has not read its roles yet: one starts,
+    /// and none is in good standing.
+    #[must_use]
+    pub fn is_starting(&self) -> bool {
+        let (view, now) = (self.view.load(), crate::clock::now());
+        view.endpoints().any(|it| it.is_starting()) && !view.endpoints().any(|it| it.is_good(now))
+    }
+
     /// Whether some endpoint has been probed, however that went, or none is to be found.
     #[must_use]
     pub fn is_probed(&self) -> bool {

@@ -161,6 +161,16 @@ impl Endpoint {
         matches!(state, ProbeState::Ready | ProbeState::Unjudged) && self.gate.is_open(now)
     }
 
+    /// Whether it has come up and is not ready yet.
+    pub(crate) fn is_starting(&self) -> bool {
+        self.standing.is_starting()
+    }
+
+    /// Has it probed before its time.
+    pub(crate) fn suspect(&self) {
+        self.probe_now.notify_one();
+    }
+
     /// A caller was answered with 429.
     pub(crate) fn told_to_wait(&self, caller: &str, wait: Duration, now: Instant) {
         self.busy.tell(number(caller), wait, now);
@@ -191,7 +201,7 @@ impl Endpoint {
     pub(crate) fn observe(&self, outcome: Outcome, spec: &ClusterSpec, now: Instant) {
         if outcome == Outcome::Failure {
             self.failed.fetch_add(1, Ordering::Relaxed);
-            self.probe_now.notify_one();
+            self.suspect();
         }
         if self
             .gate

@@ -1,24 +1,24 @@
 //! Asks each endpoint by itself whether it is ready, on a connection of its own, so that neither
 //! a full pool nor a slow list makes a probe fail. The first probe goes out at once and decides
-//! alone; afterwards it takes `rise` good or `fall` bad ones in a row. 401 and 403 mean that the
-//! gateway's credential does not allow a judgement: the endpoint keeps its traffic. One that was
-//! down does not get it back by them, and one that is new only gets what no other can take: see
-//! [`REFUSALS_MIN`].
+//! alone; afterwards it takes `rise` good or `fall` bad ones in a row. Who says 401 to the
+//! credential that requests go by only gets what no other can take. Else 401 and 403 allow no
+//! judgement: the endpoint keeps its traffic. One that was down does not get it back by them, and one
+//! that is new does not get it at once: see [`REFUSALS_MIN`].
 
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicU8, AtomicU32, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use http::header::{AUTHORIZATION, USER_AGENT};
+use http::header::USER_AGENT;
 use http::uri::PathAndQuery;
-use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use http::{HeaderValue, Method, StatusCode};
 use parking_lot::Mutex;
 
 use super::cluster::Cluster;
 use super::endpoint::Endpoint;
 use super::http2::{Appetite, Ask, Http2};
 use super::send::{SendBody, send};
-use super::spec::HealthSpec;
+use super::spec::{HealthSpec, IdentityMode};
 use super::view::View;
 use crate::body::Body;
 use crate::clock;
@@ -44,8 +44,19 @@ pub enum ProbeState {
     Unready,
     /// It does not let the gateway ask.
     Unjudged,
-    /// It has done nothing but refuse so far: it may just be starting.
+    /// It does not know the gateway, or has only refused it so far and may just be starting.
     Refusing,
+}
+
+/// Why a probe has no answer.
+#[derive(Debug, thiserror::Error)]
+enum Silence {
+    /// As of an apiserver that is overloaded, or whose etcd is.
+    #[error("no answer within {0:?}")]
+    Late(Duration),
+    /// As of one that has ended.
+    #[error("{0}")]
+    Gone(String),
 }
 
 /// A [`ProbeState`] that others read while the prober writes, with what the newest probe ran into.
@@ -53,6 +64,8 @@ pub enum ProbeState {
 pub(super) struct Standing {
     state: AtomicU8,
     fault: Mutex<Option<Arc<str>>>,
+    /// Probes for which it is still taken to be starting.
+    starting: AtomicU32,
 }
 
 impl Standing {
@@ -81,8 +94,28 @@ impl Standing {
         self.fault.lock().clone()
     }
 
-    fn set_fault(&self, fault: Option<String>) {
-        *self.fault.lock() = fault.map(Arc::from);
+    /// Whether it was gone and has not been ready since: whom it forbids, it may only not know yet.
+    pub(super) fn is_starting(&self) -> bool {
+        self.starting.load(Ordering::Relaxed) > 0
+    }
+
+    /// Takes note of a probe's answer, or of why there was none.
+    fn note(&self, answer: &Result<StatusCode, Silence>, path: &str) {
+        let starting = match answer {
+            // Credentials are judged from the first moment on; this one will never learn more.
+            Ok(status) if status.is_success() || *status == StatusCode::UNAUTHORIZED => 0,
+            Ok(_) | Err(Silence::Late(_)) => {
+                self.starting.load(Ordering::Relaxed).saturating_sub(1)
+            }
+            Err(Silence::Gone(_)) => REFUSALS_MIN,
+        };
+        let fault = match answer {
+            Ok(status) if status.is_success() => None,
+            Ok(status) => Some(format!("{path} answered {status}").into()),
+            Err(silence) => Some(silence.to_string().into()),
+        };
+        self.starting.store(starting, Ordering::Relaxed);
+        *self.fault.lock() = fault;
     }
 }
 
@@ -113,7 +146,7 @@ impl Judge {
         let needed = match (self.state, verdict) {
             (ProbeState::Unprobed, _) | (_, ProbeState::Unjudged) => 1,
             (ProbeState::Refusing, ProbeState::Unready) => 1,
-            (_, ProbeState::Unready) => spec.fall.get(),
+            (_, ProbeState::Unready | ProbeState::Refusing) => spec.fall.get(),
             _ => spec.rise.get(),
         };
         if self.against < needed {
@@ -143,15 +176,16 @@ pub(super) async fn watch_over(endpoint: Arc<Endpoint>, cluster: Weak<Cluster>) 
         if std::mem::replace(&mut generation, view.own_connector.generation) != generation {
             connection = None;
         }
-        let (verdict, fault) = probe(&endpoint, &view, &mut connection).await;
-        let reason = fault.clone().unwrap_or_default();
-        endpoint.standing.set_fault(fault);
+        let answer = probe(&endpoint, &view, &mut connection).await;
+        endpoint.standing.note(&answer, &view.spec.health.path);
+        let verdict = verdict(answer.ok(), view.spec.identity);
         if judge.observe(verdict, &view.spec.health) {
+            let fault = endpoint.standing.fault();
             tracing::info!(
                 cluster = view.spec.name,
                 endpoint = &*endpoint.id,
                 state = ?judge.state,
-                reason,
+                reason = fault.as_deref().unwrap_or_default(),
                 "endpoint changed"
             );
             let before = endpoint.standing.get();
@@ -175,32 +209,28 @@ pub(super) async fn watch_over(endpoint: Arc<Endpoint>, cluster: Weak<Cluster>) 
     }
 }
 
-/// One probe's verdict, and why it is not a good one.
+/// What one probe says; `None` is no answer.
+fn verdict(status: Option<StatusCode>, mode: IdentityMode) -> ProbeState {
+    match status {
+        Some(status) if status.is_success() => ProbeState::Ready,
+        Some(StatusCode::FORBIDDEN) => ProbeState::Unjudged,
+        Some(StatusCode::UNAUTHORIZED) if mode == IdentityMode::PassThrough => ProbeState::Unjudged,
+        Some(StatusCode::UNAUTHORIZED) => ProbeState::Refusing,
+        _ => ProbeState::Unready,
+    }
+}
+
+/// One probe's answer, or why there is none. The connection is kept only after an answer.
 async fn probe(
     endpoint: &Endpoint,
     view: &View,
     connection: &mut Option<Http2>,
-) -> (ProbeState, Option<String>) {
+) -> Result<StatusCode, Silence> {
     let timeout: Duration = view.spec.health.timeout;
     let asked = tokio::time::timeout(timeout, ask(endpoint, view, connection)).await;
-    let status = match asked {
-        Ok(Ok(status)) => status,
-        Ok(Err(reason)) => {
-            *connection = None;
-            return (ProbeState::Unready, Some(reason));
-        }
-        Err(_) => {
-            *connection = None;
-            let reason = format!("no answer within {timeout:?}");
-            return (ProbeState::Unready, Some(reason));
-        }
-    };
-    let answered = || Some(format!("{} answered {status}", view.spec.health.path));
-    match status {
-        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => (ProbeState::Unjudged, answered()),
-        status if status.is_success() => (ProbeState::Ready, None),
-        _ => (ProbeState::Unready, answered()),
-    }
+    asked
+        .map_err(|_| Silence::Late(timeout))?
+        .map_err(Silence::Gone)
 }
 
 async fn ask(
@@ -222,7 +252,8 @@ async fn ask(
     };
     let path = view.spec.health.path.as_str();
     let path = PathAndQuery::try_from(path).map_err(|error| error.to_string())?;
-    let headers = headers(view);
+    let mut headers = view.own_headers();
+    headers.insert(USER_AGENT, HeaderValue::from_static("sluice-probe"));
     let ask = Ask {
         method: &Method::GET,
         is_tls: endpoint.address.is_tls,
@@ -241,15 +272,6 @@ async fn ask(
     read.map_err(|error| error.to_string())?;
     *connection = Some(sender);
     Ok(status)
-}
-
-fn headers(view: &View) -> HeaderMap {
-    let mut headers = HeaderMap::new();
-    headers.insert(USER_AGENT, HeaderValue::from_static("sluice-probe"));
-    if let Some(bearer) = &view.bearer {
-        headers.insert(AUTHORIZATION, bearer.clone());
-    }
-    headers
 }
 
 #[cfg(test)]
@@ -321,5 +343,22 @@ mod tests {
         let refused = [Unjudged; REFUSALS_MIN as usize];
         assert_eq!(judge_after(Unprobed, &refused[1..]), Refusing);
         assert_eq!(judge_after(Unprobed, &refused), Unjudged);
+    }
+
+    #[test]
+    fn a_start_lasts_from_an_end_until_it_is_ready_and_not_for_ever() {
+        let standing = Standing::default();
+        let after = |code: u16| {
+            let answer = StatusCode::from_u16(code).map_err(|_| Silence::Gone(String::new()));
+            standing.note(&answer, "/readyz");
+            standing.is_starting()
+        };
+        standing.note(&Err(Silence::Late(Duration::ZERO)), "/readyz");
+        assert_eq!([403, 500].map(after), [false; 2], "never seen gone");
+        assert_eq!([0, 403, 500].map(after), [true; 3]);
+        assert_eq!([200, 500].map(after), [false; 2], "it is leaving");
+        assert_eq!([0, 401].map(after), [true, false]);
+        after(0);
+        assert_eq!((1..).find(|_| !after(403)), Some(REFUSALS_MIN));
     }
 }

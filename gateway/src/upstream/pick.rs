@@ -23,7 +23,7 @@ pub(super) enum Tier {
     Busy,
     /// Ready by its own word, and failing: clients ask again after that.
     Ejected,
-    /// It may be starting, and say 403 to everybody: clients believe that.
+    /// It may say 401 or 403 to everybody.
     Refusing,
     /// Unready: better than nothing.
     Desperate,
@@ -92,17 +92,24 @@ pub(super) fn choose(
 }
 
 /// Of those in the best tier the one that `number` always comes to, unless it has far more to do
-/// than the least loaded one.
+/// than the least loaded one. Each has its `share` of all numbers.
 pub(super) fn stick(
     among: &[usize],
     number: u64,
     tier: impl Fn(usize) -> Tier,
     seed: impl Fn(usize) -> u64,
+    share: impl Fn(usize) -> u32,
     load: impl Fn(usize) -> u64,
 ) -> Option<usize> {
     let good = || among.iter().copied().filter(|&at| tier(at) == Tier::Good);
-    // Rendezvous hashing: whoever leaves or comes back moves nobody else's clients.
-    let home = good().max_by_key(|&at| mix(number ^ seed(at)))?;
+    // Weighted rendezvous hashing (Schindelhauer and Schomaker, 2005): whoever leaves, comes back or
+    // grows moves nobody else's clients.
+    let distance = |at: usize| {
+        let lot = u32::try_from(mix(number ^ seed(at)) >> 32).unwrap_or(0);
+        -(f64::from(lot) / f64::from(u32::MAX)).ln() / f64::from(share(at))
+    };
+    let distances = good().map(|at| (at, distance(at)));
+    let (home, _) = distances.min_by(|a, b| a.1.total_cmp(&b.1))?;
     let least = good().map(&load).min()?;
     (load(home) <= least.saturating_mul(STICK_FACTOR) + STICK_MORE).then_some(home)
 }
@@ -244,7 +251,7 @@ mod tests {
     fn clients_stick_are_spread_and_leave_what_is_overloaded() {
         let all = [0, 1, 2];
         let seed = |at: usize| mix(at as u64);
-        let home = |client, tier: fn(usize) -> Tier| stick(&all, client, tier, seed, |_| 0);
+        let home = |client, tier: fn(usize) -> Tier| stick(&all, client, tier, seed, |_| 1, |_| 0);
         let mut counts = [0; 3];
         for client in (0..3_000).map(mix) {
             let at = home(client, |_| Tier::Good).unwrap();
@@ -254,13 +261,25 @@ mod tests {
                 assert_eq!(home(client, without_2), Some(at), "others stay");
             }
             let load = |it: usize| if it == at { 65 } else { 0 };
-            assert_eq!(stick(&all, client, |_| Tier::Good, seed, load), None);
+            assert_eq!(stick(&all, client, |_| Tier::Good, seed, |_| 1, load), None);
         }
         assert!(
             counts.iter().all(|n| (900..1_100).contains(n)),
             "{counts:?}"
         );
         assert_eq!(home(1, |_| Tier::Desperate), None);
+    }
+
+    #[test]
+    fn clients_stick_by_share_and_move_only_to_who_grows() {
+        let home = |client, third: u32| {
+            let (seed, share) = (|at| mix(at as u64), |at| [100, 100, third][at]);
+            stick(&[0, 1, 2], client, |_| Tier::Good, seed, share, |_| 0).unwrap()
+        };
+        let clients = || (0..21_000).map(mix);
+        let early = clients().filter(|&client| home(client, 10) == 2).count();
+        assert!((900..1_100).contains(&early), "one in 21: {early}");
+        assert!(clients().all(|it| [home(it, 10), 2].contains(&home(it, 50))));
     }
 
     #[test]

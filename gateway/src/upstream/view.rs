@@ -119,10 +119,12 @@ impl View {
             let member = |at: usize| self.members.get(at);
             let seed = |at| member(at).map_or(0, |it| it.endpoint.seed);
             let load = |at| member(at).map_or(u64::MAX, |it| it.endpoint.load(wish.class));
-            pick::stick(among, client, tier, seed, load)
+            let share = |at| self.burden(at, wish, now).share;
+            let home = pick::stick(among, client, tier, seed, share, load)?;
+            Some((home, share(home)))
         });
         let (chosen, share) = match home {
-            Some(home) => (home, SHARE_FULL),
+            Some(home) => home,
             None => pick::choose(among, random, tier, |at| self.burden(at, wish, now))?,
         };
         let endpoint = &self.members.get(chosen)?.endpoint;

@@ -235,14 +235,23 @@ async fn goaways_are_noticed_by_nobody() {
 
 #[tokio::test]
 async fn a07_request_that_cannot_be_sent_goes_elsewhere() {
-    let fake = Fake::start(Options::default(), fine()).await;
-    let rig = Rig::of([nowhere(), fake.url()]).await;
+    let gone = Fake::start(Options::default(), fine()).await;
+    let stays = Fake::start(Options::default(), fine()).await;
+    let mut spec = ClusterSpec::new("test", [gone.url(), stays.url()]);
+    // Requests have to find it out, not probes.
+    spec.health.fall = NonZeroU32::MAX;
+    spec.ejection.base_time = Duration::from_secs(3600);
+    let rig = Rig::with(spec, alice()).await;
+    rig.probed().await;
+    gone.kill();
     let mut client = rig.http2().await;
     for n in 0..20 {
         let response = client.send(post(PODS, "{}")).await.unwrap();
         assert_eq!(response.status(), StatusCode::OK, "request {n}");
     }
-    assert_eq!(fake.requests(), 20);
+    assert_eq!(stays.requests(), 20);
+    assert_eq!(rig.cluster.counters().retries.load(Ordering::Relaxed), 5);
+    assert_eq!(rig.cluster.endpoints()[0].gate, GateView::Ejected);
 }
 
 #[tokio::test]
@@ -495,38 +504,6 @@ async fn killed_endpoint_costs_no_read() {
     for worker in workers {
         assert_eq!(worker.await.unwrap(), Vec::<String>::new());
     }
-}
-
-#[tokio::test]
-async fn unready_endpoint_gets_no_new_requests() {
-    let is_ready = Arc::new(AtomicBool::new(true));
-    let ready = Arc::clone(&is_ready);
-    // Not by `script`, which answers probes itself.
-    let draining: crate::fake::Script = Arc::new(move |exchange| {
-        let is_probe = exchange.request.uri().path() == "/readyz";
-        let status = if is_probe && !ready.load(Ordering::SeqCst) {
-            StatusCode::INTERNAL_SERVER_ERROR
-        } else {
-            StatusCode::OK
-        };
-        Box::pin(answer(exchange, status, "{}"))
-    });
-    let drains = Fake::start(Options::default(), draining).await;
-    let stays = Fake::start(Options::default(), fine()).await;
-    let mut spec = ClusterSpec::new("test", [drains.url(), stays.url()]);
-    spec.health.interval = Duration::from_millis(10);
-    spec.health.fall = NonZeroU32::MIN;
-    let rig = Rig::with(spec, alice()).await;
-    rig.probed().await;
-    is_ready.store(false, Ordering::SeqCst);
-    use sluice_gateway::upstream::ProbeState;
-    until(|| rig.cluster.endpoints()[0].probe == ProbeState::Unready).await;
-    let before = drains.requests();
-    let mut client = rig.http2().await;
-    for _ in 0..20 {
-        assert_eq!(client.get(PODS).await.status(), StatusCode::OK);
-    }
-    assert_eq!(drains.requests(), before);
 }
 
 #[tokio::test]

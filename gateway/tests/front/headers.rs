@@ -392,30 +392,6 @@ async fn request_trailers_do_not_pass() {
 }
 
 #[tokio::test]
-async fn request_that_comes_back_is_a_loop() {
-    let (fake, heads) = recorder().await;
-    let rig = Rig::of([fake.url()]).await;
-    let mut client = rig.http2().await;
-    client.get("/api/v1/pods").await;
-    let via = heads.lock().pop().unwrap().1["via"].clone();
-    let mut again = get("/api/v1/pods");
-    let chained = format!("1.1 other, {}", via.to_str().unwrap());
-    again
-        .headers_mut()
-        .insert("via", HeaderValue::from_str(&chained).unwrap());
-    let response = client.send(again).await.unwrap();
-    assert_eq!(response.status(), StatusCode::LOOP_DETECTED);
-    assert!(heads.lock().is_empty());
-    let mut stranger = get("/api/v1/pods");
-    stranger
-        .headers_mut()
-        .insert("via", HeaderValue::from_static("1.1 other"));
-    let response = client.send(stranger).await.unwrap();
-    assert_eq!(response.status(), StatusCode::OK);
-    assert_eq!(heads.lock()[0].1.get_all("via").iter().count(), 2);
-}
-
-#[tokio::test]
 async fn redirect_to_another_host_is_not_passed_on() {
     let redirecting = script(|mut exchange| async move {
         let uri = exchange.request.uri().clone();
@@ -452,25 +428,42 @@ async fn redirect_to_another_host_is_not_passed_on() {
 
 #[tokio::test]
 async fn an_upstream_that_does_not_know_the_gateway_is_503_and_not_401() {
-    let denying = script(|exchange| answer(exchange, StatusCode::UNAUTHORIZED, "no"));
+    let denying = script(|mut exchange| async move {
+        let mut head = http::Response::builder().status(401);
+        if exchange.request.uri().query().is_some() {
+            head = head.header("x-kubernetes-pf-flowschema-uid", "1");
+        }
+        let _ = exchange.respond.send_response(head.body(()).unwrap(), true);
+    });
     let fake = Fake::start(Options::default(), denying).await;
     let dir = tempfile::tempdir().unwrap();
-    let pods = "/api/v1/pods";
+    let (pods, pod) = ("/api/v1/pods", "/api/v1/namespaces/n/pods/p");
     let rows = [
-        (IdentityMode::Impersonate, get(pods), 503, true),
-        (IdentityMode::FrontProxy, get(pods), 503, true),
-        // A webhook may have said so, which no wait changes.
-        (IdentityMode::Impersonate, post(pods, "{}"), 503, false),
-        // What a server behind the apiserver says is between it and the caller.
+        (IdentityMode::Impersonate, get(pods), 503),
+        (IdentityMode::FrontProxy, get(pods), 503),
+        (IdentityMode::Impersonate, post(pods, "{}"), 503),
+        (IdentityMode::Impersonate, get("/apis"), 503),
         (
             IdentityMode::Impersonate,
-            get("/api/v1/namespaces/n/services/s/proxy/"),
-            401,
-            false,
+            get("/apis/example.com/v1/things"),
+            503,
         ),
-        (IdentityMode::PassThrough, get(pods), 401, false),
+        (IdentityMode::Impersonate, get(&format!("{pod}/log")), 503),
+        // What a webhook or a server behind the apiserver says is between it and the caller.
+        (
+            IdentityMode::Impersonate,
+            post("/api/v1/pods?hook", "{}"),
+            401,
+        ),
+        (
+            IdentityMode::Impersonate,
+            get(&format!("{pod}/proxy/")),
+            401,
+        ),
+        (IdentityMode::PassThrough, get(pods), 401),
     ];
-    for (mode, mut request, expected, waits) in rows {
+    for (mode, mut request, expected) in rows {
+        let waits = expected == 503 && request.method() == "GET";
         let rig = Rig::with(spec(&fake, mode, Some(token_file(&dir))), alice()).await;
         let bearer = HeaderValue::from_static("Bearer client");
         request.headers_mut().insert("authorization", bearer);

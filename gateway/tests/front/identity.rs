@@ -111,6 +111,7 @@ async fn a_resumed_session_is_judged_anew_and_ends_with_its_authorities() {
     let resumed = Some(HandshakeKind::Resumed);
     assert_eq!(ask().await, (Some(HandshakeKind::Full), StatusCode::OK));
     assert_eq!(ask().await, (resumed, StatusCode::OK));
+    assert_eq!(whole.tls.current().max_early_data_size, 0, "no 0-RTT");
     // The same spec again, as a reload of other things does: sessions stay.
     whole.tls.replace(&whole.rig.authority.tls_spec()).unwrap();
     assert_eq!(ask().await, (resumed, StatusCode::OK));

@@ -23,6 +23,7 @@ mod identity;
 mod kubegateway;
 mod listening;
 mod pipeline;
+mod readiness;
 mod resting;
 mod secure;
 mod sharing;

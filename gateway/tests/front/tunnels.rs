@@ -124,6 +124,10 @@ async fn refused_upgrade_is_an_ordinary_answer() {
             StatusCode::FORBIDDEN,
         ),
         (
+            "HTTP/1.1 401 Unauthorized\r\ncontent-length: 2\r\n\r\nno",
+            StatusCode::SERVICE_UNAVAILABLE,
+        ),
+        (
             "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nno",
             StatusCode::OK,
         ),
@@ -402,4 +406,23 @@ async fn a_place_is_held_from_the_request_until_soon_after_the_upstreams_end() {
     tokio::time::pause();
     tokio::time::sleep(Duration::from_secs(60)).await;
     assert_eq!((while_asked, open()), (1, 0));
+}
+
+/// As under a pager: the client's window is shut, and behind its own echo the upstream's as well.
+#[tokio::test]
+async fn a_tunnel_outlives_a_pause_of_either_end() {
+    let (_fake, _rig, tunnel) = echoing("SPDY/3.1", None).await;
+    let (mut read, mut write) = tokio::io::split(tunnel);
+    let (sent, mut echoed) = (vec![1; 64 << 20], Vec::new());
+    let writing = async {
+        write.write_all(&sent).await?;
+        write.shutdown().await
+    };
+    let reading = async {
+        // Longer than other connections' bytes may wait, on both sides.
+        tokio::time::sleep(Duration::from_secs(40)).await;
+        read.read_to_end(&mut echoed).await
+    };
+    tokio::try_join!(writing, reading).unwrap();
+    assert_eq!(echoed.len(), sent.len());
 }

@@ -1,0 +1,184 @@
+//! Endpoints that answer and are of no use yet, or any more: who starts, who leaves, and who does not
+//! know the gateway.
+
+use std::num::NonZeroU32;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Response, StatusCode};
+use sluice_gateway::upstream::{CallOptions, ClusterSpec, ProbeState};
+use tokio::sync::Notify;
+
+use crate::fake::{Fake, Options, Script, answer, fine};
+use crate::rig::{Rig, alice, post, text, until};
+
+const PODS: &str = "/api/v1/namespaces/n/pods";
+
+/// What an endpoint is told to say.
+struct Says {
+    probes: AtomicU16,
+    others: AtomicU16,
+    /// Has an open watch say its one event.
+    event: Notify,
+}
+
+impl Says {
+    fn new(probes: u16, others: u16) -> Arc<Says> {
+        Arc::new(Says {
+            probes: probes.into(),
+            others: others.into(),
+            event: Notify::new(),
+        })
+    }
+
+    fn script(self: &Arc<Self>) -> Script {
+        let says = Arc::clone(self);
+        Arc::new(move |mut exchange| {
+            let says = Arc::clone(&says);
+            Box::pin(async move {
+                let code = match exchange.request.uri().path() {
+                    "/readyz" => &says.probes,
+                    _ if exchange.request.uri().query().is_none() => &says.others,
+                    _ => {
+                        let head = Response::new(());
+                        let mut events = exchange.respond.send_response(head, false).unwrap();
+                        says.event.notified().await;
+                        return events.send_data("{}\n".into(), true).unwrap();
+                    }
+                };
+                let status = StatusCode::from_u16(code.load(Ordering::SeqCst)).unwrap();
+                answer(exchange, status, "{}").await;
+            })
+        })
+    }
+}
+
+async fn before(fakes: &[&Fake], interval: Duration) -> Rig {
+    let mut spec = ClusterSpec::new("test", fakes.iter().map(|it| it.url()));
+    spec.health.interval = interval;
+    let rig = Rig::with(spec, alice()).await;
+    rig.probed().await;
+    rig
+}
+
+async fn review(rig: &Rig) -> Option<StatusCode> {
+    let called = rig
+        .cluster
+        .call("/review", Bytes::new(), CallOptions::default());
+    called.await.ok().map(|(status, _)| status)
+}
+
+#[tokio::test]
+async fn unready_endpoint_gets_no_new_requests() {
+    let says = Says::new(200, 200);
+    let drains = Fake::start(Options::default(), says.script()).await;
+    let stays = Fake::start(Options::default(), fine()).await;
+    let rig = before(&[&drains, &stays], Duration::from_millis(10)).await;
+    let mut client = rig.http2().await;
+    let watch = loop {
+        let watch = client.get("/api/v1/pods?watch=1").await;
+        if drains.requests() == 1 {
+            break watch;
+        }
+    };
+    says.probes.store(500, Ordering::SeqCst);
+    until(|| rig.cluster.endpoints()[0].probe == ProbeState::Unready).await;
+    for _ in 0..20 {
+        assert_eq!(client.get(PODS).await.status(), StatusCode::OK);
+    }
+    assert_eq!(drains.requests(), 1);
+    says.event.notify_one();
+    assert_eq!(text(watch).await, "{}\n", "what runs there runs on");
+}
+
+#[tokio::test]
+async fn a18_when_none_is_ready_all_share_the_requests() {
+    let script = || Says::new(500, 200).script();
+    let first = Fake::start(Options::default(), script()).await;
+    let second = Fake::start(Options::default(), script()).await;
+    let rig = before(&[&first, &second], Duration::from_secs(1)).await;
+    let mut client = rig.http2().await;
+    for _ in 0..40 {
+        assert_eq!(text(client.get(PODS).await).await, "{}");
+    }
+    assert!(first.requests().min(second.requests()) >= 15);
+}
+
+#[tokio::test]
+async fn a11_who_does_not_know_the_gateway_costs_no_read_and_is_left_out() {
+    let says = Says::new(200, 401);
+    let stranger = Fake::start(Options::default(), says.script()).await;
+    let knows = Fake::start(Options::default(), fine()).await;
+    // Only a request that was turned away brings the next probe about.
+    let rig = before(&[&stranger, &knows], Duration::from_secs(3600)).await;
+    for _ in 0..4 {
+        assert_eq!(review(&rig).await, Some(StatusCode::OK));
+    }
+    assert!(stranger.requests() > 0);
+    says.probes.store(401, Ordering::SeqCst);
+    let mut client = rig.http2().await;
+    for _ in 0..300 {
+        assert_eq!(client.get(PODS).await.status(), StatusCode::OK);
+    }
+    let left_out = &rig.cluster.endpoints()[0];
+    assert_eq!(left_out.probe, ProbeState::Refusing);
+    assert!(left_out.probe_fault.as_ref().unwrap().contains("401"));
+}
+
+#[tokio::test]
+async fn when_all_say_401_to_probes_requests_go_on() {
+    let fake = Fake::start(Options::default(), Says::new(401, 200).script()).await;
+    let rig = before(&[&fake], Duration::from_secs(1)).await;
+    assert_eq!(rig.cluster.endpoints()[0].probe, ProbeState::Refusing);
+    assert!(rig.cluster.is_ready());
+    assert_eq!(rig.http2().await.get(PODS).await.status(), StatusCode::OK);
+}
+
+#[tokio::test]
+async fn the_only_apiserver_forbids_nobody_while_it_starts() {
+    let says = Says::new(200, 403);
+    let fake = Fake::start(Options::default(), says.script()).await;
+    let rig = before(&[&fake], Duration::from_millis(200)).await;
+    let mut client = rig.http2().await;
+    assert_eq!(client.get(PODS).await.status(), StatusCode::FORBIDDEN);
+    let options = Options {
+        address: Some(fake.kill()),
+        ..Options::default()
+    };
+    until(|| rig.cluster.endpoints()[0].probe == ProbeState::Unready).await;
+    says.probes.store(403, Ordering::SeqCst);
+    let _again = Fake::start(options, says.script()).await;
+    let early = client.send(post(PODS, "{}")).await.unwrap();
+    assert_eq!(early.status(), StatusCode::SERVICE_UNAVAILABLE);
+    assert_eq!(early.headers()["retry-after"], "1");
+    assert!(text(early).await.contains("is still starting"));
+    says.probes.store(200, Ordering::SeqCst);
+    until(|| rig.cluster.is_ready()).await;
+    assert_eq!(client.get(PODS).await.status(), StatusCode::FORBIDDEN);
+}
+
+#[tokio::test]
+async fn replays_end_with_their_budget() {
+    let script = || Says::new(200, 503).script();
+    let first = Fake::start(Options::default(), script()).await;
+    let second = Fake::start(Options::default(), script()).await;
+    let mut spec = ClusterSpec::new("test", [first.url(), second.url()]);
+    // Nobody is left out, so that each read would be worth another.
+    spec.ejection.consecutive_failures = NonZeroU32::MAX;
+    spec.breaker.requests_min = NonZeroU32::MAX;
+    let rig = Rig::with(spec, alice()).await;
+    rig.probed().await;
+    let mut client = rig.http2().await;
+    for _ in 0..1_000 {
+        text(client.get(PODS).await).await;
+    }
+    let replays = first.requests() + second.requests() - 1_000;
+    assert!(
+        (590..=600).contains(&replays),
+        "the purse and a fifth: {replays}"
+    );
+    let refused = &rig.cluster.counters().retries_refused;
+    assert_eq!(refused.load(Ordering::Relaxed), 1_000 - replays as u64);
+}
