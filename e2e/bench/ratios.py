@@ -52,10 +52,13 @@ GATEWAY = [
     ("h2 at 3000/s", 1.0, 0.8),
 ]
 
-# What it may add to HAProxy's latency, in ms: case, field, name, at most.
+# What it may add to another row's latency, in ms: case, whose, field, name, at most. Those over no
+# gateway at all are case A26 of tests/kubegateway.rs.
 ADDED = [
-    ("h2 at 5000/s", P50, "p50", 0.1),
-    ("h2 at 5000/s", "p99_ms", "p99", 0.5),
+    ("h2 at 5000/s", "haproxy", P50, "p50", 0.1),
+    ("h2 at 5000/s", "haproxy", "p99_ms", "p99", 0.5),
+    ("h2 at 5000/s", "direct", P50, "A26, p50 over direct", 0.2),
+    ("h2 at 5000/s", "direct", "p99_ms", "A26, p99 over direct", 1.0),
 ]
 
 rows = collections.defaultdict(list)
@@ -149,8 +152,8 @@ def gateway():
         if found := ratio(case, "haproxy", "cpu_us"):
             verdict = "goal" if found[0] <= goal else "ok" if found[0] <= most else "over"
             print(f"  {case:<22}CPU {found[0]:.2f}x ({found[1]:.2f}-{found[2]:.2f})   at most {most}x, goal {goal}x: {verdict}")
-    for case, field, name, most in ADDED:
-        pairs = zip(values(case, "sluice", field), values(case, "haproxy", field))
+    for case, other, field, name, most in ADDED:
+        pairs = zip(values(case, "sluice", field), values(case, other, field))
         added = sorted(a - b for a, b in pairs if a is not None and b is not None)
         if added:
             middle = statistics.median(added)
