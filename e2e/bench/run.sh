@@ -8,8 +8,8 @@
 #   SLUICE=/path/to/sluice run.sh       a binary built already
 #
 # Rules: peers and we take turns within a round; the server under test has core 0, load and origin
-# core 1; what is compared is CPU per operation, since client and server share one machine. Every
-# row is printed; the ratios are medians over rounds.
+# core 1 (the direct row's load has core 0); what is compared is CPU per operation, since client and
+# server share one machine. Every row is printed; the ratios are medians over rounds.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 HERE=e2e/bench
@@ -139,11 +139,12 @@ YAML
     for round in $(seq "$ROUNDS"); do
         for who in direct "${FRONTS[@]}" sluice; do
             say "round $round of $ROUNDS: gateway, $who"
-            local port=${ports[$who]} pids=""
-            [ "$who" = direct ] || pids="--pid $(cat "$dir/run/$who.pid")"
+            # Alone on one core, load and origin wait for each other longer than any gateway takes.
+            local port=${ports[$who]} pids="" core=0
+            [ "$who" = direct ] || pids="--pid $(cat "$dir/run/$who.pid")" core=1
             $load measure "$dir" --url "https://origin.local:$port$path" --to "127.0.0.1:$port" $pids \
                 --proto h2 --rates "$RATES" --seconds "$SECONDS_EACH" --idle 1 \
-                --pin-server 0 --pin-load 1 --upstream-ports $base --label $who | tee -a "$ROWS"
+                --pin-server 0 --pin-load $core --upstream-ports $base --label $who | tee -a "$ROWS"
         done
     done
 }
