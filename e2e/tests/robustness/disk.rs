@@ -31,6 +31,8 @@ const FILLING: u64 = 4000;
 const CRASHES: u64 = 40;
 /// The longest torn tail that is looked at byte by byte.
 const TORN_MAX: usize = 1500;
+/// Writes that fill some segments.
+const BEFORE_A_WRITE: i64 = 200;
 /// Bits flipped, one an image.
 const FLIPS: usize = 150;
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -159,11 +161,44 @@ async fn values_that_left_the_memory_are_read_back_right() {
     .await;
 }
 
-/// What the segments of the log hold.
-fn log_bytes(disk: &FaultyDisk) -> Vec<Vec<u8>> {
+/// The name and the content of the segment that the log is written to.
+fn newest_segment(disk: &FaultyDisk) -> (String, Vec<u8>) {
     let names = disk.names().into_iter();
-    let segments = names.filter(|name| name.ends_with(".log"));
-    segments.filter_map(|name| disk.content(&name)).collect()
+    let name = names.filter(|name| name.ends_with(".log")).max().unwrap();
+    let content = disk.content(&name).unwrap();
+    (name, content)
+}
+
+/// Crashes a run while a write to the log is not yet synced. Answers the image without that write,
+/// the one with it, and one for each of `more`; and the first byte that the write changed.
+async fn crash_in_a_write(
+    seed: u64,
+    dice: &mut Dice,
+    more: &[Survival],
+) -> (Run, Vec<FaultyDisk>, usize) {
+    let mut disk = FaultyDisk::new();
+    let mut server = serve(&disk).await;
+    let run = Run::start(small(seed), &server.url);
+    // By writes and not by time, so that a slow machine has segments behind it as well.
+    run.advance(BEFORE_A_WRITE).await;
+    loop {
+        let ways = [&[Survival::Nothing, Survival::Everything], more].concat();
+        let mut crash = Crash::after(&disk, dice.below(20), ways);
+        let mut images = crash.images(PATIENCE).await;
+        server.vanish().await;
+        crash.let_go();
+        let mut newest = images.iter().map(newest_segment);
+        let (without, with) = (newest.next().unwrap(), newest.next().unwrap());
+        let changed = without.1.iter().zip(&with.1).position(|(a, b)| a != b);
+        if let Some(changed) = changed.filter(|_| without.0 == with.0) {
+            return (run, images, changed);
+        }
+        // Nothing of the log was on its way: on to another step.
+        disk = images.swap_remove(1);
+        server = serve(&disk).await;
+        run.moved(&server.url);
+        run.advance(5).await;
+    }
 }
 
 /// The image of one write torn at each of its bytes opens as if it had been whole or not been, and
@@ -172,25 +207,8 @@ fn log_bytes(disk: &FaultyDisk) -> Vec<Vec<u8>> {
 async fn a_tail_torn_at_any_byte_is_cut_whole() {
     rounds("torn tail", async |seed| {
         let mut dice = Dice::new(seed, 2);
-        let mut disk = FaultyDisk::new();
-        let mut server = serve(&disk).await;
-        let run = Run::start(small(seed), &server.url);
-        let images = loop {
-            wait(200).await;
-            let torn = (0..TORN_MAX).map(Survival::Bytes);
-            let ways = [Survival::Nothing, Survival::Everything].into_iter();
-            let mut crash = Crash::after(&disk, dice.below(20), ways.chain(torn).collect());
-            let mut images = crash.images(PATIENCE).await;
-            server.vanish().await;
-            crash.let_go();
-            if log_bytes(&images[0]) != log_bytes(&images[1]) {
-                break images;
-            }
-            // Nothing of the log was on its way: on to another step.
-            disk = images.swap_remove(1);
-            server = serve(&disk).await;
-            run.moved(&server.url);
-        };
+        let torn: Vec<_> = (0..TORN_MAX).map(Survival::Bytes).collect();
+        let (run, images, _) = crash_in_a_write(seed, &mut dice, &torn).await;
         let chosen = usize::try_from(dice.below(images.len() as u64)).unwrap();
         // Opening is a write of its own: the run goes on from an image nobody has looked at.
         let copy = images[chosen].power_cut(Survival::Everything);
@@ -229,51 +247,49 @@ async fn a_tail_torn_at_any_byte_is_cut_whole() {
 
 /// A flipped bit is refused, or it was of no meaning, or it is in the last write of a log that
 /// nobody closed, which is then cut: never is anything shown that was not written.
+///
+/// What a cut leaves is taken from the image without that write, and not inferred from revisions:
+/// a grant of a lease or a compaction takes none, and the latter moves where the events begin.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_flipped_bit_is_never_served() {
     rounds("bit flips", async |seed| {
         let mut dice = Dice::new(seed, 3);
-        let disk = FaultyDisk::new();
-        let server = serve(&disk).await;
-        let run = Run::start(small(seed), &server.url);
-        wait(700).await;
-        let mut crash = Crash::after(&disk, 5, vec![Survival::Everything]);
-        let image = crash.images(PATIENCE).await.pop().unwrap();
-        server.vanish().await;
-        crash.let_go();
-        let copy = image.power_cut(Survival::Everything);
+        let (run, images, changed) = crash_in_a_write(seed, &mut dice, &[]).await;
+        let copy = images[1].power_cut(Survival::Everything);
         let judged = tokio::task::spawn_blocking(move || {
-            let whole = shown(&open(
-                Arc::new(image.power_cut(Survival::Everything)),
-                Room::default(),
-            ));
+            let image = |which: usize| images[which].power_cut(Survival::Everything);
+            let [without, with] =
+                [0, 1].map(|which| shown(&open(Arc::new(image(which)), Room::default())));
+            let flipped = |name: &str, byte: usize, bit: u64| {
+                let damaged = image(1);
+                let mut content = damaged.content(name).unwrap();
+                content[byte] ^= 1 << bit;
+                damaged.put(name, content);
+                try_open(Arc::new(damaged), Room::default()).map(|store| shown(&store))
+            };
+            let (newest, _) = newest_segment(&images[1]);
+            // Chance seldom finds the last write.
+            let cut = flipped(&newest, changed, 0).unwrap();
+            assert!(cut == without, "seed {seed}: the last write is not cut");
+
+            let mut names = images[1].names();
+            names.retain(|name| name != "sluice.lock");
             let (mut refused, mut same) = (0, 0);
             for _ in 0..FLIPS {
-                let damaged = image.power_cut(Survival::Everything);
-                let names: Vec<String> = damaged
-                    .names()
-                    .into_iter()
-                    .filter(|n| n != "sluice.lock")
-                    .collect();
                 let name = dice.pick(&names).unwrap();
-                let mut content = damaged.content(name).unwrap();
-                let bit = dice.below(content.len() as u64 * 8);
-                let byte = usize::try_from(bit / 8).unwrap();
-                content[byte] ^= 1 << (bit % 8);
-                damaged.put(name, content);
-                match try_open(Arc::new(damaged), Room::default()) {
+                let bytes = images[1].content(name).unwrap().len();
+                let byte = usize::try_from(dice.below(bytes as u64)).unwrap();
+                match flipped(name, byte, dice.below(8)) {
                     Err(error) => {
                         assert_eq!(error.kind(), StoreError::Corrupt, "{error}");
                         refused += 1;
                     }
-                    Ok(store) => {
-                        let found = shown(&store);
-                        same += usize::from(found == whole);
-                        assert!(
-                            found == whole || (found.0 < whole.0 && whole.2.starts_with(&found.2)),
-                            "seed {seed}: bit {bit} of {name} shows what was never written"
-                        );
-                    }
+                    Ok(found) if found == with => same += 1,
+                    Ok(found) => assert!(
+                        found == without && *name == newest,
+                        "seed {seed}: byte {byte} of {name} shows what was never written\n\
+                         found {found:?}\nwritten {with:?}"
+                    ),
                 }
             }
             (refused, same)
