@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use sluice_e2e::client::Client;
 use sluice_e2e::process::{Process, eventually};
 use sluice_e2e::workload::{
     define_gadgets, ended_well, informer, nodes_become_ready, running, written,
@@ -19,6 +20,9 @@ const WRITES: usize = 900;
 const BEFORE_KILL: usize = 300;
 /// Kinds that each informer client follows.
 const INFORMERS: u64 = 3;
+/// Lists of what they follow.
+const CONFIGMAPS: &str = "/api/v1/namespaces/default/configmaps";
+const GADGETS: &str = "/apis/example.com/v1/namespaces/default/gadgets";
 /// From one kill to the next at least.
 const BETWEEN_KILLS: Duration = Duration::from_secs(20);
 
@@ -57,6 +61,7 @@ pub(crate) async fn all(cluster: &mut Cluster<'_>, victims: &[usize]) -> u64 {
 /// an apiserver is killed and comes back.
 async fn update_while_killed(cluster: &mut Cluster<'_>, n: usize, victim: usize) -> u64 {
     gadgets_are_cached(cluster).await;
+    caches_are_level(cluster).await;
     let spaces = [format!("streamed-{n}"), format!("listed-{n}")];
     let mut clients: Vec<Process> = Vec::new();
     for (space, streams) in spaces.iter().zip(["true", "false"]) {
@@ -89,7 +94,7 @@ async fn update_while_killed(cluster: &mut Cluster<'_>, n: usize, victim: usize)
 /// An apiserver makes a custom kind's watch cache when it is first asked for it, and says 429 until
 /// it is there; whoever asks again then has made no list for the sake of a kill.
 async fn gadgets_are_cached(cluster: &Cluster<'_>) {
-    let path = "/apis/example.com/v1/namespaces/default/gadgets?resourceVersion=0";
+    let path = &format!("{GADGETS}?resourceVersion=0");
     let filled = "apiserver_watch_cache_initializations_total";
     for apiserver in &cluster.stack.apiservers {
         eventually("the custom kind to be cached", LIMIT, || async {
@@ -102,4 +107,30 @@ async fn gadgets_are_cached(cluster: &Cluster<'_>) {
         })
         .await;
     }
+}
+
+/// A quiet kind's cache stands at its last event, and one that was made after that knows nothing so
+/// old: who lists at the first and watches at the second lists again, with no kill at all. A
+/// consistent list brings a cache to the present, which is not before the beginning of any.
+async fn caches_are_level(cluster: &Cluster<'_>) {
+    for apiserver in &cluster.stack.apiservers {
+        for path in [CONFIGMAPS, GADGETS] {
+            let present = version(&apiserver.direct, path).await;
+            let cached = format!("{path}?resourceVersion=0");
+            eventually("a cache to be of the present", LIMIT, || async {
+                let at = version(&apiserver.direct, &cached).await;
+                (at >= present)
+                    .then_some(())
+                    .ok_or(format!("{path} at {at} of {present}"))
+            })
+            .await;
+        }
+    }
+}
+
+/// The resource version of a list.
+async fn version(client: &Client, path: &str) -> u64 {
+    let list = client.once("GET", path, "").await.unwrap().json();
+    let version = list["metadata"]["resourceVersion"].as_str();
+    version.and_then(|it| it.parse().ok()).unwrap()
 }
