@@ -28,10 +28,10 @@ fn table_and_fixtures_are_those_of_kubernetes_own_types() {
     let Some(parts) = Parts::find(&["protobuf"]) else {
         return;
     };
-    let gateway = Path::new(env!("CARGO_MANIFEST_DIR")).join("../gateway");
+    let gateway = Path::new(env!("CARGO_MANIFEST_DIR")).join("../gateway/objects");
     let table = Command::new(parts.path("protobuf")).arg("table").output();
     let table = String::from_utf8(table.unwrap().stdout).unwrap();
-    let committed = fs::read_to_string(gateway.join("src/api/protobuf/fields.txt")).unwrap();
+    let committed = fs::read_to_string(gateway.join("src/protobuf/fields.txt")).unwrap();
     for (line, (new, old)) in table.lines().zip(committed.lines()).enumerate() {
         assert_eq!(new, old, "fields.txt, line {}: {REMEDY}", line + 1);
     }
@@ -61,7 +61,7 @@ fn a_refusal_in_protobuf_tells_a_go_client_all_of_it() {
     let Some(parts) = Parts::find(&["protobuf"]) else {
         return;
     };
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../gateway/fixtures/status");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../gateway/core/fixtures/status");
     let names: Vec<_> = files(&folder).into_keys().collect();
     let encoded: Vec<_> = names
         .iter()

@@ -62,17 +62,29 @@ fn code_lines(text: &str) -> impl Iterator<Item = &str> {
         .map(|line| line.split("//").next().unwrap_or_default())
 }
 
+/// Each crate's folder, and the crates of the workspace that it may depend on.
+const CRATES: &[(&str, &str)] = &[
+    ("config", ""),
+    ("ratelimit", ""),
+    ("metastore", ""),
+    ("metastore/migrate", "metastore core"),
+    ("gateway/core", "ratelimit"),
+    ("gateway/objects", "core"),
+    ("gateway/proxy", "core ratelimit"),
+    ("gateway/policy", "core objects ratelimit"),
+    ("gateway/observe", "core"),
+    ("gateway/apiserver", "core objects metastore"),
+    (
+        "gateway",
+        "config ratelimit metastore migrate core objects proxy policy observe apiserver",
+    ),
+    ("e2e", "config ratelimit metastore gateway"),
+];
+
 #[test]
 fn crates_import_in_one_direction() {
-    let allowed: [(&str, &[&str]); 5] = [
-        ("config", &[]),
-        ("ratelimit", &[]),
-        ("metastore", &[]),
-        ("gateway", &["config", "metastore", "ratelimit"]),
-        ("e2e", &["config", "gateway", "metastore", "ratelimit"]),
-    ];
     let mut faults = Vec::new();
-    for (name, may) in allowed {
+    for (name, may) in CRATES {
         let manifest = fs::read_to_string(root().join(name).join("Cargo.toml")).unwrap();
         for line in manifest.lines() {
             let Some(other) = line
@@ -81,7 +93,7 @@ fn crates_import_in_one_direction() {
             else {
                 continue;
             };
-            if !may.contains(&other) {
+            if !may.split(' ').any(|it| it == other) {
                 faults.push(format!("{name} depends on {other}"));
             }
         }
@@ -203,52 +215,18 @@ fn only_bootstrap_and_control_name_config_types() {
     );
 }
 
-/// Inside the gateway: a module, and the modules it must not know.
+/// Inside a crate: a module, and the modules it must not know.
 #[test]
 fn gateway_modules_keep_their_ranks() {
-    let above = [
-        "pipeline",
-        "control",
-        "bootstrap",
-        "cli",
-        "admin",
-        "listener",
+    let above = ["pipeline", "control", "bootstrap", "cli", "admin"];
+    let never: [(&str, &[&str]); 5] = [
+        ("src/global_limits", &above),
+        ("proxy/src/upstream", &["forward", "listener"]),
+        ("proxy/src/forward", &["listener"]),
+        ("policy/src/authn", &["flow"]),
+        ("observe/src/audit", &["profile"]),
     ];
-    let with = |more: &[&'static str]| [&above[..], more].concat();
-    let leaf = with(&[
-        "upstream", "forward", "api", "flow", "authn", "audit", "profile",
-    ]);
-    let never = [
-        ("request", leaf.clone()),
-        ("identity.rs", leaf.clone()),
-        ("status.rs", leaf.clone()),
-        ("material.rs", leaf.clone()),
-        ("body.rs", leaf.clone()),
-        ("lanes.rs", leaf.clone()),
-        ("etcd", leaf.clone()),
-        ("http2", leaf),
-        ("replicas", with(&["forward", "upstream", "api", "request"])),
-        ("upstream", with(&["forward", "api", "flow"])),
-        ("forward", with(&["api", "flow", "audit", "profile"])),
-        (
-            "api",
-            with(&["forward", "upstream", "flow", "audit", "profile"]),
-        ),
-        (
-            "flow",
-            with(&["forward", "upstream", "api", "audit", "profile"]),
-        ),
-        (
-            "authn",
-            with(&["forward", "upstream", "api", "flow", "audit", "profile"]),
-        ),
-        (
-            "audit",
-            with(&["forward", "upstream", "api", "flow", "profile"]),
-        ),
-        ("profile", with(&["forward", "upstream", "api", "flow"])),
-    ];
-    let src = root().join("gateway/src");
+    let src = root().join("gateway");
     let mut faults = Vec::new();
     for (module, banned) in never {
         let place = src.join(module);
@@ -259,13 +237,13 @@ fn gateway_modules_keep_their_ranks() {
         };
         assert!(
             !sources.is_empty(),
-            "gateway/src/{module} is gone: mend this table"
+            "gateway/{module} is gone: fix this table"
         );
         for path in sources.iter().filter(|path| !is_test(path)) {
             let text = fs::read_to_string(path).unwrap();
             let text = text.split("#[cfg(test)]").next().unwrap();
             for line in code_lines(text) {
-                for name in &banned {
+                for name in banned {
                     if line.contains(&format!("crate::{name}::"))
                         || line.contains(&format!("use crate::{name};"))
                         || line.contains(&format!("crate::{{{name}"))
@@ -301,7 +279,7 @@ fn files_are_short_and_say_what_they_are() {
 #[test]
 fn documents_name_every_metric() {
     let reference = fs::read_to_string(root().join("gateway/METRICS.md")).unwrap();
-    let source = fs::read_to_string(root().join("gateway/src/telemetry/names.rs")).unwrap();
+    let source = fs::read_to_string(root().join("gateway/observe/src/telemetry/names.rs")).unwrap();
     let names: BTreeSet<&str> = source
         .split('"')
         .skip(1)
@@ -310,7 +288,7 @@ fn documents_name_every_metric() {
         .collect();
     assert!(
         names.len() > 5,
-        "gateway/src/telemetry/names.rs names no metrics"
+        "gateway/observe/src/telemetry/names.rs names no metrics"
     );
     let faults: Vec<String> = names
         .iter()
@@ -318,47 +296,6 @@ fn documents_name_every_metric() {
         .map(|n| (*n).to_owned())
         .collect();
     report("gateway/METRICS.md names every metric", &faults);
-}
-
-/// Words of code in a text.
-fn quoted(text: &str) -> impl Iterator<Item = &str> {
-    text.split('`').skip(1).step_by(2)
-}
-
-#[test]
-fn the_ledger_counts_up_and_names_tests_that_are_there() {
-    let ledger = fs::read_to_string(root().join("e2e/LEDGER.md")).unwrap();
-    let sources = files(&root(), "rs").into_iter().map(fs::read_to_string);
-    let source: String = sources.map(Result::unwrap).collect();
-    let known: BTreeSet<&str> = source
-        .split("fn ")
-        .filter_map(|rest| rest.split(['(', '<']).next())
-        .collect();
-    let mut faults = Vec::new();
-    let mut next = 1;
-    let rows = ledger.lines().filter_map(|line| line.strip_suffix('|'));
-    for row in rows {
-        let held_by = row.rsplit('|').next().unwrap_or_default();
-        // `tests/x.rs` and `fault_20` are of other kinds: a test's name is a sentence.
-        let is_test = |word: &&str| word.split('_').count() > 2 && !word.contains(['.', ' ', '/']);
-        for name in quoted(held_by).filter(is_test) {
-            if !known.contains(name) {
-                faults.push(format!("no test is called {name}"));
-            }
-        }
-        let number = row
-            .split('|')
-            .nth(1)
-            .and_then(|it| it.trim().parse::<usize>().ok());
-        if let Some(number) = number {
-            if number != next {
-                faults.push(format!("row {number} stands where {next} is due"));
-            }
-            next = number + 1;
-        }
-    }
-    assert!(next > 100, "e2e/LEDGER.md has no rows");
-    report("e2e/LEDGER.md counts up and names tests", &faults);
 }
 
 /// Whether a path that begins with `place` stands in the line: one with something before it, as in
@@ -502,7 +439,7 @@ fn dependencies_are_single_and_of_one_provider() {
 #[test]
 fn manifests_take_dependencies_and_lints_from_the_workspace() {
     let mut faults = Vec::new();
-    for name in ["config", "ratelimit", "metastore", "gateway", "e2e"] {
+    for (name, _) in CRATES {
         let text = fs::read_to_string(root().join(name).join("Cargo.toml")).unwrap();
         if !text.contains("[lints]\nworkspace = true") {
             faults.push(format!("{name} does not take the workspace's lints"));

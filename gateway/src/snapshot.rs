@@ -6,10 +6,10 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use crate::api::ApiServer;
-use crate::authn::Authenticator;
-use crate::flow::FlowTable;
-use crate::upstream::Cluster;
+use sluice_apiserver::ApiServer;
+use sluice_policy::authn::Authenticator;
+use sluice_policy::flow::FlowTable;
+use sluice_proxy::upstream::Cluster;
 
 /// Who answers a cluster's requests.
 #[derive(Clone)]
@@ -128,13 +128,14 @@ fn without_port(host: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::authn::AuthenticatorOptions;
-    use crate::flow::{FlowSpec, LiveState};
+    use sluice_policy::authn::AuthenticatorOptions;
+    use sluice_policy::flow::{FlowSpec, LiveState};
 
     fn route(name: &str) -> Route {
-        let live = LiveState::new(crate::clock::now(), 1);
+        let live = LiveState::new(sluice_core::runtime::clock::now(), 1);
         let spec = FlowSpec { rules: Vec::new() };
-        let cluster = crate::upstream::ClusterSpec::new(name, ["http://127.0.0.1:1".to_owned()]);
+        let cluster =
+            sluice_proxy::upstream::ClusterSpec::new(name, ["http://127.0.0.1:1".to_owned()]);
         Route {
             name: name.into(),
             target: Target::Upstream(Cluster::spawn(cluster).unwrap()),

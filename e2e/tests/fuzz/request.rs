@@ -57,7 +57,7 @@ const SHAPE: Shape = Shape {
 };
 
 pub(crate) fn target() -> Target {
-    let table = repository("gateway/src/request/paths.txt");
+    let table = repository("gateway/core/src/request/paths.txt");
     let table = std::fs::read_to_string(table).unwrap();
     let rows = table.lines().filter(|row| !row.starts_with('#'));
     let seeds = rows.filter_map(|row| Some(row.split_once(" | ")?.0.as_bytes().to_vec()));

@@ -10,11 +10,11 @@ use axum::http::StatusCode;
 use axum::middleware::Next;
 use axum::response::Response;
 use rustls_pki_types::CertificateDer;
+use sluice_core::identity::{AUTHENTICATED, UserInfo};
+use sluice_core::status::Refusal;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use super::answer::refuse;
-use crate::identity::{AUTHENTICATED, UserInfo};
-use crate::status::Refusal;
 
 /// The other end of a connection to the admin listener.
 #[derive(Clone, Debug)]

@@ -8,8 +8,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-
-use crate::status::{Refusal, Stage};
+use sluice_core::status::{Refusal, Stage};
 
 /// Requests hold a name, a reason and a duration.
 const BODY_MAX: usize = 64 * 1024;

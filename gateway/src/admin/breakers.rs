@@ -1,5 +1,5 @@
 //! Breakers: list, trip, reset, ramp. Those of clusters, rules and clients are in the live state of
-//! [`crate::flow`], those of endpoints behind a handle.
+//! [`sluice_policy::flow`], those of endpoints behind a handle.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,15 +10,15 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
 use serde::Deserialize;
+use sluice_core::runtime::clock;
+use sluice_core::status::Refusal;
+use sluice_policy::flow::{BreakerFault, Heartbeats, Scope, Trip};
 use sluice_ratelimit::{Percent, Ramp};
 
 use super::AdminHandles;
 use super::access::Caller;
 use super::answer::{bad_request, done, duration, items, read, refusal, refuse};
 use super::handles::{AdminChange, BreakerError, BreakerRow};
-use crate::clock;
-use crate::flow::{BreakerFault, Heartbeats, Scope, Trip};
-use crate::status::Refusal;
 
 /// Names listed when one is not known: enough to see the typing error.
 const HINTS_MAX: usize = 10;

@@ -6,10 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use sluice_core::identity::UserInfo;
+use sluice_policy::flow::ManualBreaker;
 use sluice_ratelimit::Ramp;
-
-use crate::flow::ManualBreaker;
-use crate::identity::UserInfo;
 
 /// Something that can be asked for its present value, without waiting.
 pub type Source<T> = Arc<dyn Fn() -> T + Send + Sync>;

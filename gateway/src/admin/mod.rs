@@ -11,8 +11,7 @@ use arc_swap::ArcSwap;
 use axum::Router;
 use axum::middleware;
 use axum::routing::{get, post};
-
-use crate::flow::{FlowView, LiveState};
+use sluice_policy::flow::{FlowView, LiveState};
 
 mod access;
 mod answer;

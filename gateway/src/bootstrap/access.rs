@@ -4,10 +4,9 @@
 use std::fmt;
 use std::time::SystemTime;
 
+use sluice_core::runtime::clock;
 use sluice_metastore::etcd::{AccessEvent, AccessLog, BreakGlass, EtcdAccess};
-
-use crate::audit::{AdminChange, Recorder};
-use crate::clock;
+use sluice_observe::audit::{AdminChange, Recorder};
 
 /// What stands in an audit event for the setting.
 const SETTING: &str = "metastore.etcd.access.breakGlass";
@@ -112,7 +111,7 @@ mod tests {
     use parking_lot::Mutex;
 
     use super::*;
-    use crate::audit::{self, Event, Sink};
+    use sluice_observe::audit::{self, Event, Sink};
 
     #[derive(Clone, Default)]
     struct Kept(Arc<Mutex<Vec<AdminChange>>>);

@@ -11,6 +11,8 @@
 use std::pin::pin;
 use std::time::Duration;
 
+use sluice_core::runtime::drain::Drain;
+use sluice_observe::telemetry::Traces;
 use tokio::task::JoinHandle;
 
 use super::handover::{Asked, Giver, spawn_successor};
@@ -18,8 +20,6 @@ use super::notify::notify;
 use super::process::Process;
 use super::sockets::Sockets;
 use super::{BootstrapError, EndSignals};
-use crate::drain::Drain;
-use crate::telemetry::Traces;
 
 /// How long the end waits for the audit writer: a healthy disk needs milliseconds.
 const AUDIT_FLUSH_MAX: Duration = Duration::from_secs(5);

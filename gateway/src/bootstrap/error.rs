@@ -21,7 +21,7 @@ pub enum BootstrapError {
     Control(#[from] crate::control::AssembleError),
     /// An address cannot be listened on.
     #[error("{0}")]
-    Bind(#[from] crate::listener::BindError),
+    Bind(#[from] sluice_proxy::listener::BindError),
     /// The supervisor's sockets cannot be used.
     #[error("{0}")]
     Activation(#[from] super::ActivationError),
@@ -40,7 +40,7 @@ pub enum BootstrapError {
         /// Whose.
         what: &'static str,
         /// Why.
-        source: crate::listener::TlsError,
+        source: sluice_proxy::listener::TlsError,
     },
     /// A file cannot be read or written.
     #[error("{what} {path}: {source}")]
@@ -54,10 +54,10 @@ pub enum BootstrapError {
     },
     /// Metrics cannot be set up.
     #[error("{0}")]
-    Telemetry(#[from] crate::telemetry::TelemetryError),
+    Telemetry(#[from] sluice_observe::telemetry::TelemetryError),
     /// Traces cannot be set up.
     #[error("{0}")]
-    Traces(#[from] crate::telemetry::TraceFault),
+    Traces(#[from] sluice_observe::telemetry::TraceFault),
     /// The log level cannot be read.
     #[error("{0}")]
     Log(String),

@@ -4,18 +4,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
+use sluice_core::runtime::clock;
+use sluice_core::runtime::memory::{Level, Memory};
 use sluice_metastore::store::Store;
+use sluice_observe::audit::Recorder;
+use sluice_observe::telemetry::{Gauge, GaugeSource, Reading};
+use sluice_policy::flow::LiveState;
+use sluice_proxy::listener::ListenerCounters;
+use sluice_proxy::upstream::{Cluster, ClusterCounters, EndpointView, GateView, ProbeState};
 
-use crate::audit::Recorder;
-use crate::clock;
 use crate::control::ControlHandle;
-use crate::flow::LiveState;
-use crate::listener::ListenerCounters;
-use crate::memory::{Level, Memory};
-use crate::replicas::Replicas;
+use crate::global_limits::Replicas;
 use crate::snapshot::{RoutingSnapshot, Target};
-use crate::telemetry::{Gauge, GaugeSource, Reading};
-use crate::upstream::{Cluster, ClusterCounters, EndpointView, GateView, ProbeState};
 
 /// Where the values are.
 pub(super) struct Sources {
@@ -140,9 +140,9 @@ impl Sources {
         self.replicas.as_deref().map(read).unwrap_or_default()
     }
 
-    fn rules(&self, value: impl Fn(&crate::flow::RuleCounts) -> u64) -> Vec<Reading> {
+    fn rules(&self, value: impl Fn(&sluice_policy::flow::RuleCounts) -> u64) -> Vec<Reading> {
         let counts = self.live.counts();
-        let reading = |counts: &crate::flow::RuleCounts| Reading {
+        let reading = |counts: &sluice_policy::flow::RuleCounts| Reading {
             value: value(counts),
             labels: vec![
                 ("cluster", counts.cluster.to_string()),

@@ -28,9 +28,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use sluice_config::{GatewayConfig, KeptError, Loaded};
+use sluice_core::runtime::clock;
+use sluice_core::runtime::memory::{self, Memory};
 use sluice_metastore::backup::Schedule;
 use sluice_metastore::etcd::{EtcdOptions, EtcdTls};
 use sluice_metastore::store::{Store, StoreAhead};
+use sluice_observe::audit::{self, FileOptions, FileSink, Recorder, Sink};
+use sluice_observe::profile::Profiles;
+use sluice_observe::telemetry::{LogFormat, TraceOptions, Traces, init_logs};
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
@@ -39,12 +44,7 @@ use self::handover::{Handed, Taking};
 use self::notify::notify;
 use self::process::Process;
 use self::sockets::{Role, Sockets};
-use crate::audit::{self, FileOptions, FileSink, Recorder, Sink};
-use crate::clock;
 use crate::control;
-use crate::memory::{self, Memory};
-use crate::profile::Profiles;
-use crate::telemetry::{LogFormat, TraceOptions, Traces, init_logs};
 
 pub use activation::ActivationError;
 pub use ending::Ended;
@@ -150,7 +150,7 @@ fn gateway_runtime(config: &GatewayConfig) -> Result<tokio::runtime::Runtime, Bo
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     if cores > 1 {
         if config.api.is_none() {
-            crate::lanes::open(cores)?;
+            sluice_core::runtime::lanes::open(cores)?;
         }
         return runtime();
     }

@@ -7,7 +7,14 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use serde_json::{Value, json};
 use sluice_config::GatewayConfig;
+use sluice_core::runtime::clock;
+use sluice_core::runtime::drain::Drain;
 use sluice_metastore::store::Store;
+use sluice_observe::audit::{self, Recorder};
+use sluice_observe::profile::Profiles;
+use sluice_observe::telemetry::Telemetry;
+use sluice_policy::flow::LiveState;
+use sluice_proxy::upstream::{EndpointView, GateView, ProbeState};
 use sluice_ratelimit::Ramp;
 use tokio_util::sync::CancellationToken;
 
@@ -16,15 +23,8 @@ use crate::admin::{
     Access, AdminHandles, AuditSink, BreakerError, BreakerRow, ConfigView, EndpointBreakers,
     HealthChecks, Probe,
 };
-use crate::audit::{self, Recorder};
-use crate::clock;
 use crate::control::{ControlHandle, Reloaded};
-use crate::drain::Drain;
-use crate::flow::LiveState;
-use crate::profile::Profiles;
 use crate::snapshot::RoutingSnapshot;
-use crate::telemetry::Telemetry;
-use crate::upstream::{EndpointView, GateView, ProbeState};
 
 type Snapshot = Arc<ArcSwap<RoutingSnapshot>>;
 

@@ -6,9 +6,18 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use sluice_apiserver::{ApiOptions, ApiServer};
 use sluice_config::{GatewayConfig, Loaded};
+use sluice_core::runtime::clock;
+use sluice_core::runtime::drain::Drain;
+use sluice_core::runtime::memory::Memory;
 use sluice_metastore::backup::schedule;
 use sluice_metastore::store::Store;
+use sluice_observe::audit::Recorder;
+use sluice_observe::profile::Profiles;
+use sluice_observe::telemetry::{Telemetry, Traces};
+use sluice_policy::flow::LiveState;
+use sluice_proxy::listener::Listener;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -18,19 +27,10 @@ use super::handover::{Giver, HandoverError, Taking};
 use super::sockets::Sockets;
 use super::{BootstrapError, access, gauges, operate};
 use crate::admin;
-use crate::api::{ApiOptions, ApiServer};
-use crate::audit::Recorder;
-use crate::clock;
 use crate::control::{self, AssembleError, Control, ControlOptions};
-use crate::drain::Drain;
-use crate::flow::LiveState;
-use crate::listener::Listener;
-use crate::memory::Memory;
+use crate::global_limits::Replicas;
 use crate::pipeline::Gateway;
-use crate::profile::Profiles;
-use crate::replicas::Replicas;
 use crate::snapshot::Target;
-use crate::telemetry::{Telemetry, Traces};
 
 /// How often keys nobody uses are swept from limits and breakers.
 const SWEEP_EVERY: Duration = Duration::from_secs(10);

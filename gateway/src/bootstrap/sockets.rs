@@ -9,12 +9,12 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 
 use sluice_config::GatewayConfig;
+use sluice_core::net::networks::Networks;
+use sluice_proxy::listener::{BindError, Listener, ListenerOptions};
 use tokio::net::TcpSocket;
 
 use super::handover::Handed;
 use super::{BootstrapError, lower_etcd};
-use crate::listener::{BindError, Listener, ListenerOptions};
-use crate::networks::Networks;
 
 /// Connections that wait to be accepted: what comes while nobody accepts, at an upgrade, is a few
 /// thousand reconnects. The kernel's own bound (`net.core.somaxconn`, 4096) holds as well.

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use sluice_core::runtime::memory;
 use sluice_metastore::backup::{Schedule, schedule};
 use sluice_metastore::compactor::{self, Retention};
 use sluice_metastore::engine::Engine;
@@ -14,7 +15,6 @@ use tokio_util::sync::CancellationToken;
 use super::access::AuditLines;
 use super::ending::{self, Ended};
 use super::{BootstrapError, EndSignals, runtime};
-use crate::memory;
 
 /// The segment being written is never given back: were it as large as the quota, a store that has
 /// filled it could never get below again, and as large as the disk, it would never fit.

@@ -12,10 +12,9 @@ use rustls::{ClientConfig, RootCertStore};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use serde_json::Value;
+use sluice_core::causes::causes;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
-
-use crate::causes::causes;
 
 /// Until the answer must be there; the admin API answers from memory.
 const PATIENCE: Duration = Duration::from_secs(10);

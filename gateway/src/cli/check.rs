@@ -8,9 +8,10 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use sluice_config::{Diagnostics, Loaded};
+use sluice_core::runtime::clock;
 
 use super::rules::summary;
-use crate::{clock, control};
+use crate::control;
 
 /// Check a process file, its rules and every file they name.
 #[derive(Clone, Debug, clap::Args)]

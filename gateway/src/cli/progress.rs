@@ -7,8 +7,7 @@ use std::io::{IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-
-use crate::migrate::Report;
+use sluice_migrate::Report;
 
 /// A bar is redrawn no more often than an eye can follow.
 const REDRAW: Duration = Duration::from_millis(100);

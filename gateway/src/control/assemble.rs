@@ -10,6 +10,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use sluice_config::{Diagnostics, GatewayConfig, LOCAL_CLUSTER, RuleSet};
+use sluice_core::net::material::Material;
+use sluice_policy::authn::Authenticator;
+use sluice_policy::flow::{FlowTable, LiveState, SpecFault};
+use sluice_proxy::listener::{ClientCertificates, ServerIdentity, TlsError, TlsSource, TlsSpec};
+use sluice_proxy::upstream::{Cluster, DiscoverySpec, UpstreamError};
 
 use super::clients::{self, ClientsFault};
 use super::content::Digest;
@@ -17,13 +22,8 @@ use super::lower::{
     AuthnPlan, ClusterPlan, TlsPlan, lower_admin, lower_api, lower_cluster, lower_listen,
     lower_rates, lower_replicas,
 };
-use crate::authn::Authenticator;
-use crate::flow::{FlowTable, LiveState, SpecFault};
-use crate::listener::{ClientCertificates, ServerIdentity, TlsError, TlsSource, TlsSpec};
-use crate::material::Material;
-use crate::replicas::Replicas;
+use crate::global_limits::Replicas;
 use crate::snapshot::{Route, RoutingSnapshot, Target};
-use crate::upstream::{Cluster, DiscoverySpec, UpstreamError};
 
 /// Why valid files could not be put into force; nothing has changed then.
 #[derive(Debug, thiserror::Error)]
@@ -74,7 +74,7 @@ pub enum AssembleError {
     },
     /// The way to where replicas count together.
     #[error("globalLimits: {0}")]
-    Replicas(#[from] crate::etcd::AccessError),
+    Replicas(#[from] sluice_migrate::etcd::AccessError),
     /// The process file has an `api` and nobody serves it.
     #[error("the process file has an api, but no metastore API was started")]
     NoApi,
@@ -201,7 +201,7 @@ impl Assembler {
     fn prepare_api(
         &self,
         process: &GatewayConfig,
-        flows: &crate::flow::FlowSpec,
+        flows: &sluice_policy::flow::FlowSpec,
     ) -> Result<Option<(Route, Vec<String>, bool, Known)>, AssembleError> {
         let Some(plan) = lower_api(process) else {
             return Ok(None);
@@ -270,13 +270,13 @@ fn is_same_cluster(old: &[String], new: &[String]) -> bool {
 #[must_use]
 pub fn unusable(process: &GatewayConfig, rules: &RuleSet) -> Vec<String> {
     let mut found: Vec<AssembleError> = Vec::new();
-    let live = LiveState::new(crate::clock::now(), 0);
+    let live = LiveState::new(sluice_core::runtime::clock::now(), 0);
     let flows = lower_rates(rules.rates.iter().map(|rates| &rates.value));
     let flows = match flows {
         Ok(flows) => flows,
         Err(fault) => {
             found.push(AssembleError::Rate(fault.to_string()));
-            crate::flow::FlowSpec::default()
+            sluice_policy::flow::FlowSpec::default()
         }
     };
     found.extend(

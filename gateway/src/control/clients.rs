@@ -6,15 +6,16 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::issuer::{ClusterKeys, DiscoveredKeys, DiscoveryFault};
-use super::lower::{AuthnPlan, FrontProxiesPlan, IssuerPlan, KeysPlan, TokensPlan};
-use super::reviewer::ClusterReviewer;
-use crate::authn::jwt::{Issuer, KeyRing, KeySet, KeysFault, LocalTokens, Tokens};
-use crate::authn::{
+use sluice_policy::authn::jwt::{Issuer, KeyRing, KeySet, KeysFault, LocalTokens, Tokens};
+use sluice_policy::authn::{
     Authenticator, AuthenticatorOptions, ClientAuthority, ClientAuthorityError, FrontProxies,
     Impersonation, Rights, TokenReviews,
 };
-use crate::upstream::Cluster;
+use sluice_proxy::upstream::Cluster;
+
+use super::issuer::{ClusterKeys, DiscoveredKeys, DiscoveryFault};
+use super::lower::{AuthnPlan, FrontProxiesPlan, IssuerPlan, KeysPlan, TokensPlan};
+use super::reviewer::ClusterReviewer;
 
 /// Why nobody could be known by the files that a cluster names.
 #[derive(Debug, thiserror::Error)]

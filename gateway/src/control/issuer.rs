@@ -11,12 +11,11 @@ use http_body_util::{BodyExt as _, Empty, Limited};
 use hyper_util::rt::TokioIo;
 use rustls_pki_types::ServerName;
 use serde::Deserialize;
+use sluice_core::net::authorities;
+use sluice_policy::authn::jwt::{KeySource, KeysFuture, KeysOutage};
+use sluice_proxy::upstream::{CallOptions, Cluster};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
-
-use crate::authn::jwt::{KeySource, KeysFuture, KeysOutage};
-use crate::authorities;
-use crate::upstream::{CallOptions, Cluster};
 
 #[cfg(test)]
 mod tests;

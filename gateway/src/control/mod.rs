@@ -28,6 +28,11 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use sluice_config::{Diagnostics, GatewayConfig, KeptError, Loaded, RuleSet, Sourced};
+use sluice_core::net::material::Material;
+use sluice_core::runtime::clock;
+use sluice_policy::flow::LiveState;
+use sluice_proxy::listener::TlsSource;
+use sluice_proxy::upstream::Cluster;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
@@ -35,12 +40,7 @@ use tokio_util::sync::CancellationToken;
 use self::assemble::Assembler;
 use self::content::Digest;
 use self::watch::FolderWatch;
-use crate::clock;
-use crate::flow::LiveState;
-use crate::listener::TlsSource;
-use crate::material::Material;
 use crate::snapshot::{RoutingSnapshot, Target};
-use crate::upstream::Cluster;
 
 pub use self::assemble::{AssembleError, unusable};
 pub use self::clients::ClientsFault;

@@ -4,9 +4,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde_json::Value;
-
-use crate::authn::{ReviewFuture, Reviewer, ReviewerOutage};
-use crate::upstream::{CallOptions, Cluster};
+use sluice_policy::authn::{ReviewFuture, Reviewer, ReviewerOutage};
+use sluice_proxy::upstream::{CallOptions, Cluster};
 
 /// Asks a cluster with the gateway's own credential.
 pub(super) struct ClusterReviewer(pub(super) Arc<Cluster>);

@@ -367,8 +367,8 @@ async fn live_parts_outlive_reloads_that_do_not_concern_them() {
 /// Limits are found by name: taking a rule over a reload does not refill its bucket.
 #[tokio::test]
 async fn buckets_are_not_refilled_by_a_reload() {
-    use crate::identity::UserInfo;
-    use crate::request::RequestInfo;
+    use sluice_core::identity::UserInfo;
+    use sluice_core::request::RequestInfo;
 
     let rules = |per_second: u32| {
         format!(

@@ -20,22 +20,22 @@ use arc_swap::ArcSwap;
 use http::header::{ACCEPT, CONTENT_LENGTH, HOST, HeaderName, USER_AGENT};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http_body::Body as _;
+use sluice_core::body::{Body, Overdue};
+use sluice_core::context::{Connection, RequestContext, RequestId, Tether};
+use sluice_core::net::forwarded;
+use sluice_core::net::via;
+use sluice_core::request::RequestInfo;
+use sluice_core::runtime::clock;
+use sluice_core::runtime::memory::Memory;
+use sluice_core::runtime::ration::may_warn;
+use sluice_core::status::{Refusal, Stage};
+use sluice_observe::audit::Recorder;
+use sluice_observe::telemetry::{RequestMetrics, Traces};
+use sluice_policy::authn::Verdict;
+use sluice_policy::flow::{Admission, Entry};
+use sluice_proxy::forward;
 
-use crate::audit::Recorder;
-use crate::authn::Verdict;
-use crate::body::{Body, Overdue};
-use crate::clock;
-use crate::context::{Connection, RequestContext, RequestId, Tether};
-use crate::flow::{Admission, Entry};
-use crate::forward;
-use crate::forwarded;
-use crate::memory::Memory;
-use crate::ration::may_warn;
-use crate::request::RequestInfo;
 use crate::snapshot::{Misrouted, Route, RoutingSnapshot, Target};
-use crate::status::{Refusal, Stage};
-use crate::telemetry::{RequestMetrics, Traces};
-use crate::via;
 use standing::{Caller, Standing};
 use trace::{Ids, Trace};
 
@@ -105,7 +105,7 @@ impl Gateway {
 
     /// The handler a listener serves.
     #[must_use]
-    pub fn handler(self: Arc<Self>) -> crate::listener::Handler {
+    pub fn handler(self: Arc<Self>) -> sluice_proxy::listener::Handler {
         let service = tower::service_fn(move |request: Request<Body>| {
             let gateway = Arc::clone(&self);
             async move { Ok::<_, Infallible>(gateway.handle(request).await) }

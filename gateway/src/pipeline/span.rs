@@ -17,10 +17,9 @@ use std::time::Instant;
 use http::StatusCode;
 use opentelemetry::KeyValue;
 use opentelemetry::trace::SpanKind;
-
-use crate::audit::Event;
-use crate::forward::Attempt;
-use crate::telemetry::RequestSpan;
+use sluice_observe::audit::Event;
+use sluice_observe::telemetry::RequestSpan;
+use sluice_proxy::forward::Attempt;
 
 pub(super) const AUTHN: &str = "authn";
 pub(super) const MATCH: &str = "match";
@@ -131,7 +130,7 @@ pub(super) fn end(span: &RequestSpan, event: &Event, (began, now): (Instant, Ins
 }
 
 /// The resource, or that it is none: paths have no end.
-fn what(info: &crate::request::RequestInfo) -> String {
+fn what(info: &sluice_core::request::RequestInfo) -> String {
     match (info.resource(), info.subresource()) {
         ("", _) => "path".to_owned(),
         (resource, "") => resource.to_owned(),

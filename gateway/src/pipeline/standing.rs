@@ -17,12 +17,12 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use http::{HeaderMap, StatusCode};
+use sluice_core::context::{Connection, Names, Tether};
+use sluice_core::identity::UserInfo;
+use sluice_core::request::RequestInfo;
+use sluice_core::runtime::clock;
 use tokio::task::AbortHandle;
 
-use crate::clock;
-use crate::context::{Connection, Names, Tether};
-use crate::identity::UserInfo;
-use crate::request::RequestInfo;
 use crate::snapshot::{Route, RoutingSnapshot, Target};
 
 /// Half of the time in which a stream has to be over: a verdict may be a moment old.

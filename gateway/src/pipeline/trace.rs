@@ -7,21 +7,21 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use http::{HeaderValue, Method, Response, StatusCode, Uri};
+use sluice_core::body::{Body, Endless, Witness};
+use sluice_core::context::{Names, RequestId, TraceId};
+use sluice_core::identity::UserInfo;
+use sluice_core::request::RequestInfo;
+use sluice_core::runtime::clock;
+use sluice_core::runtime::memory::Newcomer;
+use sluice_core::status::Refusal;
+use sluice_observe::audit::{Event, EventStage, Recorder};
+use sluice_observe::telemetry::{RequestMetrics, RequestSpan, ServedAs, Serving};
+use sluice_policy::authn::Verdict;
+use sluice_policy::flow::Admission;
+use sluice_proxy::forward::{Attempts, Served, Tenure, Traffic};
 
 use super::span;
 use super::standing::Standing;
-use crate::audit::{Event, EventStage, Recorder};
-use crate::authn::Verdict;
-use crate::body::{Body, Endless, Witness};
-use crate::clock;
-use crate::context::{Names, RequestId, TraceId};
-use crate::flow::Admission;
-use crate::forward::{Attempts, Served, Tenure, Traffic};
-use crate::identity::UserInfo;
-use crate::memory::Newcomer;
-use crate::request::RequestInfo;
-use crate::status::Refusal;
-use crate::telemetry::{RequestMetrics, RequestSpan, ServedAs, Serving};
 
 /// Numbers for requests: a random half of this process and a counter, in the form of a UUID.
 pub(super) struct Ids {
@@ -87,7 +87,7 @@ impl Trace {
             sent: 0,
             taken: 0,
             broken: false,
-            facts: crate::audit::Facts::default(),
+            facts: sluice_observe::audit::Facts::default(),
         };
         Trace {
             event: Some(Box::new(event)),

@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
+use sluice_migrate::{
+    Access, Done, Follow, IntoDirectory, IntoLive, MigrateError, Origin, Report, TlsFiles,
+};
 use tokio_util::sync::CancellationToken;
 
 use super::serve::time;
 use crate::cli::fail;
 use crate::cli::progress::Progress;
-use crate::migrate::{
-    Access, Done, Follow, IntoDirectory, IntoLive, MigrateError, Origin, Report, TlsFiles,
-};
 
 /// What a shell says of a process that was ended by Ctrl-C.
 const INTERRUPTED: i32 = 130;

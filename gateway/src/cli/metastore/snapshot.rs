@@ -8,11 +8,11 @@ use std::sync::Arc;
 use clap::{Args, Subcommand, ValueEnum};
 use sluice_metastore::backup::{Bump, Contents, HashCheck, PartFile, Summary};
 use sluice_metastore::{Error, Revision};
+use sluice_migrate::{Access, MigrateError, Report, TlsFiles, fetch_snapshot};
 
 use crate::cli::fail;
 use crate::cli::output::table;
 use crate::cli::progress::Progress;
-use crate::migrate::{Access, MigrateError, Report, TlsFiles, fetch_snapshot};
 
 /// The length of a file with its checksum at the end, modulo a sector.
 const WITH_CHECKSUM: u64 = 32;

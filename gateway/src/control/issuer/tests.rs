@@ -4,12 +4,12 @@ use std::convert::Infallible;
 
 use http::Response;
 use serde_json::json;
+use sluice_core::body::Body;
+use sluice_core::runtime::drain::Drain;
+use sluice_proxy::listener::{Listener, ServerIdentity, TlsSource, TlsSpec};
 use tower::util::BoxCloneSyncService;
 
 use super::*;
-use crate::body::Body;
-use crate::drain::Drain;
-use crate::listener::{Listener, ServerIdentity, TlsSource, TlsSpec};
 
 /// Answers the path with a status and a text; `URL` in it is where it is.
 async fn issuer(answers: Vec<(&'static str, u16, String)>) -> (String, String) {

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use http::HeaderName;
 use sluice_config as config;
+use sluice_core::identity::RequestHeaders;
+use sluice_core::net::material::Material;
+use sluice_policy::authn::jwt::ClaimMapping;
+use sluice_policy::authn::{Acting, RightsOptions, TokenReviewsOptions};
+use sluice_proxy::upstream::IdentityMode;
 
 use super::cluster::material;
-use crate::authn::jwt::ClaimMapping;
-use crate::authn::{Acting, RightsOptions, TokenReviewsOptions};
-use crate::identity::RequestHeaders;
-use crate::material::Material;
-use crate::upstream::IdentityMode;
 
 /// Who may come in to a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

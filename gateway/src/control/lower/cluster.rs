@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use sluice_config as config;
-
-use super::AuthnPlan;
-use super::clients::{authn, request_headers};
-use crate::material::Material;
-use crate::upstream::{
+use sluice_core::net::material::Material;
+use sluice_proxy::upstream::{
     BreakerSpec, ClusterSpec, CredentialsSpec, DiscoverySpec, EjectionSpec, EndpointSpec,
     HealthSpec, IdentityMode, SubsetMembers, SubsetSpec, TimeoutSpec, UpstreamTlsSpec,
 };
+
+use super::AuthnPlan;
+use super::clients::{authn, request_headers};
 
 /// A cluster as it will be.
 #[derive(Clone, Debug)]

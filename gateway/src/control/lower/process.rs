@@ -2,12 +2,12 @@
 //! change, and the Kubernetes API's place among the routes. The rest is for bootstrap.
 
 use sluice_config as config;
+use sluice_core::net::material::Material;
+use sluice_migrate::etcd::{Access, TlsFiles};
 
 use super::AuthnPlan;
 use super::cluster::material;
-use crate::etcd::{Access, TlsFiles};
-use crate::material::Material;
-use crate::replicas::ReplicasSpec;
+use crate::global_limits::ReplicasSpec;
 
 /// The files of a listener's certificate.
 #[derive(Clone, Debug)]

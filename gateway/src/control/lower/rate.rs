@@ -1,12 +1,11 @@
 //! `kind: RateRules`.
 
 use sluice_config as config;
-use sluice_ratelimit::{Quota, QuotaError};
-
-use crate::flow::{
+use sluice_policy::flow::{
     FlowSpec, InFlightSpec, KeyField, MatchSpec, Mode, QueueSpec, RateSpec, Refuse, RuleSpec,
     SendSpec,
 };
+use sluice_ratelimit::{Quota, QuotaError};
 
 /// A rate that no bucket can hold.
 #[derive(Debug, thiserror::Error)]

@@ -1,12 +1,12 @@
 //! From YAML to decisions: what a list in a file means when a request comes.
 
 use http::{HeaderMap, Method};
+use sluice_core::identity::UserInfo;
+use sluice_core::request::RequestInfo;
+use sluice_core::runtime::clock;
+use sluice_policy::flow::{FlowTable, LiveState};
 
 use super::lower_rates;
-use crate::clock;
-use crate::flow::{FlowTable, LiveState};
-use crate::identity::UserInfo;
-use crate::request::RequestInfo;
 
 /// A table of one rule that refuses everything it matches but the first request of a second.
 fn table(matches: &str) -> FlowTable {
@@ -29,7 +29,10 @@ fn table_of(rules: &str) -> FlowTable {
 }
 
 /// What becomes of a GET by alice: the code and the wait of a refusal.
-fn get(table: &FlowTable, path: &str) -> Result<crate::flow::Admission, (u16, Option<u32>)> {
+fn get(
+    table: &FlowTable,
+    path: &str,
+) -> Result<sluice_policy::flow::Admission, (u16, Option<u32>)> {
     let info = RequestInfo::parse(&Method::GET, &path.parse().unwrap(), &HeaderMap::new());
     let user = UserInfo {
         name: "alice".to_owned(),

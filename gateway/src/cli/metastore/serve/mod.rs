@@ -12,6 +12,7 @@ use std::time::Duration;
 use sluice_metastore::etcd::{
     API_VERSION, BreakGlass, EtcdAccess, EtcdOptions, EtcdSocket, EtcdTls, TlsVersions,
 };
+use sluice_observe::telemetry::{LogFormat, init_logs};
 
 use self::flags::{
     AccessFlags, MemberFlags, PROGRESS_INTERVAL_OF_ZERO, QUOTA_BYTES, SecurityFlags,
@@ -19,7 +20,6 @@ use self::flags::{
 use self::values::Url;
 use crate::bootstrap::{ServeSpec, StoreSpec, serve_store};
 use crate::cli::fail;
-use crate::telemetry::{LogFormat, init_logs};
 
 pub(in crate::cli) use self::flags::ServeArgs;
 pub(super) use self::values::time;

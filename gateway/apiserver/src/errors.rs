@@ -1,0 +1,41 @@
+//! The errors of the embedded API server, including those that come from the store.
+
+use http::StatusCode;
+use sluice_core::status::{Refusal, Stage};
+use sluice_metastore as metastore;
+pub use sluice_objects::errors::*;
+
+/// What a client is told of the store's refusals. A write whose fate is unknown carries no
+/// `Retry-After`: clients would repeat it by themselves.
+#[must_use]
+pub fn from_store(error: &metastore::Error) -> Refusal {
+    use metastore::Error as E;
+    match error {
+        E::Compacted { requested, .. } => expired(format!(
+            "The resourceVersion for the provided list is too old. asked={requested}"
+        )),
+        E::Future { requested, current } => too_new(requested.get(), current.get()),
+        E::TooLarge { limit, .. } => too_large(*limit),
+        E::NoSpace => {
+            let code = StatusCode::INSUFFICIENT_STORAGE;
+            Refusal::new(Stage::Api, code, "InternalError", error.to_string())
+        }
+        E::Overloaded => {
+            let code = StatusCode::TOO_MANY_REQUESTS;
+            let mut refusal = Refusal::new(Stage::Api, code, "TooManyRequests", error.to_string());
+            refusal.retry_after = Some(1);
+            refusal
+        }
+        E::Uncertain { .. } => Refusal::new(
+            Stage::Api,
+            StatusCode::GATEWAY_TIMEOUT,
+            "Timeout",
+            error.to_string(),
+        ),
+        E::Stopped { .. } | E::Io { .. } => {
+            let code = StatusCode::SERVICE_UNAVAILABLE;
+            Refusal::new(Stage::Api, code, "ServiceUnavailable", error.to_string())
+        }
+        _ => internal(error.to_string()),
+    }
+}

@@ -1,0 +1,137 @@
+//! Stored objects on their way out: the store's revision is inserted as `resourceVersion`.
+
+use serde_json::{Map, Value};
+use sluice_metastore::Revision;
+pub use sluice_objects::object::*;
+
+use super::resource::ResourceKind;
+
+/// How objects of a kind begin on their way out.
+#[derive(Clone, Debug)]
+pub struct Opening(Vec<u8>);
+
+impl Opening {
+    /// Of an object by itself: with kind and version.
+    #[must_use]
+    pub fn alone(kind: &ResourceKind) -> Self {
+        Opening(
+            format!(
+                "{{\"kind\":\"{}\",\"apiVersion\":\"{}\",\"metadata\":{{",
+                kind.kind,
+                kind.api_version()
+            )
+            .into_bytes(),
+        )
+    }
+
+    /// Of an item in a list: items of built-in lists have neither kind nor version.
+    #[must_use]
+    pub fn item(kind: &ResourceKind) -> Self {
+        if kind.is_custom {
+            Opening::alone(kind)
+        } else {
+            Opening(b"{\"metadata\":{".to_vec())
+        }
+    }
+
+    /// Appends a stored object with its resource version. Nothing is appended and `false` answered
+    /// for a value that this API did not write.
+    pub fn splice(&self, out: &mut Vec<u8>, stored: &[u8], revision: Revision) -> bool {
+        let Some(rest) = metadata_at(stored).and_then(|at| stored.get(at..)) else {
+            return false;
+        };
+        out.reserve(self.0.len() + 48 + rest.len());
+        out.extend_from_slice(&self.0);
+        // What a dry run made has no version.
+        if revision != Revision::ZERO {
+            out.extend_from_slice(b"\"resourceVersion\":\"");
+            put_number(out, revision.get());
+            out.push(b'"');
+            if !rest.starts_with(b"}") {
+                out.push(b',');
+            }
+        }
+        out.extend_from_slice(rest);
+        true
+    }
+}
+
+/// Reads a stored object whole, its resource version in place and its version the one asked for.
+#[must_use]
+pub fn decode(
+    kind: &ResourceKind,
+    stored: &[u8],
+    revision: Revision,
+) -> Option<Map<String, Value>> {
+    let mut object: Map<String, Value> = serde_json::from_slice(stored).ok()?;
+    object.insert("apiVersion".into(), kind.api_version().into());
+    let metadata = object.get_mut("metadata")?.as_object_mut()?;
+    metadata.insert("resourceVersion".into(), revision.to_string().into());
+    Some(object)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::resource::Registry;
+    use super::*;
+    use serde_json::json;
+
+    fn sample() -> (std::sync::Arc<ResourceKind>, Map<String, Value>) {
+        let kind = Registry::new()
+            .resolve("apps", "v1", "deployments")
+            .unwrap();
+        // A field that looks like the splice's landmark must not be taken for it.
+        let object = json!({
+            "apiVersion": "apps/v1", "kind": "Deployment",
+            "metadata": {
+                "annotations": {"a": ",\"metadata\":{\"resourceVersion\":\"7\""},
+                "name": "web", "namespace": "d", "resourceVersion": "1", "managedFields": [],
+            },
+            "spec": {"template": {"metadata": {}}},
+        });
+        (kind, object.as_object().unwrap().clone())
+    }
+
+    #[test]
+    fn splice_gives_back_what_was_stored() {
+        let (kind, mut object) = sample();
+        let stored = encode(&kind, &object);
+        assert!(!String::from_utf8_lossy(&stored).contains("managedFields"));
+        let mut out = Vec::new();
+        assert!(Opening::alone(&kind).splice(&mut out, &stored, Revision::new(1234)));
+        let back: Map<String, Value> = serde_json::from_slice(&out).unwrap();
+        let metadata = object["metadata"].as_object_mut().unwrap();
+        metadata.remove("managedFields");
+        metadata.insert("resourceVersion".into(), "1234".into());
+        assert_eq!(back, object);
+        assert_eq!(decode(&kind, &stored, Revision::new(1234)), Some(object));
+    }
+
+    #[test]
+    fn list_items_of_built_in_kinds_carry_no_type() {
+        let (kind, object) = sample();
+        let stored = encode(&kind, &object);
+        let mut out = Vec::new();
+        assert!(Opening::item(&kind).splice(&mut out, &stored, Revision::new(5)));
+        assert!(out.starts_with(b"{\"metadata\":{\"resourceVersion\":\"5\",\"name\":\"web\","));
+    }
+
+    #[test]
+    fn foreign_value_is_refused() {
+        let (kind, _) = sample();
+        let mut out = Vec::new();
+        for foreign in [b"".as_ref(), b"k8s\0x", b"{}", b"{\"kind\":\"X\"}"] {
+            assert!(!Opening::alone(&kind).splice(&mut out, foreign, Revision::new(5)));
+        }
+        assert!(out.is_empty());
+    }
+
+    #[test]
+    fn numbers_are_decimal() {
+        for n in [0, 9, 10, u64::MAX] {
+            let mut out = Vec::new();
+            put_number(&mut out, n);
+            assert_eq!(out, n.to_string().into_bytes());
+        }
+    }
+}

@@ -1,0 +1,14 @@
+//! What every part of the gateway shares: the parsed request, its context and body, the caller's
+//! identity, and errors as a Kubernetes `Status`.
+//!
+//! This crate is internal. Programs use the paths that `sluice-gateway` re-exports.
+
+pub mod body;
+pub mod causes;
+pub mod context;
+pub mod identity;
+pub mod json;
+pub mod net;
+pub mod request;
+pub mod runtime;
+pub mod status;

@@ -1,0 +1,51 @@
+//! This process's entry in `Via` (RFC 9110, section 7.6.3), by which it knows what comes back to it.
+//!
+//! All that goes upstream carries it, probes and reviews too: in a loop these come back first. It
+//! knows no clusters.
+
+use std::sync::LazyLock;
+
+use http::header::VIA;
+use http::{HeaderMap, HeaderValue, StatusCode};
+
+use crate::status::{Refusal, Stage};
+
+static OWN: LazyLock<HeaderValue> = LazyLock::new(|| {
+    let id = uuid::Uuid::new_v4().simple();
+    HeaderValue::from_str(&format!("2.0 sluice-{id}")).expect("a UUID is plain text")
+});
+
+/// The entry.
+pub fn own() -> HeaderValue {
+    OWN.clone()
+}
+
+/// Refuses a request that shows the entry.
+pub fn refuse_loop(headers: &HeaderMap) -> Result<(), Refusal> {
+    let lines = headers.get_all(VIA).into_iter();
+    let mut entries = lines.flat_map(|line| line.as_bytes().split(|&b| b == b','));
+    if !entries.any(|entry| entry.trim_ascii() == OWN.as_bytes()) {
+        return Ok(());
+    }
+    Err(Refusal::new(
+        Stage::Route,
+        StatusCode::LOOP_DETECTED,
+        "InternalError",
+        "the request has passed this gateway before: an endpoint of the cluster leads back to it",
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_own_entry_is_found_among_others() {
+        let mut headers = HeaderMap::new();
+        headers.append(VIA, HeaderValue::from_static("2.0 sluice-other"));
+        assert!(refuse_loop(&headers).is_ok());
+        let chained = format!("1.1 a, {}, 1.1 b", own().to_str().unwrap());
+        headers.append(VIA, chained.parse().unwrap());
+        assert_eq!(refuse_loop(&headers).unwrap_err().code, 508);
+    }
+}

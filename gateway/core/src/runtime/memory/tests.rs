@@ -1,0 +1,310 @@
+//! Levels over readings that are made up, what each refuses, and where limits are found.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use http::{HeaderMap, Method, Uri};
+
+use super::level::Levels;
+use super::*;
+
+const MIB: u64 = 1 << 20;
+
+const LIMIT: u64 = 1000 * MIB;
+
+fn asked(method: &str, uri: &'static str) -> RequestInfo {
+    let method: Method = method.parse().unwrap();
+    RequestInfo::parse(&method, &Uri::from_static(uri), &HeaderMap::new()).unwrap()
+}
+
+/// A reading is told as the watching thread tells it.
+struct Told {
+    memory: Arc<Memory>,
+    levels: Levels,
+    now: Instant,
+}
+
+impl Told {
+    fn new() -> Self {
+        Told {
+            memory: Memory::of(LIMIT),
+            levels: Levels::new(LIMIT),
+            now: clock_start(),
+        }
+    }
+
+    fn read(&mut self, used_mib: u64, after_millis: u64) -> Level {
+        let used = used_mib * MIB;
+        self.now += Duration::from_millis(after_millis);
+        let level = self.levels.read(used, self.now);
+        self.memory.note(used, level);
+        level
+    }
+
+    fn refuses(&self, method: &str, uri: &'static str) -> bool {
+        self.memory.enter(&asked(method, uri), 0).is_err()
+    }
+}
+
+fn clock_start() -> Instant {
+    crate::runtime::clock::now()
+}
+
+#[test]
+fn levels_begin_at_once_and_end_late() {
+    let mut told = Told::new();
+    assert_eq!(told.read(749, 0), Level::Calm);
+    assert_eq!(told.read(750, 25), Level::Tight);
+    assert_eq!(told.read(960, 25), Level::Spent, "over one level");
+    assert_eq!(told.read(940, 1000), Level::Spent, "within the slack");
+    assert_eq!(told.read(899, 25), Level::Spent, "only just below");
+    assert_eq!(told.read(899, 499), Level::Spent);
+    assert_eq!(told.read(901, 1), Level::Spent, "up again");
+    assert_eq!(told.read(100, 25), Level::Spent);
+    assert_eq!(told.read(100, 500), Level::Calm, "over all levels");
+    told.read(870, 25);
+    told.read(760, 25);
+    assert_eq!(told.read(760, 500), Level::Tight, "to the one that holds");
+}
+
+#[test]
+fn use_that_swings_around_a_beginning_does_not_flap() {
+    let mut told = Told::new();
+    told.read(760, 25);
+    for _ in 0..100 {
+        assert_eq!(told.read(740, 25), Level::Tight);
+        assert_eq!(told.read(760, 25), Level::Tight);
+    }
+}
+
+#[test]
+fn what_needs_much_or_stays_goes_first_and_the_essential_never() {
+    let heavy = [
+        ("GET", "/api/v1/pods"),
+        ("GET", "/api/v1/pods?watch=1"),
+        ("GET", "/api/v1/namespaces/n/pods/p/log"),
+        ("POST", "/api/v1/namespaces/n/pods/p/exec"),
+        ("DELETE", "/api/v1/namespaces/n/pods"),
+        ("GET", "/apis/coordination.k8s.io/v1/leases"),
+    ];
+    let light = [
+        ("GET", "/api/v1/namespaces/n/pods/p"),
+        ("PUT", "/api/v1/namespaces/n/pods/p"),
+        ("GET", "/api/v1/pods?fieldSelector=metadata.name%3Dp"),
+        ("GET", "/apis"),
+        ("GET", "/livezy"),
+    ];
+    let essential = [
+        ("GET", "/livez"),
+        ("GET", "/readyz/ping"),
+        ("GET", "/healthz"),
+        ("PUT", "/apis/coordination.k8s.io/v1/namespaces/n/leases/l"),
+        ("PATCH", "/api/v1/nodes/n/status"),
+    ];
+    let mut told = Told::new();
+    for (used, level, refused) in [
+        (100, Level::Calm, [false, false]),
+        (800, Level::Tight, [true, false]),
+        (900, Level::Scarce, [true, true]),
+        (999, Level::Spent, [true, true]),
+    ] {
+        assert_eq!(told.read(used, 25), level);
+        for (kind, is_refused) in [(&heavy[..], refused[0]), (&light[..], refused[1])] {
+            for (method, uri) in kind {
+                assert_eq!(
+                    told.refuses(method, uri),
+                    is_refused,
+                    "{level:?} {method} {uri}"
+                );
+            }
+        }
+        for (method, uri) in essential {
+            assert!(!told.refuses(method, uri), "{level:?} {method} {uri}");
+        }
+    }
+    let counts: Vec<u64> = told.memory.shed().map(|(_, count)| count).collect();
+    let all = (heavy.len() + light.len()) as u64;
+    assert_eq!(counts, [0, heavy.len() as u64, all, all]);
+}
+
+#[test]
+fn refusals_say_when_to_come_back() {
+    let mut told = Told::new();
+    told.read(800, 0);
+    let list = asked("GET", "/api/v1/pods");
+    let waits = (0..6).map(|noise| told.memory.enter(&list, noise).unwrap_err().retry_after);
+    let waits: Vec<u32> = waits.map(Option::unwrap).collect();
+    assert_eq!(waits, [1, 2, 3, 1, 2, 3]);
+    let refusal = told.memory.enter(&list, 0).unwrap_err();
+    assert_eq!(refusal.code, http::StatusCode::TOO_MANY_REQUESTS);
+    assert_eq!(refusal.stage.as_str(), "memory");
+    assert!(refusal.message.contains("memory is tight"), "{refusal:?}");
+}
+
+#[test]
+fn some_pass_while_use_hardly_grows() {
+    let passed = |told: &Told| {
+        (0..1000)
+            .filter(|_| !told.refuses("GET", "/api/v1/pods"))
+            .count()
+    };
+    let mut told = Told::new();
+    told.read(800, 25);
+    assert_eq!(passed(&told), 0, "it has grown");
+    told.read(800, 25);
+    // An eighth of what has room in 50 MiB.
+    assert_eq!(passed(&told), 50);
+    assert_eq!(passed(&told), 0, "until the next reading");
+    told.read(802, 25);
+    assert_eq!(passed(&told), 0, "it has grown");
+    told.now += Duration::from_millis(25);
+    told.memory.note(802 * MIB + MIB / 2, Level::Tight);
+    assert_eq!(passed(&told), 47, "as a store does that is written to");
+    told.read(849, 25);
+    told.read(849, 25);
+    assert_eq!(passed(&told), 2, "never nobody");
+    told.read(900, 25);
+    told.read(899, 25);
+    assert_eq!(passed(&told), 0, "scarce is scarce");
+}
+
+/// How many of a crowd that comes at once are let in; they stay.
+fn let_in(told: &Told) -> Vec<Newcomer> {
+    let list = asked("GET", "/api/v1/pods");
+    let all = (0..10_000).map(|_| told.memory.enter(&list, 0));
+    all.map_while(Result::ok).flatten().collect()
+}
+
+#[test]
+fn no_more_come_at_once_than_have_room() {
+    let mut told = Told::new();
+    told.read(600, 0);
+    let crowd = let_in(&told);
+    // Up to 850 MiB, by 128 KiB each.
+    assert_eq!(crowd.len(), 2000);
+    let refusal = told.memory.enter(&asked("GET", "/api/v1/pods"), 0);
+    let refusal = refusal.unwrap_err();
+    assert!(refusal.message.contains("at once"), "{refusal:?}");
+    assert_eq!(told.memory.shed().next().unwrap(), (Level::Calm, 2));
+    assert!(!told.refuses("GET", "/api/v1/namespaces/n/pods/p"), "light");
+    told.read(600, 100);
+    assert_eq!(let_in(&told).len(), 0, "a reading may not show them yet");
+    drop(crowd);
+    assert_eq!(let_in(&told).len(), 2000, "they have ended");
+}
+
+#[test]
+fn what_came_some_readings_ago_is_what_is_read() {
+    let mut told = Told::new();
+    told.read(600, 0);
+    let first = let_in(&told);
+    for _ in 0..7 {
+        told.read(650, 25);
+        assert_eq!(let_in(&told).len(), 0);
+    }
+    told.read(700, 25);
+    let second = let_in(&told);
+    assert_eq!(second.len(), 1200, "beside what the first have taken");
+    drop(first);
+    assert_eq!(let_in(&told).len(), 0, "those are no longer counted");
+    drop(second);
+    assert_eq!(let_in(&told).len(), 1200);
+}
+
+#[test]
+fn without_a_limit_nothing_is_refused() {
+    let memory = Memory::boundless();
+    assert_eq!((memory.level(), memory.limit()), (Level::Calm, None));
+    assert!(memory.enter(&asked("GET", "/api/v1/pods"), 0).is_ok());
+}
+
+/// Files below a folder, as the system would show them.
+fn shown(files: &[(&str, &str)]) -> tempfile::TempDir {
+    let root = tempfile::tempdir().unwrap();
+    for (path, text) in files {
+        let path = root.path().join(path);
+        std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+        std::fs::write(path, text).unwrap();
+    }
+    root
+}
+
+#[test]
+fn the_tightest_group_counts_without_what_can_be_given_up() {
+    let root = shown(&[
+        ("a/memory.max", "700\n"),
+        ("a/memory.current", "500\n"),
+        (
+            "a/memory.stat",
+            "anon 1\nfile 240\ninactive_file 40\nactive_file 60\n",
+        ),
+        ("a/b/memory.max", "max\n"),
+        ("a/b/memory.current", "300\n"),
+        ("a/b/memory.stat", "anon 1\n"),
+    ]);
+    let mut source = Source::group_of("0::/a/b\n", root.path()).unwrap();
+    assert_eq!((source.limit(), source.read().unwrap()), (700, 400));
+    std::fs::write(root.path().join("a/memory.current"), "650\n").unwrap();
+    assert_eq!(source.read().unwrap(), 550, "the file stays open");
+    std::fs::write(root.path().join("a/b/memory.max"), "600").unwrap();
+    let source = Source::group_of("0::/a/b\n", root.path()).unwrap();
+    assert_eq!(source.limit(), 600);
+}
+
+#[test]
+fn groups_of_the_first_version_are_known_and_what_is_no_limit() {
+    let stat = "inactive_file 1\ntotal_inactive_file 100\ntotal_active_file 11\n";
+    let root = shown(&[
+        ("memory/memory.limit_in_bytes", "9223372036854771712\n"),
+        ("memory/x/memory.limit_in_bytes", "536870912\n"),
+        ("memory/x/memory.usage_in_bytes", "1111\n"),
+        ("memory/x/memory.stat", stat),
+    ]);
+    let own = "9:name=systemd:/\n4:cpu,memory:/x\n0::/\n";
+    let mut source = Source::group_of(own, root.path()).unwrap();
+    assert_eq!((source.limit(), source.read().unwrap()), (512 << 20, 1000));
+    assert!(Source::group_of("4:memory:/\n0::/\n", root.path()).is_none());
+    for nonsense in ["", "0\n", ":::", "0::", "4:memory:/../../x"] {
+        let found = Source::group_of(nonsense, Path::new("/nowhere"));
+        assert!(found.is_none(), "{nonsense}");
+    }
+}
+
+/// In a container the path is the host's, and what is shown begins at the container's own group.
+#[test]
+fn a_path_of_another_name_space_means_the_root() {
+    let root = shown(&[
+        ("memory.max", "4096\n"),
+        ("memory.current", "5\n"),
+        ("memory.stat", ""),
+    ]);
+    let source = Source::group_of("0::/kubepods/pod1/c1\n", root.path()).unwrap();
+    assert_eq!(source.limit(), 4096);
+}
+
+#[test]
+fn the_process_is_read_by_its_own_pages() {
+    let mut source = Source::process(1 << 30).unwrap();
+    let before = source.read().unwrap();
+    let more = vec![1_u8; 32 << 20];
+    let after = source.read().unwrap();
+    assert!(
+        before > 0 && after >= before + (30 << 20),
+        "{before} {after}"
+    );
+    drop(more);
+}
+
+#[test]
+fn no_lease_is_essential_whose_name_is_longer_than_any() {
+    for (bytes, is_refused) in [(253, false), (60_000, true)] {
+        let uri = format!(
+            "/apis/coordination.k8s.io/v1/namespaces/n/leases/{}",
+            "a".repeat(bytes)
+        );
+        assert_eq!(
+            super::shed::is_refused(Level::Scarce, &asked("GET", uri.leak())),
+            is_refused
+        );
+    }
+}

@@ -1,0 +1,16 @@
+//! Kubernetes objects without a client or a store: kinds, metadata, selectors, tables, and the
+//! protobuf reader.
+//!
+//! This crate is internal. Programs use the paths that `sluice-gateway` re-exports.
+
+pub mod builtin;
+pub mod errors;
+pub mod merge;
+pub mod meta;
+pub mod names;
+pub mod object;
+pub mod protobuf;
+pub mod resource;
+pub mod seek;
+pub mod selectors;
+pub mod table;

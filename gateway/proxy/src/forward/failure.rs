@@ -1,0 +1,166 @@
+//! Why an attempt came to nothing, and what the client is told when it was the last one.
+//!
+//! `Retry-After` is set only where the request cannot have been carried out: client-go repeats
+//! any verb on it.
+
+use std::time::Duration;
+
+use http::{Method, StatusCode};
+use sluice_core::context::Names;
+use sluice_core::status::{Refusal, Stage};
+
+use crate::upstream::{ConnectError, ReceiveError};
+
+/// See the module.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Failure {
+    /// No connection.
+    #[error(transparent)]
+    Connect(ConnectError),
+    /// The connection had ended before it took the request.
+    #[error("the connection had ended before it took the request")]
+    NeverSent,
+    /// The endpoint says that it did not look at it.
+    #[error("the endpoint refused it unseen")]
+    Refused,
+    /// The connection broke before the head came.
+    #[error("the connection broke: {0}")]
+    Broken(ReceiveError),
+    /// No head in time.
+    #[error("no answer within {0:?}")]
+    Timeout(Duration),
+    /// No head of a watch in time, which the apiserver says at once.
+    #[error("the watch was not begun within {0:?}")]
+    Unbegun(Duration),
+    /// The client's content broke off, or broke the rules.
+    #[error("the client's content broke")]
+    BadContent,
+    /// The client has not sent all of its content by then.
+    #[error("the client's content did not come within {0:?}")]
+    SlowContent(Duration),
+    /// It would have to be sent again, and its content is no longer there.
+    #[error("its content is no longer there")]
+    ContentGone,
+}
+
+impl Failure {
+    /// In a word, for those who count kinds.
+    pub(super) fn kind(&self) -> &'static str {
+        match self {
+            Failure::Connect(_) => "connect",
+            Failure::NeverSent => "never sent",
+            Failure::Refused => "refused unseen",
+            Failure::Broken(_) => "broken",
+            Failure::Timeout(_) | Failure::Unbegun(_) => "timeout",
+            Failure::BadContent => "bad content",
+            Failure::SlowContent(_) => "slow content",
+            Failure::ContentGone => "content gone",
+        }
+    }
+
+    /// Tells the log.
+    pub(super) fn say(&self, endpoint: &str, names: Names) {
+        let trace_id = names.trace_id();
+        tracing::debug!(request = %names.id, trace_id, endpoint, failure = %self, "attempt failed");
+    }
+
+    pub(super) fn into_refusal(self, endpoint: &str) -> Refusal {
+        match self {
+            Failure::Connect(error) => Refusal::unavailable(
+                Stage::Forward,
+                format!("no upstream can be reached: {error}"),
+            ),
+            Failure::NeverSent | Failure::Refused => {
+                let message = "every upstream is going away; nothing was carried out, try again";
+                Refusal::unavailable(Stage::Forward, message)
+            }
+            Failure::ContentGone => {
+                let message = "the upstream went away before it looked at the request, whose \
+                               content is too large to have been kept; nothing was carried out, \
+                               try again";
+                Refusal::unavailable(Stage::Forward, message)
+            }
+            // As after a timeout nobody knows: clients know that reason, and no kube-apiserver
+            // answers 502.
+            Failure::Broken(_) => Refusal::new(
+                Stage::Forward,
+                StatusCode::GATEWAY_TIMEOUT,
+                "Timeout",
+                format!(
+                    "the connection to upstream={endpoint} broke before it answered; the request \
+                     may have been carried out"
+                ),
+            ),
+            Failure::Timeout(after) => Refusal::new(
+                Stage::Forward,
+                StatusCode::GATEWAY_TIMEOUT,
+                "Timeout",
+                format!(
+                    "upstream={endpoint} has not answered within {after:?}; the request may have \
+                     been carried out"
+                ),
+            ),
+            Failure::Unbegun(after) => Refusal::unavailable(
+                Stage::Forward,
+                format!("upstream={endpoint} has not begun the watch within {after:?}"),
+            ),
+            Failure::BadContent => Refusal::bad_request(
+                Stage::Forward,
+                "the request's content broke off, or is not framed as its head says",
+            ),
+            Failure::SlowContent(after) => Refusal::new(
+                Stage::Forward,
+                StatusCode::REQUEST_TIMEOUT,
+                "Timeout",
+                format!("the request's content was not there within {after:?}"),
+            ),
+        }
+    }
+}
+
+pub(super) fn no_endpoint() -> Refusal {
+    Refusal::unavailable(Stage::Route, "the cluster has no endpoint")
+}
+
+pub(super) fn no_path() -> Refusal {
+    Refusal::bad_request(Stage::Forward, "the request has no path")
+}
+
+pub(super) fn method_refused(method: &Method) -> Refusal {
+    Refusal::new(
+        Stage::Forward,
+        StatusCode::METHOD_NOT_ALLOWED,
+        "MethodNotAllowed",
+        format!("method={method} is not forwarded"),
+    )
+}
+
+pub(super) fn local_proxy() -> Refusal {
+    Refusal::new(
+        Stage::Forward,
+        StatusCode::FORBIDDEN,
+        "Forbidden",
+        "proxying to a loopback, link-local or metadata address is forbidden, unless the cluster \
+         has `allowLocalProxy`",
+    )
+}
+
+pub(super) fn foreign_redirect() -> Refusal {
+    Refusal::new(
+        Stage::Forward,
+        StatusCode::BAD_GATEWAY,
+        "InternalError",
+        "the upstream's answer would send the client, with its credentials, to another host",
+    )
+}
+
+pub(super) fn too_many_tunnels(open: u64) -> Refusal {
+    let mut refusal = Refusal::new(
+        Stage::Forward,
+        StatusCode::TOO_MANY_REQUESTS,
+        "TooManyRequests",
+        format!("{open} tunnels to the cluster are open, as many as `tunnels.max` allows"),
+    );
+    refusal.retry_after = Some(1);
+    refusal
+}

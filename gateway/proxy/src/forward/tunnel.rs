@@ -1,0 +1,241 @@
+//! A tunnel that stands: bytes in both directions until both sides have ended, one breaks, or the
+//! gateway has to end it, which the client is told between two frames. Silence ends a tunnel only
+//! where an operator has said so: TCP keepalive on both sides finds peers that are gone.
+//! Bound: [`COPY_BYTES`] a direction.
+
+use std::io;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::{Either, select};
+use hyper::upgrade::OnUpgrade;
+use hyper_util::rt::TokioIo;
+use sluice_core::context::{Names, Tether};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio_util::sync::CancellationToken;
+
+use super::idle::Idleness;
+use super::tenure::Tenure;
+use super::wire::{Why, Wire};
+use crate::upstream::{ClusterCounters, Ticket};
+
+/// From our 101 until both sockets are handed over.
+const HANDOVER_MAX: Duration = Duration::from_secs(10);
+
+/// Bytes in flight in each direction of a tunnel.
+const COPY_BYTES: usize = 16 * 1024;
+
+/// From when it is time to end until both sockets are closed: for the rest of a frame, and for the
+/// client to read why and close its side. Closed before that, its socket would lose the word.
+const FAREWELL_MAX: Duration = Duration::from_millis(700);
+
+/// From the upstream's end until the client's side is closed for it: time to read what is on its way.
+const LINGER_MAX: Duration = Duration::from_secs(30);
+
+/// See the module.
+pub(super) struct Tunnel {
+    _ticket: Ticket,
+    open: Open,
+    tenure: Tenure,
+    names: Names,
+    wire: Wire,
+    tether: Option<Arc<Tether>>,
+}
+
+impl Tunnel {
+    pub(super) fn new(
+        ticket: Ticket,
+        open: Open,
+        (tenure, names): (Tenure, Names),
+        wire: Wire,
+        tether: Option<Arc<Tether>>,
+    ) -> Self {
+        Tunnel {
+            _ticket: ticket,
+            open,
+            tenure,
+            names,
+            wire,
+            tether,
+        }
+    }
+
+    /// Carries bytes until the tunnel is over.
+    pub(super) async fn run(
+        self,
+        client: OnUpgrade,
+        upstream: OnUpgrade,
+        ending: CancellationToken,
+        idle_max: Option<Duration>,
+    ) {
+        let Tunnel {
+            _ticket,
+            open,
+            tenure,
+            names,
+            wire,
+            tether,
+        } = self;
+        let joined = async { tokio::try_join!(client, upstream) };
+        let joined = tokio::time::timeout(HANDOVER_MAX, joined).await;
+        let traffic = tenure.traffic();
+        let (request, trace_id) = (names.id, names.trace_id());
+        let Ok(Ok((client, upstream))) = joined else {
+            traffic.over("left before it stood");
+            tracing::debug!(%request, trace_id, "a side left before its tunnel stood");
+            return;
+        };
+        let (mut from_client, mut to_client) = tokio::io::split(TokioIo::new(client));
+        let (mut from_upstream, mut to_upstream) = tokio::io::split(TokioIo::new(upstream));
+        let idleness = Idleness::default();
+        let direction = |counts| Direction {
+            counts,
+            wire: wire.clone(),
+            idleness: &idleness,
+        };
+        let mut up = direction([&traffic.up, &open.0.tunnel_bytes_up]);
+        let mut down = direction([&traffic.down, &open.0.tunnel_bytes_down]);
+        let end = time_to_end(&ending, tether.as_deref(), idleness.lasted(idle_max));
+        let end = end.inspect(|why| traffic.over(why.word())).shared();
+        let upward = up.copy(&mut from_client, &mut to_upstream);
+        let downward = down.copy_until(&mut from_upstream, &mut to_client, end.clone());
+        let copied = tokio::select! {
+            copied = both(upward, downward) => copied,
+            // Beside both directions: a client that reads nothing must not keep its way in.
+            () = end.then(|_| tokio::time::sleep(FAREWELL_MAX)) => Ok(()),
+        };
+        let (up, down) = (traffic.up(), traffic.down());
+        match copied {
+            Ok(()) => {
+                traffic.over("closed");
+                tracing::debug!(%request, trace_id, up, down, "tunnel ended");
+            }
+            Err(error) => {
+                traffic.over("broken");
+                tracing::debug!(%request, trace_id, up, down, %error, "tunnel broke");
+            }
+        }
+    }
+}
+
+/// A client that has said all may wait for its answer for ever; an upstream that has is done.
+async fn both(
+    upward: impl Future<Output = io::Result<()>>,
+    downward: impl Future<Output = io::Result<()>>,
+) -> io::Result<()> {
+    match select(pin!(upward), pin!(downward)).await {
+        Either::Left((Ok(()), downward)) => downward.await,
+        Either::Right((Ok(()), upward)) => tokio::time::timeout(LINGER_MAX, upward)
+            .await
+            .unwrap_or(Ok(())),
+        Either::Left((broken, _)) | Either::Right((broken, _)) => broken,
+    }
+}
+
+/// Waits until the gateway has to end a tunnel.
+async fn time_to_end(
+    ending: &CancellationToken,
+    tether: Option<&Tether>,
+    idle: impl Future<Output = ()>,
+) -> Why {
+    match ending.run_until_cancelled(idle).await {
+        Some(()) => Why::Idle,
+        None if tether.is_some_and(Tether::is_disowned) => Why::Disowned,
+        None => Why::Stopping,
+    }
+}
+
+/// The bytes of one direction.
+struct Direction<'a> {
+    counts: [&'a AtomicU64; 2],
+    wire: Wire,
+    idleness: &'a Idleness,
+}
+
+impl Direction<'_> {
+    async fn pass(
+        &mut self,
+        buffer: &[u8],
+        count: usize,
+        to: &mut (impl AsyncWrite + Unpin),
+    ) -> io::Result<()> {
+        let bytes = buffer.get(..count).unwrap_or_default();
+        if self.wire.walk(bytes) {
+            self.idleness.interrupt();
+        }
+        to.write_all(bytes).await?;
+        to.flush().await?;
+        for counted in self.counts {
+            counted.fetch_add(count as u64, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    /// Copies to the end, and passes the end on.
+    async fn copy(
+        &mut self,
+        from: &mut (impl AsyncRead + Unpin),
+        to: &mut (impl AsyncWrite + Unpin),
+    ) -> io::Result<()> {
+        let mut buffer = vec![0; COPY_BYTES];
+        loop {
+            let count = from.read(&mut buffer).await?;
+            if count == 0 {
+                return to.shutdown().await;
+            }
+            self.pass(&buffer, count, to).await?;
+        }
+    }
+
+    /// As [`Direction::copy`]; once there is a reason to end, says it behind a whole frame.
+    async fn copy_until(
+        &mut self,
+        from: &mut (impl AsyncRead + Unpin),
+        to: &mut (impl AsyncWrite + Unpin),
+        end: impl Future<Output = Why>,
+    ) -> io::Result<()> {
+        let mut buffer = vec![0; COPY_BYTES];
+        let (mut end, mut reason) = (pin!(end), None);
+        loop {
+            if let Some(why) = reason.filter(|_| self.wire.is_between()) {
+                to.write_all(&self.wire.farewell(why)).await?;
+                return to.shutdown().await;
+            }
+            let count = tokio::select! {
+                biased; // an upstream that always has more must not put the end off
+                why = &mut end, if reason.is_none() => {
+                    reason = Some(why);
+                    continue;
+                }
+                count = from.read(&mut buffer) => count?,
+            };
+            if count == 0 {
+                return to.shutdown().await;
+            }
+            self.pass(&buffer, count, to).await?;
+        }
+    }
+}
+
+/// Counts a tunnel from the request for it, which takes a connection already, to its end.
+pub(super) struct Open(Arc<ClusterCounters>);
+
+impl Open {
+    /// One of `most` places, or how many are taken.
+    pub(super) fn take(counters: &Arc<ClusterCounters>, most: u64) -> Result<Self, u64> {
+        let more = |open| (open < most).then_some(open + 1);
+        counters
+            .tunnels_open
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, more)?;
+        Ok(Open(Arc::clone(counters)))
+    }
+}
+
+impl Drop for Open {
+    fn drop(&mut self) {
+        self.0.tunnels_open.fetch_sub(1, Ordering::Relaxed);
+    }
+}

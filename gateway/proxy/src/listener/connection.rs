@@ -1,0 +1,187 @@
+//! One accepted connection: socket options, TLS, then HTTP until it ends, is drained or is cut.
+//!
+//! HTTP/2 is spoken by [`http2`](super::http2), HTTP/1.1 by [`http1`](super::http1).
+
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use sluice_core::context::Connection;
+use sluice_core::net::socket;
+use sluice_core::runtime::clock;
+use sluice_core::runtime::drain::{Carries, ConnectionDrain, Drain};
+use sluice_core::runtime::ration::may_warn;
+use tokio::net::TcpStream;
+use tokio_rustls::server::TlsStream;
+
+use super::handshake::{Failed, Handshakes};
+use super::http2::{Driver, Ended, Limits, Orders, Patience};
+use super::hurry::Hurry;
+use super::proxied;
+use super::{Handler, ListenerCounters, ListenerOptions, TlsSource};
+
+/// Sent bytes a client may leave unacknowledged: two lost probes of a slow mobile link.
+const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(30);
+
+/// What is left of a connection's life once it speaks HTTP.
+pub(super) type Life<'a> = Pin<Box<dyn Future<Output = ()> + Send + 'a>>;
+
+/// What all connections of a listener share.
+pub(super) struct Serving {
+    pub(super) options: ListenerOptions,
+    tls: Arc<TlsSource>,
+    pub(super) handler: Handler,
+    pub(super) drain: Drain,
+    pub(super) counters: Arc<ListenerCounters>,
+    handshakes: Handshakes,
+    patience: Arc<Patience>,
+}
+
+impl Serving {
+    pub(super) fn new(
+        options: ListenerOptions,
+        tls: Arc<TlsSource>,
+        handler: Handler,
+        drain: Drain,
+        counters: Arc<ListenerCounters>,
+    ) -> Self {
+        let patience = Patience {
+            first_request: options.first_request_timeout,
+            ping_interval: options.ping_interval,
+            ping_timeout: options.ping_timeout,
+            unread: options.unread_timeout,
+        };
+        Serving {
+            patience: Arc::new(patience),
+            handshakes: Handshakes::new(options.handshakes_max, Arc::clone(&options.memory)),
+            options,
+            tls,
+            handler,
+            drain,
+            counters,
+        }
+    }
+
+    /// All up to HTTP, and the rest of the connection's life. `None` when it was none.
+    pub(super) async fn begin(
+        &self,
+        tcp: std::net::TcpStream,
+        peer: SocketAddr,
+        part: ConnectionDrain,
+    ) -> Option<Life<'_>> {
+        let taken = TcpStream::from_std(tcp);
+        let mut tcp = taken
+            .inspect_err(|error| tracing::warn!(%error, "cannot serve a connection"))
+            .ok()?;
+        self.counters.accepted.fetch_add(1, Ordering::Relaxed);
+        let accepted = clock::now();
+        let deadline = tokio::time::Instant::now() + self.options.handshake_timeout;
+        let local = tcp.local_addr().ok()?; // or it has gone already
+        socket::tune(&tcp, UNACKNOWLEDGED_MAX);
+        let peer = self.source(&mut tcp, peer, deadline).await?;
+        let stream = self.handshake(tcp, peer, deadline).await?;
+        let (_, session) = stream.get_ref();
+        let mut facts = Connection::new(peer, local, accepted);
+        facts.server_name = session.server_name().map(str::to_ascii_lowercase);
+        if let Some(chain) = session.peer_certificates() {
+            facts.client_chain = chain.iter().map(|c| c.clone().into_owned()).collect();
+        }
+        facts.drain = part;
+        let forwarders = &self.options.forwarded_from;
+        facts.forwarders = forwarders
+            .contains(peer.ip())
+            .then(|| Arc::clone(forwarders));
+        // By ALPN, so that a client that sends nothing meets a timeout and no protocol sniffing.
+        let is_h2 = session.alpn_protocol() == Some(b"h2");
+        let facts = Arc::new(facts);
+        Some(if is_h2 {
+            self.http2(stream, facts)
+        } else {
+            self.http1(stream, facts)
+        })
+    }
+
+    /// Boxed with its stream, so that a connection at rest is held once. The box is just within
+    /// 2 KiB; the allocator's next size is 2.5.
+    fn http2(&self, stream: TlsStream<TcpStream>, facts: Arc<Connection>) -> Life<'_> {
+        let options = &self.options;
+        let limits = Limits {
+            streams: options.streams_max,
+            header_bytes: options.header_bytes_max,
+            stream_window: options.stream_window,
+            connection_window: options.connection_window,
+        };
+        let part = facts.drain.clone();
+        let leave = async move { self.drain.paced(&part, Carries::Watches).await };
+        let orders = Orders::new(self.drain.cut(), leave, Arc::clone(&self.patience));
+        let hurry = Hurry::new(options.hasty_resets_max, facts.accepted);
+        let handler = self.handler.clone();
+        let mut driver = Driver::new(stream, limits, handler, facts, orders, hurry);
+        Box::pin(async move {
+            let ended = std::future::poll_fn(|cx| driver.poll(cx)).await;
+            if matches!(ended, Err(Ended::Silent | Ended::Unasked)) {
+                socket::reset_on_close(driver.io().get_ref().0);
+            }
+            self.ended(ended, driver.peer());
+        })
+    }
+
+    fn ended(&self, ended: Result<(), Ended>, peer: SocketAddr) {
+        match ended {
+            Ok(()) => {}
+            Err(Ended::Hasty) => {
+                self.counters
+                    .closed_for_hurry
+                    .fetch_add(1, Ordering::Relaxed);
+                if may_warn() {
+                    tracing::warn!(%peer, "closed: {}", Ended::Hasty);
+                }
+            }
+            Err(error) => tracing::debug!(%peer, %error, "connection ended"),
+        }
+    }
+
+    /// Whose connection it is: the peer's, or that of whom a named balancer speaks for.
+    async fn source(
+        &self,
+        tcp: &mut TcpStream,
+        peer: SocketAddr,
+        deadline: tokio::time::Instant,
+    ) -> Option<SocketAddr> {
+        if !self.options.proxied_from.contains(peer.ip()) {
+            return Some(peer);
+        }
+        let reason = match tokio::time::timeout_at(deadline, proxied::source(tcp)).await {
+            Ok(Ok(source)) => return Some(source.unwrap_or(peer)),
+            Ok(Err(fault)) => fault.to_string(),
+            Err(_) => "no PROXY header came in time".to_owned(),
+        };
+        let refused = &self.counters.headers_refused;
+        let count = refused.fetch_add(1, Ordering::Relaxed) + 1;
+        // Mostly a balancer set up wrongly, which then goes on for ever.
+        if count.is_power_of_two() {
+            tracing::warn!(%peer, count, "connection of a balancer refused: {reason}");
+        }
+        None
+    }
+
+    async fn handshake(
+        &self,
+        tcp: TcpStream,
+        peer: SocketAddr,
+        deadline: tokio::time::Instant,
+    ) -> Option<TlsStream<TcpStream>> {
+        let done = self.handshakes.shake(tcp, &self.tls, deadline).await;
+        done.inspect_err(|reason| {
+            let counter = match reason {
+                Failed::Shed => &self.counters.handshakes_shed,
+                Failed::Broken(_) => &self.counters.handshake_failures,
+            };
+            counter.fetch_add(1, Ordering::Relaxed);
+            tracing::debug!(%peer, %reason, "handshake failed");
+        })
+        .ok()
+    }
+}

@@ -1,0 +1,296 @@
+//! Small JSON calls of the gateway itself: reviews, endpoints, keys of service accounts; with its own
+//! credential, a bounded answer and a bounded time. The answer to a watch may be read as it comes. They
+//! change nothing upstream, so they are made again elsewhere when an endpoint fails or is silent.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, USER_AGENT, VIA};
+use http::uri::PathAndQuery;
+use http::{HeaderMap, HeaderValue, Method, StatusCode};
+use sluice_core::body::Body;
+use sluice_core::net::via;
+use sluice_core::runtime::clock;
+
+use super::cluster::Cluster;
+use super::endpoint::{Company, LoadClass, Ticket};
+use super::gate::Outcome;
+use super::http2::{Appetite, Ask, StreamError};
+use super::pick::Tried;
+use super::pool::Lease;
+use super::send::{SendBody, SendFailure};
+use super::spec::IdentityMode;
+use super::view::View;
+use super::wish::Wish;
+
+/// Whom the gateway names as itself where it is a front proxy; that user needs the cluster role
+/// `system:auth-delegator`, as whoever asks for reviews does.
+const OWN_USER: &str = "system:sluice";
+
+/// Endpoints asked for one call.
+const ATTEMPTS_MAX: u32 = 3;
+
+/// Bounds of a call.
+#[derive(Clone, Copy, Debug)]
+pub struct CallOptions {
+    /// For all attempts together.
+    pub timeout: Duration,
+    /// Bytes of the answer.
+    pub answer_max: usize,
+}
+
+impl Default for CallOptions {
+    /// Reviews answer in milliseconds and in a few KiB; a user with 10,000 groups needs 500 KiB.
+    fn default() -> Self {
+        CallOptions {
+            timeout: Duration::from_secs(5),
+            answer_max: 1024 * 1024,
+        }
+    }
+}
+
+/// Why a call has no answer: the upstream is out, which says nothing about the caller.
+#[derive(Debug, thiserror::Error)]
+pub enum CallError {
+    /// Not in time.
+    #[error("no answer within {0:?}")]
+    Timeout(Duration),
+    /// No endpoint answered.
+    #[error("no endpoint answered: {0}")]
+    Unavailable(String),
+    /// The path is none.
+    #[error("path={0} is not one")]
+    Path(String),
+}
+
+impl Cluster {
+    /// Posts `json` to `path` with the gateway's own credential.
+    ///
+    /// # Errors
+    /// [`CallError`]; any HTTP status is an answer and no error.
+    ///
+    /// # Cancellation
+    /// Dropping the future resets the call.
+    pub async fn call(
+        &self,
+        path: &str,
+        json: Bytes,
+        options: CallOptions,
+    ) -> Result<(StatusCode, Bytes), CallError> {
+        self.ask(path, Some(json), options).await
+    }
+
+    /// Reads `path` with the gateway's own credential.
+    ///
+    /// # Errors
+    /// As [`Cluster::call`].
+    ///
+    /// # Cancellation
+    /// As [`Cluster::call`].
+    pub async fn read(
+        &self,
+        path: &str,
+        options: CallOptions,
+    ) -> Result<(StatusCode, Bytes), CallError> {
+        self.ask(path, None, options).await
+    }
+
+    /// Gets `path` with the gateway's own credential, within `timeout`.
+    pub(super) async fn get(
+        &self,
+        path: &str,
+        timeout: Duration,
+    ) -> Result<(StatusCode, Bytes), CallError> {
+        let options = CallOptions {
+            timeout,
+            ..CallOptions::default()
+        };
+        self.ask(path, None, options).await
+    }
+
+    /// Opens a stream of answers at `path` with the gateway's own credential; its head has to come
+    /// within `timeout`, and how long it lasts is the caller's affair.
+    pub(super) async fn open(&self, path: &str, timeout: Duration) -> Result<Opened, CallError> {
+        let call = Call {
+            path: parse(path)?,
+            json: None,
+            reading: Reading::AsItComes,
+        };
+        self.within(timeout, &call).await
+    }
+
+    async fn ask(
+        &self,
+        path: &str,
+        json: Option<Bytes>,
+        options: CallOptions,
+    ) -> Result<(StatusCode, Bytes), CallError> {
+        let call = Call {
+            path: parse(path)?,
+            json,
+            reading: Reading::UpTo(options.answer_max),
+        };
+        let opened = self.within(options.timeout, &call).await?;
+        // It is at hand whole.
+        let body = opened.body.collect_up_to(options.answer_max).await;
+        let body = body.map_err(|error| CallError::Unavailable(error.to_string()))?;
+        Ok((opened.status, body))
+    }
+
+    async fn within(&self, timeout: Duration, call: &Call) -> Result<Opened, CallError> {
+        let calling = self.call_somewhere(call, timeout / ATTEMPTS_MAX);
+        match tokio::time::timeout(timeout, calling).await {
+            Ok(answer) => answer,
+            Err(_) => Err(CallError::Timeout(timeout)),
+        }
+    }
+
+    /// After `patience` another endpoint is asked as well; a slow one may still be the first to answer.
+    async fn call_somewhere(&self, call: &Call, patience: Duration) -> Result<Opened, CallError> {
+        let view = self.view();
+        let wish = Wish::any(match call.reading {
+            Reading::UpTo(_) => LoadClass::Short,
+            Reading::AsItComes => LoadClass::Long,
+        });
+        let (mut tried, mut attempts) = (Tried::default(), 0);
+        let mut asked = FuturesUnordered::new();
+        let mut last = Err(String::new());
+        // The same one again only where its connection was at fault just now.
+        let mut may_repeat = true;
+        loop {
+            if attempts < ATTEMPTS_MAX
+                && (may_repeat || view.has_other(&wish, tried, clock::now()))
+                && let Some(ticket) = view.pick(&wish, &mut tried, self.random(), clock::now())
+            {
+                attempts += 1;
+                asked.push(view.attempt(ticket, call));
+            }
+            // Reviews and reads change nothing, and one ill apiserver must refuse no logins.
+            let is_ill = |status: StatusCode| matches!(status.as_u16(), 401 | 429 | 500..);
+            let next = tokio::time::timeout(patience, asked.next()).await;
+            may_repeat = matches!(next, Ok(Some(Err(_))));
+            match next {
+                Ok(Some(Ok(opened))) if !is_ill(opened.status) => return Ok(opened),
+                Ok(Some(called)) => last = called,
+                Ok(None) => return last.map_err(CallError::Unavailable),
+                Err(_silent) => {}
+            }
+        }
+    }
+}
+
+fn parse(path: &str) -> Result<PathAndQuery, CallError> {
+    PathAndQuery::try_from(path).map_err(|_| CallError::Path(path.to_owned()))
+}
+
+/// What is asked.
+struct Call {
+    path: PathAndQuery,
+    json: Option<Bytes>,
+    reading: Reading,
+}
+
+/// How its answer is read.
+#[derive(Clone, Copy)]
+enum Reading {
+    /// All of it, which is no more than so many bytes.
+    UpTo(usize),
+    /// By the caller.
+    AsItComes,
+}
+
+/// An answer that has begun; it occupies its place upstream until dropped.
+pub(super) struct Opened {
+    pub(super) status: StatusCode,
+    pub(super) body: Body,
+    pub(super) ticket: Ticket,
+    _lease: Lease,
+}
+
+impl View {
+    /// Calls one endpoint, and lets the outcome count for or against it.
+    async fn attempt(&self, ticket: Ticket, call: &Call) -> Result<Opened, String> {
+        let endpoint = Arc::clone(&ticket.endpoint);
+        let called = self.call(ticket, call).await;
+        let outcome = match &called {
+            Ok(opened) if opened.status.is_server_error() => Outcome::Neutral,
+            Ok(_) => Outcome::Success,
+            Err((outcome, _)) => *outcome,
+        };
+        endpoint.observe(outcome, &self.spec, clock::now());
+        called.map_err(|(_, reason)| reason)
+    }
+
+    /// An error is what it says of the endpoint, and its text.
+    async fn call(&self, ticket: Ticket, call: &Call) -> Result<Opened, (Outcome, String)> {
+        let endpoint = &ticket.endpoint;
+        let pool = if self.connector.generation == self.own_connector.generation {
+            endpoint.pool(Company::Ordinary)
+        } else {
+            &endpoint.own
+        };
+        let lease = pool
+            .lease(&endpoint.address, &self.own_connector)
+            .await
+            .map_err(|error| (Outcome::Failure, error.to_string()))?;
+        let (method, body) = match &call.json {
+            Some(json) => (&Method::POST, SendBody::Full(json.clone())),
+            None => (&Method::GET, SendBody::Empty),
+        };
+        let mut headers = self.own_headers();
+        // A kube-apiserver serves key sets as nothing but what they are.
+        let accept = HeaderValue::from_static("application/json, application/jwk-set+json");
+        headers.insert(ACCEPT, accept);
+        if call.json.is_some() {
+            headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+        }
+        let ask = Ask {
+            method,
+            is_tls: endpoint.address.is_tls,
+            authority: &endpoint.address.authority,
+            path: &call.path,
+            headers: &headers,
+            length: None,
+            appetite: Appetite::ALL,
+        };
+        let answer = lease
+            .send(ask, body, None)
+            .await
+            .map_err(|failure| match failure {
+                SendFailure::Broken(StreamError::Ended(_)) => {
+                    (Outcome::Failure, failure.to_string())
+                }
+                _ => (Outcome::Neutral, failure.to_string()),
+            })?;
+        let status = answer.status();
+        let mut body = Body::boxed(answer.into_body());
+        if let Reading::UpTo(most) = call.reading {
+            let whole = body.collect_up_to(most).await;
+            body = Body::from(whole.map_err(|error| (Outcome::Neutral, error.to_string()))?);
+        }
+        Ok(Opened {
+            status,
+            body,
+            ticket,
+            _lease: lease,
+        })
+    }
+
+    /// What the gateway says of itself.
+    pub(super) fn own_headers(&self) -> HeaderMap {
+        let mut headers = HeaderMap::new();
+        headers.insert(VIA, via::own());
+        headers.insert(USER_AGENT, HeaderValue::from_static("sluice"));
+        if let Some(bearer) = &self.bearer {
+            headers.insert(AUTHORIZATION, bearer.clone());
+        } else if self.spec.identity == IdentityMode::FrontProxy {
+            // A front proxy's certificate by itself is nobody: it speaks for whom it names.
+            if let Some(name) = self.spec.request_headers.user.first() {
+                headers.insert(name.clone(), HeaderValue::from_static(OWN_USER));
+            }
+        }
+        headers
+    }
+}

@@ -1,0 +1,106 @@
+//! Replicas tell each other what they have admitted under global rates, through an etcd API.
+//!
+//! All of them write one key and watch it: each version is one replica's report, and nothing has to be
+//! cleaned up behind one that dies. A replica that sees its own report come back knows that it is
+//! heard and that it has heard all before, and is in touch for a moment from when it wrote that. No
+//! request waits for any of this, and touch runs out by itself, whatever becomes of this task.
+//!
+//! Bound: one connection, one report on its way. It knows no rule and no request; what a report does
+//! to a bucket is [`sluice_ratelimit::Global`]'s affair.
+
+mod report;
+mod session;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use sluice_core::runtime::clock;
+use sluice_migrate::etcd::{Access, AccessError, Address, TlsFiles};
+use sluice_policy::flow::LiveState;
+use tokio_util::sync::CancellationToken;
+
+/// Before the next endpoint is tried: short enough that the loss of one member costs no touch.
+const RETRY_AFTER: Duration = Duration::from_millis(200);
+
+/// Where replicas meet.
+#[derive(Clone, Debug)]
+pub(crate) struct ReplicasSpec {
+    pub(crate) access: Access,
+    pub(crate) key: Bytes,
+}
+
+/// This replica's side.
+pub(crate) struct Replicas {
+    addresses: Vec<Address>,
+    tls: TlsFiles,
+    key: Bytes,
+    id: u128,
+    live: Arc<LiveState>,
+    /// Reports of its own that came back.
+    echoed: AtomicU64,
+    /// Reports of others.
+    heard: AtomicU64,
+    /// Versions of the key that were no report.
+    unreadable: AtomicU64,
+}
+
+impl Replicas {
+    /// Tries addresses and certificates out, without connecting. Blocking.
+    pub(crate) fn new(spec: ReplicasSpec, live: &Arc<LiveState>) -> Result<Arc<Self>, AccessError> {
+        let addresses = spec.access.addresses()?;
+        spec.access.tls.client(&addresses)?;
+        Ok(Arc::new(Replicas {
+            addresses,
+            tls: spec.access.tls,
+            key: spec.key,
+            id: uuid::Uuid::new_v4().as_u128(),
+            live: Arc::clone(live),
+            echoed: AtomicU64::new(0),
+            heard: AtomicU64::new(0),
+            unreadable: AtomicU64::new(0),
+        }))
+    }
+
+    /// Keeps in touch until it is stopped.
+    pub(crate) async fn run(self: Arc<Self>, stop: CancellationToken) {
+        let in_turn = async {
+            // An outage is said once for each endpoint, and not five times a second.
+            let mut failures = 0_usize;
+            for address in self.addresses.iter().cycle() {
+                let echoed = self.echoed.load(Ordering::Relaxed);
+                let Err(reason) = session::run(&self, address).await;
+                // Two that came back were touch.
+                if self.echoed.load(Ordering::Relaxed) > echoed + 1 {
+                    failures = 0;
+                }
+                if failures < self.addresses.len() {
+                    failures += 1;
+                    let endpoint = &address.url;
+                    tracing::warn!(
+                        endpoint,
+                        reason,
+                        "the store of global limits is out: this replica keeps to its share until one answers"
+                    );
+                }
+                tokio::time::sleep(RETRY_AFTER).await;
+            }
+        };
+        stop.run_until_cancelled(Box::pin(in_turn)).await;
+    }
+
+    /// Whether global rates are counted together now.
+    pub(crate) fn is_in_touch(&self) -> bool {
+        self.live.global.is_in_touch(self.live.moment(clock::now()))
+    }
+
+    /// Reports that were read so far, by kind.
+    pub(crate) fn reports(&self) -> [(&'static str, &AtomicU64); 3] {
+        [
+            ("own", &self.echoed),
+            ("other", &self.heard),
+            ("unreadable", &self.unreadable),
+        ]
+    }
+}

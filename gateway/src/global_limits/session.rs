@@ -1,0 +1,151 @@
+//! Telling and hearing over one connection, until it fails or falls behind.
+//!
+//! Nothing is made up for afterwards: old news, taken out of a bucket in one lump, would refuse
+//! clients who have kept to their rate.
+
+use std::convert::Infallible;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use sluice_core::runtime::clock;
+use sluice_metastore::etcd::client::etcdserverpb as pb;
+use sluice_migrate::etcd::{self, Address};
+use sluice_ratelimit::Moment;
+use tokio::time::{MissedTickBehavior, interval, timeout};
+use tonic::transport::Channel;
+use tonic::{Status, Streaming};
+
+use super::Replicas;
+use super::report::{KEYS_MAX, Report};
+
+/// From one report to the next: a fifth of the smallest burst comes back in it.
+const TELL_EVERY: Duration = Duration::from_millis(200);
+
+/// How long a report that came back keeps its replica in touch, from when it was written: the share
+/// has to hold within a second of an outage.
+const TOUCH_LASTS: Duration = Duration::from_millis(900);
+
+/// For a connection and the beginning of the watch; then the next endpoint has its turn.
+const BEGIN_MAX: Duration = Duration::from_secs(3);
+
+/// One answer of the watch: a second of the largest reports of twenty replicas.
+const ANSWER_BYTES_MAX: usize = 64 << 20;
+
+/// Ends only with the reason why.
+pub(super) async fn run(replicas: &Replicas, address: &Address) -> Result<Infallible, String> {
+    let begun = timeout(BEGIN_MAX, begin(replicas, address)).await;
+    let (channel, watch) = begun.map_err(|_| format!("no answer within {BEGIN_MAX:?}"))??;
+    if !replicas.is_in_touch() {
+        replicas.live.global.tell(0); // left from before the outage
+    }
+    tokio::select! {
+        ended = tell(replicas, channel) => ended,
+        ended = hear(replicas, watch) => ended,
+    }
+}
+
+async fn begin(
+    replicas: &Replicas,
+    address: &Address,
+) -> Result<(Channel, Streaming<pb::WatchResponse>), String> {
+    // Read each time: certificates are renewed.
+    let (files, addresses) = (replicas.tls.clone(), replicas.addresses.clone());
+    let read = tokio::task::spawn_blocking(move || files.client(&addresses)).await;
+    let tls = read
+        .map_err(|e| e.to_string())?
+        .map_err(|e| e.to_string())?;
+    let channel = etcd::open(address, tls).await?;
+    let create = pb::WatchCreateRequest {
+        key: replicas.key.clone(),
+        ..Default::default()
+    };
+    let client = pb::watch_client::WatchClient::new(channel.clone());
+    let mut client = client.max_decoding_message_size(ANSWER_BYTES_MAX);
+    let mut watch = client
+        .watch(etcd::one_watch(create))
+        .await
+        .map_err(said)?
+        .into_inner();
+    // Its first answer says that it stands: what is written from now on comes back.
+    next(&mut watch).await?;
+    Ok((channel, watch))
+}
+
+async fn tell(replicas: &Replicas, channel: Channel) -> Result<Infallible, String> {
+    let mut store = pb::kv_client::KvClient::new(channel);
+    let mut ticks = interval(TELL_EVERY);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        ticks.tick().await;
+        let report = Report {
+            by: replicas.id,
+            at: now(replicas),
+            spent: replicas.live.global.tell(KEYS_MAX),
+        };
+        let put = pb::PutRequest {
+            key: replicas.key.clone(),
+            value: report.encode(),
+            ..Default::default()
+        };
+        store.put(put).await.map_err(said)?;
+    }
+}
+
+async fn hear(
+    replicas: &Replicas,
+    mut watch: Streaming<pb::WatchResponse>,
+) -> Result<Infallible, String> {
+    let global = &replicas.live.global;
+    let mut due = now(replicas) + TOUCH_LASTS;
+    let mut has_echoed = false;
+    loop {
+        let answer = timeout(due.since(now(replicas)), next(&mut watch)).await;
+        let now = now(replicas);
+        // By the clock, too: after a pause of this process its backlog is there at once.
+        let (Ok(answer), true) = (answer, now < due) else {
+            return Err(format!("no report came back within {TOUCH_LASTS:?}"));
+        };
+        for version in answer?.events.into_iter().filter_map(|event| event.kv) {
+            let kind = match Report::decode(&version.value) {
+                Some(report) if report.by == replicas.id => {
+                    due = due.max(report.at.min(now) + TOUCH_LASTS);
+                    if global.is_in_touch(now) {
+                        global.keep_in_touch(due);
+                    } else if has_echoed {
+                        // Not by the first: a store too slow for two would give each new connection
+                        // a moment of the whole rate, of which nobody is ever told.
+                        tracing::info!("global limits are counted with the other replicas");
+                        global.keep_in_touch(due);
+                    }
+                    has_echoed = true;
+                    &replicas.echoed
+                }
+                Some(report) => {
+                    report
+                        .spent
+                        .iter()
+                        .for_each(|spent| global.hear(spent, now));
+                    &replicas.heard
+                }
+                None => &replicas.unreadable,
+            };
+            kind.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+}
+
+async fn next(watch: &mut Streaming<pb::WatchResponse>) -> Result<pb::WatchResponse, String> {
+    match watch.message().await.map_err(said)? {
+        Some(answer) if !answer.canceled => Ok(answer),
+        Some(answer) => Err(format!("the watch was cancelled: {}", answer.cancel_reason)),
+        None => Err("the watch has ended".to_owned()),
+    }
+}
+
+fn now(replicas: &Replicas) -> Moment {
+    replicas.live.moment(clock::now())
+}
+
+fn said(status: Status) -> String {
+    status.message().to_owned()
+}

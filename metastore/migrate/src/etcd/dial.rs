@@ -1,0 +1,57 @@
+//! One connection to one address of an etcd; whoever asks decides on trying again.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use hyper_util::rt::TokioIo;
+use rustls::ClientConfig;
+use rustls::pki_types::ServerName;
+use sluice_core::causes::causes;
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tonic::transport::{Channel, Endpoint};
+
+use super::Address;
+
+/// A connection that takes longer is taken for none.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// etcd's own client pings as often; a server refuses what is more frequent than 5 s.
+const PING_EVERY: Duration = Duration::from_secs(30);
+
+/// Connects, or says why not.
+pub async fn open(address: &Address, tls: Option<Arc<ClientConfig>>) -> Result<Channel, String> {
+    let endpoint = Endpoint::from_shared(address.url.clone())
+        .map_err(|error| error.to_string())?
+        .connect_timeout(CONNECT_TIMEOUT)
+        .http2_keep_alive_interval(PING_EVERY)
+        .keep_alive_timeout(CONNECT_TIMEOUT)
+        .initial_stream_window_size(16 << 20)
+        .initial_connection_window_size(32 << 20);
+    let tls = tls.filter(|_| address.is_tls);
+    let (host, port) = (address.host.clone(), address.port);
+    let connector = tower::service_fn(move |_uri: http::Uri| {
+        let (host, tls) = (host.clone(), tls.clone());
+        async move { dial(&host, port, tls).await }
+    });
+    let connected = endpoint.connect_with_connector(connector).await;
+    connected.map_err(|error| causes(&error))
+}
+
+/// A byte stream to an etcd, encrypted or not.
+trait Stream: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin {}
+impl<T: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + Unpin> Stream for T {}
+
+async fn dial(
+    host: &str,
+    port: u16,
+    tls: Option<Arc<ClientConfig>>,
+) -> std::io::Result<TokioIo<Box<dyn Stream>>> {
+    let stream = TcpStream::connect((host, port)).await?;
+    stream.set_nodelay(true)?;
+    let Some(tls) = tls else {
+        return Ok(TokioIo::new(Box::new(stream)));
+    };
+    let name = ServerName::try_from(host.to_owned()).map_err(std::io::Error::other)?;
+    let stream = TlsConnector::from(tls).connect(name, stream).await?;
+    Ok(TokioIo::new(Box::new(stream)))
+}
