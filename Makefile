@@ -47,7 +47,7 @@ bench: ## measure beside peers in one run (needs Go, nginx or haproxy, python3)
 	e2e/bench/run.sh
 
 fuzz: ## random inputs for SECONDS= against the parsers, from SEED=
-	SLUICE_FUZZ_SECONDS=$(SECONDS) SLUICE_FUZZ_SEED=$(SEED) $(CARGO) test --locked -p sluice-e2e --test fuzz -- --nocapture
+	SLUICE_FUZZ_SECONDS=$(SECONDS) SLUICE_FUZZ_SEED=$(SEED) $(CARGO) test --locked -p sluice-fuzz -- --nocapture
 
 conformance: ## others' suites against the store and through the gateway, PART= to choose (needs Go, hours)
 	e2e/conformance/run.sh $(PART)

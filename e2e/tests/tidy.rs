@@ -78,7 +78,8 @@ const CRATES: &[(&str, &str)] = &[
         "gateway",
         "config ratelimit metastore migrate core objects proxy policy observe apiserver",
     ),
-    ("e2e", "config ratelimit metastore gateway"),
+    ("e2e", "config ratelimit metastore"),
+    ("e2e/fuzz", "config ratelimit metastore gateway"),
 ];
 
 #[test]

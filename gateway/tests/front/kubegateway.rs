@@ -1,7 +1,4 @@
 //! The peer's defects, each as a case by its number, with its own objects where they matter.
-//!
-//! `e2e/tests/kubegateway.rs` lists all cases and the tests that hold them; those of which no other
-//! test knows are here.
 
 use std::fs;
 use std::path::Path;

@@ -1,0 +1,6 @@
+//! Tests of the configuration crate through its public API.
+
+mod examples;
+mod faults;
+mod kubegateway;
+mod reference;

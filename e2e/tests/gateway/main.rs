@@ -1,0 +1,13 @@
+//! End-to-end tests of the gateway: the `sluice` binary with real clients and apiservers.
+
+mod acceptance;
+mod behind;
+mod dev;
+mod discovery;
+mod exec;
+mod front;
+mod inputs;
+mod protobuf;
+mod replicas;
+mod traces;
+mod upgrade;

@@ -1,0 +1,8 @@
+//! End-to-end tests of the metastore: the `sluice` binary with etcd's tools and real control planes.
+
+mod benchmark;
+mod informer;
+mod migrate;
+mod plane;
+mod serve;
+mod snapshots;
