@@ -14,6 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::access::AuditLines;
 use super::ending::{self, Ended};
+use super::notify::notify;
 use super::{BootstrapError, EndSignals, runtime};
 
 /// The segment being written is never given back: were it as large as the quota, a store that has
@@ -149,7 +150,10 @@ pub fn serve_store(spec: ServeSpec) -> Result<Ended, BootstrapError> {
         }
         let mut signals = EndSignals::listen()?;
         let serving = tokio::spawn(listener.serve(store.clone(), shutdown.clone()));
+        // etcd's stock systemd unit is `Type=notify`.
+        notify("READY=1");
         signals.next().await;
+        notify("STOPPING=1");
         shutdown.cancel();
         tokio::select! {
             biased; // a second wish comes before what it cuts short

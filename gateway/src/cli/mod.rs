@@ -60,7 +60,8 @@ enum Command {
 #[must_use]
 pub fn main() -> ExitCode {
     forgo_core_dumps();
-    match Cli::parse().command {
+    let serve = metastore::parse_serve().map(Command::Metastore);
+    match serve.unwrap_or_else(|| Cli::parse().command) {
         Command::Run(args) => run::run(args),
         Command::Check(args) => check::run(&args),
         Command::Breaker(args) => move_breakers(args),

@@ -7,7 +7,7 @@ mod snapshot;
 
 use std::process::ExitCode;
 
-use clap::Subcommand;
+use clap::{Command, Subcommand};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum MetastoreCommand {
@@ -18,6 +18,22 @@ pub(super) enum MetastoreCommand {
     /// Save, restore and look through snapshots, which are etcd's own kind
     #[command(subcommand)]
     Snapshot(snapshot::SnapshotCommand),
+}
+
+/// Parses the process's command line if it is `metastore serve`, which follows etcd's grammar and
+/// not clap's. Exits on a usage error, as clap does.
+pub(super) fn parse_serve() -> Option<MetastoreCommand> {
+    let mut args = std::env::args_os().skip(1);
+    if args.next()? != "metastore" || args.next()? != "serve" {
+        return None;
+    }
+    let metastore = MetastoreCommand::augment_subcommands(Command::new("metastore"));
+    let command = metastore.find_subcommand("serve")?.clone();
+    let command = command.bin_name("sluice metastore serve");
+    let args = serve::parse_as_etcd(command, args, std::env::vars_os());
+    Some(MetastoreCommand::Serve(Box::new(
+        args.unwrap_or_else(|error| error.exit()),
+    )))
 }
 
 pub(super) fn run(command: MetastoreCommand) -> ExitCode {

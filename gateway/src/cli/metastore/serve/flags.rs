@@ -27,6 +27,9 @@ pub(in crate::cli) struct ServeArgs {
     pub(super) snapshots: SnapshotFlags,
     #[command(flatten)]
     pub(super) foreign: Foreign,
+    /// Flags and variables that were ignored, to be logged once logging is set up.
+    #[arg(skip)]
+    pub(super) warnings: Vec<String>,
 }
 
 #[derive(Debug, Args)]

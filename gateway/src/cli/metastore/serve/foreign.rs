@@ -7,6 +7,8 @@
 use clap::builder::ValueParser;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, Error, FromArgMatches};
 
+use super::grammar::variable;
+
 const NO_PEERS: &str = "there are no other members to speak with";
 const NO_RAFT: &str = "there is no raft: one process orders all writes";
 const NO_BOLT: &str = "there is no bbolt file: the log and its checkpoints need no tuning";
@@ -170,6 +172,43 @@ const REFUSED: &[(&str, &str)] = &[
     ("discovery-fallback", ONE_MEMBER),
 ];
 
+/// The booleans among the flags above, apart from those that begin with `enable-`.
+const SWITCHES: &[&str] = &[
+    "auto-tls",
+    "experimental-compact-hash-check-enabled",
+    "experimental-initial-corrupt-check",
+    "experimental-memory-mlock",
+    "experimental-peer-skip-client-san-verification",
+    "experimental-stop-grpc-service-on-defrag",
+    "experimental-txn-mode-write-with-shared-buffer",
+    "force-new-cluster",
+    "initial-election-tick-advance",
+    "memory-mlock",
+    "peer-auto-tls",
+    "peer-client-cert-auth",
+    "peer-skip-client-san-verification",
+    "pre-vote",
+    "socket-reuse-address",
+    "socket-reuse-port",
+    "strict-reconfig-check",
+    "unsafe-no-fsync",
+];
+
+/// Every flag that is ignored or refused.
+pub(super) fn names() -> impl Iterator<Item = &'static str> {
+    IDLE.iter().chain(REFUSED).map(|(name, _)| *name)
+}
+
+pub(super) fn is_known(name: &str) -> bool {
+    names().any(|known| known == name)
+}
+
+/// Whether etcd reads this flag as a boolean.
+pub(super) fn is_switch(name: &str) -> bool {
+    let stable = name.trim_start_matches("experimental-");
+    SWITCHES.contains(&name) || (stable.starts_with("enable-") && is_known(name))
+}
+
 /// Those of them that were given.
 #[derive(Debug, Default)]
 pub(super) struct Foreign {
@@ -188,11 +227,12 @@ impl Foreign {
                 let found = table.iter().find(|(known, _)| known == name);
                 found.map(|(_, why)| *why)
             };
+            let variable = variable(name);
             if let Some(instead) = why(REFUSED) {
-                return Err(format!("--{name} cannot be had here: {instead}"));
+                return Err(format!("--{name} ({variable}) is not supported: {instead}"));
             }
             if let Some(why) = why(IDLE) {
-                lines.push(format!("--{name} has no effect: {why}"));
+                lines.push(format!("--{name} ({variable}) has no effect: {why}"));
             }
         }
         Ok(lines)
@@ -201,8 +241,7 @@ impl Foreign {
 
 impl Args for Foreign {
     fn augment_args(command: Command) -> Command {
-        let names = IDLE.iter().chain(REFUSED).map(|(name, _)| *name);
-        names.fold(command, |command, name| {
+        names().fold(command, |command, name| {
             let arg = Arg::new(name)
                 .long(name)
                 .num_args(0..=1)
@@ -221,14 +260,13 @@ impl Args for Foreign {
 
 impl FromArgMatches for Foreign {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, Error> {
-        let names = IDLE.iter().chain(REFUSED).map(|(name, _)| *name);
         // A switch that is set to off is one that was not given.
         let is_on = |name: &&str| {
             let value = matches.get_one::<String>(name);
-            value.is_some_and(|value| value != "false")
+            value.is_some_and(|value| value != "false" || !is_switch(name))
         };
         Ok(Foreign {
-            given: names.filter(is_on).collect(),
+            given: names().filter(is_on).collect(),
         })
     }
 

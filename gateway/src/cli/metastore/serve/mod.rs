@@ -3,12 +3,15 @@
 
 mod flags;
 mod foreign;
+mod grammar;
 mod values;
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use clap::{Command, FromArgMatches as _};
 use sluice_metastore::etcd::{
     API_VERSION, BreakGlass, EtcdAccess, EtcdOptions, EtcdSocket, EtcdTls, TlsVersions,
 };
@@ -24,6 +27,30 @@ use crate::cli::fail;
 pub(in crate::cli) use self::flags::ServeArgs;
 pub(super) use self::values::time;
 
+/// Parses the arguments that follow `serve`, and the environment, with etcd's grammar.
+pub(super) fn parse_as_etcd(
+    command: Command,
+    args: impl IntoIterator<Item = OsString>,
+    env: impl IntoIterator<Item = (OsString, OsString)>,
+) -> Result<ServeArgs, clap::Error> {
+    let line = grammar::normalize(&command, args, env);
+    // Variables with a value are flags by now. clap would take an empty one for a value too.
+    let is_set = |name| std::env::var_os(name).is_some();
+    let command = command.mut_args(
+        |arg| match arg.get_env().map(ToOwned::to_owned).map(is_set) {
+            Some(true) => arg.env(None),
+            _ => arg,
+        },
+    );
+    let matches = command
+        .no_binary_name(true)
+        .try_get_matches_from(line.args)?;
+    Ok(ServeArgs {
+        warnings: line.warnings,
+        ..ServeArgs::from_arg_matches(&matches)?
+    })
+}
+
 pub(super) fn run(args: ServeArgs) -> ExitCode {
     if args.member.version {
         println!("etcd Version: {API_VERSION}");
@@ -36,6 +63,9 @@ pub(super) fn run(args: ServeArgs) -> ExitCode {
     };
     if let Err(e) = init_logs(level(&args.member.log_level), format) {
         return fail(e);
+    }
+    for line in &args.warnings {
+        tracing::warn!("{line}");
     }
     let idle = args.foreign.explain();
     let (spec, idle) = match idle.and_then(|idle| Ok((lower(args)?, idle))) {
@@ -67,6 +97,7 @@ fn lower(args: ServeArgs) -> Result<ServeSpec, String> {
         access,
         snapshots,
         foreign: _,
+        warnings: _,
     } = args;
     check_cluster(&member)?;
     let tls = lower_tls(&security, &member)?;

@@ -2,18 +2,22 @@
 
 use std::time::Duration;
 
-use clap::{Args as _, Command, FromArgMatches as _};
+use clap::Args as _;
 use sluice_metastore::compactor::Retention;
 
 use super::*;
 
 fn parse(args: &[&str]) -> ServeArgs {
-    let command = ServeArgs::augment_args(Command::new("serve"));
-    let given = std::iter::once("serve").chain(args.iter().copied());
-    let matches = command
-        .try_get_matches_from(given)
-        .unwrap_or_else(|e| panic!("{args:?}: {e}"));
-    ServeArgs::from_arg_matches(&matches).unwrap()
+    parse_with(args, &[]).unwrap_or_else(|e| panic!("{args:?}: {e}"))
+}
+
+fn command() -> Command {
+    ServeArgs::augment_args(Command::new("serve"))
+}
+
+fn parse_with(args: &[&str], env: &[(&str, &str)]) -> Result<ServeArgs, clap::Error> {
+    let env = env.iter().map(|(key, value)| (key.into(), value.into()));
+    parse_as_etcd(command(), args.iter().map(OsString::from), env)
 }
 
 fn lowered(args: &[&str]) -> Result<ServeSpec, String> {
@@ -163,4 +167,142 @@ fn access_is_by_name_and_glass_has_an_end() {
     let seconds = glass.until.unwrap().duration_since(std::time::UNIX_EPOCH);
     assert_eq!(seconds.unwrap().as_secs(), 1_796_040_000);
     assert!(lowered(&[]).unwrap().etcd.access.is_none());
+}
+
+#[test]
+fn every_variable_is_refused_or_logged_like_its_flag() {
+    for name in foreign::names() {
+        let variable = grammar::variable(name);
+        let by_flag = parse(&[&format!("--{name}=1")]).foreign.explain();
+        let parsed = parse_with(&[], &[(&variable, "1")]).unwrap();
+        assert_eq!(parsed.foreign.explain(), by_flag, "{variable}");
+        let message = by_flag.map_or_else(|error| error, |lines| lines.concat());
+        assert!(message.contains(&variable), "{variable}: {message}");
+    }
+    // "false" turns a switch off, but it is a value of any other flag.
+    for host in ["apiserver.example", "false", "0"] {
+        let env = [("ETCD_CLIENT_CERT_ALLOWED_HOSTNAME", host)];
+        let error = parse_with(&[], &env).unwrap().foreign.explain();
+        assert!(error.unwrap_err().contains("--access-writers"), "{host}");
+    }
+    let off = [("ETCD_AUTO_TLS", "False"), ("ETCD_CONFIG_FILE", "")];
+    assert_eq!(parse_with(&[], &off).unwrap().foreign.explain(), Ok(vec![]));
+}
+
+#[test]
+fn the_help_names_the_variables_that_are_read() {
+    for arg in command().get_arguments() {
+        if let Some(shown) = arg.get_env() {
+            assert_eq!(*shown, *grammar::variable(arg.get_long().unwrap()));
+        }
+    }
+}
+
+#[test]
+fn a_flag_wins_over_its_variable_and_ignored_variables_are_logged() {
+    let env = [
+        ("ETCD_NAME", "variable"),
+        ("ETCD_ACCESS_WRITERS", "secret"),
+        ("ETCD_EXPERIMENTAL_WATCH_PROGRESS_NOTIFY_INTERVAL", "7s"),
+        ("HOME", "/"),
+    ];
+    let parsed = parse_with(&["--name=flag"], &env).unwrap();
+    assert_eq!(parsed.member.name, "flag");
+    assert_eq!(parsed.member.watch_progress_notify_interval.as_secs(), 7);
+    assert_eq!(
+        parsed.warnings,
+        [
+            "ETCD_NAME is ignored: --name is already set",
+            "ETCD_ACCESS_WRITERS is ignored: no etcd flag of this store has that name"
+        ]
+    );
+}
+
+#[test]
+fn one_dash_works_like_two() {
+    let parsed = parse(&[
+        "-name",
+        "-node",
+        "-pre-vote",
+        "-quota-backend-bytes",
+        "-1",
+        "-client-cert-auth",
+        "-data-dir=a=b",
+        "-version",
+    ]);
+    assert_eq!(parsed.member.name, "-node");
+    assert_eq!(parsed.member.quota_backend_bytes, -1);
+    assert_eq!(parsed.member.data_dir, Some(PathBuf::from("a=b")));
+    assert!(parsed.security.client_cert_auth && parsed.member.version);
+    for wrong in [
+        &["-nmae=a"][..],
+        &["--name"],
+        &["--name", "--pre-vote"],
+        &["stray"],
+    ] {
+        assert!(parse_with(wrong, &[]).is_err(), "{wrong:?}");
+    }
+}
+
+#[test]
+fn booleans_have_the_spellings_of_go() {
+    for (spellings, expected) in [
+        ("1 t T true True TRUE", true),
+        ("0 f F false False FALSE", false),
+    ] {
+        for value in spellings.split(' ') {
+            let by_env = parse_with(&[], &[("ETCD_CLIENT_CERT_AUTH", value)]).unwrap();
+            assert_eq!(by_env.security.client_cert_auth, expected, "{value}");
+            let by_flag = parse(&[&format!("--insecure-allow-anonymous={value}")]);
+            assert_eq!(
+                by_flag.security.insecure_allow_anonymous, expected,
+                "{value}"
+            );
+        }
+    }
+    assert!(parse_with(&[], &[("ETCD_CLIENT_CERT_AUTH", "yes")]).is_err());
+    assert!(parse_with(&["--insecure-allow-anonymous=no"], &[]).is_err());
+}
+
+#[test]
+fn an_empty_value_is_not_set() {
+    let env = [("ETCD_LISTEN_METRICS_URLS", ""), ("ETCD_NAME", "")];
+    let args = [
+        "--cert-file=",
+        "--cipher-suites",
+        "",
+        "--auto-compaction-mode=",
+    ];
+    let parsed = parse_with(&args, &env).unwrap();
+    assert!(parsed.security.cipher_suites.is_empty());
+    let spec = lower(parsed).unwrap();
+    assert_eq!(
+        (spec.etcd.name.as_str(), spec.etcd.sockets.len()),
+        ("default", 1)
+    );
+    // Dropping this one would let every certificate write.
+    assert!(
+        lowered(&["--access-writers="])
+            .unwrap()
+            .etcd
+            .access
+            .is_some()
+    );
+}
+
+#[test]
+fn the_last_of_a_repeated_flag_wins_and_access_lists_add_up() {
+    let parsed = parse(&[
+        "--name=a",
+        "--name=b",
+        "--listen-client-urls=http://127.0.0.1:1",
+        "--listen-client-urls=http://127.0.0.1:2",
+        "--access-writers=x",
+        "--access-writers=y",
+    ]);
+    assert_eq!(parsed.warnings.len(), 2, "{:?}", parsed.warnings);
+    let etcd = lower(parsed).unwrap().etcd;
+    let ports: Vec<u16> = etcd.sockets.iter().map(|it| it.address.port()).collect();
+    assert_eq!((etcd.name.as_str(), ports), ("b", vec![2]));
+    assert_eq!(etcd.access.unwrap().writers.len(), 2);
 }
