@@ -1,0 +1,139 @@
+//! One request on its way through the stages, and the two ways to finish it.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use http::header::{ACCEPT, CONTENT_LENGTH, HeaderName};
+use http::{HeaderMap, HeaderValue, Method, Request, Response};
+use http_body::Body as _;
+use sluice_core::body::Body;
+use sluice_core::context::{Connection, RequestContext, RequestId, Tether};
+use sluice_core::request::RequestInfo;
+use sluice_core::runtime::ration::may_warn;
+use sluice_core::status::Refusal;
+use sluice_policy::authn::Verdict;
+use sluice_policy::flow::Admission;
+
+use super::trace::Trace;
+use crate::snapshot::Route;
+
+const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
+
+/// The context that all stages share.
+pub(super) struct Exchange {
+    /// Taken by the backend that serves it.
+    pub(super) request: Request<Body>,
+    pub(super) connection: Arc<Connection>,
+    /// The client's address, behind any trusted proxies.
+    pub(super) client: SocketAddr,
+    /// Collects the audit event, metrics and spans.
+    pub(super) trace: Trace,
+    /// Set by the parse stage.
+    pub(super) info: Filled<RequestInfo>,
+    /// Set by the route stage.
+    pub(super) route: Filled<Arc<Route>>,
+    /// Set by the authenticate stage.
+    pub(super) caller: Filled<Verdict>,
+    /// Set by the limit stage.
+    pub(super) admission: Admission,
+    /// Ends a long-running request when its credential is no longer valid.
+    pub(super) tether: Option<Arc<Tether>>,
+    /// Kept for the response, since the request is gone by then.
+    accept: Option<HeaderValue>,
+    is_head: bool,
+}
+
+/// A value that one stage sets and the later ones read.
+pub(super) struct Filled<T>(Option<T>);
+
+impl<T> Filled<T> {
+    pub(super) fn set(&mut self, value: T) {
+        self.0 = Some(value);
+    }
+
+    pub(super) fn get(&self) -> &T {
+        self.0.as_ref().expect("the stack has its stages in order")
+    }
+}
+
+impl Exchange {
+    pub(super) fn new(
+        request: Request<Body>,
+        connection: Arc<Connection>,
+        client: SocketAddr,
+        trace: Trace,
+    ) -> Box<Self> {
+        Box::new(Exchange {
+            accept: request.headers().get(ACCEPT).cloned(),
+            is_head: request.method() == Method::HEAD,
+            request,
+            connection,
+            client,
+            trace,
+            info: Filled(None),
+            route: Filled(None),
+            caller: Filled(None),
+            admission: Admission::default(),
+            tether: None,
+        })
+    }
+
+    /// What a backend needs to know of an authenticated request.
+    pub(super) fn context(&self) -> RequestContext {
+        let caller = self.caller.get();
+        RequestContext {
+            connection: Arc::clone(&self.connection),
+            client: self.client,
+            id: self.trace.id(),
+            trace: self.trace.trace_id(),
+            received: self.trace.received(),
+            user: Arc::clone(&caller.user),
+            impersonator: caller.impersonator.clone(),
+            tether: self.tether.clone(),
+        }
+    }
+
+    /// Finishes with a backend's response, whose body then holds the permits and the audit event.
+    pub(super) fn respond(self, response: Response<Body>) -> Response<Body> {
+        let response = without_body_if(self.is_head, response);
+        self.trace.served(response, self.admission)
+    }
+
+    /// Finishes with an error of the gateway's own.
+    pub(super) fn reject(mut self, mut refusal: Refusal) -> Response<Body> {
+        refusal.shorten();
+        self.trace.refused(&refusal);
+        let id = self.trace.id();
+        if refusal.code.is_server_error() && may_warn() {
+            let (stage, code) = (refusal.stage.as_str(), refusal.code.as_u16());
+            let trace_id = self.trace.names().trace_id();
+            tracing::warn!(request = %id, trace_id, stage, code, "refused: {}", refusal.message);
+        }
+        let accepted: HeaderMap = self.accept.map(|it| (ACCEPT, it)).into_iter().collect();
+        let mut response = refusal.into_response(&accepted);
+        response.headers_mut().insert(AUDIT_ID, header_value(id));
+        self.trace
+            .turned_away(without_body_if(self.is_head, response))
+    }
+}
+
+/// Drops the body of a response to HEAD and keeps its length. hyper does that only for HTTP/1.1.
+fn without_body_if(is_head: bool, mut response: Response<Body>) -> Response<Body> {
+    if !is_head || response.body().is_end_stream() {
+        return response;
+    }
+    let body = std::mem::take(response.body_mut());
+    if let Some(length) = body.size_hint().exact() {
+        let headers = response.headers_mut();
+        headers.entry(CONTENT_LENGTH).or_insert(length.into());
+    }
+    response
+}
+
+fn header_value(id: RequestId) -> HeaderValue {
+    let mut text = [0; uuid::fmt::Hyphenated::LENGTH];
+    let text = uuid::Uuid::from_u128(id.0)
+        .hyphenated()
+        .encode_lower(&mut text);
+    HeaderValue::from_str(text).expect("a UUID is plain text")
+}

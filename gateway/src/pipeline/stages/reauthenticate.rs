@@ -1,0 +1,58 @@
+//! Starts the periodic check of a long-running request's credential.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use sluice_core::context::Tether;
+use sluice_core::status::Refusal;
+
+use crate::pipeline::exchange::Exchange;
+use crate::pipeline::layer::RequestStage;
+use crate::pipeline::standing::{Caller, Standing};
+use crate::snapshot::{RoutingSnapshot, Target};
+
+pub(in crate::pipeline) struct Reauthenticate {
+    snapshot: Arc<ArcSwap<RoutingSnapshot>>,
+    interval: Duration,
+}
+
+impl Reauthenticate {
+    pub(in crate::pipeline) fn new(
+        snapshot: Arc<ArcSwap<RoutingSnapshot>>,
+        interval: Duration,
+    ) -> Self {
+        Reauthenticate { snapshot, interval }
+    }
+}
+
+impl RequestStage for Reauthenticate {
+    async fn run(&self, exchange: &mut Exchange) -> Result<(), Refusal> {
+        let info = exchange.info.get();
+        if !info.is_long_running() {
+            return Ok(());
+        }
+        let (route, verdict) = (exchange.route.get(), exchange.caller.get());
+        // The check compares with what the authenticator returns, and that does not apply the
+        // embedded API server's impersonation.
+        let user = match (&route.target, &verdict.impersonator) {
+            (Target::Api(_), Some(impersonator)) => impersonator,
+            _ => &verdict.user,
+        };
+        let caller = Caller {
+            connection: Arc::clone(&exchange.connection),
+            source: exchange.client.ip(),
+            headers: exchange.request.headers().clone(),
+            info: info.clone(),
+            user: ArcSwap::new(Arc::clone(user)),
+            route: Arc::clone(&route.name),
+            names: exchange.trace.names(),
+        };
+        let tether = Tether::new(&exchange.connection.drain);
+        let snapshot = Arc::clone(&self.snapshot);
+        let check = Standing::of(caller, snapshot, self.interval, Arc::clone(&tether));
+        exchange.trace.stands(check);
+        exchange.tether = Some(tether);
+        Ok(())
+    }
+}

@@ -1,0 +1,60 @@
+//! Finds the cluster of a request. This is the one time that it reads the routing snapshot.
+
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use http::StatusCode;
+use http::header::HOST;
+use http::uri::Authority;
+use sluice_core::net::via;
+use sluice_core::status::{Refusal, Stage};
+
+use crate::pipeline::exchange::Exchange;
+use crate::pipeline::layer::RequestStage;
+use crate::snapshot::{Misrouted, RoutingSnapshot, Target};
+
+pub(in crate::pipeline) struct Route {
+    snapshot: Arc<ArcSwap<RoutingSnapshot>>,
+}
+
+impl Route {
+    pub(in crate::pipeline) fn new(snapshot: Arc<ArcSwap<RoutingSnapshot>>) -> Self {
+        Route { snapshot }
+    }
+}
+
+impl RequestStage for Route {
+    async fn run(&self, exchange: &mut Exchange) -> Result<(), Refusal> {
+        let request = &exchange.request;
+        let host = request.uri().authority().map(Authority::as_str);
+        let host = host.or_else(|| request.headers().get(HOST)?.to_str().ok());
+        let snapshot = self.snapshot.load();
+        let route = snapshot
+            .route(exchange.connection.server_name.as_deref(), host)
+            .map_err(|misrouted| misdirected(misrouted, host.unwrap_or_default()))?;
+        exchange.trace.routed(&route.name);
+        if matches!(route.target, Target::Upstream(_)) {
+            // Before authentication, whose TokenReview would loop as well.
+            via::refuse_loop(request.headers())?;
+        }
+        exchange.route.set(Arc::clone(route));
+        Ok(())
+    }
+}
+
+fn misdirected(misrouted: Misrouted, host: &str) -> Refusal {
+    let message = match misrouted {
+        Misrouted::Unknown => format!(
+            "no cluster is known by the host {host:?} and none is the default; name one of the hosts of an UpstreamCluster"
+        ),
+        Misrouted::Mismatch => format!(
+            "the connection was made for another cluster than {host:?}; open one for that host"
+        ),
+    };
+    Refusal::new(
+        Stage::Route,
+        StatusCode::MISDIRECTED_REQUEST,
+        "BadRequest",
+        message,
+    )
+}
