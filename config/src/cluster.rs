@@ -265,6 +265,10 @@ pub struct Timeouts {
     /// of that answer. Longer than the minute
     /// after which a kube-apiserver itself gives up, so that the client gets the server's answer.
     pub head: Located<TimeSpan>,
+    /// How long a connection to an endpoint may be silent before it is pinged.
+    pub ping_interval: Located<TimeSpan>,
+    /// How long the ping may go unanswered before the connection is closed.
+    pub ping_timeout: Located<TimeSpan>,
 }
 
 impl Default for Timeouts {
@@ -272,6 +276,8 @@ impl Default for Timeouts {
         Timeouts {
             connect: Located::unwritten(TimeSpan::from_secs(3)),
             head: Located::unwritten(TimeSpan::from_secs(65)),
+            ping_interval: Located::unwritten(TimeSpan::from_secs(5)),
+            ping_timeout: Located::unwritten(TimeSpan::from_secs(15)),
         }
     }
 }

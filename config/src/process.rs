@@ -73,6 +73,39 @@ pub struct Listen {
     /// Networks or addresses, no negation; an empty list is nobody.
     #[serde(default)]
     pub forwarded_for_from: Vec<Located<Network>>,
+    /// The size of a request's headers; larger requests get 431.
+    #[serde(default = "default_max_header_size")]
+    pub max_header_size: Located<ByteSize>,
+    /// HTTP/2 settings of client connections.
+    #[serde(default)]
+    pub http2: Http2,
+}
+
+fn default_max_header_size() -> Located<ByteSize> {
+    Located::unwritten(ByteSize::from_mib(1))
+}
+
+/// HTTP/2 settings of client connections.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct Http2 {
+    /// Concurrent streams per connection.
+    pub max_streams: Count,
+    /// How long a connection may be silent before it is pinged.
+    pub ping_interval: Located<TimeSpan>,
+    /// How long the ping may go unanswered before the connection is closed.
+    pub ping_timeout: Located<TimeSpan>,
+}
+
+impl Default for Http2 {
+    fn default() -> Self {
+        Http2 {
+            max_streams: Count::of(250),
+            ping_interval: Located::unwritten(TimeSpan::from_secs(15)),
+            ping_timeout: Located::unwritten(TimeSpan::from_secs(10)),
+        }
+    }
 }
 
 /// A server's certificate.

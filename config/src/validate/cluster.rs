@@ -198,6 +198,8 @@ fn check_times(spec: &ClusterSpec, report: &mut Report<'_>) {
     let timeouts = &spec.timeouts;
     report.not_zero("timeouts.connect", &timeouts.connect);
     report.not_zero("timeouts.head", &timeouts.head);
+    report.not_zero("timeouts.pingInterval", &timeouts.ping_interval);
+    report.not_zero("timeouts.pingTimeout", &timeouts.ping_timeout);
     if let Some(idle) = &spec.tunnels.idle_timeout {
         report.not_zero("tunnels.idleTimeout", idle);
     }

@@ -71,6 +71,12 @@ pub(super) fn check(config: &GatewayConfig, report: &mut Report<'_>) {
         check_global_limits(limits, report);
     }
     let listen = &config.listen;
+    report.not_zero("listen.http2.pingInterval", &listen.http2.ping_interval);
+    report.not_zero("listen.http2.pingTimeout", &listen.http2.ping_timeout);
+    if !(16 << 10..=16 << 20).contains(&listen.max_header_size.bytes()) {
+        let message = "listen.maxHeaderSize is out of range";
+        report.fault(listen.max_header_size.at, message, "write 16KiB to 16MiB");
+    }
     check_networks(
         "listen.proxyProtocolFrom",
         &listen.proxy_protocol_from,

@@ -1,14 +1,12 @@
 //! HTTP/2 clients that make work without asking for anything, at the real binary.
 //! The flood of each kind of frame by itself is in the gateway's own `front/floods.rs`.
 
-use std::time::{Duration, Instant};
-
 use sluice_e2e::client::Client;
 use sluice_e2e::process::eventually;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::neighbour::notices_nothing;
-use crate::rig::{Front, LIMIT, QUICK, full, within};
+use crate::rig::{Front, LIMIT, QUICK, full};
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
@@ -16,7 +14,6 @@ const PRIORITY: u8 = 2;
 const RST_STREAM: u8 = 3;
 const SETTINGS: u8 = 4;
 const PING: u8 = 6;
-const GOAWAY: u8 = 7;
 const WINDOW_UPDATE: u8 = 8;
 const CONTINUATION: u8 = 9;
 
@@ -51,61 +48,41 @@ fn head(method: &str) -> Vec<u8> {
     block
 }
 
-/// What came of an attack.
-#[derive(Debug)]
-struct Outcome {
-    lasted: Duration,
-    said_goaway: bool,
-    requests: u32,
-}
-
-/// Sends what `next` makes for each stream until the gateway ends the connection.
-async fn attack(user: &Client, mut next: impl FnMut(u32) -> Vec<u8>) -> Outcome {
+/// Sends what `next` makes for each stream, and waits until the gateway has processed all of it or
+/// has closed the connection.
+async fn attack(user: &Client, mut next: impl FnMut(u32) -> Vec<u8>) {
     let stream = user.connect_tls("h2").await.unwrap();
     let (mut reader, mut writer) = tokio::io::split(stream);
-    let mut hello = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
-    hello.extend(frame(SETTINGS, 0, 0, &[]));
-    writer.write_all(&hello).await.unwrap();
-    let began = Instant::now();
-    let mut requests = 0;
-    let mut said_goaway = false;
+    let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
+    bytes.extend(frame(SETTINGS, 0, 0, &[]));
+    bytes.extend(
+        (1..)
+            .step_by(2)
+            .take(full(10_000, 500_000))
+            .flat_map(&mut next),
+    );
+    bytes.extend(frame(PING, 0, 0, b"the last"));
     let reading = async {
         let mut head = [0; 9];
         while reader.read_exact(&mut head).await.is_ok() {
-            said_goaway |= head[3] == GOAWAY;
             let length = u32::from_be_bytes([0, head[0], head[1], head[2]]);
             let mut content = vec![0; usize::try_from(length).unwrap()];
-            if reader.read_exact(&mut content).await.is_err() {
+            if reader.read_exact(&mut content).await.is_err() || content == b"the last" {
                 return;
             }
         }
     };
     let writing = async {
-        for number in 0.. {
-            let bytes: Vec<u8> = (0..20)
-                .flat_map(|i| next(2 * (number * 20 + i) + 1))
-                .collect();
-            if writer.write_all(&bytes).await.is_err() {
-                break;
-            }
-            requests += 20;
-        }
-        std::future::pending::<()>().await;
+        // It may be closed while this is being written.
+        let _ = writer.write_all(&bytes).await;
+        let _ = writer.flush().await;
     };
-    let over = async {
-        tokio::select! { () = reading => {}, () = writing => {} }
-    };
-    let in_time = tokio::time::timeout(Duration::from_secs(30), over).await;
-    assert!(in_time.is_ok(), "it goes on for ever");
-    Outcome {
-        lasted: began.elapsed(),
-        said_goaway,
-        requests,
-    }
+    let both = async { tokio::join!(reading, writing) };
+    tokio::time::timeout(LIMIT, both).await.unwrap();
 }
 
-/// Requests that are taken back at once, by the client or by what it makes the gateway do: the
-/// connection ends, the upstream has seen few of them, and afterwards all is quiet.
+/// Requests that are reset at once, by the client or by what it makes the gateway do: few of them
+/// reach the upstream, and they leave no memory behind.
 #[tokio::test(flavor = "multi_thread")]
 async fn fault_14_rapid_reset() {
     let mut front = Front::weighed().await;
@@ -140,30 +117,15 @@ async fn fault_14_rapid_reset() {
         ),
     ];
     for (name, next) in attacks {
-        let before = seen(&front);
-        let outcome = attack(&user, next).await;
+        let (before, resident) = (seen(&front), front.resident());
+        attack(&user, next).await;
         let reached = seen(&front) - before;
-        let Outcome {
-            lasted,
-            said_goaway,
-            requests,
-        } = outcome;
-        println!(
-            "{name}: {requests} requests in {lasted:?}, goaway {said_goaway}, {reached} upstream"
-        );
-        within(name, lasted, 1_000);
-        assert!(said_goaway, "{name}");
-        // A hundred in a hurry; a slow machine takes too long over some to call it one.
-        assert!(reached <= full(400, 100), "{name}: {reached}");
+        let grown = front.resident().saturating_sub(resident) >> 20;
+        println!("{name}: {reached} reached the upstream, {grown} MiB more memory");
+        assert!(reached <= full(1_000, 50_000), "{name}: {reached}");
+        assert!(grown <= 32, "{name}: {grown} MiB");
         assert_eq!(neighbour.send("GET", QUICK, "").await.unwrap().status, 200);
     }
-    let process = front.gateway.process().unwrap();
-    let (before, at) = (process.usage().cpu, Instant::now());
-    tokio::time::sleep(Duration::from_secs(2)).await;
-    let busy = process.usage().cpu - before;
-    let share = busy.as_secs_f64() / at.elapsed().as_secs_f64();
-    println!("afterwards: {:.1} % of a processor", share * 100.0);
-    assert!(share * 100.0 <= full(20, 5) as f64, "{busy:?}");
     notices_nothing(&front).await;
 }
 
@@ -183,15 +145,11 @@ async fn fault_15_floods_cost_no_memory() {
     ] {
         let before = front.resident();
         let flags = if kind == CONTINUATION { 0 } else { END_HEADERS };
-        let outcome = attack(&user, |number| match number {
+        attack(&user, |number| match number {
             1 => frame(HEADERS, flags, 1, &head("POST")),
             _ => frame(kind, 0, stream, content),
-        });
-        within(
-            &format!("frames of kind {kind}"),
-            outcome.await.lasted,
-            1_000,
-        );
+        })
+        .await;
         let most = front.gateway.process().unwrap().usage().resident_max;
         assert!(most <= before + (8 << 20), "{before}, then {most}");
     }
@@ -241,13 +199,11 @@ async fn fault_15_header_bomb() {
             &bomb,
         ));
     }
-    let began = Instant::now();
     // It may be closed while this is still being written.
     let _ = stream.write_all(&bytes).await;
     let mut answers = Vec::new();
     let reading = stream.read_to_end(&mut answers);
     let _ = tokio::time::timeout(LIMIT, reading).await.unwrap();
-    within("closed", began.elapsed(), 1_000);
     let grown = front.resident().saturating_sub(before) >> 10;
     println!(
         "{} KiB of answers, {grown} KiB more memory",

@@ -43,10 +43,11 @@ async fn crowd<T>(
 }
 
 /// As client-go stops, whose connection is read whatever its callers do: by a window that stays shut.
+/// Each holds its upstream stream's window of 256 KiB, and what waits to be sent.
 #[tokio::test(flavor = "multi_thread")]
 async fn fault_11_unread_answers() {
     const WINDOW: u32 = 512 * 1024;
-    let (front, mut unread) = crowd(16, Some(GIVEN_BACK), async |user| {
+    let (front, mut unread) = crowd(512, Some(GIVEN_BACK), async |user| {
         let (mut sender, driver) = h2::client::Builder::new()
             .initial_window_size(WINDOW)
             .initial_connection_window_size(1 << 30)
@@ -80,7 +81,7 @@ async fn fault_11_unread_answers() {
 /// until the kernel gives the connection up. The rest waits there, and not in the kernel's buffers.
 #[tokio::test(flavor = "multi_thread")]
 async fn fault_11_unread_sockets() {
-    let (front, mut unread) = crowd(112, Some(Duration::ZERO), async |user| {
+    let (front, mut unread) = crowd(768, Some(Duration::ZERO), async |user| {
         let mut stream = user.connect_tls("http/1.1").await.unwrap();
         let head = format!("GET {LARGE} HTTP/1.1\r\nhost: localhost\r\n\r\n");
         stream.write_all(head.as_bytes()).await.unwrap();
@@ -108,7 +109,7 @@ async fn fault_11_unread_sockets() {
 #[tokio::test(flavor = "multi_thread")]
 async fn fault_11_slow_heads() {
     let begun = format!("GET {QUICK} HTTP/1.1\r\nhost: localhost\r\nx-filler: ");
-    let (front, writers) = crowd(16, None, async |user| dribble(user, &begun).await).await;
+    let (front, writers) = crowd(64, None, async |user| dribble(user, &begun).await).await;
     let gone = writers.iter().filter(|it| it.is_finished()).count();
     assert!(
         gone <= full(100, 0),
@@ -128,7 +129,7 @@ async fn fault_11_slow_heads() {
 #[tokio::test(flavor = "multi_thread")]
 async fn fault_11_slow_contents() {
     let begun = format!("POST {QUICK} HTTP/1.1\r\nhost: localhost\r\ncontent-length: 4096\r\n\r\n");
-    let (front, writers) = crowd(16, None, async |user| dribble(user, &begun).await).await;
+    let (front, writers) = crowd(64, None, async |user| dribble(user, &begun).await).await;
     assert!(!writers.last().unwrap().is_finished(), "it is waited for");
     neighbour::notices_nothing(&front).await;
 }
@@ -136,7 +137,7 @@ async fn fault_11_slow_contents() {
 /// Over HTTP/2 a request is served while its content comes.
 #[tokio::test(flavor = "multi_thread")]
 async fn fault_11_slow_streams() {
-    let (front, writers) = crowd(32, None, async |user| {
+    let (front, writers) = crowd(96, None, async |user| {
         let stream = user.connect_tls("h2").await.unwrap();
         let (mut sender, driver) = h2::client::handshake(stream).await.unwrap();
         tokio::spawn(driver);
@@ -164,16 +165,15 @@ async fn fault_11_slow_chunks() {
     let begun = format!(
         "POST {QUICK} HTTP/1.1\r\nhost: localhost\r\ntransfer-encoding: chunked\r\n\r\nfff\r\n"
     );
-    let (_front, writers) = crowd(56, None, async |user| dribble(user, &begun).await).await;
+    let (_front, writers) = crowd(96, None, async |user| dribble(user, &begun).await).await;
     assert!(!writers.last().unwrap().is_finished(), "it is waited for");
 }
 
-/// The part of A26 that is no time; the rest is `make bench`'s. Connections are counted with their
-/// watches, of which each has as many as a kubelet.
+/// Connections are counted with their watches, of which each has as many as a kubelet.
 #[tokio::test(flavor = "multi_thread")]
-async fn a26_an_idle_watch_holds_less_than_16_kib() {
+async fn an_idle_watch_holds_little_memory() {
     const WATCHES: u64 = 10;
-    let (front, all) = crowd(16 * WATCHES, Some(GIVEN_BACK), async |user| {
+    let (front, all) = crowd(24 * WATCHES, Some(GIVEN_BACK), async |user| {
         let (connection, mut watches) = (user.http2().await.unwrap(), Vec::new());
         for _ in 0..WATCHES {
             let request = user.request("GET", WATCH).body(Default::default());

@@ -241,6 +241,9 @@ async fn fault_12_half_open() {
         port
     })
     .await;
+    let cluster = std::fs::read_to_string(front.site.path("rules/main.yaml")).unwrap();
+    let pings = "  timeouts: { pingInterval: 1500ms, pingTimeout: 3s }\n";
+    front.site.write("rules/main.yaml", &(cluster + pings));
     front.gateway.start();
     front.gateway.ready().await;
     let mut watches = Vec::new();

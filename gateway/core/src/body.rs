@@ -45,7 +45,7 @@ pub enum Body {
     Watched(Box<Watched<dyn Witness>>),
 }
 
-/// A body that fetches hardly more than its client has room for.
+/// A body that can be told how much its client can take. The listener does not use it.
 pub trait Paced: HttpBody<Data = Bytes, Error = BodyError> + Send + Unpin {
     /// There is room for so many bytes from here on.
     fn offer(&mut self, room: u64);

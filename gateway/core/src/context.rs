@@ -40,7 +40,7 @@ pub struct Connection {
     pub known: ArcSwapOption<KnownCaller>,
     /// What was last found of it as a front proxy's.
     pub known_proxy: ArcSwapOption<KnownCaller>,
-    /// Bytes of an answer that the client had room for when it asked last; HTTP/1.1 sets no end.
+    /// Unused; always `u64::MAX`.
     pub room: AtomicU64,
 }
 

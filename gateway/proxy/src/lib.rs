@@ -3,7 +3,8 @@
 //!
 //! This crate is internal. Programs use the paths that `sluice-gateway` re-exports.
 
+mod batch;
 pub mod forward;
-mod http2;
+mod header_size;
 pub mod listener;
 pub mod upstream;

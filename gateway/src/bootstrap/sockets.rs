@@ -223,6 +223,8 @@ fn lower_listen(config: &sluice_config::Listen) -> ListenerOptions {
         tls: _,
         proxy_protocol_from,
         forwarded_for_from,
+        max_header_size,
+        http2,
     } = config;
     let networks = |list: &[sluice_config::Located<sluice_config::Network>]| {
         Networks::new(list.iter().map(|network| network.get()))
@@ -230,6 +232,10 @@ fn lower_listen(config: &sluice_config::Listen) -> ListenerOptions {
     ListenerOptions {
         proxied_from: networks(proxy_protocol_from),
         forwarded_from: Arc::new(networks(forwarded_for_from)),
+        header_bytes_max: u32::try_from(max_header_size.bytes()).unwrap_or(u32::MAX),
+        streams_max: http2.max_streams.get().get(),
+        ping_interval: http2.ping_interval.get(),
+        ping_timeout: http2.ping_timeout.get(),
         ..ListenerOptions::default()
     }
 }

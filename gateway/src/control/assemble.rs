@@ -142,7 +142,9 @@ impl Assembler {
         // changed in between can still fail one.
         tls.replace(&tls_spec)?;
         for ready in prepared.iter().filter(|ready| !ready.is_new) {
-            let applied = ready.cluster.apply(ready.plan.upstream.clone());
+            let applied = ready
+                .cluster
+                .apply_with_ping(ready.plan.upstream.clone(), ready.plan.ping);
             applied.map_err(|source| in_cluster(&ready.plan, source))?;
         }
         self.clusters.clear();
@@ -177,7 +179,7 @@ impl Assembler {
         let is_new = existing.is_none();
         let cluster = match existing {
             Some(cluster) => Cluster::check(plan.upstream.clone()).map(|()| cluster),
-            None => Cluster::spawn(plan.upstream.clone()),
+            None => Cluster::spawn_with_ping(plan.upstream.clone(), plan.ping),
         };
         let cluster = cluster.map_err(|source| in_cluster(&plan, source))?;
         let endpoints = plan.upstream.endpoints.iter();

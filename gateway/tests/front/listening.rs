@@ -5,9 +5,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use http::{Request, Response, StatusCode};
+use futures_util::{StreamExt as _, stream};
+use http::{Request, Response};
+use http_body::Frame;
+use http_body_util::StreamBody;
 use rustls_pki_types::ServerName;
-use sluice_gateway::body::Body;
+use sluice_gateway::body::{Body, BodyError, Endless};
 use sluice_gateway::context::Connection;
 use sluice_gateway::drain::Drain;
 use sluice_gateway::listener::{
@@ -41,6 +44,14 @@ fn telling() -> Handler {
         if request.uri().path() == "/big" {
             return Ok(Response::new(Body::from(vec![b'x'; BIG])));
         }
+        if request.uri().path() == "/endless" {
+            let mut response = Response::new(Body::boxed(StreamBody::new(
+                stream::iter([Ok::<_, BodyError>(Frame::data("x".into()))])
+                    .chain(stream::pending()),
+            )));
+            response.extensions_mut().insert(Endless);
+            return Ok(response);
+        }
         let connection = request.extensions().get::<Arc<Connection>>().unwrap();
         let text = format!(
             "{} {:?} {}",
@@ -71,7 +82,14 @@ pub(crate) async fn serve(options: ListenerOptions) -> Served {
 impl Served {
     /// A client of HTTP/1.1 without a certificate.
     pub(crate) async fn connect(&self) -> tokio_rustls::client::TlsStream<TcpStream> {
-        let config = self.authority.client_config(false, &[b"http/1.1"]);
+        self.connect_with(b"http/1.1").await
+    }
+
+    pub(crate) async fn connect_with(
+        &self,
+        alpn: &[u8],
+    ) -> tokio_rustls::client::TlsStream<TcpStream> {
+        let config = self.authority.client_config(false, &[alpn]);
         let tcp = TcpStream::connect(self.address).await.unwrap();
         let name = ServerName::try_from("LocalHost").unwrap();
         let connector = tokio_rustls::TlsConnector::from(Arc::new(config));
@@ -284,10 +302,13 @@ async fn headers_have_a_bound() {
         format!("GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\nAuthorization: {fill}\r\n\r\n")
     };
     let config = || served.authority.client_config(false, &[b"http/1.1"]);
-    let long = served.ask(config(), &get(40_000)).await.unwrap();
-    assert!(long.starts_with("HTTP/1.1 200"), "long tokens are legal");
-    let longer = served.ask(config(), &get(200_000)).await;
-    assert!(longer.is_err() || longer.unwrap().starts_with("HTTP/1.1 431"));
+    for (bytes, status) in [(1_040_000, 200), (1_050_000, 431), (5_000_000, 431)] {
+        let response = served.ask(config(), &get(bytes)).await.unwrap();
+        assert!(
+            response.starts_with(&format!("HTTP/1.1 {status}")),
+            "{bytes}: {response}"
+        );
+    }
 }
 
 #[tokio::test]
@@ -306,40 +327,6 @@ async fn connections_have_a_bound() {
     drop(first);
     let served = served.ask(config(), GET).await.unwrap();
     assert!(served.starts_with("HTTP/1.1 200"));
-}
-
-#[tokio::test]
-async fn resets_in_a_hurry_close_the_connection() {
-    let served = serve(ListenerOptions::default()).await;
-    let config = Arc::new(served.authority.client_config(false, &[b"h2"]));
-    let tcp = TcpStream::connect(served.address).await.unwrap();
-    let name = ServerName::try_from("localhost").unwrap();
-    let stream = tokio_rustls::TlsConnector::from(config)
-        .connect(name, tcp)
-        .await
-        .unwrap();
-    let (mut sender, driver) = h2::client::handshake(stream).await.unwrap();
-    let driver = tokio::spawn(driver);
-    for _ in 0..2_000 {
-        let Ok(ready) = sender.ready().await else {
-            break;
-        };
-        sender = ready;
-        let request = Request::get("https://localhost/slow").body(()).unwrap();
-        let Ok((_, mut stream)) = sender.send_request(request, true) else {
-            break;
-        };
-        tokio::task::yield_now().await;
-        stream.send_reset(h2::Reason::CANCEL);
-        tokio::task::yield_now().await;
-    }
-    let ended = tokio::time::timeout(Duration::from_secs(5), driver).await;
-    assert!(ended.is_ok(), "the connection is gone");
-    let tcp = TcpStream::connect(served.address).await.unwrap();
-    drop(tcp);
-    let config = served.authority.client_config(false, &[b"http/1.1"]);
-    let other = served.ask(config, GET).await.unwrap();
-    assert!(other.starts_with(&format!("HTTP/1.1 {}", StatusCode::OK.as_u16())));
 }
 
 /// Before their hello, within it or after it.

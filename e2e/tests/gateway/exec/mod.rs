@@ -16,6 +16,7 @@ mod forwarded;
 mod session;
 mod silence;
 mod stage;
+mod streams;
 mod terminal;
 
 use stage::Stage;
@@ -34,5 +35,7 @@ async fn commands_run_through_the_front() {
     silence::silence_and_reloads_end_nothing(&stage).await;
     commands::the_audit_has_each_tunnel_once(&stage);
     silence::a10_an_idle_session_is_closed_and_told_why(&stage).await;
+    streams::a_log_of_100_mb_arrives_whole(&stage).await;
+    streams::a_write_and_a_log_survive_a_pause_of_the_apiserver(&mut stage).await;
     ending::an_end_says_why(&mut stage).await;
 }

@@ -3,8 +3,8 @@
 //! An apiserver that is killed has often sent a head whose content never comes. While nothing of
 //! the answer has reached the client, a read can be had elsewhere and a write can be told what
 //! happened; so a head waits for its first content, and a small answer for all of it. A client can
-//! do nothing with a head alone: nobody waits longer for a whole answer. Bounds: [`HELD_MAX`] bytes
-//! or the client's room, [`FIRST_MAX`] for the first content and [`REST_MAX`] for what follows it;
+//! do nothing with a head alone: nobody waits longer for a whole answer. Bounds: [`HELD_MAX`] bytes,
+//! [`FIRST_MAX`] for the first content and [`REST_MAX`] for what follows it;
 //! whatever is there then is passed on. An answer in one frame needs no allocation. It knows
 //! nothing of retries.
 
@@ -16,8 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::HeaderMap;
 use http_body::Body as _;
-
-use crate::upstream::{ReceiveError, Received};
+use hyper::body::Incoming;
 
 /// Objects are a few KiB. What is longer is not waited for, nor kept for a client that does not read.
 const HELD_MAX: usize = 16 * 1024;
@@ -42,13 +41,13 @@ pub(super) struct Beginning {
 /// An answer's content, part of it at hand.
 #[derive(Debug)]
 pub(super) struct Opened {
-    pub(super) incoming: Received,
+    pub(super) incoming: Incoming,
     pub(super) beginning: Beginning,
 }
 
 impl Opened {
     /// Takes the content as it comes.
-    pub(super) fn at_once(incoming: Received) -> Self {
+    pub(super) fn at_once(incoming: Incoming) -> Self {
         Opened {
             incoming,
             beginning: Beginning::default(),
@@ -59,7 +58,7 @@ impl Opened {
     ///
     /// # Errors
     /// The content broke; nothing of it has been handed on.
-    pub(super) async fn held(incoming: Received) -> Result<Self, ReceiveError> {
+    pub(super) async fn held(incoming: Incoming) -> Result<Self, hyper::Error> {
         let mut opened = Opened::at_once(incoming);
         let has_begun = |opened: &Opened| opened.beginning.bytes > 0;
         // Nearly always all of it is there already, and no timer is set.
@@ -83,11 +82,10 @@ impl Opened {
         &mut self,
         cx: &mut Context<'_>,
         is_enough: impl Fn(&Opened) -> bool,
-    ) -> Poll<Result<(), ReceiveError>> {
+    ) -> Poll<Result<(), hyper::Error>> {
         loop {
             let is_all = self.beginning.is_over || self.incoming.is_end_stream();
-            let is_full = self.beginning.bytes >= HELD_MAX
-                || (self.beginning.bytes > 0 && !self.incoming.has_room());
+            let is_full = self.beginning.bytes >= HELD_MAX;
             if is_all || is_full || self.is_whole() || is_enough(self) {
                 return Poll::Ready(Ok(()));
             }

@@ -7,7 +7,7 @@ use http::StatusCode;
 
 use super::failure::Failure;
 use super::shape::Shape;
-use crate::upstream::{Company, ConnectError, Outcome, ReceiveError};
+use crate::upstream::{Company, ConnectError, Outcome, is_connection_error};
 
 /// Of an answer's head.
 pub(super) fn of_answer(shape: &Shape, status: StatusCode) -> Outcome {
@@ -25,7 +25,9 @@ pub(super) fn of_failure(shape: &Shape, failure: &Failure) -> Outcome {
     against_if(match failure {
         Failure::Connect(ConnectError::Full(_)) => shape.company() == Company::Ordinary,
         Failure::Connect(_) | Failure::Unbegun(_) => true,
-        Failure::Broken(error) if error.is_of_connection() => shape.company() == Company::Ordinary,
+        Failure::Broken(error) if is_connection_error(error) => {
+            shape.company() == Company::Ordinary
+        }
         Failure::Broken(_) => shape.is_own && !shape.sets_terms,
         // An apiserver ends all else itself, and sooner.
         Failure::Timeout(_) => !shape.is_long_running,
@@ -33,14 +35,15 @@ pub(super) fn of_failure(shape: &Shape, failure: &Failure) -> Outcome {
         | Failure::Refused
         | Failure::SlowContent(_)
         | Failure::BadContent
+        | Failure::TooManyHeaders
         | Failure::ContentGone => false,
     })
 }
 
 /// Of an answer that broke off on its way. An apiserver resets that of a client which reads too
 /// slowly, and that of a pod which has hung up.
-pub(super) fn of_break(company: Company, error: &ReceiveError) -> Outcome {
-    against_if(error.is_of_connection() && company == Company::Ordinary)
+pub(super) fn of_break(company: Company, error: &hyper::Error) -> Outcome {
+    against_if(is_connection_error(error) && company == Company::Ordinary)
 }
 
 fn against_if(is_fault: bool) -> Outcome {

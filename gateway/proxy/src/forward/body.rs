@@ -13,7 +13,8 @@ use bytes::Bytes;
 use http::HeaderMap;
 use http::header::{CONTENT_ENCODING, CONTENT_TYPE};
 use http_body::{Body as HttpBody, Frame, SizeHint};
-use sluice_core::body::{Body, BodyError, Paced};
+use hyper::body::Incoming;
+use sluice_core::body::{Body, BodyError};
 use sluice_core::context::Names;
 use sluice_core::runtime::clock;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
@@ -23,9 +24,7 @@ use super::blame;
 use super::framing::{Framer, Framing};
 use super::patience::Patience;
 use super::youth::Youth;
-use crate::upstream::{
-    Company, Estimates, Lease, Outcome, ReceiveError, Received, Ticket, View, WatchHandle,
-};
+use crate::upstream::{Company, Estimates, Lease, Outcome, Ticket, View, WatchHandle};
 
 /// What a response occupies upstream; free again when dropped.
 pub(super) struct Hold {
@@ -87,7 +86,7 @@ impl Hold {
         }
     }
 
-    fn observe_break(&self, error: &ReceiveError) {
+    fn observe_break(&self, error: &hyper::Error) {
         let endpoint = &self.ticket.endpoint;
         let (request, trace_id) = (self.names.id, self.names.trace_id());
         tracing::debug!(%request, trace_id, endpoint = &*endpoint.id, %error, "response body broke");
@@ -115,12 +114,12 @@ pub(super) fn plain(opened: Opened, mut hold: Hold, patience: Patience) -> Body 
     if plain.opened.is_spent() {
         return Body::Empty;
     }
-    Body::Paced(Box::new(plain))
+    Body::boxed(plain)
 }
 
 /// The body of a watch.
 pub(super) fn watch(
-    incoming: Received,
+    incoming: Incoming,
     hold: Hold,
     headers: &HeaderMap,
     ending: CancellationToken,
@@ -224,12 +223,6 @@ impl HttpBody for Plain {
     }
 }
 
-impl Paced for Plain {
-    fn offer(&mut self, room: u64) {
-        self.opened.incoming.offer(room);
-    }
-}
-
 impl Plain {
     /// The upstream's part is reset with the hold's end.
     fn give_up(&mut self, why: &'static str) -> BodyError {
@@ -252,7 +245,7 @@ impl Plain {
 }
 
 struct Events {
-    incoming: Received,
+    incoming: Incoming,
     /// Whether it is wanted elsewhere.
     seat: Arc<WatchHandle>,
     hold: Option<Hold>,

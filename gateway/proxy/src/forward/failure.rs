@@ -9,7 +9,7 @@ use http::{Method, StatusCode};
 use sluice_core::context::Names;
 use sluice_core::status::{Refusal, Stage};
 
-use crate::upstream::{ConnectError, ReceiveError};
+use crate::upstream::ConnectError;
 
 /// See the module.
 #[derive(Debug, thiserror::Error)]
@@ -25,7 +25,10 @@ pub(super) enum Failure {
     Refused,
     /// The connection broke before the head came.
     #[error("the connection broke: {0}")]
-    Broken(ReceiveError),
+    Broken(hyper::Error),
+    /// The response has more header names than the gateway passes on.
+    #[error("the response has too many headers")]
+    TooManyHeaders,
     /// No head in time.
     #[error("no answer within {0:?}")]
     Timeout(Duration),
@@ -50,7 +53,7 @@ impl Failure {
             Failure::Connect(_) => "connect",
             Failure::NeverSent => "never sent",
             Failure::Refused => "refused unseen",
-            Failure::Broken(_) => "broken",
+            Failure::Broken(_) | Failure::TooManyHeaders => "broken",
             Failure::Timeout(_) | Failure::Unbegun(_) => "timeout",
             Failure::BadContent => "bad content",
             Failure::SlowContent(_) => "slow content",
@@ -91,6 +94,12 @@ impl Failure {
                      may have been carried out"
                 ),
             ),
+            Failure::TooManyHeaders => Refusal::new(
+                Stage::Forward,
+                StatusCode::BAD_GATEWAY,
+                "InternalError",
+                format!("the response of upstream={endpoint} has too many headers"),
+            ),
             Failure::Timeout(after) => Refusal::new(
                 Stage::Forward,
                 StatusCode::GATEWAY_TIMEOUT,
@@ -124,6 +133,13 @@ pub(super) fn no_endpoint() -> Refusal {
 
 pub(super) fn no_path() -> Refusal {
     Refusal::bad_request(Stage::Forward, "the request has no path")
+}
+
+pub(super) fn headers_too_large(bytes: usize) -> Refusal {
+    let message = format!(
+        "with the caller's identity the request has {bytes} bytes of headers; an apiserver accepts 1 MiB"
+    );
+    crate::header_size::too_large(Stage::Forward, message)
 }
 
 pub(super) fn method_refused(method: &Method) -> Refusal {

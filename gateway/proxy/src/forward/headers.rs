@@ -171,7 +171,8 @@ fn say(headers: &mut HeaderMap, view: &View, ctx: &RequestContext) -> Result<(),
 }
 
 fn copy(headers: &mut HeaderMap, lines: &HeaderLines) {
-    headers.reserve(lines.lines.len() + 1);
+    // Thousands of groups share one name, and reserving for them all would panic.
+    headers.reserve(lines.lines.len().min(ROUND) + 1);
     for (name, value) in &lines.lines {
         headers.append(name.clone(), value.clone());
     }

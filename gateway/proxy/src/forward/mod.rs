@@ -44,6 +44,7 @@ use http::request::Parts;
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Version};
 use http_body::Body as _;
+use hyper::body::Incoming;
 use sluice_core::body::Body;
 use sluice_core::context::RequestContext;
 use sluice_core::identity::{ANONYMOUS, UNAUTHENTICATED};
@@ -52,8 +53,8 @@ use sluice_core::runtime::clock;
 use sluice_core::status::Refusal;
 
 use crate::upstream::{
-    Appetite, Ask, Cluster, IdentityMode, Kept, Lease, LoadClass, Outcome, Received, SendBody,
-    SendFailure, Ticket, Tried, View, Wish,
+    Cluster, IdentityMode, Kept, Lease, LoadClass, Outcome, SendBody, SendFailure, Ticket, Tried,
+    View, Wish,
 };
 use attempts::Stopwatch;
 use beginning::Opened;
@@ -73,6 +74,9 @@ const ATTEMPTS_MAX: u32 = 5;
 
 /// Replays of a request that may have been carried out.
 const REPLAYS_MAX: u32 = 1;
+
+/// A kube-apiserver's limit. It may close the connection, which other clients share, for more.
+const HEADER_BYTES_MAX: usize = 1024 * 1024;
 
 /// Which endpoint was asked last.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -172,10 +176,6 @@ async fn run(
     let (parts, body) = request.into_parts();
     let mut outgoing = Outgoing::new(cluster, parts, body, shape)?;
     outgoing.watch = watch;
-    // Events are handed on whole, however little room there is.
-    if !shape.is_watch {
-        outgoing.room = ctx.connection.room.load(Ordering::Relaxed);
-    }
     cluster.budget.deposit();
     cluster.doubts.deposit();
     let wish = wish(cluster, &shape, subset, ctx);
@@ -213,11 +213,8 @@ struct Outgoing {
     shape: Shape,
     method: Method,
     path: PathAndQuery,
-    /// Each attempt spells it out.
     headers: HeaderMap,
     content: Option<Kept>,
-    /// What its client has room for.
-    room: u64,
     tried: Tried,
     attempts: u32,
     replays: u32,
@@ -234,14 +231,18 @@ impl Outgoing {
         shape: Shape,
     ) -> Result<Self, Refusal> {
         let path = parts.uri.into_parts().path_and_query;
+        let path = path.ok_or_else(failure::no_path)?;
+        let header_bytes = crate::header_size::of(path.as_str(), &parts.headers);
+        if header_bytes > HEADER_BYTES_MAX {
+            return Err(failure::headers_too_large(header_bytes));
+        }
         let content = (!body.is_end_stream()).then(|| Kept::new(body, Arc::clone(&cluster.keeper)));
         Ok(Outgoing {
             shape,
             method: parts.method,
-            path: path.ok_or_else(failure::no_path)?,
+            path,
             headers: parts.headers,
             content,
-            room: u64::MAX,
             tried: Tried::default(),
             attempts: 0,
             replays: 0,
@@ -340,33 +341,27 @@ impl Outgoing {
             .map_err(Failure::Connect)?;
         self.watch.has_connection();
         let body = self.body().ok_or(Failure::ContentGone)?;
-        let ask = Ask {
-            method: &self.method,
-            is_tls: endpoint.address.is_tls,
-            authority: &endpoint.address.authority,
-            path: &self.path,
-            headers: &self.headers,
-            length: None,
-            appetite: Appetite {
-                room: self.room,
-                is_long_running: self.shape.is_long_running,
-            },
-        };
+        let (method, path) = (self.method.clone(), self.path.clone());
+        let sending = lease.send(endpoint.address.request(
+            method,
+            path,
+            self.headers.clone(),
+            body,
+        ));
         let began = clock::now();
         let head_max = view.spec.timeouts.head;
         // What others serve may keep its head back until there is something to say.
         let is_prompt = self.shape.is_watch && self.shape.is_own;
         let sent = if self.shape.is_long_running && !is_prompt {
-            lease.send(ask, body, None).await
-        } else if self.content.is_none() {
-            lease.send(ask, body, Some((began + head_max).into())).await
+            sending.await
         } else {
-            match tokio::time::timeout(head_max, lease.send(ask, body, None)).await {
+            match tokio::time::timeout(head_max, sending).await {
                 Ok(sent) => sent,
                 // Who sends slowly says nothing of who has to wait for it.
                 Err(_) if self.content.as_ref().is_some_and(|it| !it.is_read()) => {
                     return Err(Failure::SlowContent(head_max));
                 }
+                Err(_) if is_prompt => return Err(Failure::Unbegun(head_max)),
                 Err(_) => return Err(Failure::Timeout(head_max)),
             }
         };
@@ -381,19 +376,17 @@ impl Outgoing {
             }
             Err(SendFailure::NeverSent) => Err(Failure::NeverSent),
             Err(SendFailure::Refused { .. }) => Err(Failure::Refused),
-            Err(SendFailure::GivenUp) => Err(Failure::BadContent),
-            Err(SendFailure::TimedOut) if is_prompt => Err(Failure::Unbegun(head_max)),
-            Err(SendFailure::TimedOut) => Err(Failure::Timeout(head_max)),
-            Err(SendFailure::Broken(error)) => Err(Failure::Broken(error.into())),
+            Err(SendFailure::BodyFailed) => Err(Failure::BadContent),
+            Err(SendFailure::TooManyHeaders) => Err(Failure::TooManyHeaders),
+            Err(SendFailure::Broken(error)) => Err(Failure::Broken(error)),
         }
     }
 
     /// What was asked in full and has an end is waited for: see `beginning`.
-    async fn open(&self, response: Response<Received>) -> Result<Response<Opened>, Failure> {
+    async fn open(&self, response: Response<Incoming>) -> Result<Response<Opened>, Failure> {
         let is_held =
             !self.shape.is_long_running && self.content.as_ref().is_none_or(Kept::is_read);
-        let (parts, mut incoming) = response.into_parts();
-        incoming.offer(self.room);
+        let (parts, incoming) = response.into_parts();
         let opened = if is_held {
             Opened::held(incoming).await.map_err(Failure::Broken)?
         } else {
@@ -425,6 +418,7 @@ impl Outgoing {
             Failure::Timeout(_)
             | Failure::SlowContent(_)
             | Failure::BadContent
+            | Failure::TooManyHeaders
             | Failure::ContentGone => false,
         }
     }

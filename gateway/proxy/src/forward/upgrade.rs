@@ -224,7 +224,7 @@ fn outgoing(ticket: &Ticket, parts: &Parts) -> Result<Request<Body>, Refusal> {
 async fn ask(mut sender: Http1, request: Request<Body>) -> Result<Response<Incoming>, Failure> {
     match tokio::time::timeout(HEAD_MAX, sender.send_request(request)).await {
         Ok(Ok(answer)) => Ok(answer),
-        Ok(Err(error)) => Err(Failure::Broken(error.into())),
+        Ok(Err(error)) => Err(Failure::Broken(error)),
         Err(_) => Err(Failure::Timeout(HEAD_MAX)),
     }
 }
@@ -283,7 +283,7 @@ fn relay(
     let hold = Hold::without_lease(view, ticket, ctx.names());
     let patience = Patience::of(view.spec.timeouts.head);
     let mut response =
-        answer.map(|incoming| body::plain(Opened::at_once(incoming.into()), hold, patience));
+        answer.map(|incoming| body::plain(Opened::at_once(incoming), hold, patience));
     strip_hops(response.headers_mut());
     Ok(response)
 }

@@ -11,22 +11,20 @@ use std::time::Duration;
 use sluice_core::context::Connection;
 use sluice_core::net::socket;
 use sluice_core::runtime::clock;
-use sluice_core::runtime::drain::{Carries, ConnectionDrain, Drain};
-use sluice_core::runtime::ration::may_warn;
+use sluice_core::runtime::drain::{ConnectionDrain, Drain};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
 use super::handshake::{Failed, Handshakes};
-use super::http2::{Driver, Ended, Limits, Orders, Patience};
-use super::hurry::Hurry;
 use super::proxied;
 use super::{Handler, ListenerCounters, ListenerOptions, TlsSource};
+use crate::batch::Batched;
 
 /// Sent bytes a client may leave unacknowledged: two lost probes of a slow mobile link.
 const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(30);
 
 /// What is left of a connection's life once it speaks HTTP.
-pub(super) type Life<'a> = Pin<Box<dyn Future<Output = ()> + Send + 'a>>;
+type Life = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// What all connections of a listener share.
 pub(super) struct Serving {
@@ -36,7 +34,6 @@ pub(super) struct Serving {
     pub(super) drain: Drain,
     pub(super) counters: Arc<ListenerCounters>,
     handshakes: Handshakes,
-    patience: Arc<Patience>,
 }
 
 impl Serving {
@@ -47,14 +44,7 @@ impl Serving {
         drain: Drain,
         counters: Arc<ListenerCounters>,
     ) -> Self {
-        let patience = Patience {
-            first_request: options.first_request_timeout,
-            ping_interval: options.ping_interval,
-            ping_timeout: options.ping_timeout,
-            unread: options.unread_timeout,
-        };
         Serving {
-            patience: Arc::new(patience),
             handshakes: Handshakes::new(options.handshakes_max, Arc::clone(&options.memory)),
             options,
             tls,
@@ -66,11 +56,11 @@ impl Serving {
 
     /// All up to HTTP, and the rest of the connection's life. `None` when it was none.
     pub(super) async fn begin(
-        &self,
+        self: Arc<Self>,
         tcp: std::net::TcpStream,
         peer: SocketAddr,
         part: ConnectionDrain,
-    ) -> Option<Life<'_>> {
+    ) -> Option<Life> {
         let taken = TcpStream::from_std(tcp);
         let mut tcp = taken
             .inspect_err(|error| tracing::warn!(%error, "cannot serve a connection"))
@@ -97,50 +87,10 @@ impl Serving {
         let is_h2 = session.alpn_protocol() == Some(b"h2");
         let facts = Arc::new(facts);
         Some(if is_h2 {
-            self.http2(stream, facts)
+            Box::pin(self.http2(Batched::new(stream), facts))
         } else {
-            self.http1(stream, facts)
+            Box::pin(self.http1(Box::new(stream), facts))
         })
-    }
-
-    /// Boxed with its stream, so that a connection at rest is held once. The box is just within
-    /// 2 KiB; the allocator's next size is 2.5.
-    fn http2(&self, stream: TlsStream<TcpStream>, facts: Arc<Connection>) -> Life<'_> {
-        let options = &self.options;
-        let limits = Limits {
-            streams: options.streams_max,
-            header_bytes: options.header_bytes_max,
-            stream_window: options.stream_window,
-            connection_window: options.connection_window,
-        };
-        let part = facts.drain.clone();
-        let leave = async move { self.drain.paced(&part, Carries::Watches).await };
-        let orders = Orders::new(self.drain.cut(), leave, Arc::clone(&self.patience));
-        let hurry = Hurry::new(options.hasty_resets_max, facts.accepted);
-        let handler = self.handler.clone();
-        let mut driver = Driver::new(stream, limits, handler, facts, orders, hurry);
-        Box::pin(async move {
-            let ended = std::future::poll_fn(|cx| driver.poll(cx)).await;
-            if matches!(ended, Err(Ended::Silent | Ended::Unasked)) {
-                socket::reset_on_close(driver.io().get_ref().0);
-            }
-            self.ended(ended, driver.peer());
-        })
-    }
-
-    fn ended(&self, ended: Result<(), Ended>, peer: SocketAddr) {
-        match ended {
-            Ok(()) => {}
-            Err(Ended::Hasty) => {
-                self.counters
-                    .closed_for_hurry
-                    .fetch_add(1, Ordering::Relaxed);
-                if may_warn() {
-                    tracing::warn!(%peer, "closed: {}", Ended::Hasty);
-                }
-            }
-            Err(error) => tracing::debug!(%peer, %error, "connection ended"),
-        }
     }
 
     /// Whose connection it is: the peer's, or that of whom a named balancer speaks for.

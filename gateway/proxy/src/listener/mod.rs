@@ -4,7 +4,7 @@
 //! Each request carries its [`Connection`](sluice_core::context::Connection) as an `Arc` in its
 //! extensions. A client certificate is asked for and not required; who it stands for is judged
 //! later, per cluster, by `authn`. Bounds: connections, handshakes at once, header size, streams
-//! of a connection, resets in a hurry, idle frames, time to the first request. HTTP/1.1 is held to
+//! of a connection, time to the first request. HTTP/1.1 is held to
 //! the letter. The listener knows no routes,
 //! no users, and no configuration.
 
@@ -12,9 +12,10 @@ mod connection;
 mod handshake;
 mod http1;
 mod http2;
-mod hurry;
+mod linger;
 mod options;
 mod proxied;
+mod request_body;
 mod tls;
 mod unjudged;
 
@@ -75,9 +76,9 @@ pub struct ListenerCounters {
     pub handshakes_shed: AtomicU64,
     /// Connections of named balancers that had no PROXY header to be understood.
     pub headers_refused: AtomicU64,
-    /// Connections closed for resetting too many requests in a hurry.
+    /// HTTP/2 connections closed for a flood, such as rapid resets.
     pub closed_for_hurry: AtomicU64,
-    /// How often an HTTP/1.1 connection without a request was put to rest.
+    /// Always zero: idle HTTP/1.1 connections are not parked.
     pub parked: AtomicU64,
 }
 

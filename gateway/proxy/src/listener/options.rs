@@ -10,7 +10,7 @@ use sluice_core::runtime::memory::Memory;
 #[derive(Clone, Debug)]
 pub struct ListenerOptions {
     /// Connections at once. A node has two or three; 50,000 nodes behind three replicas need
-    /// 50,000 each, and a connection at rest costs some 16 KiB.
+    /// 50,000 each.
     pub connections_max: usize,
     /// TLS handshakes under way, 16 KiB each and 64 more for a hello of the largest size.
     /// When all places are taken, the silent lose theirs.
@@ -25,9 +25,9 @@ pub struct ListenerOptions {
     /// HTTP/1.1: for the beginning of a content, before its request is served; what a kube-apiserver
     /// grants for all of one.
     pub content_timeout: Duration,
-    /// All header fields of a request. Bearer tokens with many groups reach 20 KiB.
+    /// All header fields of a request. A kube-apiserver accepts 1 MiB.
     pub header_bytes_max: u32,
-    /// HTTP/1.1 header lines of a request; `--as-group` makes one a group.
+    /// Header lines of an HTTP/1.1 request, and distinct header names of an HTTP/2 request.
     pub header_count_max: usize,
     /// HTTP/2 streams of a connection: a kubelet holds a watch a secret, Go opens a second
     /// connection when these run out.
@@ -43,8 +43,8 @@ pub struct ListenerOptions {
     /// HTTP/2: for a client to go on with an answer that has an end; what a kube-apiserver grants
     /// for all of one.
     pub unread_timeout: Duration,
-    /// Requests reset within `hurry`'s moment that a connection may have in its
-    /// window, before it is closed (CVE-2023-44487).
+    /// HTTP/2 streams that a client may reset before they are accepted, `streams_max` at least. Beyond
+    /// that its connection is closed (CVE-2023-44487).
     pub hasty_resets_max: u32,
     /// Balancers that say before TLS whose connection they pass on (the PROXY protocol): from
     /// them a connection without that is refused, from others one with it.
@@ -64,7 +64,7 @@ impl Default for ListenerOptions {
             first_request_timeout: Duration::from_secs(10),
             http1_idle_timeout: Duration::from_secs(90),
             content_timeout: Duration::from_secs(60),
-            header_bytes_max: 64 * 1024,
+            header_bytes_max: 1024 * 1024,
             header_count_max: 256,
             streams_max: 250,
             stream_window: 256 * 1024,

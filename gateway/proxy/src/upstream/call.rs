@@ -17,10 +17,9 @@ use sluice_core::runtime::clock;
 use super::cluster::Cluster;
 use super::endpoint::{Company, LoadClass, Ticket};
 use super::gate::Outcome;
-use super::http2::{Appetite, Ask, StreamError};
 use super::pick::Tried;
 use super::pool::Lease;
-use super::send::{SendBody, SendFailure};
+use super::send::{SendBody, SendFailure, is_connection_error};
 use super::spec::IdentityMode;
 use super::view::View;
 use super::wish::Wish;
@@ -236,8 +235,8 @@ impl View {
             .await
             .map_err(|error| (Outcome::Failure, error.to_string()))?;
         let (method, body) = match &call.json {
-            Some(json) => (&Method::POST, SendBody::Full(json.clone())),
-            None => (&Method::GET, SendBody::Empty),
+            Some(json) => (Method::POST, SendBody::Full(json.clone())),
+            None => (Method::GET, SendBody::Empty),
         };
         let mut headers = self.own_headers();
         // A kube-apiserver serves key sets as nothing but what they are.
@@ -246,20 +245,14 @@ impl View {
         if call.json.is_some() {
             headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         }
-        let ask = Ask {
-            method,
-            is_tls: endpoint.address.is_tls,
-            authority: &endpoint.address.authority,
-            path: &call.path,
-            headers: &headers,
-            length: None,
-            appetite: Appetite::ALL,
-        };
+        let request = endpoint
+            .address
+            .request(method, call.path.clone(), headers, body);
         let answer = lease
-            .send(ask, body, None)
+            .send(request)
             .await
-            .map_err(|failure| match failure {
-                SendFailure::Broken(StreamError::Ended(_)) => {
+            .map_err(|failure| match &failure {
+                SendFailure::Broken(error) if is_connection_error(error) => {
                     (Outcome::Failure, failure.to_string())
                 }
                 _ => (Outcome::Neutral, failure.to_string()),

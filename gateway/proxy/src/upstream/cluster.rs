@@ -22,7 +22,7 @@ use super::estimate::Estimates;
 use super::health::{self, ProbeState};
 use super::kept::Keeper;
 use super::pick;
-use super::spec::{ClusterSpec, EndpointSpec, IdentityMode, UpstreamError};
+use super::spec::{ClusterSpec, EndpointSpec, IdentityMode, PingSpec, UpstreamError};
 use super::view::View;
 
 /// How often idle connections are looked for and credential files read again. kubelet-style
@@ -70,6 +70,7 @@ pub struct Cluster {
 struct Parts {
     /// As operators wrote it.
     written: ClusterSpec,
+    ping: PingSpec,
     found: Vec<EndpointSpec>,
 }
 
@@ -88,12 +89,21 @@ impl Cluster {
     /// # Errors
     /// [`UpstreamError`] names what does not fit.
     pub fn spawn(spec: ClusterSpec) -> Result<Arc<Self>, UpstreamError> {
-        let view = View::compile(spec.clone(), None)?;
+        Cluster::spawn_with_ping(spec, PingSpec::default())
+    }
+
+    /// As [`Cluster::spawn`], with other ping settings than the default.
+    ///
+    /// # Errors
+    /// As [`Cluster::spawn`].
+    pub fn spawn_with_ping(spec: ClusterSpec, ping: PingSpec) -> Result<Arc<Self>, UpstreamError> {
+        let view = View::compile(spec.clone(), ping, None)?;
         let stop = CancellationToken::new();
         let cluster = Arc::new_cyclic(|me| Cluster {
             view: ArcSwap::from_pointee(view),
             parts: Mutex::new(Parts {
                 written: spec,
+                ping,
                 found: Vec::new(),
             }),
             discovery_changed: Arc::default(),
@@ -121,7 +131,7 @@ impl Cluster {
     /// # Errors
     /// [`UpstreamError`] names what does not fit.
     pub fn check(spec: ClusterSpec) -> Result<(), UpstreamError> {
-        View::compile(spec, None).map(drop)
+        View::compile(spec, PingSpec::default(), None).map(drop)
     }
 
     /// Takes a new spec: endpoints that stay keep their state, connections stay unless
@@ -130,12 +140,21 @@ impl Cluster {
     /// # Errors
     /// [`UpstreamError`] names what does not fit; nothing has changed then.
     pub fn apply(&self, spec: ClusterSpec) -> Result<(), UpstreamError> {
+        self.apply_with_ping(spec, self.view().connector.ping)
+    }
+
+    /// As [`Cluster::apply`], and takes new ping settings for new connections.
+    ///
+    /// # Errors
+    /// As [`Cluster::apply`].
+    pub fn apply_with_ping(&self, spec: ClusterSpec, ping: PingSpec) -> Result<(), UpstreamError> {
         let mut parts = self.parts.lock();
         let source = |spec: &ClusterSpec| spec.discovery.as_ref().map(Source::of);
         let is_found_anew = source(&parts.written) != source(&spec);
         let is_asked_anew = parts.written.discovery != spec.discovery;
         let new = Parts {
             written: spec,
+            ping,
             // What another way has found says nothing of this one.
             found: if is_found_anew {
                 Vec::new()
@@ -143,7 +162,7 @@ impl Cluster {
                 parts.found.clone()
             },
         };
-        self.replace(new.spec())?;
+        self.replace(&new)?;
         *parts = new;
         if is_asked_anew {
             self.discovery_changed.notify_one();
@@ -169,19 +188,20 @@ impl Cluster {
         }
         let new = Parts {
             written: parts.written.clone(),
+            ping: parts.ping,
             found,
         };
-        self.replace(new.spec())?;
+        self.replace(&new)?;
         let found: Vec<&str> = new.found.iter().map(|it| it.url.as_str()).collect();
         tracing::info!(cluster = new.written.name, ?found, "endpoints found");
         *parts = new;
         Ok(())
     }
 
-    /// Makes a view of `spec` and moves over to it.
-    fn replace(&self, spec: ClusterSpec) -> Result<(), UpstreamError> {
+    /// Makes a view of `parts` and moves over to it.
+    fn replace(&self, parts: &Parts) -> Result<(), UpstreamError> {
         let old = self.view();
-        let new = Arc::new(View::compile(spec, Some(&old))?);
+        let new = Arc::new(View::compile(parts.spec(), parts.ping, Some(&old))?);
         self.view.store(Arc::clone(&new));
         for endpoint in new.endpoints().filter(|it| !old.has(it)) {
             self.probe(endpoint);
@@ -206,7 +226,7 @@ impl Cluster {
         }
         tracing::info!(cluster = view.spec.name, "credential files have changed");
         let parts = self.parts.lock();
-        self.replace(parts.spec())
+        self.replace(&parts)
     }
 
     fn probe(&self, endpoint: &Arc<Endpoint>) {

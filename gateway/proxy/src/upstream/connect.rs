@@ -7,7 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
-use http::uri::Authority;
+use http::uri::{Authority, PathAndQuery, Scheme};
+use http::{HeaderMap, Method, Request, Uri};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use rustls_pki_types::ServerName;
@@ -18,11 +19,13 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
 use super::credentials::TlsConfigs;
-use super::http2::{self, Ended, Http2, Http2Driver};
+use super::http2::{self, Http2, Http2Driver};
 use super::io::Stream;
+use super::send::SendBody;
+use super::spec::PingSpec;
 
-/// How long sent bytes may stay unacknowledged: as long as an endpoint may be silent.
-const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(5);
+/// rustls reads one record at a time; this buffer saves most of those system calls.
+const READ_BUFFER_BYTES: usize = 64 * 1024;
 
 /// Why there is no connection. Nothing of a request was sent.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -55,6 +58,31 @@ pub(crate) struct Address {
     pub(crate) tls_name: Option<String>,
 }
 
+impl Address {
+    /// An HTTP/2 request to this endpoint.
+    pub(crate) fn request(
+        &self,
+        method: Method,
+        path: PathAndQuery,
+        headers: HeaderMap,
+        body: SendBody,
+    ) -> Request<SendBody> {
+        let mut uri = http::uri::Parts::default();
+        uri.scheme = Some(if self.is_tls {
+            Scheme::HTTPS
+        } else {
+            Scheme::HTTP
+        });
+        uri.authority = Some(self.authority.clone());
+        uri.path_and_query = Some(path);
+        let mut request = Request::new(body);
+        *request.method_mut() = method;
+        *request.uri_mut() = Uri::from_parts(uri).expect("scheme, authority and path are all set");
+        *request.headers_mut() = headers;
+        request
+    }
+}
+
 /// How connections are opened, under one set of credentials.
 pub(crate) struct Connector {
     /// Connections opened by another generation are not used for new requests.
@@ -62,6 +90,7 @@ pub(crate) struct Connector {
     tls: Option<TlsConfigs>,
     server_name: Option<ServerName<'static>>,
     pub(crate) timeout: Duration,
+    pub(super) ping: PingSpec,
 }
 
 static GENERATION: AtomicU64 = AtomicU64::new(1);
@@ -74,12 +103,14 @@ impl Connector {
         tls: Option<TlsConfigs>,
         server_name: Option<ServerName<'static>>,
         timeout: Duration,
+        ping: PingSpec,
     ) -> Self {
         Connector {
             generation: GENERATION.fetch_add(1, Ordering::Relaxed),
             tls,
             server_name,
             timeout,
+            ping,
         }
     }
 
@@ -87,7 +118,9 @@ impl Connector {
     pub(crate) async fn http2(&self, to: &Address) -> Result<(Http2, Http2Driver), ConnectError> {
         self.in_time(async {
             let stream = self.stream(to, true).await?;
-            let (sender, mut driver) = http2::begin(stream);
+            let (sender, mut driver) = http2::handshake(stream, self.ping)
+                .await
+                .map_err(|error| ConnectError::Http(error.to_string()))?;
             settled(&mut driver).await?;
             Ok((sender, driver))
         })
@@ -120,12 +153,14 @@ impl Connector {
         let tcp = TcpStream::connect((to.host.as_str(), to.port))
             .await
             .map_err(|error| ConnectError::Tcp(Arc::new(error)))?;
-        socket::tune(&tcp, UNACKNOWLEDGED_MAX);
+        socket::tune(&tcp, self.ping.interval + self.ping.timeout);
         if !is_http2 {
             socket::allow_pauses(&tcp);
         }
+        // Tunnels are many, and carry little.
+        let tcp = BufReader::with_capacity(if is_http2 { READ_BUFFER_BYTES } else { 1024 }, tcp);
         if !to.is_tls {
-            return Ok(Stream::Plain(BufReader::new(tcp)));
+            return Ok(Stream::Plain(tcp));
         }
         let Some(tls) = &self.tls else {
             return Err(ConnectError::Http("no authority to verify it by".into()));
@@ -150,15 +185,16 @@ impl Connector {
 
 /// Waits for the endpoint's first SETTINGS: before them it takes no streams.
 async fn settled(driver: &mut Http2Driver) -> Result<(), ConnectError> {
-    let settled = std::future::poll_fn(|cx| match Pin::new(&mut *driver).poll(cx) {
-        Poll::Ready(ended) => Poll::Ready(Err(ended)),
-        Poll::Pending if driver.streams_max() > 0 => Poll::Ready(Ok(())),
-        Poll::Pending => Poll::Pending,
-    });
-    settled.await.map_err(|ended: Result<(), Ended>| {
-        let why = ended.err().map(|why| format!(": {why}"));
-        let why = why.unwrap_or_default();
-        let message = "the endpoint closed before it said anything of HTTP/2";
-        ConnectError::Http(format!("{message}{why}"))
+    std::future::poll_fn(|cx| {
+        let is_closed = Pin::new(&mut *driver).poll(cx).is_ready();
+        match driver.streams_max() {
+            Some(0) if !is_closed => Poll::Pending,
+            Some(1..) => Poll::Ready(Ok(())),
+            _ => {
+                let message = "the endpoint closed the connection during the HTTP/2 handshake";
+                Poll::Ready(Err(ConnectError::Http(message.into())))
+            }
+        }
     })
+    .await
 }

@@ -18,8 +18,8 @@ use sluice_core::runtime::clock;
 
 use super::cluster::Cluster;
 use super::endpoint::Endpoint;
-use super::http2::{Appetite, Ask, Http2};
-use super::send::{SendBody, send};
+use super::http2::Http2;
+use super::send::SendBody;
 use super::spec::{HealthSpec, IdentityMode};
 use super::view::View;
 
@@ -238,15 +238,13 @@ async fn ask(
     view: &View,
     connection: &mut Option<Http2>,
 ) -> Result<StatusCode, String> {
-    let usable = connection.take().filter(|sender| !sender.is_over());
+    let usable = connection.take().filter(|sender| !sender.is_closed());
     let sender = match usable {
         Some(sender) => sender,
         None => {
             let opened = view.own_connector.http2(&endpoint.address).await;
             let (sender, driver) = opened.map_err(|error| error.to_string())?;
-            tokio::spawn(async move {
-                let _ = driver.await; // the next probe finds the sender closed
-            });
+            tokio::spawn(driver);
             sender
         }
     };
@@ -254,16 +252,11 @@ async fn ask(
     let path = PathAndQuery::try_from(path).map_err(|error| error.to_string())?;
     let mut headers = view.own_headers();
     headers.insert(USER_AGENT, HeaderValue::from_static("sluice-probe"));
-    let ask = Ask {
-        method: &Method::GET,
-        is_tls: endpoint.address.is_tls,
-        authority: &endpoint.address.authority,
-        path: &path,
-        headers: &headers,
-        length: None,
-        appetite: Appetite::ALL,
-    };
-    let answer = send(&sender, ask, SendBody::Empty, None)
+    let request = endpoint
+        .address
+        .request(Method::GET, path, headers, SendBody::Empty);
+    let answer = sender
+        .send(request)
         .await
         .map_err(|failure| failure.to_string())?;
     let status = answer.status();

@@ -4,18 +4,15 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use tokio::io::{AsyncBufRead, AsyncRead, AsyncWrite, BufReader, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
 /// Either kind.
 #[derive(Debug)]
 pub(crate) enum Stream {
-    /// With a buffer, as TLS has one.
     Plain(BufReader<TcpStream>),
-    Tls(Box<TlsStream<TcpStream>>),
-    #[cfg(test)]
-    Pipe(BufReader<tokio::io::DuplexStream>),
+    Tls(Box<TlsStream<BufReader<TcpStream>>>),
 }
 
 impl AsyncRead for Stream {
@@ -27,28 +24,6 @@ impl AsyncRead for Stream {
         match self.get_mut() {
             Stream::Plain(stream) => Pin::new(stream).poll_read(cx, buf),
             Stream::Tls(stream) => Pin::new(stream).poll_read(cx, buf),
-            #[cfg(test)]
-            Stream::Pipe(stream) => Pin::new(stream).poll_read(cx, buf),
-        }
-    }
-}
-
-impl AsyncBufRead for Stream {
-    fn poll_fill_buf(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<&[u8]>> {
-        match self.get_mut() {
-            Stream::Plain(stream) => Pin::new(stream).poll_fill_buf(cx),
-            Stream::Tls(stream) => Pin::new(stream).poll_fill_buf(cx),
-            #[cfg(test)]
-            Stream::Pipe(stream) => Pin::new(stream).poll_fill_buf(cx),
-        }
-    }
-
-    fn consume(self: Pin<&mut Self>, count: usize) {
-        match self.get_mut() {
-            Stream::Plain(stream) => Pin::new(stream).consume(count),
-            Stream::Tls(stream) => Pin::new(&mut **stream).consume(count),
-            #[cfg(test)]
-            Stream::Pipe(stream) => Pin::new(stream).consume(count),
         }
     }
 }
@@ -62,8 +37,6 @@ impl AsyncWrite for Stream {
         match self.get_mut() {
             Stream::Plain(stream) => Pin::new(stream).poll_write(cx, buf),
             Stream::Tls(stream) => Pin::new(stream).poll_write(cx, buf),
-            #[cfg(test)]
-            Stream::Pipe(stream) => Pin::new(stream).poll_write(cx, buf),
         }
     }
 
@@ -75,8 +48,6 @@ impl AsyncWrite for Stream {
         match self.get_mut() {
             Stream::Plain(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),
             Stream::Tls(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),
-            #[cfg(test)]
-            Stream::Pipe(stream) => Pin::new(stream).poll_write_vectored(cx, bufs),
         }
     }
 
@@ -84,8 +55,6 @@ impl AsyncWrite for Stream {
         match self {
             Stream::Plain(stream) => stream.is_write_vectored(),
             Stream::Tls(stream) => stream.is_write_vectored(),
-            #[cfg(test)]
-            Stream::Pipe(stream) => stream.is_write_vectored(),
         }
     }
 
@@ -93,8 +62,6 @@ impl AsyncWrite for Stream {
         match self.get_mut() {
             Stream::Plain(stream) => Pin::new(stream).poll_flush(cx),
             Stream::Tls(stream) => Pin::new(stream).poll_flush(cx),
-            #[cfg(test)]
-            Stream::Pipe(stream) => Pin::new(stream).poll_flush(cx),
         }
     }
 
@@ -102,8 +69,6 @@ impl AsyncWrite for Stream {
         match self.get_mut() {
             Stream::Plain(stream) => Pin::new(stream).poll_shutdown(cx),
             Stream::Tls(stream) => Pin::new(stream).poll_shutdown(cx),
-            #[cfg(test)]
-            Stream::Pipe(stream) => Pin::new(stream).poll_shutdown(cx),
         }
     }
 }

@@ -25,10 +25,8 @@ mod kept;
 mod pace;
 mod pick;
 mod pool;
-mod received;
 mod send;
 mod spec;
-mod upload;
 mod view;
 mod watch_registry;
 mod wish;
@@ -40,7 +38,7 @@ pub use endpoint::{EndpointView, GateView};
 pub use health::ProbeState;
 pub use spec::{
     BreakerSpec, ClusterSpec, CredentialsSpec, DiscoverySpec, EjectionSpec, EndpointSpec,
-    HealthSpec, IdentityMode, SubsetMembers, SubsetSpec, TimeoutSpec, UpstreamError,
+    HealthSpec, IdentityMode, PingSpec, SubsetMembers, SubsetSpec, TimeoutSpec, UpstreamError,
     UpstreamTlsSpec,
 };
 
@@ -48,12 +46,10 @@ pub(crate) use connect::Http1;
 pub(crate) use endpoint::{Company, Endpoint, LoadClass, Ticket};
 pub(crate) use estimate::Estimates;
 pub(crate) use gate::Outcome;
-pub(crate) use http2::{Appetite, Ask};
 pub(crate) use kept::Kept;
 pub(crate) use pick::Tried;
 pub(crate) use pool::Lease;
-pub(crate) use received::{ReceiveError, Received};
-pub(crate) use send::{SendBody, SendFailure};
+pub(crate) use send::{SendBody, SendFailure, is_connection_error};
 pub(crate) use view::View;
 pub(crate) use watch_registry::WatchHandle;
 pub(crate) use wish::Wish;

@@ -13,16 +13,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use arc_swap::ArcSwap;
-use http::Response;
+use http::{Request, Response};
+use hyper::body::Incoming;
 use parking_lot::Mutex;
 use sluice_core::runtime::lanes::{self, Lane};
 use tokio::sync::Notify;
-use tokio::time::Instant;
 
 use super::connect::{Address, ConnectError, Connector};
-use super::http2::{Ask, Http2, Http2Driver};
-use super::received::Received;
-use super::send::{SendBody, SendFailure, send};
+use super::http2::{Http2, Http2Driver};
+use super::send::{SendBody, SendFailure};
 
 /// Connections to one endpoint. kube-apiserver publishes 100 streams when left alone: 25,600
 /// streams are beyond what one apiserver serves.
@@ -239,7 +238,7 @@ impl Inner {
                     lane: lanes::here(),
                     generation,
                     in_flight: AtomicUsize::new(0),
-                    streams_max: AtomicUsize::new(driver.streams_max()),
+                    streams_max: AtomicUsize::new(driver.streams_max().unwrap_or(0)),
                     is_closed: AtomicBool::new(false),
                     was_used: AtomicBool::new(true),
                     pool: Arc::clone(self),
@@ -276,29 +275,22 @@ async fn drive(connection: Arc<Pooled>, mut driver: Http2Driver) {
     let pool = Arc::clone(&connection.pool);
     drop(connection);
     let mut is_leaving = false;
-    let ended = std::future::poll_fn(|cx| {
+    std::future::poll_fn(|cx| {
         let polled = std::pin::Pin::new(&mut driver).poll(cx);
-        if let Some(connection) = weak.upgrade() {
-            let max = driver.streams_max();
-            if connection.streams_max.swap(max, Ordering::Relaxed) < max {
-                pool.changed.notify_waiters();
-            }
-            if !is_leaving && driver.is_over() {
+        if !is_leaving && let Some(connection) = weak.upgrade() {
+            if let Some(max) = driver.streams_max() {
+                if connection.streams_max.swap(max, Ordering::Relaxed) < max {
+                    pool.changed.notify_waiters();
+                }
+            } else {
                 is_leaving = true;
                 connection.is_closed.store(true, Ordering::Relaxed);
                 pool.remove(&connection);
             }
         }
         polled
-    });
-    if let Err(error) = ended.await {
-        tracing::debug!(%error, "upstream connection broke");
-    }
-    drop(driver);
-    if let Some(connection) = weak.upgrade() {
-        connection.is_closed.store(true, Ordering::Relaxed);
-        pool.remove(&connection);
-    }
+    })
+    .await;
 }
 
 impl Pooled {
@@ -320,22 +312,16 @@ impl Pooled {
 }
 
 impl Lease {
-    /// Sends one request, which has until `deadline` for the head of its answer if it is without
-    /// content; the lease has to live until the response's body has ended.
+    /// Sends one request. The lease has to live until the response's body has ended.
     pub(crate) async fn send(
         &self,
-        ask: Ask<'_>,
-        body: SendBody,
-        deadline: Option<Instant>,
-    ) -> Result<Response<Received>, SendFailure> {
-        let sent = send(&self.connection.sender, ask, body, deadline).await;
-        let is_leaving = match &sent {
-            Ok(_) | Err(SendFailure::Broken(_) | SendFailure::TimedOut | SendFailure::GivenUp) => {
-                false
-            }
-            Err(SendFailure::NeverSent) => true,
-            Err(SendFailure::Refused { is_leaving }) => *is_leaving,
-        };
+        request: Request<SendBody>,
+    ) -> Result<Response<Incoming>, SendFailure> {
+        let sent = self.connection.sender.send(request).await;
+        let is_leaving = matches!(
+            sent,
+            Err(SendFailure::NeverSent | SendFailure::Refused { is_leaving: true })
+        );
         if is_leaving {
             // Its driver may not have come to see that: nobody else need try.
             self.connection.is_closed.store(true, Ordering::Relaxed);

@@ -1,22 +1,22 @@
-//! One request on one connection, and what its failure says about whether it was carried out.
+//! The body of an upstream request, and what a failure says about whether the request was executed.
 
-use std::future::poll_fn;
-use std::pin::{Pin, pin};
+use std::error::Error as _;
+use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
-use http::header::CONTENT_LENGTH;
-use http::{Method, Response, Version};
+use http::Response;
 use http_body::{Body as HttpBody, Frame, SizeHint};
+use hyper::body::Incoming;
 use sluice_core::body::BodyError;
-use tokio::time::{Instant, timeout_at};
 
-use super::http2::{Ask, Closed, Head, Http2, StreamError};
 use super::kept::KeptBody;
-use super::received::Received;
-use super::upload::Upload;
 
-/// What is sent as a request's content.
+/// Distinct header names of a response, which may come from a pod. Inserting into a `HeaderMap` that
+/// thousands of names have filled would panic.
+const HEADER_NAMES_MAX: usize = 1024;
+
+/// The body of an upstream request.
 #[derive(Debug)]
 pub(crate) enum SendBody {
     Empty,
@@ -62,87 +62,69 @@ impl HttpBody for SendBody {
     }
 }
 
-/// Why no response head came, by what it says about the request's fate.
+/// Why a request got no response.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SendFailure {
-    /// It never left, and nothing of its content was read.
-    #[error("the connection had ended before it took the request")]
+    /// Nothing was sent, and nothing of the body was read.
+    #[error("the connection closed before the request was sent")]
     NeverSent,
-    /// It may have left, and the endpoint says that it did not look at it, or it was never written;
-    /// `is_leaving` when that was said of the whole connection.
-    #[error("refused unseen")]
+    /// The endpoint says that it did not process the request.
+    #[error("the endpoint refused the stream")]
     Refused {
-        /// By GOAWAY, not for this one stream.
+        /// By GOAWAY, so it will refuse all further requests on this connection.
         is_leaving: bool,
     },
-    /// The time it was given is over.
-    #[error("no answer in time")]
-    TimedOut,
-    /// Its own content broke, and the stream was reset for that.
-    #[error("its content broke")]
-    GivenUp,
-    /// It left, and what became of it nobody knows.
-    #[error("broken: {0}")]
-    Broken(StreamError),
+    /// Reading the request's own body failed, and the stream was reset.
+    #[error("the request body failed")]
+    BodyFailed,
+    /// See [`HEADER_NAMES_MAX`].
+    #[error("the response has too many headers")]
+    TooManyHeaders,
+    /// The request was sent and may have been executed.
+    #[error("{0}")]
+    Broken(hyper::Error),
 }
 
-/// Sends a request and waits for the response's head; without content, until `deadline`.
-pub(super) async fn send(
-    sender: &Http2,
-    ask: Ask<'_>,
-    body: SendBody,
-    deadline: Option<Instant>,
-) -> Result<Response<Received>, SendFailure> {
-    let has_content = !body.is_end_stream();
-    let ask = Ask {
-        length: length(&ask, &body),
-        ..ask
-    };
-    let deadline = deadline.filter(|_| !has_content);
-    let mut sending = pin!(poll_fn(|cx| {
-        sender.poll_send(&ask, has_content, deadline, cx)
-    }));
-    // Nearly always there is room, and no timer is set.
-    let at_once = poll_fn(|cx| Poll::Ready(sending.as_mut().poll(cx))).await;
-    let sent = match (at_once, deadline) {
-        (Poll::Ready(sent), _) => sent,
-        (Poll::Pending, None) => sending.await,
-        (Poll::Pending, Some(deadline)) => match timeout_at(deadline, sending).await {
-            Ok(sent) => sent,
-            Err(_) => return Err(SendFailure::TimedOut),
-        },
-    };
-    let (answer, outlet) = sent.map_err(|Closed| SendFailure::NeverSent)?;
-    let uploading = match outlet {
-        Some(outlet) => Upload::new(body, outlet).begin().await,
-        None => None,
-    };
-    let (Head { status, headers }, content) = answer.await.map_err(judge)?;
-    if let Some(uploading) = uploading {
-        // An answer may come before the request's end, which still has to be sent.
-        uploading.detach();
+impl From<hyper::Error> for SendFailure {
+    /// h2 gives a GOAWAY as the error only to streams above its last stream id, which the endpoint has
+    /// not processed. `REFUSED_STREAM` promises the same.
+    fn from(error: hyper::Error) -> Self {
+        let Some(cause) = h2_cause(&error) else {
+            return SendFailure::Broken(error);
+        };
+        let is_leaving = cause.is_go_away();
+        let is_refused = cause.reason() == Some(h2::Reason::REFUSED_STREAM);
+        if cause.is_remote() && (is_leaving || is_refused) {
+            SendFailure::Refused { is_leaving }
+        } else if cause.is_reset() && !cause.is_remote() && !cause.is_library() {
+            SendFailure::BodyFailed
+        } else {
+            SendFailure::Broken(error)
+        }
     }
-    let content = Received::http2(content, &headers);
-    let mut response = Response::new(content);
-    *response.status_mut() = status;
-    *response.headers_mut() = headers;
-    *response.version_mut() = Version::HTTP_2;
+}
+
+pub(super) fn check_response(
+    response: Response<Incoming>,
+) -> Result<Response<Incoming>, SendFailure> {
+    if response.headers().keys_len() > HEADER_NAMES_MAX {
+        return Err(SendFailure::TooManyHeaders);
+    }
     Ok(response)
 }
 
-/// Content whose length is known and not said is that of the gateway's own requests.
-fn length(ask: &Ask<'_>, body: &SendBody) -> Option<u64> {
-    let length = body.size_hint().exact()?;
-    let has_content = matches!(*ask.method, Method::POST | Method::PUT | Method::PATCH);
-    let is_unsaid = !ask.headers.contains_key(CONTENT_LENGTH);
-    ((length > 0 || has_content) && is_unsaid).then_some(length)
+/// Whether a shared HTTP/2 connection has failed, and not just one stream.
+pub(crate) fn is_connection_error(error: &hyper::Error) -> bool {
+    error.is_timeout()
+        || h2_cause(error).is_some_and(|it| it.is_io() || it.is_go_away())
+        || is_io(error)
 }
 
-fn judge(error: StreamError) -> SendFailure {
-    match error {
-        StreamError::Unseen { is_leaving } => SendFailure::Refused { is_leaving },
-        StreamError::TimedOut => SendFailure::TimedOut,
-        StreamError::GivenUp => SendFailure::GivenUp,
-        error => SendFailure::Broken(error),
-    }
+/// hyper unwraps h2's I/O errors in some places.
+fn is_io(error: &hyper::Error) -> bool {
+    error.source().is_some_and(|it| it.is::<std::io::Error>())
+}
+
+fn h2_cause(error: &hyper::Error) -> Option<&h2::Error> {
+    error.source()?.downcast_ref()
 }

@@ -259,6 +259,31 @@ pub struct TimeoutSpec {
     pub head: Duration,
 }
 
+/// HTTP/2 pings, which find connections to an endpoint that has disappeared.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct PingSpec {
+    /// How long a connection may be silent before it is pinged.
+    pub interval: Duration,
+    /// How long the ping may go unanswered before the connection is closed.
+    pub timeout: Duration,
+}
+
+impl PingSpec {
+    /// Pings after `interval` of silence, and closes the connection `timeout` later.
+    #[must_use]
+    pub fn new(interval: Duration, timeout: Duration) -> Self {
+        PingSpec { interval, timeout }
+    }
+}
+
+impl Default for PingSpec {
+    /// Requests in flight survive a pause of the apiserver; health probes move new ones away sooner.
+    fn default() -> Self {
+        PingSpec::new(Duration::from_secs(5), Duration::from_secs(15))
+    }
+}
+
 impl Default for TimeoutSpec {
     fn default() -> Self {
         TimeoutSpec {

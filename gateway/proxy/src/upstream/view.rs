@@ -16,7 +16,7 @@ use super::group::Groups;
 use super::health::ProbeState;
 use super::pace::SHARE_FULL;
 use super::pick::{self, Burden, Tier, Tried};
-use super::spec::{ClusterSpec, IdentityMode, UpstreamError};
+use super::spec::{ClusterSpec, IdentityMode, PingSpec, UpstreamError};
 use super::wish::Wish;
 
 /// An apiserver that starts knows no resource version older than its first lists: who goes on with
@@ -46,7 +46,11 @@ struct Member {
 }
 
 impl View {
-    pub(super) fn compile(spec: ClusterSpec, old: Option<&View>) -> Result<View, UpstreamError> {
+    pub(super) fn compile(
+        spec: ClusterSpec,
+        ping: PingSpec,
+        old: Option<&View>,
+    ) -> Result<View, UpstreamError> {
         if spec.endpoints.is_empty() && spec.discovery.is_none() {
             return Err(UpstreamError::NoEndpoint { cluster: spec.name });
         }
@@ -59,10 +63,11 @@ impl View {
                 && old.spec.identity == spec.identity
                 && old.spec.tls.server_name == spec.tls.server_name
                 && old.spec.timeouts.connect == spec.timeouts.connect
+                && old.connector.ping == ping
         });
         let (connector, own_connector) = match reusable {
             Some(old) => (Arc::clone(&old.connector), Arc::clone(&old.own_connector)),
-            None => connectors(&spec, &files, needs_tls)?,
+            None => connectors(&spec, ping, &files, needs_tls)?,
         };
         Ok(View {
             groups: Groups::compile(&spec),
@@ -231,6 +236,7 @@ fn added(url: &str, tls_name: Option<String>, joins: bool) -> Result<Endpoint, U
 
 fn connectors(
     spec: &ClusterSpec,
+    ping: PingSpec,
     files: &Files,
     needs_tls: bool,
 ) -> Result<(Arc<Connector>, Arc<Connector>), UpstreamError> {
@@ -248,7 +254,12 @@ fn connectors(
             return Err(UpstreamError::NoCa { cluster });
         }
         let name = server_name.clone();
-        Ok(Arc::new(Connector::new(tls, name, spec.timeouts.connect)))
+        Ok(Arc::new(Connector::new(
+            tls,
+            name,
+            spec.timeouts.connect,
+            ping,
+        )))
     };
     let own = connector(true)?;
     let is_hidden = spec.identity == IdentityMode::PassThrough && files.has_client();

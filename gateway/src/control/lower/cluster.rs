@@ -6,7 +6,7 @@ use sluice_config as config;
 use sluice_core::net::material::Material;
 use sluice_proxy::upstream::{
     BreakerSpec, ClusterSpec, CredentialsSpec, DiscoverySpec, EjectionSpec, EndpointSpec,
-    HealthSpec, IdentityMode, SubsetMembers, SubsetSpec, TimeoutSpec, UpstreamTlsSpec,
+    HealthSpec, IdentityMode, PingSpec, SubsetMembers, SubsetSpec, TimeoutSpec, UpstreamTlsSpec,
 };
 
 use super::AuthnPlan;
@@ -21,6 +21,7 @@ pub(in crate::control) struct ClusterPlan {
     /// Certificate and key shown under its hosts.
     pub(in crate::control) serving: Option<(Material, Material)>,
     pub(in crate::control) upstream: ClusterSpec,
+    pub(in crate::control) ping: PingSpec,
     pub(in crate::control) authn: AuthnPlan,
 }
 
@@ -86,6 +87,7 @@ pub(in crate::control) fn lower_cluster(
             tunnels_max: max.get(),
             tunnel_idle_max: idle_timeout.as_ref().map(|idle| idle.get()),
         },
+        ping: PingSpec::new(timeouts.ping_interval.get(), timeouts.ping_timeout.get()),
         authn: authn(clients, identity, &names),
     }
 }
@@ -232,7 +234,12 @@ fn endpoint_breaker(breaker: &config::Breaker) -> BreakerSpec {
 }
 
 fn waits(timeouts: &config::Timeouts) -> TimeoutSpec {
-    let config::Timeouts { connect, head } = timeouts;
+    let config::Timeouts {
+        connect,
+        head,
+        ping_interval: _,
+        ping_timeout: _,
+    } = timeouts;
     TimeoutSpec {
         connect: connect.get(),
         head: head.get(),

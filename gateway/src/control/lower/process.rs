@@ -31,6 +31,8 @@ pub(in crate::control) fn lower_listen(process: &config::GatewayConfig) -> TlsPl
         tls,
         proxy_protocol_from: _,
         forwarded_for_from: _,
+        max_header_size: _,
+        http2: _,
     } = &process.listen;
     let config::ServerTls {
         cert_file,

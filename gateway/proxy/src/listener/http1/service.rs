@@ -1,105 +1,123 @@
-//! Between hyper and the handler: a request gets its connection's facts, an answer its pace.
-//!
-//! A refused tunnel closes the connection, since the guard has stopped looking at it.
+//! Between hyper and the handler: receives the start of each HTTP/1.1 request's body, and marks the
+//! responses after which the connection closes.
 
-use std::cell::Cell;
 use std::convert::Infallible;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
 
-use http::header::{CONNECTION, UPGRADE};
-use http::{HeaderValue, Method, Request, Response, StatusCode, Version};
+use futures_util::future::BoxFuture;
+use http::header::{CONNECTION, EXPECT, UPGRADE};
+use http::{HeaderValue, Method, Request, Response, StatusCode};
+use http_body::Body as _;
 use hyper::body::Incoming;
-use hyper::service::Service;
 use sluice_core::body::{Body, Overdue};
 use sluice_core::context::Connection;
-use tokio::sync::Notify;
+use sluice_core::status::Stage;
 use tower::ServiceExt as _;
-use tower::util::{BoxCloneSyncService, Oneshot};
 
-use super::parking::Parking;
-use super::spooned::Spooned;
+use super::ConnectionState;
+use crate::header_size;
 use crate::listener::Handler;
+use crate::listener::connection::Serving;
+use crate::listener::request_body::RequestBody;
 
-/// What is known of a connection of HTTP/1.1.
-#[derive(Default)]
-pub(super) struct Watched {
-    pub(super) seen_request: AtomicBool,
-    pub(super) first_request: Notify,
-    /// The last request was of HTTP/1.0, which hyper goes by in what it says next.
-    pub(super) is_old: AtomicBool,
+/// Of a body with a known length, this much is received before the request is handled. A small write
+/// then holds no permit while it trickles in, and keeps its connection if it is rejected.
+const PREFETCH_BYTES: usize = 8 * 1024;
+
+/// The handler as hyper calls it for one connection.
+pub(super) struct Http1Service {
+    handler: Handler,
+    facts: Arc<Connection>,
+    state: Arc<ConnectionState>,
+    header_bytes_max: usize,
+    body_timeout: Duration,
 }
 
-/// hyper's view of the handler.
-pub(super) struct PerConnection {
-    pub(super) handler: Handler,
-    pub(super) facts: Arc<Connection>,
-    pub(super) watched: Arc<Watched>,
-    pub(super) parking: Arc<Parking>,
-    /// Of the next request.
-    pub(super) is_overdue: Cell<bool>,
+impl Http1Service {
+    pub(super) fn new(
+        serving: &Serving,
+        facts: Arc<Connection>,
+        state: Arc<ConnectionState>,
+    ) -> Self {
+        Http1Service {
+            handler: serving.handler.clone(),
+            facts,
+            state,
+            header_bytes_max: serving.options.header_bytes_max as usize,
+            body_timeout: serving.options.content_timeout,
+        }
+    }
 }
 
-impl Service<Request<Incoming>> for PerConnection {
-    type Response = Response<Spooned>;
+impl hyper::service::Service<Request<Incoming>> for Http1Service {
+    type Response = Response<Body>;
     type Error = Infallible;
-    type Future = Answering;
+    type Future = BoxFuture<'static, Result<Response<Body>, Infallible>>;
 
-    fn call(&self, request: Request<Incoming>) -> Answering {
-        if !self.watched.seen_request.load(Ordering::Relaxed) {
-            self.watched.seen_request.store(true, Ordering::Relaxed);
-            self.watched.first_request.notify_one();
+    fn call(&self, mut request: Request<Incoming>) -> Self::Future {
+        self.state.has_seen_request.store(true, Ordering::Relaxed);
+        // hyper's own limit is that of its buffer, which one read can exceed.
+        let (bytes, bytes_max) = (
+            header_size::of("", request.headers()),
+            self.header_bytes_max,
+        );
+        if bytes > bytes_max {
+            let message =
+                format!("the request has {bytes} bytes of headers; the limit is {bytes_max}");
+            let refusal = header_size::too_large(Stage::Request, message);
+            let response = closing(refusal.into_response(request.headers()));
+            return Box::pin(std::future::ready(Ok(response)));
         }
-        let is_old = request.version() < Version::HTTP_11;
-        self.watched.is_old.store(is_old, Ordering::Relaxed);
-        // What comes after a request for a tunnel is looked at by nobody.
-        let asks_tunnel = request.version() <= Version::HTTP_11
-            && (request.headers().contains_key(UPGRADE) || request.method() == Method::CONNECT);
-        let mut request = request.map(Body::from);
         request.extensions_mut().insert(Arc::clone(&self.facts));
-        if self.is_overdue.take() {
-            request.extensions_mut().insert(Overdue);
-        }
-        Answering {
-            answer: self.handler.clone().oneshot(request),
-            asks_tunnel,
-            parking: Arc::clone(&self.parking),
-        }
+        let state = Arc::clone(&self.state);
+        Box::pin(serve(
+            request,
+            self.handler.clone(),
+            state,
+            self.body_timeout,
+        ))
     }
 }
 
-type Answer =
-    Oneshot<BoxCloneSyncService<Request<Body>, Response<Body>, Infallible>, Request<Body>>;
-
-pin_project_lite::pin_project! {
-    /// A request being answered.
-    pub(super) struct Answering {
-        #[pin]
-        answer: Answer,
-        asks_tunnel: bool,
-        parking: Arc<Parking>,
-    }
-}
-
-impl Future for Answering {
-    type Output = Result<Response<Spooned>, Infallible>;
-
-    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
-        let this = self.project();
-        let mut answer = this.answer.poll(cx);
-        if let (Poll::Ready(Ok(response)), true) = (&mut answer, *this.asks_tunnel) {
-            if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-                this.parking.grant_tunnel();
-            } else {
-                let close = HeaderValue::from_static("close");
-                response.headers_mut().insert(CONNECTION, close);
+async fn serve(
+    request: Request<Incoming>,
+    handler: Handler,
+    state: Arc<ConnectionState>,
+    body_timeout: Duration,
+) -> Result<Response<Body>, Infallible> {
+    let (mut parts, incoming) = request.into_parts();
+    // The guard checks nothing after such a request, so no further request may follow it.
+    let wants_tunnel = parts.headers.contains_key(UPGRADE) || parts.method == Method::CONNECT;
+    let (body, completion) = if incoming.is_end_stream() {
+        (Body::Empty, None)
+    } else {
+        let has_length = incoming.size_hint().exact().is_some();
+        let mut body = RequestBody::new(incoming, parts.version);
+        if has_length && !wants_tunnel && !parts.headers.contains_key(EXPECT) {
+            let prefetch = tokio::time::timeout(body_timeout, body.prefetch(PREFETCH_BYTES));
+            if prefetch.await.is_err() {
+                parts.extensions.insert(Overdue);
             }
         }
-        answer.map_ok(|response| {
-            let parking = Arc::clone(this.parking);
-            response.map(|body| Spooned { body, parking })
-        })
+        let completion = body.completion();
+        (Body::boxed(body), Some(completion))
+    };
+    let response = handler.oneshot(Request::from_parts(parts, body)).await?;
+    if wants_tunnel && response.status() == StatusCode::SWITCHING_PROTOCOLS {
+        state.is_upgrading.store(true, Ordering::Relaxed);
+        return Ok(response);
     }
+    let has_unread_body = completion.is_some_and(|it| !it.load(Ordering::Relaxed));
+    if wants_tunnel || has_unread_body || state.is_draining.load(Ordering::Relaxed) {
+        return Ok(closing(response));
+    }
+    Ok(response)
+}
+
+fn closing(mut response: Response<Body>) -> Response<Body> {
+    let close = HeaderValue::from_static("close");
+    response.headers_mut().insert(CONNECTION, close);
+    response
 }

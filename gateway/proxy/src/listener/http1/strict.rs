@@ -43,8 +43,6 @@ struct Head {
     length: Option<u64>,
     is_chunked: bool,
     asks_tunnel: bool,
-    /// Its content waits for a word of ours.
-    expects: bool,
 }
 
 /// The state of one connection.
@@ -102,21 +100,15 @@ impl Strict {
         Ok(())
     }
 
-    /// Whether nothing of a request has come since the last one ended.
-    pub(super) fn is_between_requests(&self) -> bool {
-        let has_begun = !self.line.is_empty() || self.is_overlong || self.empty_lines > 0;
-        self.place == Place::RequestLine && !has_begun
+    /// Whether a part of a request has come, and not its end.
+    pub(super) fn is_amid_request(&self) -> bool {
+        self.is_amid_head() || !matches!(self.place, Place::RequestLine | Place::Tunnel)
     }
 
     /// Whether a part of a head has come, and not its end.
     pub(super) fn is_amid_head(&self) -> bool {
         let has_begun = !self.line.is_empty() || self.is_overlong;
         self.place == Place::Fields || (self.place == Place::RequestLine && has_begun)
-    }
-
-    /// Whether a content of a stated length is on its way, and waits for nothing of ours.
-    pub(super) fn is_amid_content(&self) -> bool {
-        matches!(self.place, Place::Content(_)) && !self.head.expects && !self.head.asks_tunnel
     }
 
     /// How many requests have come whole.
@@ -226,8 +218,6 @@ impl Strict {
             self.head.is_chunked = true;
         } else if name.eq_ignore_ascii_case(b"upgrade") {
             self.head.asks_tunnel = true;
-        } else if name.eq_ignore_ascii_case(b"expect") {
-            self.head.expects = true;
         }
         Ok(())
     }

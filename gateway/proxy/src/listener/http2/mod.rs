@@ -1,34 +1,142 @@
-//! The HTTP/2 of clients: one task a connection, no library between the bytes and the handler.
+//! Serves one HTTP/2 connection with hyper.
 //!
-//! ```text
-//!            TLS -> receive -> hpack, head -> events -> driver -> handler
-//!            TLS <- out <- core <- frames of content <- driver <- body
-//! ```
-//! A gateway's requests are small and many, and on a general library each costs a task, several
-//! wake-ups, a lock a frame and a system call an answer. Here all streams of a connection are
-//! polled by its own task, answers that are ready together leave in one write, and a connection at
-//! rest holds no buffers. The state ([`core`], [`receive`](self)) is pure and held to RFC 9113 and
-//! RFC 7541 by tables of cases; the [`driver`] alone knows sockets and futures.
-//!
-//! Bounds: streams, windows, a header block, a frame, what waits to be written, frames that carry
-//! nothing ([`floods`]), resets in a hurry. It must not know what is asked.
+//! h2 bounds floods of frames and resets. This module adds the timeout for the first request, the
+//! drain, a limit on header memory ([`service`]) and a timeout for unread responses ([`stream`]).
 
-mod answer;
-mod core;
-mod date;
-mod driver;
-mod floods;
-mod head;
-mod lag;
-mod orders;
-mod receive;
-mod streams;
-mod upload;
-mod wakes;
+mod service;
+mod stream;
 
-pub(super) use self::core::Limits;
-pub(super) use driver::{Driver, Ended};
-pub(super) use orders::{Orders, Patience};
+use std::error::Error as _;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::Poll;
+use std::time::Duration;
 
-#[cfg(test)]
-mod tests;
+use futures_util::FutureExt as _;
+use hyper::server::conn::http2::Builder;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use sluice_core::context::Connection;
+use sluice_core::net::socket;
+use sluice_core::runtime::drain::Carries;
+use sluice_core::runtime::ration::may_warn;
+use tokio::io::AsyncWrite as _;
+use tokio::net::TcpStream;
+use tokio::sync::oneshot;
+use tokio_rustls::server::TlsStream;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::ListenerOptions;
+use super::connection::Serving;
+use super::linger::Linger;
+use crate::batch::Batched;
+use service::Http2Service;
+use stream::StreamExecutor;
+
+/// What one response may hold in h2 while its client does not read, beside one frame.
+const SEND_BUFFER_BYTES: usize = 64 * 1024;
+
+/// For the client to read the last frames before the socket is closed.
+const LINGER: Duration = Duration::from_millis(500);
+
+type Io = Batched<TlsStream<TcpStream>>;
+
+/// How a connection ended.
+enum End {
+    /// By hyper, with or without an error.
+    Closed(Result<(), hyper::Error>),
+    NoRequest,
+    Cut,
+}
+
+impl Serving {
+    pub(super) async fn http2(self: Arc<Self>, io: Io, facts: Arc<Connection>) {
+        match self.serve_http2(&io, &facts).await {
+            End::Cut => {}
+            End::Closed(Ok(())) => close(&io).await,
+            End::Closed(Err(error)) if !error.is_timeout() => {
+                self.report(&facts, &error);
+                close(&io).await;
+            }
+            End::Closed(Err(_)) | End::NoRequest => {
+                tracing::debug!(peer = %facts.peer, "closed a silent connection");
+                io.with_stream(|stream| socket::reset_on_close(stream.get_ref().0));
+            }
+        }
+    }
+
+    async fn serve_http2(self: &Arc<Self>, io: &Io, facts: &Arc<Connection>) -> End {
+        let service = Http2Service::new(self, Arc::clone(facts));
+        let state = service.state();
+        let connection = builder(&self.options).serve_connection(TokioIo::new(io.clone()), service);
+        let mut connection = pin!(connection);
+        // A task of its own: the drain's tokens are shared by all threads, and this task is polled
+        // for every frame.
+        let (leave, mut told_to_leave) = oneshot::channel();
+        let (drain, part) = (self.drain.clone(), facts.drain.clone());
+        let mut cut = AbortOnDropHandle::new(tokio::spawn(async move {
+            tokio::select! {
+                () = drain.cut() => return,
+                () = drain.paced(&part, Carries::Watches) => drop(leave.send(())),
+            }
+            drain.cut().await;
+        }));
+        let mut first_request = pin!(tokio::time::sleep(self.options.first_request_timeout));
+        poll_fn(|cx| {
+            if !told_to_leave.is_terminated() && told_to_leave.poll_unpin(cx).is_ready() {
+                connection.as_mut().graceful_shutdown();
+            }
+            let polled = connection.as_mut().poll(cx);
+            io.send(cx);
+            if let Poll::Ready(result) = polled {
+                Poll::Ready(End::Closed(result))
+            } else if !state.has_seen_request() && first_request.as_mut().poll(cx).is_ready() {
+                Poll::Ready(End::NoRequest)
+            } else {
+                cut.poll_unpin(cx).map(|_| End::Cut)
+            }
+        })
+        .await
+    }
+
+    fn report(&self, facts: &Connection, error: &hyper::Error) {
+        let cause = error.source().and_then(|it| it.downcast_ref::<h2::Error>());
+        let is_flood =
+            |it: &&h2::Error| it.is_library() && it.reason() == Some(h2::Reason::ENHANCE_YOUR_CALM);
+        let Some(flood) = cause.filter(is_flood) else {
+            tracing::debug!(peer = %facts.peer, %error, "connection failed");
+            return;
+        };
+        self.counters
+            .closed_for_hurry
+            .fetch_add(1, Ordering::Relaxed);
+        if may_warn() {
+            tracing::warn!(peer = %facts.peer, "closed a connection for flooding: {flood}");
+        }
+    }
+}
+
+fn builder(options: &ListenerOptions) -> Builder<StreamExecutor> {
+    let mut builder = Builder::new(StreamExecutor::new(options.unread_timeout));
+    builder
+        .timer(TokioTimer::new())
+        .keep_alive_interval(options.ping_interval)
+        .keep_alive_timeout(options.ping_timeout)
+        .max_header_list_size(options.header_bytes_max)
+        .max_concurrent_streams(options.streams_max)
+        // A client may cancel all of its streams at once.
+        .max_pending_accept_reset_streams(options.hasty_resets_max.max(options.streams_max) as usize)
+        .max_send_buf_size(SEND_BUFFER_BYTES)
+        .initial_stream_window_size(options.stream_window)
+        .initial_connection_window_size(options.connection_window);
+    builder
+}
+
+async fn close(io: &Io) {
+    let shutdown = poll_fn(|cx| io.with_stream(|stream| Pin::new(stream).poll_shutdown(cx)));
+    if let Ok(Ok(())) = tokio::time::timeout(LINGER, shutdown).await {
+        let mut linger = Linger::new(LINGER);
+        poll_fn(|cx| io.with_stream(|stream| linger.poll(stream.get_mut().0, cx))).await;
+    }
+}

@@ -1,0 +1,38 @@
+//! Log streams of a real kubectl: at full speed, and across a pause of the apiserver.
+
+use std::io::Write as _;
+use std::time::Duration;
+
+use rustix::process::Signal;
+
+use super::session::{Session, run};
+use super::stage::{POD, Stage};
+
+/// kubectl reads 4 KiB at a time, and sends a WINDOW_UPDATE for each read.
+pub(crate) async fn a_log_of_100_mb_arrives_whole(stage: &Stage) {
+    let log = format!("{}\n", "x".repeat(999)).repeat(100_000);
+    std::fs::write(stage.path("pod.log"), &log).unwrap();
+    let (code, output, errors) = run(stage.ways[0].command(&["logs", POD]), None).await;
+    assert_eq!((code, output.len()), (Some(0), log.len()), "{errors}");
+    std::fs::write(stage.path("pod.log"), "").unwrap();
+}
+
+pub(crate) async fn a_write_and_a_log_survive_a_pause_of_the_apiserver(stage: &mut Stage) {
+    let mut log = std::fs::File::create(stage.path("pod.log")).unwrap();
+    writeln!(log, "before").unwrap();
+    let mut follower = Session::start(stage.ways[0].command(&["logs", "-f", POD]));
+    assert_eq!(follower.line().await, "before");
+    let client = stage.stack.admin().http2().await.unwrap();
+    let apiserver = stage.stack.apiservers[0].process().unwrap();
+    apiserver.signal(Signal::STOP);
+    let body = r#"{"metadata":{"name":"written-in-a-pause"}}"#;
+    let write = client.send("POST", "/api/v1/namespaces/default/configmaps", body);
+    let (written, ()) = tokio::join!(write, async {
+        tokio::time::sleep(Duration::from_secs(6)).await;
+        apiserver.signal(Signal::CONT);
+    });
+    assert_eq!(written.unwrap().status, 201);
+    writeln!(log, "after").unwrap();
+    assert_eq!(follower.line().await, "after");
+    std::fs::write(stage.path("pod.log"), "").unwrap();
+}

@@ -1,0 +1,164 @@
+//! Joins the writes of an HTTP/2 connection into few TLS records and system calls.
+//!
+//! h2 flushes after every DATA frame. [`Batched`] collects those writes, and the task that polls the
+//! connection sends them with one [`Batched::send`] after each poll. An idle connection holds no
+//! buffer.
+
+use std::cell::Cell;
+use std::io::{self, IoSlice};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// Four full TLS records, which is as much as rustls buffers.
+const BATCH_BYTES_MAX: usize = 64 * 1024;
+
+thread_local! {
+    /// Most batches are sent in the poll that filled them, so one buffer serves a whole thread.
+    static SPARE_BUFFER: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
+}
+
+/// A stream shared by hyper and the task that polls hyper. Flushing it does nothing, and shutting it
+/// down only sends the batch: closing is left to that task.
+pub(crate) struct Batched<S>(Arc<Mutex<State<S>>>);
+
+struct State<S> {
+    stream: S,
+    buffer: Vec<u8>,
+    /// Bytes of `buffer` that `stream` has taken.
+    written: usize,
+}
+
+impl<S: AsyncWrite + Unpin> Batched<S> {
+    pub(crate) fn new(stream: S) -> Self {
+        Batched(Arc::new(Mutex::new(State {
+            stream,
+            buffer: Vec::new(),
+            written: 0,
+        })))
+    }
+
+    /// Sends what was written. If the socket is full, the task is woken when it has space again.
+    ///
+    /// Errors are left to the read side: the peer's GOAWAY may still be waiting there.
+    pub(crate) fn send(&self, cx: &mut Context<'_>) {
+        let _ = self.0.lock().poll_send(cx);
+    }
+
+    pub(crate) fn with_stream<T>(&self, action: impl FnOnce(&mut S) -> T) -> T {
+        action(&mut self.0.lock().stream)
+    }
+}
+
+impl<S> Clone for Batched<S> {
+    fn clone(&self) -> Self {
+        Batched(Arc::clone(&self.0))
+    }
+}
+
+impl<S: AsyncWrite + Unpin> State<S> {
+    fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        while let Some(rest @ [_, ..]) = self.buffer.get(self.written..) {
+            match ready!(Pin::new(&mut self.stream).poll_write(cx, rest))? {
+                0 => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                count => self.written += count,
+            }
+        }
+        if self.buffer.capacity() > 0 {
+            self.written = 0;
+            self.buffer.clear();
+            SPARE_BUFFER.set(std::mem::take(&mut self.buffer));
+        }
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+}
+
+impl<S: AsyncRead + Unpin> AsyncRead for Batched<S> {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0.lock().stream).poll_read(cx, buf)
+    }
+}
+
+impl<S: AsyncWrite + Unpin> AsyncWrite for Batched<S> {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.poll_write_vectored(cx, &[IoSlice::new(buf)])
+    }
+
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        let mut state = self.0.lock();
+        if state.buffer.len() == BATCH_BYTES_MAX {
+            ready!(state.poll_send(cx))?;
+        }
+        if state.buffer.capacity() == 0 {
+            state.buffer = SPARE_BUFFER.take();
+            state.buffer.reserve_exact(BATCH_BYTES_MAX);
+        }
+        let before = state.buffer.len();
+        for buf in bufs {
+            let count = buf.len().min(BATCH_BYTES_MAX - state.buffer.len());
+            state.buffer.extend_from_slice(buf.split_at(count).0);
+        }
+        Poll::Ready(Ok(state.buffer.len() - before))
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.0.lock().poll_send(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn writes_arrive_in_order_through_a_small_socket() {
+        let (near, mut far) = duplex(1000);
+        let mut batched = Batched::new(near);
+        let sent: Vec<u8> = (0..=250).cycle().take(3 * BATCH_BYTES_MAX + 7).collect();
+        let mut received = vec![0; sent.len()];
+        let writing = async {
+            for piece in sent.chunks(5000) {
+                batched.write_all(piece).await.unwrap();
+            }
+            batched.shutdown().await.unwrap();
+        };
+        let ((), read) = tokio::join!(writing, far.read_exact(&mut received));
+        read.unwrap();
+        assert!(received == sent);
+        assert_eq!(batched.0.lock().buffer.capacity(), 0);
+    }
+
+    #[tokio::test]
+    async fn a_peer_that_does_not_read_stops_the_writer() {
+        let (near, _far) = duplex(1);
+        let mut batched = Batched::new(near);
+        batched.write_all(&vec![0; BATCH_BYTES_MAX]).await.unwrap();
+        assert!(batched.write(b"x").now_or_never().is_none());
+    }
+}

@@ -1,0 +1,137 @@
+//! The task of one HTTP/2 stream, which resets the stream when the client stops reading.
+//!
+//! A response holds its rate-limit permit and an upstream stream until it is read. hyper does not poll
+//! a body while the client's window is closed, so the body only records its progress, and the task
+//! around hyper's future holds the timer.
+
+use std::cell::Cell;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::Response;
+use http_body::{Body as HttpBody, Frame, SizeHint};
+use sluice_core::body::{Body, BodyError, Endless};
+use tokio::time::{Instant, Sleep};
+
+use super::service::HeaderCharge;
+
+/// Reading less than this within the timeout counts as not reading: about 300 bytes a second.
+const PROGRESS_BYTES_MIN: usize = 16 * 1024;
+
+tokio::task_local! {
+    static PROGRESS: Cell<Progress>;
+}
+
+#[derive(Clone, Copy, Default)]
+struct Progress {
+    /// hyper has taken a frame and has not asked for the next one.
+    is_blocked: bool,
+    blocked_since: Option<Instant>,
+    bytes_since: usize,
+}
+
+/// Spawns the tasks of streams.
+#[derive(Clone)]
+pub(super) struct StreamExecutor {
+    unread_timeout: Duration,
+}
+
+impl StreamExecutor {
+    pub(super) fn new(unread_timeout: Duration) -> Self {
+        StreamExecutor { unread_timeout }
+    }
+}
+
+impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for StreamExecutor {
+    fn execute(&self, stream: F) {
+        let timeout = self.unread_timeout;
+        tokio::spawn(PROGRESS.scope(Cell::default(), async move {
+            let (mut stream, mut timer) = (pin!(stream), None);
+            poll_fn(|cx| match stream.as_mut().poll(cx) {
+                Poll::Ready(()) => Poll::Ready(()),
+                Poll::Pending => poll_unread(&mut timer, timeout, cx),
+            })
+            .await;
+        }));
+    }
+}
+
+/// Ready when the client has not read for `timeout`.
+fn poll_unread(
+    timer: &mut Option<Pin<Box<Sleep>>>,
+    timeout: Duration,
+    cx: &mut Context<'_>,
+) -> Poll<()> {
+    let mut progress = PROGRESS.with(Cell::get);
+    if !progress.is_blocked {
+        return Poll::Pending;
+    }
+    let deadline = *progress.blocked_since.get_or_insert_with(Instant::now) + timeout;
+    PROGRESS.with(|cell| cell.set(progress));
+    let timer = timer.get_or_insert_with(|| Box::pin(tokio::time::sleep_until(deadline)));
+    // The timer moves only after it has fired, not with every frame.
+    loop {
+        ready!(timer.as_mut().poll(cx));
+        if timer.deadline() >= deadline {
+            tracing::debug!("reset a stream whose response was not read");
+            return Poll::Ready(());
+        }
+        timer.as_mut().reset(deadline);
+    }
+}
+
+/// A response body that records its progress.
+pub(super) struct ResponseBody {
+    body: Body,
+    /// Its client may pause for as long as it likes, as a pager on a log does.
+    is_endless: bool,
+    _charge: Option<HeaderCharge>,
+}
+
+impl ResponseBody {
+    pub(super) fn wrap(response: Response<Body>, charge: Option<HeaderCharge>) -> Response<Self> {
+        let is_endless = response.extensions().get::<Endless>().is_some();
+        response.map(|body| ResponseBody {
+            body,
+            is_endless,
+            _charge: charge,
+        })
+    }
+}
+
+impl HttpBody for ResponseBody {
+    type Data = Bytes;
+    type Error = BodyError;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        let polled = Pin::new(&mut self.body).poll_frame(cx);
+        if self.is_endless {
+            return polled;
+        }
+        let mut progress = Progress::default();
+        if let Poll::Ready(Some(Ok(frame))) = &polled {
+            let before = PROGRESS.with(Cell::get);
+            if before.bytes_since < PROGRESS_BYTES_MIN {
+                progress = before;
+            }
+            progress.is_blocked = true;
+            progress.bytes_since += frame.data_ref().map_or(0, Bytes::len);
+        }
+        PROGRESS.with(|cell| cell.set(progress));
+        polled
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
