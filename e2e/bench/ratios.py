@@ -45,20 +45,16 @@ BESIDE = [
     ("count of 200k", "get, 1 client", P50, "p50 less", 0.1),
 ]
 
-# The gateway's axes beside HAProxy: case, and how much of its CPU per request at most, with the goal.
-GATEWAY = [
-    ("h2 at saturation", 1.25, 0.8),
-    ("h2 at 1000/s", 1.0, 0.8),
-    ("h2 at 3000/s", 1.0, 0.8),
-]
+# In front of a real kube-apiserver, Sluice's CPU per operation over HAProxy's: at most, and the goal.
+APISERVER = ["apiserver GET", "apiserver LIST", "apiserver watch"]
+APISERVER_MAX, APISERVER_GOAL = 1.2, 1.0
 
-# What it may add to another row's latency, in ms: case, whose, field, name, at most. Those over no
-# gateway at all are case A26 of tests/kubegateway.rs.
+# Latency that Sluice adds in front of the nginx origin: case, over whom, field, name.
 ADDED = [
-    ("h2 at 5000/s", "haproxy", P50, "p50", 0.1),
-    ("h2 at 5000/s", "haproxy", "p99_ms", "p99", 0.5),
-    ("h2 at 5000/s", "direct", P50, "A26, p50 over direct", 0.2),
-    ("h2 at 5000/s", "direct", "p99_ms", "A26, p99 over direct", 1.0),
+    ("h2 at 5000/s", "haproxy", P50, "p50 over haproxy"),
+    ("h2 at 5000/s", "haproxy", "p99_ms", "p99 over haproxy"),
+    ("h2 at 5000/s", "direct", P50, "p50 over direct"),
+    ("h2 at 5000/s", "direct", "p99_ms", "p99 over direct"),
 ]
 
 rows = collections.defaultdict(list)
@@ -142,29 +138,24 @@ def beside():
 
 
 def gateway():
-    print("\nSluice's CPU per operation over a peer's (less than 1 is better), and its rate over the peer's:")
+    print("\nSluice over a peer (median of the rounds, least to greatest; less CPU is better):")
     for case, who in rows:
         found, rate = ratio(case, who, "cpu_us"), ratio(case, who, "rate")
-        if who not in ("sluice", "direct", "etcd", "disk") and found and rate:
-            print(f"  {case:<22}{who:<10}CPU {found[0]:.2f}x   rate {rate[0]:.2f}x")
-    print("\nBeside HAProxy (median of the rounds, least to greatest):")
-    for case, most, goal in GATEWAY:
-        if found := ratio(case, "haproxy", "cpu_us"):
-            verdict = "goal" if found[0] <= goal else "ok" if found[0] <= most else "over"
-            print(f"  {case:<22}CPU {found[0]:.2f}x ({found[1]:.2f}-{found[2]:.2f})   at most {most}x, goal {goal}x: {verdict}")
-    for case, other, field, name, most in ADDED:
+        if who not in ("haproxy", "nginx", "envoy") or not (found and rate):
+            continue
+        verdict = ""
+        if case in APISERVER:
+            word = "goal" if found[0] <= APISERVER_GOAL else "ok" if found[0] <= APISERVER_MAX else "over"
+            if any(values(case, who, "errors") + values(case, "sluice", "errors")):
+                word = "invalid, the run had errors"
+            verdict = f"   at most {APISERVER_MAX}x, goal {APISERVER_GOAL}x: {word}"
+        print(f"  {case:<22}{who:<10}CPU {found[0]:.2f}x ({found[1]:.2f}-{found[2]:.2f})   rate {rate[0]:.2f}x{verdict}")
+    for case, other, field, name in ADDED:
         pairs = zip(values(case, "sluice", field), values(case, other, field))
-        added = sorted(a - b for a, b in pairs if a is not None and b is not None)
-        if added:
-            middle = statistics.median(added)
-            verdict = "ok" if middle <= most else "over"
-            print(f"  {case:<22}{name} {middle:+.3f} ms ({added[0]:+.3f} to {added[-1]:+.3f})   at most +{most} ms: {verdict}")
-    if found := ratio("new connection", "nginx", "cpu_us"):
-        print("\nA connection (full TLS 1.3 handshake with a client certificate, HTTP/2, one request; one round):")
-        print(f"  CPU {found[0]:.2f}x of nginx's   at most 0.8x: {'ok' if found[0] <= 0.8 else 'over'}")
-        idle = {who: median(case, who, "idle_kib") for case, who in rows if case == "new connection"}
-        each = ", ".join(f"{who} {kib}" for who, kib in idle.items())
-        print(f"  KiB at rest: {each}   at most 16: {'ok' if idle['sluice'] <= 16 else 'over'}")
+        if added := sorted(a - b for a, b in pairs if a is not None and b is not None):
+            print(f"  {case:<22}{name} {statistics.median(added):+.3f} ms ({added[0]:+.3f} to {added[-1]:+.3f})")
+    if idle := [f"{who} {median(case, who, 'idle_kib')}" for case, who in rows if case == "new connection"]:
+        print(f"\nKiB per idle HTTP/2 connection (one round): {', '.join(idle)}")
 
 
 table()

@@ -1,15 +1,15 @@
 #!/usr/bin/env bash
 # Measures Sluice beside its peers in one run and prints one JSON line a row, then the ratios.
 #
-# usage: run.sh [store|lists|gateway]... default: all; the store takes about ten minutes
+# usage: run.sh [store|lists|apiserver|gateway]...   default: PART, or all; the store takes about ten minutes
 #   ROUNDS=5 SECONDS_EACH=8 run.sh      more rounds, longer rows
 #   RATES=0,1000 run.sh gateway         requests a second, 0 for as fast as it goes
 #   PEERS=haproxy run.sh gateway        beside these alone
 #   SLUICE=/path/to/sluice run.sh       a binary built already
 #
-# Rules: peers and we take turns within a round; the server under test has core 0, load and origin
-# core 1 (the direct row's load has core 0); what is compared is CPU per operation, since client and
-# server share one machine. Every row is printed; the ratios are medians over rounds.
+# Peers and Sluice take turns within a round. Except in apiserver.sh, the server under test has core 0,
+# and load and origin core 1 (the direct row's load has core 0). CPU per operation is what is compared,
+# since client and server share one machine. Every row is printed; the ratios are medians over rounds.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
 HERE=e2e/bench
@@ -29,7 +29,7 @@ say() { printf '%s\n' "$*" >&2; }
 need() {
     local missing=()
     for tool in "$@"; do command -v "$tool" >/dev/null || missing+=("$tool"); done
-    [ ${#missing[@]} = 0 ] || { say "SKIPPED: needs ${missing[*]} (on Debian: nginx nghttp2-client iproute2 gcc openssl python3)"; return 1; }
+    [ ${#missing[@]} = 0 ] || { say "SKIPPED: needs ${missing[*]} (on Debian: haproxy nginx nghttp2-client iproute2 gcc openssl python3)"; return 1; }
 }
 wait_port() {
     for _ in $(seq 200); do
@@ -49,40 +49,12 @@ fi
 . $HERE/store.sh
 # shellcheck source=e2e/bench/lists.sh
 . $HERE/lists.sh
+# shellcheck source=e2e/bench/apiserver.sh
+. $HERE/apiserver.sh
 
-# Sets FRONTS: the peers that are here. nginx always is, since it is the origin, too.
-gateway_fronts() {
-    local envoy why
-    FRONTS=(nginx)
-    if command -v haproxy >/dev/null; then
-        FRONTS=(haproxy nginx)
-        say "$(haproxy -v | head -1)"
-    else
-        say "SKIPPED haproxy: not on PATH (on Debian: haproxy)"
-    fi
-    say "$(nginx -v 2>&1)"
-    IFS=$'\t' read -r _ envoy why < <($HERE/gateway-load/envoy.sh)
-    if [ "$envoy" = SKIPPED ]; then
-        say "SKIPPED envoy: $why"
-    else
-        export ENVOY=$envoy
-        FRONTS+=(envoy)
-        say "envoy $("$ENVOY" --version | grep -o 'version: .*')"
-    fi
-    [ -z "${PEERS:-}" ] || read -ra FRONTS <<<"$PEERS"
-    say "$("$SLUICE" --version)"
-}
-
-bench_gateway() {
-    need nginx h2load ss taskset python3 openssl gcc || return 0
-    local load="python3 $HERE/gateway-load/gwload.py" base=28030 front=28060 dir=$OUT/gw
-    gateway_fronts
-    ulimit -Sn "$(ulimit -Hn)"
-    local -A ports=([direct]=$base [haproxy]=$((base + 2)) [nginx]=$((base + 3)) [envoy]=$((base + 6)) [sluice]=$front)
-    $load gen "$dir" --port-base $base >&2
-    # From the start: its worker is another process, which a later taskset of its PID would not reach.
-    taskset -c 1 $load up "$dir" origin-a >&2
-    $load up "$dir" "${FRONTS[@]}" >&2
+# sluice_config DIR PORT UPSTREAM_PORT: the peers' job, plus a rate rule and the audit log.
+sluice_config() {
+    local dir=$1 front=$2 base=$3
     mkdir -p "$dir/rules"
     cat >"$dir/sluice.yaml" <<YAML
 apiVersion: sluice.io/v1alpha1
@@ -120,6 +92,43 @@ spec:
     mode: enforce
     rate: { perSecond: 1000000, burst: 1000000, key: [user] }
 YAML
+}
+
+# Sets FRONTS: the peers that are here. nginx always is, since it is the origin, too.
+gateway_fronts() {
+    local envoy why
+    FRONTS=(nginx)
+    if command -v haproxy >/dev/null; then
+        FRONTS=(haproxy nginx)
+        say "$(haproxy -v | head -1)"
+    else
+        say "SKIPPED haproxy: not on PATH (on Debian: haproxy)"
+    fi
+    say "$(nginx -v 2>&1)"
+    envoy=SKIPPED why="not in PEERS"
+    [[ ${PEERS:-envoy} != *envoy* ]] || IFS=$'\t' read -r _ envoy why < <($HERE/gateway-load/envoy.sh)
+    if [ "$envoy" = SKIPPED ]; then
+        say "SKIPPED envoy: $why"
+    else
+        export ENVOY=$envoy
+        FRONTS+=(envoy)
+        say "envoy $("$ENVOY" --version | grep -o 'version: .*')"
+    fi
+    [ -z "${PEERS:-}" ] || read -ra FRONTS <<<"$PEERS"
+    say "$("$SLUICE" --version)"
+}
+
+bench_gateway() {
+    need nginx h2load ss taskset python3 openssl gcc || return 0
+    local load="python3 $HERE/gateway-load/gwload.py" base=28030 front=28060 dir=$OUT/gw
+    gateway_fronts
+    ulimit -Sn "$(ulimit -Hn)"
+    local -A ports=([direct]=$base [haproxy]=$((base + 2)) [nginx]=$((base + 3)) [envoy]=$((base + 6)) [sluice]=$front)
+    $load gen "$dir" --port-base $base >&2
+    # From the start: its worker is another process, which a later taskset of its PID would not reach.
+    taskset -c 1 $load up "$dir" origin-a >&2
+    $load up "$dir" "${FRONTS[@]}" >&2
+    sluice_config "$dir" $front $base
     taskset -c 0 "$SLUICE" run --config "$dir/sluice.yaml" >"$dir/sluice.log" 2>&1 &
     echo $! >"$dir/run/sluice.pid"
     # What is compared is the same job, so ask first whether each does it.
@@ -150,6 +159,9 @@ YAML
 }
 
 : >"$ROWS"
-[ $# -gt 0 ] || set -- store lists gateway
+[ $# -gt 0 ] || set -- ${PART:-store lists apiserver gateway}
+for part in "$@"; do
+    declare -F "bench_$part" >/dev/null || { say "unknown part '$part': use store, lists, apiserver or gateway"; exit 2; }
+done
 for part in "$@"; do "bench_$part"; done
 python3 $HERE/ratios.py "$ROWS"
