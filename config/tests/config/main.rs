@@ -1,5 +1,6 @@
 //! Tests of the configuration crate through its public API.
 
+mod docs;
 mod examples;
 mod faults;
 mod kubegateway;

@@ -1,0 +1,106 @@
+//! Every YAML example in the README and the manual is accepted by the loader.
+
+#![expect(clippy::unwrap_used, reason = "tests fail loudly")]
+
+use std::fs;
+use std::path::Path;
+
+use sluice_config::{load_process, load_rules};
+
+/// API groups that Sluice reads. Documents of other groups are meant for kubectl.
+const GROUPS: [&str; 2] = ["sluice.io/", "proxy.kubegateway.io/"];
+
+/// The YAML blocks of a page, each with the number of its opening line.
+fn examples(page: &str) -> Vec<(usize, String)> {
+    let mut found = Vec::new();
+    let mut lines = (1..).zip(page.lines());
+    while let Some((number, line)) =
+        lines.find(|(_, line)| matches!(line.trim(), "```yaml" | "```yml"))
+    {
+        let indent = line.len() - line.trim_start().len();
+        let block = lines.by_ref().take_while(|(_, line)| line.trim() != "```");
+        let block: Vec<&str> = block
+            .map(|(_, line)| line.get(indent..).unwrap_or_default())
+            .collect();
+        found.push((number, block.join("\n") + "\n"));
+    }
+    found
+}
+
+/// The values of all keys that end in `suffix`, in block or flow style.
+fn values<'a>(document: &'a str, suffix: &str) -> Vec<&'a str> {
+    let words = document.split(|c: char| c.is_whitespace() || ",{}\"'".contains(c));
+    let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
+    let pairs = words.iter().zip(words.iter().skip(1));
+    pairs
+        .filter(|(key, _)| key.ends_with(suffix))
+        .map(|(_, value)| *value)
+        .collect()
+}
+
+/// A document without an `apiVersion` is a fragment, and goes to the loader to be rejected.
+fn is_foreign(document: &str) -> bool {
+    let version = values(document, "apiVersion:").first().copied();
+    version.is_some_and(|version| !GROUPS.iter().any(|group| version.starts_with(group)))
+}
+
+/// Writes `document` to `path`, and creates the files that it names inside `root`.
+fn install(document: &str, path: &Path, root: &Path) {
+    let text = document.replace("File: /", &format!("File: {}/", root.display()));
+    for name in values(&text, "File:") {
+        let file = path.parent().unwrap().join(name);
+        fs::create_dir_all(file.parent().unwrap()).unwrap();
+        fs::write(file, "").unwrap();
+    }
+    fs::write(path, text).unwrap();
+}
+
+/// Loads one example, and returns how many of its documents are Sluice's.
+fn load(example: &str) -> Result<usize, String> {
+    let dir = tempfile::tempdir().unwrap();
+    let (root, rules) = (dir.path(), dir.path().join("rules"));
+    fs::create_dir(&rules).unwrap();
+    let documents: Vec<&str> = example
+        .split("\n---\n")
+        .filter(|it| !is_foreign(it))
+        .collect();
+    for (n, document) in documents.iter().enumerate() {
+        if values(document, "kind:").first() == Some(&"GatewayConfig") {
+            let path = root.join("gateway.yaml");
+            install(document, &path, root);
+            load_process(&path).map_err(|errors| errors.render())?;
+        } else {
+            install(document, &rules.join(format!("{n}.yaml")), root);
+        }
+    }
+    load_rules(&rules).map_err(|errors| errors.render())?;
+    Ok(documents.len())
+}
+
+#[test]
+fn every_yaml_example_loads() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
+    let pages = fs::read_dir(root.join("docs"))
+        .unwrap()
+        .map(|it| it.unwrap().path());
+    let pages = pages.filter(|path| path.extension().is_some_and(|it| it == "md"));
+    let (mut loaded, mut errors) = (0, Vec::new());
+    for page in pages.chain([root.join("README.md")]) {
+        for (line, example) in examples(&fs::read_to_string(&page).unwrap()) {
+            match load(&example) {
+                Ok(documents) => loaded += documents,
+                Err(error) => errors.push(format!("{}:{line}:\n{error}", page.display())),
+            }
+        }
+    }
+    assert!(errors.is_empty(), "{}", errors.join("\n"));
+    assert!(loaded >= 15, "only {loaded} documents were found");
+}
+
+#[test]
+fn fragments_and_unknown_keys_fail_and_only_foreign_groups_are_skipped() {
+    assert!(load("rulesDir: rules\n").is_err());
+    let unknown = load("apiVersion: sluice.io/v1alpha1\nkind: GatewayConfig\nlisten2: {}\n");
+    assert!(unknown.unwrap_err().contains("listen2"));
+    assert_eq!(load("apiVersion: v1\nkind: Secret\n"), Ok(0));
+}
