@@ -9,6 +9,7 @@ pub mod component;
 pub mod dev;
 pub mod etcd;
 pub mod fake;
+mod freshness;
 pub mod history;
 pub mod kubectl;
 pub mod lines;

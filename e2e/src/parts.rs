@@ -1,19 +1,40 @@
 //! Real parts by name: found in the cache outside the checkout, or built there once.
 //!
-//! A part that cannot be had on this machine makes a suite say SKIPPED and why; where it could have
-//! been had (a Go toolchain is there), the same is a failure.
+//! A test fails when a part that it requires is missing. Where parts cannot be built, `make test`
+//! leaves these tests out and reports them as skipped.
 
 use std::collections::BTreeMap;
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+
+const MISSING: &str = "this test needs real parts: install Go to build them, or run `make test`, \
+                       which skips such tests";
 
 /// Paths of the parts asked for.
 #[derive(Debug)]
 pub struct Parts(BTreeMap<String, PathBuf>);
 
 impl Parts {
-    /// Finds or builds every part named; `None` after printing SKIPPED when one cannot be had here.
+    /// Finds or builds every part named.
+    ///
+    /// # Panics
+    /// When one is missing and cannot be built.
+    #[must_use]
+    pub fn require(names: &[&str]) -> Parts {
+        Parts::find(names).expect(MISSING)
+    }
+
+    /// As [`Parts::require`], with Kubernetes' own parts of this version.
+    ///
+    /// # Panics
+    /// As [`Parts::require`].
+    #[must_use]
+    pub fn require_kubernetes(version: &str, names: &[&str]) -> Parts {
+        Parts::find_kubernetes(version, names).expect(MISSING)
+    }
+
+    /// Finds or builds every part named; `None`, after printing why, when one cannot be built here.
+    /// Tests use [`Parts::require`], because returning early would count as a pass.
     ///
     /// # Panics
     /// When a part is missing although this machine has what builds it, or the gate expects it
@@ -68,11 +89,7 @@ impl Parts {
             "real parts were expected and are missing: {}",
             missing.join("; ")
         );
-        // Not by a macro: the harness keeps those of passing tests to itself.
-        let line = format!("SKIPPED: {}\n", missing.join("; "));
-        std::io::stderr()
-            .write_all(line.as_bytes())
-            .expect("standard error takes a line");
+        eprintln!("missing: {}", missing.join("; "));
         None
     }
 

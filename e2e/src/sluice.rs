@@ -2,33 +2,35 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use crate::client::Client;
+use crate::freshness;
 use crate::process::{Process, eventually};
 
 /// The binary that cargo built beside this test, or the one that `SLUICE` names.
 ///
 /// # Panics
-/// When it is not there: `cargo build --bin sluice` makes it.
+/// When it is missing or older than its sources. Cargo does not build it for this package alone.
 #[must_use]
 pub fn binary() -> PathBuf {
     if let Some(path) = std::env::var_os("SLUICE") {
         return path.into();
     }
-    let me = std::env::current_exe().expect("a running test has a path");
-    // target/<profile>/deps/<test> -> target/<profile>/sluice
-    let dir = me
-        .parent()
-        .and_then(Path::parent)
-        .expect("tests live in target/<profile>/deps");
-    let path = dir.join("sluice");
-    assert!(
-        path.exists(),
-        "{} is missing: run `cargo build --bin sluice`",
-        path.display()
-    );
-    path
+    static BUILT: OnceLock<PathBuf> = OnceLock::new();
+    let found = BUILT.get_or_init(|| {
+        let me = std::env::current_exe().expect("a running test has a path");
+        // target/<profile>/deps/<test> -> target/<profile>/sluice
+        let deps = me.parent().expect("tests live in target/<profile>/deps");
+        let path = deps.with_file_name("sluice");
+        let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+        if let Err(why) = freshness::check(&path, deps, &root) {
+            panic!("{why}: run `make test`, or `cargo build --bin sluice` first");
+        }
+        path
+    });
+    found.clone()
 }
 
 /// Runs a subcommand to its end.

@@ -182,7 +182,7 @@ fn every_real_part_of_a_suite_is_built_by_make_parts() {
     let mut faults = Vec::new();
     for path in files(&root().join("e2e/tests"), "rs") {
         let text = fs::read_to_string(&path).unwrap();
-        if !text.contains("Parts::find") {
+        if !text.contains("Parts::") {
             continue;
         }
         let asked = known

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # A whole control plane on the store, and one behind the gateway, for each Kubernetes version:
-# e2e/tests/plane and e2e/tests/behind with their long tests, and e2e/tests/exec by the kubectl of
+# the e2e modules plane and behind with their long tests, and exec by the kubectl of
 # 1.36.2, which is older than one version and newer than another. Unlike the other suites these are
 # ours; what runs in them is Kubernetes'.
 #
@@ -22,8 +22,9 @@ for version in ${PLANE_VERSIONS:-1.36.2 1.35.4 1.37.2}; do
     without=(${upgraded:+--skip apiservers_are_upgraded --skip apiservers_of_two_versions})
     say "plane: Kubernetes $version, see $log"
     (cd "$ROOT" && SLUICE_EXPECT_PARTS=1 SLUICE_K8S_VERSION=$version SLUICE_PLANE_SECONDS=${PLANE_SECONDS:-180} \
-        SLUICE_EXEC_KUBECTL=${SLUICE_EXEC_KUBECTL:-1.36.2} cargo test --locked --workspace --no-fail-fast --test plane --test behind --test exec -- --nocapture --test-threads=1 \
-        ${RUN:+"$RUN"} "${without[@]}") >"$log" 2>&1 || worst=1
+        SLUICE_EXEC_KUBECTL=${SLUICE_EXEC_KUBECTL:-1.36.2} cargo test --locked --workspace --features sluice-gateway/injected-faults \
+        --no-fail-fast --test store --test gateway -- --include-ignored --nocapture --test-threads=1 \
+        ${RUN:-plane:: behind:: exec::} --skip migrate:: "${without[@]}") >"$log" 2>&1 || worst=1
     upgraded=1
     # "test NAME ... ok", but what a test says stands between.
     # All targets' lines; none at all is a failure.

@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-use crate::rig::{Front, LIMIT, QUICK, full, within};
+use crate::rig::{Front, LIMIT, QUICK, benchmark, full, is_full};
 
 /// Descriptors of the process, and clients that want one each.
 const DESCRIPTORS: usize = 256;
@@ -67,9 +67,7 @@ async fn fault_09_fd_exhaustion() {
     let (status, at) = waiting.await.unwrap();
     assert_eq!(status.unwrap(), 200);
     let took = at.saturating_duration_since(released);
-    println!("accepted again {took:?} after");
-    // Less than the ten seconds after which the crowd would have been sent away.
-    assert!(took.as_secs() < full(5, 1) as u64, "{took:?}");
+    benchmark("accepting again", took, 1_000);
 }
 
 /// Handshakes that do not end, that are junk, and that lead to nothing: who is in is served, newcomers
@@ -90,7 +88,7 @@ async fn fault_13_handshake_flood() {
     while !flood.is_finished() {
         let (due, inside, user) = (ticks.tick().await, inside.clone(), user.clone());
         let is_good = move |answer: Result<Answer, _>| {
-            let is_in_time = due.elapsed().as_secs() < full(3, 1) as u64;
+            let is_in_time = !is_full() || due.elapsed() < Duration::from_secs(1);
             is_in_time && answer.is_ok_and(|answer| answer.status == 200)
         };
         reads.spawn(async move { is_good(inside.send("GET", QUICK, "").await) });
@@ -99,7 +97,7 @@ async fn fault_13_handshake_flood() {
         }
     }
     let all = a_second * seconds;
-    within(
+    benchmark(
         &format!("{all} connections"),
         began.elapsed(),
         seconds * 1_050,

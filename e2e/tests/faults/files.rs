@@ -8,7 +8,7 @@ use sluice_e2e::load::Load;
 use sluice_e2e::pki::Authority;
 use sluice_e2e::process::eventually;
 
-use crate::rig::{Front, LIMIT, QUICK, WATCH, full, within};
+use crate::rig::{Front, LIMIT, QUICK, WATCH, benchmark, full};
 
 async fn reload(front: &Front) -> u16 {
     let admin = &front.gateway.admin;
@@ -76,7 +76,7 @@ async fn fault_16_config_half_written() {
             .ok_or(String::new())
     })
     .await;
-    within("a good file in force", written.elapsed(), 1_000);
+    benchmark("a good file in force", written.elapsed(), 1_000);
     // More where the watcher has met a file while it was written.
     let counted = front.metric("sluice_config_refused_total").await;
     assert!(

@@ -9,7 +9,7 @@ use sluice_metastore::etcd::client::etcdserverpb as pb;
 use tokio::task::JoinSet;
 use tonic::transport::Endpoint;
 
-use crate::rig::{LIMIT, full, within};
+use crate::rig::{LIMIT, benchmark, full};
 
 const CONFIGMAPS: &str = "/api/v1/namespaces/default/configmaps";
 
@@ -79,7 +79,7 @@ async fn fault_25_handover_of_a_large_store() {
     println!(
         "{keys} keys handed over within {took:?}; a read took {read:?} at most, a write {written:?}"
     );
-    within("the longest wait", read.max(written), 2_000);
+    benchmark("the longest wait", read.max(written), 2_000);
     writes.end("writes while a large store changes hands").await;
     reads.end("reads while a large store changes hands").await;
 

@@ -13,7 +13,7 @@ use sluice_e2e::parts::Parts;
 use sluice_e2e::process::{Process, eventually};
 use sluice_e2e::stack::{Stack, StackOptions, Store};
 
-use crate::rig::{LIMIT, full};
+use crate::rig::{LIMIT, benchmark, full};
 use crate::rolling::GRACEFUL;
 use crate::storms::{OBJECTS, fill};
 
@@ -32,9 +32,7 @@ enum Restart {
 /// All go on from where they were: the apiserver serves no list after the first.
 #[tokio::test(flavor = "multi_thread")]
 async fn fault_19_informers_do_not_list_again() {
-    let Some(parts) = Parts::find(&PARTS) else {
-        return;
-    };
+    let parts = Parts::require(&PARTS);
     let (home, size) = (tempfile::tempdir().unwrap(), full(100, 5_000));
     let (_etcd, mut stack, herd) = grazing(&parts, home.path(), 1, size).await;
     let before = lists(&stack).await;
@@ -55,7 +53,8 @@ async fn fault_19_informers_do_not_list_again() {
             "{restart:?}: {size} in step after {took:?}, {lists} lists anew, {most} MiB at most"
         );
         assert_eq!(lists, 0.0, "{}", herd.log_tail(40));
-        assert!(took <= Duration::from_secs(60) && most <= 1024);
+        assert!(most <= 1024, "{most} MiB");
+        benchmark("all informers in step", took, 60_000);
     }
 }
 
@@ -63,9 +62,7 @@ async fn fault_19_informers_do_not_list_again() {
 /// knows which has just started. The gate restarts one of two, and so waits for none.
 #[tokio::test(flavor = "multi_thread")]
 async fn fault_24_informers_of_a_quiet_kind_go_on() {
-    let Some(parts) = Parts::find(&PARTS) else {
-        return;
-    };
+    let parts = Parts::require(&PARTS);
     let (home, size) = (tempfile::tempdir().unwrap(), full(100, 1_000));
     let (_etcd, mut stack, herd) = grazing(&parts, home.path(), full(2, 3), size).await;
     for turn in 0..full(1, 3) {

@@ -1,7 +1,7 @@
 //! What is too large, what must not be written down, and files that would cost too much: those of the
 //! project's threats that want the real binary.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use base64::Engine as _;
 use serde_json::json;
@@ -9,7 +9,7 @@ use sluice_e2e::site::Site;
 use sluice_e2e::sluice;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::rig::{CONFIGMAPS, Front, QUICK, full};
+use crate::rig::{CONFIGMAPS, Front, QUICK, benchmark, full};
 
 /// A million headers are not read to their end; a hundred megabytes pass through in pieces.
 #[tokio::test(flavor = "multi_thread")]
@@ -179,8 +179,7 @@ async fn threat_23_denial_by_config() {
         output.status
     );
     assert!(!wrong.contains("panicked"), "{wrong}");
-    // A second on an idle machine in a debug build.
-    assert!(began.elapsed() < Duration::from_secs(10), "in good time");
+    benchmark("checking many rules", began.elapsed(), 10_000);
 }
 
 #[tokio::test(flavor = "multi_thread")]

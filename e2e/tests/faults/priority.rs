@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use sluice_e2e::lines::Lines;
 use sluice_e2e::load::{Ask, Load};
 use tokio::task::JoinSet;
 
-use crate::rig::{Front, SLOW, WATCH, full};
+use crate::rig::{Front, SLOW, WATCH, benchmark, full};
 
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
 
@@ -63,6 +63,5 @@ async fn a16_leases_pass_while_lists_wait_or_are_sent_away() {
         front.upstreams[0].told.slow_max.load(Ordering::SeqCst),
         room
     );
-    // In the gate other faults have the machine as well.
-    assert!(longest < Duration::from_secs(full(5, 1) as u64));
+    benchmark("the slowest lease renewal", longest, 1_000);
 }

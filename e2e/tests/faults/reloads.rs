@@ -9,7 +9,7 @@ use sluice_e2e::client::Http2;
 use sluice_e2e::lines::Lines;
 use tokio::task::JoinSet;
 
-use crate::rig::{Front, QUICK, WATCH, full};
+use crate::rig::{Front, QUICK, WATCH, full, is_full};
 
 /// Longer than a reload and the look at the files that follows their change.
 const SPAN: Duration = Duration::from_millis(500);
@@ -57,15 +57,13 @@ async fn fault_23_reloads_slow_nobody() {
     front.upstreams[0].told.event(2);
     assert_eq!(watch.event().await.2, 2, "the watch goes on");
     let achieved = (beside.len() + without.len()) as f64 / loaded.as_secs_f64();
-    let percentile = full(50, 99);
-    let at = beside.len() * percentile / 100;
+    let at = beside.len() * 99 / 100;
     let [beside, without] = [beside, without].map(|mut it| *it.select_nth_unstable(at).1);
-    println!("{achieved:.0} a second; p{percentile} {beside:?} against {without:?}");
-    assert!(
-        achieved >= full(0, rate) as f64 * 0.98,
-        "the load was not kept up"
-    );
-    assert!(beside <= without.mul_f64(1.5) + Duration::from_millis(full(100, 0) as u64));
+    println!("{achieved:.0} a second; p99 {beside:?} against {without:?}");
+    if is_full() {
+        assert!(achieved >= rate as f64 * 0.98, "the load was not kept up");
+        assert!(beside <= without.mul_f64(1.5));
+    }
 }
 
 /// Asks by the clock, whether answers come or not; what each took.

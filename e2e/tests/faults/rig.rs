@@ -36,24 +36,28 @@ static LIST: LazyLock<Bytes> = LazyLock::new(|| vec![b'x'; LARGE_BYTES].into());
 /// How long a slow list takes.
 pub(crate) const SLOW_TAKES: Duration = Duration::from_millis(100);
 
+/// Whether this is `make faults`: full length, a release build and an otherwise idle machine.
+pub(crate) fn is_full() -> bool {
+    std::env::var_os("SLUICE_FAULTS_FULL").is_some()
+}
+
 /// How much of a test is done: once in the gate, more by `make faults`.
 pub(crate) fn full(smoke: usize, full: usize) -> usize {
-    if std::env::var_os("SLUICE_FAULTS_FULL").is_some() {
-        full
-    } else {
-        smoke
+    if is_full() { full } else { smoke }
+}
+
+/// Reports a time and checks its limit, in `make faults` only. The gate shares its machine, so
+/// there this checks nothing: the caller must also assert the outcome.
+#[track_caller]
+pub(crate) fn benchmark(what: &str, took: Duration, millis_max: usize) {
+    if is_full() {
+        println!("{what}: {took:?} (limit {millis_max} ms)");
+        assert!(took.as_millis() <= millis_max as u128, "{what}: {took:?}");
     }
 }
 
-/// Holds a time to the list's figure; in the gate, which shares its machine, to ten seconds more.
-#[track_caller]
-pub(crate) fn within(what: &str, took: Duration, millis_max: usize) {
-    println!("{what}: {took:?}");
-    assert!(
-        took.as_millis() <= (millis_max + full(10_000, 0)) as u128,
-        "{what}: {took:?}"
-    );
-}
+// For `frames.rs`.
+pub(crate) use benchmark as within;
 
 /// One scripted kube-apiserver.
 pub(crate) struct Upstream {

@@ -113,9 +113,7 @@ impl Making {
 /// watches go on from where they were.
 #[tokio::test(flavor = "multi_thread")]
 async fn fault_24_rolling_restart() {
-    let Some(parts) = Parts::find(&["kube-apiserver", "etcd"]) else {
-        return;
-    };
+    let parts = Parts::require(&["kube-apiserver", "etcd"]);
     let dir = tempfile::tempdir().unwrap();
     let etcd = Etcd::start(&parts, dir.path()).await;
     let options = StackOptions {

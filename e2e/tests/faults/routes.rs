@@ -14,7 +14,7 @@ use sluice_e2e::process::eventually;
 use sluice_e2e::site::Site;
 use sluice_e2e::sluice::Gateway;
 
-use crate::rig::{Front, LIMIT, QUICK, WATCH, full, within};
+use crate::rig::{Front, LIMIT, QUICK, WATCH, benchmark, full};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn subsets_weights_and_zones_are_as_written() {
@@ -105,7 +105,7 @@ async fn a11_new_files_are_used_within_a_second_while_watches_run() {
             .ok_or_else(String::new)
     })
     .await;
-    within("in use", began.elapsed(), 1_000);
+    benchmark("in use", began.elapsed(), 1_000);
     load.more(20).await;
     load.end("new credentials").await;
     front.upstreams[0].told.event(2);

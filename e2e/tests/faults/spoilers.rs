@@ -26,9 +26,7 @@ enum Spoiler {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nobody_spoils_an_apiserver_for_the_others() {
-    let Some(parts) = Parts::find(&["kube-apiserver", "etcd"]) else {
-        return;
-    };
+    let parts = Parts::require(&["kube-apiserver", "etcd"]);
     let home = tempfile::tempdir().unwrap();
     let etcd = Etcd::start(&parts, home.path()).await;
     let options = StackOptions {

@@ -12,7 +12,7 @@ use sluice_e2e::load::Load;
 use sluice_e2e::process::eventually;
 use tokio::task::JoinHandle;
 
-use crate::rig::{CONFIGMAPS, Front, LIMIT, QUICK, WATCH, full, within};
+use crate::rig::{CONFIGMAPS, Front, LIMIT, QUICK, WATCH, benchmark, full};
 use crate::valve::Valve;
 
 /// Writes in the background, each under a name of its own and never twice; what was answered.
@@ -60,7 +60,7 @@ async fn fault_10_endpoint_flap() {
     let writes = Writes::start(&front.site.user());
     reads.more(50).await;
     front.upstreams[0].stop().await;
-    within("left out", until_out(&front).await, 500);
+    benchmark("left out", until_out(&front).await, 500);
     front.upstreams[0].start().await;
     for round in 0..full(24, 1_500) {
         let upstream = &mut front.upstreams[round % 3];
@@ -121,7 +121,7 @@ async fn fault_21_the_breaker_opens_for_one_alone() {
     reads.more(200).await;
     let told = &front.upstreams[0].told;
     told.failing.store(503, Ordering::Relaxed);
-    within("left out", until_out(&front).await, 1_000);
+    benchmark("left out", until_out(&front).await, 1_000);
     reads.more(50).await;
     let asked = || told.reads.load(Ordering::Relaxed) + told.writes.lock().len();
     let (before, began) = (asked(), Instant::now());
@@ -213,7 +213,7 @@ async fn all_fail_and_recover(front: &Front, status: u16) {
         Ok(())
     })
     .await;
-    within("well again", healed.elapsed(), 2_000);
+    benchmark("well again", healed.elapsed(), 2_000);
 }
 
 /// Waits until an endpoint is given requests again.
@@ -273,7 +273,7 @@ async fn fault_12_half_open() {
         }
     }
     assert!((1..=open).contains(&moved), "{moved} of {open}");
-    within("watches moved", frozen.elapsed(), 5_000);
+    benchmark("watches moved", frozen.elapsed(), 5_000);
     reads.more(50).await;
     reads.end("reads with a silent endpoint").await;
     eventually("all watches to be at the other endpoint", LIMIT, || async {
@@ -308,5 +308,5 @@ async fn fault_12_half_open() {
             .ok_or_else(|| "not yet".to_owned())
     })
     .await;
-    within("a silent client noticed", frozen.elapsed(), 30_000);
+    benchmark("a silent client noticed", frozen.elapsed(), 30_000);
 }

@@ -47,9 +47,7 @@ struct Seen {
 #[tokio::test(flavor = "multi_thread")]
 async fn two_thousand_objects_survive_a_gateway_killed_every_ten_seconds() {
     let names = ["kube-apiserver", "kubectl", "loop"];
-    let Some(parts) = Parts::find(&names) else {
-        return;
-    };
+    let parts = Parts::require(&names);
     let dir = tempfile::tempdir().unwrap();
     let mut stack = Stack::new(&parts, dir.path(), &StackOptions::default());
     stack.start().await;

@@ -66,9 +66,7 @@ spec:
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_newcomer_and_a_real_kubectl() {
-    let Some(parts) = Parts::find(&["kubectl", "etcdctl"]) else {
-        return;
-    };
+    let parts = Parts::require(&["kubectl", "etcdctl"]);
     let home = tempfile::tempdir().unwrap();
     let mut dev = Dev::new(home.path());
     let greeting = dev.start().await;
@@ -782,9 +780,7 @@ async fn an_operator_trips_and_resets_a_breaker(dev: &Dev, kubectl: &Kubectl) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn it_ends_in_good_order_and_finds_its_data_again() {
-    let Some(parts) = Parts::find(&["kubectl"]) else {
-        return;
-    };
+    let parts = Parts::require(&["kubectl"]);
     let home = tempfile::tempdir().unwrap();
     let mut dev = Dev::new(home.path());
     dev.start().await;
@@ -851,9 +847,7 @@ const KILLS: usize = 3;
 /// behind them is killed.
 #[tokio::test(flavor = "multi_thread")]
 async fn controllers_go_on_over_kills() {
-    let Some(parts) = Parts::find(&["loop"]) else {
-        return;
-    };
+    let parts = Parts::require(&["loop"]);
     let home = tempfile::tempdir().unwrap();
     let mut dev = Dev::new(home.path());
     dev.start().await;

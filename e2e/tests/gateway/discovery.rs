@@ -24,9 +24,7 @@ const ADDRESSES: [&str; 2] = ["198.51.100.1", "198.51.100.2"];
 
 #[tokio::test(flavor = "multi_thread")]
 async fn apiservers_that_come_and_go_are_known_within_a_second() {
-    let Some(parts) = Parts::find(&["kube-apiserver"]) else {
-        return;
-    };
+    let parts = Parts::require(&["kube-apiserver"]);
     let dir = tempfile::tempdir().unwrap();
     let options = StackOptions {
         groups: &[],

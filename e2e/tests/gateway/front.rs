@@ -9,7 +9,6 @@
     reason = "tests fail loudly"
 )]
 
-use std::io::Write as _;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -62,6 +61,7 @@ const FEW_GROUPS: &str =
 
 /// The whole suite is `make conformance PART=kubectl`.
 #[test]
+#[ignore = "needs Go, jq, openssl, curl, script and tput; `make test` runs it where they are"]
 fn a_few_groups_of_kubernetes_own_kubectl_suite() {
     let _alone = MACHINE.blocking_lock();
     let dir = tempfile::tempdir().unwrap();
@@ -78,12 +78,6 @@ fn a_few_groups_of_kubernetes_own_kubectl_suite() {
         .unwrap();
     let said = String::from_utf8_lossy(&output.stderr);
     let text = std::fs::read_to_string(&summary).unwrap();
-    if output.status.success() && text.contains("\tSKIPPED\t") {
-        // Not by a macro: the harness keeps those of passing tests to itself.
-        let line = format!("SKIPPED: {}\n", text.trim().replace('\t', " "));
-        std::io::stderr().write_all(line.as_bytes()).unwrap();
-        return;
-    }
     assert!(output.status.success(), "{said}");
     assert_eq!(text, "kubectl-certificate\t5\t0\t0\t0\n", "{said}");
     let log = dir.path().join("kubectl-certificate/stack/sluice.log");
@@ -93,9 +87,7 @@ fn a_few_groups_of_kubernetes_own_kubectl_suite() {
 #[tokio::test(flavor = "multi_thread")]
 async fn real_apiservers_behind_one_front() {
     let _alone = MACHINE.lock().await;
-    let Some(parts) = Parts::find(&["kube-apiserver", "kubectl", "etcd"]) else {
-        return;
-    };
+    let parts = Parts::require(&["kube-apiserver", "kubectl", "etcd"]);
     let dir = tempfile::tempdir().unwrap();
     let etcd = Etcd::start(&parts, dir.path()).await;
     let options = StackOptions {
@@ -132,9 +124,7 @@ async fn real_apiservers_behind_one_front() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_front_proxy_carries_users_and_asks_as_itself() {
     let _alone = MACHINE.lock().await;
-    let Some(parts) = Parts::find(&["kube-apiserver", "etcd"]) else {
-        return;
-    };
+    let parts = Parts::require(&["kube-apiserver", "etcd"]);
     let dir = tempfile::tempdir().unwrap();
     let etcd = Etcd::start(&parts, dir.path()).await;
     let options = StackOptions {
@@ -192,9 +182,7 @@ async fn a_front_proxy_carries_users_and_asks_as_itself() {
 #[tokio::test(flavor = "multi_thread")]
 async fn tokens_pass_through_to_a_real_apiserver() {
     let _alone = MACHINE.lock().await;
-    let Some(parts) = Parts::find(&["kube-apiserver", "kubectl", "etcd"]) else {
-        return;
-    };
+    let parts = Parts::require(&["kube-apiserver", "kubectl", "etcd"]);
     let dir = tempfile::tempdir().unwrap();
     let etcd = Etcd::start(&parts, dir.path()).await;
     let options = StackOptions {

@@ -765,12 +765,10 @@ impl Drop for Mount {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the right to mount; `make test` runs it as root"]
 async fn a_full_disk_refuses_writes_until_there_is_room() {
     let site = Site::make();
-    let Some(_mount) = Mount::new(&site.path("data"), "230m") else {
-        println!("SKIPPED: no file system can be mounted here");
-        return;
-    };
+    let _mount = Mount::new(&site.path("data"), "230m").expect("the right to mount a tmpfs");
     let mut gateway = site.gateway();
     gateway.start();
     gateway.ready().await;

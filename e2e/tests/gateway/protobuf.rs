@@ -25,9 +25,7 @@ fn files(folder: &Path) -> BTreeMap<String, Vec<u8>> {
 
 #[test]
 fn table_and_fixtures_are_those_of_kubernetes_own_types() {
-    let Some(parts) = Parts::find(&["protobuf"]) else {
-        return;
-    };
+    let parts = Parts::require(&["protobuf"]);
     let gateway = Path::new(env!("CARGO_MANIFEST_DIR")).join("../gateway/objects");
     let table = Command::new(parts.path("protobuf")).arg("table").output();
     let table = String::from_utf8(table.unwrap().stdout).unwrap();
@@ -58,9 +56,7 @@ fn table_and_fixtures_are_those_of_kubernetes_own_types() {
 
 #[test]
 fn a_refusal_in_protobuf_tells_a_go_client_all_of_it() {
-    let Some(parts) = Parts::find(&["protobuf"]) else {
-        return;
-    };
+    let parts = Parts::require(&["protobuf"]);
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../gateway/core/fixtures/status");
     let names: Vec<_> = files(&folder).into_keys().collect();
     let encoded: Vec<_> = names

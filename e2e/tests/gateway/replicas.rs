@@ -176,9 +176,7 @@ async fn a15_three_replicas_admit_one_rate_and_outlive_their_store() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a15_replicas_meet_at_an_etcd_and_outlive_its_silence() {
-    let Some(parts) = Parts::find(&["etcd"]) else {
-        return;
-    };
+    let parts = Parts::require(&["etcd"]);
     let dir = store_folder();
     let etcd = Etcd::start(&parts, dir.path()).await;
     let gone = format!("http://127.0.0.1:{}", ports::free());

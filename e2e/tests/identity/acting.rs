@@ -176,9 +176,7 @@ async fn until_default_is_read_by(client: &Client) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn impersonation_is_judged_as_by_the_apiserver() {
-    let Some(parts) = Parts::find(&["kube-apiserver"]) else {
-        return;
-    };
+    let parts = Parts::require(&["kube-apiserver"]);
     let dir = tempfile::tempdir().unwrap();
     let options = StackOptions {
         apiservers: 1,

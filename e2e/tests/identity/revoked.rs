@@ -58,9 +58,7 @@ async fn threat_16_a_revoked_certificate_is_401_on_its_open_connection() {
 async fn threat_15_a_watch_ends_with_its_callers_role() {
     const BINDINGS: &str = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings";
     const WATCH: &str = "/api/v1/pods?watch=1&fieldSelector=spec.nodeName%3Dn";
-    let Some(parts) = Parts::find(&["kube-apiserver"]) else {
-        return;
-    };
+    let parts = Parts::require(&["kube-apiserver"]);
     let dir = tempfile::tempdir().unwrap();
     let options = StackOptions {
         apiservers: 1,

@@ -177,9 +177,7 @@ async fn rest_of(watch: &mut Lines) -> Vec<u64> {
 /// A real kube-apiserver stores in the process that is replaced, and is reached through it.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_apiserver_on_the_store_notices_nothing() {
-    let Some(parts) = Parts::find(&["kube-apiserver", "kubectl"]) else {
-        return;
-    };
+    let parts = Parts::require(&["kube-apiserver", "kubectl"]);
     let dir = tempfile::tempdir().unwrap();
     let options = StackOptions {
         apiservers: 1,

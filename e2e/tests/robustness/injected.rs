@@ -56,8 +56,7 @@ fn program() -> PathBuf {
     let path = built.parent().unwrap().join("examples/faulty");
     assert!(
         path.exists(),
-        "{} is missing: run `cargo build --workspace --example faulty --features \
-         sluice-gateway/injected-faults`",
+        "{} is missing: run `make test-build`",
         path.display()
     );
     path
@@ -114,6 +113,7 @@ async fn find((name, is_killed, by): Row) -> Result<(), String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "tests the checker against 26 broken stores: make robustness"]
 async fn every_known_fault_is_found_by_its_name() {
     let turns = Arc::new(Semaphore::new(ABREAST));
     let mut searches = JoinSet::new();

@@ -110,8 +110,7 @@ fn mortal() -> PathBuf {
     let path = path.parent().unwrap().join("examples/mortal");
     assert!(
         path.exists(),
-        "{} is missing: run `cargo build --workspace --example mortal --features \
-         sluice-gateway/injected-faults`",
+        "{} is missing: run `make test-build`",
         path.display()
     );
     path

@@ -177,18 +177,14 @@ async fn drives(parts: &Parts, dir: &Path, tls: Option<&Tls>) {
 
 #[tokio::test]
 async fn the_benchmark_tool_of_etcd_gets_every_answer() {
-    let Some(parts) = Parts::find(&["benchmark", "etcdctl"]) else {
-        return;
-    };
+    let parts = Parts::require(&["benchmark", "etcdctl"]);
     let dir = tempfile::tempdir().unwrap();
     drives(&parts, dir.path(), None).await;
 }
 
 #[tokio::test]
 async fn and_by_tls() {
-    let Some(parts) = Parts::find(&["benchmark", "etcdctl"]) else {
-        return;
-    };
+    let parts = Parts::require(&["benchmark", "etcdctl"]);
     let dir = tempfile::tempdir().unwrap();
     let authority = Authority::new(dir.path(), "etcd");
     let leaf = authority.issue("client", &[], &[]);

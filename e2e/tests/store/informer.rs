@@ -24,9 +24,7 @@ const KILLS: usize = 3;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn informers_live_through_kills_and_hold_what_a_fresh_list_says() {
-    let Some(parts) = Parts::find(&["informer"]) else {
-        return;
-    };
+    let parts = Parts::require(&["informer"]);
     let home = tempfile::tempdir().unwrap();
     let mut dev = Dev::new(home.path());
     dev.start().await;
@@ -70,9 +68,7 @@ async fn informers_live_through_kills_and_hold_what_a_fresh_list_says() {
 #[tokio::test(flavor = "multi_thread")]
 async fn fault_19_informers_do_not_list_again_after_a_drain() {
     const INFORMERS: u64 = 3;
-    let Some(parts) = Parts::find(&["informer", "kube-apiserver", "kubectl", "etcd"]) else {
-        return;
-    };
+    let parts = Parts::require(&["informer", "kube-apiserver", "kubectl", "etcd"]);
     let home = tempfile::tempdir().unwrap();
     let etcd = Etcd::start(&parts, home.path()).await;
     let options = StackOptions {

@@ -336,9 +336,7 @@ const MEMBER_ADD: (&[&str], &str) = (
 
 #[tokio::test(flavor = "multi_thread")]
 async fn etcdctl_says_of_the_store_what_it_says_of_etcd() {
-    let Some(parts) = Parts::find(&["etcd", "etcdctl"]) else {
-        return;
-    };
+    let parts = Parts::require(&["etcd", "etcdctl"]);
     let dir = tempfile::tempdir().unwrap();
     let etcd = Etcd::start(&parts, dir.path()).await;
     let mut store = Store::new(dir.path(), None);
@@ -455,9 +453,7 @@ fn neutral_locks(log: &str) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_store_by_itself_fills_up_recovers_and_ends() {
-    let Some(parts) = Parts::find(&["etcdctl"]) else {
-        return;
-    };
+    let parts = Parts::require(&["etcdctl"]);
     let dir = tempfile::tempdir().unwrap();
     let mut store = Store::new(dir.path(), None);
     store.start(&["--quota-backend-bytes=8388608"]).await;
@@ -563,9 +559,7 @@ async fn it_ends_with_a_watch_open(store: &mut Store, etcdctl: &Etcdctl<'_>, dir
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_real_apiserver_over_a_store_that_is_killed() {
-    let Some(parts) = Parts::find(&["kube-apiserver", "kubectl"]) else {
-        return;
-    };
+    let parts = Parts::require(&["kube-apiserver", "kubectl"]);
     let dir = tempfile::tempdir().unwrap();
     let own = Authority::new(dir.path(), "store-ca");
     let serving = own.issue("store", &[], &[]);

@@ -236,9 +236,7 @@ fn same_status(etcdutl: &Path, file: &Path) -> Value {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_etcd_and_a_sluice_serve_what_a_sluice_saved() {
-    let Some(parts) = Parts::find(&["etcd", "etcdctl", "etcdutl"]) else {
-        return;
-    };
+    let parts = Parts::require(&["etcd", "etcdctl", "etcdutl"]);
     let dir = tempfile::tempdir().unwrap();
     let at = |name: &str| dir.path().join(name);
     let first = serve(dir.path(), &at("first"), &[]).await;
@@ -287,9 +285,7 @@ async fn an_etcd_and_a_sluice_serve_what_a_sluice_saved() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_sluice_serves_what_an_etcd_saved() {
-    let Some(parts) = Parts::find(&["etcd", "etcdctl", "etcdutl"]) else {
-        return;
-    };
+    let parts = Parts::require(&["etcd", "etcdctl", "etcdutl"]);
     let dir = tempfile::tempdir().unwrap();
     let at = |name: &str| dir.path().join(name);
     let etcd = Etcd::start(&parts, dir.path()).await;
@@ -344,9 +340,7 @@ async fn a_sluice_serves_what_an_etcd_saved() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_save_is_whole_or_not_there_and_never_in_anothers_place() {
-    let Some(parts) = Parts::find(&["etcdctl"]) else {
-        return;
-    };
+    let parts = Parts::require(&["etcdctl"]);
     let dir = tempfile::tempdir().unwrap();
     let at = |name: &str| dir.path().join(name);
     let scheduled = at("scheduled");
@@ -410,9 +404,7 @@ fn names(dir: &Path) -> Vec<String> {
 /// One leaf more than a branch holds, of which compaction takes a row.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_etcd_compacts_the_last_leaf_of_our_snapshot() {
-    let Some(parts) = Parts::find(&["etcd", "etcdctl", "etcdutl"]) else {
-        return;
-    };
+    let parts = Parts::require(&["etcd", "etcdctl", "etcdutl"]);
     let dir = tempfile::tempdir().unwrap();
     let (program, file) = (parts.path("etcdctl"), dir.path().join("ours.db"));
     let server = serve(dir.path(), &dir.path().join("data"), &[]).await;

@@ -6,7 +6,6 @@
 //! Skipped where the proxy is not installed.
 
 use std::collections::HashSet;
-use std::io::ErrorKind;
 use std::path::Path;
 use std::process::{Child, Command};
 use std::sync::Arc;
@@ -61,11 +60,13 @@ impl Drop for Proxy {
 }
 
 #[tokio::test]
+#[ignore = "needs nginx; `make test` runs it where that is installed"]
 async fn nginx_and_the_gateway_see_the_same_requests() {
     compare(("nginx", "-c"), NGINX).await;
 }
 
 #[tokio::test]
+#[ignore = "needs haproxy; `make test` runs it where that is installed"]
 async fn haproxy_and_the_gateway_see_the_same_requests() {
     compare(("haproxy", "-f"), HAPROXY).await;
 }
@@ -81,12 +82,8 @@ async fn compare((program, flag): (&str, &str), settings: &str) {
         settings.replace("HOME", home.path().to_str().unwrap()),
     )
     .unwrap();
-    let _proxy = match Command::new(program).arg(flag).arg(file).spawn() {
-        Err(error) if error.kind() == ErrorKind::NotFound => {
-            return eprintln!("SKIPPED: {program} is not on PATH");
-        }
-        spawned => Proxy(spawned.unwrap()),
-    };
+    let spawned = Command::new(program).arg(flag).arg(file).spawn();
+    let _proxy = Proxy(spawned.unwrap_or_else(|error| panic!("cannot start {program}: {error}")));
     until(|| std::os::unix::net::UnixStream::connect(&socket).is_ok()).await;
     let cases = [
         ambiguous::heads(),

@@ -1,5 +1,6 @@
 //! The long tier: an apiserver killed each 20 seconds in turn, front proxies' headers, and
-//! apiservers of two versions side by side. It runs where `SLUICE_PLANE_SECONDS` says for how long.
+//! apiservers of two versions side by side.
+//! `SLUICE_PLANE_SECONDS` sets the length of each test.
 
 use std::time::Duration;
 
@@ -14,20 +15,16 @@ const MIXED: &str = "1.35.4+1.36.2 1.36.2+1.37.2";
 /// A round takes this long at least.
 const ROUND: u64 = 20;
 
-/// How long to go on; `None`, after saying so, in the gate.
-fn length() -> Option<Duration> {
-    let text = std::env::var("SLUICE_PLANE_SECONDS").ok();
-    if text.is_none() {
-        println!("SKIPPED: long; SLUICE_PLANE_SECONDS says for how long to run it");
-    }
-    text.map(|text| Duration::from_secs(text.parse().expect("a number of seconds")))
+/// How long each test goes on.
+fn length() -> Duration {
+    let text = std::env::var("SLUICE_PLANE_SECONDS").unwrap_or_else(|_| "180".to_owned());
+    Duration::from_secs(text.parse().expect("a number of seconds"))
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes minutes: make conformance PART=plane"]
 async fn three_apiservers_are_killed_in_turn_each_20_seconds() {
-    let Some((length, parts)) = length().zip(Parts::find(&PARTS)) else {
-        return;
-    };
+    let (length, parts) = (length(), Parts::require(&PARTS));
     let home = tempfile::tempdir().unwrap();
     let form = Form {
         apiservers: 3,
@@ -42,10 +39,9 @@ async fn three_apiservers_are_killed_in_turn_each_20_seconds() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes minutes: make conformance PART=plane"]
 async fn a_front_proxy_and_an_etcd_do_as_well() {
-    let Some((_, parts)) = length().zip(Parts::find(&PARTS)) else {
-        return;
-    };
+    let parts = Parts::require(&PARTS);
     let home = tempfile::tempdir().unwrap();
     let form = Form {
         identity: "frontProxy",
@@ -59,21 +55,15 @@ async fn a_front_proxy_and_an_etcd_do_as_well() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes minutes: make conformance PART=plane"]
 async fn apiservers_of_two_versions_serve_one_cluster() {
-    if length().is_none() {
-        return;
-    }
     let pairs = std::env::var("SLUICE_PLANE_MIXED").unwrap_or(MIXED.to_owned());
     for pair in pairs.split_whitespace() {
         let (older, newer) = pair.split_once('+').expect("OLDER+NEWER");
         let own = &PARTS[..4];
-        let (Some(rest), Some(of), Some(newer)) = (
-            Parts::find(&PARTS[4..]),
-            Parts::find_kubernetes(older, own),
-            Parts::find_kubernetes(newer, &own[..1]),
-        ) else {
-            return;
-        };
+        let rest = Parts::require(&PARTS[4..]);
+        let of = Parts::require_kubernetes(older, own);
+        let newer = Parts::require_kubernetes(newer, &own[..1]);
         println!("apiservers of {pair}");
         let parts = rest.with(of);
         let home = tempfile::tempdir().unwrap();

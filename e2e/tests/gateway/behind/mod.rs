@@ -3,7 +3,7 @@
 //!
 //! Kubeconfigs name the gateway, certificates and tokens are the cluster's own, and the gateway's
 //! user has no right but those that `docs/identity.md` names. The gate runs the first test; those
-//! of `long.rs` run where `SLUICE_PLANE_SECONDS` says how long (`make conformance PART=plane`).
+//! of `long.rs` are ignored, and run by `make conformance PART=plane`.
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -34,9 +34,7 @@ const PARTS: [&str; 7] = [
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_whole_control_plane_lives_behind_the_gateway() {
-    let Some(parts) = Parts::find(&PARTS) else {
-        return;
-    };
+    let parts = Parts::require(&PARTS);
     let home = tempfile::tempdir().unwrap();
     let mut cluster = Cluster::start(&parts, home.path(), &Form::default()).await;
     // The same one twice: the other's watch caches know the past, so that nobody has to list anew.

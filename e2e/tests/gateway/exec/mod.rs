@@ -23,9 +23,7 @@ use stage::Stage;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_run_through_the_front() {
-    let Some(mut stage) = Stage::start().await else {
-        return;
-    };
+    let mut stage = Stage::start().await;
     commands::outputs_and_the_exit_code_come_back(&stage).await;
     commands::megabytes_pass_both_ways_to_the_end_of_the_input(&stage).await;
     commands::whoever_attaches_is_heard(&stage).await;

@@ -56,11 +56,10 @@ pub(crate) struct Stage {
 }
 
 impl Stage {
-    /// `None` where a part cannot be had.
-    pub(crate) async fn start() -> Option<Stage> {
-        let mut parts = Parts::find(&["kube-apiserver", "kubectl", "etcd", "nodelet"])?;
+    pub(crate) async fn start() -> Stage {
+        let mut parts = Parts::require(&["kube-apiserver", "kubectl", "etcd", "nodelet"]);
         if let Ok(version) = std::env::var("SLUICE_EXEC_KUBECTL") {
-            parts = parts.with(Parts::find_kubernetes(&version, &["kubectl"])?);
+            parts = parts.with(Parts::require_kubernetes(&version, &["kubectl"]));
         }
         let dir = tempfile::tempdir().unwrap();
         let etcd = Etcd::start(&parts, dir.path()).await;
@@ -98,14 +97,14 @@ impl Stage {
                 });
             }
         }
-        Some(Stage {
+        Stage {
             stack,
             parts,
             ways,
             _nodelet: nodelet,
             _etcd: etcd,
             dir,
-        })
+        }
     }
 
     /// One way for each protocol.

@@ -20,10 +20,8 @@ while :; do sleep 0.05; done"#;
 
 pub(crate) async fn a_terminal_has_its_size_and_its_interrupt(stage: &Stage) {
     // Gives a command a terminal; of util-linux.
-    if Command::new("script").arg("--version").output().is_err() {
-        eprintln!("SKIPPED: a terminal, as `script` is not on this machine");
-        return;
-    }
+    let found = Command::new("script").arg("--version").output();
+    found.expect("this test needs `script` from util-linux");
     let inner = stage.path("inner.sh");
     std::fs::write(&inner, INNER).unwrap();
     for (n, way) in stage.protocols().iter().enumerate() {

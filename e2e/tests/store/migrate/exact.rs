@@ -21,12 +21,12 @@ struct Bench {
 }
 
 impl Bench {
-    async fn start() -> Option<Bench> {
-        let parts = Parts::find(&["etcd"])?;
+    async fn start() -> Bench {
+        let parts = Parts::require(&["etcd"]);
         let dir = tempfile::tempdir().unwrap();
         let etcd = Etcd::start(&parts, dir.path()).await;
         let source = Wire::connect(&etcd.url).await;
-        Some(Bench { dir, etcd, source })
+        Bench { dir, etcd, source }
     }
 
     fn data(&self) -> PathBuf {
@@ -55,9 +55,7 @@ impl Bench {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_etcd_becomes_a_data_directory_to_the_last_revision() {
-    let Some(bench) = Bench::start().await else {
-        return;
-    };
+    let bench = Bench::start().await;
     let revision = fill(&bench.source).await;
     let moved = bench.migrate(&[]).await.done();
     let told = format!("source at revision {revision}, here at {revision}");
@@ -115,9 +113,7 @@ async fn write(wire: Wire, stop: Arc<AtomicBool>) -> i64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn killed_in_every_phase_while_the_source_is_written_to_it_arrives_whole() {
-    let Some(bench) = Bench::start().await else {
-        return;
-    };
+    let bench = Bench::start().await;
     let begun = fill(&bench.source).await;
     let stop = Arc::new(AtomicBool::new(false));
     let writer = tokio::spawn(write(bench.source.clone(), Arc::clone(&stop)));
@@ -168,9 +164,7 @@ async fn killed_in_every_phase_while_the_source_is_written_to_it_arrives_whole()
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_source_that_compacts_what_is_being_read_is_read_anew() {
-    let Some(bench) = Bench::start().await else {
-        return;
-    };
+    let bench = Bench::start().await;
     fill(&bench.source).await;
     let valve = Valve::new(&bench.etcd.url, 400_000).await;
     let data = bench.data();
@@ -197,9 +191,7 @@ async fn a_source_that_compacts_what_is_being_read_is_read_anew() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_cannot_be_moved_is_said_and_nothing_is_left() {
-    let Some(mut bench) = Bench::start().await else {
-        return;
-    };
+    let mut bench = Bench::start().await;
     let data = bench.data();
     let nobody = format!("http://127.0.0.1:{}", sluice_e2e::ports::free());
     let moved = migrate(&["--from", &nobody, "--data-dir", path(&data)]).await;
@@ -227,9 +219,7 @@ async fn what_cannot_be_moved_is_said_and_nothing_is_left() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_that_stay_behind_are_told() {
-    let Some(bench) = Bench::start().await else {
-        return;
-    };
+    let bench = Bench::start().await;
     fill(&bench.source).await;
     let data = bench.data();
     let args = [

@@ -37,9 +37,7 @@ fn pairs(kvs: &[KeyValue]) -> Vec<(Bytes, Bytes, i64)> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_data_directory_goes_into_an_etcd_prefix_by_prefix() {
-    let Some(parts) = Parts::find(&["etcd"]) else {
-        return;
-    };
+    let parts = Parts::require(&["etcd"]);
     let dir = tempfile::tempdir().unwrap();
     let data = dir.path().join("data");
     let mut served = serve("source", &data).await;
@@ -116,9 +114,7 @@ async fn a_target_far_behind_is_raised_only_when_asked() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_copy_that_was_killed_goes_on_and_one_of_another_source_does_not() {
-    let Some(parts) = Parts::find(&["etcd"]) else {
-        return;
-    };
+    let parts = Parts::require(&["etcd"]);
     let dir = tempfile::tempdir().unwrap();
     let etcd = Etcd::start(&parts, dir.path()).await;
     let source = Wire::connect(&etcd.url).await;

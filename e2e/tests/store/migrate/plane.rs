@@ -31,9 +31,7 @@ fn version(object: &Value) -> u64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_apiserver_finds_every_object_at_the_resource_version_it_had() {
-    let Some(parts) = Parts::find(&["etcd", "kube-apiserver"]) else {
-        return;
-    };
+    let parts = Parts::require(&["etcd", "kube-apiserver"]);
     let dir = tempfile::tempdir().unwrap();
     let etcd = Etcd::start(&parts, dir.path()).await;
     let pki = ClusterPki::new(dir.path(), &[]);

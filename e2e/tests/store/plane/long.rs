@@ -1,5 +1,5 @@
-//! The long tier: minutes of kills, an upgrade over three minor versions, and many nodes. It runs
-//! where `SLUICE_PLANE_SECONDS` says for how long.
+//! The long tier: minutes of kills, an upgrade over three minor versions, and many nodes.
+//! `SLUICE_PLANE_SECONDS` sets the length of each test.
 
 use std::time::{Duration, Instant};
 
@@ -27,13 +27,10 @@ const CHECKED_AFTER: Duration = Duration::from_mins(10);
 /// The oldest version comes first; the step to each is one minor version. Others by
 /// `SLUICE_PLANE_UPGRADE`.
 const VERSIONS: &str = "1.35.4 1.36.2 1.37.2";
-/// How long to go on; `None`, after saying so, in the gate.
-fn length() -> Option<Duration> {
-    let text = std::env::var("SLUICE_PLANE_SECONDS").ok();
-    if text.is_none() {
-        println!("SKIPPED: long; SLUICE_PLANE_SECONDS says for how long to run it");
-    }
-    text.map(|text| Duration::from_secs(text.parse().expect("a number of seconds")))
+/// How long each test goes on.
+fn length() -> Duration {
+    let text = std::env::var("SLUICE_PLANE_SECONDS").unwrap_or_else(|_| "180".to_owned());
+    Duration::from_secs(text.parse().expect("a number of seconds"))
 }
 
 /// As an operator would set it up: an hour of events, five minutes of history.
@@ -46,10 +43,9 @@ fn usual() -> PlaneOptions {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes minutes: make conformance PART=plane"]
 async fn leases_hold_while_the_store_is_killed_each_20_seconds() {
-    let Some((length, parts)) = length().zip(parts(&[])) else {
-        return;
-    };
+    let (length, parts) = (length(), parts(&[]));
     let home = tempfile::tempdir().unwrap();
     let mut plane = Plane::new(&parts, home.path(), &usual());
     plane.start().await;
@@ -128,10 +124,8 @@ async fn checks_found_nothing(plane: &Plane, length: Duration) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes minutes: make conformance PART=plane"]
 async fn apiservers_are_upgraded_one_by_one_on_the_same_data() {
-    if length().is_none() {
-        return;
-    }
     let own = [
         "kube-apiserver",
         "kube-controller-manager",
@@ -141,10 +135,8 @@ async fn apiservers_are_upgraded_one_by_one_on_the_same_data() {
     let versions: Vec<&str> = versions.split_whitespace().collect();
     let mut all = Vec::new();
     for version in &versions {
-        let rest = Parts::find(&[&PARTS[..], &["informer"]].concat());
-        let Some((of, rest)) = Parts::find_kubernetes(version, &own).zip(rest) else {
-            return;
-        };
+        let rest = Parts::require(&[&PARTS[..], &["informer"]].concat());
+        let of = Parts::require_kubernetes(version, &own);
         all.push(rest.with(of));
     }
     let home = tempfile::tempdir().unwrap();
@@ -220,10 +212,9 @@ async fn check(plane: &Plane, version: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "takes minutes: make conformance PART=plane"]
 async fn a_cluster_of_many_nodes_fits() {
-    let Some((length, parts)) = length().zip(parts(&[])) else {
-        return;
-    };
+    let (length, parts) = (length(), parts(&[]));
     let nodes = std::env::var("SLUICE_PLANE_NODES").map_or(500, |n| n.parse().unwrap());
     let home = tempfile::tempdir().unwrap();
     let mut options = usual();

@@ -1,8 +1,8 @@
 //! A whole real control plane on the store: kube-apiservers, controller managers, a scheduler and
 //! kwok's nodes, over `sluice metastore serve` that is killed under them.
 //!
-//! The gate runs the first test. Those of `long.rs` run where `SLUICE_PLANE_SECONDS` says how long
-//! (`make conformance PART=plane`). `SLUICE_K8S_VERSION` chooses the version of Kubernetes' parts.
+//! The gate runs the first test. Those of `long.rs` are ignored, and run by
+//! `make conformance PART=plane`. `SLUICE_K8S_VERSION` chooses the version of Kubernetes' parts.
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -41,16 +41,14 @@ fn options() -> PlaneOptions {
     }
 }
 
-/// The parts of a plane and `more`; `None` where they cannot be had.
-fn parts(more: &[&str]) -> Option<Parts> {
-    Parts::find(&[&PARTS[..], more].concat())
+/// The parts of a plane and `more`.
+fn parts(more: &[&str]) -> Parts {
+    Parts::require(&[&PARTS[..], more].concat())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_whole_control_plane_lives_on_the_store() {
-    let Some(parts) = parts(&["informer"]) else {
-        return;
-    };
+    let parts = parts(&["informer"]);
     let home = tempfile::tempdir().unwrap();
     let mut plane = Plane::new(&parts, home.path(), &options());
     let mut clock = Clock::start();
