@@ -2,9 +2,14 @@
 CARGO  ?= cargo
 SECONDS ?= 60
 SEED   ?= 1
+RELEASED ?= d96eefa
+
+# Every test target builds with these flags, so the tree is compiled once. The feature adds hooks
+# that only the examples `faulty` and `mortal` can turn on; a release build refuses it.
+export TEST_BUILD = --locked --workspace --features sluice-gateway/injected-faults
 
 .DEFAULT_GOAL := help
-.PHONY: help run build test verify verify-fmt verify-lint verify-docs verify-tidy fix-fmt bench fuzz parts conformance robustness faults audit dist reproduce
+.PHONY: help run build test test-unit test-build compat verify verify-scripts verify-fmt verify-lint verify-docs verify-tidy fix-fmt bench fuzz parts conformance robustness faults audit dist reproduce
 
 help: ## show this
 	@awk -F':.*## ' '/^[a-z-]+:.*## /{printf "  make %-12s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -18,15 +23,26 @@ run: ## all-in-one on the embedded engine: prints a kubeconfig, kubectl works
 build: ## the release binary, target/release/sluice
 	$(CARGO) build --locked --release --bin sluice
 
-test: ## all suites; real parts are built once into a cache outside the checkout
-	$(CARGO) build --locked --bin sluice
-	$(CARGO) build --locked --workspace --example faulty --example mortal --features sluice-gateway/injected-faults
-	$(CARGO) test --locked --workspace
+test: ## all suites, ARGS= to filter; real parts are built once into a cache outside the checkout
+	e2e/test.sh all $(ARGS)
+	$(CARGO) test $(TEST_BUILD) --doc
 
-verify: verify-fmt verify-lint verify-docs verify-tidy ## format, lints, docs, dependency and layout rules
+test-unit: ## the tests that need no real parts, ARGS= to filter
+	e2e/test.sh unit $(ARGS)
+
+test-build:
+	$(CARGO) test $(TEST_BUILD) --no-run
+
+compat: ## type-check the released commit's examples and tests against today's libraries
+	CARGO=$(CARGO) e2e/compat.sh $(RELEASED)
+
+verify: verify-fmt verify-scripts verify-lint verify-docs verify-tidy ## format, lints, docs, dependency and layout rules
 
 verify-fmt:
 	$(CARGO) fmt --all --check
+
+verify-scripts:
+	.ci/lint.sh
 
 verify-lint:
 	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
@@ -35,7 +51,7 @@ verify-docs:
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace --no-deps --document-private-items
 
 verify-tidy:
-	$(CARGO) test --locked -p sluice-e2e --test tidy
+	$(CARGO) test $(TEST_BUILD) --test tidy
 
 fix-fmt: ## format the tree
 	$(CARGO) fmt --all
@@ -43,23 +59,21 @@ fix-fmt: ## format the tree
 parts: ## build or find the real parts the suites run against
 	e2e/parts/build.sh kube-apiserver kubectl kubectl-convert kube-controller-manager kube-scheduler kwok etcd etcdctl etcdutl benchmark loop protobuf informer herd nodelet
 
-bench: ## measure beside peers in one run (needs Go, nginx or haproxy, python3)
-	e2e/bench/run.sh
+bench: ## measure beside peers in one run, PART= to choose (needs Go, nginx or haproxy, python3)
+	e2e/bench/run.sh $(PART)
 
 fuzz: ## random inputs for SECONDS= against the parsers, from SEED=
-	SLUICE_FUZZ_SECONDS=$(SECONDS) SLUICE_FUZZ_SEED=$(SEED) $(CARGO) test --locked -p sluice-fuzz -- --nocapture
+	SLUICE_FUZZ_SECONDS=$(SECONDS) SLUICE_FUZZ_SEED=$(SEED) $(CARGO) test $(TEST_BUILD) --test fuzz -- --nocapture
 
 conformance: ## others' suites against the store and through the gateway, PART= to choose (needs Go, hours)
 	e2e/conformance/run.sh $(PART)
 
-robustness: ## the store under kills and failing disks for SECONDS=, judged by its histories, from SEED=
-	$(CARGO) build --locked --bin sluice
-	$(CARGO) build --locked --workspace --example faulty --example mortal --features sluice-gateway/injected-faults
-	SLUICE_ROBUSTNESS_SECONDS=$(SECONDS) SLUICE_ROBUSTNESS_SEED=$(SEED) $(CARGO) test --locked --workspace --test robustness -- --nocapture --test-threads=1
+robustness: test-build ## the store under kills and failing disks for SECONDS=, judged by its histories, from SEED=
+	SLUICE_ROBUSTNESS_SECONDS=$(SECONDS) SLUICE_ROBUSTNESS_SEED=$(SEED) $(CARGO) test $(TEST_BUILD) --test robustness -- --include-ignored --nocapture --test-threads=1
 
 faults: ## the faults of a gateway at full length, NAME= to choose (fault_10); needs a machine of its own
 	$(CARGO) build --locked --release --bin sluice
-	SLUICE=$(CURDIR)/target/release/sluice SLUICE_FAULTS_FULL=1 $(CARGO) test --locked --workspace --config profile.dev.package.sluice-e2e.opt-level=2 --test faults $(NAME) -- --nocapture --test-threads=1
+	SLUICE=$(CURDIR)/target/release/sluice SLUICE_FAULTS_FULL=1 $(CARGO) test --locked --workspace --config profile.dev.package.sluice-e2e.opt-level=2 --test faults $(NAME) -- --include-ignored --nocapture --test-threads=1
 
 audit: ## the dependencies against RustSec's advisories (fetches them, or ADVISORIES= a copy)
 	e2e/supply.sh audit

@@ -1,0 +1,52 @@
+#!/usr/bin/env bash
+# Lints Go, Python and shell files, except those in .ci/lint-exempt.txt.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+
+files=$(git ls-files --cached --others --exclude-standard | grep -vxFf .ci/lint-exempt.txt)
+go_files=() python_files=() shell_files=()
+while read -r file; do
+    [ -f "$file" ] || continue
+    case $file in
+    *.go) go_files+=("$file") ;;
+    *.py) python_files+=("$file") ;;
+    *.sh) shell_files+=("$file") ;;
+    *)
+        case $(head -c 64 "$file" | tr -d '\0' | sed -n 1p) in
+        '#!'*python*) python_files+=("$file") ;;
+        '#!'*sh) shell_files+=("$file") ;;
+        esac
+        ;;
+    esac
+done <<<"$files"
+echo "linting ${#go_files[@]} Go, ${#python_files[@]} Python and ${#shell_files[@]} shell files"
+
+# go vet takes whole packages, so its findings in exempt files are dropped.
+vet() {
+    local output findings exempt
+    output=$(cd "$1" && go vet . 2>&1) && return
+    exempt=$(sed -n "s|^$1/\([^/]*\.go\)$|\1|p" .ci/lint-exempt.txt | paste -sd '|')
+    findings=$(grep -vE "^#|^(\./)?($exempt):" <<<"$output") || return 0
+    printf 'go vet in %s:\n%s\n' "$1" "$findings" >&2
+    return 1
+}
+
+status=0
+if [ ${#shell_files[@]} -gt 0 ]; then
+    "$(.ci/tool.sh shellcheck)" --external-sources "${shell_files[@]}" || status=1
+fi
+if [ ${#python_files[@]} -gt 0 ]; then
+    "$(.ci/tool.sh ruff)" check --no-cache "${python_files[@]}" || status=1
+    # One at a time: scripts in different directories may share a name.
+    for file in "${python_files[@]}"; do
+        "$(.ci/tool.sh mypy)" --strict --follow-imports silent --cache-dir target/mypy "$file" || status=1
+    done
+fi
+if ! command -v go >/dev/null; then
+    echo "skipping go vet: Go is not installed" >&2
+elif [ ${#go_files[@]} -gt 0 ]; then
+    while read -r package; do
+        vet "$package" || status=1
+    done < <(dirname "${go_files[@]}" | sort -u)
+fi
+exit $status

@@ -1,0 +1,90 @@
+#!/usr/bin/env bash
+# Runs the tests with cargo-nextest, scheduled by .config/nextest.toml. A test that cannot run on
+# this machine is left out and reported as skipped.
+#
+# usage: test.sh all|unit [NEXTEST OPTION]...
+#   TEST_THREADS   slots for concurrent tests (default: three per core)
+set -euo pipefail
+cd "$(dirname "$0")/.."
+scope=${1:?usage: test.sh all|unit [NEXTEST OPTION]...}
+shift
+read -ra build <<<"${TEST_BUILD:?run this through make test or make test-unit}"
+tool=$(.ci/tool.sh cargo-nextest)
+nextest=("$tool" nextest run "${build[@]}" --test-threads "${TEST_THREADS:-$((3 * $(nproc)))}")
+report=target/nextest/default/junit.xml
+
+has() {
+    for program; do command -v "$program" >/dev/null || return 1; done
+}
+
+has_parts() {
+    local parts
+    parts=$(make --no-print-directory -s parts) || exit
+    grep SKIPPED <<<"$parts" >&2 || return 0
+    if has go || [ -n "${SLUICE_EXPECT_PARTS:-}" ]; then
+        echo "real parts are missing; see the lines above" >&2
+        exit 1
+    fi
+    return 1
+}
+
+can_mount() {
+    local dir status=0
+    dir=$(mktemp -d)
+    mount -t tmpfs -o size=1m tmpfs "$dir" 2>/dev/null && umount "$dir" || status=1
+    rmdir "$dir"
+    return "$status"
+}
+
+can_make_cgroup() {
+    local dir=/sys/fs/cgroup/memory/sluice-probe-$$
+    mkdir "$dir" 2>/dev/null && rmdir "$dir"
+}
+
+# Tests that need something of the host are marked #[ignore], so that plain cargo skips them. Those
+# that can run here do so in a second pass.
+optional='none()'
+include() { optional+=" | test($1)"; }
+
+# Seconds per test binary, summed over its tests, and the slowest tests.
+print_times() {
+    local times
+    times=$(sed -n 's/.*<testcase name="\([^"]*\)" classname="\([^"]*\)".* time="\([^"]*\)".*/\3 \2 \1/p' "$report")
+    echo "Seconds per test binary (its tests overlap):"
+    awk '{ sum[$2] += $1; n[$2]++ } END { for (b in sum) printf "%8.1f  %s, %d tests\n", sum[b], b, n[b] }' <<<"$times" | sort -rn
+    echo "Slowest tests:"
+    sort -rn <<<"$times" | awk 'NR <= 25 { printf "%8.1f  %s %s\n", $1, $2, $3 }'
+}
+
+filter='not package(sluice-e2e) | kind(lib) | binary(tidy)'
+case $scope in
+unit) ;;
+all)
+    if has_parts; then
+        filter='all()'
+        has go jq openssl curl script tput && include a_few_groups_of_kubernetes_own_kubectl_suite
+    else
+        echo "skipping the end-to-end suites that use real parts: install Go to build them" >&2
+        filter+=' | binary(robustness)'
+    fi
+    has nginx && include nginx_and_the_gateway_see_the_same_requests
+    has haproxy && include haproxy_and_the_gateway_see_the_same_requests
+    can_mount && include a_full_disk_refuses_writes_until_there_is_room
+    can_make_cgroup && include fault_20_memory_cap
+    ;;
+*)
+    echo "unknown scope '$scope': use all or unit" >&2
+    exit 2
+    ;;
+esac
+
+status=0
+rm -f "$report"
+"${nextest[@]}" -E "$filter" "$@" || status=$?
+# Without a report, the build failed.
+[ -f "$report" ] || exit 1
+print_times
+if [ "$optional" != 'none()' ]; then
+    "${nextest[@]}" --run-ignored only --no-tests pass -E "$optional" "$@" || status=$?
+fi
+exit $status
