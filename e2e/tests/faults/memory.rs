@@ -256,12 +256,10 @@ async fn fault_20_memory_limit() {
 
 /// By the control group that the gateway finds itself in: what is over there ends a process.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs a cgroup v1 memory controller; `make test` runs it where there is one"]
 async fn fault_20_memory_cap() {
     let limit_mib = full(64, 512);
-    let Some(capped) = Capped::of(limit_mib << 20) else {
-        eprintln!("SKIPPED: a memory cap, as no cgroup can be made here");
-        return;
-    };
+    let capped = Capped::of(limit_mib << 20).expect("the right to create a memory cgroup");
     let mut front = Front::of(1).await;
     front.site.write("rules/limits.yaml", EXEMPT);
     let procs = capped.0.join("cgroup.procs");

@@ -56,9 +56,6 @@ pub(crate) fn benchmark(what: &str, took: Duration, millis_max: usize) {
     }
 }
 
-// For `frames.rs`.
-pub(crate) use benchmark as within;
-
 /// One scripted kube-apiserver.
 pub(crate) struct Upstream {
     pub(crate) port: u16,
