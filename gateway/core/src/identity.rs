@@ -14,7 +14,7 @@ pub struct UserInfo {
     /// In the order the source gave them; `system:authenticated` is among them for all but
     /// anonymous callers.
     pub groups: Vec<String>,
-    /// Lower-case keys with their values.
+    /// Keys, which are case-sensitive, with their values.
     pub extra: Vec<(String, Vec<String>)>,
 }
 

@@ -7,13 +7,20 @@ use serde_json::Value;
 use sluice_policy::authn::{ReviewFuture, Reviewer, ReviewerOutage};
 use sluice_proxy::upstream::{CallOptions, Cluster};
 
+/// A `TokenReview` response repeats the token, of up to 1 MiB, and adds the groups in it.
+const RESPONSE_BYTES_MAX: usize = 4 << 20;
+
 /// Asks a cluster with the gateway's own credential.
 pub(super) struct ClusterReviewer(pub(super) Arc<Cluster>);
 
 impl Reviewer for ClusterReviewer {
     fn post(&self, path: &'static str, review: Bytes) -> ReviewFuture<'_> {
         Box::pin(async move {
-            let answer = self.0.call(path, review, CallOptions::default()).await;
+            let options = CallOptions {
+                answer_max: RESPONSE_BYTES_MAX,
+                ..CallOptions::default()
+            };
+            let answer = self.0.call(path, review, options).await;
             match answer {
                 Ok((status, answer)) if status.is_success() => {
                     // A no is kept and acted on, and may be of one that knows nobody yet.

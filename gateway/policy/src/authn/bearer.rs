@@ -6,9 +6,8 @@ use http::header::{AUTHORIZATION, CONNECTION, SEC_WEBSOCKET_PROTOCOL, UPGRADE};
 use http::{HeaderMap, HeaderName};
 use sha2::{Digest as _, Sha256};
 
-/// A token longer than this is refused unread: service-account tokens are about a kilobyte, and
-/// the whole header list may not pass 64 KiB.
-pub(super) const TOKEN_BYTES_MAX: usize = 48 * 1024;
+/// A longer token is rejected unread. This is kube-apiserver's limit for all request headers.
+pub(super) const TOKEN_BYTES_MAX: usize = 1 << 20;
 
 /// Marks a WebSocket subprotocol that carries a token.
 const WEBSOCKET_PREFIX: &str = "base64url.bearer.authorization.k8s.io.";

@@ -9,6 +9,7 @@
 
 mod attributes;
 mod bearer;
+mod cache;
 mod flights;
 mod front_proxy;
 mod impersonate;
@@ -211,7 +212,7 @@ impl Authenticator {
         wall: Duration,
     ) -> Result<Arc<UserInfo>, Refusal> {
         if token.len() > TOKEN_BYTES_MAX {
-            return Err(unauthorized("the bearer token is too long"));
+            return Err(unauthorized("the bearer token is longer than 1 MiB"));
         }
         let asked = Asked {
             token,

@@ -53,6 +53,10 @@ impl Names<'_> {
 
 const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
+/// kube-apiserver accepts 1 MiB of headers, counting 32 bytes extra for each. With more, it may close
+/// the connection, which other clients share. The rest is left for the request's own headers.
+const IDENTITY_BYTES_MAX: usize = (1024 - 64) * 1024;
+
 /// All lines that are the same for every request of a user on a connection.
 pub(super) fn lines(
     user: &Arc<UserInfo>,
@@ -68,6 +72,10 @@ pub(super) fn lines(
         }
         IdentityMode::PassThrough => Vec::new(),
     };
+    let bytes = |(name, value): &(HeaderName, HeaderValue)| name.as_str().len() + value.len() + 32;
+    if lines.iter().map(bytes).sum::<usize>() > IDENTITY_BYTES_MAX {
+        return Err(too_large(user));
+    }
     let address = HeaderValue::from_str(&client.ip().to_canonical().to_string());
     let address = address.map_err(|_| unspeakable("address"))?;
     lines.push((X_FORWARDED_FOR, address));
@@ -144,6 +152,19 @@ fn escape(key: &str) -> String {
     escaped
 }
 
+fn too_large(user: &UserInfo) -> Refusal {
+    Refusal::new(
+        Stage::Forward,
+        StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,
+        "RequestHeaderFieldsTooLarge",
+        format!(
+            "the caller's {} groups and extras do not fit into the apiserver's 1 MiB of request \
+             headers; issue tokens with fewer groups, or use identity mode passThrough",
+            user.groups.len() + user.extra.len()
+        ),
+    )
+}
+
 fn unspeakable(what: &'static str) -> Refusal {
     Refusal::new(
         Stage::Forward,
@@ -198,6 +219,20 @@ mod tests {
         assert_eq!(remote.len(), 7);
         let nothing = told(user, IdentityMode::PassThrough).unwrap();
         assert_eq!(nothing, ["x-forwarded-for: 192.0.2.7"]);
+    }
+
+    #[test]
+    fn an_identity_beyond_the_apiservers_header_limit_gets_431() {
+        let with_groups = |count| UserInfo {
+            name: "alice".into(),
+            groups: vec!["g".repeat(46); count],
+            ..UserInfo::default()
+        };
+        let fits = told(with_groups(10_000), IdentityMode::Impersonate);
+        assert_eq!(fits.unwrap().len(), 10_002);
+        let too_many = told(with_groups(11_000), IdentityMode::Impersonate);
+        assert_eq!(too_many.unwrap_err().code, 431);
+        assert!(told(with_groups(11_000), IdentityMode::PassThrough).is_ok());
     }
 
     #[test]

@@ -20,6 +20,7 @@ use self::mode::Mode;
 use self::target::Target;
 pub(super) use self::target::read;
 use super::attributes::Attributes;
+use super::cache;
 use super::flights::Flights;
 use super::limits::{Debts, Source};
 use super::review::{self, Reviewer, ReviewerOutage, Unjudged};
@@ -78,7 +79,9 @@ impl Impersonation {
     pub fn new(reviewer: Arc<dyn Reviewer>) -> Self {
         let verdicts = Cache::builder()
             .weigher(|asked: &Asked, _| {
-                u32::try_from(VERDICT_BYTES + asked.question.bytes()).unwrap_or(u32::MAX)
+                // An entry keeps its caller alive, which matters only for an unusually large one.
+                let caller = cache::weight(&asked.caller) - cache::USER_BYTES_MIN;
+                u32::try_from(VERDICT_BYTES + asked.question.bytes() + caller).unwrap_or(u32::MAX)
             })
             .max_capacity(VERDICTS_BYTES_MAX)
             .time_to_live(VERDICT_LIFETIME)

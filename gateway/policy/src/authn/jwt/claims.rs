@@ -38,7 +38,7 @@ pub(super) fn holds_until(
 }
 
 /// When the token ends by its own word.
-pub(super) fn ends(claims: &Claims) -> Option<Duration> {
+fn ends(claims: &Claims) -> Option<Duration> {
     claims.get("exp").and_then(moment)
 }
 

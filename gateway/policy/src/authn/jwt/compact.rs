@@ -1,35 +1,39 @@
-//! A token's three parts, read and not yet believed.
+//! A signed token in compact form, parsed but not verified.
 //!
-//! Only the compact form of a signature over JSON is a token here. Whatever is not one stands for
-//! nobody local, so that another judge may know it; bounded by the length that `authn` lets in.
+//! `jsonwebtoken::decode` and its `Header` are not used. They reject ES512, read the system clock, and
+//! parse unknown header fields into a `serde_json::Value`, with which an unauthenticated client can
+//! overflow the stack (see [`sluice_core::json`]).
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use jsonwebtoken::dangerous::insecure_decode_claims;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
-use serde_json::{Map, Value};
+use serde_json::Value;
+use sluice_core::json::Written;
 
-/// A token taken apart; nothing in it is verified.
+use super::claims::Claims;
+
+/// What is needed to choose a key and verify the signature.
 pub(super) struct Compact<'a> {
-    /// The signature algorithm's name.
+    token: &'a str,
+    /// The header's `alg`.
     pub(super) algorithm: String,
-    /// Which of the issuer's keys, if it says so.
+    /// The header's `kid`.
     pub(super) key: Option<String>,
-    /// Who it says has signed it.
+    /// The `iss` claim.
     pub(super) issuer: Option<String>,
-    /// Not parsed while keys are waited for: that can take ninety times the room.
-    payload: Vec<u8>,
-    /// What is signed.
+    /// The bytes that the signature covers.
     pub(super) signed: &'a [u8],
-    /// The signature.
-    pub(super) signature: Vec<u8>,
+    /// The signature, in base64url.
+    pub(super) signature: &'a str,
 }
 
 #[derive(Deserialize)]
 struct Header {
     alg: String,
     kid: Option<String>,
-    /// Extensions that a reader must know; none is known here.
+    /// Extensions that a verifier must understand; none is supported.
     crit: Option<IgnoredAny>,
 }
 
@@ -38,37 +42,43 @@ struct Issued {
     iss: Option<String>,
 }
 
+#[derive(Deserialize)]
+struct Expiring {
+    exp: f64,
+}
+
 impl<'a> Compact<'a> {
-    /// Takes a token apart; `None` when it is not of this form.
+    /// `None` if it is not a signed token, so that another authenticator can try it.
     pub(super) fn read(token: &'a str) -> Option<Self> {
         let (signed, signature) = token.rsplit_once('.')?;
-        let (header, payload) = signed.split_once('.')?;
-        if payload.contains('.') {
-            return None;
-        }
-        let decode = |part: &str| URL_SAFE_NO_PAD.decode(part).ok();
-        let header: Header = serde_json::from_slice(&decode(header)?).ok()?;
+        let (header, _) = signed.split_once('.')?;
+        let header: Header = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(header).ok()?).ok()?;
         if header.crit.is_some() {
             return None;
         }
-        let payload = decode(payload)?;
-        let Issued { iss } = serde_json::from_slice(&payload).ok()?;
+        let Issued { iss } = insecure_decode_claims(token).ok()?;
         Some(Compact {
+            token,
             algorithm: header.alg,
             key: header.kid.filter(|kid| !kid.is_empty()),
             issuer: iss,
-            payload,
             signed: signed.as_bytes(),
-            // What cannot be read signs nothing, and is no reason to ask others.
-            signature: decode(signature).unwrap_or_default(),
+            signature,
         })
     }
 
-    /// What it claims; nothing where that cannot be read, which is meant for nobody.
-    pub(super) fn claims(&self) -> Map<String, Value> {
-        match sluice_core::json::read(&self.payload) {
+    /// The `exp` claim, without parsing the others.
+    pub(super) fn expiry(&self) -> Option<f64> {
+        let Expiring { exp } = insecure_decode_claims(self.token).ok()?;
+        Some(exp)
+    }
+
+    /// All claims, or none if they are malformed. They can take ninety times the token's size in
+    /// memory, so verify a large token first.
+    pub(super) fn claims(&self) -> Claims {
+        match insecure_decode_claims(self.token).map(|Written { value, .. }| value) {
             Ok(Value::Object(claims)) => claims,
-            _ => Map::new(),
+            _ => Claims::new(),
         }
     }
 }
@@ -80,10 +90,18 @@ mod tests {
 
     #[test]
     fn no_token_overflows_the_stack() {
-        let deep = format!(r#"{{"alg":"RS256","iss":"i","crit":{}}}"#, abyss(100));
-        for parts in [[&deep, "{}", ""], [r#"{"alg":"RS256"}"#, &deep, ""]] {
-            let token = parts.map(|part| URL_SAFE_NO_PAD.encode(part)).join(".");
-            assert!(Compact::read(&token).is_none_or(|read| read.claims().is_empty()));
+        let plain = r#"{"alg":"RS256"}"#;
+        for field in ["crit", "exp", "jwk", "unknown"] {
+            for value in [abyss(100), "[".repeat(100_000) + &"]".repeat(100_000)] {
+                let deep = format!(r#"{{"alg":"RS256","iss":"i","{field}":{value}}}"#);
+                for parts in [[&deep, "{}", ""], [plain, &deep, ""]] {
+                    let token = parts.map(|part| URL_SAFE_NO_PAD.encode(part)).join(".");
+                    assert!(
+                        Compact::read(&token)
+                            .is_none_or(|read| read.claims().is_empty() && read.expiry().is_none())
+                    );
+                }
+            }
         }
     }
 }

@@ -1,19 +1,24 @@
 //! An issuer's public keys, read from a JSON key set or from PEM.
 //!
-//! A key is parsed once for each algorithm it may be used with. A key set may hold keys of kinds
-//! that are not for signatures, or that are not known here: these are passed over, since an issuer
-//! adds them without asking. A set without a usable key is a fault.
+//! Keys of unknown types or for other uses are skipped, because an issuer can add them at any time. A
+//! set without a usable key is an error. `jsonwebtoken` looks at a key's size and curve only when it
+//! verifies a signature, so they are checked here, to report a bad key when it is loaded.
 
-use aws_lc_rs::signature::{ParsedPublicKey, RsaPublicKeyComponents};
+use aws_lc_rs::signature::{
+    ECDSA_P256_SHA256_FIXED, ECDSA_P384_SHA384_FIXED, ECDSA_P521_SHA512_FIXED, ParsedPublicKey,
+    VerificationAlgorithm,
+};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use jsonwebtoken::jwk::{AlgorithmParameters, EllipticCurve};
+use jsonwebtoken::{AlgorithmFamily, DecodingKey};
 use rustls_pki_types::pem::{PemObject as _, SectionKind};
 use serde::Deserialize;
 use serde_json::Value;
 use x509_parser::prelude::{FromDer as _, SubjectPublicKeyInfo, X509Certificate};
 use x509_parser::public_key::PublicKey;
 
-use super::algorithm::{Algorithm, RSA};
+use super::algorithm::Algorithm;
 
 /// Keys of one issuer: the largest public issuers have a dozen, of which a few are in use.
 const KEYS_MAX: usize = 64;
@@ -46,7 +51,8 @@ pub struct KeySet {
 #[derive(Clone)]
 struct Key {
     id: Option<String>,
-    uses: Vec<(Algorithm, ParsedPublicKey)>,
+    public: DecodingKey,
+    algorithms: Vec<Algorithm>,
 }
 
 impl std::fmt::Debug for Key {
@@ -101,7 +107,7 @@ impl KeySet {
         id: Option<&str>,
         algorithm: Algorithm,
         signed: &[u8],
-        signature: &[u8],
+        signature: &str,
     ) -> Signature {
         let mut is_known = id.is_none();
         let mut tries = 0;
@@ -113,15 +119,14 @@ impl KeySet {
                 }
                 is_known = true;
             }
-            let mut uses = key.uses.iter();
-            let Some((_, parsed)) = uses.find(|(known, _)| *known == algorithm) else {
+            if !key.algorithms.contains(&algorithm) {
                 continue;
-            };
+            }
             if tries == TRIES_MAX {
                 break;
             }
             tries += 1;
-            if parsed.verify_sig(signed, signature).is_ok() {
+            if algorithm.verify(&key.public, signed, signature) {
                 return Signature::Good;
             }
         }
@@ -138,71 +143,59 @@ struct JsonSet {
     keys: Vec<Value>,
 }
 
-/// RFC 7517, the members that public keys for signatures have.
+/// A key of RFC 7517. `jsonwebtoken::jwk::Jwk` cannot represent `"alg": "ES512"`.
 #[derive(Deserialize)]
 struct JsonKey {
-    kty: String,
     kid: Option<String>,
     r#use: Option<String>,
     alg: Option<String>,
-    n: Option<String>,
-    e: Option<String>,
-    crv: Option<String>,
-    x: Option<String>,
-    y: Option<String>,
+    #[serde(flatten)]
+    parameters: AlgorithmParameters,
 }
 
 fn read_json(text: &[u8]) -> Result<Vec<Key>, KeysFault> {
-    let set: JsonSet =
-        serde_json::from_slice(text).map_err(|error| KeysFault::Unreadable(error.to_string()))?;
-    let keys = set.keys.into_iter().filter_map(|key| {
-        let key: JsonKey = serde_json::from_value(key).ok()?;
-        json_key(&key)
-    });
+    let set: JsonSet = sluice_core::json::read(text)
+        .and_then(serde_json::from_value)
+        .map_err(|error| KeysFault::Unreadable(error.to_string()))?;
+    let keys = set.keys.into_iter();
+    let keys = keys.filter_map(|key| json_key(serde_json::from_value(key).ok()?));
     Ok(keys.take(KEYS_MAX).collect())
 }
 
-fn json_key(key: &JsonKey) -> Option<Key> {
-    if key.r#use.as_deref().is_some_and(|of| of != "sig") {
+fn json_key(json: JsonKey) -> Option<Key> {
+    if json.r#use.is_some_and(|of| of != "sig") {
         return None;
     }
-    let only = match &key.alg {
-        Some(name) => Some(Algorithm::named(name)?),
-        None => None,
-    };
-    let number = |text: &Option<String>| {
-        let bytes = URL_SAFE_NO_PAD.decode(text.as_deref()?).ok()?;
-        let zeros = bytes.iter().take_while(|&&byte| byte == 0).count();
-        bytes.get(zeros..).map(<[u8]>::to_vec)
-    };
-    let uses = match key.kty.as_str() {
-        "RSA" => {
-            let components = RsaPublicKeyComponents {
-                n: number(&key.n).filter(|n| n.len() * 8 >= RSA_BITS_MIN)?,
-                e: number(&key.e)?,
+    let decode = |text: &str| URL_SAFE_NO_PAD.decode(text).ok();
+    let mut key = match &json.parameters {
+        AlgorithmParameters::RSA(rsa) => rsa_key(&decode(&rsa.n)?, &decode(&rsa.e)?)?,
+        AlgorithmParameters::EllipticCurve(ec) => {
+            let length: usize = match ec.curve {
+                EllipticCurve::P256 => 32,
+                EllipticCurve::P384 => 48,
+                EllipticCurve::P521 => 66,
+                _ => return None,
             };
-            let parse = |algorithm: Algorithm| {
-                let parsed = components.to_parsed_public_key(algorithm.rsa()?).ok()?;
-                Some((algorithm, parsed))
-            };
-            RSA.into_iter().filter_map(parse).collect()
-        }
-        "EC" => {
-            let (algorithm, length) = Algorithm::of_curve(key.crv.as_deref()?)?;
+            // Some issuers add or drop leading zeros, which `DecodingKey::from_jwk` does not correct.
             let mut point = vec![4];
-            for coordinate in [number(&key.x)?, number(&key.y)?] {
-                let padding = length.checked_sub(coordinate.len())?;
-                point.resize(point.len() + padding, 0);
-                point.extend(coordinate);
+            for coordinate in [decode(&ec.x)?, decode(&ec.y)?] {
+                let digits = without_leading_zeros(&coordinate);
+                point.resize(point.len() + length.checked_sub(digits.len())?, 0);
+                point.extend(digits);
             }
-            let parsed = ParsedPublicKey::new(algorithm.verification(), point).ok()?;
-            vec![(algorithm, parsed)]
+            ec_key(&point)?
         }
         _ => return None,
     };
-    usable(key.kid.clone().filter(|kid| !kid.is_empty()), uses, only)
+    if let Some(name) = &json.alg {
+        let only = Algorithm::named(name).filter(|only| key.algorithms.contains(only))?;
+        key.algorithms = vec![only];
+    }
+    key.id = json.kid.filter(|kid| !kid.is_empty());
+    Some(key)
 }
 
+/// `jsonwebtoken`'s PEM reader takes one section only, and accepts private keys.
 fn read_pem(text: &[u8]) -> Result<Vec<Key>, KeysFault> {
     let unreadable = |reason: String| KeysFault::Unreadable(reason);
     let mut keys = Vec::new();
@@ -222,28 +215,48 @@ fn read_pem(text: &[u8]) -> Result<Vec<Key>, KeysFault> {
     Ok(keys)
 }
 
-/// A key in the form of certificates, which has no name.
+/// A key in the form that certificates use, which has no id.
 fn spki_key(der: &[u8]) -> Option<Key> {
-    let (_, read) = SubjectPublicKeyInfo::from_der(der).ok()?;
-    if let Ok(PublicKey::RSA(rsa)) = read.parsed()
-        && rsa.key_size() < RSA_BITS_MIN
-    {
-        return None;
+    let (_, info) = SubjectPublicKeyInfo::from_der(der).ok()?;
+    match info.parsed().ok()? {
+        PublicKey::RSA(rsa) => rsa_key(rsa.modulus, rsa.exponent),
+        PublicKey::EC(_) => ec_key(der),
+        _ => None,
     }
-    let curves = [Algorithm::Es256, Algorithm::Es384, Algorithm::Es512];
-    let parse = |algorithm: Algorithm| {
-        let parsed = ParsedPublicKey::new(algorithm.verification(), der).ok()?;
-        Some((algorithm, parsed))
-    };
-    let uses = curves.into_iter().chain(RSA).filter_map(parse).collect();
-    usable(None, uses, None)
 }
 
-fn usable(
-    id: Option<String>,
-    mut uses: Vec<(Algorithm, ParsedPublicKey)>,
-    only: Option<Algorithm>,
-) -> Option<Key> {
-    uses.retain(|(algorithm, _)| only.is_none_or(|only| only == *algorithm));
-    (!uses.is_empty()).then_some(Key { id, uses })
+fn rsa_key(modulus: &[u8], exponent: &[u8]) -> Option<Key> {
+    let (modulus, exponent) = (
+        without_leading_zeros(modulus),
+        without_leading_zeros(exponent),
+    );
+    let algorithms = AlgorithmFamily::Rsa.algorithms().iter().copied();
+    (modulus.len() * 8 >= RSA_BITS_MIN && !exponent.is_empty()).then(|| Key {
+        id: None,
+        public: DecodingKey::from_rsa_raw_components(modulus, exponent),
+        algorithms: algorithms.map(Algorithm::Library).collect(),
+    })
+}
+
+/// From a point or a `SubjectPublicKeyInfo`; the curve decides the algorithm.
+fn ec_key(bytes: &[u8]) -> Option<Key> {
+    let curves: [(&str, &'static dyn VerificationAlgorithm); 3] = [
+        ("ES256", &ECDSA_P256_SHA256_FIXED),
+        ("ES384", &ECDSA_P384_SHA384_FIXED),
+        ("ES512", &ECDSA_P521_SHA512_FIXED),
+    ];
+    let mut curves = curves.into_iter();
+    let (name, _) = curves.find(|(_, curve)| ParsedPublicKey::new(*curve, bytes).is_ok())?;
+    Some(Key {
+        id: None,
+        public: DecodingKey::from_ec_der(bytes),
+        algorithms: vec![Algorithm::named(name)?],
+    })
+}
+
+fn without_leading_zeros(mut number: &[u8]) -> &[u8] {
+    while let [0, rest @ ..] = number {
+        number = rest;
+    }
+    number
 }

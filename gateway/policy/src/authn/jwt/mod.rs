@@ -11,7 +11,7 @@
 //! until the token runs out nobody here can know. For service accounts a `TokenReview` may be had
 //! to confirm the verdict ([`Local::Accepted::confirm`]).
 //!
-//! Bounded: `KNOWN_MAX` users and `REFUSED_MAX` refusals, by digests and never tokens.
+//! Bounded: the bytes of cached users and `REFUSED_MAX` refusals, by digests and never tokens.
 
 mod algorithm;
 mod claims;
@@ -35,13 +35,15 @@ use self::claims::{Claims, LEEWAY, holds_until, is_meant_for};
 use self::compact::Compact;
 use self::ring::{REFETCH_MIN, Signed};
 use super::bearer::TokenDigest;
+use super::cache;
 
 pub use self::keys::{KeySet, KeysFault};
 pub use self::oidc::ClaimMapping;
 pub use self::ring::{KeyRing, KeySource, KeysFuture, KeysOutage};
 
-/// Users kept, some hundred bytes each: more than the pods of a large cluster.
-const KNOWN_MAX: u64 = 32_768;
+/// The largest token whose claims are all parsed without a verified signature. Only service account
+/// tokens need that, and they have about a kilobyte.
+const UNVERIFIED_BYTES_MAX: usize = 48 * 1024;
 
 /// How long a user is kept: a projected token lives an hour.
 const KNOWN_FOR: Duration = Duration::from_secs(3600);
@@ -115,15 +117,12 @@ impl LocalTokens {
     /// Judges the tokens of `issuers`.
     #[must_use]
     pub fn new(issuers: Vec<Issuer>) -> Self {
-        let known = Cache::builder()
-            .max_capacity(KNOWN_MAX)
-            .time_to_live(KNOWN_FOR);
         let refused = Cache::builder()
             .max_capacity(REFUSED_MAX)
             .time_to_live(REFETCH_MIN);
         LocalTokens {
             issuers,
-            known: known.build(),
+            known: cache::of_users(KNOWN_FOR, |known: &Known| &known.user),
             refused: refused.build(),
         }
     }
@@ -190,6 +189,7 @@ impl LocalTokens {
             self.issuer(&read).is_some_and(|(_, issuer)| {
                 matches!(issuer.tokens, Tokens::ServiceAccounts { .. })
                     && issuer.keys.generation().is_none()
+                    && token.len() <= UNVERIFIED_BYTES_MAX
                     && issuer.user(&read.claims(), wall).is_ok()
             })
         })
@@ -240,7 +240,9 @@ pub(super) struct Peeked {
 pub(super) fn peek(token: &str) -> Option<Peeked> {
     let read = Compact::read(token)?;
     Some(Peeked {
-        ends: claims::ends(&read.claims()),
+        ends: read
+            .expiry()
+            .and_then(|seconds| Duration::try_from_secs_f64(seconds).ok()),
         issuer: read.issuer,
     })
 }

@@ -132,7 +132,7 @@ impl KeyRing {
         let id = token.key.as_deref();
         let judge = |loaded: &Loaded| {
             let keys = &loaded.keys;
-            keys.verify(id, algorithm, token.signed, &token.signature)
+            keys.verify(id, algorithm, token.signed, token.signature)
         };
         let mut seen = None;
         let mut first = Signature::UnknownKey;

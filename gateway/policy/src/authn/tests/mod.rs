@@ -317,6 +317,20 @@ fn with_tokens(reviewer: Arc<dyn Reviewer>) -> Authenticator {
 }
 
 #[tokio::test]
+async fn a_token_may_have_up_to_a_mebibyte() {
+    let reviewer =
+        Scripted::new(|_: &Value| Ok(json!({"authenticated": true, "user": {"username": "bot"}})));
+    let (authn, connection) = (with_tokens(reviewer.clone()), connection(vec![]));
+    for (bytes, expected) in [(1 << 20, Ok("bot".to_owned())), ((1 << 20) + 1, Err(401))] {
+        let sent = headers(&[("authorization", &format!("Bearer {}", "t".repeat(bytes)))]);
+        let verdict = authn.authenticate(&connection, &sent, IN_2026).await;
+        let verdict = verdict.map(|it| it.user.name.clone());
+        assert_eq!(verdict.map_err(|it| it.code.as_u16()), expected);
+    }
+    assert_eq!(reviewer.asked.load(Ordering::SeqCst), 1);
+}
+
+#[tokio::test]
 async fn a_token_is_judged_once_and_refused_without_becoming_anonymous() {
     let reviewer = Scripted::new(|spec: &Value| {
         Ok(if spec["token"] == "good" {
@@ -337,7 +351,7 @@ async fn a_token_is_judged_once_and_refused_without_becoming_anonymous() {
             .user;
         assert_eq!((user.name.as_str(), user.uid.as_str()), ("bot", "7"));
         assert_eq!(user.groups, ["a", "system:authenticated"]);
-        assert_eq!(user.extra, [("k".to_owned(), vec!["v".to_owned()])]);
+        assert_eq!(user.extra, [("K".to_owned(), vec!["v".to_owned()])]);
         let bad = headers(&[("authorization", "Bearer bad")]);
         let refusal = authn
             .authenticate(&connection, &bad, IN_2026)

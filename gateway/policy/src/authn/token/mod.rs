@@ -30,14 +30,11 @@ use sluice_core::identity::UserInfo;
 use tokio::time::Instant;
 
 use super::bearer::TokenDigest;
+use super::cache;
 use super::flights::Flights;
 use super::jwt;
 use super::limits::{Allowance, Debts, Source};
 use super::review::{self, Reviewer, Unjudged};
-
-/// Acceptances kept: a verdict is a few hundred bytes, so this is some ten megabytes, and more
-/// tokens than the pods of a large cluster show one replica in a cache lifetime.
-const ACCEPTED_MAX: u64 = 32_768;
 
 /// Refusals kept.
 const REFUSED_MAX: u64 = 16_384;
@@ -152,15 +149,13 @@ impl TokenReviews {
     #[must_use]
     pub fn new(reviewer: Arc<dyn Reviewer>, options: TokenReviewsOptions) -> Self {
         let born = Instant::now();
-        let accepted = Cache::builder()
-            .max_capacity(ACCEPTED_MAX)
-            .time_to_live(options.accepted_for.saturating_add(options.stale_for));
+        let lifetime = options.accepted_for.saturating_add(options.stale_for);
         let refused = Cache::builder()
             .max_capacity(REFUSED_MAX)
             .time_to_live(options.refused_for);
         TokenReviews {
             reviewer,
-            accepted: accepted.build(),
+            accepted: cache::of_users(lifetime, |accepted: &Accepted| &accepted.user),
             refused: refused.build(),
             revoked: Cache::builder()
                 .max_capacity(REFUSED_MAX)

@@ -40,7 +40,7 @@ pub(super) fn user(user: &Value) -> UserInfo {
         .and_then(Value::as_object)
         .map(|map| {
             map.iter()
-                .map(|(k, v)| (k.to_lowercase(), texts(Some(v))))
+                .map(|(k, v)| (k.clone(), texts(Some(v))))
                 .collect()
         })
         .unwrap_or_default();

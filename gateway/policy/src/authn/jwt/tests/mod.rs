@@ -196,3 +196,29 @@ fn keys_that_cannot_be_used_are_said_or_passed_over() {
         KeysFault::NoKey
     );
 }
+
+#[test]
+fn a_deeply_nested_key_set_is_an_error() {
+    let set = format!(r#"{{"keys":[{}]}}"#, sluice_core::json::abyss(100));
+    let error = KeySet::read(set.as_bytes()).unwrap_err();
+    assert!(matches!(error, KeysFault::Unreadable(_)), "{error}");
+}
+
+#[tokio::test]
+async fn a_coordinate_without_its_leading_zero_is_accepted() {
+    use base64::Engine as _;
+    use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+
+    // Every second P-521 coordinate starts with a zero byte.
+    let (signer, key) = std::iter::repeat_with(|| Signer::new("ES512", "k"))
+        .find_map(|signer| {
+            let key = signer.json();
+            let x = URL_SAFE_NO_PAD.decode(key["x"].as_str()?).ok()?;
+            let short = URL_SAFE_NO_PAD.encode(x.strip_prefix(&[0])?);
+            Some((signer, with(key, "x", json!(short))))
+        })
+        .unwrap();
+    let keys = KeySet::read(json!({"keys": [key]}).to_string().as_bytes()).unwrap();
+    let tokens = accounts(KeyRing::fixed(keys));
+    assert_eq!(word(&tokens, &signer.sign(&account()), WALL).await, SA);
+}

@@ -1,0 +1,57 @@
+//! Caches of authenticated users, bounded in bytes: one token can carry thousands of groups.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use moka::future::Cache;
+use sluice_core::identity::UserInfo;
+
+use super::bearer::TokenDigest;
+
+/// The capacity of one cache.
+const CACHE_BYTES_MAX: u64 = 64 << 20;
+
+/// The least that an entry counts for. That allows 32,768 ordinary users, more than the pods of a
+/// large cluster.
+pub(super) const USER_BYTES_MIN: usize = 2048;
+
+/// A cache by token digest whose entries each hold a user.
+pub(super) fn of_users<V: Clone + Send + Sync + 'static>(
+    lifetime: Duration,
+    user: fn(&V) -> &Arc<UserInfo>,
+) -> Cache<TokenDigest, V> {
+    Cache::builder()
+        .weigher(move |_, entry| u32::try_from(weight(user(entry))).unwrap_or(u32::MAX))
+        .max_capacity(CACHE_BYTES_MAX)
+        .time_to_live(lifetime)
+        .build()
+}
+
+/// The approximate memory of a user, and at least [`USER_BYTES_MIN`].
+pub(super) fn weight(user: &UserInfo) -> usize {
+    let extra = user.extra.iter();
+    let extra = extra.flat_map(|(key, values)| values.iter().chain([key]));
+    let strings = [&user.name, &user.uid].into_iter().chain(&user.groups);
+    let bytes = |text: &String| size_of::<String>() + text.capacity();
+    USER_BYTES_MIN.max(strings.chain(extra).map(bytes).sum())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn large_users_are_bounded_in_bytes() {
+        let user = Arc::new(UserInfo {
+            groups: vec!["g".repeat(1024); 1024],
+            ..UserInfo::default()
+        });
+        let cache = of_users::<Arc<UserInfo>>(Duration::from_secs(3600), |user| user);
+        for n in 0..200 {
+            let digest = TokenDigest::of(&n.to_string());
+            cache.insert(digest, Arc::clone(&user)).await;
+        }
+        cache.run_pending_tasks().await;
+        assert!((1..64).contains(&cache.entry_count()), "{cache:?}");
+    }
+}
