@@ -76,7 +76,12 @@ async fn named_balancers_and_proxies_are_believed_and_nobody_else() {
         let path = site.path(&audit);
         eventually("the event", LIMIT, || async {
             let text = std::fs::read_to_string(&path).unwrap_or_default();
-            let is_there = text.contains(&format!("\"sourceIPs\":[\"{expected}\"]"));
+            let proxy = if line.starts_with("forwardedForFrom") {
+                ",\"127.0.0.1\""
+            } else {
+                ""
+            };
+            let is_there = text.contains(&format!("\"sourceIPs\":[\"{expected}\"{proxy}]"));
             is_there.then_some(()).ok_or(text)
         })
         .await;

@@ -143,6 +143,7 @@ impl Gateway {
             self.recorder.clone(),
             self.metrics.clone(),
         );
+        trace.via(forwarded::proxy(&connection, client));
         if let Some(traces) = &self.traces {
             trace.traced(traces.begin(request.headers_mut(), trace.received()));
         }

@@ -1,7 +1,7 @@
 //! What is gathered of one request on its way, and told to audit and metrics when its last byte is
 //! gone: by then the answer's body holds this, and dropping it ends the account.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -49,6 +49,8 @@ impl Ids {
 /// The account of one request.
 pub(super) struct Trace {
     event: Option<Box<Event>>,
+    /// The trusted proxy that the request came through.
+    proxy: Option<IpAddr>,
     started: Instant,
     recorder: Recorder,
     metrics: RequestMetrics,
@@ -91,6 +93,7 @@ impl Trace {
         };
         Trace {
             event: Some(Box::new(event)),
+            proxy: None,
             started: clock::now(),
             recorder,
             metrics,
@@ -103,6 +106,10 @@ impl Trace {
             told: 0,
             served: None,
         }
+    }
+
+    pub(super) fn via(&mut self, proxy: Option<IpAddr>) {
+        self.proxy = proxy;
     }
 
     /// Gives it the span of a request that is traced.
@@ -280,7 +287,7 @@ impl Trace {
         if let Some(span) = &self.span {
             span::tunnel_ready(span, now);
         }
-        self.recorder.event(event);
+        self.recorder.event_via(event, self.proxy);
         TunnelEnd {
             trace: self,
             traffic,
@@ -370,7 +377,7 @@ impl Witness for Trace {
                 span::end(&span, &event, (self.started, now));
             }
             self.metrics.ended(event.sent, event.broken);
-            self.recorder.event(event);
+            self.recorder.event_via(event, self.proxy);
         }
         self.serving = None;
         self.standing = None;

@@ -43,6 +43,14 @@ pub fn client(connection: &Connection, headers: &HeaderMap) -> SocketAddr {
     client.map_or(connection.peer, |address| SocketAddr::new(address, 0))
 }
 
+/// The trusted proxy that named `client` as the source of a request, if one did.
+#[doc(hidden)]
+#[must_use]
+pub fn proxy(connection: &Connection, client: SocketAddr) -> Option<IpAddr> {
+    let peer = connection.peer.ip().to_canonical();
+    (peer != client.ip().to_canonical()).then_some(peer)
+}
+
 /// An address as proxies write it: bare, or with a port, an IPv6 one then in brackets.
 fn read(entry: &[u8]) -> Option<IpAddr> {
     let text = std::str::from_utf8(entry).ok()?.trim();

@@ -5,9 +5,10 @@
 //! process: the refusal is logged once, what was lost is counted, and writing is tried again with
 //! each event.
 
-use std::fs::{File, OpenOptions};
+use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{BufWriter, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::net::IpAddr;
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use super::event::{AdminChange, Event};
@@ -39,7 +40,7 @@ pub struct FileSink {
 }
 
 impl FileSink {
-    /// Opens the file for appending.
+    /// Opens the file for appending, and creates its directory if needed.
     ///
     /// # Errors
     /// When it cannot be opened; a wrong path is then known at start and not at the first request.
@@ -132,7 +133,11 @@ impl FileSink {
 
 impl Sink for FileSink {
     fn event(&mut self, event: &Event) {
-        self.line(|out| format::line(out, event));
+        self.line(|out| format::line(out, event, None));
+    }
+
+    fn proxied_event(&mut self, event: &Event, proxy: IpAddr) {
+        self.line(|out| format::line(out, event, Some(proxy)));
     }
 
     fn admin(&mut self, change: &AdminChange) {
@@ -153,6 +158,12 @@ impl Sink for FileSink {
 }
 
 fn open(path: &Path) -> std::io::Result<(BufWriter<File>, u64)> {
+    if let Some(directory) = path.parent() {
+        DirBuilder::new()
+            .recursive(true)
+            .mode(0o750)
+            .create(directory)?;
+    }
     // Addresses hold the commands of sessions. The group is for who ships the file.
     let file = OpenOptions::new()
         .create(true)

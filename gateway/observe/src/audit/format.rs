@@ -1,62 +1,94 @@
-//! Events as lines of `audit.k8s.io/v1` JSON, written straight into a buffer: at thousands of
-//! requests a second a tree of values a line would cost more than forwarding them.
+//! Events as lines of `audit.k8s.io/v1` JSON. This runs for every request, so the structs borrow from
+//! the event and are serialized straight into the caller's buffer.
 //!
-//! The URI is written as it came, but for the value of `access_token` (RFC 6750, section 2.3).
-//! Header values other than the user agent are never written.
+//! The URI is written as received, except for the value of `access_token` (RFC 6750, section 2.3).
+//! The only header written is the user agent.
 
 use std::borrow::Cow;
+use std::fmt::Display;
+use std::net::IpAddr;
+use std::time::Duration;
 
+use serde::{Serialize, Serializer};
+use sluice_core::context::TraceId;
 use sluice_core::identity::UserInfo;
 use sluice_core::request::RequestInfo;
+use uuid::Uuid;
 
-use super::digits;
 use super::event::{AdminChange, Event, EventStage};
 
-/// Appends an event as one line.
-pub(super) fn line(out: &mut Vec<u8>, event: &Event) {
-    let mut object = Object::begin(out);
-    head(&mut object, event.stage);
-    object.quoted("auditID", |out| digits::uuid(out, event.id.0));
-    match (&event.info, event.raw.as_deref()) {
-        (Some(info), _) => {
-            object.text("requestURI", &masked(info.uri().as_str()));
-            object.text("verb", info.verb_name());
-            if info.is_resource() {
-                object.field("objectRef", |out| object_ref(out, info));
-            }
-        }
-        (None, Some((method, uri))) => {
-            object.text("requestURI", &masked(uri));
-            object.text("verb", &method.to_lowercase());
-        }
-        (None, None) => {}
+/// Appends an event as one line. `proxy` is the trusted proxy that the request came through.
+pub(super) fn line(out: &mut Vec<u8>, event: &Event, proxy: Option<IpAddr>) {
+    let (uri, verb) = match (&event.info, event.raw.as_deref()) {
+        (Some(info), _) => Some((info.uri().as_str(), Cow::from(info.verb_name()))),
+        (None, Some((method, uri))) => Some((uri.as_str(), Cow::from(method.to_lowercase()))),
+        (None, None) => None,
     }
-    // With `--as`, `user` is who really made it, as in a kube-apiserver's audit.
-    match (&event.user, &event.impersonator) {
-        (Some(user), None) => object.field("user", |out| user_json(out, user)),
-        (Some(target), Some(real)) => {
-            object.field("user", |out| user_json(out, real));
-            object.field("impersonatedUser", |out| user_json(out, target));
-        }
-        (None, _) => object.raw("user", b"{}"),
-    }
-    object.address("sourceIPs", event.source.ip());
-    if let Some(agent) = event.agent() {
-        object.text("userAgent", agent);
-    }
-    object.field("responseStatus", |out| status(out, event.code));
-    object.quoted("requestReceivedTimestamp", |out| {
-        digits::time(out, event.received);
-    });
-    object.quoted("stageTimestamp", |out| {
-        digits::time(out, event.received + event.took);
-    });
-    object.field("annotations", |out| annotations(out, event));
-    object.end();
+    .unzip();
+    // With `--as`, `user` is the real caller, as in kube-apiserver's audit log.
+    let (user, impersonated) = match (event.user.as_deref(), event.impersonator.as_deref()) {
+        (Some(target), Some(real)) => (Some(real), Some(target)),
+        (user, _) => (user, None),
+    };
+    let resource = event.info.as_ref().filter(|info| info.is_resource());
+    let line = Line {
+        kind: KIND,
+        api_version: API_VERSION,
+        level: LEVEL,
+        stage: stage(event.stage),
+        audit_id: Uuid::from_u128(event.id.0),
+        request_uri: uri.map(masked),
+        verb,
+        object_ref: resource.map(ObjectRef::from),
+        user: user.map(User::from).unwrap_or_default(),
+        impersonated_user: impersonated.map(User::from),
+        source_ips: [Some(event.source.ip()), proxy],
+        user_agent: event.agent(),
+        response_status: Status::of(event.code),
+        request_received_timestamp: MicroTime(event.received),
+        stage_timestamp: MicroTime(event.received + event.took),
+        annotations: Annotations::from(event),
+    };
+    append(out, &line);
+}
+
+/// Appends a change made through the admin API as one line.
+pub(super) fn admin_line(out: &mut Vec<u8>, change: &AdminChange) {
+    let line = Line {
+        kind: KIND,
+        api_version: API_VERSION,
+        level: LEVEL,
+        stage: stage(EventStage::Complete),
+        audit_id: Uuid::new_v4(),
+        request_uri: Some(Cow::from(&change.path)),
+        verb: Some(Cow::from(&change.verb)),
+        object_ref: None,
+        user: User {
+            username: Some(&change.user),
+            groups: Some(&change.groups),
+            ..User::default()
+        },
+        impersonated_user: None,
+        source_ips: [change.source.map(|source| source.ip()), None],
+        user_agent: None,
+        response_status: Status::of(change.code),
+        request_received_timestamp: MicroTime(change.at),
+        stage_timestamp: MicroTime(change.at),
+        annotations: AdminAnnotations {
+            target: &change.target,
+            reason: &change.reason,
+        },
+    };
+    append(out, &line);
+}
+
+fn append(out: &mut Vec<u8>, line: &impl Serialize) {
+    serde_json::to_writer(&mut *out, line)
+        .expect("all keys are strings, and a Vec takes any write");
     out.push(b'\n');
 }
 
-/// Kubernetes takes no token from a query; servers behind `proxy` do, and clients try.
+/// Kubernetes takes no token from a query, but servers behind `proxy` do.
 fn masked(uri: &str) -> Cow<'_, str> {
     const KEY: &str = "access_token=";
     let Some((path, query)) = uri.split_once('?').filter(|(_, query)| query.contains(KEY)) else {
@@ -73,249 +105,223 @@ fn masked(uri: &str) -> Cow<'_, str> {
     Cow::Owned(format!("{path}?{}", pairs.join("&")))
 }
 
-/// Appends a change by an operator as one line.
-pub(super) fn admin_line(out: &mut Vec<u8>, change: &AdminChange) {
-    let mut object = Object::begin(out);
-    head(&mut object, EventStage::Complete);
-    object.quoted("auditID", |out| {
-        digits::uuid(out, uuid::Uuid::new_v4().as_u128());
-    });
-    object.text("requestURI", &change.path);
-    object.text("verb", &change.verb);
-    object.field("user", |out| {
-        let mut user = Object::begin(out);
-        user.text("username", &change.user);
-        user.texts("groups", &change.groups);
-        user.end();
-    });
-    match change.source {
-        Some(source) => object.address("sourceIPs", source.ip()),
-        None => object.raw("sourceIPs", b"[]"),
+const KIND: &str = "Event";
+const API_VERSION: &str = "audit.k8s.io/v1";
+const LEVEL: &str = "Metadata";
+
+fn stage(stage: EventStage) -> &'static str {
+    match stage {
+        EventStage::Started => "ResponseStarted",
+        EventStage::Complete => "ResponseComplete",
     }
-    object.field("responseStatus", |out| status(out, change.code));
-    for name in ["requestReceivedTimestamp", "stageTimestamp"] {
-        object.quoted(name, |out| digits::time(out, change.at));
-    }
-    object.field("annotations", |out| {
-        let mut annotations = Object::begin(out);
-        annotations.text("sluice.io/admin-target", &change.target);
-        annotations.text("sluice.io/admin-reason", &change.reason);
-        annotations.end();
-    });
-    object.end();
-    out.push(b'\n');
 }
 
-/// What every line begins with.
-fn head(object: &mut Object<'_>, stage: EventStage) {
-    object.raw("kind", b"\"Event\"");
-    object.raw("apiVersion", b"\"audit.k8s.io/v1\"");
-    object.raw("level", b"\"Metadata\"");
-    object.raw(
-        "stage",
-        match stage {
-            EventStage::Started => &b"\"ResponseStarted\""[..],
-            EventStage::Complete => b"\"ResponseComplete\"",
-        },
-    );
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Line<'a, A> {
+    kind: &'static str,
+    api_version: &'static str,
+    level: &'static str,
+    stage: &'static str,
+    #[serde(rename = "auditID", serialize_with = "hyphenated")]
+    audit_id: Uuid,
+    #[serde(rename = "requestURI", skip_serializing_if = "Option::is_none")]
+    request_uri: Option<Cow<'a, str>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    verb: Option<Cow<'a, str>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    object_ref: Option<ObjectRef<'a>>,
+    user: User<'a>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    impersonated_user: Option<User<'a>>,
+    #[serde(rename = "sourceIPs", serialize_with = "addresses")]
+    source_ips: [Option<IpAddr>; 2],
+    #[serde(skip_serializing_if = "Option::is_none")]
+    user_agent: Option<&'a str>,
+    response_status: Status,
+    request_received_timestamp: MicroTime,
+    stage_timestamp: MicroTime,
+    annotations: A,
 }
 
-fn object_ref(out: &mut Vec<u8>, info: &RequestInfo) {
-    let mut object = Object::begin(out);
-    for (field, text) in [
-        ("resource", info.resource()),
-        ("namespace", info.namespace()),
-        ("name", info.name()),
-        ("apiGroup", info.group()),
-        ("apiVersion", info.version()),
-        ("subresource", info.subresource()),
-    ] {
-        if !text.is_empty() {
-            object.text(field, text);
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct ObjectRef<'a> {
+    #[serde(skip_serializing_if = "str::is_empty")]
+    resource: &'a str,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    namespace: &'a str,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    name: &'a str,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    api_group: &'a str,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    api_version: &'a str,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    subresource: &'a str,
+}
+
+impl<'a> From<&'a RequestInfo> for ObjectRef<'a> {
+    fn from(info: &'a RequestInfo) -> Self {
+        ObjectRef {
+            resource: info.resource(),
+            namespace: info.namespace(),
+            name: info.name(),
+            api_group: info.group(),
+            api_version: info.version(),
+            subresource: info.subresource(),
         }
     }
-    object.end();
 }
 
-fn user_json(out: &mut Vec<u8>, user: &UserInfo) {
-    let mut object = Object::begin(out);
-    object.text("username", &user.name);
-    if !user.uid.is_empty() {
-        object.text("uid", &user.uid);
-    }
-    object.texts("groups", &user.groups);
-    if !user.extra.is_empty() {
-        object.field("extra", |out| {
-            let mut extra = Object::begin(out);
-            for (key, values) in &user.extra {
-                extra.entry(key);
-                texts(extra.out, values);
-            }
-            extra.end();
-        });
-    }
-    object.end();
+/// The default is `{}`, for a request that was not authenticated.
+#[derive(Default, Serialize)]
+struct User<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    username: Option<&'a str>,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    uid: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    groups: Option<&'a [String]>,
+    #[serde(skip_serializing_if = "<[_]>::is_empty", serialize_with = "map")]
+    extra: &'a [(String, Vec<String>)],
 }
 
-fn status(out: &mut Vec<u8>, code: u16) {
-    let mut object = Object::begin(out);
-    object.raw("metadata", b"{}");
-    object.number("code", u64::from(code));
-    object.end();
-}
-
-fn annotations(out: &mut Vec<u8>, event: &Event) {
-    let facts = &event.facts;
-    let mut object = Object::begin(out);
-    for (name, text) in [
-        ("sluice.io/cluster", facts.cluster.as_deref()),
-        ("sluice.io/endpoint", facts.endpoint.as_deref()),
-        ("sluice.io/rule", facts.rule.as_deref()),
-        ("sluice.io/refused-by", facts.refused_by),
-        ("sluice.io/tunnel-end", facts.tunnel_end),
-    ] {
-        if let Some(text) = text {
-            object.text(name, text);
+impl<'a> From<&'a UserInfo> for User<'a> {
+    fn from(user: &'a UserInfo) -> Self {
+        User {
+            username: Some(&user.name),
+            uid: &user.uid,
+            groups: Some(&user.groups),
+            extra: &user.extra,
         }
     }
-    if let Some(trace) = facts.trace {
-        object.quoted("sluice.io/trace-id", |out| digits::hex(out, trace.0.get()));
-    }
-    if facts.attempts > 1 {
-        object.quoted("sluice.io/attempts", |out| {
-            digits::number(out, facts.attempts.into());
-        });
-    }
-    if !facts.would_refuse.is_empty() {
-        object.text("sluice.io/would-refuse", &facts.would_refuse.join(","));
-    }
-    if event.broken {
-        object.raw("sluice.io/broken-off", b"\"true\"");
-    }
-    if let Some(waited) = facts.waited {
-        object.quoted("sluice.io/queue-seconds", |out| {
-            digits::seconds(out, waited)
-        });
-    }
-    if facts.content_bytes > 0 {
-        object.quoted("sluice.io/request-bytes", |out| {
-            digits::number(out, facts.content_bytes);
-        });
-    }
-    object.quoted("sluice.io/response-bytes", |out| {
-        digits::number(out, event.sent);
-    });
-    if event.taken > 0 {
-        object.quoted("sluice.io/tunnel-bytes-taken", |out| {
-            digits::number(out, event.taken);
-        });
-    }
-    object.quoted("sluice.io/latency-seconds", |out| {
-        digits::seconds(out, event.head_took);
-    });
-    object.end();
 }
 
-/// A JSON object being written.
-struct Object<'a> {
-    out: &'a mut Vec<u8>,
-    is_first: bool,
+#[derive(Serialize)]
+struct Status {
+    metadata: Empty,
+    code: u16,
 }
 
-impl<'a> Object<'a> {
-    fn begin(out: &'a mut Vec<u8>) -> Self {
-        out.push(b'{');
-        Object {
-            out,
-            is_first: true,
+#[derive(Serialize)]
+struct Empty {}
+
+impl Status {
+    fn of(code: u16) -> Self {
+        let metadata = Empty {};
+        Status { metadata, code }
+    }
+}
+
+#[derive(Serialize)]
+struct Annotations<'a> {
+    #[serde(rename = "sluice.io/cluster", skip_serializing_if = "Option::is_none")]
+    cluster: Option<&'a str>,
+    #[serde(rename = "sluice.io/endpoint", skip_serializing_if = "Option::is_none")]
+    endpoint: Option<&'a str>,
+    #[serde(rename = "sluice.io/rule", skip_serializing_if = "Option::is_none")]
+    rule: Option<&'a str>,
+    #[serde(rename = "sluice.io/refused-by")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    refused_by: Option<&'a str>,
+    #[serde(rename = "sluice.io/tunnel-end")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tunnel_end: Option<&'a str>,
+    #[serde(rename = "sluice.io/trace-id", skip_serializing_if = "Option::is_none")]
+    trace_id: Option<Text<TraceId>>,
+    #[serde(rename = "sluice.io/attempts", skip_serializing_if = "Option::is_none")]
+    attempts: Option<Text<u32>>,
+    #[serde(rename = "sluice.io/would-refuse")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    would_refuse: Option<String>,
+    #[serde(rename = "sluice.io/broken-off")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    broken_off: Option<&'static str>,
+    #[serde(rename = "sluice.io/queue-seconds")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    queue_seconds: Option<Seconds>,
+    #[serde(rename = "sluice.io/request-bytes")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    request_bytes: Option<Text<u64>>,
+    #[serde(rename = "sluice.io/response-bytes")]
+    response_bytes: Text<u64>,
+    #[serde(rename = "sluice.io/tunnel-bytes-taken")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tunnel_bytes_taken: Option<Text<u64>>,
+    #[serde(rename = "sluice.io/latency-seconds")]
+    latency_seconds: Seconds,
+}
+
+impl<'a> From<&'a Event> for Annotations<'a> {
+    fn from(event: &'a Event) -> Self {
+        let facts = &event.facts;
+        Annotations {
+            cluster: facts.cluster.as_deref(),
+            endpoint: facts.endpoint.as_deref(),
+            rule: facts.rule.as_deref(),
+            refused_by: facts.refused_by,
+            tunnel_end: facts.tunnel_end,
+            trace_id: facts.trace.map(Text),
+            attempts: (facts.attempts > 1).then_some(Text(facts.attempts)),
+            would_refuse: (!facts.would_refuse.is_empty()).then(|| facts.would_refuse.join(",")),
+            broken_off: event.broken.then_some("true"),
+            queue_seconds: facts.waited.map(Seconds),
+            request_bytes: (facts.content_bytes > 0).then_some(Text(facts.content_bytes)),
+            response_bytes: Text(event.sent),
+            tunnel_bytes_taken: (event.taken > 0).then_some(Text(event.taken)),
+            latency_seconds: Seconds(event.head_took),
         }
     }
+}
 
-    fn end(self) {
-        self.out.push(b'}');
-    }
+#[derive(Serialize)]
+struct AdminAnnotations<'a> {
+    #[serde(rename = "sluice.io/admin-target")]
+    target: &'a str,
+    #[serde(rename = "sluice.io/admin-reason")]
+    reason: &'a str,
+}
 
-    /// A name of ours, in which there is nothing to escape.
-    fn name(&mut self, name: &'static str) {
-        let before: &[u8] = if std::mem::replace(&mut self.is_first, false) {
-            b"\""
-        } else {
-            b",\""
-        };
-        self.out.extend_from_slice(before);
-        self.out.extend_from_slice(name.as_bytes());
-        self.out.extend_from_slice(b"\":");
-    }
+/// A value as a string, which is the only type that annotations have.
+struct Text<T>(T);
 
-    /// A name that somebody else has chosen.
-    fn entry(&mut self, name: &str) {
-        if !std::mem::replace(&mut self.is_first, false) {
-            self.out.push(b',');
-        }
-        write_text(self.out, name);
-        self.out.push(b':');
-    }
-
-    fn raw(&mut self, name: &'static str, json: &[u8]) {
-        self.name(name);
-        self.out.extend_from_slice(json);
-    }
-
-    fn text(&mut self, name: &'static str, text: &str) {
-        self.name(name);
-        write_text(self.out, text);
-    }
-
-    fn texts(&mut self, name: &'static str, list: &[String]) {
-        self.name(name);
-        texts(self.out, list);
-    }
-
-    fn number(&mut self, name: &'static str, number: u64) {
-        self.name(name);
-        digits::number(self.out, number);
-    }
-
-    /// A text in which there is nothing to escape.
-    fn quoted(&mut self, name: &'static str, write: impl FnOnce(&mut Vec<u8>)) {
-        self.name(name);
-        self.out.push(b'"');
-        write(self.out);
-        self.out.push(b'"');
-    }
-
-    /// A list of one address.
-    fn address(&mut self, name: &'static str, address: std::net::IpAddr) {
-        self.name(name);
-        self.out.extend_from_slice(b"[\"");
-        digits::address(self.out, address);
-        self.out.extend_from_slice(b"\"]");
-    }
-
-    fn field(&mut self, name: &'static str, write: impl FnOnce(&mut Vec<u8>)) {
-        self.name(name);
-        write(self.out);
+impl<T: Display> Serialize for Text<T> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(&self.0)
     }
 }
 
-fn texts(out: &mut Vec<u8>, texts: &[String]) {
-    out.push(b'[');
-    for (n, text) in texts.iter().enumerate() {
-        if n > 0 {
-            out.push(b',');
-        }
-        write_text(out, text);
+/// Seconds, rounded to six decimals.
+struct Seconds(Duration);
+
+impl Serialize for Seconds {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let rounded = self.0.saturating_add(Duration::from_nanos(500));
+        let (seconds, micros) = (rounded.as_secs(), rounded.subsec_micros());
+        serializer.collect_str(&format_args!("{seconds}.{micros:06}"))
     }
-    out.push(b']');
 }
 
-fn write_text(out: &mut Vec<u8>, text: &str) {
-    let is_plain = |byte: u8| byte >= b' ' && byte != b'"' && byte != b'\\';
-    if text.bytes().all(is_plain) {
-        out.push(b'"');
-        out.extend_from_slice(text.as_bytes());
-        out.push(b'"');
-        return;
+/// A time since the Unix epoch, written as `metav1.MicroTime`.
+struct MicroTime(Duration);
+
+impl Serialize for MicroTime {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let micros = i64::try_from(self.0.as_micros()).unwrap_or(i64::MAX);
+        let time = jiff::Timestamp::from_microsecond(micros).unwrap_or(jiff::Timestamp::MAX);
+        serializer.collect_str(&format_args!("{time:.6}"))
     }
-    serde_json::to_writer(out, text).expect("a text is JSON, and a buffer takes everything");
+}
+
+fn hyphenated<S: Serializer>(id: &Uuid, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(id.hyphenated().encode_lower(&mut Uuid::encode_buffer()))
+}
+
+fn addresses<S: Serializer>(all: &[Option<IpAddr>; 2], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_seq(all.iter().flatten())
+}
+
+fn map<S: Serializer>(pairs: &[(String, Vec<String>)], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.collect_map(pairs.iter().map(|(key, values)| (key, values)))
 }

@@ -1,5 +1,6 @@
 //! The bounded hand-over from requests to the writer thread.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{SyncSender, sync_channel};
@@ -37,6 +38,10 @@ const GATHERED_MAX: usize = 128;
 pub trait Sink: Send {
     /// Takes a finished request.
     fn event(&mut self, event: &Event);
+    /// Takes a finished request that came through a trusted proxy; `event.source` is the client.
+    fn proxied_event(&mut self, event: &Event, _proxy: IpAddr) {
+        self.event(event);
+    }
     /// Takes a change by an operator.
     fn admin(&mut self, change: &AdminChange);
     /// Makes what was taken visible to others.
@@ -48,7 +53,7 @@ pub trait Sink: Send {
 }
 
 enum Message {
-    Event(Box<Event>),
+    Event(Box<Event>, Option<IpAddr>),
     Admin(Box<AdminChange>),
     Flush(SyncSender<()>),
 }
@@ -113,6 +118,12 @@ impl Recorder {
 
     /// Hands over a finished request; never waits.
     pub fn event(&self, event: impl Into<Box<Event>>) {
+        self.event_via(event, None);
+    }
+
+    /// As [`Recorder::event`], with the trusted proxy that the request came through, if any.
+    #[doc(hidden)]
+    pub fn event_via(&self, event: impl Into<Box<Event>>, proxy: Option<IpAddr>) {
         let event = event.into();
         let bytes = size(&event);
         if event.user.is_none() && !self.shared.strangers.take(bytes as u64) {
@@ -123,7 +134,7 @@ impl Recorder {
             return self.shared.lose(1, "the writer cannot keep up");
         }
         let before = self.shared.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
-        if before + bytes > QUEUE_BYTES_MAX || !self.send(Message::Event(event)) {
+        if before + bytes > QUEUE_BYTES_MAX || !self.send(Message::Event(event, proxy)) {
             self.shared.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
             self.shared.lose(1, "the writer cannot keep up");
         }
@@ -260,8 +271,13 @@ impl Writer {
 
     fn write(&mut self, message: Message) {
         match message {
-            Message::Event(event) => {
-                self.sinks.iter_mut().for_each(|sink| sink.event(&event));
+            Message::Event(event, proxy) => {
+                for sink in &mut self.sinks {
+                    match proxy {
+                        Some(proxy) => sink.proxied_event(&event, proxy),
+                        None => sink.event(&event),
+                    }
+                }
                 self.shared
                     .queued_bytes
                     .fetch_sub(size(&event), Ordering::Relaxed);

@@ -242,3 +242,115 @@ fn strangers_rotate_no_history_away() {
     assert_eq!(written.matches("caf\u{e9}/1").count(), 2);
     assert_eq!(written.lines().count() as u64 + recorder.dropped(), 1_002);
 }
+
+fn text_of(write: impl FnOnce(&mut Vec<u8>)) -> String {
+    let mut out = Vec::new();
+    write(&mut out);
+    String::from_utf8(out).unwrap()
+}
+
+const HEAD: &str = r#"{"kind":"Event","apiVersion":"audit.k8s.io/v1","level":"Metadata","#;
+
+#[test]
+fn every_field_keeps_its_name_and_form() {
+    let mut full = event("/apis/apps/v1/namespaces/ns/deployments/d/scale?access_token=s&x=1");
+    full.stage = EventStage::Started;
+    full.user = Some(Arc::new(UserInfo {
+        name: "CORP\\bob".into(),
+        uid: "7".into(),
+        groups: vec!["a\"\n".into(), "b".into()],
+        extra: vec![("sessionName".into(), vec!["x".into()])],
+    }));
+    (full.taken, full.broken) = (5, true);
+    full.facts = Facts {
+        cluster: Some("main".into()),
+        endpoint: Some("https://e".into()),
+        content_bytes: 9,
+        waited: Some(Duration::from_nanos(1_999_999_600)),
+        refused_by: Some("limit"),
+        tunnel_end: Some("client"),
+        would_refuse: vec!["p".into(), "q".into()],
+        ..full.facts
+    };
+    let expected = concat!(
+        r#""stage":"ResponseStarted","auditID":"00000000-0000-0000-0000-000000000007","#,
+        r#""requestURI":"/apis/apps/v1/namespaces/ns/deployments/d/scale?access_token=REDACTED&x=1","#,
+        r#""verb":"get","objectRef":{"resource":"deployments","namespace":"ns","name":"d","#,
+        r#""apiGroup":"apps","apiVersion":"v1","subresource":"scale"},"#,
+        r#""user":{"username":"jane","groups":[]},"#,
+        r#""impersonatedUser":{"username":"CORP\\bob","uid":"7","groups":["a\"\n","b"],"#,
+        r#""extra":{"sessionName":["x"]}},"sourceIPs":["192.0.2.7"],"userAgent":"kubectl/v1","#,
+        r#""responseStatus":{"metadata":{},"code":200},"#,
+        r#""requestReceivedTimestamp":"2026-09-21T14:13:20.123456Z","#,
+        r#""stageTimestamp":"2026-09-21T14:13:20.125456Z","#,
+        r#""annotations":{"sluice.io/cluster":"main","sluice.io/endpoint":"https://e","#,
+        r#""sluice.io/rule":"noisy","sluice.io/refused-by":"limit","sluice.io/tunnel-end":"client","#,
+        r#""sluice.io/trace-id":"000000000000000000000000000000ab","sluice.io/attempts":"2","#,
+        r#""sluice.io/would-refuse":"p,q","sluice.io/broken-off":"true","#,
+        r#""sluice.io/queue-seconds":"2.000000","sluice.io/request-bytes":"9","#,
+        r#""sluice.io/response-bytes":"42","sluice.io/tunnel-bytes-taken":"5","#,
+        r#""sluice.io/latency-seconds":"0.001500"}}"#,
+    );
+    let written = text_of(|out| format::line(out, &full, None));
+    assert_eq!(written, format!("{HEAD}{expected}\n"));
+
+    let bare = Event {
+        received: Duration::from_secs(1_790_000_000),
+        info: None,
+        raw: Some(Box::new(("GET".into(), "//x".into()))),
+        user: None,
+        source: "[2001:db8::9]:1".parse().unwrap(),
+        user_agent: None,
+        facts: Facts::default(),
+        ..event("/")
+    };
+    let expected = concat!(
+        r#""stage":"ResponseComplete","auditID":"00000000-0000-0000-0000-000000000007","#,
+        r#""requestURI":"//x","verb":"get","user":{},"sourceIPs":["2001:db8::9"],"#,
+        r#""responseStatus":{"metadata":{},"code":200},"#,
+        r#""requestReceivedTimestamp":"2026-09-21T14:13:20.000000Z","#,
+        r#""stageTimestamp":"2026-09-21T14:13:20.002000Z","#,
+        r#""annotations":{"sluice.io/response-bytes":"42","sluice.io/latency-seconds":"0.001500"}}"#,
+    );
+    let written = text_of(|out| format::line(out, &bare, None));
+    assert_eq!(written, format!("{HEAD}{expected}\n"));
+}
+
+#[test]
+fn an_admin_change_keeps_its_fields() {
+    let change = AdminChange {
+        at: Duration::from_secs(1_790_000_000),
+        user: "op".into(),
+        groups: Vec::new(),
+        source: None,
+        path: "/p".into(),
+        verb: "trip".into(),
+        target: "t".into(),
+        reason: "r".into(),
+        code: 200,
+    };
+    let expected = concat!(
+        r#""requestURI":"/p","verb":"trip","user":{"username":"op","groups":[]},"sourceIPs":[],"#,
+        r#""responseStatus":{"metadata":{},"code":200},"#,
+        r#""requestReceivedTimestamp":"2026-09-21T14:13:20.000000Z","#,
+        r#""stageTimestamp":"2026-09-21T14:13:20.000000Z","#,
+        r#""annotations":{"sluice.io/admin-target":"t","sluice.io/admin-reason":"r"}}"#,
+    );
+    let written = text_of(|out| format::admin_line(out, &change));
+    assert!(written.starts_with(HEAD), "{written}");
+    assert!(written.trim_end().ends_with(expected), "{written}");
+}
+
+#[test]
+fn the_directory_is_created_and_a_proxy_follows_the_client() {
+    let dir = tempfile::tempdir().unwrap();
+    let nested = dir.path().join("log/sluice");
+    let recorder = spawn(vec![file(&nested, 1 << 20, 2)]).unwrap();
+    recorder.event_via(event("/"), Some([10, 0, 0, 1].into()));
+    recorder.flush(Duration::from_secs(10));
+    let text = std::fs::read_to_string(nested.join("audit.log")).unwrap();
+    assert!(
+        text.contains(r#""sourceIPs":["192.0.2.7","10.0.0.1"]"#),
+        "{text}"
+    );
+}
