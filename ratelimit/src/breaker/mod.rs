@@ -76,7 +76,11 @@ enum Phase {
     /// Next: `HalfOpen` or, tripped by hand, `Ramp` at `until`; `Closed` (reset).
     Open { cause: Cause, until: Option<Moment> },
     /// Next: `Ramp` when all probes succeeded, `Open` when one failed.
-    HalfOpen { granted: u32, succeeded: u32 },
+    HalfOpen {
+        granted: u32,
+        succeeded: u32,
+        last_granted: Moment,
+    },
     /// Next: `Closed` when `over` has passed, `Open` (trip).
     Ramp(Ramp),
 }
@@ -168,15 +172,22 @@ impl Breaker {
         now: Moment,
         noise: u64,
     ) -> Result<Pass, Rejection> {
-        let phase = self.phase_number.load(Ordering::Acquire);
-        if self.is_closed.load(Ordering::Acquire) {
-            return Ok(Pass { phase });
+        if let Some(pass) = self.pass_if_closed() {
+            return Ok(pass);
         }
         let decided = self.admit_slowly(policy, now, noise);
         if decided.is_err() {
             self.refused.fetch_add(1, Ordering::Relaxed);
         }
         decided
+    }
+
+    /// A pass while it is closed; never a probe.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn pass_if_closed(&self) -> Option<Pass> {
+        let phase = self.phase_number.load(Ordering::Acquire);
+        self.is_closed().then_some(Pass { phase })
     }
 
     fn admit_slowly(
@@ -200,11 +211,16 @@ impl Breaker {
                 let wait = until.map_or(HINT, |until| until.since(now));
                 return reject(wait, Reason::BreakerOpen);
             }
-            Phase::HalfOpen { granted, .. } => {
+            Phase::HalfOpen {
+                granted,
+                last_granted,
+                ..
+            } => {
                 if *granted >= policy.probes.get() {
                     return reject(Duration::from_secs(1), Reason::BreakerHalfOpen);
                 }
                 *granted += 1;
+                *last_granted = now;
             }
             Phase::Ramp(ramp) => {
                 if noise % ALL >= admitting(ramp, now.since(since)) {
@@ -295,6 +311,35 @@ impl Breaker {
         self.enter_locked(&mut self.state.lock(), phase, now);
     }
 
+    /// Opens it as if by an outcome, so that probes follow after `lasting`.
+    #[doc(hidden)]
+    pub fn suspend(&self, lasting: Duration, now: Moment) {
+        let (cause, until) = (Cause::Probe, Some(now + lasting));
+        self.enter_locked(&mut self.state.lock(), Phase::Open { cause, until }, now);
+    }
+
+    /// Whether [`Breaker::admit`] can succeed now. Takes no probe and counts no rejection.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_admit(&self, policy: &BreakerPolicy, now: Moment) -> bool {
+        if self.is_closed() {
+            return true;
+        }
+        let mut state = self.state.lock();
+        self.settle_locked(&mut state, policy, now);
+        match state.phase {
+            Phase::Closed | Phase::Ramp(_) => true,
+            Phase::Open { .. } => false,
+            Phase::HalfOpen { granted, .. } => granted < policy.probes.get(),
+        }
+    }
+
+    /// Forgets the outcomes counted for the failure ratio.
+    #[doc(hidden)]
+    pub fn restart_window(&self) {
+        self.state.lock().window = Window::default();
+    }
+
     /// Closes it by hand, at once.
     pub fn reset(&self, now: Moment) {
         self.enter_locked(&mut self.state.lock(), Phase::Closed, now);
@@ -353,14 +398,19 @@ impl Breaker {
                 Cause::Consecutive(_) | Cause::Ratio | Cause::Probe => Phase::HalfOpen {
                     granted: 0,
                     succeeded: 0,
+                    last_granted: due,
                 },
             };
             self.enter_locked(state, next, due);
         }
         match &mut state.phase {
-            Phase::HalfOpen { granted, succeeded } => {
+            Phase::HalfOpen {
+                granted,
+                succeeded,
+                last_granted,
+            } => {
                 // Probes that nobody reported on must not keep it half-open for ever.
-                if *granted > *succeeded && now.since(state.since) >= policy.open_for {
+                if *granted > *succeeded && now.since(*last_granted) >= policy.open_for {
                     *granted = *succeeded;
                     state.since = now;
                 }

@@ -1,122 +1,114 @@
-//! Whether an endpoint may be chosen, judged by what became of the requests sent to it.
+//! Outlier detection: whether an endpoint may be chosen, based on the outcomes of its requests.
 //!
 //! ```text
-//!   Admitting --failures in a row, or too large a share in a second--> Ejected(until)
-//!   Ejected   --until is over: one request is let through-----------> Trial
-//!   Trial     --it succeeds--> Admitting        --it fails--> Ejected, twice as long
+//!   Admitting --consecutive failures, or too many in one second--> Ejected
+//!   Ejected   --the time is over: one request is let through-----> Trial
+//!   Trial     --it succeeds--> Admitting     --it fails--> Ejected, twice as long
 //! ```
-//! What is a failure the forwarder says; a trial that says nothing is made again a second later. The
-//! caller never leaves all endpoints out. Pure but for the atomics that keep the common case, an
-//! admitting endpoint that succeeds, free of the lock. Time is an argument.
+//! The state machine is [`Breaker`]. This module adds what is specific to endpoints: the growing
+//! ejection time, and trials without a result. A success on a healthy endpoint takes no lock. The
+//! caller decides what a failure is, and never excludes all endpoints.
 
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use sluice_ratelimit::{Breaker, BreakerPolicy, Epoch, FailureRatio, Moment, Pass, Percent};
 
 use super::spec::{BreakerSpec, EjectionSpec};
 
-/// The longest ejection, and how long an endpoint has to behave until its next one is short.
+/// The longest ejection, and how long an endpoint must stay healthy for its next one to be short.
 const EJECTION_MAX: Duration = Duration::from_secs(60);
 
-/// The breaker's window.
+/// The failure ratio is measured for this long from a first failure.
 const WINDOW: Duration = Duration::from_secs(1);
 
-/// From a trial that said nothing to the next.
+/// The delay after a trial without a result.
 const RETRIAL_AFTER: Duration = Duration::from_secs(1);
 
-/// A trial that has not come back by then is lost, and another may be made.
+/// A trial that takes longer is considered lost, and another may start.
 const TRIAL_MAX: Duration = Duration::from_secs(10);
 
-/// What became of a request, as far as it speaks for or against the endpoint.
+/// One trial at a time, and full traffic as soon as it succeeds.
+const TRIALS: BreakerPolicy = BreakerPolicy {
+    open_for: TRIAL_MAX,
+    ..BreakerPolicy::BY_HAND
+};
+
+/// What a request says about its endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Success,
     Failure,
-    /// Says nothing: the client left, or the fault may be another's.
+    /// Nothing: the client left, or the cause may be elsewhere.
     Neutral,
 }
 
 /// See the module.
 #[derive(Debug)]
 pub(crate) struct Gate {
-    is_admitting: AtomicBool,
-    consecutive: AtomicU32,
-    /// Requests since the window began.
-    total: AtomicU32,
-    core: Mutex<Core>,
+    breaker: Breaker,
+    epoch: Epoch,
+    /// The end of the current [`WINDOW`], as the nanoseconds of a [`Moment`].
+    window_ends: AtomicU64,
+    /// Held for every change of the breaker's phase.
+    history: Mutex<History>,
 }
 
-#[derive(Debug)]
-struct Core {
-    state: State,
-    /// Ejections without a long good time between them.
+#[derive(Debug, Default)]
+struct History {
+    /// The trial in progress.
+    trial: Option<Pass>,
+    /// Ejections without a long healthy time between them.
     streak: u32,
-    readmitted: Option<Instant>,
-    window_began: Option<Instant>,
-    failed: u32,
+    readmitted: Option<Moment>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum State {
-    /// To `Ejected`.
     Admitting,
-    /// To `Trial`.
-    Ejected { until: Instant },
-    /// To `Admitting` or `Ejected`.
-    Trial { since: Instant },
-}
-
-impl Default for Gate {
-    fn default() -> Self {
-        Gate {
-            is_admitting: AtomicBool::new(true),
-            consecutive: AtomicU32::new(0),
-            total: AtomicU32::new(0),
-            core: Mutex::new(Core {
-                state: State::Admitting,
-                streak: 0,
-                readmitted: None,
-                window_began: None,
-                failed: 0,
-            }),
-        }
-    }
+    Ejected,
+    Trial,
 }
 
 impl Gate {
+    pub(crate) fn new(now: Instant) -> Self {
+        Gate {
+            breaker: Breaker::new(),
+            epoch: Epoch::new(now),
+            window_ends: AtomicU64::new(0),
+            history: Mutex::default(),
+        }
+    }
+
     pub(crate) fn state(&self) -> State {
-        self.core.lock().state
+        let history = self.history.lock();
+        match history.trial {
+            _ if self.breaker.is_closed() => State::Admitting,
+            Some(_) => State::Trial,
+            None => State::Ejected,
+        }
     }
 
     /// Whether [`Gate::enter`] would let a request through.
     pub(crate) fn is_open(&self, now: Instant) -> bool {
-        if self.is_admitting.load(Ordering::Relaxed) {
-            return true;
-        }
-        match self.core.lock().state {
-            State::Admitting => true,
-            State::Ejected { until } => now >= until,
-            State::Trial { since } => now.duration_since(since) >= TRIAL_MAX,
-        }
+        self.breaker.is_closed() || self.breaker.may_admit(&TRIALS, self.epoch.moment(now))
     }
 
-    /// A request is on its way; after an ejection this begins the trial.
+    /// Records that a request is being sent. After an ejection, this starts the trial.
     pub(crate) fn enter(&self, now: Instant) {
-        if self.is_admitting.load(Ordering::Relaxed) {
+        if self.breaker.is_closed() {
             return;
         }
-        let mut core = self.core.lock();
-        match core.state {
-            State::Ejected { until } if now >= until => core.state = State::Trial { since: now },
-            State::Trial { since } if now.duration_since(since) >= TRIAL_MAX => {
-                core.state = State::Trial { since: now };
-            }
-            _ => {}
+        let mut history = self.history.lock();
+        if !self.breaker.is_closed()
+            && let Ok(pass) = self.breaker.admit(&TRIALS, self.epoch.moment(now), 0)
+        {
+            history.trial = Some(pass);
         }
     }
 
-    /// Takes note of an outcome; true when it has readmitted the endpoint.
+    /// Records an outcome. Returns true if that readmits the endpoint.
     pub(crate) fn observe(
         &self,
         outcome: Outcome,
@@ -124,109 +116,108 @@ impl Gate {
         breaker: &BreakerSpec,
         now: Instant,
     ) -> bool {
+        let now = self.epoch.moment(now);
         match outcome {
+            Outcome::Success => return self.observe_success(breaker, now),
+            Outcome::Failure => self.observe_failure(ejection, breaker, now),
+            Outcome::Neutral if self.breaker.is_closed() => {}
             Outcome::Neutral => {
-                self.observe_nothing(now);
-                false
-            }
-            Outcome::Success => self.observe_success(now),
-            Outcome::Failure => {
-                self.observe_failure(ejection, breaker, now);
-                false
+                let mut history = self.history.lock();
+                if history.trial.take().is_some() {
+                    self.breaker.suspend(RETRIAL_AFTER, now);
+                }
             }
         }
+        false
     }
 
-    /// Takes an admitting endpoint out although its requests succeed.
+    /// Ejects an admitting endpoint although its requests succeed.
     pub(super) fn rest(&self, ejection: &EjectionSpec, now: Instant) {
-        let mut core = self.core.lock();
-        if core.state == State::Admitting {
-            self.is_admitting.store(false, Ordering::Relaxed);
-            core.eject(ejection.base_time, now);
+        let now = self.epoch.moment(now);
+        let mut history = self.history.lock();
+        if self.breaker.is_closed() {
+            let streak = history.streak_at(now);
+            self.breaker.suspend(ejection_time(ejection, streak), now);
+            history.streak = streak.saturating_add(1);
         }
     }
 
-    fn observe_nothing(&self, now: Instant) {
-        if self.is_admitting.load(Ordering::Relaxed) {
-            return;
-        }
-        let mut core = self.core.lock();
-        if matches!(core.state, State::Trial { .. }) {
-            core.state = State::Ejected {
-                until: now + RETRIAL_AFTER,
-            };
-        }
-    }
-
-    fn observe_success(&self, now: Instant) -> bool {
-        self.total.fetch_add(1, Ordering::Relaxed);
-        if self.consecutive.load(Ordering::Relaxed) != 0 {
-            self.consecutive.store(0, Ordering::Relaxed);
-        }
-        if self.is_admitting.load(Ordering::Relaxed) {
+    fn observe_success(&self, spec: &BreakerSpec, now: Moment) -> bool {
+        if let Some(pass) = self.breaker.pass_if_closed() {
+            // Counting for the ratio takes the breaker's lock, so it is done only after a failure.
+            let ratio = self.is_in_window(now).then(|| ratio(spec)).flatten();
+            self.breaker.report(
+                &BreakerPolicy { ratio, ..TRIALS },
+                pass,
+                sluice_ratelimit::Outcome::Success,
+                now,
+            );
             return false;
         }
-        let mut core = self.core.lock();
-        // A late answer to a request from before the ejection proves nothing.
-        if !matches!(core.state, State::Trial { .. }) {
+        let mut history = self.history.lock();
+        // Outside a trial this is a late response from before the ejection, which proves nothing.
+        if history.trial.take().is_none() {
             return false;
         }
-        core.state = State::Admitting;
-        core.readmitted = Some(now);
-        core.window_began = None;
-        self.is_admitting.store(true, Ordering::Relaxed);
+        self.breaker.reset(now);
+        self.window_ends.store(0, Ordering::Relaxed);
+        history.readmitted = Some(now);
         true
     }
 
-    fn observe_failure(&self, ejection: &EjectionSpec, breaker: &BreakerSpec, now: Instant) {
-        let in_a_row = self.consecutive.fetch_add(1, Ordering::Relaxed) + 1;
-        let mut core = self.core.lock();
-        let is_first = core
-            .window_began
-            .is_none_or(|t| now.duration_since(t) >= WINDOW);
-        if is_first {
-            core.window_began = Some(now);
-            core.failed = 0;
-            self.total.store(0, Ordering::Relaxed);
-        }
-        core.failed += 1;
-        let total = self.total.fetch_add(1, Ordering::Relaxed) + 1;
-        let trips = match core.state {
-            State::Trial { .. } => true,
-            State::Ejected { .. } => false,
-            State::Admitting => {
-                in_a_row >= ejection.consecutive_failures.get()
-                    || is_too_many(core.failed, total, breaker)
-            }
+    fn observe_failure(&self, ejection: &EjectionSpec, spec: &BreakerSpec, now: Moment) {
+        let mut history = self.history.lock();
+        let (pass, streak) = match (history.trial.take(), self.breaker.pass_if_closed()) {
+            (Some(trial), _) => (trial, history.streak),
+            (None, Some(pass)) => (pass, history.streak_at(now)),
+            (None, None) => return,
         };
-        if trips {
-            self.is_admitting.store(false, Ordering::Relaxed);
-            self.consecutive.store(0, Ordering::Relaxed);
-            core.eject(ejection.base_time, now);
+        if !self.is_in_window(now) {
+            self.breaker.restart_window();
+            self.window_ends
+                .store((now + WINDOW).as_nanos(), Ordering::Relaxed);
+        }
+        let policy = BreakerPolicy {
+            consecutive: Some(ejection.consecutive_failures),
+            ratio: ratio(spec),
+            open_for: ejection_time(ejection, streak),
+            ..TRIALS
+        };
+        self.breaker
+            .report(&policy, pass, sluice_ratelimit::Outcome::Failure, now);
+        if !self.breaker.is_closed() {
+            history.streak = streak.saturating_add(1);
+        }
+    }
+
+    fn is_in_window(&self, now: Moment) -> bool {
+        now.as_nanos() < self.window_ends.load(Ordering::Relaxed)
+    }
+}
+
+impl History {
+    /// The streak that an ejection of an admitting endpoint continues.
+    fn streak_at(&self, now: Moment) -> u32 {
+        match self.readmitted {
+            Some(at) if now.since(at) < EJECTION_MAX => self.streak,
+            _ => 0,
         }
     }
 }
 
-impl Core {
-    fn eject(&mut self, base: Duration, now: Instant) {
-        let is_fresh = self
-            .readmitted
-            .is_none_or(|at| now.duration_since(at) >= EJECTION_MAX);
-        let was_trial = matches!(self.state, State::Trial { .. });
-        if is_fresh && !was_trial {
-            self.streak = 0;
-        }
-        let length = base.saturating_mul(1 << self.streak.min(16));
-        self.streak += 1;
-        self.state = State::Ejected {
-            until: now + length.min(EJECTION_MAX.max(base)),
-        };
-    }
+fn ejection_time(spec: &EjectionSpec, streak: u32) -> Duration {
+    let doubled = spec.base_time.saturating_mul(1 << streak.min(16));
+    doubled.min(EJECTION_MAX.max(spec.base_time))
 }
 
-fn is_too_many(failed: u32, total: u32, breaker: &BreakerSpec) -> bool {
-    let share = u64::from(failed) * 100 >= u64::from(total) * u64::from(breaker.failure_percent);
-    breaker.failure_percent > 0 && total >= breaker.requests_min.get() && share
+fn ratio(spec: &BreakerSpec) -> Option<FailureRatio> {
+    let percent = Percent::new(u8::try_from(spec.failure_percent).ok()?)?;
+    (percent > Percent::NONE).then_some(FailureRatio {
+        percent,
+        requests_min: spec.requests_min,
+        // The window is restarted by a failure, not by the clock.
+        window: Duration::MAX,
+    })
 }
 
 #[cfg(test)]
@@ -247,7 +238,7 @@ mod tests {
 
     #[test]
     fn failures_in_a_row_eject_and_one_trial_readmits() {
-        let (gate, start) = (Gate::default(), Instant::now());
+        let (gate, start) = (Gate::new(Instant::now()), Instant::now());
         fail(&gate, 4, start);
         succeed(&gate, start);
         fail(&gate, 4, start);
@@ -268,7 +259,7 @@ mod tests {
 
     #[test]
     fn failed_trial_doubles_the_time() {
-        let (gate, start) = (Gate::default(), Instant::now());
+        let (gate, start) = (Gate::new(Instant::now()), Instant::now());
         let base = EjectionSpec::default().base_time;
         fail(&gate, 5, start);
         gate.enter(start + base);
@@ -279,7 +270,7 @@ mod tests {
 
     #[test]
     fn half_of_twenty_in_a_second_trips() {
-        let (gate, start) = (Gate::default(), Instant::now());
+        let (gate, start) = (Gate::new(Instant::now()), Instant::now());
         for _ in 0..9 {
             fail(&gate, 1, start);
             succeed(&gate, start);
@@ -288,7 +279,7 @@ mod tests {
         assert!(gate.is_open(start), "nine of nineteen");
         fail(&gate, 1, start);
         assert!(!gate.is_open(start), "ten of twenty");
-        let (gate, spread) = (Gate::default(), WINDOW / 4);
+        let (gate, spread) = (Gate::new(start), WINDOW / 4);
         for n in 0..40 {
             fail(&gate, 1, start + spread * n);
             succeed(&gate, start + spread * n);
@@ -301,7 +292,11 @@ mod tests {
 
     #[test]
     fn a_trial_that_says_nothing_is_followed_by_one_a_second() {
-        let (gate, start, ejection) = (Gate::default(), Instant::now(), EjectionSpec::default());
+        let (gate, start, ejection) = (
+            Gate::new(Instant::now()),
+            Instant::now(),
+            EjectionSpec::default(),
+        );
         fail(&gate, 5, start);
         let over = start + ejection.base_time;
         gate.enter(over);
@@ -312,11 +307,41 @@ mod tests {
 
     #[test]
     fn lost_trial_is_made_again() {
-        let (gate, start) = (Gate::default(), Instant::now());
+        let (gate, start) = (Gate::new(Instant::now()), Instant::now());
         fail(&gate, 5, start);
         let over = start + EjectionSpec::default().base_time;
         gate.enter(over);
         assert!(!gate.is_open(over + TRIAL_MAX / 2));
         assert!(gate.is_open(over + TRIAL_MAX));
+    }
+
+    #[test]
+    fn a_trial_long_after_the_ejection_is_still_the_only_one() {
+        let (gate, start) = (Gate::new(Instant::now()), Instant::now());
+        fail(&gate, 5, start);
+        let late = start + EJECTION_MAX;
+        assert!(gate.is_open(late));
+        assert_eq!(gate.state(), State::Ejected);
+        gate.enter(late);
+        assert_eq!(gate.state(), State::Trial);
+        assert!(!gate.is_open(late));
+        assert!(succeed(&gate, late));
+        assert_eq!(gate.state(), State::Admitting);
+    }
+
+    #[test]
+    fn only_a_long_healthy_time_resets_the_ejection_time() {
+        let ejection = EjectionSpec::default();
+        let base = ejection.base_time;
+        for (healthy, next) in [(WINDOW, base * 2), (EJECTION_MAX, base)] {
+            let (gate, start) = (Gate::new(Instant::now()), Instant::now());
+            gate.rest(&ejection, start);
+            gate.enter(start + base);
+            assert!(succeed(&gate, start + base));
+            let again = start + base + healthy;
+            fail(&gate, 5, again);
+            assert!(!gate.is_open(again + next - WINDOW));
+            assert!(gate.is_open(again + next));
+        }
     }
 }
