@@ -4,7 +4,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use bytes::{Bytes, BytesMut};
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer};
 
 use super::endpoint;
 use crate::upstream::spec::EndpointSpec;
@@ -40,7 +40,7 @@ pub(super) enum Event {
 #[derive(Deserialize)]
 struct List {
     metadata: Metadata,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "nullable")]
     items: Vec<Slice>,
 }
 
@@ -57,15 +57,15 @@ struct Metadata {
 struct Slice {
     #[serde(default)]
     metadata: Metadata,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "nullable")]
     endpoints: Vec<SliceEndpoint>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "nullable")]
     ports: Vec<Port>,
 }
 
 #[derive(Deserialize)]
 struct SliceEndpoint {
-    #[serde(default)]
+    #[serde(default, deserialize_with = "nullable")]
     addresses: Vec<String>,
     #[serde(default)]
     conditions: Conditions,
@@ -96,6 +96,11 @@ struct Status {
     code: u16,
     #[serde(default)]
     message: String,
+}
+
+/// Go writes an empty list as `null`, as in every bookmark.
+fn nullable<'de, D: Deserializer<'de>, T: Deserialize<'de>>(list: D) -> Result<Vec<T>, D::Error> {
+    Ok(Option::deserialize(list)?.unwrap_or_default())
 }
 
 /// The ready addresses of one slice.

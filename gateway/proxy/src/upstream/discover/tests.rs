@@ -142,3 +142,26 @@ fn found_ones_come_first_and_written_ones_are_kept() {
     assert_eq!(reserve, [false, false, true]);
     assert_eq!(urls(&merge(&written, &[])), urls(&written));
 }
+
+/// The files in `testdata` are unedited responses of kube-apiserver 1.36.
+#[test]
+fn real_responses_are_parsed() {
+    const URL: &str = "https://192.0.2.1:22143";
+    let found = read(include_bytes!("testdata/slice.json"), true).unwrap();
+    assert_eq!(urls(&found), [URL]);
+    let listed = read_list(include_bytes!("testdata/list.json"), true).unwrap();
+    assert_eq!(urls(&listed.found.unwrap().unwrap()), [URL]);
+    let empty = read_list(include_bytes!("testdata/empty-list.json"), true).unwrap();
+    assert!(empty.found.is_none());
+
+    let mut lines = Lines::default();
+    let watch = include_str!("testdata/watch.jsonl");
+    assert!(watch.contains(r#""endpoints":null"#));
+    lines.take_in(&watch.into()).unwrap();
+    let events: Vec<_> = std::iter::from_fn(|| lines.next(true).unwrap()).collect();
+    let [Event::Changed(Ok(added), _), Event::Bookmark(version)] = &events[..] else {
+        panic!("{events:?}");
+    };
+    assert_eq!(urls(added), [URL]);
+    assert!(version.parse::<u64>().is_ok(), "{version}");
+}
