@@ -98,7 +98,7 @@ fn check(input: &[u8]) -> Result<Verdict, String> {
         return Err(format!("the URI has become {}", info.uri()));
     }
     if !info.is_proxied() {
-        check_segments(info.path())?;
+        check_segments(info.path(), info.name())?;
     }
     check_query(&info)?;
     check_again(&method, &info, &found)?;
@@ -122,10 +122,10 @@ fn read(input: &[u8]) -> Option<(Method, Uri, HeaderMap)> {
 }
 
 /// No segment may be there that another reader could resolve, decode or split once more.
-fn check_segments(path: &str) -> Result<(), String> {
+fn check_segments(path: &str, name: &str) -> Result<(), String> {
     let inner = path.strip_suffix('/').unwrap_or(path);
     for segment in inner.split('/').skip(1) {
-        let odd = |c: char| c.is_ascii_control() || matches!(c, '\\' | '%');
+        let odd = |c: char| c.is_ascii_control() || c == '%' || (c == '\\' && segment != name);
         let is_dots = matches!(segment.split(';').next(), Some("." | ".."));
         if segment.is_empty() || is_dots || segment.contains(odd) {
             return Err(format!("the path {path:?} was let through"));

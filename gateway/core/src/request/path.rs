@@ -101,7 +101,7 @@ pub(super) fn resolve(
     }
     let segments = found.get(..count.min(SEGMENTS_MAX)).unwrap_or_default();
     let parts = attributes(method, path, segments)?;
-    check_segments(path, parts.proxied_from)?;
+    check_segments(path, parts.name.of(path), parts.proxied_from)?;
     match (decoded.first_odd, parts.proxied_from) {
         (None, _) => Ok(parts),
         (Some(odd), Some(from)) if odd >= from => Ok(parts),
@@ -182,8 +182,8 @@ fn verb_word(segment: &str) -> Option<Verb> {
     }
 }
 
-/// Refuses what two readers could read in two ways.
-fn check_segments(path: &str, proxied_from: Option<usize>) -> Result<(), &'static str> {
+/// Refuses what two readers could read in two ways. `name` is the object's name within `path`.
+fn check_segments(path: &str, name: &str, proxied_from: Option<usize>) -> Result<(), &'static str> {
     let body = path.get(1..).unwrap_or_default();
     let last = body.bytes().filter(|byte| *byte == b'/').count();
     let own = proxied_from.unwrap_or(usize::MAX);
@@ -212,10 +212,12 @@ fn check_segments(path: &str, proxied_from: Option<usize>) -> Result<(), &'stati
         if matches!(bare, "." | "..") {
             return Err("a dot segment");
         }
-        if let Some(odd) = segment
-            .bytes()
-            .find(|byte| byte.is_ascii_control() || matches!(byte, b'\\' | b'%'))
-        {
+        // RBAC objects have names like `CORP\alice`, and kube-apiserver gives a backslash no meaning.
+        let may_have_backslash = std::ptr::eq(segment, name)
+            && !segment.split('\\').any(|part| matches!(part, "." | ".."));
+        if let Some(odd) = segment.bytes().find(|byte| {
+            byte.is_ascii_control() || *byte == b'%' || (*byte == b'\\' && !may_have_backslash)
+        }) {
             return Err(match odd {
                 b'\\' => "a backslash",
                 b'%' => "an escape within an escape",

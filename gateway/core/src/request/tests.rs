@@ -262,3 +262,13 @@ fn what_only_an_attacker_says_is_refused() {
         assert_eq!(parsed.unwrap_err().code, 400, "{method} {uri}");
     }
 }
+
+/// A documented limit: hyper rejects these before the gateway sees the request.
+#[test]
+fn quotes_and_angle_brackets_in_a_query_must_be_escaped() {
+    for (bare, escaped) in [("\"", "%22"), ("<", "%3C"), (">", "%3E")] {
+        assert!(format!("/api/v1/pods?x={bare}").parse::<Uri>().is_err());
+        let info = get(&format!("/api/v1/pods?x={escaped}"));
+        assert_eq!(info.query_value("x").as_deref(), Some(bare));
+    }
+}
