@@ -308,7 +308,16 @@ fn start_traces(config: &GatewayConfig) -> Result<Option<Traces>, BootstrapError
         None => Vec::new(),
         Some(path) => {
             let path = path.as_path();
-            std::fs::read(path).map_err(|source| BootstrapError::File {
+            let read = std::fs::read(path).and_then(|text| {
+                let roots = sluice_core::net::tls::Pem {
+                    file: path,
+                    text: &text,
+                }
+                .roots();
+                roots.map_err(|error| std::io::Error::other(error.reason))?;
+                Ok(text)
+            });
+            read.map_err(|source| BootstrapError::File {
                 what: "cannot read the collector's authorities",
                 path: path.to_owned(),
                 source,

@@ -1,26 +1,19 @@
 //! A client of the admin API: one request on one connection, with a client certificate.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Method, Request, StatusCode, Uri, header};
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper_util::rt::TokioIo;
-use rustls::{ClientConfig, RootCertStore};
-use rustls_pki_types::pem::PemObject as _;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use serde_json::Value;
-use sluice_core::causes::causes;
-use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
+use sluice_core::net::http_client::{HttpClient, Limits};
+use sluice_core::net::tls::{self, Pem};
 
-/// Until the answer must be there; the admin API answers from memory.
-const PATIENCE: Duration = Duration::from_secs(10);
-
-/// The longest answer read: profiles of some ten thousand clients.
-const ANSWER_MAX: usize = 64 * 1024 * 1024;
+/// The largest response is the profiles of tens of thousands of clients.
+const LIMITS: Limits = Limits {
+    timeout: Duration::from_secs(10),
+    body_bytes: 64 * 1024 * 1024,
+};
 
 /// Where the admin API is, and who calls. The defaults are those of the development directory.
 #[derive(Clone, Debug, clap::Args)]
@@ -98,9 +91,7 @@ pub enum AdminClientError {
 /// A client of the admin API.
 pub struct AdminClient {
     server: Uri,
-    host: String,
-    port: u16,
-    tls: TlsConnector,
+    client: HttpClient,
 }
 
 impl AdminClient {
@@ -109,25 +100,13 @@ impl AdminClient {
     /// # Errors
     /// When a file cannot be read, or the address is none.
     pub fn open(connection: &AdminConnection) -> Result<Self, AdminClientError> {
-        let AdminConnection {
-            server,
-            certificate_authority,
-            client_certificate,
-            client_key,
-        } = connection;
-        let no_address = || AdminClientError::Address(server.clone());
-        let uri: Uri = server.parse().map_err(|_| no_address())?;
-        let host = uri.host().ok_or_else(no_address)?;
-        if uri.scheme_str() != Some("https") || !matches!(uri.path(), "" | "/") {
+        let no_address = || AdminClientError::Address(connection.server.clone());
+        let server: Uri = connection.server.parse().map_err(|_| no_address())?;
+        if server.scheme_str() != Some("https") || !matches!(server.path(), "" | "/") {
             return Err(no_address());
         }
-        let tls = client_config(certificate_authority, client_certificate, client_key)?;
-        Ok(AdminClient {
-            host: host.trim_matches(['[', ']']).to_owned(),
-            port: uri.port_u16().unwrap_or(443),
-            server: uri,
-            tls: TlsConnector::from(Arc::new(tls)),
-        })
+        let client = HttpClient::https(client_config(connection)?, LIMITS);
+        Ok(AdminClient { server, client })
     }
 
     /// Asks for a path, and answers its JSON.
@@ -152,14 +131,20 @@ impl AdminClient {
         path: &str,
         body: Bytes,
     ) -> Result<Value, AdminClientError> {
-        let exchanged = tokio::time::timeout(PATIENCE, self.exchange(method, path, body)).await;
-        let patience = PATIENCE.as_secs();
-        let (code, body) = exchanged
-            .unwrap_or_else(|_| Err(format!("no answer within {patience} s").into()))
-            .map_err(|fault| AdminClientError::Reach {
-                server: self.server.to_string(),
-                fault: causes(&*fault),
-            })?;
+        let unreachable = |fault: String| AdminClientError::Reach {
+            server: self.server.to_string(),
+            fault,
+        };
+        let authority = self.server.authority().map_or("", |it| it.as_str());
+        let request = Request::builder()
+            .method(method)
+            .uri(format!("https://{authority}{path}"))
+            .header(header::CONTENT_TYPE, "application/json")
+            .body(body)
+            .map_err(|error| unreachable(error.to_string()))?;
+        let response = self.client.send(request).await;
+        let response = response.map_err(|error| unreachable(error.to_string()))?;
+        let (code, body) = (response.status(), response.into_body());
         let value: Value = serde_json::from_slice(&body)
             .unwrap_or_else(|_| Value::from(String::from_utf8_lossy(&body).trim()));
         if code.is_success() {
@@ -172,71 +157,28 @@ impl AdminClient {
             message: text("message").unwrap_or_else(|| value.to_string()),
         })
     }
-
-    async fn exchange(&self, method: Method, path: &str, body: Bytes) -> Exchanged {
-        let name = ServerName::try_from(self.host.clone())?;
-        let stream = TcpStream::connect((&*self.host, self.port)).await?;
-        let stream = self.tls.connect(name, stream).await?;
-        let io = TokioIo::new(stream);
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(io).await?;
-        let driver = tokio::spawn(connection);
-        let authority = self.server.authority().map_or("", |it| it.as_str());
-        let request = Request::builder()
-            .method(method)
-            .uri(path)
-            .header(header::HOST, authority)
-            .header(header::CONTENT_TYPE, "application/json")
-            .header(
-                header::USER_AGENT,
-                concat!("sluice/", env!("CARGO_PKG_VERSION")),
-            )
-            .body(Full::new(body))?;
-        let response = sender.send_request(request).await?;
-        let code = response.status();
-        let body = Limited::new(response.into_body(), ANSWER_MAX)
-            .collect()
-            .await?;
-        driver.abort();
-        Ok((code, body.to_bytes()))
-    }
 }
 
-type Exchanged = Result<(StatusCode, Bytes), Box<dyn std::error::Error + Send + Sync>>;
-
-fn client_config(
-    authority: &Path,
-    certificate: &Path,
-    key: &Path,
-) -> Result<ClientConfig, AdminClientError> {
-    let mut roots = RootCertStore::empty();
-    for root in certificates("--certificate-authority", authority)? {
-        let fault = |fault: rustls::Error| {
-            file_fault("--certificate-authority", authority, fault.to_string())
-        };
-        roots.add(root).map_err(fault)?;
-    }
-    let chain = certificates("--client-certificate", certificate)?;
-    let key_fault = |fault: String| file_fault("--client-key", key, fault);
-    let key_der = PrivateKeyDer::from_pem_file(key).map_err(|it| key_fault(it.to_string()))?;
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(|it| key_fault(it.to_string()))?
-        .with_root_certificates(roots)
-        .with_client_auth_cert(chain, key_der)
-        .map_err(|it| key_fault(format!("does not fit --client-certificate: {it}")))
-}
-
-fn certificates(
-    flag: &'static str,
-    path: &Path,
-) -> Result<Vec<CertificateDer<'static>>, AdminClientError> {
-    let read = CertificateDer::pem_file_iter(path).and_then(Iterator::collect);
-    let found: Vec<_> = read.map_err(|it| file_fault(flag, path, it.to_string()))?;
-    if found.is_empty() {
-        return Err(file_fault(flag, path, "holds no certificate".to_owned()));
-    }
-    Ok(found)
+fn client_config(connection: &AdminConnection) -> Result<rustls::ClientConfig, AdminClientError> {
+    let files = [
+        ("--certificate-authority", &connection.certificate_authority),
+        ("--client-certificate", &connection.client_certificate),
+        ("--client-key", &connection.client_key),
+    ];
+    let [ca, chain, key] = files.map(|(flag, file)| {
+        let text = std::fs::read(file).map_err(|it| file_fault(flag, file, it.to_string()))?;
+        Ok((file, text))
+    });
+    let read = [ca?, chain?, key?];
+    let [ca, chain, key] = read.each_ref().map(|(file, text)| Pem { file, text });
+    tls::client_config(ca, Some((chain, key))).map_err(|error| {
+        let named = files.iter().find(|(_, file)| **file == error.file);
+        file_fault(
+            named.map_or("", |(flag, _)| flag),
+            &error.file,
+            error.reason,
+        )
+    })
 }
 
 fn file_fault(flag: &'static str, path: &Path, fault: String) -> AdminClientError {

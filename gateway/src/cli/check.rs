@@ -129,6 +129,10 @@ rulesDir: rules
             "{said}"
         );
         assert!(said.ends_with("\n2 faults\n"), "{said}");
+        assert!(
+            said.contains("ca.crt") && said.contains("server.key"),
+            "{said}"
+        );
 
         fs::write(at("server.key"), made.signing_key.serialize_pem()).unwrap();
         fs::write(at("ca.crt"), made.cert.pem()).unwrap();

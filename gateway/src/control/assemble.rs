@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use sluice_config::{Diagnostics, GatewayConfig, LOCAL_CLUSTER, RuleSet};
 use sluice_core::net::material::Material;
+use sluice_core::net::tls::Pem;
 use sluice_policy::authn::Authenticator;
 use sluice_policy::flow::{FlowTable, LiveState, SpecFault};
 use sluice_proxy::listener::{ClientCertificates, ServerIdentity, TlsError, TlsSource, TlsSpec};
@@ -368,12 +369,8 @@ fn serving(plan: &ClusterPlan) -> Result<Option<ServerIdentity>, AssembleError> 
         key_pem: read(key_file)?,
         names: plan.hosts.clone(),
     };
-    let alone = TlsSpec {
-        identities: vec![identity.clone()],
-        ..TlsSpec::default()
-    };
-    match TlsSource::new(&alone) {
-        Ok(_) => Ok(Some(identity)),
+    match try_identity(&identity, cert_file, key_file) {
+        Ok(()) => Ok(Some(identity)),
         Err(source) => Err(AssembleError::Serving {
             name: plan.name.clone(),
             source,
@@ -396,11 +393,40 @@ fn tls_spec(plan: &TlsPlan, authorities: &[Material]) -> Result<TlsSpec, Assembl
         key_pem: read(&plan.key_file)?,
         names: Vec::new(),
     };
-    let client_cas_pem = authorities.iter().map(read).collect::<Result<_, _>>()?;
+    try_identity(&identity, &plan.cert_file, &plan.key_file)?;
+    let client_cas_pem: Vec<_> = authorities.iter().map(read).collect::<Result<_, _>>()?;
+    for (file, text) in authorities.iter().map(Material::place).zip(&client_cas_pem) {
+        Pem { file, text }
+            .roots()
+            .map_err(|error| TlsError::Unusable {
+                what: "client CA",
+                reason: error.to_string(),
+            })?;
+    }
     Ok(TlsSpec {
         identities: vec![identity],
         client_cas_pem,
         client_certificates: ClientCertificates::OfAuthorities,
+    })
+}
+
+/// Checks a certificate and its key alone, so that an error can name their files.
+fn try_identity(
+    identity: &ServerIdentity,
+    cert: &Material,
+    key: &Material,
+) -> Result<(), TlsError> {
+    let alone = TlsSpec {
+        identities: vec![identity.clone()],
+        ..TlsSpec::default()
+    };
+    TlsSource::new(&alone).map(drop).map_err(|mut error| {
+        if let TlsError::Unreadable { reason, .. } | TlsError::Unusable { reason, .. } = &mut error
+        {
+            let (cert, key) = (cert.place().display(), key.place().display());
+            *reason = format!("{reason} (certFile {cert}, keyFile {key})");
+        }
+        error
     })
 }
 

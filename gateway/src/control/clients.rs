@@ -6,6 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use sluice_core::net::tls::Pem;
 use sluice_policy::authn::jwt::{Issuer, KeyRing, KeySet, KeysFault, LocalTokens, Tokens};
 use sluice_policy::authn::{
     Authenticator, AuthenticatorOptions, ClientAuthority, ClientAuthorityError, FrontProxies,
@@ -123,7 +124,13 @@ fn judge_of(
             ca_file,
             stale_for,
         } => {
-            let source = DiscoveredKeys::new(url, &read(ca_file)?);
+            let source = DiscoveredKeys::new(
+                url,
+                Pem {
+                    file: ca_file,
+                    text: &read(ca_file)?,
+                },
+            );
             let source = source.map_err(|source| ClientsFault::Discovery {
                 url: url.clone(),
                 source,

@@ -4,24 +4,29 @@
 //! answer from elsewhere would decide who may come in. The caller bounds how often.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Request, StatusCode, Uri, header};
-use http_body_util::{BodyExt as _, Empty, Limited};
-use hyper_util::rt::TokioIo;
-use rustls_pki_types::ServerName;
 use serde::Deserialize;
-use sluice_core::net::authorities;
+use sluice_core::net::http_client::{HttpClient, Limits};
+use sluice_core::net::tls::{self, Pem};
 use sluice_policy::authn::jwt::{KeySource, KeysFuture, KeysOutage};
 use sluice_proxy::upstream::{CallOptions, Cluster};
-use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
 
 #[cfg(test)]
 mod tests;
 
 /// The largest document read: key sets have a few KiB.
 const DOCUMENT_MAX: usize = 256 * 1024;
+
+const LIMITS: Limits = Limits {
+    timeout: Duration::from_secs(5),
+    body_bytes: DOCUMENT_MAX,
+};
+
+/// kube-apiserver serves its key set only as the second type.
+const ACCEPTED: &str = "application/json, application/jwk-set+json";
 
 const CLUSTER_KEYS: &str = "/openid/v1/jwks";
 const DISCOVERY: &str = "/.well-known/openid-configuration";
@@ -60,7 +65,7 @@ pub enum DiscoveryFault {
 pub(super) struct DiscoveredKeys {
     issuer: String,
     document: Uri,
-    tls: TlsConnector,
+    client: HttpClient,
 }
 
 #[derive(Deserialize)]
@@ -72,15 +77,16 @@ struct Document {
 type Fetched = Result<Bytes, Box<dyn std::error::Error + Send + Sync>>;
 
 impl DiscoveredKeys {
-    /// Asks `issuer`, whose certificate has to be of one of the PEM `authorities`.
-    pub(super) fn new(issuer: &str, authorities: &[u8]) -> Result<Self, DiscoveryFault> {
+    /// Asks `issuer`, whose certificate has to be of one of the CAs in `ca`.
+    pub(super) fn new(issuer: &str, ca: Pem<'_>) -> Result<Self, DiscoveryFault> {
         let document = format!("{}{DISCOVERY}", issuer.trim_end_matches('/'));
         let document = https(&document).ok_or(DiscoveryFault::Url)?;
-        let tls = authorities::connector(authorities).map_err(DiscoveryFault::Authorities)?;
+        let tls = tls::client_config(ca, None)
+            .map_err(|error| DiscoveryFault::Authorities(error.to_string()))?;
         Ok(DiscoveredKeys {
             issuer: issuer.to_owned(),
             document,
-            tls,
+            client: HttpClient::https(tls, LIMITS),
         })
     }
 
@@ -104,29 +110,12 @@ impl DiscoveredKeys {
     }
 
     async fn get(&self, uri: &Uri) -> Fetched {
-        let authority = uri.authority().ok_or("no host")?;
-        let host = authority.host().trim_matches(['[', ']']);
-        let name = ServerName::try_from(host.to_owned())?;
-        let stream = TcpStream::connect((host, authority.port_u16().unwrap_or(443))).await?;
-        let stream = self.tls.connect(name, stream).await?;
-        let io = TokioIo::new(stream);
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(io).await?;
-        let driver = tokio::spawn(connection);
-        let path = uri.path_and_query().map_or("/", |path| path.as_str());
-        let request = Request::get(path)
-            .header(header::HOST, authority.as_str())
-            .header(header::ACCEPT, "application/json")
-            .header(header::USER_AGENT, "sluice")
-            .body(Empty::<Bytes>::new())?;
-        let response = sender.send_request(request).await?;
-        let status = response.status();
-        if status != StatusCode::OK {
-            return Err(format!("it answered {status}").into());
+        let request = Request::get(uri).header(header::ACCEPT, ACCEPTED);
+        let response = self.client.send(request.body(Bytes::new())?).await?;
+        match response.status() {
+            StatusCode::OK => Ok(response.into_body()),
+            status => Err(format!("it answered {status}").into()),
         }
-        let body = Limited::new(response.into_body(), DOCUMENT_MAX);
-        let body = body.collect().await?.to_bytes();
-        driver.abort();
-        Ok(body)
     }
 }
 

@@ -1,30 +1,22 @@
-//! The way to a collector of traces: one short HTTP/1.1 exchange a batch, with a connection of its own,
-//! bounded in time and in what is read of the answer.
-//!
-//! Batches are a second apart, so that a connection between them would mostly be idle. Its caller is
-//! a thread outside the runtime; the exchange itself runs inside.
+//! Sends batches of spans to a collector. The exporter calls from its own thread, so each request is
+//! spawned on the runtime.
 
-use std::fmt;
+use std::path::Path;
 use std::pin::Pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{HeaderValue, Request, Response, Uri, header};
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper_util::rt::TokioIo;
-use opentelemetry_http::{HttpClient, HttpError};
-use rustls_pki_types::ServerName;
-use sluice_core::net::authorities;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
+use http::{Request, Response, Uri};
+use opentelemetry_http::HttpError;
+use sluice_core::net::http_client::{HttpClient, Limits};
+use sluice_core::net::tls::{self, Pem};
 use tokio::runtime::Handle;
-use tokio_rustls::TlsConnector;
 
-/// For one exchange: what is not taken by then is lost, and the next batch waits.
-const EXCHANGE_MAX: Duration = Duration::from_secs(5);
-
-/// A collector answers with a word or two.
-const ANSWER_MAX: usize = 64 * 1024;
+/// A batch that times out is lost. The next one waits for it.
+const LIMITS: Limits = Limits {
+    timeout: Duration::from_secs(5),
+    body_bytes: 64 * 1024,
+};
 
 /// Why a collector cannot be asked.
 #[derive(Debug, thiserror::Error)]
@@ -37,17 +29,15 @@ pub enum CollectorFault {
     Authorities(String),
 }
 
-type Exchanged = Result<Response<Bytes>, HttpError>;
-
 /// See the module.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub(super) struct Collector {
-    tls: Option<TlsConnector>,
+    client: HttpClient,
     runtime: Handle,
 }
 
 impl Collector {
-    /// For `endpoint`, which is asked for in each request again.
+    /// `authorities` is PEM, and is needed for an `https` endpoint.
     pub(super) fn new(
         endpoint: &str,
         authorities: &[u8],
@@ -55,79 +45,37 @@ impl Collector {
     ) -> Result<Self, CollectorFault> {
         let url = || CollectorFault::Url(endpoint.to_owned());
         let uri: Uri = endpoint.parse().map_err(|_| url())?;
-        let tls = match (uri.scheme_str(), uri.host()) {
-            (Some("http"), Some(_)) => None,
+        let client = match (uri.scheme_str(), uri.host()) {
+            (Some("http"), Some(_)) => HttpClient::plain(LIMITS),
             (Some("https"), Some(_)) => {
-                let tls = authorities::connector(authorities);
-                Some(tls.map_err(CollectorFault::Authorities)?)
+                let ca = Pem {
+                    file: Path::new("tracing.caFile"),
+                    text: authorities,
+                };
+                let tls = tls::client_config(ca, None)
+                    .map_err(|error| CollectorFault::Authorities(error.reason))?;
+                HttpClient::https(tls, LIMITS)
             }
             _ => return Err(url()),
         };
-        Ok(Collector { tls, runtime })
-    }
-
-    async fn exchange(self, request: Request<Bytes>) -> Exchanged {
-        let authority = request.uri().authority().ok_or("no host")?.clone();
-        let host = authority.host().trim_matches(['[', ']']).to_owned();
-        let standard = if self.tls.is_some() { 443 } else { 80 };
-        let port = authority.port_u16().unwrap_or(standard);
-        let stream = TcpStream::connect((host.as_str(), port)).await?;
-        match self.tls {
-            Some(tls) => {
-                let stream = tls.connect(ServerName::try_from(host)?, stream).await?;
-                exchange_on(stream, request, authority.as_str()).await
-            }
-            None => exchange_on(stream, request, authority.as_str()).await,
-        }
+        Ok(Collector { client, runtime })
     }
 }
 
-async fn exchange_on<S>(stream: S, request: Request<Bytes>, host: &str) -> Exchanged
-where
-    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
-    let io = TokioIo::new(stream);
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(io).await?;
-    let driver = tokio::spawn(connection);
-    let (mut parts, body) = request.into_parts();
-    let host = HeaderValue::from_str(host)?;
-    parts.headers.insert(header::HOST, host);
-    let path = parts.uri.path_and_query().map_or("/", |path| path.as_str());
-    parts.uri = path.parse()?;
-    let request = Request::from_parts(parts, Full::new(body));
-    let answer = sender.send_request(request).await?;
-    let (parts, body) = answer.into_parts();
-    let body = Limited::new(body, ANSWER_MAX).collect().await?.to_bytes();
-    driver.abort();
-    Ok(Response::from_parts(parts, body))
-}
-
-impl fmt::Debug for Collector {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Collector")
-            .field("tls", &self.tls.is_some())
-            .finish_non_exhaustive()
-    }
-}
-
-impl HttpClient for Collector {
-    // Written out, as the trait's own attribute would: it is all that one would be needed for.
+impl opentelemetry_http::HttpClient for Collector {
+    // The expansion of `#[async_trait]`, which saves the dependency.
     fn send_bytes<'a, 'f>(
         &'a self,
         request: Request<Bytes>,
-    ) -> Pin<Box<dyn Future<Output = Exchanged> + Send + 'f>>
+    ) -> Pin<Box<dyn Future<Output = Result<Response<Bytes>, HttpError>> + Send + 'f>>
     where
         'a: 'f,
         Self: 'f,
     {
-        let me = self.clone();
-        let exchanging = self.runtime.spawn(async move {
-            let exchange = me.exchange(request);
-            match tokio::time::timeout(EXCHANGE_MAX, exchange).await {
-                Ok(exchanged) => exchanged,
-                Err(_) => Err(format!("no answer within {EXCHANGE_MAX:?}").into()),
-            }
-        });
-        Box::pin(async move { exchanging.await? })
+        let client = self.client.clone();
+        let sending = self
+            .runtime
+            .spawn(async move { client.send(request).await });
+        Box::pin(async move { Ok(sending.await??) })
     }
 }

@@ -2,15 +2,13 @@
 //! configurations of them. Read again by the cluster while it runs: tokens and certificates are
 //! rotated in place.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use http::HeaderValue;
-use rustls::crypto::aws_lc_rs;
-use rustls::{ClientConfig, RootCertStore};
-use rustls_pki_types::pem::PemObject as _;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::ClientConfig;
 use sluice_core::net::material::Material;
+use sluice_core::net::tls::{Pem, client_config};
 
 use super::spec::{CredentialsSpec, UpstreamError, UpstreamTlsSpec};
 
@@ -92,25 +90,27 @@ impl Files {
         let (Some(ca), Some(ca_file)) = (&self.ca, &tls.ca_file) else {
             return Ok(None);
         };
-        let mut roots = RootCertStore::empty();
-        for certificate in certificates(ca, ca_file.place())? {
-            roots.add(certificate)?;
-        }
-        let provider = Arc::new(aws_lc_rs::default_provider());
-        let builder = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()?
-            .with_root_certificates(roots);
-        let client = self.client.as_ref().filter(|_| shows_certificate);
-        let mut config = match client {
-            Some((cert, key)) => {
-                let cert_file = place(credentials.client_cert_file.as_ref());
-                let key_file = place(credentials.client_key_file.as_ref());
-                let key = PrivateKeyDer::from_pem_slice(key)
-                    .map_err(|error| fault(key_file, error.to_string()))?;
-                builder.with_client_auth_cert(certificates(cert, &cert_file)?, key)?
-            }
-            None => builder.with_no_client_auth(),
+        let ca = Pem {
+            file: ca_file.place(),
+            text: ca,
         };
+        let cert_file = place(credentials.client_cert_file.as_ref());
+        let key_file = place(credentials.client_key_file.as_ref());
+        let client = self.client.as_ref().filter(|_| shows_certificate);
+        let identity = client.map(|(cert, key)| {
+            (
+                Pem {
+                    file: &cert_file,
+                    text: cert,
+                },
+                Pem {
+                    file: &key_file,
+                    text: key,
+                },
+            )
+        });
+        let mut config =
+            client_config(ca, identity).map_err(|error| fault(error.file, error.reason))?;
         config.alpn_protocols = vec![b"h2".to_vec()];
         let mut http1 = config.clone();
         http1.alpn_protocols = vec![b"http/1.1".to_vec()];
@@ -119,16 +119,6 @@ impl Files {
             http1: Arc::new(http1),
         }))
     }
-}
-
-fn certificates(pem: &[u8], path: &Path) -> Result<Vec<CertificateDer<'static>>, UpstreamError> {
-    let found: Vec<_> = CertificateDer::pem_slice_iter(pem)
-        .collect::<Result<_, _>>()
-        .map_err(|error| fault(path.to_owned(), error.to_string()))?;
-    if found.is_empty() {
-        return Err(fault(path.to_owned(), "it holds no PEM certificate"));
-    }
-    Ok(found)
 }
 
 fn read(material: &Material) -> Result<Vec<u8>, UpstreamError> {

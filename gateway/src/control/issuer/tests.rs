@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 
 use http::Response;
+use rcgen::CertificateParams;
 use serde_json::json;
 use sluice_core::body::Body;
 use sluice_core::runtime::drain::Drain;
@@ -13,12 +14,24 @@ use super::*;
 
 /// Answers the path with a status and a text; `URL` in it is where it is.
 async fn issuer(answers: Vec<(&'static str, u16, String)>) -> (String, String) {
-    let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-    let certificate = made.cert.pem();
+    issuer_with(answers, |_| ()).await
+}
+
+/// The same, with changes to its self-signed certificate.
+async fn issuer_with(
+    answers: Vec<(&'static str, u16, String)>,
+    adjust: fn(&mut CertificateParams),
+) -> (String, String) {
+    let key = rcgen::KeyPair::generate().unwrap();
+    let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
+    // What `openssl req -x509` makes.
+    params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    adjust(&mut params);
+    let certificate = params.self_signed(&key).unwrap().pem();
     let spec = TlsSpec {
         identities: vec![ServerIdentity {
             certificate_pem: certificate.clone().into_bytes(),
-            key_pem: made.signing_key.serialize_pem().into_bytes(),
+            key_pem: key.serialize_pem().into_bytes(),
             names: Vec::new(),
         }],
         ..TlsSpec::default()
@@ -42,6 +55,13 @@ async fn issuer(answers: Vec<(&'static str, u16, String)>) -> (String, String) {
     let tls = TlsSource::new(&spec).unwrap();
     tokio::spawn(listener.serve(tls, handler, Drain::new()));
     (url, certificate)
+}
+
+fn ca(text: &str) -> Pem<'_> {
+    Pem {
+        file: "issuer.crt".as_ref(),
+        text: text.as_bytes(),
+    }
 }
 
 fn document(issuer: &str, keys: &str) -> String {
@@ -88,7 +108,7 @@ async fn keys_are_found_by_discovery_and_nowhere_else() {
     for (document, status, keys, keys_status, fault) in rows {
         let answers = vec![(DISCOVERY, status, document), ("/keys", keys_status, keys)];
         let (url, authority) = issuer(answers).await;
-        let source = DiscoveredKeys::new(&url, authority.as_bytes()).unwrap();
+        let source = DiscoveredKeys::new(&url, ca(&authority)).unwrap();
         match source.fetch().await {
             Ok(keys) => assert_eq!((&*keys, fault), (&b"{}"[..], "")),
             Err(outage) => {
@@ -106,15 +126,45 @@ async fn keys_are_found_by_discovery_and_nowhere_else() {
 async fn an_issuer_of_another_authority_is_not_believed() {
     let (url, _) = issuer(vec![(DISCOVERY, 200, document("URL", "URL/keys"))]).await;
     let (_, other) = issuer(Vec::new()).await;
-    let source = DiscoveredKeys::new(&url, other.as_bytes()).unwrap();
-    assert!(source.fetch().await.is_err());
+    let source = DiscoveredKeys::new(&url, ca(&other)).unwrap();
+    let error = source.fetch().await.unwrap_err().to_string();
+    assert!(
+        error.contains("not signed by a CA in issuer.crt"),
+        "{error}"
+    );
     for (issuer, authorities) in [
         ("http://x", &*other),
         ("x", &other),
         (&url, ""),
         (&url, "x"),
     ] {
-        let refused = DiscoveredKeys::new(issuer, authorities.as_bytes());
+        let refused = DiscoveredKeys::new(issuer, ca(authorities));
         assert!(refused.is_err(), "{issuer} {authorities}");
+    }
+}
+
+#[tokio::test]
+async fn a_certificate_from_the_ca_file_is_still_validated() {
+    type Adjust = fn(&mut CertificateParams);
+    let rows: [(Adjust, &str); 4] = [
+        (
+            |it| it.not_after = rcgen::date_time_ymd(2020, 1, 1),
+            "Expired",
+        ),
+        (
+            |it| it.not_before = rcgen::date_time_ymd(3000, 1, 1),
+            "NotValidYet",
+        ),
+        (|it| it.subject_alt_names.clear(), "not valid for name"),
+        (
+            |it| it.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ClientAuth],
+            "InvalidPurpose",
+        ),
+    ];
+    for (adjust, expected) in rows {
+        let (url, certificate) = issuer_with(Vec::new(), adjust).await;
+        let source = DiscoveredKeys::new(&url, ca(&certificate)).unwrap();
+        let error = source.fetch().await.unwrap_err().to_string();
+        assert!(error.contains(expected), "{error}: not {expected}");
     }
 }

@@ -1,0 +1,95 @@
+//! The HTTP/1.1 client for everything that is not a cluster: token issuers, the trace collector and
+//! the admin API. It bounds the time and size of a response and follows no redirects.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::USER_AGENT;
+use http::{HeaderValue, Request, Response};
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper_rustls::HttpsConnector;
+use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::TokioExecutor;
+use rustls::{ClientConfig, RootCertStore};
+
+use super::tls;
+use crate::causes::causes;
+
+const AGENT: &str = concat!("sluice/", env!("CARGO_PKG_VERSION"));
+
+/// The bounds of each request.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// From connecting to the last byte of the response.
+    pub timeout: Duration,
+    /// The size of the response body.
+    pub body_bytes: usize,
+}
+
+/// Why no complete response arrived, with all causes in the message.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct HttpError(String);
+
+/// See the module. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct HttpClient {
+    client: Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
+    limits: Limits,
+}
+
+impl HttpClient {
+    /// A client for `https` URLs only.
+    #[must_use]
+    pub fn https(tls: ClientConfig, limits: Limits) -> Self {
+        let mut connector = connector(tls);
+        connector.enforce_https();
+        Self::new(connector, limits)
+    }
+
+    /// A client for `http` URLs. It trusts no TLS server.
+    #[must_use]
+    pub fn plain(limits: Limits) -> Self {
+        let tls = tls::builder().with_root_certificates(RootCertStore::empty());
+        Self::new(connector(tls.with_no_client_auth()), limits)
+    }
+
+    fn new(connector: HttpsConnector<HttpConnector>, limits: Limits) -> Self {
+        // Requests are rare and not retried, so none should fail on a stale idle connection.
+        let client = Client::builder(TokioExecutor::new())
+            .pool_max_idle_per_host(0)
+            .build(connector);
+        HttpClient { client, limits }
+    }
+
+    /// Sends a request with an absolute URL and reads the whole response.
+    ///
+    /// # Errors
+    /// The connection fails, or the response exceeds the [`Limits`]. No HTTP status is an error.
+    pub async fn send(&self, mut request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
+        let agent = request.headers_mut().entry(USER_AGENT);
+        agent.or_insert(HeaderValue::from_static(AGENT));
+        let exchange = async {
+            let response = self.client.request(request.map(Full::new)).await?;
+            let (parts, body) = response.into_parts();
+            let body = Limited::new(body, self.limits.body_bytes).collect().await?;
+            Ok::<_, Box<dyn std::error::Error + Send + Sync>>(Response::from_parts(
+                parts,
+                body.to_bytes(),
+            ))
+        };
+        let timeout = self.limits.timeout;
+        match tokio::time::timeout(timeout, exchange).await {
+            Ok(result) => result.map_err(|error| HttpError(causes(&*error))),
+            Err(_) => Err(HttpError(format!("no response within {timeout:?}"))),
+        }
+    }
+}
+
+fn connector(tls: ClientConfig) -> HttpsConnector<HttpConnector> {
+    let mut tcp = HttpConnector::new();
+    tcp.enforce_http(false);
+    tcp.set_nodelay(true);
+    HttpsConnector::from((tcp, tls))
+}
