@@ -150,6 +150,13 @@ impl Apiserver {
         self.args.push(flag.to_owned());
     }
 
+    /// As [`Apiserver::add_flag`], without the earlier values of that `--name=value`.
+    pub fn replace_flag(&mut self, flag: &str) {
+        let name = flag.split('=').next();
+        self.args.retain(|arg| arg.split('=').next() != name);
+        self.add_flag(flag);
+    }
+
     /// Starts it without waiting for anything.
     pub fn start(&mut self) {
         let mut command = Command::new(&self.binary);

@@ -15,4 +15,5 @@ mod oidc;
 mod proxies;
 mod revoked;
 mod stage;
+mod transparent;
 mod version_one;
