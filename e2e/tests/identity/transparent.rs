@@ -13,7 +13,8 @@ use sluice_e2e::process::eventually;
 use sluice_e2e::stack::{GATEWAY, Stack, StackOptions};
 
 const LIMIT: Duration = Duration::from_secs(60);
-const TOKEN_BYTES: usize = 60_000;
+/// Just under the header limit; with the groups, the `TokenReview` response exceeds 1 MiB.
+const TOKEN_BYTES: usize = 1_030_000;
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 
 #[tokio::test(flavor = "multi_thread")]
