@@ -31,8 +31,15 @@ pub struct Clients {
     /// Whether the apiservers have the feature gate `ConstrainedImpersonation` on.
     #[serde(default)]
     pub constrained_impersonation: bool,
+    /// Whether streams are closed once their credential has expired or was revoked.
+    #[serde(default = "default_reauthenticate")]
+    pub reauthenticate: bool,
     /// Whether the cluster is asked if streams that run are still allowed.
     pub reauthorize: Option<Reauthorize>,
+}
+
+fn default_reauthenticate() -> bool {
+    true
 }
 
 /// How often the cluster is asked about streams that run, and about whose.

@@ -213,6 +213,7 @@ fn clients(shown: &SecureServing, at: Position, said: &mut Said<'_>) -> Located<
         anonymous: true,
         crl_file: None,
         constrained_impersonation: false,
+        reauthenticate: true,
         reauthorize: None,
     };
     Located { value, at }

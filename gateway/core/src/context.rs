@@ -157,6 +157,24 @@ impl Tether {
         })
     }
 
+    /// One for a watch, which a drain ends by [`Tether::end_watch_on_drain`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn for_watch(drain: &ConnectionDrain) -> Arc<Self> {
+        Arc::new(Tether {
+            ending: drain.closing.child_token(),
+            closing: drain.closing.child_token(),
+            is_disowned: AtomicBool::new(false),
+        })
+    }
+
+    /// Ends the watch when its turn in the drain of its connection has come.
+    #[doc(hidden)]
+    pub async fn end_watch_on_drain(&self, drain: &ConnectionDrain) {
+        drain.watch_ending().await;
+        self.ending.cancel();
+    }
+
     /// Ends the request, whose caller is nobody any more.
     pub fn disown(&self) {
         self.is_disowned.store(true, Ordering::Release);

@@ -98,7 +98,8 @@ pub(super) fn authenticator(
         impersonation,
         rights,
         anonymous: plan.anonymous,
-    }))
+    })
+    .with_reauthentication(!plan.skips_reauthentication))
 }
 
 fn judge_of(

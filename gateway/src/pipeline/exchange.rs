@@ -10,14 +10,14 @@ use sluice_core::body::Body;
 use sluice_core::context::{Connection, RequestContext, RequestId, Tether};
 use sluice_core::request::RequestInfo;
 use sluice_core::runtime::ration::may_warn;
-use sluice_core::status::Refusal;
+use sluice_core::status::{Refusal, Stage};
 use sluice_policy::authn::Verdict;
 use sluice_policy::flow::Admission;
 
 use super::trace::Trace;
 use crate::snapshot::Route;
 
-const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
+pub(super) const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 
 /// The context that all stages share.
 pub(super) struct Exchange {
@@ -40,6 +40,7 @@ pub(super) struct Exchange {
     pub(super) tether: Option<Arc<Tether>>,
     /// Kept for the response, since the request is gone by then.
     accept: Option<HeaderValue>,
+    chosen_audit_id: Option<HeaderValue>,
     is_head: bool,
 }
 
@@ -65,6 +66,11 @@ impl Exchange {
     ) -> Box<Self> {
         Box::new(Exchange {
             accept: request.headers().get(ACCEPT).cloned(),
+            chosen_audit_id: request
+                .headers()
+                .get(AUDIT_ID)
+                .filter(|it| !it.is_empty())
+                .cloned(),
             is_head: request.method() == Method::HEAD,
             request,
             connection,
@@ -93,8 +99,17 @@ impl Exchange {
         }
     }
 
+    fn audit_id(&self) -> HeaderValue {
+        let chosen = self.chosen_audit_id.clone();
+        chosen.unwrap_or_else(|| header_value(self.trace.id()))
+    }
+
     /// Finishes with a backend's response, whose body then holds the permits and the audit event.
-    pub(super) fn respond(self, response: Response<Body>) -> Response<Body> {
+    pub(super) fn respond(self, mut response: Response<Body>) -> Response<Body> {
+        response
+            .headers_mut()
+            .entry(AUDIT_ID)
+            .or_insert_with(|| self.audit_id());
         let response = without_body_if(self.is_head, response);
         self.trace.served(response, self.admission)
     }
@@ -103,7 +118,17 @@ impl Exchange {
     pub(super) fn reject(mut self, mut refusal: Refusal) -> Response<Body> {
         refusal.shorten();
         self.trace.refused(&refusal);
-        let id = self.trace.id();
+        let (id, audit_id) = (self.trace.id(), self.audit_id());
+        // The others name their rule, or use the apiserver's own words, which clients match on.
+        if refusal.code.is_server_error() || matches!(refusal.stage, Stage::Route | Stage::Forward)
+        {
+            let endpoint = self.trace.served_by().as_ref().map(|it| &*it.endpoint);
+            let endpoint = endpoint.filter(|it| !refusal.message.contains(it));
+            let endpoint = endpoint
+                .map(|it| format!(", upstream={it}"))
+                .unwrap_or_default();
+            refusal.message = format!("{} (request id {id}{endpoint})", refusal.message);
+        }
         if refusal.code.is_server_error() && may_warn() {
             let (stage, code) = (refusal.stage.as_str(), refusal.code.as_u16());
             let trace_id = self.trace.names().trace_id();
@@ -111,7 +136,7 @@ impl Exchange {
         }
         let accepted: HeaderMap = self.accept.map(|it| (ACCEPT, it)).into_iter().collect();
         let mut response = refusal.into_response(&accepted);
-        response.headers_mut().insert(AUDIT_ID, header_value(id));
+        response.headers_mut().insert(AUDIT_ID, audit_id);
         self.trace
             .turned_away(without_body_if(self.is_head, response))
     }

@@ -24,7 +24,7 @@ use futures_util::future::{Either, ready};
 use http::Request;
 use http::header::USER_AGENT;
 use sluice_core::body::Body;
-use sluice_core::context::Connection;
+use sluice_core::context::{Connection, RequestId};
 use sluice_core::net::forwarded;
 use sluice_core::runtime::memory::Memory;
 use sluice_core::status::{Refusal, Stage};
@@ -136,8 +136,11 @@ impl Gateway {
     /// Starts the request's audit event and trace.
     fn begin(&self, mut request: Request<Body>, connection: Arc<Connection>) -> Box<Exchange> {
         let client = forwarded::client(&connection, request.headers());
+        // A client's UUID names the request here too, so that both audit logs agree.
+        let chosen = request.headers().get(exchange::AUDIT_ID);
+        let chosen = chosen.and_then(|it| uuid::Uuid::try_parse_ascii(it.as_bytes()).ok());
         let mut trace = Trace::new(
-            self.ids.next(),
+            chosen.map_or_else(|| self.ids.next(), |it| RequestId(it.as_u128())),
             client,
             request.headers().get(USER_AGENT).cloned(),
             self.recorder.clone(),

@@ -57,13 +57,20 @@ impl Standing {
         tether: Arc<Tether>,
     ) -> Self {
         let task = tokio::spawn(async move {
+            let drained = async {
+                if caller.info.is_watch() {
+                    tether.end_watch_on_drain(&caller.connection.drain).await;
+                }
+                std::future::pending::<()>().await;
+            };
             tokio::select! {
+                () = drained => {}
                 () = caller.until_nobody(&snapshot, every) => {}
                 () = caller.until_forbidden(&snapshot, every) => {}
             }
             let (request, trace_id) = (caller.names.id, caller.names.trace_id());
             let user = &caller.user.load().name;
-            tracing::debug!(%request, trace_id, user, "ends a request that does not hold any more");
+            tracing::debug!(%request, trace_id, user, "closing a stream whose credential or access is no longer valid");
             tether.disown();
         });
         Standing(task.abort_handle())
@@ -82,6 +89,7 @@ impl Caller {
             tokio::time::sleep(every).await;
             // Boxed, as below: the task sleeps mostly.
             if let Some(route) = self.route(snapshot)
+                && route.authenticator.reauthenticates()
                 && !Box::pin(self.holds(&route)).await
             {
                 return;

@@ -77,7 +77,6 @@ const ATTACKS: &[(&str, &str)] = &[
     ("x-real-ip", "10.9.9.9"),
     ("forwarded", "for=10.9.9.9"),
     ("x-kubernetes-peer-proxied", "true"),
-    ("audit-id", "chosen"),
     ("proxy-authorization", "Basic x"),
     ("expect", "100-continue"),
     (

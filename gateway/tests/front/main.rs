@@ -30,5 +30,6 @@ mod secure;
 mod sharing;
 mod smuggling;
 mod threats;
+mod transparency;
 mod tunnels;
 mod watches;

@@ -95,7 +95,7 @@ impl Whole {
         let live = LiveState::new(Instant::now(), 1);
         let spec = FlowSpec { rules: vec![rule] };
         let flows = FlowTable::compile(&spec, "test", &live).unwrap();
-        let snapshot = snapshot(&cluster, options, flows);
+        let snapshot = snapshot(&cluster, Authenticator::new(options), flows);
         let published = Arc::new(ArcSwap::from_pointee(snapshot));
         let seen = Seen::default();
         let recorder = audit::spawn(vec![Box::new(seen.clone())]).unwrap();
@@ -136,9 +136,13 @@ impl Whole {
 
     /// Lets in others from now on, as a reload does.
     pub(crate) fn admit(&self, options: AuthenticatorOptions) {
+        self.authenticate_by(Authenticator::new(options));
+    }
+
+    pub(crate) fn authenticate_by(&self, authenticator: Authenticator) {
         let spec = FlowSpec { rules: Vec::new() };
         let flows = FlowTable::compile(&spec, "test", &self.live).unwrap();
-        let snapshot = snapshot(&self.rig.cluster, options, flows);
+        let snapshot = snapshot(&self.rig.cluster, authenticator, flows);
         self.published.store(Arc::new(snapshot));
     }
 
@@ -182,13 +186,13 @@ fn rule(long_running: Option<u32>) -> RuleSpec {
 
 fn snapshot(
     cluster: &Arc<Cluster>,
-    options: AuthenticatorOptions,
+    authenticator: Authenticator,
     flows: FlowTable,
 ) -> RoutingSnapshot {
     let route = Route {
         name: "test".into(),
         target: Target::Upstream(Arc::clone(cluster)),
-        authenticator: Arc::new(Authenticator::new(options)),
+        authenticator: Arc::new(authenticator),
         flows: Arc::new(flows),
     };
     RoutingSnapshot::new(1, vec![(route, Vec::new(), true)])

@@ -89,7 +89,9 @@ async fn tokens_are_in_no_output() {
         .with_writer(move || writer.clone())
         .finish();
     let _logging = tracing::subscriber::set_default(subscriber);
-    // Tests beside this one log to nobody, and whether a place logs is remembered for all of them.
+    // With a single subscriber, tracing asks only the thread that first reaches a call site whether it
+    // logs, and the tests beside this one log to nobody.
+    let _second = tracing::Dispatch::new(tracing_subscriber::registry());
     tracing::callsite::rebuild_interest_cache();
     tracing::trace!("it is on");
 

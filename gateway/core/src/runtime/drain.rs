@@ -7,7 +7,7 @@
 //!                                   GOAWAY, paced      boundary
 //! ```
 //! The listener starts it and counts connections; tunnels and watches hold a [`ConnectionDrain`].
-//! Ends are spread over the budget by connection number, so that a thousand informers do not come
+//! Ends are spread over the budget by connection and by watch, so that a thousand informers do not come
 //! back to the next replica in one instant. It knows nothing of HTTP.
 
 use std::sync::Arc;
@@ -52,6 +52,25 @@ pub struct ConnectionDrain {
     pub tracker: TaskTracker,
     /// Where in the spread this connection's end lies, 0 to 1.
     share: f64,
+    watches: Arc<WatchSpread>,
+}
+
+/// Spreads the ends of one connection's watches.
+#[derive(Debug, Default)]
+struct WatchSpread {
+    /// Set before the connection's `ending` is cancelled.
+    width: OnceLock<Duration>,
+    ended: AtomicU32,
+}
+
+impl ConnectionDrain {
+    /// Completes when one more of the connection's watches has to end.
+    pub(crate) async fn watch_ending(&self) {
+        self.ending.cancelled().await;
+        let width = self.watches.width.get().copied().unwrap_or_default();
+        let number = self.watches.ended.fetch_add(1, Ordering::Relaxed);
+        tokio::time::sleep(width.mul_f64(spread(number))).await;
+    }
 }
 
 /// What may go on for long on a connection.
@@ -86,6 +105,7 @@ impl Drain {
             closing: self.inner.ending.clone(),
             tracker: self.inner.tracker.clone(),
             share: spread(number),
+            watches: Arc::default(),
         }
     }
 
@@ -177,6 +197,9 @@ impl Drain {
     /// Ends when a connection has to be told to leave; afterwards what it carries is ended, too.
     pub async fn paced(&self, part: &ConnectionDrain, carries: Carries) {
         self.started().await;
+        part.watches
+            .width
+            .get_or_init(|| self.watch_spread(part, carries));
         tokio::time::sleep(self.goaway_after(part)).await;
         let rest = self.ending_after(part, carries) - self.goaway_after(part);
         let ending = part.ending.clone();
@@ -187,6 +210,15 @@ impl Drain {
                 () = tokio::time::sleep(rest) => ending.cancel(),
             }
         });
+    }
+
+    /// Over how long a connection's watches end: until the next connection's turn, a twentieth of the
+    /// budget at least, and never into its last twentieth.
+    fn watch_spread(&self, connection: &ConnectionDrain, carries: Carries) -> Duration {
+        let alive = u32::try_from(self.alive().max(1)).unwrap_or(u32::MAX);
+        let turn = (self.budget().mul_f64(0.85) / alive).max(self.budget() / 20);
+        let last = self.budget().mul_f64(0.95);
+        turn.min(last.saturating_sub(self.ending_after(connection, carries)))
     }
 
     /// When a connection is told to leave: within the first half of the budget.
@@ -236,6 +268,23 @@ mod tests {
         }
         assert!(told.iter().all(|&count| count <= 340), "{told:?}");
         assert!(ends.iter().all(|&count| count <= 2_000), "{ends:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_watches_of_one_connection_end_apart() {
+        let drain = Drain::new();
+        let part = drain.connection();
+        let began = tokio::time::Instant::now();
+        drain.start(Duration::from_secs(100));
+        drain.paced(&part, Carries::Watches).await;
+        let mut watches = tokio::task::JoinSet::new();
+        for part in std::iter::repeat_n(part, 4) {
+            watches.spawn(async move {
+                part.watch_ending().await;
+                began.elapsed().as_secs()
+            });
+        }
+        assert_eq!(watches.join_all().await, [5, 26, 47, 68]);
     }
 
     #[tokio::test]

@@ -62,6 +62,7 @@ pub struct Authenticator {
     impersonation: Option<Arc<Impersonation>>,
     rights: Option<Arc<Rights>>,
     anonymous: Option<Arc<UserInfo>>,
+    reauthenticates: bool,
 }
 
 /// What an [`Authenticator`] is made of.
@@ -106,7 +107,21 @@ impl Authenticator {
             impersonation,
             rights,
             anonymous,
+            reauthenticates: true,
         }
+    }
+
+    /// Sets whether streams are closed once their credential is no longer valid. On by default.
+    #[must_use]
+    pub fn with_reauthentication(mut self, is_on: bool) -> Self {
+        self.reauthenticates = is_on;
+        self
+    }
+
+    /// See [`Authenticator::with_reauthentication`].
+    #[must_use]
+    pub fn reauthenticates(&self) -> bool {
+        self.reauthenticates
     }
 
     /// Goes on with the keys and verdicts of another, which judges tokens in the same way.

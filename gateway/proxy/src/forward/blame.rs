@@ -29,8 +29,8 @@ pub(super) fn of_failure(shape: &Shape, failure: &Failure) -> Outcome {
             shape.company() == Company::Ordinary
         }
         Failure::Broken(_) => shape.is_own && !shape.sets_terms,
-        // An apiserver ends all else itself, and sooner.
-        Failure::Timeout(_) => !shape.is_long_running,
+        // Other requests may be waiting for an aggregated API or a conversion webhook.
+        Failure::Timeout(_) => shape.is_own && !shape.is_long_running,
         Failure::NeverSent
         | Failure::Refused
         | Failure::SlowContent(_)

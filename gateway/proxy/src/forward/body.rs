@@ -23,6 +23,7 @@ use super::beginning::Opened;
 use super::blame;
 use super::framing::{Framer, Framing};
 use super::patience::Patience;
+use super::shape::Shape;
 use super::youth::Youth;
 use crate::upstream::{Company, Estimates, Lease, Outcome, Ticket, View, WatchHandle};
 
@@ -33,6 +34,8 @@ pub(super) struct Hold {
     /// Tunnels' connections are their own and need none.
     _lease: Option<Lease>,
     company: Company,
+    /// The apiserver itself writes the response, so a stall counts against it.
+    is_own: bool,
     size: Option<Size>,
     names: Names,
 }
@@ -48,7 +51,7 @@ impl Hold {
     pub(super) fn new(
         view: &Arc<View>,
         ticket: Ticket,
-        (lease, company): (Lease, Company),
+        (lease, shape): (Lease, &Shape),
         size: Option<Size>,
         names: Names,
     ) -> Self {
@@ -56,10 +59,16 @@ impl Hold {
             view: Arc::clone(view),
             ticket,
             _lease: Some(lease),
-            company,
+            company: shape.company(),
+            is_own: shape.is_own,
             size,
             names,
         }
+    }
+
+    /// The address of the endpoint that responds.
+    pub(super) fn authority(&self) -> &http::uri::Authority {
+        &self.ticket.endpoint.address.authority
     }
 
     /// The answer has ended whole.
@@ -81,6 +90,7 @@ impl Hold {
             ticket,
             _lease: None,
             company: Company::Proxied,
+            is_own: false,
             size: None,
             names,
         }
@@ -232,7 +242,9 @@ impl Plain {
             let endpoint = &hold.ticket.endpoint;
             let (request, trace_id) = (hold.names.id, hold.names.trace_id());
             tracing::debug!(%request, trace_id, endpoint = &*endpoint.id, why, "answer given up");
-            endpoint.observe(Outcome::Failure, &hold.view.spec, clock::now());
+            if hold.is_own {
+                endpoint.observe(Outcome::Failure, &hold.view.spec, clock::now());
+            }
         }
         BodyError::Cut(why)
     }

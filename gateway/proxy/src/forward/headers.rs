@@ -81,7 +81,7 @@ fn strip(headers: &mut HeaderMap, mode: IdentityMode, names: &RequestHeaders) {
 }
 
 /// The headers `Connection` lists. The two that frame and address the request are not its to name.
-fn named_by_connection(headers: &HeaderMap) -> Vec<HeaderName> {
+pub(super) fn named_by_connection(headers: &HeaderMap) -> Vec<HeaderName> {
     let mut named = Vec::new();
     for value in headers.get_all(CONNECTION) {
         for name in value.as_bytes().split(|&b| b == b',') {
@@ -103,7 +103,7 @@ fn travels(name: &HeaderName, mode: IdentityMode) -> bool {
     match text.as_bytes().first() {
         Some(b'a') => match text {
             "authorization" => passes_credentials,
-            "audit-id" | "audit_id" => false,
+            "audit_id" => false,
             _ => true,
         },
         Some(b'c') => text != "connection",
@@ -166,7 +166,10 @@ fn say(headers: &mut HeaderMap, view: &View, ctx: &RequestContext) -> Result<(),
             ctx.connection.lines.store(Some(Arc::new(lines)));
         }
     }
-    headers.insert(AUDIT_ID, audit_id(ctx)?);
+    // A client may choose the id, as it may at the apiserver.
+    if headers.get(AUDIT_ID).is_none_or(HeaderValue::is_empty) {
+        headers.insert(AUDIT_ID, audit_id(ctx)?);
+    }
     Ok(())
 }
 

@@ -26,7 +26,9 @@ mod headers;
 mod identity;
 mod idle;
 mod local;
+mod log_end;
 mod patience;
+mod redirect;
 mod shape;
 mod tenure;
 mod tunnel;
@@ -39,7 +41,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use http::header::{ACCEPT_ENCODING, CONTENT_TYPE, LOCATION, RETRY_AFTER};
+use http::header::{ACCEPT_ENCODING, CONTENT_TYPE, RETRY_AFTER};
 use http::request::Parts;
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Version};
@@ -157,7 +159,7 @@ async fn run(
     if shape.is_proxied_locally && !view.spec.allows_local_proxy {
         return Err(failure::local_proxy());
     }
-    if shape.is_upgrade {
+    if shape.is_upgrade || upgrade::is_requested(&request) {
         return Box::pin(upgrade::forward(
             cluster, &view, ctx, shape, subset, request, served,
         ))
@@ -296,13 +298,7 @@ impl Outgoing {
                         kind,
                         bytes: 0,
                     });
-                    let hold = Hold::new(
-                        view,
-                        ticket,
-                        (lease, self.shape.company()),
-                        size,
-                        ctx.names(),
-                    );
+                    let hold = Hold::new(view, ticket, (lease, &self.shape), size, ctx.names());
                     return self.respond(view, ctx, response, hold);
                 }
                 Err(failure) => {
@@ -543,8 +539,10 @@ impl Outgoing {
             kept.forget();
         }
         let (mut parts, opened) = response.into_parts();
-        if parts.status.is_redirection() && !self.shape.is_proxied {
-            refuse_foreign_redirect(&parts.headers)?;
+        if parts.status.is_redirection() && self.shape.is_proxied {
+            redirect::hide_endpoint(&mut parts.headers, hold.authority());
+        } else if parts.status.is_redirection() {
+            redirect::refuse_foreign(&parts.headers)?;
         }
         parts.version = Version::HTTP_11;
         let body = if self.shape.is_watch && parts.status == StatusCode::OK {
@@ -557,7 +555,12 @@ impl Outgoing {
             } else {
                 Patience::of(view.spec.timeouts.head)
             };
-            body::plain(opened, hold, patience)
+            let body = body::plain(opened, hold, patience);
+            if self.shape.is_long_running && !self.shape.is_proxied {
+                log_end::wrap(body, &parts.headers, ctx)
+            } else {
+                body
+            }
         };
         Ok(Response::from_parts(parts, body))
     }
@@ -572,21 +575,4 @@ fn refusal_of_load(headers: &HeaderMap, is_read: bool) -> Option<Duration> {
     let wait = headers.get(RETRY_AFTER)?.to_str().ok()?;
     let seconds = wait.trim().parse().ok()?;
     (is_text || is_read).then(|| Duration::from_secs(seconds))
-}
-
-/// A client that follows a redirect takes its credentials along (CVE-2022-3172).
-fn refuse_foreign_redirect(headers: &HeaderMap) -> Result<(), Refusal> {
-    let Some(location) = headers.get(LOCATION) else {
-        return Ok(());
-    };
-    // Browsers read a backslash as a slash.
-    let is_local = match location.as_bytes() {
-        [b'/', after @ ..] => !matches!(after.first(), Some(b'/' | b'\\')),
-        _ => false,
-    };
-    if is_local {
-        Ok(())
-    } else {
-        Err(failure::foreign_redirect())
-    }
 }

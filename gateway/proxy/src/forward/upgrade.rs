@@ -1,4 +1,4 @@
-//! Tunnels: exec, attach, port-forward and proxied sockets, over SPDY or WebSocket.
+//! Tunnels: any upgrade that the apiserver accepts, such as exec, port-forward or logs over WebSocket.
 //!
 //! The request goes out on an HTTP/1.1 connection of its own, which is never pooled. Only when the
 //! upstream has answered 101 with the protocol asked for are the two sockets joined, and nothing
@@ -107,7 +107,16 @@ pub(super) async fn forward(
     }
 }
 
-/// The protocol asked for, if it is one that Kubernetes speaks.
+/// Whether the request is a valid upgrade. On paths that are not made for tunnels, any other request
+/// is forwarded without its `Upgrade` header.
+pub(super) fn is_requested(request: &Request<Body>) -> bool {
+    request.version() == Version::HTTP_11
+        && request.headers().contains_key(UPGRADE)
+        && headers::named_by_connection(request.headers()).contains(&UPGRADE)
+        && protocol(request).is_ok()
+}
+
+/// The protocol asked for, if it may be forwarded.
 fn protocol(request: &Request<Body>) -> Result<HeaderValue, Refusal> {
     let refuse = |message| Err(Refusal::bad_request(Stage::Forward, message));
     if request.version() != Version::HTTP_11 {
@@ -124,14 +133,19 @@ fn protocol(request: &Request<Body>) -> Result<HeaderValue, Refusal> {
     }
     let mut asked = headers.get_all(UPGRADE).iter();
     match (asked.next(), asked.next()) {
-        (Some(one), None) if is_known(one) => Ok(one.clone()),
-        _ => refuse("only SPDY/3.1 and websocket can be upgraded to"),
+        (Some(one), None) if is_forwarded(one) => Ok(one.clone()),
+        _ => refuse(
+            "Upgrade must name one protocol that is not HTTP or TLS, such as websocket or SPDY/3.1",
+        ),
     }
 }
 
-fn is_known(protocol: &HeaderValue) -> bool {
-    let protocol = protocol.as_bytes();
-    protocol.eq_ignore_ascii_case(b"SPDY/3.1") || protocol.eq_ignore_ascii_case(b"websocket")
+/// A tunnel that speaks HTTP would carry further requests past the gateway.
+fn is_forwarded(protocol: &HeaderValue) -> bool {
+    let protocol = protocol.to_str().unwrap_or_default().to_ascii_lowercase();
+    let name = protocol.split('/').next().unwrap_or_default();
+    let is_single = !protocol.contains([',', ' ', '\t']);
+    is_single && !matches!(name, "" | "h2c" | "h2" | "http" | "tls")
 }
 
 /// The WebSocket subprotocols that travel on: all lines, but for a bearer token among them where

@@ -73,8 +73,14 @@ impl Why {
 /// How frames are told apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Framing {
-    WebSocket { has_status: bool },
-    Spdy { has_status: bool },
+    WebSocket {
+        has_status: bool,
+    },
+    Spdy {
+        has_status: bool,
+    },
+    /// Another protocol, whose frames are not known.
+    Opaque,
 }
 
 /// How far the SPDY stream of errors has come.
@@ -104,8 +110,10 @@ impl Wire {
         let has_status = chosen.is_some_and(|it| STATUS_PROTOCOLS.contains(&it));
         let framing = if protocol.eq_ignore_ascii_case(b"websocket") {
             Framing::WebSocket { has_status }
-        } else {
+        } else if protocol.eq_ignore_ascii_case(b"SPDY/3.1") {
             Framing::Spdy { has_status }
+        } else {
+            Framing::Opaque
         };
         Wire {
             framing,
@@ -119,6 +127,9 @@ impl Wire {
 
     /// Takes in bytes that pass, and says whether content of more than pings was among them.
     pub(super) fn walk(&mut self, mut bytes: &[u8]) -> bool {
+        if self.framing == Framing::Opaque {
+            return !bytes.is_empty();
+        }
         let mut is_used = false;
         while let Some((&first, rest)) = bytes.split_first() {
             if self.content_left > 0 {
@@ -147,6 +158,7 @@ impl Wire {
         match self.framing {
             Framing::Spdy { .. } => matches!(self.head, [0x80, _, 0, PING, ..]),
             Framing::WebSocket { .. } => matches!(self.head, [0x89 | 0x8a, ..]),
+            Framing::Opaque => false,
         }
     }
 
@@ -159,6 +171,7 @@ impl Wire {
     fn content(&mut self) -> Option<u64> {
         let seen = self.head.get(..self.head_seen)?;
         match self.framing {
+            Framing::Opaque => None,
             Framing::Spdy { .. } => {
                 let (head, length) = seen.split_first_chunk::<5>()?;
                 let [a, b, c] = *length else { return None };
@@ -200,6 +213,7 @@ impl Wire {
     /// What is sent before the tunnel is closed; to be sent between two frames.
     pub(super) fn farewell(&self, why: Why) -> Vec<u8> {
         match self.framing {
+            Framing::Opaque => Vec::new(),
             Framing::Spdy { has_status } => {
                 let mut frames = Vec::new();
                 if has_status && self.errors == ErrorStream::Open {

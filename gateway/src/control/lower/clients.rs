@@ -26,6 +26,7 @@ pub(in crate::control) struct AuthnPlan {
     pub(in crate::control) judges_impersonation: bool,
     pub(in crate::control) constrained_impersonation: bool,
     pub(in crate::control) anonymous: bool,
+    pub(in crate::control) skips_reauthentication: bool,
     pub(in crate::control) rights: Option<RightsOptions>,
 }
 
@@ -131,6 +132,7 @@ pub(super) fn authn(
         oidc,
         anonymous,
         constrained_impersonation,
+        reauthenticate,
         reauthorize,
     } = clients;
     let tokens = token_review.as_ref().map(token_reviews);
@@ -166,6 +168,7 @@ pub(super) fn authn(
         judges_impersonation: identity != IdentityMode::PassThrough,
         constrained_impersonation: *constrained_impersonation,
         anonymous: *anonymous,
+        skips_reauthentication: !reauthenticate,
         rights: reauthorize.as_ref().map(|it| rights(it, acting)),
     }
 }

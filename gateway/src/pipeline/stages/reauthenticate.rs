@@ -29,7 +29,7 @@ impl Reauthenticate {
 impl RequestStage for Reauthenticate {
     async fn run(&self, exchange: &mut Exchange) -> Result<(), Refusal> {
         let info = exchange.info.get();
-        if !info.is_long_running() {
+        if !info.is_long_running() && !info.is_upgrade() {
             return Ok(());
         }
         let (route, verdict) = (exchange.route.get(), exchange.caller.get());
@@ -48,7 +48,12 @@ impl RequestStage for Reauthenticate {
             route: Arc::clone(&route.name),
             names: exchange.trace.names(),
         };
-        let tether = Tether::new(&exchange.connection.drain);
+        let drain = &exchange.connection.drain;
+        let tether = if info.is_watch() {
+            Tether::for_watch(drain)
+        } else {
+            Tether::new(drain)
+        };
         let snapshot = Arc::clone(&self.snapshot);
         let check = Standing::of(caller, snapshot, self.interval, Arc::clone(&tether));
         exchange.trace.stands(check);
