@@ -14,7 +14,7 @@ use sluice_e2e::process::eventually;
 use tokio::task::JoinSet;
 
 use crate::neighbour;
-use crate::rig::{Front, LARGE, LARGE_BYTES, LIMIT, QUICK, WATCH, full};
+use crate::rig::{Front, LARGE, LARGE_BYTES, LIMIT, QUICK, WATCH, benchmark, full};
 
 const LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/n";
 
@@ -26,9 +26,6 @@ const EXEMPT: &str = "apiVersion: sluice.io/v1alpha1\nkind: RateRules\nmetadata:
 
 /// Lists of one connection of the crowd; a connection may have more.
 const STREAMS: usize = 100;
-
-/// From when the load has ended until all is as before.
-const RECOVERS: Duration = Duration::from_secs(5);
 
 /// The most pages of its own that a process had, looked at all the time.
 struct Pages {
@@ -234,7 +231,7 @@ async fn overload(front: &mut Front, limit_mib: usize, clients: usize) -> usize 
     let most = pages.most.load(Ordering::Relaxed) >> 20;
     println!("at most {most} of {limit_mib} MiB; as before {took:?} after");
     println!("the worst of 100 reads: {alone:?} before, {worst:?} after");
-    assert!(took <= RECOVERS, "{took:?}");
+    benchmark("recovery", took, 5_000);
     most
 }
 

@@ -32,7 +32,11 @@ async fn a16_leases_pass_while_lists_wait_or_are_sent_away() {
         watches.push(Lines::open(&user, WATCH).await.unwrap());
     }
     for _ in 0..listers {
-        connections.push(user.http2().await.unwrap());
+        let connection = user.http2().await.unwrap();
+        // A connection without a request is closed after ten seconds.
+        let lease = format!("{LEASES}/node-0");
+        connection.send("GET", &lease, "").await.unwrap();
+        connections.push(connection);
     }
     let renewals = Load::asking(&user, 1, |node| Ask {
         method: "PUT",

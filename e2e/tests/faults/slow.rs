@@ -43,7 +43,7 @@ async fn crowd<T>(
 }
 
 /// As client-go stops, whose connection is read whatever its callers do: by a window that stays shut.
-/// Each holds its upstream stream's window of 256 KiB, and what waits to be sent.
+/// Each holds its upstream stream's window of 128 KiB, and what waits to be sent.
 #[tokio::test(flavor = "multi_thread")]
 async fn fault_11_unread_answers() {
     const WINDOW: u32 = 512 * 1024;
@@ -81,7 +81,7 @@ async fn fault_11_unread_answers() {
 /// until the kernel gives the connection up. The rest waits there, and not in the kernel's buffers.
 #[tokio::test(flavor = "multi_thread")]
 async fn fault_11_unread_sockets() {
-    let (front, mut unread) = crowd(768, Some(Duration::ZERO), async |user| {
+    let (front, mut unread) = crowd(512, Some(Duration::ZERO), async |user| {
         let mut stream = user.connect_tls("http/1.1").await.unwrap();
         let head = format!("GET {LARGE} HTTP/1.1\r\nhost: localhost\r\n\r\n");
         stream.write_all(head.as_bytes()).await.unwrap();

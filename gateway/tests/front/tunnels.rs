@@ -173,12 +173,12 @@ async fn refused_upgrade_is_an_ordinary_answer() {
 }
 
 #[tokio::test]
-async fn only_known_protocols_without_content_are_asked_for() {
+async fn upgrades_to_http_or_with_a_body_are_not_forwarded() {
     let fake = upstream("HTTP/1.1 101 Switching\r\n\r\n", false).await;
     let rig = Rig::of([fake.url()]).await;
     let rows = [
         bare(asking("GET", EXEC, "h2c")),
-        bare(asking("GET", EXEC, "foo")),
+        bare(asking("GET", EXEC, "HTTP/2.0")),
         bare(asking("GET", EXEC, "websocket, h2c")),
         bare(asking("GET", EXEC, "websocket").header("upgrade", "SPDY/3.1")),
         asking("POST", EXEC, "SPDY/3.1")

@@ -21,7 +21,7 @@ use super::spec::PingSpec;
 use crate::batch::Batched;
 
 /// What one response may hold here while its client does not read.
-const STREAM_WINDOW: u32 = 256 * 1024;
+const STREAM_WINDOW: u32 = 128 * 1024;
 
 /// Large enough that unread responses never block the other streams. h2 also derives from it how many
 /// small DATA frames, such as log lines, may wait unread before it closes the connection.

@@ -7,9 +7,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// What an answer holds that its client does not read: the windows of its stream and its share of
-/// its connections', measured at up to 147 KiB where a connection has few of them.
-const HOLDS: u64 = 128 * 1024;
+/// What a response holds while its client does not read: its upstream stream's window, the send
+/// buffer, and the read buffers that their frames keep alive.
+const HOLDS: u64 = 512 * 1024;
 
 /// Readings after which what a request takes is part of what is read: 200 ms at the least.
 const SETTLES: usize = 8;

@@ -180,8 +180,8 @@ fn no_more_come_at_once_than_have_room() {
     let mut told = Told::new();
     told.read(600, 0);
     let crowd = let_in(&told);
-    // Up to 850 MiB, by 128 KiB each.
-    assert_eq!(crowd.len(), 2000);
+    // Up to 850 MiB, by 512 KiB each.
+    assert_eq!(crowd.len(), 500);
     let refusal = told.memory.enter(&asked("GET", "/api/v1/pods"), 0);
     let refusal = refusal.unwrap_err();
     assert!(refusal.message.contains("at once"), "{refusal:?}");
@@ -190,7 +190,7 @@ fn no_more_come_at_once_than_have_room() {
     told.read(600, 100);
     assert_eq!(let_in(&told).len(), 0, "a reading may not show them yet");
     drop(crowd);
-    assert_eq!(let_in(&told).len(), 2000, "they have ended");
+    assert_eq!(let_in(&told).len(), 500, "they have ended");
 }
 
 #[test]
@@ -204,11 +204,11 @@ fn what_came_some_readings_ago_is_what_is_read() {
     }
     told.read(700, 25);
     let second = let_in(&told);
-    assert_eq!(second.len(), 1200, "beside what the first have taken");
+    assert_eq!(second.len(), 300, "beside what the first have taken");
     drop(first);
     assert_eq!(let_in(&told).len(), 0, "those are no longer counted");
     drop(second);
-    assert_eq!(let_in(&told).len(), 1200);
+    assert_eq!(let_in(&told).len(), 300);
 }
 
 #[test]
