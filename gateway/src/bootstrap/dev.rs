@@ -12,8 +12,10 @@ use std::path::{Path, PathBuf};
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
-    Issuer, KeyPair, KeyUsagePurpose, SanType,
+    Issuer, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PKCS_RSA_SHA256, SanType,
 };
+use x509_parser::oid_registry::OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER;
+use x509_parser::pem::parse_x509_pem;
 
 /// Where, and on which ports of 127.0.0.1.
 #[derive(Clone, Debug)]
@@ -30,6 +32,9 @@ pub struct DevOptions {
 
 /// Names the process that uses the directory, and is locked while it does.
 const LOCK: &str = "dev.lock";
+
+/// The common name of the generated CA.
+const CA_NAME: &str = "sluice development authority";
 
 /// What is in the directory, which is this process's for as long as the value lives.
 #[derive(Debug)]
@@ -175,19 +180,25 @@ fn make_certificates(pki: &Path) -> Result<(), DevError> {
     };
     let key = KeyPair::from_pem(&read(&ca_key)?).map_err(fault)?;
     let issuer = Issuer::from_ca_cert_pem(&read(&ca_cert)?, key).map_err(fault)?;
-    for (name, common_name, group) in [
-        ("server", "sluice", ""),
-        ("admin", "sluice-admin", "system:masters"),
-        ("etcd-client", "etcd-client", ""),
+    for (name, common_name, group, algorithm) in [
+        ("server", "sluice", "", &PKCS_ECDSA_P256_SHA256),
+        // The fabric8 Java client reads every PKCS #8 key in a kubeconfig as RSA.
+        ("admin", "sluice-admin", "system:masters", &PKCS_RSA_SHA256),
+        ("etcd-client", "etcd-client", "", &PKCS_ECDSA_P256_SHA256),
     ] {
         let (cert_path, key_path) = (
             pki.join(format!("{name}.crt")),
             pki.join(format!("{name}.key")),
         );
+        // Removed first, so that a crash cannot leave the old certificate with the new key. If the
+        // folder is read-only, the old files stay in use.
+        if is_outdated(&cert_path) && fs::remove_file(&cert_path).is_ok() {
+            let _ = fs::remove_file(&key_path);
+        }
         if cert_path.exists() && key_path.exists() {
             continue;
         }
-        let key = KeyPair::generate().map_err(fault)?;
+        let key = KeyPair::generate_for(algorithm).map_err(fault)?;
         let cert = leaf(common_name, group)
             .signed_by(&key, &issuer)
             .map_err(fault)?;
@@ -197,12 +208,27 @@ fn make_certificates(pki: &Path) -> Result<(), DevError> {
     Ok(())
 }
 
+/// Whether Sluice generated this certificate without the authority key identifier that [`leaf`]
+/// adds. The issuer and the default expiry date tell it from one that the user put there.
+fn is_outdated(path: &Path) -> bool {
+    let bytes = fs::read(path).unwrap_or_default();
+    let Ok((_, pem)) = parse_x509_pem(&bytes) else {
+        return false;
+    };
+    let Ok(cert) = pem.parse_x509() else {
+        return false;
+    };
+    let mut issuers = cert.issuer().iter_common_name();
+    let mut extensions = cert.extensions().iter();
+    issuers.any(|name| name.as_str().is_ok_and(|name| name == CA_NAME))
+        && cert.validity().not_after.to_datetime() == CertificateParams::default().not_after
+        && !extensions.any(|it| it.oid == OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER)
+}
+
 fn authority() -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
-    params
-        .distinguished_name
-        .push(DnType::CommonName, "sluice development authority");
+    params.distinguished_name.push(DnType::CommonName, CA_NAME);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params
@@ -219,6 +245,8 @@ fn leaf(common_name: &str, group: &str) -> CertificateParams {
             .distinguished_name
             .push(DnType::OrganizationName, group);
     }
+    // Python 3.13 verifies strictly, and rejects a certificate without it.
+    params.use_authority_key_identifier_extension = true;
     params.subject_alt_names = vec![SanType::IpAddress(std::net::Ipv4Addr::LOCALHOST.into())];
     for name in [
         "localhost",
@@ -312,4 +340,107 @@ pub fn greeting(files: &DevFiles, options: &DevOptions) -> String {
          Ctrl-C drains and stops; the data stays.\n",
         options.api_port, options.etcd_port, options.admin_port
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use x509_parser::extensions::ParsedExtension;
+    use x509_parser::public_key::PublicKey;
+
+    use super::*;
+
+    fn read(pki: &Path, name: &str) -> String {
+        fs::read_to_string(pki.join(name)).unwrap()
+    }
+
+    /// Checks what strict OpenSSL verification (Python 3.13) and the fabric8 client require.
+    fn assert_clients_can_load(pki: &Path) {
+        let pem = |name: &str| parse_x509_pem(read(pki, name).as_bytes()).unwrap().1;
+        let ca = pem("ca.crt");
+        let ca = ca.parse_x509().unwrap();
+        let constraints = ca.basic_constraints().unwrap().unwrap();
+        assert!(constraints.critical && constraints.value.ca);
+        assert!(ca.key_usage().unwrap().unwrap().value.key_cert_sign());
+        let ca_id = ca
+            .iter_extensions()
+            .find_map(|it| match it.parsed_extension() {
+                ParsedExtension::SubjectKeyIdentifier(id) => Some(id.0),
+                _ => None,
+            });
+        assert!(ca_id.is_some());
+        for name in ["server", "admin", "etcd-client"] {
+            let cert = pem(&format!("{name}.crt"));
+            let cert = cert.parse_x509().unwrap();
+            cert.verify_signature(Some(ca.public_key())).unwrap();
+            let issuer_id = cert
+                .iter_extensions()
+                .find_map(|it| match it.parsed_extension() {
+                    ParsedExtension::AuthorityKeyIdentifier(id) => id.key_identifier.as_ref(),
+                    _ => None,
+                });
+            assert_eq!(issuer_id.map(|id| id.0), ca_id, "{name}");
+            let key = read(pki, &format!("{name}.key"));
+            assert_eq!(pem(&format!("{name}.key")).label, "PRIVATE KEY");
+            let key = KeyPair::from_pem(&key).unwrap();
+            let public = cert.public_key();
+            assert_eq!(
+                key.public_key_raw(),
+                &*public.subject_public_key.data,
+                "{name}"
+            );
+            if name == "admin" {
+                assert!(matches!(public.parsed(), Ok(PublicKey::RSA(_))));
+            }
+        }
+    }
+
+    /// Overwrites a certificate with an ECDSA one that has no authority key identifier.
+    fn write_old_style(pki: &Path, name: &str, mut params: CertificateParams) {
+        let ca_key = KeyPair::from_pem(&read(pki, "ca.key")).unwrap();
+        let issuer = Issuer::from_ca_cert_pem(&read(pki, "ca.crt"), ca_key).unwrap();
+        params.use_authority_key_identifier_extension = false;
+        let key = KeyPair::generate().unwrap();
+        let cert = params.signed_by(&key, &issuer).unwrap();
+        fs::write(pki.join(format!("{name}.key")), key.serialize_pem()).unwrap();
+        fs::write(pki.join(format!("{name}.crt")), cert.pem()).unwrap();
+    }
+
+    #[test]
+    fn credentials_suit_common_clients_and_survive_a_restart() {
+        let dir = tempfile::tempdir().unwrap();
+        let pki = dir.path();
+        make_certificates(pki).unwrap();
+        assert_clients_can_load(pki);
+        let files = || ["ca.crt", "server.crt", "admin.crt", "admin.key"].map(|it| read(pki, it));
+        let before = files();
+        make_certificates(pki).unwrap();
+        assert_eq!(files(), before);
+    }
+
+    #[test]
+    fn outdated_certificates_are_reissued_by_the_same_ca() {
+        let dir = tempfile::tempdir().unwrap();
+        let pki = dir.path();
+        make_certificates(pki).unwrap();
+        let ca = read(pki, "ca.crt");
+        for name in ["server", "admin", "etcd-client"] {
+            write_old_style(pki, name, leaf(name, ""));
+        }
+        make_certificates(pki).unwrap();
+        assert_clients_can_load(pki);
+        assert_eq!(read(pki, "ca.crt"), ca);
+    }
+
+    #[test]
+    fn a_certificate_from_the_user_is_kept() {
+        let dir = tempfile::tempdir().unwrap();
+        let pki = dir.path();
+        make_certificates(pki).unwrap();
+        let mut params = leaf("custom", "");
+        params.not_after = rcgen::date_time_ymd(2100, 1, 1);
+        write_old_style(pki, "server", params);
+        let custom = read(pki, "server.crt");
+        make_certificates(pki).unwrap();
+        assert_eq!(read(pki, "server.crt"), custom);
+    }
 }
