@@ -12,3 +12,4 @@ pub mod net;
 pub mod request;
 pub mod runtime;
 pub mod status;
+pub mod tenure;

@@ -30,7 +30,6 @@ mod log_end;
 mod patience;
 mod redirect;
 mod shape;
-mod tenure;
 mod tunnel;
 mod upgrade;
 mod wire;
@@ -69,7 +68,7 @@ use youth::Youth;
 
 pub use attempts::{Attempt, Attempts, Fault};
 pub use shape::Shape;
-pub use tenure::{Tenure, Traffic};
+pub use sluice_core::tenure::{Tenure, Traffic};
 
 /// Attempts for one request, free ones included: more only happen when everything is leaving.
 const ATTEMPTS_MAX: u32 = 5;

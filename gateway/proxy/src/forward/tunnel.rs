@@ -17,8 +17,8 @@ use sluice_core::context::{Names, Tether};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio_util::sync::CancellationToken;
 
+use super::Tenure;
 use super::idle::Idleness;
-use super::tenure::Tenure;
 use super::wire::{Why, Wire};
 use crate::upstream::{ClusterCounters, Ticket};
 

@@ -19,8 +19,10 @@ pub struct Tenure {
 /// Bytes that have passed a tunnel so far.
 #[derive(Debug, Default)]
 pub struct Traffic {
-    pub(super) up: AtomicU64,
-    pub(super) down: AtomicU64,
+    #[doc(hidden)]
+    pub up: AtomicU64,
+    #[doc(hidden)]
+    pub down: AtomicU64,
     end: OnceLock<&'static str>,
 }
 
@@ -44,7 +46,8 @@ impl Traffic {
     }
 
     /// It has ended so; the first word counts.
-    pub(super) fn over(&self, how: &'static str) {
+    #[doc(hidden)]
+    pub fn over(&self, how: &'static str) {
         let _ = self.end.set(how);
     }
 }
