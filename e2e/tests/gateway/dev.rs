@@ -5,6 +5,8 @@
 //! and keeps to names of its own.
 #![expect(clippy::unwrap_used, reason = "tests fail loudly")]
 
+mod clients;
+
 use std::process::Command;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -93,6 +95,8 @@ async fn a_newcomer_and_a_real_kubectl() {
     who_may_do_what(&kubectl);
     a_kind_of_ones_own(&kubectl);
     events_and_leases(&kubectl);
+    clients::kubectl_applies_lists(&kubectl);
+    clients::kubectl_names_a_kind_that_is_not_served(&kubectl);
     kubectl_watches(&kubectl, &dev).await;
     a_watch_resumes_where_it_was(&kubectl, &dev).await;
     etcdctl_reads_the_same_store(&parts, &dev, &kubectl);

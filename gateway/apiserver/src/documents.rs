@@ -11,7 +11,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
 use http::header::{
-    CACHE_CONTROL, CONTENT_TYPE, ETAG, EXPIRES, HeaderValue, IF_NONE_MATCH, LOCATION, VARY,
+    ACCEPT, CACHE_CONTROL, CONTENT_TYPE, ETAG, EXPIRES, HeaderValue, IF_NONE_MATCH, LOCATION, VARY,
 };
 use http::uri::PathAndQuery;
 use http::{HeaderMap, Response, StatusCode};
@@ -20,6 +20,7 @@ use sha2::{Digest, Sha512};
 use sluice_core::body::Body;
 
 use super::crd::Definitions;
+use super::openapi::protobuf;
 use super::resource::{Registry, Table};
 use super::{discovery, openapi, version};
 
@@ -33,7 +34,10 @@ pub(crate) struct Document {
 
 impl Document {
     pub(crate) fn of(value: &Value) -> Document {
-        let body = Bytes::from(value.to_string());
+        Document::new(Bytes::from(value.to_string()))
+    }
+
+    fn new(body: Bytes) -> Document {
         let mut hash = String::with_capacity(128);
         for byte in Sha512::digest(&body) {
             // Writing into a String cannot fail.
@@ -50,6 +54,7 @@ struct Built {
     plain: HashMap<String, Document>,
     /// Aggregated discovery, of `api` and `apis`, by version of that API.
     aggregated: HashMap<(String, discovery::Version), Document>,
+    openapi_v2_protobuf: Document,
 }
 
 /// Serves the documents.
@@ -86,8 +91,17 @@ impl Documents {
             return Some(response);
         }
         let document = built.plain.get(path)?;
-        if path == "openapi/v2" && !accepts_json(headers) {
-            return Some(not_acceptable());
+        if path == "openapi/v2" {
+            return Some(match v2_encoding(headers) {
+                Some(Encoding::Json) => answer(document, headers),
+                Some(Encoding::Protobuf) => {
+                    let mut response = answer(&built.openapi_v2_protobuf, headers);
+                    let media = HeaderValue::from_static(protobuf::MEDIA_TYPE);
+                    response.headers_mut().insert(CONTENT_TYPE, media);
+                    response
+                }
+                None => not_acceptable(),
+            });
         }
         if path.starts_with("openapi/v3/") {
             return Some(hashed(path, uri.query(), document, headers));
@@ -111,6 +125,7 @@ impl Documents {
         plain.insert(String::new(), Document::of(&discovery::root(paths)));
         let built = Arc::new(Built {
             aggregated: discovery::aggregated(&table),
+            openapi_v2_protobuf: Document::new(protobuf::encode(&table).into()),
             plain,
             table,
         });
@@ -119,19 +134,29 @@ impl Documents {
     }
 }
 
-/// Whether the client takes JSON; the second version of OpenAPI is asked for in protobuf by some
-/// that then fall back to the third.
-fn accepts_json(headers: &HeaderMap) -> bool {
-    let Some(accept) = headers
-        .get(http::header::ACCEPT)
-        .and_then(|v| v.to_str().ok())
-    else {
-        return true;
-    };
-    accept.split(',').any(|clause| {
-        let media = clause.split(';').next().unwrap_or_default().trim();
-        matches!(media, "application/json" | "application/*" | "*/*")
-    })
+#[derive(Clone, Copy)]
+enum Encoding {
+    Json,
+    Protobuf,
+}
+
+/// The encoding of OpenAPI v2 that `Accept` prefers; `None` if it allows neither.
+fn v2_encoding(headers: &HeaderMap) -> Option<Encoding> {
+    let accept = headers.get(ACCEPT).and_then(|value| value.to_str().ok());
+    let accept = accept.filter(|text| !text.is_empty()).unwrap_or("*/*");
+    let offers = accept.split(',').filter_map(|clause| {
+        let mut parts = clause.split(';').map(str::trim);
+        let (encoding, is_exact) = match parts.next()? {
+            "application/json" => (Encoding::Json, true),
+            protobuf::MEDIA_TYPE | protobuf::LEGACY_MEDIA_TYPE => (Encoding::Protobuf, true),
+            "application/*" | "*/*" => (Encoding::Json, false),
+            _ => return None,
+        };
+        let quality = parts.find_map(|part| part.strip_prefix("q=")?.parse::<f32>().ok());
+        Some((encoding, (quality.unwrap_or(1.0), is_exact)))
+    });
+    let best = offers.reduce(|best, next| if next.1 > best.1 { next } else { best });
+    best.map(|(encoding, _)| encoding)
 }
 
 fn not_acceptable() -> Response<Body> {
@@ -205,7 +230,6 @@ fn hashed(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use http::header::ACCEPT;
 
     fn get(
         documents: &Documents,
@@ -272,11 +296,26 @@ mod tests {
     }
 
     #[test]
-    fn second_openapi_is_json_or_nothing() {
+    fn openapi_v2_is_served_in_the_preferred_encoding() {
         let (_registry, documents) = sample();
-        let protobuf = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
-        let refused = get(&documents, "/openapi/v2", &[(ACCEPT, protobuf)]);
-        assert_eq!(refused.status(), StatusCode::NOT_ACCEPTABLE);
-        assert_eq!(get(&documents, "/openapi/v2", &[]).status(), StatusCode::OK);
+        let (json, binary) = ("application/json", protobuf::MEDIA_TYPE);
+        let v2 = |accept: &str| get(&documents, "/openapi/v2", &[(ACCEPT, accept)]);
+        for (accept, expected) in [
+            (
+                "application/com.github.proto-openapi.spec.v2@v1.0+protobuf",
+                binary,
+            ),
+            (binary, binary),
+            (&format!("*/*, {binary}"), binary),
+            (&format!("{json}, {binary}"), json),
+            (&format!("{binary};q=0.5, {json}"), json),
+            ("*/*", json),
+        ] {
+            assert_eq!(header(&v2(accept), CONTENT_TYPE), expected, "{accept}");
+        }
+        assert_ne!(header(&v2(json), ETAG), header(&v2(binary), ETAG));
+        assert_eq!(v2("text/html").status(), StatusCode::NOT_ACCEPTABLE);
+        let unspecified = get(&documents, "/openapi/v2", &[]);
+        assert_eq!(header(&unspecified, CONTENT_TYPE), json);
     }
 }

@@ -217,7 +217,7 @@ impl ApiServer {
         let kind = self
             .registry
             .resolve(info.group(), info.version(), info.resource());
-        let kind = kind.ok_or_else(errors::no_such_path)?;
+        let kind = kind.ok_or_else(|| not_served(info))?;
         check_place(&kind, info)?;
         let call = Call {
             server: self,
@@ -228,6 +228,9 @@ impl ApiServer {
             part: Part::Main,
         };
         match info.subresource() {
+            "" if info.verb() == Verb::Watch && serve::websocket::is_requested(&call) => {
+                serve::websocket::watch(call, parts).await
+            }
             "" => whole(call, body).await,
             "scale" => serve::scale(call, body).await,
             "status" if kind.has_status => {
@@ -250,7 +253,7 @@ impl ApiServer {
                 )
                 .await
             }
-            _ => Err(errors::no_such_path()),
+            _ => Err(not_served(info)),
         }
     }
 
@@ -304,6 +307,27 @@ impl ApiServer {
     ) -> Result<(), Refusal> {
         self.authorizer.check_escalation(user, resource, object)
     }
+}
+
+/// A 404 that names the missing resource. It starts with kube-apiserver's message, which some
+/// clients search for.
+fn not_served(info: &RequestInfo) -> Refusal {
+    let join = |first: &str, second: &str| {
+        let slash = if first.is_empty() || second.is_empty() {
+            ""
+        } else {
+            "/"
+        };
+        format!("{first}{slash}{second}")
+    };
+    let mut refusal = errors::no_such_path();
+    refusal.message = format!(
+        "{}: the embedded API server does not serve {:?} in {:?}; `kubectl api-resources` lists what it serves",
+        refusal.message,
+        join(info.resource(), info.subresource()),
+        join(info.group(), info.version()),
+    );
+    refusal
 }
 
 fn is_write(verb: Verb) -> bool {

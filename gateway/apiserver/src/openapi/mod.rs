@@ -10,6 +10,8 @@
 //! found it here would look for merge keys in schemas that do not have them, where without it it
 //! uses its own.
 
+pub(crate) mod protobuf;
+
 mod paths;
 mod schemas;
 
@@ -21,6 +23,9 @@ use super::crd::Definitions;
 use super::documents::Document;
 use super::resource::{ResourceKind, Table};
 use super::version;
+
+const TITLE: &str = "Kubernetes";
+const KIND_EXTENSION: &str = "x-kubernetes-group-version-kind";
 
 /// Adds the documents of a table, by path without a leading slash.
 pub(crate) fn build(
@@ -71,16 +76,21 @@ fn group_version(kinds: &[&ResourceKind], definitions: &Definitions) -> Value {
 }
 
 fn info() -> Value {
-    json!({"title": "Kubernetes", "version": version::GIT_VERSION})
+    json!({"title": TITLE, "version": version::GIT_VERSION})
+}
+
+fn v2_kinds(table: &Table) -> impl Iterator<Item = &ResourceKind> {
+    let kinds = table.kinds().iter().map(AsRef::as_ref);
+    kinds.filter(|kind: &&ResourceKind| !kind.is_custom)
 }
 
 /// The second version: built-in kinds by name, for clients that only ask whether a kind is known.
 fn second(table: &Table) -> Value {
     let mut definitions = Map::new();
-    for kind in table.kinds().iter().filter(|kind| !kind.is_custom) {
+    for kind in v2_kinds(table) {
         let known = json!({
             "type": "object",
-            "x-kubernetes-group-version-kind": [schemas::group_version_kind(kind)],
+            KIND_EXTENSION: [schemas::group_version_kind(kind)],
         });
         definitions.insert(schemas::name_of(kind), known);
     }

@@ -1,5 +1,7 @@
 //! Requests for objects, and the answers to them: what lies between HTTP and [`super::storage`].
 
+pub(crate) mod websocket;
+
 mod body;
 mod form;
 mod options;

@@ -50,40 +50,7 @@ const LAST_MIN: Duration = Duration::from_secs(1800);
 
 /// Follows a collection.
 pub(crate) async fn serve(call: Call<'_>) -> Result<Response<Body>, Refusal> {
-    let form = Form::of(&call, Shape::Watch)?;
-    let selectors = options::selectors(&call)?;
-    let options = options::watch(call.info)?;
-    let server = call.server;
-    let random = (server.storage().sources().random)();
-    let spread = u64::try_from(random % u128::from(LAST_MIN.as_secs())).unwrap_or(0);
-    let last = options
-        .timeout
-        .unwrap_or(LAST_MIN + Duration::from_secs(spread));
-    let now = Instant::now();
-    let mut watching = Watching {
-        storage: server.storage().clone(),
-        registry: Arc::clone(server.registry()),
-        view: server.views().of(call.kind),
-        kind: Arc::clone(call.kind),
-        prefix: keys::prefix(call.kind),
-        selectors,
-        form,
-        head: Head::Named,
-        initial: VecDeque::new(),
-        end_mark: None,
-        watcher: None,
-        pending: VecDeque::new(),
-        failed: None,
-        is_over: false,
-        bookmarks: options.bookmarks,
-        bookmark_at: now + BOOKMARK_EVERY.min(last.saturating_sub(BOOKMARK_BEFORE_END)),
-        ends_at: now + last,
-        drain: call.ctx.ending(),
-    };
-    if let Err(refusal) = watching.start(&call, options).await {
-        // From here on a refusal is an event: the client knows by it that it watched.
-        watching.failed = Some(refusal);
-    }
+    let watching = Watching::open(call, Batching::Chunks).await?;
     let frames = stream::unfold(watching, |mut watching| async move {
         let piece = watching.next().await?;
         Some((Ok::<_, BodyError>(Frame::data(piece)), watching))
@@ -94,7 +61,16 @@ pub(crate) async fn serve(call: Call<'_>) -> Result<Response<Body>, Refusal> {
     ))
 }
 
-struct Watching {
+/// How many events [`Watching::next`] returns at once.
+#[derive(Clone, Copy)]
+pub(super) enum Batching {
+    /// All that are available, up to about [`PIECE_BYTES`].
+    Chunks,
+    /// Exactly one.
+    SingleEvents,
+}
+
+pub(super) struct Watching {
     storage: Storage,
     registry: Arc<Registry>,
     view: Arc<View>,
@@ -102,6 +78,7 @@ struct Watching {
     /// Before every object of the kind.
     prefix: String,
     selectors: Selectors,
+    batching: Batching,
     form: Form,
     head: Head,
     /// Objects still to be shown, with the revision their end is marked with.
@@ -126,6 +103,50 @@ enum Woken {
 }
 
 impl Watching {
+    pub(super) async fn open(call: Call<'_>, batching: Batching) -> Result<Watching, Refusal> {
+        let form = Form::of(&call, Shape::Watch)?;
+        let selectors = options::selectors(&call)?;
+        let options = options::watch(call.info)?;
+        let server = call.server;
+        let random = (server.storage().sources().random)();
+        let spread = u64::try_from(random % u128::from(LAST_MIN.as_secs())).unwrap_or(0);
+        let last = options
+            .timeout
+            .unwrap_or(LAST_MIN + Duration::from_secs(spread));
+        let now = Instant::now();
+        let mut watching = Watching {
+            storage: server.storage().clone(),
+            registry: Arc::clone(server.registry()),
+            view: server.views().of(call.kind),
+            kind: Arc::clone(call.kind),
+            prefix: keys::prefix(call.kind),
+            selectors,
+            batching,
+            form,
+            head: Head::Named,
+            initial: VecDeque::new(),
+            end_mark: None,
+            watcher: None,
+            pending: VecDeque::new(),
+            failed: None,
+            is_over: false,
+            bookmarks: options.bookmarks,
+            bookmark_at: now + BOOKMARK_EVERY.min(last.saturating_sub(BOOKMARK_BEFORE_END)),
+            ends_at: now + last,
+            drain: call.ctx.ending(),
+        };
+        if let Err(refusal) = watching.start(&call, options).await {
+            // From here on a refusal is an event: the client knows by it that it watched.
+            watching.failed = Some(refusal);
+        }
+        Ok(watching)
+    }
+
+    /// When the watch times out.
+    pub(super) fn deadline(&self) -> Instant {
+        self.ends_at
+    }
+
     async fn start(&mut self, call: &Call<'_>, options: WatchOptions) -> Result<(), Refusal> {
         let range = self.selectors.range(&self.kind, call.namespace());
         let store = self.storage.store().clone();
@@ -153,8 +174,8 @@ impl Watching {
         Ok(())
     }
 
-    /// The next bytes to send; `None` when the watch is over.
-    async fn next(&mut self) -> Option<Bytes> {
+    /// The next bytes to send; `None` when the watch is over. Cancel safe.
+    pub(super) async fn next(&mut self) -> Option<Bytes> {
         loop {
             if self.is_over {
                 return None;
@@ -202,7 +223,11 @@ impl Watching {
 
     /// Appends what is at hand, up to a piece.
     fn fill(&mut self, out: &mut BytesMut) -> Result<(), Refusal> {
-        while out.len() < PIECE_BYTES {
+        let enough = match self.batching {
+            Batching::Chunks => PIECE_BYTES,
+            Batching::SingleEvents => 1,
+        };
+        while out.len() < enough {
             if let Some(record) = self.initial.pop_front() {
                 self.show(&record, out)?;
             } else if let Some(revision) = self.end_mark.take() {

@@ -459,3 +459,35 @@ async fn collection_is_deleted_no_further_than_it_was_asked_for() {
     assert_eq!(names(&page.json), ["a", "b"]);
     assert_eq!(names(&client.get(CONFIGMAPS).await.json), ["c"]);
 }
+
+#[tokio::test]
+async fn a_resource_that_is_not_served_is_named_in_the_404() {
+    let client = Client::new().await;
+    for (path, named) in [
+        (
+            "/apis/apiregistration.k8s.io/v1/apiservices",
+            r#""apiservices" in "apiregistration.k8s.io/v1""#,
+        ),
+        (
+            "/apis/batch/v1beta1/cronjobs",
+            r#""cronjobs" in "batch/v1beta1""#,
+        ),
+        (
+            "/api/v1/namespaces/default/pods/a/log",
+            r#""pods/log" in "v1""#,
+        ),
+    ] {
+        let response = client.get(path).await;
+        assert_eq!(response.code, 404);
+        assert_eq!(response.json["reason"], "NotFound");
+        let message = response.json["message"].as_str().unwrap();
+        assert!(
+            message.starts_with("the server could not find the requested resource"),
+            "{message}"
+        );
+        assert!(
+            message.contains(&format!("does not serve {named}")),
+            "{message}"
+        );
+    }
+}

@@ -8,6 +8,7 @@ mod namespaces;
 mod patches;
 mod protobuf;
 mod watches;
+mod websocket;
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 use sluice_core::body::Body;
-use sluice_core::context::{Connection, RequestContext, RequestId};
+use sluice_core::context::{Connection, RequestContext, RequestId, Tether};
 use sluice_core::identity::{MASTERS, UserInfo};
 use sluice_core::request::RequestInfo;
 use sluice_core::runtime::clock;
@@ -32,6 +33,7 @@ const PATIENCE: Duration = Duration::from_secs(90);
 struct Client {
     server: Arc<ApiServer>,
     connection: Arc<Connection>,
+    tether: Option<Arc<Tether>>,
 }
 
 /// An answer, read to its end.
@@ -58,7 +60,11 @@ impl Client {
         let server = ApiServer::open(store, ApiOptions::default()).expect("store is readable");
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
         let connection = Arc::new(Connection::new(address, address, clock::now()));
-        Client { server, connection }
+        Client {
+            server,
+            connection,
+            tether: None,
+        }
     }
 
     async fn send(&self, request: Request<Body>) -> Response<Body> {
@@ -79,7 +85,7 @@ impl Client {
                 ..UserInfo::default()
             }),
             impersonator: None,
-            tether: None,
+            tether: self.tether.clone(),
         };
         self.server.serve(&ctx, &info, request).await
     }
