@@ -18,12 +18,12 @@
 //! Numbers are varints, seven bits a byte, least first. Within one payload, entries stand in the
 //! order they took effect.
 
-use std::ops::Range;
 use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
 
 use crate::record::Fields;
+use crate::varint::{Reader, put_varint};
 use crate::{Error, LeaseId, Record, Revision};
 
 const PUT: u8 = 1;
@@ -55,7 +55,7 @@ pub(crate) enum Entry<'a> {
     Mark { revision: Revision, next_lease: i64 },
     /// In a checkpoint: a revision's changes were not made in key order; see [`order`].
     ///
-    /// [`order`]: crate::events::order
+    /// [`order`]: crate::changelog::order
     Order {
         revision: Revision,
         places: Vec<usize>,
@@ -201,7 +201,7 @@ pub(crate) fn decode<'a>(
         }
     }
     while !reader.is_empty() {
-        let at = reader.at;
+        let at = reader.position();
         let entry = Entry::decode(&mut reader).ok_or_else(|| Error::Corrupt {
             reason: format!(
                 "entry does not parse offset={at} length={}; was the log written by a later version?",
@@ -210,88 +210,12 @@ pub(crate) fn decode<'a>(
         })?;
         let version_at = match &entry {
             // It ends where the entry ends.
-            Entry::Put(fields) => reader.at - fields.encoded.len(),
+            Entry::Put(fields) => reader.position() - fields.encoded.len(),
             _ => at,
         };
         sink(entry, version_at as u64)?;
     }
     Ok(())
-}
-
-/// A cursor over encoded bytes; every read is checked.
-pub(crate) struct Reader<'a> {
-    bytes: &'a [u8],
-    at: usize,
-}
-
-impl<'a> Reader<'a> {
-    pub(crate) fn new(bytes: &'a [u8]) -> Self {
-        Reader { bytes, at: 0 }
-    }
-
-    pub(crate) fn is_empty(&self) -> bool {
-        self.at >= self.bytes.len()
-    }
-
-    pub(crate) fn byte(&mut self) -> Option<u8> {
-        let byte = *self.bytes.get(self.at)?;
-        self.at += 1;
-        Some(byte)
-    }
-
-    pub(crate) fn varint(&mut self) -> Option<u64> {
-        let mut number = 0u64;
-        for shift in (0..64).step_by(7) {
-            let byte = self.byte()?;
-            number |= u64::from(byte & 0x7f).checked_shl(shift)?;
-            if byte & 0x80 == 0 {
-                return Some(number);
-            }
-        }
-        None
-    }
-
-    fn number(&mut self) -> Option<usize> {
-        usize::try_from(self.varint()?).ok()
-    }
-
-    /// Where a length-delimited field's content lies.
-    pub(crate) fn span(&mut self) -> Option<Range<usize>> {
-        let length = self.number()?;
-        let end = self.at.checked_add(length)?;
-        if end > self.bytes.len() {
-            return None;
-        }
-        let span = self.at..end;
-        self.at = end;
-        Some(span)
-    }
-
-    /// Steps over a byte if it is the next one.
-    pub(crate) fn takes(&mut self, byte: u8) -> bool {
-        let is_next = self.bytes.get(self.at) == Some(&byte);
-        self.at += usize::from(is_next);
-        is_next
-    }
-
-    pub(crate) fn slice(&mut self) -> Option<&'a [u8]> {
-        let span = self.span()?;
-        self.bytes.get(span)
-    }
-}
-
-/// Appends a number, seven bits a byte.
-pub(crate) fn put_varint(out: &mut impl BufMut, mut number: u64) {
-    loop {
-        // Seven bits and the continuation bit: never more than a byte.
-        let low = u8::try_from(number & 0x7f).unwrap_or(0);
-        number >>= 7;
-        if number == 0 {
-            out.put_u8(low);
-            return;
-        }
-        out.put_u8(low | 0x80);
-    }
 }
 
 #[cfg(test)]

@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
+use crate::change::Change;
 use crate::codec::{self, Entry, encode_delete, encode_put};
 use crate::engine::{AppendOutcome, Batch, Engine, Epoch, Recovered};
-use crate::events::Change;
 use crate::{Error, LeaseId, Revision};
 
 /// How often a batch whose outcome is unknown is sent before that is said.

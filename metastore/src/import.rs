@@ -21,11 +21,11 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 
+use crate::changelog::order;
 use crate::codec::{self, Entry, encode_delete, encode_put};
 use crate::digest::Digest;
 use crate::engine::embedded::files::{self, Files};
 use crate::engine::embedded::import::Filling;
-use crate::events::order;
 use crate::{Error, LeaseId, Record, Revision};
 
 /// Bytes after which a chunk ends, as of a checkpoint that a store takes.

@@ -15,6 +15,8 @@
 //! test tells, and how batches and checkpoints are laid out.
 
 pub mod backup;
+mod change;
+mod changelog;
 mod codec;
 mod cold;
 pub mod compactor;
@@ -23,23 +25,28 @@ pub mod engine;
 pub mod error;
 pub mod etcd;
 pub mod events;
+mod evict;
 pub mod faults;
 pub mod follow;
 pub mod import;
+mod inbox;
 mod index;
 pub mod key;
 pub mod lease;
+mod options;
 mod private;
 pub mod read;
 pub mod record;
 mod recovery;
 pub mod revision;
 mod sequencer;
+mod shared;
 mod sorted;
 mod state;
 pub mod stats;
 pub mod store;
 pub mod txn;
+mod varint;
 
 pub use error::{Error, ErrorKind};
 pub use events::Watcher;

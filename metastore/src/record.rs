@@ -7,7 +7,7 @@ use bytes::Bytes;
 use triomphe::ThinArc;
 
 use crate::Revision;
-use crate::codec::{Reader, put_varint};
+use crate::varint::{Reader, put_varint};
 
 /// A lease's number; zero means "no lease".
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -13,16 +13,16 @@ use std::sync::mpsc::sync_channel;
 use bytes::{Bytes, BytesMut};
 
 use self::changes::Changes;
+use crate::changelog::log::{Log, Stored};
+use crate::changelog::order::{self, Orders};
 use crate::codec::{self, Entry, encode_delete, encode_put};
 use crate::cold::{Kept, Residence, load};
 use crate::engine::{Batch, Engine, Epoch, Place, Recovered};
-use crate::events::log::{Log, Stored};
-use crate::events::order::{self, Orders};
 use crate::faults::{Fault, injected};
 use crate::index::{History, Keyed, Version};
+use crate::options::StoreOptions;
 use crate::sorted::Sorted;
 use crate::state::{State, SweepMark};
-use crate::store::StoreOptions;
 use crate::{Error, Revision};
 
 /// Bytes after which a chunk of a checkpoint ends: large enough to write in one go, small enough

@@ -13,10 +13,10 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use crate::change::{Change, Made};
 use crate::codec::{Entry, delete_bytes, payload};
 use crate::cold::{Cell, Kept, Residence};
 use crate::engine::Place;
-use crate::events::{Change, Made};
 use crate::faults::{Fault, injected};
 use crate::index::{History, Keyed, Tree, Version, Weigh};
 use crate::record::Fields;

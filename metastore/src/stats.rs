@@ -4,12 +4,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::Revision;
 use crate::cold::Residence;
+use crate::engine::timings::SharedTimings;
 use crate::state::State;
 
-mod timings;
-
-pub(crate) use timings::SharedTimings;
-pub use timings::Timings;
+pub use crate::engine::timings::Timings;
 
 /// How much a store holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -6,41 +6,40 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
-use crate::cold::{self, Residence, load};
+use crate::changelog::log::Log;
+use crate::cold::{Residence, load};
 use crate::engine::Engine;
-use crate::events::log::Log;
 use crate::events::{Watch, Watcher};
+use crate::inbox::mailbox::{Envelope, Mailbox};
+use crate::inbox::request::{Reply, Request, Said, TxnReply, Waiting};
+use crate::inbox::{Inbox, Message};
 use crate::lease::LeaseView;
 use crate::lease::expiry::Expiry;
 use crate::read::{Range, RangeAnswer, serve};
 use crate::recovery::Loading;
 use crate::sequencer::Sequencer;
-use crate::sequencer::inbox::{Inbox, Message};
-use crate::sequencer::mailbox::{Envelope, Mailbox};
-use crate::sequencer::request::{Reply, Request, Said, TxnReply, Waiting};
+use crate::shared::Shared;
 use crate::state::State;
 use crate::stats::{Counters, StoreSize, StoreStats};
-use crate::txn::check::{Limits, check, is_read_only};
+use crate::txn::check::{check, is_read_only};
 use crate::txn::evaluate::{Refusal, evaluate};
 use crate::txn::{Delete, Op, Put, Txn, TxnAnswer};
-use crate::{Error, LeaseId, Revision, faults, recovery};
+use crate::{Error, LeaseId, Revision, evict, faults, recovery};
 
 /// How often a transaction's values are read back before it is given up: each time more of them
 /// would have to have left the memory meanwhile.
 const COLD_TRIES: usize = 32;
 
 mod ahead;
-mod options;
-mod quota;
 
+pub use crate::options::StoreOptions;
 pub use ahead::StoreAhead;
-pub use options::StoreOptions;
 
 /// The longest time to live of a lease, as etcd has it.
 const LEASE_TTL_MAX: Duration = Duration::from_secs(9_000_000_000);
@@ -60,66 +59,6 @@ struct Handle {
 impl Drop for Handle {
     fn drop(&mut self) {
         self.shared.inbox.send(Message::Close(None));
-    }
-}
-
-/// What readers, watchers and the sequencer share.
-pub(crate) struct Shared {
-    /// The newest durable state. Only the sequencer stores here.
-    pub(crate) view: ArcSwap<State>,
-    pub(crate) log: Log,
-    pub(crate) inbox: Inbox,
-    pub(crate) expiry: Mutex<Expiry>,
-    pub(crate) newest: watch::Sender<Revision>,
-    /// Why there will be no more writes; set once.
-    pub(crate) failure: OnceLock<String>,
-    pub(crate) counters: Counters,
-    /// An operator wants no more puts, whatever the room.
-    pub(crate) refuses_puts: AtomicBool,
-    /// The largest put refused for want of room since there last was room for all; zero for none.
-    refused_bytes: AtomicU64,
-    pub(crate) engine: Arc<dyn Engine>,
-    /// Told to close: what can be left undone is.
-    pub(crate) is_closing: AtomicBool,
-    /// Where values in memory are counted, when there is a limit to them.
-    pub(crate) residence: Option<Arc<Residence>>,
-    pub(crate) options: StoreOptions,
-}
-
-impl std::fmt::Debug for Shared {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let revision = self.view.load().revision;
-        f.debug_struct("Shared")
-            .field("revision", &revision)
-            .finish_non_exhaustive()
-    }
-}
-
-impl Shared {
-    pub(crate) fn view(&self) -> Arc<State> {
-        self.view.load_full()
-    }
-
-    pub(crate) fn now(&self) -> Instant {
-        (self.options.now)()
-    }
-
-    fn limits(&self) -> Limits {
-        Limits {
-            ops: self.options.txn_ops_max,
-            bytes: self.options.request_bytes_max,
-        }
-    }
-
-    /// # Errors
-    /// `Stopped` when the store takes no more writes.
-    pub(crate) fn check_running(&self) -> Result<(), Error> {
-        match self.failure.get() {
-            None => Ok(()),
-            Some(reason) => Err(Error::Stopped {
-                reason: reason.clone(),
-            }),
-        }
     }
 }
 
@@ -171,7 +110,7 @@ impl Store {
             options,
         });
         if shared.residence.is_some() {
-            cold::spawn(Arc::clone(&shared)).map_err(|source| Error::Io {
+            evict::spawn(Arc::clone(&shared)).map_err(|source| Error::Io {
                 action: "start the eviction's thread".to_owned(),
                 source,
             })?;

@@ -2,7 +2,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use crate::codec::{Reader, put_varint};
+use crate::varint::{Reader, put_varint};
 use crate::{LeaseId, Revision};
 
 /// Versions, by revision and by place within it.

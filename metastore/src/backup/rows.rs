@@ -7,9 +7,9 @@ use bytes::Bytes;
 
 use super::bolt::Bucket;
 use super::layout::{self, RowKey};
+use crate::changelog::log::{Log, Stored};
+use crate::changelog::order;
 use crate::cold::{Kept, load};
-use crate::events::log::{Log, Stored};
-use crate::events::order;
 use crate::index::{History, Version};
 use crate::state::State;
 use crate::{Error, Revision};

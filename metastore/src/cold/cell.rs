@@ -228,7 +228,7 @@ impl Cell {
 
     /// Lets the bytes go, unless they were read since the last time, somebody else holds them, or
     /// they are nowhere else; answers how many went.
-    pub(super) fn cool(&self) -> usize {
+    pub(crate) fn cool(&self) -> usize {
         let mut body = self.body.lock();
         let is_free = body.place.is_some() && body.whole.as_ref().is_some_and(Record::is_sole);
         if !is_free || self.is_touched.swap(false, Ordering::Relaxed) {

@@ -4,10 +4,10 @@
 //! Blocks; whoever must not, moves to a thread that may.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use super::cell::{Way, parse};
 use super::{Cell, Kept};
-use crate::stats::add;
 use crate::{Error, Record};
 
 /// One read: beyond this the copy costs more than another call.
@@ -95,7 +95,7 @@ fn read(run: &[Cold], end: u64, keeps: bool, found: &mut [Option<Record>]) -> Re
         if keeps {
             cell.warm(&record);
         }
-        add(cell.loads(), 1);
+        cell.loads().fetch_add(1, Ordering::Relaxed);
         if let Some(place) = found.get_mut(*at) {
             *place = Some(record);
         }

@@ -16,11 +16,9 @@
 //! that was taken while the bytes were still in memory.
 
 mod cell;
-mod evict;
 mod load;
 mod residence;
 
 pub(crate) use cell::{Cell, Kept};
-pub(crate) use evict::spawn;
 pub(crate) use load::load;
 pub(crate) use residence::Residence;

@@ -67,7 +67,7 @@ impl Residence {
     }
 
     /// Bytes to let go; zero while within the budget.
-    pub(super) fn excess(&self) -> usize {
+    pub(crate) fn excess(&self) -> usize {
         let bytes = self.bytes();
         if bytes <= self.budget {
             return 0;
@@ -87,7 +87,7 @@ impl Residence {
     }
 
     /// Waits until there may be something to let go, for `patience` at most; false once stopped.
-    pub(super) fn wait(&self, patience: Option<Duration>) -> bool {
+    pub(crate) fn wait(&self, patience: Option<Duration>) -> bool {
         let mut wish = self.wish.lock();
         if !wish.is_stopped && !wish.is_over {
             match patience {

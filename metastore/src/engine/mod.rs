@@ -16,11 +16,12 @@ pub mod embedded;
 pub mod memory;
 mod place;
 mod queue;
+pub(crate) mod timings;
 
 use bytes::Bytes;
 
 pub use self::place::{Place, Source};
-use crate::stats::Timings;
+use self::timings::Timings;
 use crate::{Error, Revision};
 
 /// Which holder of the lock an append comes from; a lower epoch than the engine's is fenced.

@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::family::Family;
 use super::{Change, EventBatch};
 use crate::Error;
+use crate::changelog::family::Family;
 use crate::cold::{Kept, load};
-use crate::store::Shared;
+use crate::shared::Shared;
 
 /// Bytes of values that are read back for one batch: as many as one read brings, so that a watcher
 /// far behind takes little memory.

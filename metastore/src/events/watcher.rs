@@ -11,14 +11,14 @@ use std::task::{Context, Poll};
 use tokio::sync::futures::OwnedNotified;
 
 use super::catch_up::{Missing, Reading};
-use super::family::Family;
-use super::log::{Chunk, Held, Stored};
 use super::{Change, Event, EventBatch, Watch};
+use crate::changelog::family::Family;
+use crate::changelog::log::{Chunk, Held, Stored};
 use crate::cold::Kept;
 use crate::faults::{Fault, injected};
 use crate::index::Version;
+use crate::shared::Shared;
 use crate::state::State;
-use crate::store::Shared;
 use crate::{Error, KeyRange, Record, Revision};
 
 /// Events after which a batch ends at the next whole revision: enough to fill a large frame, small

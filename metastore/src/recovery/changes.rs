@@ -6,7 +6,7 @@
 //! take a key's bytes and some twenty for each version, until the log is made.
 
 use crate::Revision;
-use crate::codec::{Reader, put_varint};
+use crate::varint::{Reader, put_varint};
 
 /// Changes as they came, of a checkpoint key by key and then of the log as they were made.
 #[derive(Debug, Default)]

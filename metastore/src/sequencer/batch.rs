@@ -11,13 +11,13 @@ use std::time::Duration;
 use bytes::BytesMut;
 
 use super::Sequencer;
-use super::request::{Answer, Decided, Request, Waiting};
+use crate::change::{Change, Made};
+use crate::changelog::log::{Chunk, Stored};
 use crate::codec::{self, Entry, encode_delete, encode_put};
 use crate::cold::Kept;
 use crate::engine::Batch;
-use crate::events::log::{Chunk, Stored};
-use crate::events::{Change, Made};
 use crate::faults::{Fault, injected, now_and_then};
+use crate::inbox::request::{Answer, Decided, Request, Waiting};
 use crate::state::{State, is_put};
 use crate::stats::add;
 use crate::txn::Txn;

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use super::inbox::Message;
-use super::request::{Request, Waiting};
 use super::{Sequencer, text_of};
 use crate::faults::{Fault, Step, injected, reached};
+use crate::inbox::Message;
+use crate::inbox::request::{Request, Waiting};
 use crate::recovery::Checkpoint;
 use crate::stats::add;
 use crate::{Error, Revision};

@@ -17,11 +17,8 @@
 
 mod batch;
 mod housekeeping;
-pub(crate) mod inbox;
-pub(crate) mod mailbox;
 mod outcome;
 mod pace;
-pub(crate) mod request;
 mod spares;
 mod window;
 
@@ -34,16 +31,16 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
-use self::inbox::Message;
-use self::mailbox::Round;
 use self::pace::Pace;
-use self::request::Waiting;
 use self::spares::Spares;
 use self::window::Window;
 use crate::engine::Epoch;
+use crate::inbox::Message;
+use crate::inbox::mailbox::Round;
+use crate::inbox::request::Waiting;
 use crate::recovery::Found;
+use crate::shared::Shared;
 use crate::state::State;
-use crate::store::Shared;
 use crate::{Error, Revision};
 
 /// How long it sleeps at most while there are leases: their clock is the caller's and may jump.

@@ -3,17 +3,17 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::inbox::Message;
-use super::request::{Answer, Decided, Request};
 use super::window::{InFlight, Phase, Verdict};
 use super::{Resend, Sequencer};
+use crate::changelog::log::Chunk;
 use crate::cold::Kept;
 use crate::engine::{AppendOutcome, Batch, Place};
-use crate::events::log::Chunk;
 use crate::faults::{Fault, Step, injected, reached};
+use crate::inbox::Message;
+use crate::inbox::request::{Answer, Decided, Request};
+use crate::shared::Shared;
 use crate::state::State;
 use crate::stats::add;
-use crate::store::Shared;
 use crate::{Error, Revision};
 
 /// The first pause before an uncertain batch is sent again; each further one is twice as long.

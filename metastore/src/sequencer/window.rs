@@ -14,10 +14,10 @@
 use std::collections::VecDeque;
 use std::time::Instant;
 
-use super::request::Decided;
+use crate::changelog::log::Chunk;
 use crate::cold::Kept;
 use crate::engine::{AppendOutcome, Batch, Place};
-use crate::events::log::Chunk;
+use crate::inbox::request::Decided;
 use crate::state::State;
 
 /// Batches in flight at once: one being synced, one that the engine may take next, and room for

@@ -10,8 +10,8 @@
 
 use bytes::Bytes;
 
+use crate::change::{Change, Made};
 use crate::cold::Kept;
-use crate::events::{Change, Made};
 use crate::index::History;
 use crate::read::{At, Projection, Range, serve};
 use crate::state::State;

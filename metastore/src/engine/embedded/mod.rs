@@ -49,10 +49,10 @@ use self::recover::{Found, Sources, open_source};
 use self::segment::Info;
 use self::spare::Spares;
 use super::queue::Queue;
+use super::timings::{SharedTimings, Timings};
 use super::{
     AppendOutcome, Batch, Engine, Epoch, Place, PlacedDone, Recovered, Source, misplaced_checkpoint,
 };
-use crate::stats::{SharedTimings, Timings};
 use crate::{Error, Revision};
 
 /// What a segment holds by default: seconds of heavy writing, so that starting one (two syncs) does

@@ -47,9 +47,9 @@ use crate::etcd::errors;
 use crate::etcd::gate::Entry;
 use crate::etcd::kv::KvService;
 use crate::etcd::shared::Shared;
-use crate::sequencer::inbox::Message;
-use crate::sequencer::mailbox::{Courier, Letter, Mailbox};
-use crate::sequencer::request::Said;
+use crate::inbox::Message;
+use crate::inbox::mailbox::{Courier, Letter, Mailbox};
+use crate::inbox::request::Said;
 
 /// A request fits a stream's window, so that a writer never waits for a round trip.
 const STREAM_WINDOW_BYTES: u32 = 2 * 1024 * 1024;

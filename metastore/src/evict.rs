@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Cell, Kept};
+use crate::cold::{Cell, Kept};
 use crate::index::Version;
+use crate::shared::Shared;
 use crate::stats::add;
-use crate::store::Shared;
 
 /// Keys looked at in a step: some hundred microseconds.
 const STEP_KEYS: usize = 1024;

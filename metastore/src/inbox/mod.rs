@@ -4,6 +4,9 @@
 //! so what is queued and what is undecided are bounded together, in number and in bytes. A caller
 //! without room waits in line; when the line itself is too long it is told so at once.
 
+pub(crate) mod mailbox;
+pub(crate) mod request;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -11,7 +14,7 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-use super::request::Waiting;
+use self::request::Waiting;
 use crate::Error;
 use crate::engine::{self, AppendOutcome};
 

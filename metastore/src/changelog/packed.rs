@@ -15,7 +15,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use crate::Revision;
-use crate::codec::{Reader, put_varint};
+use crate::varint::{Reader, put_varint};
 
 /// Folders whose last key is known at once, as many as a byte tells apart; two that fall together
 /// take turns.

@@ -19,7 +19,7 @@ use tokio::sync::futures::{Notified, OwnedNotified};
 
 use super::family::{Family, Mask, SLOTS};
 use super::packed::{Packed, Unpacked};
-use super::{Change, Made};
+use crate::change::{Change, Made};
 use crate::cold::Kept;
 use crate::{Record, Revision};
 
