@@ -16,7 +16,6 @@ use crate::changelog::log::Log;
 use crate::cold::{Residence, load};
 use crate::engine::Engine;
 use crate::events::{Watch, Watcher};
-use crate::inbox::mailbox::{Envelope, Mailbox};
 use crate::inbox::request::{Reply, Request, Said, TxnReply, Waiting};
 use crate::inbox::{Inbox, Message};
 use crate::lease::LeaseView;
@@ -37,9 +36,11 @@ use crate::{Error, LeaseId, Revision, evict, faults, recovery};
 const COLD_TRIES: usize = 32;
 
 mod ahead;
+mod pipeline;
 
 pub use crate::options::StoreOptions;
 pub use ahead::StoreAhead;
+pub(crate) use pipeline::{Courier, Outcome, Pipeline, Submitted};
 
 /// The longest time to live of a lease, as etcd has it.
 const LEASE_TTL_MAX: Duration = Duration::from_secs(9_000_000_000);
@@ -221,48 +222,9 @@ impl Store {
         Err(Error::Overloaded)
     }
 
-    /// Prepares a transaction whose answer is put into a mailbox under `ticket`; the caller sends
-    /// what is prepared with [`Store::send_all`]. Never waits: what would have to comes back.
-    ///
-    /// # Errors
-    /// As [`Store::txn`]; nothing is put into the mailbox then.
-    pub(crate) fn prepare(
-        &self,
-        txn: Txn,
-        mailbox: &Arc<Mailbox>,
-        ticket: u64,
-    ) -> Result<Prepared, Error> {
-        let shared = self.shared();
-        let bytes = check(&txn, shared.limits())?;
-        if is_read_only(&txn) {
-            let mut state = State::clone(&shared.view());
-            return match evaluate(&mut state, &txn) {
-                Ok(outcome) => Ok(Prepared::Answered(outcome.answer)),
-                Err(Refusal::Error(error)) => Err(error),
-                Err(Refusal::Cold(_)) => Ok(Prepared::Later(txn)),
-            };
-        }
-        shared.check_running()?;
-        let Some(permit) = shared.inbox.room_now(bytes) else {
-            return Ok(Prepared::Later(txn));
-        };
-        let reply = TxnReply::Post(Envelope::new(mailbox, ticket));
-        Ok(Prepared::Message(Message::Request(Waiting {
-            request: Request::Txn(txn, reply),
-            permit: Some(permit),
-            is_second_try: false,
-        })))
-    }
-
-    /// Sends what was prepared, in order.
-    pub(crate) fn send_all(&self, prepared: &mut Vec<Message>) {
-        let shared = self.shared();
-        shared.inbox.send_all(prepared);
-        for message in prepared.drain(..) {
-            if let (Message::Request(waiting), Err(error)) = (message, shared.check_running()) {
-                waiting.refuse(error);
-            }
-        }
+    /// Opens a queue for a caller with many transactions in flight, such as one etcd connection.
+    pub(crate) fn pipeline(&self) -> Pipeline {
+        Pipeline::new(self.clone())
     }
 
     /// Writes one key.
@@ -475,16 +437,6 @@ impl Store {
         };
         answer.await.map_err(lost)?
     }
-}
-
-/// A transaction on its way to the sequencer.
-pub(crate) enum Prepared {
-    /// To be sent.
-    Message(Message),
-    /// It only read, and this is the answer.
-    Answered(TxnAnswer),
-    /// There is no room now, or a value must be read back: [`Store::txn`] waits.
-    Later(Txn),
 }
 
 /// Runs what may wait for a disk on a thread that may.

@@ -47,9 +47,7 @@ use crate::etcd::errors;
 use crate::etcd::gate::Entry;
 use crate::etcd::kv::KvService;
 use crate::etcd::shared::Shared;
-use crate::inbox::Message;
-use crate::inbox::mailbox::{Courier, Letter, Mailbox};
-use crate::inbox::request::Said;
+use crate::store::{Courier, Outcome, Pipeline, Submitted};
 
 /// A request fits a stream's window, so that a writer never waits for a round trip.
 const STREAM_WINDOW_BYTES: u32 = 2 * 1024 * 1024;
@@ -83,13 +81,16 @@ where
         return Ok(());
     };
     let http = http.map_err(|error| error.to_string())?;
-    let mailbox = Arc::default();
     let driven = Arc::new(Driven {
-        task: Mutex::new(Task::new(http, line, site, Arc::clone(&mailbox))),
+        task: Mutex::new(Task::new(http, line, site)),
         runtime: Handle::current(),
     });
     let courier: Arc<dyn Courier> = Arc::clone(&driven) as _;
-    mailbox.brought_by(Arc::downgrade(&courier));
+    driven
+        .task
+        .lock()
+        .writes
+        .set_courier(Arc::downgrade(&courier));
     drop(courier);
     poll_fn(|cx| driven.task.lock().poll(cx)).await
 }
@@ -134,6 +135,23 @@ struct Waiting {
     asked: Asked,
 }
 
+impl Waiting {
+    /// Sends the response, or moves the write to a task of its own if it has to wait.
+    fn finish(mut self, kv: &KvService, outcome: Result<Outcome, crate::Error>) {
+        let shared = &kv.0;
+        match outcome {
+            Ok(Outcome::Done(answer)) => {
+                answer_with(shared, unary::written(kv, answer, &self.asked), self.caller);
+            }
+            Ok(Outcome::WouldBlock(txn)) => {
+                let later = unary::write_later(Arc::clone(shared), txn, self.asked);
+                unary::spawn(Arc::clone(shared), later, self.caller);
+            }
+            Err(error) => reply::refuse(&mut self.caller, errors::status(&error)),
+        }
+    }
+}
+
 /// The state of a connection.
 struct Task<S> {
     http: Connection<Line<S>, Bytes>,
@@ -147,18 +165,14 @@ struct Task<S> {
     slow: FuturesUnordered<Slow>,
     /// What bodies may hold that are not complete.
     bodies: Arc<Budget>,
-    mailbox: Arc<Mailbox>,
-    letters: Vec<Letter>,
+    writes: Pipeline,
     /// Writes on their way, by ticket.
     waiting: HashMap<u64, Waiting, FixedState>,
-    ticket: u64,
     /// When each ticket's patience ends, oldest first; answered ones are passed over.
     deadlines: VecDeque<(Instant, u64)>,
     alarm: Pin<Box<Sleep>>,
     /// The alarm is set for the front of the deadlines.
     is_alarmed: bool,
-    /// Gathered in this turn for the sequencer.
-    outgoing: Vec<Message>,
     /// When this turn was, read once and only where a write asks.
     now: Option<Instant>,
     /// Until when a pong may wait for an answer, and whether one does.
@@ -174,12 +188,7 @@ impl<S> Task<S>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    fn new(
-        mut http: Connection<Line<S>, Bytes>,
-        line: Line<S>,
-        site: Site,
-        mailbox: Arc<Mailbox>,
-    ) -> Self {
+    fn new(mut http: Connection<Line<S>, Bytes>, line: Line<S>, site: Site) -> Self {
         let timeout = site.options.keepalive_timeout;
         let asked = site.options.keepalive_interval.zip(http.ping_pong());
         let keepalive = asked.map(|(interval, pings)| Keepalive::new(pings, interval, timeout));
@@ -189,19 +198,16 @@ where
             http,
             line,
             kv: KvService(Arc::clone(&site.shared)),
+            writes: site.shared.store.pipeline(),
             site,
             keepalive,
             stopping: Some(Box::pin(stopping)),
             slow: FuturesUnordered::new(),
             bodies: Arc::new(Budget::of_connection()),
-            mailbox,
-            letters: Vec::new(),
             waiting: HashMap::default(),
-            ticket: 0,
             deadlines: VecDeque::new(),
             alarm: Box::pin(tokio::time::sleep(Duration::ZERO)),
             is_alarmed: false,
-            outgoing: Vec::new(),
             now: None,
             pong: Box::pin(tokio::time::sleep(Duration::ZERO)),
             is_pong_held: false,
@@ -246,9 +252,7 @@ where
                 self.ended(reading, end);
             }
         }
-        if !self.outgoing.is_empty() {
-            self.site.shared.store.send_all(&mut self.outgoing);
-        }
+        self.writes.flush();
         self.expire(cx);
         if is_over {
             return Poll::Ready(Ok(()));
@@ -379,47 +383,27 @@ where
         }
     }
 
-    fn write(&mut self, txn: crate::txn::Txn, asked: Asked, mut caller: Caller) {
-        let shared = &self.site.shared;
-        self.ticket += 1;
-        match shared.store.prepare(txn, &self.mailbox, self.ticket) {
-            Err(error) => reply::refuse(&mut caller, errors::status(&error)),
-            Ok(crate::store::Prepared::Answered(answer)) => {
-                answer_with(shared, unary::written(&self.kv, answer, &asked), caller);
-            }
-            Ok(crate::store::Prepared::Later(txn)) => {
-                let answer = unary::write_later(Arc::clone(shared), txn, asked);
-                unary::spawn(Arc::clone(shared), answer, caller);
-            }
-            Ok(crate::store::Prepared::Message(message)) => {
-                self.outgoing.push(message);
-                self.waiting.insert(self.ticket, Waiting { caller, asked });
-                let deadline = *self.now.get_or_insert_with(Instant::now) + shared.write_timeout;
-                self.deadlines.push_back((deadline, self.ticket));
+    fn write(&mut self, txn: crate::txn::Txn, asked: Asked, caller: Caller) {
+        let waiting = Waiting { caller, asked };
+        match self.writes.submit(txn) {
+            Submitted::Ready(outcome) => waiting.finish(&self.kv, outcome),
+            Submitted::Queued(ticket) => {
+                self.waiting.insert(ticket, waiting);
+                let now = *self.now.get_or_insert_with(Instant::now);
+                let deadline = now + self.site.shared.write_timeout;
+                self.deadlines.push_back((deadline, ticket));
             }
         }
     }
 
     /// Passes on the answers that came; HTTP/2 is polled next.
     fn deliver(&mut self, cx: &mut Context<'_>) {
-        self.mailbox.take(cx, &mut self.letters);
+        let completed = self.writes.completed(cx);
         self.hush.be_quiet();
-        for letter in self.letters.drain(..) {
-            let Some(mut waiting) = self.waiting.remove(&letter.ticket) else {
-                // Its caller was told already that nobody knows.
-                continue;
-            };
-            match letter.outcome {
-                Ok(Said::Answer(answer)) => {
-                    let answer = unary::written(&self.kv, answer, &waiting.asked);
-                    answer_with(&self.site.shared, answer, waiting.caller);
-                }
-                Ok(Said::Cold(txn, _)) => {
-                    let shared = &self.site.shared;
-                    let later = unary::write_later(Arc::clone(shared), txn, waiting.asked);
-                    unary::spawn(Arc::clone(shared), later, waiting.caller);
-                }
-                Err(error) => reply::refuse(&mut waiting.caller, errors::status(&error)),
+        for (ticket, outcome) in completed {
+            // A missing one has timed out, and its caller has had that response.
+            if let Some(waiting) = self.waiting.remove(&ticket) {
+                waiting.finish(&self.kv, outcome);
             }
         }
         self.hush.listen();
