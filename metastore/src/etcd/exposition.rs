@@ -1,83 +1,139 @@
-//! Prometheus' text form, as much of it as the page needs.
+//! Collects the store's counters as Prometheus metric families, for the `prometheus` encoder.
+//!
+//! The values live in the store's own atomics and are copied on each scrape, so there is no
+//! registry.
 
-use std::fmt::{Display, Write};
+use prometheus::TextEncoder;
+use prometheus::proto::{
+    Bucket, Counter, Gauge, Histogram, LabelPair, Metric, MetricFamily, MetricType,
+};
 
 use crate::stats::Timings;
 
-/// What a family's values mean.
+/// The type of a metric family.
 #[derive(Clone, Copy)]
 pub(crate) enum Kind {
     Counter,
     Gauge,
 }
 
-/// A page being written.
+/// A number that can be a sample.
+pub(crate) trait Value {
+    fn to_f64(self) -> f64;
+}
+
+impl Value for f64 {
+    fn to_f64(self) -> f64 {
+        self
+    }
+}
+
+impl Value for u64 {
+    #[expect(clippy::cast_precision_loss, reason = "Prometheus samples are floats")]
+    fn to_f64(self) -> f64 {
+        self as f64
+    }
+}
+
+impl Value for i64 {
+    #[expect(clippy::cast_precision_loss, reason = "Prometheus samples are floats")]
+    fn to_f64(self) -> f64 {
+        self as f64
+    }
+}
+
+/// The metric families of one scrape.
 #[derive(Default)]
-pub(crate) struct Page(String);
+pub(crate) struct Page(Vec<MetricFamily>);
 
 impl Page {
-    /// A family of one value without labels.
-    pub(crate) fn one(&mut self, name: &str, kind: Kind, value: impl Display) {
+    /// Adds a family with one sample and no labels.
+    pub(crate) fn one(&mut self, name: &str, kind: Kind, value: impl Value) {
         self.labelled(name, kind, &[], value);
     }
 
-    /// A family of one value.
+    /// Adds a family with one sample.
     pub(crate) fn labelled(
         &mut self,
         name: &str,
         kind: Kind,
         labels: &[(&str, &str)],
-        value: impl Display,
+        value: impl Value,
     ) {
         self.family(name, kind);
-        self.sample(name, labels, value);
+        self.sample(labels, value);
     }
 
-    /// The head of a family; its values follow.
+    /// Starts a family.
     pub(crate) fn family(&mut self, name: &str, kind: Kind) {
         let kind = match kind {
-            Kind::Counter => "counter",
-            Kind::Gauge => "gauge",
+            Kind::Counter => MetricType::COUNTER,
+            Kind::Gauge => MetricType::GAUGE,
         };
-        self.line(format_args!("# TYPE {name} {kind}"));
+        self.push(name, kind, Vec::new());
     }
 
-    /// One value of the family whose head was written last.
-    pub(crate) fn sample(&mut self, name: &str, labels: &[(&str, &str)], value: impl Display) {
-        if labels.is_empty() {
-            return self.line(format_args!("{name} {value}"));
+    /// Adds a sample to the family that was started last.
+    pub(crate) fn sample(&mut self, labels: &[(&str, &str)], value: impl Value) {
+        let Some(family) = self.0.last_mut() else {
+            return;
+        };
+        let pair = |(name, value): &(&str, &str)| {
+            let mut pair = LabelPair::default();
+            pair.set_name((*name).to_owned());
+            pair.set_value((*value).to_owned());
+            pair
+        };
+        let mut metric = Metric::from_label(labels.iter().map(pair).collect());
+        let value = value.to_f64();
+        if family.get_field_type() == MetricType::COUNTER {
+            let mut counter = Counter::default();
+            counter.set_value(value);
+            metric.set_counter(counter);
+        } else {
+            let mut gauge = Gauge::default();
+            gauge.set_value(value);
+            metric.set_gauge(gauge);
         }
-        let quoted = |(label, value): &(&str, &str)| format!("{label}=\"{}\"", escaped(value));
-        let labels: Vec<String> = labels.iter().map(quoted).collect();
-        self.line(format_args!("{name}{{{}}} {value}", labels.join(",")));
+        family.mut_metric().push(metric);
     }
 
-    /// A family of times in seconds.
+    /// Adds a histogram of durations in seconds.
     pub(crate) fn histogram(&mut self, name: &str, timings: &Timings) {
-        self.line(format_args!("# TYPE {name} histogram"));
-        let bucket = format!("{name}_bucket");
-        let mut sum = 0;
-        for (bound, count) in timings.buckets() {
-            sum += count;
-            let bound = bound.map_or("+Inf".to_owned(), |bound| bound.as_secs_f64().to_string());
-            self.sample(&bucket, &[("le", &bound)], sum);
+        let (mut count, mut buckets) = (0, Vec::new());
+        for (bound, in_bucket) in timings.buckets() {
+            count += in_bucket;
+            // The encoder adds the `+Inf` bucket.
+            if let Some(bound) = bound {
+                let mut bucket = Bucket::default();
+                bucket.set_upper_bound(bound.as_secs_f64());
+                bucket.set_cumulative_count(count);
+                buckets.push(bucket);
+            }
         }
-        self.line(format_args!("{name}_sum {}", timings.total().as_secs_f64()));
-        self.line(format_args!("{name}_count {sum}"));
+        let mut histogram = Histogram::default();
+        histogram.set_bucket(buckets);
+        histogram.set_sample_count(count);
+        histogram.set_sample_sum(timings.total().as_secs_f64());
+        let mut metric = Metric::default();
+        metric.set_histogram(histogram);
+        self.push(name, MetricType::HISTOGRAM, vec![metric]);
     }
 
-    pub(crate) fn finish(self) -> String {
-        self.0
+    /// The page in the text format.
+    pub(crate) fn finish(mut self) -> String {
+        self.0.retain(|family| !family.get_metric().is_empty());
+        let encoded = TextEncoder::new().encode_to_string(&self.0);
+        encoded.expect("every family has a name and a sample")
     }
 
-    fn line(&mut self, line: std::fmt::Arguments<'_>) {
-        writeln!(self.0, "{line}").expect("a string takes any text");
+    fn push(&mut self, name: &str, kind: MetricType, metrics: Vec<Metric>) {
+        let mut family = MetricFamily::default();
+        family.set_name(name.to_owned());
+        family.set_field_type(kind);
+        family.set_metric(metrics);
+        self.0.push(family);
     }
-}
-
-fn escaped(value: &str) -> String {
-    let value = value.replace('\\', "\\\\").replace('"', "\\\"");
-    value.replace('\n', "\\n")
 }
 
 #[cfg(test)]
@@ -89,8 +145,9 @@ mod tests {
     #[test]
     fn a_page_reads_as_prometheus_reads() {
         let mut page = Page::default();
-        page.one("a_total", Kind::Counter, 3);
-        page.labelled("b", Kind::Gauge, &[("x", "1\"\\\n"), ("y", "")], 0.5);
+        page.one("a_total", Kind::Counter, 3_u64);
+        page.labelled("b", Kind::Gauge, &[("x", "1\"\\\n"), ("y", "")], -5_i64);
+        page.family("empty", Kind::Gauge);
         let mut timings = Timings::default();
         timings.add(Duration::from_micros(900));
         timings.add(Duration::from_millis(3));
@@ -98,7 +155,7 @@ mod tests {
         page.histogram("t_seconds", &timings);
         let page = page.finish();
         let expected = "# TYPE a_total counter\na_total 3\n# TYPE b gauge\n\
-            b{x=\"1\\\"\\\\\\n\",y=\"\"} 0.5\n# TYPE t_seconds histogram\n\
+            b{x=\"1\\\"\\\\\\n\",y=\"\"} -5\n# TYPE t_seconds histogram\n\
             t_seconds_bucket{le=\"0.001\"} 1\nt_seconds_bucket{le=\"0.002\"} 1\n\
             t_seconds_bucket{le=\"0.004\"} 2\n";
         assert!(page.starts_with(expected), "{page}");

@@ -5,12 +5,12 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use super::alarms;
 use super::calls::CODES;
 use super::exposition::{Kind, Page};
 use super::methods::METHODS;
 use super::probes::Probe;
 use super::shared::{CLUSTER_VERSION, Shared, VERSION};
-use super::{alarms, process};
 
 /// How often each check passed and failed.
 #[derive(Default)]
@@ -37,6 +37,7 @@ pub(crate) fn page(shared: &Shared) -> String {
     leases(&mut page, shared);
     calls(&mut page, shared);
     checks(&mut page, shared);
+    #[cfg(target_os = "linux")]
     process(&mut page);
     page.finish()
 }
@@ -78,11 +79,7 @@ fn server(page: &mut Page, shared: &Shared) {
     );
     page.family("sluice_etcd_alarm", Gauge);
     for alarm in alarms::list(shared) {
-        page.sample(
-            "sluice_etcd_alarm",
-            &[("type", alarms::name(&alarm))],
-            1_u64,
-        );
+        page.sample(&[("type", alarms::name(&alarm))], 1_u64);
     }
     let stats = shared.store.stats();
     page.one(
@@ -235,19 +232,17 @@ fn calls(page: &mut Page, shared: &Shared) {
         Counter,
         counters.sent.get(),
     );
-    let name = "etcd_server_client_requests_total";
-    page.family(name, Counter);
+    page.family("etcd_server_client_requests_total", Counter);
     for (version, unary, stream) in shared.calls.versions() {
         for (kind, count) in [("unary", unary), ("stream", stream)] {
             let labels = [("client_api_version", version.as_str()), ("type", kind)];
             if count > 0 {
-                page.sample(name, &labels, count);
+                page.sample(&labels, count);
             }
         }
     }
     let counts: Vec<_> = METHODS.iter().zip(shared.calls.by_method()).collect();
-    let name = "grpc_server_started_total";
-    page.family(name, Counter);
+    page.family("grpc_server_started_total", Counter);
     for (method, (started, _)) in &counts {
         let (service, call) = method.names();
         let kind = method.shape.as_str();
@@ -256,10 +251,9 @@ fn calls(page: &mut Page, shared: &Shared) {
             ("grpc_service", service),
             ("grpc_type", kind),
         ];
-        page.sample(name, &labels, *started);
+        page.sample(&labels, *started);
     }
-    let name = "grpc_server_handled_total";
-    page.family(name, Counter);
+    page.family("grpc_server_handled_total", Counter);
     for (method, (_, ended)) in &counts {
         let (service, call) = method.names();
         let kind = method.shape.as_str();
@@ -274,7 +268,7 @@ fn calls(page: &mut Page, shared: &Shared) {
                 ("grpc_service", service),
                 ("grpc_type", kind),
             ];
-            page.sample(name, &labels, *count);
+            page.sample(&labels, *count);
         }
     }
 }
@@ -285,44 +279,54 @@ fn checks(page: &mut Page, shared: &Shared) {
         let each = probes.flat_map(|probe| probe.checks().iter().map(move |name| (probe, *name)));
         each.zip(&shared.counters.checks)
     };
-    let name = "etcd_server_healthcheck";
-    page.family(name, Kind::Gauge);
+    page.family("etcd_server_healthcheck", Kind::Gauge);
     for ((probe, check), counts) in all() {
         let labels = [
             ("name", check),
             ("type", probe.path().trim_start_matches('/')),
         ];
-        page.sample(name, &labels, counts.last.load(Ordering::Relaxed));
+        page.sample(&labels, counts.last.load(Ordering::Relaxed));
     }
-    let name = "etcd_server_healthchecks_total";
-    page.family(name, Kind::Counter);
+    page.family("etcd_server_healthchecks_total", Kind::Counter);
     for ((probe, check), counts) in all() {
         let kind = probe.path().trim_start_matches('/');
         for (status, count) in [("error", &counts.failed), ("success", &counts.passed)] {
             let labels = [("name", check), ("status", status), ("type", kind)];
-            page.sample(name, &labels, count.load(Ordering::Relaxed));
+            page.sample(&labels, count.load(Ordering::Relaxed));
         }
     }
 }
 
-/// Only what the system tells: a name without a value is left out.
+/// The standard `process_*` metrics. One that cannot be read is left out.
+#[cfg(target_os = "linux")]
 fn process(page: &mut Page) {
-    let seen = process::look();
-    let gauges = [
-        ("process_resident_memory_bytes", seen.resident_bytes),
-        ("process_virtual_memory_bytes", seen.virtual_bytes),
-        ("process_open_fds", seen.open_files),
-        ("process_max_fds", seen.max_files),
-        ("os_fd_used", seen.open_files),
-        ("os_fd_limit", seen.max_files),
-        ("process_start_time_seconds", seen.started_seconds),
-    ];
-    for (name, value) in gauges {
-        if let Some(value) = value {
-            page.one(name, Kind::Gauge, value);
+    use procfs::process::{LimitValue, Process};
+
+    use super::exposition::Value as _;
+    use Kind::{Counter, Gauge};
+
+    let Ok(process) = Process::myself() else {
+        return;
+    };
+    if let Ok(stat) = process.stat() {
+        let resident = stat.rss * procfs::page_size();
+        page.one("process_resident_memory_bytes", Gauge, resident);
+        page.one("process_virtual_memory_bytes", Gauge, stat.vsize);
+        let ticks = procfs::ticks_per_second();
+        let cpu = (stat.utime + stat.stime).to_f64() / ticks.to_f64();
+        page.one("process_cpu_seconds_total", Counter, cpu);
+        if let Ok(boot) = procfs::boot_time_secs() {
+            let started = boot + stat.starttime / ticks;
+            page.one("process_start_time_seconds", Gauge, started);
         }
     }
-    if let Some(seconds) = seen.cpu_seconds {
-        page.one("process_cpu_seconds_total", Kind::Counter, seconds);
+    if let Ok(open) = process.fd_count() {
+        page.one("process_open_fds", Gauge, open as u64);
+        page.one("os_fd_used", Gauge, open as u64);
+    }
+    let limit = process.limits().map(|all| all.max_open_files.soft_limit);
+    if let Ok(LimitValue::Value(limit)) = limit {
+        page.one("process_max_fds", Gauge, limit);
+        page.one("os_fd_limit", Gauge, limit);
     }
 }

@@ -37,7 +37,6 @@ mod methods;
 mod metrics;
 mod options;
 mod probes;
-mod process;
 mod proto;
 mod range_stream;
 mod routes;
