@@ -57,7 +57,7 @@ pub struct IntoLive {
     pub to: Access,
     /// Which keys; empty is all of them.
     pub prefixes: Vec<Bytes>,
-    /// Allow any number of writes that raise the revision.
+    /// Allow any number of writes that raise the revision, and compact the target meanwhile.
     pub pad: bool,
     /// Allow the target to hold keys there: those that the source does not have are deleted.
     pub overwrite: bool,

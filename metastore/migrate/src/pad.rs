@@ -3,6 +3,10 @@
 //! A client of kube-apiserver holds resource versions, which are revisions: were they to go back, it
 //! would take old objects for new ones. So the target's revision is raised above the source's before
 //! the first key is copied, and every copied key is younger than whatever a client knew.
+//!
+//! Each write leaves about 100 bytes of history in etcd, so millions of them would exhaust its
+//! quota. With `--pad` the target is therefore compacted along the way. Without it, the writes take
+//! 10 MB at most and the target's history is left alone.
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -46,6 +50,11 @@ pub(super) async fn raise(
         "writes",
         u64::try_from(needed).ok(),
     );
+    let mut compacts = is_allowed && needed > ROUND;
+    if compacts {
+        report
+            .say("the target is compacted while its revision is raised: its history is discarded");
+    }
     let mut at = begun;
     while at < goal {
         let round = (goal - at).min(ROUND);
@@ -57,6 +66,18 @@ pub(super) async fn raise(
             .buffer_unordered(AT_ONCE)
             .try_for_each(|_| async { Ok(()) })
             .await?;
+        // One round behind, so that watches on the target are not overtaken.
+        if compacts && at > begun {
+            match target.compact(at).await {
+                Err(error @ MigrateError::Refused { .. }) => {
+                    compacts = false;
+                    report.say(&format!(
+                        "{error}; continuing without compaction: check the target's quota"
+                    ));
+                }
+                other => other?,
+            }
+        }
         at = target.standing().await?.revision;
         report.at(u64::try_from(at - begun).unwrap_or(0), 0);
     }

@@ -150,6 +150,24 @@ impl Remote {
         Ok(answer.await?.header.unwrap_or_default().revision)
     }
 
+    /// Discards history below `revision`, and waits until its space can be reused.
+    pub(super) async fn compact(&self, revision: i64) -> Result<(), MigrateError> {
+        let compacted = self.call("compact", |channel| async move {
+            let request = pb::CompactionRequest {
+                revision,
+                physical: true,
+            };
+            match KvClient::new(channel).compact(request).await {
+                // A retry, or the cluster's own compactor, got there first.
+                Err(status) if status.code() == Code::OutOfRange => {
+                    Ok(Response::new(pb::CompactionResponse::default()))
+                }
+                other => other,
+            }
+        });
+        compacted.await.map(drop)
+    }
+
     pub(super) async fn leases(&self) -> Result<Vec<i64>, MigrateError> {
         let answer = self.call("list its leases", |channel| async move {
             let client = LeaseClient::new(channel);

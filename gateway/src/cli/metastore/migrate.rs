@@ -41,7 +41,8 @@ pub(in crate::cli) struct MigrateArgs {
     /// Follow, and end by itself once nothing was written for this long
     #[arg(long, value_name = "TIME", value_parser = time)]
     until_idle: Option<Duration>,
-    /// With --to: raise the target's revision above the source's, however many writes that takes
+    /// With --to: raise the target's revision above the source's, however many writes that takes.
+    /// Compacts the target along the way, which discards its history
     #[arg(long)]
     pad: bool,
     /// With --to: let the target hold keys there; those that the source does not have are deleted
