@@ -329,7 +329,9 @@ async fn connection(
                 // What is said by TLS comes as this kind, and all else of the connection: a
                 // kube-apiserver that starts leaves dozens of those behind.
                 Ok(Err(error)) if error.kind() == ErrorKind::InvalidData => {
-                    tracing::info!(%peer, %error, "refused an etcd client's handshake");
+                    let ca_file = certificates.client_ca_file();
+                    let ca_file = ca_file.map(|path| tracing::field::display(path.display()));
+                    tracing::info!(%peer, %error, ca_file, "refused an etcd client's handshake");
                 }
                 Ok(Err(error)) => {
                     tracing::debug!(%peer, %error, "an etcd client left before its handshake");

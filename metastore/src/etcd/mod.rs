@@ -46,8 +46,11 @@ mod snapshot;
 mod tls;
 mod watch;
 mod wire;
+mod x509_v1;
 
 pub use access::{AccessEvent, AccessLog, BreakGlass, EtcdAccess};
 pub use listener::Listener;
 pub use options::{EtcdOptions, EtcdSocket, EtcdTls, ListenError, TlsVersions};
 pub use shared::VERSION as API_VERSION;
+#[doc(hidden)]
+pub use tls::load_identity;

@@ -13,12 +13,14 @@ use parking_lot::Mutex;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
-use rustls::{RootCertStore, ServerConfig, SupportedProtocolVersion, version};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{InconsistentKeys, RootCertStore, ServerConfig, SupportedProtocolVersion, version};
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 use tokio_rustls::TlsAcceptor;
 
 use super::options::{EtcdTls, ListenError, TlsVersions};
+use super::x509_v1;
 
 /// How long what was read is taken for what is there.
 const FRESH: Duration = Duration::from_secs(1);
@@ -61,6 +63,11 @@ impl Certificates {
     /// Whether a name is shown by everybody who comes in.
     pub(crate) fn asks_for_names(&self) -> bool {
         self.files.client_ca_file.is_some()
+    }
+
+    /// The file of CAs that client certificates are verified against.
+    pub(crate) fn client_ca_file(&self) -> Option<&Path> {
+        self.files.client_ca_file.as_deref()
     }
 
     /// For the next client. Reads a few small files when that was not done for a second.
@@ -109,9 +116,7 @@ fn contents(files: &EtcdTls) -> Contents {
 
 /// Reads the files and builds the server's side.
 fn server_config(tls: &EtcdTls) -> Result<Arc<ServerConfig>, ListenError> {
-    let chain = certificates(&tls.cert_file)?;
-    let key = PrivateKeyDer::from_pem_file(&tls.key_file)
-        .map_err(|error| unusable(&tls.key_file, &error))?;
+    let identity = load_identity(&tls.cert_file, &tls.key_file)?;
     let provider = Arc::new(provider(&tls.cipher_suites)?);
     let clients: Arc<dyn ClientCertVerifier> = match &tls.client_ca_file {
         Some(path) => verifier(path, tls.client_crl_file.as_ref(), &provider)?,
@@ -124,16 +129,53 @@ fn server_config(tls: &EtcdTls) -> Result<Arc<ServerConfig>, ListenError> {
     };
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(versions)
-        .and_then(|builder| {
-            builder
-                .with_client_cert_verifier(clients)
-                .with_single_cert(chain, key)
-        })
         .map_err(|error| ListenError::Tls {
             reason: error.to_string(),
-        })?;
+        })?
+        .with_client_cert_verifier(clients)
+        .with_cert_resolver(identity);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(Arc::new(config))
+}
+
+/// Reads a certificate chain and its key. Unlike rustls, it accepts X.509 version 1.
+///
+/// # Errors
+/// `Certificate`, naming the file that is unreadable or invalid, or both if they do not match.
+pub fn load_identity(
+    cert_file: &Path,
+    key_file: &Path,
+) -> Result<Arc<SingleCertAndKey>, ListenError> {
+    let chain = certificates(cert_file)?;
+    let key = PrivateKeyDer::from_pem_file(key_file).map_err(|error| unusable(key_file, &error))?;
+    let key =
+        aws_lc_rs::sign::any_supported_type(&key).map_err(|error| unusable(key_file, &error))?;
+    let identity = CertifiedKey::new(chain, key);
+    let matched = match identity.cert.first().and_then(|leaf| x509_v1::parse(leaf)) {
+        Some(leaf) if identity.key.public_key().as_deref() == Some(leaf.public_key().raw) => Ok(()),
+        Some(_) => Err(InconsistentKeys::KeyMismatch.into()),
+        None => identity.keys_match(),
+    };
+    match matched {
+        Ok(()) => Ok(Arc::new(identity.into())),
+        Err(rustls::Error::InconsistentKeys(_)) => Err(unusable(
+            key_file,
+            &format_args!(
+                "it is not the key of the first certificate in {}",
+                cert_file.display()
+            ),
+        )),
+        Err(error) => Err(unusable(cert_file, &error)),
+    }
+}
+
+/// The rustls name of a cipher suite that Go knows by another name.
+fn rustls_name(suite: &str) -> String {
+    match suite.strip_prefix("TLS_") {
+        Some(rest) if !rest.contains("_WITH_") => format!("TLS13_{rest}"),
+        Some(rest) if rest.ends_with("_CHACHA20_POLY1305") => format!("{suite}_SHA256"),
+        _ => suite.to_owned(),
+    }
 }
 
 /// Those of 1.3 are never chosen, as in Go: there is none among them to leave out.
@@ -144,8 +186,9 @@ fn provider(suites: &[String]) -> Result<CryptoProvider, ListenError> {
     }
     let name = |suite: &rustls::SupportedCipherSuite| format!("{:?}", suite.suite());
     let known: Vec<String> = provider.cipher_suites.iter().map(name).collect();
-    let (offered, weak): (Vec<&String>, Vec<&String>) =
-        suites.iter().partition(|wanted| known.contains(wanted));
+    let (offered, weak): (Vec<&String>, Vec<&String>) = suites
+        .iter()
+        .partition(|wanted| known.contains(&rustls_name(wanted)));
     if offered.is_empty() {
         return Err(ListenError::Tls {
             reason: format!(
@@ -157,6 +200,7 @@ fn provider(suites: &[String]) -> Result<CryptoProvider, ListenError> {
     if !weak.is_empty() {
         tracing::warn!(?weak, "cipher suites are named that are not offered");
     }
+    let suites: Vec<String> = suites.iter().map(|suite| rustls_name(suite)).collect();
     provider
         .cipher_suites
         .retain(|suite| suite.tls13().is_some() || suites.contains(&name(suite)));
@@ -169,21 +213,31 @@ fn verifier(
     provider: &Arc<CryptoProvider>,
 ) -> Result<Arc<dyn ClientCertVerifier>, ListenError> {
     let mut roots = RootCertStore::empty();
-    for certificate in certificates(ca)? {
+    let authorities = certificates(ca)?;
+    for certificate in &authorities {
         roots
-            .add(certificate)
+            .add(certificate.clone())
             .map_err(|error| unusable(ca, &error))?;
     }
     let mut builder =
         WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider));
+    let mut lists = Vec::new();
     if let Some(path) = crl {
-        let lists = revocation_lists(path)?;
+        lists = revocation_lists(path)?;
         // A list says who is out; of those it does not speak of it says nothing.
-        builder = builder.with_crls(lists).allow_unknown_revocation_status();
+        builder = builder
+            .with_crls(lists.clone())
+            .allow_unknown_revocation_status();
     }
-    builder
+    let webpki = builder
         .build()
-        .map_err(|error| unusable(crl.map_or(ca, PathBuf::as_path), &error))
+        .map_err(|error| unusable(crl.map_or(ca, PathBuf::as_path), &error))?;
+    Ok(Arc::new(x509_v1::Verifier {
+        webpki,
+        roots: authorities,
+        crls: lists,
+        algorithms: provider.signature_verification_algorithms,
+    }))
 }
 
 /// PEM as everything else, or the one bare list (DER) that etcd takes as well.

@@ -3,9 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
+use sluice_metastore::etcd::{ListenError, load_identity};
 
 /// Why an etcd cannot even be tried.
 #[derive(Debug, thiserror::Error)]
@@ -124,12 +125,11 @@ impl TlsFiles {
         let mut config = match (&self.cert, &self.key) {
             (None, None) => builder.with_no_client_auth(),
             (Some(cert), Some(key)) => {
-                let chain = certificates(cert)?;
-                let key_der =
-                    PrivateKeyDer::from_pem_file(key).map_err(|error| unusable(key, &error))?;
-                builder
-                    .with_client_auth_cert(chain, key_der)
-                    .map_err(|error| unusable(key, &error))?
+                let identity = load_identity(cert, key).map_err(|error| match error {
+                    ListenError::Certificate { path, reason } => unusable(&path, &reason),
+                    other => unusable(cert, &other),
+                })?;
+                builder.with_client_cert_resolver(identity)
             }
             _ => {
                 return Err(AccessError::Usage(

@@ -14,6 +14,8 @@ use bytes::{Buf, BytesMut};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use super::authority::AuthorityFilter;
+
 /// Bytes gathered before they are written without being asked to: what a loopback socket takes in
 /// one write, and some hundred replies.
 const GATHER_BYTES: usize = 64 * 1024;
@@ -27,8 +29,9 @@ const PONG_BYTES: usize = PONG_HEAD.len() + 8;
 /// A socket, what is to be written to it, and what was read ahead of it.
 struct Socket<S> {
     io: S,
-    /// Read before HTTP/2 began.
+    /// Read before HTTP/2 began, or held back by the filter.
     ahead: BytesMut,
+    filter: AuthorityFilter,
     out: BytesMut,
     /// Bytes read so far: it moves while the peer is alive.
     heard: u64,
@@ -60,6 +63,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
         let socket = Socket {
             io,
             ahead,
+            filter: AuthorityFilter::new(),
             out: BytesMut::new(),
             heard: 0,
         };
@@ -90,16 +94,29 @@ impl<S: AsyncRead + Unpin> AsyncRead for Line<S> {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let mut socket = self.0.lock();
-        if !socket.ahead.is_empty() {
-            let count = socket.ahead.len().min(buf.remaining());
-            buf.put_slice(&socket.ahead.split_to(count));
-            return Poll::Ready(Ok(()));
-        }
+        let socket = &mut *self.0.lock();
         let before = buf.filled().len();
-        ready!(Pin::new(&mut socket.io).poll_read(cx, buf))?;
-        socket.heard += (buf.filled().len() - before) as u64;
-        Poll::Ready(Ok(()))
+        loop {
+            if !socket.ahead.is_empty() {
+                let count = socket.filter.release(&mut socket.ahead, buf.remaining());
+                if count > 0 {
+                    buf.put_slice(&socket.ahead.split_to(count));
+                    if socket.ahead.is_empty() {
+                        // Frees the allocation, which most connections never need again.
+                        socket.ahead = BytesMut::new();
+                    }
+                    return Poll::Ready(Ok(()));
+                }
+            }
+            ready!(Pin::new(&mut socket.io).poll_read(cx, buf))?;
+            let read = buf.filled().get(before..).unwrap_or_default();
+            socket.heard += read.len() as u64;
+            if read.is_empty() || !socket.filter.is_active() {
+                return Poll::Ready(Ok(()));
+            }
+            socket.ahead.extend_from_slice(read);
+            buf.set_filled(before);
+        }
     }
 }
 

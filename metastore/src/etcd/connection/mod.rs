@@ -15,6 +15,7 @@
 //! Bounds: those of HTTP/2 ([`http2`]); what calls hold that are not read to their end
 //! ([`reading`]); and writes on their way hold room of the store's inbox.
 
+mod authority;
 mod bridge;
 mod http2;
 mod hush;

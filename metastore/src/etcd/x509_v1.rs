@@ -1,0 +1,136 @@
+//! X.509 version 1 certificates, which etcd accepts and webpki does not.
+//!
+//! `openssl x509 -req` without extensions writes them before OpenSSL 3.2. They have no extensions,
+//! so verifying one means checking its signature, its dates and the revocation lists. It must be
+//! signed directly by a certificate in the CA file.
+
+use std::sync::Arc;
+
+use rustls::client::danger::HandshakeSignatureValid;
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls13_signature_with_raw_key};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, UnixTime};
+use x509_parser::certificate::{X509Certificate, X509CertificateParser};
+use x509_parser::nom::Parser as _;
+use x509_parser::oid_registry::{OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA};
+use x509_parser::x509::X509Version;
+use x509_parser::{parse_x509_certificate, parse_x509_crl};
+
+/// The certificate, if it is of version 1.
+pub(super) fn parse(der: &[u8]) -> Option<X509Certificate<'_>> {
+    let mut parser = X509CertificateParser::new().with_deep_parse_extensions(false);
+    let (rest, parsed) = parser.parse(der).ok()?;
+    (rest.is_empty() && parsed.version() == X509Version::V1).then_some(parsed)
+}
+
+/// Verifies version 1 client certificates, and leaves all others to webpki.
+#[derive(Debug)]
+pub(super) struct Verifier {
+    pub(super) webpki: Arc<dyn ClientCertVerifier>,
+    pub(super) roots: Vec<CertificateDer<'static>>,
+    pub(super) crls: Vec<CertificateRevocationListDer<'static>>,
+    pub(super) algorithms: WebPkiSupportedAlgorithms,
+}
+
+impl Verifier {
+    fn verify(&self, leaf: &X509Certificate<'_>, now: UnixTime) -> Result<(), CertificateError> {
+        let algorithm = &leaf.signature_algorithm;
+        if !leaf.extensions().is_empty() || *algorithm != leaf.tbs_certificate.signature {
+            return Err(CertificateError::BadEncoding);
+        }
+        // x509-parser verifies SHA-1 signatures; Go rejects them.
+        if [OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA].contains(&algorithm.algorithm) {
+            return Err(CertificateError::BadSignature);
+        }
+        if !self.roots.iter().any(|root| is_issuer(root, leaf)) {
+            return Err(CertificateError::UnknownIssuer);
+        }
+        let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
+        if now < leaf.validity().not_before.timestamp() {
+            return Err(CertificateError::NotValidYet);
+        }
+        if now > leaf.validity().not_after.timestamp() {
+            return Err(CertificateError::Expired);
+        }
+        for crl in &self.crls {
+            let (_, crl) =
+                parse_x509_crl(crl).map_err(|_| CertificateError::UnknownRevocationStatus)?;
+            let mut revoked = crl.iter_revoked_certificates();
+            if crl.issuer() == leaf.issuer() && revoked.any(|it| *it.serial() == leaf.serial) {
+                return Err(CertificateError::Revoked);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Name constraints are not evaluated, so a CA that has any is not accepted as the issuer.
+fn is_issuer(root: &[u8], leaf: &X509Certificate<'_>) -> bool {
+    parse_x509_certificate(root).is_ok_and(|(_, root)| {
+        root.subject() == leaf.issuer()
+            && (root.is_ca() || root.version() == X509Version::V1)
+            && matches!(root.name_constraints(), Ok(None))
+            && leaf.verify_signature(Some(root.public_key())).is_ok()
+    })
+}
+
+impl ClientCertVerifier for Verifier {
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.webpki.root_hint_subjects()
+    }
+
+    fn verify_client_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        let Some(leaf) = parse(leaf) else {
+            return self.webpki.verify_client_cert(leaf, intermediates, now);
+        };
+        self.verify(&leaf, now)?;
+        Ok(ClientCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        let Some(leaf) = parse(leaf) else {
+            return self.webpki.verify_tls12_signature(message, leaf, signed);
+        };
+        let key = &leaf.public_key().subject_public_key.data;
+        // In TLS 1.2 a scheme does not fix the curve, so it stands for several algorithms.
+        let is_valid = (self.algorithms.mapping.iter())
+            .filter(|(scheme, _)| *scheme == signed.scheme)
+            .flat_map(|(_, algorithms)| algorithms.iter())
+            .any(|it| {
+                it.verify_signature(key, message, signed.signature())
+                    .is_ok()
+            });
+        if !is_valid {
+            return Err(CertificateError::BadSignature.into());
+        }
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        leaf: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        let Some(leaf) = parse(leaf) else {
+            return self.webpki.verify_tls13_signature(message, leaf, signed);
+        };
+        let key = leaf.public_key().raw.into();
+        verify_tls13_signature_with_raw_key(message, &key, signed, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.webpki.supported_verify_schemes()
+    }
+}
