@@ -10,7 +10,7 @@ use sluice_metastore::engine::memory::Memory;
 use sluice_metastore::txn::{Op, Target};
 use sluice_metastore::{Error, LeaseId, Revision, Store, StoreOptions};
 
-use crate::common::*;
+use super::common::*;
 
 const QUOTA: u64 = 20_000;
 /// What is reckoned for a put beside its value, with a key of two bytes; and for a lease.

@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use sluice_metastore::events::{Change, Event, EventBatch};
 use sluice_metastore::{Error, KeyRange, LeaseId, Record, Revision, Store, StoreOptions};
 
-use crate::common::*;
+use super::common::*;
 
 const ORDERED: &str = "ordered: events come in the order of their revisions";
 const UNIQUE: &str = "unique: no event comes twice";

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::common::*;
+use super::common::*;
 use sluice_metastore::engine::Engine;
 use sluice_metastore::engine::embedded::faulty::FaultyDisk;
 use sluice_metastore::engine::embedded::{Embedded, EmbeddedOptions};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::common::*;
+use super::common::*;
 use sluice_metastore::txn::{Op, Put, Target};
 use sluice_metastore::{Error, KeyRange, LeaseId};
 

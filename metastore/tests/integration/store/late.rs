@@ -9,7 +9,7 @@ use sluice_metastore::engine::memory::Memory;
 use sluice_metastore::engine::{AppendOutcome, Batch, Engine, Epoch, Place, PlacedDone, Recovered};
 use sluice_metastore::{Error, LeaseId, Revision, Store, StoreOptions};
 
-use crate::common::*;
+use super::common::*;
 
 /// The memory engine, with outcomes held back while it is told to. A checkpoint is let through once
 /// something is held back.

@@ -6,7 +6,7 @@ use sluice_metastore::compactor::{self, Retention};
 use sluice_metastore::{Error, Revision};
 use tokio_util::sync::CancellationToken;
 
-use crate::common::*;
+use super::common::*;
 
 #[tokio::test]
 async fn history_older_than_what_is_kept_goes_by_itself() {

@@ -96,7 +96,7 @@ fn run_and_kill(dir: &Path, lines: u64) -> Said {
     let mut child = Command::new(std::env::current_exe().unwrap())
         .args([
             "--exact",
-            "child_that_writes_until_it_is_killed",
+            "kill::child_that_writes_until_it_is_killed",
             "--nocapture",
         ])
         .env(DIR, dir)

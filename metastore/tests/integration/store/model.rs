@@ -18,7 +18,7 @@ use sluice_metastore::read::{At, Projection, Range};
 use sluice_metastore::txn::{Compare, Delete, Op, OpAnswer, Put, Relation, Target, Txn, TxnAnswer};
 use sluice_metastore::{Error, KeyRange, LeaseId, Record, Revision, Store, StoreOptions};
 
-use crate::common::*;
+use super::common::*;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Held {

@@ -313,7 +313,7 @@ async fn write_for_ever(store: &Store) {
 /// Runs the child; it is killed after so many puts were acknowledged. Answers how many were.
 fn child(dir: &Path, task: &str, kill_after: Option<usize>) -> usize {
     let mut child = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "child_with_little_memory", "--nocapture"])
+        .args(["--exact", "cold::child_with_little_memory", "--nocapture"])
         .env(DIR, dir)
         .env(TASK, task)
         .stdout(Stdio::piped())

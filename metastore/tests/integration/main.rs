@@ -1,0 +1,11 @@
+//! The store through its public API: engines, the store handle, snapshots and the etcd listener.
+
+mod ahead;
+mod backup;
+mod contract;
+mod crash;
+mod etcd;
+mod follow;
+mod import;
+mod layers;
+mod store;
