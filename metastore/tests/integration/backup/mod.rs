@@ -3,5 +3,6 @@
 
 mod common;
 mod damage;
+mod format_1;
 mod round_trip;
 mod scheduled;
