@@ -23,6 +23,14 @@ impl Etcd {
     /// # Panics
     /// When it does not within 30 s.
     pub async fn start(parts: &Parts, dir: &Path) -> Etcd {
+        Etcd::start_with(parts, dir, &[]).await
+    }
+
+    /// As [`Etcd::start`], with more flags.
+    ///
+    /// # Panics
+    /// When it does not take connections within 30 s.
+    pub async fn start_with(parts: &Parts, dir: &Path, flags: &[&str]) -> Etcd {
         let (client, peer) = (ports::free(), ports::free());
         let url = format!("http://127.0.0.1:{client}");
         let peer_url = format!("http://127.0.0.1:{peer}");
@@ -43,6 +51,7 @@ impl Etcd {
                 &peer_url,
             ])
             .arg("--watch-progress-notify-interval=5s") // as kubeadm sets it
+            .args(flags)
             .args(["--initial-cluster", &format!("one={peer_url}")]);
         let process = Process::start("etcd", dir, &mut command);
         eventually(

@@ -725,3 +725,44 @@ async fn watch(direct: Client, mut version: String) -> (Vec<String>, usize) {
         }
     }
 }
+
+/// The store as etcd's systemd unit starts it: configured by variables.
+fn unit(dir: &Path) -> Command {
+    let mut command = Command::new(sluice_e2e::sluice::binary());
+    command
+        .args(["metastore", "serve", "-name", "node"])
+        .env("ETCD_DATA_DIR", dir.join("data"))
+        .env("ETCD_LISTEN_CLIENT_URLS", "http://127.0.0.1:0")
+        .env("ETCD_LISTEN_METRICS_URLS", "")
+        .env("ETCD_AUTO_TLS", "False");
+    command
+}
+
+#[test]
+fn systemd_is_notified_of_start_and_stop() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("notify");
+    let systemd = std::os::unix::net::UnixDatagram::bind(&path).unwrap();
+    systemd.set_read_timeout(Some(LIMIT)).unwrap();
+    let next = || {
+        let mut message = [0; 64];
+        let length = systemd.recv(&mut message).unwrap();
+        String::from_utf8_lossy(&message[..length]).into_owned()
+    };
+    let mut command = unit(dir.path());
+    let mut store = Process::start("store", dir.path(), command.env("NOTIFY_SOCKET", &path));
+    assert_eq!(next(), "READY=1");
+    assert!(store.terminate(LIMIT).success());
+    assert_eq!(next(), "STOPPING=1");
+}
+
+#[test]
+fn the_variable_of_a_refused_flag_stops_the_start() {
+    let dir = tempfile::tempdir().unwrap();
+    let variable = "ETCD_CLIENT_CERT_ALLOWED_HOSTNAME";
+    let mut command = unit(dir.path());
+    let mut store = Process::start("store", dir.path(), command.env(variable, "apiserver"));
+    assert_eq!(store.wait_exit(LIMIT).code(), Some(1));
+    let log = store.log_tail(5);
+    assert!(log.contains(variable), "{log}");
+}

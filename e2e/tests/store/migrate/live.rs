@@ -113,6 +113,28 @@ async fn a_target_far_behind_is_raised_only_when_asked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn padding_stays_within_the_quota_of_an_etcd() {
+    let parts = Parts::require(&["etcd"]);
+    let dir = tempfile::tempdir().unwrap();
+    // Uncompacted, the writes below take 4.8 MB.
+    let etcd = Etcd::start_with(&parts, dir.path(), &["--quota-backend-bytes=3000000"]).await;
+    let target = Wire::connect(&etcd.url).await;
+    let first = target.put("/other/mine", "stays").await;
+    for (revision, flag) in [(9_000, None), (50_000, Some("--pad"))] {
+        let data = dir.path().join(revision.to_string());
+        old(&data, revision);
+        let mut args = vec!["--data-dir", path(&data), "--to", &etcd.url];
+        args.extend(["--prefix", "/registry/", "--overwrite"]);
+        args.extend(flag);
+        migrate(&args).await.done();
+        let has_history = target.range("/other/", first).await.is_ok();
+        assert_eq!(has_history, flag.is_none(), "only --pad compacts");
+    }
+    assert!(target.put("/other/more", "fits").await > 50_000);
+    assert_eq!(target.prefix("/other/mine").await[0].value, "stays");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_copy_that_was_killed_goes_on_and_one_of_another_source_does_not() {
     let parts = Parts::require(&["etcd"]);
     let dir = tempfile::tempdir().unwrap();

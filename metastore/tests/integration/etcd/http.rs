@@ -395,6 +395,20 @@ async fn metrics_count_calls_by_their_end_and_by_their_client() {
     ] {
         assert!(value(&text, name) >= 0.0);
     }
+    assert!(value(&text, "process_open_fds") > 2.0);
+    let memory = 1e6..value(&text, "process_virtual_memory_bytes");
+    assert!(memory.contains(&value(&text, "process_resident_memory_bytes")));
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs_f64();
+    assert!((now - 86_400.0..now + 1.0).contains(&value(&text, "process_start_time_seconds")));
+    for (alias, name) in [
+        ("os_fd_used", "process_open_fds"),
+        ("os_fd_limit", "process_max_fds"),
+    ] {
+        assert_eq!(
+            value(&text, alias).to_string(),
+            value(&text, name).to_string()
+        );
+    }
     let before = value(&text, "etcd_network_client_grpc_sent_bytes_total");
     let after = value(&page().await, "etcd_network_client_grpc_sent_bytes_total");
     assert!(after > before + text.len() as f64 / 2.0, "{before} {after}");

@@ -10,6 +10,7 @@ mod hostile;
 mod http;
 mod kv;
 mod lease;
+mod older_clients;
 mod operators;
 mod paging;
 mod pki;

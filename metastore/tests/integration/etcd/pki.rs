@@ -4,16 +4,19 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use base64::Engine as _;
 use hyper_util::rt::TokioIo;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
+    SigningKey as _,
 };
 use rustls::crypto::aws_lc_rs;
 use rustls_pki_types::pem::PemObject;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use sluice_metastore::etcd::EtcdTls;
+use rustls_pki_types::{CertificateDer, ServerName};
+use sluice_metastore::etcd::{EtcdTls, load_identity};
 use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint};
+use x509_parser::asn1_rs::{Any, FromDer as _, Sequence, ToDer as _};
 
 /// A certificate authority and what it signs, as files.
 pub(crate) struct Authority {
@@ -57,6 +60,57 @@ impl Authority {
         (cert_file, key_file)
     }
 
+    /// An X.509 version 1 certificate. rcgen writes version 3, so the version field is removed
+    /// and the rest is signed again.
+    pub(crate) fn sign_v1(
+        &self,
+        name: &str,
+        adjust: impl FnOnce(&mut CertificateParams),
+    ) -> (PathBuf, PathBuf) {
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, name);
+        adjust(&mut params);
+        let key = KeyPair::generate().unwrap();
+        let v3 = params.signed_by(&key, &self.issuer).unwrap();
+        let sequence = |content: &[u8]| Sequence::new(content.into()).to_der_vec().unwrap();
+        let (rest, fields) = Any::from_der(Any::from_der(v3.der()).unwrap().1.data).unwrap();
+        let algorithm = sequence(Any::from_der(rest).unwrap().1.data);
+        let (fields, _version) = Any::from_der(fields.data).unwrap();
+        let signed = sequence(fields);
+        let signature = self.issuer.key().sign(&signed).unwrap();
+        let bit_string = vec![3, u8::try_from(signature.len() + 1).unwrap(), 0];
+        let der = sequence(&[signed, algorithm, bit_string, signature].concat());
+        let text = base64::engine::general_purpose::STANDARD.encode(der);
+        let files = (
+            self.file(&format!("{name}.pem")),
+            self.file(&format!("{name}.key")),
+        );
+        let pem = format!("-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n");
+        std::fs::write(&files.0, pem).unwrap();
+        std::fs::write(&files.1, key.serialize_pem()).unwrap();
+        files
+    }
+
+    /// A revocation list that names one serial number.
+    pub(crate) fn revoke(&self, serial: u64) -> PathBuf {
+        let params = rcgen::CertificateRevocationListParams {
+            this_update: rcgen::date_time_ymd(2020, 1, 1),
+            next_update: rcgen::date_time_ymd(2999, 1, 1),
+            crl_number: 1.into(),
+            issuing_distribution_point: None,
+            revoked_certs: vec![rcgen::RevokedCertParams {
+                serial_number: serial.into(),
+                revocation_time: rcgen::date_time_ymd(2020, 1, 1),
+                reason_code: None,
+                invalidity_date: None,
+            }],
+            key_identifier_method: rcgen::KeyIdMethod::Sha256,
+        };
+        let pem = params.signed_by(&self.issuer).unwrap().pem().unwrap();
+        std::fs::write(self.file("crl.pem"), pem).unwrap();
+        self.file("crl.pem")
+    }
+
     /// The listener's side: a serving certificate, and clients of this authority.
     pub(crate) fn serving(&self) -> EtcdTls {
         let (cert_file, key_file) = self.sign("server", ExtendedKeyUsagePurpose::ServerAuth);
@@ -94,6 +148,16 @@ pub(crate) async fn connect_tls(
     client: Option<&(PathBuf, PathBuf)>,
     alpn: &[u8],
 ) -> std::io::Result<tokio_rustls::client::TlsStream<TcpStream>> {
+    let identity = client.map(|(cert, key)| load_identity(cert, key).unwrap());
+    connect_as(address, ca, identity, alpn).await
+}
+
+pub(crate) async fn connect_as(
+    address: SocketAddr,
+    ca: &Path,
+    identity: Option<Arc<rustls::sign::SingleCertAndKey>>,
+    alpn: &[u8],
+) -> std::io::Result<tokio_rustls::client::TlsStream<TcpStream>> {
     let mut roots = rustls::RootCertStore::empty();
     roots
         .add(CertificateDer::from_pem_file(ca).unwrap())
@@ -103,14 +167,9 @@ pub(crate) async fn connect_tls(
             .with_safe_default_protocol_versions()
             .unwrap()
             .with_root_certificates(roots);
-    let mut config = match client {
+    let mut config = match identity {
         None => builder.with_no_client_auth(),
-        Some((cert, key)) => builder
-            .with_client_auth_cert(
-                vec![CertificateDer::from_pem_file(cert).unwrap()],
-                PrivateKeyDer::from_pem_file(key).unwrap(),
-            )
-            .unwrap(),
+        Some(identity) => builder.with_client_cert_resolver(identity),
     };
     config.alpn_protocols = vec![alpn.to_vec()];
     let stream = TcpStream::connect(address).await?;

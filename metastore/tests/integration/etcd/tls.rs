@@ -5,6 +5,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+use rustls::sign::CertifiedKey;
+use rustls_pki_types::pem::PemObject as _;
+use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use sluice_metastore::engine::memory::Memory;
 use sluice_metastore::etcd::client::etcdserverpb as pb;
 use sluice_metastore::etcd::{EtcdOptions, EtcdTls, ListenError, Listener, TlsVersions};
@@ -12,7 +15,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_util::sync::CancellationToken;
 
 use super::fixture::*;
-use super::pki::{Authority, connect_tls};
+use super::pki::{Authority, connect_as, connect_tls};
 use pb::kv_client::KvClient;
 
 async fn serve(tls: EtcdTls) -> (SocketAddr, CancellationToken) {
@@ -29,7 +32,13 @@ async fn serve(tls: EtcdTls) -> (SocketAddr, CancellationToken) {
 
 /// Whether a client is let in: in TLS 1.3 a refusal comes with the first read.
 async fn is_let_in(address: SocketAddr, ca: &Path, client: &(PathBuf, PathBuf)) -> bool {
-    let Ok(mut stream) = connect_tls(address, ca, Some(client), b"http/1.1").await else {
+    is_served(connect_tls(address, ca, Some(client), b"http/1.1").await).await
+}
+
+async fn is_served(
+    connected: std::io::Result<tokio_rustls::client::TlsStream<tokio::net::TcpStream>>,
+) -> bool {
+    let Ok(mut stream) = connected else {
         return false;
     };
     let ask = b"GET /version HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
@@ -125,6 +134,17 @@ async fn versions_and_suites_are_those_asked_for() {
         shown(only12).await,
         ("TLSv1_2".to_owned(), suite.to_owned())
     );
+    let go_names = EtcdTls {
+        versions: TlsVersions::Only12,
+        cipher_suites: vec!["TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305".to_owned()],
+        ..authority.serving()
+    };
+    assert_eq!(shown(go_names).await.1, suite);
+    let go_names = EtcdTls {
+        cipher_suites: vec!["TLS_AES_128_GCM_SHA256".to_owned()],
+        ..authority.serving()
+    };
+    assert_eq!(shown(go_names).await.0, "TLSv1_3");
     assert_eq!(shown(authority.serving()).await.0, "TLSv1_3");
     let unknown = EtcdTls {
         cipher_suites: vec!["TLS_RSA_WITH_RC4_128_SHA".to_owned()],
@@ -164,4 +184,84 @@ async fn clients_without_a_certificate_come_in_only_by_an_explicit_setting() {
         ..options
     };
     Listener::bind(allowed).await.unwrap();
+}
+
+#[tokio::test]
+async fn version_1_client_certificates_are_verified() {
+    let (authority, other) = (Authority::new(), Authority::new());
+    let ca = authority.file("ca.pem");
+    let valid = authority.sign_v1("valid", |_| {});
+    let invalid = [
+        // The same issuer name, but another key.
+        other.sign_v1("foreign", |_| {}),
+        authority.sign_v1("expired", |it| {
+            it.not_after = rcgen::date_time_ymd(2001, 1, 1)
+        }),
+        authority.sign_v1("early", |it| {
+            it.not_before = rcgen::date_time_ymd(2999, 1, 1)
+        }),
+        authority.sign_v1("revoked", |it| it.serial_number = Some(7.into())),
+    ];
+    let wrong_key = PrivateKeyDer::from_pem_file(other.sign("any", ClientAuth).1).unwrap();
+    let wrong_key = rustls::crypto::aws_lc_rs::sign::any_supported_type(&wrong_key).unwrap();
+    for versions in [TlsVersions::Only12, TlsVersions::Only13] {
+        let (address, shutdown) = serve(EtcdTls {
+            versions,
+            client_crl_file: Some(authority.revoke(7)),
+            ..authority.serving()
+        })
+        .await;
+        assert!(is_let_in(address, &ca, &valid).await, "{versions:?}");
+        for client in &invalid {
+            assert!(
+                !is_let_in(address, &ca, client).await,
+                "{versions:?} {client:?}"
+            );
+        }
+        let chain = vec![CertificateDer::from_pem_file(&valid.0).unwrap()];
+        let mismatched = CertifiedKey::new(chain, wrong_key.clone());
+        let identity = Some(std::sync::Arc::new(mismatched.into()));
+        let connected = connect_as(address, &ca, identity, b"http/1.1").await;
+        assert!(!is_served(connected).await, "{versions:?} without the key");
+        shutdown.cancel();
+    }
+}
+
+#[tokio::test]
+async fn certificate_errors_name_the_file() {
+    let authority = Authority::new();
+    let (v3, v1) = (
+        authority.sign("v3", ServerAuth),
+        authority.sign_v1("v1", |_| {}),
+    );
+    let junk = |name: &str, label: &str| {
+        let pem = format!("-----BEGIN {label}-----\nAAAA\n-----END {label}-----\n");
+        std::fs::write(authority.file(name), pem).unwrap();
+        authority.file(name)
+    };
+    let (bad_cert, bad_key) = (
+        junk("bad.pem", "CERTIFICATE"),
+        junk("bad.key", "PRIVATE KEY"),
+    );
+    for (cert, key, named) in [
+        (&v3.0, &v1.1, &["v3.pem", "v1.key"][..]),
+        (&v1.0, &v3.1, &["v1.pem", "v3.key"]),
+        (&bad_cert, &v3.1, &["bad.pem"]),
+        (&v3.0, &bad_key, &["bad.key"]),
+    ] {
+        let options = EtcdOptions {
+            tls: Some(EtcdTls {
+                cert_file: cert.clone(),
+                key_file: key.clone(),
+                ..authority.serving()
+            }),
+            ..EtcdOptions::new(SocketAddr::from(([127, 0, 0, 1], 0)))
+        };
+        let error = Listener::bind(options)
+            .await
+            .err()
+            .expect("an error")
+            .to_string();
+        assert!(named.iter().all(|name| error.contains(name)), "{error}");
+    }
 }
