@@ -423,7 +423,11 @@ async fn bad_bodies_are_refused_by_name() {
             .contains("missing field `reason`")
     );
     let empty = json!({"scope": "client", "name": "a", "reason": " "});
-    assert!(ask("trip", empty).await.starts_with("reason: say why"));
+    assert!(
+        ask("trip", empty)
+            .await
+            .starts_with("reason: must not be empty")
+    );
     let scope = json!({"scope": "node", "name": "a", "reason": "x"});
     assert!(ask("trip", scope).await.contains("unknown variant `node`"));
     for bad in ["1 fortnight", "-1m", "0s", "2000000h", ""] {

@@ -63,7 +63,7 @@ pub async fn run(store: Store, retention: Retention, stop: CancellationToken) {
                 plan.done(at, Instant::now());
             }
             Err(error) => {
-                tracing::warn!(revision = %at, %error, "cannot compact by retention, tried again");
+                tracing::warn!(revision = %at, %error, "cannot compact by retention; will retry");
             }
         }
     }

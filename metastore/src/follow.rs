@@ -120,13 +120,13 @@ impl Follower {
             }
             if at != last || last == self.revision {
                 return Err(Error::Import {
-                    reason: format!("revision {at} does not follow {last}: import anew"),
+                    reason: format!("revision {at} does not follow {last}: import again"),
                 });
             }
             if !seen.insert(change.key()) {
                 let key = change.key().escape_ascii();
                 return Err(Error::Import {
-                    reason: format!("revision {at} changes key {key} twice: import anew"),
+                    reason: format!("revision {at} changes key {key} twice: import again"),
                 });
             }
         }

@@ -116,7 +116,7 @@ impl Import {
         } = standing;
         if revision < Revision::FIRST || revision >= Revision::MAX {
             return Err(refused(format!(
-                "revision {revision} is not one of a store, which are from 1 up"
+                "revision {revision} is invalid: revisions start at 1"
             )));
         }
         if compacted > revision {
@@ -152,7 +152,7 @@ impl Import {
             return Err(refused("a lease has the id zero, which means none".into()));
         }
         if !self.leases.insert(id) {
-            return Err(refused(format!("lease {:x} comes twice", id.0)));
+            return Err(refused(format!("lease {:x} appears twice", id.0)));
         }
         self.wanted.remove(&id);
         self.progress.leases += 1;
@@ -166,7 +166,7 @@ impl Import {
     /// As [`Import::lease`].
     pub fn lease_gone(&mut self, id: LeaseId) -> Result<(), Error> {
         if !id.is_some() || !self.leases.insert(id) {
-            return Err(refused(format!("lease {:x} is there", id.0)));
+            return Err(refused(format!("lease {:x} already exists", id.0)));
         }
         self.wanted.remove(&id);
         Ok(())
@@ -239,7 +239,7 @@ impl Import {
     pub fn finish(mut self) -> Result<ImportProgress, Error> {
         if let Some((lease, key)) = self.wanted.first_key_value() {
             return Err(refused(format!(
-                "key {} hangs on lease {:x}, which is not among the leases",
+                "key {} is attached to lease {:x}, which is not among the leases",
                 key.escape_ascii(),
                 lease.0
             )));
@@ -255,7 +255,7 @@ impl Import {
         let fault = if key.is_empty() {
             "has no name".to_owned()
         } else if revision > at {
-            format!("was changed at revision {revision}, after the {at} that the store stands at")
+            format!("was changed at revision {revision}, after the store's revision {at}")
         } else if revision <= Revision::FIRST {
             format!("was changed at revision {revision}, and the first change of a store is 2")
         } else {

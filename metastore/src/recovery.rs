@@ -100,7 +100,7 @@ fn take_all<T: Send>(
             read(&mut |part, place| {
                 // Nobody takes it any more once a part was refused, which is what will be said.
                 let refused = |_part| Error::Stopped {
-                    reason: "recovery was given up".to_owned(),
+                    reason: "recovery was cancelled".to_owned(),
                 };
                 sender.send((part, place)).map_err(refused)
             })

@@ -376,7 +376,7 @@ impl Store {
             shared.check_running()?;
         }
         let lost = |_dropped| Error::Stopped {
-            reason: "the store ended before the checkpoint was written".to_owned(),
+            reason: "the store stopped before the checkpoint was written".to_owned(),
         };
         done.await.map_err(lost)?
     }
@@ -433,7 +433,7 @@ impl Store {
             shared.check_running()?;
         }
         let lost = |_dropped| Error::Uncertain {
-            reason: "the sequencer ended before it answered".to_owned(),
+            reason: "the sequencer stopped before it responded".to_owned(),
         };
         answer.await.map_err(lost)?
     }

@@ -329,7 +329,7 @@ fn what_is_not_served_says_so(kubectl: &Kubectl) {
     says(
         &said,
         &[
-            "server-side apply is not served here",
+            "server-side apply is not supported",
             "without --server-side",
         ],
     );

@@ -321,7 +321,10 @@ async fn attempts_that_fail_are_spans_that_say_why() {
     assert_eq!(about(&upstream[0], "http.request.resend_count"), "");
     let status = upstream[0].status.clone().unwrap();
     assert_eq!(status.code, 2, "an error");
-    assert!(status.message.contains("another was asked"), "{status:?}");
+    assert!(
+        status.message.contains("retried on another endpoint"),
+        "{status:?}"
+    );
     assert_eq!(about(&upstream[1], "http.request.resend_count"), "1");
     assert_eq!(about(&upstream[1], "error.type"), "");
     let endpoints = upstream.iter().map(|it| about(it, "sluice.endpoint"));
@@ -407,7 +410,7 @@ async fn a_tunnel_is_a_span_to_its_end() {
     assert_eq!(audited[1]["annotations"]["sluice.io/tunnel-end"], "closed");
     let logged = stage.logged(&server);
     assert!(
-        logged.iter().any(|it| it.contains("tunnel ended")),
+        logged.iter().any(|it| it.contains("tunnel closed")),
         "{logged:?}"
     );
 }

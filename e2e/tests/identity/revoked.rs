@@ -36,10 +36,10 @@ async fn threat_16_a_revoked_certificate_is_401_on_its_open_connection() {
     // A faulty file changes nothing: she stays out.
     for (list, fault) in [
         (hers.clone(), None),
-        (String::new(), Some("holds no list")),
-        (namesake.revoke(&[]), Some("has not signed")),
-        (site.own.revoke(&[]), Some("none of the client CAs")),
-        (none + &hers, Some("two lists of CN=users")),
+        (String::new(), Some("contains no revocation list")),
+        (namesake.revoke(&[]), Some("is not signed by client CA")),
+        (site.own.revoke(&[]), Some("not one of the client CAs")),
+        (none + &hers, Some("two revocation lists from CN=users")),
     ] {
         site.write("users.crl", &list);
         let reload = stage.gateway.admin.once("POST", "/admin/v1/reload", "");

@@ -79,7 +79,7 @@ async fn sockets_of_a_supervisor_are_taken_and_outlive_an_upgrade() {
     gateway.process().unwrap().signal(Signal::USR2);
     assert_eq!(gateway.process().unwrap().wait_exit(LIMIT).code(), Some(0));
     let log = std::fs::read_to_string(site.path("sluice.log")).unwrap();
-    let started = log.lines().find(|line| line.contains("started the next"));
+    let started = log.lines().find(|line| line.contains("started the new"));
     let number = started.and_then(|line| line.rsplit("process=").next());
     let number: i32 = number.unwrap().trim().parse().unwrap();
     let next = Stray(Pid::from_raw(number).unwrap());
@@ -157,17 +157,17 @@ async fn what_is_no_listening_socket_is_said() {
         (
             "LISTEN_FDS=1",
             [nothing(), nothing()],
-            "descriptor 3 of the supervisor (\"\") is no listening TCP socket: fd 3 is not a socket",
+            "descriptor 3 of the supervisor (\"\") is not a listening TCP socket: fd 3 is not a socket",
         ),
         (
             "LISTEN_FDS=2 LISTEN_FDNAMES=gateway:admin",
             [listening(0), quiet()],
-            "descriptor 4 of the supervisor (\"admin\") is no listening TCP socket: it does not listen",
+            "descriptor 4 of the supervisor (\"admin\") is not a listening TCP socket: it does not listen",
         ),
         (
             "LISTEN_FDS=1",
             [datagrams(), nothing()],
-            "is no listening TCP socket: fd 3 is not a valid tcp socket",
+            "is not a listening TCP socket: fd 3 is not a valid tcp socket",
         ),
         (
             "LISTEN_FDS=2 LISTEN_FDNAMES=gateway:sluice.socket",
@@ -177,12 +177,12 @@ async fn what_is_no_listening_socket_is_said() {
         (
             "LISTEN_FDS=3",
             [listening(0), listening(0)],
-            "hands over 3 sockets, and the process file has 2 listeners: gateway, admin",
+            "passed 3 sockets, but the configuration file has 2 listeners: gateway, admin",
         ),
         (
             "LISTEN_FDS=some",
             [nothing(), nothing()],
-            "LISTEN_FDS=\"some\" is no number",
+            "LISTEN_FDS=\"some\" is not a number",
         ),
     ];
     for (variables, given, says) in cases {

@@ -71,7 +71,11 @@ async fn the_next_process_takes_over_and_nobody_notices() {
     );
     let mut broken = gateway.successor_with(&site.path("broken.yaml"));
     assert_eq!(broken.wait_exit(LIMIT).code(), Some(1));
-    logged(gateway.process().unwrap(), "went away before it was ready").await;
+    logged(
+        gateway.process().unwrap(),
+        "disconnected before it was ready",
+    )
+    .await;
     behind.event();
     assert_eq!(watch.event().await.1, "a", "the watch goes on");
     load.more(50).await;
@@ -79,7 +83,7 @@ async fn the_next_process_takes_over_and_nobody_notices() {
     // By signal: the process starts the next one itself.
     let process = gateway.process().unwrap();
     process.signal(Signal::USR2);
-    let line = logged(gateway.process().unwrap(), "started the next process").await;
+    let line = logged(gateway.process().unwrap(), "started the new process").await;
     let number = line.rsplit("process=").next().unwrap();
     let number: i32 = number.trim().parse().unwrap_or_else(|_| panic!("{line}"));
     let next = Stray(Pid::from_raw(number).unwrap());
@@ -131,8 +135,8 @@ async fn the_data_directory_changes_hands_and_no_request_fails() {
     site.write("data-is-a-file", "");
     std::fs::create_dir_all(site.path("no-lock/sluice.lock")).unwrap();
     for (dir, said) in [
-        ("data-is-a-file", "went away before it was ready"),
-        ("no-lock", "this one serves on"),
+        ("data-is-a-file", "disconnected before it was ready"),
+        ("no-lock", "this process resumes serving"),
     ] {
         let broken = text.replace("dataDir: data", &format!("dataDir: {dir}"));
         site.write(

@@ -89,7 +89,7 @@ async fn a_store_that_comes_back_costs_no_request_and_no_limit() {
     std::fs::create_dir_all(behind.site.path("no-lock/sluice.lock")).unwrap();
     change(&behind, "broken.yaml", "dataDir: data", "dataDir: no-lock");
     let _broken = gateway.successor_with(&behind.site.path("broken.yaml"));
-    logged(gateway.process().unwrap(), "this one serves on").await;
+    logged(gateway.process().unwrap(), "this process resumes serving").await;
     assert_eq!(status(&behind.site.user(), "GET", QUICK).await, 429);
     gateway.process().unwrap().signal(Signal::TERM);
     logged(gateway.process().unwrap(), "ending: ended").await;

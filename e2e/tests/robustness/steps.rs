@@ -231,7 +231,7 @@ async fn a_restore_killed_at_every_step_is_done_again() {
         if data.join("import.unfinished").exists() {
             let url = ["--listen-client-urls", "http://127.0.0.1:0"];
             let (_, text) = metastore(&[&["serve", "--data-dir", place], &url[..]].concat());
-            assert!(text.contains("do the same again"), "{step}: {text}");
+            assert!(text.contains("run it again"), "{step}: {text}");
         }
     }
     // The last step of all, after which it is whole and not to be done again.

@@ -331,7 +331,7 @@ const DIFFERENT: &[(&[&str], &str)] = &[
 /// Last of all, since etcd waits for a second member from then on.
 const MEMBER_ADD: (&[&str], &str) = (
     &["member", "add", "two", "--peer-urls=http://127.0.0.1:1"],
-    "there is one member",
+    "the store has one member",
 );
 
 #[tokio::test(flavor = "multi_thread")]

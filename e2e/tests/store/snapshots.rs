@@ -354,7 +354,7 @@ async fn a_save_is_whole_or_not_there_and_never_in_anothers_place() {
     let file = at("snapshot.db");
     snapshot_ok(&["save", "--endpoint", &server.url, path(&file)]);
     let again = snapshot_refused(&["save", "--endpoint", &server.url, path(&file)]);
-    assert!(again.contains("there already"), "{again}");
+    assert!(again.contains("already exists"), "{again}");
 
     // One on the schedule is taken at the start, since there was none.
     eventually("a scheduled snapshot", LIMIT, || async {
@@ -374,7 +374,7 @@ async fn a_save_is_whole_or_not_there_and_never_in_anothers_place() {
     std::fs::write(&damaged, &bytes).unwrap();
     let told = snapshot_refused(&["verify", path(&damaged)]);
     assert!(
-        told.contains("offset=0: the ") && told.contains("bytes from here on"),
+        told.contains("offset=0: the ") && told.contains("bytes at this offset"),
         "{told}"
     );
     snapshot_refused(&["restore", path(&damaged), "--data-dir", path(&at("none"))]);

@@ -28,7 +28,7 @@ pub(super) async fn run(store: Store, every: Duration) {
         if let Some(at) = at.filter(|at| *at > store.compacted()) {
             match store.compact(at).await {
                 Ok(_) if is_short => {
-                    tracing::warn!(revision = at.get(), "history compacted for want of space");
+                    tracing::warn!(revision = at.get(), "history compacted to free space");
                 }
                 Ok(_) => tracing::debug!(revision = at.get(), "history compacted"),
                 Err(Error::Stopped { .. }) => return,

@@ -127,13 +127,13 @@ impl Following {
                         self.told.send_replace(loaded);
                     }
                     Err(error) => {
-                        tracing::warn!(%error, "view of the store is kept no longer");
+                        tracing::warn!(%error, "stopped updating the cached view of the store");
                         return;
                     }
                 },
                 // Nothing more can be written, so what was published stays true.
                 Err(error) => {
-                    tracing::debug!(%error, "store ended, so does its view");
+                    tracing::debug!(%error, "the store stopped; closing its cached view");
                     return;
                 }
             }

@@ -34,7 +34,7 @@ pub(super) async fn run(storage: Storage, registry: Arc<Registry>) {
         let mut watcher = match follow(&storage) {
             Ok(watcher) => watcher,
             Err(error) => {
-                tracing::error!(%error, "namespaces are not ended any more");
+                tracing::error!(%error, "namespace deletion has stopped");
                 return;
             }
         };
@@ -85,7 +85,7 @@ async fn end_all(storage: &Storage, registry: &Registry) -> usize {
                 tracing::warn!(
                     namespace = name,
                     error = refusal.message,
-                    "ending a namespace"
+                    "deleting a namespace"
                 );
                 n_left += 1;
             }

@@ -14,16 +14,16 @@ use hyper::body::Incoming;
 #[derive(Debug, thiserror::Error)]
 pub enum BodyError {
     /// The peer's stream broke.
-    #[error("body stream broke: {0}")]
+    #[error("body stream failed: {0}")]
     Transport(#[from] hyper::Error),
     /// The client's HTTP/2 stream was reset, with this code (RFC 9113, section 7).
     #[error("body stream was reset: code {0}")]
     Reset(u32),
     /// The upstream's HTTP/2 stream broke otherwise, and how.
-    #[error("body stream broke: {0}")]
+    #[error("body stream failed: {0}")]
     Broken(String),
     /// A bound was exceeded or the gateway gave the body up.
-    #[error("body was cut: {0}")]
+    #[error("body was aborted: {0}")]
     Cut(&'static str),
 }
 

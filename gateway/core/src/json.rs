@@ -164,7 +164,7 @@ impl<'de> Visitor<'de> for Watchful<'_> {
             }
             if object.is_empty() && self.objects.replace(self.objects.get() + 1) == OBJECTS_MAX {
                 return Err(A::Error::custom(format!(
-                    "it holds over {OBJECTS_MAX} objects"
+                    "it contains more than {OBJECTS_MAX} objects"
                 )));
             }
             let value = map.next_value_seed(Watchful { path, ..self })?;

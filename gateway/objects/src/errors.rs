@@ -199,7 +199,7 @@ pub fn too_large(limit: usize) -> Refusal {
 /// 408: a body that does not come.
 #[must_use]
 pub fn too_slow(limit: Duration) -> Refusal {
-    let message = format!("the request's content was not there within {limit:?}");
+    let message = format!("the request body did not arrive within {limit:?}");
     of(StatusCode::REQUEST_TIMEOUT, "Timeout", message)
 }
 

@@ -164,7 +164,7 @@ fn check_texts(
             causes.push(Cause::invalid(
                 &path,
                 &other.to_string(),
-                "must be a map of texts",
+                "must be a map of strings",
             ));
             return;
         }
@@ -183,7 +183,11 @@ fn check_texts(
                 let why = "a valid label must be an empty string or consist of alphanumeric characters, '-', '_' or '.', and must start and end with an alphanumeric character";
                 causes.push(Cause::invalid(&path, text, why));
             }
-            None => causes.push(Cause::invalid(&path, &value.to_string(), "must be a text")),
+            None => causes.push(Cause::invalid(
+                &path,
+                &value.to_string(),
+                "must be a string",
+            )),
         }
     }
 }

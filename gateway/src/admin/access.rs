@@ -105,12 +105,12 @@ fn identify(access: &Access, peer: Option<&Peer>) -> Result<Caller, Refusal> {
         user: Some(user),
     }) = peer
     else {
-        let message = "the admin API needs a client certificate of its own authority";
+        let message = "the admin API requires a client certificate signed by its client CA";
         return Err(refuse(StatusCode::UNAUTHORIZED, "Unauthorized", message));
     };
     if !access.admits(user) {
         let message = format!(
-            "user {} is in none of the groups and users that the admin API allows",
+            "user {} is not in the allowed users or groups of the admin API",
             user.name
         );
         return Err(refuse(StatusCode::FORBIDDEN, "Forbidden", message));

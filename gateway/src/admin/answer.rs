@@ -38,7 +38,11 @@ pub(super) fn json(value: &impl Serialize) -> Response {
         Ok(body) => ([(header::CONTENT_TYPE, "application/json")], body).into_response(),
         Err(fault) => {
             let code = StatusCode::INTERNAL_SERVER_ERROR;
-            let failed = refuse(code, "InternalError", format!("cannot show it: {fault}"));
+            let failed = refuse(
+                code,
+                "InternalError",
+                format!("cannot encode the response: {fault}"),
+            );
             refusal(failed, &HeaderMap::new())
         }
     }
@@ -64,7 +68,7 @@ pub(super) fn done(code: StatusCode, message: &str) -> Response {
 /// Reads a request's body; a field that is not known is an error that names it.
 pub(super) async fn read<T: DeserializeOwned>(body: Body) -> Result<T, Refusal> {
     let bytes = to_bytes(body, BODY_MAX).await.map_err(|_| {
-        let message = format!("request body breaks off, or is longer than {BODY_MAX} bytes");
+        let message = format!("request body is truncated or longer than {BODY_MAX} bytes");
         bad_request(message)
     })?;
     serde_json::from_slice(&bytes).map_err(|fault| bad_request(format!("request body: {fault}")))
@@ -76,7 +80,7 @@ pub(super) fn duration(field: &str, text: &str) -> Result<Duration, Refusal> {
     let parsed = parsed.and_then(|it| Duration::try_from(it).ok());
     parsed.filter(|it| *it <= DURATION_MAX).ok_or_else(|| {
         bad_request(format!(
-            "{field}: \"{text}\" is no duration up to a year; write 90s, 10m or 1h30m"
+            "{field}: \"{text}\" is not a duration of at most a year; write 90s, 10m or 1h30m"
         ))
     })
 }
@@ -90,7 +94,7 @@ pub(super) async fn no_such_path(request: Request) -> Response {
 
 pub(super) async fn no_such_method(request: Request) -> Response {
     let (method, path) = (request.method(), request.uri().path());
-    let message = format!("{path} does not take {method}");
+    let message = format!("{path} does not support {method}");
     let code = StatusCode::METHOD_NOT_ALLOWED;
     refusal(refuse(code, "MethodNotAllowed", message), request.headers())
 }

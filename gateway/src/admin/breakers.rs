@@ -118,7 +118,9 @@ pub(super) async fn trip(
     let answered = async {
         let body: TripBody = read(body).await?;
         if body.reason.trim().is_empty() {
-            return Err(bad_request("reason: say why; clients are told"));
+            return Err(bad_request(
+                "reason: must not be empty; it is returned to clients",
+            ));
         }
         let lasting = body
             .duration
@@ -127,7 +129,7 @@ pub(super) async fn trip(
             .transpose()?;
         if lasting.is_some_and(|it| it.is_zero()) {
             return Err(bad_request(
-                "duration: is none; leave it out to trip until reset",
+                "duration: must not be zero; leave it out to trip until reset",
             ));
         }
         let how = body
@@ -215,7 +217,7 @@ pub(super) async fn ramp(
     let answered = async {
         let body: RampBody = read(body).await?;
         let from = Percent::new(body.from)
-            .ok_or_else(|| bad_request("from: is a share in per cent, 0 to 100"))?;
+            .ok_or_else(|| bad_request("from: must be a percentage from 0 to 100"))?;
         let over = duration("over", &body.over)?;
         let step = Move {
             action: "breaker.ramp",

@@ -66,7 +66,7 @@ pub async fn serve(
                 tokio::spawn(connection.run(acceptor, graceful.watcher()));
             }
             Err(fault) => {
-                tracing::warn!(error = %fault, "admin listener cannot accept");
+                tracing::warn!(error = %fault, "admin listener cannot accept a connection");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
             }
         }
@@ -114,7 +114,7 @@ impl Connection {
             .max_concurrent_streams(32);
         let serving = builder.serve_connection(TokioIo::new(stream), service);
         if let Some(Err(fault)) = place.while_held(watcher.watch(serving)).await {
-            tracing::debug!(peer = %address, error = fault, "admin connection broke");
+            tracing::debug!(peer = %address, error = fault, "admin connection failed");
         }
     }
 }

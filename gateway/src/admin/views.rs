@@ -40,14 +40,14 @@ pub(super) async fn reload(
 ) -> Response {
     let control = Arc::clone(&handles.control);
     let reloaded = tokio::task::spawn_blocking(move || control.reload()).await;
-    let reloaded = reloaded.unwrap_or_else(|fault| Err(format!("reload broke off: {fault}")));
+    let reloaded = reloaded.unwrap_or_else(|fault| Err(format!("reload was interrupted: {fault}")));
     let outcome = reloaded.as_ref().map(|_| ()).map_err(String::clone);
     record(&handles, &caller, "reload", outcome);
     match reloaded {
         Ok(config) => json(&config),
         Err(fault) => {
             let code = StatusCode::UNPROCESSABLE_ENTITY;
-            let message = format!("the configuration in force stays: {fault}");
+            let message = format!("the active configuration is unchanged: {fault}");
             refusal(refuse(code, "Invalid", message), &headers)
         }
     }

@@ -50,7 +50,7 @@ impl AccessLog for AuditLines {
                     verb = "break-glass",
                     reason = glass.reason,
                     until,
-                    "every certificate may write to the store"
+                    "break-glass mode: every client certificate may write to the store"
                 );
             }
             AccessEvent::Admitted { glass, name, peer } => tracing::warn!(
@@ -59,7 +59,7 @@ impl AccessLog for AuditLines {
                 user = name,
                 source = %peer,
                 reason = glass.reason,
-                "a client may write only because the glass is broken"
+                "a client has write access only through break-glass mode"
             ),
         }
     }

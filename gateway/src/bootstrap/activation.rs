@@ -25,14 +25,16 @@ const FIRST: usize = 3;
 #[non_exhaustive]
 pub enum ActivationError {
     /// How many there are is not said.
-    #[error("LISTEN_FDS={said:?} is no number of sockets; the supervisor sets it with LISTEN_PID")]
+    #[error(
+        "LISTEN_FDS={said:?} is not a number of sockets; the supervisor sets it with LISTEN_PID"
+    )]
     Count {
         /// What is said instead.
         said: String,
     },
     /// There is nothing to serve by it.
     #[error(
-        "the supervisor hands over {count} sockets, and the process file has {} listeners: {}; take the others out of the socket units, or add `admin` or `metastore.etcd`",
+        "the supervisor passed {count} sockets, but the configuration file has {} listeners: {}; remove the others from the socket units, or add `admin` or `metastore.etcd`",
         known.len(),
         known.join(", ")
     )]
@@ -54,7 +56,7 @@ pub enum ActivationError {
     },
     /// A listener that the process file does not have.
     #[error(
-        "descriptor {number} of the supervisor is for {name:?}, which the process file does not have"
+        "descriptor {number} of the supervisor is for {name:?}, which the configuration file does not have"
     )]
     NotServed {
         /// Its number.
@@ -64,7 +66,7 @@ pub enum ActivationError {
     },
     /// One listener has one address.
     #[error(
-        "the supervisor hands over two sockets called {name:?}, and there is one such listener"
+        "the supervisor passed two sockets called {name:?}, but there is only one such listener"
     )]
     Twice {
         /// Their name.
@@ -72,7 +74,7 @@ pub enum ActivationError {
     },
     /// Something else.
     #[error(
-        "descriptor {number} of the supervisor ({name:?}) is no listening TCP socket: {why}; it takes ListenStream= with an address and Accept=no"
+        "descriptor {number} of the supervisor ({name:?}) is not a listening TCP socket: {why}; use ListenStream= with an address and Accept=no"
     )]
     Kind {
         /// Its number.
@@ -115,7 +117,7 @@ pub(super) fn take(roles: &[Role]) -> Result<Vec<(Role, TcpListener)>, Activatio
 fn adopt(offered: &mut ListenFd, place: usize) -> Result<TcpListener, String> {
     let socket = offered.take_tcp_listener(place);
     let socket = socket.map_err(|error| error.to_string())?;
-    let socket = socket.ok_or("it is not there")?;
+    let socket = socket.ok_or("it is not open")?;
     match socket_acceptconn(&socket) {
         Ok(true) => {}
         Ok(false) => return Err("it does not listen".to_owned()),

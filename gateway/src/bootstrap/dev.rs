@@ -50,7 +50,9 @@ pub struct DevFiles {
 #[derive(Debug, thiserror::Error)]
 pub enum DevError {
     /// A file or folder refuses.
-    #[error("cannot write {path}: {source}; choose another with --dir, or mend its permissions")]
+    #[error(
+        "cannot write {path}: {source}; choose another directory with --dir, or fix its permissions"
+    )]
     Io {
         /// Which.
         path: PathBuf,
@@ -69,7 +71,7 @@ pub enum DevError {
     },
     /// A certificate cannot be made, or what is there cannot be read.
     #[error(
-        "cannot make or read certificates in {path}: {reason}; remove that folder to start anew"
+        "cannot create or read certificates in {path}: {reason}; remove that directory to regenerate them"
     )]
     Pki {
         /// Where.

@@ -118,13 +118,16 @@ impl Process {
             signal = signals.next() => signal,
             done = &mut ending => return done.map(|()| Over::Ended(why.ended())),
         };
-        tracing::warn!(alive = drain.alive(), "asked again: what is left is cut");
+        tracing::warn!(
+            alive = drain.alive(),
+            "second signal received; closing the remaining connections"
+        );
         drain.cut_now();
         match tokio::time::timeout(HURRIED_MAX, ending).await {
             Ok(done) => done?,
             Err(_) => {
                 tracing::warn!(
-                    "ended without closing the store; it is read back at the next start"
+                    "exiting without closing the store; it will be recovered at the next start"
                 );
             }
         }
@@ -147,7 +150,7 @@ impl Process {
         let drained = self.drain.finish(self.pace.drain).await;
         if drained.cut > 0 {
             let cut = drained.cut;
-            tracing::warn!(cut, "connections outlived the drain and were cut");
+            tracing::warn!(cut, "drain timed out; closed the remaining connections");
         }
         self.stop_rest.cancel();
         // The apiservers of store mode are served until nothing comes through them any more.
@@ -185,16 +188,16 @@ impl Process {
     fn raise(&self) {
         if self.giver.is_none() {
             tracing::warn!(
-                "SIGUSR2 asks for the next process, which needs `upgradeSocket` in the process file"
+                "SIGUSR2 ignored: an upgrade requires `upgradeSocket` in the configuration file"
             );
         } else if let Err(error) = spawn_successor() {
-            tracing::error!(%error, "the next process cannot be started");
+            tracing::error!(%error, "cannot start the new process");
         }
     }
 
     /// Ends all that is answered from the store, and closes it: the data directory is free then.
     async fn let_store_go(&mut self) {
-        tracing::info!("the next process takes the data directory");
+        tracing::info!("handing the data directory over to the new process");
         self.stop_rest.cancel();
         self.stop_etcd.cancel();
         let (etcd, drain) = (self.etcd.take(), self.drain.clone());
@@ -215,7 +218,7 @@ impl Process {
         if let Some(store) = self.store.take() {
             store.close().await;
         }
-        tracing::info!("the data directory is free");
+        tracing::info!("released the data directory");
     }
 
     /// Accepts no more on the sockets, which others hold as well, and drains beside what starts next.
@@ -267,7 +270,7 @@ async fn next(giver: &mut Option<Giver>) -> Asked {
 /// Serves as before while others learn that they should go elsewhere.
 async fn serve_on(drain: &Drain, delay: Duration) {
     drain.leave();
-    tracing::info!(?delay, "not ready any more, serving on");
+    tracing::info!(?delay, "reporting not ready; still serving requests");
     tokio::select! {
         biased; // a delay that was cut short has no sense left
         () = drain.started() => {}

@@ -62,9 +62,9 @@ pub enum BootstrapError {
     #[error("{0}")]
     Log(String),
     /// The operating system refuses something every process needs.
-    #[error("the operating system refuses: {0}")]
+    #[error("operating system error: {0}")]
     System(#[from] std::io::Error),
     /// A task of the process's own ended badly.
-    #[error("a task of the process ended badly: {0}")]
+    #[error("an internal task failed: {0}")]
     Task(#[from] tokio::task::JoinError),
 }

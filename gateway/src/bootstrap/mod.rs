@@ -134,7 +134,7 @@ async fn until_ended(
                 retired.push(draining);
                 sockets = spare;
                 tracing::error!(
-                    "the next process failed with the data directory: this one serves on"
+                    "the new process failed after taking the data directory; this process resumes serving"
                 );
                 now = load(config).unwrap_or_else(|_| loaded.clone());
             }
@@ -234,7 +234,7 @@ async fn read_store_ahead(config: &GatewayConfig) -> Result<Option<StoreAhead>, 
     };
     let ahead = tokio::task::spawn_blocking(move || store::read_ahead(&spec)).await??;
     if let Some(revision) = ahead.revision() {
-        tracing::info!(%revision, "the metastore was read while the running process serves it");
+        tracing::info!(%revision, "preloaded the metastore while the running process serves it");
     }
     Ok(Some(ahead))
 }
@@ -278,7 +278,7 @@ fn watch_memory(
         Some(limit) => match memory::Source::process(limit.value.bytes()) {
             Ok(source) => Some(source),
             Err(error) => {
-                tracing::warn!(%error, "memoryLimit has no effect: use cannot be read here");
+                tracing::warn!(%error, "memoryLimit has no effect: memory usage cannot be read on this system");
                 None
             }
         },
@@ -288,7 +288,7 @@ fn watch_memory(
         return Ok(Memory::boundless());
     };
     let (limit_mib, of) = (source.limit() >> 20, source.name());
-    tracing::info!(limit_mib, "the memory of the {of} has a limit");
+    tracing::info!(limit_mib, "memory limit applies to the {of}");
     let memory = Memory::of(source.limit());
     memory::watch(Arc::clone(&memory), source, Handle::current(), stop)?;
     Ok(memory)
@@ -318,7 +318,7 @@ fn start_traces(config: &GatewayConfig) -> Result<Option<Traces>, BootstrapError
                 Ok(text)
             });
             read.map_err(|source| BootstrapError::File {
-                what: "cannot read the collector's authorities",
+                what: "cannot read the collector's CA certificates",
                 path: path.to_owned(),
                 source,
             })?

@@ -8,7 +8,7 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 /// Says one thing, such as `READY=1`. A supervisor that cannot be told is logged and no error.
 pub(super) fn notify(state: &str) {
     if let Err(error) = try_notify(state) {
-        tracing::warn!(%error, state, "cannot tell the supervisor");
+        tracing::warn!(%error, state, "cannot notify the supervisor");
     }
 }
 

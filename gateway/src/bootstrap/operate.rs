@@ -110,7 +110,7 @@ fn health(
     let drain = drain.clone();
     checks.register("shutdown", Probe::Ready, move || {
         if drain.is_leaving() {
-            Err("the process is about to end".to_owned())
+            Err("the process is shutting down".to_owned())
         } else {
             Ok(())
         }
@@ -118,7 +118,7 @@ fn health(
     let control = control.clone();
     checks.register("configuration", Probe::Ready, move || {
         match control.state().view().generation {
-            0 => Err("no configuration is in force".to_owned()),
+            0 => Err("no configuration is active".to_owned()),
             _ => Ok(()),
         }
     });
@@ -234,7 +234,7 @@ struct Endpoints(Snapshot);
 impl Endpoints {
     fn by_outcome(name: &str) -> BreakerError {
         BreakerError::Conflict(format!(
-            "the breaker of endpoint {name} moves by the outcome of requests alone; to leave the endpoint out, take it out of its UpstreamCluster"
+            "the breaker of endpoint {name} is controlled only by request outcomes; to stop using the endpoint, remove it from its UpstreamCluster"
         ))
     }
 }

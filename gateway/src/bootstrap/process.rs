@@ -127,7 +127,7 @@ impl Process {
         if let Some(path) = &config.upgrade_socket {
             match Giver::listen(path.as_path(), to_hand_on.into_all()) {
                 Err(error) if takes_over => {
-                    tracing::error!(%error, "no process can take over from this one")
+                    tracing::error!(%error, "cannot listen on the upgrade socket; upgrades are unavailable")
                 }
                 giver => process.giver = Some(giver?),
             }
@@ -280,7 +280,10 @@ async fn start_api(store: Option<&Store>) -> Result<Option<Target>, BootstrapErr
     let api = ApiServer::open(store.clone(), ApiOptions::default())?;
     // The first request tries again, and is told why when that fails too.
     if let Err(refusal) = api.start().await {
-        tracing::error!(reason = refusal.message, "first objects cannot be written");
+        tracing::error!(
+            reason = refusal.message,
+            "cannot create the initial objects"
+        );
     }
     Ok(Some(Target::Api(api)))
 }

@@ -189,7 +189,7 @@ fn hold(
             tracing::info!(
                 listener,
                 ?at,
-                "the supervisor's socket is taken, and not the process file's address"
+                "using the supervisor's socket instead of the address in the configuration file"
             );
         }
         return Ok(Held {

@@ -22,14 +22,16 @@ pub struct AdminConnection {
     #[arg(
         long,
         global = true,
+        help_heading = "Connection options",
         env = "SLUICE_ADMIN",
         default_value = "https://127.0.0.1:9443"
     )]
     pub server: String,
-    /// Certificates that the admin API's own is verified against, as PEM.
+    /// CA certificates for verifying the admin API, as PEM.
     #[arg(
         long,
         global = true,
+        help_heading = "Connection options",
         default_value = ".sluice/pki/ca.crt",
         value_name = "FILE"
     )]
@@ -38,6 +40,7 @@ pub struct AdminConnection {
     #[arg(
         long,
         global = true,
+        help_heading = "Connection options",
         default_value = ".sluice/pki/admin.crt",
         value_name = "FILE"
     )]
@@ -46,6 +49,7 @@ pub struct AdminConnection {
     #[arg(
         long,
         global = true,
+        help_heading = "Connection options",
         default_value = ".sluice/pki/admin.key",
         value_name = "FILE"
     )]
@@ -56,10 +60,10 @@ pub struct AdminConnection {
 #[derive(Debug, thiserror::Error)]
 pub enum AdminClientError {
     /// The address is none.
-    #[error("--server {0}: is no address; write https://<host>:<port>")]
+    #[error("--server {0}: invalid address; write https://<host>:<port>")]
     Address(String),
     /// A file of the connection cannot be used.
-    #[error("{flag} {path}: {fault} (`make run` keeps its own in .sluice/pki)")]
+    #[error("{flag} {path}: {fault} (`make run` writes its certificates to .sluice/pki)")]
     File {
         /// The flag that names it.
         flag: &'static str,

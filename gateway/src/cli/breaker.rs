@@ -16,7 +16,7 @@ const BREAKERS: &str = "/admin/v1/breakers";
 pub struct BreakerArgs {
     #[command(flatten)]
     connection: AdminConnection,
-    /// Form of the output.
+    /// Output format.
     #[arg(short, long, global = true, value_enum, default_value_t)]
     output: OutputFormat,
     #[command(subcommand)]
@@ -27,40 +27,40 @@ pub struct BreakerArgs {
 enum BreakerCommand {
     /// Show all breakers that are not closed.
     List,
-    /// Open a breaker: nothing passes.
+    /// Open a breaker: reject all matching requests.
     Trip {
         #[command(flatten)]
         target: Target,
-        /// Why; clients are told.
+        /// Reason, returned to rejected clients.
         #[arg(long)]
         reason: String,
-        /// For how long, such as 90s or 10m; without it, until it is reset.
+        /// How long the breaker stays open, such as 90s or 10m. Default: until it is reset.
         #[arg(long)]
         duration: Option<String>,
-        /// Of a cluster: stop the heartbeats of its nodes too. Within a minute nodes are taken
-        /// for dead, and their pods are evicted.
+        /// For a cluster: also reject node heartbeats. Within a minute nodes become NotReady, and
+        /// their pods are then evicted.
         #[arg(long)]
         stop_heartbeats: bool,
     },
-    /// Close a breaker: everything passes at once.
+    /// Close a breaker: admit all requests immediately.
     Reset {
         #[command(flatten)]
         target: Target,
-        /// Why; for the audit log.
+        /// Reason, recorded in the audit log.
         #[arg(long, default_value = "")]
         reason: String,
     },
-    /// Let a growing share pass.
+    /// Close a breaker gradually: admit a growing percentage of requests.
     Ramp {
         #[command(flatten)]
         target: Target,
-        /// The share at the start, in per cent.
+        /// Percentage of requests admitted at the start.
         #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u8).range(0..=100))]
         from: u8,
-        /// Until everything passes, such as 5m.
+        /// Time until all requests are admitted, such as 5m.
         #[arg(long)]
         over: String,
-        /// Why; for the audit log.
+        /// Reason, recorded in the audit log.
         #[arg(long, default_value = "")]
         reason: String,
     },
@@ -68,11 +68,10 @@ enum BreakerCommand {
 
 #[derive(Clone, Debug, clap::Args)]
 struct Target {
-    /// What to stop.
+    /// Scope of the breaker.
     #[arg(value_enum)]
     scope: ScopeArg,
-    /// Which: the cluster's name, the rule as RULES/RULE, the user (with * for any text), or
-    /// the endpoint.
+    /// Name of the cluster, rule (as RULES/RULE), user (* matches any text) or endpoint.
     name: String,
 }
 
@@ -102,7 +101,7 @@ pub enum BreakerError {
     #[error(transparent)]
     Admin(#[from] AdminClientError),
     /// The admin API answered in another form than this binary's.
-    #[error("the admin API answers in a form not known here, is it another version: {0}")]
+    #[error("unexpected response from the admin API; check that it runs the same version: {0}")]
     Form(#[from] serde_json::Error),
     /// Standard output is closed.
     #[error("cannot print: {0}")]

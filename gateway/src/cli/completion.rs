@@ -6,7 +6,7 @@ use clap::{Args, CommandFactory as _};
 
 #[derive(Debug, Args)]
 pub(super) struct CompletionArgs {
-    /// The shell
+    /// Shell to print the script for
     shell: clap_complete::Shell,
 }
 

@@ -23,13 +23,13 @@ pub struct ImportArgs {
 
 #[derive(Clone, Debug, clap::Subcommand)]
 enum From {
-    /// KubeGateway's `UpstreamCluster`s.
+    /// Convert KubeGateway `UpstreamCluster` objects.
     Kubegateway {
-        /// The files.
+        /// Files to convert.
         #[arg(value_name = "FILE", required = true)]
         files: Vec<PathBuf>,
-        /// The folder to write keys, certificates and tokens to, for its owner only. Without it
-        /// none are written, and the objects name files below `secrets`.
+        /// Directory to write keys, certificates and tokens to, readable only by its owner. Without
+        /// it none are written, and the objects refer to files under `secrets`.
         #[arg(long, value_name = "DIR")]
         secrets: Option<PathBuf>,
     },

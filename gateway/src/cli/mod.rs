@@ -27,7 +27,7 @@ pub use output::OutputFormat;
 #[command(
     name = "sluice",
     version,
-    about = "A Layer-7 gateway for kube-apiserver with a metastore of its own",
+    about = "A Layer-7 gateway for kube-apiserver with a built-in, etcd-compatible metastore",
     disable_help_subcommand = true
 )]
 struct Cli {
@@ -39,15 +39,15 @@ struct Cli {
 enum Command {
     /// Run the gateway
     Run(run::RunArgs),
-    /// Say everything that is wrong with a process file, its rules and every file they name
+    /// Validate a configuration file, its rules and every file they refer to
     Check(check::CheckArgs),
-    /// See and move the breakers of a running gateway
+    /// List, trip, reset and ramp the circuit breakers of a running gateway
     Breaker(breaker::BreakerArgs),
-    /// Print another gateway's objects in this one's form
+    /// Convert another gateway's configuration objects to Sluice's format
     Import(import::ImportArgs),
-    /// Work on rule files
+    /// Work with rule files
     Rules(rules::RulesArgs),
-    /// The store alone, and what belongs to it
+    /// Run, migrate and back up the etcd-compatible metastore
     #[command(subcommand)]
     Metastore(metastore::MetastoreCommand),
     /// Print the version
@@ -81,7 +81,7 @@ fn forgo_core_dumps() {
         ..getrlimit(Resource::Core)
     };
     if let Err(error) = setrlimit(Resource::Core, none) {
-        eprintln!("sluice: core dumps cannot be switched off: {error}");
+        eprintln!("sluice: cannot disable core dumps: {error}");
     }
 }
 

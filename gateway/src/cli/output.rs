@@ -5,10 +5,10 @@ use std::fmt::Write as _;
 /// The form of what is printed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum OutputFormat {
-    /// Columns, for people.
+    /// Human-readable table.
     #[default]
     Table,
-    /// As the admin API answers.
+    /// JSON, as returned by the admin API.
     Json,
     /// The same as YAML.
     Yaml,

@@ -10,7 +10,7 @@ use crate::bootstrap::dev::{self, DevOptions};
 
 #[derive(Debug, Args)]
 pub(super) struct RunArgs {
-    /// The process file (kind: GatewayConfig)
+    /// Configuration file (kind: GatewayConfig)
     #[arg(
         long,
         value_name = "FILE",
@@ -18,14 +18,15 @@ pub(super) struct RunArgs {
         conflicts_with = "dev"
     )]
     config: Option<PathBuf>,
-    /// Take over from the running process, if there is one: its listening sockets and its data
-    /// directory, by the process file's upgradeSocket
+    /// Take over the listening sockets and data directory of the running process, if any, through
+    /// the upgradeSocket in the configuration file
     #[arg(long, conflicts_with = "dev")]
     upgrade: bool,
-    /// All-in-one with certificates and a kubeconfig of its own; not for production
+    /// Run an all-in-one development server with generated certificates and kubeconfig; not for
+    /// production
     #[arg(long)]
     dev: bool,
-    /// The development directory
+    /// Directory for the development server's files
     #[arg(long, value_name = "DIR", default_value = ".sluice", requires = "dev")]
     dir: PathBuf,
     /// The Kubernetes API's port on 127.0.0.1

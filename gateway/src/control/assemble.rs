@@ -77,7 +77,9 @@ pub enum AssembleError {
     #[error("globalLimits: {0}")]
     Replicas(#[from] sluice_migrate::etcd::AccessError),
     /// The process file has an `api` and nobody serves it.
-    #[error("the process file has an api, but no metastore API was started")]
+    #[error(
+        "the configuration file has an `api` section, but the embedded API server was not started"
+    )]
     NoApi,
 }
 

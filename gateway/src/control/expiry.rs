@@ -30,7 +30,7 @@ pub fn expired(process: &GatewayConfig, wall: Duration) -> Vec<String> {
         .filter_map(|(whose, file)| {
             let until = ended(file, wall)?;
             Some(format!(
-                "{whose}.tls.certFile: the certificate in {} has expired at {until}; clients refuse it until it is renewed",
+                "{whose}.tls.certFile: the certificate in {} has expired at {until}; clients reject it until it is renewed",
                 file.display()
             ))
         })

@@ -43,7 +43,7 @@ impl KeySource for ClusterKeys {
             };
             match self.0.read(CLUSTER_KEYS, options).await {
                 Ok((status, keys)) if status.is_success() => Ok(keys),
-                Ok((status, _)) => Err(KeysOutage(format!("{CLUSTER_KEYS} answered {status}"))),
+                Ok((status, _)) => Err(KeysOutage(format!("{CLUSTER_KEYS} returned {status}"))),
                 Err(error) => Err(KeysOutage(error.to_string())),
             }
         })
@@ -57,7 +57,7 @@ pub enum DiscoveryFault {
     #[error("it is not an https URL; write one, or give its keys in a file")]
     Url,
     /// The authorities of its certificate.
-    #[error("its caFile holds no certificates that can be used: {0}")]
+    #[error("its caFile contains no usable certificates: {0}")]
     Authorities(String),
 }
 
@@ -98,7 +98,7 @@ impl DiscoveredKeys {
             .map_err(|error| outage(&self.document, error.to_string()))?;
         // Else one issuer's server could speak for another's tokens.
         if document.issuer != self.issuer {
-            let why = format!("it is the document of issuer {:?}", document.issuer);
+            let why = format!("the discovery document is for issuer {:?}", document.issuer);
             return Err(outage(&self.document, why));
         }
         let Some(keys) = https(&document.jwks_uri) else {
@@ -114,7 +114,7 @@ impl DiscoveredKeys {
         let response = self.client.send(request.body(Bytes::new())?).await?;
         match response.status() {
             StatusCode::OK => Ok(response.into_body()),
-            status => Err(format!("it answered {status}").into()),
+            status => Err(format!("it returned {status}").into()),
         }
     }
 }

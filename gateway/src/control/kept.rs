@@ -18,7 +18,9 @@ pub(super) fn keep(process: &GatewayConfig, rules: &RuleSet) {
         return;
     };
     let Some(bytes) = sluice_config::pack(rules) else {
-        tracing::warn!("the rules in force are not kept: too large, or a file's name is no text");
+        tracing::warn!(
+            "the active rules are not saved as last known good: they are too large, or a file name is not UTF-8"
+        );
         return;
     };
     // Most starts and many reloads find what they would write.
@@ -27,7 +29,7 @@ pub(super) fn keep(process: &GatewayConfig, rules: &RuleSet) {
     }
     if let Err(error) = write(path, &bytes) {
         let file = path.display();
-        tracing::error!(%error, %file, "the rules in force cannot be kept for the next start");
+        tracing::error!(%error, %file, "cannot save the active rules as last known good");
     }
 }
 

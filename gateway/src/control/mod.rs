@@ -143,13 +143,13 @@ impl Control {
             Ok(control) => {
                 let message = faults.to_string();
                 tracing::error!(
-                    "started by the rules that were last in force, for those of the folder are faulty: {message}"
+                    "started with the last known good rules, because the rules directory is invalid: {message}"
                 );
                 control.state.refused(&message, clock::wall());
                 Ok(control)
             }
             Err(also) => {
-                tracing::error!("the rules last in force cannot be used either: {also}");
+                tracing::error!("the last known good rules cannot be used either: {also}");
                 Err(faults)
             }
         }
@@ -248,7 +248,7 @@ impl Control {
         {
             tracing::warn!(
                 file = %self.process.file().display(),
-                "the process file has changed; restart to follow it"
+                "the configuration file has changed; restart to apply it"
             );
         }
         let now = digest(&self.process, &self.files);
@@ -271,7 +271,7 @@ impl Control {
                 if self.state.refused(&message, wall) {
                     tracing::error!(
                         generation = self.generation,
-                        "configuration refused, the last good one stays in force: {message}"
+                        "configuration refused, the last good one stays active: {message}"
                     );
                 }
                 Reloaded::Refused(message)
@@ -368,7 +368,7 @@ fn tell_oddities(process: &GatewayConfig, rules: &RuleSet) {
     if differences > 0 {
         tracing::info!(
             differences,
-            "objects of KubeGateway's form are in force; `sluice check` says what differs"
+            "objects in KubeGateway's format are active; `sluice check` lists the differences"
         );
     }
 }
@@ -426,7 +426,9 @@ async fn follow(
             (taken, watch, outcome)
         });
         let Ok((back, watching, outcome)) = reloading.await else {
-            tracing::error!("reloading has failed for good; restart to follow the files");
+            tracing::error!(
+                "reloading has stopped permanently; restart to apply configuration changes"
+            );
             return;
         };
         (control, watch) = (Some(back), watching);
@@ -440,7 +442,7 @@ async fn follow(
             biased;
             () = stop.cancelled() => return,
             next = asked.recv() => answer = next,
-            () = hang_up.recv() => tracing::info!("asked to reload by SIGHUP"),
+            () = hang_up.recv() => tracing::info!("reloading on SIGHUP"),
             () = stirred.notified() => quiet(&stirred, options).await,
             () = sleep_until(poll) => {}
         }
@@ -468,7 +470,7 @@ fn hang_ups() -> HangUps {
     match tokio::signal::unix::signal(kind) {
         Ok(signal) => HangUps(Some(signal)),
         Err(error) => {
-            tracing::warn!(%error, "SIGHUP cannot be received; reload by the admin API");
+            tracing::warn!(%error, "cannot handle SIGHUP; reload through the admin API");
             HangUps(None)
         }
     }

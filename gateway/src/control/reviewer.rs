@@ -30,7 +30,7 @@ impl Reviewer for ClusterReviewer {
                     Ok(answer)
                 }
                 // A refusal of the gateway's own credential is an outage too, and no verdict.
-                Ok((status, _)) => Err(ReviewerOutage(format!("{path} answered {status}"))),
+                Ok((status, _)) => Err(ReviewerOutage(format!("{path} returned {status}"))),
                 Err(error) => Err(ReviewerOutage(error.to_string())),
             }
         })

@@ -51,7 +51,7 @@ impl FolderWatch {
         let mut watcher = match made {
             Ok(watcher) => watcher,
             Err(error) => {
-                tracing::warn!(%error, "files cannot be watched; they are polled");
+                tracing::warn!(%error, "cannot watch files; polling instead");
                 return;
             }
         };
@@ -63,7 +63,7 @@ impl FolderWatch {
                 folder
             };
             if let Err(error) = watcher.watch(place, RecursiveMode::NonRecursive) {
-                tracing::debug!(folder = %place.display(), %error, "cannot be watched; polled");
+                tracing::debug!(folder = %place.display(), %error, "cannot watch this path; polling instead");
             }
         }
         // The old one ends only now, so that nothing between the two is missed.

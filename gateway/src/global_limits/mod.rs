@@ -81,7 +81,7 @@ impl Replicas {
                     tracing::warn!(
                         endpoint,
                         reason,
-                        "the store of global limits is out: this replica keeps to its share until one answers"
+                        "the store for global limits is unavailable; this replica enforces its own share until it is back"
                     );
                 }
                 tokio::time::sleep(RETRY_AFTER).await;

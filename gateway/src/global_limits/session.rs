@@ -34,7 +34,7 @@ const ANSWER_BYTES_MAX: usize = 64 << 20;
 /// Ends only with the reason why.
 pub(super) async fn run(replicas: &Replicas, address: &Address) -> Result<Infallible, String> {
     let begun = timeout(BEGIN_MAX, begin(replicas, address)).await;
-    let (channel, watch) = begun.map_err(|_| format!("no answer within {BEGIN_MAX:?}"))??;
+    let (channel, watch) = begun.map_err(|_| format!("no response within {BEGIN_MAX:?}"))??;
     if !replicas.is_in_touch() {
         replicas.live.global.tell(0); // left from before the outage
     }
@@ -114,7 +114,7 @@ async fn hear(
                     } else if has_echoed {
                         // Not by the first: a store too slow for two would give each new connection
                         // a moment of the whole rate, of which nobody is ever told.
-                        tracing::info!("global limits are counted with the other replicas");
+                        tracing::info!("global limits are shared with the other replicas");
                         global.keep_in_touch(due);
                     }
                     has_echoed = true;

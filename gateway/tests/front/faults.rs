@@ -753,6 +753,6 @@ async fn a_write_whose_answer_breaks_behind_its_head_is_told_504() {
     let rig = Rig::of([fake.url()]).await;
     let told = rig.http2().await.send(post(PODS, "{}")).await.unwrap();
     assert_eq!(told.status(), StatusCode::GATEWAY_TIMEOUT);
-    assert!(text(told).await.contains("may have been carried out"));
+    assert!(text(told).await.contains("may have been executed"));
     assert_eq!(fake.requests(), 1);
 }

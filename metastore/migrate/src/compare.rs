@@ -140,7 +140,10 @@ impl<'a> Compare<'a> {
     pub(super) fn verdict(mut self, lives: impl Fn(i64) -> bool) -> Result<Equal, MigrateError> {
         for (key, lease) in std::mem::take(&mut self.missing) {
             if lives(lease) {
-                self.differ(&key, "it is missing though its lease lives".to_owned());
+                self.differ(
+                    &key,
+                    "it is missing although its lease has not expired".to_owned(),
+                );
             }
         }
         let [left, right] = self.sums.map(|sum| hex(&sum.finalize()));

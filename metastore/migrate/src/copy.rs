@@ -112,7 +112,7 @@ impl IntoLive {
             match self.pass(&source, &target, &spans, &report).await {
                 Err(error @ MigrateError::Compacted { .. }) if pass < PASSES => {
                     pass += 1;
-                    report.say(&format!("{error}; going on at its newest revision"));
+                    report.say(&format!("{error}; continuing at its latest revision"));
                 }
                 Err(error @ MigrateError::Behind { .. }) if pass == 1 => {
                     leave_as_found().await?;
@@ -156,8 +156,7 @@ impl IntoLive {
                     store.close().await;
                 }
                 Err(MigrateError::Unfit(format!(
-                    "{name} holds no store that was ever written to: name the data directory, or \
-                     mount its volume"
+                    "{name} contains no store that was ever written to: name the data directory, or mount its volume"
                 )))
             }
         }
@@ -173,20 +172,20 @@ impl IntoLive {
     ) -> Result<(), MigrateError> {
         match target::marker(target).await? {
             Some(found) if found.is_of(marker) => {
-                report.say("going on with the unfinished copy");
+                report.say("resuming the unfinished copy");
                 return target::mark(target, marker).await;
             }
             Some(found) if !self.overwrite => {
                 return Err(MigrateError::NotEmpty(format!(
-                    "the target holds an unfinished copy of {} from {}: finish that one, or allow \
-                     what it holds to be overwritten with --overwrite",
+                    "the target contains an unfinished copy of {} from {}: finish that one, or \
+                     replace it with --overwrite",
                     all_or(&found.prefixes),
                     found.source
                 )));
             }
             _ if self.resume_only => {
                 return Err(MigrateError::NotEmpty(
-                    "the target holds no unfinished copy of this source to go on with".to_owned(),
+                    "the target contains no unfinished copy of this source to resume".to_owned(),
                 ));
             }
             _ => {}
@@ -194,8 +193,8 @@ impl IntoLive {
         let held = Side::Live(target.clone()).count(spans, None).await?;
         if held > 0 && !self.overwrite {
             return Err(MigrateError::NotEmpty(format!(
-                "the target holds {held} keys of {}: allow them to be overwritten, and what the \
-                 source does not have to be deleted, with --overwrite",
+                "the target contains {held} keys of {}: use --overwrite to overwrite them and \
+                 delete those that the source does not have",
                 all_or(&marker.prefixes)
             )));
         }
@@ -237,7 +236,8 @@ impl IntoLive {
         report.end();
         report.say(&format!(
             "at the source's revision {at}: {put} keys written, {same} were there already, \
-             {deleted} deleted that the source does not have, {ended} left out whose lease ended"
+             {deleted} deleted that the source does not have, {ended} skipped because their \
+             lease expired"
         ));
         if !self.compare {
             return Ok((at, None));
@@ -440,5 +440,5 @@ impl Copying<'_> {
 fn landed(
     written: Result<Result<(), MigrateError>, tokio::task::JoinError>,
 ) -> Result<(), MigrateError> {
-    written.map_err(|e| MigrateError::Unfit(format!("a write broke off: {e}")))?
+    written.map_err(|e| MigrateError::Unfit(format!("a write was interrupted: {e}")))?
 }

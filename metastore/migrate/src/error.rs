@@ -50,10 +50,10 @@ pub enum MigrateError {
     NotEmpty(String),
     /// The target's revisions are too far behind.
     #[error(
-        "the target stands at revision {target} and the source at {source_revision}: clients that \
-         know the source would see revisions go back. {needed} cheap writes close the gap: allow \
-         them with --pad, or begin with a target whose revision was raised (etcdutl snapshot \
-         restore --bump-revision)"
+        "the target is at revision {target} and the source at {source_revision}: clients of the \
+         source would see revisions go back. {needed} small writes close the gap: allow them \
+         with --pad, or start with a target whose revision was raised (etcdutl snapshot restore \
+         --bump-revision)"
     )]
     Behind {
         /// Where the target stands.
@@ -66,7 +66,7 @@ pub enum MigrateError {
     /// Both sides were read to the end, and are not the same.
     #[error(
         "{count} keys differ, the first is {key}: {how} (source {left}, other side {right}); \
-         nothing was taken back: begin the move anew"
+         nothing was rolled back: restart the migration"
     )]
     Differs {
         /// How many keys.
@@ -97,7 +97,7 @@ pub enum MigrateError {
     #[error(transparent)]
     Store(#[from] sluice_metastore::Error),
     /// The operator asked to end before it was done.
-    #[error("ended before it was done; the same command goes on from here")]
+    #[error("interrupted; run the same command again to resume")]
     Interrupted,
 }
 

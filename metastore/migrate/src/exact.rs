@@ -121,13 +121,13 @@ impl IntoDirectory {
             }
             let revision = state.revision;
             report.say(&format!(
-                "going on with the unfinished move at revision {revision}"
+                "resuming the unfinished migration at revision {revision}"
             ));
             return Ok(state);
         }
         if self.resume_only {
             return Err(MigrateError::NotEmpty(format!(
-                "there is no unfinished move into {dir} to go on with"
+                "there is no unfinished migration into {dir} to resume"
             )));
         }
         if !is_empty(&self.dir)? {
@@ -169,14 +169,14 @@ impl Filling<'_> {
             if self.state.phase == Phase::Follow && !self.is_made_here {
                 let dir = self.job.dir.display();
                 return Err(MigrateError::Unfit(format!(
-                    "{lost}. What {dir} holds is whole as of revision {} and can not be carried on: \
-                     use it as it is, or remove it and {dir}.migrate and begin anew",
+                    "{lost}. {dir} is complete as of revision {} but cannot be resumed: use it \
+                     as it is, or remove it and {dir}.migrate and start again",
                     self.state.revision
                 )));
             }
             let standing = self.source.standing().await?;
             self.report.say(&format!(
-                "{lost}; scanning anew at revision {}",
+                "{lost}; scanning again at revision {}",
                 standing.revision
             ));
             // A kill in between must find neither an import without its spool, nor the spool of
@@ -246,8 +246,8 @@ impl Filling<'_> {
         if spool.keys != total {
             let read = spool.keys;
             return Err(MigrateError::Unfit(format!(
-                "the source counts {total} keys at revision {at} and handed out {read}: ask it \
-                 again, or another member"
+                "the source counts {total} keys at revision {at} but returned {read}: try again, \
+                 or use another member"
             )));
         }
         Ok(())
@@ -264,7 +264,7 @@ impl Filling<'_> {
         let (dir, report) = (self.job.dir.clone(), Arc::clone(&self.report));
         let making = move || import(&dir, revision, pages, &newest, &leases, &*report);
         let made = tokio::task::spawn_blocking(making).await;
-        made.map_err(|e| MigrateError::Unfit(format!("the import broke off: {e}")))??;
+        made.map_err(|e| MigrateError::Unfit(format!("the import was interrupted: {e}")))??;
         self.is_made_here = true;
         Ok(())
     }
@@ -283,7 +283,7 @@ impl Filling<'_> {
             }
             Ok(follower) if follower.revision().to_wire() == self.state.revision => Ok(true),
             Ok(_) => Err(MigrateError::NotEmpty(format!(
-                "{} was written to by somebody else: remove it and {0}.migrate and begin anew",
+                "{} was modified by another process: remove it and {0}.migrate and start again",
                 dir.display()
             ))),
             // It was being filled: the next import begins anew in the same place.
@@ -317,8 +317,8 @@ impl Filling<'_> {
         match read {
             Ok(_) => compare.verdict(|_| true).map(Some),
             Err(error @ MigrateError::Compacted { .. }) => Err(MigrateError::Unfit(format!(
-                "{error}. The data directory is whole and was not compared: do the same again with \
-                 --no-verify to take it as it is, or remove it and begin anew"
+                "{error}. The data directory is complete but was not compared: run the command \
+                 again with --no-verify to accept it as it is, or remove it and start again"
             ))),
             Err(error) => Err(error),
         }
@@ -360,7 +360,7 @@ fn import(
         compacted: at,
         next_lease: 1,
     };
-    report.begin("making the data directory", "keys", None);
+    report.begin("creating the data directory", "keys", None);
     let mut import = Import::begin(dir, "sluice metastore migrate", standing)?;
     let mut deleted: BTreeMap<&Bytes, Revision> = BTreeMap::new();
     for change in newest {

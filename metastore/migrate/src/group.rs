@@ -48,7 +48,7 @@ impl Group {
             if at != last + 1 {
                 return Err(MigrateError::Unfit(format!(
                     "the source's watch went from revision {last} to {at}, so a write is missing \
-                     between them; begin the move anew"
+                     between them; restart the migration"
                 )));
             }
             last = at;
@@ -107,8 +107,8 @@ fn put_changes(changes: &mut Vec<Change>, events: &[Event], at: i64) -> Result<(
         let key = events.first().and_then(|event| event.kv.as_ref());
         let key = key.map_or_else(String::new, |kv| shown(&kv.key));
         return Err(MigrateError::Unfit(format!(
-            "the source's revision {at} put {key} and deleted it again and did nothing else, which \
-             a store whose revisions each change something cannot hold; begin the move anew"
+            "the source's revision {at} only put {key} and deleted it again, and this store \
+             cannot represent a revision without changes; restart the migration"
         )));
     }
     Ok(())

@@ -179,7 +179,7 @@ impl Remote {
 
     /// What is left of a lease, in seconds; `None` when it has ended.
     pub(super) async fn lease_left(&self, id: i64) -> Result<Option<i64>, MigrateError> {
-        let answer = self.call("say what is left of a lease", |channel| async move {
+        let answer = self.call("report a lease's remaining TTL", |channel| async move {
             let request = pb::LeaseTimeToLiveRequest { id, keys: false };
             LeaseClient::new(channel).lease_time_to_live(request).await
         });
@@ -253,18 +253,18 @@ impl Remote {
                     Ok(Ok(answer)) => return Ok(answer.into_inner()),
                     Ok(Err(status)) if is_passing(&status) => status.message().to_owned(),
                     Ok(Err(status)) => return Err(self.refused(call, &status).await),
-                    Err(_elapsed) => format!("no answer within {CALL_TIMEOUT:?}"),
+                    Err(_elapsed) => format!("no response within {CALL_TIMEOUT:?}"),
                 },
                 Err(reason) => reason,
             };
             if started.elapsed() > RETRY_FOR {
-                let reason = format!("{reason} (asked to {call} for {RETRY_FOR:?})");
+                let reason = format!("{reason} (tried to {call} for {RETRY_FOR:?})");
                 let connection = self.0.connection.lock().await;
                 return Err(self.unreachable(&connection, reason));
             }
             let role = self.0.role;
             self.0.report.say(&format!(
-                "the {role} does not answer, trying again to {call}: {reason}"
+                "the {role} does not respond, trying again to {call}: {reason}"
             ));
             self.leave().await;
             sleep(pause).await;

@@ -29,7 +29,7 @@ pub async fn fetch_snapshot<E: From<MigrateError>>(
     loop {
         let piece = tokio::time::timeout(STALL, pieces.message()).await;
         let piece = piece.unwrap_or_else(|_elapsed| {
-            let text = format!("nothing came for {STALL:?}");
+            let text = format!("no data received for {STALL:?}");
             Err(Status::unavailable(text))
         });
         match piece {

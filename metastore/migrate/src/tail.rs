@@ -113,7 +113,7 @@ impl<'a> Tail<'a> {
     async fn end_here(&mut self) -> Result<(), MigrateError> {
         let goal = self.source.standing().await?.revision;
         self.report
-            .say(&format!("ending at the source's revision {goal}"));
+            .say(&format!("stopping at the source's revision {goal}"));
         self.goal = Some(goal);
         Ok(())
     }
@@ -126,8 +126,8 @@ impl<'a> Tail<'a> {
         );
         if source < here {
             return Err(MigrateError::Unfit(format!(
-                "the source went back to revision {source}, and {here} was copied from it: it was \
-                 restored or is another one; begin the move anew"
+                "the source went back to revision {source}, but {here} was already copied from \
+                 it: it was restored or is a different store; restart the migration"
             )));
         }
         if source > here {
@@ -136,8 +136,8 @@ impl<'a> Tail<'a> {
         if !self.is_caught_up {
             self.is_caught_up = true;
             self.report.say(&format!(
-                "caught up at revision {here}: stop what writes to the source, then end this with \
-                 Ctrl-C or SIGTERM"
+                "caught up at revision {here}: stop all writers to the source, then stop this \
+                 command with Ctrl-C or SIGTERM"
             ));
         }
         let idle = until.idle.filter(|idle| self.last_write.elapsed() >= *idle);

@@ -79,7 +79,7 @@ impl Work {
                 _lock: lock,
             }),
             Err(fs::TryLockError::WouldBlock) => Err(MigrateError::NotEmpty(format!(
-                "another process is filling {}: wait for it or end it",
+                "another process is filling {}: wait for it or stop it",
                 dir.display()
             ))),
             Err(fs::TryLockError::Error(e)) => Err(MigrateError::io("lock", &path, e)),
@@ -98,8 +98,7 @@ impl Work {
         match state {
             Ok(state) if state.format == FORMAT => Ok(Some(state)),
             Ok(_) | Err(_) => Err(MigrateError::NotEmpty(format!(
-                "{} was not written by this version: remove {} and the unfinished data directory, \
-                 then begin anew",
+                "{} was not written by this version: remove {} and the unfinished data directory, then start again",
                 path.display(),
                 self.folder.display()
             ))),
@@ -154,7 +153,7 @@ impl Work {
 fn folder_of(dir: &Path) -> Result<PathBuf, MigrateError> {
     let Some(name) = dir.file_name() else {
         return Err(MigrateError::Usage(format!(
-            "{} has no name of its own: name a directory to make",
+            "{} does not end in a directory name: name a directory to create",
             dir.display()
         )));
     };

@@ -161,7 +161,7 @@ impl Contents {
         // Made anew, so that equal versions have equal bytes whoever wrote them.
         parse(&value).map_or_else(
             || {
-                let what = "a version is not what it was when the file was looked through";
+                let what = "a version has changed since the file was scanned";
                 let fault = Fault::Damage(row.value_at, what.to_owned());
                 Err(describe(&self.path, fault))
             },
@@ -192,7 +192,7 @@ pub(super) fn describe(path: &Path, fault: Fault) -> Error {
     match fault {
         Fault::Damage(offset, what) => Error::Corrupt {
             reason: format!(
-                "snapshot {path} at offset={offset}: {what}; nothing was made of it: use another \
+                "snapshot {path} at offset={offset}: {what}; nothing was restored: use another \
                  snapshot, or take a new one"
             ),
         },
@@ -226,7 +226,7 @@ impl Reading {
             let (offset, what) = match tree.first_bad_block()? {
                 Some((offset, bytes)) => (
                     offset,
-                    format!("the {bytes} bytes from here on are not what was written"),
+                    format!("the {bytes} bytes at this offset are corrupt"),
                 ),
                 None => (
                     bytes,
@@ -371,7 +371,7 @@ fn check_sha(
             return Ok((length, true));
         }
         let what = format!(
-            "the file is cut or no snapshot: {length} bytes are not whole pages with a SHA-256              after them (a database file copied from a data directory needs --skip-hash-check)"
+            "the file is truncated or not a snapshot: {length} bytes are not whole pages followed by a SHA-256 (a database file copied from a data directory needs --skip-hash-check)"
         );
         return Err(Fault::Damage(length, what));
     }

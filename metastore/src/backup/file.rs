@@ -84,7 +84,7 @@ impl PartFile {
     pub fn finish(mut self) -> Result<(), Error> {
         self.sync()?;
         if !self.has_its_name() {
-            let why = io::Error::other("another save has taken its place: name another file");
+            let why = io::Error::other("another save has replaced it: name another file");
             return Err(failed("finish", &self.part, why));
         }
         let renamed =
@@ -124,9 +124,9 @@ impl Drop for PartFile {
 
 fn failed(action: &str, path: &Path, source: io::Error) -> Error {
     let why = match source.kind() {
-        io::ErrorKind::AlreadyExists => ", which is there already: name another file",
+        io::ErrorKind::AlreadyExists => ", which already exists: name another file",
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
-            ": make room there, or name another folder"
+            ": free up space there, or name another directory"
         }
         _ => "",
     };
@@ -172,12 +172,12 @@ mod tests {
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
 
         let again = PartFile::create(&path).unwrap_err().to_string();
-        assert!(again.contains("there already"), "{again}");
+        assert!(again.contains("already exists"), "{again}");
         let other = dir.path().join("b");
         let late = PartFile::create(&other).unwrap();
         fs::write(&other, b"another's").unwrap();
         let late = late.finish().unwrap_err().to_string();
-        assert!(late.contains("there already"), "{late}");
+        assert!(late.contains("already exists"), "{late}");
         assert_eq!(fs::read(&other).unwrap(), b"another's");
     }
 }

@@ -112,7 +112,7 @@ fn take(store: &Store, schedule: &Schedule, stop: &CancellationToken) -> Result<
     snapshot.write(&mut |piece, _left| {
         if stop.is_cancelled() {
             return Err(Error::Stopped {
-                reason: "the server ends".to_owned(),
+                reason: "the server is shutting down".to_owned(),
             });
         }
         file.write(&piece)
@@ -131,7 +131,7 @@ fn take(store: &Store, schedule: &Schedule, stop: &CancellationToken) -> Result<
 
 /// Refuses a snapshot that would not fit, or leave the store no room.
 fn check_room(dir: &Path, data_dir: &Path, bytes: u64) -> Result<(), Error> {
-    let room = rustix::fs::statvfs(dir).map_err(|errno| failed("look at", dir, errno.into()))?;
+    let room = rustix::fs::statvfs(dir).map_err(|errno| failed("inspect", dir, errno.into()))?;
     let free = room.f_bavail.saturating_mul(room.f_frsize);
     let device = |path: &Path| fs::metadata(path).map(|it| it.dev()).ok();
     let is_shared = device(dir).is_some() && device(dir) == device(data_dir);
@@ -141,10 +141,10 @@ fn check_room(dir: &Path, data_dir: &Path, bytes: u64) -> Result<(), Error> {
     }
     let what = if is_shared {
         format!(
-            "{bytes} bytes are needed and {reserve} more stay free for the store, {free} are free: make room, or name a folder on another disk"
+            "{bytes} bytes are needed and {reserve} more are reserved for the store, {free} are free: free up space, or name a directory on another disk"
         )
     } else {
-        format!("{bytes} bytes are needed, {free} are free: make room")
+        format!("{bytes} bytes are needed, {free} are free: free up space")
     };
     Err(failed("save a snapshot in", dir, io::Error::other(what)))
 }
@@ -257,7 +257,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         check_room(dir.path(), Path::new("/proc"), 1).unwrap();
         let fault = check_room(dir.path(), Path::new("/proc"), u64::MAX).unwrap_err();
-        assert!(fault.to_string().contains("are free: make room"), "{fault}");
+        assert!(
+            fault.to_string().contains("are free: free up space"),
+            "{fault}"
+        );
         let fault = check_room(dir.path(), dir.path(), u64::MAX).unwrap_err();
         assert!(fault.to_string().contains("another disk"), "{fault}");
     }

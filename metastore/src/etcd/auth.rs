@@ -14,7 +14,7 @@ use super::proto::etcdserverpb::auth_server::Auth;
 use super::shared::Shared;
 
 const NO_USERS: &str =
-    "users and roles are not kept here: access is by the common name of the client certificate";
+    "users and roles are not supported: access is by the common name of the client certificate";
 
 /// The service.
 pub(crate) struct AuthService(pub(crate) Arc<Shared>);

@@ -10,7 +10,7 @@ use super::proto::etcdserverpb::cluster_server::Cluster;
 use super::shared::Shared;
 use crate::Revision;
 
-const NO_MEMBERSHIP: &str = "there is one member, and there are no others to add, remove or move";
+const NO_MEMBERSHIP: &str = "the store has one member; members cannot be added, removed or moved";
 
 /// The service.
 pub(crate) struct ClusterService(pub(crate) Arc<Shared>);

@@ -208,7 +208,7 @@ pub(crate) fn role_not_found() -> Status {
 /// A call that etcd has and this store does not: etcd's own text for that, and in the log the
 /// reason and what to do instead, since the text is all that clients know by sight.
 pub(crate) fn not_capable(why: &str) -> Status {
-    tracing::info!(why, "refused a call that this store does not have");
+    tracing::info!(why, "rejected an unsupported call");
     Status::failed_precondition(NOT_CAPABLE)
 }
 

@@ -176,7 +176,7 @@ impl Listener {
         {
             tracing::warn!(
                 left = connections.len(),
-                "etcd connections outlived the drain"
+                "drain timed out with etcd connections still open"
             );
         }
     }
@@ -243,10 +243,10 @@ fn note(log: Option<&Arc<dyn AccessLog>>, event: &AccessEvent<'_>) {
     }
     match event {
         AccessEvent::Broken { glass } => {
-            tracing::warn!(reason = glass.reason, until = ?glass.until, "the glass is broken");
+            tracing::warn!(reason = glass.reason, until = ?glass.until, "break-glass mode is enabled");
         }
         AccessEvent::Admitted { glass, name, peer } => {
-            tracing::warn!(reason = glass.reason, name, %peer, "admitted by broken glass");
+            tracing::warn!(reason = glass.reason, name, %peer, "write access granted through break-glass mode");
         }
     }
 }
@@ -334,10 +334,10 @@ async fn connection(
                     tracing::info!(%peer, %error, ca_file, "refused an etcd client's handshake");
                 }
                 Ok(Err(error)) => {
-                    tracing::debug!(%peer, %error, "an etcd client left before its handshake");
+                    tracing::debug!(%peer, %error, "an etcd client disconnected before its handshake");
                 }
                 Err(_elapsed) => {
-                    tracing::info!(%peer, "an etcd client's handshake took too long");
+                    tracing::info!(%peer, "an etcd client's handshake timed out");
                 }
             }
         }

@@ -174,8 +174,8 @@ pub enum ListenError {
     },
     /// Certificates, but no CA to know clients by.
     #[error(
-        "the etcd listener has no client CA: whoever reaches it could write. Give the CA that signs \
-         clients, or allow clients without a certificate explicitly"
+        "the etcd listener has no client CA: anyone who can reach it could write. Give the CA \
+         that signs clients, or allow clients without a certificate explicitly"
     )]
     NoClientCa,
     /// Access by name where no name is shown.
@@ -203,7 +203,7 @@ pub enum ListenError {
         reason: String,
     },
     /// The certificates do not fit together.
-    #[error("certificates of the etcd listener do not fit together: {reason}")]
+    #[error("certificates of the etcd listener do not match: {reason}")]
     Tls {
         /// What does not fit.
         reason: String,

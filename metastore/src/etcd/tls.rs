@@ -95,13 +95,13 @@ impl Certificates {
                 self.current.store(config);
                 tracing::info!(
                     certificate = %self.files.cert_file.display(),
-                    "certificates of the etcd listener were read anew"
+                    "reloaded the certificates of the etcd listener"
                 );
             }
             // Half-written files come by here too, and are looked at again when they change.
             Err(error) => tracing::warn!(
                 %error,
-                "certificates of the etcd listener changed and cannot be used: the old ones stay"
+                "certificates of the etcd listener changed and cannot be used; keeping the old ones"
             ),
         }
     }
@@ -192,7 +192,7 @@ fn provider(suites: &[String]) -> Result<CryptoProvider, ListenError> {
     if offered.is_empty() {
         return Err(ListenError::Tls {
             reason: format!(
-                "none of the cipher suites named is offered; choose of {}",
+                "none of the given cipher suites is supported; choose from {}",
                 known.join(", ")
             ),
         });
@@ -249,7 +249,7 @@ fn revocation_lists(
         .collect::<Result<Vec<_>, _>>()
         .map_err(|error| unusable(path, &error))?;
     if lists.is_empty() && read.is_empty() {
-        return Err(unusable(path, &"it holds no revocation list"));
+        return Err(unusable(path, &"it contains no revocation list"));
     }
     Ok(if lists.is_empty() {
         vec![CertificateRevocationListDer::from(read)]
@@ -263,7 +263,7 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, ListenError
         .and_then(Iterator::collect::<Result<Vec<_>, _>>)
         .map_err(|error| unusable(path, &error))?;
     if read.is_empty() {
-        return Err(unusable(path, &"it holds no certificate"));
+        return Err(unusable(path, &"it contains no certificate"));
     }
     Ok(read)
 }

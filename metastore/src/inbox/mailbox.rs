@@ -125,7 +125,7 @@ impl Drop for Envelope {
     fn drop(&mut self) {
         if !self.is_sent {
             let outcome = Err(Error::Uncertain {
-                reason: "the sequencer ended before it answered".to_owned(),
+                reason: "the sequencer stopped before it responded".to_owned(),
             });
             let ticket = self.ticket;
             self.mailbox.put_alone(Letter { ticket, outcome });

@@ -220,7 +220,7 @@ impl Sequencer {
         match result {
             Ok(()) => add(&self.shared.counters.checkpoints, 1),
             Err(_) if self.closing.is_some() => {
-                tracing::info!("the store is closed with the checkpoint before the last");
+                tracing::info!("closing the store without a final checkpoint");
             }
             Err(error) => {
                 if matches!(error, Error::NoSpace) {

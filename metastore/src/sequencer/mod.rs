@@ -87,7 +87,7 @@ pub(crate) struct Sequencer {
 fn text_of(panic: &(dyn Any + Send)) -> &str {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
-    text.unwrap_or("without a word")
+    text.unwrap_or("no message")
 }
 
 /// When to send an uncertain batch again.

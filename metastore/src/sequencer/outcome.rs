@@ -120,7 +120,7 @@ impl Sequencer {
                 Verdict::Stop(reason) => self.stop(reason),
                 Verdict::Doubt(reason) if self.closing.is_some() => self.stop(reason),
                 Verdict::Doubt(reason) => {
-                    tracing::warn!(reason, "outcome of a batch is unknown, it is sent again");
+                    tracing::warn!(reason, "outcome of a batch is unknown; retrying");
                     add(&self.shared.counters.uncertain, 1);
                     self.window.doubt_all();
                     let pause = self.resend.map_or(RESEND_PAUSE, |last| last.pause * 2);
@@ -263,7 +263,7 @@ impl Sequencer {
 
     /// No more writes. What was sent may be there; what was only queued is not.
     pub(super) fn stop(&mut self, reason: String) {
-        tracing::error!(reason, "the store takes no more writes");
+        tracing::error!(reason, "the store no longer accepts writes");
         let _earlier = self.shared.failure.set(reason.clone());
         let mut is_lost = false;
         for batch in self.window.drain() {

@@ -775,7 +775,7 @@ fn data_without_its_lock_and_newer_formats_are_refused() {
     image.put("sluice.lock", vec![0; 8192]);
     let error = start(&image).unwrap_err();
     assert!(
-        error.to_string().contains("does not hold the epoch"),
+        error.to_string().contains("contains data but no epoch"),
         "{error}"
     );
     for (suffix, crc_at) in [("lock", 508), ("log", 60), ("checkpoint", 60)] {

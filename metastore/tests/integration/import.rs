@@ -193,7 +193,7 @@ fn content_that_no_store_could_have_is_refused_with_the_key() {
             import.put(&record("/b", "", 10, 20, 4, 0))
         }),
         (
-            "key /b was changed at revision 41, after the 40",
+            "key /b was changed at revision 41, after the store's revision 40",
             |import| import.put(&record("/b", "", 10, 41, 3, 0)),
         ),
         ("key /b was changed at revision 1, and the first", |i| {
@@ -215,7 +215,7 @@ fn content_that_no_store_could_have_is_refused_with_the_key() {
             import.delete(b"/b", rev(21))?;
             import.put(&record("/b", "", 10, 22, 4, 0))
         }),
-        ("lease 7 comes twice", |import| {
+        ("lease 7 appears twice", |import| {
             import.lease(LeaseId(7), Duration::from_secs(60))?;
             import.lease(LeaseId(7), Duration::from_secs(60))
         }),
@@ -236,7 +236,10 @@ fn content_that_no_store_could_have_is_refused_with_the_key() {
     let mut import = begin(&disk, standing(40, 40)).unwrap();
     import.put(&record("/b", "", 10, 20, 3, 0x1f)).unwrap();
     let reason = refusal(import.finish().map(drop));
-    assert!(reason.contains("key /b hangs on lease 1f"), "{reason}");
+    assert!(
+        reason.contains("key /b is attached to lease 1f"),
+        "{reason}"
+    );
     for (revision, compacted) in [(0, 0), (1, 2), (Revision::MAX.get(), 1)] {
         refusal(begin(&FaultyDisk::new(), standing(revision, compacted)).map(drop));
     }
@@ -268,7 +271,7 @@ fn an_import_killed_at_any_step_is_whole_or_refused_until_done_again() {
         let copy = image.power_cut(Survival::Everything);
         match open(&image) {
             Err(Error::Import { reason }) => {
-                assert!(reason.contains("do the same again"), "{reason}");
+                assert!(reason.contains("run it again"), "{reason}");
                 whole(&image).unwrap();
                 assert_eq!(open(&image).unwrap().revision(), rev(40));
                 refused += 1;

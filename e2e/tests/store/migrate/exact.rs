@@ -58,14 +58,14 @@ async fn an_etcd_becomes_a_data_directory_to_the_last_revision() {
     let bench = Bench::start().await;
     let revision = fill(&bench.source).await;
     let moved = bench.migrate(&[]).await.done();
-    let told = format!("source at revision {revision}, here at {revision}");
+    let told = format!("source at revision {revision}, target at {revision}");
     assert!(moved.out.contains(&told), "{}", moved.out);
     assert!(!moved.out.contains("NOT moved"), "{}", moved.out);
     bench.migrate(&[]).await.refused("is not empty");
     bench
         .migrate(&["--resume"])
         .await
-        .refused("no unfinished move");
+        .refused("no unfinished migration");
 
     let served = serve("served", &bench.data()).await;
     let here = Wire::connect(&served.url).await;
@@ -142,7 +142,7 @@ async fn killed_in_every_phase_while_the_source_is_written_to_it_arrives_whole()
     other.refused("another process");
     moving.kill();
     let moving_on = begin("four", bench.dir.path(), &args);
-    says(&moving_on, "going on with the unfinished move").await;
+    says(&moving_on, "resuming the unfinished migration").await;
     says(&moving_on, "caught up").await;
     stop.store(true, Ordering::Relaxed);
     let last = writer.await.unwrap();
@@ -184,7 +184,7 @@ async fn a_source_that_compacts_what_is_being_read_is_read_anew() {
     let status = moving.wait_exit(LIMIT);
     let log = moving.log_tail(50);
     assert!(status.success(), "{log}");
-    let told = format!("scanning anew at revision {revision}");
+    let told = format!("scanning again at revision {revision}");
     assert!(log.contains(&told), "{log}");
     bench.same().await;
 }
@@ -234,5 +234,5 @@ async fn writes_that_stay_behind_are_told() {
     moving.kill();
     let ahead = bench.source.put("/registry/late", "v").await;
     let told = bench.migrate(&["--resume"]).await.done().out;
-    assert!(told.contains(&format!("it is at {ahead} now")), "{told}");
+    assert!(told.contains(&format!("it is now at {ahead}")), "{told}");
 }

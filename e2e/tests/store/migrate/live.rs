@@ -101,7 +101,7 @@ async fn a_target_far_behind_is_raised_only_when_asked() {
     old(&far, 1_000_000);
     let moved = migrate(&["--data-dir", path(&far), "--to", &target.url]).await;
     moved.refused("--pad");
-    moved.refused("999998 cheap writes");
+    moved.refused("999998 small writes");
     let near = dir.path().join("near");
     old(&near, 3000);
     let args = ["--data-dir", path(&near), "--to", &target.url];
@@ -157,7 +157,7 @@ async fn a_copy_that_was_killed_goes_on_and_one_of_another_source_does_not() {
     other.refused("unfinished copy of everything");
     let args = ["--from", &etcd.url, "--to", &target.url, "--resume"];
     let moved = migrate(&args).await.done();
-    assert!(moved.err.contains("going on"), "{}", moved.err);
+    assert!(moved.err.contains("resuming"), "{}", moved.err);
     let target = Wire::connect(&target.url).await;
     let (all, at) = target.all().await;
     assert_eq!(pairs(&all), pairs(&source.all().await.0));
@@ -238,7 +238,7 @@ async fn a_folder_without_a_store_empties_no_target() {
             &target.url,
             "--overwrite",
         ];
-        migrate(&args).await.refused("holds no store");
+        migrate(&args).await.refused("contains no store");
         assert_eq!(wire.all().await.0.len(), 1);
     }
 }

@@ -50,7 +50,7 @@ fn report(definition: &Definition, refusal: &Refusal) {
         group,
         plural,
         message,
-        "definition cannot be cleaned up after; trying on"
+        "cannot clean up after a deleted CustomResourceDefinition; retrying"
     );
 }
 

@@ -61,29 +61,29 @@ fn time(description: &str) -> Value {
 pub(super) fn shared() -> Map<String, Value> {
     let metadata = json!({
         "type": "object",
-        "description": "What every stored object has.",
+        "description": "Metadata of a stored object.",
         "properties": {
             "name": text("Unique among objects of the kind in the namespace; never changes."),
-            "generateName": text("Beginning of a name that the server completes, when none is given."),
-            "namespace": text("The space the name is unique in; empty for kinds of the whole cluster."),
+            "generateName": text("Prefix from which the server generates a name when none is given."),
+            "namespace": text("Namespace in which the name is unique; empty for cluster-scoped kinds."),
             "uid": text("Unique over all time; set by the server."),
             "resourceVersion": text("The object's version; opaque. An update that carries it fails if it is not the newest."),
-            "generation": {"type": "integer", "format": "int64", "description": "Counts changes of what is wanted; set by the server."},
-            "creationTimestamp": time("When it was made; set by the server."),
-            "deletionTimestamp": time("When its deletion was asked for; set by the server."),
-            "deletionGracePeriodSeconds": {"type": "integer", "format": "int64", "description": "Seconds it has to end."},
-            "labels": texts("Words to select objects by."),
-            "annotations": texts("Words for tools; never selected by."),
-            "finalizers": {"type": "array", "items": {"type": "string"}, "description": "Who must be done before it goes."},
+            "generation": {"type": "integer", "format": "int64", "description": "Counts changes to the desired state; set by the server."},
+            "creationTimestamp": time("When the object was created; set by the server."),
+            "deletionTimestamp": time("When deletion was requested; set by the server."),
+            "deletionGracePeriodSeconds": {"type": "integer", "format": "int64", "description": "Seconds allowed for graceful termination."},
+            "labels": texts("Key-value pairs for selecting objects."),
+            "annotations": texts("Key-value pairs for tools; not used by selectors."),
+            "finalizers": {"type": "array", "items": {"type": "string"}, "description": "Must be empty before the object is deleted."},
             "ownerReferences": {"type": "array", "items": reference(OWNER), "description": "Objects it depends on."},
         },
     });
     let list = json!({
         "type": "object",
-        "description": "What every list has.",
+        "description": "Metadata of a list.",
         "properties": {
             "resourceVersion": text("The version the list was read at; a watch may begin there."),
-            "continue": text("Asks for the next page; empty on the last."),
+            "continue": text("Token for the next page; empty on the last."),
             "remainingItemCount": {"type": "integer", "format": "int64", "description": "Objects on later pages."},
         },
     });
@@ -118,9 +118,9 @@ pub(super) fn add(kind: &ResourceKind, definitions: &Definitions, into: &mut Map
         if let Some(fields) = fields.as_object_mut() {
             fields.insert(
                 "apiVersion".to_owned(),
-                text("Group and version of this form of the object."),
+                text("API group and version of the object."),
             );
-            fields.insert("kind".to_owned(), text("What it is."));
+            fields.insert("kind".to_owned(), text("Kind of the object."));
             fields.insert("metadata".to_owned(), reference(OBJECT_META));
         }
     }
@@ -129,8 +129,8 @@ pub(super) fn add(kind: &ResourceKind, definitions: &Definitions, into: &mut Map
         "description": format!("A list of {}.", kind.kind),
         "required": ["items"],
         "properties": {
-            "apiVersion": text("Group and version of this form of the list."),
-            "kind": text("What it is."),
+            "apiVersion": text("API group and version of the list."),
+            "kind": text("Kind of the object."),
             "metadata": reference(LIST_META),
             "items": {"type": "array", "items": reference(&name_of(kind))},
         },
@@ -153,10 +153,10 @@ fn built_in(kind: &ResourceKind) -> Value {
     };
     let mut fields = Map::new();
     if kind.has_status {
-        fields.insert("spec".to_owned(), open("What is wanted. Stored as given."));
+        fields.insert("spec".to_owned(), open("Desired state. Stored as given."));
         fields.insert(
             "status".to_owned(),
-            open("What is. Written by controllers."),
+            open("Observed state. Written by controllers."),
         );
     }
     json!({

@@ -154,8 +154,8 @@ fn missing(
         || count.saturating_mul(words) > COMPARISONS_MAX
     {
         let message = format!(
-            "the role's {count} permissions are too many to compare with those held: split it, or \
-             ask for the verb escalate or bind on it"
+            "the role's {count} permissions are too many to compare with those held: split it, \
+             or request the verb escalate or bind on it"
         );
         return Err(Refusal::new(
             Stage::Authz,

@@ -123,7 +123,7 @@ impl Review {
             Review::Token => json!({
                 "authenticated": false,
                 "user": {},
-                "error": "tokens are not known to this server",
+                "error": "this server does not authenticate tokens",
             }),
         };
         let TypeMeta { api_version, kind } = self.type_meta();

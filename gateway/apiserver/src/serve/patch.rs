@@ -61,7 +61,7 @@ impl Patch {
             },
             "application/apply-patch+yaml" | "application/apply-patch+cbor" => {
                 Err(errors::unsupported_media_type(
-                    "server-side apply is not served here: field ownership is not kept; apply on the client's side (kubectl apply without --server-side)",
+                    "server-side apply is not supported: field ownership is not tracked; use client-side apply (kubectl apply without --server-side)",
                 ))
             }
             other => Err(errors::unsupported_media_type(format!(
@@ -89,7 +89,7 @@ impl Patch {
         }
         match new {
             Value::Object(object) => Ok(object),
-            _ => Err(refuse(target, "the patch leaves no object")),
+            _ => Err(refuse(target, "the result of the patch is not an object")),
         }
     }
 }
@@ -119,7 +119,7 @@ fn apply_json(object: &mut Value, patch: &json_patch::Patch) -> Result<(), Strin
         }
         shifted += shifts(object, operation);
         if shifted > SHIFTED_MAX || measured > MEASURED_MAX {
-            return Err("the patch moves too much: split it, or replace the object".into());
+            return Err("the patch moves too much data: split it, or replace the object".into());
         }
         if let PatchOperation::Copy(copy) = operation {
             let from = object.pointer(copy.from.as_str());

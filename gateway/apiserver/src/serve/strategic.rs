@@ -172,7 +172,7 @@ fn merge_keyed(
     for element in patch {
         let element = element
             .as_object()
-            .ok_or("an element of a keyed list is no object")?;
+            .ok_or("an element of a keyed list is not an object")?;
         let id = element.get(key);
         let id = id.ok_or_else(|| format!("an element has no merge key \"{key}\""))?;
         check_plain([id])?;

@@ -241,7 +241,7 @@ fn remaining(answer: &RangeAnswer) -> u64 {
 fn refuse(token: &str, error: &Error) -> Refusal {
     let mut refusal = errors::from_store(error);
     if let (Error::Compacted { .. }, Ok(old)) = (error, read_token(token)) {
-        refusal.message = "the continue token's version is no longer kept: start the list anew, or go on with the token in this answer, which reads the newest state and may miss or repeat what changed in between".into();
+        refusal.message = "the continue token has expired: restart the list, or continue with the token in this response, which reads the latest state and may miss or repeat objects that changed in between".into();
         let token = write_token(-1, old.start);
         refusal.metadata = Some(Box::new(json!({"continue": token})));
     }

@@ -284,7 +284,11 @@ fn check_data(kind: &ResourceKind, object: &Object, causes: &mut Vec<Cause>) {
                     causes.push(Cause::invalid(&path, text, "must be base64"));
                 }
                 Some(_) => {}
-                None => causes.push(Cause::invalid(&path, &value.to_string(), "must be a text")),
+                None => causes.push(Cause::invalid(
+                    &path,
+                    &value.to_string(),
+                    "must be a string",
+                )),
             }
         }
     }

@@ -52,7 +52,7 @@ impl Pem<'_> {
     fn certificates(self) -> Result<Vec<CertificateDer<'static>>, PemError> {
         let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(self.text).collect();
         match found {
-            Ok(found) if found.is_empty() => Err(self.error("it holds no PEM certificate")),
+            Ok(found) if found.is_empty() => Err(self.error("it contains no PEM certificate")),
             found => found.map_err(|error| self.error(error)),
         }
     }
@@ -111,7 +111,7 @@ fn certified_key(
     provider: &CryptoProvider,
 ) -> Result<CertifiedKey, PemError> {
     let der = PrivateKeyDer::from_pem_slice(key.text)
-        .map_err(|error| key.error(format!("it holds no PEM private key ({error})")))?;
+        .map_err(|error| key.error(format!("it contains no PEM private key ({error})")))?;
     let signer = provider.key_provider.load_private_key(der);
     let signer = signer.map_err(|error| key.error(error))?;
     let certified = CertifiedKey::new(chain.certificates()?, signer);

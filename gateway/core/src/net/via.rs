@@ -31,7 +31,7 @@ pub fn refuse_loop(headers: &HeaderMap) -> Result<(), Refusal> {
         Stage::Route,
         StatusCode::LOOP_DETECTED,
         "InternalError",
-        "the request has passed this gateway before: an endpoint of the cluster leads back to it",
+        "proxy loop: the request has passed this gateway before; an endpoint of the cluster leads back to it",
     ))
 }
 

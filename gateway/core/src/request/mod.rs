@@ -56,7 +56,7 @@ impl RequestInfo {
     /// no resource.
     pub fn parse(method: &Method, uri: &Uri, headers: &HeaderMap) -> Result<Self, Refusal> {
         if method.as_str().len() > METHOD_BYTES_MAX {
-            return Err(refuse("method", "it is longer than any"));
+            return Err(refuse("method", "it is too long"));
         }
         check_host(uri, headers).map_err(|fault| refuse("host", fault))?;
         if headers.get_all(CONTENT_LENGTH).iter().nth(1).is_some() {
@@ -327,18 +327,18 @@ fn check_host(uri: &Uri, headers: &HeaderMap) -> Result<(), &'static str> {
         .map(http::HeaderValue::len)
         .max(authority.map(|it| it.as_str().len()));
     if longest > Some(HOST_BYTES_MAX) {
-        return Err("it is longer than a name may be");
+        return Err("it is longer than a host name may be");
     }
     if let Some(authority) = authority {
         if authority.as_str().contains('@') {
-            return Err("a user is named before it");
+            return Err("it contains user information");
         }
         let is_same = |host: &http::HeaderValue| {
             host.as_bytes()
                 .eq_ignore_ascii_case(authority.as_str().as_bytes())
         };
         if !host.is_none_or(is_same) {
-            return Err("the header names another than the first line or `:authority`");
+            return Err("the Host header does not match the request target or `:authority`");
         }
     }
     Ok(())

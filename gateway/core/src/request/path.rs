@@ -93,7 +93,7 @@ pub(super) fn resolve(
         // A slash at the end opens no segment.
         if !(segment.is_empty() && end == path.len()) {
             if let Some(slot) = found.get_mut(count) {
-                *slot = Span::new(at, end).ok_or("longer than a URI may be")?;
+                *slot = Span::new(at, end).ok_or("the URI is too long")?;
             }
             count += 1;
         }
@@ -193,11 +193,7 @@ fn check_segments(path: &str, name: &str, proxied_from: Option<usize>) -> Result
         let bare = segment.split(';').next().unwrap_or_default();
         if index >= own {
             match bare {
-                ".." => {
-                    depth = depth
-                        .checked_sub(1)
-                        .ok_or("it climbs out of the proxied root")?
-                }
+                ".." => depth = depth.checked_sub(1).ok_or("it escapes the proxied root")?,
                 "" | "." => {}
                 _ => depth += 1,
             }
@@ -220,7 +216,7 @@ fn check_segments(path: &str, name: &str, proxied_from: Option<usize>) -> Result
         }) {
             return Err(match odd {
                 b'\\' => "a backslash",
-                b'%' => "an escape within an escape",
+                b'%' => "double percent-encoding",
                 _ => "a control character",
             });
         }

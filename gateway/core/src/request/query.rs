@@ -98,7 +98,7 @@ fn keep(slot: &mut Text, raw: &str, at: usize) -> Result<(), &'static str> {
     if slot.is_absent() {
         *slot = match decode(raw)? {
             Cow::Borrowed(_) => {
-                Text::Raw(Span::new(at, at + raw.len()).ok_or("longer than a URI may be")?)
+                Text::Raw(Span::new(at, at + raw.len()).ok_or("the URI is too long")?)
             }
             Cow::Owned(text) => Text::Owned(text.into_boxed_str()),
         };

@@ -243,7 +243,7 @@ fn int_or_string(message: &[u8]) -> Result<Value, Fault> {
     match which {
         0 => Ok(number.into()),
         1 => Ok(text.into()),
-        _ => Err(Fault::message("neither a number nor a text")),
+        _ => Err(Fault::message("neither a number nor a string")),
     }
 }
 

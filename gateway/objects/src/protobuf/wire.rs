@@ -36,7 +36,7 @@ impl<'b> Content<'b> {
     }
 
     pub(super) fn text(self) -> Result<&'b str, Fault> {
-        std::str::from_utf8(self.bytes()?).map_err(|_| Fault::message("a text is not UTF-8"))
+        std::str::from_utf8(self.bytes()?).map_err(|_| Fault::message("a string is not UTF-8"))
     }
 }
 
@@ -86,7 +86,7 @@ impl<'b> Iterator for Fields<'b> {
         if field.is_none() {
             self.0 = &[];
         }
-        Some(field.ok_or_else(|| Fault::message("a field is cut short or malformed")))
+        Some(field.ok_or_else(|| Fault::message("a field is truncated or malformed")))
     }
 }
 

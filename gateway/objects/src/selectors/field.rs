@@ -45,7 +45,7 @@ impl FieldSelector {
             .filter(|term| matches!(term.place, Place::Path(_)));
         if sought.count() > SOUGHT_MAX {
             return Err(format!(
-                "a field selector may have {SOUGHT_MAX} terms beside name and namespace"
+                "a field selector may have at most {SOUGHT_MAX} terms besides name and namespace"
             ));
         }
         Ok(FieldSelector { terms })

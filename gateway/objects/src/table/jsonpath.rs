@@ -220,7 +220,7 @@ impl<'t> Reader<'t> {
 
     fn quoted(&mut self) -> Result<String, PathError> {
         let Some(quote) = self.rest().chars().next() else {
-            return self.fail("a quoted text was expected");
+            return self.fail("a quoted string was expected");
         };
         self.at += quote.len_utf8();
         match self.rest().find(quote) {

@@ -110,7 +110,7 @@ impl Recorder {
     pub fn admit(&self) -> Result<(), Refusal> {
         let shared = &self.shared;
         if self.blocks && (shared.is_failing.load(Ordering::Relaxed) || shared.is_full_by(2)) {
-            let text = "the audit cannot be written, and `audit.onFailure` is `block`";
+            let text = "the audit log cannot be written, and `audit.onFailure` is `block`";
             return Err(Refusal::unavailable(Stage::Audit, text));
         }
         Ok(())
@@ -127,7 +127,7 @@ impl Recorder {
         let event = event.into();
         let bytes = size(&event);
         if event.user.is_none() && !self.shared.strangers.take(bytes as u64) {
-            return self.shared.lose(1, "too many requests have no user");
+            return self.shared.lose(1, "too many unauthenticated requests");
         }
         // Whoever is refused in numbers must not have the others blocked.
         if self.blocks && event.facts.refused_by.is_some() && self.shared.is_full_by(4) {

@@ -25,7 +25,7 @@ pub enum CollectorFault {
     #[error("the collector's endpoint {0:?} is neither an http nor an https URL")]
     Url(String),
     /// The authorities of its certificate.
-    #[error("the collector's caFile holds no certificates that can be used: {0}")]
+    #[error("the collector's caFile contains no usable certificates: {0}")]
     Authorities(String),
 }
 

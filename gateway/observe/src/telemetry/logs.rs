@@ -23,7 +23,7 @@ pub enum LogFormat {
 pub fn init(filter: &str, format: LogFormat) -> Result<(), String> {
     let filter = EnvFilter::builder()
         .parse(with_moved_modules(filter))
-        .map_err(|e| format!("log level {filter:?} cannot be read: {e}"))?;
+        .map_err(|e| format!("invalid log level {filter:?}: {e}"))?;
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr);
@@ -35,7 +35,7 @@ pub fn init(filter: &str, format: LogFormat) -> Result<(), String> {
             .try_init(),
     };
     if started.is_err() {
-        tracing::debug!("logging was started before");
+        tracing::debug!("logging is already initialized");
     }
     Ok(())
 }

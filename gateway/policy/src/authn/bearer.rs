@@ -37,7 +37,7 @@ impl std::fmt::Debug for TokenDigest {
 pub(super) fn find(headers: &HeaderMap) -> Result<Option<String>, &'static str> {
     if let Some(value) = headers.get(AUTHORIZATION) {
         let text = std::str::from_utf8(value.as_bytes());
-        let text = text.map_err(|_| "the Authorization header is not text")?;
+        let text = text.map_err(|_| "the Authorization header contains invalid characters")?;
         let mut parts = text.trim().splitn(3, ' ');
         if let (Some(scheme), Some(token)) = (parts.next(), parts.next())
             && scheme.eq_ignore_ascii_case("bearer")
@@ -67,10 +67,14 @@ fn find_subprotocol(headers: &HeaderMap) -> Result<Option<String>, &'static str>
     let mut encoded = None;
     let mut others = 0;
     for value in headers.get_all(SEC_WEBSOCKET_PROTOCOL) {
-        let text = value.to_str().map_err(|_| "a subprotocol is not text")?;
+        let text = value
+            .to_str()
+            .map_err(|_| "a WebSocket subprotocol contains invalid characters")?;
         for entry in text.split(',').map(str::trim) {
             match entry.strip_prefix(WEBSOCKET_PREFIX) {
-                Some(_) if encoded.is_some() => return Err("several subprotocols are tokens"),
+                Some(_) if encoded.is_some() => {
+                    return Err("more than one WebSocket subprotocol contains a token");
+                }
                 Some(token) => encoded = Some(token),
                 None => others += 1,
             }
@@ -80,12 +84,12 @@ fn find_subprotocol(headers: &HeaderMap) -> Result<Option<String>, &'static str>
         return Ok(None);
     };
     if others == 0 {
-        return Err("a token alone is no subprotocol: name one that is spoken, too");
+        return Err("the token is the only WebSocket subprotocol: also offer a real subprotocol");
     }
     let bytes = URL_SAFE_NO_PAD.decode(encoded);
     let bytes = bytes.map_err(|_| "a subprotocol's token is not base64url without padding")?;
     match String::from_utf8(bytes) {
         Ok(token) if !token.is_empty() => Ok(Some(token)),
-        _ => Err("a subprotocol's token is empty or no text"),
+        _ => Err("a subprotocol's token is empty or contains invalid characters"),
     }
 }

@@ -52,7 +52,7 @@ where
         }
         let place = tokio::time::timeout(WAIT_MAX, Arc::clone(&self.places).acquire_owned()).await;
         let Ok(Ok(place)) = place else {
-            return Err(ReviewerOutage("too many reviews are under way already".to_owned()).into());
+            return Err(ReviewerOutage("too many reviews are in progress".to_owned()).into());
         };
         self.begin(key, asking, place).await
     }

@@ -114,5 +114,5 @@ fn all<'a>(
 fn text(value: &HeaderValue) -> Result<String, &'static str> {
     std::str::from_utf8(value.as_bytes())
         .map(str::to_owned)
-        .map_err(|_| "what the front proxy says is not text")
+        .map_err(|_| "a front proxy header contains invalid characters")
 }

@@ -260,17 +260,14 @@ impl Authenticator {
             }
         }
         let Some(tokens) = &self.tokens else {
-            return Err(unauthorized(
-                "no issuer of such bearer tokens is known here",
-            ));
+            return Err(unauthorized("the bearer token's issuer is unknown"));
         };
         match tokens.judge(asked).await {
             Ok(verdict) => verdict.map_err(|no| turned_down(no, "the bearer token is not valid")),
             Err(Unjudged::Outage(why)) => Err(outage(why)),
-            Err(Unjudged::TooMany(seconds)) => Err(too_many(
-                "bearer tokens were not valid, or are being judged",
-                seconds,
-            )),
+            Err(Unjudged::TooMany(seconds)) => {
+                Err(too_many("invalid or pending bearer tokens", seconds))
+            }
         }
     }
 }
@@ -296,7 +293,7 @@ fn too_many(what: &str, seconds: u32) -> Refusal {
 
 /// 503: what would say who the token stands for is out, and nothing is said about the token.
 fn outage(why: impl std::fmt::Display) -> Refusal {
-    let text = format!("the bearer token could not be judged: {why}");
+    let text = format!("the bearer token could not be verified: {why}");
     Refusal::unavailable(Stage::Authn, text)
 }
 

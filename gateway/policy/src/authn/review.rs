@@ -22,7 +22,7 @@ pub(super) enum Unjudged {
     #[error(transparent)]
     Outage(#[from] ReviewerOutage),
     /// Too much was asked already; again in so many whole seconds.
-    #[error("too many reviews were asked for")]
+    #[error("too many review requests")]
     TooMany(u32),
 }
 
@@ -45,11 +45,11 @@ pub(super) async fn ask(
 ) -> Result<Value, ReviewerOutage> {
     let body = reviewer.post(path, Bytes::from(review.to_string())).await?;
     let mut answer: Value = serde_json::from_slice(&body)
-        .map_err(|e| ReviewerOutage(format!("the answer of {path} is not JSON: {e}")))?;
+        .map_err(|e| ReviewerOutage(format!("the response from {path} is not JSON: {e}")))?;
     match answer.get_mut("status").map(Value::take) {
         Some(status) if status.is_object() => Ok(status),
         _ => Err(ReviewerOutage(format!(
-            "the answer of {path} has no status"
+            "the response from {path} has no status"
         ))),
     }
 }

@@ -24,14 +24,16 @@ pub(super) fn read(
         let (_, list) = parse_x509_crl(&der).map_err(|e| e.to_string())?;
         let issuer = list.issuer();
         if !issuers.insert(issuer.to_string()) {
-            return Err(format!("it holds two lists of {issuer}"));
+            return Err(format!("it contains two revocation lists from {issuer}"));
         }
         let mut is_signed = false;
         for root in &authorities {
             let (_, ca) = parse_x509_certificate(root).map_err(|e| e.to_string())?;
             if ca.subject() == issuer {
                 let verified = list.verify_signature(ca.public_key());
-                verified.map_err(|_| format!("a client CA {issuer} has not signed its list"))?;
+                verified.map_err(|_| {
+                    format!("the revocation list is not signed by client CA {issuer}")
+                })?;
                 is_signed = true;
                 continue;
             }
@@ -41,13 +43,13 @@ pub(super) fn read(
             }
         }
         if !is_signed {
-            return Err(format!("{issuer} is none of the client CAs"));
+            return Err(format!("{issuer} is not one of the client CAs"));
         }
         lists.push(der);
     }
     // An emptied file must not let the revoked in again.
     if lists.is_empty() {
-        return Err("it holds no list".to_owned());
+        return Err("it contains no revocation list".to_owned());
     }
     Ok(lists)
 }

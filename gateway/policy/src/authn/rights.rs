@@ -101,7 +101,7 @@ impl Rights {
         let answer = review::access(self.reviewer.as_ref(), user, what).await;
         let was_out = self.is_out.swap(answer.is_err(), Ordering::Relaxed);
         if let (Err(outage), false) = (&answer, was_out) {
-            tracing::warn!(%outage, "streams cannot be authorised again, and go on");
+            tracing::warn!(%outage, "cannot re-authorize open streams; they stay open");
         }
         answer.is_ok_and(|status| review::is_no(&status))
     }

@@ -62,11 +62,11 @@ pub enum ClientAuthorityError {
 /// Why a client certificate does not hold.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum NotACaller {
-    #[error("the client certificate is not one of this cluster's: {0}")]
+    #[error("the client certificate is not trusted by this cluster: {0}")]
     Untrusted(rustls::Error),
     #[error("the client certificate cannot be read: {0}")]
     Unreadable(String),
-    #[error("the client certificate names nobody: its subject has no common name")]
+    #[error("the client certificate has no user name: its subject has no common name")]
     Nameless,
 }
 

@@ -74,7 +74,7 @@ pub enum BreakerFault {
     #[error("{BREAKERS_MAX} breakers are open already: reset some, or write a rule")]
     TooMany,
     /// The name would stop everybody, or nobody.
-    #[error("a client breaker named \"{0}\" is of no use: name a user, or trip the cluster")]
+    #[error("\"{0}\" is not a valid name for a client breaker: name a user, or trip the cluster")]
     Name(String),
 }
 

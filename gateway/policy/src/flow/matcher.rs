@@ -117,7 +117,7 @@ impl ResourceTerm {
         let (main, sub) = match entry.split_once('/') {
             Some((_, "")) => return Err("ends with a slash: name a subresource"),
             Some((_, sub)) if sub.contains(['*', '/']) => {
-                return Err("is no one subresource: list each, or use \"*\" for everything");
+                return Err("is not a single subresource: list each, or use \"*\" for everything");
             }
             Some((main, sub)) => (main, Some(sub)),
             None => (entry, None),
@@ -131,7 +131,7 @@ impl ResourceTerm {
         }
         let is_part_glob = resource.contains('*') && resource != "*";
         if is_part_glob || group.is_some_and(|group| group.contains('*')) {
-            return Err("has a \"*\" beside other text: list each resource");
+            return Err("combines \"*\" with other text: list each resource");
         }
         let resource = (resource != "*").then(|| resource.into());
         Ok(ResourceTerm {

@@ -38,7 +38,7 @@ const ALWAYS_WAIT_SECONDS: u32 = 5;
 pub(super) fn always(rule: &str, refuse: Refuse, noise: u64) -> Refusal {
     let mut refusal = match refuse {
         Refuse::Busy => {
-            let message = format!("rule {rule} refuses this for now");
+            let message = format!("rule {rule} temporarily rejects this request");
             let mut refusal = Refusal::new(
                 Stage::Breaker,
                 StatusCode::TOO_MANY_REQUESTS,
@@ -53,7 +53,7 @@ pub(super) fn always(rule: &str, refuse: Refuse, noise: u64) -> Refusal {
             Stage::Limit,
             StatusCode::FORBIDDEN,
             "Forbidden",
-            format!("rule {rule} forbids this; ask whoever wrote it"),
+            format!("rule {rule} forbids this request; contact the gateway's administrator"),
         ),
     };
     refusal.rule = Some(rule.to_owned());

@@ -172,7 +172,7 @@ impl FlowTable {
                 return Err(SpecFault {
                     rule: rule.id.clone(),
                     field: "name".to_owned(),
-                    fault: "another rule has it: rename one".to_owned(),
+                    fault: "another rule has the same name: rename one".to_owned(),
                 });
             }
             let is_here = rule.cluster.as_deref().is_none_or(|it| it == &*cluster);

@@ -687,7 +687,7 @@ fn faults_name_rule_field_and_cure() {
         resources: list(entries),
         ..MatchSpec::default()
     };
-    let expected = "rule r: match.resources[1]: \"pods/*\" is no one subresource: \
+    let expected = "rule r: match.resources[1]: \"pods/*\" is not a single subresource: \
                     list each, or use \"*\" for everything";
     assert_eq!(compile(resources(&["pods", "pods/*"])), expected);
     for bad in ["", "/log", "pods/", "po*", "pods.*", "-", "-*"] {
@@ -710,7 +710,7 @@ fn faults_name_rule_field_and_cure() {
     let fault = FlowTable::compile(&FlowSpec { rules: twice }, "c1", &live).unwrap_err();
     assert_eq!(
         fault.to_string(),
-        "rule r: name: another rule has it: rename one"
+        "rule r: name: another rule has the same name: rename one"
     );
 }
 

@@ -87,7 +87,7 @@ impl Stopwatch {
         if let Some(told) = &self.told {
             let fault = repeats.then(|| Fault {
                 kind: "answer",
-                text: format!("answered with {code}, so another was asked"),
+                text: format!("returned {code}; retried on another endpoint"),
             });
             self.tell(told, endpoint, Some(code.as_u16()), fault);
         }

@@ -99,7 +99,7 @@ impl Hold {
     fn observe_break(&self, error: &hyper::Error) {
         let endpoint = &self.ticket.endpoint;
         let (request, trace_id) = (self.names.id, self.names.trace_id());
-        tracing::debug!(%request, trace_id, endpoint = &*endpoint.id, %error, "response body broke");
+        tracing::debug!(%request, trace_id, endpoint = &*endpoint.id, %error, "response body failed");
         endpoint.observe(
             blame::of_break(self.company, error),
             &self.view.spec,
@@ -214,7 +214,7 @@ impl HttpBody for Plain {
                     hold.observe_break(&error);
                 }
                 // Without the cause: its reset code is between us and the upstream.
-                Poll::Ready(Some(Err(BodyError::Cut("upstream body broke"))))
+                Poll::Ready(Some(Err(BodyError::Cut("upstream body failed"))))
             }
         }
     }
@@ -241,7 +241,7 @@ impl Plain {
         {
             let endpoint = &hold.ticket.endpoint;
             let (request, trace_id) = (hold.names.id, hold.names.trace_id());
-            tracing::debug!(%request, trace_id, endpoint = &*endpoint.id, why, "answer given up");
+            tracing::debug!(%request, trace_id, endpoint = &*endpoint.id, why, "response aborted");
             if hold.is_own {
                 endpoint.observe(Outcome::Failure, &hold.view.spec, clock::now());
             }
@@ -306,7 +306,9 @@ impl HttpBody for Events {
                     }
                     this.finish();
                     if this.framer.is_torn() {
-                        let cut = BodyError::Cut("upstream watch broke inside an event");
+                        let cut = BodyError::Cut(
+                            "upstream watch was interrupted in the middle of an event",
+                        );
                         return Poll::Ready(Some(Err(cut)));
                     }
                 }

@@ -46,12 +46,11 @@ impl Denial {
         let why = match self {
             Denial::Starting => "is still starting, and may not know the caller's rights yet",
             Denial::Credential if shape.is_long_running && !shape.is_watch => {
-                "has answered Unauthorized: it does not accept the gateway's own credential, or a \
+                "returned Unauthorized: it does not accept the gateway's own credential, or a \
                  kubelet does not accept the apiserver's"
             }
             Denial::Credential => {
-                "does not accept the gateway's own credential; renew the one that the cluster's \
-                 `credentials` name"
+                "does not accept the gateway's own credential; renew the one set in the cluster's `credentials`"
             }
         };
         let mut refusal =

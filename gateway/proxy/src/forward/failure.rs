@@ -18,31 +18,31 @@ pub(super) enum Failure {
     #[error(transparent)]
     Connect(ConnectError),
     /// The connection had ended before it took the request.
-    #[error("the connection had ended before it took the request")]
+    #[error("the connection closed before the request was sent")]
     NeverSent,
     /// The endpoint says that it did not look at it.
-    #[error("the endpoint refused it unseen")]
+    #[error("the endpoint refused the request without processing it")]
     Refused,
     /// The connection broke before the head came.
-    #[error("the connection broke: {0}")]
+    #[error("the connection failed: {0}")]
     Broken(hyper::Error),
     /// The response has more header names than the gateway passes on.
     #[error("the response has too many headers")]
     TooManyHeaders,
     /// No head in time.
-    #[error("no answer within {0:?}")]
+    #[error("no response within {0:?}")]
     Timeout(Duration),
     /// No head of a watch in time, which the apiserver says at once.
-    #[error("the watch was not begun within {0:?}")]
+    #[error("the watch did not start within {0:?}")]
     Unbegun(Duration),
     /// The client's content broke off, or broke the rules.
-    #[error("the client's content broke")]
+    #[error("the request body failed")]
     BadContent,
     /// The client has not sent all of its content by then.
-    #[error("the client's content did not come within {0:?}")]
+    #[error("the request body did not arrive within {0:?}")]
     SlowContent(Duration),
     /// It would have to be sent again, and its content is no longer there.
-    #[error("its content is no longer there")]
+    #[error("the request body is no longer buffered")]
     ContentGone,
 }
 
@@ -74,13 +74,13 @@ impl Failure {
                 format!("no upstream can be reached: {error}"),
             ),
             Failure::NeverSent | Failure::Refused => {
-                let message = "every upstream is going away; nothing was carried out, try again";
+                let message =
+                    "every upstream is shutting down; the request was not executed, try again";
                 Refusal::unavailable(Stage::Forward, message)
             }
             Failure::ContentGone => {
-                let message = "the upstream went away before it looked at the request, whose \
-                               content is too large to have been kept; nothing was carried out, \
-                               try again";
+                let message = "the upstream closed the connection without processing the request, and the body \
+                 is too large to buffer for a retry; the request was not executed, try again";
                 Refusal::unavailable(Stage::Forward, message)
             }
             // As after a timeout nobody knows: clients know that reason, and no kube-apiserver
@@ -90,8 +90,8 @@ impl Failure {
                 StatusCode::GATEWAY_TIMEOUT,
                 "Timeout",
                 format!(
-                    "the connection to upstream={endpoint} broke before it answered; the request \
-                     may have been carried out"
+                    "the connection to upstream={endpoint} failed before it responded; the \
+                     request may have been executed"
                 ),
             ),
             Failure::TooManyHeaders => Refusal::new(
@@ -105,23 +105,22 @@ impl Failure {
                 StatusCode::GATEWAY_TIMEOUT,
                 "Timeout",
                 format!(
-                    "upstream={endpoint} has not answered within {after:?}; the request may have \
-                     been carried out"
+                    "upstream={endpoint} did not respond within {after:?}; the request may have been executed"
                 ),
             ),
             Failure::Unbegun(after) => Refusal::unavailable(
                 Stage::Forward,
-                format!("upstream={endpoint} has not begun the watch within {after:?}"),
+                format!("upstream={endpoint} did not start the watch within {after:?}"),
             ),
             Failure::BadContent => Refusal::bad_request(
                 Stage::Forward,
-                "the request's content broke off, or is not framed as its head says",
+                "request body is truncated or does not match Content-Length",
             ),
             Failure::SlowContent(after) => Refusal::new(
                 Stage::Forward,
                 StatusCode::REQUEST_TIMEOUT,
                 "Timeout",
-                format!("the request's content was not there within {after:?}"),
+                format!("the request body did not arrive within {after:?}"),
             ),
         }
     }
@@ -166,7 +165,7 @@ pub(super) fn foreign_redirect() -> Refusal {
         Stage::Forward,
         StatusCode::BAD_GATEWAY,
         "InternalError",
-        "the upstream's answer would send the client, with its credentials, to another host",
+        "the upstream's response would redirect the client, with its credentials, to another host",
     )
 }
 

@@ -194,6 +194,6 @@ fn not_passable() -> Refusal {
         Stage::Forward,
         StatusCode::UNAUTHORIZED,
         "Unauthorized",
-        "this cluster is told who calls by the caller's own bearer token only; show one",
+        "this cluster identifies callers only by their own bearer token; send one",
     )
 }

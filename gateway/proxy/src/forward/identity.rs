@@ -170,7 +170,7 @@ fn unspeakable(what: &'static str) -> Refusal {
         Stage::Forward,
         StatusCode::FORBIDDEN,
         "Forbidden",
-        format!("the caller's {what} cannot be told to the upstream in a header"),
+        format!("the caller's {what} cannot be sent to the upstream in a header"),
     )
 }
 

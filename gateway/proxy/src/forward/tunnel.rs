@@ -85,7 +85,7 @@ impl Tunnel {
         let (request, trace_id) = (names.id, names.trace_id());
         let Ok(Ok((client, upstream))) = joined else {
             traffic.over("left before it stood");
-            tracing::debug!(%request, trace_id, "a side left before its tunnel stood");
+            tracing::debug!(%request, trace_id, "one side disconnected before the tunnel was established");
             return;
         };
         let (mut from_client, mut to_client) = tokio::io::split(TokioIo::new(client));
@@ -111,11 +111,11 @@ impl Tunnel {
         match copied {
             Ok(()) => {
                 traffic.over("closed");
-                tracing::debug!(%request, trace_id, up, down, "tunnel ended");
+                tracing::debug!(%request, trace_id, up, down, "tunnel closed");
             }
             Err(error) => {
                 traffic.over("broken");
-                tracing::debug!(%request, trace_id, up, down, %error, "tunnel broke");
+                tracing::debug!(%request, trace_id, up, down, %error, "tunnel failed");
             }
         }
     }

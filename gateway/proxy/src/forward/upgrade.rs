@@ -120,7 +120,7 @@ pub(super) fn is_requested(request: &Request<Body>) -> bool {
 fn protocol(request: &Request<Body>) -> Result<HeaderValue, Refusal> {
     let refuse = |message| Err(Refusal::bad_request(Stage::Forward, message));
     if request.version() != Version::HTTP_11 {
-        return refuse("a tunnel needs HTTP/1.1; offer no h2 in ALPN for it");
+        return refuse("a tunnel needs HTTP/1.1; do not offer h2 in ALPN for it");
     }
     let headers = request.headers();
     let has_content = headers.contains_key(TRANSFER_ENCODING)
@@ -129,7 +129,7 @@ fn protocol(request: &Request<Body>) -> Result<HeaderValue, Refusal> {
             .is_some_and(|length| length != "0")
         || !request.body().is_end_stream();
     if has_content {
-        return refuse("a request for a tunnel has no content");
+        return refuse("an upgrade request must not have a body");
     }
     let mut asked = headers.get_all(UPGRADE).iter();
     match (asked.next(), asked.next()) {
@@ -201,7 +201,7 @@ async fn connect(
                 tokio::spawn(async move {
                     if let Err(error) = driver.with_upgrades().await {
                         let (request, trace_id) = (names.id, names.trace_id());
-                        tracing::debug!(%request, trace_id, %error, "connection for a tunnel broke");
+                        tracing::debug!(%request, trace_id, %error, "tunnel connection failed");
                     }
                 });
                 return Ok((ticket, sender));
@@ -259,7 +259,7 @@ fn join(
             Stage::Forward,
             StatusCode::BAD_GATEWAY,
             "InternalError",
-            "the upstream switched to a protocol that was not asked for",
+            "the upstream switched to a protocol that was not requested",
         ));
     }
     let given = given.cloned();

@@ -50,8 +50,10 @@ impl Why {
     /// What a client is told, in words that a person reads.
     fn text(self) -> &'static str {
         match self {
-            Why::Stopping => "the gateway is stopping; try again, and another one will answer",
-            Why::Disowned => "the credential or right that this began with does not hold any more",
+            Why::Stopping => "the gateway is stopping; try again to reach another instance",
+            Why::Disowned => {
+                "the credential or permission that this request started with is no longer valid"
+            }
             Why::Idle => "the session was idle for longer than the gateway allows",
         }
     }
@@ -335,7 +337,7 @@ mod tests {
         }
         let disowned = Wire::new(b"websocket", Some(b"v4.channel.k8s.io")).farewell(Why::Disowned);
         let text = String::from_utf8_lossy(&disowned).into_owned();
-        assert!(text.contains("does not hold any more") && text.contains("\"code\":401"));
+        assert!(text.contains("is no longer valid") && text.contains("\"code\":401"));
         let mut torn = Wire::new(b"websocket", Some(b"v4.channel.k8s.io"));
         torn.walk(&[0x02, 1, 1]);
         let text = String::from_utf8_lossy(&torn.farewell(Why::Stopping)).into_owned();

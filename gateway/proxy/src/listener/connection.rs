@@ -106,13 +106,13 @@ impl Serving {
         let reason = match tokio::time::timeout_at(deadline, proxied::source(tcp)).await {
             Ok(Ok(source)) => return Some(source.unwrap_or(peer)),
             Ok(Err(fault)) => fault.to_string(),
-            Err(_) => "no PROXY header came in time".to_owned(),
+            Err(_) => "timed out waiting for the PROXY header".to_owned(),
         };
         let refused = &self.counters.headers_refused;
         let count = refused.fetch_add(1, Ordering::Relaxed) + 1;
         // Mostly a balancer set up wrongly, which then goes on for ever.
         if count.is_power_of_two() {
-            tracing::warn!(%peer, count, "connection of a balancer refused: {reason}");
+            tracing::warn!(%peer, count, "rejected a connection from a load balancer: {reason}");
         }
         None
     }

@@ -32,7 +32,7 @@ const GRACE: Duration = Duration::from_secs(1);
 /// Why a connection did not get as far as HTTP.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Failed {
-    #[error("no place for it")]
+    #[error("too many concurrent handshakes")]
     Shed,
     #[error(transparent)]
     Broken(#[from] io::Error),

@@ -36,7 +36,7 @@ const V2_HEAD: usize = FIRST + 4;
 pub(super) enum HeaderFault {
     /// Something else came.
     #[error(
-        "it sent no PROXY header; make the balancer send one, or take it out of listen.proxyProtocolFrom"
+        "it sent no PROXY header; make the load balancer send one, or remove it from listen.proxyProtocolFrom"
     )]
     Missing,
     /// It is not to be understood.
@@ -46,7 +46,7 @@ pub(super) enum HeaderFault {
     #[error("its PROXY header is longer than {V2_MAX} bytes")]
     TooLong,
     /// The connection broke off.
-    #[error("it broke off within its PROXY header: {0}")]
+    #[error("its PROXY header is truncated: {0}")]
     Broken(#[from] std::io::Error),
 }
 

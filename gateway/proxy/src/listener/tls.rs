@@ -245,7 +245,7 @@ fn chain(pem: &[u8], what: &'static str) -> Result<Vec<CertificateDer<'static>>,
         .collect::<Result<_, _>>()
         .map_err(|error| unreadable(error.to_string()))?;
     if chain.is_empty() {
-        return Err(unreadable("it holds no certificate".to_owned()));
+        return Err(unreadable("it contains no certificate".to_owned()));
     }
     Ok(chain)
 }

@@ -54,13 +54,13 @@ impl Default for CallOptions {
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
     /// Not in time.
-    #[error("no answer within {0:?}")]
+    #[error("no response within {0:?}")]
     Timeout(Duration),
     /// No endpoint answered.
-    #[error("no endpoint answered: {0}")]
+    #[error("no endpoint responded: {0}")]
     Unavailable(String),
     /// The path is none.
-    #[error("path={0} is not one")]
+    #[error("path={0} is invalid")]
     Path(String),
 }
 

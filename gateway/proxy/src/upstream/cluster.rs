@@ -310,7 +310,7 @@ async fn keep(cluster: Weak<Cluster>, stop: CancellationToken) {
             if let Err(error) = refreshed {
                 let failures = &cluster.counters.refresh_failures;
                 failures.fetch_add(1, Ordering::Relaxed);
-                tracing::warn!(%error, "credentials not refreshed; the last good ones are used");
+                tracing::warn!(%error, "cannot refresh credentials; using the last known good ones");
             }
         });
         let _ = refreshed.await; // a panic in it is no reason to stop looking after the rest

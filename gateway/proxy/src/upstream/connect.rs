@@ -163,7 +163,9 @@ impl Connector {
             return Ok(Stream::Plain(tcp));
         }
         let Some(tls) = &self.tls else {
-            return Err(ConnectError::Http("no authority to verify it by".into()));
+            return Err(ConnectError::Http(
+                "no CA certificate is configured to verify the endpoint".into(),
+            ));
         };
         let name = match &self.server_name {
             Some(name) => name.clone(),

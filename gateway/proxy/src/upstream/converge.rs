@@ -111,7 +111,7 @@ impl View {
                 endpoint = &*endpoint.id,
                 latency_us = slowest,
                 fastest_us = fastest,
-                "endpoint rests: it is far slower than the others"
+                "endpoint temporarily ejected: it is much slower than the others"
             );
             endpoint.gate.rest(&self.spec.ejection, now);
         }

@@ -74,7 +74,7 @@ impl Files {
             return Err(fault(path, "it is empty; put a bearer token into it"));
         }
         let mut value = HeaderValue::from_bytes(&[b"Bearer ", token].concat())
-            .map_err(|_| fault(path, "it holds bytes that no token has"))?;
+            .map_err(|_| fault(path, "it contains characters that are not valid in a token"))?;
         value.set_sensitive(true);
         Ok(Some(value))
     }

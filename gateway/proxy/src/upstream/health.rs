@@ -52,7 +52,7 @@ pub enum ProbeState {
 #[derive(Debug, thiserror::Error)]
 enum Silence {
     /// As of an apiserver that is overloaded, or whose etcd is.
-    #[error("no answer within {0:?}")]
+    #[error("no response within {0:?}")]
     Late(Duration),
     /// As of one that has ended.
     #[error("{0}")]
@@ -111,7 +111,7 @@ impl Standing {
         };
         let fault = match answer {
             Ok(status) if status.is_success() => None,
-            Ok(status) => Some(format!("{path} answered {status}").into()),
+            Ok(status) => Some(format!("{path} returned {status}").into()),
             Err(silence) => Some(silence.to_string().into()),
         };
         self.starting.store(starting, Ordering::Relaxed);

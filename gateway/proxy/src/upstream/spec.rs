@@ -335,9 +335,9 @@ pub enum UpstreamError {
         reason: String,
     },
     /// Half a pair.
-    #[error("a client certificate needs both its file and its key's file")]
+    #[error("a client certificate needs both a certificate file and a key file")]
     HalfPair,
     /// What rustls objects to.
-    #[error("tls configuration refused: {0}")]
+    #[error("invalid TLS configuration: {0}")]
     Tls(#[from] rustls::Error),
 }

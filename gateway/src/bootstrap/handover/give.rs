@@ -123,7 +123,7 @@ async fn accept(
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
             Err(error) => {
-                tracing::warn!(%error, "cannot hear the next process");
+                tracing::warn!(%error, "cannot accept a connection on the upgrade socket");
                 tokio::time::sleep(ACCEPT_PAUSE).await;
                 continue;
             }
@@ -133,7 +133,7 @@ async fn accept(
         match talk(&mut line, &sockets, &ask, &mut has_store).await {
             Ok(true) => return,
             Ok(false) => {}
-            Err(error) => tracing::warn!(%error, "the line to the next process broke"),
+            Err(error) => tracing::warn!(%error, "the connection to the new process failed"),
         }
         if has_store {
             // An error means that this process is ending anyway.
@@ -153,10 +153,13 @@ async fn talk(
     let is_known = matches!(hello, Ok(Ok(Some((word, _)))) if word == HELLO);
     let successor = line.process();
     if !is_known || !line.is_own() {
-        tracing::warn!(?successor, "somebody else spoke on the upgrade socket");
+        tracing::warn!(?successor, "unexpected message on the upgrade socket");
         return Ok(false);
     }
-    tracing::info!(?successor, "the next process takes the listening sockets");
+    tracing::info!(
+        ?successor,
+        "handing the listening sockets over to the new process"
+    );
     let sockets = copies(&sockets.lock())?;
     let borrowed: Vec<_> = sockets.iter().map(|it| it.socket.as_fd()).collect();
     line.say(&words(&sockets), &borrowed).await?;
@@ -185,7 +188,10 @@ async fn talk(
             return Ok(true);
         }
     }
-    tracing::warn!(?successor, "the next process went away before it was ready");
+    tracing::warn!(
+        ?successor,
+        "the new process disconnected before it was ready"
+    );
     Ok(false)
 }
 
@@ -224,10 +230,10 @@ pub(in crate::bootstrap) fn spawn_successor() -> std::io::Result<()> {
         command.env_remove(variable);
     }
     let mut child = command.spawn()?;
-    tracing::info!(process = child.id(), "started the next process");
+    tracing::info!(process = child.id(), "started the new process");
     tokio::spawn(async move {
         if let Ok(status) = child.wait().await {
-            tracing::warn!(%status, "the next process has ended");
+            tracing::warn!(%status, "the new process exited");
         }
     });
     Ok(())

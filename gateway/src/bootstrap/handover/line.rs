@@ -34,7 +34,7 @@ impl Line {
             let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(SOCKETS_MAX))];
             let mut control = SendAncillaryBuffer::new(&mut space);
             if !sockets.is_empty() && !control.push(SendAncillaryMessage::ScmRights(sockets)) {
-                return Err(io::Error::other("more sockets than can be handed over"));
+                return Err(io::Error::other("too many sockets to hand over"));
             }
             let parts = [IoSlice::new(text.as_bytes())];
             Ok(sendmsg(

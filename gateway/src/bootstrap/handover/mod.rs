@@ -54,7 +54,7 @@ const NAMELESS: &str = "-";
 #[non_exhaustive]
 pub enum HandoverError {
     /// The socket cannot be used.
-    #[error("upgrade socket {}: {source}; name a path in a folder of this process's own user", path.display())]
+    #[error("upgrade socket {}: {source}; use a path in a directory owned by the user of this process", path.display())]
     Socket {
         /// Which.
         path: PathBuf,
@@ -62,21 +62,23 @@ pub enum HandoverError {
         source: std::io::Error,
     },
     /// The process file names none.
-    #[error("--upgrade needs `upgradeSocket` in the process file, of the running process too")]
+    #[error(
+        "--upgrade needs `upgradeSocket` in the configuration file of both the running and the new process"
+    )]
     NoSocket,
     /// The other one speaks otherwise.
     #[error(
-        "the running process answered {said:?}; it is of another kind, end it and start this one without --upgrade"
+        "the running process is incompatible (it replied {said:?}); stop it and start this one without --upgrade"
     )]
     Strange {
         /// Its words.
         said: String,
     },
     /// The line broke.
-    #[error("the line to the other process broke: {0}")]
+    #[error("the connection to the other process failed: {0}")]
     Line(#[from] std::io::Error),
     /// What is needed to serve is not there.
-    #[error("not ready within {after:?}, the running process serves on: {why}")]
+    #[error("not ready within {after:?}, so the running process keeps serving: {why}")]
     NotReady {
         /// How long it was waited for.
         after: std::time::Duration,

@@ -22,39 +22,41 @@ const INTERRUPTED: i32 = 130;
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct MigrateArgs {
-    /// A live etcd or Sluice to read: https://HOST:PORT, several with commas
+    /// Running etcd or Sluice to read from: https://HOST:PORT, comma-separated
     #[arg(long, value_name = "ENDPOINTS")]
     from: Option<String>,
-    /// With --from: the directory to make, exact to the revision. With --to: the one to read, which
-    /// nobody serves meanwhile
+    /// With --from: the data directory to create, with revisions preserved. With --to: the data
+    /// directory to read, which must not be in use
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// A live etcd or Sluice to write to, by its API: keys and values are the same, revisions higher
+    /// Running etcd or Sluice to write to through its API; keys and values are preserved, revisions
+    /// are higher
     #[arg(long, value_name = "ENDPOINTS")]
     to: Option<String>,
-    /// With --to: only keys that begin like this; may be given again
+    /// With --to: copy only keys with this prefix; may be repeated
     #[arg(long, value_name = "PREFIX")]
     prefix: Vec<String>,
-    /// With --data-dir: carry the source's writes over until told to end (Ctrl-C, SIGTERM)
+    /// With --data-dir: keep copying the source's writes until stopped (Ctrl-C, SIGTERM)
     #[arg(long)]
     follow: bool,
-    /// Follow, and end by itself once nothing was written for this long
+    /// Like --follow, but exit once the source has had no writes for this long
     #[arg(long, value_name = "TIME", value_parser = time)]
     until_idle: Option<Duration>,
     /// With --to: raise the target's revision above the source's, however many writes that takes.
     /// Compacts the target along the way, which discards its history
     #[arg(long)]
     pad: bool,
-    /// With --to: let the target hold keys there; those that the source does not have are deleted
+    /// With --to: allow existing keys in the target; those that the source does not have are
+    /// deleted
     #[arg(long)]
     overwrite: bool,
-    /// Only go on with an unfinished move (the same command does that anyway), begin none
+    /// Fail unless there is an unfinished migration to resume (resuming itself is automatic)
     #[arg(long)]
     resume: bool,
     /// Do not read and compare both sides at the end
     #[arg(long)]
     no_verify: bool,
-    /// CAs that sign the servers, PEM
+    /// CA certificates for verifying the servers, PEM
     #[arg(long, value_name = "FILE")]
     cacert: Option<PathBuf>,
     /// Client certificate, PEM
@@ -135,7 +137,7 @@ async fn end_on_signal(stop: CancellationToken) {
 
 fn told(done: &Done) -> String {
     let mut text = format!(
-        "moved: source at revision {}, here at {}",
+        "moved: source at revision {}, target at {}",
         done.source_revision, done.revision
     );
     match &done.compared {
@@ -152,8 +154,8 @@ fn told(done: &Done) -> String {
     }
     if let Some(ahead) = done.source_ahead {
         text += &format!(
-            "\nNOT moved: what the source took after revision {}; it is at {ahead} now. For a \
-             cut-over stop all that writes to it, and move again",
+            "\nNOT moved: writes to the source after revision {}; it is now at {ahead}. For a \
+             cut-over, stop all writers and migrate again",
             done.source_revision
         );
     }
@@ -213,8 +215,8 @@ impl MigrateArgs {
     fn into_directory(self, from: Access, dir: PathBuf) -> Result<Job, String> {
         if !self.prefix.is_empty() || self.pad || self.overwrite {
             return Err(
-                "--prefix, --pad and --overwrite go with --to: a data directory is made whole and \
-                 exact, in an empty place"
+                "--prefix, --pad and --overwrite go with --to: migrating into a data directory \
+                 always makes a complete, exact copy in an empty directory"
                     .to_owned(),
             );
         }

@@ -13,9 +13,9 @@ use clap::{Command, Subcommand};
 pub(super) enum MetastoreCommand {
     /// Serve the etcd v3 API from a data directory
     Serve(Box<serve::ServeArgs>),
-    /// Move a store from or to a live etcd or another Sluice
+    /// Migrate data from or to a running etcd or another Sluice
     Migrate(Box<migrate::MigrateArgs>),
-    /// Save, restore and look through snapshots, which are etcd's own kind
+    /// Save, restore and inspect snapshots in etcd's format
     #[command(subcommand)]
     Snapshot(snapshot::SnapshotCommand),
 }

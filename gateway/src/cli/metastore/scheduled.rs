@@ -10,14 +10,14 @@ use sluice_metastore::backup::Schedule;
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct SnapshotFlags {
-    /// Take snapshots on a schedule into this folder, best on another disk than --data-dir
+    /// Save scheduled snapshots in this directory, preferably on a different disk than --data-dir
     #[arg(long, value_name = "DIR")]
     snapshots_dir: Option<PathBuf>,
-    /// From one scheduled snapshot to the next
+    /// Interval between scheduled snapshots
     #[arg(long, value_name = "TIME", default_value = "6h", value_parser = interval,
           requires = "snapshots_dir")]
     snapshots_interval: Duration,
-    /// How many scheduled snapshots stay
+    /// Number of scheduled snapshots to keep
     #[arg(
         long,
         value_name = "N",
@@ -42,7 +42,7 @@ impl SnapshotFlags {
 fn interval(text: &str) -> Result<Duration, String> {
     let span: TimeSpan = text.parse()?;
     match span.get() {
-        Duration::ZERO => Err("write more than zero, such as 6h".to_owned()),
+        Duration::ZERO => Err("must be more than zero, such as 6h".to_owned()),
         interval => Ok(interval),
     }
 }

@@ -22,17 +22,17 @@ const SECTOR: u64 = 512;
 pub(in crate::cli) enum SnapshotCommand {
     /// Save a snapshot of a running Sluice or etcd
     Save(SaveArgs),
-    /// Make a data directory of a snapshot, of Sluice or of etcd
+    /// Create a data directory from a Sluice or etcd snapshot
     Restore(RestoreArgs),
-    /// Say what a snapshot holds, as etcdutl does
+    /// Print a summary of a snapshot, as etcdutl does
     Status(StatusArgs),
-    /// Look through a whole snapshot and say what is wrong with it and where
+    /// Verify a whole snapshot and report any corruption with its offset
     Verify(FileArgs),
 }
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct SaveArgs {
-    /// Where the server is: https://HOST:PORT
+    /// Server URL: https://HOST:PORT
     #[arg(
         long,
         value_name = "URL",
@@ -40,7 +40,7 @@ pub(in crate::cli) struct SaveArgs {
         env = "ETCDCTL_ENDPOINTS"
     )]
     endpoint: String,
-    /// CAs that sign the server, PEM
+    /// CA certificates for verifying the server, PEM
     #[arg(long, value_name = "FILE", env = "ETCDCTL_CACERT")]
     cacert: Option<PathBuf>,
     /// Client certificate, PEM
@@ -49,15 +49,15 @@ pub(in crate::cli) struct SaveArgs {
     /// Private key of the client certificate, PEM
     #[arg(long, value_name = "FILE", env = "ETCDCTL_KEY")]
     key: Option<PathBuf>,
-    /// The file to write, which must not be there
+    /// File to write; must not exist
     file: PathBuf,
 }
 
 #[derive(Debug, Args)]
 pub(in crate::cli) struct FileArgs {
-    /// The snapshot
+    /// Snapshot file
     file: PathBuf,
-    /// Take a database file without the checksum that snapshots end with
+    /// Accept a database file that lacks a snapshot's trailing checksum
     #[arg(long)]
     skip_hash_check: bool,
 }
@@ -66,7 +66,7 @@ pub(in crate::cli) struct FileArgs {
 pub(in crate::cli) struct StatusArgs {
     #[command(flatten)]
     file: FileArgs,
-    /// The form of what is printed
+    /// Output format
     #[arg(short, long, value_name = "FORM", default_value = "simple")]
     write_out: Form,
 }
@@ -82,10 +82,10 @@ enum Form {
 pub(in crate::cli) struct RestoreArgs {
     #[command(flatten)]
     file: FileArgs,
-    /// The data directory to make, which must be empty or absent
+    /// Data directory to create; must be empty or not exist
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
-    /// Raise the revision by so much, so that it is above all that clients of the lost server saw
+    /// Increase the revision by this amount, so that it exceeds any revision that clients have seen
     #[arg(
         long,
         value_name = "N",
@@ -93,7 +93,7 @@ pub(in crate::cli) struct RestoreArgs {
         default_value_t = 0
     )]
     bump_revision: u64,
-    /// Goes with --bump-revision: all before counts as compacted, so that watches begin anew
+    /// With --bump-revision: mark all earlier revisions as compacted, so that watches restart
     #[arg(long, requires = "bump_revision")]
     mark_compacted: bool,
 }
@@ -134,7 +134,7 @@ fn save(args: SaveArgs) -> Result<String, Failure> {
         file,
     } = args;
     if endpoint.contains(',') {
-        let text = format!("--endpoint {endpoint}: a snapshot is of one server: name one");
+        let text = format!("--endpoint {endpoint}: a snapshot is taken from one server: name one");
         return Err(Failure::Other(text));
     }
     let access = Access {
@@ -176,7 +176,9 @@ async fn fetch(access: &Access, mut part: PartFile) -> Result<PartFile, Failure>
     .await?;
     progress.end();
     if done % SECTOR != WITH_CHECKSUM {
-        let text = format!("the server ended after {done} bytes, without a checksum: try again");
+        let text = format!(
+            "the server closed the stream after {done} bytes, without a checksum: try again"
+        );
         return Err(Failure::Other(text));
     }
     Ok(part)
@@ -215,8 +217,8 @@ fn restore(args: &RestoreArgs) -> Result<String, Failure> {
         data_dir.display(),
     );
     if contents.summary().has_users {
-        text += "\nthe server it is from asked for users and passwords, which are left behind: here \
-                 certificates say who may do what";
+        text += "\nthe original server used users and passwords, which were not restored: Sluice \
+         controls access by client certificate";
     }
     Ok(text)
 }
@@ -257,11 +259,11 @@ fn verify(args: &FileArgs) -> Result<String, Failure> {
     progress.end();
     let checked = match args.check() {
         HashCheck::Wanted => "whole",
-        HashCheck::Skipped => "readable, though no checksum says that it is whole",
+        HashCheck::Skipped => "readable, but has no checksum to verify",
     };
     Ok(format!(
-        "{} is {checked}: {}, digest {}\nthe digest is the hash that `etcdctl endpoint hashkv --rev \
-         {}` answers on a Sluice with this content",
+        "{} is {checked}: {}, digest {}\nthe digest is the hash that `etcdctl endpoint hashkv \
+         --rev {}` returns on a Sluice with this data",
         args.file.display(),
         told(contents.summary()),
         digest.get(),
@@ -285,7 +287,7 @@ fn look(file: &Path, check: HashCheck) -> Result<Contents, Failure> {
     let mut is_begun = false;
     let contents = Contents::read(file, check, &mut |done, all| {
         if !is_begun {
-            progress.begin("looking through", "bytes", Some(all));
+            progress.begin("scanning", "bytes", Some(all));
             is_begun = true;
         }
         progress.at(done, 0);

@@ -78,7 +78,7 @@ async fn keys_are_found_by_discovery_and_nowhere_else() {
             200,
             "{}".to_owned(),
             200,
-            "is the document of issuer",
+            "document is for issuer",
         ),
         (
             document("URL", "http://127.0.0.1/keys"),
@@ -94,9 +94,9 @@ async fn keys_are_found_by_discovery_and_nowhere_else() {
             200,
             "expected value",
         ),
-        (good.clone(), 302, "{}".to_owned(), 200, "it answered 302"),
-        (good.clone(), 200, "{}".to_owned(), 307, "it answered 307"),
-        (good.clone(), 200, "{}".to_owned(), 500, "it answered 500"),
+        (good.clone(), 302, "{}".to_owned(), 200, "it returned 302"),
+        (good.clone(), 200, "{}".to_owned(), 307, "it returned 307"),
+        (good.clone(), 200, "{}".to_owned(), 500, "it returned 500"),
         (
             good,
             200,

@@ -45,10 +45,10 @@ impl RequestStage for Route {
 fn misdirected(misrouted: Misrouted, host: &str) -> Refusal {
     let message = match misrouted {
         Misrouted::Unknown => format!(
-            "no cluster is known by the host {host:?} and none is the default; name one of the hosts of an UpstreamCluster"
+            "no cluster matches the host {host:?} and there is no default cluster; use one of the hosts of an UpstreamCluster"
         ),
         Misrouted::Mismatch => format!(
-            "the connection was made for another cluster than {host:?}; open one for that host"
+            "this connection was opened for a different cluster than {host:?}; open a new connection for that host"
         ),
     };
     Refusal::new(

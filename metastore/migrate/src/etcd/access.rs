@@ -101,7 +101,7 @@ impl TlsFiles {
         if addresses.iter().all(|address| !address.is_tls) {
             if self.cacert.is_some() || self.cert.is_some() || self.key.is_some() {
                 return Err(AccessError::Usage(
-                    "certificates are given, yet no endpoint is https://".to_owned(),
+                    "certificates are given, but no endpoint is https://".to_owned(),
                 ));
             }
             return Ok(None);
@@ -133,7 +133,7 @@ impl TlsFiles {
             }
             _ => {
                 return Err(AccessError::Usage(
-                    "--cert and --key are given together or not at all".to_owned(),
+                    "--cert and --key must be given together".to_owned(),
                 ));
             }
         };
@@ -147,7 +147,7 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, AccessError
         .and_then(Iterator::collect::<Result<Vec<_>, _>>)
         .map_err(|error| unusable(path, &error))?;
     if read.is_empty() {
-        return Err(unusable(path, &"it holds no certificate"));
+        return Err(unusable(path, &"it contains no certificate"));
     }
     Ok(read)
 }

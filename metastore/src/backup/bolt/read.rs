@@ -84,7 +84,7 @@ impl Tree {
         let wanted = meta.pages.saturating_mul(u64::from(meta.page_bytes));
         if wanted > bytes {
             let what =
-                format!("the file is cut: it says that it has {wanted} bytes, {bytes} are there");
+                format!("the file is truncated: it should have {wanted} bytes but has {bytes}");
             return damage(bytes, what);
         }
         let words = usize::try_from(meta.pages.div_ceil(64)).unwrap_or(0);
@@ -165,7 +165,7 @@ impl Tree {
     ) -> Result<(), Fault> {
         let (offset, header, page) = self.page(id)?;
         if depth > DEPTH_MAX {
-            return damage(offset, "the tree is deeper than any can be");
+            return damage(offset, "the tree is too deep");
         }
         match header.flags {
             LEAF => {
@@ -173,7 +173,7 @@ impl Tree {
                     .and_then(|first| page.get(first.at..first.at.checked_add(first.key_bytes)?))
                     .is_some_and(|first| header.count > 0 && first < least);
                 if is_below {
-                    return damage(offset, "a page holds keys below those it is for");
+                    return damage(offset, "a page contains keys below its range");
                 }
                 walk.leaf(&page, offset, header.count)
             }
@@ -208,18 +208,18 @@ impl Tree {
         if id < 2 || id >= self.meta.pages {
             return damage(
                 offset.min(self.bytes()),
-                format!("page {id} is named, which is none"),
+                format!("reference to page {id}, which does not exist"),
             );
         }
         let header = Header::read(&self.read_at(offset, HEADER_BYTES)?);
         let Some(header) = header.filter(|header| header.id == id) else {
-            return damage(offset, format!("page {id} is not what lies in its place"));
+            return damage(offset, format!("page {id} has the wrong id in its header"));
         };
         let pages = u64::from(header.overflow) + 1;
         if pages > self.meta.pages - id || pages * page_bytes > PAGE_BYTES_MAX {
             return damage(
                 offset,
-                format!("page {id} reaches over {pages} pages, which is too far"),
+                format!("page {id} spans {pages} pages, which is too many"),
             );
         }
         for page in id..id + pages {
@@ -366,7 +366,7 @@ fn read_meta(file: &File, bytes: u64) -> Result<Meta, Fault> {
             .max_by_key(|meta| meta.txid);
     }
     newest.ok_or_else(|| {
-        let what = "no meta page is whole; is this a snapshot?";
+        let what = "no meta page is valid; is this a snapshot?";
         Fault::Damage(0, what.to_owned())
     })
 }

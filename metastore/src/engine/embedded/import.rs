@@ -32,8 +32,8 @@ pub(super) fn refuse_unfinished(files: &dyn Files, names: &[String]) -> Result<(
     }
     Err(Error::Import {
         reason: format!(
-            "{} was being restored or imported into and that did not end, so it is not whole: do \
-             the same again into it, or remove it",
+            "{} is incomplete because a restore or import into it did not finish: run it again, \
+             or remove the directory",
             files.place().display()
         ),
     })
@@ -176,7 +176,7 @@ fn refuse_content(files: &dyn Files, names: &[String]) -> Result<(), Error> {
     };
     Err(Error::Import {
         reason: format!(
-            "{} is not empty, it holds {name}: name an empty directory or a new one",
+            "{} is not empty, it contains {name}: name an empty directory or a new one",
             files.place().display()
         ),
     })

@@ -97,7 +97,7 @@ pub(super) fn raise(
         }
     }
     if newest.is_none() && has_data {
-        let what = "does not hold the epoch though there is data beside it";
+        let what = "contains data but no epoch";
         return Err(corrupt(
             files,
             NAME,
@@ -144,7 +144,7 @@ fn refuse_foreign(files: &dyn Files, names: &[String]) -> Result<(), Error> {
     let Some(foreign) = names.iter().find(|name| !is_harmless(name)) else {
         return Ok(());
     };
-    let what = format!("is not a data directory of this store, it holds {foreign}");
+    let what = format!("is not a data directory of this store, it contains {foreign}");
     Err(corrupt(
         files,
         "",

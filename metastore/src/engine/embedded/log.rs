@@ -278,7 +278,10 @@ impl Log {
             }
             Err(Refusal::NoSpace) => {
                 let bytes = self.shared.segment_bytes;
-                tracing::warn!(bytes, "no room for another log segment, writes are refused");
+                tracing::warn!(
+                    bytes,
+                    "no space for another log segment, writes are refused"
+                );
                 open.is_refusing = true;
                 AppendOutcome::NoSpace
             }
@@ -286,10 +289,7 @@ impl Log {
             Err(Refusal::Failed(error)) => {
                 let place = self.shared.files.place().display();
                 let reason = format!("the log in {place} cannot be written: {error}");
-                tracing::error!(
-                    reason,
-                    "writes stop for good, restart once the disk is right"
-                );
+                tracing::error!(reason, "writes are disabled; fix the disk and restart");
                 self.stop(AppendOutcome::Failed { reason })
             }
         };
@@ -299,7 +299,7 @@ impl Log {
     fn stop(&mut self, outcome: AppendOutcome) -> AppendOutcome {
         *self.shared.stopped.lock() = Some(match &outcome {
             AppendOutcome::Failed { reason } => reason.clone(),
-            _ => "another holder has the data directory".to_owned(),
+            _ => "another process has locked the data directory".to_owned(),
         });
         self.state = State::Stopped(outcome.clone());
         outcome
@@ -471,7 +471,7 @@ fn make_segment_or_draw(
     let files = &*shared.files;
     let file = files.open(spare::RESERVE)?;
     begin_segment(files, &*file, header, spare::RESERVE)?;
-    tracing::warn!("the log goes on in its reserve, for deletes and compaction alone");
+    tracing::warn!("the log is using its reserved space, for deletes and compaction only");
     Ok((file, reserve))
 }
 
@@ -526,7 +526,7 @@ fn give_back_tail(shared: &Shared, newest: Option<Info>) {
         .open(&name)
         .and_then(|file| file.truncate(info.end))
     {
-        tracing::debug!(%error, segment = name, "the unused end of a segment was not given back");
+        tracing::debug!(%error, segment = name, "cannot release the unused end of a segment");
     }
 }
 

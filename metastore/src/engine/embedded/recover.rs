@@ -180,7 +180,7 @@ fn choose_base(
                     error,
                     ", and the log does not reach back before it",
                 );
-                tracing::warn!(%error, "a damaged checkpoint is passed over");
+                tracing::warn!(%error, "skipping a damaged checkpoint");
                 damage.get_or_insert(error);
             }
             Err(error) => return Err(unreadable(files, name, error, "")),

@@ -199,7 +199,7 @@ impl<'a, 'b> Replay<'a, 'b> {
             };
             match frame::read_batches(&header, body, each) {
                 Some(result) => result?,
-                None => return Err(scan.damage("a frame does not hold what its header says")),
+                None => return Err(scan.damage("a frame does not match its header")),
             }
         }
         info.end = scan.offset;
@@ -214,7 +214,7 @@ impl<'a, 'b> Replay<'a, 'b> {
         let is_covered = header.base > tail && self.at.is_some_and(|at| header.base <= at);
         if header.base != tail && !is_covered {
             let what = format!(
-                "goes on from revision={}, the log before it ends at revision={tail}",
+                "continues from revision={}, the log before it ends at revision={tail}",
                 header.base
             );
             let name = segment::name(header.sequence);
@@ -404,7 +404,7 @@ impl Scan<'_> {
             tracing::warn!(
                 segment,
                 offset,
-                "the log ends in an unfinished frame, which is cut"
+                "truncating an unfinished frame at the end of the log"
             );
         }
         Ok(None)

@@ -163,7 +163,7 @@ impl Spares {
             if was_short && is_kept && is_made && self.has_room(files) {
                 let mut state = self.state.lock();
                 if std::mem::take(&mut state.is_short) {
-                    tracing::info!("there is room for log segments again");
+                    tracing::info!("there is space for log segments again");
                 }
             }
         }
@@ -180,7 +180,7 @@ impl Spares {
         if let Err(error) = made {
             // Before anything else takes the last room.
             state.is_short = true;
-            tracing::debug!(%error, "no reserve could be set aside");
+            tracing::debug!(%error, "cannot reserve disk space");
             let _ = files.remove(BEING_MADE);
         }
         state.has_reserve
@@ -193,7 +193,7 @@ impl Spares {
                 Ok(()) => self.add(name),
                 Err(error) => {
                     // Without a spare the log goes on, a little slower.
-                    tracing::debug!(%error, "no spare segment could be made");
+                    tracing::debug!(%error, "cannot create a spare segment");
                     let _ = files.remove(BEING_MADE);
                     return false;
                 }

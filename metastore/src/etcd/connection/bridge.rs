@@ -175,11 +175,11 @@ pub(super) async fn pass(
     match caller.respond.send_response(head, is_over) {
         Ok(mut stream) if !is_over => {
             if let Err(error) = pump(&shared, body, &mut stream, &mut caller).await {
-                tracing::trace!(%error, "a call ended before its answer");
+                tracing::trace!(%error, "a call ended before its response");
             }
         }
         Ok(_) => {}
-        Err(error) => tracing::trace!(%error, "a call ended before it was answered"),
+        Err(error) => tracing::trace!(%error, "a call ended without a response"),
     }
 }
 

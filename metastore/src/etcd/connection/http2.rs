@@ -261,7 +261,7 @@ where
         if let Some(keepalive) = &mut self.keepalive
             && keepalive.poll(cx, heard).is_ready()
         {
-            tracing::debug!("an etcd client is gone");
+            tracing::debug!("an etcd client disconnected");
             return Poll::Ready(Ok(()));
         }
         if self.holds_pong(cx) {

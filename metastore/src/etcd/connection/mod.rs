@@ -76,10 +76,10 @@ where
         Ok(Ok(true)) => http2::serve(io, ahead, site).await,
         Ok(Ok(false)) => http1(sniff::Rewound::new(ahead, io), site).await,
         Ok(Err(error)) => Err(error.to_string()),
-        Err(_elapsed) => Err("it did not say what it speaks".to_owned()),
+        Err(_elapsed) => Err("the client sent no data to detect its protocol".to_owned()),
     };
     if let Err(error) = outcome {
-        tracing::debug!(%peer, error, "an etcd client's connection broke");
+        tracing::debug!(%peer, error, "an etcd client's connection failed");
     }
 }
 

@@ -91,7 +91,7 @@ pub(super) fn send(caller: &mut Caller, frame: Bytes) {
             body.send_trailers(ending())
         });
     if let Err(error) = sent {
-        tracing::trace!(%error, "nobody waits for an answer any more");
+        tracing::trace!(%error, "the client stopped waiting for the response");
     }
 }
 
@@ -103,16 +103,16 @@ pub(super) async fn send_large(caller: &mut Caller, frame: Bytes, room: &Room) {
             Ok(true) => {
                 caller.ended(Code::Ok);
                 if let Err(error) = stream.send_trailers(ending()) {
-                    tracing::trace!(%error, "nobody waits for an answer any more");
+                    tracing::trace!(%error, "the client stopped waiting for the response");
                 }
             }
             Ok(false) => {
-                tracing::info!("an etcd client did not read its answer while others waited");
+                tracing::info!("an etcd client did not read its response while others waited");
                 stream.send_reset(Reason::CANCEL);
             }
-            Err(error) => tracing::trace!(%error, "nobody waits for an answer any more"),
+            Err(error) => tracing::trace!(%error, "the client stopped waiting for the response"),
         },
-        Err(error) => tracing::trace!(%error, "nobody waits for an answer any more"),
+        Err(error) => tracing::trace!(%error, "the client stopped waiting for the response"),
     }
 }
 
@@ -151,7 +151,7 @@ pub(super) fn refuse(caller: &mut Caller, status: Status) {
     let (parts, ()) = status.into_http::<()>().into_parts();
     let head = Response::from_parts(parts, ());
     if let Err(error) = caller.respond.send_response(head, true) {
-        tracing::trace!(%error, "nobody waits for a refusal any more");
+        tracing::trace!(%error, "the client stopped waiting for the error response");
     }
 }
 

@@ -69,7 +69,7 @@ async fn every_flipped_bit_is_found_and_its_place_named() {
         damaged[place] ^= 1 << (place % 8);
         let reason = reason(look(&file, &damaged));
         let at = offset(&reason);
-        if reason.contains("bytes from here on") {
+        if reason.contains("bytes at this offset") {
             assert!((at..at + block).contains(&place), "{place}: {reason}");
             named += 1;
         }

@@ -158,7 +158,7 @@ async fn versions_and_suites_are_those_asked_for() {
     assert!(
         refused
             .to_string()
-            .contains("choose of TLS13_AES_256_GCM_SHA384"),
+            .contains("choose from TLS13_AES_256_GCM_SHA384"),
         "{refused}"
     );
 }

@@ -65,17 +65,16 @@ fn is_essential(info: &RequestInfo) -> bool {
 pub(super) fn refusal(level: Level, noise: u128) -> Refusal {
     let message = match level {
         Level::Calm => {
-            "more lists, watches and sessions came at once than the gateway's memory has \
-                        room for"
+            "too many concurrent lists, watches and sessions for the gateway's available memory"
                 .to_owned()
         }
         Level::Tight => {
-            "the gateway's memory is tight: lists, watches and sessions are refused for now"
+            "the gateway's memory is tight: lists, watches and sessions are temporarily rejected"
                 .to_owned()
         }
         Level::Scarce | Level::Spent => format!(
-            "the gateway's memory is {}: all but probes, leases and what rules exempt is refused for \
-             now",
+            "the gateway's memory is {}: all requests except probes, leases and those exempted \
+             by rules are temporarily rejected",
             level.as_str()
         ),
     };

@@ -146,7 +146,7 @@ impl Source {
             Kind::Group { used, stat, spare } => {
                 let text = read_whole(used, &mut self.text)?;
                 let used = text.trim().parse::<u64>();
-                let used = used.map_err(|_| silent("the use is no number"))?;
+                let used = used.map_err(|_| silent("memory usage is not a number"))?;
                 let text = read_whole(stat, &mut self.text)?;
                 Ok(used.saturating_sub(sum(text, spare).unwrap_or(0)))
             }

@@ -184,7 +184,10 @@ fn no_more_come_at_once_than_have_room() {
     assert_eq!(crowd.len(), 500);
     let refusal = told.memory.enter(&asked("GET", "/api/v1/pods"), 0);
     let refusal = refusal.unwrap_err();
-    assert!(refusal.message.contains("at once"), "{refusal:?}");
+    assert!(
+        refusal.message.contains("too many concurrent"),
+        "{refusal:?}"
+    );
     assert_eq!(told.memory.shed().next().unwrap(), (Level::Calm, 2));
     assert!(!told.refuses("GET", "/api/v1/namespaces/n/pods/p"), "light");
     told.read(600, 100);

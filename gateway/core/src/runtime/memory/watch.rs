@@ -57,7 +57,7 @@ fn read_until(memory: &Memory, mut source: Source, workers: &Handle, stop: &Canc
             }
             Err(error) => {
                 if std::mem::replace(&mut is_read, false) {
-                    tracing::warn!(%error, "the use of memory cannot be read: the level stays");
+                    tracing::warn!(%error, "cannot read memory usage; keeping the current pressure level");
                 }
                 rest(READ_EVERY);
                 continue;
@@ -90,7 +90,11 @@ fn tell(before: Level, level: Level, used: u64, limit: u64) {
     let (used_mib, limit_mib) = (used >> 20, limit >> 20);
     let level = level.as_str();
     match level {
-        "calm" => tracing::info!(used_mib, limit_mib, "memory is calm: nothing is refused"),
+        "calm" => tracing::info!(
+            used_mib,
+            limit_mib,
+            "memory is calm: no requests are rejected"
+        ),
         _ if before > Level::Calm => {
             tracing::warn!(
                 used_mib,
@@ -99,11 +103,7 @@ fn tell(before: Level, level: Level, used: u64, limit: u64) {
                 before.as_str()
             );
         }
-        _ => tracing::warn!(
-            used_mib,
-            limit_mib,
-            "memory is {level}: requests are refused by it"
-        ),
+        _ => tracing::warn!(used_mib, limit_mib, "memory is {level}: rejecting requests"),
     }
 }
 

@@ -185,10 +185,10 @@ impl Impersonation {
             .await
             .map_err(|unjudged| match unjudged {
                 Unjudged::TooMany(seconds) => {
-                    super::too_many("impersonations were refused or judged", seconds)
+                    super::too_many("denied or pending impersonation checks", seconds)
                 }
                 Unjudged::Outage(outage) => {
-                    let text = format!("impersonation could not be authorised: {outage}");
+                    let text = format!("impersonation could not be authorized: {outage}");
                     Refusal::unavailable(Stage::Authn, text)
                 }
             })?;

@@ -78,7 +78,10 @@ pub(in crate::authn) fn read(headers: &HeaderMap) -> Result<Option<Target>, Refu
         let mut values = Vec::new();
         for value in headers.get_all(header) {
             let text = std::str::from_utf8(value.as_bytes());
-            values.push(text.map_err(|_| bad("is not text"))?.to_owned());
+            values.push(
+                text.map_err(|_| bad("contains invalid characters"))?
+                    .to_owned(),
+            );
         }
         any |= field != "user" && values.iter().any(|value| !value.is_empty());
         match field {
@@ -101,7 +104,7 @@ pub(in crate::authn) fn read(headers: &HeaderMap) -> Result<Option<Target>, Refu
             }
             _ => {
                 let key = field.strip_prefix("extra-").filter(|key| !key.is_empty());
-                let key = key.ok_or_else(|| bad("is not one by which to impersonate"))?;
+                let key = key.ok_or_else(|| bad("is not a known impersonation header"))?;
                 add_extra(&mut target.extra, unescape(key), values);
             }
         }

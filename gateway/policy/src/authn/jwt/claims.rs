@@ -21,7 +21,7 @@ pub(super) fn holds_until(
     leeway: Duration,
 ) -> Result<Duration, &'static str> {
     let Some(end) = ends(claims) else {
-        return Err("the bearer token does not say until when it holds");
+        return Err("the bearer token has no expiration time");
     };
     let until = end.saturating_add(leeway);
     if until <= wall {
@@ -31,7 +31,7 @@ pub(super) fn holds_until(
         None | Some(Value::Null) => {}
         Some(begin) => match moment(begin) {
             Some(begin) if begin <= wall.saturating_add(LEEWAY) => {}
-            _ => return Err("the bearer token does not hold yet"),
+            _ => return Err("the bearer token is not valid yet"),
         },
     }
     Ok(until)

@@ -37,7 +37,7 @@ pub enum KeysFault {
     Unreadable(String),
     /// It can be read, and there is nothing to use in it.
     #[error(
-        "it holds no public key that signs tokens; give RSA keys of 2048 bits or more, or keys on P-256, P-384 or P-521"
+        "it contains no public key for verifying tokens; give RSA keys of 2048 bits or more, or keys on P-256, P-384 or P-521"
     )]
     NoKey,
 }

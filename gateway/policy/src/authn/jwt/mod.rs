@@ -146,7 +146,7 @@ impl LocalTokens {
             return Local::NotOurs;
         };
         let Some(algorithm) = Algorithm::named(&read.algorithm) else {
-            return Local::Refused("the bearer token is signed in a way that is not accepted");
+            return Local::Refused("the bearer token uses an unsupported signing algorithm");
         };
         if let Some(generation) = self.refused.get(&digest).await
             && issuer.keys.generation() == Some(generation)

@@ -30,21 +30,21 @@ const RESERVED: &str = "system:";
 pub(super) fn user(claims: &Claims, mapping: &ClaimMapping) -> Result<UserInfo, &'static str> {
     for (claim, value) in &mapping.required {
         if claims.get(claim).and_then(Value::as_str) != Some(value) {
-            return Err("the bearer token lacks a claim that is required here");
+            return Err("the bearer token lacks a required claim");
         }
     }
-    let name = text(claims, &mapping.username_claim)
-        .ok_or("the bearer token lacks the claim that holds the user's name")?;
+    let name =
+        text(claims, &mapping.username_claim).ok_or("the bearer token lacks the username claim")?;
     // An address that nobody has shown to be theirs names nobody.
     if mapping.username_claim == "email"
         && let Some(verified) = claims.get("email_verified")
         && *verified != Value::Bool(true)
     {
-        return Err("the bearer token's address is not verified");
+        return Err("the bearer token's email address is not verified");
     }
     let name = format!("{}{name}", mapping.username_prefix);
     if name.starts_with(RESERVED) {
-        return Err("the bearer token claims a name that is Kubernetes' own");
+        return Err("the bearer token claims a name reserved for Kubernetes");
     }
     let mut groups = groups(claims, mapping)?;
     groups.push(AUTHENTICATED.to_owned());
@@ -61,7 +61,8 @@ pub(super) fn user(claims: &Claims, mapping: &ClaimMapping) -> Result<UserInfo, 
 }
 
 fn groups(claims: &Claims, mapping: &ClaimMapping) -> Result<Vec<String>, &'static str> {
-    const UNREADABLE: &str = "the bearer token's groups are neither text nor a list of texts";
+    const UNREADABLE: &str =
+        "the bearer token's groups claim is neither a string nor a list of strings";
     let found = mapping.groups_claim.as_ref().and_then(|c| claims.get(c));
     let listed = match found {
         None | Some(Value::Null) => return Ok(Vec::new()),

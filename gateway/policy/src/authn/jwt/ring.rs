@@ -152,7 +152,7 @@ impl KeyRing {
             },
             _ if first == Signature::Bad => Signed::Bad,
             Fetched::TooSoon => {
-                let text = "its key is not known yet, and its issuer was asked a moment ago";
+                let text = "its signing key is unknown, and the issuer's keys were fetched too recently to fetch again";
                 Signed::Unknown(KeysOutage(text.to_owned()))
             }
             Fetched::Failed(outage) => Signed::Unknown(outage),
@@ -185,7 +185,7 @@ impl KeyRing {
         let fetching = tokio::spawn(async move { me.fetch_once(asked, seen).await });
         fetching
             .await
-            .unwrap_or_else(|_| Fetched::Failed(KeysOutage("the fetch broke off".to_owned())))
+            .unwrap_or_else(|_| Fetched::Failed(KeysOutage("the fetch was interrupted".to_owned())))
     }
 
     async fn fetch_once(&self, asked: Instant, seen: Option<u64>) -> Fetched {
@@ -213,10 +213,10 @@ impl KeyRing {
         let outcome = match tokio::time::timeout(FETCH_MAX, source.fetch()).await {
             Ok(Ok(text)) => self.take(text),
             Ok(Err(outage)) => Err(outage),
-            Err(_) => Err(KeysOutage(format!("no answer within {FETCH_MAX:?}"))),
+            Err(_) => Err(KeysOutage(format!("no response within {FETCH_MAX:?}"))),
         };
         if let Err(outage) = &outcome {
-            tracing::warn!(%outage, "an issuer's keys could not be fetched; the last ones are used");
+            tracing::warn!(%outage, "cannot fetch an issuer's keys; using the cached keys");
         }
         *last = Some(Attempt {
             began: now,

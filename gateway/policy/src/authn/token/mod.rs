@@ -278,11 +278,11 @@ impl TokenReviews {
         let why = match tokio::time::timeout(KNOWN_WAIT, asking).await {
             Ok(Ok(verdict)) => return Some(verdict),
             Ok(Err(unjudged)) => unjudged.to_string(),
-            Err(_) => format!("no answer within {KNOWN_WAIT:?}"),
+            Err(_) => format!("no response within {KNOWN_WAIT:?}"),
         };
         let until = self.since_born() + u64::try_from(OUTAGE_PAUSE.as_millis()).unwrap_or(0);
         if self.paused.fetch_max(until, Ordering::Relaxed) < self.since_born() {
-            tracing::warn!("TokenReview is out, known tokens are let in without: {why}");
+            tracing::warn!("TokenReview is unavailable; accepting cached tokens: {why}");
         }
         None
     }

@@ -153,7 +153,7 @@ impl Strict {
                 self.place = Place::ChunkSize;
                 Ok(())
             }
-            Place::ChunkEnd => Err("a chunk is longer than it says"),
+            Place::ChunkEnd => Err("a chunk is longer than its declared size"),
             Place::Trailers if line.is_empty() => {
                 self.end_request();
                 Ok(())
@@ -176,20 +176,20 @@ impl Strict {
         let (Some(method), Some(target), Some(version), None) =
             (parts.next(), parts.next(), parts.next(), parts.next())
         else {
-            return Err("a request line that has not three parts");
+            return Err("the request line does not have three parts");
         };
         if method.is_empty() || !method.iter().all(is_token) {
-            return Err("a method that is none");
+            return Err("invalid method");
         }
         let is_visible = |byte: &u8| byte.is_ascii_graphic() && *byte != b'#';
         if target.is_empty() || !target.iter().all(is_visible) {
-            return Err("a target with a character that no URI has");
+            return Err("invalid character in the request target");
         }
         self.head = Head {
             is_http11: match version {
                 b"HTTP/1.1" => true,
                 b"HTTP/1.0" => false,
-                _ => return Err("a version that is none"),
+                _ => return Err("invalid HTTP version"),
             },
             needs_no_host: version == b"HTTP/1.0" || target.first() != Some(&b'/'),
             asks_tunnel: method == b"CONNECT",
@@ -203,11 +203,11 @@ impl Strict {
         let (name, value) = split_field(line)?;
         if name.eq_ignore_ascii_case(b"host") {
             if std::mem::replace(&mut self.head.has_host, true) {
-                return Err("a second host");
+                return Err("more than one Host header");
             }
         } else if name.eq_ignore_ascii_case(b"content-length") {
             if self.head.length.is_some() || self.head.is_chunked {
-                return Err("a length given twice");
+                return Err("more than one Content-Length header");
             }
             self.head.length = Some(length(value)?);
         } else if name.eq_ignore_ascii_case(b"transfer-encoding") {
@@ -224,7 +224,7 @@ impl Strict {
 
     fn end_head(&mut self) -> Result<(), &'static str> {
         if !self.head.needs_no_host && !self.head.has_host {
-            return Err("no host");
+            return Err("no Host header");
         }
         match (self.head.is_chunked, self.head.length) {
             (true, _) => self.place = Place::ChunkSize,
@@ -238,7 +238,7 @@ impl Strict {
         let is_hex = line.iter().all(u8::is_ascii_hexdigit);
         let text = std::str::from_utf8(line).unwrap_or_default();
         if !is_hex || text.len() > CHUNK_DIGITS_MAX {
-            return Err("a chunk's size with something beside");
+            return Err("unexpected characters after a chunk size");
         }
         self.place = match u64::from_str_radix(text, 16) {
             Ok(0) => Place::Trailers,
@@ -271,7 +271,7 @@ fn trailer(line: &[u8]) -> Result<(), &'static str> {
     let (name, _) = split_field(line)?;
     let framing: [&[u8]; 3] = [b"content-length", b"transfer-encoding", b"host"];
     if framing.iter().any(|it| name.eq_ignore_ascii_case(it)) {
-        return Err("a trailer that belongs in a head");
+        return Err("a header field that is not allowed in trailers");
     }
     Ok(())
 }
@@ -279,10 +279,10 @@ fn trailer(line: &[u8]) -> Result<(), &'static str> {
 /// Name and value; a line that begins with a space, or has one before its colon, has no name.
 fn split_field(line: &[u8]) -> Result<(&[u8], &[u8]), &'static str> {
     let colon = line.iter().position(|&byte| byte == b':');
-    let colon = colon.ok_or("a line without a colon")?;
+    let colon = colon.ok_or("a header field without a colon")?;
     let name = line.get(..colon).unwrap_or_default();
     if name.is_empty() || !name.iter().all(is_token) {
-        return Err("a name with a character that no name has");
+        return Err("invalid character in a header name");
     }
     let value = line.get(colon + 1..).unwrap_or_default();
     Ok((name, value.trim_ascii()))
@@ -295,7 +295,7 @@ fn length(value: &[u8]) -> Result<u64, &'static str> {
     text.parse()
         .ok()
         .filter(|_| is_plain)
-        .ok_or("a length that is no number")
+        .ok_or("Content-Length is not a number")
 }
 
 fn is_token(byte: &u8) -> bool {

@@ -60,7 +60,7 @@ impl Serving {
                 close(&io).await;
             }
             End::Closed(Err(_)) | End::NoRequest => {
-                tracing::debug!(peer = %facts.peer, "closed a silent connection");
+                tracing::debug!(peer = %facts.peer, "closed an unresponsive connection");
                 io.with_stream(|stream| socket::reset_on_close(stream.get_ref().0));
             }
         }

@@ -110,7 +110,10 @@ async fn by_name(cluster: Arc<Cluster>, url: String, interval: Duration) -> Dura
     match taken {
         Ok(()) => interval,
         Err(reason) => {
-            tracing::warn!(reason, "endpoints not found anew; the last ones stay");
+            tracing::warn!(
+                reason,
+                "endpoint discovery failed; keeping the last known endpoints"
+            );
             interval.min(AGAIN_AFTER)
         }
     }
@@ -134,7 +137,12 @@ async fn resolve(url: &str) -> Result<Vec<EndpointSpec>, String> {
     let looking = tokio::net::lookup_host((address.host.as_str(), address.port));
     let addresses = match tokio::time::timeout(ANSWER_IN, looking).await {
         Ok(addresses) => addresses.map_err(|error| format!("{}: {error}", address.host))?,
-        Err(_) => return Err(format!("{}: no answer within {ANSWER_IN:?}", address.host)),
+        Err(_) => {
+            return Err(format!(
+                "{}: no response within {ANSWER_IN:?}",
+                address.host
+            ));
+        }
     };
     let name = address.is_tls.then(|| address.host.clone());
     let found = addresses.map(|it| endpoint(address.is_tls, it, name.clone()));
@@ -146,7 +154,7 @@ fn finish(mut found: Vec<EndpointSpec>) -> Result<Vec<EndpointSpec>, String> {
     found.sort_by(|a, b| a.url.cmp(&b.url));
     found.dedup_by(|a, b| a.url == b.url);
     if found.is_empty() {
-        return Err("there are none".to_owned());
+        return Err("no endpoints were found".to_owned());
     }
     if found.len() > FOUND_MAX {
         tracing::warn!(

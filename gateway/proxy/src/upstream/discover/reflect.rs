@@ -105,7 +105,7 @@ impl Stop {
     fn into_reason(self) -> String {
         match self {
             Stop::Forbidden(verb) => lacking(verb),
-            Stop::Expired => "the version is too old to watch from".to_owned(),
+            Stop::Expired => "the resource version is too old to watch from".to_owned(),
             Stop::Over { reason, .. } | Stop::Fault(reason) => reason,
         }
     }
@@ -185,12 +185,12 @@ impl Reflector {
     fn failed(&mut self, cluster: &str, reason: &str, random: u64) -> Duration {
         let pause = self.backoff.fail(random);
         if pause.is_zero() {
-            tracing::debug!(cluster, reason, "endpoints are looked for anew");
+            tracing::debug!(cluster, reason, "restarting endpoint discovery");
         } else {
             tracing::warn!(
                 cluster,
                 reason,
-                "endpoints not found anew; the last ones stay"
+                "endpoint discovery failed; keeping the last known endpoints"
             );
         }
         pause
@@ -207,7 +207,7 @@ impl Reflector {
         tracing::warn!(
             cluster,
             verb,
-            "endpoints are asked for each {interval:?} instead of watched: {lacking}"
+            "polling endpoints every {interval:?} instead of watching: {lacking}"
         );
     }
 
@@ -241,10 +241,10 @@ impl Reflector {
             StatusCode::OK => {}
             StatusCode::FORBIDDEN => return Stop::Forbidden(Verb::Watch),
             StatusCode::GONE => return Stop::Expired,
-            status => return Stop::Fault(format!("the watch is answered with {status}")),
+            status => return Stop::Fault(format!("the watch request returned {status}")),
         }
         if self.told.take().is_some() {
-            tracing::info!(cluster = name, "endpoints are watched from now on");
+            tracing::info!(cluster = name, "watching endpoints");
         }
         let mut following = Following {
             opened,
@@ -289,9 +289,9 @@ impl Following {
         loop {
             let frame = tokio::select! {
                 biased; // whoever left is not listened to
-                () = endpoint.stop.cancelled() => return over("its apiserver was taken out"),
+                () = endpoint.stop.cancelled() => return over("its apiserver was removed"),
                 frame = self.opened.body.frame() => frame,
-                () = &mut silent => return over("the apiserver has not ended it in time"),
+                () = &mut silent => return over("the apiserver did not close the watch in time"),
                 () = tokio::time::sleep(LOOK) => {
                     if endpoint.standing.get() == ProbeState::Unready {
                         return over("its apiserver is not ready any more");
@@ -300,7 +300,7 @@ impl Following {
                 }
             };
             let data = match frame {
-                None => return over("the apiserver has ended it"),
+                None => return over("the apiserver closed the watch"),
                 Some(Err(error)) => return over(&error.to_string()),
                 Some(Ok(frame)) => frame.into_data().unwrap_or_default(),
             };
@@ -346,7 +346,11 @@ impl Following {
 
 /// What it says cannot be used.
 fn stays(cluster: &str, reason: &str) {
-    tracing::warn!(cluster, reason, "endpoints not taken; the last ones stay");
+    tracing::warn!(
+        cluster,
+        reason,
+        "endpoint update ignored; keeping the last known endpoints"
+    );
 }
 
 /// Takes over what is there; from which version a watch goes on.
@@ -357,7 +361,7 @@ async fn list(cluster: &Arc<Cluster>) -> Result<String, Stop> {
     match status {
         StatusCode::FORBIDDEN => return Err(Stop::Forbidden(Verb::List)),
         status if !status.is_success() => {
-            return Err(Stop::Fault(format!("the list is answered with {status}")));
+            return Err(Stop::Fault(format!("the list request returned {status}")));
         }
         _ => {}
     }
@@ -385,7 +389,7 @@ async fn poll(cluster: &Arc<Cluster>, missing: Verb) -> Result<(), Stop> {
         return Err(Stop::Forbidden(Verb::Get));
     }
     if !status.is_success() {
-        return Err(Stop::Fault(format!("{ONE} is answered with {status}")));
+        return Err(Stop::Fault(format!("{ONE} returned {status}")));
     }
     let found = slice::read(&body, is_tls).map_err(Stop::Fault)?;
     let taken = take(Arc::clone(cluster), Source::Slice, found).await;

@@ -106,14 +106,14 @@ fn nullable<'de, D: Deserializer<'de>, T: Deserialize<'de>>(list: D) -> Result<V
 /// The ready addresses of one slice.
 pub(super) fn read(json: &[u8], is_tls: bool) -> Result<Vec<EndpointSpec>, String> {
     let slice: Slice =
-        serde_json::from_slice(json).map_err(|error| format!("no EndpointSlice: {error}"))?;
+        serde_json::from_slice(json).map_err(|error| format!("invalid EndpointSlice: {error}"))?;
     slice.endpoints(is_tls)
 }
 
 /// What a list of slices says of the one that counts.
 pub(super) fn read_list(json: &[u8], is_tls: bool) -> Result<Listed, String> {
     let list: List = serde_json::from_slice(json)
-        .map_err(|error| format!("no list of EndpointSlices: {error}"))?;
+        .map_err(|error| format!("invalid EndpointSlice list: {error}"))?;
     let version = list.metadata.resource_version;
     if version.is_empty() {
         return Err("the list of EndpointSlices has no version".to_owned());
@@ -125,7 +125,7 @@ pub(super) fn read_list(json: &[u8], is_tls: bool) -> Result<Listed, String> {
 
 /// One line of a watch; nothing where it is of no concern.
 fn read_event(line: &[u8], is_tls: bool) -> Result<Option<Event>, String> {
-    let no_event = |error| format!("no event of a watch: {error}");
+    let no_event = |error| format!("invalid watch event: {error}");
     let Line { kind, object } = serde_json::from_slice(line).map_err(no_event)?;
     if kind == "ERROR" {
         let status: Status = serde_json::from_str(object.get()).map_err(no_event)?;
@@ -158,7 +158,7 @@ impl Slice {
             for address in &it.addresses {
                 let address: IpAddr = address
                     .parse()
-                    .map_err(|_| format!("address={address} of the EndpointSlice is none"))?;
+                    .map_err(|_| format!("address={address} of the EndpointSlice is invalid"))?;
                 found.push(EndpointSpec {
                     zone: it.zone.clone(),
                     ..endpoint(is_tls, SocketAddr::new(address, port), None)

@@ -104,9 +104,9 @@ fn what_is_no_event_or_too_long_for_one_is_a_fault() {
     let slow = r#"{"type":"ERROR","object":{"kind":"Status","code":504,"message":"slow"}}"#;
     for (bad, says) in [
         (slow, "504: slow"),
-        ("{}", "no event"),
-        ("no", "no event"),
-        (r#"{"type":"ADDED","object":7}"#, "no event"),
+        ("{}", "invalid watch event"),
+        ("no", "invalid watch event"),
+        (r#"{"type":"ADDED","object":7}"#, "invalid watch event"),
     ] {
         let mut lines = Lines::default();
         let line = format!("{bad}\n");

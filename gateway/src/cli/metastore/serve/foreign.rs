@@ -9,21 +9,21 @@ use clap::{Arg, ArgAction, ArgMatches, Args, Command, Error, FromArgMatches};
 
 use super::grammar::variable;
 
-const NO_PEERS: &str = "there are no other members to speak with";
+const NO_PEERS: &str = "the store has a single member and no peers";
 const NO_RAFT: &str = "there is no raft: one process orders all writes";
 const NO_BOLT: &str = "there is no bbolt file: the log and its checkpoints need no tuning";
-const NO_USERS: &str = "users are known by certificate, not by password or token";
+const NO_USERS: &str = "clients authenticate by certificate, not by password or token";
 const NO_BROWSERS: &str = "there is no JSON gateway for browsers";
-const ALWAYS_CHECKED: &str = "everything read from disk is checked against its checksum, always";
+const ALWAYS_CHECKED: &str = "everything read from disk is always verified against its checksum";
 const NO_TRACING: &str = "traces are not exported";
-const BY_ITSELF: &str = "the store does this by itself";
+const BY_ITSELF: &str = "the store manages this automatically";
 const TO_STDERR: &str = "logs go to standard error";
 
 /// Flags without effect, and why.
 const IDLE: &[(&str, &str)] = &[
     (
         "snapshot-count",
-        "checkpoints come by the size of the log, not by a number of writes",
+        "checkpoints are triggered by log size, not by a number of writes",
     ),
     ("wal-dir", "the log is in --data-dir"),
     ("heartbeat-interval", NO_RAFT),
@@ -34,10 +34,7 @@ const IDLE: &[(&str, &str)] = &[
     ("raft-write-timeout", NO_PEERS),
     ("max-snapshots", BY_ITSELF),
     ("max-wals", BY_ITSELF),
-    (
-        "memory-mlock",
-        "pages may be swapped like those of any process",
-    ),
+    ("memory-mlock", "memory is not locked"),
     ("backend-bbolt-freelist-type", NO_BOLT),
     ("backend-batch-interval", NO_BOLT),
     ("backend-batch-limit", NO_BOLT),
@@ -47,13 +44,13 @@ const IDLE: &[(&str, &str)] = &[
     ("snapshot-catchup-entries", NO_RAFT),
     (
         "grpc-keepalive-min-time",
-        "pings of clients are answered however often they come",
+        "client pings are not rate limited",
     ),
-    ("socket-reuse-port", "a port is taken by one process"),
     (
-        "socket-reuse-address",
-        "a port can be taken again at once anyway",
+        "socket-reuse-port",
+        "ports are not shared between processes",
     ),
+    ("socket-reuse-address", "address reuse is always enabled"),
     ("enable-grpc-gateway", NO_BROWSERS),
     ("cors", NO_BROWSERS),
     ("host-whitelist", NO_BROWSERS),
@@ -75,14 +72,17 @@ const IDLE: &[(&str, &str)] = &[
     ("peer-skip-client-san-verification", NO_PEERS),
     ("client-cert-file", NO_PEERS),
     ("client-key-file", NO_PEERS),
-    ("self-signed-cert-validity", "no certificates are made here"),
+    (
+        "self-signed-cert-validity",
+        "the store does not generate certificates",
+    ),
     ("v2-deprecation", "there is no v2 API"),
     ("enable-v2", "there is no v2 API"),
     ("auth-token", NO_USERS),
     ("auth-token-ttl", NO_USERS),
     ("bcrypt-cost", NO_USERS),
     ("enable-pprof", "there is no /debug/pprof"),
-    ("metrics", "all there are, are always there"),
+    ("metrics", "all metrics are always exported"),
     ("logger", TO_STDERR),
     ("log-outputs", TO_STDERR),
     ("enable-log-rotation", TO_STDERR),
@@ -115,14 +115,11 @@ const IDLE: &[(&str, &str)] = &[
     ("experimental-backend-bbolt-freelist-type", NO_BOLT),
     ("experimental-enable-lease-checkpoint", BY_ITSELF),
     ("experimental-enable-lease-checkpoint-persist", BY_ITSELF),
-    (
-        "experimental-memory-mlock",
-        "pages may be swapped like those of any process",
-    ),
+    ("experimental-memory-mlock", "memory is not locked"),
     ("experimental-txn-mode-write-with-shared-buffer", NO_BOLT),
     (
         "experimental-stop-grpc-service-on-defrag",
-        "defragmenting interrupts nothing",
+        "defragmentation does not interrupt requests",
     ),
     (
         "experimental-warning-apply-duration",
@@ -137,15 +134,15 @@ const IDLE: &[(&str, &str)] = &[
     ("experimental-peer-skip-client-san-verification", NO_PEERS),
     ("experimental-enable-distributed-tracing", NO_TRACING),
     ("experimental-distributed-tracing-address", NO_TRACING),
-    ("downgrade-check-time", "there is no version to go back to"),
+    ("downgrade-check-time", "downgrades are not supported"),
+    ("feature-gates", "there are no feature gates"),
     (
-        "feature-gates",
-        "there are no gates: what they check or allow is always so",
+        "force-new-cluster",
+        "the store is always a single-member cluster",
     ),
-    ("force-new-cluster", "a cluster of one is what there is"),
     (
         "unsafe-no-fsync",
-        "every write is synced before it is answered",
+        "every write is synced before it is acknowledged",
     ),
 ];
 
@@ -161,7 +158,7 @@ const REFUSED: &[(&str, &str)] = &[
     ("auto-tls", MAKE_CERTIFICATES),
     (
         "client-cert-allowed-hostname",
-        "name who may come in by --access-writers and --access-readers",
+        "list the allowed clients in --access-writers and --access-readers",
     ),
     ("discovery", ONE_MEMBER),
     ("discovery-token", ONE_MEMBER),

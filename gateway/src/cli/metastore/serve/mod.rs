@@ -150,7 +150,7 @@ fn lower(args: ServeArgs) -> Result<ServeSpec, String> {
 
 fn check_cluster(member: &MemberFlags) -> Result<(), String> {
     if member.name.is_empty() {
-        return Err("--name is empty: clients drop a member without a name".to_owned());
+        return Err("--name is empty: clients ignore a member without a name".to_owned());
     }
     let Some(cluster) = &member.initial_cluster else {
         return Ok(());
@@ -158,8 +158,8 @@ fn check_cluster(member: &MemberFlags) -> Result<(), String> {
     let members = values::members(cluster)?;
     if members.len() > 1 {
         return Err(format!(
-            "--initial-cluster names {} members ({}): this store is one member by itself; start it \
-             with its own name alone, or keep etcd",
+            "--initial-cluster names {} members ({}): this store supports only one member; list \
+             only its own name, or keep using etcd",
             members.len(),
             members.join(", ")
         ));
@@ -245,13 +245,15 @@ fn lower_access(flags: AccessFlags) -> Result<Option<EtcdAccess>, String> {
         None => None,
         Some(_) if !is_set => {
             return Err(
-                "--break-glass-reason without --access-writers or --access-readers: every \
-                 certificate may write already"
+                "--break-glass-reason has no effect without --access-writers or \
+                 --access-readers: every certificate may write already"
                     .to_owned(),
             );
         }
         Some(reason) if reason.trim().is_empty() => {
-            return Err("--break-glass-reason is empty: say why".to_owned());
+            return Err(
+                "--break-glass-reason is empty: give a reason for the audit log".to_owned(),
+            );
         }
         Some(reason) => Some(BreakGlass { reason, until }),
     };

@@ -133,7 +133,10 @@ fn what_cannot_be_served_is_said_with_what_to_write() {
         ),
         (&["--name="], "--name is empty"),
         (&["--break-glass-reason=x"], "may write already"),
-        (&["--access-writers=a", "--break-glass-reason= "], "say why"),
+        (
+            &["--access-writers=a", "--break-glass-reason= "],
+            "give a reason",
+        ),
     ] {
         let fault = lowered(args)
             .err()

@@ -7,7 +7,7 @@ use sluice_metastore::compactor::Retention;
 
 /// A time as Go writes it: `100ms`, `5s`, `1.5h`, `1h30m`; zero needs no unit.
 pub(in crate::cli::metastore) fn time(text: &str) -> Result<Duration, String> {
-    let fault = || format!("{text} is not a time: write 100ms, 5s, 10m or 1h30m");
+    let fault = || format!("{text} is not a duration: write 100ms, 5s, 10m or 1h30m");
     if text == "0" {
         return Ok(Duration::ZERO);
     }
@@ -104,9 +104,8 @@ pub(super) fn retention(mode: &str, kept: &str) -> Result<Option<Retention>, Str
 pub(super) fn moment(text: &str) -> Result<SystemTime, String> {
     let read: jiff::Timestamp = text
         .parse()
-        .map_err(|e| format!("{text} is not a moment such as 2026-11-30T12:00:00Z: {e}"))?;
-    let seconds = u64::try_from(read.as_second())
-        .map_err(|_| format!("{text} was before there were clocks of this kind"))?;
+        .map_err(|e| format!("{text} is not a timestamp such as 2026-11-30T12:00:00Z: {e}"))?;
+    let seconds = u64::try_from(read.as_second()).map_err(|_| format!("{text} is before 1970"))?;
     Ok(SystemTime::UNIX_EPOCH + Duration::from_secs(seconds))
 }
 

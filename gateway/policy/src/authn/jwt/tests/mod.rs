@@ -80,7 +80,7 @@ async fn a_public_key_is_never_a_shared_secret_nor_used_otherwise_than_it_says()
     let signer = Signer::new("RS256", "k");
     let keys = KeySet::read(signer.json_set().as_bytes()).unwrap();
     let tokens = accounts(KeyRing::fixed(keys));
-    let not_accepted = "is signed in a way that is not accepted";
+    let not_accepted = "uses an unsupported signing algorithm";
     for alg in ["none", "None", "HS256", "HS512", "EdDSA", "", "RS1"] {
         let token = signer.sign_as(&json!({"alg": alg, "kid": "k"}), &account());
         assert_eq!(word(&tokens, &token, WALL).await, not_accepted, "{alg:?}");
@@ -146,12 +146,12 @@ async fn times_and_audiences_are_held_against_the_clock_and_the_issuer() {
         ("exp", json!(1_790_000_000.5), SA),
         ("exp", json!(1_789_999_941), SA),
         ("exp", json!(1_789_999_940), "has expired"),
-        ("exp", json!(-1), "does not say until when it holds"),
-        ("exp", json!("soon"), "does not say until when it holds"),
-        ("exp", Value::Null, "does not say until when it holds"),
+        ("exp", json!(-1), "has no expiration time"),
+        ("exp", json!("soon"), "has no expiration time"),
+        ("exp", Value::Null, "has no expiration time"),
         ("nbf", json!(1_790_000_060), SA),
-        ("nbf", json!(1_790_000_061), "does not hold yet"),
-        ("nbf", json!("now"), "does not hold yet"),
+        ("nbf", json!(1_790_000_061), "is not valid yet"),
+        ("nbf", json!("now"), "is not valid yet"),
         ("nbf", Value::Null, SA),
     ];
     for (claim, value, expected) in rows {

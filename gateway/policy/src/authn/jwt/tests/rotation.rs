@@ -53,7 +53,7 @@ fn following(served: &Arc<Served>) -> LocalTokens {
     accounts(KeyRing::following(source, STALE_FOR))
 }
 
-const TOO_SOON: &str = "outage: its key is not known yet, and its issuer was asked a moment ago";
+const TOO_SOON: &str = "outage: its signing key is unknown, and the issuer's keys were fetched too recently to fetch again";
 
 #[tokio::test(start_paused = true)]
 async fn a_new_key_is_fetched_when_a_token_names_it_and_not_more_often_than_stated() {
