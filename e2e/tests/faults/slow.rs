@@ -47,7 +47,7 @@ async fn crowd<T>(
 #[tokio::test(flavor = "multi_thread")]
 async fn fault_11_unread_answers() {
     const WINDOW: u32 = 512 * 1024;
-    let (front, mut unread) = crowd(512, Some(GIVEN_BACK), async |user| {
+    let (front, mut unread) = crowd(320, Some(GIVEN_BACK), async |user| {
         let (mut sender, driver) = h2::client::Builder::new()
             .initial_window_size(WINDOW)
             .initial_connection_window_size(1 << 30)
@@ -81,7 +81,7 @@ async fn fault_11_unread_answers() {
 /// until the kernel gives the connection up. The rest waits there, and not in the kernel's buffers.
 #[tokio::test(flavor = "multi_thread")]
 async fn fault_11_unread_sockets() {
-    let (front, mut unread) = crowd(512, Some(Duration::ZERO), async |user| {
+    let (front, mut unread) = crowd(704, Some(Duration::ZERO), async |user| {
         let mut stream = user.connect_tls("http/1.1").await.unwrap();
         let head = format!("GET {LARGE} HTTP/1.1\r\nhost: localhost\r\n\r\n");
         stream.write_all(head.as_bytes()).await.unwrap();

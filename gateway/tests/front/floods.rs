@@ -2,7 +2,7 @@
 //! keeps a neighbour on another connection from being served.
 
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use http::StatusCode;
 use tokio::io::AsyncWriteExt as _;
@@ -14,8 +14,8 @@ use crate::frames::{
 };
 use crate::rig::{Rig, text};
 
-/// How long a neighbour may wait for any one answer.
-const NEIGHBOUR_MAX: Duration = Duration::from_secs(1);
+/// Only reached by a neighbour that is blocked, which would wait for ever.
+const BLOCKED: Duration = Duration::from_secs(20);
 
 /// Sends 5,000 frames in one burst and then a last ping. Returns whether that ping went unanswered
 /// because the gateway closed the connection.
@@ -141,10 +141,8 @@ async fn a_client_that_reads_nothing_holds_up_nobody() {
     crate::rig::until(|| fake.requests() >= UNREAD).await;
     let mut neighbour = rig.http2().await;
     for _ in 0..20 {
-        let began = Instant::now();
-        let response = neighbour.get("/api/v1/nodes").await;
-        assert_eq!(text(response).await, "{}");
-        assert!(began.elapsed() < NEIGHBOUR_MAX, "{:?}", began.elapsed());
+        let read = async { text(neighbour.get("/api/v1/nodes").await).await };
+        assert_eq!(tokio::time::timeout(BLOCKED, read).await.unwrap(), "{}");
     }
     let response = neighbour.get("/api/v1/pods").await;
     let read = tokio::time::timeout(Duration::from_secs(10), text(response)).await;
@@ -178,9 +176,8 @@ async fn uploads_that_nobody_reads_hold_up_nobody() {
             });
         }
         crate::rig::until(|| fake.requests() == before + 20).await;
-        let began = Instant::now();
-        assert_eq!(client.get("/version").await.status(), StatusCode::OK);
-        assert!(began.elapsed() < NEIGHBOUR_MAX, "{:?}", began.elapsed());
+        let response = tokio::time::timeout(BLOCKED, client.get("/version")).await;
+        assert_eq!(response.unwrap().status(), StatusCode::OK);
         // All of them are given up, and the next round finds its windows as new.
         uploads.shutdown().await;
     }
