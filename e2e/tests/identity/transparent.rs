@@ -19,9 +19,7 @@ const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn impersonation_is_transparent_except_to_the_audit_policy() {
-    let Some(parts) = Parts::find(&["kube-apiserver"]) else {
-        return;
-    };
+    let parts = Parts::require(&["kube-apiserver"]);
     let dir = tempfile::tempdir().unwrap();
     let (stack, _webhook) = start(&parts, dir.path(), "impersonate").await;
     let event = audit_event_of_alice(&stack).await;
@@ -35,9 +33,7 @@ async fn impersonation_is_transparent_except_to_the_audit_policy() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_front_proxy_is_transparent_to_the_audit_policy_too() {
-    let Some(parts) = Parts::find(&["kube-apiserver"]) else {
-        return;
-    };
+    let parts = Parts::require(&["kube-apiserver"]);
     let dir = tempfile::tempdir().unwrap();
     let (stack, _webhook) = start(&parts, dir.path(), "frontProxy").await;
     let event = audit_event_of_alice(&stack).await;

@@ -32,6 +32,9 @@ pub struct Written {
 }
 
 /// Reads JSON, where duplicates do not matter.
+///
+/// # Errors
+/// When `bytes` is not valid JSON.
 pub fn read(bytes: &[u8]) -> serde_json::Result<Value> {
     serde_json::from_slice(bytes).map(|Written { value, .. }| value)
 }

@@ -254,6 +254,7 @@ fn run(task: impl Future<Output = ()>) {
 }
 
 #[test]
+#[ignore = "the child process of the tests in this file"]
 fn child_with_little_memory() {
     let Some(dir) = std::env::var_os(DIR) else {
         return;
@@ -313,7 +314,12 @@ async fn write_for_ever(store: &Store) {
 /// Runs the child; it is killed after so many puts were acknowledged. Answers how many were.
 fn child(dir: &Path, task: &str, kill_after: Option<usize>) -> usize {
     let mut child = Command::new(std::env::current_exe().unwrap())
-        .args(["--exact", "cold::child_with_little_memory", "--nocapture"])
+        .args([
+            "--ignored",
+            "--exact",
+            "cold::child_with_little_memory",
+            "--nocapture",
+        ])
         .env(DIR, dir)
         .env(TASK, task)
         .stdout(Stdio::piped())

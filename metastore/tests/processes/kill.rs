@@ -40,6 +40,7 @@ fn open(dir: &Path, memory_limit_bytes: Option<usize>) -> Store {
 }
 
 #[test]
+#[ignore = "the child process of the tests in this file"]
 fn child_that_writes_until_it_is_killed() {
     let Some(dir) = std::env::var_os(DIR) else {
         return;
@@ -95,6 +96,7 @@ struct Said {
 fn run_and_kill(dir: &Path, lines: u64) -> Said {
     let mut child = Command::new(std::env::current_exe().unwrap())
         .args([
+            "--ignored",
             "--exact",
             "kill::child_that_writes_until_it_is_killed",
             "--nocapture",

@@ -21,6 +21,9 @@ pub fn own() -> HeaderValue {
 }
 
 /// Refuses a request that shows the entry.
+///
+/// # Errors
+/// 508 when the request has already passed this gateway.
 pub fn refuse_loop(headers: &HeaderMap) -> Result<(), Refusal> {
     let lines = headers.get_all(VIA).into_iter();
     let mut entries = lines.flat_map(|line| line.as_bytes().split(|&b| b == b','));

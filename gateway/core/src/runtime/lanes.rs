@@ -34,6 +34,9 @@ pub fn here() -> Lane {
 }
 
 /// Opens one for each of so many cores; once, before anything is accepted.
+///
+/// # Errors
+/// When a runtime or its thread cannot be started.
 pub fn open(cores: usize) -> std::io::Result<()> {
     let mut lanes = Vec::new();
     for number in 0..cores.min(LANES_MAX) {

@@ -97,6 +97,9 @@ impl fmt::Display for Fault {
 
 /// The object in an envelope, with its `apiVersion` and `kind`; where the envelope does not say
 /// them, they are those expected.
+///
+/// # Errors
+/// [`Fault`] says why the body cannot be decoded.
 pub fn decode(bytes: &[u8], expected: TypeMeta<'_>) -> Result<Object, Fault> {
     let (mut types, raw) = wire::open(bytes)?;
     if types.kind.is_empty() {

@@ -56,6 +56,9 @@ pub struct Address {
 
 impl Access {
     /// Reads the addresses.
+    ///
+    /// # Errors
+    /// When an endpoint is not a valid address.
     pub fn addresses(&self) -> Result<Vec<Address>, AccessError> {
         let given = self.endpoints.split(',').map(str::trim);
         let addresses: Vec<Address> = given
@@ -97,6 +100,9 @@ fn address(url: &str) -> Result<Address, AccessError> {
 
 impl TlsFiles {
     /// Builds the client's side; `None` when no address asks for TLS.
+    ///
+    /// # Errors
+    /// When a certificate or key file cannot be used.
     pub fn client(&self, addresses: &[Address]) -> Result<Option<Arc<ClientConfig>>, AccessError> {
         if addresses.iter().all(|address| !address.is_tls) {
             if self.cacert.is_some() || self.cert.is_some() || self.key.is_some() {

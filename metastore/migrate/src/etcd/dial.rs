@@ -19,6 +19,9 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const PING_EVERY: Duration = Duration::from_secs(30);
 
 /// Connects, or says why not.
+///
+/// # Errors
+/// When the connection cannot be established.
 pub async fn open(address: &Address, tls: Option<Arc<ClientConfig>>) -> Result<Channel, String> {
     let endpoint = Endpoint::from_shared(address.url.clone())
         .map_err(|error| error.to_string())?
