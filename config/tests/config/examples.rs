@@ -115,3 +115,28 @@ fn front_example_says_what_it_says() {
     assert_eq!(**everybody.rate.as_ref().unwrap().key, [KeyField::User]);
     assert_eq!(loaded.rules.files.len(), 2 + 8);
 }
+
+#[test]
+fn last_good_file_of_format_version_1_loads() {
+    let fixture = include_bytes!("../fixtures/last-good-v1.json");
+    let dir = prepare("front");
+    let config = "\
+apiVersion: sluice.io/v1alpha1
+kind: GatewayConfig
+listen: { address: 127.0.0.1:0, tls: { certFile: tls/server.crt, keyFile: tls/server.key } }
+rulesDir: missing
+lastGoodFile: last-good.json
+";
+    fs::write(dir.path().join("gateway.yaml"), config).unwrap();
+    fs::write(dir.path().join("last-good.json"), fixture).unwrap();
+    let loaded = sluice_config::load_kept(&dir.path().join("gateway.yaml")).unwrap();
+    let cluster = loaded.rules.clusters.first().unwrap();
+    assert_eq!(cluster.metadata.name.as_str(), "prod");
+    assert_eq!(cluster.file(), Path::new("/etc/sluice/rules/prod.yaml"));
+    let rates = loaded.rules.rates.first().unwrap();
+    let rate = rates.spec.rules.first().unwrap().rate.as_ref().unwrap();
+    assert_eq!(rate.per_second.get().get(), 10);
+    assert_eq!(rate.burst.unwrap().get().get(), 50);
+    // An older version must be able to read what this one writes.
+    assert_eq!(sluice_config::pack(&loaded.rules).unwrap(), fixture);
+}
