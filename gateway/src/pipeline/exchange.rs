@@ -111,6 +111,7 @@ impl Exchange {
             .entry(AUDIT_ID)
             .or_insert_with(|| self.audit_id());
         let response = without_body_if(self.is_head, response);
+        let response = self.admission.release_after_initial_events(response);
         self.trace.served(response, self.admission)
     }
 

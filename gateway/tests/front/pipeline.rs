@@ -440,3 +440,48 @@ async fn strangers_cannot_grow_the_metrics() {
     }
     assert_eq!(series[1], series[39]);
 }
+
+#[tokio::test]
+async fn a_streaming_list_holds_an_in_flight_permit_until_its_bookmark() {
+    const JSON: &[u8] = b"{\"type\":\"BOOKMARK\",\"object\":{\"metadata\":\
+        {\"annotations\":{\"k8s.io/initial-events-end\":\"true\"}}}}\n";
+    const PROTOBUF: &[u8] = b"\0\0\0\x25\x0a\x08BOOKMARK\x12\x19k8s.io/initial-events-end";
+    const LIST: &str = "/api/v1/pods?watch=1&sendInitialEvents=true&allowWatchBookmarks=true";
+    for (media, bookmark) in [
+        ("application/json", JSON),
+        ("application/vnd.kubernetes.protobuf;stream=watch", PROTOBUF),
+    ] {
+        let (opened, mut streams) = tokio::sync::mpsc::unbounded_channel();
+        let act = script(move |mut exchange: Exchange| {
+            let response = Response::builder().header("content-type", media);
+            let stream = exchange
+                .respond
+                .send_response(response.body(()).unwrap(), false);
+            opened.send(stream.unwrap()).unwrap();
+            async {}
+        });
+        let fake = Fake::start(Options::default(), act).await;
+        let mut lists = RuleSpec::new("all/lists");
+        lists.matches.verbs = vec!["list".to_owned()];
+        lists.in_flight = Some(InFlightSpec {
+            max: 1,
+            key: Vec::new(),
+            queue: None,
+        });
+        let whole = Whole::before(ClusterSpec::new("test", [fake.url()]), true, lists).await;
+        let mut client = whole.rig.http2().await;
+        let mut first = client.get(LIST).await.into_body();
+        assert_eq!(
+            client.get(LIST).await.status(),
+            StatusCode::TOO_MANY_REQUESTS
+        );
+
+        let mut upstream = streams.recv().await.unwrap();
+        upstream
+            .send_data(Bytes::from_static(bookmark), false)
+            .unwrap();
+        let frame = first.frame().await.unwrap().unwrap();
+        assert_eq!(frame.into_data().unwrap(), bookmark);
+        assert_eq!(client.get(LIST).await.status(), StatusCode::OK, "{media}");
+    }
+}

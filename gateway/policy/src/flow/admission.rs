@@ -3,8 +3,11 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use http::Response;
+use sluice_core::body::Body;
 use sluice_ratelimit::Permit;
 
+use super::initial_events::ListPermits;
 use super::live::RuleState;
 
 /// Let through. It lives in the response's body: what it holds is given back when it is dropped.
@@ -14,6 +17,8 @@ pub struct Admission {
     first: Option<Ticket>,
     /// Of further ones; rules seldom observe, so this seldom allocates.
     more: Vec<Ticket>,
+    /// The in-flight permits of a streaming list, which are released before the others.
+    list: Option<ListPermits>,
     decided_by: Option<Arc<RuleState>>,
     subset: Option<Arc<str>>,
     would_refuse: Vec<Arc<RuleState>>,
@@ -21,6 +26,23 @@ pub struct Admission {
 }
 
 impl Admission {
+    pub(super) fn new(is_streaming_list: bool) -> Self {
+        Admission {
+            list: is_streaming_list.then(ListPermits::default),
+            ..Admission::default()
+        }
+    }
+
+    /// Makes a streaming list release its in-flight permits once `response` has carried the initial
+    /// events. Other responses are returned unchanged. Needs a tokio runtime.
+    #[must_use]
+    pub fn release_after_initial_events(&self, response: Response<Body>) -> Response<Body> {
+        match &self.list {
+            Some(permits) => permits.release_after(response),
+            None => response,
+        }
+    }
+
     /// The rule whose limits it was admitted by; `None` when no enforced rule matched.
     #[must_use]
     pub fn rule(&self) -> Option<&Arc<str>> {
@@ -45,7 +67,9 @@ impl Admission {
     }
 
     pub(super) fn add(&mut self, ticket: Ticket) {
-        if self.first.is_none() {
+        if let Some(list) = self.list.as_ref().filter(|_| !ticket.is_long_running) {
+            list.add(ticket);
+        } else if self.first.is_none() {
             self.first = Some(ticket);
         } else {
             self.more.push(ticket);
@@ -57,9 +81,12 @@ impl Admission {
         self.would_refuse.push(Arc::clone(rule));
     }
 
+    /// If several rules decide, one for each verb, the first rule and the first subset count.
     pub(super) fn decide(&mut self, rule: &Arc<RuleState>, subset: Option<&Arc<str>>) {
-        self.decided_by = Some(Arc::clone(rule));
-        self.subset = subset.map(Arc::clone);
+        self.decided_by.get_or_insert_with(|| Arc::clone(rule));
+        if self.subset.is_none() {
+            self.subset = subset.map(Arc::clone);
+        }
     }
 
     pub(super) fn exempt(&mut self, is_exempt: bool) {
@@ -78,6 +105,11 @@ pub(super) struct Ticket {
 impl Ticket {
     pub(super) fn new(rule: &Arc<RuleState>, is_long_running: bool, permit: Permit) -> Self {
         rule.tally.admitted.fetch_add(1, Ordering::Relaxed);
+        Ticket::uncounted(rule, is_long_running, permit)
+    }
+
+    /// A second ticket of the same request and rule, which is not another admission.
+    pub(super) fn uncounted(rule: &Arc<RuleState>, is_long_running: bool, permit: Permit) -> Self {
         let ticket = Ticket {
             rule: Arc::clone(rule),
             is_long_running,

@@ -2,60 +2,11 @@
 //! ends it. A rule has only the predicates that it asks for; a cost is a count of comparisons.
 
 use sluice_core::identity::UserInfo;
-use sluice_core::request::{RequestInfo, Verb};
+use sluice_core::request::RequestInfo;
 
 use super::spec::{MatchSpec, RuleSpec, SpecFault};
 use super::terms::{Terms, excluding};
-
-/// The verbs that have a bit of their own in a [`VerbSet`].
-const VERBS: [Verb; 14] = [
-    Verb::Get,
-    Verb::List,
-    Verb::Watch,
-    Verb::Create,
-    Verb::Update,
-    Verb::Patch,
-    Verb::Delete,
-    Verb::DeleteCollection,
-    Verb::Proxy,
-    Verb::Empty,
-    Verb::Head,
-    Verb::Options,
-    Verb::Post,
-    Verb::Put,
-];
-
-/// A set of verbs as bits, with the terms for methods that have none.
-#[derive(Debug)]
-struct VerbSet {
-    bits: u16,
-    terms: Terms,
-}
-
-impl VerbSet {
-    fn compile(terms: Terms) -> Self {
-        let admitted = VERBS.into_iter().filter(|verb| terms.admits(verb.as_str()));
-        VerbSet {
-            bits: admitted.fold(0, |bits, verb| bits | bit(verb)),
-            terms,
-        }
-    }
-
-    fn admits(&self, subject: &Subject<'_>) -> bool {
-        match subject.verb_bit {
-            0 => self.terms.admits(subject.info.verb_name()),
-            bit => self.bits & bit != 0,
-        }
-    }
-}
-
-/// The verb's place in a [`VerbSet`]; zero for one without.
-fn bit(verb: Verb) -> u16 {
-    VERBS
-        .iter()
-        .position(|known| *known == verb)
-        .map_or(0, |place| 1 << place)
-}
+use super::verbs::{VerbTerms, Verbs};
 
 /// What is judged: a request and who makes it. Attributes are places in a URI, so each is looked
 /// up once here and not once a rule.
@@ -70,7 +21,7 @@ pub(super) struct Subject<'a> {
     name: &'a str,
     user_agent: &'a str,
     is_resource: bool,
-    verb_bit: u16,
+    pub(super) verbs: Verbs,
 }
 
 impl<'a> Subject<'a> {
@@ -89,7 +40,7 @@ impl<'a> Subject<'a> {
             name: info.name(),
             user_agent: user_agent.unwrap_or_default(),
             is_resource: info.is_resource(),
-            verb_bit: bit(info.verb()),
+            verbs: Verbs::of(info),
         }
     }
 }
@@ -200,7 +151,6 @@ impl ResourceTerms {
 /// One thing to look at.
 #[derive(Debug)]
 enum Predicate {
-    Verb(VerbSet),
     /// Resources, paths, or both; `None` for none of that kind.
     Target {
         resources: Option<ResourceTerms>,
@@ -217,7 +167,6 @@ impl Predicate {
     /// About how many comparisons of texts it takes to say no.
     fn cost(&self) -> usize {
         match self {
-            Predicate::Verb(_) => 0,
             Predicate::Target { resources, paths } => {
                 let resources = resources.as_ref().map_or(0, ResourceTerms::cost);
                 resources + paths.as_ref().map_or(0, Terms::cost)
@@ -234,7 +183,10 @@ impl Predicate {
 
 /// A rule's predicates, cheapest first.
 #[derive(Debug)]
-pub(super) struct Matcher(Box<[Predicate]>);
+pub(super) struct Matcher {
+    verbs: Option<VerbTerms>,
+    predicates: Box<[Predicate]>,
+}
 
 impl Matcher {
     /// # Errors
@@ -260,9 +212,7 @@ impl Matcher {
         let terms =
             |field: &'static str, entries: &[String]| Terms::compile(entries).map_err(fault(field));
         let mut predicates = Vec::new();
-        if let Some(terms) = terms("verbs", verbs)? {
-            predicates.push(Predicate::Verb(VerbSet::compile(terms)));
-        }
+        let verbs = terms("verbs", verbs)?.map(VerbTerms::compile);
         let paths = terms("nonResourcePaths", non_resource_paths)?;
         if paths.is_some() || !resources.is_empty() {
             let compiled = ResourceTerms::compile(resources).map_err(fault("resources"))?;
@@ -277,12 +227,23 @@ impl Matcher {
         predicates.extend(terms("groups", groups)?.map(Predicate::Groups));
         predicates.extend(terms("userAgents", user_agents)?.map(Predicate::UserAgent));
         predicates.sort_by_key(Predicate::cost);
-        Ok(Matcher(predicates.into()))
+        Ok(Matcher {
+            verbs,
+            predicates: predicates.into(),
+        })
     }
 
-    pub(super) fn admits(&self, subject: &Subject<'_>) -> bool {
-        self.0.iter().all(|predicate| match predicate {
-            Predicate::Verb(verbs) => verbs.admits(subject),
+    /// The request's verbs under which the rule matches; `None` unless one of them is `undecided`.
+    pub(super) fn matches(&self, subject: &Subject<'_>, undecided: Verbs) -> Option<Verbs> {
+        let verbs = match &self.verbs {
+            Some(terms) => terms.select(subject.verbs, subject.info),
+            None => subject.verbs,
+        };
+        (verbs.and(undecided) != Verbs::NONE && self.admits(subject)).then_some(verbs)
+    }
+
+    fn admits(&self, subject: &Subject<'_>) -> bool {
+        self.predicates.iter().all(|predicate| match predicate {
             Predicate::Target { resources, paths } if subject.is_resource => match resources {
                 Some(resources) => resources.admits(subject),
                 None => paths.is_none(),

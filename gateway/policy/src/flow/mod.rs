@@ -7,12 +7,14 @@
 //! neither refills a bucket nor drops a permit.
 //!
 //! The order within one request: breakers of cluster and client, then for each matching rule its
-//! breaker and its limits, up to the first rule that is enforced. It reads no body, waits for
+//! breaker and its limits, up to the first rule that is enforced (for each verb, if the request
+//! has several). It reads no body, waits for
 //! nothing but a turn in the line that a rule may have, and knows neither configuration types nor HTTP beyond [`sluice_core::status::Refusal`].
 
 mod admission;
 mod breakers;
 mod global;
+mod initial_events;
 mod live;
 mod matcher;
 mod refuse;
@@ -21,6 +23,7 @@ mod spec;
 mod table;
 mod terms;
 mod turn;
+mod verbs;
 
 #[cfg(test)]
 mod tests;

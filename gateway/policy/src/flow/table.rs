@@ -3,7 +3,8 @@
 //! Long-running requests (watches, logs, tunnels) take from the rate of the rule they match when
 //! they start, but never hold one of its in-flight permits: a handful of informers would keep
 //! everybody else out for hours. They have a gauge, and where the rule says so a limit, of their
-//! own.
+//! own. A streaming list is the exception: it also holds an in-flight permit of the rule that it
+//! matches as a list, until its initial events are sent.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use std::time::Instant;
 
 use serde::Serialize;
 use sluice_core::identity::UserInfo;
-use sluice_core::request::RequestInfo;
+use sluice_core::request::{RequestInfo, Verb};
 use sluice_core::status::Refusal;
 use sluice_ratelimit::{
     Bucket, Decision, Idle, InFlight, Joined, Key, Keyed, Moment, Permit, Reason, Rejection,
@@ -30,6 +31,7 @@ use super::spec::{
     FlowSpec, InFlightSpec, KeyField, Mode, QueueSpec, RateSpec, Refuse, RuleSpec, SpecFault,
 };
 use super::turn::{Turn, Waiting};
+use super::verbs::{Verbs, is_streaming_list};
 
 /// The rules of one cluster, over the live state of the process.
 #[derive(Debug)]
@@ -46,7 +48,7 @@ struct Rule {
     mode: Mode,
     refuse: Option<Refuse>,
     /// Whose numbers its limits are counted under; held, so that they are not swept.
-    _counts: Arc<RuleState>,
+    counts: Arc<RuleState>,
     rate: Option<Limit<RateSpec, Bucket>>,
     in_flight: Option<Limit<InFlightSpec, InFlight>>,
     long_running: Option<Limit<InFlightSpec, InFlight>>,
@@ -148,9 +150,27 @@ impl Entry {
 #[derive(Clone, Copy)]
 struct Asked<'a> {
     subject: Subject<'a>,
+    /// The verb in the keys of limits.
+    verb: &'a str,
     is_long_running: bool,
+    /// False if the request has already taken its token from the same bucket.
+    takes_token: bool,
     at: Moment,
     noise: u64,
+}
+
+impl Asked<'_> {
+    /// The request as seen by a rule that matches it under `verbs`.
+    fn under(&self, verbs: Verbs) -> Self {
+        let counted_as = [Verb::List, Verb::Create]
+            .into_iter()
+            .find(|verb| verbs.contains(*verb));
+        Asked {
+            verb: counted_as.map_or(self.verb, |verb| verb.as_str()),
+            is_long_running: self.is_long_running && counted_as != Some(Verb::List),
+            ..*self
+        }
+    }
 }
 
 impl FlowTable {
@@ -226,6 +246,8 @@ impl FlowTable {
         let at = self.live.moment(now);
         let asked = Asked {
             subject: Subject::new(info, user, user_agent),
+            verb: info.verb_name(),
+            takes_token: true,
             // Not by its headers: those of an upgrade are easily added to a list.
             is_long_running: info.is_long_running(),
             at,
@@ -237,9 +259,18 @@ impl FlowTable {
             let who = Who { user, impersonator };
             breakers.admit(&self.cluster, info, who, now, asked.noise)?;
         }
-        let mut admission = Admission::default();
-        let matching = |rule: &&Rule| rule.matcher.admits(&asked.subject);
-        for rule in self.rules.iter().filter(matching) {
+        let mut admission = Admission::new(is_streaming_list(info));
+        let mut undecided = asked.subject.verbs;
+        let mut decided_by: Option<&Rule> = None;
+        let mut is_exempt = true;
+        let mut queued = None;
+        for rule in &self.rules {
+            let Some(matched) = rule.matcher.matches(&asked.subject, undecided) else {
+                continue;
+            };
+            if undecided.is_only_implied_get(info) && matched.contains(Verb::Create) {
+                continue;
+            }
             if any_open && let Err(refusal) = breakers.admit_rule(&rule.state.id, now, asked.noise)
             {
                 rule.state.count_refusal(Reason::BreakerOpen);
@@ -253,53 +284,78 @@ impl FlowTable {
                 admission.observe_refusal(&rule.state);
                 continue;
             }
-            if let Some(entry) = self.enter_rule(rule, &asked, &mut admission)? {
-                return Ok(entry);
+            let verbs = matched.and(undecided);
+            let mut asked = asked.under(verbs);
+            asked.takes_token = !decided_by.is_some_and(|it| Arc::ptr_eq(&it.counts, &rule.counts));
+            queued = queued.or(self.enter_rule(rule, &asked, verbs, &mut admission)?);
+            if rule.mode == Mode::Enforce {
+                admission.decide(&rule.state, rule.send_to.draw(asked.noise));
+                is_exempt &= rule.is_exempt();
+                decided_by = Some(rule);
+                undecided = undecided.without(verbs);
+                if undecided == Verbs::NONE {
+                    break;
+                }
             }
         }
-        Ok(Entry::Admitted(admission))
+        let is_decided = undecided == Verbs::NONE || undecided.is_only_implied_get(info);
+        admission.exempt(is_exempt && is_decided);
+        Ok(match queued {
+            Some((turn, queue)) => Entry::Waiting(Waiting::new(turn, queue.wait, admission)),
+            None => Entry::Admitted(admission),
+        })
     }
 
-    /// What one rule says; `None` when those after it are asked, too.
+    /// Applies the limits of a rule that matches under `verbs`. Returns the queue position if the
+    /// request has to wait.
     fn enter_rule(
         &self,
         rule: &Rule,
         asked: &Asked<'_>,
+        verbs: Verbs,
         admission: &mut Admission,
-    ) -> Result<Option<Entry>, Refusal> {
-        if rule.mode == Mode::Enforce
-            && !asked.is_long_running
-            && let Some((limit, queue)) = rule.line()
-        {
-            let decided = self.join(rule, (limit, queue), asked)?;
-            admission.decide(&rule.state, rule.send_to.draw(asked.noise));
-            return Ok(Some(match decided {
-                Ok(permit) => {
-                    admission.add(Ticket::new(&rule.state, false, permit));
-                    Entry::Admitted(std::mem::take(admission))
-                }
-                Err(turn) => {
-                    Entry::Waiting(Waiting::new(turn, queue.wait, std::mem::take(admission)))
-                }
-            }));
+    ) -> Result<Option<(Turn, QueueSpec)>, Refusal> {
+        if !asked.takes_token && asked.is_long_running && !verbs.contains(Verb::Watch) {
+            // A tunnel already holds the permit of the limit that this rule shares.
+            admission.add(Ticket::new(&rule.state, true, Permit::unlimited()));
+            return Ok(None);
         }
-        match (rule.decide(&self.live, asked), rule.mode) {
-            (Decision::Admit(permit), mode) => {
-                admission.add(Ticket::new(&rule.state, asked.is_long_running, permit));
-                if mode == Mode::Enforce {
-                    admission.exempt(rule.is_exempt());
-                    admission.decide(&rule.state, rule.send_to.draw(asked.noise));
-                    return Ok(Some(Entry::Admitted(std::mem::take(admission))));
-                }
-            }
-            (Decision::Reject(rejection), Mode::Enforce) => {
-                return Err(rule.refuse(asked, &rejection));
-            }
-            (Decision::Reject(_), Mode::Observe | Mode::Off) => {
+        // The watch that follows a streaming list cannot be rejected once it has begun.
+        let mut watch = None;
+        if verbs.contains(Verb::List) && verbs.contains(Verb::Watch) {
+            let as_watch = Asked {
+                verb: Verb::Watch.as_str(),
+                is_long_running: true,
+                takes_token: false,
+                ..*asked
+            };
+            let Some(permit) = rule.permit(&self.live, &as_watch)? else {
                 admission.observe_refusal(&rule.state);
-            }
+                return Ok(None);
+            };
+            watch = Some(permit);
         }
-        Ok(None)
+        let may_queue = rule.mode == Mode::Enforce && !asked.is_long_running;
+        let (permit, queued) = match rule.line().filter(|_| may_queue) {
+            Some((limit, queue)) => match self.join(rule, (limit, queue), asked)? {
+                Ok(permit) => (Some(permit), None),
+                Err(turn) => (None, Some((turn, queue))),
+            },
+            None => {
+                let Some(permit) = rule.permit(&self.live, asked)? else {
+                    admission.observe_refusal(&rule.state);
+                    return Ok(None);
+                };
+                (Some(permit), None)
+            }
+        };
+        if let Some(permit) = permit {
+            admission.add(Ticket::new(&rule.state, asked.is_long_running, permit));
+        }
+        if let Some(permit) = watch {
+            admission.add(Ticket::uncounted(&rule.state, true, permit));
+        }
+        Ok(queued)
     }
 
     /// A permit, or a turn to wait for. The rate is taken from before the wait: who asks too often
@@ -320,10 +376,8 @@ impl FlowTable {
         };
         let joined = count.join((*max, queue.max), asked.at, asked.noise, call);
         let joined = joined.map_err(|rejection| rule.refuse(asked, &rejection))?;
-        if let Some(limit) = &rule.rate {
-            let checked = limit.check(&self.live, asked);
-            checked.map_err(|rejection| rule.refuse(asked, &rejection))?;
-        }
+        let checked = rule.take_token(&self.live, asked);
+        checked.map_err(|rejection| rule.refuse(asked, &rejection))?;
         match (joined, turn) {
             (Joined::Now(permit), _) => Ok(Ok(permit)),
             (Joined::Later(place), Some(turn)) if self.live.may_wait() => Ok(Err(Turn::new(
@@ -385,7 +439,7 @@ fn lower(
             .map(|it| at_once(it, counts.long_id())),
         send_to: Shares::new(send_to),
         state,
-        _counts: counts,
+        counts,
     }
 }
 
@@ -415,12 +469,24 @@ impl Rule {
             )
         });
         let in_flight = count.as_ref().map(|(count, max)| (count, *max));
-        let rate = || {
-            self.rate
-                .as_ref()
-                .map_or(Ok(()), |it| it.check(live, asked))
-        };
+        let rate = || self.take_token(live, asked);
         decide(in_flight, rate, asked.at, asked.noise)
+    }
+
+    fn take_token(&self, live: &LiveState, asked: &Asked<'_>) -> Result<(), Rejection> {
+        let rate = self.rate.as_ref().filter(|_| asked.takes_token);
+        rate.map_or(Ok(()), |it| it.check(live, asked))
+    }
+
+    /// A permit; `None` if the rule only observes and would have rejected the request.
+    fn permit(&self, live: &LiveState, asked: &Asked<'_>) -> Result<Option<Permit>, Refusal> {
+        match self.decide(live, asked) {
+            Decision::Admit(permit) => Ok(Some(permit)),
+            Decision::Reject(rejection) if self.mode == Mode::Enforce => {
+                Err(self.refuse(asked, &rejection))
+            }
+            Decision::Reject(_) => Ok(None),
+        }
     }
 
     #[cold]
@@ -458,7 +524,7 @@ fn key(rule: RuleId, fields: &[KeyField], asked: &Asked<'_>) -> Key {
     for field in fields {
         match field {
             KeyField::User => key.field(subject.user.name.as_bytes()),
-            KeyField::Verb => key.field(subject.info.verb_name().as_bytes()),
+            KeyField::Verb => key.field(asked.verb.as_bytes()),
             KeyField::Namespace => key.field(cut(subject.namespace, LABEL_BYTES_MAX)),
             KeyField::Resource => {
                 key.field(cut(subject.group, DOMAIN_BYTES_MAX));
