@@ -8,6 +8,7 @@
 
 mod address;
 mod balance;
+mod builtin;
 mod clients;
 mod cluster;
 mod decode;

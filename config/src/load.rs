@@ -56,6 +56,8 @@ pub struct RuleSet {
     pub rates: Vec<Sourced<RateRules>>,
     /// What objects of a peer's form mean otherwise here.
     pub differences: Vec<Diagnostic>,
+    /// Entries that are valid but probably mistakes.
+    pub warnings: Vec<Diagnostic>,
     /// The rule files, and then every file that an object names.
     pub files: Vec<PathBuf>,
     /// The rule files as they were read.
@@ -238,6 +240,7 @@ pub(crate) fn rules_of(
     rules.files = files;
     rules.files.append(&mut named);
     rules.sources = sources;
+    rules.warnings = crate::builtin::warnings(&rules.rates);
     // Cross-checks on half a set would complain of what the broken half holds.
     let is_whole = faults.is_empty();
     validate::rules(&rules, is_whole, &mut faults);

@@ -175,9 +175,12 @@ impl FromStr for ResourceName {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let fault = || format!("`{text}` is not a resource; write resource[.group][/subresource]");
+        let fault = || match crate::builtin::correction(text) {
+            Some(correct) => format!("`{text}` is not a resource; write `{correct}`"),
+            None => format!("`{text}` is not a resource; write resource[.group][/subresource]"),
+        };
         let (base, subresource) = match text.split_once('/') {
-            Some((_, "*")) => {
+            Some((_, "*")) if crate::builtin::correction(text).is_none() => {
                 return Err(format!(
                     "`{text}` is no one subresource; list each, or use `*`"
                 ));

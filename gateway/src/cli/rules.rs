@@ -62,6 +62,10 @@ pub(super) fn summary(rules: &RuleSet) -> String {
         of_mode(Mode::Observe),
         of_mode(Mode::Off),
     );
+    for warning in &rules.warnings {
+        let help = warning.help.as_deref().unwrap_or_default();
+        let _ = writeln!(out, "warning: {warning} ({help})");
+    }
     out += &differences(&rules.differences);
     for cluster in &rules.clusters {
         let name = cluster.metadata.name.as_str();
@@ -107,6 +111,35 @@ mod tests {
     use std::fs;
 
     use super::*;
+
+    #[test]
+    fn lint_warns_of_misspelled_resources() {
+        let dir = tempfile::tempdir().unwrap();
+        let text = "\
+apiVersion: sluice.io/v1alpha1
+kind: RateRules
+metadata: { name: r }
+spec:
+  cluster: \"*\"
+  rules:
+  - { name: one, match: { resources: [pods, -cm, apps/deployments] }, exempt: true }
+";
+        fs::write(dir.path().join("r.yaml"), text).unwrap();
+        let output = lint(dir.path()).unwrap();
+        let output = output.replace(&format!("{}/", dir.path().display()), "");
+        let warnings: Vec<_> = output
+            .lines()
+            .filter(|it| it.starts_with("warning"))
+            .collect();
+        assert_eq!(
+            warnings,
+            [
+                "warning: r.yaml:7:45: resource `cm` matches no built-in resource (write `configmaps`)",
+                "warning: r.yaml:7:50: resource `apps/deployments` matches no built-in resource \
+                 (write `deployments.apps`)",
+            ]
+        );
+    }
 
     #[test]
     fn lint_counts_rules_and_tells_what_is_open() {

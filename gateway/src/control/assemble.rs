@@ -177,6 +177,10 @@ impl Assembler {
         self.clusters.values().map(Arc::clone).collect()
     }
 
+    pub(super) fn cluster(&self, name: &str) -> Option<Arc<Cluster>> {
+        self.clusters.get(name).map(Arc::clone)
+    }
+
     fn prepare(&self, plan: ClusterPlan, flows: Arc<FlowTable>) -> Result<Prepared, AssembleError> {
         let existing = self.clusters.get(&plan.name).map(Arc::clone);
         let is_new = existing.is_none();

@@ -15,6 +15,7 @@ mod issuer;
 mod kept;
 mod loops;
 mod lower;
+mod resources;
 mod reviewer;
 mod state;
 mod watch;
@@ -36,6 +37,7 @@ use sluice_proxy::upstream::Cluster;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use self::assemble::Assembler;
 use self::content::Digest;
@@ -103,6 +105,7 @@ pub struct Control {
     published: Arc<ArcSwap<RoutingSnapshot>>,
     state: ConfigState,
     options: ControlOptions,
+    resource_checks: Vec<AbortOnDropHandle<()>>,
 }
 
 impl Control {
@@ -175,6 +178,7 @@ impl Control {
         let state = ConfigState::default();
         state.applied(1, in_force.short(), clock::wall());
         Ok(Control {
+            resource_checks: resources::spawn_checks(rules, |name| assembler.cluster(name)),
             process_digest: Digest::of([process.file()]),
             process,
             files,
@@ -295,6 +299,7 @@ impl Control {
         self.published.store(Arc::new(snapshot));
         kept::keep(&self.process, &rules);
         tell_oddities(&self.process, &rules);
+        self.resource_checks = resources::spawn_checks(&rules, |name| self.assembler.cluster(name));
         self.generation = generation;
         if let (Some(source), Some(spec)) = (&self.admin_tls, admin) {
             source.replace(&spec).map_err(|e| format!("admin {e}"))?;
@@ -363,6 +368,9 @@ fn files_of(process: &GatewayConfig, rules: &RuleSet) -> Vec<PathBuf> {
 fn tell_oddities(process: &GatewayConfig, rules: &RuleSet) {
     for sentence in looping(process, rules) {
         tracing::warn!("{sentence}");
+    }
+    for warning in &rules.warnings {
+        tracing::warn!("{warning}; {}", warning.help.as_deref().unwrap_or_default());
     }
     let differences = rules.differences.len();
     if differences > 0 {
