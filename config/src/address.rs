@@ -9,15 +9,36 @@ use serde::de::{Deserialize, Deserializer};
 
 use crate::units::from_text;
 
-/// A socket address to listen on, such as `0.0.0.0:6443` or `[::1]:0`; port 0 picks a free one.
+/// A socket address to listen on, such as `0.0.0.0:6443`, `[::1]:0` or `:6443`; port 0 picks a
+/// free one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct ListenAddress(SocketAddr);
+pub struct ListenAddress {
+    address: SocketAddr,
+    is_port_only: bool,
+}
 
 impl ListenAddress {
-    /// The plain value.
+    /// The plain value; `0.0.0.0` if only a port was written.
     #[must_use]
     pub fn get(self) -> SocketAddr {
-        self.0
+        self.address
+    }
+
+    /// Whether it was written as `:6443`, which means every IPv4 and IPv6 address.
+    #[must_use]
+    pub fn is_port_only(self) -> bool {
+        self.is_port_only
+    }
+
+    /// Whether the two cannot be bound at the same time.
+    pub(crate) fn overlaps(self, other: Self) -> bool {
+        let covers = |wide: Self, narrow: Self| {
+            let (wide_ip, narrow_ip) = (wide.address.ip(), narrow.address.ip());
+            let has_family = wide.is_port_only || wide_ip.is_ipv6() || narrow_ip.is_ipv4();
+            wide_ip == narrow_ip || (wide_ip.is_unspecified() && has_family)
+        };
+        let port = self.address.port();
+        port != 0 && port == other.address.port() && (covers(self, other) || covers(other, self))
     }
 }
 
@@ -25,9 +46,15 @@ impl FromStr for ListenAddress {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        text.parse()
-            .map(ListenAddress)
-            .map_err(|_| format!("`{text}` is not an IP address with a port, such as 0.0.0.0:6443"))
+        let is_port_only = text.starts_with(':');
+        let host = if is_port_only { "0.0.0.0" } else { "" };
+        let address = format!("{host}{text}").parse().map_err(|_| {
+            format!("`{text}` is not an IP address with a port, such as 0.0.0.0:6443")
+        })?;
+        Ok(ListenAddress {
+            address,
+            is_port_only,
+        })
     }
 }
 
@@ -264,6 +291,28 @@ impl<'de> Deserialize<'de> for EndpointUrl {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn wildcard_addresses_overlap_those_that_they_include() {
+        for (one, other, expected) in [
+            (":6443", "[::1]:6443", true),
+            ("127.0.0.1:6443", "0.0.0.0:6443", true),
+            ("[::]:6443", "10.0.0.1:6443", true),
+            ("0.0.0.0:6443", "[::1]:6443", false),
+            ("127.0.0.1:6443", "127.0.0.2:6443", false),
+            (":6443", ":6444", false),
+            (":0", ":0", false),
+        ] {
+            let overlaps = one
+                .parse::<ListenAddress>()
+                .unwrap()
+                .overlaps(other.parse().unwrap());
+            assert_eq!(overlaps, expected, "{one} {other}");
+        }
+        for text in [":", "6443", "::1:6443", ":70000"] {
+            assert!(text.parse::<ListenAddress>().is_err(), "{text}");
+        }
+    }
 
     #[test]
     fn endpoints_are_scheme_host_and_port() {

@@ -27,6 +27,7 @@ pub struct UpstreamCluster {
     /// Always `UpstreamCluster`.
     pub kind: String,
     /// Its name, by which rules, metrics and audit know it.
+    #[serde(deserialize_with = "crate::ignored::metadata")]
     pub metadata: Metadata,
     /// What it is.
     pub spec: ClusterSpec,

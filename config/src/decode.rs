@@ -1,16 +1,21 @@
 //! From YAML text to typed objects, strictly: unknown fields, repeated keys, wrong types and
 //! booleans other than `true` and `false` are faults with a place.
 //!
-//! A file may hold several documents. Decoding stops at a document's first fault and goes on with
+//! A file may hold several documents, and a document may be a `List` of objects.
+//! Decoding stops at a document's first fault and goes on with
 //! the next document, so that one mistake does not hide those of other objects.
 
+use std::fmt;
+use std::marker::PhantomData;
+
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_saphyr::{DuplicateKeyPolicy, Error, Location, MergeKeyPolicy, Options};
 
 use crate::cluster::UpstreamCluster;
 use crate::diagnostic::Diagnostic;
-use crate::kubegateway::{self, PEER_API_VERSION, Translation};
+use crate::ignored;
+use crate::kubegateway::{self, PEER_API_VERSION, PeerCluster, Translation};
 use crate::located::{Located, Position};
 use crate::process::GatewayConfig;
 use crate::rate::RateRules;
@@ -81,47 +86,158 @@ impl Source {
 struct Header {
     api_version: Option<Located<String>>,
     kind: Option<Located<String>>,
+    items: Option<Vec<Located<Header>>>,
 }
 
 /// Decodes every document of a file.
 pub(crate) fn objects(source: &Source, place: Place, faults: &mut Vec<Diagnostic>) -> Vec<Object> {
     let mut found = Vec::new();
     for document in documents(&source.text) {
-        match object(source, &document, place) {
-            Ok(object) => found.push(object),
-            Err(mut of_object) => faults.append(&mut of_object),
+        let decoded = decode(source, &document, place).unwrap_or_else(|fault| {
+            faults.push(*fault);
+            Vec::new()
+        });
+        for object in decoded {
+            match object {
+                Decoded::Own(object) => found.push(object),
+                Decoded::Peer(cluster) => match kubegateway::translate(source, &cluster) {
+                    Ok(translation) => found.push(Object::Translated(translation)),
+                    Err(mut of_object) => faults.append(&mut of_object),
+                },
+            }
         }
     }
     found
 }
 
-fn object(source: &Source, document: &str, place: Place) -> Result<Object, Vec<Diagnostic>> {
-    let header: Header = typed(source, document).map_err(|fault| vec![*fault])?;
-    let is_peers = |version: &Located<String>| version.as_str() == PEER_API_VERSION;
-    if let (Some(_), Some(kind), Place::Rules) = (
-        header.api_version.as_ref().filter(|it| is_peers(it)),
-        &header.kind,
-        place,
-    ) {
-        return kubegateway::decode(source, document, kind).map(Object::Translated);
+/// Reads a document twice: first for the kinds of its objects, then as those kinds.
+fn decode(source: &Source, document: &str, place: Place) -> Result<Vec<Decoded>, Box<Diagnostic>> {
+    let header: Header = typed(source, document, PhantomData)?;
+    let is_list = header.kind.as_ref().is_some_and(|it| it.ends_with("List"));
+    if let (true, Some(items)) = (is_list, &header.items) {
+        let kinds = items
+            .iter()
+            .map(|item| kind_of(source, item, item.at, place));
+        let kinds: Vec<Kind> = kinds.collect::<Result<_, _>>()?;
+        return typed(source, document, List(&kinds));
     }
-    own_object(source, document, header, place).map_err(|fault| vec![*fault])
-}
-
-fn own_object(
-    source: &Source,
-    document: &str,
-    header: Header,
-    place: Place,
-) -> Result<Object, Box<Diagnostic>> {
     let start = Position {
         line: first_line(document),
         column: 1,
     };
-    match header.api_version {
-        Some(version) if *version == API_VERSION => {}
+    let kind = kind_of(source, &header, start, place)?;
+    Ok(vec![typed(source, document, kind)?])
+}
+
+#[derive(Clone, Copy)]
+enum Kind {
+    Process,
+    Cluster,
+    Rates,
+    Peer,
+}
+
+enum Decoded {
+    Own(Object),
+    Peer(Box<PeerCluster>),
+}
+
+impl<'de> DeserializeSeed<'de> for Kind {
+    type Value = Decoded;
+
+    fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<Decoded, D::Error> {
+        Ok(match self {
+            Kind::Process => Decoded::Own(Object::Process(ignored::object(from)?)),
+            Kind::Cluster => Decoded::Own(Object::Cluster(ignored::object(from)?)),
+            Kind::Rates => Decoded::Own(Object::Rates(ignored::object(from)?)),
+            Kind::Peer => Decoded::Peer(ignored::object(from)?),
+        })
+    }
+}
+
+/// A `List` whose items have these kinds.
+struct List<'a>(&'a [Kind]);
+
+/// The `items` of such a list.
+struct Items<'a>(&'a [Kind]);
+
+impl<'de> DeserializeSeed<'de> for List<'_> {
+    type Value = Vec<Decoded>;
+
+    fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<Self::Value, D::Error> {
+        from.deserialize_map(self)
+    }
+}
+
+impl<'de> Visitor<'de> for List<'_> {
+    type Value = Vec<Decoded>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a List")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
+        #[derive(Deserialize)]
+        #[serde(field_identifier, rename_all = "camelCase")]
+        enum Field {
+            ApiVersion,
+            Kind,
+            Metadata,
+            Items,
+        }
+        let mut items = Vec::new();
+        while let Some(field) = map.next_key()? {
+            if let Field::Items = field {
+                items = map.next_value_seed(Items(self.0))?;
+            } else {
+                map.next_value::<IgnoredAny>()?;
+            }
+        }
+        Ok(items)
+    }
+}
+
+impl<'de> DeserializeSeed<'de> for Items<'_> {
+    type Value = Vec<Decoded>;
+
+    fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<Self::Value, D::Error> {
+        from.deserialize_seq(self)
+    }
+}
+
+impl<'de> Visitor<'de> for Items<'_> {
+    type Value = Vec<Decoded>;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a list of objects")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Self::Value, A::Error> {
+        let mut items = Vec::new();
+        for kind in self.0 {
+            items.extend(seq.next_element_seed(*kind)?);
+        }
+        // Reads the end of the sequence.
+        seq.next_element::<IgnoredAny>()?;
+        Ok(items)
+    }
+}
+
+fn kind_of(
+    source: &Source,
+    header: &Header,
+    start: Position,
+    place: Place,
+) -> Result<Kind, Box<Diagnostic>> {
+    if let (Some(version), Some(kind), Place::Rules) = (&header.api_version, &header.kind, place)
+        && version.as_str() == PEER_API_VERSION
+    {
+        return kubegateway::check_kind(source, kind).map(|()| Kind::Peer);
+    }
+    match &header.api_version {
+        Some(version) if **version == API_VERSION => {}
         Some(version) => {
-            let message = format!("unknown apiVersion `{}`", *version);
+            let message = format!("unknown apiVersion `{}`", **version);
             let help = Some(format!("write `apiVersion: {API_VERSION}`"));
             return Err(Box::new(source.fault(version.at, message, help)));
         }
@@ -130,7 +246,7 @@ fn own_object(
             return Err(Box::new(source.fault(start, "apiVersion is missing", help)));
         }
     }
-    let Some(kind) = header.kind else {
+    let Some(kind) = &header.kind else {
         let help = Some(format!(
             "add `kind: {}`",
             place.kinds().join("` or `kind: ")
@@ -138,16 +254,10 @@ fn own_object(
         return Err(Box::new(source.fault(start, "kind is missing", help)));
     };
     match (kind.as_str(), place) {
-        ("GatewayConfig", Place::Process) => {
-            typed(source, document).map(|object| Object::Process(Box::new(object)))
-        }
-        ("UpstreamCluster", Place::Rules) => {
-            typed(source, document).map(|object| Object::Cluster(Box::new(object)))
-        }
-        ("RateRules", Place::Rules) => {
-            typed(source, document).map(|object| Object::Rates(Box::new(object)))
-        }
-        _ => Err(Box::new(misplaced(source, &kind, place))),
+        ("GatewayConfig", Place::Process) => Ok(Kind::Process),
+        ("UpstreamCluster", Place::Rules) => Ok(Kind::Cluster),
+        ("RateRules", Place::Rules) => Ok(Kind::Rates),
+        _ => Err(Box::new(misplaced(source, kind, place))),
     }
 }
 
@@ -173,18 +283,23 @@ fn misplaced(source: &Source, kind: &Located<String>, place: Place) -> Diagnosti
     source.fault(kind.at, message, Some(help))
 }
 
-pub(crate) fn typed<T: DeserializeOwned>(
+fn typed<'de, S: DeserializeSeed<'de>>(
     source: &Source,
-    document: &str,
-) -> Result<T, Box<Diagnostic>> {
-    serde_saphyr::from_str_with_options(document, options())
-        .map_err(|error| Box::new(diagnose(source, &error)))
+    document: &'de str,
+    seed: S,
+) -> Result<S::Value, Box<Diagnostic>> {
+    serde_saphyr::with_deserializer_from_str_with_options(document, options(), |from| {
+        seed.deserialize(from)
+    })
+    .map_err(|error| Box::new(diagnose(source, &error)))
 }
 
 fn options() -> Options {
     serde_saphyr::options! {
         duplicate_keys: DuplicateKeyPolicy::Error,
-        merge_keys: MergeKeyPolicy::Error,
+        merge_keys: MergeKeyPolicy::Merge,
+        // Hundreds of rules may merge one anchor. The absolute limits still stop an alias bomb.
+        budget: serde_saphyr::budget! { enforce_alias_anchor_ratio: false },
         strict_booleans: true,
         no_schema: false,
         with_snippet: false,
@@ -279,10 +394,6 @@ fn diagnose(source: &Source, error: &Error) -> Diagnostic {
             Some((message, help)) => (message.to_owned(), Some(help.to_owned())),
             None => (msg.clone(), None),
         },
-        Error::MergeKeyNotAllowed { .. } => (
-            "merge keys are not supported".to_owned(),
-            Some("write the fields out".to_owned()),
-        ),
         other => (plain(other), None),
     };
     source.fault(at, message, help)

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::decode::Source;
 use crate::diagnostic::Diagnostics;
-use crate::load::{Loaded, RuleSet, Sourced, read_process, rules_of};
+use crate::load::{Clusters, Loaded, RuleSet, Sourced, read_process, rules_of};
 use crate::process::GatewayConfig;
 use crate::validate;
 
@@ -134,7 +134,7 @@ pub fn load_kept_rules(process: &Sourced<GatewayConfig>) -> Result<RuleSet, Kept
         .files
         .into_iter()
         .map(|KeptFile { path, text }| Arc::new(Source { file: path, text }));
-    let rules = rules_of(sources.collect(), files, Vec::new())?;
+    let rules = rules_of(sources.collect(), files, Vec::new(), Clusters::Here)?;
     let mut faults = Vec::new();
     validate::together(process, &rules, &mut faults);
     Diagnostics::settle(faults)?;

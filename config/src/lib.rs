@@ -15,6 +15,7 @@ mod decode;
 mod diagnostic;
 mod discovery;
 mod global;
+mod ignored;
 mod kept;
 mod kubegateway;
 mod load;
@@ -44,7 +45,7 @@ pub use global::{ClientTls, GlobalLimits};
 pub use kept::{KeptError, load_kept, load_kept_rules, pack};
 pub use kubegateway::{Imported, import};
 pub use load::{
-    Loaded, RuleSet, Sourced, load, load_process, load_rules, load_rules_of, rule_files,
+    Loaded, RuleSet, Sourced, lint_rules, load, load_process, load_rules, load_rules_of, rule_files,
 };
 pub use located::{Located, Position};
 pub use moment::Moment;

@@ -169,6 +169,26 @@ pub(crate) fn read_process(path: &Path) -> Result<Sourced<GatewayConfig>, Diagno
 /// # Errors
 /// Every fault that was found in any file.
 pub fn load_rules(dir: &Path) -> Result<RuleSet, Diagnostics> {
+    read_rules(dir, Clusters::Here)
+}
+
+/// As [`load_rules`], but a directory without any `UpstreamCluster` may name clusters that are
+/// defined elsewhere.
+///
+/// # Errors
+/// Every error that was found in any file.
+pub fn lint_rules(dir: &Path) -> Result<RuleSet, Diagnostics> {
+    read_rules(dir, Clusters::MaybeElsewhere)
+}
+
+/// Where the clusters that rules name are defined.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Clusters {
+    Here,
+    MaybeElsewhere,
+}
+
+fn read_rules(dir: &Path, clusters: Clusters) -> Result<RuleSet, Diagnostics> {
     let mut faults = Vec::new();
     let files = match rule_files(dir) {
         Ok(files) => files,
@@ -188,7 +208,7 @@ pub fn load_rules(dir: &Path) -> Result<RuleSet, Diagnostics> {
         .iter()
         .filter_map(|file| read(file, &mut faults))
         .collect();
-    rules_of(sources, files, faults)
+    rules_of(sources, files, faults, clusters)
 }
 
 /// Decodes and checks what rule files hold; `faults` are those of reading them.
@@ -196,6 +216,7 @@ pub(crate) fn rules_of(
     sources: Vec<Arc<Source>>,
     files: Vec<PathBuf>,
     mut faults: Vec<Diagnostic>,
+    clusters: Clusters,
 ) -> Result<RuleSet, Diagnostics> {
     let mut rules = RuleSet::default();
     let mut named = Vec::new();
@@ -242,7 +263,7 @@ pub(crate) fn rules_of(
     rules.sources = sources;
     rules.warnings = crate::builtin::warnings(&rules.rates);
     // Cross-checks on half a set would complain of what the broken half holds.
-    let is_whole = faults.is_empty();
+    let is_whole = faults.is_empty() && (clusters == Clusters::Here || !rules.clusters.is_empty());
     validate::rules(&rules, is_whole, &mut faults);
     Diagnostics::settle(faults).map(|()| rules)
 }

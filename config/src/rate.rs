@@ -8,7 +8,7 @@ use serde::Deserialize;
 use crate::cluster::{Metadata, default_weight};
 use crate::located::Located;
 use crate::selector::{Glob, ResourceName, Terms, VerbName};
-use crate::units::{Count, TimeSpan};
+use crate::units::{Count, PerSecond, TimeSpan};
 
 /// Rules for one cluster or for all.
 #[derive(Clone, Debug, Deserialize)]
@@ -19,6 +19,7 @@ pub struct RateRules {
     /// Always `RateRules`.
     pub kind: String,
     /// Their name; with a rule's name it is the limit's id, under which its state survives reloads.
+    #[serde(deserialize_with = "crate::ignored::metadata")]
     pub metadata: Metadata,
     /// The rules.
     pub spec: RateRulesSpec,
@@ -128,18 +129,51 @@ pub enum Refuse {
 
 /// A token bucket a key.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
-#[serde(deny_unknown_fields, rename_all = "camelCase")]
+#[serde(from = "WrittenRate")]
 pub struct Rate {
-    /// Requests a second in the long run.
+    /// Sustained requests per `period`.
     pub per_second: Count,
-    /// Requests at once after a pause; as many as `perSecond` without it.
+    /// One second, unless `perSecond` was written with decimals: 0.2 is one request in five seconds.
+    pub period: TimeSpan,
+    /// Requests at once after a pause; [`Rate::default_burst`] without it.
     pub burst: Option<Count>,
     /// Whether it holds for all replicas together, and not for each.
-    #[serde(default)]
     pub global: Located<bool>,
     /// What has a bucket of its own: each user without it, all requests together when empty.
-    #[serde(default = "default_key")]
     pub key: Located<Vec<KeyField>>,
+}
+
+impl Rate {
+    /// The requests of one second, rounded up.
+    #[must_use]
+    pub fn default_burst(&self) -> Count {
+        let seconds = u32::try_from(self.period.get().as_secs()).unwrap_or(u32::MAX);
+        let burst = self.per_second.get().get().div_ceil(seconds.max(1));
+        Count::new(burst).unwrap_or(self.per_second)
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+struct WrittenRate {
+    per_second: PerSecond,
+    burst: Option<Count>,
+    #[serde(default)]
+    global: Located<bool>,
+    #[serde(default = "default_key")]
+    key: Located<Vec<KeyField>>,
+}
+
+impl From<WrittenRate> for Rate {
+    fn from(written: WrittenRate) -> Self {
+        Rate {
+            per_second: written.per_second.count,
+            period: written.per_second.period,
+            burst: written.burst,
+            global: written.global,
+            key: written.key,
+        }
+    }
 }
 
 /// A bound on short requests at once, a key.

@@ -1,4 +1,4 @@
-//! Quantities that say their unit. A bare number is refused: nobody can tell what it counts.
+//! Durations, sizes and counts. A small bare number is refused: its unit was probably forgotten.
 
 use std::fmt;
 use std::num::NonZeroU32;
@@ -67,7 +67,8 @@ impl fmt::Display for TimeSpan {
     }
 }
 
-/// A number of bytes, written as `512B`, `64KiB`, `100MiB`, `8GiB`, `1TiB` or with KB, MB, GB, TB.
+/// A number of bytes: a Kubernetes quantity such as `512Mi`, `1.5Gi` or `2G`, with or without a
+/// final `B`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ByteSize(u64);
 
@@ -89,28 +90,84 @@ impl FromStr for ByteSize {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let fault = || {
-            format!(
-                "`{text}` is not a size; write a number and B, KiB, MiB, GiB or TiB, such as 100MiB"
-            )
-        };
-        let (number, unit, after) = split_quantity(text).ok_or_else(fault)?;
-        let factor = match unit {
-            "B" => 1_u64,
-            "KiB" => 1 << 10,
-            "MiB" => 1 << 20,
-            "GiB" => 1 << 30,
-            "TiB" => 1 << 40,
-            "KB" => 1000,
-            "MB" => 1_000_000,
-            "GB" => 1_000_000_000,
-            "TB" => 1_000_000_000_000,
-            _ => return Err(fault()),
-        };
-        match number.checked_mul(factor) {
-            Some(bytes) if after.is_empty() => Ok(ByteSize(bytes)),
-            _ => Err(fault()),
+        let invalid =
+            || format!("`{text}` is not a size; write a number and a unit, such as 512Mi or 2Gi");
+        let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.');
+        let (number, unit) = text.split_at(digits.unwrap_or(text.len()));
+        let factor = size_factor(unit).ok_or_else(invalid)?;
+        let bytes = scale(number, factor).ok_or_else(invalid)?;
+        if unit.is_empty() && bytes < 1 << 20 {
+            return Err(format!(
+                "`{text}` has no unit; write {text}Mi, or {text}B if you mean bytes"
+            ));
         }
+        Ok(ByteSize(bytes))
+    }
+}
+
+fn size_factor(unit: &str) -> Option<u128> {
+    if let Some(Ok(exponent)) = unit.strip_prefix(['e', 'E']).map(str::parse) {
+        return 10_u128.checked_pow(exponent);
+    }
+    let prefix = unit.strip_suffix('B').unwrap_or(unit);
+    let (base, letter) = match prefix.strip_suffix('i') {
+        Some(letter) => (1024_u128, letter),
+        None if prefix.is_empty() => return Some(1),
+        None if prefix == "k" => return Some(1000),
+        None => (1000, prefix),
+    };
+    let mut powers = ["K", "M", "G", "T", "P", "E"].into_iter().zip(1..);
+    powers.find_map(|(it, power)| (it == letter).then(|| base.pow(power)))
+}
+
+/// A decimal number times `factor`, rounded up as Kubernetes rounds quantities.
+fn scale(number: &str, factor: u128) -> Option<u64> {
+    let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+    let digits: u128 = format!("{whole}{fraction}").parse().ok()?;
+    let divisor = 10_u128.checked_pow(u32::try_from(fraction.len()).ok()?)?;
+    u64::try_from(digits.checked_mul(factor)?.div_ceil(divisor)).ok()
+}
+
+/// A rate per second, which may have decimals, as a whole number per period: 2.5 is 5 in 2 seconds.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PerSecond {
+    pub(crate) count: Count,
+    pub(crate) period: TimeSpan,
+}
+
+impl FromStr for PerSecond {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let invalid = || {
+            format!("`{text}` is not a valid rate; write a number above zero, such as 10 or 0.2")
+        };
+        // `Duration` serves as a checked conversion to fixed point.
+        let fixed = text
+            .parse()
+            .ok()
+            .and_then(|it| Duration::try_from_secs_f64(it).ok());
+        let nanos = fixed.ok_or_else(invalid)?.as_nanos();
+        let mut count = u64::try_from((nanos + 500) / 1000).map_err(|_| invalid())?;
+        let mut seconds = 1_000_000;
+        for prime in [2, 5] {
+            while count % prime == 0 && seconds % prime == 0 {
+                (count, seconds) = (count / prime, seconds / prime);
+            }
+        }
+        Ok(PerSecond {
+            count: u32::try_from(count)
+                .ok()
+                .and_then(Count::new)
+                .ok_or_else(invalid)?,
+            period: TimeSpan::from_secs(seconds),
+        })
+    }
+}
+
+impl<'de> Deserialize<'de> for PerSecond {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        from_text(deserializer, "a rate such as 10 or 0.2")
     }
 }
 
@@ -241,12 +298,45 @@ mod tests {
     }
 
     #[test]
+    fn rates_are_a_count_per_period() {
+        for (text, expected) in [
+            ("10", (10, 1)),
+            ("10.0", (10, 1)),
+            ("4294967295", (u32::MAX, 1)),
+            ("0.2", (1, 5)),
+            ("2.5", (5, 2)),
+            ("0.01666666667", (16_667, 1_000_000)),
+        ] {
+            let PerSecond { count, period } = text.parse().unwrap();
+            assert_eq!(
+                (count.get().get(), period.get().as_secs()),
+                expected,
+                "{text}"
+            );
+        }
+        for text in [
+            "", "0", "0.0", "-1", "0,2", "1/5", "inf", "NaN", "1e-9", "1e12",
+        ] {
+            assert!(text.parse::<PerSecond>().is_err(), "{text}");
+        }
+    }
+
+    #[test]
     fn sizes_say_their_unit() {
         for (text, bytes) in [
             ("1B", 1),
             ("1KiB", 1024),
             ("100MiB", 104_857_600),
             ("2GB", 2_000_000_000),
+            ("2KB", 2000),
+            ("512Mi", 536_870_912),
+            ("2Gi", 2_147_483_648),
+            ("1.5Gi", 1_610_612_736),
+            ("0.1Ki", 103),
+            ("129M", 129_000_000),
+            ("64k", 64_000),
+            ("129e6", 129_000_000),
+            ("8589934592", 8_589_934_592),
         ] {
             assert_eq!(text.parse::<ByteSize>().unwrap().bytes(), bytes, "{text}");
         }
@@ -254,10 +344,14 @@ mod tests {
             "",
             "1",
             "MiB",
-            "1Mi",
+            "512",
+            "512m",
+            "-1Gi",
+            "1.2.3Gi",
+            ".Gi",
             "1mib",
             "1MiB1MiB",
-            "1.5GiB",
+            "1e30",
             "99999999TiB",
         ] {
             assert!(text.parse::<ByteSize>().is_err(), "{text}");

@@ -7,7 +7,7 @@ use super::shape::{Bucket, FlowControl, Max, Schema};
 use crate::located::{Located, Position};
 use crate::rate::{InFlight, Rate, Refuse};
 use crate::suggest::nearest;
-use crate::units::Count;
+use crate::units::{Count, TimeSpan};
 
 /// What requests under a schema are held to.
 #[derive(Clone, Debug)]
@@ -160,6 +160,7 @@ fn rate(bucket: &Located<Bucket>, said: &mut Said<'_>) -> Option<Limit> {
     }
     Some(Limit::Rate(Rate {
         per_second,
+        period: TimeSpan::from_secs(1),
         burst: Some(burst),
         global: Located::default(),
         key: Located {

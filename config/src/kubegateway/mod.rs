@@ -27,6 +27,8 @@ use crate::located::{Located, Position};
 use crate::rate::RateRules;
 use crate::validate;
 
+pub(crate) use shape::Cluster as PeerCluster;
+
 /// The peer's group and version.
 pub(crate) const PEER_API_VERSION: &str = "proxy.kubegateway.io/v1alpha1";
 
@@ -101,26 +103,28 @@ fn rules_source(rules: &RuleSet) -> Arc<Source> {
     last.expect("a cluster was pushed just before")
 }
 
-/// Reads one document of the peer's group.
-pub(crate) fn decode(
-    source: &Source,
-    document: &str,
-    kind: &Located<String>,
-) -> Result<Box<Translation>, Vec<Diagnostic>> {
-    if kind.as_str() != "UpstreamCluster" {
-        let help = if PEER_STATE.contains(&kind.as_str()) {
-            "it is state of that gateway's limiter; leave it out"
-        } else {
-            "of that group UpstreamCluster is read, each in a document of its own"
-        };
-        let message = format!("kind `{}` of {PEER_API_VERSION} is not read", **kind);
-        return Err(vec![source.fault(kind.at, message, Some(help.to_owned()))]);
+/// Checks that an object of KubeGateway's group is of the one kind that can be translated.
+pub(crate) fn check_kind(source: &Source, kind: &Located<String>) -> Result<(), Box<Diagnostic>> {
+    if kind.as_str() == "UpstreamCluster" {
+        return Ok(());
     }
-    let shape = decode::typed(source, document).map_err(|fault| vec![*fault])?;
-    translate(source, &shape)
+    let help = if PEER_STATE.contains(&kind.as_str()) {
+        "it is internal state of KubeGateway's rate limiter; remove it"
+    } else {
+        "only UpstreamCluster is supported"
+    };
+    let message = format!("kind `{}` of {PEER_API_VERSION} is not supported", **kind);
+    Err(Box::new(source.fault(
+        kind.at,
+        message,
+        Some(help.to_owned()),
+    )))
 }
 
-fn translate(source: &Source, shape: &shape::Cluster) -> Result<Box<Translation>, Vec<Diagnostic>> {
+pub(crate) fn translate(
+    source: &Source,
+    shape: &PeerCluster,
+) -> Result<Box<Translation>, Vec<Diagnostic>> {
     let mut said = Said {
         source,
         faults: Vec::new(),

@@ -17,41 +17,21 @@ pub(super) type Number = Option<Located<i32>>;
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-pub(super) struct Cluster {
+pub(crate) struct Cluster {
     #[serde(rename = "apiVersion")]
     _api_version: IgnoredAny,
     #[serde(rename = "kind")]
     _kind: IgnoredAny,
+    #[serde(deserialize_with = "crate::ignored::metadata")]
     pub(super) metadata: Metadata,
     pub(super) spec: Spec,
-    #[serde(rename = "status")]
-    _status: Option<IgnoredAny>,
 }
 
-/// The fields after the first two are a server's own or of no consequence.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(super) struct Metadata {
     pub(super) name: Located<String>,
     pub(super) annotations: Option<BTreeMap<String, Located<String>>>,
-    #[serde(rename = "labels")]
-    _labels: Option<IgnoredAny>,
-    #[serde(rename = "uid")]
-    _uid: Option<IgnoredAny>,
-    #[serde(rename = "resourceVersion")]
-    _resource_version: Option<IgnoredAny>,
-    #[serde(rename = "generation")]
-    _generation: Option<IgnoredAny>,
-    #[serde(rename = "creationTimestamp")]
-    _creation_timestamp: Option<IgnoredAny>,
-    #[serde(rename = "selfLink")]
-    _self_link: Option<IgnoredAny>,
-    #[serde(rename = "managedFields")]
-    _managed_fields: Option<IgnoredAny>,
-    #[serde(rename = "finalizers")]
-    _finalizers: Option<IgnoredAny>,
-    #[serde(rename = "ownerReferences")]
-    _owner_references: Option<IgnoredAny>,
 }
 
 #[derive(Debug, Deserialize)]

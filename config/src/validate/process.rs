@@ -256,8 +256,8 @@ fn check_addresses(config: &GatewayConfig, report: &mut Report<'_>) {
     ];
     let mut seen: Vec<(&str, crate::ListenAddress)> = Vec::new();
     for (key, address, at) in all.into_iter().flatten() {
-        let other = seen.iter().find(|(_, other)| *other == address);
-        if let (Some((other, _)), true) = (other, address.get().port() != 0) {
+        let other = seen.iter().find(|(_, other)| other.overlaps(address));
+        if let Some((other, _)) = other {
             let message = format!("{key} and {other} listen on the same address");
             report.fault(at, message, "give each its own port");
         }

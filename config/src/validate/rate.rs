@@ -71,7 +71,7 @@ fn check_limits(rule: &RateRule, report: &mut Report<'_>) {
     }
     if let Some(rate) = &rule.rate
         && *rate.global
-        && rate.burst.is_some_and(|burst| burst < rate.per_second)
+        && rate.burst.is_some_and(|burst| burst < rate.default_burst())
     {
         let message = format!("rule `{}` is global with a burst below perSecond", **name);
         let help = "raise `burst`: what other replicas admit is taken out of it in lumps";

@@ -278,9 +278,9 @@ fn decoding_faults_have_place_value_and_advice() {
         (
             cluster(
                 "metadata: { name: prod }",
-                "metadata: { name: prod, labels: {} }",
+                "metadata: { name: prod, colour: {} }",
             ),
-            &["r.yaml:3:25: unknown field `labels` (known: name)"][..],
+            &["r.yaml:3:25: unknown field `colour` (known: name)"][..],
         ),
         (
             cluster("metadata: { name: prod }", "metadata: prod"),

@@ -4,4 +4,5 @@ mod docs;
 mod examples;
 mod faults;
 mod kubegateway;
+mod kubernetes_forms;
 mod reference;

@@ -164,7 +164,7 @@ fn rules_are_checked_as_files_and_as_a_folder() {
             "perSecnd",
             &["unknown field `perSecnd`", "did you mean `perSecond`?"],
         ),
-        ("perSecond: 5", "perSecond: 0", "0 }", &["one or more"]),
+        ("perSecond: 5", "perSecond: 0", "0 }", &["above zero"]),
         (
             "RateRules",
             "RateRule",

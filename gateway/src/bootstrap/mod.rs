@@ -18,6 +18,7 @@ mod gauges;
 mod handover;
 mod notify;
 mod operate;
+pub(crate) mod preflight;
 mod process;
 mod signals;
 mod sockets;

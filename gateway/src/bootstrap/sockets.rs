@@ -5,10 +5,10 @@
 //! process file's address. The supervisor's stay what they are over upgrades, wherever they listen:
 //! they are known by their listener's name, the others by their address.
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::{Ipv6Addr, SocketAddr, TcpListener};
 use std::sync::Arc;
 
-use sluice_config::GatewayConfig;
+use sluice_config::{GatewayConfig, ListenAddress};
 use sluice_core::net::networks::Networks;
 use sluice_proxy::listener::{BindError, Listener, ListenerOptions};
 use tokio::net::TcpSocket;
@@ -98,16 +98,16 @@ impl Sockets {
         mut given: Vec<Handed>,
         mut offered: Vec<(Role, TcpListener)>,
     ) -> Result<Self, BootstrapError> {
-        let mut take = |role, address| hold(role, address, &mut given, &mut offered);
+        let mut take = |role, address| hold(role, resolve(address), &mut given, &mut offered);
         let etcd = config.metastore.as_ref().and_then(|it| it.etcd.as_ref());
         Ok(Sockets {
-            front: take(Role::Gateway, config.listen.address.get())?,
+            front: take(Role::Gateway, config.listen.address)?,
             admin: match &config.admin {
-                Some(admin) => Some(take(Role::Admin, admin.address.get())?),
+                Some(admin) => Some(take(Role::Admin, admin.address)?),
                 None => None,
             },
             etcd: match etcd {
-                Some(etcd) => Some(take(Role::Etcd, etcd.address.get())?),
+                Some(etcd) => Some(take(Role::Etcd, *etcd.address)?),
                 None => None,
             },
         })
@@ -202,6 +202,15 @@ fn hold(
         socket,
         is_supervisors: false,
     })
+}
+
+/// `:6443` includes IPv6 if the host has dual-stack sockets.
+fn resolve(address: ListenAddress) -> SocketAddr {
+    let is_dual_stack = |socket| rustix::net::sockopt::ipv6_v6only(socket) == Ok(false);
+    if address.is_port_only() && TcpSocket::new_v6().is_ok_and(is_dual_stack) {
+        return (Ipv6Addr::UNSPECIFIED, address.get().port()).into();
+    }
+    address.get()
 }
 
 fn listen(address: SocketAddr) -> Result<TcpListener, BindError> {

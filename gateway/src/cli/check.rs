@@ -11,6 +11,7 @@ use sluice_config::{Diagnostics, Loaded};
 use sluice_core::runtime::clock;
 
 use super::rules::summary;
+use crate::bootstrap::preflight;
 use crate::control;
 
 /// Check a process file, its rules and every file they name.
@@ -31,7 +32,8 @@ pub fn run(args: &CheckArgs) -> ExitCode {
 fn check(args: &CheckArgs) -> Result<String, String> {
     let loaded = sluice_config::load(&args.config).map_err(|faults| complaints(&faults))?;
     let Loaded { process, rules } = &loaded;
-    let unusable = control::unusable(process, rules);
+    let mut unusable = control::unusable(process, rules);
+    unusable.extend(preflight::errors(process));
     if !unusable.is_empty() {
         let mut out = unusable.join("\n");
         out += &format!("\n\n{}\n", faults_word(unusable.len()));
@@ -41,6 +43,11 @@ fn check(args: &CheckArgs) -> Result<String, String> {
         .into_iter()
         .chain(control::looping(process, rules))
         .map(|note| format!("note: {note}\n"))
+        .chain(
+            preflight::warnings(process)
+                .iter()
+                .map(|warning| format!("warning: {warning}\n")),
+        )
         .collect();
     Ok(format!(
         "{}: ok\n{}{notes}",
@@ -89,6 +96,50 @@ spec:
   credentials: { tokenFile: ../token }
   clients: { anonymous: true }
 ";
+
+    #[test]
+    fn it_rejects_what_a_start_would_fail_on() {
+        let dir = tempfile::tempdir().unwrap();
+        let at = |name: &str| dir.path().join(name);
+        let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+        fs::write(at("ca.crt"), made.cert.pem()).unwrap();
+        fs::write(at("ca.key"), made.signing_key.serialize_pem()).unwrap();
+        fs::write(at("token"), "secret").unwrap();
+        fs::create_dir(at("rules")).unwrap();
+        fs::write(at("rules/a.yaml"), RULES).unwrap();
+        let valid = "\
+apiVersion: sluice.io/v1alpha1
+kind: GatewayConfig
+listen: { address: ':0', tls: { certFile: ca.crt, keyFile: ca.key, clientCAFile: ./ca.crt } }
+rulesDir: rules
+metastore:
+  dataDir: new/data
+  etcd: { address: ':0', tls: { keyFile: ./ca.key, certFile: ca.crt, clientCAFile: ca.crt } }
+audit: { path: new/audit.log }
+upgradeSocket: new/socket
+tracing: { endpoint: 'https://127.0.0.1:1/v1/traces', caFile: ca.crt, samplesPerMillion: 1 }
+";
+        let check = |text: &str| {
+            fs::write(at("gateway.yaml"), text).unwrap();
+            check(&CheckArgs {
+                config: at("gateway.yaml"),
+            })
+        };
+        check(valid).unwrap();
+        assert!(!at("new").exists(), "a check writes nothing");
+        for (old, new, key) in [
+            ("./ca.crt", "token", "listener: "),
+            ("./ca.key", "token", "metastore.etcd.tls: "),
+            ("new/data", "token/data", "metastore.dataDir: "),
+            ("new/audit.log", "rules", "audit.path: "),
+            ("new/socket", &"s".repeat(120), "upgradeSocket: "),
+            ("caFile: ca.crt", "caFile: token", "tracing: "),
+            ("127.0.0.1:1", "127.0.0.1 1", "tracing: "),
+        ] {
+            let output = check(&valid.replace(old, new)).unwrap_err();
+            assert!(output.starts_with(key), "{new}: {output}");
+        }
+    }
 
     #[test]
     fn it_says_ok_or_every_fault() {

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use sluice_config::{Match, Mode, RateRule, RuleSet};
+use sluice_config::{LOCAL_CLUSTER, Match, Mode, RateRule, RuleSet};
 
 use super::check::{complaints, finish};
 use super::import::differences;
@@ -34,10 +34,16 @@ pub fn run(args: &RulesArgs) -> ExitCode {
 }
 
 fn lint(dir: &std::path::Path) -> Result<String, String> {
-    match sluice_config::load_rules(dir) {
-        Ok(rules) => Ok(format!("{}: ok\n{}", dir.display(), summary(&rules))),
-        Err(faults) => Err(complaints(&faults)),
+    let rules = sluice_config::lint_rules(dir).map_err(|faults| complaints(&faults))?;
+    let mut out = format!("{}: ok\n{}", dir.display(), summary(&rules));
+    let names_cluster = rules
+        .rates
+        .iter()
+        .any(|it| !matches!(it.spec.cluster.as_str(), "*" | LOCAL_CLUSTER));
+    if rules.clusters.is_empty() && names_cluster {
+        out += "note: the directory has no UpstreamCluster, so cluster and subset names were not verified\n";
     }
+    Ok(out)
 }
 
 /// How much there is, and what no rule limits.
@@ -111,6 +117,22 @@ mod tests {
     use std::fs;
 
     use super::*;
+
+    #[test]
+    fn lint_accepts_rules_for_a_cluster_that_is_defined_elsewhere() {
+        let dir = tempfile::tempdir().unwrap();
+        let text = "\
+apiVersion: sluice.io/v1alpha1
+kind: RateRules
+metadata: { name: r }
+spec: { cluster: prod, rules: [{ name: one, exempt: true, sendTo: [{ subset: big }] }] }
+";
+        fs::write(dir.path().join("r.yaml"), text).unwrap();
+        let output = lint(dir.path()).unwrap();
+        assert!(output.ends_with("names were not verified\n"), "{output}");
+        let faults = sluice_config::load_rules(dir.path()).unwrap_err();
+        assert!(faults.to_string().contains("unknown cluster `prod`"));
+    }
 
     #[test]
     fn lint_warns_of_misspelled_resources() {

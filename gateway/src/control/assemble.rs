@@ -306,7 +306,10 @@ pub fn unusable(process: &GatewayConfig, rules: &RuleSet) -> Vec<String> {
         let made = clients::authenticator(&plan, None);
         found.extend(made.err().map(|source| of_clients(&name, source)));
     }
-    let listener = tls_spec(&lower_listen(process), &[]).and_then(|spec| {
+    // The listener also uses the clusters' files, whose errors would be reported twice.
+    let no_rules = RuleSet::default();
+    let listener = listen_spec(process, if found.is_empty() { rules } else { &no_rules });
+    let listener = listener.and_then(|spec| {
         TlsSource::new(&spec)?;
         Ok(())
     });

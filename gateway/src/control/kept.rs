@@ -39,6 +39,9 @@ fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
     name.push(format!(".{}.new", std::process::id()));
     let new = Path::new(&name);
     let written = (|| {
+        if let Some(directory) = path.parent() {
+            fs::create_dir_all(directory)?;
+        }
         let mut file = OpenOptions::new()
             .write(true)
             .create(true)

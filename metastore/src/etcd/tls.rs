@@ -42,6 +42,17 @@ struct Read {
 /// What each file held; unreadable ones hold nothing.
 type Contents = Vec<Option<Vec<u8>>>;
 
+impl EtcdTls {
+    /// Reads the files as a listener would.
+    ///
+    /// # Errors
+    /// `Certificate` or `Tls` when they cannot be used.
+    #[doc(hidden)]
+    pub fn validate(&self) -> Result<(), ListenError> {
+        Certificates::read(self).map(drop)
+    }
+}
+
 impl Certificates {
     /// Reads the files.
     ///

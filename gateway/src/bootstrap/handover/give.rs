@@ -61,6 +61,9 @@ impl Giver {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(fault(error)),
             _ => {}
         }
+        if let Some(directory) = path.parent() {
+            std::fs::create_dir_all(directory).map_err(fault)?;
+        }
         let listener = UnixListener::bind(path).map_err(fault)?;
         let own_only = std::fs::Permissions::from_mode(0o600);
         std::fs::set_permissions(path, own_only).map_err(fault)?;

@@ -93,14 +93,15 @@ fn rule(
 fn lower_rate(rate: &config::Rate) -> Result<RateSpec, QuotaError> {
     let config::Rate {
         per_second,
+        period,
         burst,
         global,
         key,
     } = rate;
-    let burst = burst.unwrap_or(*per_second);
+    let burst = burst.unwrap_or_else(|| rate.default_burst());
     Ok(RateSpec {
         is_global: **global,
-        quota: Quota::per_second(per_second.get(), burst.get())?,
+        quota: Quota::new(per_second.get(), period.get(), burst.get())?,
         key: lower_key(key),
     })
 }
