@@ -13,6 +13,7 @@
 mod commands;
 mod ending;
 mod forwarded;
+mod rules;
 mod session;
 mod silence;
 mod stage;
