@@ -86,7 +86,7 @@ impl FromStr for Network {
         }
         if network.prefix_len() == 0 {
             return Err(format!(
-                "`{text}` is everybody; name the networks of your own proxies"
+                "`{text}` matches every address; list only the networks of your own proxies"
             ));
         }
         Ok(Network(network))
@@ -195,11 +195,11 @@ impl FromStr for EndpointUrl {
         if authority.contains(['/', '?', '#', '@']) {
             return Err(fault("must be scheme, host and port only"));
         }
-        let (host, port) = split_port(authority).ok_or_else(|| fault("has no readable host"))?;
+        let (host, port) = split_port(authority).ok_or_else(|| fault("has no valid host"))?;
         let port = match port {
             Some(port) => match port.parse() {
                 Ok(port) if port != 0 => port,
-                _ => return Err(fault("has no readable port")),
+                _ => return Err(fault("has no valid port")),
             },
             None if scheme == Scheme::Https => 443,
             None => 80,
@@ -209,7 +209,7 @@ impl FromStr for EndpointUrl {
                 .parse::<IpAddr>()
                 .is_ok_and(|address| address.is_loopback());
         if scheme == Scheme::Http && !is_loopback {
-            return Err(fault("would carry credentials in clear"));
+            return Err(fault("would send credentials unencrypted"));
         }
         Ok(EndpointUrl {
             scheme,

@@ -264,11 +264,11 @@ fn kind_of(
 fn misplaced(source: &Source, kind: &Located<String>, place: Place) -> Diagnostic {
     let (message, help) = match kind.as_str() {
         "GatewayConfig" => (
-            "kind GatewayConfig does not belong in the rules folder".to_owned(),
-            "the process file is named on the command line; move it out".to_owned(),
+            "kind GatewayConfig does not belong in the rules directory".to_owned(),
+            "pass the configuration file with --config; move it out of this directory".to_owned(),
         ),
         rules @ ("UpstreamCluster" | "RateRules") => (
-            format!("kind {rules} does not belong in the process file"),
+            format!("kind {rules} does not belong in the configuration file"),
             "move it to a file in rulesDir".to_owned(),
         ),
         other => {
@@ -367,11 +367,11 @@ fn diagnose(source: &Source, error: &Error) -> Diagnostic {
         ),
         Error::SerdeMissingField { field, .. } => (
             format!("field `{field}` is missing"),
-            Some(format!("add `{field}:` beside the fields here")),
+            Some(format!("add `{field}:` to this mapping")),
         ),
         Error::DuplicateMappingKey { key, .. } => {
             let key = key.clone().unwrap_or_else(written);
-            let help = "keep one of the two; the gateway will not choose".to_owned();
+            let help = "remove one of them".to_owned();
             (format!("key `{key}` is given twice"), Some(help))
         }
         Error::InvalidBooleanStrict { .. } => (
@@ -379,15 +379,15 @@ fn diagnose(source: &Source, error: &Error) -> Diagnostic {
             Some("write true or false".to_owned()),
         ),
         Error::InvalidScalar { .. } => (
-            format!("`{}` is not a number that fits here", written()),
-            Some("write a whole number without unit".to_owned()),
+            format!("`{}` is not a valid number for this field", written()),
+            Some("write a whole number without a unit".to_owned()),
         ),
         Error::SerdeInvalidType { expected, .. } | Error::SerdeInvalidValue { expected, .. } => (
-            format!("`{}` will not do", written()),
+            format!("`{}` has the wrong type", written()),
             Some(format!("expected {expected}")),
         ),
         Error::Unexpected { expected, .. } => (
-            format!("`{}` will not do", written()),
+            format!("`{}` has the wrong type", written()),
             Some(format!("expected {}", shape(expected))),
         ),
         Error::Message { msg, .. } => match msg.split_once("; ") {

@@ -29,10 +29,10 @@ const FILE_BYTES_MAX: u64 = 64 << 20;
 #[derive(Debug, thiserror::Error)]
 pub enum KeptError {
     /// The process file names no place for them, or is faulty itself: nothing stands in for it.
-    #[error("the process file has no lastGoodFile to start by instead")]
+    #[error("the configuration file has no lastGoodFile to fall back on")]
     NotKept,
     /// The file is not there, or cannot be read.
-    #[error("the rules last in force cannot be read from {}: {source}", path.display())]
+    #[error("the last known good rules cannot be read from {}: {source}", path.display())]
     Unreadable {
         /// The file.
         path: PathBuf,
@@ -40,7 +40,7 @@ pub enum KeptError {
         source: std::io::Error,
     },
     /// The file is not one that a process has written.
-    #[error("{} does not hold rules last in force: {why}; remove it", path.display())]
+    #[error("{} is not a valid lastGoodFile: {why}; remove it", path.display())]
     Foreign {
         /// The file.
         path: PathBuf,
@@ -49,7 +49,7 @@ pub enum KeptError {
     },
     /// What was in force does not fit any more: a file it names is gone, or the process file or this
     /// version reads it otherwise.
-    #[error("the rules last in force are faulty too: {0}")]
+    #[error("the last known good rules are also invalid: {0}")]
     Faulty(#[from] Diagnostics),
 }
 
@@ -125,7 +125,7 @@ pub fn load_kept_rules(process: &Sourced<GatewayConfig>) -> Result<RuleSet, Kept
     let kept: Kept = serde_json::from_slice(&bytes).map_err(|error| foreign(error.to_string()))?;
     if kept.form != FORM {
         return Err(foreign(format!(
-            "its form is {:?} and not {FORM:?}",
+            "its format is {:?} and not {FORM:?}",
             kept.form
         )));
     }

@@ -156,7 +156,7 @@ pub(crate) fn read_process(path: &Path) -> Result<Sourced<GatewayConfig>, Diagno
             if faults.is_empty() {
                 faults.push(Diagnostic::of_file(
                     path,
-                    "holds no GatewayConfig; write one",
+                    "contains no GatewayConfig; add one",
                 ));
             }
             Err(Diagnostics::of(faults))
@@ -276,7 +276,7 @@ fn has_nothing(text: &str) -> bool {
 /// Whoever writes a file in place empties it first, and what it held is not meant to end with that.
 fn emptied(source: &Source) -> Diagnostic {
     Diagnostic {
-        help: Some("it may be half written; to end its rules remove the file".to_owned()),
+        help: Some("it may be partly written; to remove its rules, delete the file".to_owned()),
         ..Diagnostic::of_file(&source.file, "is empty")
     }
 }

@@ -28,7 +28,7 @@ impl FromStr for Moment {
 
     fn from_str(text: &str) -> Result<Self, String> {
         read(text).map(Moment).ok_or_else(|| {
-            format!("`{text}` is not a moment; write it in UTC, such as 2026-01-31T12:00:00Z")
+            format!("`{text}` is not a timestamp; write it in UTC, such as 2026-01-31T12:00:00Z")
         })
     }
 }
@@ -78,7 +78,7 @@ impl fmt::Display for Moment {
 
 impl<'de> Deserialize<'de> for Moment {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        from_text(deserializer, "a moment such as 2026-01-31T12:00:00Z")
+        from_text(deserializer, "a timestamp such as 2026-01-31T12:00:00Z")
     }
 }
 

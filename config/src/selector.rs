@@ -182,7 +182,7 @@ impl FromStr for ResourceName {
         let (base, subresource) = match text.split_once('/') {
             Some((_, "*")) if crate::builtin::correction(text).is_none() => {
                 return Err(format!(
-                    "`{text}` is no one subresource; list each, or use `*`"
+                    "`{text}` does not name a single subresource; list each, or use `*`"
                 ));
             }
             Some((base, word)) if is_word(word) => (base, Some(Part::Is(word.to_owned()))),

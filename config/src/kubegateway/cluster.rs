@@ -55,8 +55,8 @@ pub(super) fn translate(shape: &shape::Cluster, said: &mut Said<'_>) -> Option<U
     own_calls(calls, said);
     said.differs(
         spec.endpoints.at,
-        "servers are asked for /readyz each second, two answers in a row decide",
-        "there for /healthz each 5s and one decides, so that a server that drains keeps its traffic",
+        "servers are probed at /readyz every second, and two results in a row change their state",
+        "KubeGateway probes /healthz every 5s, so a draining server keeps its traffic",
     );
     Some(UpstreamCluster {
         api_version: crate::decode::API_VERSION.to_owned(),
@@ -115,7 +115,7 @@ fn endpoints(shape: &shape::Cluster, said: &mut Said<'_>) -> Option<Located<Vec<
     }
     if endpoints.is_empty() && said.faults.is_empty() {
         let help = "enable one, or remove the object";
-        said.fault(servers.at, "spec.servers has none that is enabled", help);
+        said.fault(servers.at, "spec.servers has no enabled server", help);
     }
     Some(Located {
         value: endpoints,
@@ -132,12 +132,12 @@ fn upstream_tls(
     if let Some(insecure) = is_insecure {
         let why = "this gateway never sends a credential to a server that it has not verified";
         match given(&calls.ca_data) {
-            Some(_) => said.differs(insecure.at, "insecure is not followed", why),
+            Some(_) => said.differs(insecure.at, "insecure is ignored", why),
             None => {
                 let help = "give `caData`, the CA of the servers' certificates";
                 said.fault(
                     insecure.at,
-                    "clientConfig.insecure would believe any server",
+                    "clientConfig.insecure would trust any server",
                     help,
                 );
                 return None;
@@ -171,15 +171,15 @@ fn credentials(
         return None;
     }
     if !wrote(&calls.cert_data) && !wrote(&calls.bearer_token) {
-        let help = "give `certData` and `keyData`, or `bearerToken`, of one who may impersonate";
-        said.fault(at, "clientConfig has no credential of the gateway", help);
+        let help = "give `certData` and `keyData`, or `bearerToken`, of a user who may impersonate";
+        said.fault(at, "clientConfig has no gateway credentials", help);
         return None;
     }
     if let (Some(_), Some(token)) = (&cert, &token) {
         said.differs(
             token.at(),
-            "bearerToken is left out beside a certificate",
-            "a kube-apiserver looks at the certificate first",
+            "bearerToken is ignored because there is a certificate",
+            "kube-apiserver checks the certificate first",
         );
     }
     let value = Credentials {
@@ -195,14 +195,14 @@ fn clients(shown: &SecureServing, at: Position, said: &mut Said<'_>) -> Located<
     if client_ca_file.is_none() {
         said.differs(
             at,
-            "without clientCAData no client certificate is taken",
-            "there those of the gateway's own client CA are, for every such cluster",
+            "without clientCAData no client certificate is accepted",
+            "KubeGateway falls back to its own client CA",
         );
     }
     said.differs(
         at,
-        "a token that held is asked for again after 2m",
-        "there after 10m, for which a revoked one goes on",
+        "a valid token is reviewed again after 2m",
+        "KubeGateway accepts a revoked token for up to 10m",
     );
     let value = Clients {
         client_ca_file,
@@ -249,8 +249,8 @@ fn own_calls(calls: &ClientConfig, said: &mut Said<'_>) {
     if let Some(first) = limits.into_iter().flatten().next() {
         said.differs(
             first.at,
-            "qps, burst and qpsDivisor are not followed",
-            "they slow that gateway's own calls; here those are few, cached and asked once at a time",
+            "qps, burst and qpsDivisor are ignored",
+            "they throttle KubeGateway's own requests; Sluice caches and deduplicates its own",
         );
     }
 }
@@ -275,7 +275,7 @@ fn data(key: &str, text: &Located<String>, said: &mut Said<'_>) -> Option<FilePa
         }
         // Without the text: it may be a key.
         Err(_) => {
-            let help = "write what `base64 -w0` makes of the file";
+            let help = "write the output of `base64 -w0 FILE`";
             said.fault(text.at, format!("{key} is not base64"), help);
             None
         }

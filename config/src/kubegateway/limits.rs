@@ -42,7 +42,7 @@ impl Schemas {
         };
         said.fault(
             name.at,
-            format!("flowControlSchemaName `{}` is no schema", **name),
+            format!("flowControlSchemaName `{}` is not a defined schema", **name),
             &help,
         );
         None
@@ -78,11 +78,11 @@ fn limit(schema: &Located<Schema>, said: &mut Said<'_>) -> Option<Limit> {
     global(schema, has_global, said);
     if given.into_iter().filter(|it| *it).count() != 1 {
         let help = if has_global {
-            "beside a global limit give the local one of its kind, which holds when the other fails"
+            "add the local limit of the same kind, which is the fallback for a global limit"
         } else {
             "give one of `exempt`, `maxRequestsInflight` and `tokenBucket`"
         };
-        let message = format!("schema `{name}` has not exactly one limit");
+        let message = format!("schema `{name}` must have exactly one limit");
         said.fault(schema.at, message, help);
         return None;
     }
@@ -111,8 +111,8 @@ fn global(schema: &Schema, has_global: bool, said: &mut Said<'_>) {
     if is_global {
         said.differs(
             schema.name.at,
-            format!("schema `{}` counts in each gateway by itself", *schema.name),
-            "its local limit holds in each, and no limiter service is asked",
+            format!("schema `{}` is counted per replica", *schema.name),
+            "its local limit applies, and no limiter service is called",
         );
     }
 }
@@ -121,16 +121,16 @@ fn at_once(max: &Located<Max>, said: &mut Said<'_>) -> Option<Limit> {
     if max.max == 0 {
         said.differs(
             max.at,
-            "max: 0 refuses with 429 and a wait of some seconds",
-            "there without a wait, so that clients give up at once",
+            "max: 0 rejects with 429 and Retry-After",
+            "KubeGateway sends no Retry-After, so clients do not retry",
         );
         return Some(Limit::Refuse(Refuse::Busy));
     }
     let count = count("maxRequestsInflight.max", max.max, max.at, said)?;
     said.differs(
         max.at,
-        "watches, logs and tunnels are counted apart, as many of them again",
-        "there they hold the places of short requests for hours",
+        "watches, logs and tunnels have a separate limit of the same size",
+        "in KubeGateway they occupy the permits of short requests",
     );
     Some(Limit::AtOnce(InFlight {
         queue: None,

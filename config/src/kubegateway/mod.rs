@@ -70,7 +70,7 @@ pub fn import(files: &[&Path], secrets: &Path) -> Result<Imported, Diagnostics> 
         };
         for object in decode::objects(&source, Place::Rules, &mut faults) {
             let Object::Translated(translation) = object else {
-                let message = "holds an object that is this gateway's own already";
+                let message = "contains an object that is already in Sluice's format";
                 let mut fault = Diagnostic::of_file(file, message);
                 fault.help = Some(format!("give files of `apiVersion: {PEER_API_VERSION}`"));
                 faults.push(fault);

@@ -70,8 +70,8 @@ pub(super) fn translate(
     } else if !leaves_nothing(&rules) {
         said.differs(
             at,
-            "what no policy matches is refused with 403",
-            "there with 500, which clients try again",
+            "requests that match no policy are rejected with 403",
+            "KubeGateway returns 500, which clients retry",
         );
         rules.push(refusing("no-policy", Refuse::Forbidden, at));
     }
@@ -125,7 +125,7 @@ fn switch(gate: &str, at: Position, said: &mut Said<'_>) -> Option<(&'static str
         "true" | "True" | "TRUE" | "t" | "T" | "1" => Some((known, true)),
         "false" | "False" | "FALSE" | "f" | "F" | "0" => Some((known, false)),
         _ => {
-            let message = format!("feature gate `{gate}` has no readable value");
+            let message = format!("feature gate `{gate}` has no valid value");
             said.fault(at, message, "write NAME=true or NAME=false");
             None
         }
@@ -135,20 +135,20 @@ fn switch(gate: &str, at: Position, said: &mut Said<'_>) -> Option<(&'static str
 fn tell_gate(name: &str, at: Position, said: &mut Said<'_>) {
     let (message, why) = match name {
         "DenyAllRequests" => (
-            "DenyAllRequests refuses callers who are known, with 429 and a wait",
-            "there before it is known who asks; who shows a bad credential sees 401 here",
+            "DenyAllRequests rejects authenticated clients with 429 and Retry-After",
+            "KubeGateway rejects before authentication; here invalid credentials get 401",
         ),
         "CloseConnectionWhenIdle" => (
-            "CloseConnectionWhenIdle is not followed",
+            "CloseConnectionWhenIdle is ignored",
             "requests of one connection are spread over all servers here",
         ),
         "GlobalRateLimiter" => (
-            "GlobalRateLimiter is not followed",
-            "limits count in each gateway by itself",
+            "GlobalRateLimiter is ignored",
+            "limits are counted per replica",
         ),
         _ => (
-            "Tracing is not followed",
-            "audit and metrics tell how long each request took, of all clusters",
+            "Tracing is ignored",
+            "the audit log and metrics report request durations for all clusters",
         ),
     };
     said.differs(at, message, why);
@@ -159,8 +159,8 @@ fn log_mode(field: &str, mode: Option<&Located<String>>, said: &mut Said<'_>) {
         None | Some(("", _)) => {}
         Some(("on" | "off", at)) => said.differs(
             at,
-            format!("{field} is not followed"),
-            "the audit log of the process file has every request or none",
+            format!("{field} is ignored"),
+            "`audit` in the configuration file logs all requests or none",
         ),
         Some((other, at)) => {
             said.fault(
@@ -277,7 +277,10 @@ impl Maker<'_> {
                     || "name endpoints of spec.servers".to_owned(),
                     |near| format!("did you mean `{near}`?"),
                 );
-                let message = format!("upstreamSubset names `{}`, which is no server", **url);
+                let message = format!(
+                    "upstreamSubset names `{}`, which is not in spec.servers",
+                    **url
+                );
                 said.fault(url.at, message, &help);
             }
         }
@@ -297,7 +300,7 @@ impl Maker<'_> {
             })
             .collect();
         if endpoints.is_empty() {
-            let why = "there with 503; its servers are all disabled";
+            let why = "all its servers are disabled; KubeGateway returns 503";
             said.differs(
                 subset.at,
                 format!("policy {number} is refused with 429"),
@@ -326,8 +329,8 @@ impl Maker<'_> {
         said: &mut Said<'_>,
     ) {
         if self.rules.iter().any(|it| covers(&it.matches, &matches)) {
-            let message = format!("{name} is left out: rules before it take all it matches");
-            said.differs(at, message, "there it is never reached either");
+            let message = format!("{name} is omitted: earlier rules match all its requests");
+            said.differs(at, message, "KubeGateway never reaches it either");
             return;
         }
         let mut made = rule(name, matches, at);
@@ -367,8 +370,8 @@ fn strategy(strategy: &Text, said: &mut Said<'_>) {
         None | Some(("", _)) => {}
         Some(("RoundRobin", at)) => said.differs(
             at,
-            "servers are picked by load, of two drawn ones the less busy",
-            "there in turn, whatever each has to do",
+            "servers are picked by load: the less busy of two random ones",
+            "KubeGateway uses round robin, regardless of load",
         ),
         Some((other, at)) => {
             let message = format!("unknown strategy `{other}`");
@@ -400,7 +403,11 @@ fn matches(name: &str, rule: &Located<Rule>, said: &mut Said<'_>) -> Vec<(String
     let paths = terms::globs("nonResourceURLs", &rule.non_resource_urls, said);
     if !has_resources && paths.is_none() {
         let help = "give `apiGroups` and `resources`, or `nonResourceURLs`";
-        said.fault(rule.at, "a rule about nothing", help);
+        said.fault(
+            rule.at,
+            "a rule has neither resources nor nonResourceURLs",
+            help,
+        );
     }
     let [on_resources, on_paths] = terms::verbs(&rule.verbs, rule.at, said);
     let mut targets = Vec::new();
@@ -430,8 +437,9 @@ fn matches(name: &str, rule: &Located<Rule>, said: &mut Said<'_>) -> Vec<(String
             Verbs::Any => None,
             Verbs::Some(verbs) => Some(verbs),
             Verbs::None => {
-                let message = format!("{name} is left out: there are no such verbs on that");
-                said.differs(rule.at, message, "there it matches nothing either");
+                let message =
+                    format!("{name} is omitted: its verbs do not apply to its resources or URLs");
+                said.differs(rule.at, message, "it matches nothing in KubeGateway either");
                 continue;
             }
         };
@@ -475,11 +483,11 @@ fn accounts(rule: &Located<Rule>, said: &mut Said<'_>) -> Made<Glob> {
     for account in list.iter() {
         let (namespace, name) = (&account.namespace, &account.name);
         if ![namespace, name].into_iter().all(|text| is_dns_name(text)) {
-            let message = format!("service account `{namespace}/{name}` is none");
+            let message = format!("service account `{namespace}/{name}` is invalid");
             said.fault(
                 account.at,
                 message,
-                "write `namespace` and `name`, both whole",
+                "write both `namespace` and `name` in full",
             );
             continue;
         }

@@ -22,7 +22,7 @@ pub(super) fn object(translation: &Translation, secrets: &Path, imported: &mut I
     if !imported.text.is_empty() {
         out.line("---");
     }
-    out.line("# What is not as it was:");
+    out.line("# Differences from KubeGateway:");
     for difference in &translation.differences {
         let at = difference.at;
         let why = difference.help.as_deref().unwrap_or_default();

@@ -54,19 +54,19 @@ impl<'a> Halves<'a> {
             return;
         };
         let why = if !self.included.is_empty() {
-            "there they are dropped beside entries that include"
+            "KubeGateway ignores them if other entries include"
         } else if self.excluded.len() > 1 {
-            "there two of them match everything, since each lets the other's through"
+            "in KubeGateway two of them together match everything"
         } else if field == "userGroups" {
-            "there a user with any other group is matched all the same"
+            "KubeGateway still matches a user who has any other group"
         } else if field == "nonResourceURLs" {
-            "there they are not looked at"
+            "KubeGateway ignores them"
         } else if self.excluded.iter().any(|(text, _)| text.contains('*')) {
-            "there a star in one is a mere letter"
+            "KubeGateway treats a star in them literally"
         } else {
             return;
         };
-        let message = format!("inverted entries of {field} leave out what they name");
+        let message = format!("inverted entries of {field} exclude what they name");
         said.differs(*at, message, why);
     }
 }
@@ -82,13 +82,15 @@ pub(super) fn globs(field: &str, list: &Texts, said: &mut Said<'_>) -> Made<Glob
             let message = format!("an empty entry of {field} matches nothing");
             said.fault(*at, message, "remove it");
         } else if text.starts_with('!') {
-            let message = format!("`{text}` of {field} begins with a mark that excludes here");
-            said.fault(*at, message, "no name of Kubernetes does; remove it");
+            let message = format!(
+                "`{text}` of {field} begins with a character that means exclusion in Sluice"
+            );
+            said.fault(*at, message, "no Kubernetes name does; remove it");
         }
         let stars = text.trim_end_matches(if has_stars { '*' } else { '\0' });
         if *text != "*" && stars.contains('*') {
             let message = format!("the star in `{text}` of {field} stands for any text");
-            said.differs(*at, message, "there for itself");
+            said.differs(*at, message, "KubeGateway treats it literally");
         }
     }
     if halves.is_anything() && field != "nonResourceURLs" {
@@ -199,7 +201,7 @@ pub(super) fn resources(
         .saturating_mul(resources.included.len());
     if product > PRODUCT_MAX {
         let message = format!("apiGroups times resources are more than {PRODUCT_MAX}");
-        said.fault(resources.at, message, "make several rules of it");
+        said.fault(resources.at, message, "split it into several rules");
         return None;
     }
     let mut terms = included(&groups, &resources, said);
@@ -252,7 +254,7 @@ fn group(text: &str, at: Position, said: &mut Said<'_>) -> Option<Part> {
     if text.is_empty() || is_dns_name(text) {
         return Some(Part::Is(text.to_owned()));
     }
-    let message = format!("`{text}` of apiGroups is no group");
+    let message = format!("`{text}` of apiGroups is not a valid group");
     let help = "write a group's name, \"\" for the core group or \"*\"";
     said.fault(at, message, help);
     None

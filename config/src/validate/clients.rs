@@ -20,18 +20,18 @@ pub(super) fn check(clients: &Located<Clients>, has_credentials: bool, report: &
         && !clients.anonymous;
     if is_closed {
         let help = "give `clientCAFile`, `frontProxy`, `tokenReview`, `serviceAccounts` or `oidc`, or allow `anonymous`";
-        report.fault(clients.at, "nobody can come in", help);
+        report.fault(clients.at, "no authentication method is configured", help);
     }
     if clients.token_review.is_some() && !has_credentials {
-        let message = "tokenReview needs a credential of the gateway";
+        let message = "tokenReview requires gateway credentials";
         report.fault(clients.at, message, "add `credentials`");
     }
     if clients.reauthorize.is_some() && !has_credentials {
-        let message = "reauthorize needs a credential of the gateway";
+        let message = "reauthorize requires gateway credentials";
         report.fault(clients.at, message, "add `credentials`");
     }
     if let (Some(file), None) = (&clients.crl_file, &clients.client_ca_file) {
-        let message = "crlFile is of no use without certificates";
+        let message = "crlFile has no effect without a client CA";
         report.fault(file.at(), message, "add `clientCAFile`, or remove it");
     }
     let mut issuers: Vec<&str> = Vec::new();
@@ -83,7 +83,7 @@ pub(super) fn check_headers(headers: &RequestHeaders, at: Position, report: &mut
     {
         let is_token = !name.is_empty() && name.bytes().all(is_token_byte);
         if !is_token || TAKEN.contains(&name.to_ascii_lowercase().as_str()) {
-            let message = format!("`{}` cannot be a header that tells who calls", **name);
+            let message = format!("`{}` is not a valid identity header", **name);
             report.fault(
                 name.at,
                 message,
@@ -109,7 +109,7 @@ fn check_accounts(
         report.fault(accounts.at, "serviceAccounts.issuers is empty", help);
     }
     if accounts.key_files.is_empty() && !has_credentials {
-        let message = "the cluster's keys are fetched with a credential of the gateway";
+        let message = "fetching the cluster's keys requires gateway credentials";
         report.fault(
             accounts.at,
             message,
@@ -122,12 +122,8 @@ fn check_accounts(
         } else {
             accounts.confirm.at
         };
-        let help = "add `tokenReview`, or write `confirm: false`: tokens of deleted pods then hold until they run out";
-        report.fault(
-            at,
-            "tokens are confirmed by a TokenReview, and there is none",
-            help,
-        );
+        let help = "add `tokenReview`, or write `confirm: false`: tokens of deleted pods then stay valid until they expire";
+        report.fault(at, "confirming tokens requires `tokenReview`", help);
     }
     check_stale(
         "serviceAccounts.keysStaleFor",
@@ -138,12 +134,15 @@ fn check_accounts(
 
 fn check_oidc(oidc: &Located<Oidc>, report: &mut Report<'_>) {
     if oidc.audiences.is_empty() {
-        let help = "give the client id that the issuer knows the cluster by";
+        let help = "give the cluster's client ID at the issuer";
         report.fault(oidc.audiences.at, "oidc.audiences is empty", help);
     }
     match (&oidc.ca_file, &oidc.key_file) {
         (Some(_), None) if !oidc.issuer.starts_with("https://") => {
-            let message = format!("issuer `{}` cannot be asked for its keys", *oidc.issuer);
+            let message = format!(
+                "issuer `{}` is not a URL from which keys can be fetched",
+                *oidc.issuer
+            );
             report.fault(
                 oidc.issuer.at,
                 message,
@@ -153,7 +152,11 @@ fn check_oidc(oidc: &Located<Oidc>, report: &mut Report<'_>) {
         (Some(_), None) | (None, Some(_)) => {}
         _ => {
             let help = "give `caFile` to fetch the keys from the issuer (for a public one the system's bundle), or `keyFile`";
-            report.fault(oidc.at, "not exactly one source of the issuer's keys", help);
+            report.fault(
+                oidc.at,
+                "exactly one source of the issuer's keys is required",
+                help,
+            );
         }
     }
     for claim in [Some(&oidc.username), oidc.groups.as_ref()]
@@ -176,11 +179,11 @@ fn check_issuer<'a>(issuer: &'a Located<String>, seen: &mut Vec<&'a str>, report
         report.fault(
             issuer.at,
             "an issuer has no name",
-            "write what tokens say in `iss`",
+            "write the value of the tokens' `iss` claim",
         );
     } else if seen.contains(&issuer.as_str()) {
         let message = format!("issuer `{}` is given twice", **issuer);
-        report.fault(issuer.at, message, "an issuer's tokens are read in one way");
+        report.fault(issuer.at, message, "configure each issuer only once");
     }
     seen.push(issuer.as_str());
 }

@@ -18,7 +18,7 @@ pub(super) fn check(cluster: &UpstreamCluster, report: &mut Report<'_>) {
     if name.as_str() == LOCAL_CLUSTER {
         report.fault(
             name.at,
-            "the name `local` is the metastore's own",
+            "the name `local` is reserved for the embedded API server",
             "choose another",
         );
     }
@@ -31,8 +31,12 @@ pub(super) fn check(cluster: &UpstreamCluster, report: &mut Report<'_>) {
         && spec.hosts.is_empty()
     {
         let help =
-            "give it `hosts`, or leave `serving` out: the listener's own certificate is shown";
-        report.fault(serving.at, "no name chooses the certificate", help);
+            "give it `hosts`, or leave `serving` out: the listener's certificate is then used";
+        report.fault(
+            serving.at,
+            "no host name selects the serving certificate",
+            help,
+        );
     }
     check_endpoints(spec, report);
     check_subsets(spec, report);
@@ -56,7 +60,7 @@ fn check_endpoints(spec: &ClusterSpec, report: &mut Report<'_>) {
         }
         if url.scheme() == Scheme::Https && spec.tls.is_none() && seen.is_empty() {
             let help = "add `tls: { caFile: ... }`";
-            report.fault(url.at, "https endpoints and no CA to verify them by", help);
+            report.fault(url.at, "https endpoints require a CA to verify them", help);
         }
         seen.push(&url.value);
         for word in endpoint.labels.iter().chain(&endpoint.zone) {
@@ -70,7 +74,7 @@ fn check_endpoints(spec: &ClusterSpec, report: &mut Report<'_>) {
 fn check_discovery(discovery: &Located<Discovery>, spec: &ClusterSpec, report: &mut Report<'_>) {
     let Discovery { dns, kubernetes } = &discovery.value;
     if dns.is_some() == kubernetes.is_some() {
-        let message = "discovery does not say who knows the endpoints";
+        let message = "discovery requires exactly one source of endpoints";
         report.fault(
             discovery.at,
             message,
@@ -80,14 +84,14 @@ fn check_discovery(discovery: &Located<Discovery>, spec: &ClusterSpec, report: &
     if let Some(dns) = dns {
         report.not_zero("discovery.dns.interval", &dns.interval);
         if dns.url.scheme() == Scheme::Https && spec.tls.is_none() {
-            let message = "https endpoints and no CA to verify them by";
+            let message = "https endpoints require a CA to verify them";
             report.fault(dns.url.at, message, "add `tls: { caFile: ... }`");
         }
     }
     if let Some(kubernetes) = kubernetes {
         report.not_zero("discovery.kubernetes.interval", &kubernetes.interval);
         if spec.credentials.is_none() {
-            let message = "discovery.kubernetes needs a credential of the gateway";
+            let message = "discovery.kubernetes requires gateway credentials";
             report.fault(discovery.at, message, "add `credentials`");
         }
     }
@@ -103,7 +107,10 @@ fn check_subsets(spec: &ClusterSpec, report: &mut Report<'_>) {
         }
         seen.push(name.as_str());
         if subset.endpoints.is_empty() == subset.labels.is_empty() {
-            let message = format!("subset `{}` does not say which endpoints it has", **name);
+            let message = format!(
+                "subset `{}` requires exactly one way to select endpoints",
+                **name
+            );
             report.fault(name.at, message, "give `endpoints` or `labels`, not both");
             continue;
         }
@@ -143,7 +150,7 @@ fn check_identity(spec: &ClusterSpec, report: &mut Report<'_>) {
             let help = "add `credentials`, or choose another `identity.mode`";
             report.fault(
                 spec.endpoints.at,
-                "impersonation needs a credential of the gateway",
+                "impersonation requires gateway credentials",
                 help,
             );
         }
@@ -151,16 +158,17 @@ fn check_identity(spec: &ClusterSpec, report: &mut Report<'_>) {
             let help = "give `credentials.clientCertFile` and `clientKeyFile`";
             report.fault(
                 mode.at,
-                "frontProxy needs a client certificate of the gateway",
+                "frontProxy requires a gateway client certificate",
                 help,
             );
         }
         IdentityMode::PassThrough if clients.front_proxy.is_some() => {
-            let help = "whom a front proxy names cannot be passed on; remove `clients.frontProxy`";
+            let help =
+                "a front proxy's identity headers cannot be forwarded; remove `clients.frontProxy`";
             report.fault(mode.at, "passThrough carries bearer tokens only", help);
         }
         IdentityMode::PassThrough if clients.client_ca_file.is_some() => {
-            let help = "a client's certificate cannot be passed on; remove `clients.clientCAFile`";
+            let help = "a client certificate cannot be forwarded; remove `clients.clientCAFile`";
             report.fault(mode.at, "passThrough carries bearer tokens only", help);
         }
         _ => {}
@@ -181,7 +189,7 @@ fn check_credentials(credentials: &Located<Credentials>, report: &mut Report<'_>
             help,
         );
     } else if has_token == has_cert {
-        report.fault(credentials.at, "not exactly one credential", help);
+        report.fault(credentials.at, "exactly one credential is required", help);
     }
 }
 
@@ -225,14 +233,17 @@ pub(super) fn check_all(clusters: &[Sourced<UpstreamCluster>], faults: &mut Vec<
         for host in &cluster.spec.hosts {
             if let Some(first) = hosts.get(host.as_str()) {
                 let owner = &*first.metadata.name;
-                let message = format!("host `{}` is already of cluster `{owner}`", **host);
-                report.fault(host.at, message, "a host has one owner");
+                let message = format!("host `{}` already belongs to cluster `{owner}`", **host);
+                report.fault(host.at, message, "list each host only once");
             }
             hosts.entry(host.as_str()).or_insert(cluster);
         }
         if *cluster.spec.default {
             if let Some(first) = default {
-                let message = format!("a second default; `{}` is one", *first.metadata.name);
+                let message = format!(
+                    "more than one default cluster; `{}` is also the default",
+                    *first.metadata.name
+                );
                 let help = first_at(first, &first.spec.default);
                 report.fault(cluster.spec.default.at, message, &help);
             }

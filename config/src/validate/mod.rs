@@ -86,8 +86,8 @@ pub(crate) fn together(
         let mut report = Report::new(&process.source, faults);
         for host in &api.hosts {
             if let Some(owner) = owners.get(host.as_str()) {
-                let message = format!("host `{}` is also of cluster `{owner}`", **host);
-                report.fault(host.at, message, "a host has one owner");
+                let message = format!("host `{}` also belongs to cluster `{owner}`", **host);
+                report.fault(host.at, message, "list each host only once");
             }
         }
         let other = rules.clusters.iter().find(|cluster| *cluster.spec.default);
@@ -103,12 +103,12 @@ pub(crate) fn together(
         }
         let cluster = &rates.spec.cluster;
         if cluster.as_str() == LOCAL_CLUSTER && process.api.is_none() {
-            let message = "rules for cluster `local`, but the process file has no `api`";
+            let message = "rules for cluster `local`, but the configuration file has no `api`";
             let mut report = Report::new(&rates.source, faults);
             report.fault(
                 cluster.at,
                 message,
-                "add `api` to the process file or name a cluster",
+                "add `api` to the configuration file or name a cluster",
             );
         }
     }

@@ -42,7 +42,11 @@ pub(super) fn check(config: &GatewayConfig, report: &mut Report<'_>) {
     {
         let at = admin.tls.cert_file.at();
         let help = "name a group or a user, or leave out `admin`";
-        report.fault(at, "nobody may use the admin listener", help);
+        report.fault(
+            at,
+            "no user or group is allowed to use the admin listener",
+            help,
+        );
     }
     if let Some(audit) = &config.audit
         && audit.max_size.bytes() == 0
@@ -95,24 +99,24 @@ fn check_tracing(tracing: &Tracing, report: &mut Report<'_>) {
     let rest = |scheme: &str| endpoint.strip_prefix(scheme).filter(|it| !it.is_empty());
     match (rest("https://"), rest("http://"), &tracing.ca_file) {
         (Some(_), _, None) => {
-            let message = "tracing.endpoint is https, and nobody's certificate is believed";
+            let message = "tracing.endpoint is https, but there is no CA to verify it";
             report.fault(endpoint.at, message, "give `caFile`");
         }
         (None, Some(_), Some(file)) => {
-            let message = "tracing.caFile is of no use: the endpoint is http";
+            let message = "tracing.caFile has no effect: the endpoint is http";
             report.fault(file.at(), message, "remove it, or write https");
         }
         (Some(_), _, Some(_)) | (None, Some(_), None) => {}
         (None, None, _) => {
-            let message = format!("`{}` is not a collector's URL", **endpoint);
+            let message = format!("`{}` is not a valid collector URL", **endpoint);
             let help = "write it as https://collector.example.com:4318/v1/traces";
             report.fault(endpoint.at, message, help);
         }
     }
     let samples = &tracing.samples_per_million;
     if **samples > 1_000_000 {
-        let message = format!("`{}` of a million is more than all", **samples);
-        report.fault(samples.at, message, "write 1000000 for all");
+        let message = format!("`{}` is above the maximum of 1000000", **samples);
+        report.fault(samples.at, message, "write 1000000 to trace every request");
     }
 }
 
@@ -124,17 +128,14 @@ fn check_global_limits(limits: &GlobalLimits, report: &mut Report<'_>) {
     for url in limits.endpoints.iter() {
         let (why, help) = match (url.scheme(), &limits.tls) {
             (Scheme::Https, None) => ("needs certificates", "give `globalLimits.tls`"),
-            (Scheme::Http, Some(_)) => ("has no use for `tls`", "write https, or remove `tls`"),
+            (Scheme::Http, Some(_)) => ("does not use `tls`", "write https, or remove `tls`"),
             (Scheme::Https, Some(_)) | (Scheme::Http, None) => continue,
         };
         report.fault(url.at, format!("endpoint `{}` {why}", **url), help);
     }
     let key = &limits.key;
     if key.is_empty() || key.starts_with("/registry/") {
-        let message = format!(
-            "globalLimits.key `{}` is empty or one of Kubernetes'",
-            **key
-        );
+        let message = format!("globalLimits.key `{}` is empty or under /registry/", **key);
         report.fault(key.at, message, "write one such as /sluice/limits");
     }
 }
@@ -162,7 +163,11 @@ fn check_api(config: &GatewayConfig, api: &Located<Api>, report: &mut Report<'_>
     }
     if api.client_ca_file.is_none() && config.listen.tls.client_ca_file.is_none() {
         let help = "give `clientCAFile` here or under listen.tls";
-        report.fault(api.at, "nobody can be known to the api", help);
+        report.fault(
+            api.at,
+            "the api has no client CA, so no client can authenticate",
+            help,
+        );
     }
     let mut seen = Vec::new();
     for host in &api.hosts {
@@ -214,8 +219,12 @@ fn check_access(etcd: &Etcd, access: &Located<EtcdAccess>, report: &mut Report<'
         report.fault(access.at, message, help);
     }
     if access.writers.is_empty() && access.readers.is_empty() {
-        let help = "name who may write or read, or leave out `access`";
-        report.fault(access.at, "nobody may use the etcd listener", help);
+        let help = "list `writers` or `readers`, or leave out `access`";
+        report.fault(
+            access.at,
+            "no client is allowed to use the etcd listener",
+            help,
+        );
     }
     let mut seen: Vec<&str> = Vec::new();
     for name in access.writers.iter().chain(&access.readers) {
@@ -233,8 +242,8 @@ fn check_access(etcd: &Etcd, access: &Located<EtcdAccess>, report: &mut Report<'
     {
         report.fault(
             glass.reason.at,
-            "the glass is broken without a reason",
-            "say why",
+            "breakGlass.reason is empty",
+            "give a reason for the audit log",
         );
     }
 }

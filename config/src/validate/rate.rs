@@ -31,7 +31,7 @@ pub(super) fn check(rates: &RateRules, report: &mut Report<'_>) {
             report.fault(
                 rule.name.at,
                 message,
-                "names keep a limit's state over reloads",
+                "rename one: the name identifies a rule's state across reloads",
             );
         }
         check_limits(rule, report);
@@ -58,7 +58,7 @@ fn check_limits(rule: &RateRule, report: &mut Report<'_>) {
         report.fault(rule.exempt.at, message, "remove `mode`");
     }
     if !*rule.exempt && !has_limit && rule.refuse.is_none() {
-        let help = "give `rate`, `inFlight` or `longRunning`, or say `exempt: true` or `refuse`";
+        let help = "give `rate`, `inFlight` or `longRunning`, or set `exempt: true` or `refuse`";
         report.fault(name.at, format!("rule `{}` has no limit", **name), help);
     }
     let keys = [
@@ -74,7 +74,8 @@ fn check_limits(rule: &RateRule, report: &mut Report<'_>) {
         && rate.burst.is_some_and(|burst| burst < rate.default_burst())
     {
         let message = format!("rule `{}` is global with a burst below perSecond", **name);
-        let help = "raise `burst`: what other replicas admit is taken out of it in lumps";
+        let help =
+            "raise `burst`: requests admitted by other replicas are deducted from it in batches";
         report.fault(rate.global.at, message, help);
     }
     check_queues(rule, report);
@@ -85,8 +86,10 @@ pub(super) fn check_none_global(rates: &RateRules, report: &mut Report<'_>) {
     for rule in rates.spec.rules.iter() {
         if let Some(rate) = rule.rate.as_ref().filter(|rate| *rate.global) {
             let name = &*rule.name;
-            let message = format!("rule `{name}` is global, but the process has no `globalLimits`");
-            let help = "add it to the process file and restart, or remove `global`";
+            let message = format!(
+                "rule `{name}` is global, but the configuration file has no `globalLimits`"
+            );
+            let help = "add it to the configuration file and restart, or remove `global`";
             report.fault(rate.global.at, message, help);
         }
     }
@@ -106,7 +109,7 @@ fn check_queues(rule: &RateRule, report: &mut Report<'_>) {
     };
     if rule.mode == Mode::Observe {
         let message = format!(
-            "rule `{}` observes, and observing lets nobody wait",
+            "rule `{}` is in observe mode and cannot have a queue",
             *rule.name
         );
         report.fault(queue.at, message, "remove `queue`, or let the rule enforce");
@@ -114,14 +117,18 @@ fn check_queues(rule: &RateRule, report: &mut Report<'_>) {
     report.not_zero("wait", &queue.wait);
     if queue.wait.get() > WAIT_MAX {
         let message = format!("wait is longer than {WAIT_MAX:?}");
-        report.fault(queue.wait.at, message, "clients would have given up before");
+        report.fault(
+            queue.wait.at,
+            message,
+            "shorten it: clients time out before then",
+        );
     }
     if queue.max.get().get() > QUEUE_MAX {
-        let message = format!("more than {QUEUE_MAX} are not kept waiting");
+        let message = format!("queue.max is above {QUEUE_MAX}");
         report.fault(
             queue.max.at,
             message,
-            "refuse sooner: clients come again by themselves",
+            "lower it: rejected clients retry by themselves",
         );
     }
 }
@@ -129,7 +136,10 @@ fn check_queues(rule: &RateRule, report: &mut Report<'_>) {
 fn check_sending(rule: &RateRule, report: &mut Report<'_>) {
     let name = &rule.name;
     if !rule.send_to.is_empty() && rule.mode == Mode::Observe {
-        let message = format!("rule `{}` observes, and observing sends nobody", **name);
+        let message = format!(
+            "rule `{}` is in observe mode and cannot have `sendTo`",
+            **name
+        );
         report.fault(
             rule.send_to.at,
             message,
@@ -154,7 +164,7 @@ fn check_subsets(rates: &Sourced<RateRules>, rules: &RuleSet, report: &mut Repor
     for send in sends {
         let subset = &send.subset;
         if cluster.as_str() == LOCAL_CLUSTER {
-            let message = "`sendTo`, but the API of the metastore has no endpoints";
+            let message = "`sendTo`, but the embedded API server has no endpoints";
             report.fault(subset.at, message, "remove it");
             continue;
         }
@@ -184,7 +194,7 @@ fn check_refusal(rule: &RateRule, has_limit: bool, report: &mut Report<'_>) {
     if let Some(refuse) = &rule.refuse
         && (has_limit || *rule.exempt)
     {
-        let message = format!("rule `{name}` refuses all, and is exempt or has a limit");
+        let message = format!("rule `{name}` combines `refuse` with `exempt` or a limit");
         report.fault(refuse.at, message, "keep one of them");
     }
     if let Some(share) = &rule.share {
@@ -275,10 +285,10 @@ fn check_match(matches: &Match, rule: &RateRule, report: &mut Report<'_>) {
                 .any(|term| term.pattern.as_str().trim_matches('*').is_empty())
         {
             let message = format!(
-                "rule `{}` can never match: `{field}` is of resources, `nonResourcePaths` is not",
+                "rule `{}` can never match: `{field}` applies only to resources, not to `nonResourcePaths`",
                 *rule.name
             );
-            report.fault(list.at, message, "make two rules of it");
+            report.fault(list.at, message, "split it into two rules");
         }
     }
     if let Some(verbs) = verbs {

@@ -24,7 +24,7 @@ pub(super) fn check(all: &[Sourced<RateRules>], faults: &mut Vec<Diagnostic>) {
             let hider = earlier.hiding(rates, rule);
             if let (Some((owner, hider)), true) = (hider, rule.mode != Mode::Off) {
                 let message = format!(
-                    "rule `{}` can never match: `{}` of `{}` takes all its requests",
+                    "rule `{}` can never match: `{}` of `{}` matches all its requests first",
                     *rule.name, *hider.name, *owner.metadata.name
                 );
                 let help = format!(

@@ -55,7 +55,7 @@ fn a_file_that_was_emptied_ends_no_rules() {
     for text in ["", "\n", " \n\t\n", "\u{feff}", "\u{feff}\n"] {
         check_rules(
             text,
-            &["r.yaml: is empty (it may be half written; to end its rules remove the file)"],
+            &["r.yaml: is empty (it may be partly written; to remove its rules, delete the file)"],
         );
     }
     check_rules("# Nothing is limited yet.\n", &[]);
@@ -101,7 +101,7 @@ fn subsets_and_who_sends_to_them_are_checked() {
         &rules,
         &[
             "r.yaml:9:13: no endpoint has all labels of subset `big` (give the labels to endpoints)",
-            "r.yaml:10:13: subset `both` does not say which endpoints it has (give `endpoints` or \
+            "r.yaml:10:13: subset `both` requires exactly one way to select endpoints (give `endpoints` or \
              `labels`, not both)",
             "r.yaml:11:30: subset `far` has an unknown endpoint `https://10.0.0.9:6443` (name one \
              of `spec.endpoints`)",
@@ -171,27 +171,25 @@ fn decoding_faults_have_place_value_and_advice() {
         ),
         (
             cluster("  clients: { anonymous: true }\n", ""),
-            &["r.yaml:9:3: field `clients` is missing (add `clients:` beside the fields here)"][..],
+            &["r.yaml:9:3: field `clients` is missing (add `clients:` to this mapping)"][..],
         ),
         (
             cluster("https://10.0.0.1:6443", "https://[::1"),
-            &[
-                "r.yaml:7:10: endpoint `https://[::1` has no readable host (write https://host:port)",
-            ][..],
+            &["r.yaml:7:10: endpoint `https://[::1` has no valid host (write https://host:port)"][..],
         ),
         (
             cluster("https://10.0.0.1:6443", "https://"),
-            &["r.yaml:7:10: endpoint `https://` has no readable host (write https://host:port)"][..],
+            &["r.yaml:7:10: endpoint `https://` has no valid host (write https://host:port)"][..],
         ),
         (
             cluster("https://10.0.0.1:6443", "http://10.0.0.1:6443"),
             &[
-                "r.yaml:7:10: endpoint `http://10.0.0.1:6443` would carry credentials in clear (write https://host:port)",
+                "r.yaml:7:10: endpoint `http://10.0.0.1:6443` would send credentials unencrypted (write https://host:port)",
             ][..],
         ),
         (
             cluster("[prod.example.com]", "prod.example.com"),
-            &["r.yaml:5:10: `prod.example.com` will not do (expected a list)"][..],
+            &["r.yaml:5:10: `prod.example.com` has the wrong type (expected a list)"][..],
         ),
         (
             cluster("[prod.example.com]", "[\"https://prod.example.com\"]"),
@@ -206,9 +204,7 @@ fn decoding_faults_have_place_value_and_advice() {
                 "  hosts: [",
                 "  default: true\n  default: false\n  hosts: [",
             ),
-            &[
-                "r.yaml:6:3: key `default` is given twice (keep one of the two; the gateway will not choose)",
-            ][..],
+            &["r.yaml:6:3: key `default` is given twice (remove one of them)"][..],
         ),
         (
             cluster("  hosts: [", "  health: { interval: 10 }\n  hosts: ["),
@@ -258,7 +254,7 @@ fn decoding_faults_have_place_value_and_advice() {
         (
             cluster("kind: UpstreamCluster", "kind: GatewayConfig"),
             &[
-                "r.yaml:2:7: kind GatewayConfig does not belong in the rules folder (the process file is named on the command line; move it out)",
+                "r.yaml:2:7: kind GatewayConfig does not belong in the rules directory (pass the configuration file with --config; move it out of this directory)",
             ][..],
         ),
         (
@@ -284,11 +280,11 @@ fn decoding_faults_have_place_value_and_advice() {
         ),
         (
             cluster("metadata: { name: prod }", "metadata: prod"),
-            &["r.yaml:3:11: `prod` will not do (expected a mapping of fields)"][..],
+            &["r.yaml:3:11: `prod` has the wrong type (expected a mapping of fields)"][..],
         ),
         (
             cluster("metadata: { name: prod }", "metadata: { name: [prod] }"),
-            &["r.yaml:3:19: `[prod]` will not do (expected text)"][..],
+            &["r.yaml:3:19: `[prod]` has the wrong type (expected text)"][..],
         ),
         (
             cluster("  hosts: [", "  hosts: [["),
@@ -326,7 +322,9 @@ fn clusters_that_cannot_work_are_faults() {
         ),
         (
             cluster("name: prod", "name: local"),
-            &["r.yaml:3:19: the name `local` is the metastore's own (choose another)"][..],
+            &[
+                "r.yaml:3:19: the name `local` is reserved for the embedded API server (choose another)",
+            ][..],
         ),
         (
             cluster("  hosts: [prod.example.com]\n", ""),
@@ -351,13 +349,13 @@ fn clusters_that_cannot_work_are_faults() {
         (
             cluster("  tls: { caFile: tls/a.crt }\n", ""),
             &[
-                "r.yaml:7:10: https endpoints and no CA to verify them by (add `tls: { caFile: ... }`)",
+                "r.yaml:7:10: https endpoints require a CA to verify them (add `tls: { caFile: ... }`)",
             ][..],
         ),
         (
             cluster("  credentials: { tokenFile: tls/token }\n", ""),
             &[
-                "r.yaml:7:5: impersonation needs a credential of the gateway (add `credentials`, or choose another `identity.mode`)",
+                "r.yaml:7:5: impersonation requires gateway credentials (add `credentials`, or choose another `identity.mode`)",
             ][..],
         ),
         (
@@ -366,7 +364,7 @@ fn clusters_that_cannot_work_are_faults() {
                 "{ tokenFile: tls/token, clientCertFile: tls/a.crt, clientKeyFile: tls/a.key }",
             ),
             &[
-                "r.yaml:9:16: not exactly one credential (give `clientCertFile` and `clientKeyFile`, or `tokenFile`)",
+                "r.yaml:9:16: exactly one credential is required (give `clientCertFile` and `clientKeyFile`, or `tokenFile`)",
             ][..],
         ),
         (
@@ -378,20 +376,20 @@ fn clusters_that_cannot_work_are_faults() {
         (
             cluster("{ tokenFile: tls/token }", "{}"),
             &[
-                "r.yaml:9:16: not exactly one credential (give `clientCertFile` and `clientKeyFile`, or `tokenFile`)",
+                "r.yaml:9:16: exactly one credential is required (give `clientCertFile` and `clientKeyFile`, or `tokenFile`)",
             ][..],
         ),
         (
             cluster("{ anonymous: true }", "{}"),
             &[
-                "r.yaml:10:12: nobody can come in (give `clientCAFile`, `frontProxy`, `tokenReview`, `serviceAccounts` or `oidc`, or allow `anonymous`)",
+                "r.yaml:10:12: no authentication method is configured (give `clientCAFile`, `frontProxy`, `tokenReview`, `serviceAccounts` or `oidc`, or allow `anonymous`)",
             ][..],
         ),
         (
             cluster("anonymous: true", "serviceAccounts: { issuers: [] }"),
             &[
                 "r.yaml:10:31: serviceAccounts.issuers is empty (give the apiservers' --service-account-issuer)",
-                "r.yaml:10:31: tokens are confirmed by a TokenReview, and there is none (add `tokenReview`, or write `confirm: false`: tokens of deleted pods then hold until they run out)",
+                "r.yaml:10:31: confirming tokens requires `tokenReview` (add `tokenReview`, or write `confirm: false`: tokens of deleted pods then stay valid until they expire)",
             ][..],
         ),
         (
@@ -400,7 +398,7 @@ fn clusters_that_cannot_work_are_faults() {
                 "serviceAccounts: { issuers: [a, a], confirm: false, keysStaleFor: 1m }",
             ),
             &[
-                "r.yaml:10:46: issuer `a` is given twice (an issuer's tokens are read in one way)",
+                "r.yaml:10:46: issuer `a` is given twice (configure each issuer only once)",
                 "r.yaml:10:80: serviceAccounts.keysStaleFor is 60s (write 10m or more)",
             ][..],
         ),
@@ -410,8 +408,8 @@ fn clusters_that_cannot_work_are_faults() {
                 "oidc: [{ issuer: a, audiences: [], username: { claim: sub, prefix: \"\" } }]",
             ),
             &[
-                "r.yaml:10:21: not exactly one source of the issuer's keys (give `caFile` to fetch the keys from the issuer (for a public one the system's bundle), or `keyFile`)",
-                "r.yaml:10:45: oidc.audiences is empty (give the client id that the issuer knows the cluster by)",
+                "r.yaml:10:21: exactly one source of the issuer's keys is required (give `caFile` to fetch the keys from the issuer (for a public one the system's bundle), or `keyFile`)",
+                "r.yaml:10:45: oidc.audiences is empty (give the cluster's client ID at the issuer)",
             ][..],
         ),
         (
@@ -420,14 +418,14 @@ fn clusters_that_cannot_work_are_faults() {
                 "oidc: [{ issuer: a, audiences: [k], caFile: tls/a.crt, username: { claim: \"\", prefix: \"\" } }]",
             ),
             &[
-                "r.yaml:10:31: issuer `a` cannot be asked for its keys (write an https URL, or give `keyFile`)",
+                "r.yaml:10:31: issuer `a` is not a URL from which keys can be fetched (write an https URL, or give `keyFile`)",
                 "r.yaml:10:88: the claim has no name (write one, such as sub)",
             ][..],
         ),
         (
             cluster("  hosts", "  identity: { mode: frontProxy }\n  hosts"),
             &[
-                "r.yaml:5:21: frontProxy needs a client certificate of the gateway (give `credentials.clientCertFile` and `clientKeyFile`)",
+                "r.yaml:5:21: frontProxy requires a gateway client certificate (give `credentials.clientCertFile` and `clientKeyFile`)",
             ][..],
         ),
         (
@@ -436,7 +434,7 @@ fn clusters_that_cannot_work_are_faults() {
                 "{ clientCAFile: tls/a.crt }\n  identity: { mode: passThrough }",
             ),
             &[
-                "r.yaml:11:21: passThrough carries bearer tokens only (a client's certificate cannot be passed on; remove `clients.clientCAFile`)",
+                "r.yaml:11:21: passThrough carries bearer tokens only (a client certificate cannot be forwarded; remove `clients.clientCAFile`)",
             ][..],
         ),
         (
@@ -463,7 +461,7 @@ fn clusters_that_cannot_work_are_faults() {
         (
             cluster("  hosts", "  breaker: { failurePercent: 300 }\n  hosts"),
             &[
-                "r.yaml:5:30: `300` is not a number that fits here (write a whole number without unit)",
+                "r.yaml:5:30: `300` is not a valid number for this field (write a whole number without a unit)",
             ][..],
         ),
     ] {
@@ -478,7 +476,7 @@ fn clusters_that_cannot_stand_together_are_faults() {
             two(CLUSTER, CLUSTER),
             &[
                 "r.yaml:14:19: cluster `prod` is defined twice (the first is at r.yaml:3:19)",
-                "r.yaml:16:11: host `prod.example.com` is already of cluster `prod` (a host has one owner)",
+                "r.yaml:16:11: host `prod.example.com` already belongs to cluster `prod` (list each host only once)",
             ][..],
         ),
         (
@@ -491,8 +489,8 @@ fn clusters_that_cannot_stand_together_are_faults() {
                 ),
             ),
             &[
-                "r.yaml:17:12: a second default; `prod` is one (the first is at r.yaml:5:12)",
-                "r.yaml:18:11: host `prod.example.com` is already of cluster `prod` (a host has one owner)",
+                "r.yaml:17:12: more than one default cluster; `prod` is also the default (the first is at r.yaml:5:12)",
+                "r.yaml:18:11: host `prod.example.com` already belongs to cluster `prod` (list each host only once)",
             ][..],
         ),
     ] {
@@ -519,14 +517,14 @@ fn rules_that_cannot_work_are_faults() {
         ),
         (
             rates("  - { name: a, match: { resources: [pods/*] }, inFlight: { max: 1 } }\n"),
-            &["r.yaml:7:37: `pods/*` is no one subresource (list each, or use `*`)"][..],
+            &["r.yaml:7:37: `pods/*` does not name a single subresource (list each, or use `*`)"][..],
         ),
         (
             rates(
                 "  - { name: a, match: { names: [p], namespaces: [\"*\"], nonResourcePaths: [/x] }, inFlight: { max: 1 } }\n",
             ),
             &[
-                "r.yaml:7:32: rule `a` can never match: `names` is of resources, `nonResourcePaths` is not (make two rules of it)",
+                "r.yaml:7:32: rule `a` can never match: `names` applies only to resources, not to `nonResourcePaths` (split it into two rules)",
             ][..],
         ),
         (
@@ -542,7 +540,7 @@ fn rules_that_cannot_work_are_faults() {
         (
             rates("  - { name: a }\n"),
             &[
-                "r.yaml:7:13: rule `a` has no limit (give `rate`, `inFlight` or `longRunning`, or say `exempt: true` or `refuse`)",
+                "r.yaml:7:13: rule `a` has no limit (give `rate`, `inFlight` or `longRunning`, or set `exempt: true` or `refuse`)",
             ][..],
         ),
         (
@@ -551,8 +549,9 @@ fn rules_that_cannot_work_are_faults() {
         ),
         (
             rates("  - { name: a, refuse: busy, rate: { perSecond: 1 } }\n"),
-            &["r.yaml:7:24: rule `a` refuses all, and is exempt or has a limit (keep one of them)"]
-                [..],
+            &[
+                "r.yaml:7:24: rule `a` combines `refuse` with `exempt` or a limit (keep one of them)",
+            ][..],
         ),
         (
             rates("  - { name: a, refuse: never }\n"),
@@ -577,7 +576,9 @@ fn rules_that_cannot_work_are_faults() {
         ),
         (
             rates("  - { name: a, rate: { perSecond: 0 } }\n"),
-            &["r.yaml:7:35: `0` is not a count (write a whole number, one or more)"][..],
+            &[
+                "r.yaml:7:35: `0` is not a valid rate (write a number above zero, such as 10 or 0.2)",
+            ][..],
         ),
         (
             rates("  - { name: a, rate: { perSecond: 1, burst: 0 } }\n"),
@@ -608,8 +609,8 @@ fn rules_that_cannot_work_are_faults() {
         (
             rates("  - { name: a, inFlight: { max: 1, queue: { max: 10001, wait: 61s } } }\n"),
             &[
-                "r.yaml:7:50: more than 10000 are not kept waiting (refuse sooner: clients come again by themselves)",
-                "r.yaml:7:63: wait is longer than 60s (clients would have given up before)",
+                "r.yaml:7:50: queue.max is above 10000 (lower it: rejected clients retry by themselves)",
+                "r.yaml:7:63: wait is longer than 60s (shorten it: clients time out before then)",
             ][..],
         ),
         (
@@ -617,7 +618,7 @@ fn rules_that_cannot_work_are_faults() {
                 "  - { name: a, mode: observe, inFlight: { max: 1, queue: { max: 1, wait: 0s } } }\n",
             ),
             &[
-                "r.yaml:7:58: rule `a` observes, and observing lets nobody wait (remove `queue`, or let the rule enforce)",
+                "r.yaml:7:58: rule `a` is in observe mode and cannot have a queue (remove `queue`, or let the rule enforce)",
                 "r.yaml:7:74: wait is zero (write more than zero, such as 1s)",
             ][..],
         ),
@@ -680,8 +681,8 @@ fn rules_that_cannot_work_are_faults() {
                 "  - { name: a, rate: { perSecond: 1 } }\n  - { name: a, rate: { perSecond: 1 } }\n",
             ),
             &[
-                "r.yaml:8:13: rule `a` is given twice (names keep a limit's state over reloads)",
-                "r.yaml:8:13: rule `a` can never match: `a` of `r` takes all its requests (put it before r.yaml:7, or make that one narrower)",
+                "r.yaml:8:13: rule `a` is given twice (rename one: the name identifies a rule's state across reloads)",
+                "r.yaml:8:13: rule `a` can never match: `a` of `r` matches all its requests first (put it before r.yaml:7, or make that one narrower)",
             ][..],
         ),
         (
@@ -715,14 +716,14 @@ fn process_files_that_cannot_work_are_faults() {
             "api: { default: true }\n",
             &[
                 "g.yaml:6:6: api needs a metastore to serve from (add `metastore`, or leave out `api`)",
-                "g.yaml:6:6: nobody can be known to the api (give `clientCAFile` here or under listen.tls)",
+                "g.yaml:6:6: the api has no client CA, so no client can authenticate (give `clientCAFile` here or under listen.tls)",
             ][..],
         ),
         (
             "metastore: { dataDir: d }\napi: {}\n",
             &[
                 "g.yaml:7:6: no request can reach the api (give it `hosts`, or `default: true`)",
-                "g.yaml:7:6: nobody can be known to the api (give `clientCAFile` here or under listen.tls)",
+                "g.yaml:7:6: the api has no client CA, so no client can authenticate (give `clientCAFile` here or under listen.tls)",
             ][..],
         ),
         (
@@ -737,9 +738,7 @@ fn process_files_that_cannot_work_are_faults() {
         ),
         (
             "metastore: { dataDir: d, quotaBytes: 100 }\n",
-            &[
-                "g.yaml:6:38: `100` is not a size (write a number and B, KiB, MiB, GiB or TiB, such as 100MiB)",
-            ][..],
+            &["g.yaml:6:38: `100` has no unit (write 100Mi, or 100B if you mean bytes)"][..],
         ),
         (
             "metastore: { dataDir: d, etcd: { address: 127.0.0.1:2379 } }\n",
@@ -766,19 +765,19 @@ fn process_files_that_cannot_work_are_faults() {
                 "g.yaml:6:91: access by certificate name needs certificates (give `tls`, or leave out `access`)",
                 "g.yaml:6:106: a name is empty (write the common name of a certificate)",
                 "g.yaml:6:121: name `a` is given twice (writers may read too: keep it once)",
-                "g.yaml:6:147: the glass is broken without a reason (say why)",
+                "g.yaml:6:147: breakGlass.reason is empty (give a reason for the audit log)",
             ][..],
         ),
         (
             "metastore: { dataDir: d, etcd: { address: 127.0.0.1:2379, tls: { certFile: tls/a.crt, keyFile: tls/a.key, clientCAFile: tls/a.crt }, access: { breakGlass: { reason: x, until: tomorrow } } } }\n",
             &[
-                "g.yaml:6:176: `tomorrow` is not a moment (write it in UTC, such as 2026-01-31T12:00:00Z)",
+                "g.yaml:6:176: `tomorrow` is not a timestamp (write it in UTC, such as 2026-01-31T12:00:00Z)",
             ][..],
         ),
         (
             "metastore: { dataDir: d, etcd: { address: 127.0.0.1:2379, tls: { certFile: tls/a.crt, keyFile: tls/a.key, clientCAFile: tls/a.crt }, access: {} } }\n",
             &[
-                "g.yaml:6:142: nobody may use the etcd listener (name who may write or read, or leave out `access`)",
+                "g.yaml:6:142: no client is allowed to use the etcd listener (list `writers` or `readers`, or leave out `access`)",
             ][..],
         ),
         (
@@ -790,15 +789,14 @@ fn process_files_that_cannot_work_are_faults() {
         (
             "admin: { address: 127.0.0.1:6443, tls: { certFile: tls/a.crt, keyFile: tls/a.key, clientCAFile: tls/a.crt }, allowedGroups: [] }\n",
             &[
-                "g.yaml:6:52: nobody may use the admin listener (name a group or a user, or leave out `admin`)",
+                "g.yaml:6:52: no user or group is allowed to use the admin listener (name a group or a user, or leave out `admin`)",
                 "g.yaml:6:52: admin and listen listen on the same address (give each its own port)",
             ][..],
         ),
         (
             "admin: { address: 127.0.0.1:9443, tls: { certFile: tls/a.crt, keyFile: tls/a.key } }\n",
-            &[
-                "g.yaml:6:63: field `clientCAFile` is missing (add `clientCAFile:` beside the fields here)",
-            ][..],
+            &["g.yaml:6:63: field `clientCAFile` is missing (add `clientCAFile:` to this mapping)"]
+                [..],
         ),
         (
             "rulesDir: nowhere\n",
@@ -817,20 +815,20 @@ fn process_files_that_cannot_work_are_faults() {
         (
             "tracing: { endpoint: \"https://c:4318/v1/traces\", samplesPerMillion: 0 }\n",
             &[
-                "g.yaml:6:22: tracing.endpoint is https, and nobody's certificate is believed (give `caFile`)",
+                "g.yaml:6:22: tracing.endpoint is https, but there is no CA to verify it (give `caFile`)",
             ][..],
         ),
         (
             "tracing: { endpoint: \"http://c/v1/traces\", caFile: tls/a.crt, samplesPerMillion: 1000001 }\n",
             &[
-                "g.yaml:6:52: tracing.caFile is of no use: the endpoint is http (remove it, or write https)",
-                "g.yaml:6:82: `1000001` of a million is more than all (write 1000000 for all)",
+                "g.yaml:6:52: tracing.caFile has no effect: the endpoint is http (remove it, or write https)",
+                "g.yaml:6:82: `1000001` is above the maximum of 1000000 (write 1000000 to trace every request)",
             ][..],
         ),
         (
             "tracing: { endpoint: collector, samplesPerMillion: 0 }\n",
             &[
-                "g.yaml:6:22: `collector` is not a collector's URL (write it as https://collector.example.com:4318/v1/traces)",
+                "g.yaml:6:22: `collector` is not a valid collector URL (write it as https://collector.example.com:4318/v1/traces)",
             ][..],
         ),
         (
@@ -845,7 +843,9 @@ fn process_files_that_cannot_work_are_faults() {
         ),
         (
             "  forwardedForFrom: [\"::/0\"]\n",
-            &["g.yaml:6:22: `::/0` is everybody (name the networks of your own proxies)"][..],
+            &[
+                "g.yaml:6:22: `::/0` matches every address (list only the networks of your own proxies)",
+            ][..],
         ),
         (
             "  forwardedForFrom: [10.0.0.0/8, 10.1.0.0/16]\n",
@@ -862,7 +862,7 @@ fn process_files_that_cannot_work_are_faults() {
         (
             "---\napiVersion: sluice.io/v1alpha1\nkind: RateRules\n",
             &[
-                "g.yaml:8:7: kind RateRules does not belong in the process file (move it to a file in rulesDir)",
+                "g.yaml:8:7: kind RateRules does not belong in the configuration file (move it to a file in rulesDir)",
             ][..],
         ),
     ] {
@@ -874,7 +874,7 @@ fn process_files_that_cannot_work_are_faults() {
     );
     check_process(
         "# nothing\n",
-        &["g.yaml: holds no GatewayConfig; write one"],
+        &["g.yaml: contains no GatewayConfig; add one"],
     );
 }
 
@@ -899,7 +899,7 @@ fn every_document_of_every_file_is_heard() {
         [
             "a.yaml:7:11: host `x:1` must be a name without port",
             "b.yml:5:3: unknown field `host` (did you mean `hosts`? known: hosts, default, serving, endpoints, discovery, subsets, balance, tls, credentials, identity, clients, health, ejection, breaker, timeouts, tunnels, allowLocalProxy)",
-            "b.yml:18:13: rule `a` has no limit (give `rate`, `inFlight` or `longRunning`, or say `exempt: true` or `refuse`)"
+            "b.yml:18:13: rule `a` has no limit (give `rate`, `inFlight` or `longRunning`, or set `exempt: true` or `refuse`)"
         ]
     );
 }
@@ -929,7 +929,7 @@ fn process_and_rules_are_checked_together() {
             api,
             rules.as_str(),
             &[
-                "conf/g.conf:7:16: host `prod.example.com` is also of cluster `prod` (a host has one owner)",
+                "conf/g.conf:7:16: host `prod.example.com` also belongs to cluster `prod` (list each host only once)",
                 "conf/g.conf:7:44: both the api and cluster `prod` are the default (keep one default)",
             ][..],
         ),
@@ -937,7 +937,7 @@ fn process_and_rules_are_checked_together() {
             "rulesDir: .\n",
             &rates("  - { name: a, rate: { perSecond: 1 } }\n").replace("\"*\"", "local"),
             &[
-                "conf/../r.yaml:5:12: rules for cluster `local`, but the process file has no `api` (add `api` to the process file or name a cluster)",
+                "conf/../r.yaml:5:12: rules for cluster `local`, but the configuration file has no `api` (add `api` to the configuration file or name a cluster)",
                 "conf/g.conf: neither an api nor any UpstreamCluster: there is nothing to serve (add an UpstreamCluster to rulesDir, or `metastore` and `api`)",
             ][..],
         ),
@@ -1028,7 +1028,7 @@ fn hidden_rules_are_faults_and_only_those() {
             format!("  - {{ name: {name}, match: {{ {matches} }}, rate: {{ perSecond: 1 }} }}\n")
         };
         let text = rates(&(rule("one", first) + &rule("two", second)));
-        let fault = "r.yaml:8:13: rule `two` can never match: `one` of `r` takes all its requests (put it before r.yaml:7, or make that one narrower)";
+        let fault = "r.yaml:8:13: rule `two` can never match: `one` of `r` matches all its requests first (put it before r.yaml:7, or make that one narrower)";
         let expected: &[&str] = if is_hidden { &[fault] } else { &[] };
         check_rules(&text, expected);
     }
@@ -1081,7 +1081,7 @@ fn global_rates_need_a_store_and_a_burst() {
     check_process(
         &format!("{PROCESS}{limits}"),
         &[
-            "g.yaml:8:8: globalLimits.key `/registry/x` is empty or one of Kubernetes' (write one \
+            "g.yaml:8:8: globalLimits.key `/registry/x` is empty or under /registry/ (write one \
              such as /sluice/limits)",
             "g.yaml:10:5: endpoint `https://e:2379` needs certificates (give `globalLimits.tls`)",
         ],
@@ -1090,13 +1090,12 @@ fn global_rates_need_a_store_and_a_burst() {
     check_rules(
         &format!("{rule}      burst: 8\n"),
         &[
-            "r.yaml:9:15: rule `a` is global with a burst below perSecond (raise `burst`: what \
-           other replicas admit is taken out of it in lumps)",
+            "r.yaml:9:15: rule `a` is global with a burst below perSecond (raise `burst`: requests admitted by other replicas are deducted from it in batches)",
         ],
     );
     let process = format!("{PROCESS}rulesDir: .\n");
     let dir = folder(&[("g", &process), ("c.yaml", CLUSTER), ("r.yaml", &rule)]);
     let said = load(&dir.path().join("g")).unwrap_err().to_string();
-    let fault = "rule `a` is global, but the process has no `globalLimits`";
+    let fault = "rule `a` is global, but the configuration file has no `globalLimits`";
     assert!(said.contains(fault), "{said}");
 }

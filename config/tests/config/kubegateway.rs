@@ -206,18 +206,18 @@ fn every_field_has_its_native_form_and_every_difference_its_reason() {
     let (native, comments) = printed(FULL);
     assert_eq!(native, NATIVE);
     for (line, what) in [
-        (13, "servers are asked for /readyz"),
-        (21, "qps, burst and qpsDivisor are not followed"),
-        (23, "a token that held is asked for again after 2m"),
-        (7, "Tracing is not followed"),
-        (33, "schema `few` counts in each gateway by itself"),
-        (34, "watches, logs and tunnels are counted apart"),
-        (38, "max: 0 refuses with 429 and a wait"),
+        (13, "servers are probed at /readyz"),
+        (21, "qps, burst and qpsDivisor are ignored"),
+        (23, "a valid token is reviewed again after 2m"),
+        (7, "Tracing is ignored"),
+        (33, "schema `few` is counted per replica"),
+        (34, "watches, logs and tunnels have a separate limit"),
+        (38, "max: 0 rejects with 429 and Retry-After"),
         (43, "servers are picked by load"),
-        (46, "logMode is not followed"),
-        (53, "inverted entries of userGroups leave out"),
-        (56, "inverted entries of resources leave out"),
-        (60, "logging.mode is not followed"),
+        (46, "logMode is ignored"),
+        (53, "inverted entries of userGroups exclude"),
+        (56, "inverted entries of resources exclude"),
+        (60, "logging.mode is ignored"),
     ] {
         let wanted = format!("# - line {line}: {what}");
         let is_told = comments.iter().any(|comment| comment.starts_with(&wanted));
@@ -407,22 +407,22 @@ fn a12_what_has_no_counterpart_is_a_fault_with_its_place() {
     for (text, expected) in [
         (
             swap("https://10.0.0.1:6443", "'https://[::1'"),
-            "6:15: endpoint `https://[::1` has no readable host (write https://host:port)",
+            "6:15: endpoint `https://[::1` has no valid host (write https://host:port)",
         ),
         (
             swap("https://10.0.0.1:6443", "https://"),
-            "6:15: endpoint `https://` has no readable host (write https://host:port)",
+            "6:15: endpoint `https://` has no valid host (write https://host:port)",
         ),
         (
             swap("https://", "http://"),
-            "6:15: endpoint `http://10.0.0.1:6443` would carry credentials in clear (write https://host:port)",
+            "6:15: endpoint `http://10.0.0.1:6443` would send credentials unencrypted (write https://host:port)",
         ),
         (
             swap(
                 "- endpoint: https://10.0.0.1:6443",
                 "- { endpoint: https://a, disabled: true }",
             ),
-            "6:5: spec.servers has none that is enabled (enable one, or remove the object)",
+            "6:5: spec.servers has no enabled server (enable one, or remove the object)",
         ),
         (
             swap("- endpoint: ", "- endpiont: "),
@@ -434,11 +434,11 @@ fn a12_what_has_no_counterpart_is_a_fault_with_its_place() {
         ),
         (
             swap("caData: Y2E=", "insecure: true"),
-            "7:29: clientConfig.insecure would believe any server (give `caData`, the CA of the servers' certificates)",
+            "7:29: clientConfig.insecure would trust any server (give `caData`, the CA of the servers' certificates)",
         ),
         (
             swap(", bearerToken: dG9rZW4=", ""),
-            "7:17: clientConfig has no credential of the gateway (give `certData` and `keyData`, or `bearerToken`, of one who may impersonate)",
+            "7:17: clientConfig has no gateway credentials (give `certData` and `keyData`, or `bearerToken`, of a user who may impersonate)",
         ),
         (
             swap("bearerToken: dG9rZW4=", "certData: Y2E="),
@@ -446,7 +446,7 @@ fn a12_what_has_no_counterpart_is_a_fault_with_its_place() {
         ),
         (
             swap("bearerToken: dG9rZW4=", "bearerToken: '%'"),
-            "7:46: clientConfig.bearerToken is not base64 (write what `base64 -w0` makes of the file)",
+            "7:46: clientConfig.bearerToken is not base64 (write the output of `base64 -w0 FILE`)",
         ),
         (
             schema("tokenBucket: { qps: -1, burst: 2 }"),
@@ -462,7 +462,7 @@ fn a12_what_has_no_counterpart_is_a_fault_with_its_place() {
         ),
         (
             schema("globalTokenBucket: { qps: 5, burst: 5 }"),
-            "8:39: schema `s` has not exactly one limit (beside a global limit give the local one of its kind, which holds when the other fails)",
+            "8:39: schema `s` must have exactly one limit (add the local limit of the same kind, which is the fallback for a global limit)",
         ),
         (
             schema("exempt: {}, strategy: global"),
@@ -470,7 +470,7 @@ fn a12_what_has_no_counterpart_is_a_fault_with_its_place() {
         ),
         (
             schema("maxRequestsInflight: { max: 3000000000 }"),
-            "8:78: `3000000000` is not a number that fits here (write a whole number without unit)",
+            "8:78: `3000000000` is not a valid number for this field (write a whole number without a unit)",
         ),
         (
             policy("strategy: Random"),
@@ -478,7 +478,7 @@ fn a12_what_has_no_counterpart_is_a_fault_with_its_place() {
         ),
         (
             policy("flowControlSchemaName: t"),
-            "10:28: flowControlSchemaName `t` is no schema (did you mean `s`?)",
+            "10:28: flowControlSchemaName `t` is not a defined schema (did you mean `s`?)",
         ),
         (
             policy("logMode: maybe"),
@@ -490,7 +490,7 @@ fn a12_what_has_no_counterpart_is_a_fault_with_its_place() {
         ),
         (
             policy("upstreamSubset: [https://10.0.0.1:6444]"),
-            "10:22: upstreamSubset names `https://10.0.0.1:6444`, which is no server (did you mean `https://10.0.0.1:6443`?)",
+            "10:22: upstreamSubset names `https://10.0.0.1:6444`, which is not in spec.servers (did you mean `https://10.0.0.1:6443`?)",
         ),
         (
             one("{ apiGroups: ['*'], resources: ['*'] }"),
@@ -502,11 +502,11 @@ fn a12_what_has_no_counterpart_is_a_fault_with_its_place() {
         ),
         (
             one("{ verbs: ['*'] }"),
-            "12:7: a rule about nothing (give `apiGroups` and `resources`, or `nonResourceURLs`)",
+            "12:7: a rule has neither resources nor nonResourceURLs (give `apiGroups` and `resources`, or `nonResourceURLs`)",
         ),
         (
             one("{ verbs: ['*'], apiGroups: ['*'], resources: [pods/*] }"),
-            "12:53: `pods/*` is no one subresource (list each, or use `*`)",
+            "12:53: `pods/*` does not name a single subresource (list each, or use `*`)",
         ),
         (
             one("{ verbs: ['*'], apiGroups: ['*'], resources: [deployments.apps] }"),
@@ -518,17 +518,17 @@ fn a12_what_has_no_counterpart_is_a_fault_with_its_place() {
         ),
         (
             one("{ verbs: ['*'], apiGroups: [Apps.x_], resources: ['*'] }"),
-            "12:35: `Apps.x_` of apiGroups is no group (write a group's name, \"\" for the core group or \"*\")",
+            "12:35: `Apps.x_` of apiGroups is not a valid group (write a group's name, \"\" for the core group or \"*\")",
         ),
         (
             one("{ verbs: ['*'], apiGroups: ['*'], resources: ['*'], users: ['!x'] }"),
-            "12:67: `!x` of users begins with a mark that excludes here (no name of Kubernetes does; remove it)",
+            "12:67: `!x` of users begins with a character that means exclusion in Sluice (no Kubernetes name does; remove it)",
         ),
         (
             one(
                 "{ verbs: ['*'], apiGroups: ['*'], resources: ['*'], serviceAccounts: [{ name: x }] }",
             ),
-            "12:77: service account `/x` is none (write `namespace` and `name`, both whole)",
+            "12:77: service account `/x` is invalid (write both `namespace` and `name` in full)",
         ),
         (
             one("{ verbs: ['*'], apiGroups: ['*'], resources: ['*'], namespaces: [x] }"),
@@ -550,18 +550,18 @@ fn a12_what_has_no_counterpart_is_a_fault_with_its_place() {
                 "name: c1.example }",
                 "name: c1.example, annotations: { proxy.kubegateway.io/feature-gates: Tracing } }",
             ),
-            "3:82: feature gate `Tracing` has no readable value (write NAME=true or NAME=false)",
+            "3:82: feature gate `Tracing` has no valid value (write NAME=true or NAME=false)",
         ),
         (
             swap("kind: UpstreamCluster", "kind: RateLimitCondition"),
-            "2:7: kind `RateLimitCondition` of proxy.kubegateway.io/v1alpha1 is not read (it is state of that gateway's limiter; leave it out)",
+            "2:7: kind `RateLimitCondition` of proxy.kubegateway.io/v1alpha1 is not supported (it is internal state of KubeGateway's rate limiter; remove it)",
         ),
         (
             swap(
                 "clientConfig",
                 "secureServing: { serverNames: [a.b, a.b] }\n  clientConfig",
             ),
-            "7:39: host `a.b` is already of cluster `c1.example` (a host has one owner)",
+            "7:39: host `a.b` already belongs to cluster `c1.example` (list each host only once)",
         ),
         (
             swap(
@@ -593,6 +593,9 @@ fn an_import_lists_all_faults_of_all_files() {
     let files = ["c.yaml", "d.yaml"].map(|name| dir.path().join(name));
     let faults = import(&[&files[0], &files[1]], Path::new("keys")).unwrap_err();
     let text = faults.to_string();
-    assert!(text.contains("`gett` is not a verb") && text.contains("`po/*` is no one subresource"));
-    assert!(text.contains("this gateway's own already"), "{text}");
+    assert!(
+        text.contains("`gett` is not a verb")
+            && text.contains("`po/*` does not name a single subresource")
+    );
+    assert!(text.contains("already in Sluice's format"), "{text}");
 }

@@ -1,5 +1,7 @@
 //! Files as Kubernetes users and kubectl write them.
 
+#![expect(clippy::unwrap_used, reason = "tests fail loudly")]
+
 use std::fs;
 
 use sluice_config::{RuleSet, load_process, load_rules};

@@ -196,7 +196,7 @@ fn rules_are_checked_as_files_and_as_a_folder() {
     site.write("rules/limits.yaml", &RULES.replace("perSecond", "perSecnd"));
     site.write("rules/more.yaml", &RULES.replace("verbs", "vrbs"));
     let said = site.fails(&["rules", "lint", "rules"]);
-    says(&said, &["perSecnd", "vrbs", "2 faults"]);
+    says(&said, &["perSecnd", "vrbs", "2 errors"]);
     std::fs::remove_file(site.path("rules/more.yaml")).unwrap();
     says(&site.fails(&["rules", "lint", "nowhere"]), &["nowhere"]);
     site.write("rules/limits.yaml", RULES);

@@ -14,10 +14,10 @@ use super::rules::summary;
 use crate::bootstrap::preflight;
 use crate::control;
 
-/// Check a process file, its rules and every file they name.
+/// Validate a configuration file, its rules and every file they name.
 #[derive(Clone, Debug, clap::Args)]
 pub struct CheckArgs {
-    /// The process file.
+    /// The configuration file.
     #[arg(short, long, value_name = "FILE", env = "SLUICE_CONFIG")]
     config: PathBuf,
 }
@@ -63,9 +63,9 @@ pub(super) fn complaints(faults: &Diagnostics) -> String {
 
 fn faults_word(count: usize) -> String {
     if count == 1 {
-        "1 fault".to_owned()
+        "1 error".to_owned()
     } else {
-        format!("{count} faults")
+        format!("{count} errors")
     }
 }
 
@@ -132,7 +132,7 @@ tracing: { endpoint: 'https://127.0.0.1:1/v1/traces', caFile: ca.crt, samplesPer
             ("./ca.key", "token", "metastore.etcd.tls: "),
             ("new/data", "token/data", "metastore.dataDir: "),
             ("new/audit.log", "rules", "audit.path: "),
-            ("new/socket", &"s".repeat(120), "upgradeSocket: "),
+            ("new/socket", "s".repeat(120).as_str(), "upgradeSocket: "),
             ("caFile: ca.crt", "caFile: token", "tracing: "),
             ("127.0.0.1:1", "127.0.0.1 1", "tracing: "),
         ] {
@@ -170,7 +170,7 @@ rulesDir: rules
         fs::write(at("rules/a.yaml"), RULES.replace("default:", "defalt:")).unwrap();
         let said = check(&args).unwrap_err();
         assert!(said.contains("5 |   defalt: true\n"), "{said}");
-        assert!(said.contains("did you mean `default`?") && said.ends_with("\n1 fault\n"));
+        assert!(said.contains("did you mean `default`?") && said.ends_with("\n1 error\n"));
 
         // Well written, but two files hold the wrong thing.
         fs::write(at("rules/a.yaml"), RULES).unwrap();
@@ -179,7 +179,7 @@ rulesDir: rules
             said.contains("cluster a: ") && said.contains("listener: "),
             "{said}"
         );
-        assert!(said.ends_with("\n2 faults\n"), "{said}");
+        assert!(said.ends_with("\n2 errors\n"), "{said}");
         assert!(
             said.contains("ca.crt") && said.contains("server.key"),
             "{said}"

@@ -121,7 +121,7 @@ spec:
         );
         assert!(!text.contains("dG9rZW4=") && !notes.contains("dG9rZW4="));
         assert!(
-            notes.contains("c.yaml:5:12: servers are asked for /readyz"),
+            notes.contains("c.yaml:5:12: servers are probed at /readyz"),
             "{notes}"
         );
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
@@ -137,7 +137,7 @@ spec:
         fs::write(&files[0], OBJECT.replace("10.0.0.1", "u@10.0.0.1")).unwrap();
         let faults = import(&files, None).unwrap_err();
         assert!(
-            faults.contains("5 |   servers:") && faults.ends_with("\n1 fault\n"),
+            faults.contains("5 |   servers:") && faults.ends_with("\n1 error\n"),
             "{faults}"
         );
     }

@@ -9,7 +9,7 @@ use sluice_config::{LOCAL_CLUSTER, Match, Mode, RateRule, RuleSet};
 use super::check::{complaints, finish};
 use super::import::differences;
 
-/// Work on rule files.
+/// Validate rule files.
 #[derive(Clone, Debug, clap::Args)]
 pub struct RulesArgs {
     #[command(subcommand)]
@@ -18,9 +18,9 @@ pub struct RulesArgs {
 
 #[derive(Clone, Debug, clap::Subcommand)]
 enum RulesCommand {
-    /// Say everything that is wrong with a folder of rule files, and what the rules leave open.
+    /// Validate a directory of rule files, and report clusters without a catch-all rule.
     Lint {
-        /// The folder.
+        /// The rules directory.
         #[arg(value_name = "DIR")]
         dir: PathBuf,
     },

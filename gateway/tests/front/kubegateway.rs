@@ -259,7 +259,7 @@ async fn a13_a_request_is_judged_by_one_whole_version() {
         assert_eq!(rule, Ok(decided[number % 2].to_owned()));
         // A version that is faulty in one place is not applied in any.
         let why = rules.apply("", "", policies).await.unwrap_err();
-        assert!(why.contains("is no schema"), "{why}");
+        assert!(why.contains("is not a defined schema"), "{why}");
     }
     done.store(true, Ordering::Relaxed);
     for reader in readers {
