@@ -9,12 +9,16 @@ use std::path::Path;
 
 use rustix::fs::Access;
 use sluice_config::GatewayConfig;
+use sluice_metastore::engine::embedded::{is_harmless, marks_data_directory};
 
 /// One message for each thing that a start would fail on.
 pub(crate) fn errors(config: &GatewayConfig) -> Vec<String> {
     let mut results = vec![("tracing", tracing(config))];
     if let Some(metastore) = &config.metastore {
-        results.push(("metastore.dataDir", directory(metastore.data_dir.as_path())));
+        results.push((
+            "metastore.dataDir",
+            data_directory(config, metastore.data_dir.as_path()),
+        ));
         let etcd = metastore.etcd.as_ref().map(|etcd| super::lower_etcd(etcd));
         if let Some(tls) = etcd.and_then(|options| options.tls) {
             results.push((
@@ -90,6 +94,37 @@ fn directory(path: &Path) -> Result<(), String> {
         ));
     }
     writable(existing, Access::WRITE_OK | Access::EXEC_OK)
+}
+
+/// The store initializes only a directory that is empty when it opens.
+fn data_directory(config: &GatewayConfig, path: &Path) -> Result<(), String> {
+    directory(path)?;
+    let entries = std::fs::read_dir(path).into_iter().flatten().flatten();
+    let names: Vec<_> = entries
+        .map(|it| it.file_name().to_string_lossy().into_owned())
+        .collect();
+    if names.iter().any(|name| marks_data_directory(name)) {
+        return Ok(());
+    }
+    let shown = path.display();
+    if let Some(name) = names.iter().find(|name| !is_harmless(name)) {
+        return Err(format!(
+            "{shown} contains {name} and is not a data directory; choose an empty or new directory"
+        ));
+    }
+    // With `api`, the rules are saved only after the store has opened.
+    let last_good = config
+        .last_good_file
+        .as_ref()
+        .filter(|_| config.api.is_none());
+    let mut written_first = config.audit.iter().map(|it| &it.path).chain(last_good);
+    match written_first.find(|file| file.as_path().starts_with(path)) {
+        Some(file) => Err(format!(
+            "{shown} must be empty at the first start; move {} out of it",
+            file.as_path().display()
+        )),
+        None => Ok(()),
+    }
 }
 
 /// Whether the file can be appended to, or created.

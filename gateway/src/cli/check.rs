@@ -131,6 +131,8 @@ tracing: { endpoint: 'https://127.0.0.1:1/v1/traces', caFile: ca.crt, samplesPer
             ("./ca.crt", "token", "listener: "),
             ("./ca.key", "token", "metastore.etcd.tls: "),
             ("new/data", "token/data", "metastore.dataDir: "),
+            ("new/data", "rules", "metastore.dataDir: "),
+            ("new/audit.log", "new/data/audit.log", "metastore.dataDir: "),
             ("new/audit.log", "rules", "audit.path: "),
             ("new/socket", "s".repeat(120).as_str(), "upgradeSocket: "),
             ("caFile: ca.crt", "caFile: token", "tracing: "),

@@ -60,6 +60,13 @@ pub(super) fn acquire(files: &dyn Files, holder: &str) -> Result<(Arc<dyn Lock>,
     Ok((lock, epoch))
 }
 
+/// Whether a directory with an entry of this name is a data directory.
+#[doc(hidden)]
+#[must_use]
+pub fn marks_data_directory(name: &str) -> bool {
+    name == NAME
+}
+
 /// Names in the data directory.
 pub(super) fn list(files: &dyn Files) -> Result<Vec<String>, Error> {
     files
@@ -136,7 +143,9 @@ fn make_room(lock: &dyn Lock) -> std::io::Result<()> {
 }
 
 /// Whether a directory that holds this file still counts as empty.
-pub(super) fn is_harmless(name: &str) -> bool {
+#[doc(hidden)]
+#[must_use]
+pub fn is_harmless(name: &str) -> bool {
     name == OF_THE_FILE_SYSTEM || spare::is_leftover(name)
 }
 

@@ -30,6 +30,9 @@ mod segment;
 mod spare;
 mod window;
 
+#[doc(hidden)]
+pub use lock::{is_harmless, marks_data_directory};
+
 use std::collections::VecDeque;
 use std::fmt;
 use std::io;
