@@ -327,7 +327,9 @@ fn documents(text: &str) -> Vec<String> {
         }
         let content = line.trim_start_matches('\u{feff}');
         let content = content.trim_start_matches("---").trim_start();
-        if !is_end {
+        // A version directive precedes the marker at which its document is cut off.
+        let is_directive = blank && content.starts_with("%YAML ");
+        if !is_end && !is_directive {
             blank &= content.is_empty() || content.starts_with('#');
             current.push_str(line);
         }
@@ -386,6 +388,10 @@ fn diagnose(source: &Source, error: &Error) -> Diagnostic {
             format!("`{}` has the wrong type", written()),
             Some(format!("expected {expected}")),
         ),
+        Error::Unexpected { expected, .. } if written() == ":" => (
+            "a value is missing".to_owned(),
+            Some(format!("expected {}", shape(expected))),
+        ),
         Error::Unexpected { expected, .. } => (
             format!("`{}` has the wrong type", written()),
             Some(format!("expected {}", shape(expected))),
@@ -394,9 +400,37 @@ fn diagnose(source: &Source, error: &Error) -> Diagnostic {
             Some((message, help)) => (message.to_owned(), Some(help.to_owned())),
             None => (msg.clone(), None),
         },
+        Error::NullIntoString { .. } => (
+            "a value is missing".to_owned(),
+            Some("write one, in quotes if it starts with `!`, `#` or `&`".to_owned()),
+        ),
         other => (plain(other), None),
     };
+    let help = syntax_help(source, at).map(str::to_owned).or(help);
     source.fault(at, message, help)
+}
+
+/// The likely cause of an error on this line, where the parser's message would not reveal it.
+fn syntax_help(source: &Source, at: Position) -> Option<&'static str> {
+    let line = source
+        .text
+        .lines()
+        .nth(usize::try_from(at.line).ok()?.checked_sub(1)?)?;
+    let line = line.split(" #").next()?;
+    let mut from_place = line
+        .chars()
+        .skip(usize::try_from(at.column).ok()?.checked_sub(1)?);
+    if line.contains('\u{a0}') {
+        Some("the line contains a no-break space (U+00A0); replace it with a normal space")
+    } else if line.starts_with("```") {
+        Some("remove the Markdown code fence")
+    } else if from_place.next() == Some('*')
+        && !from_place.next().is_some_and(char::is_alphanumeric)
+    {
+        Some("put a value that starts with `*` in quotes")
+    } else {
+        None
+    }
 }
 
 /// The decoder's own words, without the place it appends.

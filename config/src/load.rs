@@ -317,8 +317,15 @@ pub(crate) fn read(path: &Path, faults: &mut Vec<Diagnostic>) -> Option<Arc<Sour
     match text {
         Ok(text) => Some(Arc::new(Source {
             file: path.to_owned(),
-            text,
+            text: with_line_feeds(text),
         })),
+        Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
+            faults.push(Diagnostic {
+                help: Some("save it as UTF-8; PowerShell's `>` writes UTF-16".to_owned()),
+                ..Diagnostic::of_file(path, "is not valid UTF-8")
+            });
+            None
+        }
         Err(error) => {
             faults.push(Diagnostic::of_file(
                 path,
@@ -327,6 +334,14 @@ pub(crate) fn read(path: &Path, faults: &mut Vec<Diagnostic>) -> Option<Arc<Sour
             None
         }
     }
+}
+
+/// YAML ends a line at a lone carriage return too, but `str::lines` does not.
+fn with_line_feeds(text: String) -> String {
+    if text.contains('\r') {
+        return text.replace("\r\n", "\n").replace('\r', "\n");
+    }
+    text
 }
 
 /// Makes paths independent of the working directory and checks that they are there.

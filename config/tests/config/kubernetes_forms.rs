@@ -119,3 +119,43 @@ memoryLimit: 512Mi
     assert_eq!(config.listen.address.get().to_string(), "0.0.0.0:6443");
     assert_eq!(config.memory_limit.unwrap().bytes(), 512 << 20);
 }
+
+const RATES: &str = "\
+apiVersion: sluice.io/v1alpha1
+kind: RateRules
+metadata: { name: r }
+spec:
+  cluster: '*'
+  rules: [{ name: a, rate: { perSecond: 7 } }]
+";
+
+#[test]
+fn line_endings_and_a_version_directive_change_nothing() {
+    let text = format!("%YAML 1.2\n---\n{RATES}---\n{LIST}").replace("'*'", "local");
+    for ending in ["\n", "\r\n", "\r"] {
+        let loaded = rules(&text.replace('\n', ending)).unwrap();
+        assert_eq!(rates(&loaded), [(7, 1, 7), (1, 5, 1)], "{ending:?}");
+    }
+}
+
+#[test]
+fn errors_from_copying_and_quoting_name_their_cause() {
+    for (old, new, expected) in [
+        ("apiVersion: ", "apiVersion:\u{a0}", "no-break space"),
+        ("apiVersion", "```yaml\napiVersion", "Markdown code fence"),
+        ("'*'", "*", "starts with `*` in quotes"),
+        ("'*'", "", "a value is missing"),
+        ("'*'", "!prod", "in quotes if it starts with `!`"),
+        (" { name: r }", "", "a value is missing"),
+    ] {
+        let error = rules(&RATES.replace(old, new)).unwrap_err();
+        assert!(error.contains(expected), "{new:?}: {error}");
+    }
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("r.yaml"), b"\xff\xfea\0:\0").unwrap();
+    let error = load_rules(dir.path()).unwrap_err().to_string();
+    assert!(
+        error.contains("is not valid UTF-8 (save it as UTF-8"),
+        "{error}"
+    );
+}
