@@ -109,7 +109,7 @@ async fn bind(direct: &Client) {
     }
 }
 
-/// Gives the role of `docs/front.md` these verbs, and waits until they hold.
+/// Gives the role of `docs/load-balancing.md` these verbs, and waits until they hold.
 async fn grant(direct: &Client, verbs: &[&str]) {
     let role = json!({
         "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "Role",

@@ -122,9 +122,9 @@ pub(super) fn end(span: &RequestSpan, event: &Event, (began, now): (Instant, Ins
         part(span, BODY, rest.0, rest.1);
     }
     let fault = if event.broken {
-        Some("the answer broke off")
+        Some("the response was cut off")
     } else {
-        (event.code >= 500).then_some("the answer is an error")
+        (event.code >= 500).then_some("the response is an error")
     };
     span.end(name, fault, now);
 }

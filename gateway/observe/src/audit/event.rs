@@ -50,7 +50,7 @@ pub struct Event {
     pub sent: u64,
     /// Bytes that a tunnel has carried from the client.
     pub taken: u64,
-    /// Whether the answer broke off before its end.
+    /// Whether the response was cut off before its end.
     pub broken: bool,
     /// What the phases added.
     pub facts: Facts,
