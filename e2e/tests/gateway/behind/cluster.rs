@@ -160,7 +160,7 @@ fn grant(direct: &Kubectl, form: &Form<'_>) {
     if form.identity == "impersonate" {
         // As it stands there: what is written down works.
         let page = include_str!("../../../../docs/identity.md");
-        let mut blocks = page.split("```\n").skip(1).step_by(2);
+        let mut blocks = page.split("```").filter_map(|it| it.strip_prefix("yaml\n"));
         let role = blocks.find(|block| block.contains("name: sluice-impersonates"));
         direct.ok_with(&["create", "-f=-"], role.expect("a role on the page"));
         bind(direct, "sluice-impersonates", user);

@@ -10,11 +10,11 @@
 //!                                                       a JSON object
 //! ```
 //! The encoding alone does not say what JSON leaves out: a zero is written whether it was set or
-//! not. So the [`table`] is made from Go's types, whose tags say that, and not from the `.proto`
+//! not. So the `table` is made from Go's types, whose tags say that, and not from the `.proto`
 //! files; with it an object reads as Go's own JSON of it, but that what Go writes as `null` (a list
 //! without elements, a zero time) is left out.
 //!
-//! A field that the table does not know is passed over. The result is at most [`DEPTH_MAX`] levels
+//! A field that the table does not know is passed over. The result is at most `DEPTH_MAX` levels
 //! deep; its size is bounded by that of the body, as of one in JSON. Custom kinds are not read here:
 //! no table knows them.
 
