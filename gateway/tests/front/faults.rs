@@ -105,13 +105,6 @@ async fn refused_stream_is_sent_elsewhere_with_its_content() {
         let body = content(&mut exchange.request).await;
         let head = Response::builder().body(()).unwrap();
         let mut stream = exchange.respond.send_response(head, false).unwrap();
-        stream.reserve_capacity(body.len());
-        while stream.capacity() < body.len() {
-            std::future::poll_fn(|cx| stream.poll_capacity(cx))
-                .await
-                .unwrap()
-                .unwrap();
-        }
         stream.send_data(body.into(), true).unwrap();
     });
     let refuser = Fake::start(Options::default(), refusing).await;

@@ -165,7 +165,7 @@ fn a_directory_with_anything_in_it_is_refused_and_left_alone() {
     let disk = FaultyDisk::new();
     disk.put("notes.txt", b"mine".to_vec());
     let text = refusal(whole(&disk));
-    assert!(text.contains("holds notes.txt"), "{text}");
+    assert!(text.contains("contains notes.txt"), "{text}");
     assert_eq!(disk.names(), ["notes.txt"]);
 
     let disk = FaultyDisk::new();

@@ -34,5 +34,4 @@ pub(crate) async fn a_write_and_a_log_survive_a_pause_of_the_apiserver(stage: &m
     assert_eq!(written.unwrap().status, 201);
     writeln!(log, "after").unwrap();
     assert_eq!(follower.line().await, "after");
-    std::fs::write(stage.path("pod.log"), "").unwrap();
 }

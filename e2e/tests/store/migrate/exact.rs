@@ -151,7 +151,7 @@ async fn killed_in_every_phase_while_the_source_is_written_to_it_arrives_whole()
     let status = moving.terminate(LIMIT);
     let log = moving.log_tail(50);
     assert!(status.success(), "{log}");
-    assert!(log.contains(&format!("here at {last}")), "{log}");
+    assert!(log.contains(&format!("target at {last}")), "{log}");
     assert!(log.contains("both sides are the same"), "{log}");
 
     let (here, _served) = bench.same().await;

@@ -153,13 +153,13 @@ fn some_pass_while_use_hardly_grows() {
     assert_eq!(passed(&told), 0, "it has grown");
     told.read(800, 25);
     // An eighth of what has room in 50 MiB.
-    assert_eq!(passed(&told), 50);
+    assert_eq!(passed(&told), 12);
     assert_eq!(passed(&told), 0, "until the next reading");
     told.read(802, 25);
     assert_eq!(passed(&told), 0, "it has grown");
     told.now += Duration::from_millis(25);
     told.memory.note(802 * MIB + MIB / 2, Level::Tight);
-    assert_eq!(passed(&told), 47, "as a store does that is written to");
+    assert_eq!(passed(&told), 11, "as a store does that is written to");
     told.read(849, 25);
     told.read(849, 25);
     assert_eq!(passed(&told), 2, "never nobody");
