@@ -48,7 +48,7 @@ verify-lint:
 	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
 
 verify-docs:
-	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace --no-deps --document-private-items
+	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace --no-deps --document-private-items --keep-going
 
 verify-tidy:
 	$(CARGO) test $(TEST_BUILD) --test tidy

@@ -348,8 +348,14 @@ async fn a_panic_of_the_thread_stops_the_store_and_says_so() {
 /// waited for ever, and so did whoever closed the store.
 #[tokio::test]
 async fn a_panic_of_the_engine_stops_the_store_and_says_so() {
+    // Closing waits for the spare segment being written, which takes seconds at the default size.
+    let options = || EmbeddedOptions {
+        segment_bytes: 16 << 10,
+        reserve_bytes: 0,
+        ..EmbeddedOptions::new("")
+    };
     let disk = FaultyDisk::new();
-    let engine = Embedded::open_over(Arc::new(disk.clone()), EmbeddedOptions::new("")).unwrap();
+    let engine = Embedded::open_over(Arc::new(disk.clone()), options()).unwrap();
     let store = Store::open(engine, StoreOptions::default()).unwrap();
     create(&store, "/old", "v").await;
     disk.observe(Some(Arc::new(|_: &FaultyDisk| {
@@ -372,7 +378,7 @@ async fn a_panic_of_the_engine_stops_the_store_and_says_so() {
     closed.expect("it lets the engine go");
     disk.observe(None);
     let found = disk.power_cut(Survival::Everything);
-    let engine = Embedded::open_over(Arc::new(found), EmbeddedOptions::new("")).unwrap();
+    let engine = Embedded::open_over(Arc::new(found), options()).unwrap();
     let again = Store::open(engine, StoreOptions::default()).unwrap();
     assert_eq!(count(&again, key("/old"), None), 1);
     assert_eq!(count(&again, key("/b"), None), 0, "Stopped was the truth");
