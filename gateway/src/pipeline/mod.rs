@@ -1,11 +1,11 @@
-//! The request path, as a stack of tower layers over one [`Exchange`].
+//! The request path, as a stack of tower layers over one `Exchange`.
 //!
 //! ```text
 //! parse -> route -> authenticate -> limit -> dispatch -> forward | embedded API server
 //! ```
-//! [`Gateway::stack`] is the only place that knows this order. A stage fills in its part of the
+//! `Gateway::stack` is the only place that knows this order. A stage fills in its part of the
 //! exchange or rejects the request. A layer that responds by itself, such as a cache, calls
-//! [`Exchange::respond`] instead of its inner service. Either way the response body carries the audit
+//! `Exchange::respond` instead of its inner service. Either way the response body carries the audit
 //! event and the permits until its last byte. Nothing here names a configuration type.
 
 mod dispatch;

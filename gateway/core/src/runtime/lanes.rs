@@ -6,7 +6,7 @@
 //! thread's. Nothing depends on that but speed: any task may use what another lane has made.
 //!
 //! Lanes are the process's, and last as long as it does; without them connections are tasks of the
-//! runtime that accepts. Bound: [`LANES_MAX`]. It knows no sockets and no requests.
+//! runtime that accepts. Bound: `LANES_MAX`. It knows no sockets and no requests.
 
 use std::cell::Cell;
 use std::sync::{Arc, OnceLock};
