@@ -1,0 +1,1 @@
+//! Metastore replicas over etcd, PostgreSQL and TiKV.
