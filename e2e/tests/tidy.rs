@@ -361,7 +361,7 @@ fn built(format: &str) -> String {
 #[test]
 fn dependencies_are_released_and_freely_licensed() {
     const WORDS: &str = "AND OR WITH Apache-2.0 BSD-2-Clause BSD-3-Clause BSL-1.0 CC0-1.0 ISC \
-                         LLVM-exception MIT MIT-0 Unicode-3.0 Unlicense Zlib";
+                         LLVM-exception MIT MIT-0 MPL-2.0+ Unicode-3.0 Unlicense Zlib";
     let mut faults = Vec::new();
     let tree = built("{l}|{p}");
     assert!(tree.contains("|rustls "), "{tree}");
