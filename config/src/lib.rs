@@ -15,6 +15,7 @@ mod decode;
 mod diagnostic;
 mod discovery;
 mod global;
+mod guard_webhook;
 mod ignored;
 mod kept;
 mod kubegateway;
@@ -42,6 +43,7 @@ pub use decode::API_VERSION;
 pub use diagnostic::{Diagnostic, Diagnostics};
 pub use discovery::{Discovery, Dns, Slice};
 pub use global::{ClientTls, GlobalLimits};
+pub use guard_webhook::GuardWebhook;
 pub use kept::{KeptError, load_kept, load_kept_rules, pack};
 pub use kubegateway::{Imported, import};
 pub use load::{

@@ -6,6 +6,7 @@ use serde::Deserialize;
 
 use crate::address::{HostPattern, ListenAddress, Network};
 use crate::global::GlobalLimits;
+use crate::guard_webhook::GuardWebhook;
 use crate::located::Located;
 use crate::moment::Moment;
 use crate::path::FilePath;
@@ -55,6 +56,10 @@ pub struct GatewayConfig {
     pub tracing: Option<Tracing>,
     /// Where replicas count together; without it no rate may be `global`.
     pub global_limits: Option<GlobalLimits>,
+    /// The directory for state that must survive a restart, created when absent.
+    pub state_dir: Option<FilePath>,
+    /// The listener on which guards answer as an admission webhook.
+    pub guard_webhook: Option<GuardWebhook>,
 }
 
 /// The listener of the Kubernetes side.
@@ -416,6 +421,12 @@ impl GatewayConfig {
         }
         if let Some(path) = &mut self.last_good_file {
             visit("lastGoodFile", path, false);
+        }
+        if let Some(path) = &mut self.state_dir {
+            visit("stateDir", path, false);
+        }
+        if let Some(webhook) = &mut self.guard_webhook {
+            webhook.tls.each_path("guardWebhook.tls", visit);
         }
         if let Some(path) = &mut self.upgrade_socket {
             visit("upgradeSocket", path, false);

@@ -262,6 +262,10 @@ fn check_addresses(config: &GatewayConfig, report: &mut Report<'_>) {
             .as_ref()
             .map(|admin| ("admin", admin.address, admin.tls.cert_file.at())),
         etcd.map(|etcd| ("metastore.etcd", *etcd.address, etcd.address.at)),
+        config
+            .guard_webhook
+            .as_ref()
+            .map(|it| ("guardWebhook", it.address, it.tls.cert_file.at())),
     ];
     let mut seen: Vec<(&str, crate::ListenAddress)> = Vec::new();
     for (key, address, at) in all.into_iter().flatten() {

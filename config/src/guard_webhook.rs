@@ -1,0 +1,18 @@
+//! `guardWebhook` of the configuration file.
+
+use serde::Deserialize;
+
+use crate::address::ListenAddress;
+use crate::process::MutualTls;
+
+/// The listener on which guards answer as a validating admission webhook.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct GuardWebhook {
+    /// Address and port.
+    pub address: ListenAddress,
+    /// Its certificate, and the CA of the apiservers' client certificates. A review can use up a
+    /// deletion limit, so the listener never accepts unauthenticated clients.
+    pub tls: MutualTls,
+}
