@@ -12,6 +12,7 @@ use serde::Deserialize;
 use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_saphyr::{DuplicateKeyPolicy, Error, Location, MergeKeyPolicy, Options};
 
+use crate::cache::CachePolicy;
 use crate::cluster::UpstreamCluster;
 use crate::diagnostic::Diagnostic;
 use crate::ignored;
@@ -37,7 +38,7 @@ impl Place {
     fn kinds(self) -> &'static [&'static str] {
         match self {
             Place::Process => &["GatewayConfig"],
-            Place::Rules => &["UpstreamCluster", "RateRules"],
+            Place::Rules => &["UpstreamCluster", "RateRules", "CachePolicy"],
         }
     }
 }
@@ -50,6 +51,7 @@ pub(crate) enum Object {
     Process(Box<GatewayConfig>),
     Cluster(Box<UpstreamCluster>),
     Rates(Box<RateRules>),
+    Cache(Box<CachePolicy>),
 }
 
 /// A file's text, for excerpts.
@@ -134,6 +136,7 @@ enum Kind {
     Process,
     Cluster,
     Rates,
+    Cache,
     Peer,
 }
 
@@ -150,6 +153,7 @@ impl<'de> DeserializeSeed<'de> for Kind {
             Kind::Process => Decoded::Own(Object::Process(ignored::object(from)?)),
             Kind::Cluster => Decoded::Own(Object::Cluster(ignored::object(from)?)),
             Kind::Rates => Decoded::Own(Object::Rates(ignored::object(from)?)),
+            Kind::Cache => Decoded::Own(Object::Cache(ignored::object(from)?)),
             Kind::Peer => Decoded::Peer(ignored::object(from)?),
         })
     }
@@ -257,6 +261,7 @@ fn kind_of(
         ("GatewayConfig", Place::Process) => Ok(Kind::Process),
         ("UpstreamCluster", Place::Rules) => Ok(Kind::Cluster),
         ("RateRules", Place::Rules) => Ok(Kind::Rates),
+        ("CachePolicy", Place::Rules) => Ok(Kind::Cache),
         _ => Err(Box::new(misplaced(source, kind, place))),
     }
 }
@@ -267,7 +272,7 @@ fn misplaced(source: &Source, kind: &Located<String>, place: Place) -> Diagnosti
             "kind GatewayConfig does not belong in the rules directory".to_owned(),
             "pass the configuration file with --config; move it out of this directory".to_owned(),
         ),
-        rules @ ("UpstreamCluster" | "RateRules") => (
+        rules if Place::Rules.kinds().contains(&rules) => (
             format!("kind {rules} does not belong in the configuration file"),
             "move it to a file in rulesDir".to_owned(),
         ),

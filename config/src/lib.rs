@@ -1,7 +1,7 @@
 //! What operators write: types, parsing, validation with line and column, defaults.
 //!
 //! One process file (`kind: GatewayConfig`) and a folder of rule files (`kind: UpstreamCluster`,
-//! `kind: RateRules`), all `apiVersion: sluice.io/v1alpha1`. Decoding is strict and validation
+//! `kind: RateRules`, `kind: CachePolicy`), all `apiVersion: sluice.io/v1alpha1`. Decoding is strict and validation
 //! lists every fault it finds, each with its place. `REFERENCE.md` beside the manifest lists every
 //! key. Beside its own the rules folder may hold KubeGateway's `UpstreamCluster`s. Inert: it reads the files it is told to, opens no socket, spawns nothing and reads no
 //! clock. Nothing of a request's path may name these types; they are lowered first.
@@ -9,6 +9,7 @@
 mod address;
 mod balance;
 mod builtin;
+mod cache;
 mod clients;
 mod cluster;
 mod decode;
@@ -32,6 +33,7 @@ mod validate;
 
 pub use address::{EndpointUrl, HostPattern, ListenAddress, Network, Scheme};
 pub use balance::{Balance, Subset};
+pub use cache::{CachePolicy, CachePolicySpec};
 pub use clients::{
     ClaimName, Clients, FrontProxy, Oidc, Reauthorize, RequiredClaim, ServiceAccounts, TokenReview,
 };

@@ -8,6 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use crate::cache::CachePolicy;
 use crate::cluster::UpstreamCluster;
 use crate::decode::{self, Object, Place, Source};
 use crate::diagnostic::{Diagnostic, Diagnostics};
@@ -54,6 +55,8 @@ pub struct RuleSet {
     pub clusters: Vec<Sourced<UpstreamCluster>>,
     /// The limits, in the order in which they are tried.
     pub rates: Vec<Sourced<RateRules>>,
+    /// The cache policies, at most one for each cluster.
+    pub caches: Vec<Sourced<CachePolicy>>,
     /// What objects of a peer's form mean otherwise here.
     pub differences: Vec<Diagnostic>,
     /// Entries that are valid but probably mistakes.
@@ -115,7 +118,7 @@ fn faulty_rules_dir(path: &Path) -> Option<PathBuf> {
             dir.resolve(path.parent()?);
             dir.as_path().is_dir().then(|| dir.as_path().to_owned())
         }
-        Object::Cluster(_) | Object::Rates(_) | Object::Translated(_) => None,
+        _ => None,
     })
 }
 
@@ -240,6 +243,10 @@ pub(crate) fn rules_of(
                     let value = *rates;
                     rules.rates.push(Sourced { value, source });
                 }
+                Object::Cache(policy) => {
+                    let value = *policy;
+                    rules.caches.push(Sourced { value, source });
+                }
                 Object::Translated(translation) => {
                     let Translation {
                         cluster: value,
@@ -262,6 +269,9 @@ pub(crate) fn rules_of(
     rules.files.append(&mut named);
     rules.sources = sources;
     rules.warnings = crate::builtin::warnings(&rules.rates);
+    rules
+        .warnings
+        .extend(validate::cache_warnings(&rules.caches));
     // Cross-checks on half a set would complain of what the broken half holds.
     let is_whole = faults.is_empty() && (clusters == Clusters::Here || !rules.clusters.is_empty());
     validate::rules(&rules, is_whole, &mut faults);

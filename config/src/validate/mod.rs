@@ -3,12 +3,14 @@
 //! Everything is looked at, so that one run lists all there is to mend. Says nothing on whether
 //! files can be read; the loader does.
 
+mod cache;
 mod clients;
 mod cluster;
 mod process;
 mod rate;
 mod shadow;
 
+pub(crate) use cache::warnings as cache_warnings;
 pub(crate) use shadow::covers;
 
 use std::collections::HashMap;
@@ -68,6 +70,7 @@ pub(crate) fn rules(rules: &RuleSet, is_whole: bool, faults: &mut Vec<Diagnostic
     }
     rate::check_all(rules, is_whole, faults);
     shadow::check(&rules.rates, faults);
+    cache::check_all(rules, is_whole, faults);
 }
 
 /// Checks what only shows with both at hand.
@@ -112,6 +115,7 @@ pub(crate) fn together(
             );
         }
     }
+    cache::check_metastore(process, rules, faults);
     if process.api.is_none() && rules.clusters.is_empty() {
         let message = "neither an api nor any UpstreamCluster: there is nothing to serve";
         let mut fault = Diagnostic::of_file(&process.source.file, message);

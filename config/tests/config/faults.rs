@@ -249,7 +249,9 @@ fn decoding_faults_have_place_value_and_advice() {
         ),
         (
             cluster("kind: UpstreamCluster", "kind: Guards"),
-            &["r.yaml:2:7: unknown kind `Guards` (known kinds here: UpstreamCluster, RateRules)"][..],
+            &[
+                "r.yaml:2:7: unknown kind `Guards` (known kinds here: UpstreamCluster, RateRules, CachePolicy)",
+            ][..],
         ),
         (
             cluster("kind: UpstreamCluster", "kind: GatewayConfig"),

@@ -14,7 +14,7 @@ use serde::de::{
     Visitor,
 };
 use serde::forward_to_deserialize_any;
-use sluice_config::{GatewayConfig, RateRules, UpstreamCluster};
+use sluice_config::{CachePolicy, GatewayConfig, RateRules, UpstreamCluster};
 
 type Seen = RefCell<BTreeSet<String>>;
 
@@ -245,6 +245,7 @@ fn reference_lists_every_key_and_no_other() {
         ("GatewayConfig", keys::<GatewayConfig>()),
         ("UpstreamCluster", keys::<UpstreamCluster>()),
         ("RateRules", keys::<RateRules>()),
+        ("CachePolicy", keys::<CachePolicy>()),
     ] {
         let listed = listed(section);
         let missing: Vec<_> = keys.difference(&listed).collect();
@@ -253,6 +254,6 @@ fn reference_lists_every_key_and_no_other() {
             missing.is_empty() && stray.is_empty(),
             "{section}: missing {missing:?}, stray {stray:?}"
         );
-        assert!(keys.len() > 20, "{section}: {keys:?}");
+        assert!(keys.len() > 10, "{section}: {keys:?}");
     }
 }

@@ -1,0 +1,59 @@
+//! `kind: CachePolicy`: which resources of a cluster the watch cache serves.
+
+use serde::Deserialize;
+
+use crate::cluster::Metadata;
+use crate::located::Located;
+use crate::units::{ByteSize, Count, TimeSpan};
+
+/// The watch cache of one cluster.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct CachePolicy {
+    /// Always `sluice.io/v1alpha1`.
+    pub api_version: String,
+    /// Always `CachePolicy`.
+    pub kind: String,
+    /// Its name.
+    #[serde(deserialize_with = "crate::ignored::metadata")]
+    pub metadata: Metadata,
+    /// The settings.
+    pub spec: CachePolicySpec,
+}
+
+/// What is cached, and within which limits.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct CachePolicySpec {
+    /// The name of an `UpstreamCluster`.
+    pub cluster: Located<String>,
+    /// Each is `plural` or `plural.group`.
+    pub resources: Located<Vec<Located<String>>>,
+    /// For objects, recent events and compressed lists together.
+    #[serde(default = "default_memory_limit")]
+    pub memory_limit: Located<ByteSize>,
+    /// How long reads are served while no apiserver is reachable.
+    pub stale_for: Option<Located<TimeSpan>>,
+    /// The interval between comparisons with the apiserver.
+    #[serde(default = "default_verify_every")]
+    pub verify_every: Located<TimeSpan>,
+    /// Large lists of these resources that may be forwarded at once.
+    #[serde(default = "default_max_forwarded_lists")]
+    pub max_forwarded_lists: Count,
+    /// The apiservers' `--etcd-prefix`, if they store in this process's metastore.
+    pub metastore_prefix: Option<Located<String>>,
+}
+
+fn default_memory_limit() -> Located<ByteSize> {
+    Located::unwritten(ByteSize::from_mib(1024))
+}
+
+fn default_verify_every() -> Located<TimeSpan> {
+    Located::unwritten(TimeSpan::from_secs(600))
+}
+
+fn default_max_forwarded_lists() -> Count {
+    Count::of(8)
+}

@@ -1,0 +1,125 @@
+//! Checks cache policies, alone and against the clusters and the configuration file.
+
+use std::collections::HashMap;
+
+use super::cluster::first_at;
+use super::{LOCAL_CLUSTER, Report, check_name};
+use crate::builtin::correction;
+use crate::cache::CachePolicy;
+use crate::diagnostic::Diagnostic;
+use crate::load::{RuleSet, Sourced};
+use crate::located::Located;
+use crate::process::GatewayConfig;
+use crate::selector::{Part, ResourceName};
+use crate::suggest::nearest;
+
+pub(super) fn check_all(rules: &RuleSet, is_whole: bool, faults: &mut Vec<Diagnostic>) {
+    let clusters = || rules.clusters.iter().map(|it| it.metadata.name.as_str());
+    let mut by_cluster = HashMap::new();
+    for policy in &rules.caches {
+        let report = &mut Report::new(&policy.source, faults);
+        check(policy, report);
+        let cluster = &policy.spec.cluster;
+        if let Some(first) = by_cluster.insert(cluster.as_str(), policy) {
+            let message = format!(
+                "cluster `{}` has a second CachePolicy; merge the two",
+                **cluster
+            );
+            report.fault(cluster.at, message, &first_at(first, &first.spec.cluster));
+        } else if cluster.as_str() == LOCAL_CLUSTER {
+            let message = "the embedded API server already serves reads from memory";
+            report.fault(cluster.at, message, "remove this CachePolicy");
+        } else if is_whole && !clusters().any(|it| it == cluster.as_str()) {
+            let help = nearest(cluster, clusters()).map_or_else(
+                || "write the name of an UpstreamCluster".to_owned(),
+                |near| format!("did you mean `{near}`?"),
+            );
+            report.fault(
+                cluster.at,
+                format!("unknown cluster `{}`", **cluster),
+                &help,
+            );
+        }
+    }
+}
+
+fn check(policy: &CachePolicy, report: &mut Report<'_>) {
+    let spec = &policy.spec;
+    check_name(&policy.metadata.name, report);
+    if spec.resources.is_empty() {
+        let help = "list at least one, such as pods, or remove the object";
+        report.fault(spec.resources.at, "no resources", help);
+    }
+    for resource in spec.resources.iter() {
+        check_resource(resource, report);
+    }
+    if spec.memory_limit.bytes() == 0 {
+        let help = "write a size such as 1Gi, or remove the object";
+        report.fault(spec.memory_limit.at, "memoryLimit is zero", help);
+    }
+    report.not_zero("verifyEvery", &spec.verify_every);
+    if let Some(stale_for) = &spec.stale_for {
+        report.not_zero("staleFor", stale_for);
+    }
+    if let Some(prefix) = spec
+        .metastore_prefix
+        .as_ref()
+        .filter(|it| !it.starts_with('/'))
+    {
+        let help = "write the apiservers' --etcd-prefix, which is /registry by default";
+        report.fault(
+            prefix.at,
+            "metastorePrefix does not start with a slash",
+            help,
+        );
+    }
+}
+
+fn check_resource(resource: &Located<String>, report: &mut Report<'_>) {
+    match resource.parse::<ResourceName>() {
+        Ok(name) if name.resource != Part::Any && name.subresource == Part::Is(String::new()) => {}
+        Ok(_) => {
+            let message = format!("`{}` is not a single resource", **resource);
+            let help = "name each resource, without `*` or a subresource";
+            report.fault(resource.at, message, help);
+        }
+        Err(message) => report.fault(resource.at, message.replace("[/subresource]", ""), ""),
+    }
+}
+
+pub(super) fn check_metastore(
+    process: &GatewayConfig,
+    rules: &RuleSet,
+    faults: &mut Vec<Diagnostic>,
+) {
+    for policy in rules.caches.iter().filter(|_| process.metastore.is_none()) {
+        if let Some(prefix) = &policy.spec.metastore_prefix {
+            let message = "metastorePrefix is set, but the configuration file has no `metastore`";
+            let help = "remove it unless the apiservers store in this process";
+            Report::new(&policy.source, faults).fault(prefix.at, message, help);
+        }
+    }
+}
+
+/// Entries that are valid and will cache nothing.
+pub(crate) fn warnings(policies: &[Sourced<CachePolicy>]) -> Vec<Diagnostic> {
+    let mut found = Vec::new();
+    for policy in policies {
+        for resource in policy.spec.resources.iter() {
+            let name = resource.as_str();
+            let (message, help) = match (name, correction(name)) {
+                (_, Some(correct)) => (
+                    format!("resource `{name}` matches no built-in resource"),
+                    format!("write `{correct}`"),
+                ),
+                ("events" | "events." | "events.events.k8s.io", _) => (
+                    "Kubernetes Events are always forwarded".to_owned(),
+                    "remove the entry".to_owned(),
+                ),
+                _ => continue,
+            };
+            found.push(policy.source.fault(resource.at, message, Some(help)));
+        }
+    }
+    found
+}
