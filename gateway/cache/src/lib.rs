@@ -1,1 +1,34 @@
-//! The watch cache in front of kube-apiservers.
+//! The watch cache: serves LIST, WATCH and GET of a real cluster from memory.
+//!
+//! ```text
+//!   kube-apiserver --list, watch--> feed --> contents (objects, index, event ring)
+//!                                               |
+//!   request -> read -> access -> barrier ----> serve        anything else is forwarded
+//! ```
+//! There is one feed per resource, version and encoding. Objects are kept as the apiserver sent
+//! them and are never converted. The cache creates no error response of the API: whatever it
+//! cannot answer exactly, the caller forwards.
+
+mod access;
+mod barrier;
+mod budget;
+mod cache;
+mod codec;
+mod contents;
+mod feed;
+mod object;
+mod read;
+mod selector;
+mod serve;
+mod settings;
+mod status;
+mod view;
+
+pub use barrier::{Metastore, PrefixChanges};
+pub use cache::Cache;
+pub use contents::Change;
+pub use object::Object;
+pub use serve::{Forwarding, Outcome};
+pub use settings::{CachedResource, Settings};
+pub use status::{FeedStatus, RequestCount};
+pub use view::View;

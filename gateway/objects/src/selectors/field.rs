@@ -51,6 +51,16 @@ impl FieldSelector {
         Ok(FieldSelector { terms })
     }
 
+    /// Splits a selector of any kind into field, value and whether the term is negated. `None` if
+    /// the syntax is invalid.
+    #[must_use]
+    pub fn terms(text: &str) -> Option<Vec<(&str, String, bool)>> {
+        split_terms(text)
+            .filter(|it| !it.is_empty())
+            .map(split_term)
+            .collect()
+    }
+
     /// Whether it selects everything.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -91,21 +101,24 @@ fn split_terms(text: &str) -> impl Iterator<Item = &str> {
 
 fn read_term(kind: &ResourceKind, whole: &str, term: &str) -> Result<Term, String> {
     let invalid = || format!("invalid selector: '{whole}'; can't understand '{term}'");
-    let at = term.find('=').ok_or_else(invalid)?;
-    let (left, right) = term.split_at_checked(at).ok_or_else(invalid)?;
-    let (label, value, is_negated) = match left.strip_suffix('!') {
-        Some(label) => (label, right.strip_prefix('='), true),
-        None => {
-            let value = right.strip_prefix("==").or_else(|| right.strip_prefix('='));
-            (left, value, false)
-        }
-    };
-    let value = unescape(value.ok_or_else(invalid)?).ok_or_else(invalid)?;
+    let (label, value, is_negated) = split_term(term).ok_or_else(invalid)?;
     Ok(Term {
         label: label.to_owned(),
         place: place_of(kind, label)?,
         value,
         is_negated,
+    })
+}
+
+fn split_term(term: &str) -> Option<(&str, String, bool)> {
+    let (left, right) = term.split_once('=')?;
+    Some(match left.strip_suffix('!') {
+        Some(label) => (label, unescape(right)?, true),
+        None => (
+            left,
+            unescape(right.strip_prefix('=').unwrap_or(right))?,
+            false,
+        ),
     })
 }
 

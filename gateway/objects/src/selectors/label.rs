@@ -53,6 +53,19 @@ impl LabelSelector {
         self.requirements.is_empty()
     }
 
+    /// The keys that it tests.
+    pub fn keys(&self) -> impl Iterator<Item = &str> {
+        self.requirements.iter().map(|it| it.key.as_str())
+    }
+
+    /// The labels, with their values, that every selected object has.
+    pub fn equalities(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.requirements.iter().filter_map(|it| match &it.test {
+            Test::In(values) if values.len() == 1 => Some((&*it.key, values.first()?.as_str())),
+            _ => None,
+        })
+    }
+
     /// Whether an object is selected whose labels `label` looks up.
     #[must_use]
     pub fn select<'l>(&self, label: impl Fn(&str) -> Option<&'l str>) -> bool {

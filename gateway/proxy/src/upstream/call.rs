@@ -28,6 +28,9 @@ use super::wish::Wish;
 /// `system:auth-delegator`, as whoever asks for reviews does.
 const OWN_USER: &str = "system:sluice";
 
+/// A kube-apiserver serves key sets only under their own media type.
+const ACCEPT_JSON: &str = "application/json, application/jwk-set+json";
+
 /// Endpoints asked for one call.
 const ATTEMPTS_MAX: u32 = 3;
 
@@ -112,12 +115,8 @@ impl Cluster {
     /// Opens a stream of answers at `path` with the gateway's own credential; its head has to come
     /// within `timeout`, and how long it lasts is the caller's affair.
     pub(super) async fn open(&self, path: &str, timeout: Duration) -> Result<Opened, CallError> {
-        let call = Call {
-            path: parse(path)?,
-            json: None,
-            reading: Reading::AsItComes,
-        };
-        self.within(timeout, &call).await
+        self.within(timeout, &Call::streaming(path, ACCEPT_JSON)?)
+            .await
     }
 
     async fn ask(
@@ -129,6 +128,7 @@ impl Cluster {
         let call = Call {
             path: parse(path)?,
             json,
+            accept: ACCEPT_JSON,
             reading: Reading::UpTo(options.answer_max),
         };
         let opened = self.within(options.timeout, &call).await?;
@@ -185,10 +185,22 @@ fn parse(path: &str) -> Result<PathAndQuery, CallError> {
 }
 
 /// What is asked.
-struct Call {
+pub(super) struct Call {
     path: PathAndQuery,
     json: Option<Bytes>,
+    accept: &'static str,
     reading: Reading,
+}
+
+impl Call {
+    pub(super) fn streaming(path: &str, accept: &'static str) -> Result<Self, CallError> {
+        Ok(Call {
+            path: parse(path)?,
+            json: None,
+            accept,
+            reading: Reading::AsItComes,
+        })
+    }
 }
 
 /// How its answer is read.
@@ -203,14 +215,15 @@ enum Reading {
 /// An answer that has begun; it occupies its place upstream until dropped.
 pub(super) struct Opened {
     pub(super) status: StatusCode,
+    pub(super) headers: HeaderMap,
     pub(super) body: Body,
     pub(super) ticket: Ticket,
-    _lease: Lease,
+    pub(super) lease: Lease,
 }
 
 impl View {
     /// Calls one endpoint, and lets the outcome count for or against it.
-    async fn attempt(&self, ticket: Ticket, call: &Call) -> Result<Opened, String> {
+    pub(super) async fn attempt(&self, ticket: Ticket, call: &Call) -> Result<Opened, String> {
         let endpoint = Arc::clone(&ticket.endpoint);
         let called = self.call(ticket, call).await;
         let outcome = match &called {
@@ -239,9 +252,7 @@ impl View {
             None => (Method::GET, SendBody::Empty),
         };
         let mut headers = self.own_headers();
-        // A kube-apiserver serves key sets as nothing but what they are.
-        let accept = HeaderValue::from_static("application/json, application/jwk-set+json");
-        headers.insert(ACCEPT, accept);
+        headers.insert(ACCEPT, HeaderValue::from_static(call.accept));
         if call.json.is_some() {
             headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         }
@@ -257,17 +268,18 @@ impl View {
                 }
                 _ => (Outcome::Neutral, failure.to_string()),
             })?;
-        let status = answer.status();
-        let mut body = Body::boxed(answer.into_body());
+        let (parts, body) = answer.into_parts();
+        let mut body = Body::boxed(body);
         if let Reading::UpTo(most) = call.reading {
             let whole = body.collect_up_to(most).await;
             body = Body::from(whole.map_err(|error| (Outcome::Neutral, error.to_string()))?);
         }
         Ok(Opened {
-            status,
+            status: parts.status,
+            headers: parts.headers,
             body,
             ticket,
-            _lease: lease,
+            lease,
         })
     }
 

@@ -22,6 +22,7 @@ mod health;
 mod http2;
 mod io;
 mod kept;
+mod own;
 mod pace;
 mod pick;
 mod pool;
@@ -36,6 +37,7 @@ pub use cluster::{Cluster, ClusterCounters};
 pub use connect::ConnectError;
 pub use endpoint::{EndpointView, GateView};
 pub use health::ProbeState;
+pub use own::OwnResponse;
 pub use spec::{
     BreakerSpec, ClusterSpec, CredentialsSpec, DiscoverySpec, EjectionSpec, EndpointSpec,
     HealthSpec, IdentityMode, PingSpec, SubsetMembers, SubsetSpec, TimeoutSpec, UpstreamError,

@@ -139,6 +139,23 @@ impl View {
         Some(Ticket::new(Arc::clone(endpoint), wish))
     }
 
+    /// As [`View::pick`], without counting a request.
+    pub(super) fn peek(
+        &self,
+        wish: &Wish<'_>,
+        tried: &mut Tried,
+        random: u64,
+        now: Instant,
+    ) -> Option<Arc<str>> {
+        let before = *tried;
+        let tier = |at| self.tier(at, wish, before, now);
+        let among = self.groups.candidates(wish.subset, tier);
+        let (chosen, _) = pick::choose(among, random, tier, |at| self.burden(at, wish, now))?;
+        tried.insert(chosen);
+        let endpoint = &self.members.get(chosen)?.endpoint;
+        (!before.contains(chosen)).then(|| Arc::clone(&endpoint.id))
+    }
+
     fn tier(&self, at: usize, wish: &Wish<'_>, tried: Tried, now: Instant) -> Tier {
         let Some(Member {
             endpoint,

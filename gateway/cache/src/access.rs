@@ -1,0 +1,249 @@
+//! Authorizes cached reads with `SubjectAccessReview`s, and remembers the results briefly.
+//!
+//! Only a yes has an effect. Every other read is forwarded, so a denial is the apiserver's own.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::StreamExt as _;
+use http::HeaderMap;
+use http::header::AUTHORIZATION;
+use moka::policy::EvictionPolicy;
+use parking_lot::Mutex;
+use serde_json::{Map, Value, json};
+use sluice_core::identity::{ANONYMOUS, UNAUTHENTICATED, UserInfo, begins};
+use sluice_core::request::{RequestInfo, Verb};
+use sluice_core::runtime::{clock, ration::may_warn};
+use sluice_proxy::upstream::{CallOptions, Cluster, IdentityMode};
+
+const REVIEWS_PATH: &str = "/apis/authorization.k8s.io/v1/subjectaccessreviews";
+
+/// From the start of a review. It leaves the apiserver two seconds to learn of a revocation.
+const ALLOWED_FOR: Duration = Duration::from_secs(8);
+
+/// Only so that a denied client's loop does not double its load.
+const DENIED_FOR: Duration = Duration::from_secs(1);
+
+/// A result is kept this long after its last use, for a later outage.
+const KEEP_UNUSED_FOR: Duration = Duration::from_secs(600);
+
+/// About 50,000 results.
+const BYTES_MAX: u64 = 32 << 20;
+
+/// With `staleFor`, a yes of this age is renewed, within this many reviews a second.
+const RENEW_AFTER: Duration = Duration::from_secs(5);
+const RENEWALS_PER_SECOND: usize = 100;
+
+/// The longest that a feed takes to notice a silent apiserver, with default ping settings.
+const OUTAGE_NOTICED_WITHIN: Duration = Duration::from_secs(30);
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Question {
+    user: Arc<UserInfo>,
+    verb: Verb,
+    /// Group, version, resource, namespace, name, field selector and label selector.
+    attributes: [Box<str>; 7],
+}
+
+impl Question {
+    /// `None` if the apiserver might see another user than the gateway does.
+    pub(crate) fn new(
+        user: &Arc<UserInfo>,
+        info: &RequestInfo,
+        headers: &HeaderMap,
+        mode: IdentityMode,
+    ) -> Option<Self> {
+        let is_anonymous = user.name == ANONYMOUS || user.is_member(UNAUTHENTICATED);
+        let is_decided_upstream = mode == IdentityMode::PassThrough
+            && (!headers.contains_key(AUTHORIZATION)
+                || headers.keys().any(|it| begins(it.as_str(), "impersonate-")));
+        let attributes = [
+            info.group(),
+            info.version(),
+            info.resource(),
+            info.namespace(),
+            info.name(),
+            info.field_selector(),
+            info.label_selector(),
+        ];
+        (!is_anonymous && !is_decided_upstream).then(|| Question {
+            user: Arc::clone(user),
+            verb: info.verb(),
+            attributes: attributes.map(Box::from),
+        })
+    }
+
+    fn weight(&self) -> u32 {
+        let user = &self.user;
+        let extra = user.extra.iter().flat_map(|(_, values)| values);
+        let names = user.groups.iter().chain(extra).chain([&user.name]);
+        let attributes = self.attributes.iter().map(|it| it.len());
+        let bytes: usize = names.map(|it| it.len() + 24).chain(attributes).sum();
+        u32::try_from(bytes + 400).unwrap_or(u32::MAX)
+    }
+
+    fn review(&self) -> Value {
+        let [group, version, resource, namespace, name, fields, labels] = &self.attributes;
+        let selector = |raw: &str| (!raw.is_empty()).then(|| json!({ "rawSelector": raw }));
+        let extra = self.user.extra.iter();
+        let extra: Map<_, _> = extra
+            .map(|(key, values)| (key.clone(), json!(values)))
+            .collect();
+        json!({
+            "apiVersion": "authorization.k8s.io/v1",
+            "kind": "SubjectAccessReview",
+            "spec": {
+                "user": self.user.name,
+                "uid": self.user.uid,
+                "groups": self.user.groups,
+                "extra": extra,
+                "resourceAttributes": {
+                    "verb": self.verb.as_str(),
+                    "group": group,
+                    "version": version,
+                    "resource": resource,
+                    "namespace": namespace,
+                    "name": name,
+                    "fieldSelector": selector(fields),
+                    "labelSelector": selector(labels),
+                },
+            },
+        })
+    }
+}
+
+#[derive(Clone, Copy, Default)]
+struct Results {
+    /// When the review began that last allowed it. A later no clears it.
+    allowed: Option<Instant>,
+    /// When a review last denied it or failed.
+    refused: Option<Instant>,
+}
+
+#[derive(Default)]
+struct Entry {
+    results: Mutex<Results>,
+    /// Held during a review, so that concurrent reads share it.
+    reviewing: tokio::sync::Mutex<()>,
+}
+
+impl Entry {
+    fn current(&self, now: Instant) -> Option<bool> {
+        let Results { allowed, refused } = *self.results.lock();
+        if allowed.is_some_and(|at| now < at + ALLOWED_FOR) {
+            return Some(true);
+        }
+        refused.filter(|at| now < *at + DENIED_FOR).map(|_| false)
+    }
+}
+
+pub(crate) struct Access {
+    entries: moka::future::Cache<Arc<Question>, Arc<Entry>, foldhash::quality::RandomState>,
+    /// When the newest review began that an apiserver answered.
+    last_answered: Mutex<Option<Instant>>,
+}
+
+impl Access {
+    pub(crate) fn new() -> Self {
+        let entries = moka::future::Cache::builder()
+            .max_capacity(BYTES_MAX)
+            .weigher(|question: &Arc<Question>, _: &Arc<Entry>| question.weight())
+            .eviction_policy(EvictionPolicy::lru())
+            .time_to_idle(KEEP_UNUSED_FOR)
+            .build_with_hasher(foldhash::quality::RandomState::default());
+        Access {
+            entries,
+            last_answered: Mutex::default(),
+        }
+    }
+
+    pub(crate) async fn allows(&self, cluster: &Cluster, question: &Arc<Question>) -> bool {
+        let entry = match self.entries.get(question).await {
+            Some(entry) => entry,
+            None => {
+                Box::pin(
+                    self.entries
+                        .get_with_by_ref(question, async { Arc::default() }),
+                )
+                .await
+            }
+        };
+        if let Some(is_allowed) = entry.current(clock::now()) {
+            return is_allowed;
+        }
+        let _reviewing = entry.reviewing.lock().await;
+        if entry.current(clock::now()).is_none() {
+            Box::pin(self.review(cluster, question, &entry)).await;
+        }
+        entry.current(clock::now()) == Some(true)
+    }
+
+    /// Whether a yes was valid when the apiservers stopped answering.
+    pub(crate) async fn allowed_before_outage(
+        &self,
+        question: &Arc<Question>,
+        noticed: Instant,
+    ) -> bool {
+        let Some(entry) = self.entries.get(question).await else {
+            return false;
+        };
+        let allowed = entry.results.lock().allowed;
+        allowed.is_some_and(|at| {
+            let until = at + ALLOWED_FOR;
+            Some(until) >= *self.last_answered.lock() && until + OUTAGE_NOTICED_WITHIN >= noticed
+        })
+    }
+
+    /// Reviews recently used permissions again, so that they are current when an outage begins.
+    /// Called once a second.
+    pub(crate) async fn renew(&self, cluster: &Cluster) {
+        let now = clock::now();
+        let due = self.entries.iter().filter_map(|(question, entry)| {
+            let age = now.saturating_duration_since(entry.results.lock().allowed?);
+            (age >= RENEW_AFTER).then_some((age, question, entry))
+        });
+        let mut due: Vec<_> = due.collect();
+        // Beyond the budget, the same ones stay current instead of none.
+        due.sort_unstable_by_key(|(age, ..)| *age);
+        due.truncate(RENEWALS_PER_SECOND);
+        let renewals = futures_util::stream::iter(due);
+        let renewals = renewals.for_each_concurrent(8, |(_, question, entry)| async move {
+            if let Ok(_reviewing) = entry.reviewing.try_lock() {
+                self.review(cluster, &question, &entry).await;
+            }
+        });
+        renewals.await;
+    }
+
+    async fn review(&self, cluster: &Cluster, question: &Question, entry: &Entry) {
+        let began = clock::now();
+        let body = question.review().to_string().into();
+        let allowed = match cluster
+            .call(REVIEWS_PATH, body, CallOptions::default())
+            .await
+        {
+            Ok((status, body)) if status.is_success() => {
+                let review: Value = serde_json::from_slice(&body).unwrap_or_default();
+                let says = |pointer| review.pointer(pointer) == Some(&Value::Bool(true));
+                Some(says("/status/allowed") && !says("/status/denied"))
+            }
+            Ok((status, _)) => {
+                if status == http::StatusCode::FORBIDDEN && may_warn() {
+                    tracing::warn!(
+                        cluster = cluster.name(),
+                        "the cache cannot authorize reads, so they are forwarded; bind system:auth-delegator to the gateway's user"
+                    );
+                }
+                None
+            }
+            Err(_) => None,
+        };
+        let mut results = entry.results.lock();
+        if let Some(is_allowed) = allowed {
+            results.allowed = is_allowed.then_some(began);
+            let mut last_answered = self.last_answered.lock();
+            *last_answered = last_answered.max(Some(began));
+        }
+        results.refused = (allowed != Some(true)).then(clock::now);
+    }
+}

@@ -1,0 +1,157 @@
+//! The barrier for any apiserver: a probe learns the current revision, and a bookmark proves that
+//! the feed has every event up to it.
+//!
+//! A feed learns of progress only from events and bookmarks. On a quiet resource, a side watch with
+//! a three-second timeout draws a bookmark after about one second. It goes to the apiserver that
+//! answered the probe, whose own cache the probe has just brought up to date.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use parking_lot::Mutex;
+use sluice_core::runtime::clock;
+use tokio::sync::{Notify, watch};
+use tokio::time::{sleep, timeout};
+
+use super::PROOF_TIMEOUT;
+use crate::codec::{Event, Malformed};
+use crate::contents::Contents;
+use crate::feed::{Feed, SourceError};
+
+/// The apiserver itself may wait three seconds for etcd.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
+const PROBE_ATTEMPTS: usize = 2;
+
+/// The apiserver sends a bookmark two seconds before a watch ends; shorter watches get none.
+const SIDE_WATCH_SECONDS: u64 = 3;
+const SIDE_WATCH_INTERVAL: Duration = Duration::from_millis(500);
+
+/// On a busy resource the next event arrives first, and no side watch is needed.
+const SIDE_WATCH_DELAY: Duration = Duration::from_millis(20);
+
+/// The newest revision that somebody waits for.
+#[derive(Clone)]
+struct Target {
+    revision: u64,
+    endpoint: Arc<str>,
+    until: Instant,
+}
+
+#[derive(Default)]
+pub(super) struct Prober {
+    /// For the waiters of the next probe. One that is already in flight is too early for them.
+    next: Mutex<Option<watch::Sender<Option<u64>>>>,
+    requested: Notify,
+    target: Mutex<Option<Target>>,
+    target_set: Notify,
+    /// The newest event that a side watch has carried.
+    newest_event: AtomicU64,
+}
+
+impl Prober {
+    /// A revision that was current after this call began.
+    pub(super) async fn current_revision(&self) -> Option<u64> {
+        let mut result = self.next.lock().get_or_insert_default().subscribe();
+        self.requested.notify_one();
+        *result.wait_for(Option::is_some).await.ok()?
+    }
+
+    pub(super) fn newest_event(&self) -> u64 {
+        self.newest_event.load(Ordering::Relaxed)
+    }
+
+    /// Sends probes one at a time. Returns if the store has gone back, as after a restore.
+    pub(super) async fn send_probes(&self, feed: &Feed, contents: &Contents) -> Malformed {
+        loop {
+            self.requested.notified().await;
+            let Some(waiters) = self.next.lock().take() else {
+                continue;
+            };
+            let cached = contents.revision();
+            let endpoints = feed.shared.cluster.endpoints_by_preference();
+            for endpoint in endpoints.into_iter().take(PROBE_ATTEMPTS) {
+                let source = feed.source(&endpoint);
+                let revision = match source
+                    .current_revision(contents.codec.is_namespaced, PROBE_TIMEOUT)
+                    .await
+                {
+                    Ok(revision) => revision,
+                    Err(SourceError::NotFound | SourceError::Forbidden) => break,
+                    Err(_) => continue,
+                };
+                if revision < cached {
+                    return Malformed::new(format!(
+                        "the resource version went back from {cached} to {revision}"
+                    ));
+                }
+                *self.target.lock() = Some(Target {
+                    revision,
+                    endpoint,
+                    until: clock::now() + PROOF_TIMEOUT,
+                });
+                self.target_set.notify_one();
+                waiters.send_replace(Some(revision));
+                break;
+            }
+        }
+    }
+
+    fn unmet_target(&self, contents: &Contents) -> Option<Target> {
+        let target = self.target.lock().clone();
+        target.filter(|it| it.revision > contents.revision() && clock::now() < it.until)
+    }
+
+    /// Starts a side watch every half second while somebody waits.
+    pub(super) async fn draw_bookmarks(&self, feed: &Feed, contents: &Contents) -> Malformed {
+        let next_start = async |pause: Duration| {
+            sleep(pause).await;
+            loop {
+                if let Some(target) = self.unmet_target(contents) {
+                    return target.endpoint;
+                }
+                self.target_set.notified().await;
+                sleep(SIDE_WATCH_DELAY).await;
+            }
+        };
+        let mut running = FuturesUnordered::new();
+        let mut starting = Box::pin(next_start(Duration::ZERO));
+        loop {
+            tokio::select! {
+                endpoint = &mut starting => {
+                    let watch = self.side_watch(feed, contents, endpoint);
+                    running.push(timeout(PROOF_TIMEOUT * 2, watch));
+                    starting = Box::pin(next_start(SIDE_WATCH_INTERVAL));
+                }
+                Some(_) = running.next() => {}
+            }
+        }
+    }
+
+    /// A bookmark proves that this stream has carried every event before it. Once the feed has the
+    /// last of those, it is complete up to the bookmark.
+    async fn side_watch(&self, feed: &Feed, contents: &Contents, endpoint: Arc<str>) -> Option<()> {
+        let mut last = contents.revision();
+        let source = feed.source(&endpoint);
+        let mut events = source
+            .watch(&contents.codec, last, SIDE_WATCH_SECONDS)
+            .await
+            .ok()?;
+        loop {
+            match events.next().await.ok()?? {
+                Event::Put(object) | Event::Deleted(object) => {
+                    last = object.resource_version();
+                    self.newest_event.fetch_max(last, Ordering::Relaxed);
+                    self.unmet_target(contents)?;
+                }
+                Event::Bookmark(revision) => {
+                    contents.reached(last).await;
+                    contents.advance(revision);
+                    return Some(());
+                }
+                Event::Error(..) => return None,
+            }
+        }
+    }
+}

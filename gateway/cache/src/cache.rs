@@ -1,0 +1,224 @@
+//! The cache of one cluster: its settings and its feeds.
+
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use parking_lot::Mutex;
+use sluice_core::runtime::clock;
+use sluice_proxy::upstream::Cluster;
+use tokio::runtime::Handle;
+use tokio::sync::Semaphore;
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use crate::access::Access;
+use crate::barrier::Metastore;
+use crate::budget::Budget;
+use crate::codec::Encoding;
+use crate::feed::{Feed, FeedKey, Phase};
+use crate::settings::{CachedResource, Settings};
+use crate::status::{FeedStatus, ReadCounts, RequestCount};
+use crate::view::View;
+
+/// More than the resources of a large cluster in both encodings.
+const FEEDS_MAX: usize = 1024;
+
+/// A feed outside the policy stops after this long without a view.
+const UNVIEWED_MAX: Duration = Duration::from_secs(3600);
+
+/// What all feeds of a cluster use.
+pub(crate) struct Shared {
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) settings: ArcSwap<Settings>,
+    pub(crate) budget: Arc<Budget>,
+    pub(crate) metastore: Arc<OnceLock<Arc<dyn Metastore>>>,
+    /// Held by the feed that is comparing itself with the source.
+    pub(crate) verifying: tokio::sync::Mutex<()>,
+    /// Feeds run here, so that decoding does not delay a client's connection.
+    pub(crate) runtime: Handle,
+    pub(crate) stop: CancellationToken,
+}
+
+/// The watch cache of one cluster. Its feeds stop when it is dropped.
+pub struct Cache {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) access: Access,
+    /// Permits for large lists that are forwarded.
+    pub(crate) forwarded_lists: ArcSwap<Semaphore>,
+    resources: ArcSwap<Vec<(CachedResource, Arc<ReadCounts>)>>,
+    /// Copied on change, so that requests take no lock.
+    feeds: ArcSwap<Vec<Arc<Feed>>>,
+    changing_feeds: Mutex<()>,
+    _stop: DropGuard,
+}
+
+impl Cache {
+    /// An empty cache without a policy. `metastore` may be set later. Needs a tokio runtime.
+    #[must_use]
+    pub fn new(cluster: Arc<Cluster>, metastore: Arc<OnceLock<Arc<dyn Metastore>>>) -> Arc<Self> {
+        let (settings, stop) = (Settings::default(), CancellationToken::new());
+        let budget = Arc::new(Budget::default());
+        budget.set_limit(settings.memory_limit);
+        let cache = Arc::new(Cache {
+            access: Access::new(),
+            forwarded_lists: ArcSwap::from_pointee(Semaphore::new(settings.max_forwarded_lists)),
+            resources: ArcSwap::default(),
+            feeds: ArcSwap::default(),
+            changing_feeds: Mutex::default(),
+            _stop: stop.clone().drop_guard(),
+            shared: Arc::new(Shared {
+                cluster,
+                settings: ArcSwap::from_pointee(settings),
+                budget,
+                metastore,
+                verifying: tokio::sync::Mutex::default(),
+                runtime: Handle::current(),
+                stop,
+            }),
+        });
+        tokio::spawn(maintain(Arc::downgrade(&cache)));
+        cache
+    }
+
+    /// Takes new settings. Feeds of resources that stay keep their contents and watches.
+    pub fn apply(&self, settings: Settings) {
+        let old = self.resources.load();
+        let counted = settings.resources.iter().map(|resource| {
+            let counts = old.iter().find(|(it, _)| it == resource);
+            (
+                resource.clone(),
+                counts.map(|(_, it)| Arc::clone(it)).unwrap_or_default(),
+            )
+        });
+        self.resources.store(Arc::new(counted.collect()));
+        self.shared.budget.set_limit(settings.memory_limit);
+        if settings.max_forwarded_lists != self.shared.settings.load().max_forwarded_lists {
+            self.forwarded_lists
+                .store(Arc::new(Semaphore::new(settings.max_forwarded_lists)));
+        }
+        self.shared.settings.store(Arc::new(settings));
+        self.remove_unused_feeds();
+    }
+
+    /// A resource's objects as JSON, whether or not the policy names it. The first call starts the
+    /// feed. `None` while the feed is loading, disconnected, behind or over the memory limit.
+    #[must_use]
+    pub fn view(&self, group: &str, version: &str, resource: &str) -> Option<View> {
+        let feed = self
+            .feed(group, version, resource, Encoding::Json)
+            .or_else(|| {
+                let key = FeedKey {
+                    group: group.to_owned(),
+                    version: version.to_owned(),
+                    resource: resource.to_owned(),
+                    encoding: Encoding::Json,
+                };
+                self.start_feed(key, true)
+            })?;
+        *feed.viewed.lock() = Some(clock::now());
+        let link = feed.link.borrow().clone();
+        let (contents, barrier) = link.data?;
+        (link.phase == Phase::Ready && barrier.lagging_since().is_none())
+            .then(|| View::of(contents))?
+    }
+
+    /// Whether it would serve reads now if no apiserver were ready.
+    #[must_use]
+    pub fn can_serve_stale(&self) -> bool {
+        let Some(stale_for) = self.shared.settings.load().stale_for else {
+            return false;
+        };
+        self.feeds.load().iter().any(|feed| {
+            let link = feed.link.borrow();
+            link.data.is_some() && (link.phase == Phase::Ready || link.since.elapsed() < stale_for)
+        })
+    }
+
+    /// The state of each feed, by resource.
+    #[must_use]
+    pub fn status(&self) -> Vec<FeedStatus> {
+        let mut all: Vec<_> = self.feeds.load().iter().map(|it| it.status()).collect();
+        all.sort_by_cached_key(|it| (it.resource.clone(), it.version.clone(), it.encoding.clone()));
+        all
+    }
+
+    /// The reads of each resource of the policy, by result.
+    #[must_use]
+    pub fn request_counts(&self) -> Vec<RequestCount> {
+        let resources = self.resources.load();
+        resources
+            .iter()
+            .flat_map(|(resource, counts)| counts.report(resource.name()))
+            .collect()
+    }
+
+    /// The counters of a resource, if the policy names it.
+    pub(crate) fn counts(&self, group: &str, resource: &str) -> Option<Arc<ReadCounts>> {
+        let resources = self.resources.load();
+        let found = resources.iter().find(|(it, _)| it.matches(group, resource));
+        found.map(|(_, counts)| Arc::clone(counts))
+    }
+
+    pub(crate) fn feed(
+        &self,
+        group: &str,
+        version: &str,
+        resource: &str,
+        encoding: Encoding,
+    ) -> Option<Arc<Feed>> {
+        let feeds = self.feeds.load();
+        let found = feeds.iter().find(|feed| {
+            let key = &feed.key;
+            key.resource == resource
+                && key.encoding == encoding
+                && key.group == group
+                && key.version == version
+        });
+        found.filter(|it| !it.stop.is_cancelled()).cloned()
+    }
+
+    pub(crate) fn start_feed(&self, key: FeedKey, is_viewed: bool) -> Option<Arc<Feed>> {
+        let _changing = self.changing_feeds.lock();
+        let mut feeds = Vec::clone(&self.feeds.load());
+        feeds.retain(|it| !it.stop.is_cancelled());
+        if let Some(running) = feeds.iter().find(|it| it.key == key) {
+            return Some(Arc::clone(running));
+        }
+        if feeds.len() >= FEEDS_MAX || !FeedKey::is_supported(&key.group, &key.resource) {
+            return None;
+        }
+        let feed = Feed::spawn(key, &self.shared);
+        *feed.viewed.lock() = is_viewed.then(clock::now);
+        feeds.push(Arc::clone(&feed));
+        self.feeds.store(Arc::new(feeds));
+        Some(feed)
+    }
+
+    fn remove_unused_feeds(&self) {
+        let _changing = self.changing_feeds.lock();
+        let mut feeds = Vec::clone(&self.feeds.load());
+        feeds.retain(|feed| {
+            let is_viewed = feed
+                .viewed
+                .lock()
+                .is_some_and(|it| it.elapsed() < UNVIEWED_MAX);
+            if !is_viewed && self.counts(&feed.key.group, &feed.key.resource).is_none() {
+                feed.stop.cancel();
+            }
+            !feed.stop.is_cancelled()
+        });
+        self.feeds.store(Arc::new(feeds));
+    }
+}
+
+async fn maintain(cache: Weak<Cache>) {
+    loop {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let Some(cache) = cache.upgrade() else { return };
+        cache.remove_unused_feeds();
+        let cluster = &cache.shared.cluster;
+        if cache.shared.settings.load().stale_for.is_some() && cluster.is_ready() {
+            cache.access.renew(cluster).await;
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! Events survive a round trip through each encoding, in any chunking.
+
+use serde_json::{Value, json};
+
+use super::*;
+
+pub(crate) fn pod_codec(encoding: Encoding) -> Arc<Codec> {
+    let list = List {
+        kind: "PodList".to_owned(),
+        is_custom: false,
+        revision: 1,
+        continue_token: String::new(),
+        items: Vec::new(),
+    };
+    Arc::new(Codec::new(encoding, ("v1", "Pod"), true, &list))
+}
+
+fn field(number: u8, value: &[u8]) -> Vec<u8> {
+    [
+        &[number << 3 | 2, u8::try_from(value.len()).unwrap()],
+        value,
+    ]
+    .concat()
+}
+
+/// An annotation looks like the version, to catch a textual replacement.
+fn pod(encoding: Encoding) -> Vec<u8> {
+    if encoding == Encoding::Json {
+        let text = r#"{"metadata":{"annotations":{"resourceVersion":"9"},"name":"p","namespace":"n",
+            "resourceVersion":"9","labels":{"a":"b"}},"spec":{"nodeName":"x","hostNetwork":true}}"#;
+        return text.replace(char::is_whitespace, "").into_bytes();
+    }
+    let label = field(11, &[field(1, b"a"), field(2, b"b")].concat());
+    let metadata = [field(1, b"p"), field(3, b"n"), field(6, b"9"), label].concat();
+    let spec = [field(10, b"x"), vec![11 << 3, 1]].concat();
+    [field(1, &metadata), field(2, &spec)].concat()
+}
+
+#[test]
+fn events_round_trip_byte_by_byte() {
+    for encoding in [Encoding::Json, Encoding::Protobuf] {
+        let codec = pod_codec(encoding);
+        let object = codec.decode_item(&pod(encoding)).unwrap();
+        assert_eq!((&*object.key, object.label("a")), ("n/p", Some("b")));
+        assert_eq!([0, 1, 4].map(|it| object.field(it)), ["x", "", "true"]);
+
+        let mut stream = Vec::new();
+        codec.write_event(&mut stream, "ADDED", &object.bytes);
+        codec.write_deleted(&mut stream, &object, 1000);
+        codec.write_bookmark(&mut stream, 1001, true);
+        let (mut buffer, mut events) = (BytesMut::new(), Vec::new());
+        for byte in stream {
+            buffer.extend_from_slice(&[byte]);
+            events.extend(codec.decode_event(&mut buffer).unwrap());
+        }
+        let [
+            Event::Put(put),
+            Event::Deleted(deleted),
+            Event::Bookmark(1001),
+        ] = &events[..]
+        else {
+            panic!("unexpected events in {encoding:?}");
+        };
+        assert_eq!(put.bytes, object.bytes);
+        assert_eq!(deleted.resource_version(), 1000);
+        assert_eq!(deleted.bytes.len(), object.bytes.len() + 3);
+        if encoding == Encoding::Json {
+            let deleted: Value = serde_json::from_slice(&deleted.bytes).unwrap();
+            assert_eq!(
+                deleted["metadata"]["annotations"],
+                json!({"resourceVersion": "9"})
+            );
+        }
+    }
+}
+
+#[test]
+fn errors_do_not_quote_the_object() {
+    let item = br#"{"metadata":{"name":"p","resourceVersion":"1","labels":"hunter2"}}"#;
+    let error = pod_codec(Encoding::Json).decode_item(item).unwrap_err();
+    assert!(!error.to_string().contains("hunter2"), "{error}");
+}

@@ -1,0 +1,105 @@
+//! Recent changes in revision order, bounded by age and bytes. All watchers read from it.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crate::budget::{Budget, Charge, Use};
+use crate::object::Object;
+
+/// As long as an informer's longest watch, so that it can always resume.
+const KEEP_FOR: Duration = Duration::from_secs(600);
+
+/// One change of one object.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Change {
+    /// The object before; `None` if it was created.
+    pub old: Option<Arc<Object>>,
+    /// The object after; `None` if it was deleted.
+    pub new: Option<Arc<Object>>,
+    pub(crate) revision: u64,
+    pub(crate) at: Instant,
+}
+
+impl Change {
+    /// The new version is charged to the store, and to the change that replaces it.
+    fn held_bytes(&self) -> u64 {
+        let old = self.old.as_deref().map_or(0, Object::held_bytes);
+        old + 2 * size_of::<Change>() as u64
+    }
+}
+
+/// A change's position is its number since the ring was created.
+pub(super) struct Ring {
+    changes: VecDeque<Change>,
+    first_position: u64,
+    /// Every change after this revision is in the ring.
+    floor: u64,
+    charge: Charge,
+}
+
+impl Ring {
+    pub(super) fn new(budget: &Arc<Budget>, revision: u64) -> Self {
+        Ring {
+            changes: VecDeque::new(),
+            first_position: 0,
+            floor: revision,
+            charge: budget.charge(Use::Events),
+        }
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.charge.bytes()
+    }
+
+    pub(super) fn next_position(&self) -> u64 {
+        self.first_position + self.changes.len() as u64
+    }
+
+    pub(super) fn push(&mut self, change: Change) {
+        let now = change.at;
+        self.charge.add(change.held_bytes());
+        self.changes.push_back(change);
+        self.trim(now);
+    }
+
+    pub(super) fn trim(&mut self, now: Instant) {
+        while let Some(oldest) = self.changes.front() {
+            let is_old = now.saturating_duration_since(oldest.at) > KEEP_FOR;
+            if !is_old && !self.charge.budget().ring_is_too_large(self.bytes()) {
+                break;
+            }
+            self.pop();
+        }
+        if self.changes.capacity() > 4 * self.changes.len() + 64 {
+            self.changes.shrink_to(2 * self.changes.len());
+        }
+    }
+
+    pub(super) fn clear(&mut self) {
+        while !self.changes.is_empty() {
+            self.pop();
+        }
+    }
+
+    fn pop(&mut self) {
+        if let Some(oldest) = self.changes.pop_front() {
+            self.charge.release(oldest.held_bytes());
+            self.floor = oldest.revision;
+            self.first_position += 1;
+        }
+    }
+
+    /// The position of the first change after `revision`; `None` if some are gone.
+    pub(super) fn position_after(&self, revision: u64) -> Option<u64> {
+        let before = self.changes.partition_point(|it| it.revision <= revision);
+        (revision >= self.floor).then_some(self.first_position + before as u64)
+    }
+
+    /// The changes from `position` on; `None` if some are gone.
+    pub(super) fn since(&self, position: u64) -> Option<impl ExactSizeIterator<Item = &Change>> {
+        let skipped = usize::try_from(position.checked_sub(self.first_position)?).ok()?;
+        Some(self.changes.range(skipped.min(self.changes.len())..))
+    }
+}

@@ -1,0 +1,163 @@
+//! The objects at one revision, and the selection of a list's items from them.
+
+use std::sync::Arc;
+
+use super::store::Objects;
+use crate::codec::Codec;
+use crate::object::Object;
+use crate::selector::{KeyRange, Selector};
+
+/// Up to this many items are held in a list of 32 KiB. More are selected again while sending.
+const LISTED_MAX: usize = 4096;
+
+/// A scan of more objects takes milliseconds, and leaves the connection's thread.
+const INLINE_SCAN_MAX: usize = 20_000;
+
+pub(crate) struct Snapshot {
+    pub(crate) revision: u64,
+    pub(super) objects: Objects,
+    pub(super) keys: KeyRange,
+    /// From the index, if it applies.
+    pub(super) candidates: Option<Vec<Arc<Object>>>,
+}
+
+/// One page of a list.
+pub(crate) struct Page {
+    pub(crate) items: Items,
+    /// The encoded size of all items.
+    pub(crate) bytes: usize,
+    /// The last item, if the list may have further pages.
+    pub(crate) continues_after: Option<Arc<Object>>,
+    pub(crate) remaining: Option<u64>,
+}
+
+impl Snapshot {
+    pub(crate) async fn page(
+        self,
+        codec: &Arc<Codec>,
+        selector: &Arc<Selector>,
+        limit: Option<u64>,
+    ) -> Page {
+        let (codec, selector) = (Arc::clone(codec), Arc::clone(selector));
+        let in_range = || self.objects.range::<_, str>(self.keys.bounds());
+        let is_long = self.candidates.is_none()
+            && self.objects.len() > INLINE_SCAN_MAX
+            && in_range().nth(INLINE_SCAN_MAX).is_some();
+        if !is_long {
+            return self.select(&codec, selector, limit);
+        }
+        match tokio::task::spawn_blocking(move || self.select(&codec, selector, limit)).await {
+            Ok(page) => page,
+            // The runtime is shutting down, and this task with it.
+            Err(_) => std::future::pending().await,
+        }
+    }
+
+    pub(super) fn select(self, codec: &Codec, selector: Arc<Selector>, limit: Option<u64>) -> Page {
+        let limit = limit
+            .and_then(|it| usize::try_from(it).ok())
+            .unwrap_or(usize::MAX);
+        let in_range = |keys: &KeyRange| {
+            self.objects
+                .range::<_, str>(keys.bounds())
+                .map(|(_, it)| it)
+        };
+        let source: Box<dyn Iterator<Item = &Arc<Object>>> = match &self.candidates {
+            Some(candidates) => Box::new(candidates.iter()),
+            None => Box::new(in_range(&self.keys)),
+        };
+        let (mut listed, mut count, mut bytes, mut last) = (Vec::new(), 0, 0, None);
+        let mut matches = source.filter(|it| selector.matches(it));
+        for object in matches.by_ref().take(limit) {
+            bytes += codec.item_len(object, count == 0);
+            count += 1;
+            last = Some(object);
+            if count <= LISTED_MAX {
+                listed.push(object);
+            }
+        }
+        let (mut continues_after, mut remaining) = (None, None);
+        if let Some(last) = last.filter(|_| count == limit) {
+            let mut rest = self.keys.clone();
+            rest.skip_through(&last.key);
+            // Like an apiserver, it reports more while keys remain, without testing them.
+            let has_more = if selector.has_node() {
+                matches.next().is_some()
+            } else {
+                !selector.is_single_key() && in_range(&rest).next().is_some()
+            };
+            continues_after = has_more.then(|| Arc::clone(last));
+            let is_counted = has_more && selector.is_unfiltered();
+            remaining = is_counted.then(|| in_range(&rest).count() as u64);
+        }
+        let items = if count <= LISTED_MAX {
+            Items::Listed(listed.into_iter().cloned().collect::<Vec<_>>().into_iter())
+        } else {
+            Items::Scanned {
+                objects: self.objects.clone(),
+                keys: self.keys.clone(),
+                selector: Arc::clone(&selector),
+                left: count,
+            }
+        };
+        Page {
+            items,
+            bytes,
+            continues_after,
+            remaining,
+        }
+    }
+}
+
+/// The items of a page that are still to be sent.
+pub(crate) enum Items {
+    Listed(std::vec::IntoIter<Arc<Object>>),
+    Scanned {
+        objects: Objects,
+        keys: KeyRange,
+        selector: Arc<Selector>,
+        left: usize,
+    },
+}
+
+impl Items {
+    pub(crate) fn is_empty(&self) -> bool {
+        match self {
+            Items::Listed(listed) => listed.len() == 0,
+            Items::Scanned { left, .. } => *left == 0,
+        }
+    }
+
+    /// Passes items to `take` until it returns false. The last one passed counts as taken.
+    pub(crate) fn take_while(&mut self, mut take: impl FnMut(&Arc<Object>) -> bool) {
+        match self {
+            Items::Listed(listed) => {
+                for object in listed {
+                    if !take(&object) {
+                        break;
+                    }
+                }
+            }
+            Items::Scanned {
+                objects,
+                keys,
+                selector,
+                left,
+            } => {
+                let in_range = objects.range::<_, str>(keys.bounds()).map(|(_, it)| it);
+                let mut last = None;
+                for object in in_range.filter(|it| selector.matches(it)).take(*left) {
+                    *left -= 1;
+                    last = Some(object);
+                    if !take(object) {
+                        break;
+                    }
+                }
+                match last {
+                    Some(last) => keys.skip_through(&last.key),
+                    None => *left = 0,
+                }
+            }
+        }
+    }
+}

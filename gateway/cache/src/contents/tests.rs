@@ -1,0 +1,270 @@
+//! The contents against a plain map, under seeded random writes.
+
+use std::collections::BTreeMap;
+use std::io::Read as _;
+
+use serde_json::{Value, json};
+
+use super::*;
+use crate::codec::Encoding;
+use crate::codec::tests::pod_codec;
+
+/// Keys with their versions.
+type Model = BTreeMap<String, u64>;
+
+struct Rig {
+    contents: Arc<Contents>,
+    now: Instant,
+    random: u64,
+}
+
+impl Rig {
+    fn new(limit: u64, seed: u64) -> Self {
+        let (budget, now) = (Arc::new(Budget::default()), Instant::now());
+        budget.set_limit(limit);
+        let (codec, store) = (pod_codec(Encoding::Json), Store::new(&budget));
+        let contents = Contents::new(codec, Vec::new(), (store, 1), &budget, now);
+        Rig {
+            contents,
+            now,
+            random: seed,
+        }
+    }
+
+    fn draw(&mut self, below: u64) -> u64 {
+        self.random = self
+            .random
+            .wrapping_mul(6364136223846793005)
+            .wrapping_add(1442695040888963407);
+        (self.random >> 33) % below
+    }
+
+    fn write(&self, namespace: &str, name: &str, app: u64, node: u64, deletes: bool) {
+        let revision = (self.contents.revision() + 1).to_string();
+        let labels = json!({"app": format!("a{app}")});
+        let metadata = json!({"name": name, "namespace": namespace, "resourceVersion": revision, "labels": labels});
+        let spec = json!({"nodeName": format!("n{node}"), "padding": "x".repeat(200)});
+        let item = json!({"metadata": metadata, "spec": spec}).to_string();
+        let object = self.contents.codec.decode_item(item.as_bytes()).unwrap();
+        let event = if deletes {
+            Event::Deleted(object)
+        } else {
+            Event::Put(object)
+        };
+        self.contents.apply(event, self.now).unwrap();
+    }
+
+    fn write_randomly(&mut self) {
+        let namespace = ["a", "a-b", "a0"][usize::try_from(self.draw(3)).unwrap()];
+        let name = format!("p{}", self.draw(10));
+        let exists = self.contents.get(&format!("{namespace}/{name}")).is_some();
+        let (app, node, deletes) = (self.draw(3), self.draw(3), exists && self.draw(4) == 0);
+        self.write(namespace, &name, app, node, deletes);
+    }
+
+    fn selector(&self, (namespace, labels, fields): (&str, &str, &str)) -> Arc<Selector> {
+        Arc::new(Selector::new(&self.contents.codec, namespace, labels, fields).unwrap())
+    }
+
+    /// Without index, ring or key ranges.
+    fn scan(&self, selector: &Selector) -> Model {
+        let (objects, _) = self.contents.objects().unwrap();
+        let selected = objects.values().filter(|it| selector.matches(it));
+        selected
+            .map(|it| (it.key.to_string(), it.resource_version()))
+            .collect()
+    }
+
+    fn list(&self, selector: &Arc<Selector>, revision: u64, limit: u64) -> Vec<(String, u64)> {
+        let (mut all, mut start) = (Vec::new(), String::new());
+        loop {
+            let snapshot = self
+                .contents
+                .snapshot(selector, &start, Some(revision))
+                .unwrap();
+            let mut page = snapshot.select(&self.contents.codec, Arc::clone(selector), Some(limit));
+            while !page.items.is_empty() {
+                page.items.take_while(|it| {
+                    all.push((it.key.to_string(), it.resource_version()));
+                    all.len() % 100 != 0
+                });
+            }
+            let Some(last) = page.continues_after else {
+                return all;
+            };
+            start = format!("{}\0", last.key.strip_prefix(selector.prefix()).unwrap());
+        }
+    }
+
+    /// Applies a watcher's pending events to `model`, as an informer would.
+    fn follow(&self, watcher: &Watcher, model: &mut Model) -> Result<(), Overtaken> {
+        let mut out = Vec::new();
+        while !watcher.is_idle() {
+            self.contents.write_events(watcher, 0, &mut out, 1)?;
+        }
+        for event in serde_json::Deserializer::from_slice(&out).into_iter::<Value>() {
+            let event = event.unwrap();
+            let text = |name: &str| event["object"]["metadata"][name].as_str().unwrap();
+            let key = format!("{}/{}", text("namespace"), text("name"));
+            let revision = text("resourceVersion").parse().unwrap();
+            match event["type"].as_str().unwrap() {
+                "ADDED" => assert_eq!(model.insert(key, revision), None),
+                "MODIFIED" => assert!(model.insert(key, revision).unwrap() < revision),
+                _ => assert!(model.remove(&key).unwrap() < revision),
+            }
+        }
+        Ok(())
+    }
+}
+
+#[test]
+fn lists_pages_and_watches_agree_with_a_scan() {
+    for seed in 0..8 {
+        let mut rig = Rig::new(1 << 30, seed);
+        let selectors = [
+            ("", "", ""),
+            ("a", "", ""),
+            ("", "app=a1", ""),
+            ("a-b", "app!=a1", ""),
+            ("", "app=a0", "spec.nodeName=n2"),
+            ("", "", "metadata.namespace=a"),
+            ("a0", "", "metadata.name=p3"),
+        ];
+        let mut readers = selectors.map(|it| {
+            let selector = rig.selector(it);
+            let (watcher, _) = rig
+                .contents
+                .watch(Arc::clone(&selector), WatchStart::Now)
+                .unwrap();
+            (selector, watcher, Model::new(), Vec::new())
+        });
+        for _ in 0..40 {
+            for _ in 0..rig.draw(8) {
+                rig.write_randomly();
+            }
+            for (selector, watcher, model, history) in &mut readers {
+                assert!(rig.follow(watcher, model).is_ok());
+                assert_eq!(*model, rig.scan(selector), "seed {seed}, {selector:?}");
+                history.push((rig.contents.revision(), Vec::from_iter(model.clone())));
+                let pick = rig.draw(history.len() as u64);
+                for (revision, expected) in [
+                    &history[usize::try_from(pick).unwrap()],
+                    history.last().unwrap(),
+                ] {
+                    let limit = 1 + rig.draw(5);
+                    assert_eq!(
+                        rig.list(selector, *revision, limit),
+                        *expected,
+                        "seed {seed}, {selector:?}"
+                    );
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn the_ring_overtakes_a_slow_watcher_but_not_an_idle_one() {
+    let rig = Rig::new(100_000, 0);
+    let watch = |fields| {
+        rig.contents
+            .watch(rig.selector(("", "", fields)), WatchStart::Now)
+            .unwrap()
+            .0
+    };
+    let (slow, idle) = (watch(""), watch("spec.nodeName=n1"));
+    for _ in 0..200 {
+        rig.write("a", "busy", 0, 0, false);
+    }
+    assert!(rig.contents.sizes().ring_bytes <= 20_000);
+    rig.write("a", "rare", 0, 1, false);
+    let mut model = Model::new();
+    assert!(rig.follow(&slow, &mut model).is_err());
+    assert!(rig.follow(&idle, &mut model).is_ok());
+    assert_eq!(model, Model::from([("a/rare".to_owned(), 202)]));
+    assert!(
+        rig.contents
+            .watch(rig.selector(("", "", "")), WatchStart::After(2))
+            .is_none()
+    );
+}
+
+#[test]
+fn history_expires_by_age() {
+    let rig = Rig::new(1 << 30, 0);
+    let all = rig.selector(("", "", ""));
+    rig.write("a", "p", 0, 0, false);
+    rig.write("a", "p", 1, 0, false);
+    let can = || {
+        let watch = rig.contents.watch(Arc::clone(&all), WatchStart::After(2));
+        (
+            rig.contents.snapshot(&all, "", Some(2)).is_some(),
+            watch.is_some(),
+        )
+    };
+    assert_eq!(can(), (true, true));
+    rig.contents.tick(rig.now + Duration::from_secs(61));
+    assert_eq!(can(), (false, true));
+    rig.contents.tick(rig.now + Duration::from_secs(601));
+    assert_eq!(can(), (false, false));
+}
+
+#[test]
+fn a_change_recompresses_only_its_own_block() {
+    let rig = Rig::new(1 << 30, 0);
+    for n in 0..5000 {
+        rig.write("a", &format!("p{n}"), 0, 0, false);
+    }
+    rig.contents.tick(rig.now);
+    let (all, codec) = (rig.selector(("", "", "")), &rig.contents.codec);
+    let compress = || {
+        let snapshot = rig.contents.snapshot(&all, "", None).unwrap();
+        let mut items = snapshot.select(codec, Arc::clone(&all), None).items;
+        let mut blocks = Vec::new();
+        while !items.is_empty() {
+            blocks.push(
+                rig.contents
+                    .blocks
+                    .next(codec, &mut items, blocks.is_empty(), rig.now)
+                    .deflated,
+            );
+        }
+        blocks
+    };
+    let before = compress();
+    rig.write("a", "p1", 1, 0, false);
+    let after = compress();
+    let redone = after
+        .iter()
+        .filter(|new| !before.iter().any(|old| old.as_ptr() == new.as_ptr()));
+    assert!(after.len() > 20);
+    assert_eq!(redone.count(), 1);
+
+    let (head, tail) = (Block::compress(b"[", false), Block::compress(b"]", true));
+    let stream = [&head.deflated[..], &after.concat(), &tail.deflated].concat();
+    let mut text = String::new();
+    flate2::read::DeflateDecoder::new(&stream[..])
+        .read_to_string(&mut text)
+        .unwrap();
+    let items: Vec<Value> = serde_json::from_str(&text).unwrap();
+    assert_eq!(
+        (items.len(), &items[1]["metadata"]["labels"]["app"]),
+        (5000, &json!("a1"))
+    );
+    assert_eq!(rig.list(&all, 5002, 4500).len(), 5000);
+}
+
+#[test]
+fn events_that_contradict_the_contents_are_refused() {
+    let rig = Rig::new(1 << 30, 0);
+    rig.write("a", "p", 0, 0, false);
+    let object = rig.contents.get("a/p").unwrap();
+    assert!(rig.contents.apply(Event::Put(object), rig.now).is_err());
+    let unknown = br#"{"metadata":{"name":"q","namespace":"a","resourceVersion":"9"}}"#;
+    let unknown = rig.contents.codec.decode_item(unknown).unwrap();
+    assert!(
+        rig.contents
+            .apply(Event::Deleted(unknown), rig.now)
+            .is_err()
+    );
+}

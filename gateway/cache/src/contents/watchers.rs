@@ -1,0 +1,110 @@
+//! The open watches, indexed so that an event visits only those that it might concern.
+//!
+//! A watcher has no queue, only a position in the ring. While nothing concerns it, it has no
+//! position at all, so the ring cannot overtake a watcher that is merely idle.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::task::Waker;
+
+use foldhash::HashMap;
+use futures_util::task::AtomicWaker;
+
+use super::ring::Change;
+use crate::codec::Codec;
+use crate::selector::{Selector, Term};
+
+const IDLE: u64 = u64::MAX;
+
+pub(crate) struct Watcher {
+    pub(crate) selector: Arc<Selector>,
+    pub(crate) waker: AtomicWaker,
+    /// Set by the feed under the write lock, and moved by the watch under the read lock.
+    position: AtomicU64,
+    must_end: AtomicBool,
+}
+
+impl Watcher {
+    pub(super) fn position(&self) -> Option<u64> {
+        Some(self.position.load(Ordering::Acquire)).filter(|it| *it != IDLE)
+    }
+
+    pub(super) fn set_position(&self, position: Option<u64>) {
+        self.position
+            .store(position.unwrap_or(IDLE), Ordering::Release);
+    }
+
+    pub(crate) fn is_idle(&self) -> bool {
+        self.position().is_none()
+    }
+
+    pub(crate) fn must_end(&self) -> bool {
+        self.must_end.load(Ordering::Acquire)
+    }
+}
+
+#[derive(Default)]
+pub(super) struct Watchers {
+    /// The inner key is the watcher's address.
+    by_term: HashMap<Term, HashMap<usize, Arc<Watcher>>>,
+    count: usize,
+}
+
+impl Watchers {
+    pub(super) fn len(&self) -> usize {
+        self.count
+    }
+
+    pub(super) fn add(&mut self, selector: Arc<Selector>, position: Option<u64>) -> Arc<Watcher> {
+        let group = self.by_term.entry(selector.watch_term()).or_default();
+        let watcher = Arc::new(Watcher {
+            selector,
+            waker: AtomicWaker::new(),
+            position: AtomicU64::new(position.unwrap_or(IDLE)),
+            must_end: AtomicBool::new(false),
+        });
+        group.insert(Arc::as_ptr(&watcher).addr(), Arc::clone(&watcher));
+        self.count += 1;
+        watcher
+    }
+
+    pub(super) fn remove(&mut self, watcher: &Arc<Watcher>) {
+        let term = watcher.selector.watch_term();
+        if let Some(group) = self.by_term.get_mut(&term) {
+            self.count -= usize::from(group.remove(&Arc::as_ptr(watcher).addr()).is_some());
+            if group.is_empty() {
+                self.by_term.remove(&term);
+            }
+        }
+    }
+
+    /// Points the idle watchers that select `change` at its position, and collects their wakers.
+    pub(super) fn notify(
+        &self,
+        codec: &Codec,
+        change: &Change,
+        position: u64,
+        wakers: &mut Vec<Waker>,
+    ) {
+        if self.count == 0 {
+            return;
+        }
+        for object in change.new.iter().chain(&change.old) {
+            let terms = Term::watched(codec, object).chain([Term::ALL]);
+            let groups = terms.filter_map(|term| self.by_term.get(&term));
+            for watcher in groups.flat_map(HashMap::values) {
+                if watcher.is_idle() && watcher.selector.matches(object) {
+                    watcher.set_position(Some(position));
+                    wakers.extend(watcher.waker.take());
+                }
+            }
+        }
+    }
+
+    pub(super) fn end_all(&self) {
+        for watcher in self.by_term.values().flat_map(HashMap::values) {
+            watcher.must_end.store(true, Ordering::Release);
+            watcher.waker.wake();
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! Keeps one upstream watch open, and resumes it at whichever apiserver still has the history.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use sluice_core::runtime::clock;
+use tokio::time::{interval, sleep, timeout};
+
+use super::source::SourceError;
+use super::{Feed, Stop, WATCH_SECONDS};
+use crate::barrier::Barrier;
+use crate::codec::Event;
+use crate::contents::Contents;
+
+/// An expired version is reported as the first event of a 200. A watch counts after this long.
+const ERROR_WINDOW: Duration = Duration::from_millis(50);
+
+/// Pauses between rounds in which every apiserver failed.
+const PAUSE_MIN: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// Returns when the contents must be replaced.
+pub(super) async fn follow(feed: &Feed, contents: &Contents, barrier: &Barrier) -> Stop {
+    let (mut pause, mut keep) = (PAUSE_MIN, None::<Arc<str>>);
+    'rounds: loop {
+        barrier.skip_unchanged(contents);
+        let mut errors = Vec::new();
+        let endpoints = feed.shared.cluster.endpoints_by_preference();
+        for endpoint in keep.take().into_iter().chain(endpoints) {
+            let began = clock::now();
+            let result = watch(feed, contents, barrier, &endpoint).await;
+            let lasted = began.elapsed();
+            match result {
+                // Its timeout. The same apiserver is the surest to have the history.
+                Ok(()) if lasted.as_secs() + 5 >= WATCH_SECONDS => {
+                    keep = Some(endpoint);
+                    continue 'rounds;
+                }
+                Ok(()) => feed.disconnected(None),
+                Err(Stop::Source(error @ SourceError::Malformed(_))) => return error.into(),
+                Err(Stop::Source(error)) => {
+                    feed.disconnected(Some(&error));
+                    errors.push(error);
+                }
+                Err(stop) => return stop,
+            }
+            if lasted > PAUSE_MAX && feed.was_connected_since(began) {
+                pause = PAUSE_MIN;
+                continue 'rounds;
+            }
+        }
+        let is_unreachable = errors
+            .iter()
+            .all(|it| matches!(it, SourceError::Unreachable(_)));
+        feed.set_unreachable(is_unreachable && !errors.is_empty());
+        // An apiserver that is starting denies what it has not loaded yet.
+        let is_final = |it: &SourceError| match it {
+            SourceError::Expired => true,
+            SourceError::NotFound | SourceError::Forbidden => feed.shared.cluster.is_ready(),
+            _ => false,
+        };
+        if let Some(error) = errors.into_iter().find(is_final)
+            && !(matches!(error, SourceError::Expired) && barrier.skip_unchanged(contents))
+        {
+            return error.into();
+        }
+        sleep(pause).await;
+        pause = PAUSE_MAX.min(pause * 2);
+    }
+}
+
+/// One watch, until it ends or should move.
+async fn watch(
+    feed: &Feed,
+    contents: &Contents,
+    barrier: &Barrier,
+    endpoint: &str,
+) -> Result<(), Stop> {
+    let source = feed.source(endpoint);
+    let mut events = source
+        .watch(&contents.codec, contents.revision(), WATCH_SECONDS)
+        .await?;
+    let apply = |event: Event| {
+        contents
+            .apply(event, clock::now())
+            .map_err(Stop::Mismatch)?;
+        feed.shared
+            .budget
+            .loaded_objects_fit()
+            .then_some(())
+            .ok_or(Stop::TooLarge)
+    };
+    if let Ok(first) = timeout(ERROR_WINDOW, events.next()).await {
+        let Some(event) = first? else { return Ok(()) };
+        apply(event)?;
+    }
+    feed.connected();
+    // A watch from a revision that a restored store has not reached would stay silent.
+    barrier.check_soon();
+    let mut ticks = interval(Duration::from_secs(1));
+    loop {
+        tokio::select! {
+            event = events.next() => match event? {
+                Some(event) => apply(event)?,
+                None => return Ok(()),
+            },
+            _ = ticks.tick() => {
+                let usable = feed.shared.cluster.usable_endpoints();
+                let has_better = !usable.is_empty() && !usable.iter().any(|it| &**it == endpoint);
+                if has_better || barrier.take_stall() {
+                    return Ok(());
+                }
+            }
+        }
+    }
+}

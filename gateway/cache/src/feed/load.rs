@@ -1,0 +1,103 @@
+//! Fills new contents from a paged, consistent list.
+
+use std::sync::Arc;
+
+use sluice_core::runtime::clock;
+
+use super::source::{Pages, Source, SourceError, blocking};
+use super::{Feed, Stop, WATCH_SECONDS};
+use crate::budget::{Budget, Use};
+use crate::codec::{Codec, Event, List};
+use crate::contents::{Contents, Store};
+
+pub(super) async fn load(feed: &Feed) -> Result<Arc<Contents>, Stop> {
+    let endpoints = feed.shared.cluster.endpoints_by_preference();
+    let endpoint = endpoints
+        .first()
+        .ok_or_else(|| SourceError::Unreachable("the cluster has no endpoint".to_owned()))?;
+    let (source, budget) = (feed.source(endpoint), &feed.shared.budget);
+    let found = source.discover().await?;
+    let mut pages = source.pages(None);
+    let first = pages.next().await?.ok_or(SourceError::NotFound)?;
+    let names = (&*feed.key.api_version(), &*found.kind);
+    let codec = Arc::new(Codec::new(
+        feed.key.encoding,
+        names,
+        found.namespaced,
+        &first,
+    ));
+    let (revision, has_more) = (first.revision, !first.continue_token.is_empty());
+
+    // A large list can take longer than the apiserver keeps events, so they are collected meanwhile.
+    let mut events = Vec::new();
+    let collecting = async {
+        if has_more {
+            collect_events(source, &codec, revision, budget, &mut events).await;
+        }
+        std::future::pending().await
+    };
+    let store = tokio::select! {
+        store = fill(&codec, first, &mut pages, budget) => store?,
+        never = collecting => never,
+    };
+    let contents = Contents::new(
+        codec,
+        pages.warnings,
+        (store, revision),
+        budget,
+        clock::now(),
+    );
+    for event in events {
+        contents
+            .apply(event, clock::now())
+            .map_err(Stop::Mismatch)?;
+    }
+    Ok(contents)
+}
+
+async fn fill(
+    codec: &Arc<Codec>,
+    first: List,
+    pages: &mut Pages<'_>,
+    budget: &Arc<Budget>,
+) -> Result<Store, Stop> {
+    let (mut store, mut next) = (Store::new(budget), Some(first));
+    while let Some(page) = next {
+        let codec = Arc::clone(codec);
+        let adding = blocking(move || {
+            for item in &page.items {
+                store.put(&codec, &codec.decode_item(item)?);
+            }
+            Ok(store)
+        });
+        store = adding.await.map_err(SourceError::from)?;
+        if !budget.objects_fit() {
+            return Err(Stop::TooLarge);
+        }
+        next = pages.next().await?;
+    }
+    Ok(store)
+}
+
+/// Stops early on an error or when memory is short; the feed then resumes after the last event.
+async fn collect_events(
+    source: Source<'_>,
+    codec: &Arc<Codec>,
+    after: u64,
+    budget: &Arc<Budget>,
+    events: &mut Vec<Event>,
+) {
+    let Ok(mut watch) = source.watch(codec, after, WATCH_SECONDS).await else {
+        return;
+    };
+    let mut charge = budget.charge(Use::Events);
+    while let Ok(Some(event)) = watch.next().await {
+        if let Event::Put(object) | Event::Deleted(object) = &event {
+            charge.add(object.held_bytes());
+        }
+        events.push(event);
+        if budget.ring_is_too_large(charge.bytes()) {
+            return;
+        }
+    }
+}

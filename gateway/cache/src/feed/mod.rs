@@ -1,0 +1,333 @@
+//! A feed keeps one resource current in one encoding: it lists once, then watches.
+//!
+//! It lists again only when no apiserver has the history, or when it is found to be wrong. Open
+//! watches then end, because events between the two lists are unknown.
+
+mod follow;
+mod load;
+mod source;
+mod verify;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+use sluice_core::runtime::clock;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use crate::barrier::Barrier;
+use crate::cache::Shared;
+use crate::codec::Malformed;
+use crate::contents::Contents;
+use crate::status::FeedStatus;
+
+pub(crate) use source::{FeedKey, Source, SourceError};
+
+/// The timeout of the upstream watch.
+const WATCH_SECONDS: u64 = 1800;
+
+/// How long clients wait for a feed that has lost its watch. Then their watches end.
+pub(crate) const RECONNECT_GRACE: Duration = Duration::from_secs(15);
+
+/// For watchers of retired contents to read their last events.
+const DRAIN_GRACE: Duration = Duration::from_secs(5);
+
+/// Pauses before the next list, doubling while lists fail or do not last.
+const RETRY_MIN: Duration = Duration::from_millis(250);
+const RETRY_MAX: Duration = Duration::from_secs(30);
+
+/// A resource that did not fit is tried again after this long, or when the limit changes.
+const TOO_LARGE_RETRY: Duration = Duration::from_secs(600);
+
+/// Why a feed gave up its contents, or could not get any.
+#[derive(Debug, thiserror::Error)]
+enum Stop {
+    #[error(transparent)]
+    Source(#[from] SourceError),
+    #[error("the cache differs from the apiserver: {0}")]
+    Mismatch(Malformed),
+    #[error("it does not fit in the cache; raise memoryLimit in the CachePolicy")]
+    TooLarge,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Phase {
+    Loading,
+    Ready,
+    /// It was ready, and is resuming its watch or listing again.
+    Reconnecting,
+    TooLarge,
+    Unavailable,
+}
+
+/// A feed's state, as requests see it.
+#[derive(Clone)]
+pub(crate) struct Link {
+    pub(crate) phase: Phase,
+    /// When the phase began.
+    pub(crate) since: Instant,
+    /// No apiserver responded to the last attempts.
+    pub(crate) is_unreachable: bool,
+    pub(crate) data: Option<(Arc<Contents>, Arc<Barrier>)>,
+    connected_at: Option<Instant>,
+}
+
+impl Link {
+    fn enter(&mut self, phase: Phase) {
+        if self.phase != phase {
+            (self.phase, self.since) = (phase, clock::now());
+        }
+    }
+
+    /// Whether the policy lets it serve although no apiserver is reachable.
+    pub(crate) fn serves_stale(&self, stale_for: Option<Duration>) -> bool {
+        self.phase == Phase::Reconnecting
+            && self.is_unreachable
+            && self.data.is_some()
+            && stale_for.is_some_and(|it| self.since.elapsed() < it)
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Counts {
+    pub(crate) hits: AtomicU64,
+    pub(crate) misses: AtomicU64,
+    pub(crate) overtaken: AtomicU64,
+    relists: AtomicU64,
+    verifications: AtomicU64,
+    mismatches: AtomicU64,
+}
+
+pub(crate) struct Feed {
+    pub(crate) key: FeedKey,
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) link: watch::Sender<Link>,
+    pub(crate) counts: Counts,
+    /// When another part of the gateway last read it.
+    pub(crate) viewed: Mutex<Option<Instant>>,
+    /// Stops the feed, and is cancelled when it has stopped by itself.
+    pub(crate) stop: CancellationToken,
+    error: Mutex<Option<String>>,
+}
+
+impl Feed {
+    pub(crate) fn spawn(key: FeedKey, shared: &Arc<Shared>) -> Arc<Self> {
+        let feed = Arc::new(Feed {
+            key,
+            shared: Arc::clone(shared),
+            link: watch::Sender::new(Link {
+                phase: Phase::Loading,
+                since: clock::now(),
+                is_unreachable: false,
+                data: None,
+                connected_at: None,
+            }),
+            counts: Counts::default(),
+            viewed: Mutex::default(),
+            stop: shared.stop.child_token(),
+            error: Mutex::default(),
+        });
+        let task = Arc::clone(&feed);
+        shared.runtime.spawn(async move {
+            task.stop.run_until_cancelled(Box::pin(task.run())).await;
+            task.retire(Phase::Unavailable);
+            task.stop.cancel();
+        });
+        feed
+    }
+
+    pub(crate) fn source<'a>(&'a self, endpoint: &'a str) -> Source<'a> {
+        Source {
+            cluster: &self.shared.cluster,
+            key: &self.key,
+            endpoint,
+        }
+    }
+
+    pub(crate) fn is_ready(&self) -> bool {
+        self.link.borrow().phase == Phase::Ready
+    }
+
+    /// Returns when the resource no longer exists.
+    async fn run(&self) {
+        let (cluster, resource) = (self.shared.cluster.name(), self.key.name());
+        let encoding = self.key.encoding.name();
+        let (mut pause, mut has_loaded, mut logged) = (Duration::ZERO, false, String::new());
+        loop {
+            let stop = match load::load(self).await {
+                Ok(contents) => {
+                    let (objects, began) = (contents.sizes().objects, clock::now());
+                    tracing::info!(cluster, resource, encoding, objects, "cache loaded");
+                    let is_relist = std::mem::replace(&mut has_loaded, true);
+                    self.counts
+                        .relists
+                        .fetch_add(is_relist.into(), Ordering::Relaxed);
+                    let stop = self.serve(contents).await;
+                    if began.elapsed() > RETRY_MAX {
+                        pause = Duration::ZERO;
+                    }
+                    logged.clear();
+                    stop
+                }
+                Err(stop) => stop,
+            };
+            let message = stop.to_string();
+            if message != logged {
+                tracing::warn!(
+                    cluster,
+                    resource,
+                    encoding,
+                    "reads are forwarded until the cache is loaded: {message}"
+                );
+            }
+            *self.error.lock() = Some(message.clone());
+            logged = message;
+            let is_mismatch = matches!(stop, Stop::Mismatch(_));
+            self.counts
+                .mismatches
+                .fetch_add(is_mismatch.into(), Ordering::Relaxed);
+            self.retire(match stop {
+                Stop::TooLarge => Phase::TooLarge,
+                Stop::Source(
+                    SourceError::NotFound | SourceError::Forbidden | SourceError::Malformed(_),
+                ) => Phase::Unavailable,
+                _ if has_loaded => Phase::Reconnecting,
+                _ => Phase::Loading,
+            });
+            match stop {
+                Stop::Source(SourceError::NotFound) if has_loaded => return,
+                // Discovery can lag behind a new CRD. The pause also slows down whoever restarts it.
+                Stop::Source(SourceError::NotFound) if pause > Duration::from_secs(4) => return,
+                Stop::TooLarge => self.wait_for_memory().await,
+                _ => sleep(pause).await,
+            }
+            pause = (pause * 2).clamp(RETRY_MIN, RETRY_MAX);
+        }
+    }
+
+    /// Publishes contents and keeps them current.
+    async fn serve(&self, contents: Arc<Contents>) -> Stop {
+        let barrier = Arc::new(Barrier::new(Arc::clone(&self.shared)));
+        let data = (Arc::clone(&contents), Arc::clone(&barrier));
+        self.link.send_modify(|link| link.data = Some(data));
+        tokio::select! {
+            stop = follow::follow(self, &contents, &barrier) => stop,
+            stop = self.maintain(&contents) => stop,
+            why = barrier.run(self, &contents) => Stop::Mismatch(why),
+            why = verify::verify_periodically(self, &contents) => Stop::Mismatch(why),
+        }
+    }
+
+    async fn maintain(&self, contents: &Contents) -> Stop {
+        loop {
+            sleep(Duration::from_secs(1)).await;
+            contents.tick(clock::now());
+            let link = self.link.borrow().clone();
+            if link.phase == Phase::Reconnecting
+                && link.since.elapsed() > RECONNECT_GRACE
+                && !link.serves_stale(self.shared.settings.load().stale_for)
+            {
+                contents.end_watches();
+            }
+            if !self.shared.budget.loaded_objects_fit() {
+                return Stop::TooLarge;
+            }
+        }
+    }
+
+    async fn wait_for_memory(&self) {
+        let (limit, began) = (self.shared.budget.limit(), clock::now());
+        while self.shared.budget.limit() == limit && began.elapsed() < TOO_LARGE_RETRY {
+            sleep(Duration::from_secs(1)).await;
+        }
+    }
+
+    /// Gives up the contents, if there are any.
+    fn retire(&self, phase: Phase) {
+        let mut data = None;
+        self.link.send_modify(|link| {
+            link.enter(phase);
+            data = link.data.take();
+        });
+        let Some((contents, _)) = data else { return };
+        contents.retire(clock::now());
+        let mut link = self.link.subscribe();
+        self.shared.runtime.spawn(async move {
+            // Clients list again when their watches end, so the new contents should be there first.
+            let relisted = link.wait_for(|it| it.phase != Phase::Reconnecting);
+            drop(timeout(RECONNECT_GRACE, relisted).await);
+            contents.end_watches();
+            sleep(DRAIN_GRACE).await;
+            contents.clear_ring();
+        });
+    }
+
+    fn connected(&self) {
+        *self.error.lock() = None;
+        self.link.send_modify(|link| {
+            link.enter(Phase::Ready);
+            link.is_unreachable = false;
+            link.connected_at = Some(clock::now());
+        });
+    }
+
+    fn was_connected_since(&self, time: Instant) -> bool {
+        self.link.borrow().connected_at >= Some(time)
+    }
+
+    fn disconnected(&self, error: Option<&SourceError>) {
+        *self.error.lock() = error.map(ToString::to_string);
+        self.link
+            .send_modify(|link| link.enter(Phase::Reconnecting));
+    }
+
+    fn set_unreachable(&self, is_unreachable: bool) {
+        self.link
+            .send_modify(|link| link.is_unreachable = is_unreachable);
+    }
+
+    pub(crate) fn status(&self) -> FeedStatus {
+        let link = self.link.borrow().clone();
+        let (contents, barrier) = link.data.unzip();
+        let sizes = contents.as_ref().map(|it| it.sizes()).unwrap_or_default();
+        let lagging = barrier.as_ref().and_then(|it| it.lagging_since());
+        let (state, behind_since) = match link.phase {
+            Phase::Ready if lagging.is_some() => ("lagging", lagging),
+            Phase::Ready => ("ready", None),
+            Phase::Reconnecting => ("reconnecting", lagging.or(Some(link.since))),
+            Phase::Loading => ("loading", None),
+            Phase::TooLarge => ("tooLarge", None),
+            Phase::Unavailable => ("unavailable", None),
+        };
+        let uses_metastore = barrier.is_some_and(|it| it.uses_metastore());
+        let count = |it: &AtomicU64| it.load(Ordering::Relaxed);
+        FeedStatus {
+            cluster: self.shared.cluster.name(),
+            resource: self.key.name(),
+            version: self.key.version.clone(),
+            encoding: self.key.encoding.name().to_owned(),
+            state: state.to_owned(),
+            error: self.error.lock().clone(),
+            objects: sizes.objects,
+            object_bytes: sizes.raw_bytes,
+            held_bytes: sizes.held_bytes,
+            history_bytes: sizes.ring_bytes,
+            compressed_bytes: sizes.compressed_bytes,
+            resource_version: contents
+                .map(|it| it.revision().to_string())
+                .unwrap_or_default(),
+            lag_seconds: behind_since.map_or(0, |it| it.elapsed().as_secs()),
+            watchers: sizes.watchers,
+            slow_watches_closed: count(&self.counts.overtaken),
+            hits: count(&self.counts.hits),
+            misses: count(&self.counts.misses),
+            relists: count(&self.counts.relists),
+            verifications: count(&self.counts.verifications),
+            mismatches: count(&self.counts.mismatches),
+            barrier: if uses_metastore { "metastore" } else { "probe" }.to_owned(),
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! What the cache does around a read that it forwards: it limits large lists, and starts a feed.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::CONTENT_TYPE;
+use http::{Response, StatusCode};
+use http_body::{Body as HttpBody, Frame, SizeHint};
+use sluice_core::body::{Body, BodyError};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::cache::Cache;
+use crate::codec::{Encoding, INITIAL_EVENTS_END};
+use crate::feed::FeedKey;
+use crate::status::Miss;
+
+/// Once its response has started, a list holds its permit no longer than this. Otherwise a few
+/// clients that do not read could block all others.
+const PERMIT_HELD_MAX: Duration = Duration::from_secs(5);
+
+/// A read that the caller must forward, and whose response it passes to [`Forwarding::finish`].
+pub struct Forwarding {
+    pub(super) miss: Miss,
+    pub(super) permit: Option<OwnedSemaphorePermit>,
+    pub(super) is_watch: bool,
+    /// The feed that is missing.
+    pub(super) start: Option<(Arc<Cache>, FeedKey)>,
+}
+
+impl Forwarding {
+    /// Takes note of the apiserver's response and returns it.
+    #[must_use]
+    pub fn finish(self, response: Response<Body>) -> Response<Body> {
+        if response.status() != StatusCode::OK {
+            return response;
+        }
+        // Only a successful read starts a feed, so that no client can start feeds for resources that
+        // do not exist or that it may not read. Custom resources fall back to JSON.
+        let encoding = response.headers().get(CONTENT_TYPE).and_then(Encoding::of);
+        if let Some(((cache, key), encoding)) = self.start.zip(encoding) {
+            cache.start_feed(FeedKey { encoding, ..key }, false);
+        }
+        let Some(permit) = self.permit else {
+            return response;
+        };
+        // A task, because a body that nobody reads is not polled.
+        let holder = AbortOnDropHandle::new(tokio::spawn(async move {
+            tokio::time::sleep(PERMIT_HELD_MAX).await;
+            drop(permit);
+        }));
+        response.map(|inner| {
+            Body::boxed(Permitted {
+                inner,
+                holder: Some(holder),
+                is_watch: self.is_watch,
+            })
+        })
+    }
+}
+
+/// Releases a permit at the end of a list, or of a streaming list's initial events.
+struct Permitted {
+    inner: Body,
+    holder: Option<AbortOnDropHandle<()>>,
+    is_watch: bool,
+}
+
+impl HttpBody for Permitted {
+    type Data = Bytes;
+    type Error = BodyError;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        let this = self.get_mut();
+        let frame = ready!(Pin::new(&mut this.inner).poll_frame(cx));
+        let is_over = match &frame {
+            Some(Ok(frame))
+                if this.is_watch && this.holder.as_ref().is_some_and(|it| !it.is_finished()) =>
+            {
+                let data = frame.data_ref();
+                data.is_some_and(|it| {
+                    memchr::memmem::find(it, INITIAL_EVENTS_END.as_bytes()).is_some()
+                })
+            }
+            Some(Ok(_)) => this.inner.is_end_stream(),
+            Some(Err(_)) | None => true,
+        };
+        if is_over {
+            this.holder = None;
+        }
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.inner.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.inner.size_hint()
+    }
+}

@@ -1,0 +1,162 @@
+//! The body of a list, written a frame at a time from a snapshot.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use http_body::{Body as HttpBody, Frame, SizeHint};
+use sluice_core::body::BodyError;
+use sluice_core::runtime::clock;
+
+use super::FRAME_BYTES;
+use crate::codec::ListMeta;
+use crate::contents::{Block, Contents, Items, Snapshot};
+use crate::read::Token;
+use crate::selector::Selector;
+
+/// As in the apiserver, smaller responses are not compressed.
+const GZIP_BYTES_MIN: usize = 128 * 1024;
+
+/// Deflate, with no flags, time or operating system (RFC 1952).
+const GZIP_HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff];
+
+pub(super) struct ListBody {
+    contents: Arc<Contents>,
+    /// Each is taken when it is written.
+    head: Option<Vec<u8>>,
+    items: Items,
+    tail: Option<Vec<u8>>,
+    /// Before compression.
+    total_bytes: usize,
+    sent_bytes: usize,
+    /// The checksum so far, if the body is compressed.
+    gzip: Option<crc32fast::Hasher>,
+}
+
+impl ListBody {
+    pub(super) async fn new(
+        contents: &Arc<Contents>,
+        snapshot: Snapshot,
+        selector: &Arc<Selector>,
+        limit: Option<u64>,
+        accepts_gzip: bool,
+    ) -> Self {
+        let revision = snapshot.revision;
+        let page = snapshot.page(&contents.codec, selector, limit).await;
+        let last_key = page
+            .continues_after
+            .as_ref()
+            .and_then(|it| it.key.strip_prefix(selector.prefix()));
+        let meta = ListMeta {
+            revision,
+            continue_token: last_key
+                .map(|it| Token::encode(revision, it))
+                .unwrap_or_default(),
+            remaining: page.remaining,
+        };
+        let (head, tail) = contents.codec.list_frame(&meta, page.bytes);
+        let total_bytes = head.len() + page.bytes + tail.len();
+        ListBody {
+            contents: Arc::clone(contents),
+            head: Some(head),
+            items: page.items,
+            tail: Some(tail),
+            total_bytes,
+            sent_bytes: 0,
+            gzip: (accepts_gzip && total_bytes > GZIP_BYTES_MIN).then(crc32fast::Hasher::new),
+        }
+    }
+
+    pub(super) fn is_compressed(&self) -> bool {
+        self.gzip.is_some()
+    }
+
+    fn next_plain(&mut self) -> Vec<u8> {
+        let left = self.total_bytes - self.sent_bytes;
+        let mut out = Vec::with_capacity(left.min(FRAME_BYTES));
+        let mut is_first = self.head.is_some();
+        out.extend(self.head.take().unwrap_or_default());
+        self.items.take_while(|object| {
+            out.reserve_exact(self.contents.codec.item_len(object, is_first));
+            self.contents
+                .codec
+                .write_item(&mut out, object, std::mem::take(&mut is_first));
+            // Stops before the buffer would grow, if the next object is of a similar size.
+            out.len() + object.bytes.len() + 512 <= FRAME_BYTES
+        });
+        if self.items.is_empty() {
+            out.extend(self.tail.take().unwrap_or_default());
+        }
+        self.sent_bytes += out.len();
+        out
+    }
+
+    fn next_compressed(&mut self, checksum: &mut crc32fast::Hasher) -> Vec<u8> {
+        let mut out = Vec::with_capacity(FRAME_BYTES);
+        let mut append = |out: &mut Vec<u8>, block: Block| {
+            out.extend_from_slice(&block.deflated);
+            checksum.combine(&block.checksum);
+        };
+        let mut is_first = self.head.is_some();
+        if let Some(head) = self.head.take() {
+            out.extend(GZIP_HEADER);
+            append(&mut out, Block::compress(&head, false));
+        }
+        let (contents, now) = (&self.contents, clock::now());
+        while !self.items.is_empty() && out.len() < FRAME_BYTES / 2 {
+            let is_first = std::mem::take(&mut is_first);
+            append(
+                &mut out,
+                contents
+                    .blocks
+                    .next(&contents.codec, &mut self.items, is_first, now),
+            );
+        }
+        if self.items.is_empty() {
+            append(
+                &mut out,
+                Block::compress(&self.tail.take().unwrap_or_default(), true),
+            );
+            out.extend(checksum.clone().finalize().to_le_bytes());
+            // The length modulo 2^32.
+            out.extend(self.total_bytes.to_le_bytes().into_iter().take(4));
+        }
+        out
+    }
+}
+
+impl HttpBody for ListBody {
+    type Data = Bytes;
+    type Error = BodyError;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        let this = self.get_mut();
+        if this.is_end_stream() {
+            return Poll::Ready(None);
+        }
+        let out = match this.gzip.take() {
+            Some(mut checksum) => {
+                let out = this.next_compressed(&mut checksum);
+                this.gzip = Some(checksum);
+                out
+            }
+            None => this.next_plain(),
+        };
+        Poll::Ready(Some(Ok(Frame::data(out.into()))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.tail.is_none()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        match self.gzip {
+            Some(_) => SizeHint::default(),
+            None => SizeHint::with_exact((self.total_bytes - self.sent_bytes) as u64),
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! The body of a watch: the initial objects, then events from the ring, with bookmarks.
+//!
+//! It ends only between two events, and after all initial ones. The client then resumes from the
+//! last version that it saw, so no event is lost.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body::{Body as HttpBody, Frame};
+use sluice_core::body::BodyError;
+use sluice_core::context::{RequestContext, Tether};
+use tokio::time::{Instant, Sleep, sleep_until};
+use tokio_util::sync::WaitForCancellationFutureOwned;
+
+use super::FRAME_BYTES;
+use crate::contents::{Contents, Items, WatchStart, Watcher};
+use crate::feed::Feed;
+use crate::read::WatchOptions;
+use crate::selector::Selector;
+
+/// The apiserver's values.
+const BOOKMARK_EVERY: Duration = Duration::from_secs(60);
+const BOOKMARK_BEFORE_END: Duration = Duration::from_secs(2);
+const DEFAULT_TIMEOUT_MIN_SECONDS: u64 = 1800;
+
+/// client-go lists again if a watch ends within its first second, or its first after a list.
+const DURATION_MIN: Duration = Duration::from_millis(1500);
+
+/// The first part of a streaming list.
+struct Initial {
+    items: Items,
+    /// The revision for the closing bookmark, if the client allows bookmarks.
+    bookmark: Option<u64>,
+}
+
+pub(super) struct WatchBody {
+    feed: Arc<Feed>,
+    contents: Arc<Contents>,
+    watcher: Arc<Watcher>,
+    initial: Option<Box<Initial>>,
+    after: u64,
+    deadline: Instant,
+    /// `None` if no more are due.
+    next_bookmark: Option<Instant>,
+    /// The earliest time for an end that the client has not asked for.
+    end_allowed: Instant,
+    timer: Pin<Box<Sleep>>,
+    /// Taken once the gateway has asked the watch to end.
+    ending: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
+    tether: Option<Arc<Tether>>,
+}
+
+impl WatchBody {
+    /// `None` if the ring no longer has the events that the watch starts with.
+    pub(super) async fn new(
+        (feed, contents): (&Arc<Feed>, &Arc<Contents>),
+        selector: &Arc<Selector>,
+        options: WatchOptions,
+        context: &RequestContext,
+    ) -> Option<Self> {
+        let start = match options.after {
+            Some(revision) => WatchStart::After(revision),
+            None if options.sends_initial_events => WatchStart::WithSnapshot,
+            None => WatchStart::Now,
+        };
+        let (watcher, snapshot) = contents.watch(Arc::clone(selector), start)?;
+        let now = Instant::now();
+        // Request ids are consecutive, which spreads the ends of watches that start together.
+        let spread =
+            u64::try_from(context.id.0 % u128::from(DEFAULT_TIMEOUT_MIN_SECONDS)).unwrap_or(0);
+        let default_timeout = Duration::from_secs(DEFAULT_TIMEOUT_MIN_SECONDS + spread);
+        let deadline = now + options.timeout.unwrap_or(default_timeout);
+        let mut body = WatchBody {
+            feed: Arc::clone(feed),
+            contents: Arc::clone(contents),
+            watcher,
+            initial: None,
+            after: options.after.unwrap_or(0),
+            deadline,
+            next_bookmark: None,
+            end_allowed: now + DURATION_MIN,
+            timer: Box::pin(sleep_until(deadline)),
+            ending: Some(Box::pin(context.ending().cancelled_owned())),
+            tether: context.tether.clone(),
+        };
+        if options.sends_bookmarks {
+            body.schedule_bookmark(now);
+        }
+        body.reset_timer();
+        if let Some(snapshot) = snapshot {
+            let bookmark = options.sends_bookmarks.then_some(snapshot.revision);
+            let items = snapshot.page(&contents.codec, selector, None).await.items;
+            body.initial = Some(Box::new(Initial { items, bookmark }));
+        }
+        Some(body)
+    }
+
+    fn schedule_bookmark(&mut self, now: Instant) {
+        let last = self
+            .deadline
+            .checked_sub(BOOKMARK_BEFORE_END)
+            .filter(|it| *it > now);
+        self.next_bookmark = last.map(|last| last.min(now + BOOKMARK_EVERY));
+    }
+
+    fn reset_timer(&mut self) {
+        let next = self
+            .next_bookmark
+            .map_or(self.deadline, |it| it.min(self.deadline));
+        self.timer.as_mut().reset(next);
+    }
+
+    /// Ends the watch as soon as the client would take it well, with a last bookmark.
+    fn end_early(&mut self) {
+        if self.ending.take().is_some() {
+            self.deadline = self.deadline.min(self.end_allowed.max(Instant::now()));
+            self.next_bookmark = self.next_bookmark.map(|_| self.deadline);
+            self.reset_timer();
+        }
+    }
+
+    fn write_initial(&mut self, mut initial: Box<Initial>, out: &mut Vec<u8>) {
+        let codec = &self.contents.codec;
+        initial.items.take_while(|object| {
+            codec.write_event(out, "ADDED", &object.bytes);
+            out.len() + object.bytes.len() + 512 <= FRAME_BYTES
+        });
+        if !initial.items.is_empty() {
+            self.initial = Some(initial);
+        } else if let Some(revision) = initial.bookmark {
+            codec.write_bookmark(out, revision, true);
+            self.end_allowed = Instant::now() + DURATION_MIN;
+        }
+    }
+
+    /// Writes a bookmark if one is due. Returns false when the watch has reached its end.
+    fn on_timer(&mut self, out: &mut Vec<u8>) -> bool {
+        let now = Instant::now();
+        if self.next_bookmark.is_none_or(|due| due > now) {
+            return now < self.deadline;
+        }
+        // A bookmark would suggest that a disconnected cache is current.
+        let revision = self.contents.bookmark_for(&self.watcher);
+        if let Some(revision) = revision.filter(|it| *it >= self.after && self.feed.is_ready()) {
+            self.contents.codec.write_bookmark(out, revision, false);
+        }
+        self.schedule_bookmark(now);
+        self.reset_timer();
+        true
+    }
+}
+
+impl HttpBody for WatchBody {
+    type Data = Bytes;
+    type Error = BodyError;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        let this = self.get_mut();
+        if this.tether.as_ref().is_some_and(|it| it.is_disowned()) {
+            return Poll::Ready(None);
+        }
+        let mut out = Vec::new();
+        while out.is_empty() {
+            if let Some(initial) = this.initial.take() {
+                this.write_initial(initial, &mut out);
+                continue;
+            }
+            this.watcher.waker.register(cx.waker());
+            let is_asked = this
+                .ending
+                .as_mut()
+                .is_some_and(|it| it.as_mut().poll(cx).is_ready());
+            if is_asked || (this.watcher.must_end() && this.watcher.is_idle()) {
+                this.end_early();
+            }
+            if this.timer.as_mut().poll(cx).is_ready() {
+                if !this.on_timer(&mut out) {
+                    return Poll::Ready(None);
+                }
+                continue;
+            }
+            if this.watcher.is_idle() {
+                return Poll::Pending;
+            }
+            if this
+                .contents
+                .write_events(&this.watcher, this.after, &mut out, FRAME_BYTES / 2)
+                .is_err()
+            {
+                tracing::debug!(
+                    resource = this.feed.key.name(),
+                    "closed a watch that fell behind the event history"
+                );
+                this.feed
+                    .counts
+                    .overtaken
+                    .fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+                return Poll::Ready(None);
+            }
+            if out.is_empty() {
+                // Nothing matched so far. Other tasks get a turn before the scan goes on.
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
+        }
+        Poll::Ready(Some(Ok(Frame::data(out.into()))))
+    }
+}
+
+impl Drop for WatchBody {
+    fn drop(&mut self) {
+        self.contents.unwatch(&self.watcher);
+    }
+}

@@ -1,0 +1,70 @@
+//! What operators configure, as plain values.
+
+use std::time::Duration;
+
+/// The cache settings of one cluster. The default caches nothing for clients.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Settings {
+    /// The resources whose reads are served.
+    pub resources: Vec<CachedResource>,
+    /// Bytes for objects, events and compressed lists together.
+    pub memory_limit: u64,
+    /// How long reads are served while no apiserver is reachable.
+    pub stale_for: Option<Duration>,
+    /// The interval between comparisons with the source.
+    pub verify_every: Duration,
+    /// Large lists of cached resources that may be forwarded at once.
+    pub max_forwarded_lists: usize,
+    /// The apiservers' key prefix, if they store in this process's metastore.
+    pub metastore_prefix: Option<String>,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Settings {
+            resources: Vec::new(),
+            memory_limit: 1 << 30,
+            stale_for: None,
+            verify_every: Duration::from_secs(600),
+            max_forwarded_lists: 8,
+            metastore_prefix: None,
+        }
+    }
+}
+
+/// A resource as a policy names it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CachedResource {
+    plural: String,
+    group: Option<String>,
+}
+
+impl CachedResource {
+    /// Reads `plural[.group]`. Without a group it stands for that name in every group.
+    #[must_use]
+    pub fn new(name: &str) -> Self {
+        let (plural, group) = match name.split_once('.') {
+            Some((plural, group)) => (plural, Some(group.to_owned())),
+            None => (name, None),
+        };
+        let plural = plural.to_owned();
+        CachedResource { plural, group }
+    }
+
+    pub(crate) fn matches(&self, group: &str, plural: &str) -> bool {
+        self.plural == plural && self.group.as_ref().is_none_or(|it| it == group)
+    }
+
+    pub(crate) fn name(&self) -> String {
+        qualified(&self.plural, self.group.as_deref().unwrap_or_default())
+    }
+}
+
+/// `pods` or `deployments.apps`.
+pub(crate) fn qualified(plural: &str, group: &str) -> String {
+    match group {
+        "" => plural.to_owned(),
+        group => format!("{plural}.{group}"),
+    }
+}

@@ -1,0 +1,79 @@
+//! Streaming reads of the gateway itself, at an endpoint that the caller chooses.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::{HeaderMap, StatusCode};
+use sluice_core::body::Body;
+use sluice_core::runtime::clock;
+
+use super::call::{Call, CallError};
+use super::cluster::Cluster;
+use super::endpoint::{LoadClass, Ticket};
+use super::pick::Tried;
+use super::pool::Lease;
+use super::wish::Wish;
+
+/// Enough to find one that works, in a cluster of any size.
+const CHOICES_MAX: usize = 8;
+
+/// A response whose body is read as it arrives. It counts as load of its endpoint until dropped.
+#[non_exhaustive]
+pub struct OwnResponse {
+    /// The status code.
+    pub status: StatusCode,
+    /// The response headers.
+    pub headers: HeaderMap,
+    /// The body.
+    pub body: Body,
+    _held: (Ticket, Lease),
+}
+
+impl Cluster {
+    /// The endpoints that are ready and not ejected.
+    #[must_use]
+    pub fn usable_endpoints(&self) -> Vec<Arc<str>> {
+        let (view, now) = (self.view(), clock::now());
+        let usable = view.endpoints().filter(|it| it.is_good(now));
+        usable.map(|it| Arc::clone(&it.id)).collect()
+    }
+
+    /// Endpoints in the order in which a request would try them.
+    #[must_use]
+    pub fn endpoints_by_preference(&self) -> Vec<Arc<str>> {
+        let (view, mut tried) = (self.view(), Tried::default());
+        let wish = Wish::any(LoadClass::Long);
+        let picks = (0..view.len().min(CHOICES_MAX))
+            .map_while(|_| view.peek(&wish, &mut tried, self.random(), clock::now()));
+        picks.collect()
+    }
+
+    /// Gets `path` from one endpoint with the gateway's own credential. `timeout` is for the
+    /// response headers.
+    ///
+    /// # Errors
+    /// [`CallError`]; any HTTP status is a response and no error.
+    pub async fn open_at(
+        &self,
+        endpoint: &str,
+        path: &str,
+        accept: &'static str,
+        timeout: Duration,
+    ) -> Result<OwnResponse, CallError> {
+        let view = self.view();
+        let found = view.endpoints().find(|it| &*it.id == endpoint);
+        let found =
+            found.ok_or_else(|| CallError::Unavailable(format!("{endpoint} was removed")))?;
+        let ticket = Ticket::new(Arc::clone(found), &Wish::any(LoadClass::Long));
+        let call = Call::streaming(path, accept)?;
+        let opened = tokio::time::timeout(timeout, view.attempt(ticket, &call)).await;
+        let opened = opened.map_err(|_| CallError::Timeout(timeout))?;
+        let opened = opened.map_err(CallError::Unavailable)?;
+        Ok(OwnResponse {
+            status: opened.status,
+            headers: opened.headers,
+            body: opened.body,
+            _held: (opened.ticket, opened.lease),
+        })
+    }
+}
