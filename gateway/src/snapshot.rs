@@ -3,10 +3,11 @@
 //! It holds what operators wrote, lowered, and handles to live parts found by stable name. A
 //! reload builds another and swaps the pointer; requests that hold the old one finish with it.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use sluice_apiserver::ApiServer;
+use sluice_cache::Cache;
 use sluice_policy::authn::Authenticator;
 use sluice_policy::flow::FlowTable;
 use sluice_proxy::upstream::Cluster;
@@ -42,6 +43,8 @@ pub struct RoutingSnapshot {
     /// Some host is a pattern.
     has_patterns: bool,
     default: Option<Arc<Route>>,
+    /// Of each upstream cluster, by name.
+    caches: BTreeMap<String, Arc<Cache>>,
 }
 
 /// Why no route was found.
@@ -73,6 +76,19 @@ impl RoutingSnapshot {
             snapshot.routes.push(route);
         }
         snapshot
+    }
+
+    pub(crate) fn with_caches(mut self, caches: BTreeMap<String, Arc<Cache>>) -> Self {
+        self.caches = caches;
+        self
+    }
+
+    pub(crate) fn cache(&self, cluster: &str) -> Option<&Arc<Cache>> {
+        self.caches.get(cluster)
+    }
+
+    pub(crate) fn caches(&self) -> impl Iterator<Item = (&str, &Arc<Cache>)> {
+        self.caches.iter().map(|(name, it)| (name.as_str(), it))
     }
 
     /// The route of a request by the server name of its handshake and the host it names. A name

@@ -16,6 +16,7 @@ use sluice_policy::flow::{FlowView, LiveState};
 mod access;
 mod answer;
 mod breakers;
+pub(crate) mod cache;
 mod handles;
 mod health;
 mod places;
@@ -57,9 +58,13 @@ pub struct AdminHandles {
 /// The API over those handles. [`serve()`] puts it on a listener; whoever else does must put a
 /// [`Peer`] into each request's extensions.
 pub fn router(handles: AdminHandles) -> Router {
+    router_with(handles, Router::new())
+}
+
+/// As [`router`], with further routes behind the same access check.
+pub(crate) fn router_with(handles: AdminHandles, more: Router<AdminHandles>) -> Router {
     let access = Arc::clone(&handles.access);
-    Router::new()
-        .route("/livez", get(health::live))
+    more.route("/livez", get(health::live))
         .route("/livez/{check}", get(health::live_one))
         .route("/readyz", get(health::ready))
         .route("/readyz/{check}", get(health::ready_one))

@@ -140,7 +140,10 @@ pub(super) fn clusters_serve(snapshot: &RoutingSnapshot, was_ready: bool) -> Res
     let found = clusters.iter().map(|cluster| Found {
         name: cluster.name(),
         is_probed: was_ready || cluster.is_probed(),
-        is_usable: cluster.is_ready(),
+        is_usable: cluster.is_ready()
+            || snapshot
+                .cache(&cluster.name())
+                .is_some_and(|it| it.can_serve_stale()),
     });
     can_serve(has_api, &found.collect::<Vec<_>>())
 }

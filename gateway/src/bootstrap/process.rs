@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 use super::ending::Pace;
 use super::handover::{Giver, HandoverError, Taking};
 use super::sockets::Sockets;
-use super::{BootstrapError, access, gauges, operate};
+use super::{BootstrapError, access, cache, gauges, operate};
 use crate::admin;
 use crate::control::{self, AssembleError, Control, ControlOptions};
 use crate::global_limits::Replicas;
@@ -193,6 +193,10 @@ impl<'a> Parts<'a> {
         let (tls, admin_tls) = (control.tls(), control.admin_tls());
         let asked_to_end = CancellationToken::new();
         let front = front.paced_by(Arc::clone(&memory));
+        if let Some(store) = &store {
+            control.use_metastore(Arc::new(cache::LocalStore(store.clone())));
+        }
+        cache::register_metrics(&telemetry, Arc::clone(&snapshot));
         let control = control.spawn(stop_rest.child_token());
         if let (Some(store), Some(schedule)) = (&store, super::snapshots(config)) {
             let stop = stop_rest.child_token();
@@ -218,6 +222,8 @@ impl<'a> Parts<'a> {
         );
         let drain = Drain::new();
         let front = tokio::spawn(front.serve(tls, gateway.handler(), drain.clone()));
+        let caches = Arc::clone(&snapshot);
+        let routes = admin::cache::routes(Arc::new(move || cache::status(&caches.load())));
         let handles = operate::handles(operate::Parts {
             config,
             live: Arc::clone(&live),
@@ -232,7 +238,10 @@ impl<'a> Parts<'a> {
         });
         let stop_admin = CancellationToken::new();
         let admin = admin.zip(admin_tls).map(|(listener, tls)| {
-            let (tls, router) = (Arc::new(move || tls.current()), admin::router(handles));
+            let (tls, router) = (
+                Arc::new(move || tls.current()),
+                admin::router_with(handles, routes),
+            );
             tokio::spawn(admin::serve(listener, tls, router, stop_admin.clone()))
         });
         tend_limits(live, replicas, &stop_rest);

@@ -1,6 +1,7 @@
 //! The command line: one file a subcommand, and here only which there are.
 
 mod admin_client;
+mod cache;
 mod completion;
 mod metastore;
 mod output;
@@ -43,6 +44,8 @@ enum Command {
     Check(check::CheckArgs),
     /// List, trip, reset and ramp the circuit breakers of a running gateway
     Breaker(breaker::BreakerArgs),
+    /// Inspect the watch cache of a running gateway
+    Cache(cache::CacheArgs),
     /// Convert another gateway's configuration objects to Sluice's format
     Import(import::ImportArgs),
     /// Work with rule files
@@ -64,7 +67,8 @@ pub fn main() -> ExitCode {
     match serve.unwrap_or_else(|| Cli::parse().command) {
         Command::Run(args) => run::run(args),
         Command::Check(args) => check::run(&args),
-        Command::Breaker(args) => move_breakers(args),
+        Command::Breaker(args) => call_admin(breaker::run(args, &mut std::io::stdout())),
+        Command::Cache(args) => call_admin(cache::run(args)),
         Command::Import(args) => import::run(&args),
         Command::Rules(args) => rules::run(&args),
         Command::Metastore(command) => metastore::run(command),
@@ -102,13 +106,13 @@ fn fail(why: impl std::fmt::Display) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// The admin client is the only subcommand that needs a runtime and nothing else.
-fn move_breakers(args: breaker::BreakerArgs) -> ExitCode {
+/// Runs a client of the admin API, which needs a runtime and nothing else.
+fn call_admin(command: impl Future<Output = Result<(), impl std::fmt::Display>>) -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
     let done = match runtime {
-        Ok(runtime) => runtime.block_on(breaker::run(args, &mut std::io::stdout())),
+        Ok(runtime) => runtime.block_on(command),
         Err(e) => return fail(e),
     };
     match done {

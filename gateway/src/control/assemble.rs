@@ -5,10 +5,11 @@
 //! about them has changed, and with them their verdicts. Bounded by what operators write. Blocking:
 //! it reads certificates. Needs a tokio runtime around it, for new clusters' probes.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
+use sluice_cache::{Cache, Metastore};
 use sluice_config::{Diagnostics, GatewayConfig, LOCAL_CLUSTER, RuleSet};
 use sluice_core::net::material::Material;
 use sluice_core::net::tls::Pem;
@@ -20,8 +21,8 @@ use sluice_proxy::upstream::{Cluster, DiscoverySpec, UpstreamError};
 use super::clients::{self, ClientsFault};
 use super::content::Digest;
 use super::lower::{
-    AuthnPlan, ClusterPlan, TlsPlan, lower_admin, lower_api, lower_cluster, lower_listen,
-    lower_rates, lower_replicas,
+    AuthnPlan, ClusterPlan, TlsPlan, lower_admin, lower_api, lower_cache, lower_cluster,
+    lower_listen, lower_rates, lower_replicas,
 };
 use crate::global_limits::Replicas;
 use crate::snapshot::{Route, RoutingSnapshot, Target};
@@ -89,6 +90,9 @@ pub(super) struct Assembler {
     local: Option<Target>,
     clusters: HashMap<String, Arc<Cluster>>,
     authenticators: HashMap<String, Known>,
+    caches: BTreeMap<String, Arc<Cache>>,
+    /// Set once the store is open, which can be after the first snapshot.
+    pub(super) metastore: Arc<OnceLock<Arc<dyn Metastore>>>,
 }
 
 /// An authenticator and what it was made of.
@@ -119,6 +123,8 @@ impl Assembler {
             local,
             clusters: HashMap::new(),
             authenticators: HashMap::new(),
+            caches: BTreeMap::new(),
+            metastore: Arc::default(),
         }
     }
 
@@ -150,6 +156,10 @@ impl Assembler {
                 .apply_with_ping(ready.plan.upstream.clone(), ready.plan.ping);
             applied.map_err(|source| in_cluster(&ready.plan, source))?;
         }
+        self.caches = prepared
+            .iter()
+            .map(|ready| (ready.plan.name.clone(), self.cache(ready, rules)))
+            .collect();
         self.clusters.clear();
         self.authenticators.clear();
         let mut routes = Vec::new();
@@ -169,7 +179,20 @@ impl Assembler {
             self.authenticators.insert(LOCAL_CLUSTER.to_owned(), known);
             routes.push((route, hosts, is_default));
         }
-        Ok(RoutingSnapshot::new(generation, routes))
+        Ok(RoutingSnapshot::new(generation, routes).with_caches(self.caches.clone()))
+    }
+
+    /// A cluster's cache with its new settings. It keeps its contents while the cluster is the same.
+    fn cache(&self, ready: &Prepared, rules: &RuleSet) -> Arc<Cache> {
+        let name = &ready.plan.name;
+        let before = self.authenticators.get(name);
+        let is_same =
+            before.is_some_and(|it| is_same_cluster(&it.endpoints, &ready.known.endpoints));
+        let cache = self.caches.get(name).filter(|_| is_same).cloned();
+        let cache = cache
+            .unwrap_or_else(|| Cache::new(Arc::clone(&ready.cluster), Arc::clone(&self.metastore)));
+        cache.apply(lower_cache(rules, name));
+        cache
     }
 
     /// The clusters in force, by name.

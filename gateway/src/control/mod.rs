@@ -223,6 +223,11 @@ impl Control {
         self.state.clone()
     }
 
+    /// Lets the caches verify consistent reads at the store of this process.
+    pub(crate) fn use_metastore(&self, store: Arc<dyn sluice_cache::Metastore>) {
+        self.assembler.metastore.get_or_init(|| store);
+    }
+
     /// The clusters in force.
     #[must_use]
     pub fn clusters(&self) -> Vec<Arc<Cluster>> {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use http::header::{ACCEPT, CONTENT_LENGTH, HeaderName};
 use http::{HeaderMap, HeaderValue, Method, Request, Response};
 use http_body::Body as _;
+use sluice_cache::Cache;
 use sluice_core::body::Body;
 use sluice_core::context::{Connection, RequestContext, RequestId, Tether};
 use sluice_core::request::RequestInfo;
@@ -32,6 +33,8 @@ pub(super) struct Exchange {
     pub(super) info: Filled<RequestInfo>,
     /// Set by the route stage.
     pub(super) route: Filled<Arc<Route>>,
+    /// Set by the route stage for an upstream cluster.
+    pub(super) cache: Option<Arc<Cache>>,
     /// Set by the authenticate stage.
     pub(super) caller: Filled<Verdict>,
     /// Set by the limit stage.
@@ -78,6 +81,7 @@ impl Exchange {
             trace,
             info: Filled(None),
             route: Filled(None),
+            cache: None,
             caller: Filled(None),
             admission: Admission::default(),
             tether: None,

@@ -1,13 +1,14 @@
 //! The request path, as a stack of tower layers over one `Exchange`.
 //!
 //! ```text
-//! parse -> route -> authenticate -> limit -> dispatch -> forward | embedded API server
+//! parse -> route -> authenticate -> limit -> dispatch -> cache -> forward | embedded API server
 //! ```
 //! `Gateway::stack` is the only place that knows this order. A stage fills in its part of the
-//! exchange or rejects the request. A layer that responds by itself, such as a cache, calls
+//! exchange or rejects the request. A layer that responds by itself, such as the cache, calls
 //! `Exchange::respond` instead of its inner service. Either way the response body carries the audit
 //! event and the permits until its last byte. Nothing here names a configuration type.
 
+mod cache;
 mod dispatch;
 mod exchange;
 mod layer;
@@ -128,7 +129,7 @@ impl Gateway {
             )))
             .layer(stage(Reauthenticate::new(snapshot(), self.rejudge_every)))
             .service(Dispatch::new(
-                service_fn(dispatch::forward),
+                cache::cached(service_fn(dispatch::forward)),
                 service_fn(dispatch::embedded),
             ))
     }

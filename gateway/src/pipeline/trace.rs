@@ -14,7 +14,7 @@ use sluice_core::request::RequestInfo;
 use sluice_core::runtime::clock;
 use sluice_core::runtime::memory::Newcomer;
 use sluice_core::status::Refusal;
-use sluice_observe::audit::{Event, EventStage, Recorder};
+use sluice_observe::audit::{Details, Event, EventStage, Recorder};
 use sluice_observe::telemetry::{RequestMetrics, RequestSpan, ServedAs, Serving};
 use sluice_policy::authn::Verdict;
 use sluice_policy::flow::Admission;
@@ -49,8 +49,7 @@ impl Ids {
 /// The account of one request.
 pub(super) struct Trace {
     event: Option<Box<Event>>,
-    /// The trusted proxy that the request came through.
-    proxy: Option<IpAddr>,
+    details: Details,
     started: Instant,
     recorder: Recorder,
     metrics: RequestMetrics,
@@ -93,7 +92,7 @@ impl Trace {
         };
         Trace {
             event: Some(Box::new(event)),
-            proxy: None,
+            details: Details::default(),
             started: clock::now(),
             recorder,
             metrics,
@@ -109,7 +108,12 @@ impl Trace {
     }
 
     pub(super) fn via(&mut self, proxy: Option<IpAddr>) {
-        self.proxy = proxy;
+        self.details.proxy = proxy;
+    }
+
+    /// Notes what the cache did with the request.
+    pub(super) fn cached(&mut self, result: &'static str) {
+        self.details.cache = Some(result);
     }
 
     /// Gives it the span of a request that is traced.
@@ -287,7 +291,7 @@ impl Trace {
         if let Some(span) = &self.span {
             span::tunnel_ready(span, now);
         }
-        self.recorder.event_via(event, self.proxy);
+        self.recorder.detailed_event(event, self.details.clone());
         TunnelEnd {
             trace: self,
             traffic,
@@ -377,7 +381,8 @@ impl Witness for Trace {
                 span::end(&span, &event, (self.started, now));
             }
             self.metrics.ended(event.sent, event.broken);
-            self.recorder.event_via(event, self.proxy);
+            self.recorder
+                .detailed_event(event, std::mem::take(&mut self.details));
         }
         self.serving = None;
         self.standing = None;

@@ -1,6 +1,6 @@
 //! What is known of one finished request, or of one change by an operator.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -79,6 +79,16 @@ pub struct Facts {
     pub tunnel_end: Option<&'static str>,
     /// Rules in observe mode that would have refused it.
     pub would_refuse: Vec<Arc<str>>,
+}
+
+/// Further facts of a request, beside its [`Event`].
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Details {
+    /// The trusted proxy that it came through; `Event::source` is the client.
+    pub proxy: Option<IpAddr>,
+    /// For a read of a cached resource: `hit`, `stale`, or why the cache did not serve it.
+    pub cache: Option<&'static str>,
 }
 
 /// A change by an operator through the admin API.

@@ -7,11 +7,10 @@
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{BufWriter, Write as _};
-use std::net::IpAddr;
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-use super::event::{AdminChange, Event};
+use super::event::{AdminChange, Details, Event};
 use super::format;
 use super::recorder::Sink;
 
@@ -133,11 +132,11 @@ impl FileSink {
 
 impl Sink for FileSink {
     fn event(&mut self, event: &Event) {
-        self.line(|out| format::line(out, event, None));
+        self.detailed_event(event, &Details::default());
     }
 
-    fn proxied_event(&mut self, event: &Event, proxy: IpAddr) {
-        self.line(|out| format::line(out, event, Some(proxy)));
+    fn detailed_event(&mut self, event: &Event, details: &Details) {
+        self.line(|out| format::line(out, event, details));
     }
 
     fn admin(&mut self, change: &AdminChange) {

@@ -15,10 +15,10 @@ use sluice_core::identity::UserInfo;
 use sluice_core::request::RequestInfo;
 use uuid::Uuid;
 
-use super::event::{AdminChange, Event, EventStage};
+use super::event::{AdminChange, Details, Event, EventStage};
 
-/// Appends an event as one line. `proxy` is the trusted proxy that the request came through.
-pub(super) fn line(out: &mut Vec<u8>, event: &Event, proxy: Option<IpAddr>) {
+/// Appends an event as one line.
+pub(super) fn line(out: &mut Vec<u8>, event: &Event, details: &Details) {
     let (uri, verb) = match (&event.info, event.raw.as_deref()) {
         (Some(info), _) => Some((info.uri().as_str(), Cow::from(info.verb_name()))),
         (None, Some((method, uri))) => Some((uri.as_str(), Cow::from(method.to_lowercase()))),
@@ -42,12 +42,12 @@ pub(super) fn line(out: &mut Vec<u8>, event: &Event, proxy: Option<IpAddr>) {
         object_ref: resource.map(ObjectRef::from),
         user: user.map(User::from).unwrap_or_default(),
         impersonated_user: impersonated.map(User::from),
-        source_ips: [Some(event.source.ip()), proxy],
+        source_ips: [Some(event.source.ip()), details.proxy],
         user_agent: event.agent(),
         response_status: Status::of(event.code),
         request_received_timestamp: MicroTime(event.received),
         stage_timestamp: MicroTime(event.received + event.took),
-        annotations: Annotations::from(event),
+        annotations: Annotations::new(event, details),
     };
     append(out, &line);
 }
@@ -220,6 +220,8 @@ struct Annotations<'a> {
     cluster: Option<&'a str>,
     #[serde(rename = "sluice.io/endpoint", skip_serializing_if = "Option::is_none")]
     endpoint: Option<&'a str>,
+    #[serde(rename = "sluice.io/cache", skip_serializing_if = "Option::is_none")]
+    cache: Option<&'a str>,
     #[serde(rename = "sluice.io/rule", skip_serializing_if = "Option::is_none")]
     rule: Option<&'a str>,
     #[serde(rename = "sluice.io/refused-by")]
@@ -253,12 +255,13 @@ struct Annotations<'a> {
     latency_seconds: Seconds,
 }
 
-impl<'a> From<&'a Event> for Annotations<'a> {
-    fn from(event: &'a Event) -> Self {
+impl<'a> Annotations<'a> {
+    fn new(event: &'a Event, details: &Details) -> Self {
         let facts = &event.facts;
         Annotations {
             cluster: facts.cluster.as_deref(),
             endpoint: facts.endpoint.as_deref(),
+            cache: details.cache,
             rule: facts.rule.as_deref(),
             refused_by: facts.refused_by,
             tunnel_end: facts.tunnel_end,

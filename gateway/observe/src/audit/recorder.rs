@@ -1,6 +1,5 @@
 //! The bounded hand-over from requests to the writer thread.
 
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{SyncSender, sync_channel};
@@ -10,7 +9,7 @@ use parking_lot::{Condvar, Mutex};
 use sluice_core::runtime::ration::Ration;
 use sluice_core::status::{Refusal, Stage};
 
-use super::event::{AdminChange, Event};
+use super::event::{AdminChange, Details, Event};
 
 /// Events waiting for the writer: at about half a kilobyte each this is 16 MiB at the most, and at
 /// 10,000 requests a second three seconds of a disk that does not answer.
@@ -38,8 +37,8 @@ const GATHERED_MAX: usize = 128;
 pub trait Sink: Send {
     /// Takes a finished request.
     fn event(&mut self, event: &Event);
-    /// Takes a finished request that came through a trusted proxy; `event.source` is the client.
-    fn proxied_event(&mut self, event: &Event, _proxy: IpAddr) {
+    /// Takes a finished request with its further facts.
+    fn detailed_event(&mut self, event: &Event, _details: &Details) {
         self.event(event);
     }
     /// Takes a change by an operator.
@@ -53,7 +52,7 @@ pub trait Sink: Send {
 }
 
 enum Message {
-    Event(Box<Event>, Option<IpAddr>),
+    Event(Box<Event>, Details),
     Admin(Box<AdminChange>),
     Flush(SyncSender<()>),
 }
@@ -118,12 +117,11 @@ impl Recorder {
 
     /// Hands over a finished request; never waits.
     pub fn event(&self, event: impl Into<Box<Event>>) {
-        self.event_via(event, None);
+        self.detailed_event(event, Details::default());
     }
 
-    /// As [`Recorder::event`], with the trusted proxy that the request came through, if any.
-    #[doc(hidden)]
-    pub fn event_via(&self, event: impl Into<Box<Event>>, proxy: Option<IpAddr>) {
+    /// As [`Recorder::event`], with further facts.
+    pub fn detailed_event(&self, event: impl Into<Box<Event>>, details: Details) {
         let event = event.into();
         let bytes = size(&event);
         if event.user.is_none() && !self.shared.strangers.take(bytes as u64) {
@@ -134,7 +132,7 @@ impl Recorder {
             return self.shared.lose(1, "the writer cannot keep up");
         }
         let before = self.shared.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
-        if before + bytes > QUEUE_BYTES_MAX || !self.send(Message::Event(event, proxy)) {
+        if before + bytes > QUEUE_BYTES_MAX || !self.send(Message::Event(event, details)) {
             self.shared.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
             self.shared.lose(1, "the writer cannot keep up");
         }
@@ -271,12 +269,9 @@ impl Writer {
 
     fn write(&mut self, message: Message) {
         match message {
-            Message::Event(event, proxy) => {
+            Message::Event(event, details) => {
                 for sink in &mut self.sinks {
-                    match proxy {
-                        Some(proxy) => sink.proxied_event(&event, proxy),
-                        None => sink.event(&event),
-                    }
+                    sink.detailed_event(&event, &details);
                 }
                 self.shared
                     .queued_bytes

@@ -291,7 +291,7 @@ fn every_field_keeps_its_name_and_form() {
         r#""sluice.io/response-bytes":"42","sluice.io/tunnel-bytes-taken":"5","#,
         r#""sluice.io/latency-seconds":"0.001500"}}"#,
     );
-    let written = text_of(|out| format::line(out, &full, None));
+    let written = text_of(|out| format::line(out, &full, &Details::default()));
     assert_eq!(written, format!("{HEAD}{expected}\n"));
 
     let bare = Event {
@@ -312,7 +312,7 @@ fn every_field_keeps_its_name_and_form() {
         r#""stageTimestamp":"2026-09-21T14:13:20.002000Z","#,
         r#""annotations":{"sluice.io/response-bytes":"42","sluice.io/latency-seconds":"0.001500"}}"#,
     );
-    let written = text_of(|out| format::line(out, &bare, None));
+    let written = text_of(|out| format::line(out, &bare, &Details::default()));
     assert_eq!(written, format!("{HEAD}{expected}\n"));
 }
 
@@ -346,7 +346,11 @@ fn the_directory_is_created_and_a_proxy_follows_the_client() {
     let dir = tempfile::tempdir().unwrap();
     let nested = dir.path().join("log/sluice");
     let recorder = spawn(vec![file(&nested, 1 << 20, 2)]).unwrap();
-    recorder.event_via(event("/"), Some([10, 0, 0, 1].into()));
+    let details = Details {
+        proxy: Some([10, 0, 0, 1].into()),
+        ..Details::default()
+    };
+    recorder.detailed_event(event("/"), details);
     recorder.flush(Duration::from_secs(10));
     let text = std::fs::read_to_string(nested.join("audit.log")).unwrap();
     assert!(

@@ -127,27 +127,34 @@ pub(super) fn register(meter: &Meter, source: GaugeSource) {
     for gauge in ALL {
         let (name, grows) = name(gauge);
         let source = Arc::clone(&source);
-        let read = move |observe: &dyn Fn(u64, &[KeyValue])| {
-            for reading in source(gauge) {
-                let labels: Vec<KeyValue> = reading
-                    .labels
-                    .into_iter()
-                    .map(|(k, v)| KeyValue::new(k, v))
-                    .collect();
-                observe(reading.value, &labels);
-            }
-        };
-        if grows {
-            meter
-                .u64_observable_counter(name)
-                .with_callback(move |observer| read(&|v, labels| observer.observe(v, labels)))
-                .build();
-        } else {
-            meter
-                .u64_observable_gauge(name)
-                .with_callback(move |observer| read(&|v, labels| observer.observe(v, labels)))
-                .build();
+        register_one(meter, name, grows, move || source(gauge));
+    }
+}
+
+/// Registers a counter if it only `grows`, else a gauge.
+pub(super) fn register_one(
+    meter: &Meter,
+    name: &'static str,
+    grows: bool,
+    source: impl Fn() -> Vec<Reading> + Send + Sync + 'static,
+) {
+    let read = move |observe: &dyn Fn(u64, &[KeyValue])| {
+        for reading in source() {
+            let labels = reading.labels.into_iter();
+            let labels: Vec<KeyValue> = labels.map(|(k, v)| KeyValue::new(k, v)).collect();
+            observe(reading.value, &labels);
         }
+    };
+    if grows {
+        meter
+            .u64_observable_counter(name)
+            .with_callback(move |observer| read(&|v, labels| observer.observe(v, labels)))
+            .build();
+    } else {
+        meter
+            .u64_observable_gauge(name)
+            .with_callback(move |observer| read(&|v, labels| observer.observe(v, labels)))
+            .build();
     }
 }
 

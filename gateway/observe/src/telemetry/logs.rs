@@ -51,8 +51,9 @@ const MOVED_MODULES: [(&str, &[&str]); 6] = [
 ];
 
 /// Modules of `sluice_gateway` whose log target has another name.
-const RENAMED_MODULES: [(&str, &str); 3] = [
+const RENAMED_MODULES: [(&str, &str); 4] = [
     ("api", "sluice_apiserver"),
+    ("cache", "sluice_cache"),
     ("migrate", "sluice_migrate"),
     ("replicas", "sluice_gateway::global_limits"),
 ];

@@ -3,6 +3,7 @@
 //! Instruments are OpenTelemetry's, read as Prometheus text. No user name is a label: who does what
 //! is in the profiles. Labels come from closed sets, so that no caller can make series.
 
+mod cache;
 mod collector;
 mod gauges;
 mod logs;
@@ -14,6 +15,7 @@ use opentelemetry::metrics::{Meter, MeterProvider as _};
 use opentelemetry_sdk::metrics::SdkMeterProvider;
 use prometheus::{Encoder as _, TextEncoder};
 
+pub use cache::{CacheMetric, CacheSource};
 pub use collector::CollectorFault;
 pub use gauges::{Gauge, GaugeSource, Reading};
 pub use logs::{LogFormat, init as init_logs};
@@ -68,6 +70,11 @@ impl Telemetry {
     /// Reads values of others whenever the text is asked for.
     pub fn observe(&self, source: GaugeSource) {
         gauges::register(&self.meter, source);
+    }
+
+    /// As [`Telemetry::observe`], for the watch cache.
+    pub fn observe_cache(&self, source: CacheSource) {
+        cache::register(&self.meter, &source);
     }
 
     /// Everything in Prometheus' text format.

@@ -81,3 +81,21 @@ pub(super) const SNAPSHOTS_FAILED: &str = "sluice_store_snapshots_failed_total";
 pub(super) const SNAPSHOT_AT: &str = "sluice_store_snapshot_timestamp_seconds";
 /// The store's compacted floor.
 pub(super) const STORE_COMPACTED: &str = "etcd_debugging_mvcc_compact_revision";
+/// Reads of cached resources, by cluster, resource and result.
+pub(super) const CACHE_REQUESTS: &str = "sluice_cache_requests_total";
+/// 1 while a feed of the cache is ready.
+pub(super) const CACHE_READY: &str = "sluice_cache_ready";
+/// Objects of a feed.
+pub(super) const CACHE_OBJECTS: &str = "sluice_cache_objects";
+/// Memory of a feed.
+pub(super) const CACHE_BYTES: &str = "sluice_cache_bytes";
+/// How long a feed has been disconnected or behind.
+pub(super) const CACHE_LAG: &str = "sluice_cache_lag_seconds";
+/// Watches that a feed serves.
+pub(super) const CACHE_WATCHERS: &str = "sluice_cache_watchers";
+/// Watches that were closed because the event history overtook them.
+pub(super) const CACHE_SLOW_WATCHES: &str = "sluice_cache_slow_watches_closed_total";
+/// Lists of a feed after its first.
+pub(super) const CACHE_RELISTS: &str = "sluice_cache_relists_total";
+/// Times that a feed differed from its source.
+pub(super) const CACHE_MISMATCHES: &str = "sluice_cache_mismatches_total";

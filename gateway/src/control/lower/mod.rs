@@ -3,11 +3,13 @@
 //! Every struct is taken apart field by field, so that a key which is accepted and then forgotten
 //! does not compile.
 
+mod cache;
 mod clients;
 mod cluster;
 mod process;
 mod rate;
 
+pub(super) use cache::lower_cache;
 pub(super) use clients::{AuthnPlan, FrontProxiesPlan, IssuerPlan, KeysPlan, TokensPlan};
 pub(super) use cluster::{ClusterPlan, lower_cluster};
 pub(crate) use process::lower_replicas;

@@ -37,6 +37,7 @@ impl RequestStage for Route {
             // Before authentication, whose TokenReview would loop as well.
             via::refuse_loop(request.headers())?;
         }
+        exchange.cache = snapshot.cache(&route.name).cloned();
         exchange.route.set(Arc::clone(route));
         Ok(())
     }

@@ -1,0 +1,54 @@
+//! The metrics of the watch cache, read from it at each scrape.
+
+use std::sync::Arc;
+
+use opentelemetry::metrics::Meter;
+
+use super::gauges::{Reading, register_one};
+use super::names;
+
+/// A metric of the watch cache.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum CacheMetric {
+    /// Reads of cached resources, by result.
+    Requests,
+    /// Whether a feed is ready.
+    Ready,
+    /// Objects of a feed.
+    Objects,
+    /// Memory of a feed.
+    Bytes,
+    /// How long a feed has been behind.
+    Lag,
+    /// Open watches of a feed.
+    Watchers,
+    /// Watches that were closed for being too slow.
+    SlowWatches,
+    /// Lists of a feed after its first.
+    Relists,
+    /// Times that a feed differed from its source.
+    Mismatches,
+}
+
+/// Returns the current values of a metric.
+pub type CacheSource = Arc<dyn Fn(CacheMetric) -> Vec<Reading> + Send + Sync>;
+
+pub(super) fn register(meter: &Meter, source: &CacheSource) {
+    for (metric, name) in [
+        (CacheMetric::Requests, names::CACHE_REQUESTS),
+        (CacheMetric::Ready, names::CACHE_READY),
+        (CacheMetric::Objects, names::CACHE_OBJECTS),
+        (CacheMetric::Bytes, names::CACHE_BYTES),
+        (CacheMetric::Lag, names::CACHE_LAG),
+        (CacheMetric::Watchers, names::CACHE_WATCHERS),
+        (CacheMetric::SlowWatches, names::CACHE_SLOW_WATCHES),
+        (CacheMetric::Relists, names::CACHE_RELISTS),
+        (CacheMetric::Mismatches, names::CACHE_MISMATCHES),
+    ] {
+        let source = Arc::clone(source);
+        register_one(meter, name, name.ends_with("_total"), move || {
+            source(metric)
+        });
+    }
+}

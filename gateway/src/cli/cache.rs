@@ -1,0 +1,77 @@
+//! `sluice cache status`: what the watch cache of a running gateway holds and serves.
+
+use std::io::Write as _;
+
+use indicatif::BinaryBytes;
+use sluice_cache::FeedStatus;
+
+use super::output::{OutputFormat, structured, table};
+use super::{AdminClient, AdminConnection};
+
+#[derive(Clone, Debug, clap::Args)]
+pub(super) struct CacheArgs {
+    #[command(flatten)]
+    connection: AdminConnection,
+    /// Output format.
+    #[arg(short, long, global = true, value_enum, default_value_t)]
+    output: OutputFormat,
+    #[command(subcommand)]
+    command: CacheCommand,
+}
+
+#[derive(Clone, Debug, clap::Subcommand)]
+enum CacheCommand {
+    /// Show the objects, memory, lag, watchers and hit rate of each cached resource.
+    Status,
+}
+
+pub(super) async fn run(args: CacheArgs) -> Result<(), Box<dyn std::error::Error>> {
+    let CacheCommand::Status = args.command;
+    let response = AdminClient::open(&args.connection)?
+        .get("/admin/v1/cache")
+        .await?;
+    let text = match structured(args.output, &response) {
+        Some(text) => text,
+        None => {
+            let feeds = response.get("items").cloned().unwrap_or_default();
+            render(&serde_json::from_value::<Vec<FeedStatus>>(feeds)?)
+        }
+    };
+    Ok(std::io::stdout().write_all(text.as_bytes())?)
+}
+
+fn render(feeds: &[FeedStatus]) -> String {
+    if feeds.is_empty() {
+        return "nothing is cached yet; a resource in a CachePolicy is loaded at its first read\n"
+            .to_owned();
+    }
+    let head = [
+        "CLUSTER", "RESOURCE", "VERSION", "ENCODING", "STATE", "OBJECTS", "MEMORY", "LAG",
+        "WATCHERS", "HIT RATE",
+    ];
+    let rows: Vec<_> = feeds.iter().map(cells).collect();
+    let errors = feeds.iter().filter_map(|feed| {
+        let error = feed.error.as_ref()?.replace(char::is_control, " ");
+        Some(format!(
+            "{}/{} ({}): {error}\n",
+            feed.cluster, feed.resource, feed.encoding
+        ))
+    });
+    std::iter::once(table(head, &rows)).chain(errors).collect()
+}
+
+fn cells(feed: &FeedStatus) -> [String; 10] {
+    let percent = (feed.hits * 100).checked_div(feed.hits + feed.misses);
+    [
+        feed.cluster.clone(),
+        feed.resource.clone(),
+        feed.version.clone(),
+        feed.encoding.clone(),
+        feed.state.clone(),
+        feed.objects.to_string(),
+        BinaryBytes(feed.held_bytes + feed.history_bytes + feed.compressed_bytes).to_string(),
+        format!("{}s", feed.lag_seconds),
+        feed.watchers.to_string(),
+        percent.map_or_else(|| "-".to_owned(), |it| format!("{it}%")),
+    ]
+}

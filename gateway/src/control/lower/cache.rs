@@ -1,0 +1,27 @@
+//! From a `CachePolicy` to the cache's settings.
+
+use sluice_cache::{CachedResource, Settings};
+use sluice_config::RuleSet;
+
+/// Without a policy, the cache serves no client.
+pub(in crate::control) fn lower_cache(rules: &RuleSet, cluster: &str) -> Settings {
+    let mut settings = Settings::default();
+    let policy = rules
+        .caches
+        .iter()
+        .find(|it| it.spec.cluster.as_str() == cluster);
+    if let Some(spec) = policy.map(|it| &it.spec) {
+        settings.resources = spec
+            .resources
+            .iter()
+            .map(|it| CachedResource::new(it))
+            .collect();
+        settings.memory_limit = spec.memory_limit.bytes();
+        settings.stale_for = spec.stale_for.as_ref().map(|it| it.get());
+        settings.verify_every = spec.verify_every.get();
+        settings.max_forwarded_lists = spec.max_forwarded_lists.get().get() as usize;
+        let prefix = spec.metastore_prefix.as_ref();
+        settings.metastore_prefix = prefix.map(|it| it.trim_end_matches('/').to_owned());
+    }
+    settings
+}

@@ -1,0 +1,50 @@
+//! The watch cache, as a layer around the forwarding backend.
+
+use std::convert::Infallible;
+
+use futures_util::future::Either;
+use http::{Method, Response};
+use sluice_cache::Outcome;
+use sluice_core::body::Body;
+use tower::{ServiceExt as _, service_fn};
+
+use super::exchange::Exchange;
+use super::layer::ExchangeService;
+
+/// Serves reads of cached resources where it can, and passes everything else to `upstream`.
+pub(super) fn cached<S: ExchangeService>(upstream: S) -> impl ExchangeService {
+    service_fn(move |exchange: Box<Exchange>| {
+        let is_covered = exchange.request.method() == Method::GET
+            && exchange
+                .cache
+                .as_ref()
+                .is_some_and(|it| it.covers(exchange.info.get()));
+        if is_covered {
+            // Boxed, so that other requests do not carry the cache's future.
+            Either::Left(Box::pin(read(exchange, upstream.clone())))
+        } else {
+            Either::Right(upstream.clone().oneshot(exchange))
+        }
+    })
+}
+
+async fn read(
+    mut exchange: Box<Exchange>,
+    upstream: impl ExchangeService,
+) -> Result<Response<Body>, Infallible> {
+    let Some(cache) = exchange.cache.take() else {
+        return upstream.oneshot(exchange).await;
+    };
+    let context = exchange.context();
+    let (info, headers) = (exchange.info.get(), exchange.request.headers());
+    let outcome = cache.read(&context, info, headers).await;
+    exchange.trace.cached(outcome.name());
+    match outcome {
+        Outcome::Served(response, _) => Ok(exchange.respond(response)),
+        Outcome::Rejected(refusal) => Ok(exchange.reject(refusal)),
+        Outcome::Forward(forwarding) => {
+            Ok(forwarding.finish(Box::pin(upstream.oneshot(exchange)).await?))
+        }
+        _ => Box::pin(upstream.oneshot(exchange)).await,
+    }
+}
