@@ -28,7 +28,7 @@ pub use metastore::{Metastore, PrefixChanges};
 /// After this long without proof, a read is forwarded. An apiserver waits as long for etcd.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The interval of the background check, and its interval after a failure.
+/// The interval of the background check, and its interval after a first failure.
 const CHECK_EVERY: Duration = Duration::from_secs(20);
 const RECHECK_AFTER: Duration = Duration::from_secs(2);
 
@@ -134,6 +134,7 @@ impl Barrier {
 
     async fn check_periodically(&self, feed: &Feed, contents: &Contents) -> Malformed {
         let (mut due, mut seen, mut warned) = (clock::now() + CHECK_EVERY, None, false);
+        let mut failures = 0;
         loop {
             let requested = timeout(Duration::from_millis(250), self.check_requested.notified());
             let is_requested = requested.await.is_ok();
@@ -147,7 +148,13 @@ impl Barrier {
             }
             seen = now;
             let passed = self.check(feed, contents, &mut warned).await;
-            due = clock::now() + if passed { CHECK_EVERY } else { RECHECK_AFTER };
+            failures = if passed { 0 } else { failures + 1 };
+            let pause = if passed {
+                CHECK_EVERY
+            } else {
+                RECHECK_AFTER * failures
+            };
+            due = clock::now() + pause.min(CHECK_EVERY);
         }
     }
 

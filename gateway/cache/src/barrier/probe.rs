@@ -70,7 +70,7 @@ impl Prober {
                 continue;
             };
             let cached = contents.revision();
-            let endpoints = feed.shared.cluster.endpoints_by_preference();
+            let endpoints = feed.endpoints();
             for endpoint in endpoints.into_iter().take(PROBE_ATTEMPTS) {
                 let source = feed.source(&endpoint);
                 let revision = match source

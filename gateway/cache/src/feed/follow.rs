@@ -24,7 +24,7 @@ pub(super) async fn follow(feed: &Feed, contents: &Contents, barrier: &Barrier) 
     let (mut pause, mut keep) = (PAUSE_MIN, None::<Arc<str>>);
     'rounds: loop {
         barrier.skip_unchanged(contents);
-        let mut errors = Vec::new();
+        let (mut has_response, mut refusal) = (false, None);
         let endpoints = feed.shared.cluster.endpoints_by_preference();
         for endpoint in keep.take().into_iter().chain(endpoints) {
             let began = clock::now();
@@ -36,11 +36,22 @@ pub(super) async fn follow(feed: &Feed, contents: &Contents, barrier: &Barrier) 
                     keep = Some(endpoint);
                     continue 'rounds;
                 }
-                Ok(()) => feed.disconnected(None),
+                Ok(()) => {
+                    feed.disconnected(None);
+                    has_response = true;
+                }
                 Err(Stop::Source(error @ SourceError::Malformed(_))) => return error.into(),
                 Err(Stop::Source(error)) => {
                     feed.disconnected(Some(&error));
-                    errors.push(error);
+                    has_response |= !matches!(error, SourceError::Unreachable(_));
+                    // An apiserver that is starting refuses what it has not loaded yet.
+                    let is_final = matches!(
+                        error,
+                        SourceError::Expired | SourceError::NotFound | SourceError::Forbidden
+                    );
+                    if is_final && feed.shared.cluster.usable_endpoints().contains(&endpoint) {
+                        refusal = Some(error);
+                    }
                 }
                 Err(stop) => return stop,
             }
@@ -49,20 +60,11 @@ pub(super) async fn follow(feed: &Feed, contents: &Contents, barrier: &Barrier) 
                 continue 'rounds;
             }
         }
-        let is_unreachable = errors
-            .iter()
-            .all(|it| matches!(it, SourceError::Unreachable(_)));
-        feed.set_unreachable(is_unreachable && !errors.is_empty());
-        // An apiserver that is starting denies what it has not loaded yet.
-        let is_final = |it: &SourceError| match it {
-            SourceError::Expired => true,
-            SourceError::NotFound | SourceError::Forbidden => feed.shared.cluster.is_ready(),
-            _ => false,
-        };
-        if let Some(error) = errors.into_iter().find(is_final)
-            && !(matches!(error, SourceError::Expired) && barrier.skip_unchanged(contents))
-        {
-            return error.into();
+        feed.set_unreachable(!has_response || !feed.shared.cluster.is_ready());
+        match refusal {
+            Some(SourceError::Expired) if barrier.skip_unchanged(contents) => {}
+            Some(error) => return error.into(),
+            None => {}
         }
         sleep(pause).await;
         pause = PAUSE_MAX.min(pause * 2);
@@ -74,7 +76,7 @@ async fn watch(
     feed: &Feed,
     contents: &Contents,
     barrier: &Barrier,
-    endpoint: &str,
+    endpoint: &Arc<str>,
 ) -> Result<(), Stop> {
     let source = feed.source(endpoint);
     let mut events = source
@@ -94,7 +96,7 @@ async fn watch(
         let Some(event) = first? else { return Ok(()) };
         apply(event)?;
     }
-    feed.connected();
+    feed.connected(endpoint);
     // A watch from a revision that a restored store has not reached would stay silent.
     barrier.check_soon();
     let mut ticks = interval(Duration::from_secs(1));
@@ -106,7 +108,7 @@ async fn watch(
             },
             _ = ticks.tick() => {
                 let usable = feed.shared.cluster.usable_endpoints();
-                let has_better = !usable.is_empty() && !usable.iter().any(|it| &**it == endpoint);
+                let has_better = !usable.is_empty() && !usable.contains(endpoint);
                 if has_better || barrier.take_stall() {
                     return Ok(());
                 }

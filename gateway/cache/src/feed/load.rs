@@ -11,7 +11,7 @@ use crate::codec::{Codec, Event, List};
 use crate::contents::{Contents, Store};
 
 pub(super) async fn load(feed: &Feed) -> Result<Arc<Contents>, Stop> {
-    let endpoints = feed.shared.cluster.endpoints_by_preference();
+    let endpoints = feed.endpoints();
     let endpoint = endpoints
         .first()
         .ok_or_else(|| SourceError::Unreachable("the cluster has no endpoint".to_owned()))?;

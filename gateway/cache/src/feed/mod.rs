@@ -72,7 +72,8 @@ pub(crate) struct Link {
     /// No apiserver responded to the last attempts.
     pub(crate) is_unreachable: bool,
     pub(crate) data: Option<(Arc<Contents>, Arc<Barrier>)>,
-    connected_at: Option<Instant>,
+    /// The apiserver of the last watch, and when that began.
+    connection: Option<(Arc<str>, Instant)>,
 }
 
 impl Link {
@@ -123,7 +124,7 @@ impl Feed {
                 since: clock::now(),
                 is_unreachable: false,
                 data: None,
-                connected_at: None,
+                connection: None,
             }),
             counts: Counts::default(),
             viewed: Mutex::default(),
@@ -145,6 +146,22 @@ impl Feed {
             key: &self.key,
             endpoint,
         }
+    }
+
+    /// The apiservers to call. The feed's own comes first: it is known to have the history, which
+    /// one that has just restarted lacks.
+    pub(crate) fn endpoints(&self) -> Vec<Arc<str>> {
+        let mut endpoints = self.shared.cluster.endpoints_by_preference();
+        let link = self.link.borrow();
+        if let Some((own, _)) = link
+            .connection
+            .as_ref()
+            .filter(|_| link.phase == Phase::Ready)
+        {
+            endpoints.retain(|it| it != own);
+            endpoints.insert(0, Arc::clone(own));
+        }
+        endpoints
     }
 
     pub(crate) fn is_ready(&self) -> bool {
@@ -250,6 +267,7 @@ impl Feed {
         let mut data = None;
         self.link.send_modify(|link| {
             link.enter(phase);
+            link.is_unreachable = false;
             data = link.data.take();
         });
         let Some((contents, _)) = data else { return };
@@ -265,17 +283,18 @@ impl Feed {
         });
     }
 
-    fn connected(&self) {
+    fn connected(&self, endpoint: &Arc<str>) {
         *self.error.lock() = None;
         self.link.send_modify(|link| {
             link.enter(Phase::Ready);
             link.is_unreachable = false;
-            link.connected_at = Some(clock::now());
+            link.connection = Some((Arc::clone(endpoint), clock::now()));
         });
     }
 
-    fn was_connected_since(&self, time: Instant) -> bool {
-        self.link.borrow().connected_at >= Some(time)
+    pub(crate) fn was_connected_since(&self, time: Instant) -> bool {
+        let link = self.link.borrow();
+        link.connection.as_ref().is_some_and(|(_, at)| *at >= time)
     }
 
     fn disconnected(&self, error: Option<&SourceError>) {

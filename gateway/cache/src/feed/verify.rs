@@ -62,7 +62,7 @@ async fn digests(feed: &Feed, contents: &Contents) -> Result<(Digest, Digest), S
     let (objects, revision) = contents.objects().ok_or(SourceError::Expired)?;
     let ours = blocking(move || Ok(Digest::default().with(objects.values().map(|it| &*it.bytes))));
     let ours = ours.await?;
-    let endpoints = feed.shared.cluster.endpoints_by_preference();
+    let endpoints = feed.endpoints();
     let endpoint = endpoints.first().ok_or(SourceError::NotFound)?;
     let mut pages = feed.source(endpoint).pages(Some(revision));
     let mut theirs = Digest::default();

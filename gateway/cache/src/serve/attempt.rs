@@ -66,8 +66,11 @@ impl Attempt<'_> {
     pub(super) async fn serve(&self) -> Result<Served, Miss> {
         let feed = self.feed().ok_or(Miss::Cold)?;
         let mut result = self.serve_from(&feed).await;
-        // The feed has relisted meanwhile.
-        if matches!(result, Err(None)) {
+        let has_moved = || !feed.is_ready() || feed.was_connected_since(self.context.received);
+        // The feed has relisted meanwhile, or the barrier has lost its apiserver.
+        if matches!(result, Err(None))
+            || (matches!(result, Err(Some(Miss::Barrier))) && !self.is_narrow && has_moved())
+        {
             result = Box::pin(self.serve_from(&feed)).await;
         }
         let count = if result.is_ok() {
@@ -152,7 +155,12 @@ impl Attempt<'_> {
         };
         let wait = wait.min(RECONNECT_GRACE.saturating_sub(link.since.elapsed()));
         let mut changes = feed.link.subscribe();
-        let settled = changes.wait_for(|it| it.phase != Phase::Reconnecting || it.is_unreachable);
+        let shared = &self.cache.shared;
+        let may_be_stale =
+            self.read.version != Version::Latest && shared.settings.load().stale_for.is_some();
+        let is_outage =
+            |it: &Link| it.is_unreachable && (may_be_stale || !shared.cluster.is_ready());
+        let settled = changes.wait_for(|it| it.phase != Phase::Reconnecting || is_outage(it));
         drop(timeout(wait, settled).await);
         feed.link.borrow().clone()
     }
