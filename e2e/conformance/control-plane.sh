@@ -1,6 +1,7 @@
 # A control plane of one apiserver, and the gateway in front of it, for suites that are to find no
 # difference between the two. Sourced by their drivers; not a program. All is written below DIR; what
 # was started is in STARTED. ETCD APISERVER CONTROLLERS KUBECTL SLUICE are paths.
+# RULES and COMPONENTS are described in run.sh.
 # shellcheck shell=bash
 
 STARTED=() APISERVER_FLAGS=() CONTROLLER_FLAGS=()
@@ -68,9 +69,9 @@ authority() {
         -addext keyUsage=critical,keyCertSign,cRLSign -keyout "$DIR/$1.key" -out "$DIR/$1.crt" 2>/dev/null
 }
 
-# control_plane CA PORT: etcd on PORT and PORT+1, the apiserver on PORT+2, the controllers on PORT+3.
+# control_plane CA PORT: etcd on PORT and PORT+1, the apiserver on PORT+2.
 # CA names the authority of its clients, without .crt and .key; its administrator's kubeconfig is
-# DIR/direct.json. Further flags are in APISERVER_FLAGS and CONTROLLER_FLAGS.
+# DIR/direct.json. Further flags are in APISERVER_FLAGS.
 control_plane() {
     local ca=$1 port=$2
     mkdir -p "$DIR/certs"
@@ -92,10 +93,15 @@ control_plane() {
         --cert-dir="$DIR/certs" --tls-cert-file="$DIR/apiserver.crt" --tls-private-key-file="$DIR/apiserver.key" \
         --client-ca-file="$ca.crt" --token-auth-file="$DIR/tokens.csv" "${APISERVER_FLAGS[@]}" || return 1
     kubeconfig "$DIR/direct.json" $((port + 2)) '{"token": "admin-token"}'
+}
+
+# controllers CA PORT: the controller manager on PORT+3. Further flags are in CONTROLLER_FLAGS.
+controllers() {
+    local ca=$1 port=$2
     start controllers "https://127.0.0.1:$((port + 3))/healthz" "$CONTROLLERS" \
         --bind-address=127.0.0.1 --secure-port=$((port + 3)) --cert-dir="$DIR/certs" --leader-elect=false \
         --cluster-signing-cert-file="$ca.crt" --cluster-signing-key-file="$ca.key" \
-        --kubeconfig="$DIR/direct.json" "${CONTROLLER_FLAGS[@]}"
+        --kubeconfig="$DIR/components.json" "${CONTROLLER_FLAGS[@]}"
 }
 
 # administer: as the administrator, and not through the gateway.
@@ -140,7 +146,23 @@ spec:
     clientCAFile: $ca.crt
     tokenReview: {}
 CONFIG
+    [ -z "${RULES:-}" ] || extra_rules || return 1
     start sluice "https://127.0.0.1:$((port + 4))/readyz" "$SLUICE" run --config "$DIR/sluice.yaml"
+}
+
+# extra_rules: adds RULES, the rights that a CachePolicy in it needs, and an audit log.
+extra_rules() {
+    cp "$RULES" "$DIR/rules/extra.yaml" &&
+        echo 'audit: { path: audit.log, maxSize: 4GiB }' >>"$DIR/sluice.yaml" &&
+        administer create clusterrole sluice-caches --verb=list,watch --resource='*.*' >/dev/null &&
+        administer create clusterrolebinding sluice-caches --clusterrole=sluice-caches --user=sluice-gateway >/dev/null
+}
+
+# cache_share: prints the share of reads that the cache served. Call it after stop, because a watch
+# is audited when it ends.
+cache_share() {
+    [ -s "$DIR/audit.log" ] || return 0
+    jq -nr -f "$DOCUMENTS/../e2e/conformance/cache-share.jq" "$DIR/audit.log" | tee "$DIR/../cache-share.txt" >&2
 }
 
 # client_of WAY CA: the administrator by token or certificate, as the user of a kubeconfig.
@@ -156,13 +178,17 @@ client_of() {
 
 # ready WAY CA PORT: all of it, and DIR/client.json for whoever is to talk to it by WAY:
 # direct-token, direct-certificate, or token, certificate through the gateway. FRONT is their port.
+# DIR/components.json is the kubeconfig of the controller manager, the scheduler and kwok.
 ready() {
-    local way=$1 ca=$2 port=$3 user
+    local way=$1 ca=$2 port=$3 user components=$(($3 + 2))
     FRONT=$((port + 2))
     control_plane "$ca" "$port" || return 1
     case $way in
     direct-*) ;;
     *) gateway "$ca" "$port" && FRONT=$((port + 4)) || return 1 ;;
     esac
+    [ "${COMPONENTS:-direct}" = direct ] || components=$FRONT
+    kubeconfig "$DIR/components.json" "$components" '{"token": "admin-token"}'
+    controllers "$ca" "$port" || return 1
     user=$(client_of "$way" "$ca") && kubeconfig "$DIR/client.json" "$FRONT" "$user"
 }

@@ -16,6 +16,9 @@
 # RUN=REGEX    only tests whose name matches                       OUT=DIR  results and logs
 # ROUNDS=3 SECONDS_EACH=20 SEED=1  of etcd-robustness
 # WAYS="token certificate"         by what credential, of kubectl and e2e
+# RULES=FILE                       more rule documents for their gateway, whose cluster is "main". With
+#                                  e2e/conformance/cache.yaml, prints the share of reads from the cache
+# COMPONENTS=gateway               their controller manager, scheduler and kwok use the gateway too
 #
 # Exit: 0 all that passes without us passed, or is excepted with a reason; 1 something did not; 2 a
 # suite could not run although this machine has Go.
@@ -34,6 +37,17 @@ for suite in "${suites[@]}"; do
         ;;
     esac
 done
+
+case ${COMPONENTS:-direct} in
+direct | gateway) ;;
+*)
+    say "COMPONENTS must be direct or gateway, not $COMPONENTS"
+    exit 2
+    ;;
+esac
+if [ -n "${RULES:-}" ]; then
+    RULES=$(realpath -e "$RULES") || exit 2
+fi
 
 OUT=${OUT:-$(mktemp -d "${TMPDIR:-/tmp}/sluice-conformance.XXXXXX")}
 mkdir -p "$OUT" && OUT=$(cd "$OUT" && pwd) || exit 2

@@ -25,6 +25,7 @@ finish() {
     local status=$?
     trap - EXIT
     stop
+    cache_share
     rm -rf "$DIR/etcd"
     exit $status
 }
@@ -43,10 +44,10 @@ administer create -f - >/dev/null <<'NODES' || exit 2
  {"apiVersion": "v1", "kind": "Node", "metadata": {"name": "node-0", "labels": {"kubernetes.io/os": "linux"}}},
  {"apiVersion": "v1", "kind": "Node", "metadata": {"name": "node-1", "labels": {"kubernetes.io/os": "linux"}}}]}
 NODES
-start kwok "http://127.0.0.1:$((PORT + 5))/healthz" "$KWOK" --kubeconfig="$DIR/direct.json" \
+start kwok "http://127.0.0.1:$((PORT + 5))/healthz" "$KWOK" --kubeconfig="$DIR/components.json" \
     --config="$HERE/../../parts/stages.yaml" --manage-all-nodes=true --node-lease-duration-seconds=40 \
     --node-ip=127.0.0.1 --server-address="127.0.0.1:$((PORT + 5))" || exit 2
-start scheduler "https://127.0.0.1:$((PORT + 6))/healthz" "$SCHEDULER" --kubeconfig="$DIR/direct.json" \
+start scheduler "https://127.0.0.1:$((PORT + 6))/healthz" "$SCHEDULER" --kubeconfig="$DIR/components.json" \
     --bind-address=127.0.0.1 --secure-port=$((PORT + 6)) --cert-dir="$DIR/certs" --leader-elect=false || exit 2
 # The tests begin only where nodes are Ready, and no longer tainted as new ones are.
 for ((n = 0; n < 240; n++)); do

@@ -34,6 +34,7 @@ finish() {
     trap - EXIT
     [ -z "$MANIFESTS" ] || kill "$MANIFESTS" 2>/dev/null
     stop
+    cache_share
     rm -rf "$DIR/etcd" "$WORK"
     exit $status
 }
