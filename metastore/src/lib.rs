@@ -38,6 +38,7 @@ mod private;
 pub mod read;
 pub mod record;
 mod recovery;
+pub mod replication;
 pub mod revision;
 mod sequencer;
 mod shared;

@@ -134,7 +134,7 @@ pub(crate) struct Loading {
 
 impl Loading {
     /// Of nothing yet, for a store with these options.
-    fn of(options: &StoreOptions) -> Self {
+    pub(crate) fn of(options: &StoreOptions) -> Self {
         let limit = options.memory_limit_bytes;
         let residence = limit.map(|limit| Arc::new(Residence::new(limit)));
         Loading::new(State::with(residence))
@@ -157,7 +157,7 @@ impl Loading {
         }
     }
 
-    fn take(&mut self, part: Recovered, place: Option<Place>) -> Result<(), Error> {
+    pub(crate) fn take(&mut self, part: Recovered, place: Option<Place>) -> Result<(), Error> {
         let at = |at| place.as_ref().map(|place| place.after(at));
         match part {
             Recovered::Checkpoint(_) => Ok(()),
@@ -218,7 +218,7 @@ impl Loading {
         }
     }
 
-    fn finish(mut self) -> Found {
+    pub(crate) fn finish(mut self) -> Found {
         self.end_keys();
         let Loading {
             mut state,
@@ -272,8 +272,19 @@ pub(crate) fn spoil(state: &mut State) {
 /// `Corrupt` when the order of a revision is not one of its changes.
 pub(crate) fn rebuild_log(found: &Found, log: &Log) -> Result<(), Error> {
     log.drop_below(found.state.floor);
+    extend_log(found, log, Revision::ZERO)
+}
+
+/// Adds the changes after revision `after` to a log that holds only keys.
+///
+/// # Errors
+/// As [`rebuild_log`].
+pub(crate) fn extend_log(found: &Found, log: &Log, after: Revision) -> Result<(), Error> {
     let mut chunk: Vec<(Revision, &[u8])> = Vec::new();
     for (revision, keys) in found.changes.by_revision() {
+        if revision <= after {
+            continue;
+        }
         if chunk.len() >= LOG_CHUNK {
             log.fill(chunk.iter().copied());
             chunk.clear();

@@ -87,6 +87,8 @@ pub(crate) struct SweepMark {
 pub(crate) struct State {
     /// The last revision in it.
     pub(crate) revision: Revision,
+    /// In a replicated store, the number of batches in it.
+    pub(crate) position: u64,
     /// The compacted floor: the least revision that can still be read.
     pub(crate) floor: Revision,
     /// What the sweep has still to look at.
@@ -119,6 +121,7 @@ impl State {
         State {
             residence,
             revision: Revision::FIRST,
+            position: 0,
             floor: Revision::ZERO,
             swept: SweepMark::default(),
             index: Tree::new(),
@@ -374,7 +377,7 @@ impl State {
         }
     }
 
-    fn step_to(&mut self, revision: Revision) -> Result<(), Error> {
+    pub(crate) fn step_to(&mut self, revision: Revision) -> Result<(), Error> {
         if revision != self.revision && revision != self.revision.next() {
             return Err(Error::Corrupt {
                 reason: format!(

@@ -22,7 +22,8 @@ use crate::lease::LeaseView;
 use crate::lease::expiry::Expiry;
 use crate::read::{Range, RangeAnswer, serve};
 use crate::recovery::Loading;
-use crate::sequencer::Sequencer;
+use crate::replication::Replication;
+use crate::sequencer::{Role, Sequencer};
 use crate::shared::Shared;
 use crate::state::State;
 use crate::stats::{Counters, StoreSize, StoreStats};
@@ -37,10 +38,12 @@ const COLD_TRIES: usize = 32;
 
 mod ahead;
 mod pipeline;
+mod replica;
 
 pub use crate::options::StoreOptions;
 pub use ahead::StoreAhead;
 pub(crate) use pipeline::{Courier, Outcome, Pipeline, Submitted};
+pub use replica::{Loader, Replicator};
 
 /// The longest time to live of a lease, as etcd has it.
 const LEASE_TTL_MAX: Duration = Duration::from_secs(9_000_000_000);
@@ -70,14 +73,16 @@ impl Store {
     /// `Unavailable` when another holder has the engine; `Corrupt` when what it holds cannot be
     /// trusted; `Io`.
     pub fn open(engine: Arc<dyn Engine>, options: StoreOptions) -> Result<Store, Error> {
-        Store::open_from(engine, options, None)
+        Store::open_from(engine, options, None, None)
     }
 
     fn open_from(
         engine: Arc<dyn Engine>,
         options: StoreOptions,
         ahead: Option<Box<Loading>>,
+        replica: Option<(Arc<dyn Replication>, Role)>,
     ) -> Result<Store, Error> {
+        let (replication, role) = replica.unzip();
         let epoch = engine.acquire(&options.holder)?;
         let limit = options.memory_limit_bytes;
         let mut found = recovery::recover(engine.as_ref(), epoch, &options, ahead)?;
@@ -106,6 +111,8 @@ impl Store {
             refuses_puts: AtomicBool::new(false),
             refused_bytes: AtomicU64::new(0),
             is_closing: AtomicBool::new(false),
+            is_leading: AtomicBool::new(role.is_none()),
+            replication,
             engine,
             residence,
             options,
@@ -116,7 +123,7 @@ impl Store {
                 source,
             })?;
         }
-        Sequencer::spawn(Arc::clone(&shared), epoch, found)?;
+        Sequencer::spawn(Arc::clone(&shared), epoch, found, role)?;
         Ok(Store {
             handle: Arc::new(Handle { shared }),
         })
@@ -201,18 +208,23 @@ impl Store {
         let mut held = Vec::new();
         for _ in 0..COLD_TRIES {
             let said = if is_read_only {
+                self.barrier().await?;
                 let mut state = State::clone(&self.shared().view());
                 match evaluate(&mut state, &txn) {
                     Ok(outcome) => Said::Answer(outcome.answer),
                     Err(Refusal::Error(error)) => return Err(error),
                     Err(Refusal::Cold(cold)) => Said::Cold(txn, cold),
                 }
+            } else if let Some(answer) = self.forward(|it| it.txn(&txn)).await? {
+                Said::Answer(answer)
             } else {
                 self.ask(bytes, |reply| Request::Txn(txn, TxnReply::Once(reply)))
                     .await?
             };
             match said {
                 Said::Answer(answer) => return Ok(answer),
+                // A replica that has just lost leadership returns it this way.
+                Said::Cold(again, cold) if cold.is_empty() => txn = again,
                 Said::Cold(again, cold) => {
                     txn = again;
                     held.push(blocking(move || load(&cold, true)).await?);
@@ -251,7 +263,8 @@ impl Store {
     /// otherwise as [`Store::txn`].
     pub async fn compact(&self, at: Revision) -> Result<Revision, Error> {
         faults::reached(faults::Step::Compacting);
-        self.ask(0, |reply| Request::Compact(at, reply)).await
+        self.ask_leader(|it| it.compact(at), |reply| Request::Compact(at, reply))
+            .await
     }
 
     /// Watches a range from a revision on.
@@ -276,7 +289,13 @@ impl Store {
             return Err(Error::LeaseTtlTooLarge);
         }
         let ttl = ttl.max(self.shared().options.lease_ttl_min);
-        self.ask(0, |reply| Request::Grant(id, ttl, reply)).await
+        // The response reports this replica's revision, which must not be stale.
+        self.barrier().await?;
+        self.ask_leader(
+            |it| it.lease_grant(id, ttl),
+            |reply| Request::Grant(id, ttl, reply),
+        )
+        .await
     }
 
     /// Ends a lease and deletes its keys, all in one revision; answers the newest revision.
@@ -284,25 +303,24 @@ impl Store {
     /// # Errors
     /// `LeaseNotFound`; otherwise as [`Store::txn`].
     pub async fn lease_revoke(&self, id: LeaseId) -> Result<Revision, Error> {
-        self.ask(0, |reply| Request::Revoke(id, reply)).await
+        self.ask_leader(|it| it.lease_revoke(id), |reply| Request::Revoke(id, reply))
+            .await
     }
 
     /// Begins a lease's time anew; answers how long that is.
     ///
     /// # Errors
     /// `LeaseNotFound` when it does not exist or is ending; `Stopped`.
-    #[expect(
-        clippy::unused_async,
-        reason = "a store that is not the leader will have to ask the one that is"
-    )]
     pub async fn lease_renew(&self, id: LeaseId) -> Result<Duration, Error> {
         self.shared().check_running()?;
-        let now = self.shared().now();
-        let renewed = self.shared().expiry.lock().renew(id, now);
-        renewed.ok_or(Error::LeaseNotFound)
+        let local = |expiry: &mut Expiry| {
+            let renewed = expiry.renew(id, self.shared().now());
+            renewed.ok_or(Error::LeaseNotFound)
+        };
+        self.with_deadlines(|it| it.lease_renew(id), local).await
     }
 
-    /// A lease as it stands.
+    /// A lease as it stands. A follower has no deadlines, and reports no remaining time.
     ///
     /// # Errors
     /// `LeaseNotFound`.
@@ -371,6 +389,10 @@ impl Store {
     pub async fn defragment(&self) -> Result<(), Error> {
         let shared = self.shared();
         shared.check_running()?;
+        if !shared.is_leading.load(Ordering::Relaxed) {
+            // A follower stores nothing of its own.
+            return Ok(());
+        }
         let (reply, done) = oneshot::channel();
         if !shared.inbox.send(Message::Defragment(reply)) {
             shared.check_running()?;
@@ -408,6 +430,7 @@ impl Store {
 
     /// Finishes what is queued, then stops: later writes and waiting watchers get `Stopped`.
     pub async fn close(self) {
+        self.hand_over().await;
         let (done, closed) = oneshot::channel();
         if self.shared().inbox.send(Message::Close(Some(done))) {
             // An error means the sequencer ended without saying so, which is closed as well.

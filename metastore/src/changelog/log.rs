@@ -364,6 +364,13 @@ impl Log {
         }
     }
 
+    /// Notes that unknown keys changed up to `last`, and that those changes are compacted.
+    pub(crate) fn bury_all(&self, last: Revision) {
+        for slot in self.newest.iter().chain(&self.buried) {
+            slot.fetch_max(last.get(), Ordering::AcqRel);
+        }
+    }
+
     /// The chunks that hold `from` and what follows, at most `limit` of them; `None` when changes
     /// from there on are already forgotten.
     pub(crate) fn chunks_from(&self, from: Revision, limit: usize) -> Option<Vec<Arc<Chunk>>> {

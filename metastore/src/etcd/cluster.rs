@@ -1,4 +1,4 @@
-//! The Cluster service: one member, which is this process.
+//! The Cluster service: the replicas of the store, or this process alone.
 
 use std::sync::Arc;
 
@@ -7,10 +7,10 @@ use tonic::{Request, Response, Status};
 use super::errors;
 use super::proto::etcdserverpb as pb;
 use super::proto::etcdserverpb::cluster_server::Cluster;
-use super::shared::Shared;
+use super::shared::{Shared, replica_id};
 use crate::Revision;
 
-const NO_MEMBERSHIP: &str = "the store has one member; members cannot be added, removed or moved";
+const NO_MEMBERSHIP: &str = "members cannot be added, removed or moved through the API";
 
 /// The service.
 pub(crate) struct ClusterService(pub(crate) Arc<Shared>);
@@ -21,6 +21,19 @@ impl Cluster for ClusterService {
         &self,
         _request: Request<pb::MemberListRequest>,
     ) -> Result<Response<pb::MemberListResponse>, Status> {
+        if let Some(status) = self.0.store.replica_status() {
+            let members = status.members.into_iter().map(|(name, url)| pb::Member {
+                id: replica_id(&url),
+                name,
+                peer_ur_ls: vec![url.clone()],
+                client_ur_ls: vec![url],
+                ..Default::default()
+            });
+            return Ok(Response::new(pb::MemberListResponse {
+                header: self.header(),
+                members: members.collect(),
+            }));
+        }
         let member = &self.0.member;
         Ok(Response::new(pb::MemberListResponse {
             header: self.header(),
@@ -73,7 +86,9 @@ impl Cluster for ClusterService {
 
 impl ClusterService {
     fn check(&self, id: u64) -> Result<(), Status> {
-        if id == self.0.member.id {
+        if self.0.store.is_replicated() {
+            Err(errors::not_capable(NO_MEMBERSHIP))
+        } else if id == self.0.member.id {
             Ok(())
         } else {
             Err(errors::member_not_found())

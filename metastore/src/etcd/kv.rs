@@ -137,7 +137,9 @@ impl Kv for KvService {
         request: Request<pb::RangeRequest>,
     ) -> Result<Response<pb::RangeResponse>, Status> {
         let request = request.into_inner();
-        let answer = self.read(convert::range(&request)?).await?;
+        let query = convert::range(&request)?;
+        self.0.barrier(request.serializable).await?;
+        let answer = self.read(query).await?;
         let body = self.answer_range(&request, answer);
         let taken = self.0.room.take(body.encoded_len()).await?;
         let mut response = Response::new(body);
@@ -152,6 +154,7 @@ impl Kv for KvService {
         request: Request<pb::RangeRequest>,
     ) -> Result<Response<RangeChunks>, Status> {
         self.0.counters.ranges.add(1);
+        self.0.barrier(request.get_ref().serializable).await?;
         range_stream::chunks(&self.0, &request.into_inner()).map(Response::new)
     }
 

@@ -83,19 +83,22 @@ impl Lease for LeaseService {
         request: Request<pb::LeaseTimeToLiveRequest>,
     ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
         let request = request.into_inner();
+        let found = self
+            .0
+            .store
+            .lease_time_to_live(LeaseId(request.id), request.keys)
+            .await;
         let mut answer = pb::LeaseTimeToLiveResponse {
             header: self.0.header_now(),
             id: request.id,
             ttl: TTL_UNKNOWN,
             ..Default::default()
         };
-        match self.0.store.lease_remaining(LeaseId(request.id)) {
+        match found {
             Ok(view) => {
                 answer.ttl = seconds(view.remaining);
                 answer.granted_ttl = seconds(view.granted);
-                if request.keys {
-                    answer.keys = view.keys;
-                }
+                answer.keys = view.keys;
             }
             Err(Error::LeaseNotFound) => {}
             Err(error) => return Err(errors::status(&error)),
@@ -107,6 +110,7 @@ impl Lease for LeaseService {
         &self,
         _request: Request<pb::LeaseLeasesRequest>,
     ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
+        self.0.barrier(false).await?;
         let leases = self.0.store.leases();
         Ok(Response::new(pb::LeaseLeasesResponse {
             header: self.0.header_now(),

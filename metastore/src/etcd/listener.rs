@@ -20,7 +20,7 @@ use super::counters::Counters;
 use super::gate::Visit;
 use super::options::{EtcdOptions, ListenError, PROGRESS_INTERVAL_MIN};
 use super::routes::{http_routes, routes};
-use super::shared::{Member, Shared};
+use super::shared::{Member, Shared, replica_id};
 use super::tls::Certificates;
 use super::watch::nudge::Nudges;
 use crate::store::Store;
@@ -129,7 +129,8 @@ impl Listener {
     /// streams end with `Unavailable`, calls in flight may finish within the drain timeout.
     pub async fn serve(self, store: Store, shutdown: CancellationToken) {
         let drain_timeout = self.options.drain_timeout;
-        let shared = Arc::new(self.shared(store, shutdown.child_token()));
+        let stopping = after_handover(&store, shutdown);
+        let shared = Arc::new(self.shared(store, stopping));
         let glass = self.options.access.as_ref();
         if let Some(glass) = glass.and_then(|access| access.break_glass.as_ref()) {
             self.note(&AccessEvent::Broken { glass });
@@ -197,9 +198,13 @@ impl Listener {
         } else {
             options.advertise_urls.clone()
         };
+        let mut member = Member::new(options.name.clone(), urls, options.peer_urls.clone());
+        if let Some(status) = store.replica_status() {
+            member.id = replica_id(&status.url);
+        }
         Shared {
             store,
-            member: Member::new(options.name.clone(), urls, options.peer_urls.clone()),
+            member,
             counters: Counters::default(),
             calls: Calls::default(),
             alarms: Alarms::default(),
@@ -214,6 +219,22 @@ impl Listener {
             request_bytes_max: options.request_bytes_max,
         }
     }
+}
+
+/// A token for the drain. A replica hands over first, so that requests which its followers have
+/// already sent still reach the next leader.
+fn after_handover(store: &Store, shutdown: CancellationToken) -> CancellationToken {
+    if !store.is_replicated() {
+        return shutdown.child_token();
+    }
+    let stopping = CancellationToken::new();
+    let (store, drain) = (store.clone(), stopping.clone());
+    tokio::spawn(async move {
+        shutdown.cancelled().await;
+        store.hand_over().await;
+        drain.cancel();
+    });
+    stopping
 }
 
 /// Whether an address may serve all that an etcd member serves.

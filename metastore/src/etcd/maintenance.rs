@@ -7,7 +7,7 @@ use tonic::{Request, Response, Status};
 use super::proto::etcdserverpb as pb;
 use super::proto::etcdserverpb::downgrade_request::DowngradeAction;
 use super::proto::etcdserverpb::maintenance_server::Maintenance;
-use super::shared::{CLUSTER_VERSION, Shared, TERM, VERSION, VERSION_MINOR};
+use super::shared::{CLUSTER_VERSION, Shared, VERSION, VERSION_MINOR};
 use super::{access, alarms, errors};
 
 /// What an empty store takes: its lock file. etcdctl divides by this size, so that it is never none.
@@ -38,7 +38,8 @@ impl Maintenance for MaintenanceService {
     ) -> Result<Response<pb::StatusResponse>, Status> {
         let revision = self.0.store.revision();
         let size = self.0.store.size();
-        let mut problems: Vec<String> = self.0.store.failure().into_iter().collect();
+        let mut problems: Vec<String> = self.0.problem().into_iter().collect();
+        let (leader, term) = self.0.leader();
         for alarm in alarms::list(&self.0) {
             let (id, name) = (alarm.member_id, alarms::name(&alarm));
             problems.push(format!("memberID:{id}  alarm:{name}"));
@@ -47,11 +48,11 @@ impl Maintenance for MaintenanceService {
             header: self.0.header(revision),
             version: VERSION.to_owned(),
             db_size: bytes(size.on_disk.max(EMPTY_BYTES)),
-            leader: self.0.member.id,
+            leader,
             // There is no raft: the revision is the one order there is.
             raft_index: revision.get(),
             raft_applied_index: revision.get(),
-            raft_term: TERM,
+            raft_term: term,
             errors: problems,
             db_size_in_use: bytes(size.in_use),
             is_learner: false,
@@ -96,12 +97,12 @@ impl Maintenance for MaintenanceService {
         super::snapshot::stream(&self.0).map(Response::new)
     }
 
-    /// The one member leads: to it leadership can be moved, to no other.
+    /// Leadership can be moved only to the member that has it.
     async fn move_leader(
         &self,
         request: Request<pb::MoveLeaderRequest>,
     ) -> Result<Response<pb::MoveLeaderResponse>, Status> {
-        if request.get_ref().target_id != self.0.member.id {
+        if request.get_ref().target_id != self.0.leader().0 {
             return Err(errors::bad_transferee());
         }
         Ok(Response::new(pb::MoveLeaderResponse { header: None }))

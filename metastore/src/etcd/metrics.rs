@@ -44,11 +44,13 @@ pub(crate) fn page(shared: &Shared) -> String {
 
 fn server(page: &mut Page, shared: &Shared) {
     use Kind::{Counter, Gauge};
-    let is_leader = u64::from(!shared.store.has_failed());
-    page.one("etcd_server_has_leader", Gauge, is_leader);
+    let (leader, term) = shared.leader();
+    let has_leader = leader != 0 && !shared.store.has_failed();
+    let is_leader = u64::from(has_leader && leader == shared.member.id);
+    page.one("etcd_server_has_leader", Gauge, u64::from(has_leader));
     page.one("etcd_server_is_leader", Gauge, is_leader);
     page.one("etcd_server_is_learner", Gauge, 0_u64);
-    page.one("etcd_server_leader_changes_seen_total", Counter, 1_u64);
+    page.one("etcd_server_leader_changes_seen_total", Counter, term);
     let id = format!("{:x}", shared.member.id);
     page.labelled("etcd_server_id", Gauge, &[("server_id", &id)], 1_u64);
     page.labelled(

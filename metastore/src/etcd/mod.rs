@@ -8,7 +8,8 @@
 //! Bounds: messages of 2 MiB in, requests of 1.5 MiB, connections, watches a stream, bytes buffered
 //! for a client that does not read; each constant says why.
 //!
-//! It is not a cluster: there is one member, its own leader, and no user but by certificate.
+//! Its members are the replicas of the store, or this process alone. Clients are identified only by
+//! certificate.
 
 mod access;
 mod admission;

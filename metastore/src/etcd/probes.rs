@@ -81,7 +81,7 @@ pub(crate) fn read(shared: &Shared) -> Result<(), String> {
     if shared.stopping.is_cancelled() {
         return Err("draining".to_owned());
     }
-    match shared.store.failure() {
+    match shared.problem() {
         Some(reason) => Err(reason),
         None => local_read(shared),
     }

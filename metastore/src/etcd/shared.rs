@@ -49,6 +49,11 @@ impl Member {
     }
 }
 
+/// The member ID of a replica. Names need not be unique, but URLs are.
+pub(crate) fn replica_id(url: &str) -> u64 {
+    id_of("replica", url)
+}
+
 fn id_of(kind: &str, name: &str) -> u64 {
     let mut hash = Sha256::new();
     hash.update(kind.as_bytes());
@@ -101,6 +106,28 @@ impl Shared {
     /// The header of an answer about now.
     pub(crate) fn header_now(&self) -> Option<ResponseHeader> {
         self.header(self.store.revision())
+    }
+
+    /// Makes the next read linearizable, unless the client asked for a serializable one.
+    pub(crate) async fn barrier(&self, is_serializable: bool) -> Result<(), Status> {
+        if is_serializable || !self.store.is_replicated() {
+            return Ok(());
+        }
+        self.settle(self.store.barrier()).await
+    }
+
+    /// The leader's member ID, or zero for none, and its term.
+    pub(crate) fn leader(&self) -> (u64, u64) {
+        match self.store.replica_status() {
+            Some(status) => (status.leader.as_deref().map_or(0, replica_id), status.epoch),
+            None => (self.member.id, TERM),
+        }
+    }
+
+    /// Why the store cannot serve writes and linearizable reads, if it cannot.
+    pub(crate) fn problem(&self) -> Option<String> {
+        let of_replica = || self.store.replica_status()?.problem();
+        self.store.failure().or_else(of_replica)
     }
 
     /// Waits for a change of the store, but not for ever: past the deadline its outcome is unknown

@@ -32,6 +32,8 @@ pub(crate) enum Message {
     Checkpointed(Result<(), Error>),
     /// Write a checkpoint soon; the sender learns what came of it.
     Defragment(oneshot::Sender<Result<(), Error>>),
+    /// The replication layer has sent a command.
+    Command,
     /// Finish and stop; the sender learns when that is done.
     Close(Option<oneshot::Sender<()>>),
 }

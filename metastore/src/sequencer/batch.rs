@@ -164,7 +164,8 @@ impl Sequencer {
             answer: verdict.answer,
             grows: verdict.grows,
         };
-        if verdict.looked_at <= self.visible {
+        // A replica may have been deposed without knowing. Only an append proves that it was not.
+        if verdict.looked_at <= self.visible && self.role.is_none() {
             decided.settle_at(self.visible);
             decided.say(&mut self.round);
         } else {
@@ -193,7 +194,9 @@ impl Sequencer {
 
     /// Gives a filled batch to the engine, or its answers to whom they wait for.
     fn hand_over(&mut self, open: Open) {
-        if codec::is_blank(&open.payload) {
+        if self.role.is_some() {
+            self.state.position += 1;
+        } else if codec::is_blank(&open.payload) {
             match self.window.batches.back_mut() {
                 Some(last) => last.decided.extend(open.decided),
                 None => {

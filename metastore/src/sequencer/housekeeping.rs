@@ -146,8 +146,11 @@ impl Sequencer {
     pub(super) fn checkpoint(&mut self) {
         let options = &self.shared.options;
         let is_idle = !self.is_checkpointing && self.closing.is_none();
-        let is_idle = is_idle && !self.window.has_marked();
-        let has_grown = self.bytes_since_checkpoint >= options.checkpoint_every_bytes;
+        let is_idle = is_idle && !self.window.has_marked() && !self.is_follower();
+        let has_grown = match &self.shared.replication {
+            Some(replication) => replication.is_checkpoint_due(),
+            None => self.bytes_since_checkpoint >= options.checkpoint_every_bytes,
+        };
         let can_shrink = || {
             let is_swept = self.has_swept_since_checkpoint && !self.has_sweep();
             is_swept && (self.was_short_of_space || self.shared.is_nearly_full())
@@ -175,6 +178,9 @@ impl Sequencer {
                     Ok(_) if shared.is_closing.load(Ordering::Relaxed) => Err(given_up()),
                     chunk => chunk,
                 });
+                if let Some(replication) = &shared.replication {
+                    return replication.checkpoint(epoch, state.position, &mut unless_closing);
+                }
                 let places =
                     engine.checkpoint_placed(epoch, state.revision, &mut unless_closing)?;
                 chunks.settle(&places);

@@ -19,6 +19,7 @@ mod batch;
 mod housekeeping;
 mod outcome;
 mod pace;
+mod replica;
 mod spares;
 mod window;
 
@@ -32,6 +33,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
 use self::pace::Pace;
+pub(crate) use self::replica::{Command, Role};
 use self::spares::Spares;
 use self::window::Window;
 use crate::engine::Epoch;
@@ -50,6 +52,8 @@ const LEASE_TICK: Duration = Duration::from_millis(100);
 pub(crate) struct Sequencer {
     shared: Arc<Shared>,
     epoch: Epoch,
+    /// Set in a replicated store.
+    role: Option<Role>,
     /// All that was assigned, durable or not.
     state: State,
     /// The newest durable revision: `shared.view`'s.
@@ -102,13 +106,19 @@ impl Sequencer {
     ///
     /// # Errors
     /// `Io` when the system has no thread to give.
-    pub(crate) fn spawn(shared: Arc<Shared>, epoch: Epoch, found: Found) -> Result<(), Error> {
+    pub(crate) fn spawn(
+        shared: Arc<Shared>,
+        epoch: Epoch,
+        found: Found,
+        role: Option<Role>,
+    ) -> Result<(), Error> {
         let sequencer = Sequencer {
             epoch,
             visible: found.state.revision,
             queue: VecDeque::new(),
             round: Round::default(),
-            window: Window::default(),
+            window: Window::new(role.is_some()),
+            role,
             spares: Spares::default(),
             token: 0,
             resend: None,
@@ -157,8 +167,13 @@ impl Sequencer {
         if !self.settle_all() {
             return;
         }
-        self.expire();
-        self.evaluate();
+        self.run_commands();
+        if self.is_follower() {
+            self.return_queued();
+        } else if !self.shared.has_failed() {
+            self.expire();
+            self.evaluate();
+        }
         // What was made durable at once.
         if !self.settle_all() {
             return;
@@ -184,6 +199,11 @@ impl Sequencer {
             Message::Outcome(token, outcome, place) => self.window.report(token, outcome, place),
             Message::Checkpointed(result) => self.checkpointed(result),
             Message::Defragment(done) => self.defragment_next.push(done),
+            Message::Command => {
+                if let Some(role) = &mut self.role {
+                    role.announced += 1;
+                }
+            }
             Message::Close(done) => {
                 self.shared.is_closing.store(true, Ordering::Relaxed);
                 self.closing.get_or_insert_default().extend(done);
@@ -225,6 +245,9 @@ impl Sequencer {
     fn refuse_queued(&mut self) {
         // Nobody answers them any more, which tells them.
         self.defragment_next.clear();
+        if let Some(role) = &mut self.role {
+            role.abandon();
+        }
         for waiting in self.queue.drain(..) {
             if let Err(error) = self.shared.check_running() {
                 waiting.refuse(error);

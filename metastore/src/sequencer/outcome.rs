@@ -117,6 +117,10 @@ impl Sequencer {
                     self.resend = None;
                 }
                 Verdict::Undo => self.undo(),
+                Verdict::Stop(reason) if self.role.is_some() => {
+                    self.set_leading(false);
+                    self.abandon_window(&reason);
+                }
                 Verdict::Stop(reason) => self.stop(reason),
                 Verdict::Doubt(reason) if self.closing.is_some() => self.stop(reason),
                 Verdict::Doubt(reason) => {
@@ -151,7 +155,7 @@ impl Sequencer {
 
     /// Makes a durable batch visible, then answers. The order matters: changes are in the log
     /// before the state that has them, and both before anybody is told.
-    fn publish(&mut self, head: InFlight) {
+    pub(super) fn publish(&mut self, head: InFlight) {
         reached(Step::Durable);
         add(&self.shared.counters.batches, 1);
         if let Some(payload) = head.place {
@@ -265,12 +269,18 @@ impl Sequencer {
     pub(super) fn stop(&mut self, reason: String) {
         tracing::error!(reason, "the store no longer accepts writes");
         let _earlier = self.shared.failure.set(reason.clone());
+        self.abandon_window(&reason);
+        self.shared.log.ring_all();
+    }
+
+    /// Fails the batches in flight, and reverts to the visible state.
+    fn abandon_window(&mut self, reason: &str) {
         let mut is_lost = false;
         for batch in self.window.drain() {
             let is_fenced = batch.phase == Phase::Known(AppendOutcome::Fenced);
             is_lost |= is_fenced && !batch.is_doubted;
             for decided in batch.decided {
-                let reason = reason.clone();
+                let reason = reason.to_owned();
                 decided.waiting.refuse(if is_lost {
                     Error::Stopped { reason }
                 } else {
@@ -279,7 +289,7 @@ impl Sequencer {
             }
         }
         self.state = State::clone(&self.shared.view());
+        self.swept_for = Revision::ZERO;
         self.resend = None;
-        self.shared.log.ring_all();
     }
 }

@@ -78,9 +78,18 @@ pub(crate) struct Window {
     pub(crate) batches: VecDeque<InFlight>,
     /// How many at the front were there at the last [`Window::mark`].
     marked: usize,
+    /// One batch at a time: a shared log has a high cost per append, so larger batches are better.
+    is_serial: bool,
 }
 
 impl Window {
+    pub(crate) fn new(is_serial: bool) -> Self {
+        Window {
+            is_serial,
+            ..Window::default()
+        }
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.batches.is_empty()
     }
@@ -109,7 +118,8 @@ impl Window {
 
     /// Whether another batch may be sent: not while the head is in doubt.
     pub(crate) fn has_room(&self) -> bool {
-        self.batches.len() < IN_FLIGHT_MAX && !self.batches.iter().any(|b| b.is_doubted)
+        let limit = if self.is_serial { 1 } else { IN_FLIGHT_MAX };
+        self.batches.len() < limit && !self.batches.iter().any(|b| b.is_doubted)
     }
 
     /// Notes an outcome.

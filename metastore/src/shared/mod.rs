@@ -16,6 +16,7 @@ use crate::engine::Engine;
 use crate::inbox::Inbox;
 use crate::lease::expiry::Expiry;
 use crate::options::StoreOptions;
+use crate::replication::Replication;
 use crate::state::State;
 use crate::stats::Counters;
 use crate::txn::check::Limits;
@@ -37,6 +38,10 @@ pub(crate) struct Shared {
     /// The largest put refused for want of room since there last was room for all; zero for none.
     pub(crate) refused_bytes: AtomicU64,
     pub(crate) engine: Arc<dyn Engine>,
+    /// Set in a replicated store.
+    pub(crate) replication: Option<Arc<dyn Replication>>,
+    /// False on a follower. Changes only while `expiry` is locked.
+    pub(crate) is_leading: AtomicBool,
     /// Told to close: what can be left undone is.
     pub(crate) is_closing: AtomicBool,
     /// Where values in memory are counted, when there is a limit to them.
@@ -67,6 +72,10 @@ impl Shared {
             ops: self.options.txn_ops_max,
             bytes: self.options.request_bytes_max,
         }
+    }
+
+    pub(crate) fn has_failed(&self) -> bool {
+        self.failure.get().is_some()
     }
 
     /// # Errors

@@ -40,7 +40,7 @@ impl StoreAhead {
     /// # Errors
     /// As [`Store::open`].
     pub fn open(self) -> Result<Store, Error> {
-        Store::open_from(self.engine, self.options, self.loading)
+        Store::open_from(self.engine, self.options, self.loading, None)
     }
 }
 

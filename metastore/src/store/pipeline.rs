@@ -4,6 +4,7 @@
 //! results by ticket. Nothing here waits. A transaction that would have to is handed back, to be
 //! run with [`Store::txn`].
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::task::Context;
 
@@ -42,7 +43,8 @@ pub(crate) enum Submitted {
 pub(crate) enum Outcome {
     /// It ran.
     Done(TxnAnswer),
-    /// Nothing was done: the queue is full, or a value must be read from disk.
+    /// Nothing was done: the queue is full, a value must be read from disk, or a replica must
+    /// contact the others.
     WouldBlock(Txn),
 }
 
@@ -69,7 +71,13 @@ impl Pipeline {
             Ok(bytes) => bytes,
             Err(error) => return Submitted::Ready(Err(error)),
         };
-        if is_read_only(&txn) {
+        let is_read_only = is_read_only(&txn);
+        if shared.replication.is_some()
+            && (is_read_only || !shared.is_leading.load(Ordering::Relaxed))
+        {
+            return Submitted::Ready(Ok(Outcome::WouldBlock(txn)));
+        }
+        if is_read_only {
             let mut state = State::clone(&shared.view());
             return Submitted::Ready(match evaluate(&mut state, &txn) {
                 Ok(outcome) => Ok(Outcome::Done(outcome.answer)),

@@ -6,8 +6,8 @@ use std::path::Path;
 
 /// Top-level modules, lowest first. Each may import only those before it.
 const ORDER: &str = "private varint revision key error faults options record digest codec lease \
-    engine cold index change changelog state stats sorted read txn inbox shared evict events \
-    recovery sequencer store follow import compactor backup etcd";
+    engine cold index change changelog state stats sorted read txn replication inbox shared evict \
+    events recovery sequencer store follow import compactor backup etcd";
 
 /// The module of a name that follows `crate::`; the crate root re-exports some types.
 fn module_of(name: &str) -> &str {

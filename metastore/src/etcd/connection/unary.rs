@@ -112,7 +112,8 @@ fn range(kv: &KvService, request: pb::RangeRequest) -> Step {
         Ok(query) => query,
         Err(status) => return Step::Refuse(status),
     };
-    let now = if kv.is_short(&query) {
+    let is_local = request.serializable || !kv.0.store.is_replicated();
+    let now = if is_local && kv.is_short(&query) {
         kv.0.store.range_now(&query)
     } else {
         Ok(None)
@@ -122,6 +123,7 @@ fn range(kv: &KvService, request: pb::RangeRequest) -> Step {
         Ok(None) => {
             let kv = kv.clone();
             return Step::Later(Box::pin(async move {
+                kv.0.barrier(is_local).await?;
                 let answer = kv.read(query).await?;
                 with_room(&kv, kv.answer_range(&request, answer)).await
             }));

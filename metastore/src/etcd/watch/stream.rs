@@ -99,7 +99,7 @@ impl Sender {
             if self.shared.stopping.is_cancelled() {
                 return Err(Some(errors::stopped()));
             }
-            self.take_requests()?;
+            self.take_requests().await?;
             while let Some(Some(rung)) = self.bells.next().now_or_never() {
                 self.rung(rung)?;
             }
@@ -142,14 +142,14 @@ impl Sender {
     }
 
     /// Takes what the client has asked already, so that a stream of events cannot put off a cancel.
-    fn take_requests(&mut self) -> Result<(), Option<Status>> {
+    async fn take_requests(&mut self) -> Result<(), Option<Status>> {
         while self.outbox.len() < OUTBOX_MAX {
             let Some(requests) = &mut self.requests else {
                 return Ok(());
             };
             match requests.message().now_or_never() {
                 None => return Ok(()),
-                Some(request) => self.requested(request)?,
+                Some(request) => self.requested(request).await?,
             }
         }
         Ok(())
@@ -169,7 +169,7 @@ impl Sender {
             // First, so that a drain is not put off by traffic.
             () = self.shared.stopping.cancelled() => Err(Some(errors::stopped())),
             // A cancel or a new watch before more events.
-            request = asked => self.requested(request),
+            request = asked => self.requested(request).await,
             // The two below only lead back to the pump.
             () = self.nudge.waited() => Ok(()),
             Some(rung) = self.bells.next(), if !self.bells.is_empty() => self.rung(rung),
@@ -178,14 +178,17 @@ impl Sender {
         }
     }
 
-    fn requested(
+    async fn requested(
         &mut self,
         request: Result<Option<pb::WatchRequest>, Status>,
     ) -> Result<(), Option<Status>> {
         match request.map_err(Some)? {
             None => self.requests = None,
             Some(request) => match request.request_union {
-                Some(RequestUnion::CreateRequest(create)) => self.create(create),
+                Some(RequestUnion::CreateRequest(create)) => {
+                    self.shared.barrier(false).await.map_err(Some)?;
+                    self.create(create);
+                }
                 Some(RequestUnion::CancelRequest(cancel)) => self.cancel(cancel.watch_id),
                 Some(RequestUnion::ProgressRequest(_)) => {
                     self.shared.nudges.begin();
@@ -419,6 +422,11 @@ impl Sender {
 
     /// The periodic notice, for watches that had nothing to hear since the last one.
     fn tick(&mut self) -> Result<(), Option<Status>> {
+        let status = self.shared.store.replica_status();
+        if status.is_some_and(|status| status.isolated.is_some()) {
+            // The client resumes on another replica. "no leader" would make kube-apiserver relist.
+            return Err(Some(errors::stopped()));
+        }
         let ids: Vec<i64> = self.watches.keys().copied().collect();
         for id in ids {
             let Some(active) = self.watches.get_mut(&id) else {

@@ -1,0 +1,157 @@
+//! What a replicated store needs from the layer that elects a leader and keeps the shared log.
+//!
+//! That layer implements [`Replication`] and drives the store through a
+//! [`Replicator`](crate::store::Replicator). Batches are numbered from 1 by their *position* in
+//! the log, because a batch does not always take a revision.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::engine::{AppendDone, Batch, Engine, Epoch, Place, PlacedDone, Recovered};
+use crate::stats::Timings;
+use crate::txn::{Txn, TxnAnswer};
+use crate::{Error, LeaseId, LeaseView, Revision};
+
+/// The future of a [`Replication`] method.
+pub type Pending<'a, T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send + 'a>>;
+
+/// The leader's response, or `None` if this replica is the leader and must run the request itself.
+pub type Forwarded<'a, T> = Pending<'a, Option<T>>;
+
+/// The shared log and the other replicas, as one store sees them.
+pub trait Replication: Send + Sync + 'static {
+    /// Appends a batch at the next position, unless `epoch` has ended. Never blocks. The store has
+    /// one batch in flight at most, and becomes a follower on `Fenced` or `Failed`.
+    fn append(&self, epoch: Epoch, batch: Batch, done: AppendDone);
+
+    /// Whether the log has grown enough for a checkpoint.
+    fn is_checkpoint_due(&self) -> bool;
+
+    /// Stores the state after the batch at `position`, and trims the log. Blocks.
+    ///
+    /// # Errors
+    /// When the checkpoint was not stored; the previous one then stays in use.
+    fn checkpoint(
+        &self,
+        epoch: Epoch,
+        position: u64,
+        chunks: &mut dyn Iterator<Item = Result<Bytes, Error>>,
+    ) -> Result<(), Error>;
+
+    /// Bytes of the checkpoint and the log after it.
+    fn size(&self) -> u64;
+
+    /// How long appends took.
+    fn appends(&self) -> Timings;
+
+    /// Resolves once this replica shows every batch that was committed before the call. A deposed
+    /// leader has become a follower by then.
+    fn barrier(&self) -> Pending<'_, ()>;
+
+    /// Runs a transaction on the leader.
+    fn txn<'a>(&'a self, txn: &'a Txn) -> Forwarded<'a, TxnAnswer>;
+
+    /// Compacts on the leader.
+    fn compact(&self, at: Revision) -> Forwarded<'_, Revision>;
+
+    /// Grants a lease on the leader.
+    fn lease_grant(&self, id: LeaseId, ttl: Duration) -> Forwarded<'_, (LeaseId, Duration)>;
+
+    /// Revokes a lease on the leader.
+    fn lease_revoke(&self, id: LeaseId) -> Forwarded<'_, Revision>;
+
+    /// Renews a lease on the leader.
+    fn lease_renew(&self, id: LeaseId) -> Forwarded<'_, Duration>;
+
+    /// Reads a lease, without its keys, on the leader, which alone has the deadlines.
+    fn lease_remaining(&self, id: LeaseId) -> Forwarded<'_, LeaseView>;
+
+    /// The replicas and the leader.
+    fn status(&self) -> ReplicaStatus;
+
+    /// Gives up leadership, if this replica has it, and does not seek it again.
+    fn hand_over(&self) -> Pending<'_, ()>;
+
+    /// Stops following the log.
+    fn close(&self);
+}
+
+/// One replica's view of its group.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct ReplicaStatus {
+    /// The URL at which the other replicas reach this one. It identifies the replica.
+    pub url: String,
+    /// The leader's URL, if there is a leader.
+    pub leader: Option<String>,
+    /// Increases with every election.
+    pub epoch: u64,
+    /// The name and URL of every running replica.
+    pub members: Vec<(String, String)>,
+    /// Why this replica cannot keep up with the log, if it cannot.
+    pub isolated: Option<String>,
+}
+
+impl ReplicaStatus {
+    /// Why the replica is not ready to serve, if it is not.
+    #[must_use]
+    pub fn problem(&self) -> Option<String> {
+        let leaderless = || self.leader.is_none().then(|| "no leader".to_owned());
+        self.isolated.clone().or_else(leaderless)
+    }
+}
+
+/// Presents the shared log to the sequencer as an engine. It holds nothing locally, so the store
+/// opens empty and without an epoch.
+pub(crate) struct SharedLog(pub(crate) Arc<dyn Replication>);
+
+impl Engine for SharedLog {
+    fn acquire(&self, _holder: &str) -> Result<Epoch, Error> {
+        Ok(Epoch::default())
+    }
+
+    fn recover_placed(
+        &self,
+        _epoch: Epoch,
+        _sink: &mut dyn FnMut(Recovered, Option<Place>) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        Ok(())
+    }
+
+    fn append_placed(&self, epoch: Epoch, batch: Batch, done: PlacedDone) {
+        let done = move |outcome| done(outcome, None);
+        self.0.append(epoch, batch, Box::new(done));
+    }
+
+    fn resume(&self, _epoch: Epoch) {}
+
+    fn checkpoint_placed(
+        &self,
+        _epoch: Epoch,
+        _at: Revision,
+        _chunks: &mut dyn Iterator<Item = Result<Bytes, Error>>,
+    ) -> Result<Vec<Place>, Error> {
+        Err(Error::Stopped {
+            reason: "a checkpoint of a shared log needs a position".to_owned(),
+        })
+    }
+
+    fn trim(&self) -> Result<(), Error> {
+        Ok(())
+    }
+
+    fn size(&self) -> u64 {
+        self.0.size()
+    }
+
+    fn syncs(&self) -> Timings {
+        self.0.appends()
+    }
+
+    fn close(&self) {
+        self.0.close();
+    }
+}
