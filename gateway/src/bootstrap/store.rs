@@ -1,4 +1,4 @@
-//! The store in this process: opened from its directory, and served to kube-apiservers.
+//! The store in this process: opened from its directory or as a replica, and served to kube-apiservers.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -10,6 +10,7 @@ use sluice_metastore::engine::Engine;
 use sluice_metastore::engine::embedded::{Embedded, EmbeddedOptions};
 use sluice_metastore::etcd::{EtcdOptions, Listener};
 use sluice_metastore::store::{Store, StoreAhead, StoreOptions};
+use sluice_replica::{EngineOptions, ReplicaOptions, TlsFiles};
 use tokio_util::sync::CancellationToken;
 
 use super::access::AuditLines;
@@ -52,6 +53,40 @@ impl StoreSpec {
             request_bytes_max: defaults.request_bytes_max,
         }
     }
+
+    /// The settings of a replica on `engine`. Its URL and certificates are those of its listener.
+    pub(crate) fn replica(&self, engine: EngineOptions, etcd: &EtcdOptions) -> ReplicaOptions {
+        let listening = etcd.sockets.first().map(|socket| {
+            let is_tls = etcd.tls.is_some() && !socket.is_plain;
+            let scheme = if is_tls { "https" } else { "http" };
+            format!("{scheme}://{}", socket.address)
+        });
+        let url = etcd.advertise_urls.first().cloned().or(listening);
+        let mut options = ReplicaOptions::new(engine, self.dir.clone(), url.unwrap_or_default());
+        options.name.clone_from(&etcd.name);
+        if let Some(tls) = etcd.tls.clone() {
+            options.peer_tls = TlsFiles {
+                cacert: tls.client_ca_file,
+                cert: Some(tls.cert_file),
+                key: Some(tls.key_file),
+            };
+        }
+        options
+    }
+
+    fn options(&self) -> StoreOptions {
+        StoreOptions {
+            holder: format!("sluice, process {}", std::process::id()),
+            quota_bytes: self.quota_bytes,
+            txn_ops_max: self.txn_ops_max,
+            request_bytes_max: self.request_bytes_max,
+            // More than can be addressed is no limit.
+            memory_limit_bytes: self
+                .memory_limit_bytes
+                .and_then(|limit| usize::try_from(limit).ok()),
+            ..StoreOptions::default()
+        }
+    }
 }
 
 /// A store that is served by itself.
@@ -90,6 +125,21 @@ pub(super) fn open(spec: &StoreSpec) -> Result<Store, BootstrapError> {
     Ok(Store::open(engine, options)?)
 }
 
+/// Joins the replicated store, and waits until this replica is up to date.
+///
+/// # Errors
+/// When the engine is unavailable, or holds another store.
+pub(super) async fn open_replica(
+    spec: &StoreSpec,
+    replica: ReplicaOptions,
+) -> Result<Store, BootstrapError> {
+    let opened = sluice_replica::open(replica, spec.options()).await;
+    Ok(opened.map_err(|error| sluice_metastore::Error::Io {
+        action: "cannot start the replica".to_owned(),
+        source: std::io::Error::other(error),
+    })?)
+}
+
 /// Reads the store that another process has open, for it to be opened once that lets go. Blocks.
 ///
 /// # Errors
@@ -105,18 +155,7 @@ fn parts(spec: &StoreSpec) -> Result<(Arc<dyn Engine>, StoreOptions), BootstrapE
     engine.segment_bytes = segment_bytes(engine.segment_bytes, spec.quota_bytes, disk);
     engine.reserve_bytes = RESERVE_BYTES.min(engine.segment_bytes);
     let engine: Arc<dyn Engine> = Embedded::open(engine)?;
-    let options = StoreOptions {
-        holder: format!("sluice, process {}", std::process::id()),
-        quota_bytes: spec.quota_bytes,
-        txn_ops_max: spec.txn_ops_max,
-        request_bytes_max: spec.request_bytes_max,
-        // More than can be addressed is no limit.
-        memory_limit_bytes: spec
-            .memory_limit_bytes
-            .and_then(|limit| usize::try_from(limit).ok()),
-        ..StoreOptions::default()
-    };
-    Ok((engine, options))
+    Ok((engine, spec.options()))
 }
 
 /// Serves the store alone, until a signal to end; a second one ends it at once.
@@ -124,6 +163,17 @@ fn parts(spec: &StoreSpec) -> Result<(Arc<dyn Engine>, StoreOptions), BootstrapE
 /// # Errors
 /// When the address or the store cannot be had.
 pub fn serve_store(spec: ServeSpec) -> Result<Ended, BootstrapError> {
+    serve(spec, None)
+}
+
+impl ServeSpec {
+    /// As [`serve_store`], as a replica if `replica` is set.
+    pub(crate) fn serve(self, replica: Option<ReplicaOptions>) -> Result<Ended, BootstrapError> {
+        serve(self, replica)
+    }
+}
+
+fn serve(spec: ServeSpec, replica: Option<ReplicaOptions>) -> Result<Ended, BootstrapError> {
     let ServeSpec {
         store: spec,
         etcd: options,
@@ -135,7 +185,10 @@ pub fn serve_store(spec: ServeSpec) -> Result<Ended, BootstrapError> {
         // First, so that a taken port is said before a long recovery.
         let listener = Listener::bind(options).await?;
         let listener = listener.with_access_log(Arc::new(AuditLines));
-        let store = tokio::task::spawn_blocking(move || open(&spec)).await??;
+        let store = match replica {
+            Some(replica) => open_replica(&spec, replica).await?,
+            None => tokio::task::spawn_blocking(move || open(&spec)).await??,
+        };
         let addresses = listener.local_addrs();
         tracing::info!(?addresses, revision = %store.revision(), "ready to serve client requests");
         tokio::spawn(memory::give_back());

@@ -1,1 +1,26 @@
-//! Metastore replicas over etcd, PostgreSQL and TiKV.
+//! Metastore replicas over etcd or PostgreSQL.
+//!
+//! The engine holds the log, its checkpoint and one *head* record, which names the leader and the
+//! end of the log. Every append, heartbeat and election is a compare-and-swap of the head, so
+//! safety depends on no clock. Each replica keeps the whole store in memory. `DESIGN.md` has the
+//! protocol and the formats.
+
+mod checkpoint;
+mod driver;
+mod error;
+mod format;
+mod forward;
+mod import;
+pub mod journal;
+mod log;
+mod marker;
+mod members;
+mod node;
+mod open;
+mod options;
+
+pub use error::ReplicaError;
+pub use import::import;
+pub use open::open;
+pub use options::{EngineKind, EngineOptions, ReplicaOptions};
+pub use sluice_migrate::etcd::TlsFiles;

@@ -1,5 +1,6 @@
 //! `sluice metastore ...`: the store alone, one file a subcommand, and here only which there are.
 
+mod engine;
 mod migrate;
 mod scheduled;
 mod serve;
@@ -11,7 +12,7 @@ use clap::{Command, Subcommand};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum MetastoreCommand {
-    /// Serve the etcd v3 API from a data directory
+    /// Serve the etcd v3 API from a data directory, or as a replica on etcd or PostgreSQL
     Serve(Box<serve::ServeArgs>),
     /// Migrate data from or to a running etcd or another Sluice
     Migrate(Box<migrate::MigrateArgs>),

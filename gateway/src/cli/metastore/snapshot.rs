@@ -7,9 +7,11 @@ use std::sync::Arc;
 
 use clap::{Args, Subcommand, ValueEnum};
 use sluice_metastore::backup::{Bump, Contents, HashCheck, PartFile, Summary};
+use sluice_metastore::engine::embedded::is_harmless;
 use sluice_metastore::{Error, Revision};
 use sluice_migrate::{Access, MigrateError, Report, TlsFiles, fetch_snapshot};
 
+use super::engine::EngineFlags;
 use crate::cli::fail;
 use crate::cli::output::table;
 use crate::cli::progress::Progress;
@@ -22,8 +24,8 @@ const SECTOR: u64 = 512;
 pub(in crate::cli) enum SnapshotCommand {
     /// Save a snapshot of a running Sluice or etcd
     Save(SaveArgs),
-    /// Create a data directory from a Sluice or etcd snapshot
-    Restore(RestoreArgs),
+    /// Create a data directory, or a store in an engine, from a Sluice or etcd snapshot
+    Restore(Box<RestoreArgs>),
     /// Print a summary of a snapshot, as etcdutl does
     Status(StatusArgs),
     /// Verify a whole snapshot and report any corruption with its offset
@@ -82,7 +84,7 @@ enum Form {
 pub(in crate::cli) struct RestoreArgs {
     #[command(flatten)]
     file: FileArgs,
-    /// Data directory to create; must be empty or not exist
+    /// Data directory to create; must be empty or not exist. With --engine, it is scratch space
     #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
     /// Increase the revision by this amount, so that it exceeds any revision that clients have seen
@@ -96,6 +98,8 @@ pub(in crate::cli) struct RestoreArgs {
     /// With --bump-revision: mark all earlier revisions as compacted, so that watches restart
     #[arg(long, requires = "bump_revision")]
     mark_compacted: bool,
+    #[command(flatten)]
+    engine: EngineFlags,
 }
 
 pub(super) fn run(command: SnapshotCommand) -> ExitCode {
@@ -125,6 +129,38 @@ enum Failure {
     Other(String),
 }
 
+fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    runtime.map_err(|e| Failure::Other(e.to_string()))
+}
+
+/// A directory that holds a restored snapshot on its way to an engine, and is removed afterwards.
+struct Scratch(PathBuf);
+
+impl Scratch {
+    fn new(parent: &Path) -> Result<Self, Failure> {
+        let mut entries = std::fs::read_dir(parent).into_iter().flatten().flatten();
+        if entries.any(|it| !is_harmless(&it.file_name().to_string_lossy())) {
+            let parent = parent.display();
+            return Err(Failure::Other(format!(
+                "{parent} is not empty: name an empty directory or a new one"
+            )));
+        }
+        Ok(Scratch(
+            parent.join(format!("restore-{}", std::process::id())),
+        ))
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        // It does not exist if the snapshot could not be read.
+        drop(std::fs::remove_dir_all(&self.0));
+    }
+}
+
 fn save(args: SaveArgs) -> Result<String, Failure> {
     let SaveArgs {
         endpoint,
@@ -142,11 +178,7 @@ fn save(args: SaveArgs) -> Result<String, Failure> {
         tls: TlsFiles { cacert, cert, key },
     };
     let part = PartFile::create(&file)?;
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .map_err(|e| Failure::Other(e.to_string()))?;
-    let part = runtime.block_on(fetch(&access, part))?;
+    let part = runtime()?.block_on(fetch(&access, part))?;
     part.sync()?;
     let contents = look(part.part(), HashCheck::Wanted)?;
     let digest = contents.digest(&mut |_, _| {})?;
@@ -190,13 +222,20 @@ fn restore(args: &RestoreArgs) -> Result<String, Failure> {
         data_dir,
         bump_revision,
         mark_compacted: _,
+        engine,
     } = args;
+    let engine = engine.clone().lower().map_err(Failure::Other)?;
+    let scratch = engine
+        .as_ref()
+        .map(|_| Scratch::new(data_dir))
+        .transpose()?;
+    let dir = scratch.as_ref().map_or(data_dir, |scratch| &scratch.0);
     let contents = look(&file.file, file.check())?;
     let progress = Progress::new();
     let mut is_begun = false;
     let bump = Bump { by: *bump_revision };
     let holder = format!("sluice restore, process {}", std::process::id());
-    let restored = contents.restore(data_dir, &holder, bump, &mut |done, all| {
+    let restored = contents.restore(dir, &holder, bump, &mut |done, all| {
         if !is_begun {
             progress.begin("restoring", "versions", Some(all));
             is_begun = true;
@@ -204,11 +243,21 @@ fn restore(args: &RestoreArgs) -> Result<String, Failure> {
         progress.at(done, 0);
     })?;
     progress.end();
+    let (target, flags) = match &engine {
+        None => (data_dir.display().to_string(), ""),
+        Some(engine) => {
+            let imported = runtime()?.block_on(Box::pin(sluice_replica::import(engine, dir)));
+            imported.map_err(|e| Failure::Other(e.to_string()))?;
+            (
+                format!("the engine's store {}", engine.store),
+                " and the same engine flags",
+            )
+        }
+    };
     let mut text = format!(
-        "restored {} into {}: revision {}, {}, {} keys, {} leases, digest {}\nserve it: sluice \
-         metastore serve --data-dir {}",
+        "restored {} into {target}: revision {}, {}, {} keys, {} leases, digest {}\nserve it: sluice \
+         metastore serve --data-dir {}{flags}",
         file.file.display(),
-        data_dir.display(),
         restored.revision,
         history(restored.compacted),
         restored.made.keys,

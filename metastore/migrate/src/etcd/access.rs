@@ -112,6 +112,16 @@ impl TlsFiles {
             }
             return Ok(None);
         }
+        let mut config = self.config()?;
+        config.alpn_protocols = vec![b"h2".to_vec()];
+        Ok(Some(Arc::new(config)))
+    }
+
+    /// Builds the client's side, for any protocol.
+    ///
+    /// # Errors
+    /// When there is no CA, or a file cannot be used.
+    pub fn config(&self) -> Result<ClientConfig, AccessError> {
         let cacert = self.cacert.as_deref().ok_or_else(|| {
             AccessError::Usage(
                 "an https:// endpoint needs --cacert, the CA that signs it".to_owned(),
@@ -128,7 +138,7 @@ impl TlsFiles {
             .with_safe_default_protocol_versions()
             .map_err(|error| unusable(cacert, &error))?
             .with_root_certificates(roots);
-        let mut config = match (&self.cert, &self.key) {
+        let config = match (&self.cert, &self.key) {
             (None, None) => builder.with_no_client_auth(),
             (Some(cert), Some(key)) => {
                 let identity = load_identity(cert, key).map_err(|error| match error {
@@ -143,8 +153,7 @@ impl TlsFiles {
                 ));
             }
         };
-        config.alpn_protocols = vec![b"h2".to_vec()];
-        Ok(Some(Arc::new(config)))
+        Ok(config)
     }
 }
 

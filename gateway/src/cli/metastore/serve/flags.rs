@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use clap::Args;
 
+use super::super::engine::{EngineFlags, ReplicaFlags};
 use super::super::scheduled::SnapshotFlags;
 use super::foreign::Foreign;
 use super::values::{self, Url};
@@ -25,6 +26,10 @@ pub(in crate::cli) struct ServeArgs {
     pub(super) access: AccessFlags,
     #[command(flatten)]
     pub(super) snapshots: SnapshotFlags,
+    #[command(flatten)]
+    pub(super) engine: EngineFlags,
+    #[command(flatten)]
+    pub(super) replica: ReplicaFlags,
     #[command(flatten)]
     pub(super) foreign: Foreign,
     /// Flags and variables that were ignored, to be logged once logging is set up.

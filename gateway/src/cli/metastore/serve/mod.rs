@@ -68,6 +68,7 @@ pub(super) fn run(args: ServeArgs) -> ExitCode {
         tracing::warn!("{line}");
     }
     let idle = args.foreign.explain();
+    let (engine, replica) = (args.engine.clone(), args.replica.clone());
     let (spec, idle) = match idle.and_then(|idle| Ok((lower(args)?, idle))) {
         Ok(lowered) => lowered,
         Err(e) => return fail(e),
@@ -75,7 +76,11 @@ pub(super) fn run(args: ServeArgs) -> ExitCode {
     for line in idle {
         tracing::warn!("{line}");
     }
-    crate::cli::ended(serve_store(spec))
+    match replica.lower(engine, &spec) {
+        Ok(None) => crate::cli::ended(serve_store(spec)),
+        Ok(replica) => crate::cli::ended(spec.serve(replica)),
+        Err(e) => fail(e),
+    }
 }
 
 /// etcd has severities beyond those there are here.
@@ -96,6 +101,8 @@ fn lower(args: ServeArgs) -> Result<ServeSpec, String> {
         security,
         access,
         snapshots,
+        engine: _,
+        replica: _,
         foreign: _,
         warnings: _,
     } = args;
@@ -159,7 +166,7 @@ fn check_cluster(member: &MemberFlags) -> Result<(), String> {
     if members.len() > 1 {
         return Err(format!(
             "--initial-cluster names {} members ({}): this store supports only one member; list \
-             only its own name, or keep using etcd",
+             only its own name, and use --engine for replicas",
             members.len(),
             members.join(", ")
         ));

@@ -1,0 +1,129 @@
+//! The flags that select an external engine, and those of a replica on it.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
+use sluice_replica::{EngineKind, EngineOptions, ReplicaOptions, TlsFiles};
+
+use crate::bootstrap::ServeSpec;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+enum Engine {
+    #[default]
+    Embedded,
+    Etcd,
+    Postgres,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
+pub(super) struct EngineFlags {
+    /// Where the data is stored: in --data-dir, or in an engine that several replicas share
+    #[arg(long, value_name = "ENGINE", default_value = "embedded")]
+    engine: Engine,
+    /// Comma-separated URLs of etcd members, or postgres://USER@HOST:PORT/DATABASE
+    #[arg(long, value_name = "URLS")]
+    engine_endpoints: Option<String>,
+    /// Name that separates this store from others in the same engine. Default: default
+    #[arg(long, value_name = "NAME")]
+    engine_store: Option<String>,
+    /// CA certificates for verifying the engine, PEM
+    #[arg(long, value_name = "FILE")]
+    engine_ca_file: Option<PathBuf>,
+    /// Client certificate for the engine, PEM
+    #[arg(long, value_name = "FILE")]
+    engine_cert_file: Option<PathBuf>,
+    /// Private key of that certificate, PEM
+    #[arg(long, value_name = "FILE")]
+    engine_key_file: Option<PathBuf>,
+    /// User name for the engine
+    #[arg(long, value_name = "NAME")]
+    engine_user: Option<String>,
+    /// File that contains the user's password
+    #[arg(long, value_name = "FILE")]
+    engine_password_file: Option<PathBuf>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
+pub(super) struct ReplicaFlags {
+    /// Client URL at which the other replicas reach this one. Default: the first advertised URL
+    #[arg(long, value_name = "URL")]
+    replica_url: Option<String>,
+    /// CA certificates for verifying the leader, PEM. Default: --trusted-ca-file
+    #[arg(long, value_name = "FILE")]
+    replica_ca_file: Option<PathBuf>,
+    /// Client certificate for forwarding writes to the leader, PEM. Default: --cert-file
+    #[arg(long, value_name = "FILE", requires = "replica_key_file")]
+    replica_cert_file: Option<PathBuf>,
+    /// Private key of that certificate, PEM. Default: --key-file
+    #[arg(long, value_name = "FILE", requires = "replica_cert_file")]
+    replica_key_file: Option<PathBuf>,
+    /// How long a silent leader keeps its role. Default: 3s
+    #[arg(long, value_name = "TIME", value_parser = super::serve::time)]
+    replica_leader_lease: Option<Duration>,
+    /// Minimum size of the engine's log that triggers a checkpoint. Default: 256 MiB
+    #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u64).range(1..))]
+    replica_checkpoint_bytes: Option<u64>,
+}
+
+impl EngineFlags {
+    /// `None` for the embedded engine.
+    pub(super) fn lower(self) -> Result<Option<EngineOptions>, String> {
+        let kind = match self.engine {
+            Engine::Etcd => EngineKind::Etcd,
+            Engine::Postgres => EngineKind::Postgres,
+            Engine::Embedded if self == EngineFlags::default() => return Ok(None),
+            Engine::Embedded => return Err(needs_engine("--engine-")),
+        };
+        let endpoints = self.engine_endpoints;
+        let endpoints = endpoints.ok_or("this --engine needs --engine-endpoints")?;
+        let mut options = EngineOptions::new(kind, endpoints);
+        options.store = self.engine_store.unwrap_or(options.store);
+        options.tls = TlsFiles {
+            cacert: self.engine_ca_file,
+            cert: self.engine_cert_file,
+            key: self.engine_key_file,
+        };
+        options.user = self.engine_user;
+        options.password_file = self.engine_password_file;
+        options.validate().map_err(|it| it.to_string())?;
+        Ok(Some(options))
+    }
+}
+
+impl ReplicaFlags {
+    /// `None` for the embedded engine.
+    pub(super) fn lower(
+        self,
+        engine: EngineFlags,
+        spec: &ServeSpec,
+    ) -> Result<Option<ReplicaOptions>, String> {
+        let Some(engine) = engine.lower()? else {
+            let is_unused = self == ReplicaFlags::default();
+            return is_unused
+                .then_some(None)
+                .ok_or_else(|| needs_engine("--replica-"));
+        };
+        if spec.store.memory_limit_bytes.is_some() {
+            return Err("--memory-limit-bytes needs the embedded engine: a replica keeps all values in memory".to_owned());
+        }
+        let mut options = spec.store.replica(engine, &spec.etcd);
+        options.url = self.replica_url.unwrap_or(options.url);
+        let tls = options.peer_tls;
+        options.peer_tls = TlsFiles {
+            cacert: self.replica_ca_file.or(tls.cacert),
+            cert: self.replica_cert_file.or(tls.cert),
+            key: self.replica_key_file.or(tls.key),
+        };
+        options.lease = self.replica_leader_lease.unwrap_or(options.lease);
+        options.checkpoint_bytes = self
+            .replica_checkpoint_bytes
+            .unwrap_or(options.checkpoint_bytes);
+        options.validate().map_err(|it| it.to_string())?;
+        Ok(Some(options))
+    }
+}
+
+fn needs_engine(prefix: &str) -> String {
+    format!("the {prefix}* flags need --engine etcd or --engine postgres")
+}

@@ -1,0 +1,177 @@
+//! Writes checkpoints to the engine, reads them back, and trims what they replace.
+//!
+//! Pieces are written without any condition. They count only once the head names their checkpoint.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use sluice_metastore::store::Loader;
+use tokio::sync::mpsc;
+
+use crate::error::damaged;
+use crate::format::{
+    Checkpoint, Entry, Head, Mark, Piece, decode, encode, entry_key, only, part_key, piece_key,
+};
+use crate::journal::Journal;
+use crate::node::Node;
+use crate::{ReplicaError, log};
+
+/// Pieces per read.
+const PAGE: u64 = 8;
+/// Lets followers read the last entries before they are trimmed.
+const TRIM_DELAY: Duration = Duration::from_secs(1);
+
+/// The chunks of a checkpoint, then `None`. A channel that closes earlier abandons the checkpoint.
+pub(crate) type Chunks = mpsc::Receiver<Option<Bytes>>;
+
+/// Writes a checkpoint of the state at `position` as the leader of `epoch`, and trims the log.
+pub(crate) async fn take(
+    node: Arc<Node>,
+    epoch: u64,
+    position: u64,
+    chunks: Chunks,
+) -> Result<(), ReplicaError> {
+    // After this swap no earlier attempt can be published, so their pieces can be deleted.
+    let head = node.swap_as_leader(epoch, None).await?;
+    let mut journal = Journal::bulk(&node.options.engine);
+    let id = new_id(&head);
+    if let Err(error) = clean_up(&mut journal, head.checkpoint.as_ref(), &id).await {
+        tracing::warn!(%error, "cannot delete what earlier checkpoints have left behind");
+    }
+    let at = mark_at(&mut journal, &head, position).await?;
+    let checkpoint = write(&mut journal, id.clone(), at, chunks).await?;
+    let bytes = checkpoint.bytes;
+    let replaced = head.sizes().0 + at.bytes - head.checkpoint.map_or(0, |it| it.at.bytes);
+    node.swap_as_leader(epoch, Some(checkpoint)).await?;
+    // The quota must not count on space that the engine has not freed yet.
+    node.untrimmed
+        .store(replaced.saturating_sub(bytes), Ordering::Relaxed);
+    tracing::info!(position, bytes, "wrote a checkpoint to the engine");
+    tokio::time::sleep(TRIM_DELAY).await;
+    if let Err(error) = trim(&mut journal, &id, position).await {
+        tracing::warn!(%error, "cannot trim the log; the next checkpoint will try again");
+    }
+    node.untrimmed.store(0, Ordering::Relaxed);
+    Ok(())
+}
+
+/// Deletes the pieces of attempts between `current` and `next`, and finishes an interrupted trim.
+async fn clean_up(
+    journal: &mut Journal,
+    current: Option<&Checkpoint>,
+    next: &str,
+) -> Result<(), ReplicaError> {
+    let (id, position) = current.map_or(("", 0), |it| (it.id.as_str(), it.at.position));
+    journal
+        .delete(piece_key(id, u64::MAX)..piece_key(next, 0))
+        .await?;
+    trim(journal, id, position).await
+}
+
+async fn trim(journal: &mut Journal, id: &str, position: u64) -> Result<(), ReplicaError> {
+    journal
+        .delete(entry_key(0)..entry_key(position + 1))
+        .await?;
+    journal
+        .delete(part_key(0, 0, 0)..part_key(position + 1, 0, 0))
+        .await?;
+    journal
+        .delete("checkpoint/".to_owned()..piece_key(id, 0))
+        .await?;
+    journal.reclaim().await
+}
+
+pub(crate) fn new_id(head: &Head) -> String {
+    format!("{:020}-{}", head.version, uuid::Uuid::new_v4().simple())
+}
+
+async fn mark_at(journal: &mut Journal, head: &Head, position: u64) -> Result<Mark, ReplicaError> {
+    let current = head.checkpoint.as_ref().map(|it| it.at).unwrap_or_default();
+    if current.position == position {
+        return Ok(current);
+    }
+    let row = journal
+        .read(Some(only(entry_key(position))))
+        .await?
+        .rows
+        .pop();
+    let (key, value) = row.ok_or_else(|| damaged(format_args!("entry {position} is missing")))?;
+    Ok(decode::<Entry>(&key, value)?.end)
+}
+
+/// Writes the pieces, and returns the record that publishes them.
+pub(crate) async fn write(
+    journal: &mut Journal,
+    id: String,
+    at: Mark,
+    mut chunks: Chunks,
+) -> Result<Checkpoint, ReplicaError> {
+    let mut checkpoint = Checkpoint {
+        id,
+        at,
+        ..Checkpoint::default()
+    };
+    let abandoned = || ReplicaError::Fatal("the checkpoint was abandoned".to_owned());
+    while let Some(chunk) = chunks.recv().await.ok_or_else(abandoned)? {
+        let values: Vec<Bytes> = log::split(&chunk).collect();
+        let count = values.len();
+        for (index, data) in values.into_iter().enumerate() {
+            checkpoint.bytes += data.len() as u64;
+            checkpoint.digest = crc32c::crc32c_append(checkpoint.digest, &data);
+            let continues = index + 1 < count;
+            let key = piece_key(&checkpoint.id, checkpoint.pieces);
+            journal
+                .put_retrying((key, encode(&Piece { data, continues })))
+                .await?;
+            checkpoint.pieces += 1;
+        }
+    }
+    Ok(checkpoint)
+}
+
+/// Feeds a checkpoint to `loader`.
+pub(crate) async fn read(
+    journal: &mut Journal,
+    checkpoint: &Checkpoint,
+    loader: &mut Loader,
+) -> Result<(), ReplicaError> {
+    let (mut next, mut digest, mut chunk) = (0, 0, BytesMut::new());
+    while next < checkpoint.pieces {
+        let end = checkpoint.pieces.min(next + PAGE);
+        let keys = piece_key(&checkpoint.id, next)..piece_key(&checkpoint.id, end);
+        let page = journal.read(Some(keys)).await?;
+        if page.rows.len() as u64 != end - next {
+            let head = page.head.map(Head::parse).transpose()?;
+            return Err(missing(
+                head.as_ref(),
+                checkpoint,
+                "a piece of the checkpoint",
+            ));
+        }
+        for (key, value) in page.rows {
+            let piece: Piece = decode(&key, value)?;
+            digest = crc32c::crc32c_append(digest, &piece.data);
+            chunk.extend_from_slice(&piece.data);
+            if !piece.continues {
+                loader.chunk(chunk.split().freeze())?;
+            }
+        }
+        next = end;
+    }
+    if digest != checkpoint.digest {
+        return Err(damaged("the checkpoint does not match its checksum"));
+    }
+    Ok(())
+}
+
+/// The error for data that is missing while `loading` is read. A newer checkpoint explains it.
+pub(crate) fn missing(head: Option<&Head>, loading: &Checkpoint, what: &str) -> ReplicaError {
+    match head.and_then(|head| head.checkpoint.as_ref()) {
+        Some(current) if current.id != loading.id => {
+            ReplicaError::Unavailable("the checkpoint was replaced while it was read".to_owned())
+        }
+        _ => damaged(format_args!("{what} is missing")),
+    }
+}

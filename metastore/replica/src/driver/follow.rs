@@ -1,0 +1,200 @@
+//! Following: applies the log, and runs for election when the leader is gone.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::{Driver, RETRY_PAUSE};
+use crate::error::{damaged, stopped};
+use crate::format::{Head, Leader, Mark, encode};
+use crate::journal::Journal;
+use crate::log::{self, Tail};
+use crate::marker::Marker;
+use crate::node::Route;
+use crate::{EngineOptions, ReplicaError, checkpoint};
+
+/// Polls per lease, for lost notifications and to notice that the lease has expired.
+const POLLS: u32 = 12;
+/// A notification stream can die silently, so it is replaced this often.
+const LISTEN_MAX: Duration = Duration::from_secs(30);
+
+impl Driver {
+    /// Follows until this replica is elected.
+    pub(super) async fn follow(&mut self) -> Result<(), ReplicaError> {
+        let changed = Arc::new(Notify::new());
+        let listening = listen(self.node.options.engine.clone(), Arc::clone(&changed));
+        let _listening = AbortOnDropHandle::new(tokio::spawn(listening));
+        loop {
+            if self.node.leaving.is_cancelled() {
+                self.node.left.cancel();
+            }
+            match self.step(false).await.inspect(|_| self.node.succeeded()) {
+                Ok(true) => return Ok(()),
+                Ok(false) if self.applied != self.head.end => continue,
+                Ok(false) => {}
+                Err(error @ ReplicaError::Fatal(_)) => return Err(error),
+                Err(error) => {
+                    self.note_failure(&error);
+                    tokio::time::sleep(RETRY_PAUSE).await;
+                    continue;
+                }
+            }
+            tokio::select! {
+                Some(barrier) = self.queues.barriers.recv() => self.waiting.push(barrier),
+                // Left over from an epoch that has ended.
+                Some(job) = self.queues.jobs.recv() => drop(job),
+                () = changed.notified() => {}
+                () = self.node.leaving.cancelled(), if !self.node.left.is_cancelled() => {}
+                () = tokio::time::sleep(self.node.options.lease / POLLS) => {}
+            }
+        }
+    }
+
+    /// Catches up, and takes the lead if it is free. Returns whether this replica was elected.
+    pub(crate) async fn step(&mut self, is_start: bool) -> Result<bool, ReplicaError> {
+        self.collect_barriers();
+        self.catch_up().await?;
+        self.node.synced(&self.head);
+        self.release_barriers().await?;
+        let own = &self.node;
+        let is_gone = |leader: &Leader| {
+            leader.instance == own.instance
+                // This process has the address, so the previous one has ended.
+                || (is_start && leader.url == own.options.url)
+                || self.changed.elapsed() >= Duration::from_millis(leader.lease_ms)
+        };
+        if let Some(leader) = self.head.leader.as_ref().filter(|leader| !is_gone(leader)) {
+            if leader.url == own.options.url {
+                own.set_route(Route::Unknown);
+                return Err(ReplicaError::Invalid(format!(
+                    "the leader also uses the URL {}: give each replica its own",
+                    leader.url
+                )));
+            }
+            own.set_route(Route::Remote {
+                url: leader.url.clone(),
+                epoch: self.head.epoch,
+            });
+            return Ok(false);
+        }
+        own.set_route(Route::Unknown);
+        if own.leaving.is_cancelled() || self.applied != self.head.end {
+            return Ok(false);
+        }
+        self.acquire().await
+    }
+
+    /// The swap succeeds only if the log has not grown, so the new leader has all of it.
+    async fn acquire(&mut self) -> Result<bool, ReplicaError> {
+        let options = &self.node.options;
+        let next = Head {
+            epoch: self.head.epoch + 1,
+            leader: Some(Leader {
+                url: options.url.clone(),
+                instance: self.node.instance.clone(),
+                lease_ms: u64::try_from(options.lease.as_millis()).unwrap_or(u64::MAX),
+            }),
+            ..self.head.next()
+        };
+        let (expected, stored) = (Some(self.stored.clone()), encode(&next));
+        let is_elected = self.journal.swap(expected, stored.clone(), None).await?;
+        if is_elected {
+            self.set_head(next, stored);
+        }
+        Ok(is_elected)
+    }
+
+    fn note_failure(&mut self, error: &ReplicaError) {
+        self.node.failed(error);
+        if let Some(reason) = self.node.outage() {
+            self.node.set_route(Route::Unknown);
+            self.collect_barriers();
+            for barrier in self.waiting.drain(..) {
+                drop(barrier.send(Err(stopped(&reason))));
+            }
+        }
+    }
+
+    /// Applies at least everything that was committed before the call.
+    async fn catch_up(&mut self) -> Result<(), ReplicaError> {
+        let mut target = None;
+        loop {
+            let tail = self.read_after(self.applied).await?;
+            match tail.batches(&mut self.journal, self.applied).await? {
+                Some((batches, _)) if batches.is_empty() => {}
+                Some((batches, end)) => {
+                    self.store.apply(batches).await?;
+                    self.applied = end;
+                }
+                None => self.reload().await?,
+            }
+            if self.applied.position >= *target.get_or_insert(tail.head.end.position) {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn read_after(&mut self, from: Mark) -> Result<Tail, ReplicaError> {
+        let tail = log::read(&mut self.journal, from, self.head.end).await?;
+        if tail.head.store_id != self.head.store_id
+            || tail.head.end.position < self.head.end.position
+        {
+            Marker::of(&self.head).check(Some(&tail.head), &self.node.options.data_dir)?;
+        }
+        self.set_head(tail.head.clone(), tail.stored.clone());
+        Ok(tail)
+    }
+
+    /// Rebuilds the state from the checkpoint, because the next entry has been trimmed.
+    async fn reload(&mut self) -> Result<(), ReplicaError> {
+        // The trim may have come after the last head was read.
+        self.read_after(self.applied).await?;
+        let next = self.applied.position + 1;
+        let checkpoint = self
+            .head
+            .checkpoint
+            .clone()
+            .filter(|it| it.at.position >= next);
+        let checkpoint =
+            checkpoint.ok_or_else(|| damaged(format_args!("entry {next} is missing")))?;
+        tracing::info!(
+            bytes = checkpoint.bytes,
+            "loading the checkpoint from the engine"
+        );
+        let mut bulk = Journal::bulk(&self.node.options.engine);
+        let mut loader = self.store.loader();
+        checkpoint::read(&mut bulk, &checkpoint, &mut loader).await?;
+        // Compactions after the checkpoint must become visible together with it.
+        let (mut mark, target) = (checkpoint.at, self.head.end.position);
+        while mark.position < target {
+            let tail = self.read_after(mark).await?;
+            let Some((batches, end)) = tail.batches(&mut bulk, mark).await? else {
+                self.read_after(mark).await?;
+                return Err(checkpoint::missing(
+                    Some(&self.head),
+                    &checkpoint,
+                    "a log entry",
+                ));
+            };
+            batches
+                .into_iter()
+                .try_for_each(|batch| loader.batch(batch))?;
+            mark = end;
+        }
+        self.store.reload(loader, mark.position).await?;
+        self.applied = mark;
+        Ok(())
+    }
+}
+
+async fn listen(engine: EngineOptions, changed: Arc<Notify>) {
+    let mut journal = Journal::new(&engine, Duration::from_secs(2));
+    loop {
+        if let Ok(result) = tokio::time::timeout(LISTEN_MAX, journal.listen(&changed)).await {
+            tracing::debug!(?result, "notifications from the engine ended");
+            tokio::time::sleep(RETRY_PAUSE * 4).await;
+        }
+    }
+}

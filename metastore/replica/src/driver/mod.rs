@@ -1,0 +1,99 @@
+//! The task that follows the log or leads. It makes one request to the engine at a time, so the
+//! heads that it sees never go back.
+
+mod follow;
+mod lead;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use sluice_metastore::store::Replicator;
+
+use crate::ReplicaError;
+use crate::format::{Head, Mark};
+use crate::journal::Journal;
+use crate::node::{Barrier, Node, Queues, Route};
+
+/// The pause after an error of the engine.
+pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+pub(crate) struct Driver {
+    node: Arc<Node>,
+    store: Replicator,
+    journal: Journal,
+    queues: Queues,
+    /// The newest head that was read or written, and its stored form.
+    head: Head,
+    stored: Bytes,
+    /// When that head was first seen.
+    changed: Instant,
+    /// How much of the log the store has.
+    applied: Mark,
+    /// Barriers that arrived before the current request to the engine was sent.
+    waiting: Vec<Barrier>,
+}
+
+impl Driver {
+    pub(crate) fn new(
+        node: Arc<Node>,
+        queues: Queues,
+        store: Replicator,
+        journal: Journal,
+        head: Head,
+    ) -> Self {
+        Driver {
+            node,
+            store,
+            journal,
+            queues,
+            head,
+            stored: Bytes::new(),
+            changed: Instant::now(),
+            applied: Mark::default(),
+            waiting: Vec::new(),
+        }
+    }
+
+    /// Runs until an error that retrying cannot fix, and then stops the store.
+    pub(crate) async fn run(mut self, mut is_elected: bool) {
+        let error = loop {
+            let result = if is_elected {
+                self.lead().await
+            } else {
+                self.follow().await
+            };
+            if let Err(error) = result {
+                break error;
+            }
+            is_elected = !is_elected;
+        };
+        self.node.set_route(Route::Unknown);
+        self.node.left.cancel();
+        self.store.fail(error.to_string()).await;
+    }
+
+    fn set_head(&mut self, head: Head, stored: Bytes) {
+        if stored != self.stored {
+            self.changed = Instant::now();
+        }
+        (self.head, self.stored) = (head, stored);
+    }
+
+    fn collect_barriers(&mut self) {
+        while let Ok(barrier) = self.queues.barriers.try_recv() {
+            self.waiting.push(barrier);
+        }
+    }
+
+    /// Call after a request to the engine has shown that the store lacks nothing.
+    async fn release_barriers(&mut self) -> Result<(), ReplicaError> {
+        if !self.waiting.is_empty() {
+            self.store.flush(self.applied.position).await?;
+        }
+        for barrier in self.waiting.drain(..) {
+            drop(barrier.send(Ok(())));
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,45 @@
+//! Why a replica cannot start or continue.
+
+use sluice_metastore::Error;
+use sluice_migrate::etcd::AccessError;
+
+/// An error of a replica or its engine.
+#[derive(Clone, Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ReplicaError {
+    /// The engine did not complete a request. A write may still take effect. Retry.
+    #[error("the engine is unavailable: {0}")]
+    Unavailable(String),
+    /// A setting, file or credential is wrong.
+    #[error("{0}")]
+    Invalid(String),
+    /// The engine's contents cannot be trusted, or the store has stopped. Do not retry.
+    #[error("{0}")]
+    Fatal(String),
+}
+
+impl From<AccessError> for ReplicaError {
+    fn from(error: AccessError) -> Self {
+        ReplicaError::Invalid(error.to_string())
+    }
+}
+
+impl From<Error> for ReplicaError {
+    fn from(error: Error) -> Self {
+        ReplicaError::Fatal(error.to_string())
+    }
+}
+
+/// The error for data in the engine that is missing or does not parse.
+pub(crate) fn damaged(what: impl std::fmt::Display) -> ReplicaError {
+    ReplicaError::Fatal(format!(
+        "the data in the engine is damaged: {what}; restore a snapshot into an empty engine"
+    ))
+}
+
+/// The error for a request that was not executed. Clients get `Unavailable`.
+pub(crate) fn stopped(reason: impl std::fmt::Display) -> Error {
+    Error::Stopped {
+        reason: reason.to_string(),
+    }
+}

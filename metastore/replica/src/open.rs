@@ -1,0 +1,122 @@
+//! Starts a replica.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use sluice_metastore::{Store, StoreOptions};
+
+use crate::driver::{Driver, RETRY_PAUSE};
+use crate::format::{Head, encode};
+use crate::journal::Journal;
+use crate::marker::{self, Marker};
+use crate::node::Node;
+use crate::{ReplicaError, ReplicaOptions, members};
+
+/// The engine must hold two checkpoints and the log at once, with its own overhead.
+pub(crate) const ENGINE_QUOTA_SHARE: u64 = 3;
+/// A leader can then try two more endpoints before its lease ends.
+const TIMEOUTS_PER_LEASE: u32 = 3;
+
+/// Joins the store in the engine, or creates it there, and returns once this replica is up to date.
+/// The replica runs on the current runtime until the store is closed.
+///
+/// # Errors
+/// `Invalid` for wrong settings or credentials. `Unavailable` when the engine does not respond
+/// within the start timeout. `Fatal` when it holds another store, has lost writes, or is damaged.
+pub async fn open(options: ReplicaOptions, store: StoreOptions) -> Result<Store, ReplicaError> {
+    Box::pin(start(options, store)).await
+}
+
+async fn start(options: ReplicaOptions, mut store: StoreOptions) -> Result<Store, ReplicaError> {
+    options.validate()?;
+    let marker = marker::load(&options.data_dir)?;
+    let mut journal = Journal::new(&options.engine, options.lease / TIMEOUTS_PER_LEASE);
+    let mut retries = Retries::new(options.start_timeout);
+    let (head, engine_quota) = loop {
+        match join(&mut journal, marker.as_ref(), &options).await {
+            Ok(joined) => break joined,
+            Err(error) => retries.wait(error).await?,
+        }
+    };
+    let limit = engine_quota.map(|quota| quota / ENGINE_QUOTA_SHARE);
+    if let Some(limit) = limit.filter(|limit| *limit < store.quota_bytes) {
+        tracing::info!(
+            bytes = limit,
+            "the quota is limited to a third of the engine's"
+        );
+        store.quota_bytes = limit;
+    }
+    let mut retries = Retries::new(options.start_timeout);
+    let (node, queues) = Node::new(options, &head, store.quota_bytes);
+    node.save_marker().await?;
+    let (store, replicator) = Store::open_replica(Arc::clone(&node) as _, store)?;
+    let mut driver = Driver::new(Arc::clone(&node), queues, replicator, journal, head);
+    let is_elected = loop {
+        match driver.step(true).await {
+            Ok(is_elected) => break is_elected,
+            Err(error) => retries.wait(error).await?,
+        }
+    };
+    let closed = || node.closed.clone();
+    tokio::spawn(closed().run_until_cancelled_owned(Box::pin(driver.run(is_elected))));
+    tokio::spawn(closed().run_until_cancelled_owned(members::run(Arc::clone(&node))));
+    Ok(store)
+}
+
+/// Reads or creates the head. Also returns the engine's quota.
+async fn join(
+    journal: &mut Journal,
+    marker: Option<&Marker>,
+    options: &ReplicaOptions,
+) -> Result<(Head, Option<u64>), ReplicaError> {
+    loop {
+        let head = journal
+            .read(None)
+            .await?
+            .head
+            .map(Head::parse)
+            .transpose()?;
+        if let Some(marker) = marker {
+            marker.check(head.as_ref(), &options.data_dir)?;
+        }
+        if let Some(head) = head {
+            return Ok((head, journal.inspect().await?));
+        }
+        if journal.swap(None, encode(&Head::first()), None).await? {
+            tracing::info!(
+                store = options.engine.store,
+                "created an empty store in the engine"
+            );
+        }
+    }
+}
+
+/// Retries an unavailable engine for a limited time after its first error.
+struct Retries {
+    timeout: Duration,
+    deadline: Option<Instant>,
+}
+
+impl Retries {
+    fn new(timeout: Duration) -> Self {
+        Retries {
+            timeout,
+            deadline: None,
+        }
+    }
+
+    async fn wait(&mut self, error: ReplicaError) -> Result<(), ReplicaError> {
+        if !matches!(error, ReplicaError::Unavailable(_)) {
+            return Err(error);
+        }
+        let deadline = *self.deadline.get_or_insert_with(|| {
+            tracing::warn!(%error, timeout = ?self.timeout, "waiting for the engine");
+            Instant::now() + self.timeout
+        });
+        if Instant::now() >= deadline {
+            return Err(error);
+        }
+        tokio::time::sleep(RETRY_PAUSE * 4).await;
+        Ok(())
+    }
+}
