@@ -5,7 +5,7 @@
 use std::fs;
 use std::path::Path;
 
-use sluice_config::{load_process, load_rules};
+use sluice_config::{lint_rules, load_process};
 
 /// API groups that Sluice reads. Documents of other groups are meant for kubectl.
 const GROUPS: [&str; 2] = ["sluice.io/", "proxy.kubegateway.io/"];
@@ -73,7 +73,7 @@ fn load(example: &str) -> Result<usize, String> {
             install(document, &rules.join(format!("{n}.yaml")), root);
         }
     }
-    load_rules(&rules).map_err(|errors| errors.render())?;
+    lint_rules(&rules).map_err(|errors| errors.render())?;
     Ok(documents.len())
 }
 

@@ -1,5 +1,6 @@
 //! Tests of the configuration crate through its public API.
 
+mod cache;
 mod docs;
 mod examples;
 mod faults;

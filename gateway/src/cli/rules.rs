@@ -40,7 +40,7 @@ fn lint(dir: &std::path::Path) -> Result<String, String> {
         .rates
         .iter()
         .any(|it| !matches!(it.spec.cluster.as_str(), "*" | LOCAL_CLUSTER));
-    if rules.clusters.is_empty() && names_cluster {
+    if rules.clusters.is_empty() && (names_cluster || !rules.caches.is_empty()) {
         out += "note: the directory has no UpstreamCluster, so cluster and subset names were not verified\n";
     }
     Ok(out)
