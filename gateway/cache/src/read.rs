@@ -41,7 +41,7 @@ pub(crate) enum Operation {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Paging {
     pub(crate) limit: Option<u64>,
-    /// The first key, relative to the list's namespace.
+    /// The first key, relative to the path's namespace.
     pub(crate) start: String,
 }
 
@@ -236,7 +236,7 @@ pub(crate) struct Token {
 }
 
 impl Token {
-    /// The token for the page after `last_key`, which is relative to the list's namespace.
+    /// The token for the page after `last_key`, which is relative to the path's namespace.
     pub(crate) fn encode(revision: u64, last_key: &str) -> String {
         let token = Token {
             v: TOKEN_VERSION.to_owned(),
@@ -247,7 +247,11 @@ impl Token {
     }
 
     fn decode(text: &str) -> Option<Self> {
-        let token: Token = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(text).ok()?).ok()?;
+        let mut token: Token = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(text).ok()?).ok()?;
+        // An apiserver writes the slash when it serves from its own cache, and not from etcd.
+        if token.start.starts_with('/') {
+            token.start.remove(0);
+        }
         let is_clean = token
             .start
             .split('/')
@@ -270,7 +274,7 @@ mod tests {
 
     #[test]
     fn versions_follow_the_apiservers_matrix() {
-        let token = Token::encode(7, "a/b");
+        let token = Token::encode(7, "/a/b");
         let streaming = "watch=1&sendInitialEvents=true&resourceVersionMatch=NotOlderThan";
         for (query, expected) in [
             ("", Version::Latest),

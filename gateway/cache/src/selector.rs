@@ -62,8 +62,10 @@ struct FieldTest {
 /// The namespace, label selector and field selector of one read.
 #[derive(Debug, Default)]
 pub(crate) struct Selector {
-    /// `namespace/`, or empty. Continue tokens are relative to it.
+    /// `namespace/` from the path or the field selector, or empty.
     prefix: String,
+    /// The same from the path alone. Continue tokens are relative to it.
+    token_prefix: String,
     /// The only key that can match.
     key: Option<String>,
     node: Option<Term>,
@@ -84,7 +86,7 @@ impl Selector {
                 .find(|it| it.subject == subject && !it.is_negated);
             test.map(|it| it.value.as_str())
         };
-        // An apiserver narrows a cluster-wide list to the selected namespace, tokens included.
+        let token_prefix = object::key(namespace, "");
         let namespace = match required(Subject::Namespace) {
             Some(selected) if namespace.is_empty() && is_label(selected) => selected,
             _ => namespace,
@@ -94,6 +96,7 @@ impl Selector {
         let node = required(Subject::Field(0)).filter(|_| codec.has_node_name());
         Some(Selector {
             prefix: object::key(namespace, ""),
+            token_prefix,
             key: name.map(|name| object::key(namespace, name)),
             node: node.map(|node| Term::new(":node", node)),
             labels: label_selector(labels)?,
@@ -109,8 +112,8 @@ impl Selector {
         }
     }
 
-    pub(crate) fn prefix(&self) -> &str {
-        &self.prefix
+    pub(crate) fn token_prefix(&self) -> &str {
+        &self.token_prefix
     }
 
     pub(crate) fn is_single_key(&self) -> bool {
@@ -139,18 +142,21 @@ impl Selector {
             && self.labels.select(|key| object.label(key))
     }
 
-    /// The keys that can match, from `start` on. `start` is relative to the prefix.
+    /// The keys that can match, from `start` on. `start` is from a continue token.
     pub(crate) fn keys(&self, start: &str) -> KeyRange {
         match (&self.key, self.prefix.strip_suffix('/')) {
             (Some(key), _) => KeyRange {
                 start: key.clone(),
                 end: Some(format!("{key}\0")),
             },
-            (None, namespace) => KeyRange {
-                start: [&self.prefix, start].concat(),
+            (None, namespace) => {
+                let start = [&self.token_prefix, start]
+                    .concat()
+                    .max(self.prefix.clone());
                 // '0' follows '/'.
-                end: namespace.map(|it| format!("{it}0")),
-            },
+                let end = namespace.map(|it| format!("{it}0").max(start.clone()));
+                KeyRange { start, end }
+            }
         }
     }
 

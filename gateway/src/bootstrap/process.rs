@@ -193,7 +193,8 @@ impl<'a> Parts<'a> {
         let (tls, admin_tls) = (control.tls(), control.admin_tls());
         let asked_to_end = CancellationToken::new();
         let front = front.paced_by(Arc::clone(&memory));
-        if let Some(store) = &store {
+        // A follower may not have the newest writes yet.
+        if let Some(store) = store.as_ref().filter(|it| !it.is_replicated()) {
             control.use_metastore(Arc::new(cache::LocalStore(store.clone())));
         }
         cache::register_metrics(&telemetry, Arc::clone(&snapshot));

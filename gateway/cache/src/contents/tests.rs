@@ -92,7 +92,10 @@ impl Rig {
             let Some(last) = page.continues_after else {
                 return all;
             };
-            start = format!("{}\0", last.key.strip_prefix(selector.prefix()).unwrap());
+            start = format!(
+                "{}\0",
+                last.key.strip_prefix(selector.token_prefix()).unwrap()
+            );
         }
     }
 
@@ -187,6 +190,27 @@ fn the_ring_overtakes_a_slow_watcher_but_not_an_idle_one() {
             .watch(rig.selector(("", "", "")), WatchStart::After(2))
             .is_none()
     );
+}
+
+#[test]
+fn tokens_are_relative_to_the_path_even_with_a_namespace_selector() {
+    let rig = Rig::new(1 << 30, 0);
+    for (namespace, name) in [("a", "p"), ("b", "p"), ("b", "q"), ("c", "p")] {
+        rig.write(namespace, name, 0, 0, false);
+    }
+    for labels in ["", "app=a0"] {
+        let selector = rig.selector(("", labels, "metadata.namespace=b"));
+        for (start, expected) in [("a/p\0", 2), ("b/p\0", 1), ("c/a\0", 0)] {
+            let snapshot = rig.contents.snapshot(&selector, start, None).unwrap();
+            let mut page = snapshot.select(&rig.contents.codec, Arc::clone(&selector), None);
+            let mut count = 0;
+            page.items.take_while(|_| {
+                count += 1;
+                true
+            });
+            assert_eq!(count, expected, "{start:?}");
+        }
+    }
 }
 
 #[test]

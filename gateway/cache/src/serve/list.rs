@@ -47,7 +47,7 @@ impl ListBody {
         let last_key = page
             .continues_after
             .as_ref()
-            .and_then(|it| it.key.strip_prefix(selector.prefix()));
+            .and_then(|it| it.key.strip_prefix(selector.token_prefix()));
         let meta = ListMeta {
             revision,
             continue_token: last_key
