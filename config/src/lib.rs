@@ -26,6 +26,7 @@ mod moment;
 mod path;
 mod process;
 mod rate;
+mod replica;
 mod selector;
 mod suggest;
 mod units;
@@ -62,6 +63,7 @@ pub use rate::{
     InFlight, KeyField, LongRunning, Match, Mode, Queue, Rate, RateRule, RateRules, RateRulesSpec,
     Refuse, SendTo,
 };
+pub use replica::{Engine, EngineTls, EngineType, Replica};
 pub use selector::{Glob, Part, ResourceName, Term, Terms, VerbName};
 pub use units::{ByteSize, Count, TimeSpan};
 pub use validate::LOCAL_CLUSTER;

@@ -10,6 +10,7 @@ use crate::guard_webhook::GuardWebhook;
 use crate::located::Located;
 use crate::moment::Moment;
 use crate::path::FilePath;
+use crate::replica::{Engine, Replica};
 use crate::units::{ByteSize, Count, TimeSpan};
 
 /// The process file.
@@ -173,6 +174,10 @@ pub struct Metastore {
     pub etcd: Option<Located<Etcd>>,
     /// Snapshots on a schedule; without it none are taken.
     pub snapshots: Option<Snapshots>,
+    /// An external engine, which makes this process one of several replicas.
+    pub engine: Option<Located<Engine>>,
+    /// Settings of this replica.
+    pub replica: Option<Located<Replica>>,
 }
 
 /// Snapshots of the store on a schedule.
@@ -396,6 +401,12 @@ impl GatewayConfig {
         }
         if let Some(metastore) = &mut self.metastore {
             visit("metastore.dataDir", &mut metastore.value.data_dir, false);
+            if let Some(engine) = &mut metastore.value.engine {
+                engine.value.each_path(visit);
+            }
+            if let Some(replica) = &mut metastore.value.replica {
+                replica.value.each_path(visit);
+            }
             if let Some(snapshots) = &mut metastore.value.snapshots {
                 visit("metastore.snapshots.dir", &mut snapshots.dir, false);
             }

@@ -3,7 +3,7 @@
 use crate::address::{Network, Scheme};
 use crate::global::GlobalLimits;
 use crate::located::Located;
-use crate::process::{Api, Etcd, EtcdAccess, GatewayConfig, Tracing};
+use crate::process::{Api, Etcd, EtcdAccess, GatewayConfig, Metastore, Tracing};
 
 use super::Report;
 
@@ -35,6 +35,7 @@ pub(super) fn check(config: &GatewayConfig, report: &mut Report<'_>) {
         if let Some(etcd) = &metastore.etcd {
             check_etcd(etcd, report);
         }
+        check_engine(config, metastore, report);
     }
     if let Some(admin) = &config.admin
         && admin.allowed_groups.is_empty()
@@ -117,6 +118,36 @@ fn check_tracing(tracing: &Tracing, report: &mut Report<'_>) {
     if **samples > 1_000_000 {
         let message = format!("`{}` is above the maximum of 1000000", **samples);
         report.fault(samples.at, message, "write 1000000 to trace every request");
+    }
+}
+
+fn check_engine(config: &GatewayConfig, metastore: &Metastore, report: &mut Report<'_>) {
+    let Some(engine) = &metastore.engine else {
+        if let Some(replica) = &metastore.replica {
+            let help = "add `metastore.engine`, or remove `replica`";
+            report.fault(replica.at, "a replica needs an external engine", help);
+        }
+        return;
+    };
+    if engine.endpoints.is_empty() {
+        let help = "name the members of an etcd, or a PostgreSQL database";
+        report.fault(
+            engine.endpoints.at,
+            "metastore.engine has no endpoints",
+            help,
+        );
+    }
+    if metastore.etcd.is_none() {
+        let message = "a replica needs the etcd listener, to receive forwarded writes";
+        report.fault(engine.at, message, "add `metastore.etcd`");
+    }
+    if metastore.memory_limit.is_some() {
+        let message = "a replica keeps all values in memory";
+        report.fault(engine.at, message, "remove `metastore.memoryLimit`");
+    }
+    if let Some(api) = &config.api {
+        let message = "the embedded API server needs the embedded engine";
+        report.fault(api.at, message, "remove `api` or `metastore.engine`");
     }
 }
 

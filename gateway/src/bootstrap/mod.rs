@@ -220,6 +220,9 @@ async fn open_store(
     let Some(spec) = store_spec(config) else {
         return Ok(None);
     };
+    if let Some(replica) = store::replica_of(config) {
+        return Ok(Some(store::open_replica(&spec, replica).await?));
+    }
     let open = move || match ahead {
         Some(ahead) => Ok(ahead.open()?),
         None => store::open(&spec),
@@ -231,7 +234,7 @@ async fn open_store(
 
 /// Reads the store, if there is one, while the running process still has it.
 async fn read_store_ahead(config: &GatewayConfig) -> Result<Option<StoreAhead>, BootstrapError> {
-    let Some(spec) = store_spec(config) else {
+    let Some(spec) = store_spec(config).filter(|_| store::replica_of(config).is_none()) else {
         return Ok(None);
     };
     let ahead = tokio::task::spawn_blocking(move || store::read_ahead(&spec)).await??;
@@ -248,6 +251,8 @@ fn store_spec(config: &GatewayConfig) -> Option<StoreSpec> {
         memory_limit,
         etcd: _,
         snapshots: _,
+        engine: _,
+        replica: _,
     } = &config.metastore.as_ref()?.value;
     Some(StoreSpec {
         memory_limit_bytes: memory_limit.map(|limit| limit.bytes()),

@@ -102,6 +102,12 @@ fn health(
     drain: &Drain,
 ) -> HealthChecks {
     let checks = HealthChecks::new();
+    if let Some(store) = store.clone().filter(Store::is_replicated) {
+        checks.register("metastore-replica", Probe::Ready, move || {
+            let problem = store.replica_status().and_then(|it| it.problem());
+            problem.map_or(Ok(()), Err)
+        });
+    }
     if let Some(store) = store {
         checks.register("metastore", Probe::LiveAndReady, move || {
             store.failure().map_or(Ok(()), Err)

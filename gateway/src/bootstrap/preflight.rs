@@ -15,10 +15,17 @@ use sluice_metastore::engine::embedded::{is_harmless, marks_data_directory};
 pub(crate) fn errors(config: &GatewayConfig) -> Vec<String> {
     let mut results = vec![("tracing", tracing(config))];
     if let Some(metastore) = &config.metastore {
-        results.push((
-            "metastore.dataDir",
-            data_directory(config, metastore.data_dir.as_path()),
-        ));
+        let dir = metastore.data_dir.as_path();
+        match super::store::replica_of(config) {
+            None => results.push(("metastore.dataDir", data_directory(config, dir))),
+            Some(replica) => results.extend([
+                ("metastore.dataDir", directory(dir)),
+                (
+                    "metastore.engine",
+                    replica.validate().map_err(|it| it.to_string()),
+                ),
+            ]),
+        }
         let etcd = metastore.etcd.as_ref().map(|etcd| super::lower_etcd(etcd));
         if let Some(tls) = etcd.and_then(|options| options.tls) {
             results.push((

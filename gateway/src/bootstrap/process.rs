@@ -93,7 +93,7 @@ impl Process {
                 until_probed(control).await?;
             }
             ahead = super::read_store_ahead(&config).await?;
-            if ahead.is_some() {
+            if config.metastore.is_some() {
                 taking.data_directory().await?;
             }
         }

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use sluice_config::{EngineType, FilePath, GatewayConfig};
 use sluice_core::runtime::memory;
 use sluice_metastore::backup::{Schedule, schedule};
 use sluice_metastore::compactor::{self, Retention};
@@ -10,7 +11,7 @@ use sluice_metastore::engine::Engine;
 use sluice_metastore::engine::embedded::{Embedded, EmbeddedOptions};
 use sluice_metastore::etcd::{EtcdOptions, Listener};
 use sluice_metastore::store::{Store, StoreAhead, StoreOptions};
-use sluice_replica::{EngineOptions, ReplicaOptions, TlsFiles};
+use sluice_replica::{EngineKind, EngineOptions, ReplicaOptions, TlsFiles};
 use tokio_util::sync::CancellationToken;
 
 use super::access::AuditLines;
@@ -123,6 +124,52 @@ fn disk_bytes(dir: &Path) -> Option<u64> {
 pub(super) fn open(spec: &StoreSpec) -> Result<Store, BootstrapError> {
     let (engine, options) = parts(spec)?;
     Ok(Store::open(engine, options)?)
+}
+
+/// The replica that the configuration file describes, if it names an external engine.
+pub(super) fn replica_of(config: &GatewayConfig) -> Option<ReplicaOptions> {
+    let metastore = config.metastore.as_ref()?;
+    let written = metastore.engine.as_ref()?;
+    let path = |file: &FilePath| file.as_path().to_owned();
+    let kind = match written.r#type {
+        EngineType::Etcd => EngineKind::Etcd,
+        EngineType::Postgres => EngineKind::Postgres,
+    };
+    let endpoints: Vec<&str> = written.endpoints.iter().map(|it| it.as_str()).collect();
+    let mut engine = EngineOptions::new(kind, endpoints.join(","));
+    if let Some(store) = &written.store {
+        engine.store.clone_from(store);
+    }
+    if let Some(tls) = &written.tls {
+        engine.tls = TlsFiles {
+            cacert: Some(path(&tls.ca_file)),
+            cert: tls.cert_file.as_ref().map(path),
+            key: tls.key_file.as_ref().map(path),
+        };
+    }
+    engine.user = written.user.as_deref().cloned();
+    engine.password_file = written.password_file.as_ref().map(path);
+    let etcd = super::lower_etcd(metastore.etcd.as_ref()?);
+    let mut options = super::store_spec(config)?.replica(engine, &etcd);
+    if let Some(replica) = &metastore.replica {
+        options.name = replica.name.as_deref().cloned().unwrap_or(options.name);
+        options.url = replica.url.as_deref().cloned().unwrap_or(options.url);
+        options.lease = replica
+            .leader_lease
+            .as_ref()
+            .map_or(options.lease, |it| it.get());
+        options.checkpoint_bytes = replica
+            .checkpoint_bytes
+            .map_or(options.checkpoint_bytes, |it| it.bytes());
+        if let Some(tls) = &replica.tls {
+            options.peer_tls = TlsFiles {
+                cacert: Some(path(&tls.ca_file)),
+                cert: Some(path(&tls.cert_file)),
+                key: Some(path(&tls.key_file)),
+            };
+        }
+    }
+    Some(options)
 }
 
 /// Joins the replicated store, and waits until this replica is up to date.
