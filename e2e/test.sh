@@ -2,11 +2,11 @@
 # Runs the tests with cargo-nextest, scheduled by .config/nextest.toml. A test that cannot run on
 # this machine is left out and reported as skipped.
 #
-# usage: test.sh all|unit [NEXTEST OPTION]...
+# usage: test.sh all|unit|replicas [NEXTEST OPTION]...
 #   TEST_THREADS   slots for concurrent tests (default: three per core)
 set -euo pipefail
 cd "$(dirname "$0")/.."
-scope=${1:?usage: test.sh all|unit [NEXTEST OPTION]...}
+scope=${1:?usage: test.sh all|unit|replicas [NEXTEST OPTION]...}
 shift
 read -ra build <<<"${TEST_BUILD:?run this through make test or make test-unit}"
 tool=$(.ci/tool.sh cargo-nextest)
@@ -41,6 +41,20 @@ can_make_cgroup() {
     mkdir "$dir" 2>/dev/null && rmdir "$dir"
 }
 
+# Prints a filter for the replica tests that this host cannot run.
+unrunnable_replica_tests() {
+    local tests='none()'
+    if ! has initdb && ! compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null; then
+        echo "skipping the replica tests on PostgreSQL: it is not installed" >&2
+        tests+=' | test(postgres)'
+    fi
+    if ! has ip || ! unshare --net true 2>/dev/null; then
+        echo "skipping the replica tests that need a network namespace" >&2
+        tests+=' | test(/partitioned|::cluster::/)'
+    fi
+    echo "$tests"
+}
+
 # Tests that need something of the host are marked #[ignore], so that plain cargo skips them. Those
 # that can run here do so in a second pass.
 optional='none()'
@@ -59,9 +73,15 @@ print_times() {
 filter='not package(sluice-e2e) | kind(lib) | binary(tidy)'
 case $scope in
 unit) ;;
+replicas)
+    has_parts || exit 0
+    filter="binary(store) & test(/^replicas::(cluster|faults)::/) - ($(unrunnable_replica_tests))"
+    exec "${nextest[@]}" --run-ignored all --no-capture -E "$filter" "$@"
+    ;;
 all)
     if has_parts; then
         filter='all()'
+        optional+=" | (binary(store) & test(/^replicas::/) - test(::cluster::) - ($(unrunnable_replica_tests)))"
         has go jq openssl curl script tput && include a_few_groups_of_kubernetes_own_kubectl_suite
     else
         echo "skipping the end-to-end suites that use real parts: install Go to build them" >&2
@@ -73,7 +93,7 @@ all)
     can_make_cgroup && include fault_20_memory_cap
     ;;
 *)
-    echo "unknown scope '$scope': use all or unit" >&2
+    echo "unknown scope '$scope': use all, unit or replicas" >&2
     exit 2
     ;;
 esac

@@ -18,6 +18,7 @@ pub mod parts;
 pub mod pki;
 pub mod plane;
 pub mod ports;
+pub mod postgres;
 pub mod process;
 pub mod renewals;
 pub mod robust;

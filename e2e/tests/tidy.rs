@@ -80,7 +80,7 @@ const CRATES: &[(&str, &str)] = &[
         "gateway",
         "config ratelimit metastore migrate replica core objects proxy cache policy observe apiserver",
     ),
-    ("e2e", "config ratelimit metastore"),
+    ("e2e", "config ratelimit metastore replica"),
     ("e2e/fuzz", "config ratelimit metastore gateway"),
 ];
 

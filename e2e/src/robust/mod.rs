@@ -15,6 +15,7 @@
 pub mod client;
 pub mod crash;
 pub mod dice;
+pub mod replicas;
 pub mod run;
 pub mod server;
 pub mod tape;

@@ -6,6 +6,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -69,7 +70,9 @@ impl Cast {
 pub struct Run {
     /// What it writes.
     pub tape: Arc<Tape>,
-    url: watch::Sender<String>,
+    /// Each client and each stream stays with one of these servers.
+    urls: Vec<watch::Sender<String>>,
+    next_url: AtomicUsize,
     over: watch::Sender<bool>,
     end: watch::Sender<i64>,
     traffic: JoinSet<()>,
@@ -90,9 +93,17 @@ impl Run {
     /// Starts traffic and watches against an empty server.
     #[must_use]
     pub fn start(cast: Cast, url: &str) -> Run {
+        Run::start_on(cast, &[url])
+    }
+
+    /// As [`Run::start`], with the clients spread over the replicas of one store.
+    #[must_use]
+    pub fn start_on(cast: Cast, urls: &[&str]) -> Run {
+        let urls = urls.iter().map(|&url| watch::Sender::new(url.to_owned()));
         let mut run = Run {
             tape: Arc::new(Tape::new(cast.large_every)),
-            url: watch::Sender::new(url.to_owned()),
+            urls: urls.collect(),
+            next_url: AtomicUsize::new(0),
             over: watch::Sender::new(false),
             end: watch::Sender::new(0),
             traffic: JoinSet::new(),
@@ -104,10 +115,16 @@ impl Run {
         run
     }
 
+    fn target(&self) -> watch::Receiver<String> {
+        let next = self.next_url.fetch_add(1, Ordering::Relaxed);
+        let url = self.urls.get(next % self.urls.len());
+        url.expect("a run has a server").subscribe()
+    }
+
     fn start_traffic(&mut self) {
         let Cast { seed, pace, .. } = self.cast;
-        let target = self.url.subscribe();
-        let client = || Client::new(&self.tape, &target);
+        let mut targets = self.urls.iter().map(watch::Sender::subscribe).cycle();
+        let mut client = || Client::new(&self.tape, &targets.next().expect("a run has a server"));
         let over = || self.over.subscribe();
         for n in 0..self.cast.kubernetes {
             let dice = Dice::new(seed, n);
@@ -131,7 +148,7 @@ impl Run {
     }
 
     fn stream(&mut self, manner: Manner, specs: Vec<Spec>) {
-        let (target, end) = (self.url.subscribe(), self.end.subscribe());
+        let (target, end) = (self.target(), self.end.subscribe());
         let stream = Stream::new(&self.tape, &target, &end, manner, specs);
         self.watches.spawn(stream.run());
     }
@@ -139,7 +156,7 @@ impl Run {
     /// Watches of every kind: all keys and one, from the beginning, from now and from the future,
     /// filtered, reopened all the time, and slow.
     fn start_watches(&mut self) {
-        let recorder = Stream::recorder(&self.tape, &self.url.subscribe(), &self.end.subscribe());
+        let recorder = Stream::recorder(&self.tape, &self.target(), &self.end.subscribe());
         self.watches.spawn(recorder.run());
         let of = |key: &str, end: &str, start: i64| Spec {
             key: key.to_owned(),
@@ -217,13 +234,15 @@ impl Run {
     /// One more client, for what the test itself has to ask.
     #[must_use]
     pub fn client(&self) -> Client {
-        Client::new(&self.tape, &self.url.subscribe())
+        Client::new(&self.tape, &self.target())
     }
 
     /// The server is another one from now on, or the same started again.
     pub fn moved(&self, url: &str) {
         self.tape.restarted();
-        self.url.send_replace(url.to_owned());
+        for target in &self.urls {
+            target.send_replace(url.to_owned());
+        }
     }
 
     /// Waits until the recorder was told of so many more revisions, however long that takes on a

@@ -4,5 +4,6 @@ mod benchmark;
 mod informer;
 mod migrate;
 mod plane;
+mod replicas;
 mod serve;
 mod snapshots;
