@@ -11,14 +11,21 @@ WATCHES=${WATCHES:-500}
 
 # start_cluster DIR PORT: kube-apiserver on PORT, with the certificates in DIR/pki, over a new etcd.
 start_cluster() {
-    local dir=$1 port=$2 etcd apiserver
+    local dir=$1 port=$2 etcd
     local store=http://127.0.0.1:$((port + 1)) peer=http://127.0.0.1:$((port + 2))
     etcd=$(e2e/parts/build.sh etcd | cut -f2)
-    apiserver=$(e2e/parts/build.sh kube-apiserver | cut -f2)
     "$etcd" --data-dir "$dir/etcd" --unsafe-no-fsync --log-level error \
         --listen-client-urls "$store" --advertise-client-urls "$store" --listen-peer-urls "$peer" \
         --initial-advertise-peer-urls "$peer" --initial-cluster "default=$peer" >"$dir/etcd.log" 2>&1 &
     PIDS+=("$!")
+    say "$("$etcd" --version | sed -n 1p)"
+    start_apiserver "$dir" "$port" "$store"
+}
+
+# start_apiserver DIR PORT STORE_URL
+start_apiserver() {
+    local dir=$1 port=$2 store=$3 apiserver
+    apiserver=$(e2e/parts/build.sh kube-apiserver | cut -f2)
     openssl genrsa -out "$dir/pki/sa.key" 2048 2>/dev/null
     "$apiserver" --etcd-servers "$store" --bind-address 127.0.0.1 --secure-port "$port" \
         --tls-cert-file "$dir/pki/apiserver.crt" --tls-private-key-file "$dir/pki/apiserver.key" \
@@ -27,8 +34,8 @@ start_cluster() {
         --service-account-issuer https://kubernetes.default.svc --service-cluster-ip-range 10.0.0.0/24 \
         >"$dir/apiserver.log" 2>&1 &
     PIDS+=("$!")
-    say "$("$apiserver" --version); $("$etcd" --version | sed -n 1p)"
-    wait_ready "$dir" "$port" || { tail -n 5 "$dir/etcd.log" "$dir/apiserver.log" >&2; exit 1; }
+    say "$("$apiserver" --version)"
+    wait_ready "$dir" "$port" || { tail -n 5 "$dir"/*.log >&2; exit 1; }
 }
 
 # as_client DIR CURL_OPTION...: a request with the load generator's certificate.
@@ -73,7 +80,7 @@ bench_apiserver() {
     done
 
     local -A options=(
-        [GET]="--path /api/v1/namespaces/load-0/pods/pod-0?resourceVersion=0 --clients 16 --connections 4 get"
+        [GET]="--path /api/v1/namespaces/load-0/pods/pod-000000?resourceVersion=0 --clients 16 --connections 4 get"
         [LIST]="--path /api/v1/pods?resourceVersion=0 --clients 4 get"
         [watch]="--path /api/v1/pods --clients $WATCHES --connections $(((WATCHES + 9) / 10)) --rate 20 watch"
     )

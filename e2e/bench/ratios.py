@@ -57,6 +57,29 @@ ADDED = [
     ("h2 at 5000/s", "direct", "p99_ms", "p99 over direct"),
 ]
 
+# How many times less CPU a read from the watch cache takes than a direct one: required, and the goal.
+CACHE = [
+    ("cache LIST json", 12, 25),
+    ("cache LIST consistent", 10, 25),
+    ("cache LIST protobuf", 6, 12),
+    ("cache LIST gzip", None, None),
+    ("cache LIST label", 12, 30),
+    ("cache GET", 5, 10),
+    ("cache watch", 3, 10),
+]
+
+# The cache's other limits: case, field, unit, at most.
+CACHE_LIMITS = [
+    ("barrier, quiet", "added_ms", "ms added at the median", 2),
+    ("barrier, after a write", "added_ms", "ms added at the median", 2),
+    ("cache memory", "rss_per_object_byte", "x the objects' bytes, by RSS", 1.5),
+    ("memory, small pages", "rss_per_object_byte", "x the objects' bytes, by RSS", 1.5),
+    ("memory at 10x the pods", "rss_per_object_byte", "x the objects' bytes, by RSS", 1.5),
+    ("cache memory", "held_per_object_byte", "x the objects' bytes, as reported", 1.5),
+    ("stalled LIST", "kib_each", "KiB each", 256),
+    ("idle watcher", "kib_each", "KiB each", 8),
+]
+
 rows = collections.defaultdict(list)
 for line in open(sys.argv[1]):
     row = json.loads(line)
@@ -158,7 +181,44 @@ def gateway():
         print(f"\nKiB per idle HTTP/2 connection (one round): {', '.join(idle)}")
 
 
+def cache_verdict(case: str, verdict: str) -> str:
+    """A row counts only if nothing failed and the cache served every read."""
+    errors = sum(n or 0 for who in ("direct", "sluice") for n in values(case, who, "errors"))
+    forwarded = sum(n or 0 for n in values(case, "sluice", "forwarded"))
+    return f"invalid: {errors} errors, {forwarded} forwarded" if errors or forwarded else verdict
+
+
+def cache_reads() -> None:
+    print("\nThe watch cache: CPU us per operation of etcd, apiserver and gateway together (medians of the rounds):")
+    print(f"{'read':<24}{'direct':>11}{'cached':>11}{'gateway':>11}{'times less':>12}{'range':>14}{'required':>10}{'goal':>6}  verdict")
+    for case, required, goal in CACHE:
+        if not (found := ratio(case, "direct", CPU)):
+            continue
+        less, span = 1 / found[0], f"{1 / found[2]:.1f}-{1 / found[1]:.1f}"
+        verdict = "-" if required is None else "goal" if less >= goal else "ok" if less >= required else "short"
+        costs = median(case, "direct", CPU), median(case, "sluice", CPU), median(case, "sluice", "pid_cpu_us")
+        print(f"{case:<24}{''.join(f'{cost:>11.1f}' for cost in costs)}{less:>12.1f}{span:>14}"
+              f"{required or '-':>10}{goal or '-':>6}  {cache_verdict(case, verdict)}")
+
+
+def cache_limits() -> None:
+    lines = []
+    for case, field, unit, most in CACHE_LIMITS:
+        if (found := median(case, "sluice", field)) is not None:
+            verdict = cache_verdict(case, "over" if found > most else "ok")
+            lines.append(f"{case:<24}{found:>9.2f} {unit:<36}at most {most}: {verdict}")
+    sizes = [case for case, _ in rows if case.startswith("cache at ")]
+    costs = [median(case, "sluice", CPU) * 1000 / median(case, "sluice", "bytes") for case in sizes]
+    for case, cost in zip(sizes, costs):
+        lines.append(f"{case:<24}{cost:>9.2f} {'ns of CPU per byte':<36}{cache_verdict(case, f'{cost / costs[0]:.2f}x the first')}")
+    if lines:
+        print("\nThe watch cache's limits:", *lines, sep="\n  ")
+
+
 table()
+if any((case, "direct") in rows for case, _, _ in CACHE):
+    cache_reads()
+cache_limits()
 labels = {who for _, who in rows}
 if "etcd" in labels:
     store()

@@ -1,14 +1,14 @@
 #!/usr/bin/env bash
 # Measures Sluice beside its peers in one run and prints one JSON line a row, then the ratios.
 #
-# usage: run.sh [store|replicas|lists|apiserver|gateway]...   default: PART, or all; the store takes about ten minutes
+# usage: run.sh [store|replicas|lists|apiserver|cache|gateway]...   default: PART, or all; the store takes about ten minutes
 #   ROUNDS=5 SECONDS_EACH=8 run.sh      more rounds, longer rows
 #   RATES=0,1000 run.sh gateway         requests a second, 0 for as fast as it goes
 #   PEERS=haproxy run.sh gateway        beside these alone
 #   SLUICE=/path/to/sluice run.sh       a binary built already
 #
-# Peers and Sluice take turns within a round. Except in apiserver.sh, the server under test has core 0,
-# and load and origin core 1 (the direct row's load has core 0). CPU per operation is what is compared,
+# Peers and Sluice take turns within a round. Except in apiserver.sh and cache.sh, the server under test has
+# core 0, and load and origin core 1 (the direct row's load has core 0). CPU per operation is what is compared,
 # since client and server share one machine. Every row is printed; the ratios are medians over rounds.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
@@ -49,6 +49,9 @@ fi
 . $HERE/store.sh
 # shellcheck source=e2e/bench/lists.sh
 . $HERE/lists.sh
+# Before apiserver.sh, which gives PODS another default.
+# shellcheck source=e2e/bench/cache.sh
+. $HERE/cache.sh
 # shellcheck source=e2e/bench/apiserver.sh
 . $HERE/apiserver.sh
 # shellcheck source=e2e/bench/replicas.sh
@@ -161,9 +164,9 @@ bench_gateway() {
 }
 
 : >"$ROWS"
-[ $# -gt 0 ] || set -- ${PART:-store replicas lists apiserver gateway}
+[ $# -gt 0 ] || set -- ${PART:-store replicas lists apiserver cache gateway}
 for part in "$@"; do
-    declare -F "bench_$part" >/dev/null || { say "unknown part '$part': use store, replicas, lists, apiserver or gateway"; exit 2; }
+    declare -F "bench_$part" >/dev/null || { say "unknown part '$part': use store, replicas, lists, apiserver, cache or gateway"; exit 2; }
 done
 for part in "$@"; do "bench_$part"; done
 python3 $HERE/ratios.py "$ROWS"

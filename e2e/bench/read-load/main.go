@@ -3,14 +3,9 @@
 package main
 
 import (
-	"crypto/tls"
-	"crypto/x509"
 	"flag"
 	"fmt"
-	"io"
-	"net/http"
 	"os"
-	"strings"
 	"time"
 )
 
@@ -19,6 +14,13 @@ var (
 	writeTo   = flag.String("write-to", "", "URL that takes the writes (default: --server)")
 	caFile    = flag.String("ca", "", "CA of both URLs")
 	pair      = flag.String("client", "", "client certificate: PATH of PATH.crt and PATH.key")
+	admin     = flag.String("admin", "", "client certificate for writes (default: --client)")
+	etcd      = flag.String("etcd", "", "fill: plain HTTP URL of the apiserver's etcd, to write copies of one pod to")
+	protobuf  = flag.Bool("protobuf", false, "read protobuf instead of JSON")
+	gzipped   = flag.Bool("gzip", false, "accept gzip; responses are not decompressed")
+	cached    = flag.Bool("cached", false, "wait for Sluice's cache to serve --path, then count the reads that it forwards")
+	afterPut  = flag.Bool("after-write", false, "barrier: update a pod before each read")
+	others    = flag.String("also", "", "more processes whose CPU time counts, as PID,PID")
 	pid       = flag.Int("pid", 0, "process whose CPU time and memory are reported")
 	path      = flag.String("path", "/api/v1/pods", "what is read or watched, with its query")
 	clients   = flag.Int("clients", 4, "concurrent readers or watchers")
@@ -32,9 +34,9 @@ var (
 
 func main() {
 	flag.Parse()
-	modes := map[string]func(){"fill": fill, "get": get, "watch": watch}
+	modes := map[string]func(){"fill": fill, "get": get, "watch": watch, "barrier": barrier, "hold": hold, "warm": warm}
 	if flag.NArg() != 1 || modes[flag.Arg(0)] == nil {
-		fail("usage: read-load [flags] fill|get|watch")
+		fail("usage: read-load [flags] fill|get|watch|barrier|hold|warm")
 	}
 	if *server == "" || *caFile == "" || *pair == "" {
 		fail("--server, --ca and --client are required")
@@ -44,6 +46,9 @@ func main() {
 	}
 	if *writeTo == "" {
 		*writeTo = *server
+	}
+	if *admin == "" {
+		*admin = *pair
 	}
 	if *conns == 0 {
 		*conns = *clients
@@ -57,52 +62,3 @@ func fail(a ...any) {
 }
 
 func runLength() time.Duration { return time.Duration(*seconds * float64(time.Second)) }
-
-// connect returns a client with an HTTP/2 connection of its own.
-func connect() *http.Client {
-	cert, err := tls.LoadX509KeyPair(*pair+".crt", *pair+".key")
-	if err != nil {
-		fail(err)
-	}
-	pem, err := os.ReadFile(*caFile)
-	if err != nil {
-		fail(err)
-	}
-	roots := x509.NewCertPool()
-	roots.AppendCertsFromPEM(pem)
-	return &http.Client{Transport: &http.Transport{
-		TLSClientConfig:    &tls.Config{Certificates: []tls.Certificate{cert}, RootCAs: roots},
-		ForceAttemptHTTP2:  true,
-		DisableCompression: true,
-	}}
-}
-
-// pool returns n connected clients, so that handshakes fall outside the measurement.
-func pool(n int) []*http.Client {
-	all := make([]*http.Client, n)
-	for i := range all {
-		all[i] = connect()
-		send(all[i], "GET", *server+"/version", "", "")
-	}
-	return all
-}
-
-// send makes one request and drains the response. It returns the status, or 0 without a complete response.
-func send(c *http.Client, method, url, contentType, body string) int {
-	req, err := http.NewRequest(method, url, strings.NewReader(body))
-	if err != nil {
-		fail(err)
-	}
-	if contentType != "" {
-		req.Header.Set("Content-Type", contentType)
-	}
-	resp, err := c.Do(req)
-	if err != nil {
-		return 0
-	}
-	defer resp.Body.Close()
-	if _, err := io.Copy(io.Discard, resp.Body); err != nil {
-		return 0
-	}
-	return resp.StatusCode
-}

@@ -3,24 +3,28 @@ package main
 import (
 	"encoding/json"
 	"fmt"
+	"maps"
 	"math"
 	"os"
 	"slices"
+	"strconv"
+	"strings"
 	"sync"
 	"syscall"
 	"time"
 	"unsafe"
 )
 
-// meter collects latencies, and the CPU time that --pid uses between start and report.
+// meter collects latencies, and the CPU time that --pid and --also use between start and report.
 type meter struct {
 	began time.Time
 	cpu   time.Duration
+	also  time.Duration
 	mu    sync.Mutex
 	times []time.Duration
 }
 
-func (m *meter) start() { m.began, m.cpu = time.Now(), cpuTime() }
+func (m *meter) start() { m.began, m.cpu, m.also = time.Now(), cpuTime(*pid), othersCPUTime() }
 
 func (m *meter) observe(took time.Duration) {
 	m.mu.Lock()
@@ -29,44 +33,68 @@ func (m *meter) observe(took time.Duration) {
 }
 
 // report prints one row in the format that ratios.py reads.
-func (m *meter) report(ops, errors int64) {
-	used, took := cpuTime()-m.cpu, time.Since(m.began)
+func (m *meter) report(ops, errors int64, more row) {
+	used, also, took := cpuTime(*pid)-m.cpu, othersCPUTime()-m.also, time.Since(m.began)
 	if ops == 0 {
 		fail("no operation succeeded;", errors, "errors")
 	}
-	row := map[string]any{
-		"label": *label, "case": *caseName, "ops": ops, "errors": errors,
-		"rate": round(float64(ops) / took.Seconds()),
-	}
+	out := row{"ops": ops, "errors": errors, "rate": round(float64(ops) / took.Seconds())}
+	maps.Copy(out, more)
 	if *pid != 0 {
-		row["cpu_us"], row["rss_mib"] = round(used.Seconds()*1e6/float64(ops)), residentMiB()
+		out["cpu_us"] = round((used + also).Seconds() * 1e6 / float64(ops))
+		out["pid_cpu_us"] = round(used.Seconds() * 1e6 / float64(ops))
+		out["rss_mib"] = round(residentBytes() / (1 << 20))
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if n := len(m.times); n > 0 {
-		slices.Sort(m.times)
-		row["p50_ms"] = round(m.times[n/2].Seconds() * 1e3)
-		row["p99_ms"] = round(m.times[n*99/100].Seconds() * 1e3)
+	if len(m.times) > 0 {
+		out["p50_ms"], out["p99_ms"] = percentileMs(m.times, 50), percentileMs(m.times, 99)
 	}
-	if err := json.NewEncoder(os.Stdout).Encode(row); err != nil {
+	out.print()
+}
+
+type row map[string]any
+
+func (r row) print() {
+	r["label"], r["case"] = *label, *caseName
+	if *cached {
+		r["forwarded"] = forwarded.Load()
+	}
+	if err := json.NewEncoder(os.Stdout).Encode(r); err != nil {
 		fail(err)
 	}
 }
 
+func percentileMs(times []time.Duration, percent int) float64 {
+	slices.Sort(times)
+	return round(times[len(times)*percent/100].Seconds() * 1e3)
+}
+
+func othersCPUTime() (sum time.Duration) {
+	for text := range strings.FieldsFuncSeq(*others, func(r rune) bool { return r == ',' }) {
+		other, err := strconv.Atoi(text)
+		if err != nil {
+			fail("--also:", err)
+		}
+		sum += cpuTime(other)
+	}
+	return sum
+}
+
 // cpuTime reads the process's CPU clock. /proc counts in 10 ms ticks, too coarse for a short run.
-func cpuTime() time.Duration {
-	if *pid == 0 {
+func cpuTime(pid int) time.Duration {
+	if pid == 0 {
 		return 0
 	}
-	clock := ^*pid<<3 | 2 // as clock_getcpuclockid(3) builds it on Linux
+	clock := ^pid<<3 | 2 // as clock_getcpuclockid(3) builds it on Linux
 	var now syscall.Timespec
 	if _, _, errno := syscall.Syscall(syscall.SYS_CLOCK_GETTIME, uintptr(clock), uintptr(unsafe.Pointer(&now)), 0); errno != 0 {
-		fail("cannot read the CPU time of process", *pid, errno)
+		fail("cannot read the CPU time of process", pid, errno)
 	}
 	return time.Duration(now.Nano())
 }
 
-func residentMiB() float64 {
+func residentBytes() float64 {
 	var size, resident int
 	statm, err := os.ReadFile(fmt.Sprintf("/proc/%d/statm", *pid))
 	if err == nil {
@@ -75,7 +103,7 @@ func residentMiB() float64 {
 	if err != nil {
 		fail("cannot read the memory of process", *pid, err)
 	}
-	return round(float64(resident*os.Getpagesize()) / (1 << 20))
+	return float64(resident * os.Getpagesize())
 }
 
 func round(x float64) float64 { return math.Round(x*100) / 100 }

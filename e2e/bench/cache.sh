@@ -1,0 +1,208 @@
+# The watch cache against direct reads from one real kube-apiserver. Sourced by run.sh.
+#
+#   CACHE_GROUPS="reads memory scale barrier"
+#     reads     CPU of etcd, apiserver and gateway together per read, direct and cached
+#     memory    the gateway's resident memory per object byte, stalled LIST and idle watcher
+#     scale     CPU per byte of a cached LIST, with PODS and with ten times as many
+#     barrier   latency that a consistent read adds when the apiserver uses the gateway's metastore
+#   ROWS_ONLY=REGEX      only these reads, of: LIST json, LIST consistent, LIST protobuf, LIST gzip,
+#                        LIST label, GET, watch
+#   PODS=5000            pods of about 5 KB
+#   CACHE_WATCHES=1000   concurrent watches, twenty on each connection
+#
+# Both sides read as the same user, whose rights come from RBAC. The gateway also applies a rate rule
+# and writes its audit log; the apiserver writes none. Nothing is pinned.
+# shellcheck shell=bash
+
+CACHE_GROUPS=${CACHE_GROUPS:-reads memory scale barrier}
+CACHE_PODS=${PODS:-5000}
+CACHE_WATCHES=${CACHE_WATCHES:-1000}
+CACHE_DIR=$OUT/cache
+# etcd, or the metastore, listens on the port after the apiserver's, and the admin API after the gateway's.
+CACHE_APISERVER=28170
+CACHE_FRONT=28180
+CACHE_GATEWAY_PID=
+CACHE_CLUSTER_PIDS=()
+
+# cache_load OPTION... MODE: read-load, through the gateway unless an option names another server.
+cache_load() {
+    "$OUT/read-load" --ca "$CACHE_DIR/pki/ca.crt" --client "$CACHE_DIR/pki/plain-user" --admin "$CACHE_DIR/pki/load" \
+        --write-to "https://127.0.0.1:$CACHE_APISERVER" --server "https://127.0.0.1:$CACHE_FRONT" --label sluice \
+        --pods "$CACHE_PODS" --seconds "$SECONDS_EACH" "$@"
+}
+
+# cache_measure CASE OPTION... MODE: one row of the cache, with the CPU of all three processes.
+cache_measure() {
+    cache_load --cached --pid "$CACHE_GATEWAY_PID" --also "$(IFS=, && echo "${CACHE_CLUSTER_PIDS[*]}")" --case "$@" |
+        tee -a "$ROWS"
+}
+
+cache_grant() {
+    local rbac=https://127.0.0.1:$CACHE_APISERVER/apis/rbac.authorization.k8s.io/v1
+    as_client "$CACHE_DIR" -o /dev/null "$rbac/clusterroles" --json '{"metadata": {"name": "reader"},
+        "rules": [{"apiGroups": [""], "resources": ["pods"], "verbs": ["get", "list", "watch"]}]}'
+    as_client "$CACHE_DIR" -o /dev/null "$rbac/clusterrolebindings" --json '{"metadata": {"name": "reader"},
+        "roleRef": {"kind": "ClusterRole", "name": "reader"}, "subjects": [{"kind": "User", "name": "plain-user"}]}'
+}
+
+# cache_start_gateway [metastore]: replaces the gateway with a new one, whose cache is empty.
+cache_start_gateway() {
+    local prefix=
+    [ -z "$CACHE_GATEWAY_PID" ] || halt "$CACHE_GATEWAY_PID"
+    sluice_config "$CACHE_DIR" $CACHE_FRONT $CACHE_APISERVER
+    if [ $# -gt 0 ]; then
+        prefix=", metastorePrefix: /registry"
+        echo "metastore: { dataDir: store, etcd: { address: '127.0.0.1:$((CACHE_APISERVER + 1))', insecureLoopback: true } }" \
+            >>"$CACHE_DIR/sluice.yaml"
+    fi
+    cat >"$CACHE_DIR/rules/cache.yaml" <<YAML
+apiVersion: sluice.io/v1alpha1
+kind: CachePolicy
+metadata: { name: bench }
+spec: { cluster: origin, resources: [pods], memoryLimit: 4GiB$prefix }
+YAML
+    "$SLUICE" run --config "$CACHE_DIR/sluice.yaml" >>"$CACHE_DIR/sluice.log" 2>&1 &
+    CACHE_GATEWAY_PID=$!
+    PIDS+=("$!")
+    (wait_port $CACHE_FRONT) || { tail -n 5 "$CACHE_DIR/sluice.log" >&2; exit 1; }
+    [ $# -gt 0 ] || wait_ready "$CACHE_DIR" $CACHE_FRONT
+}
+
+# cache_warm: loads the JSON feed by reading one pod, so that no large response passes the gateway.
+cache_warm() {
+    cache_load --cached --pid "$CACHE_GATEWAY_PID" --case "cache memory" \
+        --path "/api/v1/namespaces/load-0/pods/pod-000000?resourceVersion=0" warm
+}
+
+cache_status() {
+    as_client "$CACHE_DIR" "https://127.0.0.1:$((CACHE_FRONT + 1))/admin/v1/cache" | jq -c '.items[0]'
+}
+
+cache_fill() {
+    say "creating $1 pods"
+    cache_load --pods "$1" --etcd "http://127.0.0.1:$((CACHE_APISERVER + 1))" fill
+}
+
+cache_reads() {
+    local all=/api/v1/pods?resourceVersion=0 round row who order arguments
+    local -A options=(
+        [LIST json]="--path $all get"
+        [LIST consistent]="--path /api/v1/pods get"
+        [LIST protobuf]="--path $all --protobuf get"
+        [LIST gzip]="--path $all --gzip get"
+        [LIST label]="--path $all&labelSelector=app%3Dapp-07 get"
+        [GET]="--path /api/v1/namespaces/load-0/pods/pod-000000?resourceVersion=0 --clients 16 --connections 4 get"
+        [watch]="--path /api/v1/pods --clients $CACHE_WATCHES --connections $(((CACHE_WATCHES + 19) / 20)) --rate 20 watch"
+    )
+    cache_start_gateway
+    for round in $(seq "$ROUNDS"); do
+        order=(sluice direct)
+        [ $((round % 2)) = 1 ] || order=(direct sluice)
+        for row in "LIST json" "LIST consistent" "LIST protobuf" "LIST gzip" "LIST label" GET watch; do
+            [[ $row =~ ${ROWS_ONLY:-.} ]] || continue
+            read -ra arguments <<<"${options[$row]}"
+            for who in "${order[@]}"; do
+                say "round $round of $ROUNDS: cache $row, $who"
+                # The apiserver may still be collecting the garbage of the last row.
+                sleep 1
+                if [ "$who" = sluice ]; then
+                    cache_measure "cache $row" "${arguments[@]}"
+                else
+                    cache_load --server "https://127.0.0.1:$CACHE_APISERVER" --label direct --case "cache $row" \
+                        --pid "${CACHE_CLUSTER_PIDS[1]}" --also "${CACHE_CLUSTER_PIDS[0]}" "${arguments[@]}" | tee -a "$ROWS"
+                fi
+            done
+        done
+    done
+}
+
+# cache_load_memory CASE: starts a new gateway, and reports by how much its first load grows it.
+cache_load_memory() {
+    local grown
+    cache_start_gateway
+    grown=$(cache_warm)
+    jq -c --arg case "$1" --argjson feed "$(cache_status)" '. + {case: $case, object_bytes: $feed.objectBytes,
+        rss_per_object_byte: (.grown_bytes / $feed.objectBytes),
+        held_per_object_byte: ($feed.heldBytes / $feed.objectBytes)}' <<<"$grown" | tee -a "$ROWS"
+}
+
+# Once, and each on a new gateway: memory that a load has freed would be used again unseen.
+cache_memory() {
+    local watchers=$((5 * CACHE_WATCHES))
+    say "cache memory"
+    # Partly used huge pages count as resident, which is a fixed amount that hides a small cache.
+    MIMALLOC_ALLOW_THP=0 cache_load_memory "memory, small pages"
+    cache_load_memory "cache memory"
+    cache_measure "stalled LIST" --path "/api/v1/pods?resourceVersion=0" --clients 200 hold
+    cache_start_gateway
+    cache_warm >/dev/null
+    cache_measure "idle watcher" --clients $watchers --connections $(((watchers + 49) / 50)) \
+        --path "/api/v1/pods?watch=true&allowWatchBookmarks=true&resourceVersion=$(cache_status | jq -r .resourceVersion)" hold
+}
+
+cache_scale() {
+    local pods
+    for pods in "$CACHE_PODS" $((10 * CACHE_PODS)); do
+        if [ "$pods" != "$CACHE_PODS" ]; then
+            halt "$CACHE_GATEWAY_PID"
+            cache_fill "$pods"
+        fi
+        cache_load_memory "memory at $((pods / CACHE_PODS))x the pods"
+        for _ in $(seq "$ROUNDS"); do
+            cache_measure "cache at $pods pods" --path "/api/v1/pods?resourceVersion=0" get
+        done
+    done
+}
+
+cache_barrier() {
+    local list="/api/v1/pods?labelSelector=app%3Dapp-00"
+    cache_start_gateway metastore
+    start_apiserver "$CACHE_DIR" $CACHE_APISERVER "http://127.0.0.1:$((CACHE_APISERVER + 1))"
+    CACHE_CLUSTER_PIDS=("${PIDS[-1]}")
+    cache_grant
+    cache_load --pods 100 fill
+    wait_ready "$CACHE_DIR" $CACHE_FRONT
+    cache_warm >/dev/null
+    say "barrier: $(cache_status | jq -r .barrier)"
+    for _ in $(seq "$ROUNDS"); do
+        cache_measure "barrier, quiet" --path "$list" barrier
+        cache_measure "barrier, after a write" --path "$list" --after-write barrier
+    done
+}
+
+# cache_stop FIRST: kills the processes from PIDS[FIRST] on. An apiserver with watches is slow to stop.
+cache_stop() {
+    local pid
+    for pid in "${CACHE_CLUSTER_PIDS[@]}" $CACHE_GATEWAY_PID; do
+        { kill -KILL "$pid" && wait "$pid"; } 2>/dev/null || true
+    done
+    PIDS=("${PIDS[@]:0:$1}")
+    CACHE_CLUSTER_PIDS=() CACHE_GATEWAY_PID=
+}
+
+bench_cache() {
+    need go curl jq python3 openssl gcc || return 0
+    local first=${#PIDS[@]} group
+    for group in $CACHE_GROUPS; do
+        [[ $group =~ ^(reads|memory|scale|barrier)$ ]] ||
+            { say "unknown group '$group' in CACHE_GROUPS: use reads, memory, scale or barrier"; exit 2; }
+    done
+    (cd "$HERE/read-load" && go build -o "$OUT/read-load" .)
+    python3 "$HERE/gateway-load/gwload.py" gen "$CACHE_DIR" >/dev/null
+    say "$("$SLUICE" --version); $(nproc) cores"
+    if [[ $CACHE_GROUPS =~ reads|memory|scale ]]; then
+        start_cluster "$CACHE_DIR" $CACHE_APISERVER
+        CACHE_CLUSTER_PIDS=("${PIDS[@]:first}")
+        cache_grant
+        cache_fill "$CACHE_PODS"
+        # In this order: scale adds pods.
+        for group in reads memory scale; do
+            [[ $CACHE_GROUPS != *$group* ]] || "cache_$group"
+        done
+        cache_stop "$first"
+    fi
+    if [[ $CACHE_GROUPS == *barrier* ]]; then
+        cache_barrier
+        cache_stop "$first"
+    fi
+}
