@@ -84,7 +84,7 @@ cache_fill() {
 }
 
 cache_reads() {
-    local all=/api/v1/pods?resourceVersion=0 round row who order arguments
+    local all="/api/v1/pods?resourceVersion=0" round row who order arguments
     local -A options=(
         [LIST json]="--path $all get"
         [LIST consistent]="--path /api/v1/pods get"

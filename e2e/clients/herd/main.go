@@ -89,12 +89,17 @@ func main() {
 	kubeconfig := flag.String("kubeconfig", "", "file")
 	space := flag.String("namespace", "default", "namespace to look at")
 	size := flag.Int("size", 100, "reflectors")
+	informers := flag.Bool("informers", false, "run whole informers that each list for themselves")
 	flag.Parse()
 	config, err := clientcmd.BuildConfigFromFlags("", *kubeconfig)
 	if err != nil {
 		log.Fatal(err)
 	}
 	ctx := context.Background()
+	if *informers {
+		runInformers(ctx, config, *space, *size)
+		return
+	}
 	first, err := core.NewForConfigOrDie(config).ConfigMaps(*space).List(ctx, metav1.ListOptions{})
 	if err != nil {
 		log.Fatal(err)

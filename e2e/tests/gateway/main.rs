@@ -2,6 +2,7 @@
 
 mod acceptance;
 mod behind;
+mod cache;
 mod dev;
 mod discovery;
 mod exec;

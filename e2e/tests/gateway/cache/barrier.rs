@@ -1,0 +1,148 @@
+//! Consistent reads see every write acknowledged before them, though all writes bypass the gateway.
+
+use futures_util::future::join_all;
+use serde_json::json;
+
+use super::cluster::{Cluster, RESOURCES, Reads, Storage};
+use super::objects::{Kind, PODS};
+use super::quiet::{STREAMING, assert_initial_events};
+use super::wire::{Encoding, Event};
+
+/// An object in the namespace `a` and on `node-0` that no other check touches.
+const OWN: usize = 300;
+
+/// Creates, updates and deletes an object, and reads it in every consistent form after each write.
+pub(super) async fn reads_follow_writes(
+    cluster: &Cluster,
+    kind: &'static Kind,
+    barrier: Storage,
+    rounds: usize,
+) {
+    let feeds: Vec<Reads> = kind
+        .encodings
+        .iter()
+        .map(|it| cluster.reads(kind, *it))
+        .collect();
+    join_all(feeds.iter().map(Reads::warm)).await;
+    let assert_seen = async |version: Option<u64>| {
+        let hits = join_all(
+            feeds
+                .iter()
+                .map(|reads| assert_state(reads, version, barrier)),
+        );
+        hits.await.into_iter().filter(|hit| *hit).count()
+    };
+    let mut hits = 0;
+    for _ in 0..rounds {
+        let created = kind.create(cluster, OWN, json!({})).await;
+        hits += assert_seen(Some(created)).await;
+        let patch = json!({"metadata": {"labels": {"size": "9"}}});
+        let updated = cluster.write("PATCH", &kind.path(OWN), &patch).await;
+        hits += assert_seen(Some(updated)).await;
+        cluster.delete(&kind.path(OWN)).await;
+        hits += assert_seen(None).await;
+    }
+    assert!(
+        hits > 0,
+        "the cache served no consistent list of {}",
+        kind.resource
+    );
+}
+
+/// Asserts that the object has this version, or is absent. Returns whether the list was a hit.
+async fn assert_state(reads: &Reads, expected: Option<u64>, barrier: Storage) -> bool {
+    let (kind, gateway, name) = (reads.kind, &reads.user.gateway, format!("o-{OWN}"));
+    let must_hit = barrier == Storage::Metastore;
+    let list = async |path: String| {
+        let reply = gateway.get(&path).await;
+        let items = reply.list().items;
+        let found = items.iter().find(|it| it.key.ends_with(&name));
+        assert_eq!(found.map(|it| it.version), expected, "{reply:?}");
+        assert!(reply.is_cached() || !must_hit, "{reply:?}");
+        reply.is_cached()
+    };
+    let get = async {
+        let reply = gateway.get(&kind.path(OWN)).await;
+        assert_eq!(
+            (reply.status != 404).then(|| reply.object().version),
+            expected,
+            "{reply:?}"
+        );
+        assert_eq!(
+            reply.is_cached(),
+            must_hit && expected.is_some(),
+            "{reply:?}"
+        );
+        if let Some(version) = expected {
+            let path = format!("{}?resourceVersion={version}", kind.path(OWN));
+            gateway.get(&path).await.assert_equals(&reply);
+        }
+    };
+    let selection = kind.select(Some("a"), "color=red", "");
+    let stream = async {
+        let mut watch = gateway.watch(&selection.with(STREAMING)).await;
+        assert!(watch.is_cached() || !must_hit, "{}", watch.path);
+        let events = watch.until(Event::ends_initial_events).await;
+        let found = events.iter().find(|it| it.object.key.ends_with(&name));
+        assert_eq!(
+            found.map(|it| it.object.version),
+            expected,
+            "{}",
+            watch.path
+        );
+    };
+    let by_name = kind.select(Some("a"), "", &format!("metadata.name={name}"));
+    let by_node = async {
+        if kind.resource == PODS.resource {
+            list(kind.select(None, "", "spec.nodeName=node-0").with("")).await;
+        }
+    };
+    tokio::join!(
+        list(selection.with("")),
+        list(by_name.with("")),
+        by_node,
+        get,
+        stream
+    )
+    .0
+}
+
+pub(super) async fn metastore(cluster: &Cluster, kind: &'static Kind) {
+    for encoding in kind.encodings {
+        let reads = cluster.reads(kind, *encoding);
+        reads.warm().await;
+        let confirmed =
+            cluster.await_feed(kind.resource, *encoding, |it| it["barrier"] == "metastore");
+        confirmed.await;
+    }
+    reads_follow_writes(cluster, kind, Storage::Metastore, 10).await;
+    // The version that the barrier reports must be one at which the apiserver agrees.
+    let (reads, all) = (cluster.reads(kind, Encoding::Json), kind.all());
+    super::quiet::assert_exact(
+        &reads,
+        &all,
+        &reads.user.gateway.cached(&all.with("")).await,
+    )
+    .await;
+    let mut watch = reads.user.gateway.cached_watch(&all.with(STREAMING)).await;
+    assert_initial_events(&reads, &all, &mut watch).await;
+}
+
+/// The apiservers use this metastore, but not under the declared prefix.
+pub(super) async fn wrong_prefix(cluster: &Cluster) {
+    assert_declaration_is_ignored(cluster, "/elsewhere").await;
+}
+
+/// The apiservers use an etcd, and the gateway's metastore is empty.
+pub(super) async fn other_store(cluster: &Cluster) {
+    assert_declaration_is_ignored(cluster, "/registry").await;
+}
+
+async fn assert_declaration_is_ignored(cluster: &Cluster, prefix: &str) {
+    cluster
+        .set_policy(RESOURCES, &format!("metastorePrefix: {prefix}"))
+        .await;
+    reads_follow_writes(cluster, &PODS, Storage::Etcd, 1).await;
+    let feed = cluster.await_feed("pods", Encoding::Json, |_| true).await;
+    assert_eq!(feed["barrier"], "probe", "{feed}");
+}

@@ -1,0 +1,142 @@
+//! The watch cache in front of real kube-apiservers, with only the rights that its docs prescribe.
+//!
+//! Starting an apiserver is the expensive part, so each test runs several named checks on one
+//! cluster and reports all that fail. `SLUICE_CACHE_CHECK=NAME` runs the checks whose name contains
+//! NAME, and `SLUICE_CACHE_SEED=N` changes the random reads and writes.
+#![expect(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    reason = "tests fail loudly"
+)]
+
+mod authorization;
+mod barrier;
+mod busy;
+mod cluster;
+mod informers;
+mod objects;
+mod operations;
+mod outage;
+mod quiet;
+mod wire;
+
+use std::panic::AssertUnwindSafe;
+use std::time::Instant;
+
+use futures_util::FutureExt as _;
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+
+use cluster::{Cluster, Storage};
+use objects::{KINDS, NODES, PODS, WIDGETS};
+use wire::Encoding::{Json, Protobuf};
+
+/// Runs checks, and remembers which of them panicked.
+#[derive(Default)]
+struct Checks {
+    results: Mutex<Vec<(String, bool)>>,
+}
+
+impl Checks {
+    fn run(
+        &self,
+        name: impl Into<String>,
+        check: impl Future<Output = ()>,
+    ) -> impl Future<Output = ()> {
+        let (name, check) = (name.into(), Box::pin(check));
+        async move {
+            if std::env::var("SLUICE_CACHE_CHECK").is_ok_and(|only| !name.contains(&only)) {
+                return;
+            }
+            let began = Instant::now();
+            let passed = AssertUnwindSafe(check).catch_unwind().await.is_ok();
+            let result = if passed { "ok" } else { "FAILED" };
+            eprintln!("check {name}: {result} in {:.1?}", began.elapsed());
+            self.results.lock().push((name, passed));
+        }
+    }
+
+    fn finish(&self) {
+        let results = self.results.lock();
+        assert!(!results.is_empty(), "SLUICE_CACHE_CHECK matches no check");
+        let failed: Vec<_> = results.iter().filter(|(_, passed)| !passed).collect();
+        assert!(failed.is_empty(), "failed checks: {failed:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn cached_reads_equal_direct_reads() {
+    let seed = std::env::var("SLUICE_CACHE_SEED").map_or(1, |seed| seed.parse().unwrap());
+    eprintln!("seed {seed}");
+    let cluster = &Cluster::start(Storage::Etcd, 1, "").await;
+    objects::populate(cluster).await;
+    let checks = &Checks::default();
+    join_all(KINDS.map(|kind| async move {
+        let name = |check: &str| format!("{check} of {}", kind.resource);
+        let busy = busy::reads_and_watches(cluster, kind, seed);
+        checks.run(name("concurrent writes"), busy).await;
+        let barrier = barrier::reads_follow_writes(cluster, kind, Storage::Etcd, 1);
+        checks.run(name("read after write"), barrier).await;
+    }))
+    .await;
+    let feeds = [
+        (&PODS, Json),
+        (&PODS, Protobuf),
+        (&NODES, Json),
+        (&NODES, Protobuf),
+        (&WIDGETS, Json),
+    ];
+    join_all(feeds.map(|(kind, encoding)| async move {
+        let name = |check: &str| format!("{check} of {} as {encoding:?}", kind.resource);
+        let reads = &cluster.reads(kind, encoding);
+        tokio::join!(
+            checks.run(name("version matrix"), quiet::version_matrix(reads)),
+            checks.run(name("selectors"), quiet::selectors(reads)),
+            checks.run(name("pages"), quiet::pages(reads)),
+            checks.run(name("get"), quiet::get(reads)),
+            checks.run(name("initial events"), quiet::initial_events(reads)),
+            checks.run(name("bookmarks"), quiet::bookmarks_and_timeouts(reads)),
+            checks.run(name("errors"), quiet::errors(reads)),
+            checks.run(name("other formats"), quiet::other_formats(reads)),
+        );
+    }))
+    .await;
+    checks.finish();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_cache_follows_rights_policy_and_outages() {
+    let mut cluster = Cluster::start(Storage::Etcd, 1, "verifyEvery: 1s").await;
+    objects::populate(&cluster).await;
+    let (checks, c) = (Checks::default(), &cluster);
+    tokio::join!(
+        checks.run("namespace rights", authorization::namespaces(c)),
+        checks.run("verbs, names and groups", authorization::attributes(c)),
+        checks.run("node authorizer", authorization::nodes(c)),
+        checks.run("revocation", authorization::revocation(c)),
+        checks.run("verification", operations::verification(c)),
+    );
+    checks.run("reporting", operations::reporting(c)).await;
+    checks.run("deleted CRD", operations::deleted_crd(c)).await;
+    checks.run("reload", operations::reload(c)).await;
+    checks.run("memory", operations::memory_limit(c)).await;
+    checks.run("other store", barrier::other_store(c)).await;
+    checks.run("outage", outage::stale(&mut cluster)).await;
+    checks.finish();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn consistent_reads_use_the_metastore_barrier() {
+    let cluster = &Cluster::start(Storage::Metastore, 1, "metastorePrefix: /registry").await;
+    objects::populate(cluster).await;
+    let checks = Checks::default();
+    join_all(KINDS.map(|kind| {
+        let name = format!("metastore barrier of {}", kind.resource);
+        checks.run(name, barrier::metastore(cluster, kind))
+    }))
+    .await;
+    checks
+        .run("wrong prefix", barrier::wrong_prefix(cluster))
+        .await;
+    checks.finish();
+}
