@@ -113,8 +113,8 @@ impl Object {
     /// An estimate of the memory that it takes.
     pub(crate) fn held_bytes(&self) -> u64 {
         let texts = self.key.len() + self.labels.len() + self.fields.len();
-        // The allocator rounds sizes up by a sixteenth on average.
-        (self.bytes.len() * 17 / 16 + texts + OVERHEAD_BYTES) as u64
+        // The allocator rounds sizes up by about an eighth.
+        (self.bytes.len() * 9 / 8 + texts + OVERHEAD_BYTES) as u64
     }
 }
 

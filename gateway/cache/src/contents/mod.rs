@@ -4,6 +4,7 @@
 //! change from its floor up to there.
 
 mod blocks;
+mod events;
 mod ring;
 mod snapshot;
 mod store;
@@ -14,9 +15,9 @@ mod tests;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::task::Waker;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use http::HeaderValue;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
@@ -27,8 +28,9 @@ use crate::codec::{Codec, Event, Malformed};
 use crate::object::Object;
 use crate::selector::Selector;
 use blocks::Blocks;
+use events::EventFrame;
 use ring::Ring;
-use watchers::Watchers;
+use watchers::{Wakeups, Watchers};
 
 pub(crate) use blocks::Block;
 pub use ring::Change;
@@ -148,7 +150,7 @@ impl Contents {
             Event::Error(_, message) => return Err(Malformed::new(message)),
         };
         let revision = object.resource_version();
-        let mut wakers = Vec::new();
+        let mut wakeups = Wakeups::default();
         {
             let state = &mut *self.state.write();
             if revision <= state.revision {
@@ -170,12 +172,12 @@ impl Contents {
             let position = state.ring.next_position();
             state
                 .watchers
-                .notify(&self.codec, &change, position, &mut wakers);
+                .notify(&self.codec, &change, position, &mut wakeups);
             state.ring.push(change);
             state.revision = revision;
         }
         self.publish(revision);
-        wakers.into_iter().for_each(Waker::wake);
+        wakeups.wake();
         Ok(())
     }
 
@@ -320,35 +322,29 @@ impl Contents {
         self.state.write().watchers.remove(watcher);
     }
 
-    /// Writes a watcher's pending events after revision `after`, until `out` has `bytes_max`.
-    pub(crate) fn write_events(
+    /// A watcher's next events after revision `after`, up to about `bytes_max`. It can be empty.
+    pub(crate) fn next_events(
         &self,
         watcher: &Watcher,
         after: u64,
-        out: &mut Vec<u8>,
         bytes_max: usize,
-    ) -> Result<(), Overtaken> {
+    ) -> Result<Bytes, Overtaken> {
         let state = self.state.read();
         let Some(mut position) = watcher.position() else {
-            return Ok(());
+            return Ok(Bytes::new());
         };
-        let selects = |object: &&Object| watcher.selector.matches(object);
+        let mut frame = EventFrame::new(&self.codec);
         for change in state.ring.since(position).ok_or(Overtaken)?.take(SCAN_MAX) {
             position += 1;
-            let (old, new) = (change.old.as_deref(), change.new.as_deref());
-            match (old.filter(selects), new.filter(selects)) {
-                _ if change.revision <= after => {}
-                (None, None) => {}
-                (None, Some(new)) => self.codec.write_event(out, "ADDED", &new.bytes),
-                (Some(_), Some(new)) => self.codec.write_event(out, "MODIFIED", &new.bytes),
-                (Some(old), None) => self.codec.write_deleted(out, old, change.revision),
+            if change.revision > after {
+                frame.add(change, &watcher.selector);
             }
-            if out.len() >= bytes_max {
+            if frame.len() >= bytes_max {
                 break;
             }
         }
         watcher.set_position(Some(position).filter(|it| *it < state.ring.next_position()));
-        Ok(())
+        Ok(frame.finish())
     }
 
     /// The revision up to which a watcher has had every event, if it has none pending.

@@ -103,7 +103,7 @@ impl Rig {
     fn follow(&self, watcher: &Watcher, model: &mut Model) -> Result<(), Overtaken> {
         let mut out = Vec::new();
         while !watcher.is_idle() {
-            self.contents.write_events(watcher, 0, &mut out, 1)?;
+            out.extend(self.contents.next_events(watcher, 0, 1000)?);
         }
         for event in serde_json::Deserializer::from_slice(&out).into_iter::<Value>() {
             let event = event.unwrap();

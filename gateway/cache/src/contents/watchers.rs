@@ -9,6 +9,7 @@ use std::task::Waker;
 
 use foldhash::HashMap;
 use futures_util::task::AtomicWaker;
+use tokio::runtime::Handle;
 
 use super::ring::Change;
 use crate::codec::Codec;
@@ -22,6 +23,42 @@ pub(crate) struct Watcher {
     /// Set by the feed under the write lock, and moved by the watch under the read lock.
     position: AtomicU64,
     must_end: AtomicBool,
+    /// Where its connection runs.
+    runtime: Option<Handle>,
+}
+
+/// The watchers that one event wakes, by runtime.
+#[derive(Default)]
+pub(super) struct Wakeups(Vec<(Option<Handle>, Vec<Waker>)>);
+
+impl Wakeups {
+    fn add(&mut self, watcher: &Watcher) {
+        let id = watcher.runtime.as_ref().map(Handle::id);
+        let known = self
+            .0
+            .iter_mut()
+            .find(|(it, _)| it.as_ref().map(Handle::id) == id);
+        match known {
+            Some((_, wakers)) => wakers.extend(watcher.waker.take()),
+            None => self.0.push((
+                watcher.runtime.clone(),
+                Vec::from_iter(watcher.waker.take()),
+            )),
+        }
+    }
+
+    /// Each runtime wakes its own tasks. They then all run before their connections do, so that
+    /// the events of one connection leave in one write, and a thread is signalled only once.
+    pub(super) fn wake(self) {
+        for (runtime, wakers) in self.0 {
+            let runtime = runtime.filter(|_| wakers.len() > 1);
+            let wake_all = move || wakers.into_iter().for_each(Waker::wake);
+            match runtime {
+                Some(runtime) => drop(runtime.spawn(async move { wake_all() })),
+                None => wake_all(),
+            }
+        }
+    }
 }
 
 impl Watcher {
@@ -62,6 +99,7 @@ impl Watchers {
             waker: AtomicWaker::new(),
             position: AtomicU64::new(position.unwrap_or(IDLE)),
             must_end: AtomicBool::new(false),
+            runtime: Handle::try_current().ok(),
         });
         group.insert(Arc::as_ptr(&watcher).addr(), Arc::clone(&watcher));
         self.count += 1;
@@ -78,13 +116,13 @@ impl Watchers {
         }
     }
 
-    /// Points the idle watchers that select `change` at its position, and collects their wakers.
+    /// Points the idle watchers that select `change` at its position, and collects them to be woken.
     pub(super) fn notify(
         &self,
         codec: &Codec,
         change: &Change,
         position: u64,
-        wakers: &mut Vec<Waker>,
+        wakeups: &mut Wakeups,
     ) {
         if self.count == 0 {
             return;
@@ -95,7 +133,7 @@ impl Watchers {
             for watcher in groups.flat_map(HashMap::values) {
                 if watcher.is_idle() && watcher.selector.matches(object) {
                     watcher.set_position(Some(position));
-                    wakers.extend(watcher.waker.take());
+                    wakeups.add(watcher);
                 }
             }
         }

@@ -1,5 +1,6 @@
 //! A resource at the apiservers: discovery, paged lists and watches, with the gateway's credential.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,8 +21,10 @@ const WATCH_START_TIMEOUT: Duration = Duration::from_secs(5);
 /// The apiserver's own limit for a list.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Pages are sized to about this many bytes, from the objects of the previous one.
-const PAGE_BYTES: usize = 8 << 20;
+/// A page is sized to a small part of what has been read so far, because the allocator keeps its
+/// buffers for a while. Large resources still get large pages, each of which the apiserver counts.
+const PAGE_SHARE: usize = 32;
+const PAGE_BYTES: RangeInclusive<usize> = (512 << 10)..=(16 << 20);
 const FIRST_PAGE_ITEMS: usize = 100;
 const PAGE_ITEMS_MAX: usize = 5000;
 
@@ -195,6 +198,7 @@ impl<'a> Source<'a> {
             source: self,
             query: Some(version.unwrap_or_default()),
             limit: FIRST_PAGE_ITEMS,
+            bytes_read: 0,
             warnings: Vec::new(),
         }
     }
@@ -224,6 +228,7 @@ pub(super) struct Pages<'a> {
     /// The next page's parameters; `None` after the last page.
     query: Option<String>,
     limit: usize,
+    bytes_read: usize,
     pub(super) warnings: Vec<HeaderValue>,
 }
 
@@ -247,7 +252,10 @@ impl Pages<'_> {
         let (bytes, encoding) = (body.len(), *encoding);
         let list = blocking(move || encoding.decode_list(body)).await?;
         self.warnings = warnings;
-        self.limit = (PAGE_BYTES * list.items.len() / bytes.max(1)).clamp(10, PAGE_ITEMS_MAX);
+        self.bytes_read += bytes;
+        let page_bytes =
+            (self.bytes_read / PAGE_SHARE).clamp(*PAGE_BYTES.start(), *PAGE_BYTES.end());
+        self.limit = (page_bytes * list.items.len() / bytes.max(1)).clamp(10, PAGE_ITEMS_MAX);
         self.query =
             (!list.continue_token.is_empty()).then(|| format!("&continue={}", list.continue_token));
         Ok(Some(list))

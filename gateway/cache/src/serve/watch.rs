@@ -5,6 +5,7 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -136,6 +137,24 @@ impl WatchBody {
         }
     }
 
+    fn poll_events(&self, cx: &Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        match self
+            .contents
+            .next_events(&self.watcher, self.after, FRAME_BYTES / 2)
+        {
+            Ok(events) if events.is_empty() => {
+                // Nothing matched so far. Other tasks get a turn before the scan goes on.
+                cx.waker().wake_by_ref();
+                Poll::Pending
+            }
+            Ok(events) => Poll::Ready(Some(Ok(Frame::data(events)))),
+            Err(_overtaken) => {
+                self.feed.counts.overtaken.fetch_add(1, Ordering::Relaxed);
+                Poll::Ready(None)
+            }
+        }
+    }
+
     /// Writes a bookmark if one is due. Returns false when the watch has reached its end.
     fn on_timer(&mut self, out: &mut Vec<u8>) -> bool {
         let now = Instant::now();
@@ -188,26 +207,7 @@ impl HttpBody for WatchBody {
             if this.watcher.is_idle() {
                 return Poll::Pending;
             }
-            if this
-                .contents
-                .write_events(&this.watcher, this.after, &mut out, FRAME_BYTES / 2)
-                .is_err()
-            {
-                tracing::debug!(
-                    resource = this.feed.key.name(),
-                    "closed a watch that fell behind the event history"
-                );
-                this.feed
-                    .counts
-                    .overtaken
-                    .fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-                return Poll::Ready(None);
-            }
-            if out.is_empty() {
-                // Nothing matched so far. Other tasks get a turn before the scan goes on.
-                cx.waker().wake_by_ref();
-                return Poll::Pending;
-            }
+            return this.poll_events(cx);
         }
         Poll::Ready(Some(Ok(Frame::data(out.into()))))
     }
