@@ -130,7 +130,8 @@ impl Selector {
     }
 
     pub(crate) fn matches(&self, object: &Object) -> bool {
-        object.key.starts_with(&self.prefix)
+        // Comparing with an empty prefix still calls memcmp, which shows in profiles.
+        (self.prefix.is_empty() || object.key.starts_with(&self.prefix))
             && self.fields.iter().all(|test| {
                 let value = match test.subject {
                     Subject::Name => object.name(),
