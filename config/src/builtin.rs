@@ -92,7 +92,9 @@ fn is_builtin(text: &str) -> bool {
 }
 
 /// The correct name, if `text` is another spelling of a built-in resource.
-pub(crate) fn correction(text: &str) -> Option<String> {
+#[doc(hidden)]
+#[must_use]
+pub fn correction(text: &str) -> Option<String> {
     if is_builtin(text) {
         return None;
     }

@@ -15,6 +15,7 @@ use serde_saphyr::{DuplicateKeyPolicy, Error, Location, MergeKeyPolicy, Options}
 use crate::cache::CachePolicy;
 use crate::cluster::UpstreamCluster;
 use crate::diagnostic::Diagnostic;
+use crate::guards::Guards;
 use crate::ignored;
 use crate::kubegateway::{self, PEER_API_VERSION, PeerCluster, Translation};
 use crate::located::{Located, Position};
@@ -38,7 +39,7 @@ impl Place {
     fn kinds(self) -> &'static [&'static str] {
         match self {
             Place::Process => &["GatewayConfig"],
-            Place::Rules => &["UpstreamCluster", "RateRules", "CachePolicy"],
+            Place::Rules => &["UpstreamCluster", "RateRules", "CachePolicy", "Guards"],
         }
     }
 }
@@ -52,6 +53,7 @@ pub(crate) enum Object {
     Cluster(Box<UpstreamCluster>),
     Rates(Box<RateRules>),
     Cache(Box<CachePolicy>),
+    Guards(Box<Guards>),
 }
 
 /// A file's text, for excerpts.
@@ -137,6 +139,7 @@ enum Kind {
     Cluster,
     Rates,
     Cache,
+    Guards,
     Peer,
 }
 
@@ -154,6 +157,7 @@ impl<'de> DeserializeSeed<'de> for Kind {
             Kind::Cluster => Decoded::Own(Object::Cluster(ignored::object(from)?)),
             Kind::Rates => Decoded::Own(Object::Rates(ignored::object(from)?)),
             Kind::Cache => Decoded::Own(Object::Cache(ignored::object(from)?)),
+            Kind::Guards => Decoded::Own(Object::Guards(ignored::object(from)?)),
             Kind::Peer => Decoded::Peer(ignored::object(from)?),
         })
     }
@@ -262,6 +266,7 @@ fn kind_of(
         ("UpstreamCluster", Place::Rules) => Ok(Kind::Cluster),
         ("RateRules", Place::Rules) => Ok(Kind::Rates),
         ("CachePolicy", Place::Rules) => Ok(Kind::Cache),
+        ("Guards", Place::Rules) => Ok(Kind::Guards),
         _ => Err(Box::new(misplaced(source, kind, place))),
     }
 }

@@ -1,7 +1,7 @@
 //! What operators write: types, parsing, validation with line and column, defaults.
 //!
 //! One process file (`kind: GatewayConfig`) and a folder of rule files (`kind: UpstreamCluster`,
-//! `kind: RateRules`, `kind: CachePolicy`), all `apiVersion: sluice.io/v1alpha1`. Decoding is strict and validation
+//! `kind: RateRules`, `kind: CachePolicy`, `kind: Guards`), all `apiVersion: sluice.io/v1alpha1`. Decoding is strict and validation
 //! lists every fault it finds, each with its place. `REFERENCE.md` beside the manifest lists every
 //! key. Beside its own the rules folder may hold KubeGateway's `UpstreamCluster`s. Inert: it reads the files it is told to, opens no socket, spawns nothing and reads no
 //! clock. Nothing of a request's path may name these types; they are lowered first.
@@ -17,6 +17,7 @@ mod diagnostic;
 mod discovery;
 mod global;
 mod guard_webhook;
+mod guards;
 mod ignored;
 mod kept;
 mod kubegateway;
@@ -34,6 +35,7 @@ mod validate;
 
 pub use address::{EndpointUrl, HostPattern, ListenAddress, Network, Scheme};
 pub use balance::{Balance, Subset};
+pub use builtin::correction;
 pub use cache::{CachePolicy, CachePolicySpec};
 pub use clients::{
     ClaimName, Clients, FrontProxy, Oidc, Reauthorize, RequiredClaim, ServiceAccounts, TokenReview,
@@ -47,6 +49,10 @@ pub use diagnostic::{Diagnostic, Diagnostics};
 pub use discovery::{Discovery, Dns, Slice};
 pub use global::{ClientTls, GlobalLimits};
 pub use guard_webhook::GuardWebhook;
+pub use guards::{
+    Cel, ChangeWindow, DeletionLimit, ExplicitReplicas, Guard, GuardMatch, GuardedOperation,
+    Guards, GuardsSpec, Label, NoSettings, TimeOfDay, Weekday, Window,
+};
 pub use kept::{KeptError, load_kept, load_kept_rules, pack};
 pub use kubegateway::{Imported, import};
 pub use load::{

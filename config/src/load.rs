@@ -12,7 +12,9 @@ use crate::cache::CachePolicy;
 use crate::cluster::UpstreamCluster;
 use crate::decode::{self, Object, Place, Source};
 use crate::diagnostic::{Diagnostic, Diagnostics};
+use crate::guards::Guards;
 use crate::kubegateway::Translation;
+use crate::located::Position;
 use crate::path::FilePath;
 use crate::process::GatewayConfig;
 use crate::rate::RateRules;
@@ -38,6 +40,13 @@ impl<T> Sourced<T> {
     pub fn file(&self) -> &Path {
         &self.source.file
     }
+
+    /// An error at a position in the file, for what only the gateway can check.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn error_at(&self, at: Position, message: String) -> Diagnostics {
+        Diagnostics::of(vec![self.source.fault(at, message, None)])
+    }
 }
 
 impl<T> std::ops::Deref for Sourced<T> {
@@ -57,6 +66,8 @@ pub struct RuleSet {
     pub rates: Vec<Sourced<RateRules>>,
     /// The cache policies, at most one for each cluster.
     pub caches: Vec<Sourced<CachePolicy>>,
+    /// The guards.
+    pub guards: Vec<Sourced<Guards>>,
     /// What objects of a peer's form mean otherwise here.
     pub differences: Vec<Diagnostic>,
     /// Entries that are valid but probably mistakes.
@@ -246,6 +257,10 @@ pub(crate) fn rules_of(
                 Object::Cache(policy) => {
                     let value = *policy;
                     rules.caches.push(Sourced { value, source });
+                }
+                Object::Guards(guards) => {
+                    let value = *guards;
+                    rules.guards.push(Sourced { value, source });
                 }
                 Object::Translated(translation) => {
                     let Translation {

@@ -6,6 +6,7 @@
 mod cache;
 mod clients;
 mod cluster;
+mod guards;
 mod process;
 mod rate;
 mod shadow;
@@ -71,6 +72,7 @@ pub(crate) fn rules(rules: &RuleSet, is_whole: bool, faults: &mut Vec<Diagnostic
     rate::check_all(rules, is_whole, faults);
     shadow::check(&rules.rates, faults);
     cache::check_all(rules, is_whole, faults);
+    guards::check_all(rules, is_whole, faults);
 }
 
 /// Checks what only shows with both at hand.

@@ -323,7 +323,7 @@ fn check_verbs(
 }
 
 /// Whether a list selects anything.
-fn check_list<T: Covers + std::fmt::Display>(
+pub(super) fn check_list<T: Covers + std::fmt::Display>(
     field: &str,
     list: Option<&Located<Terms<T>>>,
     report: &mut Report<'_>,

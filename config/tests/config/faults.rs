@@ -248,9 +248,9 @@ fn decoding_faults_have_place_value_and_advice() {
             &["r.yaml:2:7: unknown kind `UpstreamClusters` (did you mean `UpstreamCluster`?)"][..],
         ),
         (
-            cluster("kind: UpstreamCluster", "kind: Guards"),
+            cluster("kind: UpstreamCluster", "kind: Widgets"),
             &[
-                "r.yaml:2:7: unknown kind `Guards` (known kinds here: UpstreamCluster, RateRules, CachePolicy)",
+                "r.yaml:2:7: unknown kind `Widgets` (known kinds here: UpstreamCluster, RateRules, CachePolicy, Guards)",
             ][..],
         ),
         (
@@ -261,7 +261,9 @@ fn decoding_faults_have_place_value_and_advice() {
         ),
         (
             cluster("kind: UpstreamCluster\n", ""),
-            &["r.yaml:1:1: kind is missing (add `kind: UpstreamCluster` or `kind: RateRules`)"][..],
+            &[
+                "r.yaml:1:1: kind is missing (add `kind: UpstreamCluster` or `kind: RateRules` or `kind: CachePolicy` or `kind: Guards`)",
+            ][..],
         ),
         (
             cluster("v1alpha1", "v1"),

@@ -4,6 +4,7 @@ mod cache;
 mod docs;
 mod examples;
 mod faults;
+mod guards;
 mod kubegateway;
 mod kubernetes_forms;
 mod reference;

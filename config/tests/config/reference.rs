@@ -14,7 +14,7 @@ use serde::de::{
     Visitor,
 };
 use serde::forward_to_deserialize_any;
-use sluice_config::{CachePolicy, GatewayConfig, RateRules, UpstreamCluster};
+use sluice_config::{CachePolicy, GatewayConfig, Guards, RateRules, UpstreamCluster};
 
 type Seen = RefCell<BTreeSet<String>>;
 
@@ -246,6 +246,7 @@ fn reference_lists_every_key_and_no_other() {
         ("UpstreamCluster", keys::<UpstreamCluster>()),
         ("RateRules", keys::<RateRules>()),
         ("CachePolicy", keys::<CachePolicy>()),
+        ("Guards", keys::<Guards>()),
     ] {
         let listed = listed(section);
         let missing: Vec<_> = keys.difference(&listed).collect();

@@ -1,0 +1,289 @@
+//! `kind: Guards`: rules that stop catastrophic deletions and updates.
+
+use std::str::FromStr;
+
+use serde::{Deserialize, Deserializer};
+
+use crate::cluster::Metadata;
+use crate::located::Located;
+use crate::rate::Mode;
+use crate::selector::{Glob, ResourceName, Terms};
+use crate::units::{Count, TimeSpan, from_text};
+
+/// Guards for one upstream cluster or for all.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct Guards {
+    /// Always `sluice.io/v1alpha1`.
+    pub api_version: String,
+    /// Always `Guards`.
+    pub kind: String,
+    /// With a guard's name, this name is the ID under which its state is kept.
+    #[serde(deserialize_with = "crate::ignored::metadata")]
+    pub metadata: Metadata,
+    /// The guards.
+    pub spec: GuardsSpec,
+}
+
+/// Guards and their cluster.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct GuardsSpec {
+    /// An upstream cluster's name, or `*` for all of them.
+    pub cluster: Located<String>,
+    /// At least one. A request must pass all of them.
+    pub guards: Located<Vec<Guard>>,
+}
+
+/// One guard. Exactly one of the fields after `matches` is set.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct Guard {
+    /// Unique within its object.
+    pub name: Located<String>,
+    /// Whether it denies.
+    #[serde(default)]
+    pub mode: Mode,
+    /// Which callers and objects it applies to.
+    #[serde(default, rename = "match")]
+    pub matches: GuardMatch,
+    /// Protected objects, and the namespaces and CRDs that hold them, cannot be deleted.
+    pub cascading_delete: Option<NoSettings>,
+    /// Replicas change only to the value in an annotation.
+    pub explicit_replicas: Option<ExplicitReplicas>,
+    /// A workload is deleted only at zero replicas.
+    pub scale_before_delete: Option<NoSettings>,
+    /// Kubelets and collection deletes cannot start the deletion of a pod.
+    pub explicit_pod_deletion: Option<NoSettings>,
+    /// Too many deletions latch the guard.
+    pub deletion_limit: Option<DeletionLimit>,
+    /// Pod deletions honour PodDisruptionBudgets.
+    pub disruption_budget: Option<NoSettings>,
+    /// Fields change only inside time windows.
+    pub change_window: Option<ChangeWindow>,
+    /// A CEL expression must be true.
+    pub cel: Option<Cel>,
+}
+
+/// Which callers and objects a guard applies to. The lists are as in a rate rule's match.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct GuardMatch {
+    /// User names.
+    pub users: Option<Located<Terms<Glob>>>,
+    /// Groups.
+    pub groups: Option<Located<Terms<Glob>>>,
+    /// Resources, without subresources.
+    pub resources: Option<Located<Terms<ResourceName>>>,
+    /// Namespaces.
+    pub namespaces: Option<Located<Terms<Glob>>>,
+    /// Object names.
+    pub names: Option<Located<Terms<Glob>>>,
+    /// Protects the objects that have all of these labels, instead of the default label.
+    pub labels: Option<Located<Vec<Label>>>,
+    /// Protects objects whatever their labels.
+    #[serde(default)]
+    pub all_objects: Located<bool>,
+}
+
+/// The empty mapping of a guard that has no settings.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct NoSettings {}
+
+/// Settings of `explicitReplicas`.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct ExplicitReplicas {
+    /// The HorizontalPodAutoscaler controller needs no confirmation.
+    #[serde(default)]
+    pub exempt_autoscalers: bool,
+}
+
+/// Settings of `deletionLimit`.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct DeletionLimit {
+    /// The resources whose deletions count together.
+    pub resources: Located<Terms<ResourceName>>,
+    /// Deletions in any period of `per`.
+    pub max: Located<Count>,
+    /// The period.
+    pub per: Located<TimeSpan>,
+    /// The share of the recent peak that must remain.
+    pub keep_percent: Option<Located<u8>>,
+    /// How far back the peak is taken from.
+    #[serde(default = "default_peak_window")]
+    pub peak_window: Located<TimeSpan>,
+    /// Deletions that follow from an allowed deletion of the owner count too.
+    #[serde(default)]
+    pub count_cascades: bool,
+}
+
+fn default_peak_window() -> Located<TimeSpan> {
+    Located::unwritten(TimeSpan::from_secs(3600))
+}
+
+/// Settings of `changeWindow`.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct ChangeWindow {
+    /// Container fields such as `image`, or dotted paths such as `spec.replicas`.
+    pub fields: Located<Vec<Located<String>>>,
+    /// An IANA name.
+    pub time_zone: Located<String>,
+    /// When the fields may change.
+    pub windows: Located<Vec<Window>>,
+}
+
+/// A weekly time window.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct Window {
+    /// The days on which it opens; every day if absent.
+    pub days: Option<Located<Vec<Weekday>>>,
+    /// When it opens.
+    pub from: Located<TimeOfDay>,
+    /// When it closes; on the next day if before `from`.
+    pub to: Located<TimeOfDay>,
+}
+
+/// Settings of `cel`.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct Cel {
+    /// A condition over `object`, `oldObject` and `request`.
+    pub expression: Located<String>,
+    /// Shown when it is false.
+    pub message: Option<String>,
+    /// What it is evaluated for.
+    #[serde(default = "default_operations")]
+    pub operations: Located<Vec<GuardedOperation>>,
+}
+
+fn default_operations() -> Located<Vec<GuardedOperation>> {
+    Located::unwritten(vec![GuardedOperation::Update])
+}
+
+/// What a CEL condition is evaluated for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum GuardedOperation {
+    /// Updates, patches and scaling.
+    #[serde(alias = "UPDATE")]
+    Update,
+    /// Deletions and evictions.
+    #[serde(alias = "DELETE")]
+    Delete,
+}
+
+/// A label, written as `key=value`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Label {
+    /// The key.
+    pub key: String,
+    /// The value.
+    pub value: String,
+}
+
+impl FromStr for Label {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let is_made_of = |text: &str, extra: &str| {
+            text.chars()
+                .all(|c| c.is_ascii_alphanumeric() || extra.contains(c))
+        };
+        match text.split_once('=') {
+            Some((key, value))
+                if !key.is_empty() && is_made_of(key, "-_./") && is_made_of(value, "-_.") =>
+            {
+                let (key, value) = (key.to_owned(), value.to_owned());
+                Ok(Label { key, value })
+            }
+            _ => Err(format!("`{text}` is not a label; write key=value")),
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for Label {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        from_text(deserializer, "a label such as tier=database")
+    }
+}
+
+/// A day of the week, written in English, in full or with three letters.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Weekday(u8);
+
+impl Weekday {
+    /// Days since Monday.
+    #[must_use]
+    pub fn get(self) -> u8 {
+        self.0
+    }
+}
+
+impl FromStr for Weekday {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let days = "monday tuesday wednesday thursday friday saturday sunday".split(' ');
+        let lower = text.to_ascii_lowercase();
+        let found = (0..)
+            .zip(days)
+            .find(|(_, day)| lower.len() >= 3 && day.starts_with(&lower));
+        found.map(|(number, _)| Weekday(number)).ok_or_else(|| {
+            format!("`{text}` is not a day of the week; list each day, as in [Mon, Tue]")
+        })
+    }
+}
+
+impl<'de> Deserialize<'de> for Weekday {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        from_text(deserializer, "a day such as Mon")
+    }
+}
+
+/// A time of day, written as `09:30`, up to `24:00`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TimeOfDay(u16);
+
+impl TimeOfDay {
+    /// Minutes after midnight.
+    #[must_use]
+    pub fn minutes(self) -> u16 {
+        self.0
+    }
+}
+
+impl FromStr for TimeOfDay {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let read = || {
+            let (hour, minute) = text.split_once(':').filter(|(_, it)| it.len() == 2)?;
+            let (hour, minute) = (hour.parse::<u8>().ok()?, minute.parse::<u8>().ok()?);
+            let minutes = u16::from(hour) * 60 + u16::from(minute);
+            (minute < 60 && minutes <= 24 * 60).then_some(TimeOfDay(minutes))
+        };
+        read().ok_or_else(|| format!("`{text}` is not a time of day; write 00:00 to 24:00"))
+    }
+}
+
+impl<'de> Deserialize<'de> for TimeOfDay {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        from_text(deserializer, "a time such as 09:00")
+    }
+}

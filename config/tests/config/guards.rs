@@ -1,0 +1,78 @@
+//! `kind: Guards`: the examples load, and a guard that would protect nothing is an error.
+
+#![expect(clippy::unwrap_used, reason = "tests fail loudly")]
+
+use std::path::Path;
+
+use sluice_config::lint_rules;
+
+fn errors(guard: &str) -> String {
+    let dir = tempfile::tempdir().unwrap();
+    let text = format!(
+        "apiVersion: sluice.io/v1alpha1\nkind: Guards\nmetadata: {{name: g}}\nspec:\n  cluster: prod\n  guards:\n  - {{name: a, {guard}}}\n"
+    );
+    std::fs::write(dir.path().join("g.yaml"), text).unwrap();
+    lint_rules(dir.path()).unwrap_err().render()
+}
+
+#[test]
+fn the_examples_load() {
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("examples/front/guards");
+    assert_eq!(lint_rules(&dir).unwrap().guards.len(), 2);
+}
+
+#[test]
+fn mistakes_are_errors_with_a_position_and_advice() {
+    let limit = |fields: &str| format!("deletionLimit: {{max: 1, per: 1m, {fields}}}");
+    let window = |field: &str, times: &str| {
+        format!("changeWindow: {{fields: [{field}], timeZone: UTC, windows: [{{{times}}}]}}")
+    };
+    for (guard, expected) in [
+        ("mode: observe".to_owned(), "with the braces"),
+        (
+            "cascadingDelete: {}, scaleBeforeDelete: {}".to_owned(),
+            "more than one type",
+        ),
+        (
+            "cascadingDeletes: {}".to_owned(),
+            "did you mean `cascadingDelete`",
+        ),
+        (
+            "cel: {expression: 'true'}".to_owned(),
+            "list resources in `match.resources`",
+        ),
+        (
+            "cascadingDelete: {}, match: {labels: [tier]}".to_owned(),
+            "write key=value",
+        ),
+        (
+            "disruptionBudget: {}, match: {resources: [nodes]}".to_owned(),
+            "pods only",
+        ),
+        (limit("resources: [node]"), "write `nodes`"),
+        (limit("resources: [leases]"), "never guarded"),
+        (limit("resources: [pods/eviction]"), "is a subresource"),
+        (
+            limit("resources: [nodes], keepPercent: 100"),
+            "write 1 to 99",
+        ),
+        (
+            window("images", "from: '09:00', to: '17:00'"),
+            "did you mean `image`",
+        ),
+        (
+            window("image", "from: '09:00', to: '25:00'"),
+            "not a time of day",
+        ),
+        (
+            window("image", "days: [Mon-Fri], from: 9:00, to: 17:00"),
+            "list each day",
+        ),
+    ] {
+        let errors = errors(&guard);
+        assert!(
+            errors.contains("g.yaml:7:") && errors.contains(expected),
+            "{guard}: {errors}"
+        );
+    }
+}
