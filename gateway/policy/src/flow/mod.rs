@@ -21,7 +21,7 @@ mod refuse;
 mod shares;
 mod spec;
 mod table;
-mod terms;
+pub(crate) mod terms;
 mod turn;
 mod verbs;
 

@@ -75,7 +75,7 @@ impl Set {
 
 /// One list of a match: what is wanted, and what is excluded.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Terms {
+pub(crate) struct Terms {
     wanted: Set,
     excluded: Set,
 }
@@ -85,7 +85,7 @@ impl Terms {
     ///
     /// # Errors
     /// The place and the fault of an entry that can admit nothing.
-    pub(super) fn compile(entries: &[String]) -> Result<Option<Self>, (usize, String)> {
+    pub(crate) fn compile(entries: &[String]) -> Result<Option<Self>, (usize, String)> {
         if entries.is_empty() {
             return Ok(None);
         }
@@ -108,12 +108,12 @@ impl Terms {
         self.wanted.cost() + self.excluded.cost()
     }
 
-    pub(super) fn admits(&self, text: &str) -> bool {
+    pub(crate) fn admits(&self, text: &str) -> bool {
         (self.wanted.is_empty() || self.wanted.contains(text)) && !self.excluded.contains(text)
     }
 
     /// For what has several values at once: one must be wanted, and none excluded.
-    pub(super) fn admits_all(&self, texts: &[String]) -> bool {
+    pub(crate) fn admits_all(&self, texts: &[String]) -> bool {
         let is_wanted =
             self.wanted.is_empty() || texts.iter().any(|text| self.wanted.contains(text));
         is_wanted && !texts.iter().any(|text| self.excluded.contains(text))
@@ -121,6 +121,6 @@ impl Terms {
 }
 
 /// What an inverted entry excludes.
-pub(super) fn excluding(entry: &str) -> Option<&str> {
+pub(crate) fn excluding(entry: &str) -> Option<&str> {
     entry.strip_prefix(['-', '!'])
 }

@@ -1,0 +1,63 @@
+//! The few fields that guards read from objects.
+
+use serde_json::Value;
+
+/// The metadata that decides whether an object is protected.
+pub trait Labelled {
+    /// Empty for a cluster-scoped object.
+    fn namespace(&self) -> &str;
+    /// The name.
+    fn name(&self) -> &str;
+    /// The value of a label.
+    fn label(&self, key: &str) -> Option<&str>;
+}
+
+impl Labelled for Value {
+    fn namespace(&self) -> &str {
+        text(self, "/metadata/namespace")
+    }
+
+    fn name(&self) -> &str {
+        text(self, "/metadata/name")
+    }
+
+    fn label(&self, key: &str) -> Option<&str> {
+        self.get("metadata")?.get("labels")?.get(key)?.as_str()
+    }
+}
+
+/// The string at a JSON pointer; empty if there is none.
+#[must_use]
+pub fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
+    let found = object.pointer(pointer).and_then(Value::as_str);
+    found.unwrap_or_default()
+}
+
+pub(super) fn number(object: &Value, pointer: &str) -> Option<i64> {
+    object.pointer(pointer)?.as_i64()
+}
+
+pub(super) fn items<'a>(object: &'a Value, pointer: &str) -> &'a [Value] {
+    let found = object.pointer(pointer).and_then(Value::as_array);
+    found.map_or(&[], Vec::as_slice)
+}
+
+pub(super) fn annotation<'a>(object: &'a Value, key: &str) -> Option<&'a str> {
+    object.pointer("/metadata/annotations")?.get(key)?.as_str()
+}
+
+pub(super) fn uid(object: &Value) -> &str {
+    text(object, "/metadata/uid")
+}
+
+pub(super) fn replicas(object: &Value) -> Option<i64> {
+    number(object, "/spec/replicas")
+}
+
+pub(super) fn is_terminating(object: &Value) -> bool {
+    !text(object, "/metadata/deletionTimestamp").is_empty()
+}
+
+pub(super) fn owners(object: &Value) -> &[Value] {
+    items(object, "/metadata/ownerReferences")
+}
