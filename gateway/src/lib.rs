@@ -6,10 +6,12 @@
 //! builds the process, and [`control`] publishes the configuration.
 
 pub mod admin;
+mod atomic_file;
 pub mod bootstrap;
 pub mod cli;
 pub mod control;
 mod global_limits;
+mod guard;
 pub mod pipeline;
 pub mod snapshot;
 

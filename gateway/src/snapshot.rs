@@ -12,6 +12,8 @@ use sluice_policy::authn::Authenticator;
 use sluice_policy::flow::FlowTable;
 use sluice_proxy::upstream::Cluster;
 
+use crate::guard::ClusterGuards;
+
 /// Who answers a cluster's requests.
 #[derive(Clone)]
 pub enum Target {
@@ -45,6 +47,8 @@ pub struct RoutingSnapshot {
     default: Option<Arc<Route>>,
     /// Of each upstream cluster, by name.
     caches: BTreeMap<String, Arc<Cache>>,
+    /// Of each cluster that has guards, by name.
+    guards: BTreeMap<String, Arc<ClusterGuards>>,
 }
 
 /// Why no route was found.
@@ -89,6 +93,19 @@ impl RoutingSnapshot {
 
     pub(crate) fn caches(&self) -> impl Iterator<Item = (&str, &Arc<Cache>)> {
         self.caches.iter().map(|(name, it)| (name.as_str(), it))
+    }
+
+    pub(crate) fn with_guards(mut self, guards: BTreeMap<String, Arc<ClusterGuards>>) -> Self {
+        self.guards = guards;
+        self
+    }
+
+    pub(crate) fn guards(&self, cluster: &str) -> Option<&Arc<ClusterGuards>> {
+        self.guards.get(cluster)
+    }
+
+    pub(crate) fn all_guards(&self) -> impl Iterator<Item = (&str, &Arc<ClusterGuards>)> {
+        self.guards.iter().map(|(name, it)| (name.as_str(), it))
     }
 
     /// The route of a request by the server name of its handshake and the host it names. A name

@@ -17,6 +17,7 @@ mod access;
 mod answer;
 mod breakers;
 pub(crate) mod cache;
+pub(crate) mod guards;
 mod handles;
 mod health;
 mod places;

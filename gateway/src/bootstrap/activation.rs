@@ -46,7 +46,7 @@ pub enum ActivationError {
     },
     /// A name that is nobody's beside one that is somebody's.
     #[error(
-        "descriptor {number} of the supervisor is called {name:?}; name each socket `gateway`, `admin` or `etcd` (FileDescriptorName=), or none"
+        "descriptor {number} of the supervisor is called {name:?}; name each socket `gateway`, `admin`, `etcd` or `webhook` (FileDescriptorName=), or none"
     )]
     Name {
         /// Its number.

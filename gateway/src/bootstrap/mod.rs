@@ -16,6 +16,7 @@ pub mod dev;
 mod ending;
 mod error;
 mod gauges;
+mod guards;
 mod handover;
 mod notify;
 mod operate;

@@ -34,6 +34,9 @@ pub(crate) fn errors(config: &GatewayConfig) -> Vec<String> {
             ));
         }
     }
+    if let Some(path) = &config.state_dir {
+        results.push(("stateDir", directory(path.as_path())));
+    }
     if let Some(audit) = &config.audit {
         results.push(("audit.path", file(audit.path.as_path())));
     }
@@ -57,6 +60,10 @@ pub(crate) fn warnings(config: &GatewayConfig) -> Vec<String> {
             .as_ref()
             .map(|it| ("admin.address", it.address)),
         etcd.map(|it| ("metastore.etcd.address", *it.address)),
+        config
+            .guard_webhook
+            .as_ref()
+            .map(|it| ("guardWebhook.address", it.address)),
     ];
     let mut found = Vec::new();
     for (key, address) in addresses.into_iter().flatten() {

@@ -25,10 +25,11 @@ use tokio_util::sync::CancellationToken;
 use super::ending::Pace;
 use super::handover::{Giver, HandoverError, Taking};
 use super::sockets::Sockets;
-use super::{BootstrapError, access, cache, gauges, operate};
+use super::{BootstrapError, access, cache, gauges, guards, operate};
 use crate::admin;
 use crate::control::{self, AssembleError, Control, ControlOptions};
 use crate::global_limits::Replicas;
+use crate::guard;
 use crate::pipeline::Gateway;
 use crate::snapshot::Target;
 
@@ -78,6 +79,7 @@ impl Process {
         let config = loaded.process.value.clone();
         let to_hand_on = sockets.try_clone()?;
         let listeners = sockets.open(&config).await?;
+        guards::create_state_dir(&config)?;
         let parts = Parts::start(&config, limits)?;
         let (live, recorder) = (&parts.limits.live, &parts.recorder);
         let takes_over = taking.is_some();
@@ -120,7 +122,25 @@ impl Process {
             taking.ready().await?;
         }
         // Nothing may fail from here on: nobody else serves any more.
+        let (snapshot, webhook_tls) = (control.snapshot(), control.webhook_tls());
         let mut process = parts.serve(control, store, listeners.front, listeners.admin);
+        guards::register_metrics(&process.telemetry, Arc::clone(&snapshot));
+        tokio::spawn(guard::tend(
+            Arc::clone(&snapshot),
+            process.stop_rest.child_token(),
+        ));
+        if let Some((listener, tls)) = listeners.webhook.zip(webhook_tls) {
+            let (tls, router) = (
+                Arc::new(move || tls.current()),
+                guard::webhook::router(snapshot),
+            );
+            tokio::spawn(admin::serve(
+                listener,
+                tls,
+                router,
+                process.stop_admin.clone(),
+            ));
+        }
         process.serves_api = serves_api;
         process.etcd = etcd;
         process.stop_etcd = stop_etcd;
@@ -223,7 +243,7 @@ impl<'a> Parts<'a> {
         );
         let drain = Drain::new();
         let front = tokio::spawn(front.serve(tls, gateway.handler(), drain.clone()));
-        let caches = Arc::clone(&snapshot);
+        let (caches, guarded) = (Arc::clone(&snapshot), Arc::clone(&snapshot));
         let routes = admin::cache::routes(Arc::new(move || cache::status(&caches.load())));
         let handles = operate::handles(operate::Parts {
             config,
@@ -237,6 +257,7 @@ impl<'a> Parts<'a> {
             drain: drain.clone(),
             asked_to_end: asked_to_end.clone(),
         });
+        let routes = routes.merge(admin::guards::routes(guarded, Arc::clone(&handles.audit)));
         let stop_admin = CancellationToken::new();
         let admin = admin.zip(admin_tls).map(|(listener, tls)| {
             let (tls, router) = (

@@ -27,6 +27,8 @@ pub(super) enum Role {
     Gateway,
     Admin,
     Etcd,
+    /// The admission webhook of guards.
+    Webhook,
 }
 
 impl Role {
@@ -35,11 +37,12 @@ impl Role {
             Role::Gateway => "gateway",
             Role::Admin => "admin",
             Role::Etcd => "etcd",
+            Role::Webhook => "webhook",
         }
     }
 
     pub(super) fn named(name: &str) -> Option<Role> {
-        let all = [Role::Gateway, Role::Admin, Role::Etcd];
+        let all = [Role::Gateway, Role::Admin, Role::Etcd, Role::Webhook];
         all.into_iter().find(|role| role.name() == name)
     }
 
@@ -48,7 +51,8 @@ impl Role {
         let admin = config.admin.is_some().then_some(Role::Admin);
         let etcd = config.metastore.as_ref().and_then(|it| it.etcd.as_ref());
         let etcd = etcd.map(|_| Role::Etcd);
-        [Some(Role::Gateway), admin, etcd]
+        let webhook = config.guard_webhook.is_some().then_some(Role::Webhook);
+        [Some(Role::Gateway), admin, etcd, webhook]
             .into_iter()
             .flatten()
             .collect()
@@ -82,6 +86,7 @@ pub(super) struct Sockets {
     front: Held,
     admin: Option<Held>,
     etcd: Option<Held>,
+    webhook: Option<Held>,
 }
 
 /// Ready to accept.
@@ -89,6 +94,7 @@ pub(super) struct Listeners {
     pub(super) front: Listener,
     pub(super) admin: Option<tokio::net::TcpListener>,
     pub(super) etcd: Option<sluice_metastore::etcd::Listener>,
+    pub(super) webhook: Option<tokio::net::TcpListener>,
 }
 
 impl Sockets {
@@ -110,6 +116,10 @@ impl Sockets {
                 Some(etcd) => Some(take(Role::Etcd, *etcd.address)?),
                 None => None,
             },
+            webhook: match &config.guard_webhook {
+                Some(webhook) => Some(take(Role::Webhook, webhook.address)?),
+                None => None,
+            },
         })
     }
 
@@ -120,6 +130,7 @@ impl Sockets {
             front: self.front.try_clone()?,
             admin: clone(&self.admin)?,
             etcd: clone(&self.etcd)?,
+            webhook: clone(&self.webhook)?,
         })
     }
 
@@ -130,11 +141,20 @@ impl Sockets {
 
     /// All of them, to be handed on.
     pub(super) fn into_all(self) -> Vec<Handed> {
-        let Sockets { front, admin, etcd } = self;
+        let Sockets {
+            front,
+            admin,
+            etcd,
+            webhook,
+        } = self;
         let front = Some(front.hand_on(Role::Gateway));
         let admin = admin.map(|held| held.hand_on(Role::Admin));
         let etcd = etcd.map(|held| held.hand_on(Role::Etcd));
-        [front, admin, etcd].into_iter().flatten().collect()
+        let webhook = webhook.map(|held| held.hand_on(Role::Webhook));
+        [front, admin, etcd, webhook]
+            .into_iter()
+            .flatten()
+            .collect()
     }
 
     /// Makes listeners of them.
@@ -159,7 +179,19 @@ impl Sockets {
             }
             _ => None,
         };
-        Ok(Listeners { front, admin, etcd })
+        let webhook = self
+            .webhook
+            .map(|held| tokio::net::TcpListener::from_std(held.socket))
+            .transpose()?;
+        if let Some(socket) = &webhook {
+            tracing::info!(address = %socket.local_addr()?, "the guard webhook is served");
+        }
+        Ok(Listeners {
+            front,
+            admin,
+            etcd,
+            webhook,
+        })
     }
 }
 

@@ -45,7 +45,8 @@ fn check(args: &CheckArgs) -> Result<String, String> {
         .map(|note| format!("note: {note}\n"))
         .chain(
             preflight::warnings(process)
-                .iter()
+                .into_iter()
+                .chain(control::volatile_latches(process, rules))
                 .map(|warning| format!("warning: {warning}\n")),
         )
         .collect();

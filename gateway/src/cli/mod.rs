@@ -3,6 +3,7 @@
 mod admin_client;
 mod cache;
 mod completion;
+mod guard;
 mod metastore;
 mod output;
 mod progress;
@@ -46,6 +47,8 @@ enum Command {
     Breaker(breaker::BreakerArgs),
     /// Inspect the watch cache of a running gateway
     Cache(cache::CacheArgs),
+    /// List guards, grant overrides, reset latches and print the webhook registration
+    Guard(guard::GuardArgs),
     /// Convert another gateway's configuration objects to Sluice's format
     Import(import::ImportArgs),
     /// Work with rule files
@@ -69,6 +72,7 @@ pub fn main() -> ExitCode {
         Command::Check(args) => check::run(&args),
         Command::Breaker(args) => call_admin(breaker::run(args, &mut std::io::stdout())),
         Command::Cache(args) => call_admin(cache::run(args)),
+        Command::Guard(args) => guard::run(args),
         Command::Import(args) => import::run(&args),
         Command::Rules(args) => rules::run(&args),
         Command::Metastore(command) => metastore::run(command),

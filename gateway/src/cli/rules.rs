@@ -35,6 +35,7 @@ pub fn run(args: &RulesArgs) -> ExitCode {
 
 fn lint(dir: &std::path::Path) -> Result<String, String> {
     let rules = sluice_config::lint_rules(dir).map_err(|faults| complaints(&faults))?;
+    crate::control::check_guards(&rules).map_err(|faults| complaints(&faults))?;
     let mut out = format!("{}: ok\n{}", dir.display(), summary(&rules));
     let names_cluster = rules
         .rates
@@ -68,6 +69,10 @@ pub(super) fn summary(rules: &RuleSet) -> String {
         of_mode(Mode::Observe),
         of_mode(Mode::Off),
     );
+    let guards: usize = rules.guards.iter().map(|it| it.spec.guards.len()).sum();
+    if guards > 0 {
+        let _ = writeln!(out, "{}", counted(guards, "guard"));
+    }
     for warning in &rules.warnings {
         let help = warning.help.as_deref().unwrap_or_default();
         let _ = writeln!(out, "warning: {warning} ({help})");

@@ -20,11 +20,13 @@ use sluice_proxy::upstream::{Cluster, DiscoverySpec, UpstreamError};
 
 use super::clients::{self, ClientsFault};
 use super::content::Digest;
+use super::guards::Stores;
 use super::lower::{
     AuthnPlan, ClusterPlan, TlsPlan, lower_admin, lower_api, lower_cache, lower_cluster,
-    lower_listen, lower_rates, lower_replicas,
+    lower_guard_webhook, lower_listen, lower_rates, lower_replicas,
 };
 use crate::global_limits::Replicas;
+use crate::guard::ClusterGuards;
 use crate::snapshot::{Route, RoutingSnapshot, Target};
 
 /// Why valid files could not be put into force; nothing has changed then.
@@ -91,6 +93,7 @@ pub(super) struct Assembler {
     clusters: HashMap<String, Arc<Cluster>>,
     authenticators: HashMap<String, Known>,
     caches: BTreeMap<String, Arc<Cache>>,
+    guard_stores: Stores,
     /// Set once the store is open, which can be after the first snapshot.
     pub(super) metastore: Arc<OnceLock<Arc<dyn Metastore>>>,
 }
@@ -124,6 +127,7 @@ impl Assembler {
             clusters: HashMap::new(),
             authenticators: HashMap::new(),
             caches: BTreeMap::new(),
+            guard_stores: Stores::default(),
             metastore: Arc::default(),
         }
     }
@@ -138,10 +142,13 @@ impl Assembler {
     ) -> Result<RoutingSnapshot, AssembleError> {
         let flows = lower_rates(rules.rates.iter().map(|rates| &rates.value))
             .map_err(|fault| AssembleError::Rate(fault.to_string()))?;
-        let mut prepared = Vec::new();
+        let (mut prepared, mut tables) = (Vec::new(), HashMap::new());
         for cluster in &rules.clusters {
             let plan = lower_cluster(cluster, zone(process));
             let flows = FlowTable::compile(&flows, &plan.name, &self.live)?;
+            if let Some(guards) = self.guard_stores.prepare(process, rules, &plan.name)? {
+                tables.insert(plan.name.clone(), guards);
+            }
             prepared.push(self.prepare(plan, Arc::new(flows))?);
         }
         let api = self.prepare_api(process, &flows)?;
@@ -179,7 +186,12 @@ impl Assembler {
             self.authenticators.insert(LOCAL_CLUSTER.to_owned(), known);
             routes.push((route, hosts, is_default));
         }
-        Ok(RoutingSnapshot::new(generation, routes).with_caches(self.caches.clone()))
+        let guards = tables.into_iter().filter_map(|(name, (table, store))| {
+            let (cluster, cache) = (self.cluster(&name)?, Arc::clone(self.caches.get(&name)?));
+            Some((name, ClusterGuards::new(table, store, cluster, cache)))
+        });
+        let snapshot = RoutingSnapshot::new(generation, routes).with_caches(self.caches.clone());
+        Ok(snapshot.with_guards(guards.collect()))
     }
 
     /// A cluster's cache with its new settings. It keeps its contents while the cluster is the same.
@@ -322,6 +334,7 @@ pub fn unusable(process: &GatewayConfig, rules: &RuleSet) -> Vec<String> {
         let checked = Cluster::check(plan.upstream.clone());
         found.extend(checked.err().map(|source| in_cluster(&plan, source)));
         found.extend(serving(&plan).err());
+        found.extend(Stores::default().prepare(process, rules, &plan.name).err());
         known_by.push((plan.name, plan.authn));
     }
     known_by.extend(lower_api(process).map(|api| (LOCAL_CLUSTER.to_owned(), api.authn)));
@@ -337,7 +350,10 @@ pub fn unusable(process: &GatewayConfig, rules: &RuleSet) -> Vec<String> {
         Ok(())
     });
     found.extend(listener.err());
-    if let Some(plan) = lower_admin(process) {
+    for plan in lower_admin(process)
+        .into_iter()
+        .chain(lower_guard_webhook(process))
+    {
         found.extend(admin_spec(&plan).err());
     }
     if let Some(spec) = lower_replicas(process) {

@@ -5,10 +5,7 @@
 //! of a foreign form may carry keys: only the owner reads it. A disk that does not take it is told
 //! of and changes nothing else.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::Path;
+use std::fs;
 
 use sluice_config::{GatewayConfig, RuleSet};
 
@@ -27,38 +24,8 @@ pub(super) fn keep(process: &GatewayConfig, rules: &RuleSet) {
     if fs::read(path).is_ok_and(|there| there == bytes) {
         return;
     }
-    if let Err(error) = write(path, &bytes) {
+    if let Err(error) = crate::atomic_file::write(path, &bytes) {
         let file = path.display();
         tracing::error!(%error, %file, "cannot save the active rules as last known good");
     }
-}
-
-fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    // Two processes write at once while one takes over from the other.
-    let mut name = path.as_os_str().to_owned();
-    name.push(format!(".{}.new", std::process::id()));
-    let new = Path::new(&name);
-    let written = (|| {
-        if let Some(directory) = path.parent() {
-            fs::create_dir_all(directory)?;
-        }
-        let mut file = OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(new)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        fs::rename(new, path)?;
-        match path.parent() {
-            Some(folder) if !folder.as_os_str().is_empty() => File::open(folder)?.sync_all(),
-            _ => Ok(()),
-        }
-    })();
-    if written.is_err() {
-        // Half of it is of use to nobody, and on a full disk in the way.
-        let _ = fs::remove_file(new);
-    }
-    written
 }

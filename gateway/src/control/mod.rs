@@ -11,6 +11,7 @@ mod assemble;
 mod clients;
 mod content;
 mod expiry;
+mod guards;
 mod issuer;
 mod kept;
 mod loops;
@@ -49,6 +50,7 @@ pub use self::clients::ClientsFault;
 pub use self::expiry::expired;
 pub use self::issuer::DiscoveryFault;
 pub use self::state::{ConfigFault, ConfigState, ConfigView};
+pub(crate) use guards::{check_guards, compile_guards, volatile_latches};
 pub use loops::looping;
 pub(crate) use lower::lower_replicas;
 
@@ -102,6 +104,7 @@ pub struct Control {
     assembler: Assembler,
     tls: Arc<TlsSource>,
     admin_tls: Option<Arc<TlsSource>>,
+    webhook_tls: Option<Arc<TlsSource>>,
     published: Arc<ArcSwap<RoutingSnapshot>>,
     state: ConfigState,
     options: ControlOptions,
@@ -170,6 +173,10 @@ impl Control {
             Some(plan) => Some(TlsSource::new(&assemble::admin_spec(&plan)?)?),
             None => None,
         };
+        let webhook_tls = match lower::lower_guard_webhook(&process) {
+            Some(plan) => Some(TlsSource::new(&assemble::admin_spec(&plan)?)?),
+            None => None,
+        };
         let files = files_of(&process, rules);
         let mut assembler = Assembler::new(Arc::clone(live), local.cloned());
         let snapshot = assembler.assemble(1, &process, rules, &tls)?;
@@ -187,6 +194,7 @@ impl Control {
             assembler,
             tls,
             admin_tls,
+            webhook_tls,
             published: Arc::new(ArcSwap::from_pointee(snapshot)),
             state,
             options,
@@ -215,6 +223,11 @@ impl Control {
     #[must_use]
     pub fn admin_tls(&self) -> Option<Arc<TlsSource>> {
         self.admin_tls.clone()
+    }
+
+    /// The TLS settings of the guards' webhook; they follow the files.
+    pub(crate) fn webhook_tls(&self) -> Option<Arc<TlsSource>> {
+        self.webhook_tls.clone()
     }
 
     /// What became of the configuration.
@@ -296,6 +309,9 @@ impl Control {
             Some(plan) => Some(assemble::admin_spec(&plan).map_err(|e| e.to_string())?),
             None => None,
         };
+        let webhook = lower::lower_guard_webhook(&self.process);
+        let webhook = webhook.map(|plan| assemble::admin_spec(&plan)).transpose();
+        let webhook = webhook.map_err(|e| e.to_string())?;
         let generation = self.generation + 1;
         let snapshot = self
             .assembler
@@ -308,6 +324,11 @@ impl Control {
         self.generation = generation;
         if let (Some(source), Some(spec)) = (&self.admin_tls, admin) {
             source.replace(&spec).map_err(|e| format!("admin {e}"))?;
+        }
+        if let (Some(source), Some(spec)) = (&self.webhook_tls, webhook) {
+            source
+                .replace(&spec)
+                .map_err(|e| format!("guardWebhook {e}"))?;
         }
         self.files = files_of(&self.process, &rules);
         self.in_force = read;
@@ -352,7 +373,11 @@ fn digest(process: &GatewayConfig, known: &[PathBuf]) -> Digest {
 fn files_of(process: &GatewayConfig, rules: &RuleSet) -> Vec<PathBuf> {
     let mut files = rules.files.clone();
     let listen = lower::lower_listen(process);
-    for plan in [Some(listen), lower::lower_admin(process)] {
+    for plan in [
+        Some(listen),
+        lower::lower_admin(process),
+        lower::lower_guard_webhook(process),
+    ] {
         let Some(lower::TlsPlan {
             cert_file,
             key_file,
@@ -371,7 +396,8 @@ fn files_of(process: &GatewayConfig, rules: &RuleSet) -> Vec<PathBuf> {
 
 /// What is in force and may not be what was meant.
 fn tell_oddities(process: &GatewayConfig, rules: &RuleSet) {
-    for sentence in looping(process, rules) {
+    let sentences = looping(process, rules).into_iter();
+    for sentence in sentences.chain(volatile_latches(process, rules)) {
         tracing::warn!("{sentence}");
     }
     for warning in &rules.warnings {

@@ -16,6 +16,7 @@ use sluice_policy::authn::Verdict;
 use sluice_policy::flow::Admission;
 
 use super::trace::Trace;
+use crate::guard::ClusterGuards;
 use crate::snapshot::Route;
 
 pub(super) const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
@@ -35,6 +36,8 @@ pub(super) struct Exchange {
     pub(super) route: Filled<Arc<Route>>,
     /// Set by the route stage for an upstream cluster.
     pub(super) cache: Option<Arc<Cache>>,
+    /// Set by the route stage for a write to a cluster that has guards.
+    pub(super) guards: Option<Arc<ClusterGuards>>,
     /// Set by the authenticate stage.
     pub(super) caller: Filled<Verdict>,
     /// Set by the limit stage.
@@ -82,6 +85,7 @@ impl Exchange {
             info: Filled(None),
             route: Filled(None),
             cache: None,
+            guards: None,
             caller: Filled(None),
             admission: Admission::default(),
             tether: None,

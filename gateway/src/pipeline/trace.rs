@@ -246,6 +246,19 @@ impl Trace {
         facts.would_refuse = admission.would_refuse().map(Arc::clone).collect();
     }
 
+    /// Notes the guards that would have denied the request, and one that it passed by an override.
+    pub(super) fn guarded<'a>(
+        &mut self,
+        observed: impl Iterator<Item = &'a Arc<str>>,
+        overridden: &[Arc<str>],
+    ) {
+        let facts = &mut self.event().facts;
+        facts.would_refuse.extend(observed.cloned());
+        if let Some(guard) = overridden.first() {
+            facts.rule = Some(format!("override:{guard}").into());
+        }
+    }
+
     /// Keeps judging its caller until its end.
     pub(super) fn stands(&mut self, standing: Standing) {
         self.standing = Some(standing);

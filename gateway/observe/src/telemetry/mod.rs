@@ -6,6 +6,7 @@
 mod cache;
 mod collector;
 mod gauges;
+mod guards;
 mod logs;
 mod names;
 mod requests;
@@ -18,6 +19,7 @@ use prometheus::{Encoder as _, TextEncoder};
 pub use cache::{CacheMetric, CacheSource};
 pub use collector::CollectorFault;
 pub use gauges::{Gauge, GaugeSource, Reading};
+pub use guards::{GuardMetric, GuardSource};
 pub use logs::{LogFormat, init as init_logs};
 pub use requests::{RequestMetrics, ServedAs, Serving};
 pub use traces::{RequestSpan, TraceFault, TraceOptions, Traces};
@@ -75,6 +77,11 @@ impl Telemetry {
     /// As [`Telemetry::observe`], for the watch cache.
     pub fn observe_cache(&self, source: CacheSource) {
         cache::register(&self.meter, &source);
+    }
+
+    /// As [`Telemetry::observe`], for guards.
+    pub fn observe_guards(&self, source: GuardSource) {
+        guards::register(&self.meter, &source);
     }
 
     /// Everything in Prometheus' text format.

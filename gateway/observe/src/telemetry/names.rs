@@ -99,3 +99,11 @@ pub(super) const CACHE_SLOW_WATCHES: &str = "sluice_cache_slow_watches_closed_to
 pub(super) const CACHE_RELISTS: &str = "sluice_cache_relists_total";
 /// Times that a feed differed from its source.
 pub(super) const CACHE_MISMATCHES: &str = "sluice_cache_mismatches_total";
+/// Requests that a guard denied.
+pub(super) const GUARD_DENIED: &str = "sluice_guard_denied_total";
+/// Requests that a guard in observe mode would have denied.
+pub(super) const GUARD_WOULD_DENY: &str = "sluice_guard_would_deny_total";
+/// Requests that passed a guard by an override.
+pub(super) const GUARD_OVERRIDDEN: &str = "sluice_guard_overridden_total";
+/// 1 while a deletion limit is latched.
+pub(super) const GUARD_LATCHED: &str = "sluice_guard_latched";

@@ -6,12 +6,14 @@
 mod cache;
 mod clients;
 mod cluster;
+mod guards;
 mod process;
 mod rate;
 
 pub(super) use cache::lower_cache;
 pub(super) use clients::{AuthnPlan, FrontProxiesPlan, IssuerPlan, KeysPlan, TokensPlan};
 pub(super) use cluster::{ClusterPlan, lower_cluster};
+pub(super) use guards::{lower_guard, lower_guard_webhook, lower_guards};
 pub(crate) use process::lower_replicas;
 pub(super) use process::{TlsPlan, lower_admin, lower_api, lower_listen};
 pub(super) use rate::lower_rates;

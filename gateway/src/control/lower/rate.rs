@@ -73,11 +73,7 @@ fn rule(
         id,
         cluster,
         matches: lower_match(matches),
-        mode: match mode {
-            config::Mode::Enforce => Mode::Enforce,
-            config::Mode::Observe => Mode::Observe,
-            config::Mode::Off => Mode::Off,
-        },
+        mode: lower_mode(*mode),
         refuse: refuse.as_ref().map(|refuse| match refuse.value {
             config::Refuse::Busy => Refuse::Busy,
             config::Refuse::Forbidden => Refuse::Forbidden,
@@ -88,6 +84,14 @@ fn rule(
         long_running: long_running.as_ref().map(lower_long_running),
         send_to: send_to.iter().map(lower_send).collect(),
     })
+}
+
+pub(super) fn lower_mode(mode: config::Mode) -> Mode {
+    match mode {
+        config::Mode::Enforce => Mode::Enforce,
+        config::Mode::Observe => Mode::Observe,
+        config::Mode::Off => Mode::Off,
+    }
 }
 
 fn lower_rate(rate: &config::Rate) -> Result<RateSpec, QuotaError> {
@@ -176,7 +180,9 @@ fn lower_match(matches: &config::Match) -> MatchSpec {
 
 /// The entries as text; none for an absent list, which selects everything, as an empty one does to
 /// the flow table. Validation has refused lists that were written empty.
-fn entries<T: std::fmt::Display>(list: &Option<config::Located<config::Terms<T>>>) -> Vec<String> {
+pub(super) fn entries<T: std::fmt::Display>(
+    list: &Option<config::Located<config::Terms<T>>>,
+) -> Vec<String> {
     let terms = list.iter().flat_map(|list| list.iter());
     terms.map(|term| term.value.to_string()).collect()
 }

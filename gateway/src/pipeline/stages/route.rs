@@ -38,6 +38,9 @@ impl RequestStage for Route {
             via::refuse_loop(request.headers())?;
         }
         exchange.cache = snapshot.cache(&route.name).cloned();
+        if !exchange.request.method().is_safe() {
+            exchange.guards = snapshot.guards(&route.name).cloned();
+        }
         exchange.route.set(Arc::clone(route));
         Ok(())
     }

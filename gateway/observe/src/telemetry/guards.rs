@@ -1,0 +1,39 @@
+//! The metrics of guards, read from them at each scrape.
+
+use std::sync::Arc;
+
+use opentelemetry::metrics::Meter;
+
+use super::gauges::{Reading, register_one};
+use super::names;
+
+/// A metric of guards.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum GuardMetric {
+    /// Requests that a guard denied.
+    Denied,
+    /// Requests that a guard in observe mode would have denied.
+    WouldDeny,
+    /// Requests that passed a guard by an override.
+    Overridden,
+    /// Whether a deletion limit is latched.
+    Latched,
+}
+
+/// Returns the current values of a metric.
+pub type GuardSource = Arc<dyn Fn(GuardMetric) -> Vec<Reading> + Send + Sync>;
+
+pub(super) fn register(meter: &Meter, source: &GuardSource) {
+    for (metric, name) in [
+        (GuardMetric::Denied, names::GUARD_DENIED),
+        (GuardMetric::WouldDeny, names::GUARD_WOULD_DENY),
+        (GuardMetric::Overridden, names::GUARD_OVERRIDDEN),
+        (GuardMetric::Latched, names::GUARD_LATCHED),
+    ] {
+        let source = Arc::clone(source);
+        register_one(meter, name, metric != GuardMetric::Latched, move || {
+            source(metric)
+        });
+    }
+}

@@ -1,0 +1,44 @@
+//! Connects guards to the rest of the process: `stateDir` and the metrics.
+
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use sluice_config::GatewayConfig;
+use sluice_observe::telemetry::{GuardMetric, Reading, Telemetry};
+
+use super::BootstrapError;
+use crate::snapshot::RoutingSnapshot;
+
+/// Creates `stateDir`, so that a wrong path stops the start and does not lose a latch later.
+pub(super) fn create_state_dir(config: &GatewayConfig) -> Result<(), BootstrapError> {
+    let Some(path) = config.state_dir.as_ref().map(|it| it.as_path()) else {
+        return Ok(());
+    };
+    let is_writable = |()| Ok(rustix::fs::access(path, rustix::fs::Access::WRITE_OK)?);
+    let created = std::fs::create_dir_all(path).and_then(is_writable);
+    created.map_err(|source| BootstrapError::File {
+        what: "stateDir",
+        path: path.to_owned(),
+        source,
+    })
+}
+
+pub(super) fn register_metrics(telemetry: &Telemetry, snapshot: Arc<ArcSwap<RoutingSnapshot>>) {
+    telemetry.observe_guards(Arc::new(move |metric| readings(&snapshot.load(), metric)));
+}
+
+fn readings(snapshot: &RoutingSnapshot, metric: GuardMetric) -> Vec<Reading> {
+    let all = snapshot.all_guards().flat_map(|(_, it)| it.table.status());
+    let readings = all.filter_map(|guard| {
+        let value = match metric {
+            GuardMetric::Denied => guard.denied,
+            GuardMetric::WouldDeny => guard.would_deny,
+            GuardMetric::Overridden => guard.overridden,
+            GuardMetric::Latched if guard.kind == "deletionLimit" => guard.latch.is_some().into(),
+            _ => return None,
+        };
+        let labels = vec![("cluster", guard.cluster), ("guard", guard.name)];
+        Some(Reading { value, labels })
+    });
+    readings.collect()
+}

@@ -1,0 +1,290 @@
+//! `sluice guard`: list guards, grant overrides, reset latches, and print the webhook registration.
+
+use std::error::Error;
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use sluice_core::net::tls::Pem;
+use sluice_policy::guard::GuardStatus;
+
+use super::admin_client::{AdminClient, AdminConnection};
+use super::output::{OutputFormat, structured, table};
+use crate::admin::guards::{GuardList, OverrideRow};
+
+const GUARDS: &str = "/admin/v1/guards";
+
+#[derive(Clone, Debug, clap::Args)]
+pub(super) struct GuardArgs {
+    #[command(flatten)]
+    connection: AdminConnection,
+    /// Output format.
+    #[arg(short, long, global = true, value_enum, default_value_t)]
+    output: OutputFormat,
+    #[command(subcommand)]
+    command: GuardCommand,
+}
+
+#[derive(Clone, Debug, clap::Subcommand)]
+enum GuardCommand {
+    /// Show all guards, their latches, and the overrides that have not expired.
+    List,
+    /// Allow one change of one object that guards would deny.
+    Override {
+        /// Name of the cluster.
+        cluster: String,
+        /// The change to allow.
+        #[arg(value_parser = ["delete", "update"])]
+        action: String,
+        /// Plural name and group, such as deployments.apps.
+        resource: String,
+        /// Name of the object, or '*' for one collection delete.
+        name: String,
+        /// Namespace of the object.
+        #[arg(short, long)]
+        namespace: Option<String>,
+        /// Reason, recorded in the audit log.
+        #[arg(long)]
+        reason: String,
+        /// How long the override can be used, up to 24h.
+        #[arg(long, default_value = "10m")]
+        ttl: String,
+        /// The only user who can use it. Default: anyone who is authorized.
+        #[arg(long)]
+        user: Option<String>,
+    },
+    /// Clear the latch, the count and the peak of a deletion limit.
+    Reset {
+        /// Name of the cluster.
+        cluster: String,
+        /// Name of the guard, as GUARDS/GUARD.
+        name: String,
+        /// Reason, recorded in the audit log.
+        #[arg(long, default_value = "")]
+        reason: String,
+    },
+    /// Print the ValidatingWebhookConfiguration for a cluster's guards. Needs no running gateway.
+    Webhook {
+        /// Name of the cluster.
+        cluster: String,
+        /// The gateway's configuration file.
+        #[arg(long, value_name = "FILE")]
+        config: PathBuf,
+        /// The https URL at which the apiservers reach guardWebhook.address, without a path.
+        #[arg(long)]
+        url: String,
+        /// CA certificates that verify guardWebhook.tls.certFile, as PEM.
+        #[arg(long, value_name = "FILE")]
+        ca_file: PathBuf,
+    },
+}
+
+pub(super) fn run(args: GuardArgs) -> ExitCode {
+    let printed = output(args).and_then(|text| Ok(std::io::stdout().write_all(text.as_bytes())?));
+    printed.map_or_else(super::fail, |()| ExitCode::SUCCESS)
+}
+
+fn output(args: GuardArgs) -> Result<String, Box<dyn Error>> {
+    if let GuardCommand::Override { resource, .. } = &args.command
+        && let Some(correct) = sluice_config::correction(resource)
+    {
+        let advice = format!("write {correct}, or add the group of a custom resource");
+        return Err(format!("an override for {resource} would match no request; {advice}").into());
+    }
+    let change = match args.command {
+        GuardCommand::List => None,
+        GuardCommand::Override {
+            cluster,
+            action,
+            resource,
+            name,
+            namespace,
+            reason,
+            ttl,
+            user,
+        } => Some((
+            "override",
+            json!({
+                "cluster": cluster, "action": action, "resource": resource, "name": name,
+                "namespace": namespace.unwrap_or_default(), "reason": reason, "ttl": ttl, "user": user,
+            }),
+        )),
+        GuardCommand::Reset {
+            cluster,
+            name,
+            reason,
+        } => Some((
+            "reset",
+            json!({"cluster": cluster, "name": name, "reason": reason}),
+        )),
+        GuardCommand::Webhook {
+            cluster,
+            config,
+            url,
+            ca_file,
+        } => {
+            let registration = registration(&cluster, &config, &url, &ca_file)?;
+            let text = structured(args.output, &registration);
+            return Ok(text
+                .or_else(|| structured(OutputFormat::Yaml, &registration))
+                .unwrap_or_default());
+        }
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    let response = runtime.block_on(async {
+        let client = AdminClient::open(&args.connection)?;
+        match &change {
+            Some((verb, body)) => client.post(&format!("{GUARDS}/{verb}"), body).await,
+            None => client.get(GUARDS).await,
+        }
+    })?;
+    if let Some(text) = structured(args.output, &response) {
+        return Ok(text);
+    }
+    if change.is_some() {
+        let message = response.get("message").and_then(Value::as_str);
+        return Ok(format!("{}\n", printable(message.unwrap_or("done"))));
+    }
+    Ok(list(&serde_json::from_value(response)?))
+}
+
+fn registration(
+    cluster: &str,
+    config: &Path,
+    url: &str,
+    ca_file: &Path,
+) -> Result<Value, Box<dyn Error>> {
+    let is_origin = |it: http::Uri| {
+        it.scheme_str() == Some("https") && it.path() == "/" && it.query().is_none()
+    };
+    if !url.parse().is_ok_and(is_origin) {
+        return Err(format!("--url {url}: write https://HOST:PORT, without a path").into());
+    }
+    let text =
+        std::fs::read(ca_file).map_err(|it| format!("--ca-file {}: {it}", ca_file.display()))?;
+    let pem = Pem {
+        file: ca_file,
+        text: &text,
+    };
+    pem.roots().map_err(|it| format!("--ca-file {it}"))?;
+    if String::from_utf8_lossy(&text).contains("PRIVATE KEY") {
+        return Err(
+            "--ca-file contains a private key, which the registration would publish".into(),
+        );
+    }
+    let loaded = sluice_config::load(config).map_err(|it| it.render())?;
+    if loaded.process.guard_webhook.is_none() {
+        return Err(format!("{} has no guardWebhook; add it first", config.display()).into());
+    }
+    let guards = crate::control::compile_guards(&loaded.rules, cluster, Default::default());
+    let guards = guards.map_err(|it| it.render())?;
+    let is_known = loaded
+        .rules
+        .clusters
+        .iter()
+        .any(|it| *it.metadata.name == cluster);
+    if !is_known || guards.status().is_empty() {
+        return Err(format!("there is no cluster with guards named {cluster:?}").into());
+    }
+    let url = format!("{}/clusters/{cluster}", url.trim_end_matches('/'));
+    Ok(guards.registration(&url, &STANDARD.encode(&text)))
+}
+
+fn list(list: &GuardList) -> String {
+    if list.items.is_empty() {
+        return "no guards are configured\n".to_owned();
+    }
+    let head = [
+        "CLUSTER",
+        "GUARD",
+        "TYPE",
+        "MODE",
+        "DENIED",
+        "WOULD DENY",
+        "LATCH",
+    ];
+    let mut text = table(
+        head,
+        &list.items.iter().map(guard_cells).collect::<Vec<_>>(),
+    );
+    if !list.overrides.is_empty() {
+        let head = [
+            "CLUSTER", "OVERRIDE", "USER", "USED", "EXPIRES", "BY", "REASON",
+        ];
+        text.push('\n');
+        text += &table(
+            head,
+            &list
+                .overrides
+                .iter()
+                .map(override_cells)
+                .collect::<Vec<_>>(),
+        );
+    }
+    text
+}
+
+fn guard_cells(guard: &GuardStatus) -> [String; 7] {
+    let latch = guard.latch.as_ref().map_or("-".to_owned(), |latch| {
+        format!(
+            "latched at {} by {}: {}",
+            time(latch.since_ms),
+            latch.user,
+            latch.reason
+        )
+    });
+    let (denied, would_deny) = (guard.denied.to_string(), guard.would_deny.to_string());
+    [
+        &guard.cluster,
+        &guard.name,
+        &guard.kind,
+        &guard.mode,
+        &denied,
+        &would_deny,
+        &latch,
+    ]
+    .map(|it| printable(it))
+}
+
+fn override_cells(row: &OverrideRow) -> [String; 7] {
+    let grant = &row.grant;
+    let mut what = format!(
+        "{} {} {}",
+        grant.action.as_str(),
+        grant.resource,
+        grant.name
+    );
+    if !grant.namespace.is_empty() {
+        what = format!("{what} -n {}", grant.namespace);
+    }
+    let (user, used) = (
+        grant.user.as_deref().unwrap_or("any"),
+        if row.used { "yes" } else { "no" },
+    );
+    [
+        row.cluster.as_str(),
+        &what,
+        user,
+        used,
+        &time(grant.expires_ms),
+        &grant.granted_by,
+        &grant.reason,
+    ]
+    .map(printable)
+}
+
+fn time(millis: u64) -> String {
+    let seconds = i64::try_from(millis / 1000).unwrap_or(i64::MAX);
+    Timestamp::from_second(seconds).map_or("-".to_owned(), |it| it.to_string())
+}
+
+/// User names and reasons must not control the terminal.
+fn printable(text: &str) -> String {
+    text.replace(char::is_control, "?")
+}

@@ -1,0 +1,72 @@
+//! Compiles each cluster's guards, and keeps their state across reloads.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use sluice_config::{Diagnostics, GatewayConfig, RuleSet};
+use sluice_policy::guard::{Guards, Ledger};
+
+use super::AssembleError;
+use super::lower::{lower_guard, lower_guards};
+use crate::guard::Store;
+
+/// The state of each cluster that has had guards in this process.
+#[derive(Default)]
+pub(super) struct Stores(HashMap<String, Arc<Store>>);
+
+impl Stores {
+    /// The guards of a cluster over their state; `None` if it has none. Blocking; writes nothing.
+    pub(super) fn prepare(
+        &mut self,
+        process: &GatewayConfig,
+        rules: &RuleSet,
+        cluster: &str,
+    ) -> Result<Option<(Guards, Arc<Store>)>, AssembleError> {
+        if lower_guards(rules, cluster).is_empty() {
+            return Ok(None);
+        }
+        let store = match self.0.get(cluster) {
+            Some(store) => Arc::clone(store),
+            None => Store::open(process.state_dir.as_ref().map(|it| it.as_path()), cluster)
+                .map_err(|(path, source)| AssembleError::File { path, source })?,
+        };
+        self.0.insert(cluster.to_owned(), Arc::clone(&store));
+        let guards = compile_guards(rules, cluster, Arc::clone(&store.ledger))?;
+        Ok(Some((guards, store)))
+    }
+}
+
+/// The guards of one cluster.
+pub(crate) fn compile_guards(
+    rules: &RuleSet,
+    cluster: &str,
+    ledger: Arc<Ledger>,
+) -> Result<Guards, Diagnostics> {
+    check_guards(rules)?;
+    let guards = Guards::compile(cluster, &lower_guards(rules, cluster), ledger);
+    Ok(guards.expect("each guard has just compiled"))
+}
+
+/// Checks what the loader cannot: expressions and time zones.
+pub(crate) fn check_guards(rules: &RuleSet) -> Result<(), Diagnostics> {
+    for object in &rules.guards {
+        for guard in object.spec.guards.iter() {
+            if let Err(error) = Guards::compile("", &[lower_guard(object, guard)], Arc::default()) {
+                let expression = guard.cel.as_ref().map(|it| it.expression.at);
+                let zone = guard.change_window.as_ref().map(|it| it.time_zone.at);
+                let at = expression.or(zone).unwrap_or(guard.name.at);
+                return Err(object.error_at(at, error.to_string()));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// A warning if a restart would clear latches.
+pub(crate) fn volatile_latches(process: &GatewayConfig, rules: &RuleSet) -> Option<String> {
+    let mut guards = rules.guards.iter().flat_map(|it| it.spec.guards.iter());
+    let has_limit = guards.any(|it| it.deletion_limit.is_some());
+    (has_limit && process.state_dir.is_none()).then(|| {
+        "guard latches are kept in memory, so a restart clears them; set stateDir".to_owned()
+    })
+}

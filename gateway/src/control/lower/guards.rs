@@ -1,0 +1,119 @@
+//! `kind: Guards`, and `guardWebhook` of the configuration file.
+
+use sluice_config as config;
+use sluice_policy::guard::{
+    Action, GuardSpec, LimitSpec, Protects, RuleSpec, ScopeSpec, WindowSpec,
+};
+
+use super::TlsPlan;
+use super::cluster::material;
+use super::rate::{entries, lower_mode};
+
+/// The guards of one cluster, in the order of their files.
+pub(in crate::control) fn lower_guards(rules: &config::RuleSet, cluster: &str) -> Vec<GuardSpec> {
+    let objects = rules
+        .guards
+        .iter()
+        .filter(|it| ["*", cluster].contains(&it.spec.cluster.as_str()));
+    objects
+        .flat_map(|object| {
+            object
+                .spec
+                .guards
+                .iter()
+                .map(move |it| lower_guard(object, it))
+        })
+        .collect()
+}
+
+pub(in crate::control) fn lower_guard(object: &config::Guards, guard: &config::Guard) -> GuardSpec {
+    GuardSpec {
+        id: format!("{}/{}", *object.metadata.name, *guard.name),
+        mode: lower_mode(guard.mode),
+        scope: scope(guard),
+        rule: rule(guard),
+    }
+}
+
+fn scope(guard: &config::Guard) -> ScopeSpec {
+    let (matches, limit) = (&guard.matches, guard.deletion_limit.as_ref());
+    let resources = limit
+        .map(|it| it.resources.clone())
+        .or_else(|| matches.resources.clone());
+    ScopeSpec {
+        users: entries(&matches.users),
+        groups: entries(&matches.groups),
+        resources: entries(&resources),
+        namespaces: entries(&matches.namespaces),
+        names: entries(&matches.names),
+        protects: match &matches.labels {
+            Some(labels) => Protects::Labels(
+                labels
+                    .iter()
+                    .map(|it| (it.key.clone(), it.value.clone()))
+                    .collect(),
+            ),
+            None if *matches.all_objects || limit.is_some() => Protects::All,
+            None => Protects::Critical,
+        },
+    }
+}
+
+/// Validation has made sure that there is exactly one type.
+fn rule(guard: &config::Guard) -> RuleSpec {
+    if let Some(replicas) = &guard.explicit_replicas {
+        RuleSpec::ExplicitReplicas {
+            exempt_autoscalers: replicas.exempt_autoscalers,
+        }
+    } else if let Some(limit) = &guard.deletion_limit {
+        RuleSpec::DeletionLimit(LimitSpec {
+            max: limit.max.get().get(),
+            per: limit.per.get(),
+            keep_percent: limit.keep_percent.as_deref().copied(),
+            peak_window: limit.peak_window.get(),
+            count_cascades: limit.count_cascades,
+        })
+    } else if let Some(schedule) = &guard.change_window {
+        RuleSpec::ChangeWindow {
+            fields: schedule.fields.iter().map(|it| it.value.clone()).collect(),
+            time_zone: schedule.time_zone.value.clone(),
+            windows: schedule.windows.iter().map(window).collect(),
+        }
+    } else if let Some(cel) = &guard.cel {
+        let action = |it: &config::GuardedOperation| match it {
+            config::GuardedOperation::Update => Action::Update,
+            config::GuardedOperation::Delete => Action::Delete,
+        };
+        RuleSpec::Cel {
+            expression: cel.expression.value.clone(),
+            message: cel.message.clone(),
+            actions: cel.operations.iter().map(action).collect(),
+        }
+    } else if guard.scale_before_delete.is_some() {
+        RuleSpec::ScaleBeforeDelete
+    } else if guard.explicit_pod_deletion.is_some() {
+        RuleSpec::ExplicitPodDeletion
+    } else if guard.disruption_budget.is_some() {
+        RuleSpec::DisruptionBudget
+    } else {
+        RuleSpec::CascadingDelete
+    }
+}
+
+fn window(window: &config::Window) -> WindowSpec {
+    let days = window.days.iter().flat_map(|it| it.iter());
+    WindowSpec {
+        days: days.map(|it| it.get()).collect(),
+        from: window.from.minutes(),
+        to: window.to.minutes(),
+    }
+}
+
+pub(in crate::control) fn lower_guard_webhook(process: &config::GatewayConfig) -> Option<TlsPlan> {
+    let tls = &process.guard_webhook.as_ref()?.tls;
+    Some(TlsPlan {
+        cert_file: material(&tls.cert_file),
+        key_file: material(&tls.key_file),
+        client_ca_file: Some(material(&tls.client_ca_file)),
+    })
+}

@@ -1,0 +1,233 @@
+//! A buffered request, which can be sent as it came, as a dry run, or pinned.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::{
+    ACCEPT, ACCEPT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, EXPECT, TRANSFER_ENCODING, WARNING,
+};
+use http::request::Parts;
+use http::{HeaderValue, Method, Request, Response, StatusCode};
+use sluice_core::body::{Body, BodyError};
+use sluice_core::request::RequestInfo;
+use sluice_core::runtime::clock;
+use sluice_core::status::{Refusal, Stage};
+use sluice_policy::guard::{Decision, Denial, Operation};
+use sluice_proxy::forward::forward_to;
+
+use super::body::JSON;
+use crate::guard::ClusterGuards;
+use crate::pipeline::exchange::Exchange;
+
+/// A kube-apiserver's own limits.
+const BODY_BYTES_MAX: usize = 3 << 20;
+const BODY_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// What to send in place of the client's query and body.
+#[derive(Clone)]
+pub(super) struct Variant {
+    pub(super) query: String,
+    pub(super) body: Bytes,
+    /// Whether the body is now `application/json`, whatever it was.
+    pub(super) is_json: bool,
+}
+
+pub(super) struct Call<'a> {
+    exchange: &'a mut Exchange,
+    pub(super) guards: &'a ClusterGuards,
+    pub(super) info: &'a RequestInfo,
+    head: Parts,
+    pub(super) body: Bytes,
+}
+
+impl<'a> Call<'a> {
+    pub(super) async fn new(
+        exchange: &'a mut Exchange,
+        guards: &'a ClusterGuards,
+        info: &'a RequestInfo,
+    ) -> Result<Self, Refusal> {
+        let (mut head, body) = std::mem::take(&mut exchange.request).into_parts();
+        let refuse = |code, reason, why: &str| {
+            let message = format!("the request body {why}; the request was not executed");
+            Refusal::new(Stage::Request, code, reason, message)
+        };
+        let body =
+            match tokio::time::timeout(BODY_TIMEOUT, body.collect_up_to(BODY_BYTES_MAX)).await {
+                Ok(Ok(body)) => body,
+                Ok(Err(BodyError::Cut(_))) => {
+                    let code = StatusCode::PAYLOAD_TOO_LARGE;
+                    return Err(refuse(
+                        code,
+                        "RequestEntityTooLarge",
+                        "is larger than 3 MiB",
+                    ));
+                }
+                Ok(Err(_)) => {
+                    return Err(refuse(
+                        StatusCode::BAD_REQUEST,
+                        "BadRequest",
+                        "is truncated",
+                    ));
+                }
+                Err(_) => {
+                    let code = StatusCode::REQUEST_TIMEOUT;
+                    return Err(refuse(code, "Timeout", "did not arrive in time"));
+                }
+            };
+        head.headers.remove(EXPECT);
+        head.headers.remove(TRANSFER_ENCODING);
+        Ok(Call {
+            exchange,
+            guards,
+            info,
+            head,
+            body,
+        })
+    }
+
+    pub(super) fn is_patch(&self) -> bool {
+        self.head.method == Method::PATCH
+    }
+
+    pub(super) fn has_dry_run_query(&self) -> bool {
+        self.info.query_value("dryRun").as_deref() == Some("All")
+    }
+
+    /// In lower case and without parameters; JSON if the request does not say.
+    pub(super) fn media_type(&self) -> String {
+        let value = self
+            .head
+            .headers
+            .get(CONTENT_TYPE)
+            .map(HeaderValue::as_bytes);
+        let value = String::from_utf8_lossy(value.unwrap_or_default());
+        match value.split(';').next().unwrap_or_default().trim() {
+            "" => JSON.to_owned(),
+            media_type => media_type.to_ascii_lowercase(),
+        }
+    }
+
+    pub(super) fn original(&self) -> Variant {
+        Variant {
+            query: self.info.uri().query().unwrap_or_default().to_owned(),
+            body: self.body.clone(),
+            is_json: false,
+        }
+    }
+
+    pub(super) async fn send_original(&mut self) -> Result<Response<Body>, Refusal> {
+        let original = self.original();
+        self.send(&original).await
+    }
+
+    pub(super) async fn send(&mut self, variant: &Variant) -> Result<Response<Body>, Refusal> {
+        let mut request = self.request(variant)?;
+        if let Some(attempts) = self.exchange.trace.attempts() {
+            request.extensions_mut().insert(attempts);
+        }
+        self.forward(request).await
+    }
+
+    /// Sends a variant as a dry run, and asks for plain JSON. A DELETE with a body must also say so
+    /// in the body, which replaces the options in the query.
+    pub(super) async fn dry_run(&mut self, variant: &Variant) -> Result<Response<Body>, Refusal> {
+        let mut variant = variant.clone();
+        if !self.has_dry_run_query() {
+            variant.query.insert_str(0, "dryRun=All&");
+        }
+        let mut request = self.request(&variant)?;
+        request
+            .headers_mut()
+            .insert(ACCEPT, HeaderValue::from_static(JSON));
+        request.headers_mut().remove(ACCEPT_ENCODING);
+        self.forward(request).await
+    }
+
+    fn request(&self, variant: &Variant) -> Result<Request<Body>, Refusal> {
+        let path = self.info.uri().path();
+        let uri = match variant.query.as_str() {
+            "" => path.parse(),
+            query => format!("{path}?{query}").parse(),
+        };
+        let mut request = Request::new(match variant.body.is_empty() {
+            true => Body::default(),
+            false => Body::from(variant.body.clone()),
+        });
+        *request.uri_mut() =
+            uri.map_err(|_| Refusal::bad_request(Stage::Request, "the URI is too long"))?;
+        *request.method_mut() = self.head.method.clone();
+        *request.version_mut() = self.head.version;
+        let headers = request.headers_mut();
+        headers.clone_from(&self.head.headers);
+        headers.insert(CONTENT_LENGTH, variant.body.len().into());
+        if variant.is_json {
+            headers.insert(CONTENT_TYPE, HeaderValue::from_static(JSON));
+        }
+        Ok(request)
+    }
+
+    async fn forward(&mut self, request: Request<Body>) -> Result<Response<Body>, Refusal> {
+        let context = self.exchange.context();
+        let (cluster, subset) = (
+            &self.guards.upstream.cluster,
+            self.exchange.admission.subset(),
+        );
+        let served = self.exchange.trace.served_by();
+        forward_to(cluster, &context, self.info, subset, request, served).await
+    }
+
+    /// Acts on a decision: denies the request, or sends `variant` and refunds it if it is rejected.
+    pub(super) async fn execute(
+        &mut self,
+        op: &Operation<'_>,
+        decision: Decision,
+        variant: &Variant,
+    ) -> Result<Response<Body>, Refusal> {
+        self.guards.record(op, &decision).await;
+        let trace = &mut self.exchange.trace;
+        trace.guarded(
+            decision.observed.iter().map(|it| &it.guard),
+            &decision.overridden,
+        );
+        if let Some(denial) = decision.denial {
+            return Err(refusal(denial));
+        }
+        let mut response = self.send(variant).await?;
+        // After a server error the change may have happened, so it stays charged.
+        if response.status().is_client_error() {
+            self.guards.table.ledger().release(&decision.receipt);
+        } else {
+            for warning in decision.observed.iter().filter_map(warning) {
+                response.headers_mut().append(WARNING, warning);
+            }
+        }
+        Ok(response)
+    }
+
+    /// Handles a request that cannot be checked. The caller must be known to be authorized.
+    pub(super) async fn unverified(
+        &mut self,
+        op: &Operation<'_>,
+        why: &str,
+    ) -> Result<Response<Body>, Refusal> {
+        let decision = self.guards.table.unverified(op, why, clock::wall());
+        let original = self.original();
+        self.execute(op, decision, &original).await
+    }
+}
+
+fn refusal(denial: Denial) -> Refusal {
+    let (code, reason) = match denial.is_temporary {
+        true => (StatusCode::TOO_MANY_REQUESTS, "TooManyRequests"),
+        false => (StatusCode::FORBIDDEN, "Forbidden"),
+    };
+    let mut refusal = Refusal::new(Stage::Authz, code, reason, denial.message);
+    refusal.rule = Some(denial.guard.to_string());
+    refusal
+}
+
+/// A header that kubectl prints as a warning.
+fn warning(denial: &Denial) -> Option<HeaderValue> {
+    let text = denial.message.replace('\\', "\\\\").replace('"', "\\\"");
+    HeaderValue::try_from(format!("299 - \"{text}\"")).ok()
+}
