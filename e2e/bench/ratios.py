@@ -225,3 +225,7 @@ if "etcd" in labels:
     beside()
 if labels & {"haproxy", "nginx", "envoy"}:
     gateway()
+if guarded := ratio("GET with guards", "unguarded", CPU):
+    print(f"\nGuards: CPU per GET {guarded[0]:.2f}x ({guarded[1]:.2f}-{guarded[2]:.2f}) of that without guards")
+if (decision := median("budget among 10,000", "sluice", "p99_ms")) is not None:
+    print(f"Guards: budget decision {decision:.3f} ms at p99, at most 1: {'over' if decision > 1 else 'ok'}")

@@ -7,6 +7,7 @@ mod dev;
 mod discovery;
 mod exec;
 mod front;
+mod guards;
 mod inputs;
 mod protobuf;
 mod replicas;
