@@ -8,6 +8,8 @@
     reason = "tests fail loudly"
 )]
 
+mod cluster;
+mod configured;
 mod contract;
 mod faults;
 mod operate;

@@ -1,0 +1,124 @@
+//! A replica inside `sluice run`, from the configuration file.
+
+use sluice_e2e::fake::{Fake, answer};
+use sluice_e2e::ports;
+use sluice_e2e::process::eventually;
+use sluice_e2e::robust::replicas::{Engine, LIMIT, Replica};
+use sluice_e2e::site::Site;
+
+use super::{get, put};
+
+/// A gateway needs a cluster.
+fn site(upstream_port: u16) -> Site {
+    let site = Site::make();
+    site.cluster("main", upstream_port, "own.crt", "  default: true\n");
+    site
+}
+
+fn check(site: &Site) -> Result<(), String> {
+    let config = site.path("sluice.yaml").display().to_string();
+    let output = sluice_e2e::sluice::run(&["check", "--config", &config]);
+    let printed = [output.stdout, output.stderr].concat();
+    output
+        .status
+        .success()
+        .then_some(())
+        .ok_or(String::from_utf8(printed).unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_gateway_is_a_replica_across_an_upgrade_and_is_unready_without_its_engine() {
+    let port = ports::free();
+    let site = site(port);
+    let serving = site.own.issue("upstream", &[], &[]);
+    let _upstream = Fake::start(port, &serving, |_| async { answer(200, "{}") }).await;
+    let mut engine = Engine::etcd(site.dir.path(), 1, &[]).await;
+    let address = format!("127.0.0.1:{}", site.ports[2]);
+    let config = format!(
+        "{}upgradeSocket: upgrade.sock\nmetastore:\n  dataDir: data\n  \
+         etcd: {{ address: '{address}', insecureLoopback: true }}\n  \
+         engine: {{ type: etcd, endpoints: ['{}'], store: shared }}\n  \
+         replica: {{ name: gateway, leaderLease: 1s }}\n",
+        site.front(),
+        engine.endpoints(0),
+    );
+    site.write("sluice.yaml", &config);
+    let (mut gateway, url) = (site.gateway(), format!("http://{address}"));
+    gateway.start();
+    gateway.live().await;
+    let mut other = Replica::new(site.dir.path(), &engine, 0, &["--engine-store=shared"]);
+    other.start().await;
+    put(&other.url, "key", "1").await;
+    assert_eq!(get(&url, "key").await, "1");
+    assert_eq!(check(&site), Ok(()));
+    let successor = gateway.successor();
+    assert!(
+        gateway
+            .replace(successor)
+            .unwrap()
+            .wait_exit(LIMIT)
+            .success()
+    );
+    put(&url, "key", "2").await;
+    assert_eq!(get(&other.url, "key").await, "2");
+    engine.crash();
+    eventually("the gateway to report its engine", LIMIT, || async {
+        let response = gateway.admin.once("GET", "/readyz?verbose", "").await;
+        let body = String::from_utf8(response.map_err(|it| it.to_string())?.body.to_vec()).unwrap();
+        body.contains("the engine is unavailable")
+            .then_some(())
+            .ok_or(body)
+    })
+    .await;
+    gateway.live().await;
+}
+
+#[test]
+fn settings_that_do_not_fit_a_replica_are_rejected() {
+    let site = site(ports::free());
+    let engine = "engine: { type: etcd, endpoints: ['http://127.0.0.1:1'] }";
+    let etcd = "etcd: { address: '127.0.0.1:2', insecureLoopback: true }";
+    for (metastore, more, expected) in [
+        ("replica: {}".to_owned(), "", "needs an external engine"),
+        (engine.to_owned(), "", "needs the etcd listener"),
+        (
+            format!("{engine}, {etcd}, memoryLimit: 1GiB"),
+            "",
+            "all values in memory",
+        ),
+        (
+            format!("{engine}, {etcd}"),
+            "api: { default: true }",
+            "needs the embedded engine",
+        ),
+        (
+            format!("{engine}, {etcd}, replica: {{ url: nowhere }}"),
+            "",
+            "not an endpoint",
+        ),
+    ] {
+        let config = format!(
+            "{}metastore: {{ dataDir: data, {metastore} }}\n{more}\n",
+            site.front()
+        );
+        site.write("sluice.yaml", &config);
+        let error = check(&site).unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+    for (flags, expected) in [
+        ("--engine-store=a", "need --engine etcd"),
+        ("--replica-leader-lease=1s", "need --engine etcd"),
+        ("--engine=etcd", "needs --engine-endpoints"),
+        (
+            "--engine=etcd --engine-endpoints=http://127.0.0.1:1 --memory-limit-bytes=1",
+            "all values in memory",
+        ),
+    ] {
+        let args: Vec<&str> = ["metastore", "serve"]
+            .into_iter()
+            .chain(flags.split(' '))
+            .collect();
+        let error = String::from_utf8(sluice_e2e::sluice::run(&args).stderr).unwrap();
+        assert!(error.contains(expected), "{error}");
+    }
+}
