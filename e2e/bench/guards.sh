@@ -54,7 +54,7 @@ bench_guards() {
             say "round $round of $ROUNDS: guards GET, $who"
             "${driver[@]}" --server "https://127.0.0.1:${ports[$who]}" --pid "${pids[$who]}" --label "$who" \
                 --case "GET with guards" --seconds "$SECONDS_EACH" --clients 16 --connections 4 \
-                --path '/api/v1/namespaces/load-0/pods/pod-0?resourceVersion=0' get | tee -a "$ROWS"
+                --path '/api/v1/namespaces/load-0/pods/pod-000000?resourceVersion=0' get | tee -a "$ROWS"
         done
     done
     count_update_calls "$dir" $port "${ports[sluice]}"
