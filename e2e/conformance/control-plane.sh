@@ -150,11 +150,11 @@ CONFIG
     start sluice "https://127.0.0.1:$((port + 4))/readyz" "$SLUICE" run --config "$DIR/sluice.yaml"
 }
 
-# extra_rules: adds RULES, the rights that a CachePolicy in it needs, and an audit log.
+# extra_rules: adds RULES, the rights that a CachePolicy or Guards in it need, and an audit log.
 extra_rules() {
     cp "$RULES" "$DIR/rules/extra.yaml" &&
         echo 'audit: { path: audit.log, maxSize: 4GiB }' >>"$DIR/sluice.yaml" &&
-        administer create clusterrole sluice-caches --verb=list,watch --resource='*.*' >/dev/null &&
+        administer create clusterrole sluice-caches --verb=get,list,watch --resource='*.*' >/dev/null &&
         administer create clusterrolebinding sluice-caches --clusterrole=sluice-caches --user=sluice-gateway >/dev/null
 }
 
