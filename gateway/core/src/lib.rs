@@ -6,9 +6,11 @@
 pub mod body;
 pub mod causes;
 pub mod context;
+pub mod cost;
 pub mod identity;
 pub mod json;
 pub mod net;
+pub mod priority;
 pub mod request;
 pub mod runtime;
 pub mod status;

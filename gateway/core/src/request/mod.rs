@@ -8,6 +8,7 @@
 mod path;
 mod query;
 mod selector;
+mod shape;
 mod text;
 mod verb;
 
@@ -25,6 +26,7 @@ use self::path::Parts;
 use self::query::Query;
 use crate::status::{Refusal, Stage};
 
+pub use self::shape::ListShape;
 pub use self::verb::Verb;
 
 /// Twice the longest method there is, and a DNS name with a port: both are repeated in answers, keys

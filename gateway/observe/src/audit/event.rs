@@ -89,6 +89,8 @@ pub struct Details {
     pub proxy: Option<IpAddr>,
     /// For a read of a cached resource: `hit`, `stale`, or why the cache did not serve it.
     pub cache: Option<&'static str>,
+    /// What it cost an apiserver, where overload protection has counted that.
+    pub cost: Option<u64>,
 }
 
 /// A change by an operator through the admin API.
