@@ -1,5 +1,6 @@
 //! Parts of a cluster's endpoints, and how requests are spread over all of them.
 
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::address::EndpointUrl;
@@ -8,7 +9,7 @@ use crate::units::TimeSpan;
 
 /// Some of a cluster's endpoints, under a name that rules send requests to: those that are listed,
 /// or those with all of the labels.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Subset {
     /// Unique within the cluster.
@@ -26,7 +27,7 @@ pub struct Subset {
 }
 
 /// How requests are spread over a cluster's endpoints.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase", default)]
 pub struct Balance {
     /// How long an endpoint that has come back takes to its full share; `0s` gives it at once.

@@ -1,5 +1,6 @@
 //! `kind: CachePolicy`: which resources of a cluster the watch cache serves.
 
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::cluster::Metadata;
@@ -7,7 +8,7 @@ use crate::located::Located;
 use crate::units::{ByteSize, Count, TimeSpan};
 
 /// The watch cache of one cluster.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct CachePolicy {
@@ -23,7 +24,7 @@ pub struct CachePolicy {
 }
 
 /// What is cached, and within which limits.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct CachePolicySpec {

@@ -1,5 +1,6 @@
 //! Who may come in to a cluster, and how they are known.
 
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::located::Located;
@@ -7,7 +8,7 @@ use crate::path::FilePath;
 use crate::units::{Count, TimeSpan};
 
 /// Who may come in; at least one way must be open.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Clients {
     /// CAs of client certificates, PEM.
@@ -43,7 +44,7 @@ fn default_reauthenticate() -> bool {
 }
 
 /// How often the cluster is asked about streams that run, and about whose.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Reauthorize {
     /// SubjectAccessReviews a second; more streams than that covers take turns.
@@ -56,7 +57,7 @@ pub struct Reauthorize {
 }
 
 /// Front proxies before the gateway.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct FrontProxy {
     /// CAs of their client certificates, PEM.
@@ -67,7 +68,7 @@ pub struct FrontProxy {
 }
 
 /// Which tokens the cluster is asked about, how often, and how long its verdicts are kept.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct TokenReview {
     /// For tokens that held.
@@ -96,7 +97,7 @@ pub struct TokenReview {
 }
 
 /// Service-account tokens, judged by their signature.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct ServiceAccounts {
     /// What the tokens say in `iss`: each `--service-account-issuer` of the apiservers. Exact text.
@@ -118,7 +119,7 @@ pub struct ServiceAccounts {
 }
 
 /// An issuer of OpenID Connect tokens.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Oidc {
     /// What the tokens say in `iss`, and where `/.well-known/openid-configuration` is below.
@@ -142,7 +143,7 @@ pub struct Oidc {
 }
 
 /// A claim that becomes a name.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct ClaimName {
     /// The claim.
@@ -152,7 +153,7 @@ pub struct ClaimName {
 }
 
 /// A claim that must be there.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct RequiredClaim {
     /// The claim.

@@ -1,5 +1,6 @@
 //! `kind: UpstreamCluster`: a set of equal kube-apiservers, who may reach them, and how.
 
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::address::{EndpointUrl, HostPattern};
@@ -11,7 +12,7 @@ use crate::path::FilePath;
 use crate::units::{Count, TimeSpan};
 
 /// The name of an object.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Metadata {
     /// A DNS name, unique among objects of its kind.
@@ -19,7 +20,7 @@ pub struct Metadata {
 }
 
 /// A set of equal kube-apiservers.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct UpstreamCluster {
     /// Always `sluice.io/v1alpha1`.
@@ -34,7 +35,7 @@ pub struct UpstreamCluster {
 }
 
 /// What a cluster is.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct ClusterSpec {
     /// The hosts under which clients reach it, by SNI and by Host. `*.` and a name stands for every
@@ -88,7 +89,7 @@ pub struct ClusterSpec {
 }
 
 /// A certificate shown to the clients of one cluster.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Serving {
     /// Certificate chain, PEM, leaf first.
@@ -98,7 +99,7 @@ pub struct Serving {
 }
 
 /// One apiserver.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Endpoint {
     /// `https://host:port`.
@@ -116,7 +117,7 @@ pub struct Endpoint {
 }
 
 /// How endpoints' certificates are verified.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct UpstreamTls {
     /// CAs of their certificates, PEM.
@@ -126,7 +127,7 @@ pub struct UpstreamTls {
 }
 
 /// The gateway's own credential: a client certificate or a bearer token, not both.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Credentials {
     /// Certificate chain, PEM, leaf first.
@@ -138,7 +139,7 @@ pub struct Credentials {
 }
 
 /// How a cluster is told who the client is.
-#[derive(Clone, Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Identity {
     /// The way.
@@ -152,7 +153,7 @@ pub struct Identity {
 
 /// The headers in which front proxies tell who calls: the apiservers' `--requestheader-*` flags.
 /// The first of each list is said, all are heard and taken out. Exact names: no `*`, no negation.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase", default)]
 pub struct RequestHeaders {
     /// The user's name; an empty list is a fault.
@@ -178,7 +179,7 @@ impl Default for RequestHeaders {
 }
 
 /// Ways to tell a cluster who the client is.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum IdentityMode {
     /// `Impersonate-*` headers; the gateway's credential needs the right to impersonate.
@@ -191,7 +192,7 @@ pub enum IdentityMode {
 }
 
 /// How endpoints are probed.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase", default)]
 pub struct Health {
     /// The path asked for; it must begin with a slash.
@@ -219,7 +220,7 @@ impl Default for Health {
 }
 
 /// When an endpoint that fails requests is left out for a while.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase", default)]
 pub struct Ejection {
     /// How many failures in a row eject it.
@@ -238,7 +239,7 @@ impl Default for Ejection {
 }
 
 /// When an endpoint whose share of failures is high is left out, as an ejection is.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase", default)]
 pub struct Breaker {
     /// The share of failures within a second, in percent, from which it opens; 0 switches it off.
@@ -257,7 +258,7 @@ impl Default for Breaker {
 }
 
 /// How long the gateway waits.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase", default)]
 pub struct Timeouts {
     /// For a connection to an endpoint.
@@ -284,7 +285,7 @@ impl Default for Timeouts {
 }
 
 /// Bounds of exec, attach, port-forward and proxied sockets.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase", default)]
 pub struct Tunnels {
     /// How many may stand at once; those beyond are answered with 429.

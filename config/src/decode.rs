@@ -36,7 +36,7 @@ pub(crate) enum Place {
 }
 
 impl Place {
-    fn kinds(self) -> &'static [&'static str] {
+    pub(crate) fn kinds(self) -> &'static [&'static str] {
         match self {
             Place::Process => &["GatewayConfig"],
             Place::Rules => &["UpstreamCluster", "RateRules", "CachePolicy", "Guards"],

@@ -1,5 +1,6 @@
 //! Where a cluster's endpoints are asked for, beside the list that is written.
 
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::address::EndpointUrl;
@@ -8,7 +9,7 @@ use crate::units::TimeSpan;
 
 /// Who knows the endpoints: one of these. Those that are written are kept for when none of the
 /// found ones can be used.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Discovery {
     /// The addresses of a name.
@@ -18,7 +19,7 @@ pub struct Discovery {
 }
 
 /// The addresses of a name, each an endpoint.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Dns {
     /// `https://name:port`; certificates must bear the name, or `tls.serverName`.
@@ -29,7 +30,7 @@ pub struct Dns {
 }
 
 /// The EndpointSlice that kube-apiservers keep of themselves.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Slice {
     /// From one question to the next, where the slice may not be watched.

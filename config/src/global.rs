@@ -1,5 +1,6 @@
 //! `globalLimits` of the process file: where replicas tell each other what they have admitted.
 
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::address::EndpointUrl;
@@ -8,7 +9,7 @@ use crate::path::FilePath;
 use crate::units::Count;
 
 /// An etcd API that all replicas reach, for rates with `global: true`.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct GlobalLimits {
     /// Members of one etcd, or a Sluice's etcd listener, tried in turn; at least one.
@@ -23,7 +24,7 @@ pub struct GlobalLimits {
 }
 
 /// A client's side of mutual TLS.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct ClientTls {
     /// CAs of the server's certificate, PEM.

@@ -1,12 +1,13 @@
 //! `guardWebhook` of the configuration file.
 
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::address::ListenAddress;
 use crate::process::MutualTls;
 
 /// The listener on which guards answer as a validating admission webhook.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct GuardWebhook {

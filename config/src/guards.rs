@@ -2,6 +2,7 @@
 
 use std::str::FromStr;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer};
 
 use crate::cluster::Metadata;
@@ -11,7 +12,7 @@ use crate::selector::{Glob, ResourceName, Terms};
 use crate::units::{Count, TimeSpan, from_text};
 
 /// Guards for one upstream cluster or for all.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct Guards {
@@ -27,7 +28,7 @@ pub struct Guards {
 }
 
 /// Guards and their cluster.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct GuardsSpec {
@@ -38,7 +39,7 @@ pub struct GuardsSpec {
 }
 
 /// One guard. Exactly one of the fields after `matches` is set.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct Guard {
@@ -69,7 +70,7 @@ pub struct Guard {
 }
 
 /// Which callers and objects a guard applies to. The lists are as in a rate rule's match.
-#[derive(Clone, Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct GuardMatch {
@@ -91,13 +92,13 @@ pub struct GuardMatch {
 }
 
 /// The empty mapping of a guard that has no settings.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct NoSettings {}
 
 /// Settings of `explicitReplicas`.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct ExplicitReplicas {
@@ -107,7 +108,7 @@ pub struct ExplicitReplicas {
 }
 
 /// Settings of `deletionLimit`.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct DeletionLimit {
@@ -132,7 +133,7 @@ fn default_peak_window() -> Located<TimeSpan> {
 }
 
 /// Settings of `changeWindow`.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct ChangeWindow {
@@ -145,7 +146,7 @@ pub struct ChangeWindow {
 }
 
 /// A weekly time window.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct Window {
@@ -158,7 +159,7 @@ pub struct Window {
 }
 
 /// Settings of `cel`.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct Cel {

@@ -9,7 +9,7 @@ use serde::de::{
 use serde::forward_to_deserialize_any;
 
 /// Every field of `ObjectMeta` except `name`.
-const OBJECT_META: &[&str] = &[
+pub(crate) const OBJECT_META: &[&str] = &[
     "annotations",
     "creationTimestamp",
     "deletionGracePeriodSeconds",

@@ -28,6 +28,7 @@ mod path;
 mod process;
 mod rate;
 mod replica;
+mod schema;
 mod selector;
 mod suggest;
 mod units;
@@ -70,6 +71,7 @@ pub use rate::{
     Refuse, SendTo,
 };
 pub use replica::{Engine, EngineTls, EngineType, Replica};
+pub use schema::{schema, schema_kinds, schema_of_any_kind};
 pub use selector::{Glob, Part, ResourceName, Term, Terms, VerbName};
 pub use units::{ByteSize, Count, TimeSpan};
 pub use validate::LOCAL_CLUSTER;

@@ -2,6 +2,7 @@
 //!
 //! Everything here but the contents of certificate files takes effect at a restart.
 
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::address::{HostPattern, ListenAddress, Network};
@@ -14,7 +15,7 @@ use crate::replica::{Engine, Replica};
 use crate::units::{ByteSize, Count, TimeSpan};
 
 /// The process file.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct GatewayConfig {
     /// Always `sluice.io/v1alpha1`.
@@ -64,7 +65,7 @@ pub struct GatewayConfig {
 }
 
 /// The listener of the Kubernetes side.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Listen {
     /// Address and port.
@@ -92,7 +93,7 @@ fn default_max_header_size() -> Located<ByteSize> {
 }
 
 /// HTTP/2 settings of client connections.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct Http2 {
@@ -115,7 +116,7 @@ impl Default for Http2 {
 }
 
 /// A server's certificate.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct ServerTls {
     /// Certificate chain, PEM, leaf first.
@@ -128,7 +129,7 @@ pub struct ServerTls {
 }
 
 /// A server's certificate, where clients must show one too.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct MutualTls {
     /// Certificate chain, PEM, leaf first.
@@ -141,7 +142,7 @@ pub struct MutualTls {
 }
 
 /// The listener of the admin API.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Admin {
     /// Address and port.
@@ -159,7 +160,7 @@ pub struct Admin {
 }
 
 /// The store in this process, on the embedded engine.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Metastore {
     /// Its folder, made when absent.
@@ -181,7 +182,7 @@ pub struct Metastore {
 }
 
 /// Snapshots of the store on a schedule.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Snapshots {
     /// Their folder, made when absent; best on another disk than the store's.
@@ -195,7 +196,7 @@ pub struct Snapshots {
 }
 
 /// The etcd v3 listener.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Etcd {
     /// Address and port.
@@ -214,7 +215,7 @@ pub struct Etcd {
 
 /// Who may do what to the store over the etcd API, by the common name of the certificate. Whoever
 /// is not named may do nothing.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct EtcdAccess {
     /// Names that may read and write. Exact text: no `*`, no negation; an empty list admits nobody.
@@ -229,7 +230,7 @@ pub struct EtcdAccess {
 }
 
 /// Everybody with a certificate may write, for a reason.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct BreakGlass {
     /// Why, for the audit.
@@ -239,7 +240,7 @@ pub struct BreakGlass {
 }
 
 /// The Kubernetes API served from the metastore; to the rules it is the cluster `local`.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Api {
     /// The hosts under which it is reached. `*.` and a name stands for every name one label longer;
@@ -255,7 +256,7 @@ pub struct Api {
 }
 
 /// Audit events in files of `audit.k8s.io/v1` JSON lines.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Audit {
     /// The file being written.
@@ -272,7 +273,7 @@ pub struct Audit {
 }
 
 /// What becomes of requests while their events cannot be written.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum AuditFailure {
     /// They are served, and their events are lost.
@@ -283,7 +284,7 @@ pub enum AuditFailure {
 }
 
 /// Traces of requests, sent to a collector by OTLP over HTTP.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Tracing {
     /// The collector's URL with the path that takes traces.
@@ -295,7 +296,7 @@ pub struct Tracing {
 }
 
 /// The process's own log.
-#[derive(Clone, Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Log {
     /// The least severity written.
@@ -307,7 +308,7 @@ pub struct Log {
 }
 
 /// Severities of the log.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum LogLevel {
     /// What stopped something.
@@ -338,7 +339,7 @@ impl LogLevel {
 }
 
 /// Forms of the log.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum LogFormat {
     /// One JSON object a line.

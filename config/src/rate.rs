@@ -3,6 +3,7 @@
 //! Rules are tried in order (files by name, then as written) and the first that matches a request
 //! decides about it. What every list of [`Match`] means is said in the module of selectors.
 
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::cluster::{Metadata, default_weight};
@@ -11,7 +12,7 @@ use crate::selector::{Glob, ResourceName, Terms, VerbName};
 use crate::units::{Count, PerSecond, TimeSpan};
 
 /// Rules for one cluster or for all.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct RateRules {
     /// Always `sluice.io/v1alpha1`.
@@ -26,7 +27,7 @@ pub struct RateRules {
 }
 
 /// Rules and where they hold.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct RateRulesSpec {
     /// A cluster's name, `local` for the API of the metastore, or `*` for all of them.
@@ -36,7 +37,7 @@ pub struct RateRulesSpec {
 }
 
 /// One rule.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct RateRule {
     /// Unique within its object.
@@ -67,7 +68,7 @@ pub struct RateRule {
 }
 
 /// A share of a rule's requests, and where it goes.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct SendTo {
     /// A subset's name.
@@ -78,7 +79,7 @@ pub struct SendTo {
 }
 
 /// Which requests a rule is about: those that every given field selects.
-#[derive(Clone, Debug, Default, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Match {
     /// User names. `*` stands for any run of characters; absent: any user; `-x` excludes.
@@ -105,7 +106,7 @@ pub struct Match {
 }
 
 /// Whether a limit refuses.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum Mode {
     /// It does.
@@ -118,7 +119,7 @@ pub enum Mode {
 }
 
 /// As what a request is refused that may not be made at all.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum Refuse {
     /// As one for later: 429 with a wait, as an open breaker refuses.
@@ -128,7 +129,7 @@ pub enum Refuse {
 }
 
 /// A token bucket a key.
-#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Deserialize, JsonSchema)]
 #[serde(from = "WrittenRate")]
 pub struct Rate {
     /// Sustained requests per `period`.
@@ -153,7 +154,7 @@ impl Rate {
     }
 }
 
-#[derive(Deserialize)]
+#[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 struct WrittenRate {
     per_second: PerSecond,
@@ -177,7 +178,7 @@ impl From<WrittenRate> for Rate {
 }
 
 /// A bound on short requests at once, a key.
-#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct InFlight {
     /// Requests at once.
@@ -190,7 +191,7 @@ pub struct InFlight {
 }
 
 /// A bound on long-running requests at once, a key. Nobody waits for it: its turns come after hours.
-#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct LongRunning {
     /// Requests at once.
@@ -201,7 +202,7 @@ pub struct LongRunning {
 }
 
 /// A line before a limit.
-#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Queue {
     /// Requests that may wait at once, a key.
@@ -211,7 +212,7 @@ pub struct Queue {
 }
 
 /// What a limit is kept by.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum KeyField {
     /// The user's name.

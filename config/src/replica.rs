@@ -1,5 +1,6 @@
 //! `metastore.engine` and `metastore.replica` of the configuration file.
 
+use schemars::JsonSchema;
 use serde::Deserialize;
 
 use crate::global::ClientTls;
@@ -8,7 +9,7 @@ use crate::path::FilePath;
 use crate::units::{ByteSize, TimeSpan};
 
 /// An external engine that the replicas of a metastore share.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct Engine {
@@ -27,7 +28,7 @@ pub struct Engine {
 }
 
 /// The kind of an external engine.
-#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum EngineType {
     /// An etcd cluster that only Sluice uses.
@@ -37,7 +38,7 @@ pub enum EngineType {
 }
 
 /// TLS towards an engine.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct EngineTls {
@@ -50,7 +51,7 @@ pub struct EngineTls {
 }
 
 /// This process as one replica of the metastore.
-#[derive(Clone, Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct Replica {
