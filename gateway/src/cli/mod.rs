@@ -8,6 +8,7 @@ mod metastore;
 mod output;
 mod progress;
 mod run;
+mod schema;
 mod version;
 
 pub mod breaker;
@@ -56,6 +57,8 @@ enum Command {
     /// Run, migrate and back up the etcd-compatible metastore
     #[command(subcommand)]
     Metastore(metastore::MetastoreCommand),
+    /// Print JSON Schemas of the configuration, for editors
+    Schema(schema::SchemaArgs),
     /// Print the version
     Version,
     /// Print a completion script for a shell
@@ -76,6 +79,7 @@ pub fn main() -> ExitCode {
         Command::Import(args) => import::run(&args),
         Command::Rules(args) => rules::run(&args),
         Command::Metastore(command) => metastore::run(command),
+        Command::Schema(args) => schema::run(&args),
         Command::Version => version::run(),
         Command::Completion(args) => completion::run(&args),
     }

@@ -1,0 +1,52 @@
+//! `sluice schema`: JSON Schemas of the configuration, for editors.
+
+use std::fs;
+use std::io::Write as _;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use clap::builder::PossibleValuesParser;
+use serde_json::Value;
+use sluice_config::{schema, schema_kinds, schema_of_any_kind};
+
+#[derive(Debug, clap::Args)]
+pub(super) struct SchemaArgs {
+    /// Kind to print; without it, one schema that accepts every kind
+    #[arg(ignore_case = true, value_parser = PossibleValuesParser::new(schema_kinds()))]
+    kind: Option<String>,
+    /// Write KIND.json for each kind, and sluice.json for all kinds, into this directory
+    #[arg(long, value_name = "DIR", conflicts_with = "kind")]
+    out: Option<PathBuf>,
+}
+
+pub(super) fn run(args: &SchemaArgs) -> ExitCode {
+    let done = match &args.out {
+        Some(dir) => write_all(dir),
+        None => print(args.kind.as_deref()),
+    };
+    done.map_or_else(super::fail, |()| ExitCode::SUCCESS)
+}
+
+fn print(kind: Option<&str>) -> Result<(), String> {
+    let schema = kind.and_then(schema).unwrap_or_else(schema_of_any_kind);
+    match writeln!(std::io::stdout(), "{schema:#}") {
+        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
+            Err(format!("cannot print the schema: {error}"))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn write_all(dir: &Path) -> Result<(), String> {
+    fs::create_dir_all(dir).map_err(|error| format!("cannot create {}: {error}", dir.display()))?;
+    let kinds = schema_kinds().filter_map(|kind| Some((kind, schema(kind)?)));
+    for (name, schema) in kinds.chain([("sluice", schema_of_any_kind())]) {
+        write(&dir.join(format!("{name}.json")), &schema)?;
+    }
+    Ok(())
+}
+
+fn write(path: &Path, schema: &Value) -> Result<(), String> {
+    fs::write(path, format!("{schema:#}\n"))
+        .map_err(|error| format!("cannot write {}: {error}", path.display()))
+}
