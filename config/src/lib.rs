@@ -63,8 +63,8 @@ pub use located::{Located, Position};
 pub use moment::Moment;
 pub use path::FilePath;
 pub use process::{
-    Admin, Api, Audit, AuditFailure, BreakGlass, Etcd, EtcdAccess, GatewayConfig, Http2, Listen,
-    Log, LogFormat, LogLevel, Metastore, MutualTls, ServerTls, Snapshots, Tracing,
+    Admin, AdminTokenReview, Api, Audit, AuditFailure, BreakGlass, Etcd, EtcdAccess, GatewayConfig,
+    Http2, Listen, Log, LogFormat, LogLevel, Metastore, MutualTls, ServerTls, Snapshots, Tracing,
 };
 pub use rate::{
     InFlight, KeyField, LongRunning, Match, Mode, Queue, Rate, RateRule, RateRules, RateRulesSpec,

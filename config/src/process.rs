@@ -157,6 +157,23 @@ pub struct Admin {
     /// empty list admits no user.
     #[serde(default)]
     pub allowed_users: Vec<String>,
+    /// Groups whose members may only read metrics and status.
+    #[serde(default)]
+    pub read_only_groups: Vec<String>,
+    /// Users who may only read metrics and status.
+    #[serde(default)]
+    pub read_only_users: Vec<String>,
+    /// Accepts bearer tokens besides certificates.
+    pub token_review: Option<AdminTokenReview>,
+}
+
+/// Bearer tokens on the admin listener.
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct AdminTokenReview {
+    /// The `UpstreamCluster` whose `spec.clients` verifies them.
+    pub cluster: Located<String>,
 }
 
 /// The store in this process, on the embedded engine.

@@ -12,6 +12,7 @@ use sluice_policy::authn::Authenticator;
 use sluice_policy::flow::FlowTable;
 use sluice_proxy::upstream::Cluster;
 
+use crate::control::certificates::Certificate;
 use crate::guard::ClusterGuards;
 
 /// Who answers a cluster's requests.
@@ -45,6 +46,7 @@ pub struct RoutingSnapshot {
     /// Some host is a pattern.
     has_patterns: bool,
     default: Option<Arc<Route>>,
+    certificates: Vec<Certificate>,
     /// Of each upstream cluster, by name.
     caches: BTreeMap<String, Arc<Cache>>,
     /// Of each cluster that has guards, by name.
@@ -80,6 +82,15 @@ impl RoutingSnapshot {
             snapshot.routes.push(route);
         }
         snapshot
+    }
+
+    pub(crate) fn with_certificates(mut self, certificates: Vec<Certificate>) -> Self {
+        self.certificates = certificates;
+        self
+    }
+
+    pub(crate) fn certificates(&self) -> &[Certificate] {
+        &self.certificates
     }
 
     pub(crate) fn with_caches(mut self, caches: BTreeMap<String, Arc<Cache>>) -> Self {

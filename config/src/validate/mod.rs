@@ -3,6 +3,7 @@
 //! Everything is looked at, so that one run lists all there is to mend. Says nothing on whether
 //! files can be read; the loader does.
 
+mod admin;
 mod cache;
 mod clients;
 mod cluster;
@@ -117,6 +118,7 @@ pub(crate) fn together(
             );
         }
     }
+    admin::check_token_review(process, rules, faults);
     cache::check_metastore(process, rules, faults);
     if process.api.is_none() && rules.clusters.is_empty() {
         let message = "neither an api nor any UpstreamCluster: there is nothing to serve";

@@ -40,6 +40,8 @@ pub(super) fn check(config: &GatewayConfig, report: &mut Report<'_>) {
     if let Some(admin) = &config.admin
         && admin.allowed_groups.is_empty()
         && admin.allowed_users.is_empty()
+        && admin.read_only_groups.is_empty()
+        && admin.read_only_users.is_empty()
     {
         let at = admin.tls.cert_file.at();
         let help = "name a group or a user, or leave out `admin`";

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
+use axum::http::request::Parts;
 use axum::middleware::Next;
 use axum::response::Response;
 use rustls_pki_types::CertificateDer;
@@ -15,6 +16,7 @@ use sluice_core::status::Refusal;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use super::answer::refuse;
+use super::roles::{Roles, is_read_only};
 
 /// The other end of a connection to the admin listener.
 #[derive(Clone, Debug)]
@@ -85,40 +87,67 @@ pub(super) struct Caller {
 /// Lets a request through, or answers 401 or 403.
 pub(super) async fn guard(
     State(access): State<Arc<ArcSwap<Access>>>,
-    mut request: Request,
+    request: Request,
     next: Next,
 ) -> Response {
-    let caller = identify(&access.load(), request.extensions().get());
-    match caller {
+    let (mut head, body) = request.into_parts();
+    match identify(&access.load_full(), &head).await {
         Ok(caller) => {
-            request.extensions_mut().insert(caller);
+            head.extensions.insert(caller);
         }
-        Err(_) if is_open(request.uri().path()) => {}
-        Err(refusal) => return super::answer::refusal(refusal, request.headers()),
+        Err(_) if is_open(head.uri.path()) => {}
+        Err(refusal) => return super::answer::refusal(refusal, &head.headers),
     }
-    next.run(request).await
+    next.run(Request::from_parts(head, body)).await
 }
 
-fn identify(access: &Access, peer: Option<&Peer>) -> Result<Caller, Refusal> {
-    let Some(Peer {
-        address,
-        user: Some(user),
-    }) = peer
-    else {
-        let message = "the admin API requires a client certificate signed by its client CA";
-        return Err(refuse(StatusCode::UNAUTHORIZED, "Unauthorized", message));
-    };
-    if !access.admits(user) {
-        let message = format!(
-            "user {} is not in the allowed users or groups of the admin API",
-            user.name
-        );
-        return Err(refuse(StatusCode::FORBIDDEN, "Forbidden", message));
+async fn identify(access: &Access, head: &Parts) -> Result<Caller, Refusal> {
+    let roles = head.extensions.get::<Arc<Roles>>().map(Arc::as_ref);
+    let caller = authenticate(roles, head).await?;
+    let (user, path) = (&caller.user, head.uri.path());
+    let is_reader = roles.is_some_and(|roles| roles.read_only.admits(user));
+    if access.admits(user) || is_reader && (is_open(path) || is_read_only(&head.method, path)) {
+        return Ok(caller);
     }
-    Ok(Caller {
-        user: Arc::clone(user),
-        address: *address,
-    })
+    let name = &user.name;
+    let message = if is_reader {
+        format!(
+            "user {name} has the read-only role, which does not include {} {path}; \
+             that needs admin.allowedUsers or admin.allowedGroups",
+            head.method
+        )
+    } else {
+        format!("user {name} is not in the allowed users or groups of the admin API")
+    };
+    Err(refuse(StatusCode::FORBIDDEN, "Forbidden", message))
+}
+
+/// A certificate wins over a token, as at kube-apiserver.
+async fn authenticate(roles: Option<&Roles>, head: &Parts) -> Result<Caller, Refusal> {
+    let roles = roles.filter(|roles| roles.tokens.is_some());
+    if let Some(Peer { address, user }) = head.extensions.get::<Peer>() {
+        // A probe must not wait for an apiserver.
+        let is_verbose = head.uri.query().is_some_and(|it| it.contains("verbose"));
+        let is_probe = is_open(head.uri.path()) && !is_verbose;
+        let user = match (user, roles) {
+            (None, Some(roles)) if !is_probe => {
+                roles.token_user(address.ip(), &head.headers).await?
+            }
+            _ => user.clone(),
+        };
+        if let Some(user) = user {
+            let address = *address;
+            return Ok(Caller { user, address });
+        }
+    }
+    let mut message =
+        "the admin API requires a client certificate signed by its client CA".to_owned();
+    if roles.is_some() {
+        message += ", or a bearer token";
+    } else if head.headers.contains_key(axum::http::header::AUTHORIZATION) {
+        message += "; bearer tokens need admin.tokenReview";
+    }
+    Err(refuse(StatusCode::UNAUTHORIZED, "Unauthorized", message))
 }
 
 /// Health is asked by kubelets and load balancers, which have no certificate.

@@ -1,7 +1,7 @@
 //! The operator's API: breakers, flows, endpoints, profiles, configuration, health, metrics.
 //!
-//! It listens on a port of its own with TLS, and knows its callers by client certificate: the
-//! common name is the user, organizations are groups. Only `/livez` and `/readyz` answer anybody.
+//! It listens on a port of its own with TLS, and knows its callers by client certificate (the
+//! common name is the user, organizations are groups) or bearer token. Only `/livez` and `/readyz` answer anybody.
 //! Every change is handed to an [`AuditSink`], refused ones too. It owns nothing: all it shows and
 //! moves comes through [`AdminHandles`], and errors are Kubernetes `Status` objects.
 
@@ -21,6 +21,7 @@ pub(crate) mod guards;
 mod handles;
 mod health;
 mod places;
+mod roles;
 mod serve;
 mod views;
 
@@ -29,6 +30,7 @@ pub use handles::{
     AdminChange, AuditSink, BreakerError, BreakerRow, ConfigView, Control, EndpointBreakers, Source,
 };
 pub use health::{HealthChecks, Probe};
+pub(crate) use roles::Roles;
 pub use serve::serve;
 
 /// All that the admin API shows and moves.

@@ -18,6 +18,7 @@ mod error;
 mod gauges;
 mod guards;
 mod handover;
+mod monitoring;
 mod notify;
 mod operate;
 pub(crate) mod preflight;

@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 use super::ending::Pace;
 use super::handover::{Giver, HandoverError, Taking};
 use super::sockets::Sockets;
-use super::{BootstrapError, access, cache, gauges, guards, operate};
+use super::{BootstrapError, access, cache, gauges, guards, monitoring, operate};
 use crate::admin;
 use crate::control::{self, AssembleError, Control, ControlOptions};
 use crate::global_limits::Replicas;
@@ -233,6 +233,8 @@ impl<'a> Parts<'a> {
             memory: Arc::clone(&memory),
             replicas: replicas.clone(),
         }));
+        monitoring::register_metrics(&telemetry, Arc::clone(&snapshot));
+        let roles = monitoring::roles(config, &snapshot);
         let requests = telemetry.requests();
         let gateway = Gateway::tracing(
             Arc::clone(&snapshot),
@@ -262,7 +264,7 @@ impl<'a> Parts<'a> {
         let admin = admin.zip(admin_tls).map(|(listener, tls)| {
             let (tls, router) = (
                 Arc::new(move || tls.current()),
-                admin::router_with(handles, routes),
+                admin::router_with(handles, routes).layer(roles),
             );
             tokio::spawn(admin::serve(listener, tls, router, stop_admin.clone()))
         });

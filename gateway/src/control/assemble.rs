@@ -191,6 +191,7 @@ impl Assembler {
             Some((name, ClusterGuards::new(table, store, cluster, cache)))
         });
         let snapshot = RoutingSnapshot::new(generation, routes).with_caches(self.caches.clone());
+        let snapshot = snapshot.with_certificates(super::certificates::list(process, rules));
         Ok(snapshot.with_guards(guards.collect()))
     }
 

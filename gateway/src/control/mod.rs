@@ -8,6 +8,7 @@
 //! a later change of it is reported and takes a restart.
 
 mod assemble;
+pub(crate) mod certificates;
 mod clients;
 mod content;
 mod expiry;

@@ -318,9 +318,7 @@ impl Trace {
         event.head_took = head_took;
         event.code = code;
         if let (Some(cluster), Some(info)) = (&self.cluster, &self.seen().info) {
-            let timed = !info.is_long_running();
-            self.metrics
-                .answered(cluster, info.verb(), code, timed.then_some(head_took));
+            self.metrics.responded(cluster, info, code, head_took);
         }
     }
 

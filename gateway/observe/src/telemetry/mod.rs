@@ -5,11 +5,15 @@
 
 mod cache;
 mod collector;
+mod credentials;
 mod gauges;
 mod guards;
+mod help;
 mod logs;
 mod names;
+mod process;
 mod requests;
+mod resources;
 mod traces;
 
 use opentelemetry::metrics::{Meter, MeterProvider as _};
@@ -18,6 +22,7 @@ use prometheus::{Encoder as _, TextEncoder};
 
 pub use cache::{CacheMetric, CacheSource};
 pub use collector::CollectorFault;
+pub use credentials::{CredentialMetric, CredentialSource};
 pub use gauges::{Gauge, GaugeSource, Reading};
 pub use guards::{GuardMetric, GuardSource};
 pub use logs::{LogFormat, init as init_logs};
@@ -54,7 +59,10 @@ impl Telemetry {
             .without_units()
             .build()
             .map_err(|e| TelemetryError(e.to_string()))?;
-        let provider = SdkMeterProvider::builder().with_reader(exporter).build();
+        let provider = SdkMeterProvider::builder()
+            .with_reader(exporter)
+            .with_view(requests::view)
+            .build();
         let meter = provider.meter("sluice");
         Ok(Telemetry {
             registry,
@@ -67,6 +75,12 @@ impl Telemetry {
     #[must_use]
     pub fn requests(&self) -> RequestMetrics {
         RequestMetrics::new(&self.meter)
+    }
+
+    /// Adds the metrics of this process, its build, and its certificates and token reviews.
+    pub fn observe_process(&self, credentials: CredentialSource) {
+        process::register(&self.meter);
+        credentials::register(&self.meter, credentials);
     }
 
     /// Reads values of others whenever the text is asked for.
@@ -89,9 +103,13 @@ impl Telemetry {
     /// # Errors
     /// When it cannot be encoded, which no registered value should cause.
     pub fn text(&self) -> Result<String, TelemetryError> {
+        let mut families = self.registry.gather();
+        for family in families.iter_mut().filter(|it| it.help().is_empty()) {
+            family.set_help(help::of(family.name()).to_owned());
+        }
         let mut out = Vec::new();
         TextEncoder::new()
-            .encode(&self.registry.gather(), &mut out)
+            .encode(&families, &mut out)
             .map_err(|e| TelemetryError(e.to_string()))?;
         String::from_utf8(out).map_err(|e| TelemetryError(e.to_string()))
     }

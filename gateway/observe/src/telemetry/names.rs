@@ -1,7 +1,6 @@
 //! Every metric's name, once. `gateway/METRICS.md` describes each; a test compares the two.
 //!
-//! A kube-apiserver's or etcd's own name is used where the meaning is the same, so that dashboards
-//! and alerts carry over.
+//! The `apiserver_*` names are deprecated: their labels and buckets differ from kube-apiserver's.
 
 /// Connections of clients that were accepted.
 pub(super) const CONNECTIONS: &str = "sluice_connections_total";
@@ -15,6 +14,34 @@ pub(super) const REQUEST_DURATION: &str = "apiserver_request_duration_seconds";
 pub(super) const INFLIGHT: &str = "apiserver_current_inflight_requests";
 /// Watches, logs and tunnels being served.
 pub(super) const LONG_RUNNING: &str = "apiserver_longrunning_requests";
+/// Responses, by cluster, verb, resource and code.
+pub(super) const BY_RESOURCE: &str = "sluice_request_total";
+/// Time to the response headers, by cluster, verb and resource.
+pub(super) const DURATION_BY_RESOURCE: &str = "sluice_request_duration_seconds";
+/// Requests in progress, by kind.
+pub(super) const IN_PROGRESS: &str = "sluice_request_inflight";
+/// Always 1, with the version and revision.
+pub(super) const BUILD_INFO: &str = "sluice_build_info";
+/// When each configured certificate expires.
+pub(super) const CERTIFICATE_EXPIRY: &str = "sluice_certificate_expiration_timestamp_seconds";
+/// Token reviews, by cluster and result.
+pub(super) const TOKEN_REVIEWS: &str = "sluice_token_reviews_total";
+/// Time spent in token reviews.
+pub(super) const TOKEN_REVIEW_SECONDS: &str = "sluice_token_review_seconds_total";
+/// User and system CPU time.
+pub(super) const PROCESS_CPU: &str = "process_cpu_seconds_total";
+/// Resident memory.
+pub(super) const PROCESS_RESIDENT: &str = "process_resident_memory_bytes";
+/// Virtual memory.
+pub(super) const PROCESS_VIRTUAL: &str = "process_virtual_memory_bytes";
+/// Threads.
+pub(super) const PROCESS_THREADS: &str = "process_threads";
+/// When the process started.
+pub(super) const PROCESS_START: &str = "process_start_time_seconds";
+/// Open file descriptors.
+pub(super) const PROCESS_OPEN_FDS: &str = "process_open_fds";
+/// The soft limit on file descriptors.
+pub(super) const PROCESS_MAX_FDS: &str = "process_max_fds";
 /// Requests refused by the gateway itself, by stage and code.
 pub(super) const REFUSALS: &str = "sluice_refusals_total";
 /// Bytes of answers.

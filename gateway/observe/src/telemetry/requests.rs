@@ -1,15 +1,17 @@
-//! What is counted of each request: three bound instruments found by a small key, no allocation.
+//! What is counted of each request: bound instruments found by a small key, no allocation.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use dashmap::DashMap;
 use opentelemetry::KeyValue;
 use opentelemetry::metrics::{BoundCounter, BoundHistogram, Counter, Histogram, Meter};
-use sluice_core::request::Verb;
+use opentelemetry_sdk::metrics::{Instrument, Stream};
+use sluice_core::request::{RequestInfo, Verb};
 
 use super::names;
+use super::resources::{ResourceId, Resources};
 
 /// Bucket bounds of a kube-apiserver's request durations, in seconds, thinned to what is told apart,
 /// and three below them for what the gateway answers itself.
@@ -29,22 +31,30 @@ pub enum ServedAs {
     LongRunning,
 }
 
-type Key = (usize, Verb, u16);
+type Key = (usize, Verb, ResourceId, u16);
 
 struct Bound {
     /// Held, so that no other cluster's name comes to lie at the address that is the key.
     _cluster: Arc<str>,
     requests: BoundCounter<u64>,
     duration: BoundHistogram<f64>,
+    by_resource: BoundCounter<u64>,
+    /// Bound on first use, so that watches get no empty buckets.
+    duration_by_resource: OnceLock<BoundHistogram<f64>>,
+    /// Cluster, verb and resource.
+    labels: [KeyValue; 3],
 }
 
 struct Inner {
     requests: Counter<u64>,
     duration: Histogram<f64>,
+    by_resource: Counter<u64>,
+    duration_by_resource: Histogram<f64>,
+    resources: Resources,
     refusals: Counter<u64>,
     sent: Counter<u64>,
     broken: Counter<u64>,
-    bound: DashMap<Key, Arc<Bound>, foldhash::fast::RandomState>,
+    bound: DashMap<Key, Bound, foldhash::fast::RandomState>,
     serving: [AtomicI64; 3],
 }
 
@@ -68,6 +78,12 @@ impl RequestMetrics {
                 .f64_histogram(names::REQUEST_DURATION)
                 .with_boundaries(BOUNDS.to_vec())
                 .build(),
+            by_resource: meter.u64_counter(names::BY_RESOURCE).build(),
+            duration_by_resource: meter
+                .f64_histogram(names::DURATION_BY_RESOURCE)
+                .with_boundaries(BOUNDS.to_vec())
+                .build(),
+            resources: Resources::default(),
             refusals: meter.u64_counter(names::REFUSALS).build(),
             sent: meter.u64_counter(names::SENT_BYTES).build(),
             broken: meter.u64_counter(names::BROKEN).build(),
@@ -99,6 +115,17 @@ impl RequestMetrics {
                 }
             })
             .build();
+        let read = Arc::downgrade(&inner);
+        meter
+            .i64_observable_gauge(names::IN_PROGRESS)
+            .with_callback(move |observer| {
+                let Some(inner) = read.upgrade() else { return };
+                let kinds = ["read_only", "mutating", "long_running"];
+                for (now, kind) in inner.serving.iter().zip(kinds) {
+                    observer.observe(now.load(Ordering::Relaxed), &[KeyValue::new("kind", kind)]);
+                }
+            })
+            .build();
         RequestMetrics { inner }
     }
 
@@ -115,15 +142,31 @@ impl RequestMetrics {
     /// Counts an answer. `cluster` is the routing table's own, so that its address stands for it;
     /// `head_took` is `None` for watches and tunnels, whose time says nothing.
     pub fn answered(&self, cluster: &Arc<str>, verb: Verb, code: u16, head_took: Option<Duration>) {
-        let key = (cluster.as_ptr() as usize, verb, code);
-        let bound = match self.inner.bound.get(&key) {
-            Some(bound) => Arc::clone(&bound),
-            None => self.bind(key, cluster, verb, code),
-        };
-        bound.requests.add(1);
-        if let Some(took) = head_took {
-            bound.duration.record(took.as_secs_f64());
+        self.count(cluster, verb, ResourceId::NONE, code, head_took);
+    }
+
+    /// As [`RequestMetrics::answered`], and labels the response with the request's resource.
+    pub fn responded(
+        &self,
+        cluster: &Arc<str>,
+        info: &RequestInfo,
+        code: u16,
+        head_took: Duration,
+    ) {
+        let (inner, verb) = (&self.inner, info.verb());
+        let head_took = (!info.is_long_running()).then_some(head_took);
+        let key = (
+            cluster.as_ptr() as usize,
+            verb,
+            inner.resources.id(info),
+            code,
+        );
+        if let Some(bound) = inner.bound.get(&key) {
+            inner.record(&bound, head_took);
+            return;
         }
+        let resource = inner.resources.admit(info, code);
+        self.count(cluster, verb, resource, code, head_took);
     }
 
     /// Counts a refusal of the gateway's own.
@@ -143,33 +186,80 @@ impl RequestMetrics {
         }
     }
 
-    fn bind(&self, key: Key, cluster: &Arc<str>, verb: Verb, code: u16) -> Arc<Bound> {
-        let held = Arc::clone(cluster);
-        let cluster = KeyValue::new("cluster", cluster.to_string());
-        let verb = KeyValue::new("verb", verb.as_str());
-        let code = KeyValue::new("code", i64::from(code));
-        let bound = Arc::new(Bound {
-            _cluster: held,
-            requests: self
-                .inner
-                .requests
-                .bind(&[cluster.clone(), verb.clone(), code]),
-            duration: self.inner.duration.bind(&[cluster, verb]),
-        });
+    fn count(
+        &self,
+        cluster: &Arc<str>,
+        verb: Verb,
+        resource: ResourceId,
+        code: u16,
+        head_took: Option<Duration>,
+    ) {
+        let inner = &self.inner;
+        let key = (cluster.as_ptr() as usize, verb, resource, code);
+        if let Some(bound) = inner.bound.get(&key) {
+            inner.record(&bound, head_took);
+            return;
+        }
+        let bound = inner.bind(cluster, verb, resource, code);
+        inner.record(&bound, head_took);
         // Clusters come and go with reloads, whose addresses stay in here: start again when they
         // have become many, which costs a few allocations.
-        if self.inner.bound.len() > BOUND_MAX {
-            self.inner.bound.clear();
+        if inner.bound.len() > BOUND_MAX {
+            inner.bound.clear();
         }
-        self.inner.bound.insert(key, Arc::clone(&bound));
-        bound
+        inner.bound.insert(key, bound);
     }
 }
 
-/// Bound instruments kept: ten clusters, twelve verbs and twenty codes would be 2,400.
-const BOUND_MAX: usize = 4096;
+/// Bound instruments kept, and label sets of the counter by resource: ten clusters with 100 resources,
+/// five verbs and three codes would be 15,000.
+const BOUND_MAX: usize = 16_384;
+
+/// Label sets of the histogram by resource, at 20 series each.
+const HISTOGRAMS_MAX: usize = 4096;
+
+/// Raises the SDK's limit of 2,000 label sets for the metrics that have a `resource` label.
+pub(super) fn view(instrument: &Instrument) -> Option<Stream> {
+    let limit = match instrument.name() {
+        names::BY_RESOURCE => BOUND_MAX,
+        names::DURATION_BY_RESOURCE => HISTOGRAMS_MAX,
+        _ => return None,
+    };
+    Stream::builder().with_cardinality_limit(limit).build().ok()
+}
 
 impl Inner {
+    fn bind(&self, name: &Arc<str>, verb: Verb, resource: ResourceId, code: u16) -> Bound {
+        let cluster = KeyValue::new("cluster", name.to_string());
+        let verb = KeyValue::new("verb", verb.as_str());
+        let resource = KeyValue::new("resource", self.resources.label(resource));
+        let code = KeyValue::new("code", i64::from(code));
+        let all = [
+            cluster.clone(),
+            verb.clone(),
+            resource.clone(),
+            code.clone(),
+        ];
+        Bound {
+            _cluster: Arc::clone(name),
+            requests: self.requests.bind(&[cluster.clone(), verb.clone(), code]),
+            duration: self.duration.bind(&[cluster.clone(), verb.clone()]),
+            by_resource: self.by_resource.bind(&all),
+            duration_by_resource: OnceLock::new(),
+            labels: [cluster, verb, resource],
+        }
+    }
+
+    fn record(&self, bound: &Bound, head_took: Option<Duration>) {
+        bound.requests.add(1);
+        bound.by_resource.add(1);
+        if let Some(seconds) = head_took.map(|took| took.as_secs_f64()) {
+            bound.duration.record(seconds);
+            let bind = || self.duration_by_resource.bind(&bound.labels);
+            bound.duration_by_resource.get_or_init(bind).record(seconds);
+        }
+    }
+
     fn slot(&self, class: ServedAs) -> &AtomicI64 {
         let [read_only, mutating, long_running] = &self.serving;
         match class {

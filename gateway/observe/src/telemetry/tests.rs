@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use sluice_core::request::Verb;
+use sluice_core::request::{RequestInfo, Verb};
 
 use super::*;
 
@@ -63,4 +63,73 @@ fn a_reload_does_not_count_one_cluster_under_the_name_of_another() {
         );
         assert!(text.lines().any(|l| l == line), "{line} is not in\n{text}");
     }
+}
+
+fn respond(requests: &RequestMetrics, cluster: &Arc<str>, path: &str, code: u16) {
+    let uri = path.parse().unwrap();
+    let info = RequestInfo::parse(&http::Method::GET, &uri, &http::HeaderMap::new()).unwrap();
+    requests.responded(cluster, &info, code, Duration::from_millis(3));
+}
+
+#[test]
+fn responses_are_counted_by_resource_and_under_the_deprecated_names() {
+    let telemetry = Telemetry::new().unwrap();
+    let (requests, cluster) = (telemetry.requests(), Arc::from("a"));
+    for (path, code) in [
+        ("/api/v1/pods", 200),
+        ("/api/v1/namespaces/n/pods", 200),
+        ("/api/v1/pods", 429),
+        ("/api/v1/nodes?watch=true", 200),
+        ("/apis/apps/v1/namespaces/n/deployments/d/scale", 200),
+        ("/version", 200),
+    ] {
+        respond(&requests, &cluster, path, code);
+    }
+    let text = telemetry.text().unwrap();
+    for line in [
+        r#"sluice_request_total{cluster="a",code="200",resource="pods",verb="list"} 2"#,
+        r#"sluice_request_total{cluster="a",code="429",resource="pods",verb="list"} 1"#,
+        r#"sluice_request_total{cluster="a",code="200",resource="nodes",verb="watch"} 1"#,
+        r#"sluice_request_total{cluster="a",code="200",resource="deployments.apps/scale",verb="get"} 1"#,
+        r#"sluice_request_total{cluster="a",code="200",resource="none",verb="get"} 1"#,
+        r#"sluice_request_duration_seconds_bucket{cluster="a",resource="pods",verb="list",le="0.005"} 3"#,
+        r#"apiserver_request_total{cluster="a",code="200",verb="get"} 2"#,
+    ] {
+        assert!(text.lines().any(|l| l == line), "{line} is not in\n{text}");
+    }
+    assert!(!text.contains(r#"_count{cluster="a",resource="nodes""#));
+}
+
+#[test]
+fn callers_cannot_create_resource_labels() {
+    let telemetry = Telemetry::new().unwrap();
+    let (requests, cluster) = (telemetry.requests(), Arc::from("a"));
+    for n in 0..1000 {
+        respond(&requests, &cluster, &format!("/api/v1/made-up-{n}"), 404);
+        respond(&requests, &cluster, &format!("/apis/a.test/v1/r{n}"), 200);
+    }
+    respond(&requests, &cluster, "/api/v1/pods", 200);
+    let text = telemetry.text().unwrap();
+    assert!(!text.contains("made-up"));
+    let series = text
+        .lines()
+        .filter(|l| l.starts_with("sluice_request_total"));
+    let custom = series.filter(|l| l.contains(".a.test")).count();
+    assert_eq!(custom, resources::CUSTOM_MAX);
+    assert!(text.contains(r#"code="404",resource="other",verb="list"} 1000"#));
+    assert!(text.contains(r#"code="200",resource="other",verb="list"} 872"#));
+    assert!(text.contains(r#"code="200",resource="pods",verb="list"} 1"#));
+}
+
+#[test]
+fn help_is_the_documented_meaning_without_markup() {
+    let telemetry = Telemetry::new().unwrap();
+    telemetry.observe_guards(Arc::new(|_| {
+        let labels = Vec::new();
+        vec![Reading { value: 1, labels }]
+    }));
+    let help =
+        "# HELP sluice_guard_denied_total Requests that a guard denied, inline or by webhook.";
+    let text = telemetry.text().unwrap();
+    assert!(text.lines().any(|line| line == help), "{text}");
 }

@@ -41,7 +41,7 @@ pub use front_proxy::FrontProxies;
 pub use impersonate::Impersonation;
 pub use review::{ReviewFuture, Reviewer, ReviewerOutage};
 pub use rights::{Acting, Rights, RightsOptions};
-pub use token::{TokenReviews, TokenReviewsOptions};
+pub use token::{TokenReviewCounts, TokenReviews, TokenReviewsOptions};
 pub use x509::{ClientAuthority, ClientAuthorityError};
 
 /// Who a request is made by.
@@ -217,6 +217,28 @@ impl Authenticator {
             (Some(why), _) => Err(unauthorized(&why)),
             (None, None) => Err(unauthorized("no client certificate and no bearer token")),
         }
+    }
+
+    /// Authenticates by the bearer token alone; `None` if the headers have none.
+    ///
+    /// # Errors
+    /// 401 for an invalid token, 429 after too many of them, and 503 if it cannot be verified.
+    pub async fn bearer_user(
+        &self,
+        source: IpAddr,
+        headers: &HeaderMap,
+        wall: Duration,
+    ) -> Result<Option<Arc<UserInfo>>, Refusal> {
+        match bearer::find(headers).map_err(unauthorized)? {
+            Some(token) => Box::pin(self.bearer(source, &token, wall)).await.map(Some),
+            None => Ok(None),
+        }
+    }
+
+    /// The counters of its token reviews, if it makes any.
+    #[must_use]
+    pub fn token_review_counts(&self) -> Option<&TokenReviewCounts> {
+        self.tokens.as_deref().map(TokenReviews::counts)
     }
 
     /// Whom a token stands for.

@@ -52,6 +52,9 @@ pub(in crate::control) fn lower_admin(process: &config::GatewayConfig) -> Option
         tls,
         allowed_groups: _,
         allowed_users: _,
+        read_only_groups: _,
+        read_only_users: _,
+        token_review: _,
     } = process.admin.as_ref()?;
     let config::MutualTls {
         cert_file,

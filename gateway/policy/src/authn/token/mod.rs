@@ -13,6 +13,7 @@
 //! so that made-up tokens push nobody out. Tokens that were accepted before, or that are well
 //! signed, have places of their own to be asked about in: no flood can put their review off.
 
+mod counts;
 mod read;
 #[cfg(test)]
 mod tests;
@@ -29,12 +30,15 @@ use serde_json::{Value, json};
 use sluice_core::identity::UserInfo;
 use tokio::time::Instant;
 
+use self::counts::increment;
 use super::bearer::TokenDigest;
 use super::cache;
 use super::flights::Flights;
 use super::jwt;
 use super::limits::{Allowance, Debts, Source};
 use super::review::{self, Reviewer, Unjudged};
+
+pub use self::counts::TokenReviewCounts;
 
 /// Refusals kept.
 const REFUSED_MAX: u64 = 16_384;
@@ -105,6 +109,7 @@ pub struct TokenReviews {
     born: Instant,
     /// Until when nobody is asked about known tokens, in milliseconds after `born`.
     paused: AtomicU64,
+    counts: TokenReviewCounts,
 }
 
 #[derive(Clone)]
@@ -168,7 +173,12 @@ impl TokenReviews {
             options,
             born,
             paused: AtomicU64::new(0),
+            counts: TokenReviewCounts::default(),
         }
+    }
+
+    pub(super) fn counts(&self) -> &TokenReviewCounts {
+        &self.counts
     }
 
     /// Who the token stands for.
@@ -182,7 +192,11 @@ impl TokenReviews {
                 let user = Arc::clone(&accepted.user);
                 Ok(self.ask_again(asked).await.unwrap_or(Ok(user)))
             }
-            _ => self.judge_stranger(asked).await,
+            _ => self.judge_stranger(asked).await.inspect_err(|unjudged| {
+                if matches!(unjudged, Unjudged::TooMany(_)) {
+                    increment(&self.counts.throttled);
+                }
+            }),
         }
     }
 
@@ -305,7 +319,9 @@ impl TokenReviews {
             "spec": { "token": token },
         });
         let at = Instant::now();
-        let status = review::ask(self.reviewer.as_ref(), REVIEW_PATH, &review).await?;
+        let status = review::ask(self.reviewer.as_ref(), REVIEW_PATH, &review).await;
+        self.counts.took(at.elapsed());
+        let status = status.inspect_err(|_| increment(&self.counts.failed))?;
         let user = if status.get("authenticated") == Some(&Value::Bool(true)) {
             read::user(status.get("user").unwrap_or(&Value::Null))
         } else {
@@ -317,10 +333,15 @@ impl TokenReviews {
                 self.debts.charge(payer);
             }
             let no = read::sign_of_outage(&status).map_or(No::Invalid, No::Undecided);
+            increment(match no {
+                No::Invalid => &self.counts.rejected,
+                No::Undecided(_) => &self.counts.failed,
+            });
             self.refused.insert(digest, no).await;
             self.accepted.invalidate(&digest).await;
             return Ok(Err(no));
         }
+        increment(&self.counts.authenticated);
         let user = self.keep(token, digest, user, (at, wall)).await;
         Ok(Ok(user))
     }

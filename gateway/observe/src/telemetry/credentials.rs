@@ -1,0 +1,48 @@
+//! The metrics of certificates and `TokenReview` calls, read at each scrape.
+
+use std::sync::Arc;
+
+use opentelemetry::KeyValue;
+use opentelemetry::metrics::Meter;
+
+use super::gauges::{Reading, register_one};
+use super::names;
+
+/// A metric of certificates or tokens.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum CredentialMetric {
+    /// When each certificate expires, in Unix seconds.
+    CertificateExpiry,
+    /// Token reviews, by result.
+    TokenReviews,
+    /// The time spent in token reviews, in microseconds.
+    TokenReviewMicros,
+}
+
+/// Returns the current values of a metric.
+pub type CredentialSource = Arc<dyn Fn(CredentialMetric) -> Vec<Reading> + Send + Sync>;
+
+pub(super) fn register(meter: &Meter, source: CredentialSource) {
+    for (metric, name) in [
+        (
+            CredentialMetric::CertificateExpiry,
+            names::CERTIFICATE_EXPIRY,
+        ),
+        (CredentialMetric::TokenReviews, names::TOKEN_REVIEWS),
+    ] {
+        let source = Arc::clone(&source);
+        register_one(meter, name, name.ends_with("_total"), move || {
+            source(metric)
+        });
+    }
+    meter
+        .f64_observable_counter(names::TOKEN_REVIEW_SECONDS)
+        .with_callback(move |observer| {
+            for Reading { value, labels } in source(CredentialMetric::TokenReviewMicros) {
+                let labels = labels.into_iter().map(|(k, v)| KeyValue::new(k, v));
+                observer.observe(value as f64 / 1e6, &labels.collect::<Vec<_>>());
+            }
+        })
+        .build();
+}

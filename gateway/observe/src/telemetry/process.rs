@@ -1,0 +1,65 @@
+//! Metrics of the process itself: the standard `process_*` set, and the build.
+
+use opentelemetry::metrics::Meter;
+
+use super::gauges::{Reading, register_one};
+use super::names;
+
+pub(super) fn register(meter: &Meter) {
+    register_one(meter, names::BUILD_INFO, false, || {
+        let revision = option_env!("SLUICE_REVISION").unwrap_or("unknown");
+        let labels = vec![
+            ("version", env!("CARGO_PKG_VERSION").to_owned()),
+            ("revision", revision.to_owned()),
+        ];
+        vec![Reading { value: 1, labels }]
+    });
+    #[cfg(target_os = "linux")]
+    register_usage(meter);
+}
+
+/// A value that cannot be read is left out.
+#[cfg(target_os = "linux")]
+fn register_usage(meter: &Meter) {
+    use procfs::process::{LimitValue, Process};
+
+    type Read = fn(&Process) -> Option<u64>;
+    let gauges: [(&'static str, Read); 6] = [
+        (names::PROCESS_RESIDENT, |it| {
+            Some(it.stat().ok()?.rss * procfs::page_size())
+        }),
+        (names::PROCESS_VIRTUAL, |it| Some(it.stat().ok()?.vsize)),
+        (names::PROCESS_THREADS, |it| {
+            it.stat().ok()?.num_threads.try_into().ok()
+        }),
+        (names::PROCESS_START, |it| {
+            let after_boot = it.stat().ok()?.starttime / procfs::ticks_per_second();
+            Some(procfs::boot_time_secs().ok()? + after_boot)
+        }),
+        (names::PROCESS_OPEN_FDS, |it| {
+            it.fd_count().ok()?.try_into().ok()
+        }),
+        (names::PROCESS_MAX_FDS, |it| {
+            match it.limits().ok()?.max_open_files.soft_limit {
+                LimitValue::Value(limit) => Some(limit),
+                LimitValue::Unlimited => None,
+            }
+        }),
+    ];
+    for (name, read) in gauges {
+        register_one(meter, name, false, move || {
+            let value = Process::myself().ok().and_then(|it| read(&it));
+            let labels = Vec::new();
+            Vec::from_iter(value.map(|value| Reading { value, labels }))
+        });
+    }
+    meter
+        .f64_observable_counter(names::PROCESS_CPU)
+        .with_callback(|observer| {
+            if let Ok(stat) = Process::myself().and_then(|it| it.stat()) {
+                let ticks = (stat.utime + stat.stime) as f64;
+                observer.observe(ticks / procfs::ticks_per_second() as f64, &[]);
+            }
+        })
+        .build();
+}

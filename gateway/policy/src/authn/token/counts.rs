@@ -1,0 +1,31 @@
+//! Counts `TokenReview` calls, for the metrics.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+/// What became of the tokens that were not in the cache.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct TokenReviewCounts {
+    /// Reviews that named a user.
+    pub authenticated: AtomicU64,
+    /// Reviews that found the token invalid.
+    pub rejected: AtomicU64,
+    /// Reviews that failed, or whose authenticators did.
+    pub failed: AtomicU64,
+    /// Requests that got 429 instead of a review.
+    pub throttled: AtomicU64,
+    /// The duration of all reviews, in microseconds.
+    pub micros: AtomicU64,
+}
+
+impl TokenReviewCounts {
+    pub(super) fn took(&self, duration: Duration) {
+        let micros = u64::try_from(duration.as_micros()).unwrap_or_default();
+        self.micros.fetch_add(micros, Ordering::Relaxed);
+    }
+}
+
+pub(super) fn increment(count: &AtomicU64) {
+    count.fetch_add(1, Ordering::Relaxed);
+}

@@ -1,0 +1,62 @@
+//! The read-only role, and bearer tokens as a second way to authenticate.
+//!
+//! The role's routes are listed one by one, so a new route is closed to it until it is added here.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use axum::http::{HeaderMap, Method};
+use sluice_core::identity::UserInfo;
+use sluice_core::runtime::clock;
+use sluice_core::status::{Refusal, Stage};
+use sluice_policy::authn::Authenticator;
+
+use super::access::Access;
+use super::handles::Source;
+
+/// Counters and state. Not `tap`, which shows single requests, nor `explain`, which shows how the
+/// rules treat any user.
+const READ_ONLY_ROUTES: &[&str] = &[
+    "/metrics",
+    "/admin/v1/breakers",
+    "/admin/v1/cache",
+    "/admin/v1/client",
+    "/admin/v1/clients",
+    "/admin/v1/config",
+    "/admin/v1/endpoints",
+    "/admin/v1/flows",
+    "/admin/v1/guards",
+    "/admin/v1/overload",
+    "/admin/v1/profiles",
+    "/admin/v1/traffic",
+];
+
+/// What the access check takes from a request's extensions, besides the peer.
+#[derive(Default)]
+pub(crate) struct Roles {
+    pub(crate) read_only: Access,
+    /// The active authenticator of the cluster that reviews tokens.
+    pub(crate) tokens: Option<Source<Option<Arc<Authenticator>>>>,
+}
+
+impl Roles {
+    /// The user of the request's bearer token, if it has one and tokens are enabled.
+    pub(super) async fn token_user(
+        &self,
+        source: IpAddr,
+        headers: &HeaderMap,
+    ) -> Result<Option<Arc<UserInfo>>, Refusal> {
+        let Some(authenticator) = self.tokens.as_ref().and_then(|active| active()) else {
+            return Ok(None);
+        };
+        let user = authenticator.bearer_user(source, headers, clock::wall());
+        user.await.map_err(|mut refusal| {
+            refusal.stage = Stage::Admin;
+            refusal
+        })
+    }
+}
+
+pub(super) fn is_read_only(method: &Method, path: &str) -> bool {
+    (method == Method::GET || method == Method::HEAD) && READ_ONLY_ROUTES.contains(&path)
+}
