@@ -79,7 +79,7 @@ faults: ## the faults of a gateway at full length, NAME= to choose (fault_10); n
 audit: ## the dependencies against RustSec's advisories (fetches them, or ADVISORIES= a copy)
 	e2e/supply.sh audit
 
-dist: ## HEAD's binary with its bill of materials and digests, in target/dist
+dist: ## HEAD's binary and release archive, with bill of materials and digests, in target/dist
 	e2e/supply.sh dist
 
 reproduce: ## build HEAD again elsewhere, and compare with target/dist

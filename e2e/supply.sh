@@ -3,7 +3,8 @@
 #
 #   supply.sh audit       Cargo.lock against RustSec's advisories; ADVISORIES= names a copy of their
 #                         database where it cannot be fetched
-#   supply.sh dist        HEAD's binary, its bill of materials (CycloneDX) and their digests, in target/dist
+#   supply.sh dist        HEAD's binary, its bill of materials (CycloneDX), an archive of both with the
+#                         deployment files, and their digests, in target/dist
 #   supply.sh reproduce   HEAD once more in another folder: the same bytes as in target/dist, or it fails
 #
 # The same bytes take the same Rust and C toolchains, which target/dist/TOOLCHAIN names.
@@ -18,12 +19,27 @@ need() {
     command -v "$1" >/dev/null || cargo install --locked --debug --root "$TOOLS" "$1@$2"
 }
 
+# Packs the release that was built into the folder $1 with what it takes to deploy it.
+archive() {
+    local out=$1 name
+    name=$("$out/sluice" version | tr ' ' -)-linux-$(uname -m)
+    mkdir -p "$name/config" "$name/gateway"
+    cp -r "$out/sluice" "$out/sluice.cdx.json" LICENSE README.md docs "$name/"
+    cp -r config/deploy config/examples config/REFERENCE.md "$name/config/"
+    cp gateway/METRICS.md "$name/gateway/"
+    "$out/sluice" schema --out "$name/config/deploy/schemas"
+    rm -f "$out"/sluice-*.tar.gz
+    tar --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner --mode=u=rwX,go=rX \
+        -c "$name" | gzip -n >"$out/$name.tar.gz"
+}
+
 # Builds what is committed into the folder $1, with no path and no time of this machine in it.
 build() {
     local out=$1 crates=${CARGO_HOME:-$HOME/.cargo}
     need cargo-cyclonedx 0.5.10
     SOURCE_DATE_EPOCH=$(git log -1 --format=%ct)
-    export SOURCE_DATE_EPOCH CARGO_TARGET_DIR=$WORK/target CARGO_INCREMENTAL=0
+    SLUICE_REVISION=$(git rev-parse --short=12 HEAD)
+    export SOURCE_DATE_EPOCH SLUICE_REVISION CARGO_TARGET_DIR=$WORK/target CARGO_INCREMENTAL=0
     export RUSTFLAGS="--remap-path-prefix=$WORK=/sluice --remap-path-prefix=$crates=/cargo"
     export CFLAGS="-ffile-prefix-map=$WORK=/sluice -ffile-prefix-map=$crates=/cargo"
     git archive HEAD | tar -xC "$WORK"
@@ -34,8 +50,9 @@ build() {
     cargo build --locked --release --bin sluice
     cp target/release/sluice "$out/"
     { rustc --version && cc --version | sed -n 1p; } >"$out/TOOLCHAIN"
+    archive "$out"
     cd "$out"
-    sha256sum sluice sluice.cdx.json | tee SHA256SUMS
+    sha256sum sluice sluice.cdx.json sluice-*.tar.gz | tee SHA256SUMS
 }
 
 WORK=$(mktemp -d)

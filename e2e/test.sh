@@ -28,6 +28,23 @@ has_parts() {
     return 1
 }
 
+# has_tools TESTS TOOL...: gets the tools, or says which tests are skipped without them.
+has_tools() {
+    local name
+    for name in "${@:2}"; do
+        case $name in
+        systemd-analyze) has "$name" && continue ;;
+        *) .ci/tool.sh "$name" >/dev/null && continue ;;
+        esac
+        if [ -n "${SLUICE_EXPECT_TOOLS:-}" ]; then
+            echo "$name is missing, and the tests of $1 need it" >&2
+            exit 1
+        fi
+        echo "skipping the tests of $1: $name is not installed" >&2
+        return 1
+    done
+}
+
 can_mount() {
     local dir status=0
     dir=$(mktemp -d)
@@ -82,11 +99,16 @@ all)
     if has_parts; then
         filter='all()'
         optional+=" | (binary(store) & test(/^replicas::/) - test(::cluster::) - ($(unrunnable_replica_tests)))"
+        has_tools 'the installed chart and the metrics' helm promtool && include deploy::cluster::the_chart
         has go jq openssl curl script tput && include a_few_groups_of_kubernetes_own_kubectl_suite
     else
         echo "skipping the end-to-end suites that use real parts: install Go to build them" >&2
         filter+=' | binary(robustness)'
     fi
+    has_tools 'the JSON Schemas' check-jsonschema && include deploy::files::schemas
+    has_tools 'the Helm chart' helm && include deploy::files::helm
+    has_tools 'the alert rules' promtool && include deploy::files::promtool
+    has_tools 'the systemd units' systemd-analyze && include deploy::files::systemd
     has nginx && include nginx_and_the_gateway_see_the_same_requests
     has haproxy && include haproxy_and_the_gateway_see_the_same_requests
     can_mount && include a_full_disk_refuses_writes_until_there_is_room

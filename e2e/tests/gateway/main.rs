@@ -3,6 +3,7 @@
 mod acceptance;
 mod behind;
 mod cache;
+mod deploy;
 mod dev;
 mod discovery;
 mod exec;

@@ -1,0 +1,163 @@
+rule_files: [alerts.yaml]
+evaluation_interval: 1m
+tests:
+- name: every alert fires for a gateway that has its problem
+  interval: 1m
+  input_series:
+  - series: 'up{job="sluice",instance="a"}'
+    values: 0x30
+  - series: 'sluice_build_info{job="sluice",instance="a"}'
+    values: 1x30
+  - series: 'sluice_endpoint_ready{job="sluice",instance="a",cluster="a",endpoint="one"}'
+    values: 0x30
+  - series: 'sluice_endpoint_ready{job="sluice",instance="a",cluster="a",endpoint="two"}'
+    values: 0x30
+  - series: 'sluice_endpoint_ejected{job="sluice",instance="a",cluster="a",endpoint="one"}'
+    values: 0x30
+  - series: 'sluice_endpoint_ejected{job="sluice",instance="a",cluster="a",endpoint="two"}'
+    values: 0x30
+  - series: 'sluice_request_total{job="sluice",instance="a",cluster="a",verb="get",code="200"}'
+    values: 0+900x30
+  - series: 'sluice_request_total{job="sluice",instance="a",cluster="a",verb="get",code="503"}'
+    values: 0+100x30
+  - series: 'sluice_request_total{job="sluice",instance="a",cluster="a",verb="list",code="429"}'
+    values: 0x30
+  - series: 'sluice_request_duration_seconds_bucket{job="sluice",instance="a",verb="get",le="1"}'
+    values: 0+90x30
+  - series: 'sluice_request_duration_seconds_bucket{job="sluice",instance="a",verb="get",le="5"}'
+    values: 0+100x30
+  - series: 'sluice_request_duration_seconds_bucket{job="sluice",instance="a",verb="get",le="+Inf"}'
+    values: 0+100x30
+  - series: 'sluice_rule_refused_total{job="sluice",instance="a",rule="lists"}'
+    values: 0+600x30
+  - series: 'sluice_breaker_open{job="sluice",instance="a",scope="client",name="jane",phase="open"}'
+    values: 1x10 stale
+  - series: 'sluice_breaker_open{job="sluice",instance="a",scope="client",name="jane",phase="ramp"}'
+    values: _x11 1x19
+  - series: 'sluice_guard_latched{job="sluice",instance="a",guard="nodes"}'
+    values: 1x30
+  - series: 'sluice_cache_ready{job="sluice",instance="a",resource="pods"}'
+    values: 0x30
+  - series: 'sluice_cache_mismatches_total{job="sluice",instance="a",resource="pods"}'
+    values: 0x10 1x19
+  - series: 'sluice_token_reviews_total{job="sluice",instance="a",result="failed"}'
+    values: 0+10x30
+  - series: 'sluice_token_reviews_total{job="sluice",instance="a",result="rejected"}'
+    values: 0+10x30
+  - series: 'sluice_token_reviews_total{job="sluice",instance="a",result="throttled"}'
+    values: 0+900x30
+  - series: 'sluice_config_faulty{job="sluice",instance="a"}'
+    values: 1x30
+  - series: 'sluice_certificate_expiration_timestamp_seconds{job="sluice",instance="a",key="listen.tls.certFile"}'
+    values: 86400x30
+  - series: 'sluice_memory_shed_total{job="sluice",instance="a",level="tight"}'
+    values: 0+60x30
+  - series: 'process_open_fds{job="sluice",instance="a"}'
+    values: 900x30
+  - series: 'process_max_fds{job="sluice",instance="a"}'
+    values: 1024x30
+  - series: 'sluice_audit_events_dropped_total{job="sluice",instance="a"}'
+    values: 0+1x30
+  - series: 'sluice_store_snapshots_failed_total{job="sluice",instance="a"}'
+    values: 0x10 1x19
+  promql_expr_test:
+  - expr: count by (alertname) (ALERTS{alertstate="firing"})
+    eval_time: 20m
+    exp_samples:
+    - { labels: '{alertname="SluiceDown"}', value: 1 }
+    - { labels: '{alertname="SluiceNoApiserver"}', value: 1 }
+    - { labels: '{alertname="SluiceApiserverUnused"}', value: 2 }
+    - { labels: '{alertname="SluiceHighErrorRate"}', value: 1 }
+    - { labels: '{alertname="SluiceHighLatency"}', value: 1 }
+    - { labels: '{alertname="SluiceRuleRejecting"}', value: 1 }
+    - { labels: '{alertname="SluiceBreakerOpen"}', value: 1 }
+    - { labels: '{alertname="SluiceGuardLatched"}', value: 1 }
+    - { labels: '{alertname="SluiceCacheNotReady"}', value: 1 }
+    - { labels: '{alertname="SluiceCacheMismatch"}', value: 1 }
+    - { labels: '{alertname="SluiceTokenReviewsFailing"}', value: 1 }
+    - { labels: '{alertname="SluiceConfigInvalid"}', value: 1 }
+    - { labels: '{alertname="SluiceCertificateExpiring"}', value: 2 }
+    - { labels: '{alertname="SluiceSheddingLoad"}', value: 1 }
+    - { labels: '{alertname="SluiceFileDescriptorsLow"}', value: 1 }
+    - { labels: '{alertname="SluiceAuditEventsDropped"}', value: 1 }
+    - { labels: '{alertname="SluiceSnapshotsFailing"}', value: 1 }
+  alert_rule_test:
+  - alertname: SluiceHighErrorRate
+    eval_time: 20m
+    exp_alerts:
+    - exp_labels: { severity: critical, job: sluice, instance: a, cluster: a }
+      exp_annotations:
+        summary: 10% of the requests to a on a get a 5xx.
+        runbook_url: docs/troubleshooting.md#sluicehigherrorrate
+
+- name: none fires for brief failures, slow lists, 429s or another program's descriptors
+  interval: 1m
+  input_series:
+  - series: 'up{job="sluice",instance="a"}'
+    values: 1x5 0 1x23
+  - series: 'sluice_build_info{job="sluice",instance="a"}'
+    values: 1x30
+  - series: 'sluice_endpoint_ready{job="sluice",instance="a",cluster="a",endpoint="one"}'
+    values: 1x30
+  - series: 'sluice_endpoint_ready{job="sluice",instance="a",cluster="a",endpoint="two"}'
+    values: 1x5 0x5 1x18
+  - series: 'sluice_endpoint_ejected{job="sluice",instance="a",cluster="a",endpoint="one"}'
+    values: 0x30
+  - series: 'sluice_endpoint_ejected{job="sluice",instance="a",cluster="a",endpoint="two"}'
+    values: 0x30
+  - series: 'sluice_request_total{job="sluice",instance="a",cluster="a",verb="get",code="200"}'
+    values: 0+900x30
+  - series: 'sluice_request_total{job="sluice",instance="a",cluster="a",verb="get",code="503"}'
+    values: 0+10x30
+  - series: 'sluice_request_total{job="sluice",instance="a",cluster="a",verb="list",code="429"}'
+    values: 0+900x30
+  - series: 'sluice_request_duration_seconds_bucket{job="sluice",instance="a",verb="get",le="1"}'
+    values: 0+100x30
+  - series: 'sluice_request_duration_seconds_bucket{job="sluice",instance="a",verb="get",le="5"}'
+    values: 0+100x30
+  - series: 'sluice_request_duration_seconds_bucket{job="sluice",instance="a",verb="get",le="+Inf"}'
+    values: 0+100x30
+  - series: 'sluice_request_duration_seconds_bucket{job="sluice",instance="a",verb="list",le="1"}'
+    values: 0x30
+  - series: 'sluice_request_duration_seconds_bucket{job="sluice",instance="a",verb="list",le="5"}'
+    values: 0+100x30
+  - series: 'sluice_request_duration_seconds_bucket{job="sluice",instance="a",verb="list",le="+Inf"}'
+    values: 0+100x30
+  - series: 'sluice_rule_refused_total{job="sluice",instance="a",rule="lists"}'
+    values: 0+6x30
+  - series: 'sluice_breaker_open{job="sluice",instance="a",scope="client",name="jane",phase="open"}'
+    values: 1x10 stale
+  - series: 'sluice_guard_latched{job="sluice",instance="a",guard="nodes"}'
+    values: 0x30
+  - series: 'sluice_cache_ready{job="sluice",instance="a",resource="pods"}'
+    values: 0x2 1x27
+  - series: 'sluice_cache_mismatches_total{job="sluice",instance="a",resource="pods"}'
+    values: 1x30
+  - series: 'sluice_token_reviews_total{job="sluice",instance="a",result="failed"}'
+    values: 0x30
+  - series: 'sluice_token_reviews_total{job="sluice",instance="a",result="rejected"}'
+    values: 0+100x30
+  - series: 'sluice_token_reviews_total{job="sluice",instance="a",result="throttled"}'
+    values: 0+900x30
+  - series: 'sluice_config_faulty{job="sluice",instance="a"}'
+    values: 0x10 1x1 0x17
+  - series: 'sluice_certificate_expiration_timestamp_seconds{job="sluice",instance="a",key="listen.tls.certFile"}'
+    values: 2592000x30
+  - series: 'sluice_memory_shed_total{job="sluice",instance="a",level="tight"}'
+    values: 0x10 5x19
+  - series: 'process_open_fds{job="sluice",instance="a"}'
+    values: 100x30
+  - series: 'process_max_fds{job="sluice",instance="a"}'
+    values: 1024x30
+  - series: 'sluice_audit_events_dropped_total{job="sluice",instance="a"}'
+    values: 7x30
+  - series: 'sluice_store_snapshots_failed_total{job="sluice",instance="a"}'
+    values: 0x30
+  - series: 'process_open_fds{job="other",instance="b"}'
+    values: 1000x30
+  - series: 'process_max_fds{job="other",instance="b"}'
+    values: 1024x30
+  promql_expr_test:
+  - expr: count_over_time(ALERTS{alertstate="firing"}[30m])
+    eval_time: 30m
+    exp_samples: []

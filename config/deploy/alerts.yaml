@@ -1,0 +1,148 @@
+# Prometheus alert rules for Sluice. Test them with: promtool test rules alerts.test.yaml
+# The runbook links are relative to the repository; docs/monitoring.md shows how to make them absolute.
+groups:
+- name: sluice
+  rules:
+  - alert: SluiceDown
+    expr: up{job=~".*sluice.*"} == 0
+    for: 2m
+    labels: { severity: critical }
+    annotations:
+      summary: "Prometheus cannot scrape {{ $labels.instance }}."
+      runbook_url: docs/troubleshooting.md#sluicedown
+
+  - alert: SluiceNoApiserver
+    expr: max without (endpoint) (sluice_endpoint_ready) == 0
+    for: 1m
+    labels: { severity: critical }
+    annotations:
+      summary: "{{ $labels.instance }} has no ready apiserver in cluster {{ $labels.cluster }}."
+      runbook_url: docs/troubleshooting.md#sluicenoapiserver
+
+  - alert: SluiceApiserverUnused
+    expr: sluice_endpoint_ready * (1 - sluice_endpoint_ejected) == 0
+    for: 10m
+    labels: { severity: warning }
+    annotations:
+      summary: "{{ $labels.instance }} cannot use the apiserver {{ $labels.endpoint }}."
+      runbook_url: docs/troubleshooting.md#sluiceapiserverunused
+
+  - alert: SluiceHighErrorRate
+    expr: |
+      sum without (verb, resource, code) (rate(sluice_request_total{code=~"5.."}[5m]))
+        / sum without (verb, resource, code) (rate(sluice_request_total[5m])) > 0.05
+    for: 10m
+    labels: { severity: critical }
+    annotations:
+      summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.cluster }} on {{ $labels.instance }} get a 5xx."
+      runbook_url: docs/troubleshooting.md#sluicehigherrorrate
+
+  - alert: SluiceHighLatency
+    expr: |
+      histogram_quantile(0.99, sum without (verb, resource) (
+        rate(sluice_request_duration_seconds_bucket{verb!~"list|deletecollection"}[5m]))) > 1
+    for: 10m
+    labels: { severity: warning }
+    annotations:
+      summary: "The p99 latency of single-object requests on {{ $labels.instance }} is {{ $value | humanizeDuration }}."
+      runbook_url: docs/troubleshooting.md#sluicehighlatency
+
+  - alert: SluiceRuleRejecting
+    expr: rate(sluice_rule_refused_total[5m]) > 1
+    for: 15m
+    labels: { severity: warning }
+    annotations:
+      summary: "Rule {{ $labels.rule }} rejects {{ $value | humanize }} requests per second on {{ $labels.instance }}."
+      runbook_url: docs/troubleshooting.md#sluicerulerejecting
+
+  - alert: SluiceBreakerOpen
+    expr: max without (phase) (sluice_breaker_open) == 1
+    for: 15m
+    labels: { severity: warning }
+    annotations:
+      summary: "The breaker of {{ $labels.scope }} {{ $labels.name }} is not closed on {{ $labels.instance }}."
+      runbook_url: docs/troubleshooting.md#sluicebreakeropen
+
+  - alert: SluiceGuardLatched
+    expr: sluice_guard_latched == 1
+    labels: { severity: critical }
+    annotations:
+      summary: "Guard {{ $labels.guard }} has reached its deletion limit in cluster {{ $labels.cluster }}."
+      runbook_url: docs/troubleshooting.md#sluiceguardlatched
+
+  - alert: SluiceCacheNotReady
+    expr: sluice_cache_ready == 0
+    for: 15m
+    labels: { severity: warning }
+    annotations:
+      summary: "{{ $labels.instance }} forwards reads of {{ $labels.resource }} because its cache is not ready."
+      runbook_url: docs/troubleshooting.md#sluicecachenotready
+
+  - alert: SluiceCacheMismatch
+    expr: increase(sluice_cache_mismatches_total[1h]) > 0
+    labels: { severity: warning }
+    annotations:
+      summary: "The cache of {{ $labels.resource }} on {{ $labels.instance }} differed from the apiserver."
+      runbook_url: docs/troubleshooting.md#sluicecachemismatch
+
+  - alert: SluiceTokenReviewsFailing
+    expr: |
+      sum without (result) (rate(sluice_token_reviews_total{result="failed"}[5m]))
+        / sum without (result) (rate(sluice_token_reviews_total{result!="throttled"}[5m])) > 0.1
+    for: 5m
+    labels: { severity: critical }
+    annotations:
+      summary: "{{ $labels.instance }} cannot verify bearer tokens in cluster {{ $labels.cluster }}."
+      runbook_url: docs/troubleshooting.md#sluicetokenreviewsfailing
+
+  - alert: SluiceConfigInvalid
+    expr: sluice_config_faulty == 1
+    for: 5m
+    labels: { severity: warning }
+    annotations:
+      summary: "{{ $labels.instance }} runs an older configuration because its files are invalid."
+      runbook_url: docs/troubleshooting.md#sluiceconfiginvalid
+
+  - alert: SluiceCertificateExpiring
+    expr: sluice_certificate_expiration_timestamp_seconds - time() < 14 * 86400
+    labels: { severity: warning }
+    annotations:
+      summary: "The certificate in {{ $labels.key }} on {{ $labels.instance }} has less than 14 days left."
+      runbook_url: docs/troubleshooting.md#sluicecertificateexpiring
+
+  - alert: SluiceCertificateExpiring
+    expr: sluice_certificate_expiration_timestamp_seconds - time() < 2 * 86400
+    labels: { severity: critical }
+    annotations:
+      summary: "The certificate in {{ $labels.key }} on {{ $labels.instance }} has less than 2 days left."
+      runbook_url: docs/troubleshooting.md#sluicecertificateexpiring
+
+  - alert: SluiceSheddingLoad
+    expr: sum without (level) (rate(sluice_memory_shed_total[2m])) > 0
+    for: 5m
+    labels: { severity: critical }
+    annotations:
+      summary: "{{ $labels.instance }} rejects requests to save memory."
+      runbook_url: docs/troubleshooting.md#sluicesheddingload
+
+  - alert: SluiceFileDescriptorsLow
+    expr: process_open_fds / process_max_fds > 0.8 and on (job, instance) sluice_build_info
+    for: 5m
+    labels: { severity: warning }
+    annotations:
+      summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its file descriptors."
+      runbook_url: docs/troubleshooting.md#sluicefiledescriptorslow
+
+  - alert: SluiceAuditEventsDropped
+    expr: increase(sluice_audit_events_dropped_total[10m]) > 0
+    labels: { severity: warning }
+    annotations:
+      summary: "{{ $labels.instance }} has lost audit events."
+      runbook_url: docs/troubleshooting.md#sluiceauditeventsdropped
+
+  - alert: SluiceSnapshotsFailing
+    expr: increase(sluice_store_snapshots_failed_total[1h]) > 0
+    labels: { severity: warning }
+    annotations:
+      summary: "{{ $labels.instance }} could not save a snapshot of the metastore."
+      runbook_url: docs/troubleshooting.md#sluicesnapshotsfailing

@@ -1,0 +1,7 @@
+apiVersion: v2
+name: sluice
+description: A gateway for kube-apiserver with rate limits, circuit breakers, a watch cache and guards
+type: application
+version: 0.1.0
+appVersion: "0.1.0"
+kubeVersion: ">=1.27.0-0"

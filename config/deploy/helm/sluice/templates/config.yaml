@@ -1,0 +1,33 @@
+{{- if and .Values.publishService (not .Values.hostNetwork) }}
+{{- fail "publishService needs hostNetwork=true, because the pod network itself uses the kubernetes Service" }}
+{{- end }}
+{{- if not (or .Values.hostNetwork .Values.cluster.endpoints (hasKey .Values.rules "cluster")) }}
+{{- fail "without hostNetwork, set cluster.endpoints to the apiservers' URLs, or pass an UpstreamCluster with --set-file rules.cluster=FILE" }}
+{{- end }}
+{{- if and (or .Values.cluster.endpoints .Values.cluster.spec) (hasKey .Values.rules "cluster") }}
+{{- fail "rules.cluster replaces cluster.endpoints and cluster.spec; keep one or the other" }}
+{{- end }}
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ include "sluice.name" . }}-config
+  namespace: {{ .Release.Namespace | quote }}
+  labels: {{- include "sluice.labels" . | nindent 4 }}
+data:
+  sluice.yaml: |
+    {{- include "sluice.config" . | nindent 4 }}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ include "sluice.name" . }}-rules
+  namespace: {{ .Release.Namespace | quote }}
+  labels: {{- include "sluice.labels" . | nindent 4 }}
+{{- $files := dict }}
+{{- range $name, $text := .Values.rules }}
+{{- $_ := set $files (printf "%s.yaml" $name) $text }}
+{{- end }}
+{{- if not (hasKey .Values.rules "cluster") }}
+{{- $_ := set $files "cluster.yaml" (include "sluice.cluster" .) }}
+{{- end }}
+data: {{- toYaml $files | nindent 2 }}

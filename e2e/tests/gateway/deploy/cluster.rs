@@ -1,0 +1,123 @@
+//! The chart and the static pod against a real apiserver, and then the metrics of its gateway.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use serde_json::{Value, json};
+use sluice_e2e::client::Client;
+use sluice_e2e::kubectl::{Credential, Kubectl};
+use sluice_e2e::parts::Parts;
+use sluice_e2e::ports;
+use sluice_e2e::sluice::{Gateway, binary};
+use sluice_e2e::stack::Stack;
+
+use super::{deploy, metrics, repository, stack, succeeds, tool};
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs helm and promtool"]
+async fn the_chart_installs_and_monitoring_finds_its_metrics() {
+    let parts = Parts::require(&["kube-apiserver", "kubectl"]);
+    let dir = tempfile::tempdir().unwrap();
+    let settings = "memoryLimit: 16Gi\nadmin:\n";
+    let mut stack = stack(&parts, dir.path(), Some(metrics::RULES), settings);
+    stack.start().await;
+    let kubectl = stack.kubectl(&parts, "admin", &Credential::Certificate(&stack.pki.admin));
+
+    // A kubelet needs no account for a static pod, but the apiserver does for this copy.
+    kubectl.ok(&["-n", "kube-system", "create", "serviceaccount", "default"]);
+    let pod = deploy("static-pod.yaml");
+    kubectl.ok(&["create", "--validate=strict", "-f", pod.to_str().unwrap()]);
+
+    chart_runs(&stack, &kubectl).await;
+    metrics::check(&stack).await;
+}
+
+async fn chart_runs(stack: &Stack, kubectl: &Kubectl) {
+    let install = |values: Value| {
+        fs::write(stack.dir.join("values.json"), values.to_string()).unwrap();
+        let mut helm = tool("helm", &stack.dir);
+        helm.args(["upgrade", "--install", "sluice"])
+            .arg(deploy("helm/sluice"));
+        helm.args(["-f", "values.json", "--kubeconfig"])
+            .arg(&kubectl.config);
+        succeeds(&mut helm);
+        let config = mount(stack, kubectl);
+        succeeds(
+            Command::new(binary())
+                .args(["check", "--config"])
+                .arg(&config),
+        );
+        config
+    };
+    install(json!({}));
+
+    let (front, admin) = (ports::free(), ports::free());
+    let apiserver = stack.apiservers.first().unwrap().port;
+    let limits = super::read(repository("config/examples/front/rules/limits.yaml"));
+    let config = install(json!({
+        "hostNetwork": false,
+        "cluster": { "name": "prod", "endpoints": [format!("https://127.0.0.1:{apiserver}")] },
+        "rules": { "limits": limits },
+        "admin": { "readOnlyUsers": ["system:serviceaccount:default:prometheus"] },
+        "config": {
+            "listen": { "address": format!("127.0.0.1:{front}") },
+            "admin": { "address": format!("127.0.0.1:{admin}") },
+        },
+    }));
+    kubectl.ok(&["create", "serviceaccount", "prometheus"]);
+    let token = kubectl.ok(&["create", "token", "prometheus"]);
+    let ca = &stack.pki.authority.ca;
+    let scraper = Client::new(admin, ca, None).with_token(token.trim());
+    let mut gateway = Gateway::new(&stack.dir.join("pod"), &config, scraper);
+    gateway.start();
+    gateway.ready().await;
+    let user = Client::new(front, ca, Some(&stack.pki.admin));
+    let nodes = user.once("GET", "/api/v1/nodes", "").await.unwrap();
+    assert_eq!(nodes.status, 200, "{nodes:?}");
+    let series = r#"sluice_request_total{cluster="prod",code="200",resource="nodes",verb="list"}"#;
+    assert_eq!(gateway.metric(series).await, 1.0);
+}
+
+/// Lays out the Deployment's volumes as a kubelet would, and returns its `--config`.
+fn mount(stack: &Stack, kubectl: &Kubectl) -> PathBuf {
+    let get = |kind: &str, name: &str| -> Value {
+        serde_json::from_str(&kubectl.ok(&["get", kind, name, "-o", "json"])).unwrap()
+    };
+    let text = |value: &Value, at: &str| Some(value.pointer(at)?.as_str()?.to_owned());
+    let root = stack.dir.join("pod");
+    let _ = fs::remove_dir_all(&root);
+    let inside = |path: Option<String>| root.join(path.unwrap().trim_start_matches('/'));
+    let deployment = get("deployment", "sluice");
+    let pod = deployment.pointer("/spec/template/spec").unwrap();
+    let list = |at: &str| pod.pointer(at).unwrap().as_array().unwrap();
+    for mount in list("/containers/0/volumeMounts") {
+        let dir = inside(text(mount, "/mountPath"));
+        fs::create_dir_all(&dir).unwrap();
+        let mut volumes = list("/volumes").iter();
+        let volume = volumes
+            .find(|it| it.get("name") == mount.get("name"))
+            .unwrap();
+        if let Some(name) = text(volume, "/configMap/name") {
+            let map = get("configmap", &name);
+            for (file, content) in map.get("data").unwrap().as_object().unwrap() {
+                fs::write(dir.join(file), content.as_str().unwrap()).unwrap();
+            }
+        } else if volume.get("secret").is_some() {
+            write_secret(stack, &dir);
+        }
+    }
+    inside(text(pod, "/containers/0/args/2"))
+}
+
+fn write_secret(stack: &Stack, dir: &Path) {
+    let authority = &stack.pki.authority;
+    for name in ["cluster-ca.crt", "client-ca.crt", "admin-ca.crt"] {
+        fs::copy(&authority.ca, dir.join(name)).unwrap();
+    }
+    for name in ["server", "admin-server", "gateway"] {
+        let leaf = authority.issue(name, &["system:masters"], &[]);
+        fs::copy(leaf.cert, dir.join(format!("{name}.crt"))).unwrap();
+        fs::copy(leaf.key, dir.join(format!("{name}.key"))).unwrap();
+    }
+}

@@ -1,0 +1,141 @@
+//! What can be checked without a cluster.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use sluice_e2e::sluice::binary;
+
+use super::{deploy, fails_with, read, repository, succeeds, tool};
+
+fn yaml_files(dir: &Path) -> Vec<PathBuf> {
+    let paths = fs::read_dir(dir).unwrap().map(|it| it.unwrap().path());
+    let found = paths.flat_map(|path| match path.is_dir() {
+        true => yaml_files(&path),
+        false => vec![path],
+    });
+    found
+        .filter(|path| path.extension().is_some_and(|it| it == "yaml"))
+        .collect()
+}
+
+#[test]
+#[ignore = "needs check-jsonschema"]
+fn schemas_accept_the_examples_and_reject_mistakes() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    succeeds(Command::new(binary()).args(["schema", "--out"]).arg(dir));
+    let printed = succeeds(Command::new(binary()).args(["schema", "raterules"]));
+    assert_eq!(printed, read(dir.join("RateRules.json")));
+
+    let mut examples = tool("check-jsonschema", dir);
+    examples.args(["--schemafile", "sluice.json"]);
+    let files = yaml_files(&repository("config/examples"));
+    assert!(files.len() >= 7, "{files:?}");
+    for (n, file) in files.iter().enumerate() {
+        for (m, document) in read(file).split("\n---\n").enumerate() {
+            let name = format!("{n}-{m}-{}", file.file_name().unwrap().display());
+            fs::write(dir.join(&name), document).unwrap();
+            examples.arg(name);
+        }
+    }
+    succeeds(&mut examples);
+
+    let mistakes = "apiVersion: sluice.io/v1alpha1\nkind: RateRules\nmetadata: {name: a, labels: {a: b}}\n\
+        spec: {cluster: a, rules: [{name: a, mdoe: observe, rate: {perSecond: 0}, \
+        inFlight: {max: 1, queue: {max: 1, wait: 5 seconds}}}]}\n";
+    fs::write(dir.join("bad.yaml"), mistakes).unwrap();
+    for schema in ["sluice.json", "RateRules.json"] {
+        let mut check = tool("check-jsonschema", dir);
+        let (is_ok, text) = super::run(check.args(["--schemafile", schema, "bad.yaml"]));
+        let has_all = ["mdoe", "perSecond", "5 seconds"].map(|it| text.contains(it)) == [true; 3];
+        assert!(!is_ok && has_all && !text.contains("labels"), "{text}");
+    }
+}
+
+#[test]
+#[ignore = "needs helm"]
+fn helm_lints_the_chart_and_rejects_wrong_values() {
+    let dir = tempfile::tempdir().unwrap();
+    let helm = |verb: &str, values: &str| {
+        let mut helm = tool("helm", dir.path());
+        helm.arg(verb).arg(deploy("helm/sluice"));
+        helm.args(["--set", values]);
+        helm
+    };
+    succeeds(helm("lint", "replicas=2").arg("--strict"));
+    let monitored = "serviceMonitor.enabled=true,admin.readOnlyUsers={prometheus}";
+    assert!(succeeds(&mut helm("template", monitored)).contains("kind: ServiceMonitor"));
+    for (values, expected) in [
+        ("replicaCount=3", "replicaCount"),
+        ("ports.gateway=443", "gateway"),
+        ("cluster.endpoints={10.0.0.1:6443}", "endpoints"),
+        ("hostNetwork=false", "set cluster.endpoints"),
+        ("hostNetwork=false,publishService=true", "needs hostNetwork"),
+        ("serviceMonitor.enabled=true", "admin.readOnlyUsers"),
+    ] {
+        fails_with(&mut helm("template", values), expected);
+    }
+}
+
+#[test]
+#[ignore = "needs promtool"]
+fn promtool_passes_the_alert_tests() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut promtool = tool("promtool", dir.path());
+    succeeds(
+        promtool
+            .args(["test", "rules"])
+            .arg(deploy("alerts.test.yaml")),
+    );
+}
+
+#[test]
+fn every_alert_is_tested_and_links_to_its_runbook() {
+    let (alerts, tests) = (
+        read(deploy("alerts.yaml")),
+        read(deploy("alerts.test.yaml")),
+    );
+    let runbook = read(repository("docs/troubleshooting.md"));
+    let rules: Vec<&str> = alerts.split("- alert: ").skip(1).collect();
+    assert!(rules.len() > 10);
+    for rule in rules {
+        let name = rule.lines().next().unwrap();
+        let link = format!(
+            "runbook_url: docs/troubleshooting.md#{}\n",
+            name.to_lowercase()
+        );
+        assert!(rule.contains(&link), "{name} has no link");
+        assert!(
+            runbook.contains(&format!("\n### {name}\n")),
+            "{name} has no runbook"
+        );
+        assert!(tests.contains(&format!("\"{name}\"")), "{name} has no test");
+    }
+}
+
+#[test]
+fn the_chart_and_the_static_pod_name_this_version() {
+    let version = env!("CARGO_PKG_VERSION");
+    let chart = read(deploy("helm/sluice/Chart.yaml"));
+    assert!(chart.contains(&format!("appVersion: \"{version}\"")));
+    assert!(read(deploy("static-pod.yaml")).contains(&format!("image: sluice:{version}")));
+}
+
+#[test]
+#[ignore = "needs systemd-analyze"]
+fn systemd_verifies_the_units() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut verify = Command::new("systemd-analyze");
+    verify.args(["verify", "--man=no"]);
+    for unit in ["sluice.service", "sluice.socket", "sluice-admin.socket"] {
+        // It checks that the program exists.
+        let text = read(deploy("systemd").join(unit));
+        let text = text.replace("/usr/local/bin/sluice", binary().to_str().unwrap());
+        fs::write(dir.path().join(unit), text).unwrap();
+        verify.arg(dir.path().join(unit));
+    }
+    // An unknown key is only a warning. The host's own units may have some too.
+    let warnings = succeeds(&mut verify);
+    assert!(!warnings.contains("sluice"), "{warnings}");
+}
