@@ -111,6 +111,14 @@ impl Bucket {
         let _ = self.full_at.measure_and_replace(&NotKeyed::NonKey, take);
     }
 
+    /// How many admissions are left. Takes none.
+    #[must_use]
+    pub fn available(&self, now: Moment) -> u64 {
+        let Filling { interval, fill } = self.filling();
+        let missing = self.full_at().saturating_sub(now.as_nanos());
+        fill.saturating_sub(missing) / interval.max(1)
+    }
+
     /// Whether nothing would be lost by forgetting the bucket.
     #[must_use]
     pub fn is_full(&self, now: Moment) -> bool {

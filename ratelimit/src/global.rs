@@ -99,6 +99,16 @@ impl Global {
         Ok(())
     }
 
+    /// How many admissions this process has left for a key. Takes none.
+    #[must_use]
+    pub fn available(&self, key: GlobalKey, quota: &Quota, now: Moment) -> u64 {
+        match self.buckets.peek(&key.local()) {
+            Some(bucket) => bucket.available(now),
+            None if self.is_in_touch(now) => quota.burst().get().into(),
+            None => quota.part(self.processes).burst().get().into(),
+        }
+    }
+
     /// Takes away what was admitted since the last call: the `most` keys that have spent the greatest
     /// part of their rate. The others have counted here alone.
     pub fn tell(&self, most: usize) -> Vec<Spent> {

@@ -93,6 +93,16 @@ impl<V: Idle> Keyed<V> {
         })
     }
 
+    /// The entry that [`Keyed::get`] would find, without making one.
+    #[must_use]
+    pub fn peek(&self, key: &Key) -> Option<Arc<V>> {
+        let own = self.entries.get(key.as_bytes()).map(|it| Arc::clone(&it));
+        own.or_else(|| {
+            let shared = self.shared.get(&key.rule())?;
+            (self.len() >= self.keys_max).then(|| Arc::clone(&shared))
+        })
+    }
+
     /// The key's own entry; `make` back when there is no room for one.
     pub(crate) fn own<F: FnOnce() -> V>(
         &self,

@@ -86,6 +86,25 @@ impl Cache {
             && self.counts(info.group(), info.resource()).is_some()
     }
 
+    /// How a request that it covers would probably end, as [`Outcome::name`] says it. This starts no
+    /// feed, and checks neither the caller's rights nor the resource version.
+    #[must_use]
+    pub fn predict(&self, info: &RequestInfo) -> &'static str {
+        let is_ready = |encoding| {
+            let feed = self.feed(info.group(), info.version(), info.resource(), encoding);
+            feed.is_some_and(|it| it.is_ready())
+        };
+        let miss = match Read::parse(info, &HeaderMap::new()) {
+            _ if !FeedKey::is_supported(info.group(), info.resource()) => Miss::Unsupported,
+            Err(miss) => miss,
+            Ok(_) if is_ready(Encoding::Json) || is_ready(Encoding::Protobuf) => {
+                return ReadResult::Hit.name();
+            }
+            Ok(_) => Miss::Cold,
+        };
+        ReadResult::Forwarded(miss).name()
+    }
+
     /// Handles a GET request that it [covers](Cache::covers).
     pub async fn read(
         self: &Arc<Self>,

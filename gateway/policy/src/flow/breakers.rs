@@ -298,6 +298,29 @@ impl Breakers {
         })
     }
 
+    /// The breakers that would be asked about a request that matches `rules`. Counts nothing.
+    pub(super) fn concerning(
+        &self,
+        cluster: &str,
+        info: &RequestInfo,
+        who: Who<'_>,
+        rules: &[&str],
+        now: Instant,
+    ) -> Vec<ManualBreaker> {
+        let concerns = |entry: &&Arc<Entry>| match entry.scope {
+            Scope::Cluster => {
+                let is_spared =
+                    entry.heartbeats == Heartbeats::Spare && is_heartbeat(info, who.user);
+                !is_spared && entry.stops(Scope::Cluster, cluster)
+            }
+            Scope::Client => entry.stops(Scope::Client, &who.user.name),
+            Scope::Rule => rules.iter().any(|rule| entry.stops(Scope::Rule, rule)),
+        };
+        let (at, entries) = (self.epoch.moment(now), self.entries.load());
+        let show = |entry: &Arc<Entry>| show(entry, &entry.breaker.view(&POLICY, at));
+        entries.iter().filter(concerns).filter_map(show).collect()
+    }
+
     /// Asks the breaker of a rule.
     pub(super) fn admit_rule(&self, rule: &str, now: Instant, noise: u64) -> Result<(), Refusal> {
         self.ask(now, noise, |entry| entry.stops(Scope::Rule, rule))

@@ -18,6 +18,7 @@ mod initial_events;
 mod live;
 mod matcher;
 mod refuse;
+mod request_filter;
 mod shares;
 mod spec;
 mod table;
@@ -31,9 +32,11 @@ mod tests;
 pub use admission::Admission;
 pub use breakers::{BreakerFault, Breakers, Heartbeats, ManualBreaker, Scope, Trip};
 pub use live::{LiveState, RuleCounts};
+pub use request_filter::RequestFilter;
 pub use spec::{
     FlowSpec, InFlightSpec, KeyField, MatchSpec, Mode, QueueSpec, RateSpec, Refuse, RuleSpec,
     SendSpec, SpecFault,
 };
+pub use table::explain::{ConcurrencyState, FlowExplanation, MatchedRule, RateState, RuleOutcome};
 pub use table::{Entry, FlowTable, FlowView};
 pub use turn::Waiting;

@@ -23,6 +23,10 @@ impl Shares {
         }
     }
 
+    pub(super) fn subsets(&self) -> impl Iterator<Item = &str> {
+        self.ends.iter().map(|(_, subset)| &**subset)
+    }
+
     /// One of the subsets, by random bits.
     pub(super) fn draw(&self, noise: u64) -> Option<&Arc<str>> {
         let (all, last) = self.ends.last()?;

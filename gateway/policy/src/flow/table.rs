@@ -6,6 +6,8 @@
 //! own. A streaming list is the exception: it also holds an in-flight permit of the rule that it
 //! matches as a list, until its initial events are sent.
 
+pub(super) mod explain;
+
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Instant;

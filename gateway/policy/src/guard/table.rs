@@ -254,6 +254,15 @@ impl Guards {
         is_owner_deletion || self.guards.iter().any(|it| it.covers(op))
     }
 
+    /// The guards that would check the operation. Their decision depends on the object.
+    #[must_use]
+    pub fn status_for(&self, op: &Operation<'_>) -> Vec<GuardStatus> {
+        let covering = self.covering(op);
+        let mut all = self.status();
+        all.retain(|status| covering.iter().any(|it| *it.id == *status.name));
+        all
+    }
+
     /// Whether a guard could deny the operation. If not, the request must pass unchanged.
     #[must_use]
     pub fn enforces(&self, op: &Operation<'_>) -> bool {
