@@ -17,7 +17,7 @@ help: ## show this
 # For a first look the quicker build; `make build` optimises the program as a whole.
 run: export CARGO_PROFILE_RELEASE_LTO = thin
 run: export CARGO_PROFILE_RELEASE_CODEGEN_UNITS = 4
-run: ## all-in-one on the embedded engine: prints a kubeconfig, kubectl works
+run: ## all-in-one on the embedded engine: prints a kubeconfig and the dashboard's address
 	$(CARGO) run --locked --release --bin sluice -- run --dev $(ARGS)
 
 build: ## the release binary, target/release/sluice

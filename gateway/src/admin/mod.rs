@@ -17,12 +17,19 @@ mod access;
 mod answer;
 mod breakers;
 pub(crate) mod cache;
+pub(crate) mod cross_site;
+pub(crate) mod explain;
 pub(crate) mod guards;
 mod handles;
 mod health;
+pub(crate) mod metastore;
+mod openapi;
 mod places;
+mod query;
 mod roles;
 mod serve;
+pub(crate) mod tap;
+mod ui;
 mod views;
 
 pub use access::{Access, Peer};
@@ -82,8 +89,11 @@ pub(crate) fn router_with(handles: AdminHandles, more: Router<AdminHandles>) -> 
         .route("/admin/v1/config", get(views::config))
         .route("/admin/v1/reload", post(views::reload))
         .route("/admin/v1/drain", post(views::drain))
+        .route("/admin/v1/openapi.json", get(openapi::document))
+        .merge(ui::routes())
         .fallback(answer::no_such_path)
         .method_not_allowed_fallback(answer::no_such_method)
         .layer(middleware::from_fn_with_state(access, access::guard))
+        .layer(middleware::from_fn(cross_site::reject))
         .with_state(handles)
 }

@@ -33,6 +33,8 @@ pub struct DevOptions {
 /// Names the process that uses the directory, and is locked while it does.
 const LOCK: &str = "dev.lock";
 
+const SAMPLE_RULES: &str = include_str!("sample-rules.yaml");
+
 /// The common name of the generated CA.
 const CA_NAME: &str = "sluice development authority";
 
@@ -89,13 +91,19 @@ pub fn prepare(options: &DevOptions) -> Result<DevFiles, DevError> {
     // Kubeconfigs and process files name their files absolutely.
     let dir = std::path::absolute(&options.dir).unwrap_or_else(|_| options.dir.clone());
     let pki = dir.join("pki");
-    for folder in [&dir, &pki, &dir.join("rules")] {
+    let rules = dir.join("rules");
+    let is_first_start = !rules.exists();
+    for folder in [&dir, &pki, &rules] {
         fs::create_dir_all(folder).map_err(|source| DevError::Io {
             path: folder.clone(),
             source,
         })?;
     }
     let lock = lock(&dir)?;
+    if is_first_start {
+        // First in file order, where no rule that the user adds can shadow them.
+        write(&rules.join("00-samples.yaml"), SAMPLE_RULES, 0o644)?;
+    }
     make_certificates(&pki)?;
     let files = DevFiles {
         _lock: lock,
@@ -103,11 +111,7 @@ pub fn prepare(options: &DevOptions) -> Result<DevFiles, DevError> {
         kubeconfig: dir.join("kubeconfig"),
     };
     write(&files.config, &process_file(&dir, options), 0o644)?;
-    write(
-        &files.kubeconfig,
-        &kubeconfig(&pki, options.api_port),
-        0o600,
-    )?;
+    write(&files.kubeconfig, &kubeconfig(&pki, options), 0o600)?;
     Ok(files)
 }
 
@@ -306,17 +310,22 @@ fn process_file(dir: &Path, options: &DevOptions) -> String {
     )
 }
 
-fn kubeconfig(pki: &Path, port: u16) -> String {
+fn kubeconfig(pki: &Path, options: &DevOptions) -> String {
     let file = |name: &str| pki.join(name).display().to_string();
+    let context = |name: &str| serde_json::json!({"name": name, "context": {"cluster": name, "user": "sluice-admin"}});
+    let cluster = |name: &str, port: u16| {
+        serde_json::json!({"name": name, "cluster": {
+            "server": format!("https://127.0.0.1:{port}"),
+            "certificate-authority": file("ca.crt"),
+        }})
+    };
     let text = serde_json::json!({
         "apiVersion": "v1",
         "kind": "Config",
         "current-context": "sluice",
-        "contexts": [{"name": "sluice", "context": {"cluster": "sluice", "user": "sluice-admin"}}],
-        "clusters": [{"name": "sluice", "cluster": {
-            "server": format!("https://127.0.0.1:{port}"),
-            "certificate-authority": file("ca.crt"),
-        }}],
+        // Admin commands look for the second.
+        "contexts": [context("sluice"), context("sluice-admin")],
+        "clusters": [cluster("sluice", options.api_port), cluster("sluice-admin", options.admin_port)],
         "users": [{"name": "sluice-admin", "user": {
             "client-certificate": file("admin.crt"),
             "client-key": file("admin.key"),
@@ -328,11 +337,21 @@ fn kubeconfig(pki: &Path, port: u16) -> String {
 /// What a newcomer is told once everything listens.
 #[must_use]
 pub fn greeting(files: &DevFiles, options: &DevOptions) -> String {
+    let page = format!("https://127.0.0.1:{}/ui/", options.admin_port);
+    greeting_with(files, options, &page)
+}
+
+/// As [`greeting`], with the address of a proxy for the dashboard.
+pub(crate) fn greeting_with(files: &DevFiles, options: &DevOptions, dashboard: &str) -> String {
+    let rules = files.config.with_file_name("rules");
+    let rules = rules.display();
     let kubeconfig = files.kubeconfig.display();
     format!(
         "\n\
          sluice is up. Kubernetes API on 127.0.0.1:{}, etcd API on 127.0.0.1:{}, admin API on 127.0.0.1:{}\n\
          kubeconfig: {kubeconfig}\n\
+         rules:      {rules}\n\
+         dashboard:  {dashboard}\n\
          \n\
          Try:\n\
          \x20 kubectl --kubeconfig {kubeconfig} get namespaces\n\

@@ -48,6 +48,7 @@ use self::handover::{Handed, Taking};
 use self::notify::notify;
 use self::process::Process;
 use self::sockets::{Role, Sockets};
+use crate::admin::tap::Tap;
 use crate::control;
 
 pub use activation::ActivationError;
@@ -341,8 +342,12 @@ fn start_traces(config: &GatewayConfig) -> Result<Option<Traces>, BootstrapError
     Ok(Some(Traces::start(&options, Handle::current())?))
 }
 
-fn start_audit(config: &GatewayConfig, profiles: &Profiles) -> Result<Recorder, BootstrapError> {
-    let mut sinks: Vec<Box<dyn Sink>> = vec![Box::new(profiles.sink())];
+fn start_audit(
+    config: &GatewayConfig,
+    profiles: &Profiles,
+    tap: &Tap,
+) -> Result<Recorder, BootstrapError> {
+    let mut sinks: Vec<Box<dyn Sink>> = vec![Box::new(profiles.sink()), Box::new(tap.clone())];
     let mut blocks = false;
     if let Some(audit) = &config.audit {
         let sluice_config::Audit {

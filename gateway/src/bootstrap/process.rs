@@ -168,6 +168,7 @@ struct Parts<'a> {
     config: &'a GatewayConfig,
     limits: Limits,
     profiles: Profiles,
+    tap: admin::tap::Tap,
     recorder: Recorder,
     telemetry: Arc<Telemetry>,
     traces: Option<Traces>,
@@ -178,10 +179,12 @@ struct Parts<'a> {
 impl<'a> Parts<'a> {
     fn start(config: &'a GatewayConfig, limits: Option<Limits>) -> Result<Self, BootstrapError> {
         let (profiles, stop_rest) = (Profiles::new(), CancellationToken::new());
+        let tap = admin::tap::Tap::default();
         Ok(Parts {
             config,
-            recorder: super::start_audit(config, &profiles)?,
+            recorder: super::start_audit(config, &profiles, &tap)?,
             profiles,
+            tap,
             limits: limits.map_or_else(|| new_limits(config), Ok)?,
             telemetry: Arc::new(Telemetry::new()?),
             traces: super::start_traces(config)?,
@@ -202,6 +205,7 @@ impl<'a> Parts<'a> {
             config,
             limits,
             profiles,
+            tap,
             recorder,
             telemetry,
             traces,
@@ -247,6 +251,9 @@ impl<'a> Parts<'a> {
         let front = tokio::spawn(front.serve(tls, gateway.handler(), drain.clone()));
         let (caches, guarded) = (Arc::clone(&snapshot), Arc::clone(&snapshot));
         let routes = admin::cache::routes(Arc::new(move || cache::status(&caches.load())));
+        let routes = routes
+            .merge(admin::explain::routes(Arc::clone(&snapshot)))
+            .merge(admin::metastore::routes(store.clone()));
         let handles = operate::handles(operate::Parts {
             config,
             live: Arc::clone(&live),
@@ -261,6 +268,7 @@ impl<'a> Parts<'a> {
         });
         let routes = routes.merge(admin::guards::routes(guarded, Arc::clone(&handles.audit)));
         let stop_admin = CancellationToken::new();
+        let routes = routes.merge(admin::tap::routes(tap, stop_admin.clone()));
         let admin = admin.zip(admin_tls).map(|(listener, tls)| {
             let (tls, router) = (
                 Arc::new(move || tls.current()),

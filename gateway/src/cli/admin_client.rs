@@ -1,13 +1,18 @@
-//! A client of the admin API: one request on one connection, with a client certificate.
+//! A client of the admin API: one request on one connection, with a client certificate or a token.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::{Method, Request, StatusCode, Uri, header};
+use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, header};
+use http_body_util::{BodyExt as _, Limited};
+use hyper::body::Incoming;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use sluice_core::net::http_client::{HttpClient, Limits};
 use sluice_core::net::tls::{self, Pem};
+
+use super::output::printable;
 
 /// The largest response is the profiles of tens of thousands of clients.
 const LIMITS: Limits = Limits {
@@ -63,7 +68,9 @@ pub enum AdminClientError {
     #[error("--server {0}: invalid address; write https://<host>:<port>")]
     Address(String),
     /// A file of the connection cannot be used.
-    #[error("{flag} {path}: {fault} (`make run` writes its certificates to .sluice/pki)")]
+    #[error(
+        "{flag} {path}: {fault} (see the connection options in --help; `make run` writes its certificates to .sluice/pki)"
+    )]
     File {
         /// The flag that names it.
         flag: &'static str,
@@ -92,10 +99,93 @@ pub enum AdminClientError {
     },
 }
 
+/// A certificate, key or token, with the setting that names it.
+pub(super) enum Source {
+    File(&'static str, PathBuf),
+    /// Written inside this file.
+    Inline(&'static str, PathBuf, Vec<u8>),
+}
+
+impl Source {
+    fn origin(&self) -> (&'static str, &Path) {
+        let (Source::File(flag, file) | Source::Inline(flag, file, _)) = self;
+        (flag, file)
+    }
+
+    fn error(&self, fault: String) -> AdminClientError {
+        let (flag, file) = self.origin();
+        let path = file.display().to_string();
+        AdminClientError::File { flag, path, fault }
+    }
+
+    fn read(&self) -> Result<Vec<u8>, AdminClientError> {
+        match self {
+            Source::File(_, file) => std::fs::read(file).map_err(|it| self.error(it.to_string())),
+            Source::Inline(_, _, bytes) => Ok(bytes.clone()),
+        }
+    }
+
+    fn pem<'a>(&'a self, text: &'a [u8]) -> Pem<'a> {
+        let file = self.origin().1;
+        Pem { file, text }
+    }
+
+    fn bearer(&self) -> Result<HeaderValue, AdminClientError> {
+        let bytes = self.read()?;
+        let token = bytes.trim_ascii();
+        let value = HeaderValue::from_bytes(&[b"Bearer ", token].concat()).ok();
+        let value = value.filter(|_| !token.is_empty());
+        let mut value = value.ok_or_else(|| self.error("expected a token on one line".into()))?;
+        value.set_sensitive(true);
+        Ok(value)
+    }
+}
+
+/// How the client verifies the server, and identifies itself.
+pub(super) struct Credentials {
+    pub(super) authority: Source,
+    pub(super) server_name: Option<String>,
+    /// A certificate and its key.
+    pub(super) identity: Option<(Source, Source)>,
+    pub(super) token: Option<Source>,
+}
+
+impl Credentials {
+    fn client(&self) -> Result<HttpClient, AdminClientError> {
+        let authority = self.authority.read()?;
+        let mut sources = vec![&self.authority];
+        let (chain_text, key_text);
+        let mut identity = None;
+        if let Some((chain, key)) = &self.identity {
+            (chain_text, key_text) = (chain.read()?, key.read()?);
+            identity = Some((chain.pem(&chain_text), key.pem(&key_text)));
+            sources.extend([chain, key]);
+        }
+        let config = tls::client_config(self.authority.pem(&authority), identity);
+        let config = config.map_err(|error| {
+            let named = sources.into_iter().find(|it| it.origin().1 == error.file);
+            named.unwrap_or(&self.authority).error(error.reason)
+        })?;
+        let Some(name) = &self.server_name else {
+            return Ok(HttpClient::https(config, LIMITS));
+        };
+        let parsed = name
+            .clone()
+            .try_into()
+            .map_err(|_| AdminClientError::File {
+                flag: "--tls-server-name",
+                path: name.clone(),
+                fault: "not a DNS name or IP address".to_owned(),
+            })?;
+        Ok(HttpClient::https_named(config, parsed, LIMITS))
+    }
+}
+
 /// A client of the admin API.
 pub struct AdminClient {
     server: Uri,
     client: HttpClient,
+    bearer: Option<HeaderValue>,
 }
 
 impl AdminClient {
@@ -104,13 +194,33 @@ impl AdminClient {
     /// # Errors
     /// When a file cannot be read, or the address is none.
     pub fn open(connection: &AdminConnection) -> Result<Self, AdminClientError> {
-        let no_address = || AdminClientError::Address(connection.server.clone());
-        let server: Uri = connection.server.parse().map_err(|_| no_address())?;
+        let file = |flag, path: &PathBuf| Source::File(flag, path.clone());
+        let credentials = Credentials {
+            authority: file("--certificate-authority", &connection.certificate_authority),
+            server_name: None,
+            identity: Some((
+                file("--client-certificate", &connection.client_certificate),
+                file("--client-key", &connection.client_key),
+            )),
+            token: None,
+        };
+        AdminClient::connect(&connection.server, &credentials)
+    }
+
+    pub(super) fn connect(
+        address: &str,
+        credentials: &Credentials,
+    ) -> Result<Self, AdminClientError> {
+        let no_address = || AdminClientError::Address(address.to_owned());
+        let server: Uri = address.parse().map_err(|_| no_address())?;
         if server.scheme_str() != Some("https") || !matches!(server.path(), "" | "/") {
             return Err(no_address());
         }
-        let client = HttpClient::https(client_config(connection)?, LIMITS);
-        Ok(AdminClient { server, client })
+        Ok(AdminClient {
+            server,
+            client: credentials.client()?,
+            bearer: credentials.token.as_ref().map(Source::bearer).transpose()?,
+        })
     }
 
     /// Asks for a path, and answers its JSON.
@@ -129,66 +239,97 @@ impl AdminClient {
         self.ask(Method::POST, path, body.to_string().into()).await
     }
 
+    /// The body of a successful response, as it arrives.
+    pub(super) async fn stream(&self, path: &str) -> Result<Incoming, AdminClientError> {
+        let response = self.forward(Method::GET, path, Bytes::new()).await?;
+        let (code, body) = (response.status(), response.into_body());
+        if code.is_success() {
+            return Ok(body);
+        }
+        let body = Limited::new(body, LIMITS.body_bytes).collect();
+        let body = tokio::time::timeout(LIMITS.timeout, body).await;
+        let body = body.ok().and_then(Result::ok).unwrap_or_default();
+        Err(refused(code, &parse(&body.to_bytes())))
+    }
+
+    /// The response as it is, whatever its status.
+    pub(super) async fn forward(
+        &self,
+        method: Method,
+        path: &str,
+        body: Bytes,
+    ) -> Result<Response<Incoming>, AdminClientError> {
+        let response = self.client.stream(self.request(method, path, body)?).await;
+        response.map_err(|error| self.unreachable(&error))
+    }
+
     async fn ask(
         &self,
         method: Method,
         path: &str,
         body: Bytes,
     ) -> Result<Value, AdminClientError> {
-        let unreachable = |fault: String| AdminClientError::Reach {
-            server: self.server.to_string(),
-            fault,
-        };
-        let authority = self.server.authority().map_or("", |it| it.as_str());
-        let request = Request::builder()
-            .method(method)
-            .uri(format!("https://{authority}{path}"))
-            .header(header::CONTENT_TYPE, "application/json")
-            .body(body)
-            .map_err(|error| unreachable(error.to_string()))?;
-        let response = self.client.send(request).await;
-        let response = response.map_err(|error| unreachable(error.to_string()))?;
-        let (code, body) = (response.status(), response.into_body());
-        let value: Value = serde_json::from_slice(&body)
-            .unwrap_or_else(|_| Value::from(String::from_utf8_lossy(&body).trim()));
-        if code.is_success() {
+        let response = self.client.send(self.request(method, path, body)?).await;
+        let response = response.map_err(|error| self.unreachable(&error))?;
+        let value = parse(response.body());
+        if response.status().is_success() {
             return Ok(value);
         }
-        let text = |field: &str| value.get(field).and_then(Value::as_str).map(str::to_owned);
-        Err(AdminClientError::Refused {
-            code,
-            reason: text("reason").unwrap_or_else(|| code.to_string()),
-            message: text("message").unwrap_or_else(|| value.to_string()),
-        })
+        Err(refused(response.status(), &value))
+    }
+
+    fn request(
+        &self,
+        method: Method,
+        path: &str,
+        body: Bytes,
+    ) -> Result<Request<Bytes>, AdminClientError> {
+        let authority = self.server.authority().map_or("", |it| it.as_str());
+        let mut request = Request::builder()
+            .method(method)
+            .uri(format!("https://{authority}{path}"))
+            .header(header::CONTENT_TYPE, "application/json");
+        if let Some(bearer) = &self.bearer {
+            request = request.header(header::AUTHORIZATION, bearer);
+        }
+        request.body(body).map_err(|error| self.unreachable(&error))
+    }
+
+    fn unreachable(&self, error: &impl ToString) -> AdminClientError {
+        AdminClientError::Reach {
+            server: self.server.to_string(),
+            fault: error.to_string(),
+        }
     }
 }
 
-fn client_config(connection: &AdminConnection) -> Result<rustls::ClientConfig, AdminClientError> {
-    let files = [
-        ("--certificate-authority", &connection.certificate_authority),
-        ("--client-certificate", &connection.client_certificate),
-        ("--client-key", &connection.client_key),
-    ];
-    let [ca, chain, key] = files.map(|(flag, file)| {
-        let text = std::fs::read(file).map_err(|it| file_fault(flag, file, it.to_string()))?;
-        Ok((file, text))
-    });
-    let read = [ca?, chain?, key?];
-    let [ca, chain, key] = read.each_ref().map(|(file, text)| Pem { file, text });
-    tls::client_config(ca, Some((chain, key))).map_err(|error| {
-        let named = files.iter().find(|(_, file)| **file == error.file);
-        file_fault(
-            named.map_or("", |(flag, _)| flag),
-            &error.file,
-            error.reason,
-        )
-    })
+/// A path with a query of percent-encoded values.
+pub(super) fn with_query<'a>(
+    path: &str,
+    pairs: impl IntoIterator<Item = (&'a str, &'a str)>,
+) -> String {
+    let mut target = path.to_owned();
+    for (n, (key, value)) in pairs.into_iter().enumerate() {
+        let separator = if n == 0 { '?' } else { '&' };
+        let value = utf8_percent_encode(value, NON_ALPHANUMERIC);
+        target += &format!("{separator}{key}={value}");
+    }
+    target
 }
 
-fn file_fault(flag: &'static str, path: &Path, fault: String) -> AdminClientError {
-    AdminClientError::File {
-        flag,
-        path: path.display().to_string(),
-        fault,
+fn parse(body: &[u8]) -> Value {
+    serde_json::from_slice(body)
+        .unwrap_or_else(|_| Value::from(String::from_utf8_lossy(body).trim()))
+}
+
+fn refused(code: StatusCode, status: &Value) -> AdminClientError {
+    let text = |field: &str| status.get(field).and_then(Value::as_str).map(str::to_owned);
+    let message = text("message").unwrap_or_else(|| status.to_string());
+    // The errors of a reload have several lines.
+    let lines: Vec<_> = message.lines().map(printable).collect();
+    AdminClientError::Refused {
+        code,
+        reason: text("reason").map_or_else(|| code.to_string(), |it| printable(&it)),
+        message: lines.join("\n"),
     }
 }

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::admin_client::{AdminClient, AdminClientError, AdminConnection};
+use super::ConnectionArgs;
+use super::admin_client::{AdminClient, AdminClientError};
 use super::output::{OutputFormat, structured, table};
 use crate::admin::BreakerRow;
 
@@ -15,7 +16,7 @@ const BREAKERS: &str = "/admin/v1/breakers";
 #[derive(Clone, Debug, clap::Args)]
 pub struct BreakerArgs {
     #[command(flatten)]
-    connection: AdminConnection,
+    connection: ConnectionArgs,
     /// Output format.
     #[arg(short, long, global = true, value_enum, default_value_t)]
     output: OutputFormat,
@@ -113,7 +114,7 @@ pub enum BreakerError {
 /// # Errors
 /// When the admin API is not reached, or refuses.
 pub async fn run(args: BreakerArgs, out: &mut (dyn Write + Send)) -> Result<(), BreakerError> {
-    let client = AdminClient::open(&args.connection)?;
+    let client = args.connection.open()?;
     let (verb, body) = match args.command {
         BreakerCommand::List => return list(&client, args.output, out).await,
         BreakerCommand::Trip {

@@ -5,13 +5,13 @@ use std::io::Write as _;
 use indicatif::BinaryBytes;
 use sluice_cache::FeedStatus;
 
+use super::ConnectionArgs;
 use super::output::{OutputFormat, structured, table};
-use super::{AdminClient, AdminConnection};
 
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct CacheArgs {
     #[command(flatten)]
-    connection: AdminConnection,
+    connection: ConnectionArgs,
     /// Output format.
     #[arg(short, long, global = true, value_enum, default_value_t)]
     output: OutputFormat,
@@ -27,9 +27,7 @@ enum CacheCommand {
 
 pub(super) async fn run(args: CacheArgs) -> Result<(), Box<dyn std::error::Error>> {
     let CacheCommand::Status = args.command;
-    let response = AdminClient::open(&args.connection)?
-        .get("/admin/v1/cache")
-        .await?;
+    let response = args.connection.open()?.get("/admin/v1/cache").await?;
     let text = match structured(args.output, &response) {
         Some(text) => text,
         None => {

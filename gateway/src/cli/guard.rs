@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 use sluice_core::net::tls::Pem;
 use sluice_policy::guard::GuardStatus;
 
-use super::admin_client::{AdminClient, AdminConnection};
-use super::output::{OutputFormat, structured, table};
+use super::ConnectionArgs;
+use super::output::{OutputFormat, printable, structured, table};
 use crate::admin::guards::{GuardList, OverrideRow};
 
 const GUARDS: &str = "/admin/v1/guards";
@@ -21,7 +21,7 @@ const GUARDS: &str = "/admin/v1/guards";
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct GuardArgs {
     #[command(flatten)]
-    connection: AdminConnection,
+    connection: ConnectionArgs,
     /// Output format.
     #[arg(short, long, global = true, value_enum, default_value_t)]
     output: OutputFormat,
@@ -138,7 +138,7 @@ fn output(args: GuardArgs) -> Result<String, Box<dyn Error>> {
         .enable_all()
         .build()?;
     let response = runtime.block_on(async {
-        let client = AdminClient::open(&args.connection)?;
+        let client = args.connection.open()?;
         match &change {
             Some((verb, body)) => client.post(&format!("{GUARDS}/{verb}"), body).await,
             None => client.get(GUARDS).await,
@@ -282,9 +282,4 @@ fn override_cells(row: &OverrideRow) -> [String; 7] {
 fn time(millis: u64) -> String {
     let seconds = i64::try_from(millis / 1000).unwrap_or(i64::MAX);
     Timestamp::from_second(seconds).map_or("-".to_owned(), |it| it.to_string())
-}
-
-/// User names and reasons must not control the terminal.
-fn printable(text: &str) -> String {
-    text.replace(char::is_control, "?")
 }

@@ -3,12 +3,17 @@
 mod admin_client;
 mod cache;
 mod completion;
+mod connection;
+mod dashboard;
+mod explain;
 mod guard;
+mod kubeconfig;
 mod metastore;
 mod output;
 mod progress;
 mod run;
 mod schema;
+mod tap;
 mod version;
 
 pub mod breaker;
@@ -22,6 +27,7 @@ use clap::{Parser, Subcommand};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::bootstrap::{BootstrapError, Ended};
+use connection::ConnectionArgs;
 
 pub use admin_client::{AdminClient, AdminClientError, AdminConnection};
 pub use output::OutputFormat;
@@ -50,6 +56,12 @@ enum Command {
     Cache(cache::CacheArgs),
     /// List guards, grant overrides, reset latches and print the webhook registration
     Guard(guard::GuardArgs),
+    /// Open the dashboard of a running gateway in a browser
+    Dashboard(dashboard::DashboardArgs),
+    /// Print the requests of a running gateway as they happen
+    Tap(tap::TapArgs),
+    /// Show what a running gateway would do with a request, without sending it
+    Explain(explain::ExplainArgs),
     /// Convert another gateway's configuration objects to Sluice's format
     Import(import::ImportArgs),
     /// Work with rule files
@@ -76,6 +88,9 @@ pub fn main() -> ExitCode {
         Command::Breaker(args) => call_admin(breaker::run(args, &mut std::io::stdout())),
         Command::Cache(args) => call_admin(cache::run(args)),
         Command::Guard(args) => guard::run(args),
+        Command::Dashboard(args) => call_admin(dashboard::run(args)),
+        Command::Tap(args) => call_admin(tap::run(args)),
+        Command::Explain(args) => call_admin(explain::run(args)),
         Command::Import(args) => import::run(&args),
         Command::Rules(args) => rules::run(&args),
         Command::Metastore(command) => metastore::run(command),

@@ -1,10 +1,12 @@
 //! `sluice run`: the gateway by a process file, or all-in-one by a development directory.
 
+use std::error::Error;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
 use clap::Args;
 
+use super::{ConnectionArgs, dashboard};
 use crate::bootstrap;
 use crate::bootstrap::dev::{self, DevOptions};
 
@@ -38,6 +40,9 @@ pub(super) struct RunArgs {
     /// The admin API's port on 127.0.0.1
     #[arg(long, value_name = "PORT", default_value_t = 9443, requires = "dev")]
     admin_port: u16,
+    /// The dashboard's port on 127.0.0.1; 0 is any free port
+    #[arg(long, value_name = "PORT", default_value_t = 0, requires = "dev")]
+    dashboard_port: u16,
 }
 
 pub(super) fn run(args: RunArgs) -> ExitCode {
@@ -49,6 +54,7 @@ pub(super) fn run(args: RunArgs) -> ExitCode {
         api_port,
         etcd_port,
         admin_port,
+        dashboard_port,
     } = args;
     if let Some(config) = config {
         return super::ended(bootstrap::run(&config, upgrade, None));
@@ -59,12 +65,14 @@ pub(super) fn run(args: RunArgs) -> ExitCode {
         etcd_port,
         admin_port,
     };
-    match dev::prepare(&options) {
-        // The files, and with them the directory, are held until the end.
-        Ok(files) => {
-            let greeting = dev::greeting(&files, &options);
-            super::ended(bootstrap::run(&files.config, false, Some(greeting)))
-        }
-        Err(e) => super::fail(e),
-    }
+    run_dev(&options, dashboard_port).unwrap_or_else(super::fail)
+}
+
+fn run_dev(options: &DevOptions, dashboard_port: u16) -> Result<ExitCode, Box<dyn Error>> {
+    // The files, and with them the directory, are held until the end.
+    let files = dev::prepare(options)?;
+    let admin = ConnectionArgs::of_kubeconfig(&files.kubeconfig).open()?;
+    let greeting = dev::greeting_with(&files, options, &dashboard::spawn(admin, dashboard_port)?);
+    let served = bootstrap::run(&files.config, false, Some(greeting));
+    Ok(super::ended(served))
 }

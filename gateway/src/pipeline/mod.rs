@@ -42,6 +42,8 @@ use layer::{ExchangeService, stage};
 use stages::{Authenticate, Limit, Parse, Reauthenticate, Route};
 use trace::{Ids, Trace};
 
+pub(crate) use guard::operation as guarded_operation;
+
 /// What serves every request of a process.
 pub struct Gateway {
     snapshot: Arc<ArcSwap<RoutingSnapshot>>,

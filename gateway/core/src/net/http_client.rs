@@ -7,16 +7,20 @@ use bytes::Bytes;
 use http::header::USER_AGENT;
 use http::{HeaderValue, Request, Response};
 use http_body_util::{BodyExt as _, Full, Limited};
-use hyper_rustls::HttpsConnector;
+use hyper::body::Incoming;
+use hyper_rustls::{FixedServerNameResolver, HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
 use rustls::{ClientConfig, RootCertStore};
+use rustls_pki_types::ServerName;
 
 use super::tls;
 use crate::causes::causes;
 
 const AGENT: &str = concat!("sluice/", env!("CARGO_PKG_VERSION"));
+
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The bounds of each request.
 #[derive(Clone, Copy, Debug)]
@@ -48,6 +52,18 @@ impl HttpClient {
         Self::new(connector, limits)
     }
 
+    /// As [`HttpClient::https`], but verifies servers against `name` instead of the URL's host.
+    #[must_use]
+    pub fn https_named(tls: ClientConfig, name: ServerName<'static>, limits: Limits) -> Self {
+        let connector = HttpsConnectorBuilder::new()
+            .with_tls_config(tls)
+            .https_only()
+            .with_server_name_resolver(FixedServerNameResolver::new(name))
+            .enable_http1()
+            .wrap_connector(tcp());
+        Self::new(connector, limits)
+    }
+
     /// A client for `http` URLs. It trusts no TLS server.
     #[must_use]
     pub fn plain(limits: Limits) -> Self {
@@ -67,18 +83,33 @@ impl HttpClient {
     ///
     /// # Errors
     /// The connection fails, or the response exceeds the [`Limits`]. No HTTP status is an error.
-    pub async fn send(&self, mut request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
+    pub async fn send(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
+        self.in_time(async {
+            let (parts, body) = self.begin(request).await?.into_parts();
+            let body = Limited::new(body, self.limits.body_bytes).collect().await?;
+            Ok(Response::from_parts(parts, body.to_bytes()))
+        })
+        .await
+    }
+
+    /// As [`HttpClient::send`], but returns at the response headers. The body has no limits.
+    ///
+    /// # Errors
+    /// The connection fails, or the headers do not arrive in time.
+    pub async fn stream(&self, request: Request<Bytes>) -> Result<Response<Incoming>, HttpError> {
+        self.in_time(self.begin(request)).await
+    }
+
+    async fn begin(&self, mut request: Request<Bytes>) -> Result<Response<Incoming>, BoxError> {
         let agent = request.headers_mut().entry(USER_AGENT);
         agent.or_insert(HeaderValue::from_static(AGENT));
-        let exchange = async {
-            let response = self.client.request(request.map(Full::new)).await?;
-            let (parts, body) = response.into_parts();
-            let body = Limited::new(body, self.limits.body_bytes).collect().await?;
-            Ok::<_, Box<dyn std::error::Error + Send + Sync>>(Response::from_parts(
-                parts,
-                body.to_bytes(),
-            ))
-        };
+        Ok(self.client.request(request.map(Full::new)).await?)
+    }
+
+    async fn in_time<T>(
+        &self,
+        exchange: impl Future<Output = Result<T, BoxError>>,
+    ) -> Result<T, HttpError> {
         let timeout = self.limits.timeout;
         match tokio::time::timeout(timeout, exchange).await {
             Ok(result) => result.map_err(|error| HttpError(causes(&*error))),
@@ -88,8 +119,12 @@ impl HttpClient {
 }
 
 fn connector(tls: ClientConfig) -> HttpsConnector<HttpConnector> {
+    HttpsConnector::from((tcp(), tls))
+}
+
+fn tcp() -> HttpConnector {
     let mut tcp = HttpConnector::new();
     tcp.enforce_http(false);
     tcp.set_nodelay(true);
-    HttpsConnector::from((tcp, tls))
+    tcp
 }

@@ -67,7 +67,7 @@ fn needs_check(exchange: &Exchange) -> Option<Arc<ClusterGuards>> {
     Some(Arc::clone(guards))
 }
 
-fn operation<'a>(info: &'a RequestInfo, user: &'a UserInfo) -> Option<Operation<'a>> {
+pub(crate) fn operation<'a>(info: &'a RequestInfo, user: &'a UserInfo) -> Option<Operation<'a>> {
     let action = match (info.verb(), info.subresource()) {
         (Verb::Delete | Verb::DeleteCollection, "") | (Verb::Create, "eviction") => Action::Delete,
         (

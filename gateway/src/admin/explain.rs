@@ -1,0 +1,273 @@
+//! `GET /admin/v1/explain`: what each stage would do with a request, without sending it.
+
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use axum::Router;
+use axum::extract::Request;
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Uri, header};
+use axum::routing::get;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use sluice_core::identity::{UserInfo, add_implied_groups};
+use sluice_core::priority::Lane;
+use sluice_core::request::RequestInfo;
+use sluice_core::runtime::clock;
+use sluice_core::status::Refusal;
+use sluice_policy::flow::{MatchedRule, RuleOutcome};
+use sluice_proxy::upstream::{GateView, ProbeState};
+
+use super::answer::{bad_request, json, refusal, refuse};
+use super::{AdminHandles, query};
+use crate::pipeline::guarded_operation;
+use crate::snapshot::{Route, RoutingSnapshot, Target};
+
+/// How the gateway would handle a request now.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct Explanation {
+    pub(crate) cluster: String,
+    pub(crate) user: String,
+    /// With those that follow from the user name.
+    pub(crate) groups: Vec<String>,
+    pub(crate) request: ExplainedRequest,
+    /// `critical`, `system` or `workload`.
+    pub(crate) lane: String,
+    /// Open or ramping breakers that apply.
+    pub(crate) breakers: Vec<ExplainedBreaker>,
+    /// Matching rules, in evaluation order.
+    pub(crate) rules: Vec<MatchedRule>,
+    /// Guards that would check it. Their decision depends on the object.
+    pub(crate) guards: Vec<ExplainedGuard>,
+    /// Null unless a `CachePolicy` covers it. Otherwise `hit`, or the reason for forwarding.
+    pub(crate) cache: Option<String>,
+    /// `embedded`, `cache` or `upstream`.
+    pub(crate) backend: String,
+    pub(crate) endpoints: Vec<ExplainedEndpoint>,
+    /// By breakers and rules: `admit`, `queue`, `reject`, or `partial` during a ramp.
+    pub(crate) verdict: String,
+    pub(crate) reason: String,
+}
+
+/// The attributes that rules match.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct ExplainedRequest {
+    pub(crate) verb: String,
+    pub(crate) path: String,
+    pub(crate) group: String,
+    /// Empty for a non-resource path.
+    pub(crate) resource: String,
+    pub(crate) subresource: String,
+    pub(crate) namespace: String,
+    pub(crate) name: String,
+    pub(crate) long_running: bool,
+    pub(crate) list_shape: Vec<String>,
+}
+
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct ExplainedBreaker {
+    pub(crate) scope: String,
+    pub(crate) name: String,
+    pub(crate) phase: String,
+    pub(crate) admitting_percent: u8,
+    pub(crate) reason: String,
+}
+
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct ExplainedGuard {
+    pub(crate) name: String,
+    pub(crate) kind: String,
+    pub(crate) mode: String,
+    pub(crate) latched: bool,
+}
+
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct ExplainedEndpoint {
+    pub(crate) endpoint: String,
+    /// Ready, and not ejected.
+    pub(crate) available: bool,
+}
+
+pub(crate) fn routes(snapshot: Arc<ArcSwap<RoutingSnapshot>>) -> Router<AdminHandles> {
+    let handler = async move |request: Request| {
+        let input = Input::parse(request.uri());
+        match input.and_then(|input| explain(&snapshot.load(), input)) {
+            Ok(explanation) => json(&explanation),
+            Err(error) => refusal(error, request.headers()),
+        }
+    };
+    Router::new().route("/admin/v1/explain", get(handler))
+}
+
+struct Input {
+    cluster: Option<String>,
+    user: UserInfo,
+    user_agent: Option<String>,
+    info: RequestInfo,
+}
+
+impl Input {
+    fn parse(uri: &Uri) -> Result<Self, Refusal> {
+        let (mut cluster, mut user_agent, mut user) = (None, None, UserInfo::default());
+        let (mut method, mut path) = ("GET".to_owned(), String::new());
+        for (key, value) in query::pairs(uri)? {
+            match key.as_str() {
+                "cluster" => cluster = Some(value),
+                "user" => user.name = value,
+                "group" => user.groups.push(value),
+                "userAgent" => user_agent = Some(value),
+                "method" => method = value.to_ascii_uppercase(),
+                "path" => path = value,
+                _ => return Err(query::unknown(&key)),
+            }
+        }
+        if user.name.is_empty() {
+            return Err(bad_request("user: a user name is required"));
+        }
+        // The node authorizer requires this group of every kubelet.
+        if user.groups.is_empty() && user.name.starts_with("system:node:") {
+            user.groups.push("system:nodes".to_owned());
+        }
+        add_implied_groups(&user.name, &mut user.groups);
+        let info = parse_request(&method, &path)?;
+        Ok(Input {
+            cluster,
+            user,
+            user_agent,
+            info,
+        })
+    }
+}
+
+fn parse_request(method: &str, path: &str) -> Result<RequestInfo, Refusal> {
+    const METHODS: [&str; 7] = ["GET", "POST", "PUT", "PATCH", "DELETE", "HEAD", "OPTIONS"];
+    let parsed = method.parse::<Method>().ok();
+    let Some(method) = parsed.filter(|_| METHODS.contains(&method)) else {
+        let known = METHODS.join(", ");
+        return Err(bad_request(format!(
+            "method: {method:?} is not one of {known}"
+        )));
+    };
+    let Some(uri) = path.parse::<Uri>().ok().filter(|_| path.starts_with('/')) else {
+        return Err(bad_request(format!(
+            "path: {path:?} is invalid; write it like /api/v1/pods?limit=500"
+        )));
+    };
+    let parse = |headers: &HeaderMap| {
+        RequestInfo::parse(&method, &uri, headers).map_err(|it| bad_request(it.message))
+    };
+    let mut headers = HeaderMap::new();
+    let info = parse(&headers)?;
+    if !matches!(info.subresource(), "exec" | "attach" | "portforward") {
+        return Ok(info);
+    }
+    // These are always upgrades, which rules match under two verbs.
+    headers.insert(header::CONNECTION, HeaderValue::from_static("Upgrade"));
+    headers.insert(header::UPGRADE, HeaderValue::from_static("websocket"));
+    parse(&headers)
+}
+
+fn find_route<'a>(snapshot: &'a RoutingSnapshot, name: Option<&str>) -> Result<&'a Route, Refusal> {
+    let found = match name {
+        Some(name) => snapshot.routes().find(|it| &*it.name == name),
+        None if snapshot.routes().count() == 1 => snapshot.routes().next(),
+        None => snapshot.route(None, None).ok(),
+    };
+    found.map(Arc::as_ref).ok_or_else(|| {
+        let known: Vec<&str> = snapshot.routes().map(|it| &*it.name).collect();
+        let problem = match name {
+            Some(name) => format!("there is no cluster named {name:?}"),
+            None => "there is no default cluster".to_owned(),
+        };
+        let message = format!("{problem}; name one of: {}", known.join(", "));
+        refuse(StatusCode::NOT_FOUND, "NotFound", message)
+    })
+}
+
+fn explain(snapshot: &RoutingSnapshot, input: Input) -> Result<Explanation, Refusal> {
+    let Input { user, info, .. } = &input;
+    let route = find_route(snapshot, input.cluster.as_deref())?;
+    let flow = (route.flows).explain(info, user, input.user_agent.as_deref(), clock::now());
+    let breakers = flow.breakers.into_iter().map(|it| ExplainedBreaker {
+        scope: it.scope.as_str().to_owned(),
+        name: it.name,
+        phase: it.phase.to_owned(),
+        admitting_percent: it.admitting_percent,
+        reason: it.reason,
+    });
+    let breakers: Vec<_> = breakers.collect();
+    let guards = snapshot
+        .guards(&route.name)
+        .zip(guarded_operation(info, user));
+    let guards = guards.map(|(guards, op)| guards.table.status_for(&op));
+    let guards = guards.into_iter().flatten().map(|it| ExplainedGuard {
+        latched: it.latch.is_some(),
+        name: it.name,
+        kind: it.kind,
+        mode: it.mode,
+    });
+    let cache = snapshot.cache(&route.name).filter(|it| it.covers(info));
+    let cache = cache.map(|it| it.predict(info));
+    let (backend, endpoints) = match &route.target {
+        Target::Api(_) => ("embedded", Vec::new()),
+        Target::Upstream(cluster) if cache == Some("hit") => ("cache", cluster.endpoints()),
+        Target::Upstream(cluster) => ("upstream", cluster.endpoints()),
+    };
+    let endpoints = endpoints.iter().map(|view| ExplainedEndpoint {
+        endpoint: view.id.to_string(),
+        available: matches!(view.probe, ProbeState::Ready | ProbeState::Unjudged)
+            && view.gate == GateView::Admitting,
+    });
+    let (verdict, reason) = verdict(&breakers, &flow.rules);
+    Ok(Explanation {
+        cluster: route.name.to_string(),
+        user: user.name.clone(),
+        groups: user.groups.clone(),
+        request: attributes(info),
+        lane: Lane::of(info, user, None).as_str().to_owned(),
+        breakers,
+        rules: flow.rules,
+        guards: guards.collect(),
+        cache: cache.map(str::to_owned),
+        backend: backend.to_owned(),
+        endpoints: endpoints.collect(),
+        verdict: verdict.to_owned(),
+        reason,
+    })
+}
+
+fn attributes(info: &RequestInfo) -> ExplainedRequest {
+    let shape = info.list_shape().into_iter().flat_map(|it| it.names());
+    ExplainedRequest {
+        verb: info.verb_name().to_owned(),
+        path: info.path().to_owned(),
+        group: info.group().to_owned(),
+        resource: info.resource().to_owned(),
+        subresource: info.subresource().to_owned(),
+        namespace: info.namespace().to_owned(),
+        name: info.name().to_owned(),
+        long_running: info.is_long_running(),
+        list_shape: shape.map(str::to_owned).collect(),
+    }
+}
+
+fn verdict(breakers: &[ExplainedBreaker], rules: &[MatchedRule]) -> (&'static str, String) {
+    let enforced = rules.iter().filter(|it| it.mode == "enforce");
+    let rule = enforced.rev().max_by_key(|it| it.outcome);
+    let breaker = breakers.iter().min_by_key(|it| it.admitting_percent);
+    let by_breaker = |it: &ExplainedBreaker| {
+        let (scope, name, percent) = (&it.scope, &it.name, it.admitting_percent);
+        format!("the breaker of {scope} {name} admits {percent}% of requests")
+    };
+    match (breaker, rule.map(|it| (it.outcome, &it.rule))) {
+        (Some(it), _) if it.admitting_percent == 0 => ("reject", by_breaker(it)),
+        (_, Some((RuleOutcome::Reject, id))) => ("reject", format!("rule {id} rejects it")),
+        (Some(it), _) => ("partial", by_breaker(it)),
+        (_, Some((RuleOutcome::Queue, id))) => ("queue", format!("rule {id} has no free permit")),
+        (_, Some((RuleOutcome::Exempt, id))) => ("admit", format!("rule {id} exempts it")),
+        (_, Some((_, id))) => ("admit", format!("it is within the limits of rule {id}")),
+        (None, None) => ("admit", "no enforced rule matches".to_owned()),
+    }
+}

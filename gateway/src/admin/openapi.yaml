@@ -1,0 +1,363 @@
+# The admin API. openapi.rs adds the schemas that are referenced here and derived from Rust types.
+openapi: 3.1.0
+info:
+  title: Sluice admin API
+  version: set by openapi.rs
+  license: { name: Apache-2.0, identifier: Apache-2.0 }
+security: [{ clientCertificate: [] }, { bearerToken: [] }]
+paths:
+  /livez:
+    get:
+      summary: Liveness
+      security: []
+      parameters: &health
+      - { name: verbose, in: query, schema: { type: string }, description: List all checks. }
+      - { name: exclude, in: query, schema: { type: string }, description: A check to skip. }
+      responses: &healthy
+        "200": { description: All checks pass., content: &text { text/plain: { schema: { type: string } } } }
+        "500": { description: One line per check., content: *text }
+  /livez/{check}:
+    get:
+      summary: One liveness check
+      security: []
+      parameters: &check [{ name: check, in: path, required: true, schema: { type: string } }]
+      responses: *healthy
+  /readyz:
+    get: { summary: Readiness, security: [], parameters: *health, responses: *healthy }
+  /readyz/{check}:
+    get: { summary: One readiness check, security: [], parameters: *check, responses: *healthy }
+  /metrics:
+    get:
+      summary: Prometheus metrics
+      responses:
+        "200": { description: The text exposition format., content: *text }
+        default: &error { $ref: "#/components/responses/Error" }
+  /ui:
+    get:
+      summary: Redirect to the dashboard
+      responses: { "307": { description: To /ui/. }, default: *error }
+  /ui/:
+    get:
+      summary: The dashboard
+      responses: { "200": { description: An HTML page. }, default: *error }
+  /ui/{file}:
+    get:
+      summary: A file of the dashboard
+      parameters: [{ name: file, in: path, required: true, schema: { type: string } }]
+      responses: { "200": { description: The file. }, default: *error }
+  /admin/v1/openapi.json:
+    get:
+      summary: This document
+      responses: { "200": { description: OpenAPI 3.1., content: { application/json: {} } }, default: *error }
+  /admin/v1/breakers:
+    get:
+      summary: Breakers that are not closed
+      responses:
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/BreakerList" } } } }
+        default: *error
+  /admin/v1/breakers/trip:
+    post:
+      summary: Open a breaker
+      requestBody: { required: true, content: { application/json: { schema: { $ref: "#/components/schemas/Trip" } } } }
+      responses: &done
+        "200": { description: Done, content: &status { application/json: { schema: { $ref: "#/components/schemas/Status" } } } }
+        default: *error
+  /admin/v1/breakers/ramp:
+    post:
+      summary: Admit a growing share of requests
+      requestBody: { required: true, content: { application/json: { schema: { $ref: "#/components/schemas/Ramp" } } } }
+      responses: *done
+  /admin/v1/breakers/reset:
+    post:
+      summary: Close a breaker
+      requestBody: { required: true, content: { application/json: { schema: { $ref: "#/components/schemas/Reset" } } } }
+      responses: *done
+  /admin/v1/flows:
+    get:
+      summary: Active rate rules and their counters
+      responses:
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/FlowList" } } } }
+        default: *error
+  /admin/v1/endpoints:
+    get:
+      summary: Apiservers and their health
+      responses:
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/EndpointList" } } } }
+        default: *error
+  /admin/v1/cache:
+    get:
+      summary: The feeds of the watch cache
+      responses:
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/FeedList" } } } }
+        default: *error
+  /admin/v1/metastore:
+    get:
+      summary: Size, activity and replicas of the metastore
+      responses:
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/Metastore" } } } }
+        default: *error
+  /admin/v1/profiles:
+    get:
+      summary: Request counters by user, user agent, verb and resource
+      responses:
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/ProfileList" } } } }
+        default: *error
+  /admin/v1/tap:
+    get:
+      summary: Stream requests as they end
+      description: A request must match every parameter. A parameter that is repeated matches any of its values.
+      parameters:
+      - { name: user, in: query, schema: &strings { type: array, items: { type: string } }, description: &as-rule As in the match of a rate rule. }
+      - { name: group, in: query, schema: *strings, description: *as-rule }
+      - { name: verb, in: query, schema: *strings, description: *as-rule }
+      - { name: resource, in: query, schema: *strings, description: *as-rule }
+      - { name: namespace, in: query, schema: *strings, description: *as-rule }
+      - { name: userAgent, in: query, schema: *strings, description: *as-rule }
+      - { name: cluster, in: query, schema: *strings }
+      - { name: code, in: query, schema: *strings, description: "A status code such as 429, or a class such as 5xx." }
+      - { name: rejected, in: query, schema: { type: boolean }, description: Only requests that the gateway rejected. }
+      - { name: slowerThan, in: query, schema: &duration { $ref: "#/components/schemas/Duration" } }
+      responses:
+        "200":
+          description: One JSON object per line, until the gateway shuts down.
+          content: { application/x-ndjson: { schema: { $ref: "#/components/schemas/TapLine" } } }
+        default: *error
+  /admin/v1/explain:
+    get:
+      summary: What the gateway would do with a request
+      parameters:
+      - { name: user, in: query, required: true, schema: { type: string } }
+      - { name: path, in: query, required: true, schema: { type: string }, description: Path and query of the request. }
+      - { name: method, in: query, schema: { type: string, default: GET } }
+      - { name: group, in: query, schema: *strings }
+      - { name: userAgent, in: query, schema: { type: string } }
+      - { name: cluster, in: query, schema: { type: string }, description: "Default: the only cluster, or the default one." }
+      responses:
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/Explanation" } } } }
+        default: *error
+  /admin/v1/guards:
+    get:
+      summary: Guards with their latches, and overrides
+      responses:
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/GuardList" } } } }
+        default: *error
+  /admin/v1/guards/override:
+    post:
+      summary: Allow one change that guards would deny
+      requestBody: { required: true, content: { application/json: { schema: { $ref: "#/components/schemas/GuardOverride" } } } }
+      responses: *done
+  /admin/v1/guards/reset:
+    post:
+      summary: Reset a deletion limit
+      requestBody: { required: true, content: { application/json: { schema: { $ref: "#/components/schemas/GuardReset" } } } }
+      responses: *done
+  /admin/v1/config:
+    get:
+      summary: The generation of the active configuration, and the last error
+      responses: &config
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/Config" } } } }
+        default: *error
+  /admin/v1/reload:
+    post:
+      summary: Reload the rules and certificates
+      description: With invalid files the response is 422, and nothing changes.
+      responses: *config
+  /admin/v1/drain:
+    post:
+      summary: Shut down gracefully
+      responses: { "202": { description: The shutdown has begun., content: *status }, default: *error }
+components:
+  securitySchemes:
+    clientCertificate: { type: mutualTLS, description: Signed by admin.tls.clientCAFile. }
+    bearerToken: { type: http, scheme: bearer, description: Only with admin.tokenReview. }
+  responses:
+    Error: { description: A Kubernetes Status with the reason., content: *status }
+  schemas:
+    Duration: { type: string, examples: [90s, 10m, 1h30m] }
+    Status:
+      type: object
+      required: [kind, status, message, code]
+      properties:
+        kind: { const: Status }
+        apiVersion: { const: v1 }
+        metadata: { type: object }
+        status: { enum: [Success, Failure] }
+        message: &string { type: string }
+        reason: *string
+        details: { type: object }
+        code: &integer { type: integer }
+    Config:
+      type: object
+      required: [generation]
+      properties:
+        generation: *integer
+        lastError: { type: string, description: Why the last reload failed. }
+    Trip:
+      type: object
+      required: [scope, name, reason]
+      additionalProperties: false
+      properties:
+        scope: &scope { enum: [cluster, rule, client, endpoint] }
+        name: &name { type: string, description: "A cluster name, rule ID, user name (* matches any text) or endpoint URL." }
+        reason: { type: string, description: Returned to rejected clients. }
+        duration: *duration
+        heartbeats: { enum: [spare, stop], default: spare }
+    Ramp:
+      type: object
+      required: [scope, name, from, over]
+      additionalProperties: false
+      properties:
+        scope: *scope
+        name: *name
+        from: &percent { type: integer, minimum: 0, maximum: 100 }
+        over: *duration
+        reason: *string
+    Reset:
+      type: object
+      required: [scope, name]
+      additionalProperties: false
+      properties: { scope: *scope, name: *name, reason: *string }
+    BreakerList:
+      type: object
+      required: [items]
+      properties: { items: { type: array, items: { $ref: "#/components/schemas/Breaker" } } }
+    Breaker:
+      type: object
+      required: [scope, name, phase, admittingPercent, reason, by, sinceSeconds, refused]
+      properties:
+        scope: *scope
+        name: *name
+        phase: { enum: [open, half-open, ramp] }
+        admittingPercent: *percent
+        reason: *string
+        by: { type: string, description: Who set it. Empty for an ejected endpoint. }
+        sinceSeconds: *integer
+        remainingSeconds: { type: integer, description: Until the phase ends by itself. }
+        refused: *integer
+    FlowList:
+      type: object
+      required: [items]
+      properties: { items: { type: array, items: { $ref: "#/components/schemas/Flow" } } }
+    Flow:
+      type: object
+      description: One rate rule in one cluster.
+      required: [cluster, rule, mode, admitted]
+      properties:
+        cluster: *string
+        rule: *string
+        mode: { enum: [enforce, observe] }
+        refuse: { enum: [busy, forbidden] }
+        rate: &limit { type: string, description: "The configured limit, as text." }
+        inFlightLimit: *limit
+        longRunningLimit: *limit
+        admitted: *integer
+        refusedRate: *integer
+        refusedInFlight: *integer
+        refusedBreaker: *integer
+        refusedAlways: *integer
+        wouldRefuse: { type: integer, description: Requests that it would have rejected if enforced. }
+        inFlight: *integer
+        longRunning: *integer
+        waited: *integer
+        waiting: *integer
+    EndpointList:
+      type: object
+      required: [items]
+      properties: { items: { type: array, items: { $ref: "#/components/schemas/Endpoint" } } }
+    Endpoint:
+      type: object
+      required: [cluster, endpoint, probe, breaker]
+      properties:
+        cluster: *string
+        endpoint: *string
+        probe: { enum: [ready, unready, unjudged, unprobed, refusing] }
+        probeFault: { type: [string, "null"], description: Why the health check fails. }
+        breaker: &phase { enum: [closed, open, half-open] }
+        inFlight: *integer
+        longRunning: *integer
+        served: *integer
+        failed: *integer
+        connections: *integer
+        connectionsOpened: *integer
+    FeedList:
+      type: object
+      required: [items]
+      properties: { items: { type: array, items: { $ref: "#/components/schemas/Feed" } } }
+    Feed:
+      type: object
+      required: [cluster, resource, version, encoding, state]
+      properties:
+        cluster: *string
+        resource: *string
+        version: *string
+        encoding: { enum: [json, protobuf] }
+        state: { enum: [ready, loading, reconnecting, lagging, tooLarge, unavailable] }
+        error: *string
+        objects: *integer
+        objectBytes: *integer
+        heldBytes: *integer
+        historyBytes: *integer
+        compressedBytes: *integer
+        resourceVersion: *string
+        lagSeconds: *integer
+        watchers: *integer
+        slowWatchesClosed: *integer
+        hits: *integer
+        misses: *integer
+        relists: *integer
+        verifications: *integer
+        mismatches: *integer
+        barrier: { type: string, description: probe or metastore. }
+    ProfileList:
+      type: object
+      required: [items]
+      properties: { items: { type: array, items: { type: object } } }
+    GuardList:
+      type: object
+      required: [items, overrides]
+      properties:
+        items: { type: array, items: { $ref: "#/components/schemas/Guard" } }
+        overrides: { type: array, items: { $ref: "#/components/schemas/GrantedOverride" } }
+    Guard:
+      type: object
+      required: [cluster, name, kind, mode, denied, wouldDeny, overridden]
+      properties:
+        cluster: *string
+        name: *string
+        kind: *string
+        mode: { enum: [enforce, observe, "off"] }
+        denied: *integer
+        wouldDeny: *integer
+        overridden: *integer
+        latch: { type: object, properties: { sinceMs: *integer, reason: *string, user: *string } }
+    GrantedOverride:
+      type: object
+      properties:
+        cluster: *string
+        action: &action { enum: [delete, update] }
+        resource: *string
+        namespace: *string
+        name: *string
+        user: &user { type: [string, "null"], description: The only user who can use it. }
+        grantedBy: *string
+        reason: *string
+        expiresMs: *integer
+        used: { type: boolean }
+    GuardOverride:
+      type: object
+      required: [cluster, action, resource, name, reason]
+      additionalProperties: false
+      properties:
+        cluster: *string
+        action: *action
+        resource: { type: string, examples: [deployments.apps] }
+        namespace: *string
+        name: { type: string, description: "The object, or * for one collection delete." }
+        user: *user
+        reason: *string
+        ttl: *duration
+    GuardReset:
+      type: object
+      required: [cluster, name]
+      additionalProperties: false
+      properties: { cluster: *string, name: *string, reason: *string }

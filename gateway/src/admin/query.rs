@@ -1,0 +1,18 @@
+//! Query parameters that may repeat.
+
+use axum::extract::Query;
+use axum::http::Uri;
+use sluice_core::status::Refusal;
+
+use super::answer::bad_request;
+
+pub(super) fn pairs(uri: &Uri) -> Result<Vec<(String, String)>, Refusal> {
+    let parsed = Query::<Vec<(String, String)>>::try_from_uri(uri);
+    Ok(parsed.map_err(|error| bad_request(error.body_text()))?.0)
+}
+
+pub(super) fn unknown(key: &str) -> Refusal {
+    bad_request(format!(
+        "unknown query parameter {key:?}; /admin/v1/openapi.json lists them"
+    ))
+}

@@ -1,0 +1,103 @@
+//! The tap's filters and bounds.
+
+use audit::Sink as _;
+use http::{HeaderMap, Method};
+use http_body_util::BodyExt as _;
+use sluice_core::context::RequestId;
+use sluice_core::request::RequestInfo;
+
+use super::*;
+
+fn event(user: &str, uri: &str, code: u16) -> Event {
+    Event {
+        stage: EventStage::Complete,
+        id: RequestId(1),
+        received: Duration::from_secs(1_700_000_000),
+        took: Duration::from_millis(20),
+        head_took: Duration::ZERO,
+        info: RequestInfo::parse(&Method::GET, &uri.parse().unwrap(), &HeaderMap::new()).ok(),
+        raw: None,
+        user: Some(Arc::new(UserInfo {
+            name: user.to_owned(),
+            ..UserInfo::default()
+        })),
+        impersonator: None,
+        source: ([127, 0, 0, 1], 1).into(),
+        user_agent: None,
+        code,
+        sent: 0,
+        taken: 0,
+        broken: false,
+        facts: audit::Facts::default(),
+    }
+}
+
+fn filter(query: &str) -> Result<Filter, Refusal> {
+    Filter::parse(&format!("/?{query}").parse().unwrap())
+}
+
+#[test]
+fn all_filters_must_match() {
+    let list = event("ci:build", "/api/v1/namespaces/a/pods", 503);
+    for (query, expected) in [
+        ("", true),
+        ("user=ci%3A*&verb=list&resource=pods&namespace=a", true),
+        ("user=jane&user=ci:build", true),
+        ("user=-ci:*", false),
+        ("user=ci:*&verb=get", false),
+        ("code=5xx", true),
+        ("code=429&code=500", false),
+        ("rejected=true", false),
+        ("slowerThan=10ms", true),
+        ("slowerThan=1s", false),
+        ("cluster=prod", false),
+    ] {
+        assert_eq!(filter(query).unwrap().matches(&list), expected, "{query}");
+    }
+    for invalid in [
+        "usr=a",
+        "code=9xx",
+        "code=x",
+        "slowerThan=5",
+        "resource=pods/",
+    ] {
+        assert!(filter(invalid).is_err(), "{invalid}");
+    }
+}
+
+#[tokio::test]
+async fn a_listener_that_does_not_read_loses_entries_and_learns_how_many() {
+    const SENT: u64 = 5_000;
+    let mut tap = Tap::default();
+    let mut body = tap
+        .listen(Filter::default(), CancellationToken::new())
+        .unwrap();
+    for _ in 0..SENT {
+        tap.event(&event("jane", "/api/v1/pods", 200));
+    }
+    let (mut received, mut lost) = (0, 0);
+    while received + lost < SENT {
+        let line = body.frame().await.unwrap().unwrap().into_data().unwrap();
+        match serde_json::from_slice(&line).unwrap() {
+            TapLine::Request(_) => received += 1,
+            TapLine::Dropped { dropped } => lost += dropped,
+        }
+    }
+    assert_eq!(received + lost, SENT);
+    assert!((1..=QUEUE_MAX as u64).contains(&received), "{received}");
+}
+
+#[tokio::test]
+async fn listeners_are_limited_and_leave_nothing_behind() {
+    let (mut tap, stop) = (Tap::default(), CancellationToken::new());
+    let listen = || tap.listen(Filter::default(), stop.clone());
+    let mut open: Vec<_> = (0..LISTENERS_MAX).map(|_| listen().unwrap()).collect();
+    assert_eq!(listen().unwrap_err().code, StatusCode::TOO_MANY_REQUESTS);
+    open.clear();
+    let mut body = listen().unwrap();
+    stop.cancel();
+    assert!(body.frame().await.is_none());
+    drop(body);
+    tap.event(&event("jane", "/api/v1/pods", 200));
+    assert!(!tap.0.has_listeners.load(Ordering::Relaxed));
+}

@@ -1,0 +1,75 @@
+//! `/ui/`: the dashboard's files, which are compiled into the binary from `gateway/ui`.
+
+use axum::Router;
+use axum::extract::Request;
+use axum::http::header;
+use axum::response::{IntoResponse as _, Redirect, Response};
+use axum::routing::get;
+
+use super::AdminHandles;
+use super::answer::no_such_path;
+
+/// The page loads only its own files, and no string can become markup or code.
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
+    img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; \
+    frame-ancestors 'none'; require-trusted-types-for 'script'";
+
+macro_rules! files {
+    ($($name:literal),* $(,)?) => {
+        &[$(($name, include_bytes!(concat!("../../ui/", $name)))),*]
+    };
+}
+
+const FILES: &[(&str, &[u8])] = files![
+    "api.js",
+    "app.js",
+    "breaker-controls.js",
+    "chart.js",
+    "components.js",
+    "format.js",
+    "icon.svg",
+    "index.html",
+    "style.css",
+    "vendor/LICENSES.txt",
+    "vendor/htm-preact.js",
+    "vendor/uplot.css",
+    "vendor/uplot.js",
+    "views/breakers.js",
+    "views/cache.js",
+    "views/client.js",
+    "views/clients.js",
+    "views/metastore.js",
+    "views/overview.js",
+    "views/rules.js",
+];
+
+pub(super) fn routes() -> Router<AdminHandles> {
+    Router::new()
+        .route("/ui", get(async || Redirect::temporary("ui/")))
+        .route("/ui/", get(file))
+        .route("/ui/{*file}", get(file))
+}
+
+async fn file(request: Request) -> Response {
+    let name = request.uri().path().strip_prefix("/ui/");
+    let name = name.filter(|it| !it.is_empty()).unwrap_or("index.html");
+    let Some(&(name, bytes)) = FILES.iter().find(|(it, _)| *it == name) else {
+        return no_such_path(request).await;
+    };
+    let media_type = match name.rsplit('.').next() {
+        Some("html") => "text/html; charset=utf-8",
+        Some("js") => "text/javascript; charset=utf-8",
+        Some("css") => "text/css; charset=utf-8",
+        Some("svg") => "image/svg+xml",
+        _ => "text/plain; charset=utf-8",
+    };
+    let headers = [
+        (header::CONTENT_TYPE, media_type),
+        (header::CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),
+        (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (header::REFERRER_POLICY, "no-referrer"),
+        // After an upgrade, the page must match the API.
+        (header::CACHE_CONTROL, "no-cache"),
+    ];
+    (headers, bytes).into_response()
+}

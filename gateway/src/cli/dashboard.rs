@@ -1,0 +1,162 @@
+//! `sluice dashboard`: a loopback proxy that lets a browser use the operator's admin credentials.
+//!
+//! Whoever can call the proxy is that operator. So its address contains a secret, which keeps out
+//! other users of the machine; `Host` must be a loopback name, which defeats DNS rebinding; and
+//! requests from other sites are rejected.
+
+use std::error::Error;
+use std::io::{self, IsTerminal as _};
+use std::net::{Ipv4Addr, TcpListener};
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+
+use axum::body::{Body, to_bytes};
+use axum::extract::{Request, State};
+use axum::http::uri::Authority;
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::Response;
+use axum::{Router, middleware};
+use sha2::{Digest as _, Sha256};
+use sluice_core::status::{Refusal, Stage};
+
+use super::{AdminClient, ConnectionArgs};
+use crate::admin::cross_site;
+
+/// The admin API's own limit.
+const BODY_BYTES_MAX: usize = 64 * 1024;
+
+#[derive(Clone, Debug, clap::Args)]
+pub(super) struct DashboardArgs {
+    /// Port on 127.0.0.1. Default: any free port.
+    #[arg(long, default_value_t = 0, hide_default_value = true)]
+    port: u16,
+    /// Print the address without opening a browser.
+    #[arg(long)]
+    no_open: bool,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+pub(super) async fn run(args: DashboardArgs) -> Result<(), Box<dyn Error>> {
+    let client = args.connection.open()?;
+    // Wrong settings are easier to fix here than from an error page.
+    client.get("/admin/v1/config").await?;
+    let (proxy, listener) = Proxy::bind(client, args.port)?;
+    println!("Dashboard: {}", proxy.url);
+    eprintln!("Anyone on this machine who has the address can use your credentials. Ctrl-C stops.");
+    if !args.no_open && io::stdout().is_terminal() {
+        open_browser(&proxy.url);
+    }
+    Ok(proxy.serve(listener).await?)
+}
+
+/// Runs the proxy on a thread of its own until the process exits, and returns its address.
+pub(super) fn spawn(client: AdminClient, port: u16) -> io::Result<String> {
+    let (proxy, listener) = Proxy::bind(client, port)?;
+    let url = proxy.url.clone();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    let thread = std::thread::Builder::new().name("dashboard".to_owned());
+    thread.spawn(move || runtime.block_on(proxy.serve(listener)))?;
+    Ok(url)
+}
+
+fn open_browser(url: &str) {
+    let is_set = |name: &&str| std::env::var_os(name).is_some();
+    let opener = if cfg!(target_os = "macos") {
+        "open"
+    } else if ["DISPLAY", "WAYLAND_DISPLAY"].iter().any(is_set) {
+        "xdg-open"
+    } else {
+        return;
+    };
+    let mut command = Command::new(opener);
+    command.arg(url).stdin(Stdio::null()).stdout(Stdio::null());
+    // If this fails, the printed address still works.
+    std::thread::spawn(move || command.stderr(Stdio::null()).status());
+}
+
+struct Proxy {
+    client: AdminClient,
+    secret: String,
+    url: String,
+}
+
+impl Proxy {
+    fn bind(client: AdminClient, port: u16) -> io::Result<(Self, TcpListener)> {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map_err(|error| {
+            let message = format!("cannot serve the dashboard on 127.0.0.1:{port}: {error}");
+            io::Error::new(error.kind(), message)
+        })?;
+        listener.set_nonblocking(true)?;
+        let secret = uuid::Uuid::new_v4().simple().to_string();
+        let url = format!("http://{}/{secret}/ui/", listener.local_addr()?);
+        Ok((
+            Proxy {
+                client,
+                secret,
+                url,
+            },
+            listener,
+        ))
+    }
+
+    async fn serve(self, listener: TcpListener) -> io::Result<()> {
+        let router = Router::new()
+            .fallback(handle)
+            .layer(middleware::from_fn(cross_site::reject))
+            .with_state(Arc::new(self));
+        axum::serve(tokio::net::TcpListener::from_std(listener)?, router).await
+    }
+
+    /// The path and query to send to the admin API.
+    fn target(&self, request: &Request) -> Result<String, Refusal> {
+        let forbidden = |why| Refusal::new(Stage::Admin, StatusCode::FORBIDDEN, "Forbidden", why);
+        // Any port, so that an SSH tunnel may use another.
+        let host = cross_site::authority(request).parse::<Authority>();
+        if !host.is_ok_and(|it| matches!(it.host(), "127.0.0.1" | "localhost" | "[::1]")) {
+            return Err(forbidden(
+                "the dashboard is served only as 127.0.0.1 or localhost",
+            ));
+        }
+        let target = request.uri().path_and_query().map_or("", |it| it.as_str());
+        let parts = target.strip_prefix('/').and_then(|it| it.split_once('/'));
+        let (secret, rest) = parts.unwrap_or_default();
+        // Digests, so that the time of the comparison reveals nothing.
+        if Sha256::digest(secret) != Sha256::digest(&self.secret) {
+            return Err(forbidden(
+                "open the full address that sluice printed; it changes at each start",
+            ));
+        }
+        Ok(format!("/{rest}"))
+    }
+
+    async fn forward(&self, request: Request) -> Result<Response, Refusal> {
+        let target = self.target(&request)?;
+        let (parts, body) = request.into_parts();
+        let body = to_bytes(body, BODY_BYTES_MAX).await.map_err(|_| {
+            Refusal::bad_request(Stage::Admin, "the request body is truncated or too long")
+        })?;
+        let response = self.client.forward(parts.method, &target, body).await;
+        let response = response.map_err(|error| {
+            let code = StatusCode::BAD_GATEWAY;
+            Refusal::new(Stage::Admin, code, "ServiceUnavailable", error.to_string())
+        })?;
+        let mut response = response.map(Body::new);
+        let headers = response.headers_mut();
+        headers.remove(header::CONNECTION);
+        headers.remove(header::TRANSFER_ENCODING);
+        headers.insert(
+            header::X_CONTENT_TYPE_OPTIONS,
+            HeaderValue::from_static("nosniff"),
+        );
+        headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        Ok(response)
+    }
+}
+
+async fn handle(State(proxy): State<Arc<Proxy>>, request: Request) -> Response {
+    let response = proxy.forward(request).await;
+    response.unwrap_or_else(|error| error.into_response(&Default::default()).map(Body::new))
+}

@@ -1,0 +1,160 @@
+//! `sluice explain`: what a running gateway would do with a request.
+
+use std::error::Error;
+use std::io::Write as _;
+
+use sluice_policy::flow::{MatchedRule, RuleOutcome};
+
+use super::ConnectionArgs;
+use super::admin_client::with_query;
+use super::output::{OutputFormat, printable, structured};
+use crate::admin::explain::{ExplainedRequest, Explanation};
+
+#[derive(Clone, Debug, clap::Args)]
+pub(super) struct ExplainArgs {
+    /// HTTP method, such as GET.
+    method: String,
+    /// Path and query, such as '/api/v1/pods?limit=500'.
+    path: String,
+    /// The user who sends the request.
+    #[arg(long, value_name = "NAME")]
+    user: String,
+    /// A group of that user. Repeatable. Default: those that follow from the user name.
+    #[arg(long, value_name = "NAME")]
+    group: Vec<String>,
+    /// The User-Agent header.
+    #[arg(long, value_name = "TEXT")]
+    user_agent: Option<String>,
+    /// The cluster. Default: the only one, or the default one.
+    #[arg(long, value_name = "NAME")]
+    cluster: Option<String>,
+    /// Output format.
+    #[arg(short, long, value_enum, default_value_t)]
+    output: OutputFormat,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+pub(super) async fn run(args: ExplainArgs) -> Result<(), Box<dyn Error>> {
+    let mut query = vec![
+        ("method", &args.method),
+        ("path", &args.path),
+        ("user", &args.user),
+    ];
+    query.extend(args.group.iter().map(|it| ("group", it)));
+    query.extend(args.user_agent.iter().map(|it| ("userAgent", it)));
+    query.extend(args.cluster.iter().map(|it| ("cluster", it)));
+    let query = query.into_iter().map(|(key, value)| (key, value.as_str()));
+    let path = with_query("/admin/v1/explain", query);
+    let response = args.connection.open()?.get(&path).await?;
+    let text = match structured(args.output, &response) {
+        Some(text) => text,
+        None => render(&serde_json::from_value(response)?),
+    };
+    Ok(std::io::stdout().write_all(text.as_bytes())?)
+}
+
+fn render(explained: &Explanation) -> String {
+    let breakers = explained.breakers.iter().map(|it| {
+        let (scope, name, percent) = (&it.scope, &it.name, it.admitting_percent);
+        format!(
+            "{scope} {name}: {}, admits {percent}% ({})",
+            it.phase, it.reason
+        )
+    });
+    let guards = explained.guards.iter().map(|it| {
+        let latched = if it.latched { ", latched" } else { "" };
+        format!("{} ({}, {}{latched})", it.name, it.kind, it.mode)
+    });
+    let identity = format!("{} in {}", explained.user, explained.groups.join(", "));
+    let verdict = format!("{}: {}", explained.verdict, explained.reason);
+    let sections = [
+        ("Cluster", vec![explained.cluster.clone()]),
+        ("Identity", vec![identity]),
+        ("Request", vec![request(&explained.request)]),
+        ("Lane", vec![explained.lane.clone()]),
+        ("Breakers", breakers.collect()),
+        ("Rules", explained.rules.iter().flat_map(rule).collect()),
+        ("Guards", guards.collect()),
+        ("Served by", backend(explained)),
+        ("Verdict", vec![verdict]),
+    ];
+    let mut text = String::new();
+    for (title, mut lines) in sections {
+        if lines.is_empty() {
+            lines.push("none apply".to_owned());
+        }
+        let mut title = format!("{title}:");
+        for line in lines {
+            text += &format!("{:<12}{}\n", std::mem::take(&mut title), printable(&line));
+        }
+    }
+    text
+}
+
+fn request(request: &ExplainedRequest) -> String {
+    if request.resource.is_empty() {
+        return format!("{} {}", request.verb, request.path);
+    }
+    let mut text = format!("{} {}", request.verb, request.resource);
+    for (before, part) in [
+        (".", &request.group),
+        ("/", &request.subresource),
+        (" ", &request.name),
+        (" in namespace ", &request.namespace),
+    ] {
+        if !part.is_empty() {
+            text += &format!("{before}{part}");
+        }
+    }
+    let mut notes = request.list_shape.clone();
+    notes.extend(request.long_running.then(|| "long-running".to_owned()));
+    if !notes.is_empty() {
+        text += &format!(" ({})", notes.join(", "));
+    }
+    text
+}
+
+fn rule(rule: &MatchedRule) -> Vec<String> {
+    let outcome = match rule.outcome {
+        RuleOutcome::Exempt => "exempt",
+        RuleOutcome::Queue => "would queue",
+        RuleOutcome::Reject => "would reject",
+        _ => "would admit",
+    };
+    let mut lines = vec![format!("{} ({}): {outcome}", rule.rule, rule.mode)];
+    lines.extend(
+        rule.rate
+            .iter()
+            .map(|it| format!("  {} of {} tokens left ({})", it.tokens, it.burst, it.limit)),
+    );
+    lines.extend(rule.concurrency.iter().map(|it| {
+        let (used, max, waiting) = (it.used, it.max, it.waiting);
+        format!(
+            "  {used} of {max} permits in use, {waiting} queued ({})",
+            it.limit
+        )
+    }));
+    if !rule.send_to.is_empty() {
+        lines.push(format!("  sends to subset {}", rule.send_to.join(" or ")));
+    }
+    lines
+}
+
+fn backend(explained: &Explanation) -> Vec<String> {
+    let first = match (explained.backend.as_str(), &explained.cache) {
+        ("embedded", _) => "the embedded API server".to_owned(),
+        ("cache", _) => "the watch cache, or on a miss an apiserver".to_owned(),
+        (_, Some(reason)) => format!("an apiserver (cache miss: {reason})"),
+        (_, None) => "an apiserver".to_owned(),
+    };
+    let endpoints = explained.endpoints.iter().map(|it| {
+        let state = if it.available {
+            "available"
+        } else {
+            "unavailable"
+        };
+        format!("  {} ({state})", it.endpoint)
+    });
+    std::iter::once(first).chain(endpoints).collect()
+}

@@ -1,0 +1,155 @@
+//! `sluice tap`: prints the requests of a running gateway as they end.
+
+use std::error::Error;
+use std::io::{ErrorKind, Write as _};
+use std::num::NonZeroU64;
+
+use http_body_util::BodyExt as _;
+
+use super::ConnectionArgs;
+use super::admin_client::with_query;
+use super::output::{OutputFormat, json_line, printable, structured};
+use crate::admin::tap::{TapEntry, TapLine};
+
+/// Far above the longest entry.
+const LINE_BYTES_MAX: usize = 1 << 20;
+
+#[derive(Clone, Debug, clap::Args)]
+pub(super) struct TapArgs {
+    /// Only this user. Repeatable; * matches any text, and --user=-NAME excludes.
+    #[arg(long, value_name = "NAME")]
+    user: Vec<String>,
+    /// Only members of this group.
+    #[arg(long, value_name = "NAME")]
+    group: Vec<String>,
+    /// Only these verbs, such as list,watch.
+    #[arg(long, value_delimiter = ',')]
+    verb: Vec<String>,
+    /// Only these resources, such as pods,deployments.apps.
+    #[arg(long, value_delimiter = ',')]
+    resource: Vec<String>,
+    /// Only these namespaces.
+    #[arg(short, long, value_delimiter = ',')]
+    namespace: Vec<String>,
+    /// Only this user agent, such as 'kubectl/*'.
+    #[arg(long, value_name = "TEXT")]
+    user_agent: Vec<String>,
+    /// Only these clusters.
+    #[arg(long, value_delimiter = ',')]
+    cluster: Vec<String>,
+    /// Only these status codes, such as 429,5xx.
+    #[arg(long, value_delimiter = ',')]
+    code: Vec<String>,
+    /// Only requests that the gateway rejected.
+    #[arg(long)]
+    rejected: bool,
+    /// Only requests that took longer than this, such as 500ms. Leaves out watches.
+    #[arg(long, value_name = "DURATION")]
+    slower_than: Option<String>,
+    /// Exit after this many requests.
+    #[arg(long, value_name = "N")]
+    count: Option<NonZeroU64>,
+    /// Output format. JSON is one object per line.
+    #[arg(short, long, value_enum, default_value_t)]
+    output: OutputFormat,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+impl TapArgs {
+    fn path(&self) -> String {
+        let lists = [
+            ("user", self.user.as_slice()),
+            ("group", &self.group),
+            ("verb", &self.verb),
+            ("resource", &self.resource),
+            ("namespace", &self.namespace),
+            ("userAgent", &self.user_agent),
+            ("cluster", &self.cluster),
+            ("code", &self.code),
+            ("slowerThan", self.slower_than.as_slice()),
+        ];
+        let pairs = lists
+            .into_iter()
+            .flat_map(|(key, values)| values.iter().map(move |it| (key, it.as_str())));
+        let rejected = self.rejected.then_some(("rejected", "true"));
+        with_query("/admin/v1/tap", pairs.chain(rejected))
+    }
+}
+
+pub(super) async fn run(args: TapArgs) -> Result<(), Box<dyn Error>> {
+    let mut body = args.connection.open()?.stream(&args.path()).await?;
+    eprintln!("waiting for requests; Ctrl-C stops");
+    let mut header = (args.output == OutputFormat::Table)
+        .then(|| row(["TIME", "CODE", "TOOK", "USER", "VERB", "URI"]));
+    let (mut pending, mut printed) = (Vec::new(), 0);
+    while let Some(frame) = body.frame().await {
+        let frame = frame.map_err(|error| format!("the connection was lost: {error}"))?;
+        pending.extend(frame.into_data().unwrap_or_default());
+        while let Some(end) = pending.iter().position(|byte| *byte == b'\n') {
+            let line: Vec<u8> = pending.drain(..=end).collect();
+            let entry = match serde_json::from_slice(&line)? {
+                TapLine::Request(entry) => entry,
+                TapLine::Dropped { dropped } => {
+                    eprintln!("{dropped} requests were not shown; use a narrower filter");
+                    continue;
+                }
+            };
+            let text = header.take().unwrap_or_default() + &render(args.output, &entry)?;
+            match std::io::stdout().write_all(text.as_bytes()) {
+                // As in `sluice tap | head`.
+                Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(()),
+                result => result?,
+            }
+            printed += 1;
+            if args.count.is_some_and(|count| printed >= count.get()) {
+                return Ok(());
+            }
+        }
+        if pending.len() > LINE_BYTES_MAX {
+            return Err("the response is not a tap stream; check the address".into());
+        }
+    }
+    Err("the gateway closed the stream; it is shutting down".into())
+}
+
+fn render(format: OutputFormat, entry: &TapEntry) -> serde_json::Result<String> {
+    let value = serde_json::to_value(entry)?;
+    Ok(match format {
+        OutputFormat::Json => json_line(&value),
+        OutputFormat::Yaml => format!("---\n{}", structured(format, &value).unwrap_or_default()),
+        OutputFormat::Table => table_row(entry),
+    })
+}
+
+fn table_row(entry: &TapEntry) -> String {
+    let took = match entry.duration_seconds {
+        _ if entry.stage == "started" => "open".to_owned(),
+        seconds if seconds < 1.0 => format!("{:.1}ms", seconds * 1000.0),
+        seconds => format!("{seconds:.1}s"),
+    };
+    let notes = [
+        ("rejected-by", &entry.rejected_by),
+        ("rule", &entry.rule),
+        ("cache", &entry.cache),
+        ("impersonator", &entry.impersonator),
+    ];
+    let notes = notes.map(|(key, value)| value.as_ref().map(|it| format!("  {key}={it}")));
+    let uri: String = std::iter::once(entry.uri.clone())
+        .chain(notes.into_iter().flatten())
+        .collect();
+    row([
+        entry.time.split('T').nth(1).unwrap_or_default(),
+        &entry.code.to_string(),
+        &took,
+        entry.user.as_deref().unwrap_or("-"),
+        &entry.verb,
+        &uri,
+    ])
+}
+
+/// A stream cannot know its widest cell, so the widths are fixed.
+fn row(cells: [&str; 6]) -> String {
+    let [time, code, took, user, verb, uri] = cells.map(printable);
+    format!("{time:<13}  {code:<4}  {took:>7}  {user:<32}  {verb:<6}  {uri}\n")
+}

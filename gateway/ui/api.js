@@ -1,0 +1,122 @@
+// Calls to the admin API. URLs are relative, because `sluice dashboard` serves it below a prefix.
+
+import { useEffect, useState } from './vendor/htm-preact.js';
+
+/** @import { Routes } from './types.js' */
+
+/** One step of the gateway's time series. */
+const POLL_MS = 2000;
+const TIMEOUT_MS = 10_000;
+/** Five minutes of responses, for views that derive rates from counters. */
+const SAMPLES_MAX = 150;
+
+const changes = new EventTarget();
+
+/**
+ * @param {string} path
+ * @param {RequestInit} [options]
+ * @returns {Promise<any>}
+ */
+async function call(path, options) {
+  let response;
+  try {
+    const signal = AbortSignal.timeout(TIMEOUT_MS);
+    response = await fetch(`../admin/v1/${path}`, { ...options, signal });
+  } catch {
+    throw new Error('No response. Check that the gateway and "sluice dashboard" are running.');
+  }
+  const body = await response.json().catch(() => null);
+  if (!response.ok || body === null) {
+    throw new Error(body?.message ?? `Unexpected response with status ${response.status}.`);
+  }
+  return body;
+}
+
+/**
+ * Sends a change, and refreshes everything on the page.
+ * @param {string} path
+ * @param {object} body
+ * @returns {Promise<{ message: string, warnings?: string[] }>}
+ */
+export async function post(path, body) {
+  const headers = { 'content-type': 'application/json' };
+  const status = await call(path, { method: 'POST', headers, body: JSON.stringify(body) });
+  changes.dispatchEvent(new Event('change'));
+  return status;
+}
+
+/**
+ * @template T
+ * @typedef {object} Polled
+ * @property {T} [data] The last successful response.
+ * @property {string} [error] Why the last call failed.
+ * @property {{ time: number, data: T }[]} samples Recent responses, oldest first.
+ */
+
+/**
+ * Polls a route while the component is shown and the tab is visible.
+ * @template {keyof Routes} Route
+ * @param {Route} route
+ * @param {{ query?: Record<string, string>, keepSamples?: boolean }} [options]
+ * @returns {Polled<Routes[Route]>}
+ */
+export function usePoll(route, { query, keepSamples } = {}) {
+  const path = query ? `${route}?${new URLSearchParams(query)}` : route;
+  const [state, setState] = useState(/** @type {Polled<Routes[Route]>} */ ({ samples: [] }));
+  useEffect(() => {
+    let timer = 0;
+    // Only the newest call may set the state and the timer.
+    let newest = 0;
+    const poll = async () => {
+      const id = ++newest;
+      clearTimeout(timer);
+      if (document.hidden) return;
+      try {
+        const data = await call(path);
+        if (id !== newest) return;
+        const sample = { time: Date.now() / 1000, data };
+        setState(({ samples }) => ({
+          data,
+          samples: keepSamples ? [...samples, sample].slice(-SAMPLES_MAX) : [],
+        }));
+      } catch (error) {
+        if (id !== newest) return;
+        setState((old) => ({ ...old, error: /** @type {Error} */ (error).message }));
+      }
+      timer = window.setTimeout(poll, POLL_MS);
+    };
+    poll();
+    changes.addEventListener('change', poll);
+    document.addEventListener('visibilitychange', poll);
+    return () => {
+      newest++;
+      clearTimeout(timer);
+      changes.removeEventListener('change', poll);
+      document.removeEventListener('visibilitychange', poll);
+    };
+  }, [path, keepSamples]);
+  return state;
+}
+
+/**
+ * The increase per second of a counter between two samples; null if it is missing or was reset.
+ * @template T
+ * @param {{ time: number, data: T } | undefined} from
+ * @param {{ time: number, data: T } | undefined} to
+ * @param {(data: T) => number | undefined} counter
+ */
+export function rateBetween(from, to, counter) {
+  if (!from || !to) return null;
+  const rate = ((counter(to.data) ?? NaN) - (counter(from.data) ?? NaN)) / (to.time - from.time);
+  return Number.isFinite(rate) && rate >= 0 ? rate : null;
+}
+
+/**
+ * The increase per second of a counter over the last few samples.
+ * @template T
+ * @param {Polled<T>} polled
+ * @param {(data: T) => number | undefined} counter
+ */
+export function currentRate({ samples }, counter) {
+  return rateBetween(samples.at(-4) ?? samples[0], samples.at(-1), counter);
+}

@@ -1,0 +1,72 @@
+// The page's frame: navigation, and the view that the URL's fragment names.
+
+import { html, render, useEffect, useErrorBoundary, useState } from './vendor/htm-preact.js';
+import { usePoll } from './api.js';
+import { badge, notice } from './components.js';
+import { Breakers } from './views/breakers.js';
+import { Cache } from './views/cache.js';
+import { ClientDetail } from './views/client.js';
+import { Clients } from './views/clients.js';
+import { Metastore } from './views/metastore.js';
+import { Overview } from './views/overview.js';
+import { Rules } from './views/rules.js';
+
+const OVERVIEW = { id: 'overview', title: 'Overview', view: Overview };
+const PAGES = [
+  OVERVIEW,
+  { id: 'clients', title: 'Clients', view: Clients },
+  { id: 'rules', title: 'Rules and guards', view: Rules },
+  { id: 'breakers', title: 'Breakers', view: Breakers },
+  { id: 'cache', title: 'Watch cache', view: Cache },
+  { id: 'metastore', title: 'Metastore', view: Metastore },
+];
+
+function useFragment() {
+  const [fragment, setFragment] = useState(location.hash);
+  useEffect(() => {
+    const update = () => setFragment(location.hash);
+    addEventListener('hashchange', update);
+    return () => removeEventListener('hashchange', update);
+  }, []);
+  return fragment.slice(1);
+}
+
+/** Keeps the navigation usable if a view fails. @param {{ children: unknown }} props */
+function Boundary({ children }) {
+  const [error] = useErrorBoundary((cause) => console.error(cause));
+  return error ? notice('bad', `This view failed: ${error}. Reload the page.`) : children;
+}
+
+function App() {
+  const fragment = useFragment();
+  const breakers = usePoll('breakers');
+  const config = usePoll('config');
+  const [id, query] = fragment.split('?');
+  const name = id === 'client' ? new URLSearchParams(query).get('name') : null;
+  const page = PAGES.find((it) => it.id === (name === null ? id : 'clients')) ?? OVERVIEW;
+  useEffect(() => {
+    document.title = `${page.title} – Sluice`;
+  }, [page]);
+  const open = breakers.data?.items.length ?? 0;
+  return html`
+    <nav>
+      <a class="brand" href="#overview"><img src="icon.svg" alt="" />Sluice</a>
+      ${PAGES.map((it) => html`<a href="#${it.id}" aria-current=${it === page ? 'page' : null}>
+        ${it.title}${it.id === 'breakers' && open > 0 && badge('bad', String(open))}
+      </a>`)}
+      <footer class="muted">
+        ${config.error ? badge('bad', 'disconnected') : config.data && badge('good', 'live')}
+        ${config.data && html`<span>Configuration ${config.data.generation}</span>`}
+        <a href="../admin/v1/openapi.json">OpenAPI document</a>
+      </footer>
+    </nav>
+    <main>
+      ${config.data?.lastError
+        && notice('warn', `The last reload failed, so the previous configuration is active.\n${config.data.lastError}`)}
+      <${Boundary} key=${fragment}>
+        <${name === null ? page.view : ClientDetail} name=${name} breakers=${breakers} />
+      <//>
+    </main>`;
+}
+
+render(html`<${App} />`, document.body.appendChild(Object.assign(document.createElement('div'), { id: 'app' })));

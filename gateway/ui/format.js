@@ -1,0 +1,57 @@
+// Numbers as text. A missing value is a dash.
+
+/** @typedef {number | null | undefined} Value */
+
+const MISSING = '–';
+const plain = new Intl.NumberFormat('en', { maximumFractionDigits: 0 });
+const small = new Intl.NumberFormat('en', { maximumSignificantDigits: 2 });
+const compact = new Intl.NumberFormat('en', { notation: 'compact', maximumSignificantDigits: 3 });
+
+/** @param {Value} value */
+export function count(value) {
+  if (value == null) return MISSING;
+  if (value >= 100_000) return compact.format(value);
+  return (value < 10 ? small : plain).format(value);
+}
+
+/** @param {Value} value */
+export function exact(value) {
+  return value == null ? MISSING : plain.format(value);
+}
+
+/** @param {Value} value */
+export function bytes(value) {
+  if (value == null) return MISSING;
+  const units = ['B', 'KiB', 'MiB', 'GiB', 'TiB'];
+  const power = Math.min(Math.floor(Math.log2(Math.max(value, 1)) / 10), units.length - 1);
+  return `${count(value / 1024 ** power)} ${units[power]}`;
+}
+
+/** @param {Value} seconds */
+export function duration(seconds) {
+  if (seconds == null) return MISSING;
+  if (seconds === 0) return '0';
+  if (seconds < 1) return `${count(seconds * 1000)} ms`;
+  if (seconds < 120) return `${count(seconds)} s`;
+  if (seconds < 7200) return `${count(seconds / 60)} min`;
+  return `${count(seconds / 3600)} h`;
+}
+
+/** @param {number} part @param {number} whole */
+export function percent(part, whole) {
+  return whole > 0 ? `${Math.round((100 * part) / whole)}%` : MISSING;
+}
+
+/** @param {number} seconds Unix time. */
+export function dateTime(seconds) {
+  return new Date(seconds * 1000).toLocaleString([], { dateStyle: 'medium', timeStyle: 'medium' });
+}
+
+/**
+ * @template T
+ * @param {T[]} items
+ * @param {(item: T) => Value} value
+ */
+export function sum(items, value) {
+  return items.reduce((total, item) => total + (value(item) ?? 0), 0);
+}

@@ -1,0 +1,219 @@
+// The parts of the admin API's responses that the page reads. /admin/v1/openapi.json has them all.
+
+export interface Point {
+  time: number;
+  ratePerSecond: number;
+  rejectedPerSecond: number;
+  errorsPerSecond: number;
+  latencySeconds?: number[] | null;
+}
+
+export interface Hour {
+  time: number;
+  load: number;
+  peakLoad: number;
+  baselineLoad: number | null;
+}
+
+export interface Client {
+  client: string;
+  userAgent: string;
+  topRequest: string;
+  load: number;
+  ratePerSecond: number;
+  bytesPerSecond: number;
+  rejectedPerSecond: number;
+  errorsPerSecond: number;
+  openWatches: number;
+  sources: number;
+  baseline: { basis: string; ratePerSecond: number; load: number } | null;
+  anomaly: { reason: string; since: number } | null;
+}
+
+export interface RequestRow {
+  verb: string;
+  group: string;
+  resource: string;
+  ratePerSecond: number;
+  requests: number;
+  bytes: number;
+  errors: number;
+  rejected: number;
+  latencySeconds: number[] | null;
+  lists: Record<'total' | 'unpaged' | 'clusterWide' | 'noSelector' | 'readThrough', number> | null;
+}
+
+export interface ClientDetail extends Client {
+  rows: RequestRow[];
+  userAgents: { userAgent: string; requests: number }[];
+  recent: { points: Point[] };
+  history: Hour[];
+}
+
+export interface Traffic {
+  clients: number;
+  openWatches: number;
+  ratePerSecond: number;
+  rejectedPerSecond: number;
+  errorsPerSecond: number;
+  recent: { points: Point[] };
+  history: Hour[];
+  anomalies: { client: string; reason: string }[];
+  forecast: { summary: string };
+}
+
+export interface Breaker {
+  scope: string;
+  name: string;
+  phase: string;
+  admittingPercent: number;
+  reason: string;
+  by: string;
+  sinceSeconds: number;
+  remainingSeconds?: number;
+  refused: number;
+  verbs?: string[];
+  resources?: string[];
+  namespaces?: string[];
+  userAgents?: string[];
+  allowUsers?: string[];
+  allowGroups?: string[];
+  heartbeats?: string;
+  stopAdmins?: boolean;
+}
+
+export interface Endpoint {
+  cluster: string;
+  endpoint: string;
+  probe: string;
+  probeFault: string | null;
+  breaker: string;
+  admittingPercent: number;
+  reads: string;
+  writes: string;
+  inFlight: number;
+  longRunning: number;
+  served: number;
+  failed: number;
+}
+
+export interface Lane {
+  lane: string;
+  running: number;
+  waiting: number;
+  admitted: number;
+  queued: number;
+  rejected: number;
+}
+
+export interface Overload {
+  cluster: string;
+  overloaded: boolean;
+  endpoints: { limit: number; inUse: number }[];
+  lanes: Lane[];
+}
+
+export interface Flow {
+  cluster: string;
+  rule: string;
+  mode: string;
+  rate?: string;
+  inFlightLimit?: string;
+  longRunningLimit?: string;
+  refuse?: string;
+  admitted: number;
+  refusedRate: number;
+  refusedInFlight: number;
+  refusedBreaker: number;
+  refusedAlways: number;
+  wouldRefuse: number;
+  inFlight: number;
+  longRunning: number;
+  waiting: number;
+}
+
+export interface Guard {
+  cluster: string;
+  name: string;
+  kind: string;
+  mode: string;
+  denied: number;
+  wouldDeny: number;
+  overridden: number;
+  latch?: { reason: string; user: string };
+}
+
+export interface Override {
+  cluster: string;
+  action: string;
+  resource: string;
+  namespace: string;
+  name: string;
+  grantedBy: string;
+  reason: string;
+  expiresMs: number;
+  used: boolean;
+}
+
+export interface Feed {
+  cluster: string;
+  resource: string;
+  version: string;
+  encoding: string;
+  state: string;
+  error?: string;
+  objects: number;
+  heldBytes: number;
+  historyBytes: number;
+  compressedBytes: number;
+  lagSeconds: number;
+  watchers: number;
+  hits: number;
+  misses: number;
+  relists: number;
+}
+
+export interface Store {
+  failure: string | null;
+  full: boolean;
+  revision: number;
+  compactRevision: number;
+  keys: number;
+  leases: number;
+  diskBytes: number;
+  inUseBytes: number;
+  quotaBytes: number;
+  commits: number;
+  commitSeconds: number;
+  snapshots: number;
+  snapshotsFailed: number;
+  lastSnapshot: number | null;
+  replica: {
+    url: string;
+    leader: string | null;
+    epoch: number;
+    members: { name: string; url: string }[];
+    problem: string | null;
+  } | null;
+}
+
+/** The response of each GET route below /admin/v1/. */
+export interface Routes {
+  breakers: { items: Breaker[] };
+  cache: { items: Feed[] };
+  client: ClientDetail;
+  clients: { total: number; items: Client[] };
+  config: { generation: number; lastError?: string };
+  endpoints: { items: Endpoint[] };
+  flows: { items: Flow[] };
+  guards: { items: Guard[]; overrides: Override[] };
+  metastore: { store: Store | null };
+  overload: { items: Overload[] };
+  traffic: Traffic;
+}
+
+export interface Column<Row> {
+  title: string;
+  cell: (row: Row) => unknown;
+  numeric?: boolean;
+}

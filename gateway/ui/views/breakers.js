@@ -1,0 +1,52 @@
+// The breakers that are not closed, and their effect on traffic.
+
+import { html } from '../vendor/htm-preact.js';
+import { usePoll } from '../api.js';
+import { breakerButtons, openDialog, phaseBadge } from '../breaker-controls.js';
+import { requestChart } from '../chart.js';
+import { Card, Heading, clientLink, empty, loaded, table, twoLines } from '../components.js';
+import { count, duration } from '../format.js';
+
+/** @import { Polled } from '../api.js' */
+/** @import { Breaker, Routes } from '../types.js' */
+
+/** @param {Breaker} breaker */
+function filters({ verbs, resources, namespaces, userAgents, allowUsers, allowGroups }) {
+  const except = [...(allowUsers ?? []), ...(allowGroups ?? [])];
+  return Object.entries({ verbs, resources, namespaces, 'user agents': userAgents, except })
+    .filter(([, values]) => values?.length)
+    .map(([name, values]) => `${name}: ${values?.join(', ')}`)
+    .join('; ');
+}
+
+/** @param {Breaker[]} breakers */
+function breakerTable(breakers) {
+  if (breakers.length === 0) return empty('All breakers are closed.');
+  const name = (/** @type {Breaker} */ it) => (it.scope === 'client' && !it.name.includes('*') ? clientLink(it.name) : it.name);
+  // An ejection has no operator, and ends by itself.
+  const isEjection = (/** @type {Breaker} */ it) => it.by === '';
+  const end = (/** @type {Breaker} */ it) => (isEjection(it) ? 'on recovery' : 'at reset');
+  return table(breakers, (it) => `${it.scope} ${it.name} ${isEjection(it)}`, [
+    { title: 'Scope', cell: (it) => it.scope },
+    { title: 'Name', cell: (it) => twoLines(name(it), filters(it)) },
+    { title: 'State', cell: phaseBadge },
+    { title: 'Reason', cell: (it) => twoLines(it.reason, it.by && `by ${it.by}`) },
+    { title: 'Age', numeric: true, cell: (it) => duration(it.sinceSeconds) },
+    { title: 'Ends', numeric: true, cell: (it) => (it.remainingSeconds == null ? end(it) : `in ${duration(it.remainingSeconds)}`) },
+    { title: 'Rejected', numeric: true, cell: (it) => count(it.refused) },
+    { title: 'Actions', numeric: true, cell: (it) => !isEjection(it) && breakerButtons(it, it) },
+  ]);
+}
+
+/** @param {{ breakers: Polled<Routes['breakers']> }} props */
+export function Breakers({ breakers }) {
+  const traffic = usePoll('traffic');
+  return html`
+    <${Heading} title="Breakers" note="Stop a client, a rule, a cluster or an apiserver, and let it back in gradually.">
+      <button class="danger" onClick=${() => openDialog('trip')}>Trip a breaker</button>
+    <//>
+    <${Card} title="Open and ramping">${loaded(breakers, ({ items }) => breakerTable(items))}<//>
+    <${Card} title="Requests per second" note="all clients, last 5 minutes">
+      ${loaded(traffic, ({ recent }) => requestChart(recent.points))}
+    <//>`;
+}

@@ -1,0 +1,77 @@
+// One client: its traffic against its baseline, its requests, and its breaker.
+
+import { html } from '../vendor/htm-preact.js';
+import { usePoll } from '../api.js';
+import { breakerButtons, findBreaker, phaseBadge } from '../breaker-controls.js';
+import { historyChart, requestChart } from '../chart.js';
+import { Card, Heading, alarming, loaded, notice, stats, table, twoLines } from '../components.js';
+import { bytes, count, duration, percent } from '../format.js';
+import { againstBaseline } from './clients.js';
+
+/** @import { Polled } from '../api.js' */
+/** @import { RequestRow, Routes } from '../types.js' */
+
+/** @param {{ name: string, breakers: Polled<Routes['breakers']> }} props */
+export function ClientDetail({ name, breakers }) {
+  const client = usePoll('client', { query: { name } });
+  const target = { scope: 'client', name };
+  const breaker = findBreaker(breakers.data?.items, target);
+  return html`
+    <${Heading} title=${[html`<bdi>${name}</bdi>`, phaseBadge(breaker)]}
+      note=${breaker && `Breaker set by ${breaker.by}: ${breaker.reason}`}>
+      ${breakerButtons(target, breaker)}
+    <//>
+    ${loaded(client, (data) => html`
+      ${data.anomaly && notice('warn', [html`<b>Anomaly: </b>`, data.anomaly.reason])}
+      ${stats([
+        ['Requests/s', count(data.ratePerSecond)],
+        ['Rejected/s', count(data.rejectedPerSecond), data.rejectedPerSecond > 0 && 'bad'],
+        ['Load', count(data.load)],
+        ['Vs. baseline', againstBaseline(data), data.anomaly !== null && 'warn'],
+        ['Open watches', count(data.openWatches)],
+        ['Source addresses', count(data.sources)],
+      ])}
+      <${Card} title="Requests per second" note="last 5 minutes">
+        ${requestChart(data.recent.points, [{
+          label: 'Baseline',
+          color: 'muted',
+          style: 'dashed',
+          values: data.recent.points.map(() => data.baseline?.ratePerSecond ?? null),
+        }])}
+      <//>
+      <${Card} title="Requests">${requests(data.rows)}<//>
+      <div class="columns">
+        <${Card} title="Load by hour" note="cost per second">${historyChart(data.history)}<//>
+        <${Card} title="User agents">
+          ${table(data.userAgents, (it) => it.userAgent, [
+            { title: 'User agent', cell: (it) => twoLines(it.userAgent || '(none)', null) },
+            { title: 'Requests', numeric: true, cell: (it) => count(it.requests) },
+          ])}
+        <//>
+      </div>`)}`;
+}
+
+/** @param {RequestRow} row */
+function listShapes({ lists }) {
+  if (!lists) return null;
+  const { total, unpaged, clusterWide, noSelector, readThrough } = lists;
+  return Object.entries({ unpaged, 'cluster-wide': clusterWide, 'no selector': noSelector, 'read-through': readThrough })
+    .filter(([, part]) => part > 0)
+    .map(([shape, part]) => (part === total ? shape : `${percent(part, total)} ${shape}`))
+    .join(', ');
+}
+
+/** @param {RequestRow[]} rows */
+function requests(rows) {
+  const title = (/** @type {RequestRow} */ it) => `${it.verb} ${it.resource}${it.group && `.${it.group}`}`;
+  return table(rows, title, [
+    { title: 'Request', cell: (it) => twoLines(title(it), listShapes(it)) },
+    { title: 'Per second', numeric: true, cell: (it) => count(it.ratePerSecond) },
+    { title: 'Total', numeric: true, cell: (it) => count(it.requests) },
+    { title: 'Rejected', numeric: true, cell: (it) => alarming(it.rejected, count(it.rejected)) },
+    { title: 'Errors', numeric: true, cell: (it) => alarming(it.errors, count(it.errors)) },
+    { title: 'Sent', numeric: true, cell: (it) => bytes(it.bytes) },
+    { title: 'Latency, p50', numeric: true, cell: (it) => duration(it.latencySeconds?.[0]) },
+    { title: 'Latency, p99', numeric: true, cell: (it) => duration(it.latencySeconds?.[2]) },
+  ]);
+}

@@ -1,0 +1,61 @@
+// Clients by load, against their baselines.
+
+import { html, useState } from '../vendor/htm-preact.js';
+import { usePoll } from '../api.js';
+import { breakerButtons, findBreaker, phaseBadge } from '../breaker-controls.js';
+import { Card, Heading, alarming, badge, bar, clientLink, empty, loaded, table, twoLines } from '../components.js';
+import { bytes, count } from '../format.js';
+
+/** @import { Polled } from '../api.js' */
+/** @import { Client, Routes } from '../types.js' */
+
+const CLIENTS_SHOWN = 100;
+/** A search looks further down the list. */
+const CLIENTS_SEARCHED = 2000;
+
+/** @param {Client} client */
+export function againstBaseline({ load, baseline }) {
+  if (!baseline) return 'none yet';
+  return baseline.load > 0 ? `${count(load / baseline.load)}×` : 'idle';
+}
+
+/** @param {{ breakers: Polled<Routes['breakers']> }} props */
+export function Clients({ breakers }) {
+  const [search, setSearch] = useState('');
+  const clients = usePoll('clients', { query: { limit: String(search ? CLIENTS_SEARCHED : CLIENTS_SHOWN) } });
+  const content = (/** @type {Routes['clients']} */ { items }) => {
+    const matches = (/** @type {Client} */ it) => `${it.client} ${it.userAgent}`.toLowerCase().includes(search.toLowerCase());
+    const rows = items.filter(matches).slice(0, CLIENTS_SHOWN).map((it) => {
+      const target = { scope: 'client', name: it.client };
+      return { ...it, target, breaker: findBreaker(breakers.data?.items, target) };
+    });
+    if (rows.length === 0) {
+      return empty(search ? `None of the ${count(items.length)} heaviest clients matches.` : 'No client has sent a request yet.');
+    }
+    const heaviest = items[0]?.load ?? 0;
+    return table(rows, (it) => it.client, [
+      {
+        title: 'Client',
+        cell: (it) => twoLines(
+          [clientLink(it.client), it.anomaly && badge('warn', 'anomaly'), phaseBadge(it.breaker)],
+          it.anomaly?.reason ?? [it.topRequest, it.userAgent].filter(Boolean).join(' · '),
+        ),
+      },
+      { title: 'Load', cell: (it) => bar(it.load / heaviest, count(it.load), it.anomaly ? 'warn' : 'info') },
+      { title: 'Vs. baseline', numeric: true, cell: againstBaseline },
+      { title: 'Requests/s', numeric: true, cell: (it) => count(it.ratePerSecond) },
+      { title: 'Rejected/s', numeric: true, cell: (it) => alarming(it.rejectedPerSecond, count(it.rejectedPerSecond)) },
+      { title: 'Sent/s', numeric: true, cell: (it) => bytes(it.bytesPerSecond) },
+      { title: 'Watches', numeric: true, cell: (it) => count(it.openWatches) },
+      { title: 'Breaker', numeric: true, cell: (it) => breakerButtons(it.target, it.breaker) },
+    ]);
+  };
+  return html`
+    <${Heading} title="Clients" note="Load is cost per second: 1 per request, plus 1 per 100 kB.">
+      <input type="search" aria-label="Search clients" placeholder="Search name or user agent"
+        onInput=${(/** @type {any} */ event) => setSearch(event.target.value)} />
+    <//>
+    <${Card} title="Heaviest first" note=${clients.data && `${count(clients.data.total)} in total`}>
+      ${loaded(clients, content)}
+    <//>`;
+}

@@ -1,0 +1,115 @@
+// Rate, latency and rejections of all traffic, and its balance over the apiservers.
+
+import { html } from '../vendor/htm-preact.js';
+import { currentRate, usePoll } from '../api.js';
+import { breakerButtons, findBreaker, phaseBadge } from '../breaker-controls.js';
+import { Chart, historyChart, requestChart } from '../chart.js';
+import { Card, Heading, alarming, badge, bar, clientLink, empty, loaded, notice, stats, table, twoLines } from '../components.js';
+import { count, duration, percent, sum } from '../format.js';
+
+/** @import { Polled } from '../api.js' */
+/** @import { Breaker, Endpoint, Overload, Point, Routes } from '../types.js' */
+
+const ANOMALIES_SHOWN = 3;
+
+/** @param {{ breakers: Polled<Routes['breakers']> }} props */
+export function Overview({ breakers }) {
+  const traffic = usePoll('traffic');
+  const overload = usePoll('overload');
+  return html`
+    <${Heading} title="Overview" note="All traffic through this gateway process." />
+    ${loaded(traffic, (data) => html`
+      ${data.anomalies.slice(0, ANOMALIES_SHOWN).map((it) => notice('warn', [clientLink(it.client), ' ', it.reason]))}
+      ${stats([
+        ['Requests/s', count(data.ratePerSecond)],
+        ['Latency, p99', duration(data.recent.points.at(-1)?.latencySeconds?.[2])],
+        ['Rejected/s', count(data.rejectedPerSecond), data.rejectedPerSecond > 0 && 'bad'],
+        ['Errors/s', count(data.errorsPerSecond), data.errorsPerSecond > 0 && 'warn'],
+        ['Open watches', count(data.openWatches)],
+        ['Clients', count(data.clients)],
+      ])}
+      <div class="columns">
+        <${Card} title="Requests per second" note="last 5 minutes">${requestChart(data.recent.points)}<//>
+        <${Card} title="Latency" note="without watches">${latencyChart(data.recent.points)}<//>
+      </div>
+      <${Apiservers} breakers=${breakers.data?.items} />
+      <div class="columns">
+        <${Card} title="Overload protection">
+          ${loaded(overload, ({ items }) => items.length > 0
+            ? items.map(lanes)
+            : empty('Off. An OverloadPolicy in the rules directory turns it on.'))}
+        <//>
+        <${Card} title="Load by hour" note="cost per second">
+          ${historyChart(data.history)}<p class="foot muted">${data.forecast.summary}</p>
+        <//>
+      </div>`)}`;
+}
+
+/** @param {Point[]} points */
+function latencyChart(points) {
+  const values = (/** @type {number} */ index) => points.map((it) => it.latencySeconds?.[index] ?? null);
+  const series = [
+    { label: 'p50', color: 'good', values: values(0) },
+    { label: 'p90', color: 'info', values: values(1) },
+    { label: 'p99', color: 'warn', values: values(2) },
+  ];
+  return html`<${Chart} times=${points.map((it) => it.time)} series=${series} format=${duration} />`;
+}
+
+/** @param {Endpoint} endpoint */
+function health({ probe, breaker, reads, writes }) {
+  if (probe !== 'ready') return badge(probe === 'unready' || probe === 'refusing' ? 'bad' : 'plain', probe);
+  if (breaker !== 'closed') return badge('warn', breaker === 'open' ? 'ejected' : 'on trial');
+  if (reads === 'open' || writes === 'open') return badge('warn', reads === 'open' ? 'reads moved' : 'writes moved');
+  return badge('good', 'ready');
+}
+
+/** @param {{ breakers?: Breaker[] }} props */
+function Apiservers({ breakers }) {
+  const endpoints = usePoll('endpoints', { keepSamples: true });
+  const key = (/** @type {Endpoint} */ it) => `${it.cluster} ${it.endpoint}`;
+  const content = (/** @type {Routes['endpoints']} */ { items }) => {
+    if (items.length === 0) return empty('This gateway has no upstream cluster.');
+    const rows = items.map((it) => {
+      const target = { scope: 'endpoint', name: it.endpoint };
+      const found = findBreaker(breakers, target);
+      const rate = currentRate(endpoints, (data) => data.items.find((other) => key(other) === key(it))?.served);
+      // An ejection has no operator, and cannot be ramped or reset.
+      return { ...it, target, rate, drain: found?.by ? found : undefined };
+    });
+    const share = (/** @type {(typeof rows)[0]} */ row) => {
+      const total = sum(rows.filter((it) => it.cluster === row.cluster), (it) => it.rate);
+      return bar((row.rate ?? 0) / total, percent(row.rate ?? 0, total));
+    };
+    return table(rows, key, [
+      { title: 'Cluster', cell: (it) => it.cluster },
+      { title: 'Endpoint', cell: (it) => twoLines(it.endpoint, it.probeFault) },
+      { title: 'State', cell: (it) => phaseBadge(it.drain) ?? health(it) },
+      { title: 'Share of requests', cell: share },
+      { title: 'Requests/s', numeric: true, cell: (it) => count(it.rate) },
+      { title: 'In flight', numeric: true, cell: (it) => count(it.inFlight) },
+      { title: 'Long-running', numeric: true, cell: (it) => count(it.longRunning) },
+      { title: 'Failed', numeric: true, cell: (it) => alarming(it.failed, count(it.failed)) },
+      { title: 'Breaker', numeric: true, cell: (it) => breakerButtons(it.target, it.drain) },
+    ]);
+  };
+  return html`<${Card} title="Apiservers">${loaded(endpoints, content)}<//>`;
+}
+
+/** @param {Overload} status */
+function lanes(status) {
+  const used = sum(status.endpoints, (it) => it.inUse);
+  const limit = sum(status.endpoints, (it) => it.limit);
+  return html`
+    <p class="line">
+      <b>${status.cluster}</b>${status.overloaded ? badge('bad', 'overloaded') : badge('good', 'normal')}
+      ${bar(used / limit, `${count(used)} of ${count(limit)} seats`, status.overloaded ? 'bad' : 'info')}
+    </p>
+    ${table(status.lanes, (it) => it.lane, [
+      { title: 'Lane', cell: (it) => it.lane },
+      { title: 'Running', numeric: true, cell: (it) => count(it.running) },
+      { title: 'Waiting', numeric: true, cell: (it) => count(it.waiting) },
+      { title: 'Admitted', numeric: true, cell: (it) => count(it.admitted) },
+      { title: 'Rejected', numeric: true, cell: (it) => alarming(it.rejected, count(it.rejected)) },
+    ])}`;
+}

@@ -1,0 +1,87 @@
+// Rate rules and guards, with what they have done.
+
+import { html } from '../vendor/htm-preact.js';
+import { currentRate, usePoll } from '../api.js';
+import { breakerButtons, findBreaker, phaseBadge } from '../breaker-controls.js';
+import { Card, Heading, alarming, badge, empty, loaded, table, twoLines } from '../components.js';
+import { count, dateTime } from '../format.js';
+
+/** @import { Polled } from '../api.js' */
+/** @import { Flow, Guard, Override, Routes } from '../types.js' */
+
+/** @param {string} mode */
+const modeBadge = (mode) => badge(mode === 'enforce' ? 'info' : 'plain', mode);
+/** @param {Flow} flow */
+const rejected = (flow) => flow.refusedRate + flow.refusedInFlight + flow.refusedBreaker + flow.refusedAlways;
+/** @param {Flow} flow */
+const key = (flow) => `${flow.cluster} ${flow.rule}`;
+
+/** @param {Flow} flow */
+function limits({ refuse, rate, inFlightLimit, longRunningLimit }) {
+  const parts = [refuse && `rejects all as ${refuse}`, rate, inFlightLimit, longRunningLimit && `long-running: ${longRunningLimit}`];
+  return parts.filter(Boolean).join('; ') || 'no limits';
+}
+
+/** @param {{ breakers: Polled<Routes['breakers']> }} props */
+export function Rules({ breakers }) {
+  const flows = usePoll('flows', { keepSamples: true });
+  const guards = usePoll('guards');
+  /** @param {Flow} flow @param {(flow: Flow) => number} counter @param {boolean} [isAlarming] */
+  const total = (flow, counter, isAlarming) => {
+    const rate = currentRate(flows, ({ items }) => items.filter((it) => key(it) === key(flow)).map(counter)[0]);
+    const text = count(counter(flow));
+    return twoLines(isAlarming ? alarming(counter(flow), text) : text, rate ? `${count(rate)}/s` : null);
+  };
+  const rules = (/** @type {Routes['flows']} */ { items }) => {
+    if (items.length === 0) return empty('No rate rules are configured. "sluice rules suggest" proposes some.');
+    const rows = items.map((it) => {
+      const target = { scope: 'rule', name: it.rule };
+      return { ...it, target, breaker: findBreaker(breakers.data?.items, target) };
+    });
+    return table(rows, key, [
+      { title: 'Rule', cell: (it) => twoLines([it.rule, phaseBadge(it.breaker)], limits(it)) },
+      { title: 'Cluster', cell: (it) => it.cluster },
+      { title: 'Mode', cell: (it) => modeBadge(it.mode) },
+      { title: 'Admitted', numeric: true, cell: (it) => total(it, (flow) => flow.admitted) },
+      { title: 'Rejected', numeric: true, cell: (it) => total(it, rejected, true) },
+      { title: 'Would reject', numeric: true, cell: (it) => total(it, (flow) => flow.wouldRefuse) },
+      { title: 'Running', numeric: true, cell: (it) => count(it.inFlight + it.longRunning) },
+      { title: 'Queued', numeric: true, cell: (it) => count(it.waiting) },
+      { title: 'Breaker', numeric: true, cell: (it) => breakerButtons(it.target, it.breaker) },
+    ]);
+  };
+  const overrides = guards.data?.overrides ?? [];
+  return html`
+    <${Heading} title="Rules and guards" note="To change them, edit the files in the rules directory." />
+    <${Card} title="Rate rules" note="in evaluation order">${loaded(flows, rules)}<//>
+    <${Card} title="Guards">${loaded(guards, ({ items }) => guardTable(items))}<//>
+    ${overrides.length > 0 && html`<${Card} title="Guard overrides">${overrideTable(overrides)}<//>`}`;
+}
+
+/** @param {Guard[]} guards */
+function guardTable(guards) {
+  if (guards.length === 0) return empty('Off. No guards are configured.');
+  const title = (/** @type {Guard} */ { name, latch }) =>
+    twoLines([name, latch && badge('bad', 'latched')], latch && `${latch.reason}, by ${latch.user}`);
+  return table(guards, (it) => `${it.cluster} ${it.name}`, [
+    { title: 'Guard', cell: title },
+    { title: 'Cluster', cell: (it) => it.cluster },
+    { title: 'Type', cell: (it) => it.kind },
+    { title: 'Mode', cell: (it) => modeBadge(it.mode) },
+    { title: 'Denied', numeric: true, cell: (it) => alarming(it.denied, count(it.denied)) },
+    { title: 'Would deny', numeric: true, cell: (it) => count(it.wouldDeny) },
+    { title: 'Overridden', numeric: true, cell: (it) => count(it.overridden) },
+  ]);
+}
+
+/** @param {Override[]} overrides */
+function overrideTable(overrides) {
+  const change = (/** @type {Override} */ it) => `${it.action} ${it.resource} ${it.namespace && `${it.namespace}/`}${it.name}`;
+  return table(overrides, (it) => `${it.cluster} ${change(it)} ${it.expiresMs}`, [
+    { title: 'Change', cell: (it) => twoLines(change(it), it.reason) },
+    { title: 'Cluster', cell: (it) => it.cluster },
+    { title: 'Granted by', cell: (it) => it.grantedBy },
+    { title: 'State', cell: (it) => (it.used ? badge('plain', 'used') : badge('warn', 'unused')) },
+    { title: 'Expires', numeric: true, cell: (it) => dateTime(it.expiresMs / 1000) },
+  ]);
+}
