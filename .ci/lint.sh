@@ -1,13 +1,15 @@
 #!/usr/bin/env bash
-# Lints Go, Python and shell files, except those in .ci/lint-exempt.txt.
+# Lints Go, Python, shell and JavaScript files, except those in .ci/lint-exempt.txt.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
 files=$(git ls-files --cached --others --exclude-standard | grep -vxFf .ci/lint-exempt.txt)
-go_files=() python_files=() shell_files=()
+go_files=() python_files=() shell_files=() js_files=()
 while read -r file; do
     [ -f "$file" ] || continue
     case $file in
+    */vendor/*) ;;
+    *.js | *.cjs) js_files+=("$file") ;;
     *.go) go_files+=("$file") ;;
     *.py) python_files+=("$file") ;;
     *.sh) shell_files+=("$file") ;;
@@ -19,7 +21,7 @@ while read -r file; do
         ;;
     esac
 done <<<"$files"
-echo "linting ${#go_files[@]} Go, ${#python_files[@]} Python and ${#shell_files[@]} shell files"
+echo "linting ${#go_files[@]} Go, ${#python_files[@]} Python, ${#shell_files[@]} shell and ${#js_files[@]} JavaScript files"
 
 # go vet takes whole packages, so its findings in exempt files are dropped.
 vet() {
@@ -29,6 +31,23 @@ vet() {
     findings=$(grep -vE "^#|^(\./)?($exempt):" <<<"$output") || return 0
     printf 'go vet in %s:\n%s\n' "$1" "$findings" >&2
     return 1
+}
+
+# The type definitions are in the tool cache, so the project file is generated.
+check_js_types() {
+    local tsc modules files
+    tsc=$(.ci/tool.sh tsc) || return
+    modules=${tsc%/.bin/tsc}
+    files=$(printf '"../../%s",' "$@")
+    mkdir -p target/tsc
+    cat >target/tsc/tsconfig.json <<EOF
+{
+  "extends": "../../.ci/tsconfig.json",
+  "compilerOptions": { "typeRoots": ["$modules/@types"], "paths": { "*": ["$modules/*"], "preact/hooks": ["$modules/preact/hooks/src"] } },
+  "files": [${files%,}]
+}
+EOF
+    "$tsc" --project target/tsc
 }
 
 status=0
@@ -41,6 +60,12 @@ if [ ${#python_files[@]} -gt 0 ]; then
     for file in "${python_files[@]}"; do
         "$(.ci/tool.sh mypy)" --strict --follow-imports silent --cache-dir target/mypy "$file" || status=1
     done
+fi
+if ! command -v npm >/dev/null; then
+    echo "skipping oxlint and tsc: Node.js and npm are not installed" >&2
+elif [ ${#js_files[@]} -gt 0 ]; then
+    "$(.ci/tool.sh oxlint)" --deny-warnings --deny correctness --deny suspicious --allow consistent-function-scoping "${js_files[@]}" || status=1
+    check_js_types "${js_files[@]}" || status=1
 fi
 if ! command -v go >/dev/null; then
     echo "skipping go vet: Go is not installed" >&2

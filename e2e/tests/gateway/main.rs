@@ -1,6 +1,7 @@
 //! End-to-end tests of the gateway: the `sluice` binary with real clients and apiservers.
 
 mod acceptance;
+mod admin;
 mod behind;
 mod cache;
 mod deploy;

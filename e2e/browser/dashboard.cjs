@@ -1,0 +1,207 @@
+// An incident, handled from the dashboard in headless Chromium. e2e/tests/gateway/admin/dashboard.rs
+// starts the gateways and runs this. With SLUICE_SCREENSHOTS=DIR it saves every view, light and dark.
+'use strict';
+
+const assert = require('node:assert/strict');
+const fs = require('node:fs');
+const https = require('node:https');
+const path = require('node:path');
+const { setTimeout: sleep } = require('node:timers/promises');
+const { chromium } = require('playwright-core');
+
+/** @import { Page } from 'playwright-core' */
+/** @typedef {{ name: string, cert: string, key: string }} User */
+
+/** @type {{ page: string, barePage: string, port: number, ca: string, clients: [User, User, User] }} */
+const settings = JSON.parse(process.argv[2] ?? '');
+const screenshots = process.env.SLUICE_SCREENSHOTS;
+const TIMEOUT_MS = 60_000;
+const MARKUP = '<img src=x onerror=alert(1)>';
+
+/**
+ * Sends requests until the script ends, and counts the responses by status.
+ * @param {User} user
+ * @param {{ uri: string, userAgent: string, pauseMs: number, connections?: number }} load
+ */
+function startClient(user, { uri, userAgent, pauseMs, connections = 1 }) {
+  const [ca, cert, key] = [settings.ca, user.cert, user.key].map((file) => fs.readFileSync(file));
+  const agent = new https.Agent({ ca, cert, key, keepAlive: true });
+  const options = { host: '127.0.0.1', port: settings.port, path: uri, agent, headers: { 'user-agent': userAgent } };
+  /** @type {Record<number, number>} */
+  const counts = {};
+  const send = () => https.get(options, (response) => {
+    const status = response.statusCode ?? 0;
+    counts[status] = (counts[status] ?? 0) + 1;
+    response.resume().on('end', () => setTimeout(send, pauseMs));
+  });
+  for (let i = 0; i < connections; i++) send();
+  return counts;
+}
+
+/** @param {string} what @param {() => Promise<boolean> | boolean} condition */
+async function until(what, condition) {
+  const deadline = Date.now() + TIMEOUT_MS;
+  while (!(await condition())) {
+    assert(Date.now() < deadline, `timed out waiting until ${what}`);
+    await sleep(200);
+  }
+  console.log(`ok: ${what}`);
+}
+
+/** The newest value of a series in the request chart. @param {Page} page @param {string} series */
+async function charted(page, series) {
+  return Number((await page.locator(`[data-series=${series}] b`).innerText()).replaceAll(',', ''));
+}
+
+/** Pixels in the color of rejections, above the axis of the request chart. @param {Page} page */
+function rejectionPixels(page) {
+  return page.locator('canvas').first().evaluate((/** @type {HTMLCanvasElement} */ canvas) => {
+    const data = canvas.getContext('2d')?.getImageData(0, 0, canvas.width, canvas.height * 0.7).data ?? [];
+    let found = 0;
+    for (let i = 0; i < data.length; i += 4) {
+      const [red = 0, green = 0, , alpha = 0] = data.slice(i, i + 4);
+      if (alpha > 128 && red > 180 && green < 70) found++;
+    }
+    return found;
+  });
+}
+
+/** @param {Page} page @param {string} name */
+async function screenshot(page, name) {
+  if (!screenshots) return;
+  for (const colorScheme of /** @type {const} */ (['dark', 'light'])) {
+    await page.emulateMedia({ colorScheme });
+    await sleep(300);
+    await page.screenshot({ path: path.join(screenshots, `${name}-${colorScheme}.png`), fullPage: true });
+  }
+}
+
+/** @param {Page} page @param {string} action @param {Record<string, string>} values */
+async function submit(page, action, values) {
+  const dialog = page.getByRole('dialog');
+  for (const [name, value] of Object.entries(values)) await dialog.locator(`[name=${name}]`).fill(value);
+  await dialog.getByRole('button', { name: action }).click();
+}
+
+/** @param {Page} page @param {string} view @param {string | RegExp} text */
+async function visit(page, view, text) {
+  await page.getByRole('navigation').getByRole('link', { name: view }).click();
+  await page.getByRole('main').getByText(text).first().waitFor();
+}
+
+/** @param {Page} page */
+async function handleFlood(page) {
+  const [flooder, scheduler, jane] = settings.clients;
+  const bystanders = [
+    startClient(scheduler, { uri: '/api/v1/configmaps', userAgent: 'kube-scheduler/v1.36.2', pauseMs: 250 }),
+    startClient(jane, { uri: '/api/v1/namespaces/default', userAgent: MARKUP, pauseMs: 500 }),
+  ];
+  await page.goto(settings.page);
+  await visit(page, 'Clients', MARKUP);
+  assert.equal(await page.locator('main img').count(), 0, 'a user agent became markup');
+
+  const flood = startClient(flooder, { uri: '/api/v1/pods', userAgent: 'agent/1.2', pauseMs: 80, connections: 16 });
+  const first = page.locator('tbody tr').first();
+  await until('the flood is first and flagged', async () => {
+    const text = await first.innerText();
+    return text.includes(flooder.name) && text.includes('anomaly');
+  });
+  await screenshot(page, 'clients');
+  await first.getByRole('link').click();
+  await until('the chart shows the flood', async () => (await charted(page, 'Admitted')) > 10);
+  assert.equal(await rejectionPixels(page), 0);
+
+  await page.getByRole('button', { name: 'Trip' }).click();
+  await submit(page, 'Trip', { reason: 'lists pods in a loop', duration: 'soon' });
+  await page.getByRole('dialog').getByText('is not a duration').waitFor();
+  await screenshot(page, 'dialog');
+  await submit(page, 'Trip', { duration: '1h' });
+  await page.getByRole('heading').getByText('tripped').waitFor();
+  await until('the chart shows only rejections', async () =>
+    (await charted(page, 'Admitted')) === 0 && (await charted(page, 'Rejected')) > 0);
+  assert((await rejectionPixels(page)) > 0, 'the rejections are not drawn');
+  assert(flood[429], 'the flood got no 429');
+
+  const admitted = flood[200] ?? 0;
+  await page.getByRole('button', { name: 'Ramp' }).click();
+  await submit(page, 'Ramp', { from: '40', over: '10m' });
+  await page.getByRole('heading').getByText(/ramp \d+%/).waitFor();
+  await until('the chart shows the ramp', async () =>
+    (await charted(page, 'Admitted')) > 0 && (await charted(page, 'Rejected')) > 0);
+  assert((flood[200] ?? 0) > admitted, 'the ramp admitted nothing');
+  await screenshot(page, 'client');
+  for (const counts of bystanders) assert.deepEqual(Object.keys(counts), ['200']);
+}
+
+/** @param {Page} page */
+async function visitAllViews(page) {
+  for (const [view, text] of /** @type {const} */ ([
+    ['Overview', /^https:\/\/localhost:\d+$/],
+    ['Rules and guards', 'default/roots'],
+    ['Watch cache', 'configmaps'],
+    ['Metastore', 'Not replicated'],
+    ['Breakers', 'lists pods in a loop'],
+  ])) {
+    await visit(page, view, text);
+    // Rates need a few samples.
+    if (screenshots) await sleep(5000);
+    await screenshot(page, view.toLowerCase().replaceAll(' ', '-'));
+  }
+  await page.getByRole('button', { name: 'Reset' }).click();
+  await submit(page, 'Reset', {});
+  await page.getByText('All breakers are closed').waitFor();
+
+  await page.goto(settings.barePage);
+  await visit(page, 'Overview', 'An OverloadPolicy');
+  await visit(page, 'Overview', 'no upstream cluster');
+  await screenshot(page, 'overview-bare');
+  await visit(page, 'Rules and guards', 'No guards are configured');
+  await visit(page, 'Rules and guards', 'samples/lists');
+  await visit(page, 'Watch cache', 'Off, or not used yet');
+  console.log('ok: every view shows its data, or says that its feature is off');
+}
+
+function findChromium() {
+  const candidates = (process.env.PATH ?? '').split(path.delimiter).map((dir) => path.join(dir, 'chromium'));
+  const found = candidates.find((file) => fs.existsSync(file));
+  assert(found, 'chromium is not on PATH; install it, for example with: apt-get install chromium');
+  return found;
+}
+
+async function main() {
+  if (screenshots) fs.mkdirSync(screenshots, { recursive: true });
+  const browser = await chromium.launch({ executablePath: findChromium(), args: ['--disable-gpu', '--disable-quic'] });
+  try {
+    const page = await browser.newPage({ viewport: { width: 1280, height: 720 }, colorScheme: 'light' });
+    page.setDefaultTimeout(TIMEOUT_MS);
+    /** @type {string[]} */
+    const problems = [];
+    const origins = [settings.page, settings.barePage].map((url) => new URL(url).origin);
+    page.on('pageerror', (error) => problems.push(String(error)));
+    page.on('request', (request) => {
+      if (!origins.includes(new URL(request.url()).origin)) problems.push(`outside request: ${request.url()}`);
+    });
+    // Violations of the Content-Security-Policy arrive here. The 400 is that of the invalid duration.
+    page.on('console', (message) => {
+      if (message.type() === 'error' && !message.text().includes('status of 400')) problems.push(message.text());
+    });
+    try {
+      await handleFlood(page);
+      await visitAllViews(page);
+    } catch (error) {
+      console.error(problems, (await page.locator('body').innerText()).replaceAll(/\s+/g, ' '));
+      throw error;
+    }
+    assert.deepEqual(problems, []);
+  } finally {
+    await browser.close();
+  }
+}
+
+main().then(
+  () => process.exit(0),
+  (error) => {
+    console.error(error);
+    process.exit(1);
+  },
+);

@@ -1,0 +1,137 @@
+//! The dashboard's proxy, and the page in a real browser.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{Request, Response};
+use http_body_util::Full;
+use hyper::body::Incoming;
+use hyper_util::rt::TokioIo;
+use serde_json::{Value, json};
+use sluice_e2e::client::Client;
+use sluice_e2e::dev::Dev;
+use sluice_e2e::process::Process;
+
+use super::{Rig, printed, run, sluice};
+
+/// A request to the proxy whose page is at `page`. `path` is relative to the secret prefix, unless
+/// it starts with a slash.
+async fn send(page: &str, path: &str, headers: &[(&str, &str)], body: &str) -> Response<Incoming> {
+    let page: http::Uri = page.parse().unwrap();
+    let address = page.authority().unwrap().as_str();
+    let prefix = page.path().strip_suffix("ui/").unwrap();
+    let prefix = if path.starts_with('/') { "" } else { prefix };
+    let method = if body.is_empty() { "GET" } else { "POST" };
+    let mut request = Request::builder()
+        .method(method)
+        .uri(format!("{prefix}{path}"));
+    if !headers.iter().any(|(name, _)| *name == "host") {
+        request = request.header("host", address);
+    }
+    for (name, value) in headers {
+        request = request.header(*name, *value);
+    }
+    let stream = TokioIo::new(tokio::net::TcpStream::connect(address).await.unwrap());
+    let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.unwrap();
+    tokio::spawn(connection);
+    let request = request.body(Full::new(Bytes::from(body.to_owned())));
+    sender.send_request(request.unwrap()).await.unwrap()
+}
+
+fn dashboard_of(greeting: &str) -> &str {
+    let line = greeting
+        .lines()
+        .find_map(|it| it.strip_prefix("dashboard:"));
+    line.unwrap().trim()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_development_server_has_sample_rules_and_a_protected_dashboard() {
+    let home = tempfile::tempdir().unwrap();
+    let mut dev = Dev::new(home.path());
+    dev.dir = home.path().join(".sluice");
+    let greeting = dev.start().await;
+    let page = dashboard_of(&greeting);
+    let response = send(page, "ui/", &[], "").await;
+    assert_eq!(response.status(), 200);
+    let policy = response.headers()["content-security-policy"]
+        .to_str()
+        .unwrap();
+    assert!(policy.starts_with("default-src 'none'") && !policy.contains("unsafe"));
+
+    // No flags, although the admin port is not the default.
+    let command = |line| run(&mut sluice(home.path(), line)).unwrap();
+    assert!(command("explain --user a GET /api/v1/pods").contains("samples/lists (observe)"));
+
+    let trip = "admin/v1/breakers/trip";
+    let body = json!({"scope": "client", "name": "a", "reason": "r"}).to_string();
+    for (path, headers) in [
+        (trip, &[("host", "rebound.test")][..]),
+        (trip, &[("host", "127.0.0.1.rebound.test")]),
+        (trip, &[("origin", "https://other.test")]),
+        (trip, &[("sec-fetch-site", "same-site")]),
+        ("/admin/v1/breakers/trip", &[]),
+        (
+            "/00000000000000000000000000000000/admin/v1/breakers/trip",
+            &[],
+        ),
+    ] {
+        let response = send(page, path, headers, &body).await;
+        assert_eq!(response.status(), 403, "{path} {headers:?}");
+    }
+    // A browser that has the certificate itself.
+    let admin = Client::new(dev.admin, &dev.pki("ca.crt"), Some(&dev.leaf("admin")));
+    let request = admin.request("POST", "/admin/v1/breakers/trip");
+    let request = request.header("sec-fetch-site", "cross-site");
+    let request = request.body(Full::new(Bytes::from(body.clone()))).unwrap();
+    let response = admin.http2().await.unwrap().exchange(request).await;
+    assert_eq!(response.unwrap().status, 403);
+    assert_eq!(command("breaker list"), "all breakers are closed\n");
+
+    let own = [("host", "localhost:1"), ("origin", "http://localhost:1")];
+    assert_eq!(send(page, trip, &own, &body).await.status(), 200);
+    let list: Value = command("breaker list -o json").parse().unwrap();
+    assert_eq!(list["items"][0]["by"], "sluice-admin");
+
+    let samples = dev.dir.join("rules/00-samples.yaml");
+    std::fs::remove_file(&samples).unwrap();
+    dev.kill_and_restart().await;
+    assert!(!samples.exists());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Chromium, Node.js and npm"]
+async fn a_flood_is_found_tripped_and_ramped_in_a_browser() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let playwright = run(Command::new(root.join(".ci/tool.sh")).arg("playwright-core")).unwrap();
+    let modules = Path::new(playwright.trim()).ancestors().nth(2).unwrap();
+    let rig = Rig::start().await;
+    let proxy = rig.spawn("dashboard", "dashboard");
+    let clients = [
+        "system:serviceaccount:ops:agent",
+        "system:kube-scheduler",
+        "jane",
+    ];
+    let clients = clients.map(|name| {
+        let leaf = rig.site.users.issue(name, &["team"], &[]);
+        json!({"name": name, "cert": leaf.cert, "key": leaf.key})
+    });
+    let home = tempfile::tempdir().unwrap();
+    let mut bare = Dev::new(home.path());
+    let greeting = bare.start().await;
+    let settings = json!({
+        "page": printed(&proxy, "Dashboard: ").await,
+        "barePage": dashboard_of(&greeting),
+        "port": rig.site.ports[0],
+        "ca": rig.site.own.ca,
+        "clients": clients,
+    });
+    let mut node = Command::new("node");
+    node.arg(root.join("e2e/browser/dashboard.cjs"));
+    node.arg(settings.to_string()).env("NODE_PATH", modules);
+    let mut browser = Process::start("browser", rig.site.dir.path(), &mut node);
+    assert!(browser.wait_exit(Duration::from_secs(400)).success());
+    println!("{}", browser.log_tail(20));
+}
