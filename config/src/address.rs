@@ -93,6 +93,32 @@ impl FromStr for Network {
     }
 }
 
+/// An entry of `sourceNetworks`: a [`Network`], or `*` for all addresses.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SourceNetwork(Vec<IpNet>);
+
+impl SourceNetwork {
+    /// The networks that it stands for.
+    #[must_use]
+    pub fn networks(&self) -> &[IpNet] {
+        &self.0
+    }
+}
+
+impl FromStr for SourceNetwork {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (v4, v6) = (IpNet::V4(Default::default()), IpNet::V6(Default::default()));
+        Ok(SourceNetwork(match text {
+            "*" => vec![v4, v6],
+            "0.0.0.0/0" => vec![v4],
+            "::/0" => vec![v6],
+            _ => vec![text.parse::<Network>()?.get()],
+        }))
+    }
+}
+
 impl fmt::Display for Network {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)

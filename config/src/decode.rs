@@ -19,6 +19,7 @@ use crate::guards::Guards;
 use crate::ignored;
 use crate::kubegateway::{self, PEER_API_VERSION, PeerCluster, Translation};
 use crate::located::{Located, Position};
+use crate::overload::OverloadPolicy;
 use crate::process::GatewayConfig;
 use crate::rate::RateRules;
 use crate::suggest::nearest;
@@ -39,7 +40,13 @@ impl Place {
     pub(crate) fn kinds(self) -> &'static [&'static str] {
         match self {
             Place::Process => &["GatewayConfig"],
-            Place::Rules => &["UpstreamCluster", "RateRules", "CachePolicy", "Guards"],
+            Place::Rules => &[
+                "UpstreamCluster",
+                "RateRules",
+                "CachePolicy",
+                "Guards",
+                "OverloadPolicy",
+            ],
         }
     }
 }
@@ -54,6 +61,7 @@ pub(crate) enum Object {
     Rates(Box<RateRules>),
     Cache(Box<CachePolicy>),
     Guards(Box<Guards>),
+    Overload(Box<OverloadPolicy>),
 }
 
 /// A file's text, for excerpts.
@@ -140,6 +148,7 @@ enum Kind {
     Rates,
     Cache,
     Guards,
+    Overload,
     Peer,
 }
 
@@ -158,6 +167,7 @@ impl<'de> DeserializeSeed<'de> for Kind {
             Kind::Rates => Decoded::Own(Object::Rates(ignored::object(from)?)),
             Kind::Cache => Decoded::Own(Object::Cache(ignored::object(from)?)),
             Kind::Guards => Decoded::Own(Object::Guards(ignored::object(from)?)),
+            Kind::Overload => Decoded::Own(Object::Overload(ignored::object(from)?)),
             Kind::Peer => Decoded::Peer(ignored::object(from)?),
         })
     }
@@ -267,6 +277,7 @@ fn kind_of(
         ("RateRules", Place::Rules) => Ok(Kind::Rates),
         ("CachePolicy", Place::Rules) => Ok(Kind::Cache),
         ("Guards", Place::Rules) => Ok(Kind::Guards),
+        ("OverloadPolicy", Place::Rules) => Ok(Kind::Overload),
         _ => Err(Box::new(misplaced(source, kind, place))),
     }
 }

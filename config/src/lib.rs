@@ -1,7 +1,7 @@
 //! What operators write: types, parsing, validation with line and column, defaults.
 //!
 //! One process file (`kind: GatewayConfig`) and a folder of rule files (`kind: UpstreamCluster`,
-//! `kind: RateRules`, `kind: CachePolicy`, `kind: Guards`), all `apiVersion: sluice.io/v1alpha1`. Decoding is strict and validation
+//! `kind: RateRules`, `kind: CachePolicy`, `kind: Guards`, `kind: OverloadPolicy`), all `apiVersion: sluice.io/v1alpha1`. Decoding is strict and validation
 //! lists every fault it finds, each with its place. `REFERENCE.md` beside the manifest lists every
 //! key. Beside its own the rules folder may hold KubeGateway's `UpstreamCluster`s. Inert: it reads the files it is told to, opens no socket, spawns nothing and reads no
 //! clock. Nothing of a request's path may name these types; they are lowered first.
@@ -24,6 +24,7 @@ mod kubegateway;
 mod load;
 mod located;
 mod moment;
+mod overload;
 mod path;
 mod process;
 mod rate;
@@ -34,7 +35,7 @@ mod suggest;
 mod units;
 mod validate;
 
-pub use address::{EndpointUrl, HostPattern, ListenAddress, Network, Scheme};
+pub use address::{EndpointUrl, HostPattern, ListenAddress, Network, Scheme, SourceNetwork};
 pub use balance::{Balance, Subset};
 pub use builtin::correction;
 pub use cache::{CachePolicy, CachePolicySpec};
@@ -61,14 +62,15 @@ pub use load::{
 };
 pub use located::{Located, Position};
 pub use moment::Moment;
+pub use overload::{ClientBreakers, OverloadPolicy, OverloadSpec};
 pub use path::FilePath;
 pub use process::{
     Admin, AdminTokenReview, Api, Audit, AuditFailure, BreakGlass, Etcd, EtcdAccess, GatewayConfig,
     Http2, Listen, Log, LogFormat, LogLevel, Metastore, MutualTls, ServerTls, Snapshots, Tracing,
 };
 pub use rate::{
-    InFlight, KeyField, LongRunning, Match, Mode, Queue, Rate, RateRule, RateRules, RateRulesSpec,
-    Refuse, SendTo,
+    ByteRate, CostRate, InFlight, KeyField, ListShape, LongRunning, Match, Mode, Queue, Rate,
+    RateRule, RateRules, RateRulesSpec, Refuse, SendTo,
 };
 pub use replica::{Engine, EngineTls, EngineType, Replica};
 pub use schema::{schema, schema_kinds, schema_of_any_kind};

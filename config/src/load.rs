@@ -15,6 +15,7 @@ use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::guards::Guards;
 use crate::kubegateway::Translation;
 use crate::located::Position;
+use crate::overload::OverloadPolicy;
 use crate::path::FilePath;
 use crate::process::GatewayConfig;
 use crate::rate::RateRules;
@@ -68,6 +69,8 @@ pub struct RuleSet {
     pub caches: Vec<Sourced<CachePolicy>>,
     /// The guards.
     pub guards: Vec<Sourced<Guards>>,
+    /// The overload policies.
+    pub overloads: Vec<Sourced<OverloadPolicy>>,
     /// What objects of a peer's form mean otherwise here.
     pub differences: Vec<Diagnostic>,
     /// Entries that are valid but probably mistakes.
@@ -257,6 +260,10 @@ pub(crate) fn rules_of(
                 Object::Cache(policy) => {
                     let value = *policy;
                     rules.caches.push(Sourced { value, source });
+                }
+                Object::Overload(policy) => {
+                    let value = *policy;
+                    rules.overloads.push(Sourced { value, source });
                 }
                 Object::Guards(guards) => {
                     let value = *guards;

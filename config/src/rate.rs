@@ -6,10 +6,11 @@
 use schemars::JsonSchema;
 use serde::Deserialize;
 
+use crate::address::SourceNetwork;
 use crate::cluster::{Metadata, default_weight};
 use crate::located::Located;
 use crate::selector::{Glob, ResourceName, Terms, VerbName};
-use crate::units::{Count, PerSecond, TimeSpan};
+use crate::units::{ByteSize, Count, PerSecond, TimeSpan};
 
 /// Rules for one cluster or for all.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
@@ -53,10 +54,16 @@ pub struct RateRule {
     pub exempt: Located<bool>,
     /// Matching requests are refused, whatever else runs.
     pub refuse: Option<Located<Refuse>>,
+    /// What `refuse` tells the client.
+    pub message: Option<Located<String>>,
     /// Rules of one object that bear the same name here count together; their limits are equal.
     pub share: Option<Located<String>>,
     /// How often.
     pub rate: Option<Rate>,
+    /// How much work for the apiservers.
+    pub cost: Option<CostRate>,
+    /// How many response bytes.
+    pub bytes: Option<ByteRate>,
     /// How many short requests at once.
     pub in_flight: Option<InFlight>,
     /// How many watches, logs and tunnels at once.
@@ -103,6 +110,53 @@ pub struct Match {
     /// Paths that are no resource. `*` stands for any run of characters, slashes included; absent:
     /// any, unless there are `resources`, then none; `-x` excludes.
     pub non_resource_paths: Option<Located<Terms<Glob>>>,
+    /// Only lists and streaming lists of this shape; absent: any request.
+    pub list_shape: Option<ListShape>,
+    /// Client addresses. Absent: any; `-x` excludes.
+    pub source_networks: Option<Located<Terms<SourceNetwork>>>,
+}
+
+/// Properties of a list. Each that is given must have that value.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct ListShape {
+    /// All objects come in one response.
+    pub unpaged: Option<bool>,
+    /// It names no namespace.
+    pub cluster_wide: Option<bool>,
+    /// It has neither a label nor a field selector.
+    pub no_selector: Option<bool>,
+    /// The apiserver may have to ask etcd.
+    pub read_through: Option<bool>,
+}
+
+/// A limit in cost units per second.
+#[derive(Clone, Debug, PartialEq, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct CostRate {
+    /// Sustained units per second.
+    pub per_second: Count,
+    /// Units that may be owed; ten seconds' worth without it.
+    pub burst: Option<Count>,
+    /// What has a bucket of its own: each user without it, all requests together when empty.
+    #[serde(default = "default_key")]
+    pub key: Located<Vec<KeyField>>,
+}
+
+/// A limit in response bytes per second.
+#[derive(Clone, Debug, PartialEq, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct ByteRate {
+    /// Sustained bytes per second.
+    pub per_second: Located<ByteSize>,
+    /// Bytes that may be owed; ten seconds' worth without it.
+    pub burst: Option<ByteSize>,
+    /// What has a bucket of its own: each user without it, all requests together when empty.
+    #[serde(default = "default_key")]
+    pub key: Located<Vec<KeyField>>,
 }
 
 /// Whether a limit refuses.
@@ -223,6 +277,10 @@ pub enum KeyField {
     Resource,
     /// The namespace.
     Namespace,
+    /// The client's IP address.
+    SourceAddress,
+    /// The `User-Agent` header.
+    UserAgent,
 }
 
 impl KeyField {
@@ -234,6 +292,8 @@ impl KeyField {
             KeyField::Verb => "verb",
             KeyField::Resource => "resource",
             KeyField::Namespace => "namespace",
+            KeyField::SourceAddress => "sourceAddress",
+            KeyField::UserAgent => "userAgent",
         }
     }
 }

@@ -215,7 +215,26 @@ def cache_limits() -> None:
         print("\nThe watch cache's limits:", *lines, sep="\n  ")
 
 
+def storms() -> None:
+    lines = []
+    for case in ("storm, settled", "storm, early"):
+        lease, memory = ratio(case, "direct", "lease_p99_ms"), ratio(case, "direct", "peak_mib")
+        if lease and memory:
+            errors, lists = sum(values(case, "sluice", "errors")), sum(values(case, "sluice", "lists"))
+            verdict = "ok" if lease[0] <= 0.1 and memory[0] <= 0.5 and lists and not errors else "missed"
+            lines.append(f"{case}: lease p99 {1 / lease[0]:.1f}x lower (10 required, goal 30), apiserver peak {memory[0]:.2f}x "
+                         f"(at most 0.5), {errors} heartbeats or bystanders failed, {lists} lists served: {verdict}")
+    if minutes := values("storm, long", "sluice", "lease_p99_ms"):
+        lines.append(f"storm, long: lease p99 ms by minute {minutes}; peak MiB {values('storm, long', 'sluice', 'peak_mib')}; "
+                     f"normal {median('storm, long', 'sluice', 'recovery_s')} s after its end (at most 10)")
+    if cost := ratio("GET with overload policy", "unprotected", CPU):
+        lines.append(f"CPU per GET {cost[0]:.3f}x ({cost[1]:.2f}-{cost[2]:.2f}) of that without the policy (at most 1.05)")
+    if lines:
+        print("\nOverload protection:", *lines, sep="\n  ")
+
+
 table()
+storms()
 if any((case, "direct") in rows for case, _, _ in CACHE):
     cache_reads()
 cache_limits()

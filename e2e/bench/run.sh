@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Measures Sluice beside its peers in one run and prints one JSON line a row, then the ratios.
 #
-# usage: run.sh [store|replicas|lists|apiserver|cache|guards|gateway]...   default: PART, or all; the store takes about ten minutes
+# usage: run.sh [store|replicas|lists|apiserver|cache|overload|guards|gateway]...   default: PART, or all; the store takes about ten minutes
 #   ROUNDS=5 SECONDS_EACH=8 run.sh      more rounds, longer rows
 #   RATES=0,1000 run.sh gateway         requests a second, 0 for as fast as it goes
 #   PEERS=haproxy run.sh gateway        beside these alone
@@ -54,6 +54,8 @@ fi
 . $HERE/cache.sh
 # shellcheck source=e2e/bench/apiserver.sh
 . $HERE/apiserver.sh
+# shellcheck source=e2e/bench/overload.sh
+. $HERE/overload.sh
 # shellcheck source=e2e/bench/guards.sh
 . $HERE/guards.sh
 # shellcheck source=e2e/bench/replicas.sh
@@ -166,9 +168,9 @@ bench_gateway() {
 }
 
 : >"$ROWS"
-[ $# -gt 0 ] || set -- ${PART:-store replicas lists apiserver cache guards gateway}
+[ $# -gt 0 ] || set -- ${PART:-store replicas lists apiserver cache overload guards gateway}
 for part in "$@"; do
-    declare -F "bench_$part" >/dev/null || { say "unknown part '$part': use store, replicas, lists, apiserver, cache, guards or gateway"; exit 2; }
+    declare -F "bench_$part" >/dev/null || { say "unknown part '$part': use store, replicas, lists, apiserver, cache, overload, guards or gateway"; exit 2; }
 done
 for part in "$@"; do "bench_$part"; done
 python3 $HERE/ratios.py "$ROWS"

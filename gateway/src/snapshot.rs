@@ -10,6 +10,7 @@ use sluice_apiserver::ApiServer;
 use sluice_cache::Cache;
 use sluice_policy::authn::Authenticator;
 use sluice_policy::flow::FlowTable;
+use sluice_policy::overload::Overload;
 use sluice_proxy::upstream::Cluster;
 
 use crate::control::certificates::Certificate;
@@ -51,6 +52,8 @@ pub struct RoutingSnapshot {
     caches: BTreeMap<String, Arc<Cache>>,
     /// Of each cluster that has guards, by name.
     guards: BTreeMap<String, Arc<ClusterGuards>>,
+    /// Of each cluster that has an `OverloadPolicy`, by name.
+    overloads: BTreeMap<String, Arc<Overload>>,
 }
 
 /// Why no route was found.
@@ -104,6 +107,22 @@ impl RoutingSnapshot {
 
     pub(crate) fn caches(&self) -> impl Iterator<Item = (&str, &Arc<Cache>)> {
         self.caches.iter().map(|(name, it)| (name.as_str(), it))
+    }
+
+    pub(crate) fn with_overloads(mut self, overloads: BTreeMap<String, Arc<Overload>>) -> Self {
+        self.overloads = overloads;
+        self
+    }
+
+    pub(crate) fn overload(&self, cluster: &str) -> Option<&Arc<Overload>> {
+        self.overloads.get(cluster)
+    }
+
+    pub(crate) fn overloads(&self) -> impl Iterator<Item = (&Cluster, &Overload)> {
+        self.routes.iter().filter_map(|route| match &route.target {
+            Target::Upstream(cluster) => Some((&**cluster, &**self.overload(&route.name)?)),
+            Target::Api(_) => None,
+        })
     }
 
     pub(crate) fn with_guards(mut self, guards: BTreeMap<String, Arc<ClusterGuards>>) -> Self {

@@ -42,17 +42,33 @@ impl Debt {
 
     /// Charges what it cost, in units.
     pub fn charge(&self, cost: u64, per_second: NonZeroU64, burst: u64, now: Moment) {
+        self.reserve(cost, per_second, burst, now);
+    }
+
+    /// Charges an estimate, and returns the debt that this added, for [`Debt::refund`].
+    pub fn reserve(&self, cost: u64, per_second: NonZeroU64, burst: u64, now: Moment) -> Duration {
         let price = cost_nanos(cost, per_second);
         let most = cost_nanos(burst, per_second).saturating_add(nanos(DEBT_MAX));
+        let mut added = 0;
         let pay = |at: u64| {
             let start = at.max(now.as_nanos());
             let ceiling = now.as_nanos().saturating_add(most).max(start);
-            Some(start.saturating_add(price).min(ceiling))
+            added = price.min(ceiling - start);
+            Some(start + added)
         };
         // The closure always answers, so the update cannot fail.
         let _ = self
             .paid_at
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, pay);
+        Duration::from_nanos(added)
+    }
+
+    /// Takes back a part of what [`Debt::reserve`] added.
+    pub fn refund(&self, debt: Duration) {
+        let refund = |at: u64| Some(at.saturating_sub(nanos(debt)));
+        let _ = self
+            .paid_at
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, refund);
     }
 
     /// The time in which all will be paid.

@@ -179,6 +179,10 @@ impl Printer<'_> {
             in_flight,
             long_running,
             send_to,
+            // KubeGateway has none of these.
+            message: _,
+            cost: _,
+            bytes: _,
         } = rule;
         self.line(&format!("  - name: {}", quoted(&name.value)));
         let mut fields = Vec::new();

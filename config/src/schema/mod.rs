@@ -27,6 +27,7 @@ const KINDS: &[(&str, Derive)] = &[
     ("RateRules", derived::<crate::RateRules>),
     ("CachePolicy", derived::<crate::CachePolicy>),
     ("Guards", derived::<crate::Guards>),
+    ("OverloadPolicy", derived::<crate::OverloadPolicy>),
 ];
 
 /// The names of all configuration kinds.

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use super::cluster::first_at;
+use super::cluster::{check_exists, first_at};
 use super::{LOCAL_CLUSTER, Report, check_name};
 use crate::builtin::correction;
 use crate::cache::CachePolicy;
@@ -11,10 +11,8 @@ use crate::load::{RuleSet, Sourced};
 use crate::located::Located;
 use crate::process::GatewayConfig;
 use crate::selector::{Part, ResourceName};
-use crate::suggest::nearest;
 
 pub(super) fn check_all(rules: &RuleSet, is_whole: bool, faults: &mut Vec<Diagnostic>) {
-    let clusters = || rules.clusters.iter().map(|it| it.metadata.name.as_str());
     let mut by_cluster = HashMap::new();
     for policy in &rules.caches {
         let report = &mut Report::new(&policy.source, faults);
@@ -29,16 +27,8 @@ pub(super) fn check_all(rules: &RuleSet, is_whole: bool, faults: &mut Vec<Diagno
         } else if cluster.as_str() == LOCAL_CLUSTER {
             let message = "the embedded API server already serves reads from memory";
             report.fault(cluster.at, message, "remove this CachePolicy");
-        } else if is_whole && !clusters().any(|it| it == cluster.as_str()) {
-            let help = nearest(cluster, clusters()).map_or_else(
-                || "write the name of an UpstreamCluster".to_owned(),
-                |near| format!("did you mean `{near}`?"),
-            );
-            report.fault(
-                cluster.at,
-                format!("unknown cluster `{}`", **cluster),
-                &help,
-            );
+        } else if is_whole {
+            check_exists(cluster, rules, report);
         }
     }
 }

@@ -7,10 +7,23 @@ use crate::balance::Subset;
 use crate::cluster::{ClusterSpec, Credentials, IdentityMode, UpstreamCluster};
 use crate::diagnostic::Diagnostic;
 use crate::discovery::Discovery;
-use crate::load::Sourced;
+use crate::load::{RuleSet, Sourced};
 use crate::located::Located;
+use crate::suggest::nearest;
 
 use super::{LOCAL_CLUSTER, Report, check_name, clients};
+
+/// Reports a name that is not that of an `UpstreamCluster`.
+pub(super) fn check_exists(name: &Located<String>, rules: &RuleSet, report: &mut Report<'_>) {
+    let clusters = || rules.clusters.iter().map(|it| it.metadata.name.as_str());
+    if !clusters().any(|it| it == name.as_str()) {
+        let help = nearest(name, clusters()).map_or_else(
+            || "write the name of an UpstreamCluster".to_owned(),
+            |near| format!("did you mean `{near}`?"),
+        );
+        report.fault(name.at, format!("unknown cluster `{}`", **name), &help);
+    }
+}
 
 pub(super) fn check(cluster: &UpstreamCluster, report: &mut Report<'_>) {
     let name = &cluster.metadata.name;

@@ -8,6 +8,7 @@ mod cache;
 mod clients;
 mod cluster;
 mod guards;
+mod overload;
 mod process;
 mod rate;
 mod shadow;
@@ -74,6 +75,7 @@ pub(crate) fn rules(rules: &RuleSet, is_whole: bool, faults: &mut Vec<Diagnostic
     shadow::check(&rules.rates, faults);
     cache::check_all(rules, is_whole, faults);
     guards::check_all(rules, is_whole, faults);
+    overload::check_all(rules, is_whole, faults);
 }
 
 /// Checks what only shows with both at hand.

@@ -9,6 +9,7 @@ use crate::located::Located;
 use crate::rate::{KeyField, Match, Mode, RateRule, RateRules};
 use crate::selector::{Covers, Terms, VerbName};
 use crate::suggest::nearest;
+use crate::units::TimeSpan;
 
 use super::cluster::first_at;
 use super::{LOCAL_CLUSTER, Report, check_name};
@@ -43,7 +44,11 @@ pub(super) fn check(rates: &RateRules, report: &mut Report<'_>) {
 
 fn check_limits(rule: &RateRule, report: &mut Report<'_>) {
     let name = &rule.name;
-    let has_limit = rule.rate.is_some() || rule.in_flight.is_some() || rule.long_running.is_some();
+    let has_limit = rule.rate.is_some()
+        || rule.in_flight.is_some()
+        || rule.long_running.is_some()
+        || rule.cost.is_some()
+        || rule.bytes.is_some();
     check_refusal(rule, has_limit, report);
     if *rule.exempt && has_limit {
         let help = "keep `exempt` or the limits";
@@ -58,14 +63,20 @@ fn check_limits(rule: &RateRule, report: &mut Report<'_>) {
         report.fault(rule.exempt.at, message, "remove `mode`");
     }
     if !*rule.exempt && !has_limit && rule.refuse.is_none() {
-        let help = "give `rate`, `inFlight` or `longRunning`, or set `exempt: true` or `refuse`";
+        let help = "give `rate`, `cost`, `bytes`, `inFlight` or `longRunning`, or set `exempt: true` or `refuse`";
         report.fault(name.at, format!("rule `{}` has no limit", **name), help);
     }
     let keys = [
         rule.rate.as_ref().map(|rate| &rate.key),
         rule.in_flight.as_ref().map(|limit| &limit.key),
         rule.long_running.as_ref().map(|limit| &limit.key),
+        rule.cost.as_ref().map(|limit| &limit.key),
+        rule.bytes.as_ref().map(|limit| &limit.key),
     ];
+    if let Some(limit) = rule.bytes.as_ref().filter(|it| it.per_second.bytes() == 0) {
+        let help = "write a size such as 10Mi, or use `refuse`";
+        report.fault(limit.per_second.at, "bytes.perSecond is zero", help);
+    }
     for key in keys.into_iter().flatten() {
         check_key(key, report);
     }
@@ -114,15 +125,7 @@ fn check_queues(rule: &RateRule, report: &mut Report<'_>) {
         );
         report.fault(queue.at, message, "remove `queue`, or let the rule enforce");
     }
-    report.not_zero("wait", &queue.wait);
-    if queue.wait.get() > WAIT_MAX {
-        let message = format!("wait is longer than {WAIT_MAX:?}");
-        report.fault(
-            queue.wait.at,
-            message,
-            "shorten it: clients time out before then",
-        );
-    }
+    check_wait("wait", &queue.wait, report);
     if queue.max.get().get() > QUEUE_MAX {
         let message = format!("queue.max is above {QUEUE_MAX}");
         report.fault(
@@ -132,6 +135,17 @@ fn check_queues(rule: &RateRule, report: &mut Report<'_>) {
         );
     }
 }
+
+pub(super) fn check_wait(field: &str, wait: &Located<TimeSpan>, report: &mut Report<'_>) {
+    report.not_zero(field, wait);
+    if wait.get() > WAIT_MAX {
+        let message = format!("{field} is longer than {WAIT_MAX:?}");
+        report.fault(wait.at, message, "shorten it: clients time out before then");
+    }
+}
+
+/// Each rejection repeats the message, and clients log it.
+const MESSAGE_BYTES_MAX: usize = 500;
 
 fn check_sending(rule: &RateRule, report: &mut Report<'_>) {
     let name = &rule.name;
@@ -197,6 +211,15 @@ fn check_refusal(rule: &RateRule, has_limit: bool, report: &mut Report<'_>) {
         let message = format!("rule `{name}` combines `refuse` with `exempt` or a limit");
         report.fault(refuse.at, message, "keep one of them");
     }
+    if let Some(message) = &rule.message {
+        if rule.refuse.is_none() {
+            let error = format!("rule `{name}` has a `message` but no `refuse`");
+            report.fault(message.at, error, "remove it: a limit describes itself");
+        } else if message.len() > MESSAGE_BYTES_MAX {
+            let error = format!("the message is longer than {MESSAGE_BYTES_MAX} bytes");
+            report.fault(message.at, error, "shorten it, or link to a page");
+        }
+    }
     if let Some(share) = &rule.share {
         check_name(share, report);
         if !has_limit {
@@ -213,6 +236,8 @@ fn check_shares(rules: &[RateRule], report: &mut Report<'_>) {
         let Some(share) = &rule.share else { continue };
         let other = *first.entry(share.as_str()).or_insert(rule);
         let is_same = other.rate == rule.rate
+            && other.cost == rule.cost
+            && other.bytes == rule.bytes
             && other.in_flight == rule.in_flight
             && other.long_running == rule.long_running;
         if !is_same {
@@ -250,7 +275,29 @@ fn check_match(matches: &Match, rule: &RateRule, report: &mut Report<'_>) {
         names,
         user_agents,
         non_resource_paths,
+        list_shape,
+        source_networks,
     } = matches;
+    if let Some(networks) = source_networks.as_ref().filter(|it| it.is_empty()) {
+        let help = "remove the field to match any address, or list networks";
+        report.fault(
+            networks.at,
+            "`sourceNetworks` is empty and matches nothing",
+            help,
+        );
+    }
+    if let Some(verbs) = verbs.as_ref().filter(|_| list_shape.is_some()) {
+        let mut included = verbs.iter().filter(|it| !it.excludes).peekable();
+        if included.peek().is_some()
+            && !included.any(|it| matches!(it.pattern.as_str(), "*" | "list" | "watch"))
+        {
+            let message = format!(
+                "rule `{}` can never match: `listShape` applies only to lists",
+                *rule.name
+            );
+            report.fault(verbs.at, message, "add `list`, or remove `verbs`");
+        }
+    }
     check_list("users", users.as_ref(), report);
     check_list("groups", groups.as_ref(), report);
     check_list("verbs", verbs.as_ref(), report);

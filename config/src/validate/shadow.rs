@@ -67,6 +67,8 @@ fn indexed(matches: &Match) -> [&List<Glob>; INDEXED] {
         names,
         user_agents,
         non_resource_paths: _,
+        list_shape: _,
+        source_networks: _,
     } = matches;
     [users, namespaces, names, groups, user_agents]
 }
@@ -138,8 +140,12 @@ pub(crate) fn covers(wide: &Match, narrow: &Match) -> bool {
         names,
         user_agents,
         non_resource_paths,
+        list_shape,
+        source_networks,
     } = wide;
-    list_covers(users, &narrow.users, Values::One)
+    (list_shape.is_none() || *list_shape == narrow.list_shape)
+        && (source_networks.is_none() || *source_networks == narrow.source_networks)
+        && list_covers(users, &narrow.users, Values::One)
         && list_covers(groups, &narrow.groups, Values::Many)
         && list_covers(verbs, &narrow.verbs, Values::One)
         && targets_cover((resources, non_resource_paths), narrow)

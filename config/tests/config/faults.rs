@@ -250,7 +250,7 @@ fn decoding_faults_have_place_value_and_advice() {
         (
             cluster("kind: UpstreamCluster", "kind: Widgets"),
             &[
-                "r.yaml:2:7: unknown kind `Widgets` (known kinds here: UpstreamCluster, RateRules, CachePolicy, Guards)",
+                "r.yaml:2:7: unknown kind `Widgets` (known kinds here: UpstreamCluster, RateRules, CachePolicy, Guards, OverloadPolicy)",
             ][..],
         ),
         (
@@ -262,7 +262,7 @@ fn decoding_faults_have_place_value_and_advice() {
         (
             cluster("kind: UpstreamCluster\n", ""),
             &[
-                "r.yaml:1:1: kind is missing (add `kind: UpstreamCluster` or `kind: RateRules` or `kind: CachePolicy` or `kind: Guards`)",
+                "r.yaml:1:1: kind is missing (add `kind: UpstreamCluster` or `kind: RateRules` or `kind: CachePolicy` or `kind: Guards` or `kind: OverloadPolicy`)",
             ][..],
         ),
         (
@@ -544,7 +544,7 @@ fn rules_that_cannot_work_are_faults() {
         (
             rates("  - { name: a }\n"),
             &[
-                "r.yaml:7:13: rule `a` has no limit (give `rate`, `inFlight` or `longRunning`, or set `exempt: true` or `refuse`)",
+                "r.yaml:7:13: rule `a` has no limit (give `rate`, `cost`, `bytes`, `inFlight` or `longRunning`, or set `exempt: true` or `refuse`)",
             ][..],
         ),
         (
@@ -599,7 +599,7 @@ fn rules_that_cannot_work_are_faults() {
         (
             rates("  - { name: a, rate: { perSecond: 1, key: [users] } }\n"),
             &[
-                "r.yaml:7:44: unknown value `users` (did you mean `user`? known: user, verb, resource, namespace)",
+                "r.yaml:7:44: unknown value `users` (did you mean `user`? known: user, verb, resource, namespace, sourceAddress, userAgent)",
             ][..],
         ),
         (
@@ -705,7 +705,7 @@ fn rules_that_cannot_work_are_faults() {
         (
             rates("  - { name: a, match: { namespace: [x] }, rate: { perSecnd: 1 } }\n"),
             &[
-                "r.yaml:7:25: unknown field `namespace` (did you mean `namespaces`? known: users, groups, verbs, resources, namespaces, names, userAgents, nonResourcePaths)",
+                "r.yaml:7:25: unknown field `namespace` (did you mean `namespaces`? known: users, groups, verbs, resources, namespaces, names, userAgents, nonResourcePaths, listShape, sourceNetworks)",
             ][..],
         ),
     ] {
@@ -903,7 +903,7 @@ fn every_document_of_every_file_is_heard() {
         [
             "a.yaml:7:11: host `x:1` must be a name without port",
             "b.yml:5:3: unknown field `host` (did you mean `hosts`? known: hosts, default, serving, endpoints, discovery, subsets, balance, tls, credentials, identity, clients, health, ejection, breaker, timeouts, tunnels, allowLocalProxy)",
-            "b.yml:18:13: rule `a` has no limit (give `rate`, `inFlight` or `longRunning`, or set `exempt: true` or `refuse`)"
+            "b.yml:18:13: rule `a` has no limit (give `rate`, `cost`, `bytes`, `inFlight` or `longRunning`, or set `exempt: true` or `refuse`)"
         ]
     );
 }

@@ -7,4 +7,5 @@ mod faults;
 mod guards;
 mod kubegateway;
 mod kubernetes_forms;
+mod overload;
 mod reference;

@@ -14,7 +14,9 @@ use serde::de::{
     Visitor,
 };
 use serde::forward_to_deserialize_any;
-use sluice_config::{CachePolicy, GatewayConfig, Guards, RateRules, UpstreamCluster};
+use sluice_config::{
+    CachePolicy, GatewayConfig, Guards, OverloadPolicy, RateRules, UpstreamCluster,
+};
 
 type Seen = RefCell<BTreeSet<String>>;
 
@@ -247,6 +249,7 @@ fn reference_lists_every_key_and_no_other() {
         ("RateRules", keys::<RateRules>()),
         ("CachePolicy", keys::<CachePolicy>()),
         ("Guards", keys::<Guards>()),
+        ("OverloadPolicy", keys::<OverloadPolicy>()),
     ] {
         let listed = listed(section);
         let missing: Vec<_> = keys.difference(&listed).collect();

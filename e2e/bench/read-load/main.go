@@ -15,6 +15,8 @@ var (
 	caFile    = flag.String("ca", "", "CA of both URLs")
 	pair      = flag.String("client", "", "client certificate: PATH of PATH.crt and PATH.key")
 	admin     = flag.String("admin", "", "client certificate for writes (default: --client)")
+	nodePair  = flag.String("node", "", "storm: client certificate of a node")
+	recovery  = flag.Bool("recovery", false, "storm: measure how soon lists are fast again")
 	etcd      = flag.String("etcd", "", "fill: plain HTTP URL of the apiserver's etcd, to write copies of one pod to")
 	protobuf  = flag.Bool("protobuf", false, "read protobuf instead of JSON")
 	gzipped   = flag.Bool("gzip", false, "accept gzip; responses are not decompressed")
@@ -34,9 +36,9 @@ var (
 
 func main() {
 	flag.Parse()
-	modes := map[string]func(){"fill": fill, "get": get, "watch": watch, "barrier": barrier, "hold": hold, "warm": warm}
+	modes := map[string]func(){"fill": fill, "get": get, "watch": watch, "barrier": barrier, "hold": hold, "warm": warm, "storm": storm}
 	if flag.NArg() != 1 || modes[flag.Arg(0)] == nil {
-		fail("usage: read-load [flags] fill|get|watch|barrier|hold|warm")
+		fail("usage: read-load [flags] fill|get|watch|barrier|hold|warm|storm")
 	}
 	if *server == "" || *caFile == "" || *pair == "" {
 		fail("--server, --ca and --client are required")

@@ -11,6 +11,7 @@ mod exec;
 mod front;
 mod guards;
 mod inputs;
+mod overload;
 mod protobuf;
 mod replicas;
 mod traces;

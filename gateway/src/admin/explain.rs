@@ -1,5 +1,6 @@
 //! `GET /admin/v1/explain`: what each stage would do with a request, without sending it.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
@@ -105,6 +106,7 @@ struct Input {
     cluster: Option<String>,
     user: UserInfo,
     user_agent: Option<String>,
+    source: Option<IpAddr>,
     info: RequestInfo,
 }
 
@@ -112,12 +114,17 @@ impl Input {
     fn parse(uri: &Uri) -> Result<Self, Refusal> {
         let (mut cluster, mut user_agent, mut user) = (None, None, UserInfo::default());
         let (mut method, mut path) = ("GET".to_owned(), String::new());
+        let mut source = None;
         for (key, value) in query::pairs(uri)? {
             match key.as_str() {
                 "cluster" => cluster = Some(value),
                 "user" => user.name = value,
                 "group" => user.groups.push(value),
                 "userAgent" => user_agent = Some(value),
+                "source" => {
+                    let error = |_| bad_request(format!("source: {value:?} is not an IP address"));
+                    source = Some(value.parse().map_err(error)?);
+                }
                 "method" => method = value.to_ascii_uppercase(),
                 "path" => path = value,
                 _ => return Err(query::unknown(&key)),
@@ -136,6 +143,7 @@ impl Input {
             cluster,
             user,
             user_agent,
+            source,
             info,
         })
     }
@@ -189,7 +197,13 @@ fn find_route<'a>(snapshot: &'a RoutingSnapshot, name: Option<&str>) -> Result<&
 fn explain(snapshot: &RoutingSnapshot, input: Input) -> Result<Explanation, Refusal> {
     let Input { user, info, .. } = &input;
     let route = find_route(snapshot, input.cluster.as_deref())?;
-    let flow = (route.flows).explain(info, user, input.user_agent.as_deref(), clock::now());
+    let flow = (route.flows).explain(
+        info,
+        user,
+        input.user_agent.as_deref(),
+        input.source,
+        clock::now(),
+    );
     let breakers = flow.breakers.into_iter().map(|it| ExplainedBreaker {
         scope: it.scope.as_str().to_owned(),
         name: it.name,
@@ -221,12 +235,16 @@ fn explain(snapshot: &RoutingSnapshot, input: Input) -> Result<Explanation, Refu
             && view.gate == GateView::Admitting,
     });
     let (verdict, reason) = verdict(&breakers, &flow.rules);
+    let lane = match snapshot.overload(&route.name) {
+        Some(overload) => overload.lane(info, user, None),
+        None => Lane::of(info, user, None),
+    };
     Ok(Explanation {
         cluster: route.name.to_string(),
         user: user.name.clone(),
         groups: user.groups.clone(),
         request: attributes(info),
-        lane: Lane::of(info, user, None).as_str().to_owned(),
+        lane: lane.as_str().to_owned(),
         breakers,
         rules: flow.rules,
         guards: guards.collect(),

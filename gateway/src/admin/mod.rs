@@ -24,6 +24,7 @@ mod handles;
 mod health;
 pub(crate) mod metastore;
 mod openapi;
+pub(crate) mod overload;
 mod places;
 mod query;
 mod roles;

@@ -131,6 +131,7 @@ paths:
       - { name: method, in: query, schema: { type: string, default: GET } }
       - { name: group, in: query, schema: *strings }
       - { name: userAgent, in: query, schema: { type: string } }
+      - { name: source, in: query, schema: { type: string }, description: "The client's IP address." }
       - { name: cluster, in: query, schema: { type: string }, description: "Default: the only cluster, or the default one." }
       responses:
         "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/Explanation" } } } }

@@ -21,6 +21,7 @@ mod handover;
 mod monitoring;
 mod notify;
 mod operate;
+mod overload;
 pub(crate) mod preflight;
 mod process;
 mod signals;

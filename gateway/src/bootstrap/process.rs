@@ -222,6 +222,7 @@ impl<'a> Parts<'a> {
             control.use_metastore(Arc::new(cache::LocalStore(store.clone())));
         }
         cache::register_metrics(&telemetry, Arc::clone(&snapshot));
+        super::overload::register_metrics(&telemetry, Arc::clone(&snapshot));
         let control = control.spawn(stop_rest.child_token());
         if let (Some(store), Some(schedule)) = (&store, super::snapshots(config)) {
             let stop = stop_rest.child_token();
@@ -254,6 +255,9 @@ impl<'a> Parts<'a> {
         let routes = routes
             .merge(admin::explain::routes(Arc::clone(&snapshot)))
             .merge(admin::metastore::routes(store.clone()));
+        let (protected, reported) = (Arc::clone(&snapshot), Arc::clone(&snapshot));
+        let status = Arc::new(move || super::overload::status(&reported.load()));
+        let routes = routes.merge(admin::overload::routes(status));
         let handles = operate::handles(operate::Parts {
             config,
             live: Arc::clone(&live),
@@ -267,6 +271,13 @@ impl<'a> Parts<'a> {
             asked_to_end: asked_to_end.clone(),
         });
         let routes = routes.merge(admin::guards::routes(guarded, Arc::clone(&handles.audit)));
+        let (audit, stop) = (Arc::clone(&handles.audit), stop_rest.child_token());
+        tokio::spawn(super::overload::run(
+            protected,
+            Arc::clone(&live),
+            audit,
+            stop,
+        ));
         let stop_admin = CancellationToken::new();
         let routes = routes.merge(admin::tap::routes(tap, stop_admin.clone()));
         let admin = admin.zip(admin_tls).map(|(listener, tls)| {

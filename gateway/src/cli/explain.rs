@@ -25,6 +25,9 @@ pub(super) struct ExplainArgs {
     /// The User-Agent header.
     #[arg(long, value_name = "TEXT")]
     user_agent: Option<String>,
+    /// The client's IP address, for rules that match or count by it.
+    #[arg(long, value_name = "ADDRESS")]
+    source: Option<String>,
     /// The cluster. Default: the only one, or the default one.
     #[arg(long, value_name = "NAME")]
     cluster: Option<String>,
@@ -43,6 +46,7 @@ pub(super) async fn run(args: ExplainArgs) -> Result<(), Box<dyn Error>> {
     ];
     query.extend(args.group.iter().map(|it| ("group", it)));
     query.extend(args.user_agent.iter().map(|it| ("userAgent", it)));
+    query.extend(args.source.iter().map(|it| ("source", it)));
     query.extend(args.cluster.iter().map(|it| ("cluster", it)));
     let query = query.into_iter().map(|(key, value)| (key, value.as_str()));
     let path = with_query("/admin/v1/explain", query);
@@ -127,6 +131,11 @@ fn rule(rule: &MatchedRule) -> Vec<String> {
         rule.rate
             .iter()
             .map(|it| format!("  {} of {} tokens left ({})", it.tokens, it.burst, it.limit)),
+    );
+    lines.extend(
+        rule.volumes
+            .iter()
+            .map(|it| format!("  {} of {} owed ({})", it.owed, it.burst, it.limit)),
     );
     lines.extend(rule.concurrency.iter().map(|it| {
         let (used, max, waiting) = (it.used, it.max, it.waiting);

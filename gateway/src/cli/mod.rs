@@ -10,6 +10,7 @@ mod guard;
 mod kubeconfig;
 mod metastore;
 mod output;
+mod overload;
 mod progress;
 mod run;
 mod schema;
@@ -54,6 +55,8 @@ enum Command {
     Breaker(breaker::BreakerArgs),
     /// Inspect the watch cache of a running gateway
     Cache(cache::CacheArgs),
+    /// Show the limits, queues and heaviest clients of overload protection
+    Overload(overload::OverloadArgs),
     /// List guards, grant overrides, reset latches and print the webhook registration
     Guard(guard::GuardArgs),
     /// Open the dashboard of a running gateway in a browser
@@ -87,6 +90,7 @@ pub fn main() -> ExitCode {
         Command::Check(args) => check::run(&args),
         Command::Breaker(args) => call_admin(breaker::run(args, &mut std::io::stdout())),
         Command::Cache(args) => call_admin(cache::run(args)),
+        Command::Overload(args) => call_admin(overload::run(args)),
         Command::Guard(args) => guard::run(args),
         Command::Dashboard(args) => call_admin(dashboard::run(args)),
         Command::Tap(args) => call_admin(tap::run(args)),

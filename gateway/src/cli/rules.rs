@@ -41,7 +41,9 @@ fn lint(dir: &std::path::Path) -> Result<String, String> {
         .rates
         .iter()
         .any(|it| !matches!(it.spec.cluster.as_str(), "*" | LOCAL_CLUSTER));
-    if rules.clusters.is_empty() && (names_cluster || !rules.caches.is_empty()) {
+    if rules.clusters.is_empty()
+        && (names_cluster || !rules.caches.is_empty() || !rules.overloads.is_empty())
+    {
         out += "note: the directory has no UpstreamCluster, so cluster and subset names were not verified\n";
     }
     Ok(out)
@@ -106,6 +108,8 @@ fn is_for_all(matches: &Match) -> bool {
         names,
         user_agents,
         non_resource_paths,
+        list_shape,
+        source_networks,
     } = matches;
     users.is_none()
         && groups.is_none()
@@ -115,6 +119,8 @@ fn is_for_all(matches: &Match) -> bool {
         && names.is_none()
         && user_agents.is_none()
         && non_resource_paths.is_none()
+        && list_shape.is_none()
+        && source_networks.is_none()
 }
 
 #[cfg(test)]

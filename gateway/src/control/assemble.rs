@@ -15,6 +15,7 @@ use sluice_core::net::material::Material;
 use sluice_core::net::tls::Pem;
 use sluice_policy::authn::Authenticator;
 use sluice_policy::flow::{FlowTable, LiveState, SpecFault};
+use sluice_policy::overload::{self, Overload};
 use sluice_proxy::listener::{ClientCertificates, ServerIdentity, TlsError, TlsSource, TlsSpec};
 use sluice_proxy::upstream::{Cluster, DiscoverySpec, UpstreamError};
 
@@ -23,7 +24,7 @@ use super::content::Digest;
 use super::guards::Stores;
 use super::lower::{
     AuthnPlan, ClusterPlan, TlsPlan, lower_admin, lower_api, lower_cache, lower_cluster,
-    lower_guard_webhook, lower_listen, lower_rates, lower_replicas,
+    lower_extras, lower_guard_webhook, lower_listen, lower_overload, lower_rates, lower_replicas,
 };
 use crate::global_limits::Replicas;
 use crate::guard::ClusterGuards;
@@ -93,6 +94,7 @@ pub(super) struct Assembler {
     clusters: HashMap<String, Arc<Cluster>>,
     authenticators: HashMap<String, Known>,
     caches: BTreeMap<String, Arc<Cache>>,
+    overloads: BTreeMap<String, Arc<Overload>>,
     guard_stores: Stores,
     /// Set once the store is open, which can be after the first snapshot.
     pub(super) metastore: Arc<OnceLock<Arc<dyn Metastore>>>,
@@ -127,6 +129,7 @@ impl Assembler {
             clusters: HashMap::new(),
             authenticators: HashMap::new(),
             caches: BTreeMap::new(),
+            overloads: BTreeMap::new(),
             guard_stores: Stores::default(),
             metastore: Arc::default(),
         }
@@ -142,16 +145,19 @@ impl Assembler {
     ) -> Result<RoutingSnapshot, AssembleError> {
         let flows = lower_rates(rules.rates.iter().map(|rates| &rates.value))
             .map_err(|fault| AssembleError::Rate(fault.to_string()))?;
+        let extras = lower_extras(rules.rates.iter().map(|rates| &rates.value));
+        let mut overloads = Vec::new();
         let (mut prepared, mut tables) = (Vec::new(), HashMap::new());
         for cluster in &rules.clusters {
             let plan = lower_cluster(cluster, zone(process));
-            let flows = FlowTable::compile(&flows, &plan.name, &self.live)?;
+            let flows = FlowTable::compile_with(&flows, &extras, &plan.name, &self.live)?;
+            overloads.extend(lower_overload(rules, &plan.name)?.map(|it| (plan.name.clone(), it)));
             if let Some(guards) = self.guard_stores.prepare(process, rules, &plan.name)? {
                 tables.insert(plan.name.clone(), guards);
             }
             prepared.push(self.prepare(plan, Arc::new(flows))?);
         }
-        let api = self.prepare_api(process, &flows)?;
+        let api = self.prepare_api(process, &flows, &extras)?;
         let tls_spec = listen_spec(process, rules)?;
 
         // From here on live parts change. Each step was tried above, so that only a file that
@@ -166,6 +172,10 @@ impl Assembler {
         self.caches = prepared
             .iter()
             .map(|ready| (ready.plan.name.clone(), self.cache(ready, rules)))
+            .collect();
+        self.overloads = overloads
+            .into_iter()
+            .map(|(name, settings)| (name.clone(), self.overload(&name, settings)))
             .collect();
         self.clusters.clear();
         self.authenticators.clear();
@@ -192,7 +202,21 @@ impl Assembler {
         });
         let snapshot = RoutingSnapshot::new(generation, routes).with_caches(self.caches.clone());
         let snapshot = snapshot.with_certificates(super::certificates::list(process, rules));
+        let snapshot = snapshot.with_overloads(self.overloads.clone());
         Ok(snapshot.with_guards(guards.collect()))
+    }
+
+    /// A cluster's overload protection with its new settings. It keeps its limits and queues.
+    fn overload(&self, cluster: &str, settings: overload::Settings) -> Arc<Overload> {
+        if let Some(existing) = self.overloads.get(cluster) {
+            existing.apply(settings);
+            return Arc::clone(existing);
+        }
+        let (costs, now) = (
+            Arc::clone(self.live.costs()),
+            sluice_core::runtime::clock::now(),
+        );
+        Arc::new(Overload::new(cluster, settings, costs, now))
     }
 
     /// A cluster's cache with its new settings. It keeps its contents while the cluster is the same.
@@ -247,6 +271,7 @@ impl Assembler {
         &self,
         process: &GatewayConfig,
         flows: &sluice_policy::flow::FlowSpec,
+        extras: &sluice_policy::flow::Extras,
     ) -> Result<Option<(Route, Vec<String>, bool, Known)>, AssembleError> {
         let Some(plan) = lower_api(process) else {
             return Ok(None);
@@ -257,7 +282,12 @@ impl Assembler {
             name: LOCAL_CLUSTER.into(),
             target,
             authenticator: Arc::clone(&known.authenticator),
-            flows: Arc::new(FlowTable::compile(flows, LOCAL_CLUSTER, &self.live)?),
+            flows: Arc::new(FlowTable::compile_with(
+                flows,
+                extras,
+                LOCAL_CLUSTER,
+                &self.live,
+            )?),
         };
         Ok(Some((route, plan.hosts, plan.is_default, known)))
     }

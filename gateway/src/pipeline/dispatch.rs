@@ -8,6 +8,7 @@ use std::task::{Context, Poll};
 use futures_util::future::BoxFuture;
 use http::Response;
 use sluice_core::body::Body;
+use sluice_core::status::Refusal;
 use sluice_proxy::forward::forward_to;
 use tower::{Service, ServiceExt as _};
 
@@ -46,7 +47,7 @@ impl<U: ExchangeService, E: ExchangeService> Service<Box<Exchange>> for Dispatch
 }
 
 /// The backend for real clusters: forwards to one of the kube-apiservers.
-pub(super) async fn forward(mut exchange: Box<Exchange>) -> Result<Response<Body>, Infallible> {
+pub(super) async fn forward(exchange: &mut Exchange) -> Result<Response<Body>, Refusal> {
     let Target::Upstream(cluster) = &exchange.route.get().target else {
         unreachable!("dispatch picks the backend by the route's target");
     };
@@ -57,12 +58,7 @@ pub(super) async fn forward(mut exchange: Box<Exchange>) -> Result<Response<Body
     }
     let (info, subset) = (exchange.info.get(), exchange.admission.subset());
     let served = exchange.trace.served_by();
-    Ok(
-        match forward_to(cluster, &context, info, subset, request, served).await {
-            Ok(response) => exchange.respond(response),
-            Err(refusal) => exchange.reject(refusal),
-        },
-    )
+    forward_to(cluster, &context, info, subset, request, served).await
 }
 
 /// The backend for the embedded API server.

@@ -14,6 +14,7 @@ use sluice_core::runtime::ration::may_warn;
 use sluice_core::status::{Refusal, Stage};
 use sluice_policy::authn::Verdict;
 use sluice_policy::flow::Admission;
+use sluice_policy::overload::Overload;
 
 use super::trace::Trace;
 use crate::guard::ClusterGuards;
@@ -38,6 +39,8 @@ pub(super) struct Exchange {
     pub(super) cache: Option<Arc<Cache>>,
     /// Set by the route stage for a write to a cluster that has guards.
     pub(super) guards: Option<Arc<ClusterGuards>>,
+    /// Set by the route stage for a cluster that has an `OverloadPolicy`.
+    pub(super) overload: Option<Arc<Overload>>,
     /// Set by the authenticate stage.
     pub(super) caller: Filled<Verdict>,
     /// Set by the limit stage.
@@ -86,6 +89,7 @@ impl Exchange {
             route: Filled(None),
             cache: None,
             guards: None,
+            overload: None,
             caller: Filled(None),
             admission: Admission::default(),
             tether: None,
@@ -113,12 +117,13 @@ impl Exchange {
     }
 
     /// Finishes with a backend's response, whose body then holds the permits and the audit event.
-    pub(super) fn respond(self, mut response: Response<Body>) -> Response<Body> {
+    pub(super) fn respond(mut self, mut response: Response<Body>) -> Response<Body> {
         response
             .headers_mut()
             .entry(AUDIT_ID)
             .or_insert_with(|| self.audit_id());
         let response = without_body_if(self.is_head, response);
+        let response = self.admission.meter(response, self.trace.is_cache_hit());
         let response = self.admission.release_after_initial_events(response);
         self.trace.served(response, self.admission)
     }

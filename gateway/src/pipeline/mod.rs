@@ -1,7 +1,7 @@
 //! The request path, as a stack of tower layers over one `Exchange`.
 //!
 //! ```text
-//! parse -> route -> authenticate -> limit -> dispatch -> guards -> cache -> forward | embedded API server
+//! parse -> route -> authenticate -> limit -> dispatch -> guards -> cache -> overload -> forward | embedded API server
 //! ```
 //! `Gateway::stack` is the only place that knows this order. A stage fills in its part of the
 //! exchange or rejects the request. A layer that responds by itself, such as the cache, calls
@@ -13,6 +13,7 @@ mod dispatch;
 mod exchange;
 mod guard;
 mod layer;
+mod overload;
 mod span;
 mod stages;
 mod standing;
@@ -132,7 +133,7 @@ impl Gateway {
             )))
             .layer(stage(Reauthenticate::new(snapshot(), self.rejudge_every)))
             .service(Dispatch::new(
-                guard::guarded(cache::cached(service_fn(dispatch::forward))),
+                guard::guarded(cache::cached(service_fn(overload::forward))),
                 service_fn(dispatch::embedded),
             ))
     }

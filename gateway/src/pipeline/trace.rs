@@ -17,6 +17,7 @@ use sluice_core::status::Refusal;
 use sluice_observe::audit::{Details, Event, EventStage, Recorder};
 use sluice_observe::telemetry::{RequestMetrics, RequestSpan, ServedAs, Serving};
 use sluice_policy::authn::Verdict;
+use sluice_policy::cost::Price;
 use sluice_policy::flow::Admission;
 use sluice_proxy::forward::{Attempts, Served, Tenure, Traffic};
 
@@ -62,6 +63,7 @@ pub(super) struct Trace {
     attempts: Option<Attempts>,
     told: u32,
     served: Option<Served>,
+    price: Option<Price>,
 }
 
 impl Trace {
@@ -104,6 +106,7 @@ impl Trace {
             attempts: None,
             told: 0,
             served: None,
+            price: None,
         }
     }
 
@@ -114,6 +117,15 @@ impl Trace {
     /// Notes what the cache did with the request.
     pub(super) fn cached(&mut self, result: &'static str) {
         self.details.cache = Some(result);
+    }
+
+    pub(super) fn is_cache_hit(&self) -> bool {
+        matches!(self.details.cache, Some("hit" | "stale"))
+    }
+
+    /// Notes how the response's bytes convert to its cost.
+    pub(super) fn priced(&mut self, price: Price) {
+        self.price = Some(price);
     }
 
     /// Gives it the span of a request that is traced.
@@ -388,6 +400,7 @@ impl Witness for Trace {
         if let Some(mut event) = self.event.take() {
             event.took = now.saturating_duration_since(self.started);
             event.broken = !whole;
+            self.details.cost = self.price.map(|it| it.units(event.sent));
             if let Some(span) = self.span.take() {
                 span::end(&span, &event, (self.started, now));
             }

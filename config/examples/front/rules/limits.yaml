@@ -14,7 +14,16 @@ spec:
     exempt: true
   - name: control-plane
     match:
-      users: [system:kube-controller-manager, system:kube-scheduler]
+      users:
+      - system:kube-controller-manager
+      - system:kube-scheduler
+      # With --use-service-account-credentials, each controller has an account of its own.
+      - system:serviceaccount:kube-system:*-controller
+      - system:serviceaccount:kube-system:generic-garbage-collector
+      - system:serviceaccount:kube-system:horizontal-pod-autoscaler
+      - system:serviceaccount:kube-system:persistent-volume-binder
+      - system:serviceaccount:kube-system:pod-garbage-collector
+      - system:serviceaccount:kube-system:root-ca-cert-publisher
     exempt: true
 ---
 apiVersion: sluice.io/v1alpha1
@@ -47,3 +56,10 @@ spec:
     match:
       users: ["*", "-system:kube-*", "-system:apiserver"]
     rate: { perSecond: 200, burst: 400 }
+---
+apiVersion: sluice.io/v1alpha1
+kind: OverloadPolicy
+metadata:
+  name: default
+spec:
+  cluster: prod

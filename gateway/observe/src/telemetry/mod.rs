@@ -11,6 +11,7 @@ mod guards;
 mod help;
 mod logs;
 mod names;
+mod overload;
 mod process;
 mod requests;
 mod resources;
@@ -26,6 +27,7 @@ pub use credentials::{CredentialMetric, CredentialSource};
 pub use gauges::{Gauge, GaugeSource, Reading};
 pub use guards::{GuardMetric, GuardSource};
 pub use logs::{LogFormat, init as init_logs};
+pub use overload::{OverloadMetric, OverloadSource};
 pub use requests::{RequestMetrics, ServedAs, Serving};
 pub use traces::{RequestSpan, TraceFault, TraceOptions, Traces};
 
@@ -91,6 +93,11 @@ impl Telemetry {
     /// As [`Telemetry::observe`], for the watch cache.
     pub fn observe_cache(&self, source: CacheSource) {
         cache::register(&self.meter, &source);
+    }
+
+    /// As [`Telemetry::observe`], for overload protection.
+    pub fn observe_overload(&self, source: OverloadSource) {
+        overload::register(&self.meter, &source);
     }
 
     /// As [`Telemetry::observe`], for guards.

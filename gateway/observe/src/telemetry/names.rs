@@ -126,6 +126,18 @@ pub(super) const CACHE_SLOW_WATCHES: &str = "sluice_cache_slow_watches_closed_to
 pub(super) const CACHE_RELISTS: &str = "sluice_cache_relists_total";
 /// Times that a feed differed from its source.
 pub(super) const CACHE_MISMATCHES: &str = "sluice_cache_mismatches_total";
+/// 1 while a cluster is overloaded.
+pub(super) const OVERLOAD_ACTIVE: &str = "sluice_overload_active";
+/// The adaptive concurrency limit of an endpoint.
+pub(super) const OVERLOAD_LIMIT: &str = "sluice_overload_limit_seats";
+/// Seats in use at an endpoint.
+pub(super) const OVERLOAD_IN_USE: &str = "sluice_overload_used_seats";
+/// Requests that wait for seats.
+pub(super) const OVERLOAD_WAITING: &str = "sluice_overload_waiting_requests";
+/// Requests that had to wait for seats.
+pub(super) const OVERLOAD_QUEUED: &str = "sluice_overload_queued_total";
+/// Requests that overload protection rejected.
+pub(super) const OVERLOAD_REJECTED: &str = "sluice_overload_rejected_total";
 /// Requests that a guard denied.
 pub(super) const GUARD_DENIED: &str = "sluice_guard_denied_total";
 /// Requests that a guard in observe mode would have denied.

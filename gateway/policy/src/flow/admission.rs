@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Instant;
 
 use http::Response;
 use sluice_core::body::Body;
@@ -9,6 +10,7 @@ use sluice_ratelimit::Permit;
 
 use super::initial_events::ListPermits;
 use super::live::RuleState;
+use super::volume::Charges;
 
 /// Let through. It lives in the response's body: what it holds is given back when it is dropped.
 #[derive(Debug, Default)]
@@ -19,6 +21,8 @@ pub struct Admission {
     more: Vec<Ticket>,
     /// The in-flight permits of a streaming list, which are released before the others.
     list: Option<ListPermits>,
+    /// What it owes under limits in cost or bytes, until its response takes that over.
+    pub(super) charges: Option<Box<Charges>>,
     decided_by: Option<Arc<RuleState>>,
     subset: Option<Arc<str>>,
     would_refuse: Vec<Arc<RuleState>>,
@@ -40,6 +44,22 @@ impl Admission {
         match &self.list {
             Some(permits) => permits.release_after(response),
             None => response,
+        }
+    }
+
+    /// Charges `response` to the limits in cost or bytes as it is sent.
+    #[must_use]
+    pub fn meter(&mut self, response: Response<Body>, is_cached: bool) -> Response<Body> {
+        match self.charges.take() {
+            Some(charges) => charges.meter(response, is_cached),
+            None => response,
+        }
+    }
+
+    /// As [`Admission::meter`], for a replayed response of `bytes`.
+    pub fn settle(&mut self, bytes: u64, now: Instant) {
+        if let Some(charges) = self.charges.take() {
+            charges.settle(bytes, now);
         }
     }
 

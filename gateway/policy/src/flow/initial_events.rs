@@ -132,7 +132,7 @@ impl Framing {
 }
 
 /// Looks for the final bookmark in a stream that arrives in arbitrary chunks.
-struct Scanner {
+pub(crate) struct Scanner {
     framing: Framing,
     /// The start of the current event, including its length prefix.
     event: Vec<u8>,
@@ -141,6 +141,11 @@ struct Scanner {
 }
 
 impl Scanner {
+    /// For a response with these headers; `None` if its events cannot be told apart.
+    pub(crate) fn of(headers: &HeaderMap) -> Option<Self> {
+        Framing::of(headers).map(Scanner::new)
+    }
+
     fn new(framing: Framing) -> Self {
         Scanner {
             framing,
@@ -149,7 +154,7 @@ impl Scanner {
         }
     }
 
-    fn finds_end(&mut self, mut chunk: &[u8]) -> bool {
+    pub(crate) fn finds_end(&mut self, mut chunk: &[u8]) -> bool {
         while !chunk.is_empty() {
             let wanted = match self.framing {
                 Framing::Lines => memchr(b'\n', chunk).map_or(chunk.len(), |at| at + 1),

@@ -12,10 +12,11 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use serde::Serialize;
 use sluice_ratelimit::{
-    Bucket, Epoch, Global, InFlight, KEYS_MAX_DEFAULT, Keyed, Moment, Reason, RuleId,
+    Bucket, Debt, Epoch, Global, InFlight, KEYS_MAX_DEFAULT, Keyed, Moment, Reason, RuleId,
 };
 
 use super::breakers::Breakers;
+use crate::cost::CostModel;
 
 /// How long the state of a removed rule is kept: longer than an operator needs to see that an edit
 /// was a mistake, short against the uptime of a gateway.
@@ -31,10 +32,13 @@ const KINDS: u64 = 2;
 /// All live state of limits and breakers; one a process.
 #[derive(Debug)]
 pub struct LiveState {
-    epoch: Epoch,
+    pub(super) epoch: Epoch,
     seed: u64,
     pub(super) buckets: Keyed<Bucket>,
     pub(super) in_flight: Keyed<InFlight>,
+    /// Of limits in cost under a rule's short id, and in bytes under its long id.
+    pub(super) debts: Keyed<Debt>,
+    costs: Arc<CostModel>,
     #[doc(hidden)]
     pub global: Global,
     breakers: Breakers,
@@ -65,6 +69,8 @@ impl LiveState {
             seed,
             buckets: Keyed::new(KEYS_MAX_DEFAULT),
             in_flight: Keyed::new(KEYS_MAX_DEFAULT),
+            debts: Keyed::new(KEYS_MAX_DEFAULT),
+            costs: Arc::default(),
             global: Global::new(replicas, KEYS_MAX_DEFAULT),
             breakers: Breakers::new(now),
             rules: Mutex::default(),
@@ -76,6 +82,12 @@ impl LiveState {
     #[must_use]
     pub fn breakers(&self) -> &Breakers {
         &self.breakers
+    }
+
+    /// What lists have cost.
+    #[must_use]
+    pub fn costs(&self) -> &Arc<CostModel> {
+        &self.costs
     }
 
     /// The counters of every rule known, those of removed ones included until they are swept.
@@ -96,7 +108,7 @@ impl LiveState {
     /// How many keys have a bucket or a count of their own.
     #[must_use]
     pub fn keys_len(&self) -> usize {
-        self.buckets.len() + self.in_flight.len() + self.global.buckets().len()
+        self.buckets.len() + self.in_flight.len() + self.debts.len() + self.global.buckets().len()
     }
 
     /// How many decisions fell to a shared bucket because there were too many keys.
@@ -104,6 +116,7 @@ impl LiveState {
     pub fn keys_shared(&self) -> u64 {
         self.buckets.shared_hits()
             + self.in_flight.shared_hits()
+            + self.debts.shared_hits()
             + self.global.buckets().shared_hits()
     }
 
@@ -122,6 +135,7 @@ impl LiveState {
         let is_gone = |rule: RuleId| gone.contains(&(rule.get() / KINDS));
         self.buckets.sweep(now, is_gone);
         self.in_flight.sweep(now, is_gone);
+        self.debts.sweep(now, is_gone);
         self.global.buckets().sweep(now, |_| false);
     }
 

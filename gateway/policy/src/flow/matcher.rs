@@ -1,9 +1,12 @@
 //! Whether a rule is about a request: predicates in the order of their cost, the first that fails
 //! ends it. A rule has only the predicates that it asks for; a cost is a count of comparisons.
 
+use std::net::IpAddr;
+
 use sluice_core::identity::UserInfo;
 use sluice_core::request::RequestInfo;
 
+use super::extras::{RuleExtras, ShapeMatch, SourceMatch};
 use super::spec::{MatchSpec, RuleSpec, SpecFault};
 use super::terms::{Terms, excluding};
 use super::verbs::{VerbTerms, Verbs};
@@ -19,7 +22,8 @@ pub(super) struct Subject<'a> {
     pub(super) subresource: &'a str,
     pub(super) namespace: &'a str,
     name: &'a str,
-    user_agent: &'a str,
+    pub(super) user_agent: &'a str,
+    pub(super) source: Option<IpAddr>,
     is_resource: bool,
     pub(super) verbs: Verbs,
 }
@@ -39,6 +43,7 @@ impl<'a> Subject<'a> {
             namespace: info.namespace(),
             name: info.name(),
             user_agent: user_agent.unwrap_or_default(),
+            source: None,
             is_resource: info.is_resource(),
             verbs: Verbs::of(info),
         }
@@ -161,6 +166,8 @@ enum Predicate {
     User(Terms),
     Groups(Terms),
     UserAgent(Terms),
+    ListShape(ShapeMatch),
+    Source(SourceMatch),
 }
 
 impl Predicate {
@@ -177,6 +184,7 @@ impl Predicate {
             | Predicate::UserAgent(terms) => terms.cost(),
             // Users are in a handful of groups.
             Predicate::Groups(terms) => 4 * terms.cost(),
+            Predicate::ListShape(_) | Predicate::Source(_) => 4,
         }
     }
 }
@@ -192,6 +200,10 @@ impl Matcher {
     /// # Errors
     /// The entry that admits nothing or cannot be read, with its place.
     pub(super) fn compile(rule: &RuleSpec) -> Result<Self, SpecFault> {
+        Matcher::compile_with(rule, &RuleExtras::default())
+    }
+
+    pub(super) fn compile_with(rule: &RuleSpec, extras: &RuleExtras) -> Result<Self, SpecFault> {
         let MatchSpec {
             users,
             groups,
@@ -226,6 +238,8 @@ impl Matcher {
         predicates.extend(terms("users", users)?.map(Predicate::User));
         predicates.extend(terms("groups", groups)?.map(Predicate::Groups));
         predicates.extend(terms("userAgents", user_agents)?.map(Predicate::UserAgent));
+        predicates.extend(extras.list_shape.map(Predicate::ListShape));
+        predicates.extend(extras.sources.clone().map(Predicate::Source));
         predicates.sort_by_key(Predicate::cost);
         Ok(Matcher {
             verbs,
@@ -257,6 +271,11 @@ impl Matcher {
             Predicate::User(terms) => terms.admits(&subject.user.name),
             Predicate::Groups(terms) => terms.admits_all(&subject.user.groups),
             Predicate::UserAgent(terms) => terms.admits(subject.user_agent),
+            Predicate::ListShape(wanted) => subject
+                .info
+                .list_shape()
+                .is_some_and(|it| wanted.admits(it)),
+            Predicate::Source(sources) => sources.admits(subject.source),
         })
     }
 }

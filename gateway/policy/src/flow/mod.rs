@@ -13,8 +13,9 @@
 
 mod admission;
 mod breakers;
+mod extras;
 mod global;
-mod initial_events;
+pub(crate) mod initial_events;
 mod live;
 mod matcher;
 mod refuse;
@@ -25,18 +26,24 @@ mod table;
 pub(crate) mod terms;
 mod turn;
 mod verbs;
+mod volume;
 
+#[cfg(test)]
+mod extras_tests;
 #[cfg(test)]
 mod tests;
 
 pub use admission::Admission;
 pub use breakers::{BreakerFault, Breakers, Heartbeats, ManualBreaker, Scope, Trip};
+pub use extras::{ClientKey, Extras, RuleExtras, ShapeMatch, SourceMatch, VolumeSpec};
 pub use live::{LiveState, RuleCounts};
 pub use request_filter::RequestFilter;
 pub use spec::{
     FlowSpec, InFlightSpec, KeyField, MatchSpec, Mode, QueueSpec, RateSpec, Refuse, RuleSpec,
     SendSpec, SpecFault,
 };
-pub use table::explain::{ConcurrencyState, FlowExplanation, MatchedRule, RateState, RuleOutcome};
+pub use table::explain::{
+    ConcurrencyState, FlowExplanation, MatchedRule, RateState, RuleOutcome, VolumeState,
+};
 pub use table::{Entry, FlowTable, FlowView};
 pub use turn::Waiting;

@@ -35,10 +35,11 @@ pub(super) fn by_limit(rule: &str, limit: &str, rejection: &Rejection) -> Refusa
 const ALWAYS_WAIT_SECONDS: u32 = 5;
 
 /// Refused by a rule that refuses everything it matches.
-pub(super) fn always(rule: &str, refuse: Refuse, noise: u64) -> Refusal {
+pub(super) fn always(rule: &str, refuse: Refuse, advice: Option<&str>, noise: u64) -> Refusal {
     let mut refusal = match refuse {
         Refuse::Busy => {
-            let message = format!("rule {rule} temporarily rejects this request");
+            let advice = advice.map(|it| format!(": {it}")).unwrap_or_default();
+            let message = format!("rule {rule} temporarily rejects this request{advice}");
             let mut refusal = Refusal::new(
                 Stage::Breaker,
                 StatusCode::TOO_MANY_REQUESTS,
@@ -53,7 +54,12 @@ pub(super) fn always(rule: &str, refuse: Refuse, noise: u64) -> Refusal {
             Stage::Limit,
             StatusCode::FORBIDDEN,
             "Forbidden",
-            format!("rule {rule} forbids this request; contact the gateway's administrator"),
+            match advice {
+                Some(advice) => format!("rule {rule} forbids this request: {advice}"),
+                None => {
+                    format!("rule {rule} forbids this request; contact the gateway's administrator")
+                }
+            },
         ),
     };
     refusal.rule = Some(rule.to_owned());

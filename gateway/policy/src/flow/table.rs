@@ -9,6 +9,7 @@
 pub(super) mod explain;
 
 use std::collections::HashSet;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -17,13 +18,14 @@ use sluice_core::identity::UserInfo;
 use sluice_core::request::{RequestInfo, Verb};
 use sluice_core::status::Refusal;
 use sluice_ratelimit::{
-    Bucket, Decision, Idle, InFlight, Joined, Key, Keyed, Moment, Permit, Reason, Rejection,
+    Bucket, Debt, Decision, Idle, InFlight, Joined, Key, Keyed, Moment, Permit, Reason, Rejection,
     RuleId, decide,
 };
 use tokio::sync::oneshot;
 
 use super::admission::{Admission, Ticket};
 use super::breakers::Who;
+use super::extras::{ClientKey, Extras, RuleExtras, VolumeSpec};
 use super::global;
 use super::live::{LiveState, RuleCounts, RuleState};
 use super::matcher::{Matcher, Subject};
@@ -34,6 +36,7 @@ use super::spec::{
 };
 use super::turn::{Turn, Waiting};
 use super::verbs::{Verbs, is_streaming_list};
+use super::volume::{Charge, Charges, Unit};
 
 /// The rules of one cluster, over the live state of the process.
 #[derive(Debug)]
@@ -49,18 +52,29 @@ struct Rule {
     matcher: Matcher,
     mode: Mode,
     refuse: Option<Refuse>,
+    message: Option<String>,
     /// Whose numbers its limits are counted under; held, so that they are not swept.
     counts: Arc<RuleState>,
     rate: Option<Limit<RateSpec, Bucket>>,
     in_flight: Option<Limit<InFlightSpec, InFlight>>,
     long_running: Option<Limit<InFlightSpec, InFlight>>,
+    volumes: Vec<Volume>,
     send_to: Shares,
+}
+
+/// A limit in cost or bytes.
+#[derive(Debug)]
+struct Volume {
+    spec: Arc<VolumeSpec>,
+    unit: Unit,
+    id: RuleId,
 }
 
 /// A limit, and where it is counted.
 #[derive(Debug)]
 struct Limit<S, V> {
     spec: S,
+    client_key: ClientKey,
     id: RuleId,
     /// The one entry of a limit without key fields; it stays in its map while it is held here.
     only: Option<Arc<V>>,
@@ -69,7 +83,7 @@ struct Limit<S, V> {
 impl<S, V: Idle> Limit<S, V> {
     fn new(
         spec: &S,
-        fields: fn(&S) -> &[KeyField],
+        (fields, client_key): (&[KeyField], ClientKey),
         id: RuleId,
         map: &Keyed<V>,
         make: impl FnOnce(&S) -> V,
@@ -79,7 +93,8 @@ impl<S, V: Idle> Limit<S, V> {
     {
         let one = || map.get(&Key::new(id), Moment::ZERO, || make(spec));
         Limit {
-            only: fields(spec).is_empty().then(one),
+            only: (fields.is_empty() && client_key.names().next().is_none()).then(one),
+            client_key,
             spec: spec.clone(),
             id,
         }
@@ -94,22 +109,38 @@ impl<S, V: Idle> Limit<S, V> {
     ) -> Arc<V> {
         match &self.only {
             Some(only) => Arc::clone(only),
-            None => map.get(&key(self.id, fields, asked), asked.at, make),
+            None => map.get(
+                &key(self.id, fields, self.client_key, asked),
+                asked.at,
+                make,
+            ),
         }
     }
 }
 
 impl Limit<RateSpec, Bucket> {
-    fn of_rate(spec: &RateSpec, counts: &RuleState, live: &LiveState) -> Self {
+    fn of_rate(
+        spec: &RateSpec,
+        client_key: ClientKey,
+        counts: &RuleState,
+        live: &LiveState,
+    ) -> Self {
         if spec.is_global {
             return Limit {
                 spec: spec.clone(),
+                client_key,
                 id: global::rule(&counts.cluster, &counts.id),
                 only: None,
             };
         }
         let make = |it: &RateSpec| Bucket::new(&it.quota);
-        Limit::new(spec, |it| &it.key, counts.short_id(), &live.buckets, make)
+        Limit::new(
+            spec,
+            (&spec.key, client_key),
+            counts.short_id(),
+            &live.buckets,
+            make,
+        )
     }
 
     /// Takes one admission out.
@@ -120,7 +151,7 @@ impl Limit<RateSpec, Bucket> {
             key: fields,
         } = &self.spec;
         if *is_global {
-            let name = global::name(&key(self.id, fields, asked));
+            let name = global::name(&key(self.id, fields, self.client_key, asked));
             return live.global.check(name, quota, asked.at, asked.noise);
         }
         let bucket = self.entry(fields, &live.buckets, asked, || Bucket::new(quota));
@@ -185,11 +216,26 @@ impl FlowTable {
         cluster: &str,
         live: &Arc<LiveState>,
     ) -> Result<Self, SpecFault> {
+        FlowTable::compile_with(spec, &Extras::new(), cluster, live)
+    }
+
+    /// As [`FlowTable::compile`], with the rules' further settings.
+    ///
+    /// # Errors
+    /// As [`FlowTable::compile`].
+    pub fn compile_with(
+        spec: &FlowSpec,
+        extras: &Extras,
+        cluster: &str,
+        live: &Arc<LiveState>,
+    ) -> Result<Self, SpecFault> {
+        let none = RuleExtras::default();
         let cluster: Arc<str> = cluster.into();
         let mut seen = HashSet::new();
         let mut rules = Vec::new();
         for rule in &spec.rules {
-            let matcher = Matcher::compile(rule)?;
+            let extras = extras.get(&rule.id).unwrap_or(&none);
+            let matcher = Matcher::compile_with(rule, extras)?;
             if !seen.insert(&rule.id) {
                 return Err(SpecFault {
                     rule: rule.id.clone(),
@@ -204,7 +250,7 @@ impl FlowTable {
                     Some(share) => live.share(&cluster, share),
                     None => Arc::clone(&state),
                 };
-                rules.push(lower(rule, matcher, (state, counts), live));
+                rules.push(lower(rule, extras, matcher, (state, counts), live));
             }
         }
         Ok(FlowTable {
@@ -245,9 +291,27 @@ impl FlowTable {
         user_agent: Option<&str>,
         now: Instant,
     ) -> Result<Entry, Refusal> {
+        self.enter_from(None, info, user, impersonator, user_agent, now)
+    }
+
+    /// As [`FlowTable::enter`], for a client at `source`.
+    ///
+    /// # Errors
+    /// As [`FlowTable::admit`].
+    pub fn enter_from(
+        &self,
+        source: Option<IpAddr>,
+        info: &RequestInfo,
+        user: &UserInfo,
+        impersonator: Option<&UserInfo>,
+        user_agent: Option<&str>,
+        now: Instant,
+    ) -> Result<Entry, Refusal> {
         let at = self.live.moment(now);
+        let mut subject = Subject::new(info, user, user_agent);
+        subject.source = source;
         let asked = Asked {
-            subject: Subject::new(info, user, user_agent),
+            subject,
             verb: info.verb_name(),
             takes_token: true,
             // Not by its headers: those of an upgrade are easily added to a list.
@@ -281,7 +345,12 @@ impl FlowTable {
             if let Some(refuse) = rule.refuse {
                 if rule.mode == Mode::Enforce {
                     rule.state.count_refused_always();
-                    return Err(refuse::always(&rule.state.id, refuse, asked.noise));
+                    return Err(refuse::always(
+                        &rule.state.id,
+                        refuse,
+                        rule.message.as_deref(),
+                        asked.noise,
+                    ));
                 }
                 admission.observe_refusal(&rule.state);
                 continue;
@@ -289,6 +358,10 @@ impl FlowTable {
             let verbs = matched.and(undecided);
             let mut asked = asked.under(verbs);
             asked.takes_token = !decided_by.is_some_and(|it| Arc::ptr_eq(&it.counts, &rule.counts));
+            if !self.reserve_volumes(rule, &asked, &mut admission, now)? {
+                admission.observe_refusal(&rule.state);
+                continue;
+            }
             queued = queued.or(self.enter_rule(rule, &asked, verbs, &mut admission)?);
             if rule.mode == Mode::Enforce {
                 admission.decide(&rule.state, rule.send_to.draw(asked.noise));
@@ -306,6 +379,48 @@ impl FlowTable {
             Some((turn, queue)) => Entry::Waiting(Waiting::new(turn, queue.wait, admission)),
             None => Entry::Admitted(admission),
         })
+    }
+
+    /// Reserves the request's estimate under the rule's limits in cost and bytes. Returns false if
+    /// the rule only observes and would have rejected the request.
+    fn reserve_volumes(
+        &self,
+        rule: &Rule,
+        asked: &Asked<'_>,
+        admission: &mut Admission,
+        now: Instant,
+    ) -> Result<bool, Refusal> {
+        for Volume { spec, unit, id } in rule.volumes.iter().filter(|_| asked.takes_token) {
+            let key = key(*id, &spec.key, spec.client_key, asked);
+            let bucket = self.live.debts.get(&key, asked.at, Debt::default);
+            if let Err(mut rejection) = bucket.check(spec.per_second, spec.burst, asked.at) {
+                if rule.mode != Mode::Enforce {
+                    return Ok(false);
+                }
+                rule.state.count_refusal(rejection.reason);
+                // Up to twice as long, so that the clients of one bucket do not return together.
+                rejection.retry_after += rejection
+                    .retry_after
+                    .mul_f64((asked.noise % 100) as f64 / 100.0);
+                return Err(refuse::by_limit(
+                    &rule.state.id,
+                    &volume_text(spec, *unit),
+                    &rejection,
+                ));
+            }
+            let info = asked.subject.info;
+            let charges = admission.charges.get_or_insert_with(|| {
+                Box::new(Charges {
+                    epoch: self.live.epoch,
+                    list: self.live.costs().estimate(&self.cluster, info, now),
+                    is_watch: info.is_watch(),
+                    all: Vec::new(),
+                })
+            });
+            let charge = Charge::reserve(bucket, spec, *unit, charges.list.as_ref(), asked.at);
+            charges.all.push(charge);
+        }
+        Ok(true)
     }
 
     /// Applies the limits of a rule that matches under `verbs`. Returns the queue position if the
@@ -385,7 +500,7 @@ impl FlowTable {
             (Joined::Later(place), Some(turn)) if self.live.may_wait() => Ok(Err(Turn::new(
                 (place, turn),
                 (&rule.state, &self.live),
-                (count, *max, in_flight_text(&limit.spec)),
+                (count, *max, in_flight_text(limit)),
             ))),
             (Joined::Later(_), _) => {
                 let rejection = count.reject(*max, asked.at, asked.noise);
@@ -404,6 +519,7 @@ impl FlowTable {
 /// Takes every field of a specification, so that a new one asks what it is to do here.
 fn lower(
     rule: &RuleSpec,
+    extras: &RuleExtras,
     matcher: Matcher,
     (state, counts): (Arc<RuleState>, Arc<RuleState>),
     live: &LiveState,
@@ -420,25 +536,35 @@ fn lower(
         long_running,
         send_to,
     } = rule;
-    let at_once = |spec: &InFlightSpec, id| {
-        Limit::new(
-            spec,
-            |it| &it.key,
-            id,
-            &live.in_flight,
-            |_| InFlight::default(),
-        )
+    let at_once = |spec: &InFlightSpec, client_key, id| {
+        Limit::new(spec, (&spec.key, client_key), id, &live.in_flight, |_| {
+            InFlight::default()
+        })
     };
-    let rate = rate.as_ref().map(|it| Limit::of_rate(it, &counts, live));
+    let rate = rate
+        .as_ref()
+        .map(|it| Limit::of_rate(it, extras.rate_key, &counts, live));
+    let volumes = [
+        (&extras.cost, Unit::Cost, counts.short_id()),
+        (&extras.bytes, Unit::Bytes, counts.long_id()),
+    ];
+    let volumes = volumes.into_iter().filter_map(|(spec, unit, id)| {
+        let spec = Arc::new(spec.clone()?);
+        Some(Volume { spec, unit, id })
+    });
     Rule {
         matcher,
         mode: *mode,
         refuse: *refuse,
+        message: extras.message.clone(),
+        volumes: volumes.collect(),
         rate,
-        in_flight: in_flight.as_ref().map(|it| at_once(it, counts.short_id())),
+        in_flight: in_flight
+            .as_ref()
+            .map(|it| at_once(it, extras.in_flight_key, counts.short_id())),
         long_running: long_running
             .as_ref()
-            .map(|it| at_once(it, counts.long_id())),
+            .map(|it| at_once(it, extras.long_running_key, counts.long_id())),
         send_to: Shares::new(send_to),
         state,
         counts,
@@ -448,7 +574,10 @@ fn lower(
 impl Rule {
     /// Whether it only says that what it matches is let in.
     fn is_exempt(&self) -> bool {
-        self.rate.is_none() && self.in_flight.is_none() && self.long_running.is_none()
+        self.rate.is_none()
+            && self.in_flight.is_none()
+            && self.long_running.is_none()
+            && self.volumes.is_empty()
     }
 
     /// The limit that may be waited for.
@@ -495,32 +624,30 @@ impl Rule {
     fn refuse(&self, asked: &Asked<'_>, rejection: &Rejection) -> Refusal {
         self.state.count_refusal(rejection.reason);
         let limit = match rejection.reason {
-            Reason::InFlight if asked.is_long_running => self
-                .long_running
-                .as_ref()
-                .map(|it| in_flight_text(&it.spec)),
-            Reason::InFlight => self.in_flight.as_ref().map(|it| in_flight_text(&it.spec)),
-            _ => self.rate.as_ref().map(|it| rate_text(&it.spec)),
+            Reason::InFlight if asked.is_long_running => {
+                self.long_running.as_ref().map(in_flight_text)
+            }
+            Reason::InFlight => self.in_flight.as_ref().map(in_flight_text),
+            _ => self.rate.as_ref().map(rate_text),
         };
         refuse::by_limit(&self.state.id, &limit.unwrap_or_default(), rejection)
     }
 
     fn view(&self) -> FlowView {
+        let volumes = self.volumes.iter().map(|it| volume_text(&it.spec, it.unit));
+        let rates: Vec<_> = self.rate.iter().map(rate_text).chain(volumes).collect();
         FlowView {
             mode: self.mode.as_str(),
             refuse: self.refuse.map(Refuse::as_str),
-            rate: self.rate.as_ref().map(|it| rate_text(&it.spec)),
-            in_flight_limit: self.in_flight.as_ref().map(|it| in_flight_text(&it.spec)),
-            long_running_limit: self
-                .long_running
-                .as_ref()
-                .map(|it| in_flight_text(&it.spec)),
+            rate: (!rates.is_empty()).then(|| rates.join("; ")),
+            in_flight_limit: self.in_flight.as_ref().map(in_flight_text),
+            long_running_limit: self.long_running.as_ref().map(in_flight_text),
             counts: self.state.counts(),
         }
     }
 }
 
-fn key(rule: RuleId, fields: &[KeyField], asked: &Asked<'_>) -> Key {
+fn key(rule: RuleId, fields: &[KeyField], client: ClientKey, asked: &Asked<'_>) -> Key {
     let subject = asked.subject;
     let mut key = Key::new(rule);
     for field in fields {
@@ -535,6 +662,16 @@ fn key(rule: RuleId, fields: &[KeyField], asked: &Asked<'_>) -> Key {
             }
         }
     }
+    if client.source_address {
+        match subject.source.map(|it| it.to_canonical()) {
+            Some(IpAddr::V4(address)) => key.field(&address.octets()),
+            Some(IpAddr::V6(address)) => key.field(&address.octets()),
+            None => key.field(&[]),
+        }
+    }
+    if client.user_agent {
+        key.field(cut(subject.user_agent, DOMAIN_BYTES_MAX));
+    }
     key
 }
 
@@ -546,7 +683,17 @@ fn cut(name: &str, bytes_max: usize) -> &[u8] {
     name.as_bytes().get(..bytes_max).unwrap_or(name.as_bytes())
 }
 
-fn rate_text(rate: &RateSpec) -> String {
+fn volume_text(spec: &VolumeSpec, unit: Unit) -> String {
+    let unit = match unit {
+        Unit::Cost => "cost units",
+        Unit::Bytes => "bytes",
+    };
+    let (rate, burst, by) = (spec.per_second, spec.burst, by(&spec.key, spec.client_key));
+    format!("{rate} {unit} a second, {burst} in a burst{by}")
+}
+
+fn rate_text(limit: &Limit<RateSpec, Bucket>) -> String {
+    let rate = &limit.spec;
     let (interval, burst) = (rate.quota.interval(), rate.quota.burst());
     let over = if rate.is_global {
         ", over all replicas"
@@ -555,23 +702,28 @@ fn rate_text(rate: &RateSpec) -> String {
     };
     format!(
         "one each {interval:?}, {burst} in a burst{}{over}",
-        by(&rate.key)
+        by(&rate.key, limit.client_key)
     )
 }
 
-fn in_flight_text(limit: &InFlightSpec) -> String {
-    let mut text = format!("{} at once{}", limit.max, by(&limit.key));
+fn in_flight_text(limit: &Limit<InFlightSpec, InFlight>) -> String {
+    let (limit, client_key) = (&limit.spec, limit.client_key);
+    let mut text = format!("{} at once{}", limit.max, by(&limit.key, client_key));
     if let Some(QueueSpec { max, wait }) = limit.queue {
         text.push_str(&format!(", and {max} to wait up to {wait:?}"));
     }
     text
 }
 
-fn by(key: &[KeyField]) -> String {
-    if key.is_empty() {
+fn by(key: &[KeyField], client: ClientKey) -> String {
+    let fields: Vec<_> = key
+        .iter()
+        .map(|it| it.as_str())
+        .chain(client.names())
+        .collect();
+    if fields.is_empty() {
         return ", for all together".to_owned();
     }
-    let fields: Vec<_> = key.iter().map(|field| field.as_str()).collect();
     format!(", for each {}", fields.join(" and "))
 }
 

@@ -88,6 +88,18 @@ pub struct Served {
     pub attempts: u32,
 }
 
+/// A request extension: the URL of the endpoint to use while it is healthy.
+#[derive(Clone, Debug)]
+pub struct PreferredEndpoint(Arc<str>);
+
+impl PreferredEndpoint {
+    /// Prefers the endpoint at `url`.
+    #[must_use]
+    pub fn new(url: Arc<str>) -> Self {
+        PreferredEndpoint(url)
+    }
+}
+
 /// Forwards `request` to an endpoint of `cluster`, on behalf of `ctx.user`. Which one answered is an
 /// extension of the response.
 ///
@@ -174,12 +186,14 @@ async fn run(
         request.headers_mut().remove(ACCEPT_ENCODING);
     }
     let watch = Stopwatch::of(request.extensions_mut());
+    let preferred = request.extensions_mut().remove::<PreferredEndpoint>();
     let (parts, body) = request.into_parts();
     let mut outgoing = Outgoing::new(cluster, parts, body, shape)?;
     outgoing.watch = watch;
     cluster.budget.deposit();
     cluster.doubts.deposit();
-    let wish = wish(cluster, &shape, subset, ctx);
+    let mut wish = wish(cluster, &shape, subset, ctx);
+    wish.preferred = preferred.as_ref().map(|it| &*it.0);
     outgoing.run(cluster, &view, ctx, &wish, served).await
 }
 
@@ -204,6 +218,7 @@ fn wish<'a>(
             hasher.hash_one((&ctx.user.name, ctx.connection.peer.ip()))
         }),
         caller: Some(&ctx.user.name),
+        preferred: None,
         cost: cluster.estimates.cost(shape.list_kind),
         is_resumed: shape.is_resumed,
     }

@@ -38,6 +38,12 @@ impl Cluster {
         usable.map(|it| Arc::clone(&it.id)).collect()
     }
 
+    /// The endpoints that get the requests of a subset now, or those of the whole cluster.
+    #[must_use]
+    pub fn serving_endpoints(&self, subset: Option<&str>) -> Vec<Arc<str>> {
+        self.view().serving(subset, clock::now())
+    }
+
     /// Endpoints in the order in which a request would try them.
     #[must_use]
     pub fn endpoints_by_preference(&self) -> Vec<Arc<str>> {

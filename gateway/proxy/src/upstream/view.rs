@@ -11,7 +11,7 @@ use sluice_core::runtime::clock;
 
 use super::connect::Connector;
 use super::credentials::Files;
-use super::endpoint::{Endpoint, Ticket};
+use super::endpoint::{Endpoint, LoadClass, Ticket};
 use super::group::Groups;
 use super::health::ProbeState;
 use super::pace::SHARE_FULL;
@@ -105,6 +105,17 @@ impl View {
         among.iter().any(|&at| tier(at) <= Tier::Fresh)
     }
 
+    /// The endpoints that a request for `subset` is sent to now.
+    pub(super) fn serving(&self, subset: Option<&str>, now: Instant) -> Vec<Arc<str>> {
+        let wish = Wish::any(LoadClass::Short);
+        let tier = |at| self.tier(at, &wish, Tried::default(), now);
+        let among = self.groups.candidates(subset, tier);
+        let best = among.iter().map(|&at| tier(at)).min();
+        let serving = among.iter().filter(|&&at| Some(tier(at)) == best);
+        let members = serving.filter_map(|&at| self.members.get(at));
+        members.map(|it| Arc::clone(&it.endpoint.id)).collect()
+    }
+
     pub(crate) fn len(&self) -> usize {
         self.members.len()
     }
@@ -177,7 +188,8 @@ impl View {
             ProbeState::Unprobed => Tier::Unproven,
             ProbeState::Ready | ProbeState::Unjudged => {
                 let pace = &endpoint.pace;
-                if wish.is_resumed && pace.is_back_since_less_than(RESUMES_AFTER, now) {
+                let is_full = wish.preferred.is_some_and(|it| it != &*endpoint.id);
+                if is_full || wish.is_resumed && pace.is_back_since_less_than(RESUMES_AFTER, now) {
                     Tier::Fresh
                 } else {
                     Tier::Good

@@ -16,6 +16,8 @@ pub(crate) struct Wish<'a> {
     pub(crate) client: Option<u64>,
     /// Who asks, where an endpoint's 429 is to be heeded.
     pub(crate) caller: Option<&'a str>,
+    /// The endpoint that overload protection has found room at.
+    pub(crate) preferred: Option<&'a str>,
     /// Its work, in ordinary requests.
     pub(crate) cost: u64,
     /// It goes on with a watch: an endpoint that has just come back would answer that it is too
@@ -31,6 +33,7 @@ impl Wish<'_> {
             subset: None,
             client: None,
             caller: None,
+            preferred: None,
             cost: 1,
             is_resumed: false,
         }

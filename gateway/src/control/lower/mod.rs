@@ -7,6 +7,7 @@ mod cache;
 mod clients;
 mod cluster;
 mod guards;
+mod overload;
 mod process;
 mod rate;
 
@@ -14,9 +15,10 @@ pub(super) use cache::lower_cache;
 pub(super) use clients::{AuthnPlan, FrontProxiesPlan, IssuerPlan, KeysPlan, TokensPlan};
 pub(super) use cluster::{ClusterPlan, lower_cluster, material};
 pub(super) use guards::{lower_guard, lower_guard_webhook, lower_guards};
+pub(super) use overload::lower_overload;
 pub(crate) use process::lower_replicas;
 pub(super) use process::{TlsPlan, lower_admin, lower_api, lower_listen};
-pub(super) use rate::lower_rates;
+pub(super) use rate::{lower_extras, lower_rates};
 
 #[cfg(test)]
 mod tests;

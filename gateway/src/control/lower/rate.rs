@@ -1,9 +1,12 @@
 //! `kind: RateRules`.
 
+use std::num::NonZeroU64;
+
 use sluice_config as config;
+use sluice_core::net::networks::Networks;
 use sluice_policy::flow::{
-    FlowSpec, InFlightSpec, KeyField, MatchSpec, Mode, QueueSpec, RateSpec, Refuse, RuleSpec,
-    SendSpec,
+    ClientKey, Extras, FlowSpec, InFlightSpec, KeyField, MatchSpec, Mode, QueueSpec, RateSpec,
+    Refuse, RuleExtras, RuleSpec, SendSpec, ShapeMatch, SourceMatch, VolumeSpec,
 };
 use sluice_ratelimit::{Quota, QuotaError};
 
@@ -61,6 +64,10 @@ fn rule(
         in_flight,
         long_running,
         send_to,
+        // See `extras`.
+        message: _,
+        cost: _,
+        bytes: _,
     } = written;
     let rate = match rate {
         Some(rate) => Some(lower_rate(rate).map_err(|source| RateFault {
@@ -146,13 +153,89 @@ fn lower_queue(queue: &config::Queue) -> QueueSpec {
 
 fn lower_key(key: &[config::KeyField]) -> Vec<KeyField> {
     key.iter()
-        .map(|field| match field {
-            config::KeyField::User => KeyField::User,
-            config::KeyField::Verb => KeyField::Verb,
-            config::KeyField::Resource => KeyField::Resource,
-            config::KeyField::Namespace => KeyField::Namespace,
+        .filter_map(|field| match field {
+            config::KeyField::User => Some(KeyField::User),
+            config::KeyField::Verb => Some(KeyField::Verb),
+            config::KeyField::Resource => Some(KeyField::Resource),
+            config::KeyField::Namespace => Some(KeyField::Namespace),
+            config::KeyField::SourceAddress | config::KeyField::UserAgent => None,
         })
         .collect()
+}
+
+fn client_key(key: &[config::KeyField]) -> ClientKey {
+    let mut client = ClientKey::default();
+    client.source_address = key.contains(&config::KeyField::SourceAddress);
+    client.user_agent = key.contains(&config::KeyField::UserAgent);
+    client
+}
+
+/// The settings that [`lower_rates`] has no place for.
+pub(in crate::control) fn lower_extras<'a>(
+    all: impl Iterator<Item = &'a config::RateRules>,
+) -> Extras {
+    let rules = all.flat_map(|object| {
+        let id = |rule: &config::RateRule| format!("{}/{}", *object.metadata.name, *rule.name);
+        object
+            .spec
+            .rules
+            .iter()
+            .map(move |rule| (id(rule), extras(rule)))
+    });
+    rules.collect()
+}
+
+fn extras(rule: &config::RateRule) -> RuleExtras {
+    let mut extras = RuleExtras::default();
+    extras.message = rule.message.as_ref().map(|it| it.value.clone());
+    extras.rate_key = rule
+        .rate
+        .as_ref()
+        .map(|it| client_key(&it.key))
+        .unwrap_or_default();
+    extras.in_flight_key = rule
+        .in_flight
+        .as_ref()
+        .map(|it| client_key(&it.key))
+        .unwrap_or_default();
+    extras.long_running_key = rule
+        .long_running
+        .as_ref()
+        .map(|it| client_key(&it.key))
+        .unwrap_or_default();
+    extras.cost = rule.cost.as_ref().map(|it| {
+        let burst = it.burst.map(|it| it.get().get().into());
+        volume(it.per_second.get().into(), burst, &it.key)
+    });
+    extras.bytes = rule.bytes.as_ref().map(|it| {
+        // Validation has refused zero.
+        let per_second = NonZeroU64::new(it.per_second.bytes()).unwrap_or(NonZeroU64::MIN);
+        volume(per_second, it.burst.map(config::ByteSize::bytes), &it.key)
+    });
+    extras.list_shape = rule.matches.list_shape.map(|written| {
+        let mut shape = ShapeMatch::default();
+        shape.unpaged = written.unpaged;
+        shape.cluster_wide = written.cluster_wide;
+        shape.no_selector = written.no_selector;
+        shape.read_through = written.read_through;
+        shape
+    });
+    extras.sources = rule.matches.source_networks.as_ref().map(|terms| {
+        let networks = |excludes: bool| {
+            let terms = terms.iter().filter(|it| it.excludes == excludes);
+            Networks::new(terms.flat_map(|it| it.pattern.networks()).copied())
+        };
+        let mut sources = SourceMatch::default();
+        (sources.included, sources.excluded) = (networks(false), networks(true));
+        sources
+    });
+    extras
+}
+
+/// Without a burst, ten seconds' worth: one list is often more than one second's.
+fn volume(per_second: NonZeroU64, burst: Option<u64>, key: &[config::KeyField]) -> VolumeSpec {
+    let burst = burst.unwrap_or(per_second.get().saturating_mul(10));
+    VolumeSpec::new(per_second, burst, lower_key(key), client_key(key))
 }
 
 fn lower_match(matches: &config::Match) -> MatchSpec {
@@ -165,6 +248,9 @@ fn lower_match(matches: &config::Match) -> MatchSpec {
         names,
         user_agents,
         non_resource_paths,
+        // See `extras`.
+        list_shape: _,
+        source_networks: _,
     } = matches;
     MatchSpec {
         users: entries(users),

@@ -29,7 +29,8 @@ impl RequestStage for Limit {
         let trace = &mut exchange.trace;
         let mark = trace.mark();
         // With the impersonator: a tripped client stays tripped whatever name it acts under.
-        let entry = exchange.route.get().flows.enter(
+        let entry = exchange.route.get().flows.enter_from(
+            Some(exchange.client.ip()),
             info,
             &caller.user,
             caller.impersonator.as_deref(),

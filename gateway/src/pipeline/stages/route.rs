@@ -38,6 +38,7 @@ impl RequestStage for Route {
             via::refuse_loop(request.headers())?;
         }
         exchange.cache = snapshot.cache(&route.name).cloned();
+        exchange.overload = snapshot.overload(&route.name).cloned();
         if !exchange.request.method().is_safe() {
             exchange.guards = snapshot.guards(&route.name).cloned();
         }

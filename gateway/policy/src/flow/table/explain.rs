@@ -2,6 +2,7 @@
 //!
 //! It walks the rules in the same order; a test checks that the two agree.
 
+use std::net::IpAddr;
 use std::time::Instant;
 
 use schemars::JsonSchema;
@@ -10,7 +11,7 @@ use sluice_core::identity::UserInfo;
 use sluice_core::request::{RequestInfo, Verb};
 use sluice_ratelimit::{Bucket, InFlight};
 
-use super::{Asked, FlowTable, Limit, Rule, in_flight_text, key, rate_text};
+use super::{Asked, FlowTable, Limit, Rule, Volume, in_flight_text, key, rate_text, volume_text};
 use crate::flow::breakers::{ManualBreaker, Who};
 use crate::flow::global;
 use crate::flow::live::LiveState;
@@ -41,6 +42,8 @@ pub struct MatchedRule {
     pub outcome: RuleOutcome,
     /// Its token bucket.
     pub rate: Option<RateState>,
+    /// Its limits in cost and bytes.
+    pub volumes: Vec<VolumeState>,
     /// The concurrency limits that the request needs a permit of.
     pub concurrency: Vec<ConcurrencyState>,
     /// The subsets of endpoints that it sends requests to.
@@ -76,6 +79,18 @@ pub struct RateState {
     pub burst: u32,
 }
 
+/// A limit in cost or bytes.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct VolumeState {
+    /// The configured limit, as text.
+    pub limit: String,
+    /// Units or bytes owed.
+    pub owed: u64,
+    /// Requests are rejected while more than this is owed.
+    pub burst: u64,
+}
+
 /// A concurrency limit.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[non_exhaustive]
@@ -98,10 +113,13 @@ impl FlowTable {
         info: &RequestInfo,
         user: &UserInfo,
         user_agent: Option<&str>,
+        source: Option<IpAddr>,
         now: Instant,
     ) -> FlowExplanation {
+        let mut subject = Subject::new(info, user, user_agent);
+        subject.source = source;
         let asked = Asked {
-            subject: Subject::new(info, user, user_agent),
+            subject,
             verb: info.verb_name(),
             takes_token: true,
             is_long_running: info.is_long_running(),
@@ -142,10 +160,16 @@ impl FlowTable {
 impl Rule {
     fn inspect(&self, live: &LiveState, asked: &Asked<'_>, verbs: Verbs) -> MatchedRule {
         let rate = self.rate.as_ref().map(|it| it.inspect(live, asked));
+        let volumes: Vec<_> = self
+            .volumes
+            .iter()
+            .map(|it| it.inspect(live, asked))
+            .collect();
         let mut concurrency = Vec::new();
         let mut outcome = match &rate {
             _ if self.refuse.is_some() => RuleOutcome::Reject,
             _ if self.is_exempt() => RuleOutcome::Exempt,
+            _ if volumes.iter().any(|it| it.owed > it.burst) => RuleOutcome::Reject,
             Some(rate) if rate.tokens == 0 => RuleOutcome::Reject,
             _ => RuleOutcome::Admit,
         };
@@ -177,15 +201,36 @@ impl Rule {
             mode: self.mode.as_str().to_owned(),
             outcome,
             rate,
+            volumes,
             concurrency,
             send_to: self.send_to.subsets().map(str::to_owned).collect(),
         }
     }
 }
 
+impl Volume {
+    fn inspect(&self, live: &LiveState, asked: &Asked<'_>) -> VolumeState {
+        let key = key(self.id, &self.spec.key, self.spec.client_key, asked);
+        let debt = live
+            .debts
+            .peek(&key)
+            .map(|it| it.owed(asked.at))
+            .unwrap_or_default();
+        let owed = debt.as_micros() * u128::from(self.spec.per_second.get()) / 1_000_000;
+        VolumeState {
+            limit: volume_text(&self.spec, self.unit),
+            owed: u64::try_from(owed).unwrap_or(u64::MAX),
+            burst: self.spec.burst,
+        }
+    }
+}
+
 impl Limit<RateSpec, Bucket> {
     fn inspect(&self, live: &LiveState, asked: &Asked<'_>) -> RateState {
-        let (quota, key) = (&self.spec.quota, key(self.id, &self.spec.key, asked));
+        let (quota, key) = (
+            &self.spec.quota,
+            key(self.id, &self.spec.key, self.client_key, asked),
+        );
         let burst = quota.burst().get();
         let tokens = if self.spec.is_global {
             live.global.available(global::name(&key), quota, asked.at)
@@ -194,7 +239,7 @@ impl Limit<RateSpec, Bucket> {
             bucket.map_or(burst.into(), |it| it.available(asked.at))
         };
         RateState {
-            limit: rate_text(&self.spec),
+            limit: rate_text(self),
             // A bucket learns of a lowered burst only at its next request.
             tokens: tokens.min(burst.into()),
             burst,
@@ -204,10 +249,10 @@ impl Limit<RateSpec, Bucket> {
 
 impl Limit<InFlightSpec, InFlight> {
     fn inspect(&self, live: &LiveState, asked: &Asked<'_>) -> ConcurrencyState {
-        let key = key(self.id, &self.spec.key, asked);
+        let key = key(self.id, &self.spec.key, self.client_key, asked);
         let count = self.only.clone().or_else(|| live.in_flight.peek(&key));
         ConcurrencyState {
-            limit: in_flight_text(&self.spec),
+            limit: in_flight_text(self),
             used: count.as_ref().map_or(0, |it| it.held()),
             max: self.spec.max,
             waiting: count.as_ref().map_or(0, |it| it.waiting()),
@@ -286,7 +331,7 @@ mod tests {
                 let info = RequestInfo::parse(method, &uri.parse().unwrap(), &HeaderMap::new());
                 let info = info.unwrap();
                 let before = (live.keys_len(), live.counts());
-                let rules = table.explain(&info, &user, None, now).rules;
+                let rules = table.explain(&info, &user, None, None, now).rules;
                 assert_eq!((live.keys_len(), live.counts()), before);
                 let ids: Vec<_> = rules.iter().map(|it| it.rule.as_str()).collect();
                 assert_eq!(ids.join(" "), *expected);

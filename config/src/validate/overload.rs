@@ -1,0 +1,44 @@
+//! Checks overload policies, alone and against the clusters.
+
+use std::collections::HashMap;
+
+use super::cluster::{check_exists, first_at};
+use super::rate::{check_list, check_wait};
+use super::{LOCAL_CLUSTER, Report, check_name};
+use crate::diagnostic::Diagnostic;
+use crate::load::RuleSet;
+use crate::overload::OverloadPolicy;
+
+pub(super) fn check_all(rules: &RuleSet, is_whole: bool, faults: &mut Vec<Diagnostic>) {
+    let mut by_cluster = HashMap::new();
+    for policy in &rules.overloads {
+        let report = &mut Report::new(&policy.source, faults);
+        check(policy, report);
+        let cluster = &policy.spec.cluster;
+        if let Some(first) = by_cluster.insert(cluster.as_str(), policy) {
+            let message = format!(
+                "cluster `{}` has a second OverloadPolicy; merge the two",
+                **cluster
+            );
+            report.fault(cluster.at, message, &first_at(first, &first.spec.cluster));
+        } else if cluster.as_str() == LOCAL_CLUSTER {
+            let message = "an OverloadPolicy protects kube-apiservers, not the embedded API server";
+            report.fault(cluster.at, message, "remove it, and use RateRules");
+        } else if is_whole {
+            check_exists(cluster, rules, report);
+        }
+    }
+}
+
+fn check(policy: &OverloadPolicy, report: &mut Report<'_>) {
+    let spec = &policy.spec;
+    check_name(&policy.metadata.name, report);
+    check_wait("maxWait", &spec.max_wait, report);
+    check_list("systemUsers", spec.system_users.as_ref(), report);
+    check_list("systemGroups", spec.system_groups.as_ref(), report);
+    if let Some(breakers) = &spec.client_breakers {
+        report.not_zero("after", &breakers.after);
+        report.not_zero("openFor", &breakers.open_for);
+        report.not_zero("rampOver", &breakers.ramp_over);
+    }
+}

@@ -1,0 +1,162 @@
+//! Overload protection and rules for expensive lists, in front of a real kube-apiserver.
+
+#![expect(clippy::unwrap_used, reason = "tests fail loudly")]
+
+use std::time::Duration;
+
+use serde_json::json;
+use sluice_e2e::client::Client;
+use sluice_e2e::parts::Parts;
+use sluice_e2e::process::eventually;
+use sluice_e2e::stack::{Stack, StackOptions};
+use tokio::task::JoinSet;
+
+/// Only reached when something does not happen.
+const LIMIT: Duration = Duration::from_secs(120);
+
+const EXAMPLE: &str = include_str!("../../../config/examples/front/optional/expensive-lists.yaml");
+
+/// No machine serves the flood's 400 MB within this `maxWait`.
+const POLICY: &str = "\
+apiVersion: sluice.io/v1alpha1
+kind: OverloadPolicy
+metadata: { name: default }
+spec:
+  cluster: main
+  maxWait: 200ms
+  clientBreakers: { factor: 2, after: 2s, openFor: 2s, rampOver: 1s }
+";
+
+const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
+const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
+
+async fn create(client: &Client, path: &str, object: serde_json::Value) {
+    eventually(path, LIMIT, || async {
+        let response = client.once("POST", path, object.to_string()).await.unwrap();
+        let is_created = response.status == 201;
+        is_created
+            .then_some(())
+            .ok_or(format!("{:?}", response.json()))
+    })
+    .await;
+}
+
+async fn audited(stack: &Stack, words: &[&str]) {
+    eventually("an audit event", LIMIT, || async {
+        let log = std::fs::read_to_string(&stack.audit).unwrap();
+        let is_found = log
+            .lines()
+            .any(|line| words.iter().all(|it| line.contains(it)));
+        is_found
+            .then_some(())
+            .ok_or(format!("no line has {words:?}"))
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_flood_is_shed_tripped_and_released_while_others_are_served() {
+    let parts = Parts::require(&["kube-apiserver"]);
+    let dir = tempfile::tempdir().unwrap();
+    let options = StackOptions {
+        apiservers: 1,
+        rules: Some(&format!("{POLICY}---\n{EXAMPLE}")),
+        ..StackOptions::default()
+    };
+    let mut stack = Stack::new(&parts, dir.path(), &options);
+    stack.start().await;
+    let admin = stack.admin();
+    let client = |name: &str, groups: &[&str]| {
+        stack.client(Some(&stack.pki.authority.issue(name, groups, &[])))
+    };
+    let binding = json!({
+        "metadata": {"name": "everyone"},
+        "roleRef": {"kind": "ClusterRole", "name": "cluster-admin"},
+        "subjects": [{"kind": "Group", "name": "system:authenticated"}],
+    });
+    create(
+        &admin,
+        "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings",
+        binding,
+    )
+    .await;
+    for n in 0..12 {
+        let object =
+            json!({"metadata": {"name": format!("large-{n}")}, "data": {"a": "x".repeat(900_000)}});
+        create(&admin, CONFIG_MAPS, object).await;
+    }
+    let node = client("system:node:a", &["system:nodes"]);
+    create(&node, LEASES, json!({"metadata": {"name": "a"}})).await;
+
+    let account = client("system:serviceaccount:a:b", &["system:serviceaccounts"]);
+    let refused = account.once("GET", "/api/v1/pods", "").await.unwrap();
+    assert_eq!(refused.status, 403);
+    assert!(String::from_utf8_lossy(&refused.body).contains("add resourceVersion=0"));
+    let advised = account
+        .once("GET", "/api/v1/pods?resourceVersion=0", "")
+        .await;
+    assert_eq!(advised.unwrap().status, 200);
+
+    let (flooder, mut flood) = (client("flooder", &[]), JoinSet::new());
+    for _ in 0..40 {
+        let connection = flooder.http2().await.unwrap();
+        flood.spawn(async move {
+            let list = format!("{CONFIG_MAPS}?resourceVersion=0");
+            let (mut served, mut shed) = (0, 0);
+            loop {
+                let response = connection.send("GET", &list, "").await.unwrap();
+                if response.status == 200 {
+                    served += 1;
+                    continue;
+                }
+                assert!(response.status == 429 && response.headers.contains_key("retry-after"));
+                if String::from_utf8_lossy(&response.body).contains("times its fair share") {
+                    return (served, shed);
+                }
+                shed += 1;
+            }
+        });
+    }
+    let (node, bystander) = (
+        node.http2().await.unwrap(),
+        client("bystander", &[]).http2().await.unwrap(),
+    );
+    let mut outcomes = Vec::new();
+    let probing = async {
+        while !flood.is_empty() {
+            let renewed = node
+                .send("PATCH", &format!("{LEASES}/a"), "{}")
+                .await
+                .unwrap();
+            let read = bystander
+                .send("GET", "/api/v1/namespaces/default", "")
+                .await
+                .unwrap();
+            assert_eq!((renewed.status.as_u16(), read.status.as_u16()), (200, 200));
+            outcomes.extend(std::iter::from_fn(|| flood.try_join_next()).map(Result::unwrap));
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
+    };
+    tokio::time::timeout(LIMIT, probing).await.unwrap();
+    assert!(outcomes.iter().any(|it| it.0 > 0) && outcomes.iter().any(|it| it.1 > 0));
+    let rejected = r#"sluice_overload_rejected_total{cluster="main",lane="workload"}"#;
+    assert!(stack.gateway.metric(rejected).await > 0.0);
+
+    audited(&stack, &["flooder", "overload/default", "429"]).await;
+    audited(&stack, &["breaker.trip", "client/flooder", "system:sluice"]).await;
+    audited(&stack, &["breaker.ramp", "client/flooder", "system:sluice"]).await;
+    eventually("the release", LIMIT, || async {
+        let status = flooder.once("GET", CONFIG_MAPS, "").await.unwrap().status;
+        status.is_success().then_some(()).ok_or(status.to_string())
+    })
+    .await;
+    let status = stack
+        .gateway
+        .admin
+        .once("GET", "/admin/v1/overload", "")
+        .await
+        .unwrap()
+        .json();
+    assert_eq!(status.pointer("/items/0/overloaded").unwrap(), false);
+    assert_eq!(status.pointer("/items/0/lanes/0/rejected").unwrap(), 0);
+}

@@ -1,0 +1,45 @@
+//! The metrics of overload protection, read from it at each scrape.
+
+use std::sync::Arc;
+
+use opentelemetry::metrics::Meter;
+
+use super::gauges::{Reading, register_one};
+use super::names;
+
+/// A metric of overload protection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum OverloadMetric {
+    /// Whether a cluster is overloaded.
+    Active,
+    /// The limit of an endpoint.
+    Limit,
+    /// The seats in use at an endpoint.
+    InUse,
+    /// The queue of a lane.
+    Waiting,
+    /// Requests of a lane that had to wait.
+    Queued,
+    /// Requests of a lane that were rejected.
+    Rejected,
+}
+
+/// Returns the current values of a metric.
+pub type OverloadSource = Arc<dyn Fn(OverloadMetric) -> Vec<Reading> + Send + Sync>;
+
+pub(super) fn register(meter: &Meter, source: &OverloadSource) {
+    for (metric, name) in [
+        (OverloadMetric::Active, names::OVERLOAD_ACTIVE),
+        (OverloadMetric::Limit, names::OVERLOAD_LIMIT),
+        (OverloadMetric::InUse, names::OVERLOAD_IN_USE),
+        (OverloadMetric::Waiting, names::OVERLOAD_WAITING),
+        (OverloadMetric::Queued, names::OVERLOAD_QUEUED),
+        (OverloadMetric::Rejected, names::OVERLOAD_REJECTED),
+    ] {
+        let source = Arc::clone(source);
+        register_one(meter, name, name.ends_with("_total"), move || {
+            source(metric)
+        });
+    }
+}

@@ -1,0 +1,141 @@
+//! The seats in use at each endpoint of a pool, and which endpoint has room.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use sluice_core::priority::Lane;
+
+use super::limit::AdaptiveLimit;
+use super::{ByLane, SEATS_MAX};
+
+#[derive(Debug)]
+pub(super) struct Endpoint {
+    pub(super) id: u64,
+    /// `None` for the stand-in that is used while no endpoint is known to be usable.
+    pub(super) url: Option<Arc<str>>,
+    pub(super) is_usable: bool,
+    pub(super) limit: AdaptiveLimit,
+    in_use: ByLane<u64>,
+}
+
+impl Endpoint {
+    pub(super) fn in_use(&self) -> u64 {
+        self.in_use.critical + self.in_use.system + self.in_use.workload
+    }
+
+    /// The last request may exceed the limit, or a large one would never fit between small ones.
+    fn has_room(&self, lane: Lane) -> bool {
+        let limit = self.limit.seats();
+        match lane {
+            Lane::Critical => true,
+            Lane::System => self.in_use.system < limit,
+            // A quarter is kept for workloads, so that higher lanes cannot starve them.
+            _ => self.in_use() < limit || self.in_use.workload < limit / 4,
+        }
+    }
+
+    /// Whether a small request of a light client may go ahead of the queue.
+    fn has_reserve(&self) -> bool {
+        self.in_use.workload < 2 * self.limit.seats() + SEATS_MAX
+    }
+
+    fn free(&self) -> i128 {
+        i128::from(self.limit.seats()) - i128::from(self.in_use())
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Endpoints {
+    all: Vec<Endpoint>,
+    next_id: u64,
+}
+
+impl Endpoints {
+    pub(super) fn new(now: Instant) -> Self {
+        let mut endpoints = Endpoints {
+            all: Vec::new(),
+            next_id: 0,
+        };
+        endpoints.add(None, now);
+        endpoints
+    }
+
+    fn add(&mut self, url: Option<Arc<str>>, now: Instant) {
+        self.all.push(Endpoint {
+            id: self.next_id,
+            url,
+            is_usable: true,
+            limit: AdaptiveLimit::new(now),
+            in_use: ByLane::default(),
+        });
+        self.next_id += 1;
+    }
+
+    /// Takes the endpoints that get requests now. If there are none, the last ones stay: an
+    /// overloaded apiserver may fail its health check, and must keep its low limit.
+    pub(super) fn update(&mut self, usable: &[Arc<str>], now: Instant) {
+        if !usable.is_empty() {
+            for url in usable {
+                if self.find(url).is_none() {
+                    self.add(Some(Arc::clone(url)), now);
+                }
+            }
+            for endpoint in &mut self.all {
+                endpoint.is_usable = endpoint.url.as_ref().is_some_and(|it| usable.contains(it));
+            }
+            self.all.retain(|it| it.is_usable || it.in_use() > 0);
+        }
+        for endpoint in &mut self.all {
+            let in_use = endpoint.in_use();
+            endpoint.limit.adjust(in_use, now);
+        }
+    }
+
+    pub(super) fn usable(&self) -> impl Iterator<Item = &Endpoint> {
+        self.all.iter().filter(|it| it.is_usable)
+    }
+
+    pub(super) fn find(&self, url: &str) -> Option<u64> {
+        let found = self.all.iter().find(|it| it.url.as_deref() == Some(url));
+        found.map(|it| it.id)
+    }
+
+    pub(super) fn get(&mut self, id: u64) -> Option<&mut Endpoint> {
+        self.all.iter_mut().find(|it| it.id == id)
+    }
+
+    /// The limits of all usable endpoints together.
+    pub(super) fn capacity(&self) -> u64 {
+        self.usable().map(|it| it.limit.seats()).sum()
+    }
+
+    pub(super) fn with_room(&self, lane: Lane) -> Option<u64> {
+        self.emptiest(|it| it.has_room(lane))
+    }
+
+    pub(super) fn with_reserve(&self) -> Option<u64> {
+        self.emptiest(Endpoint::has_reserve)
+    }
+
+    fn emptiest(&self, accepts: impl Fn(&Endpoint) -> bool) -> Option<u64> {
+        let candidates = self.usable().filter(|it| accepts(it));
+        candidates.max_by_key(|it| it.free()).map(|it| it.id)
+    }
+
+    /// The URL of `id` if the choice matters, because another endpoint is at its limit.
+    pub(super) fn preference(&self, id: u64) -> Option<Arc<str>> {
+        let matters = self.usable().any(|it| it.id != id && it.free() <= 0);
+        let chosen = self.all.iter().find(|it| matters && it.id == id);
+        chosen?.url.clone()
+    }
+
+    /// Changes the seats that a request holds at an endpoint.
+    pub(super) fn resize(&mut self, id: u64, lane: Lane, from: u64, to: u64) {
+        if let Some(endpoint) = self.get(id) {
+            let in_use = endpoint.in_use.get_mut(lane);
+            *in_use = in_use.saturating_sub(from) + to;
+            let in_use = endpoint.in_use();
+            endpoint.limit.note_use(in_use);
+        }
+    }
+}

@@ -1,0 +1,426 @@
+//! Overload protection: keeps the work at each apiserver below the point where it slows down.
+//!
+//! A request takes seats by its estimated cost ([`crate::cost`]). Each endpoint has a limit of seats
+//! that follows its latency (`limit`). Requests beyond the limits wait by lane and fairly between
+//! clients (`queue`), for a bounded time. `pool` holds that state under one lock.
+
+mod body;
+mod endpoints;
+mod limit;
+mod permit;
+mod pool;
+mod queue;
+mod status;
+
+#[cfg(test)]
+mod tests;
+
+use std::hash::BuildHasher as _;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use arc_swap::ArcSwap;
+use foldhash::HashMap;
+use foldhash::quality::{FixedState, RandomState};
+use http::StatusCode;
+use parking_lot::Mutex;
+use sluice_core::identity::UserInfo;
+use sluice_core::priority::{Lane, is_administrator, is_control_plane};
+use sluice_core::request::RequestInfo;
+use sluice_core::runtime::clock;
+use sluice_core::status::{Refusal, Stage};
+use tokio::sync::oneshot;
+
+use crate::cost::{CostModel, ListCost};
+use crate::flow::terms::Terms;
+pub use permit::Permit;
+use pool::{Arrival, Joined, Pool, Ranks};
+pub use status::{ClientStatus, EndpointStatus, LaneStatus, Status};
+
+/// How often [`Overload::tick`] has to be called.
+pub const TICK: Duration = Duration::from_millis(100);
+
+/// The most seats of one request. A larger list uses a core for longer, not more cores.
+const SEATS_MAX: u64 = 100;
+
+/// The order within a herd changes this often, so that nobody is last for ever.
+const RANK_SECONDS: u64 = 60;
+
+/// client-go sleeps as long as it is told, and would sleep through the end of an overload.
+const RETRY_AFTER_MAX: u64 = 30;
+
+/// The settings of an `OverloadPolicy`.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Settings {
+    /// The policy's name.
+    pub name: String,
+    /// How long a request may wait.
+    pub max_wait: Duration,
+    /// When clients are stopped automatically.
+    pub client_breakers: Option<ClientBreakers>,
+    system_users: Option<Terms>,
+    system_groups: Option<Terms>,
+}
+
+impl Settings {
+    /// Settings with the built-in lanes and no automatic breakers.
+    #[must_use]
+    pub fn new(name: &str, max_wait: Duration) -> Self {
+        Settings {
+            name: name.to_owned(),
+            max_wait,
+            client_breakers: None,
+            system_users: None,
+            system_groups: None,
+        }
+    }
+
+    /// Adds users and groups to the system lane, written as in a rule's `match`.
+    ///
+    /// # Errors
+    /// What is wrong with an entry.
+    pub fn with_system(mut self, users: &[String], groups: &[String]) -> Result<Self, String> {
+        self.system_users = Terms::compile(users).map_err(|(_, error)| error)?;
+        self.system_groups = Terms::compile(groups).map_err(|(_, error)| error)?;
+        Ok(self)
+    }
+
+    fn is_system(&self, user: &UserInfo) -> bool {
+        is_administrator(user)
+            || is_control_plane(user)
+            || self
+                .system_users
+                .as_ref()
+                .is_some_and(|it| it.admits(&user.name))
+            || self
+                .system_groups
+                .as_ref()
+                .is_some_and(|it| it.admits_all(&user.groups))
+    }
+}
+
+/// When a client's breaker trips by itself.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct ClientBreakers {
+    /// How many times its fair share a client has to ask for.
+    pub factor: u64,
+    /// For how long, during overload.
+    pub after: Duration,
+    /// How long the breaker stays open.
+    pub open_for: Duration,
+    /// How long the ramp after that takes.
+    pub ramp_over: Duration,
+}
+
+impl ClientBreakers {
+    /// See the fields.
+    #[must_use]
+    pub fn new(factor: u64, after: Duration, open_for: Duration, ramp_over: Duration) -> Self {
+        ClientBreakers {
+            factor,
+            after,
+            open_for,
+            ramp_over,
+        }
+    }
+}
+
+/// Who sends a request, and what the rules have decided about it.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Caller<'a> {
+    /// The user that the request is made as.
+    pub user: &'a Arc<UserInfo>,
+    /// With impersonation, the real caller.
+    pub impersonator: Option<&'a UserInfo>,
+    /// The client's address.
+    pub source: IpAddr,
+    /// The subset of endpoints that the request goes to.
+    pub subset: Option<&'a str>,
+    /// A rule exempts it: it is counted, but never waits.
+    pub is_exempt: bool,
+}
+
+impl<'a> Caller<'a> {
+    /// A user whom no rule applies to.
+    #[must_use]
+    pub fn new(user: &'a Arc<UserInfo>, source: IpAddr) -> Self {
+        Caller {
+            user,
+            impersonator: None,
+            source,
+            subset: None,
+            is_exempt: false,
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+struct ByLane<T> {
+    critical: T,
+    system: T,
+    workload: T,
+}
+
+impl<T> ByLane<T> {
+    fn get(&self, lane: Lane) -> &T {
+        match lane {
+            Lane::Critical => &self.critical,
+            Lane::System => &self.system,
+            _ => &self.workload,
+        }
+    }
+
+    fn get_mut(&mut self, lane: Lane) -> &mut T {
+        match lane {
+            Lane::Critical => &mut self.critical,
+            Lane::System => &mut self.system,
+            _ => &mut self.workload,
+        }
+    }
+}
+
+type SharedPool = Arc<Mutex<Pool>>;
+
+/// The overload protection of one cluster. It outlives reloads.
+#[derive(Debug)]
+pub struct Overload {
+    cluster: Arc<str>,
+    settings: ArcSwap<Settings>,
+    costs: Arc<CostModel>,
+    hasher: RandomState,
+    main: SharedPool,
+    /// For requests that rules send to a subset. Bounded by the names that operators write.
+    subsets: Mutex<HashMap<Arc<str>, SharedPool>>,
+}
+
+/// The result of asking for seats.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Entry {
+    permit: Permit,
+    woken: Option<oneshot::Receiver<()>>,
+}
+
+impl Entry {
+    /// Whether the request has to wait.
+    #[must_use]
+    pub fn is_queued(&self) -> bool {
+        self.woken.is_some()
+    }
+}
+
+impl Overload {
+    /// Protection for `cluster`, whose endpoints are learned at the first tick.
+    #[must_use]
+    pub fn new(cluster: &str, settings: Settings, costs: Arc<CostModel>, now: Instant) -> Self {
+        Overload {
+            cluster: cluster.into(),
+            main: Arc::new(Mutex::new(Pool::new(settings.max_wait, now))),
+            settings: ArcSwap::from_pointee(settings),
+            costs,
+            hasher: RandomState::default(),
+            subsets: Mutex::default(),
+        }
+    }
+
+    /// Takes new settings and keeps limits and queues.
+    pub fn apply(&self, settings: Settings) {
+        for (_, pool) in self.pools() {
+            pool.lock().max_wait = settings.max_wait;
+        }
+        self.settings.store(Arc::new(settings));
+    }
+
+    /// The settings in force.
+    #[must_use]
+    pub fn settings(&self) -> Arc<Settings> {
+        self.settings.load_full()
+    }
+
+    /// Whether a request takes seats. Logs and tunnels are the work of a kubelet or a pod.
+    #[must_use]
+    pub fn covers(info: &RequestInfo) -> bool {
+        !info.is_long_running() || info.is_watch()
+    }
+
+    /// The lane of a request, with the policy's additions to the system lane.
+    #[must_use]
+    pub fn lane(
+        &self,
+        info: &RequestInfo,
+        user: &UserInfo,
+        impersonator: Option<&UserInfo>,
+    ) -> Lane {
+        match Lane::of(info, user, impersonator) {
+            Lane::Workload => self.lane_of(impersonator.unwrap_or(user)),
+            lane => lane,
+        }
+    }
+
+    fn lane_of(&self, user: &UserInfo) -> Lane {
+        if self.settings.load().is_system(user) {
+            Lane::System
+        } else {
+            Lane::Workload
+        }
+    }
+
+    /// Takes seats for a request, or a place in the queue. [`Overload::wait`] completes it.
+    #[must_use]
+    pub fn enter(&self, info: &RequestInfo, caller: Caller<'_>, now: Instant) -> Entry {
+        let list = self.costs.estimate(&self.cluster, info, now);
+        let lane = self.lane(info, caller.user, caller.impersonator);
+        // Acting under many names must not multiply a caller's share.
+        let real = caller.impersonator.unwrap_or(caller.user);
+        let arrival = Arrival {
+            user: caller.user,
+            client: self.hasher.hash_one(&real.name),
+            lane,
+            fallback_lane: if lane == Lane::Critical {
+                self.lane_of(real)
+            } else {
+                lane
+            },
+            cost: list.as_ref().map_or(1, ListCost::units),
+            is_exempt: caller.is_exempt,
+        };
+        // The same on every replica, since a client's requests may reach several.
+        let ranks = || {
+            let hasher = FixedState::with_seed(clock::wall().as_secs() / RANK_SECONDS);
+            Ranks {
+                client: hasher.hash_one(&real.name),
+                source: hasher.hash_one((&real.name, caller.source)),
+            }
+        };
+        let shared = self.pool(caller.subset, now);
+        let mut pool = shared.lock();
+        let (id, joined) = pool.join(arrival, ranks, now);
+        // Small requests keep the balancer's choice, which knows about zones and cached reads.
+        let preferred = list.as_ref().and_then(|_| pool.preference(id));
+        drop(pool);
+        let woken = match joined {
+            Joined::Running => None,
+            Joined::Waiting(woken) => Some(woken),
+        };
+        let permit = Permit {
+            pool: shared,
+            id: Some(id),
+            list,
+            started: now,
+            preferred,
+        };
+        Entry { permit, woken }
+    }
+
+    /// Waits for the request's turn, if it is queued.
+    ///
+    /// # Errors
+    /// 429 with `Retry-After` when the request is shed or has waited for `max_wait`.
+    pub async fn wait(&self, entry: Entry) -> Result<Permit, Refusal> {
+        let Entry { mut permit, woken } = entry;
+        let (Some(woken), Some(id)) = (woken, permit.id) else {
+            return Ok(permit);
+        };
+        let settings = self.settings();
+        // The pool says what happened: the turn may have come together with the timeout.
+        let _ = Box::pin(tokio::time::timeout(settings.max_wait, woken)).await;
+        let now = clock::now();
+        let mut pool = permit.pool.lock();
+        if !pool.claim(id, now) {
+            let backlog = pool.backlog();
+            drop(pool);
+            return Err(rejection(&settings.name, backlog, self.hasher.hash_one(id)));
+        }
+        let preferred = pool.preference(id);
+        drop(pool);
+        (permit.started, permit.preferred) = (now, preferred);
+        Ok(permit)
+    }
+
+    /// Adjusts the limits. `usable` returns the endpoints that get the requests of a subset.
+    pub fn tick(&self, usable: impl Fn(Option<&str>) -> Vec<Arc<str>>, now: Instant) {
+        for (subset, pool) in self.pools() {
+            let usable = usable(subset.as_deref());
+            pool.lock().tick(&usable, now);
+        }
+    }
+
+    /// Workload clients that have asked for far more than their share through a lasting overload,
+    /// with the multiple of that share. Each is returned once. To be called about once a second.
+    #[must_use]
+    pub fn excessive_clients(&self, now: Instant) -> Vec<(Arc<UserInfo>, u64)> {
+        let Some(breakers) = self.settings.load().client_breakers else {
+            return Vec::new();
+        };
+        let mut found = Vec::new();
+        for (_, pool) in self.pools() {
+            let mut pool = pool.lock();
+            let (is_overloaded, capacity) = (pool.is_overloaded(now), pool.endpoints.capacity());
+            let clients = pool
+                .flows
+                .values()
+                .filter(|it| it.waiting_seats > 0)
+                .count() as u64;
+            // One large list at a time is never excessive.
+            let share = (capacity / clients.max(1)).max(SEATS_MAX);
+            for flow in pool
+                .flows
+                .values_mut()
+                .filter(|it| it.lane == Lane::Workload)
+            {
+                let multiple = (flow.running_seats + flow.waiting_seats) / share;
+                let since = flow.excessive_since.take().unwrap_or(now);
+                if !is_overloaded || multiple < breakers.factor {
+                    continue;
+                }
+                if now.saturating_duration_since(since) >= breakers.after {
+                    found.push((Arc::clone(&flow.user), multiple));
+                } else {
+                    flow.excessive_since = Some(since);
+                }
+            }
+        }
+        found
+    }
+
+    fn pool(&self, subset: Option<&str>, now: Instant) -> SharedPool {
+        let Some(subset) = subset else {
+            return Arc::clone(&self.main);
+        };
+        let mut subsets = self.subsets.lock();
+        if let Some(pool) = subsets.get(subset) {
+            return Arc::clone(pool);
+        }
+        let pool = Arc::new(Mutex::new(Pool::new(self.settings.load().max_wait, now)));
+        subsets.insert(subset.into(), Arc::clone(&pool));
+        pool
+    }
+
+    fn pools(&self) -> Vec<(Option<Arc<str>>, SharedPool)> {
+        let subsets = self.subsets.lock();
+        let named = subsets
+            .iter()
+            .map(|(name, it)| (Some(Arc::clone(name)), Arc::clone(it)));
+        std::iter::once((None, Arc::clone(&self.main)))
+            .chain(named)
+            .collect()
+    }
+}
+
+/// 429, because a 5xx at the start of a watch makes an informer list again.
+fn rejection(policy: &str, backlog: Duration, noise: u64) -> Refusal {
+    let message = format!(
+        "the apiservers are overloaded and OverloadPolicy {policy} has shed this request; retry later, and prefer watches, selectors and paged lists"
+    );
+    let code = StatusCode::TOO_MANY_REQUESTS;
+    let mut refusal = Refusal::new(Stage::Limit, code, "TooManyRequests", message);
+    let longest = backlog.as_secs().clamp(2, RETRY_AFTER_MAX);
+    let seconds = longest - noise % (longest / 2 + 1);
+    refusal.retry_after = u32::try_from(seconds).ok();
+    refusal.rule = Some(format!("overload/{policy}"));
+    refusal
+}

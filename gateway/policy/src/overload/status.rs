@@ -1,0 +1,147 @@
+//! What operators see of overload protection.
+
+use std::cmp::Reverse;
+use std::time::Instant;
+
+use foldhash::HashMap;
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use sluice_core::priority::Lane;
+
+use super::Overload;
+
+/// Enough to see who causes an overload.
+const CLIENTS_SHOWN: usize = 10;
+
+/// The state of one cluster's overload protection.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(rename = "OverloadStatus")]
+#[non_exhaustive]
+pub struct Status {
+    /// The cluster.
+    pub cluster: String,
+    /// The name of its `OverloadPolicy`.
+    pub policy: String,
+    /// Whether requests have recently waited for half of `maxWait` and some still wait.
+    pub overloaded: bool,
+    /// The usable endpoints.
+    pub endpoints: Vec<EndpointStatus>,
+    /// The lanes, highest first.
+    pub lanes: Vec<LaneStatus>,
+    /// The clients that ask for the most seats now.
+    pub clients: Vec<ClientStatus>,
+}
+
+/// The limit of one endpoint.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[schemars(rename = "OverloadEndpoint")]
+#[non_exhaustive]
+pub struct EndpointStatus {
+    /// Its URL.
+    pub endpoint: String,
+    /// The subset whose requests this limit is for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub subset: Option<String>,
+    /// The current limit, in seats.
+    pub limit: u64,
+    /// Seats in use.
+    pub in_use: u64,
+    /// The share of slow responses in the last second.
+    pub slow_percent: u64,
+}
+
+/// The requests of one lane.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "OverloadLane")]
+#[non_exhaustive]
+pub struct LaneStatus {
+    /// `critical`, `system` or `workload`.
+    pub lane: String,
+    /// Requests at an apiserver now.
+    pub running: u64,
+    /// Requests in the queue now.
+    pub waiting: u64,
+    /// Requests sent on so far.
+    pub admitted: u64,
+    /// Requests that have had to wait so far.
+    pub queued: u64,
+    /// Requests rejected so far.
+    pub rejected: u64,
+}
+
+/// The demand of one client.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "OverloadClient")]
+#[non_exhaustive]
+pub struct ClientStatus {
+    /// The user name.
+    pub client: String,
+    /// Seats in use.
+    pub seats: u64,
+    /// Requests in the queue.
+    pub waiting: u64,
+}
+
+impl Overload {
+    /// The current limits, queues and counters.
+    #[must_use]
+    pub fn status(&self, now: Instant) -> Status {
+        let lane = |lane: Lane| LaneStatus {
+            lane: lane.as_str().to_owned(),
+            ..LaneStatus::default()
+        };
+        let mut status = Status {
+            cluster: self.cluster.to_string(),
+            policy: self.settings.load().name.clone(),
+            lanes: Lane::ALL.map(lane).into(),
+            ..Status::default()
+        };
+        let mut flows = Vec::new();
+        for (subset, pool) in self.pools() {
+            let pool = pool.lock();
+            status.overloaded |= pool.is_overloaded(now);
+            status
+                .endpoints
+                .extend(pool.endpoints.usable().filter_map(|it| {
+                    Some(EndpointStatus {
+                        endpoint: it.url.as_deref()?.to_owned(),
+                        subset: subset.as_deref().map(str::to_owned),
+                        limit: it.limit.seats(),
+                        in_use: it.in_use(),
+                        slow_percent: it.limit.slow_percent(),
+                    })
+                }));
+            for (lane, sum) in Lane::ALL.into_iter().zip(&mut status.lanes) {
+                let counts = pool.counts.get(lane);
+                sum.running += counts.running;
+                sum.waiting += pool.queues.get(lane).len() as u64;
+                sum.admitted += counts.admitted;
+                sum.queued += counts.queued;
+                sum.rejected += counts.rejected;
+            }
+            flows.extend(pool.flows.iter().map(|(id, it)| {
+                let waiting = pool.queues.get(it.lane).len_of(*id) as u64;
+                (it.user.clone(), it.running_seats, it.waiting_seats, waiting)
+            }));
+        }
+        let mut clients: HashMap<&str, (u64, ClientStatus)> = HashMap::default();
+        for (user, running_seats, waiting_seats, waiting) in &flows {
+            let (demand, client) = clients.entry(user.name.as_str()).or_default();
+            *demand += running_seats + waiting_seats;
+            client.seats += running_seats;
+            client.waiting += waiting;
+        }
+        let mut clients: Vec<_> = clients.into_iter().collect();
+        clients.sort_unstable_by_key(|(name, (demand, _))| (Reverse(*demand), *name));
+        let heaviest = clients.into_iter().take(CLIENTS_SHOWN);
+        status
+            .clients
+            .extend(heaviest.map(|(name, (_, it))| ClientStatus {
+                client: name.to_owned(),
+                ..it
+            }));
+        status
+    }
+}

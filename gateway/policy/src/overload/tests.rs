@@ -1,0 +1,416 @@
+//! The pool under a simulated clock, and the permit with real response bodies.
+
+use std::net::Ipv4Addr;
+
+use bytes::Bytes;
+use http::{Method, Response};
+use sluice_core::body::Body;
+
+use super::body::Progress;
+use super::limit::{LIMIT_INITIAL, LIMIT_MIN, Sample};
+use super::pool::Outcome;
+use super::*;
+use crate::cost::tests::request;
+
+const MAX_WAIT: Duration = Duration::from_secs(10);
+const LARGE: u64 = 265;
+
+fn user(name: &str, groups: &[&str]) -> Arc<UserInfo> {
+    Arc::new(UserInfo {
+        name: name.to_owned(),
+        groups: groups.iter().map(|it| (*it).to_owned()).collect(),
+        ..UserInfo::default()
+    })
+}
+
+/// A pool with a clock that is moved by hand.
+struct Simulation {
+    pool: Pool,
+    now: Instant,
+    urls: Vec<Arc<str>>,
+    waiting: Vec<(u64, oneshot::Receiver<()>)>,
+}
+
+impl Simulation {
+    fn new(urls: &[&str]) -> Self {
+        let now = Instant::now();
+        let mut simulation = Simulation {
+            pool: Pool::new(MAX_WAIT, now),
+            now,
+            urls: urls.iter().map(|it| Arc::from(*it)).collect(),
+            waiting: Vec::new(),
+        };
+        simulation.pass(TICK);
+        simulation
+    }
+
+    fn pass(&mut self, time: Duration) {
+        for _ in 0..time.as_millis() / TICK.as_millis() {
+            self.now += TICK;
+            self.pool.tick(&self.urls, self.now);
+        }
+    }
+
+    /// The request's id, and whether it started at once. A client's number is also its rank.
+    fn send(&mut self, client: u64, source: u64, lane: Lane, cost: u64) -> (u64, bool) {
+        let arrival = Arrival {
+            user: &user("client", &[]),
+            client,
+            lane,
+            fallback_lane: Lane::Workload,
+            cost,
+            is_exempt: false,
+        };
+        match self
+            .pool
+            .join(arrival, || Ranks { client, source }, self.now)
+        {
+            (id, Joined::Running) => (id, true),
+            (id, Joined::Waiting(woken)) => {
+                self.waiting.push((id, woken));
+                (id, false)
+            }
+        }
+    }
+
+    fn list(&mut self, client: u64) -> u64 {
+        self.send(client, 0, Lane::Workload, LARGE).0
+    }
+
+    /// The requests that have started, and those that were shed, since the last call.
+    fn woken(&mut self) -> (Vec<u64>, Vec<u64>) {
+        let is_woken = |it: &mut (u64, oneshot::Receiver<()>)| {
+            it.1.try_recv() == Err(oneshot::error::TryRecvError::Closed)
+        };
+        let woken: Vec<_> = self
+            .waiting
+            .extract_if(.., is_woken)
+            .map(|it| it.0)
+            .collect();
+        woken
+            .into_iter()
+            .partition(|id| self.pool.claim(*id, self.now))
+    }
+
+    fn finish(&mut self, id: u64) -> Vec<u64> {
+        self.pool.finish(id, Outcome::default(), self.now);
+        self.woken().0
+    }
+
+    /// Ten heartbeats that `url` serves in `millis` each, and one second.
+    fn second_with_latency(&mut self, url: &str, millis: u64) {
+        for _ in 0..10 {
+            let (id, _) = self.send(99, 0, Lane::Critical, 1);
+            assert!(self.pool.place(id, url));
+            let sample = Some(Sample {
+                kind: 1,
+                took: Duration::from_millis(millis),
+                units: 1,
+            });
+            self.pool
+                .finish(id, Outcome { sample, cost: None }, self.now);
+        }
+        self.pass(Duration::from_secs(1));
+    }
+
+    fn limits(&self) -> Vec<u64> {
+        self.pool
+            .endpoints
+            .usable()
+            .map(|it| it.limit.seats())
+            .collect()
+    }
+}
+
+#[test]
+fn a_flood_of_lists_delays_neither_higher_lanes_nor_small_requests() {
+    let mut sim = Simulation::new(&["a"]);
+    let started = (0..300)
+        .filter(|_| sim.send(1, 0, Lane::Workload, LARGE).1)
+        .count();
+    assert_eq!(started, 2);
+    assert!(sim.send(2, 0, Lane::Critical, 1).1);
+    assert!(sim.send(3, 0, Lane::System, LARGE).1);
+    assert!(sim.send(4, 0, Lane::Workload, 1).1);
+    assert!(
+        sim.send(1, 0, Lane::Workload, 1).1,
+        "the flooder's own gets"
+    );
+}
+
+#[test]
+fn a_flood_of_leases_loses_its_priority() {
+    let mut sim = Simulation::new(&["a"]);
+    let started = (0..1000)
+        .filter(|_| sim.send(1, 0, Lane::Critical, 1).1)
+        .count();
+    assert_eq!(started as u64, LIMIT_INITIAL);
+    assert!(sim.send(2, 0, Lane::Critical, 1).1);
+}
+
+#[test]
+fn clients_get_equal_cost_however_many_requests_they_send() {
+    let mut sim = Simulation::new(&["a"]);
+    let flood: Vec<_> = (0..300).map(|_| sim.list(1)).collect();
+    let modest: Vec<_> = (0..100)
+        .map(|_| sim.send(2, 0, Lane::Workload, LARGE / 2).0)
+        .collect();
+    let (mut running, mut order) = (flood.first().copied(), Vec::new());
+    for _ in 0..30 {
+        running = sim.finish(running.unwrap()).pop();
+        order.extend(running);
+    }
+    let of_modest = order.iter().filter(|id| modest.contains(id)).count();
+    assert!((19..=21).contains(&of_modest), "{of_modest} of 30");
+}
+
+#[test]
+fn the_same_sources_of_one_account_are_served_first_and_the_last_are_shed() {
+    let mut sim = Simulation::new(&["a"]);
+    let (running, _) = (sim.list(1), sim.list(1));
+    let ids: Vec<_> = (1..=1000)
+        .rev()
+        .map(|source| sim.send(1, source, Lane::Workload, LARGE).0)
+        .collect();
+    let (first_page, _) = sim.send(1, 0, Lane::Workload, LARGE);
+    assert_eq!(sim.woken().1, ids.get(..1).unwrap());
+    let (second_page, _) = sim.send(1, 0, Lane::Workload, LARGE);
+    assert_eq!(sim.finish(running), [first_page]);
+    assert_eq!(sim.finish(first_page), [second_page]);
+}
+
+#[test]
+fn a_herd_of_accounts_is_thinned_by_rank_only_once_the_queue_stands() {
+    let mut sim = Simulation::new(&["a"]);
+    let (running, _) = (sim.list(0), sim.list(0));
+    let herd: Vec<_> = (1..=100).map(|client| sim.list(client)).collect();
+    assert_eq!(sim.woken(), (vec![], vec![]));
+    sim.now += MAX_WAIT / 2;
+    assert_eq!(sim.finish(running).len(), 1);
+    let late = sim.list(101);
+    let (_, shed) = sim.woken();
+    assert_eq!(shed, [herd.get(9..).unwrap(), &[late]].concat());
+}
+
+#[test]
+fn the_limit_of_a_slow_endpoint_falls_stays_down_and_recovers() {
+    let mut sim = Simulation::new(&["a", "b"]);
+    sim.second_with_latency("a", 3);
+    let flood: Vec<_> = (0..300).map(|_| sim.list(1)).collect();
+    // Latency follows the lists in flight, as on a server with one core.
+    let mut running: Vec<_> = flood.iter().copied().take(4).collect();
+    for second in 0..600 {
+        let lists = sim.pool.endpoints.usable().next().unwrap().in_use() / SEATS_MAX;
+        sim.second_with_latency("a", if lists > 1 { 60 } else { 5 });
+        running.extend(sim.woken().0);
+        for id in std::mem::take(&mut running) {
+            running.extend(sim.finish(id));
+            let (id, started) = sim.send(1, 0, Lane::Workload, LARGE);
+            running.extend(started.then_some(id));
+        }
+        let limit = sim.limits().remove(0);
+        assert!(
+            second < 5 || (LIMIT_MIN..150).contains(&limit),
+            "{limit} after {second} s"
+        );
+    }
+    assert!(sim.limits().remove(1) > LIMIT_INITIAL);
+    let waiting: Vec<_> = sim.waiting.iter().map(|it| it.0).collect();
+    for id in waiting.into_iter().chain(running) {
+        sim.finish(id);
+    }
+    sim.pass(Duration::from_secs(8));
+    assert_eq!(sim.limits().remove(0), LIMIT_INITIAL);
+    assert!(sim.pool.flows.is_empty());
+}
+
+#[test]
+fn lists_that_hang_on_a_healthy_apiserver_do_not_block_the_lane() {
+    let mut sim = Simulation::new(&["a"]);
+    let (_, _, other) = (sim.list(1), sim.list(1), sim.list(2));
+    sim.second_with_latency("a", 3);
+    assert_eq!(sim.woken().0, [other]);
+}
+
+#[test]
+fn a_client_that_stops_reading_gives_up_its_seats() {
+    let mut sim = Simulation::new(&["a"]);
+    let stalled = [sim.list(1), sim.list(1)];
+    let others = [sim.list(2), sim.list(2)];
+    for id in stalled {
+        sim.pool.follow(id, Arc::new(Progress::default()));
+    }
+    sim.pass(8 * TICK);
+    assert_eq!(sim.woken().0, others);
+}
+
+#[test]
+fn a_million_clients_leave_nothing_behind_and_the_queue_is_bounded() {
+    let mut sim = Simulation::new(&["a"]);
+    let (caller, now) = (user("client", &[]), sim.now);
+    for client in 0..1_000_000 {
+        let arrival = Arrival {
+            user: &caller,
+            client,
+            lane: Lane::Workload,
+            fallback_lane: Lane::Workload,
+            cost: LARGE,
+            is_exempt: false,
+        };
+        sim.pool.join(arrival, || Ranks { client, source: 0 }, now);
+    }
+    assert_eq!(sim.pool.flows.len(), 10_002);
+}
+
+fn overload(settings: Settings) -> Overload {
+    let overload = Overload::new("prod", settings, Arc::default(), Instant::now());
+    overload.tick(|_| vec!["a".into()], Instant::now());
+    overload
+}
+
+fn enter(overload: &Overload, uri: &str, now: Instant) -> Entry {
+    let agent = user("agent", &[]);
+    let caller = Caller::new(&agent, Ipv4Addr::LOCALHOST.into());
+    overload.enter(&request(Method::GET, uri), caller, now)
+}
+
+fn in_use(overload: &Overload) -> u64 {
+    overload.status(Instant::now()).endpoints.remove(0).in_use
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_request_that_waits_too_long_gets_a_jittered_429() {
+    let overload = overload(Settings::new("default", MAX_WAIT));
+    let mut entries: Vec<_> = (0..100)
+        .map(|_| enter(&overload, "/api/v1/pods", Instant::now()))
+        .collect();
+    let mut waits = Vec::new();
+    for entry in entries.split_off(2) {
+        let refusal = overload.wait(entry).await.unwrap_err();
+        assert_eq!(refusal.code, 429);
+        waits.push(refusal.retry_after.unwrap());
+    }
+    let (busy, last) = (waits.get(..60).unwrap(), waits.last().unwrap());
+    assert!(
+        busy.iter().all(|it| (15..=30).contains(it)) && *last <= 2,
+        "{waits:?}"
+    );
+    assert!(busy.iter().any(|it| Some(it) != busy.first()));
+    drop(entries);
+    assert_eq!(in_use(&overload), 0);
+}
+
+#[tokio::test]
+async fn a_list_holds_its_seats_until_it_is_sent_and_teaches_its_size() {
+    let bookmark = r#"{"type":"BOOKMARK","object":{"k8s.io/initial-events-end":"true"}}"#;
+    let streaming = "/api/v1/pods?watch=1&sendInitialEvents=true&allowWatchBookmarks=true";
+    for uri in ["/api/v1/pods", streaming] {
+        let overload = overload(Settings::new("default", MAX_WAIT));
+        let permit = overload
+            .wait(enter(&overload, uri, Instant::now()))
+            .await
+            .unwrap();
+        let body = Body::from(Bytes::from(format!(
+            "{}\n{bookmark}\n",
+            "x".repeat(500_000)
+        )));
+        let response = Response::builder().header("content-type", "application/json");
+        let info = request(Method::GET, uri);
+        let (response, price) = permit.respond(
+            &info,
+            Some("a"),
+            response.body(body).unwrap(),
+            Instant::now(),
+        );
+        assert_eq!(in_use(&overload), SEATS_MAX);
+        let sent = response
+            .into_body()
+            .collect_up_to(1 << 20)
+            .await
+            .unwrap()
+            .len();
+        assert_eq!((in_use(&overload), price.units(sent as u64)), (0, 6));
+        let _again = enter(&overload, uri, Instant::now());
+        assert_eq!(in_use(&overload), 6);
+    }
+}
+
+#[test]
+fn a_client_is_excessive_only_after_a_lasting_overload() {
+    let mut settings = Settings::new("default", MAX_WAIT);
+    let second = Duration::from_secs(1);
+    settings.client_breakers = Some(ClientBreakers::new(10, 3 * second, second, second));
+    let (overload, start) = (overload(settings), Instant::now());
+    let entries: Vec<_> = (0..50)
+        .map(|_| enter(&overload, "/api/v1/pods", start))
+        .collect();
+    assert!(overload.excessive_clients(start).is_empty());
+    let timed_out = entries.last().unwrap().permit.id.unwrap();
+    overload.main.lock().claim(timed_out, start + MAX_WAIT);
+    let found = |after| overload.excessive_clients(start + MAX_WAIT + after * second);
+    assert!(found(0).is_empty() && found(2).is_empty());
+    assert_eq!(found(3), [(user("agent", &[]), 24)]);
+}
+
+#[test]
+fn lanes_follow_the_request_and_the_real_caller() {
+    let added = Settings::new("default", MAX_WAIT).with_system(&[], &["sre".to_owned()]);
+    let overload = overload(added.unwrap());
+    let account = |name: &str| user(&format!("system:serviceaccount:kube-system:{name}"), &[]);
+    let (node, plain) = (user("system:node:a", &["system:nodes"]), user("plain", &[]));
+    let lease = "/apis/coordination.k8s.io/v1/namespaces/a/leases/b";
+    for (who, method, uri, lane) in [
+        (
+            &node,
+            Method::PATCH,
+            "/api/v1/nodes/a/status",
+            Lane::Critical,
+        ),
+        (&plain, Method::PUT, lease, Lane::Critical),
+        (&plain, Method::GET, "/readyz/etcd", Lane::Critical),
+        (
+            &plain,
+            Method::PATCH,
+            "/api/v1/nodes/a/status",
+            Lane::Workload,
+        ),
+        (&node, Method::GET, "/api/v1/pods", Lane::Workload),
+        (
+            &account("job-controller"),
+            Method::GET,
+            "/api/v1/pods",
+            Lane::System,
+        ),
+        (
+            &account("generic-garbage-collector"),
+            Method::GET,
+            "/api",
+            Lane::System,
+        ),
+        (
+            &account("cilium"),
+            Method::GET,
+            "/api/v1/pods",
+            Lane::Workload,
+        ),
+        (
+            &user("a", &["kubeadm:cluster-admins"]),
+            Method::GET,
+            "/api",
+            Lane::System,
+        ),
+        (&user("b", &["sre"]), Method::GET, "/api", Lane::System),
+    ] {
+        assert_eq!(
+            overload.lane(&request(method, uri), who, None),
+            lane,
+            "{} {uri}",
+            who.name
+        );
+    }
+    let heartbeat = request(Method::PUT, lease);
+    assert_eq!(
+        overload.lane(&heartbeat, &node, Some(&plain)),
+        Lane::Workload
+    );
+}

@@ -1,0 +1,82 @@
+//! `sluice overload`: the limits, queues and heaviest clients of a running gateway.
+
+use std::io::Write as _;
+
+use sluice_policy::overload::Status;
+
+use super::ConnectionArgs;
+use super::output::{OutputFormat, structured, table};
+
+#[derive(Clone, Debug, clap::Args)]
+pub(super) struct OverloadArgs {
+    #[command(flatten)]
+    connection: ConnectionArgs,
+    /// Output format.
+    #[arg(short, long, value_enum, default_value_t)]
+    output: OutputFormat,
+}
+
+pub(super) async fn run(args: OverloadArgs) -> Result<(), Box<dyn std::error::Error>> {
+    let response = args.connection.open()?.get("/admin/v1/overload").await?;
+    let text = match structured(args.output, &response) {
+        Some(text) => text,
+        None => {
+            let items = response.get("items").cloned().unwrap_or_default();
+            let clusters: Vec<Status> = serde_json::from_value(items)?;
+            if clusters.is_empty() {
+                "no cluster has an OverloadPolicy\n".to_owned()
+            } else {
+                clusters.iter().map(render).collect::<Vec<_>>().join("\n")
+            }
+        }
+    };
+    Ok(std::io::stdout().write_all(text.as_bytes())?)
+}
+
+fn render(status: &Status) -> String {
+    let state = if status.overloaded {
+        "overloaded"
+    } else {
+        "not overloaded"
+    };
+    let endpoints = status.endpoints.iter().map(|it| {
+        [
+            it.endpoint.clone(),
+            it.subset.clone().unwrap_or_else(|| "-".to_owned()),
+            it.limit.to_string(),
+            it.in_use.to_string(),
+            format!("{}%", it.slow_percent),
+        ]
+    });
+    let lanes = status.lanes.iter().map(|it| {
+        [
+            it.lane.clone(),
+            it.running.to_string(),
+            it.waiting.to_string(),
+            it.admitted.to_string(),
+            it.rejected.to_string(),
+        ]
+    });
+    let clients = status.clients.iter().map(|it| {
+        let name = it.client.clone();
+        [name, it.seats.to_string(), it.waiting.to_string()]
+    });
+    let mut parts = vec![
+        format!("cluster {}: {state}\n", status.cluster),
+        table(
+            ["ENDPOINT", "SUBSET", "LIMIT", "IN USE", "SLOW"],
+            &endpoints.collect::<Vec<_>>(),
+        ),
+        table(
+            ["LANE", "RUNNING", "WAITING", "ADMITTED", "REJECTED"],
+            &lanes.collect::<Vec<_>>(),
+        ),
+    ];
+    if !status.clients.is_empty() {
+        parts.push(table(
+            ["CLIENT", "SEATS", "WAITING"],
+            &clients.collect::<Vec<_>>(),
+        ));
+    }
+    parts.join("\n")
+}

@@ -1,0 +1,36 @@
+//! From an `OverloadPolicy` to its settings.
+
+use sluice_config::RuleSet;
+use sluice_policy::flow::SpecFault;
+use sluice_policy::overload::{ClientBreakers, Settings};
+
+use super::rate::entries;
+
+/// `None` for a cluster without a policy.
+pub(in crate::control) fn lower_overload(
+    rules: &RuleSet,
+    cluster: &str,
+) -> Result<Option<Settings>, SpecFault> {
+    let mut policies = rules.overloads.iter();
+    let Some(policy) = policies.find(|it| it.spec.cluster.as_str() == cluster) else {
+        return Ok(None);
+    };
+    let (name, spec) = (policy.metadata.name.as_str(), &policy.spec);
+    let mut settings = Settings::new(name, spec.max_wait.get());
+    settings.client_breakers = spec.client_breakers.as_ref().map(|it| {
+        let factor = it.factor.get().get().into();
+        ClientBreakers::new(
+            factor,
+            it.after.get(),
+            it.open_for.get(),
+            it.ramp_over.get(),
+        )
+    });
+    let settings =
+        settings.with_system(&entries(&spec.system_users), &entries(&spec.system_groups));
+    settings.map(Some).map_err(|fault| SpecFault {
+        rule: format!("overload/{name}"),
+        field: "systemUsers or systemGroups".to_owned(),
+        fault,
+    })
+}
