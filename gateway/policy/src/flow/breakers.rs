@@ -1,8 +1,13 @@
 //! Breakers that operators move by hand: of a cluster, a rule, or a client.
 //!
 //! Only breakers that are not closed exist, so the set is small, and requests pay one read of a
-//! number while it is empty. A cluster's breaker lets node heartbeats pass unless told otherwise:
+//! number while it is empty. Heartbeats and leader election pass unless the trip says otherwise:
 //! nodes that cannot renew their leases are taken for dead, and their pods are evicted.
+
+mod filter;
+
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -11,17 +16,22 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use serde::Serialize;
-use sluice_core::identity::UserInfo;
-use sluice_core::request::RequestInfo;
 use sluice_core::status::Refusal;
 use sluice_ratelimit::{Breaker, BreakerPolicy, Cause, Epoch, Percent, PhaseView, Ramp};
 
 use super::refuse;
 use super::terms::Glob;
+use filter::Selection;
+
+pub use filter::BreakerFilter;
+pub(super) use filter::Who;
 
 /// Breakers that may be open at once. Each costs every request a comparison, and hundreds of them
 /// are a rule that should be written down.
 const BREAKERS_MAX: usize = 256;
+
+/// How long before the start of the process a restored breaker may have been tripped.
+const AGE_MAX: Duration = Duration::from_secs(20 * 365 * 24 * 60 * 60);
 
 /// When a trip's time runs out, the clients who waited do not all return at once.
 const POLICY: BreakerPolicy = BreakerPolicy {
@@ -87,11 +97,11 @@ pub struct Trip {
     pub lasting: Option<Duration>,
     /// Who does it.
     pub by: String,
-    /// Of a cluster: whether nodes' heartbeats stop too.
+    /// Whether heartbeats and leader election stop too.
     pub heartbeats: Heartbeats,
 }
 
-/// What a cluster's breaker does to the heartbeats of nodes.
+/// What a breaker does to the heartbeats of nodes and to leader election.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Heartbeats {
     /// They pass.
@@ -101,20 +111,58 @@ pub enum Heartbeats {
     Stop,
 }
 
+/// What a breaker rejects and why, whatever its phase.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct BreakerTerms {
+    /// Why it was tripped; clients are told.
+    pub reason: String,
+    /// Who tripped it.
+    pub by: String,
+    /// Whether heartbeats and leader election stop too.
+    pub heartbeats: Heartbeats,
+    /// Which requests it applies to.
+    pub filter: BreakerFilter,
+}
+
+impl BreakerTerms {
+    /// Terms of these parts.
+    #[must_use]
+    pub fn new(reason: &str, by: &str, heartbeats: Heartbeats, filter: BreakerFilter) -> Self {
+        BreakerTerms {
+            reason: reason.to_owned(),
+            by: by.to_owned(),
+            heartbeats,
+            filter,
+        }
+    }
+
+    /// The terms of a ramp that no trip came before.
+    #[must_use]
+    pub fn of_ramp(by: &str) -> Self {
+        let filter = BreakerFilter::default();
+        BreakerTerms::new("ramped up by hand", by, Heartbeats::Spare, filter)
+    }
+}
+
 #[derive(Debug)]
 struct Entry {
     scope: Scope,
     name: String,
     glob: Option<Glob>,
-    reason: String,
-    by: String,
-    heartbeats: Heartbeats,
+    terms: BreakerTerms,
+    selection: Selection,
     breaker: Breaker,
 }
 
 impl Entry {
     fn is(&self, scope: Scope, name: &str) -> bool {
         self.scope == scope && self.name == name
+    }
+
+    fn stops_caller(&self, cluster: &str, who: &Who<'_>) -> bool {
+        self.stops(Scope::Cluster, cluster)
+            || who.users().any(|it| self.stops(Scope::Client, &it.name))
     }
 
     fn stops(&self, scope: Scope, name: &str) -> bool {
@@ -151,13 +199,6 @@ pub struct ManualBreaker {
     pub refused: u64,
 }
 
-/// Who makes a request: whom it is made as, and who really makes it where that is another.
-#[derive(Clone, Copy)]
-pub(super) struct Who<'a> {
-    pub(super) user: &'a UserInfo,
-    pub(super) impersonator: Option<&'a UserInfo>,
-}
-
 /// All breakers moved by hand.
 #[derive(Debug)]
 pub struct Breakers {
@@ -170,9 +211,12 @@ pub struct Breakers {
 }
 
 impl Breakers {
+    /// The ramp that follows a trip whose time has run out.
+    pub const RELEASE: Ramp = POLICY.ramp;
+
     pub(super) fn new(now: Instant) -> Self {
         Breakers {
-            epoch: Epoch::new(now),
+            epoch: Epoch::new(now.checked_sub(AGE_MAX).unwrap_or(now)),
             open: AtomicUsize::new(0),
             entries: ArcSwap::default(),
             change: Mutex::default(),
@@ -190,11 +234,57 @@ impl Breakers {
         trip: Trip,
         now: Instant,
     ) -> Result<(), BreakerFault> {
-        let breaker = Breaker::new();
-        breaker.trip(trip.reason.clone(), trip.lasting, self.epoch.moment(now));
-        let entry = entry(scope, name, trip, breaker)?;
+        let filter = BreakerFilter::default();
+        let terms = BreakerTerms::new(&trip.reason, &trip.by, trip.heartbeats, filter);
+        self.open(scope, name, &terms, trip.lasting, now)
+    }
+
+    /// As [`Breakers::trip`], with a filter. `since` may be in the past.
+    ///
+    /// # Errors
+    /// As [`Breakers::trip`]; [`BreakerFault::Name`] also if [`BreakerFilter::check`] fails.
+    pub fn open(
+        &self,
+        scope: Scope,
+        name: &str,
+        terms: &BreakerTerms,
+        lasting: Option<Duration>,
+        since: Instant,
+    ) -> Result<(), BreakerFault> {
+        let entry = entry(scope, name, terms)?;
+        let at = self.epoch.moment(since);
+        entry.breaker.trip(terms.reason.clone(), lasting, at);
         let _held = self.change.lock();
         self.put_locked(entry)
+    }
+
+    /// As [`Breakers::ramp`], under these terms. `since` may be in the past.
+    ///
+    /// # Errors
+    /// As [`Breakers::open`].
+    pub fn open_ramp(
+        &self,
+        scope: Scope,
+        name: &str,
+        terms: &BreakerTerms,
+        ramp: Ramp,
+        since: Instant,
+    ) -> Result<(), BreakerFault> {
+        let _held = self.change.lock();
+        self.ramp_locked(scope, name, terms, ramp, since)
+    }
+
+    /// The terms of a breaker that is not closed.
+    #[must_use]
+    pub fn terms(&self, scope: Scope, name: &str, now: Instant) -> Option<BreakerTerms> {
+        self.sweep(now);
+        self.find(scope, name).map(|it| it.terms.clone())
+    }
+
+    /// Whether the client breaker called `pattern` applies to `user`.
+    #[must_use]
+    pub fn names_client(pattern: &str, user: &str) -> bool {
+        Glob::new(pattern).map_or(pattern == user, |glob| glob.matches(user))
     }
 
     /// Closes a breaker at once.
@@ -226,22 +316,10 @@ impl Breakers {
         by: &str,
         now: Instant,
     ) -> Result<(), BreakerFault> {
-        let at = self.epoch.moment(now);
         let _held = self.change.lock();
-        let entries = self.entries.load();
-        if let Some(found) = entries.iter().find(|entry| entry.is(scope, name)) {
-            found.breaker.ramp(ramp, at);
-            return Ok(());
-        }
-        let terms = Trip {
-            reason: "ramped up by hand".to_owned(),
-            lasting: None,
-            by: by.to_owned(),
-            heartbeats: Heartbeats::Spare,
-        };
-        let breaker = Breaker::new();
-        breaker.ramp(ramp, at);
-        self.put_locked(entry(scope, name, terms, breaker)?)
+        let found = self.find(scope, name);
+        let terms = found.map_or_else(|| BreakerTerms::of_ramp(by), |it| it.terms.clone());
+        self.ramp_locked(scope, name, &terms, ramp, now)
     }
 
     /// All breakers that are not closed.
@@ -278,43 +356,25 @@ impl Breakers {
     pub(super) fn admit(
         &self,
         cluster: &str,
-        info: &RequestInfo,
-        who: Who<'_>,
+        who: &Who<'_>,
         now: Instant,
         noise: u64,
     ) -> Result<(), Refusal> {
-        // Acting as a node does not make a heartbeat.
-        let is_heartbeat = who.impersonator.is_none() && is_heartbeat(info, who.user);
-        self.ask(now, noise, |entry| match entry.scope {
-            Scope::Cluster => {
-                let is_spared = is_heartbeat && entry.heartbeats == Heartbeats::Spare;
-                !is_spared && entry.stops(Scope::Cluster, cluster)
-            }
-            Scope::Client => {
-                let mut both = std::iter::once(who.user).chain(who.impersonator);
-                both.any(|user| entry.stops(Scope::Client, &user.name))
-            }
-            Scope::Rule => false,
-        })
+        self.ask(who, now, noise, |entry| entry.stops_caller(cluster, who))
     }
 
     /// The breakers that would be asked about a request that matches `rules`. Counts nothing.
     pub(super) fn concerning(
         &self,
         cluster: &str,
-        info: &RequestInfo,
-        who: Who<'_>,
+        who: &Who<'_>,
         rules: &[&str],
         now: Instant,
     ) -> Vec<ManualBreaker> {
-        let concerns = |entry: &&Arc<Entry>| match entry.scope {
-            Scope::Cluster => {
-                let is_spared =
-                    entry.heartbeats == Heartbeats::Spare && is_heartbeat(info, who.user);
-                !is_spared && entry.stops(Scope::Cluster, cluster)
-            }
-            Scope::Client => entry.stops(Scope::Client, &who.user.name),
-            Scope::Rule => rules.iter().any(|rule| entry.stops(Scope::Rule, rule)),
+        let concerns = |entry: &&Arc<Entry>| {
+            let is_in_scope = entry.stops_caller(cluster, who)
+                || rules.iter().any(|rule| entry.stops(Scope::Rule, rule));
+            is_in_scope && entry.selection.contains(who)
         };
         let (at, entries) = (self.epoch.moment(now), self.entries.load());
         let show = |entry: &Arc<Entry>| show(entry, &entry.breaker.view(&POLICY, at));
@@ -322,25 +382,61 @@ impl Breakers {
     }
 
     /// Asks the breaker of a rule.
-    pub(super) fn admit_rule(&self, rule: &str, now: Instant, noise: u64) -> Result<(), Refusal> {
-        self.ask(now, noise, |entry| entry.stops(Scope::Rule, rule))
+    pub(super) fn admit_rule(
+        &self,
+        rule: &str,
+        who: &Who<'_>,
+        now: Instant,
+        noise: u64,
+    ) -> Result<(), Refusal> {
+        self.ask(who, now, noise, |entry| entry.stops(Scope::Rule, rule))
     }
 
     fn ask(
         &self,
+        who: &Who<'_>,
         now: Instant,
         noise: u64,
         concerns: impl Fn(&Entry) -> bool,
     ) -> Result<(), Refusal> {
         let at = self.epoch.moment(now);
         let entries = self.entries.load();
-        for entry in entries.iter().filter(|entry| concerns(entry)) {
+        let applies = |entry: &&Arc<Entry>| concerns(entry) && entry.selection.contains(who);
+        for entry in entries.iter().filter(applies) {
             if let Err(rejection) = entry.breaker.admit(&POLICY, at, noise) {
-                let (name, reason) = (&entry.name, &entry.reason);
-                return Err(refuse::by_breaker(entry.scope, name, reason, &rejection));
+                let (name, reason) = (&entry.name, &entry.terms.reason);
+                let mut refusal = refuse::by_breaker(entry.scope, name, reason, &rejection);
+                if who.is_interactive() {
+                    refusal.retry_after = None;
+                }
+                return Err(refusal);
             }
         }
         Ok(())
+    }
+
+    fn find(&self, scope: Scope, name: &str) -> Option<Arc<Entry>> {
+        let entries = self.entries.load();
+        entries.iter().find(|it| it.is(scope, name)).cloned()
+    }
+
+    fn ramp_locked(
+        &self,
+        scope: Scope,
+        name: &str,
+        terms: &BreakerTerms,
+        ramp: Ramp,
+        since: Instant,
+    ) -> Result<(), BreakerFault> {
+        let at = self.epoch.moment(since);
+        // The same entry keeps its count of rejections.
+        if let Some(found) = self.find(scope, name).filter(|it| it.terms == *terms) {
+            found.breaker.ramp(ramp, at);
+            return Ok(());
+        }
+        let entry = entry(scope, name, terms)?;
+        entry.breaker.ramp(ramp, at);
+        self.put_locked(entry)
     }
 
     fn put_locked(&self, entry: Entry) -> Result<(), BreakerFault> {
@@ -361,25 +457,20 @@ impl Breakers {
     }
 }
 
-fn entry(scope: Scope, name: &str, trip: Trip, breaker: Breaker) -> Result<Entry, BreakerFault> {
+fn entry(scope: Scope, name: &str, terms: &BreakerTerms) -> Result<Entry, BreakerFault> {
+    let invalid = || BreakerFault::Name(name.to_owned());
     let is_everybody = name.chars().all(|c| c == '*');
     if scope == Scope::Client && is_everybody {
-        return Err(BreakerFault::Name(name.to_owned()));
+        return Err(invalid());
     }
-    let Trip {
-        reason,
-        lasting: _, // already in the breaker
-        by,
-        heartbeats,
-    } = trip;
+    let selection = Selection::compile(&terms.filter, scope, terms.heartbeats);
     Ok(Entry {
         scope,
         name: name.to_owned(),
         glob: Glob::new(name).filter(|_| scope == Scope::Client),
-        reason,
-        by,
-        heartbeats,
-        breaker,
+        terms: terms.clone(),
+        selection: selection.map_err(|_| invalid())?,
+        breaker: Breaker::new(),
     })
 }
 
@@ -401,20 +492,10 @@ fn show(entry: &Entry, view: &sluice_ratelimit::BreakerView) -> Option<ManualBre
         name: entry.name.clone(),
         phase,
         admitting_percent: admitting,
-        reason: entry.reason.clone(),
-        by: entry.by.clone(),
+        reason: entry.terms.reason.clone(),
+        by: entry.terms.by.clone(),
         since_seconds: view.since.as_secs(),
         remaining_seconds: remaining.map(|span| span.as_secs()),
         refused: view.refused,
     })
-}
-
-/// Whether a node says that it lives: its lease, or its status.
-fn is_heartbeat(info: &RequestInfo, user: &UserInfo) -> bool {
-    let is_lease = info.resource() == "leases"
-        && info.group() == "coordination.k8s.io"
-        && info.namespace() == "kube-node-lease";
-    let is_status =
-        info.resource() == "nodes" && info.group().is_empty() && info.subresource() == "status";
-    (is_lease || is_status) && user.is_member("system:nodes")
 }

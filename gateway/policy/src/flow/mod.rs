@@ -34,7 +34,9 @@ mod extras_tests;
 mod tests;
 
 pub use admission::Admission;
-pub use breakers::{BreakerFault, Breakers, Heartbeats, ManualBreaker, Scope, Trip};
+pub use breakers::{
+    BreakerFault, BreakerFilter, BreakerTerms, Breakers, Heartbeats, ManualBreaker, Scope, Trip,
+};
 pub use extras::{ClientKey, Extras, RuleExtras, ShapeMatch, SourceMatch, VolumeSpec};
 pub use live::{LiveState, RuleCounts};
 pub use request_filter::RequestFilter;

@@ -321,9 +321,9 @@ impl FlowTable {
         };
         let breakers = self.live.breakers();
         let any_open = breakers.any_open();
+        let who = Who::new(&asked.subject, impersonator, user_agent);
         if any_open {
-            let who = Who { user, impersonator };
-            breakers.admit(&self.cluster, info, who, now, asked.noise)?;
+            breakers.admit(&self.cluster, &who, now, asked.noise)?;
         }
         let mut admission = Admission::new(is_streaming_list(info));
         let mut undecided = asked.subject.verbs;
@@ -337,7 +337,8 @@ impl FlowTable {
             if undecided.is_only_implied_get(info) && matched.contains(Verb::Create) {
                 continue;
             }
-            if any_open && let Err(refusal) = breakers.admit_rule(&rule.state.id, now, asked.noise)
+            if any_open
+                && let Err(refusal) = breakers.admit_rule(&rule.state.id, &who, now, asked.noise)
             {
                 rule.state.count_refusal(Reason::BreakerOpen);
                 return Err(refusal);

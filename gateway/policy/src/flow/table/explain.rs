@@ -145,13 +145,10 @@ impl FlowTable {
             }
         }
         let ids: Vec<&str> = rules.iter().map(|it| it.rule.as_str()).collect();
-        let who = Who {
-            user,
-            impersonator: None,
-        };
+        let who = Who::new(&asked.subject, None, user_agent);
         let breakers = self.live.breakers();
         FlowExplanation {
-            breakers: breakers.concerning(&self.cluster, info, who, &ids, now),
+            breakers: breakers.concerning(&self.cluster, &who, &ids, now),
             rules,
         }
     }
