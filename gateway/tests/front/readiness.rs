@@ -8,11 +8,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Response, StatusCode};
-use sluice_gateway::upstream::{CallOptions, ClusterSpec, ProbeState};
+use sluice_gateway::upstream::{CallOptions, ClusterSpec, GateView, ProbeState};
 use tokio::sync::Notify;
+use tokio_util::sync::CancellationToken;
 
-use crate::fake::{Fake, Options, Script, answer, fine};
-use crate::rig::{Rig, alice, post, text, until};
+use crate::fake::{Fake, Options, Script, answer, fine, script};
+use crate::rig::{Rig, alice, get, post, text, until};
 
 const PODS: &str = "/api/v1/namespaces/n/pods";
 
@@ -91,6 +92,67 @@ async fn unready_endpoint_gets_no_new_requests() {
     assert_eq!(drains.requests(), 1);
     says.event.notify_one();
     assert_eq!(text(watch).await, "{}\n", "what runs there runs on");
+}
+
+#[tokio::test]
+async fn a_read_that_waits_at_an_unready_endpoint_is_retried_and_a_write_is_not() {
+    let (probes, release) = (Arc::new(AtomicU16::new(200)), CancellationToken::new());
+    let (code, released) = (Arc::clone(&probes), release.clone());
+    let stuck: Script = Arc::new(move |exchange| {
+        let (code, released) = (code.load(Ordering::SeqCst), released.clone());
+        Box::pin(async move {
+            if exchange.request.uri().path() == "/readyz" {
+                return answer(exchange, StatusCode::from_u16(code).unwrap(), "{}").await;
+            }
+            released.cancelled().await;
+            answer(exchange, StatusCode::ACCEPTED, "{}").await;
+        })
+    });
+    let stuck = Fake::start(Options::default(), stuck).await;
+    let sound = Fake::start(Options::default(), fine()).await;
+    let rig = before(&[&stuck, &sound], Duration::from_millis(10)).await;
+    rig.cluster.limit_endpoints(&[(sound.url(), 0)].into());
+    let client = rig.http2().await;
+    let [write, read] = [post(PODS, "{}"), get(PODS)].map(|request| {
+        let mut client = client.clone();
+        tokio::spawn(async move { client.send(request).await.unwrap().status() })
+    });
+    until(|| stuck.requests() == 2).await;
+    rig.cluster.limit_endpoints(&[].into());
+    probes.store(500, Ordering::SeqCst);
+    assert_eq!(read.await.unwrap(), StatusCode::OK);
+    release.cancel();
+    assert_eq!(write.await.unwrap(), StatusCode::ACCEPTED);
+    assert_eq!(sound.requests(), 1);
+}
+
+#[tokio::test]
+async fn writes_leave_an_endpoint_that_fails_them_and_reads_stay() {
+    let no_writes = script(|exchange| match *exchange.request.method() {
+        http::Method::GET => answer(exchange, StatusCode::OK, "{}"),
+        _ => answer(exchange, StatusCode::INTERNAL_SERVER_ERROR, "{}"),
+    });
+    let broken = Fake::start(Options::default(), no_writes).await;
+    let sound = Fake::start(Options::default(), fine()).await;
+    let mut spec = ClusterSpec::new("test", [broken.url(), sound.url()]);
+    spec.ejection.base_time = Duration::from_secs(3600);
+    let rig = Rig::with(spec, alice()).await;
+    rig.probed().await;
+    let (mut client, began) = (rig.http2().await, std::time::Instant::now());
+    while rig.cluster.endpoint_use()[0].writes == GateView::Admitting {
+        assert!(began.elapsed().as_secs() < 60, "writes were not diverted");
+        for request in [post(PODS, "{}"), post(PODS, "{}"), get(PODS)] {
+            text(client.send(request).await.unwrap()).await;
+        }
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    println!("diverted after {:?}", began.elapsed());
+    let before = broken.requests();
+    for _ in 0..50 {
+        assert_eq!(client.send(post(PODS, "{}")).await.unwrap().status(), 200);
+        assert_eq!(client.get(PODS).await.status(), 200);
+    }
+    assert!(broken.requests() > before, "it still serves reads");
 }
 
 #[tokio::test]

@@ -33,6 +33,7 @@ pub(super) fn of_failure(shape: &Shape, failure: &Failure) -> Outcome {
         Failure::Timeout(_) => shape.is_own && !shape.is_long_running,
         Failure::NeverSent
         | Failure::Refused
+        | Failure::Unready
         | Failure::SlowContent(_)
         | Failure::BadContent
         | Failure::TooManyHeaders

@@ -35,6 +35,9 @@ pub(super) enum Failure {
     /// No head of a watch in time, which the apiserver says at once.
     #[error("the watch did not start within {0:?}")]
     Unbegun(Duration),
+    /// The endpoint turned unready while a read waited for it.
+    #[error("the endpoint turned unready before it responded")]
+    Unready,
     /// The client's content broke off, or broke the rules.
     #[error("the request body failed")]
     BadContent,
@@ -55,6 +58,7 @@ impl Failure {
             Failure::Refused => "refused unseen",
             Failure::Broken(_) | Failure::TooManyHeaders => "broken",
             Failure::Timeout(_) | Failure::Unbegun(_) => "timeout",
+            Failure::Unready => "unready",
             Failure::BadContent => "bad content",
             Failure::SlowContent(_) => "slow content",
             Failure::ContentGone => "content gone",
@@ -111,6 +115,10 @@ impl Failure {
             Failure::Unbegun(after) => Refusal::unavailable(
                 Stage::Forward,
                 format!("upstream={endpoint} did not start the watch within {after:?}"),
+            ),
+            Failure::Unready => Refusal::unavailable(
+                Stage::Forward,
+                format!("upstream={endpoint} turned unready before it responded"),
             ),
             Failure::BadContent => Refusal::bad_request(
                 Stage::Forward,

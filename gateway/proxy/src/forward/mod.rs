@@ -8,6 +8,7 @@
 //!     broke before the head, else ......... 504: its fate is not known
 //!     a read's 502, 503, 504 or 500 ....... once elsewhere, within the budget: see `doubt`
 //!     a 401 or 403 that is not the caller's  a read once elsewhere, else 503: see `denial`
+//!     a read waits at an unready endpoint . once elsewhere, within the budget
 //!     broke before any content of the answer: as before its head
 //!   content came: stream the body; a broken one is reset, a broken watch ends between two events
 //! ```
@@ -54,8 +55,8 @@ use sluice_core::runtime::clock;
 use sluice_core::status::Refusal;
 
 use crate::upstream::{
-    Cluster, IdentityMode, Kept, Lease, LoadClass, Outcome, SendBody, SendFailure, Ticket, Tried,
-    View, Wish,
+    Access, Cluster, IdentityMode, Kept, Lease, LoadClass, Outcome, SendBody, SendFailure, Ticket,
+    Tried, View, Wish,
 };
 use attempts::Stopwatch;
 use beginning::Opened;
@@ -75,6 +76,10 @@ const ATTEMPTS_MAX: u32 = 5;
 
 /// Replays of a request that may have been carried out.
 const REPLAYS_MAX: u32 = 1;
+
+/// How often a waiting read checks whether its endpoint has turned unready. One that shuts down
+/// gracefully finishes most reads within this time, and they are not sent twice.
+const UNREADY_CHECK: Duration = Duration::from_secs(1);
 
 /// A kube-apiserver's limit. It may close the connection, which other clients share, for more.
 const HEADER_BYTES_MAX: usize = 1024 * 1024;
@@ -114,7 +119,9 @@ pub async fn forward(
     info: &RequestInfo,
     request: Request<Body>,
 ) -> Result<Response<Body>, Refusal> {
-    forward_shaped(cluster, ctx, Shape::of(info), request).await
+    let mut served = None;
+    let response = forward_to(cluster, ctx, info, None, request, &mut served).await?;
+    Ok(with_served(response, served))
 }
 
 /// Forwards a request to one of a subset of the endpoints, where one is named; see [`forward`]. The
@@ -134,7 +141,8 @@ pub async fn forward_to(
     request: Request<Body>,
     served: &mut Option<Served>,
 ) -> Result<Response<Body>, Refusal> {
-    run(cluster, ctx, Shape::of(info), subset, request, served).await
+    let (shape, access) = (Shape::of(info), Access::of(info));
+    run(cluster, ctx, shape, access, subset, request, served).await
 }
 
 /// Forwards a request whose shape is known; see [`forward`].
@@ -148,17 +156,22 @@ pub async fn forward_shaped(
     request: Request<Body>,
 ) -> Result<Response<Body>, Refusal> {
     let mut served = None;
-    let mut response = run(cluster, ctx, shape, None, request, &mut served).await?;
+    let response = run(cluster, ctx, shape, None, None, request, &mut served).await?;
+    Ok(with_served(response, served))
+}
+
+fn with_served(mut response: Response<Body>, served: Option<Served>) -> Response<Body> {
     if let Some(served) = served {
         response.extensions_mut().insert(served);
     }
-    Ok(response)
+    response
 }
 
 async fn run(
     cluster: &Arc<Cluster>,
     ctx: &RequestContext,
     mut shape: Shape,
+    access: Option<Access>,
     subset: Option<&str>,
     mut request: Request<Body>,
     served: &mut Option<Served>,
@@ -192,7 +205,7 @@ async fn run(
     outgoing.watch = watch;
     cluster.budget.deposit();
     cluster.doubts.deposit();
-    let mut wish = wish(cluster, &shape, subset, ctx);
+    let mut wish = wish(cluster, &shape, access, subset, ctx);
     wish.preferred = preferred.as_ref().map(|it| &*it.0);
     outgoing.run(cluster, &view, ctx, &wish, served).await
 }
@@ -201,6 +214,7 @@ async fn run(
 fn wish<'a>(
     cluster: &Cluster,
     shape: &Shape,
+    access: Option<Access>,
     subset: Option<&'a str>,
     ctx: &'a RequestContext,
 ) -> Wish<'a> {
@@ -221,6 +235,7 @@ fn wish<'a>(
         preferred: None,
         cost: cluster.estimates.cost(shape.list_kind),
         is_resumed: shape.is_resumed,
+        access,
     }
 }
 
@@ -291,7 +306,10 @@ impl Outgoing {
                 endpoint: Arc::clone(&endpoint.id),
                 attempts: self.attempts,
             });
-            match self.attempt(view, &ticket).await {
+            let attempted = self.attempt(cluster, view, &ticket, wish).await;
+            let status = attempted.as_ref().ok().map(|(it, _)| it.status());
+            endpoint.observe_access(wish.access, status, &view.spec, clock::now());
+            match attempted {
                 Ok((response, lease)) => {
                     let denial = Denial::of(&response, &self.shape, view.spec.identity, endpoint);
                     let repeats = match denial {
@@ -339,8 +357,10 @@ impl Outgoing {
     /// One try.
     async fn attempt(
         &mut self,
+        cluster: &Cluster,
         view: &View,
         ticket: &Ticket,
+        wish: &Wish<'_>,
     ) -> Result<(Response<Opened>, Lease), Failure> {
         let endpoint = &ticket.endpoint;
         self.watch.begin();
@@ -365,14 +385,24 @@ impl Outgoing {
         let sent = if self.shape.is_long_running && !is_prompt {
             sending.await
         } else {
-            match tokio::time::timeout(head_max, sending).await {
-                Ok(sent) => sent,
-                // Who sends slowly says nothing of who has to wait for it.
-                Err(_) if self.content.as_ref().is_some_and(|it| !it.is_read()) => {
-                    return Err(Failure::SlowContent(head_max));
+            let mut sending = std::pin::pin!(sending);
+            let mut may_move = self.is_safe() && self.content.is_none() && !self.shape.is_proxied;
+            let mut left = head_max;
+            loop {
+                let step = left.min(if may_move { UNREADY_CHECK } else { left });
+                if let Ok(sent) = tokio::time::timeout(step, sending.as_mut()).await {
+                    break sent;
                 }
-                Err(_) if is_prompt => return Err(Failure::Unbegun(head_max)),
-                Err(_) => return Err(Failure::Timeout(head_max)),
+                left -= step;
+                if left.is_zero() {
+                    return Err(self.timed_out(head_max, is_prompt));
+                }
+                if endpoint.is_unready() && view.has_other(wish, self.tried, clock::now()) {
+                    if self.attempts < ATTEMPTS_MAX && self.may_replay(cluster) {
+                        return Err(Failure::Unready);
+                    }
+                    may_move = false;
+                }
             }
         };
         match sent {
@@ -389,6 +419,15 @@ impl Outgoing {
             Err(SendFailure::BodyFailed) => Err(Failure::BadContent),
             Err(SendFailure::TooManyHeaders) => Err(Failure::TooManyHeaders),
             Err(SendFailure::Broken(error)) => Err(Failure::Broken(error)),
+        }
+    }
+
+    fn timed_out(&self, after: Duration, is_prompt: bool) -> Failure {
+        match &self.content {
+            // Who sends slowly says nothing of who has to wait for it.
+            Some(content) if !content.is_read() => Failure::SlowContent(after),
+            _ if is_prompt => Failure::Unbegun(after),
+            _ => Failure::Timeout(after),
         }
     }
 
@@ -424,6 +463,8 @@ impl Outgoing {
                 self.unreached < view.len()
             }
             Failure::NeverSent | Failure::Refused => true,
+            // The retry was paid for before the attempt was abandoned.
+            Failure::Unready => true,
             Failure::Broken(_) | Failure::Unbegun(_) => self.is_safe() && self.may_replay(cluster),
             Failure::Timeout(_)
             | Failure::SlowContent(_)

@@ -4,6 +4,7 @@
 //! are found again by their URL, so a reload forgets no ejection and closes no stream. Tasks: one
 //! prober an endpoint, three keepers a cluster; they end when the last handle is dropped.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -52,6 +53,8 @@ pub struct Cluster {
     /// What views are made of; held while one is made, so that a reload and a discovery do not
     /// lose each other's endpoints.
     parts: Mutex<Parts>,
+    /// What [`Cluster::limit_endpoints`] was given; held while a view is published.
+    allowed: Mutex<BTreeMap<String, u8>>,
     /// The way to find endpoints is another one.
     pub(super) discovery_changed: Arc<Notify>,
     /// Its name was looked up in vain.
@@ -106,6 +109,7 @@ impl Cluster {
                 ping,
                 found: Vec::new(),
             }),
+            allowed: Mutex::default(),
             discovery_changed: Arc::default(),
             is_unresolved: AtomicBool::new(false),
             draws: AtomicU64::new(sluice_core::runtime::clock::wall().subsec_nanos().into()),
@@ -202,7 +206,10 @@ impl Cluster {
     fn replace(&self, parts: &Parts) -> Result<(), UpstreamError> {
         let old = self.view();
         let new = Arc::new(View::compile(parts.spec(), parts.ping, Some(&old))?);
+        let allowed = self.allowed.lock();
+        new.allow(&allowed, sluice_core::runtime::clock::now());
         self.view.store(Arc::clone(&new));
+        drop(allowed);
         for endpoint in new.endpoints().filter(|it| !old.has(it)) {
             self.probe(endpoint);
         }
@@ -212,6 +219,17 @@ impl Cluster {
         }
         new.sweep();
         Ok(())
+    }
+
+    /// Gives each endpoint named by its URL that percentage of its normal share, and all others their
+    /// full share. 0 drains an endpoint.
+    pub fn limit_endpoints(&self, percents: &BTreeMap<String, u8>) {
+        let mut allowed = self.allowed.lock();
+        if *allowed != *percents {
+            allowed.clone_from(percents);
+            let now = sluice_core::runtime::clock::now();
+            self.view().allow(percents, now);
+        }
     }
 
     /// Reads the credential files again, and takes what has changed. Blocking.

@@ -69,6 +69,8 @@ pub(super) async fn leave(endpoint: Arc<Endpoint>) {
 impl View {
     fn look_after(&self, now: Instant) {
         self.rest_outlier(now);
+        self.divert(now);
+        self.drain_watches(now);
         self.move_watches(now);
     }
 

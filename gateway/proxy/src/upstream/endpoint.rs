@@ -11,6 +11,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::busy::Busy;
 use super::connect::Address;
+use super::divert::{Class, Outcomes};
+use super::drain::Allowance;
 use super::gate::{Gate, Outcome, State};
 use super::health::{ProbeState, Standing};
 use super::pace::Pace;
@@ -49,6 +51,9 @@ pub(crate) struct Endpoint {
     /// Connections for the gateway's own calls, where those need another credential.
     pub(super) own: Pool,
     pub(super) gate: Gate,
+    reads: Outcomes,
+    writes: Outcomes,
+    pub(super) allowance: Allowance,
     pub(super) standing: Standing,
     pub(super) pace: Pace,
     busy: Busy,
@@ -102,6 +107,16 @@ pub enum GateView {
     Trial,
 }
 
+impl From<State> for GateView {
+    fn from(state: State) -> Self {
+        match state {
+            State::Admitting => GateView::Admitting,
+            State::Ejected => GateView::Ejected,
+            State::Trial => GateView::Trial,
+        }
+    }
+}
+
 /// A request's place in an endpoint's load, from the pick to the end of the response.
 pub(crate) struct Ticket {
     pub(crate) endpoint: Arc<Endpoint>,
@@ -124,6 +139,9 @@ impl Endpoint {
             pools: Default::default(),
             own: Pool::default(),
             gate: Gate::new(now),
+            reads: Outcomes::new(now),
+            writes: Outcomes::new(now),
+            allowance: Allowance::default(),
             standing: Standing::default(),
             pace: Pace::new(now),
             busy: Busy::new(now),
@@ -155,10 +173,23 @@ impl Endpoint {
         }
     }
 
-    /// Whether it is probed and admitting.
+    pub(super) fn outcomes(&self, class: Class) -> &Outcomes {
+        match class {
+            Class::Read => &self.reads,
+            Class::Write => &self.writes,
+        }
+    }
+
+    pub(crate) fn is_unready(&self) -> bool {
+        self.standing.get() == ProbeState::Unready
+    }
+
+    /// Whether it is probed, admitting and not drained.
     pub(super) fn is_good(&self, now: Instant) -> bool {
         let state = self.standing.get();
-        matches!(state, ProbeState::Ready | ProbeState::Unjudged) && self.gate.is_open(now)
+        matches!(state, ProbeState::Ready | ProbeState::Unjudged)
+            && self.gate.is_open(now)
+            && !self.allowance.is_drained()
     }
 
     /// Whether it has come up and is not ready yet.
@@ -216,11 +247,7 @@ impl Endpoint {
             id: Arc::clone(&self.id),
             probe: self.standing.get(),
             probe_fault: self.standing.fault(),
-            gate: match self.gate.state() {
-                State::Admitting => GateView::Admitting,
-                State::Ejected => GateView::Ejected,
-                State::Trial => GateView::Trial,
-            },
+            gate: self.gate.state().into(),
             in_flight: self.short.load(Ordering::Relaxed),
             long_running: self.long.load(Ordering::Relaxed),
             served: self.served(),

@@ -90,6 +90,11 @@ impl Gate {
         }
     }
 
+    /// Whether it is neither ejected nor on trial. Takes no lock.
+    pub(super) fn is_admitting(&self) -> bool {
+        self.breaker.is_closed()
+    }
+
     /// Whether [`Gate::enter`] would let a request through.
     pub(crate) fn is_open(&self, now: Instant) -> bool {
         self.breaker.is_closed() || self.breaker.may_admit(&TRIALS, self.epoch.moment(now))

@@ -14,6 +14,8 @@ mod connect;
 mod converge;
 mod credentials;
 mod discover;
+mod divert;
+mod drain;
 mod endpoint;
 mod estimate;
 mod gate;
@@ -35,6 +37,7 @@ mod wish;
 pub use call::{CallError, CallOptions};
 pub use cluster::{Cluster, ClusterCounters};
 pub use connect::ConnectError;
+pub use drain::EndpointUse;
 pub use endpoint::{EndpointView, GateView};
 pub use health::ProbeState;
 pub use own::OwnResponse;
@@ -45,6 +48,7 @@ pub use spec::{
 };
 
 pub(crate) use connect::Http1;
+pub(crate) use divert::Access;
 pub(crate) use endpoint::{Company, Endpoint, LoadClass, Ticket};
 pub(crate) use estimate::Estimates;
 pub(crate) use gate::Outcome;

@@ -30,7 +30,7 @@ pub struct OwnResponse {
 }
 
 impl Cluster {
-    /// The endpoints that are ready and not ejected.
+    /// The endpoints that are ready, and neither ejected nor drained.
     #[must_use]
     pub fn usable_endpoints(&self) -> Vec<Arc<str>> {
         let (view, now) = (self.view(), clock::now());

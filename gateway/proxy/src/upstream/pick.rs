@@ -27,6 +27,8 @@ pub(super) enum Tier {
     Refusing,
     /// Unready: better than nothing.
     Desperate,
+    /// Drained by an operator.
+    Drained,
     /// Tried already by this request.
     Tried,
 }

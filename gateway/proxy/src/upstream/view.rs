@@ -11,6 +11,7 @@ use sluice_core::runtime::clock;
 
 use super::connect::Connector;
 use super::credentials::Files;
+use super::divert::Access;
 use super::endpoint::{Endpoint, LoadClass, Ticket};
 use super::group::Groups;
 use super::health::ProbeState;
@@ -146,6 +147,9 @@ impl View {
         let endpoint = &self.members.get(chosen)?.endpoint;
         tried.insert(chosen);
         endpoint.gate.enter(now);
+        if let Some(access) = wish.access {
+            endpoint.outcomes(access.class).gate.enter(now);
+        }
         endpoint.pace.take_turn(share, &self.newest);
         Some(Ticket::new(Arc::clone(endpoint), wish))
     }
@@ -179,10 +183,14 @@ impl View {
         if tried.contains(at) {
             return Tier::Tried;
         }
+        let is_diverted = |it: Access| !endpoint.outcomes(it.class).gate.is_open(now);
         match endpoint.standing.get() {
+            _ if endpoint.allowance.is_drained() => Tier::Drained,
             ProbeState::Unready => Tier::Desperate,
             ProbeState::Refusing => Tier::Refusing,
-            _ if !endpoint.gate.is_open(now) => Tier::Ejected,
+            _ if !endpoint.gate.is_open(now) || wish.access.is_some_and(is_diverted) => {
+                Tier::Ejected
+            }
             _ if endpoint.is_busy_for(wish.caller, now) => Tier::Busy,
             _ if *is_reserve => Tier::Reserve,
             ProbeState::Unprobed => Tier::Unproven,
@@ -210,10 +218,11 @@ impl View {
                 latency: None,
             };
         };
+        let share = endpoint.allowance.scale(*share);
         Burden {
             load: endpoint.load(wish.class),
             pass: endpoint.pace.pass(&self.newest),
-            share: endpoint.pace.ramp(*share, self.spec.slow_start, now),
+            share: endpoint.pace.ramp(share, self.spec.slow_start, now),
             latency: endpoint.pace.latency(now),
         }
     }

@@ -2,6 +2,7 @@
 
 use std::hash::BuildHasher as _;
 
+use super::divert::Access;
 use super::endpoint::LoadClass;
 
 /// See the module.
@@ -23,6 +24,8 @@ pub(crate) struct Wish<'a> {
     /// It goes on with a watch: an endpoint that has just come back would answer that it is too
     /// late.
     pub(crate) is_resumed: bool,
+    /// Whether it reads or writes: an endpoint may fail only one of the two.
+    pub(crate) access: Option<Access>,
 }
 
 impl Wish<'_> {
@@ -36,6 +39,7 @@ impl Wish<'_> {
             preferred: None,
             cost: 1,
             is_resumed: false,
+            access: None,
         }
     }
 }

@@ -1,0 +1,153 @@
+//! Endpoints that an operator has drained or is ramping up.
+//!
+//! The cluster keeps the percentages by URL, so they also apply to an endpoint that discovery loses
+//! and finds again. A drained endpoint is the last resort, and its watches are closed in parts.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
+use std::time::Instant;
+
+use super::cluster::Cluster;
+use super::divert::Class;
+use super::endpoint::{Endpoint, GateView};
+use super::view::View;
+
+/// In how many looks, a second apart, a drained endpoint loses its watches.
+const LOOKS: usize = 10;
+
+/// The part of its normal share that an endpoint gets.
+#[derive(Debug)]
+pub(super) struct Allowance {
+    percent: AtomicU8,
+    looks_left: AtomicUsize,
+}
+
+/// Which requests an endpoint gets, apart from its health.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct EndpointUse {
+    /// Its URL.
+    pub id: Arc<str>,
+    /// The part of its normal share that operators allow; 0 while it is drained.
+    pub admitting_percent: u8,
+    /// Whether reads are sent elsewhere because they fail here.
+    pub reads: GateView,
+    /// The same for writes.
+    pub writes: GateView,
+}
+
+impl Default for Allowance {
+    fn default() -> Self {
+        Allowance {
+            percent: AtomicU8::new(100),
+            looks_left: AtomicUsize::new(LOOKS),
+        }
+    }
+}
+
+impl Allowance {
+    pub(super) fn percent(&self) -> u8 {
+        self.percent.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn is_drained(&self) -> bool {
+        self.percent() == 0
+    }
+
+    /// A drained endpoint keeps its share. At the least share, one use as the last resort would cost
+    /// it thousands of turns after the drain.
+    pub(super) fn scale(&self, share: u32) -> u32 {
+        let scaled = match self.percent() {
+            0 => return share,
+            percent => u64::from(share) * u64::from(percent) / 100,
+        };
+        u32::try_from(scaled).unwrap_or(share).max(1)
+    }
+}
+
+impl Cluster {
+    /// Which requests each endpoint gets, in the order of [`Cluster::endpoints`].
+    #[must_use]
+    pub fn endpoint_use(&self) -> Vec<EndpointUse> {
+        let show = |it: &Arc<Endpoint>| EndpointUse {
+            id: Arc::clone(&it.id),
+            admitting_percent: it.allowance.percent(),
+            reads: it.outcomes(Class::Read).gate.state().into(),
+            writes: it.outcomes(Class::Write).gate.state().into(),
+        };
+        self.view().endpoints().map(show).collect()
+    }
+}
+
+impl View {
+    pub(super) fn allow(&self, percents: &BTreeMap<String, u8>, now: Instant) {
+        for endpoint in self.endpoints() {
+            let percent = percents.get(&*endpoint.id).map_or(100, |it| *it.min(&100));
+            let before = endpoint.allowance.percent.swap(percent, Ordering::Relaxed);
+            // It has probably been restarted, and has no watches.
+            if before == 0 && percent > 0 {
+                endpoint.pace.come_back(now);
+            }
+        }
+    }
+
+    /// Closes a part of the watches of drained endpoints, if they have somewhere else to go.
+    pub(super) fn drain_watches(&self, now: Instant) {
+        let has_other = self.endpoints().any(|it| it.is_good(now));
+        for endpoint in self.endpoints() {
+            let looks_left = &endpoint.allowance.looks_left;
+            if !has_other || !endpoint.allowance.is_drained() {
+                looks_left.store(LOOKS, Ordering::Relaxed);
+            } else if let left @ 1.. = looks_left.load(Ordering::Relaxed) {
+                looks_left.store(left - 1, Ordering::Relaxed);
+                let watches = &endpoint.watches;
+                watches.ask(watches.count().div_ceil(left));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::upstream::{ClusterSpec, LoadClass, ProbeState, Tried, Wish, pick};
+
+    #[test]
+    fn a_drained_endpoint_is_the_last_resort_and_loses_its_watches() {
+        let mut spec = ClusterSpec::new("test", ["http://a:1", "http://b:1"].map(String::from));
+        spec.slow_start = std::time::Duration::ZERO;
+        let view = View::compile(spec, Default::default(), None).unwrap();
+        let [a, b] = [0, 1].map(|at| view.endpoints().nth(at).unwrap());
+        let (now, wish) = (Instant::now(), Wish::any(LoadClass::Short));
+        let allow = |percent| view.allow(&[("http://a:1".to_owned(), percent)].into(), now);
+        let is_a = |tried: &mut Tried, n| {
+            let ticket = view.pick(&wish, tried, pick::mix(n), now).unwrap();
+            Arc::ptr_eq(&ticket.endpoint, a)
+        };
+        let at_a = || {
+            (0..1000)
+                .filter(|n| is_a(&mut Tried::default(), *n))
+                .count()
+        };
+        let _watches: Vec<_> = (0..100).map(|_| a.watches.register()).collect();
+        a.standing.set(ProbeState::Ready);
+        b.standing.set(ProbeState::Unready);
+        allow(0);
+        let mut tried = Tried::default();
+        assert_eq!([0, 1].map(|n| is_a(&mut tried, n)), [false, true]);
+        view.drain_watches(now);
+        assert_eq!(a.watches.count(), 100, "they have nowhere to go");
+
+        b.standing.set(ProbeState::Ready);
+        assert_eq!(at_a(), 0);
+        view.drain_watches(now);
+        assert_eq!(a.watches.count(), 90);
+        (1..LOOKS).for_each(|_| view.drain_watches(now));
+        assert_eq!(a.watches.count(), 0);
+
+        allow(25);
+        at_a(); // it makes up for some missed turns
+        assert!((150..=250).contains(&at_a()));
+    }
+}
