@@ -329,7 +329,7 @@ fn options() -> Options {
 
 /// Cuts a file at its document markers. Each document keeps its lines' numbers by empty lines
 /// before it; documents of nothing but comments are left out.
-fn documents(text: &str) -> Vec<String> {
+pub(crate) fn documents(text: &str) -> Vec<String> {
     let mut documents = Vec::new();
     let mut current = String::new();
     let mut blank = true;

@@ -134,7 +134,8 @@ pub fn load_kept_rules(process: &Sourced<GatewayConfig>) -> Result<RuleSet, Kept
         .files
         .into_iter()
         .map(|KeptFile { path, text }| Arc::new(Source { file: path, text }));
-    let rules = rules_of(sources.collect(), files, Vec::new(), Clusters::Here)?;
+    let mut rules = rules_of(sources.collect(), files, Vec::new(), Clusters::Here)?;
+    rules.fit(process);
     let mut faults = Vec::new();
     validate::together(process, &rules, &mut faults);
     Diagnostics::settle(faults)?;

@@ -32,6 +32,7 @@ mod replica;
 mod schema;
 mod selector;
 mod suggest;
+mod texts;
 mod units;
 mod validate;
 
@@ -56,7 +57,7 @@ pub use guards::{
     Guards, GuardsSpec, Label, NoSettings, TimeOfDay, Weekday, Window,
 };
 pub use kept::{KeptError, load_kept, load_kept_rules, pack};
-pub use kubegateway::{Imported, import};
+pub use kubegateway::{Imported, import, import_global};
 pub use load::{
     Loaded, RuleSet, Sourced, lint_rules, load, load_process, load_rules, load_rules_of, rule_files,
 };
@@ -75,5 +76,6 @@ pub use rate::{
 pub use replica::{Engine, EngineTls, EngineType, Replica};
 pub use schema::{schema, schema_kinds, schema_of_any_kind};
 pub use selector::{Glob, Part, ResourceName, Term, Terms, VerbName};
+pub use texts::RuleTexts;
 pub use units::{ByteSize, Count, TimeSpan};
 pub use validate::LOCAL_CLUSTER;

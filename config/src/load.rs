@@ -13,7 +13,7 @@ use crate::cluster::UpstreamCluster;
 use crate::decode::{self, Object, Place, Source};
 use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::guards::Guards;
-use crate::kubegateway::Translation;
+use crate::kubegateway::{GlobalSchema, Translation};
 use crate::located::Position;
 use crate::overload::OverloadPolicy;
 use crate::path::FilePath;
@@ -79,6 +79,22 @@ pub struct RuleSet {
     pub files: Vec<PathBuf>,
     /// The rule files as they were read.
     pub(crate) sources: Vec<Arc<Source>>,
+    global_schemas: Vec<GlobalSchema>,
+    pub(crate) has_global_limits: bool,
+}
+
+impl RuleSet {
+    /// Makes KubeGateway's global schemas global, if the gateway can share rates.
+    pub(crate) fn fit(&mut self, process: &GatewayConfig) {
+        self.has_global_limits = process.global_limits.is_some();
+        if self.has_global_limits {
+            for schema in &self.global_schemas {
+                for rates in &mut self.rates {
+                    schema.apply(&mut rates.value, &mut self.differences);
+                }
+            }
+        }
+    }
 }
 
 /// A process file and its rules, valid together.
@@ -113,10 +129,11 @@ pub fn load(path: &Path) -> Result<Loaded, Diagnostics> {
 /// # Errors
 /// Every fault of every rule file, and what contradicts the process file.
 pub fn load_rules_of(process: &Sourced<GatewayConfig>) -> Result<RuleSet, Diagnostics> {
-    let rules = match &process.rules_dir {
+    let mut rules = match &process.rules_dir {
         Some(dir) => load_rules(dir.as_path())?,
         None => RuleSet::default(),
     };
+    rules.fit(process);
     let mut faults = Vec::new();
     validate::together(process, &rules, &mut faults);
     Diagnostics::settle(faults).map(|()| rules)
@@ -274,6 +291,7 @@ pub(crate) fn rules_of(
                         cluster: value,
                         rates,
                         mut differences,
+                        global_schemas,
                     } = *translation;
                     let of_rates = Arc::clone(&source);
                     rules.clusters.push(Sourced { value, source });
@@ -282,6 +300,7 @@ pub(crate) fn rules_of(
                         source: of_rates,
                     });
                     rules.differences.append(&mut differences);
+                    rules.global_schemas.extend(global_schemas);
                 }
                 Object::Process(_) => {}
             }

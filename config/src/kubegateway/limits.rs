@@ -3,7 +3,9 @@
 use std::collections::HashMap;
 
 use super::Said;
-use super::shape::{Bucket, FlowControl, Max, Schema};
+use super::global::GlobalSchema;
+use super::policies::share_name;
+use super::shape::{Bucket, Cluster, Max, Schema};
 use crate::located::{Located, Position};
 use crate::rate::{InFlight, Rate, Refuse};
 use crate::suggest::nearest;
@@ -49,10 +51,12 @@ impl Schemas {
     }
 }
 
-pub(super) fn translate(flow: Option<&FlowControl>, said: &mut Said<'_>) -> Schemas {
-    let mut schemas = Schemas::default();
+pub(super) fn translate(cluster: &Cluster, said: &mut Said<'_>) -> (Schemas, Vec<GlobalSchema>) {
+    let (mut schemas, mut globals) = (Schemas::default(), Vec::new());
+    let flow = cluster.spec.flow_control.as_ref();
     let written = flow.and_then(|flow| flow.flow_control_schemas.as_ref());
     for schema in written.into_iter().flatten() {
+        globals.extend(global(&cluster.metadata.name, schema, said));
         let limit = limit(schema, said);
         let name = &schema.name;
         if name.is_empty() || name.len() > NAME_BYTES_MAX {
@@ -63,7 +67,7 @@ pub(super) fn translate(flow: Option<&FlowControl>, said: &mut Said<'_>) -> Sche
             said.fault(name.at, message, "keep one");
         }
     }
-    schemas
+    (schemas, globals)
 }
 
 fn limit(schema: &Located<Schema>, said: &mut Said<'_>) -> Option<Limit> {
@@ -73,11 +77,8 @@ fn limit(schema: &Located<Schema>, said: &mut Said<'_>) -> Option<Limit> {
         schema.max_requests_inflight.is_some(),
         schema.token_bucket.is_some(),
     ];
-    let has_global =
-        schema.global_max_requests_inflight.is_some() || schema.global_token_bucket.is_some();
-    global(schema, has_global, said);
     if given.into_iter().filter(|it| *it).count() != 1 {
-        let help = if has_global {
+        let help = if has_global(schema) {
             "add the local limit of the same kind, which is the fallback for a global limit"
         } else {
             "give one of `exempt`, `maxRequestsInflight` and `tokenBucket`"
@@ -95,10 +96,14 @@ fn limit(schema: &Located<Schema>, said: &mut Said<'_>) -> Option<Limit> {
     }
 }
 
-/// The forms that count over several gateways.
-fn global(schema: &Schema, has_global: bool, said: &mut Said<'_>) {
+fn has_global(schema: &Schema) -> bool {
+    schema.global_max_requests_inflight.is_some() || schema.global_token_bucket.is_some()
+}
+
+/// The forms that count over several gateways. Only a rate can be shared here.
+fn global(object: &str, schema: &Schema, said: &mut Said<'_>) -> Option<GlobalSchema> {
     let is_global = match schema.strategy.as_ref().map(|it| it.as_str()) {
-        None | Some("" | "local") => has_global,
+        None | Some("" | "local") => false,
         Some("globalAllocate" | "globalCount") => true,
         Some(other) => {
             let at = schema.strategy.as_ref().map_or(schema.name.at, |it| it.at);
@@ -108,13 +113,37 @@ fn global(schema: &Schema, has_global: bool, said: &mut Said<'_>) {
             false
         }
     };
-    if is_global {
-        said.differs(
-            schema.name.at,
-            format!("schema `{}` is counted per replica", *schema.name),
-            "its local limit applies, and no limiter service is called",
-        );
+    if !is_global && !has_global(schema) {
+        return None;
     }
+    let (name, at) = (&*schema.name, schema.name.at);
+    let bucket = schema.global_token_bucket.as_ref();
+    let rate = bucket
+        .filter(|_| is_global && schema.token_bucket.is_some())
+        .and_then(global_rate);
+    let why = match rate {
+        Some(_) => "its global bucket applies only if the configuration file has `globalLimits`",
+        None => "its local limit applies, and no limiter service is called",
+    };
+    said.differs(at, format!("schema `{name}` is counted per replica"), why);
+    let message = format!("schema `{name}` is shared through `globalLimits`");
+    let why = "without the store, each replica admits its part of the global rate, not tokenBucket";
+    Some(GlobalSchema {
+        object: object.to_owned(),
+        share: share_name(name),
+        rate: rate?,
+        local_note: said.differences.last()?.clone(),
+        global_note: said.source.fault(at, message, Some(why.to_owned())),
+    })
+}
+
+/// `None` for a bucket that cannot be used; the schema then keeps its local one.
+fn global_rate(bucket: &Located<Bucket>) -> Option<Rate> {
+    let count = |number: i32| u32::try_from(number).ok().and_then(Count::new);
+    let (per_second, burst) = (count(bucket.qps)?, count(bucket.burst)?);
+    let mut rate = for_all(per_second, burst.max(per_second), bucket.at);
+    rate.global.value = true;
+    Some(rate)
 }
 
 fn at_once(max: &Located<Max>, said: &mut Said<'_>) -> Option<Limit> {
@@ -158,16 +187,20 @@ fn rate(bucket: &Located<Bucket>, said: &mut Said<'_>) -> Option<Limit> {
         said.fault(bucket.at, message, "write a burst of at least qps");
         return None;
     }
-    Some(Limit::Rate(Rate {
+    Some(Limit::Rate(for_all(per_second, burst, bucket.at)))
+}
+
+fn for_all(per_second: Count, burst: Count, at: Position) -> Rate {
+    Rate {
         per_second,
         period: TimeSpan::from_secs(1),
         burst: Some(burst),
         global: Located::default(),
         key: Located {
             value: Vec::new(),
-            at: bucket.at,
+            at,
         },
-    }))
+    }
 }
 
 fn count(key: &str, number: i32, at: Position, said: &mut Said<'_>) -> Option<Count> {

@@ -10,6 +10,7 @@
 //! rules made of `terms`, `print` the native text.
 
 mod cluster;
+mod global;
 mod limits;
 mod policies;
 mod print;
@@ -27,6 +28,7 @@ use crate::located::{Located, Position};
 use crate::rate::RateRules;
 use crate::validate;
 
+pub(crate) use global::GlobalSchema;
 pub(crate) use shape::Cluster as PeerCluster;
 
 /// The peer's group and version.
@@ -41,6 +43,7 @@ pub(crate) struct Translation {
     pub(crate) cluster: UpstreamCluster,
     pub(crate) rates: RateRules,
     pub(crate) differences: Vec<Diagnostic>,
+    pub(crate) global_schemas: Vec<GlobalSchema>,
 }
 
 /// What the peer's files are in this gateway's own form.
@@ -61,6 +64,23 @@ pub struct Imported {
 /// # Errors
 /// Every fault of every file, and what the objects are to each other.
 pub fn import(files: &[&Path], secrets: &Path) -> Result<Imported, Diagnostics> {
+    Ok(print_all(read(files)?, secrets, false))
+}
+
+/// As [`import`], for a gateway with `globalLimits`: global token buckets become global rates.
+///
+/// # Errors
+/// As [`import`].
+pub fn import_global(files: &[&Path], secrets: &Path) -> Result<Imported, Diagnostics> {
+    Ok(print_all(read(files)?, secrets, true))
+}
+
+/// Native objects as YAML, without their keys.
+pub(crate) fn native(translations: impl Iterator<Item = Translation>, is_global: bool) -> String {
+    print_all(translations, Path::new("secrets"), is_global).text
+}
+
+fn read(files: &[&Path]) -> Result<Vec<Translation>, Diagnostics> {
     let mut faults = Vec::new();
     let mut rules = RuleSet::default();
     let mut found = Vec::new();
@@ -80,22 +100,32 @@ pub fn import(files: &[&Path], secrets: &Path) -> Result<Imported, Diagnostics> 
             rules.clusters.push(Sourced { value, source });
             let (value, source) = (translation.rates.clone(), Arc::clone(&rules_source(&rules)));
             rules.rates.push(Sourced { value, source });
-            found.push(translation);
+            found.push(*translation);
         }
     }
     let is_whole = faults.is_empty();
     validate::rules(&rules, is_whole, &mut faults);
-    Diagnostics::settle(faults)?;
+    Diagnostics::settle(faults).map(|()| found)
+}
+
+fn print_all(
+    translations: impl IntoIterator<Item = Translation>,
+    secrets: &Path,
+    is_global: bool,
+) -> Imported {
     let mut imported = Imported {
         text: String::new(),
         secrets: Vec::new(),
         differences: Vec::new(),
     };
-    for translation in found {
+    for mut translation in translations {
+        for schema in translation.global_schemas.iter().filter(|_| is_global) {
+            schema.apply(&mut translation.rates, &mut translation.differences);
+        }
         print::object(&translation, secrets, &mut imported);
         imported.differences.extend(translation.differences);
     }
-    Ok(imported)
+    imported
 }
 
 fn rules_source(rules: &RuleSet) -> Arc<Source> {
@@ -131,7 +161,7 @@ pub(crate) fn translate(
         differences: Vec::new(),
     };
     let cluster = cluster::translate(shape, &mut said);
-    let limits = limits::translate(shape.spec.flow_control.as_ref(), &mut said);
+    let (limits, global_schemas) = limits::translate(shape, &mut said);
     let (rates, mut subsets) = policies::translate(shape, &limits, &mut said);
     let Said {
         faults,
@@ -145,6 +175,7 @@ pub(crate) fn translate(
                 cluster,
                 rates,
                 differences,
+                global_schemas,
             }))
         }
         _ => Err(faults),

@@ -144,7 +144,7 @@ fn tell_gate(name: &str, at: Position, said: &mut Said<'_>) {
         ),
         "GlobalRateLimiter" => (
             "GlobalRateLimiter is ignored",
-            "limits are counted per replica",
+            "rates are shared if the configuration file has `globalLimits`",
         ),
         _ => (
             "Tracing is ignored",
@@ -384,7 +384,7 @@ fn strategy(strategy: &Text, said: &mut Said<'_>) {
 }
 
 /// A schema's name, or its bytes spelt out where no rule may be called that.
-fn share_name(schema: &str) -> String {
+pub(super) fn share_name(schema: &str) -> String {
     let is_lower = !schema.bytes().any(|byte| byte.is_ascii_uppercase());
     if is_lower && is_dns_name(schema) {
         return schema.to_owned();

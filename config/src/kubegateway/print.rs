@@ -215,8 +215,9 @@ impl Printer<'_> {
         if let Some(rate) = rate {
             let burst = rate.burst.unwrap_or(rate.per_second).get();
             let per_second = rate.per_second.get();
+            let global = if *rate.global { ", global: true" } else { "" };
             self.line(&format!(
-                "    rate: {{ perSecond: {per_second}, burst: {burst}, key: [] }}"
+                "    rate: {{ perSecond: {per_second}, burst: {burst}, key: []{global} }}"
             ));
         }
         let at_once = |max: Count| format!("{{ max: {}, key: [] }}", max.get());

@@ -599,3 +599,63 @@ fn an_import_lists_all_faults_of_all_files() {
     );
     assert!(text.contains("already in Sluice's format"), "{text}");
 }
+
+const GLOBAL: &str = "\
+apiVersion: proxy.kubegateway.io/v1alpha1
+kind: UpstreamCluster
+metadata: { name: c1.example }
+spec:
+  servers: [{ endpoint: https://10.0.0.1:6443 }]
+  clientConfig: { caData: Y2E=, bearerToken: dG9rZW4= }
+  flowControl:
+    flowControlSchemas:
+    - name: all
+      strategy: globalCount
+      tokenBucket: { qps: 5, burst: 10 }
+      globalTokenBucket: { qps: 50, burst: 100 }
+  dispatchPolicies:
+  - flowControlSchemaName: all
+    rules: [{ verbs: ['*'], apiGroups: ['*'], resources: ['*'] }]
+";
+
+#[test]
+fn a_global_bucket_is_a_global_rate_where_rates_can_be_shared() {
+    let (rules, home) = (folder(GLOBAL), tempfile::tempdir().unwrap());
+    let file = home.path().join("sluice.yaml");
+    let shared = "globalLimits: { replicas: 2, endpoints: [\"http://127.0.0.1:2379\"] }";
+    for (more, expected, note) in [
+        ("", (5, false), "is counted per replica"),
+        (shared, (50, true), "is shared through `globalLimits`"),
+    ] {
+        let process = format!(
+            "apiVersion: sluice.io/v1alpha1\nkind: GatewayConfig\nrulesDir: {:?}\n{more}\n\
+             listen: {{ address: \"127.0.0.1:1\", tls: {{ certFile: {file:?}, keyFile: {file:?} }} }}\n",
+            rules.path()
+        );
+        fs::write(&file, process).unwrap();
+        let loaded = sluice_config::load(&file).unwrap().rules;
+        let first = loaded.rates.first().unwrap().spec.rules.first().unwrap();
+        let rate = first.rate.as_ref().unwrap();
+        assert_eq!((rate.per_second.get().get(), *rate.global), expected);
+        let mut notes = loaded.differences.iter();
+        assert!(notes.any(|it| it.message.ends_with(note)), "{note}");
+    }
+    let file = rules.path().join("c.yaml");
+    let imported = sluice_config::import_global(&[&file], Path::new("keys")).unwrap();
+    let rate = "rate: { perSecond: 50, burst: 100, key: [], global: true }";
+    assert!(imported.text.contains(rate), "{}", imported.text);
+}
+
+#[test]
+fn rules_are_read_back_without_embedded_keys() {
+    let own = "apiVersion: sluice.io/v1alpha1\nkind: RateRules\nmetadata: { name: own }\n\
+               spec: { cluster: c1.example, rules: [{ name: a, match: { users: [a] }, exempt: true }] }\n";
+    let rules = rules_of(&folder(&format!("{own}---\n{GLOBAL}")));
+    let (name, text) = rules.texts().without_secrets().pop().unwrap();
+    assert_eq!(name, "c.yaml");
+    assert!(
+        text.starts_with(own) && text.contains("perSecond: 5,"),
+        "{text}"
+    );
+    assert!(!text.contains("dG9rZW4="), "{text}");
+}

@@ -32,14 +32,21 @@ enum From {
         /// it none are written, and the objects refer to files under `secrets`.
         #[arg(long, value_name = "DIR")]
         secrets: Option<PathBuf>,
+        /// Convert global token buckets to global rates, for a gateway that has `globalLimits`.
+        #[arg(long)]
+        global_limits: bool,
     },
 }
 
 /// Runs the command.
 #[must_use]
 pub fn run(args: &ImportArgs) -> ExitCode {
-    let From::Kubegateway { files, secrets } = &args.from;
-    match import(files, secrets.as_deref()) {
+    let From::Kubegateway {
+        files,
+        secrets,
+        global_limits,
+    } = &args.from;
+    match import(files, secrets.as_deref(), *global_limits) {
         Ok((text, notes)) => {
             eprint!("{notes}");
             finish(Ok(text))
@@ -49,10 +56,18 @@ pub fn run(args: &ImportArgs) -> ExitCode {
 }
 
 /// The objects, and what there is to say of them.
-fn import(files: &[PathBuf], secrets: Option<&Path>) -> Result<(String, String), String> {
+fn import(
+    files: &[PathBuf],
+    secrets: Option<&Path>,
+    is_global: bool,
+) -> Result<(String, String), String> {
     let files: Vec<&Path> = files.iter().map(PathBuf::as_path).collect();
     let folder = secrets.unwrap_or(Path::new("secrets"));
-    let imported = sluice_config::import(&files, folder).map_err(|faults| complaints(&faults))?;
+    let imported = match is_global {
+        true => sluice_config::import_global(&files, folder),
+        false => sluice_config::import(&files, folder),
+    };
+    let imported = imported.map_err(|faults| complaints(&faults))?;
     let mut notes = differences(&imported.differences);
     let count = imported.secrets.len();
     if secrets.is_some() {
@@ -114,7 +129,7 @@ spec:
         let file = dir.path().join("c.yaml");
         fs::write(&file, OBJECT).unwrap();
         let files = [file];
-        let (text, notes) = import(&files, None).unwrap();
+        let (text, notes) = import(&files, None, false).unwrap();
         assert!(
             text.contains("tokenFile: \"secrets/c1.example-token\""),
             "{text}"
@@ -127,7 +142,7 @@ spec:
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
 
         let secrets = dir.path().join("keys");
-        let (text, _) = import(&files, Some(&secrets)).unwrap();
+        let (text, _) = import(&files, Some(&secrets), false).unwrap();
         let token = secrets.join("c1.example-token");
         assert!(text.contains(&format!("tokenFile: \"{}\"", token.display())));
         assert_eq!(fs::read(&token).unwrap(), b"token");
@@ -135,7 +150,7 @@ spec:
         assert_eq!(mode & 0o777, 0o600);
 
         fs::write(&files[0], OBJECT.replace("10.0.0.1", "u@10.0.0.1")).unwrap();
-        let faults = import(&files, None).unwrap_err();
+        let faults = import(&files, None, false).unwrap_err();
         assert!(
             faults.contains("5 |   servers:") && faults.ends_with("\n1 error\n"),
             "{faults}"

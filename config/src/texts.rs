@@ -1,0 +1,70 @@
+//! The rule files as they were loaded, for comparing replicas and reading the rules back.
+
+use std::sync::Arc;
+
+use crate::decode::{self, Object, Place, Source};
+use crate::kubegateway;
+use crate::load::RuleSet;
+
+/// The rule files of a [`RuleSet`], in the order in which they apply.
+#[derive(Clone, Debug, Default)]
+pub struct RuleTexts {
+    sources: Vec<Arc<Source>>,
+    has_global_limits: bool,
+}
+
+impl RuleSet {
+    /// Its files. Cheap: the texts are shared.
+    #[must_use]
+    pub fn texts(&self) -> RuleTexts {
+        RuleTexts {
+            sources: self.sources.clone(),
+            has_global_limits: self.has_global_limits,
+        }
+    }
+}
+
+impl RuleTexts {
+    /// The text of each file. KubeGateway objects contain keys, so this is not for display.
+    pub fn raw(&self) -> impl Iterator<Item = &str> {
+        self.sources.iter().map(|it| it.text.as_str())
+    }
+
+    /// The name and text of each file. KubeGateway objects are converted, which leaves out their
+    /// keys. Parses every file.
+    #[must_use]
+    pub fn without_secrets(&self) -> Vec<(String, String)> {
+        let show = |source: &Arc<Source>| {
+            let name = source.file.file_name().unwrap_or_default();
+            (name.to_string_lossy().into_owned(), self.text(source))
+        };
+        self.sources.iter().map(show).collect()
+    }
+
+    fn text(&self, source: &Source) -> String {
+        let mut is_converted = false;
+        let mut documents = Vec::new();
+        for text in decode::documents(&source.text) {
+            let file = source.file.clone();
+            let document = Source { file, text };
+            let objects = decode::objects(&document, Place::Rules, &mut Vec::new());
+            let translations = objects.into_iter().filter_map(|object| match object {
+                Object::Translated(translation) => Some(*translation),
+                _ => None,
+            });
+            let converted = kubegateway::native(translations, self.has_global_limits);
+            is_converted |= !converted.is_empty();
+            let own = document.text.trim_start().trim_start_matches("---\n");
+            documents.push(if converted.is_empty() {
+                own.to_owned()
+            } else {
+                converted
+            });
+        }
+        if is_converted {
+            documents.join("---\n")
+        } else {
+            source.text.clone()
+        }
+    }
+}
