@@ -21,6 +21,9 @@ pub struct GlobalLimits {
     pub key: Located<String>,
     /// How many replicas run: while the store is out, each admits one part in so many.
     pub replicas: Count,
+    /// Whether a breaker that is tripped, ramped or reset on one replica changes on all.
+    #[serde(default)]
+    pub share_breakers: bool,
 }
 
 /// A client's side of mutual TLS.

@@ -8,6 +8,7 @@
 pub mod admin;
 mod atomic_file;
 pub mod bootstrap;
+mod breakers;
 pub mod cli;
 pub mod control;
 mod global_limits;

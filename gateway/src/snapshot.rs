@@ -13,6 +13,7 @@ use sluice_policy::flow::FlowTable;
 use sluice_policy::overload::Overload;
 use sluice_proxy::upstream::Cluster;
 
+use crate::control::ActiveRules;
 use crate::control::certificates::Certificate;
 use crate::guard::ClusterGuards;
 
@@ -42,6 +43,7 @@ pub struct Route {
 pub struct RoutingSnapshot {
     /// Grows with each reload that was applied.
     pub generation: u64,
+    rules: ActiveRules,
     routes: Vec<Arc<Route>>,
     by_host: HashMap<Box<str>, Arc<Route>, foldhash::quality::RandomState>,
     /// Some host is a pattern.
@@ -94,6 +96,15 @@ impl RoutingSnapshot {
 
     pub(crate) fn certificates(&self) -> &[Certificate] {
         &self.certificates
+    }
+
+    pub(crate) fn with_rules(mut self, rules: ActiveRules) -> Self {
+        self.rules = rules;
+        self
+    }
+
+    pub(crate) fn rules(&self) -> &ActiveRules {
+        &self.rules
     }
 
     pub(crate) fn with_caches(mut self, caches: BTreeMap<String, Arc<Cache>>) -> Self {

@@ -361,6 +361,32 @@ async fn one_client_is_stopped_now_and_let_go_again() {
 }
 
 #[tokio::test]
+async fn a_filter_is_audited_listed_and_checked() {
+    let fixture = Fixture::start().await;
+    let trip = ["trip", "client", "alice", "--reason", "x", "--verb"];
+    let trip = async |verbs| fixture.breaker(&[&trip[..], &[verbs]].concat()).await;
+    trip("create,delete").await.unwrap();
+    assert!(fixture.passes("alice"));
+    let how = fixture.last_change().how;
+    assert_eq!(how, "until reset (verb=create,delete)");
+    let shown = fixture.breaker(&["list"]).await.unwrap();
+    assert!(shown.contains("  verb=create,delete  "), "{shown}");
+    let typo = trip("lsit").await.unwrap_err();
+    assert!(typo.contains("\"lsit\" is not a verb"), "{typo}");
+
+    let client = fixture.client("oncall");
+    for (name, warning) in [
+        ("alice", "replaces the trip with verb=create,delete"),
+        ("alcie", "did you mean \"alice\"?"),
+    ] {
+        let body = json!({"scope": "client", "name": name, "reason": "x"});
+        let done = client.post("/admin/v1/breakers/trip", &body).await.unwrap();
+        let said = done["warnings"][0].as_str().unwrap();
+        assert!(said.ends_with(warning), "{said}");
+    }
+}
+
+#[tokio::test]
 async fn clusters_rules_and_endpoints_are_moved_by_name() {
     let fixture = Fixture::start().await;
     let typo = ["trip", "cluster", "prdo", "--reason", "x"];

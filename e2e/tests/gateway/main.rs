@@ -3,6 +3,7 @@
 mod acceptance;
 mod admin;
 mod behind;
+mod breakers;
 mod cache;
 mod deploy;
 mod dev;

@@ -1,5 +1,5 @@
-//! Breakers: list, trip, reset, ramp. Those of clusters, rules and clients are in the live state of
-//! [`sluice_policy::flow`], those of endpoints behind a handle.
+//! Breakers: list, trip, reset, ramp. Changes go through [`Manual`], which saves and shares them;
+//! those of endpoints get there through a handle.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,51 +9,22 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::Response;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use sluice_core::runtime::clock;
 use sluice_core::status::Refusal;
-use sluice_policy::flow::{BreakerFault, Heartbeats, Scope, Trip};
+use sluice_policy::flow::{BreakerFault, BreakerFilter, BreakerTerms, Heartbeats};
 use sluice_ratelimit::{Percent, Ramp};
 
-use super::AdminHandles;
 use super::access::Caller;
-use super::answer::{bad_request, done, duration, items, read, refusal, refuse};
+use super::answer::{bad_request, duration, items, json, read, refusal, refuse};
 use super::handles::{AdminChange, BreakerError, BreakerRow};
+use super::{AdminHandles, hints};
+use crate::breakers::{Action, Kept, Manual, Target, millis};
 
 /// Names listed when one is not known: enough to see the typing error.
 const HINTS_MAX: usize = 10;
 
-#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq)]
-#[serde(rename_all = "lowercase")]
-enum ScopeWord {
-    Cluster,
-    Rule,
-    Client,
-    Endpoint,
-}
-
-impl ScopeWord {
-    fn as_str(self) -> &'static str {
-        match self {
-            ScopeWord::Cluster => "cluster",
-            ScopeWord::Rule => "rule",
-            ScopeWord::Client => "client",
-            ScopeWord::Endpoint => "endpoint",
-        }
-    }
-
-    /// `None` for an endpoint, which is not moved here.
-    fn flow(self) -> Option<Scope> {
-        match self {
-            ScopeWord::Cluster => Some(Scope::Cluster),
-            ScopeWord::Rule => Some(Scope::Rule),
-            ScopeWord::Client => Some(Scope::Client),
-            ScopeWord::Endpoint => None,
-        }
-    }
-}
-
-#[derive(Clone, Copy, Debug, Default, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 enum HeartbeatsWord {
     #[default]
@@ -64,18 +35,32 @@ enum HeartbeatsWord {
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 struct TripBody {
-    scope: ScopeWord,
+    scope: Target,
     name: String,
     reason: String,
     duration: Option<String>,
     #[serde(default)]
     heartbeats: HeartbeatsWord,
+    #[serde(default)]
+    verbs: Vec<String>,
+    #[serde(default)]
+    resources: Vec<String>,
+    #[serde(default)]
+    namespaces: Vec<String>,
+    #[serde(default)]
+    user_agents: Vec<String>,
+    #[serde(default)]
+    allow_users: Vec<String>,
+    #[serde(default)]
+    allow_groups: Vec<String>,
+    #[serde(default)]
+    stop_admins: bool,
 }
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 struct ResetBody {
-    scope: ScopeWord,
+    scope: Target,
     name: String,
     #[serde(default)]
     reason: String,
@@ -84,7 +69,7 @@ struct ResetBody {
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 struct RampBody {
-    scope: ScopeWord,
+    scope: Target,
     name: String,
     /// In per cent.
     from: u8,
@@ -93,224 +78,340 @@ struct RampBody {
     reason: String,
 }
 
-/// One move of one breaker, as it is written down.
-struct Move {
+/// An item of the list.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct BreakerItem {
+    #[serde(flatten)]
+    pub(crate) row: BreakerRow,
+    #[serde(flatten)]
+    filter: BreakerFilter,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    heartbeats: Option<HeartbeatsWord>,
+}
+
+impl BreakerItem {
+    /// Its filter in a line; empty if it has none.
+    pub(crate) fn filter_text(&self) -> String {
+        describe(&self.filter, self.heartbeats == Some(HeartbeatsWord::Stop))
+    }
+}
+
+/// One change of one breaker, as it is audited.
+struct Change {
     action: &'static str,
-    scope: ScopeWord,
+    scope: Target,
     name: String,
     how: String,
     reason: String,
 }
 
+/// What a handler acts on. A router without a [`Manual`] keeps breakers in memory only.
+struct Context {
+    handles: AdminHandles,
+    caller: Caller,
+    manual: Arc<Manual>,
+    is_kept: bool,
+}
+
+type Process = Option<Extension<Arc<Manual>>>;
+
 pub(super) async fn list(State(handles): State<AdminHandles>) -> Response {
-    let by_hand = handles.live.breakers().list(clock::now());
-    let mut rows: Vec<BreakerRow> = by_hand.into_iter().map(BreakerRow::from).collect();
-    rows.extend(handles.endpoint_breakers.list());
-    items(&rows)
+    // First, because it also closes the breakers of removed rules.
+    let endpoints = handles.endpoint_breakers.list();
+    let (breakers, now) = (handles.live.breakers(), clock::now());
+    let others = breakers.list(now).into_iter().map(|it| {
+        let terms = breakers.terms(it.scope, &it.name, now);
+        (BreakerRow::from(it), terms)
+    });
+    let all = others.chain(endpoints.into_iter().map(|row| (row, None)));
+    let item = |(row, terms): (BreakerRow, Option<BreakerTerms>)| BreakerItem {
+        row,
+        heartbeats: terms
+            .as_ref()
+            .and_then(|it| (it.heartbeats == Heartbeats::Stop).then_some(HeartbeatsWord::Stop)),
+        filter: terms.map(|it| it.filter).unwrap_or_default(),
+    };
+    items(&all.map(item).collect::<Vec<_>>())
 }
 
 pub(super) async fn trip(
     State(handles): State<AdminHandles>,
     Extension(caller): Extension<Caller>,
+    manual: Process,
     headers: HeaderMap,
     body: Body,
 ) -> Response {
-    let answered = async {
-        let body: TripBody = read(body).await?;
-        if body.reason.trim().is_empty() {
-            return Err(bad_request(
-                "reason: must not be empty; it is returned to clients",
-            ));
-        }
-        let lasting = body
-            .duration
-            .as_deref()
-            .map(|text| duration("duration", text))
-            .transpose()?;
-        if lasting.is_some_and(|it| it.is_zero()) {
-            return Err(bad_request(
-                "duration: must not be zero; leave it out to trip until reset",
-            ));
-        }
-        let how = body
-            .duration
-            .map_or("until reset".to_owned(), |text| format!("for {text}"));
-        let step = Move {
-            action: "breaker.trip",
-            scope: body.scope,
-            name: body.name,
-            how,
-            reason: body.reason,
-        };
-        let moved = check_name(&handles, step.scope, &step.name)
-            .and_then(|()| trip_one(&handles, &caller, &step, lasting, body.heartbeats));
-        finish(&handles, &caller, step, moved)
-    };
-    answered
-        .await
-        .unwrap_or_else(|it: Refusal| refusal(it, &headers))
-}
-
-fn trip_one(
-    handles: &AdminHandles,
-    caller: &Caller,
-    step: &Move,
-    lasting: Option<Duration>,
-    heartbeats: HeartbeatsWord,
-) -> Result<(), BreakerError> {
-    let by = caller.user.name.clone();
-    let Some(scope) = step.scope.flow() else {
-        let breakers = &handles.endpoint_breakers;
-        return breakers.trip(&step.name, &step.reason, lasting, &by);
-    };
-    let trip = Trip {
-        reason: step.reason.clone(),
-        lasting,
-        by,
-        heartbeats: match heartbeats {
-            HeartbeatsWord::Spare => Heartbeats::Spare,
-            HeartbeatsWord::Stop => Heartbeats::Stop,
-        },
-    };
-    let breakers = handles.live.breakers();
-    breakers
-        .trip(scope, &step.name, trip, clock::now())
-        .map_err(error)
+    let context = Context::new(handles, caller, manual);
+    let answered = async { context.trip(read(body).await?).await }.await;
+    answered.unwrap_or_else(|it| refusal(it, &headers))
 }
 
 pub(super) async fn reset(
     State(handles): State<AdminHandles>,
     Extension(caller): Extension<Caller>,
+    manual: Process,
     headers: HeaderMap,
     body: Body,
 ) -> Response {
-    let answered = async {
-        let body: ResetBody = read(body).await?;
-        let step = Move {
-            action: "breaker.reset",
-            scope: body.scope,
-            name: body.name,
-            how: String::new(),
-            reason: body.reason,
-        };
-        let moved = match step.scope.flow() {
-            Some(scope) => handles
-                .live
-                .breakers()
-                .reset(scope, &step.name)
-                .map_err(error),
-            None => handles.endpoint_breakers.reset(&step.name),
-        };
-        finish(&handles, &caller, step, moved)
-    };
-    answered
-        .await
-        .unwrap_or_else(|it: Refusal| refusal(it, &headers))
+    let context = Context::new(handles, caller, manual);
+    let answered = async { context.reset(read(body).await?).await }.await;
+    answered.unwrap_or_else(|it| refusal(it, &headers))
 }
 
 pub(super) async fn ramp(
     State(handles): State<AdminHandles>,
     Extension(caller): Extension<Caller>,
+    manual: Process,
     headers: HeaderMap,
     body: Body,
 ) -> Response {
-    let answered = async {
-        let body: RampBody = read(body).await?;
+    let context = Context::new(handles, caller, manual);
+    let answered = async { context.ramp(read(body).await?).await }.await;
+    answered.unwrap_or_else(|it| refusal(it, &headers))
+}
+
+impl TripBody {
+    fn terms(&self, by: &str) -> Result<BreakerTerms, Refusal> {
+        if self.reason.trim().is_empty() {
+            return Err(bad_request(
+                "reason: must not be empty; it is returned to clients",
+            ));
+        }
+        let mut filter = BreakerFilter::default();
+        filter.verbs.clone_from(&self.verbs);
+        filter.resources.clone_from(&self.resources);
+        filter.namespaces.clone_from(&self.namespaces);
+        filter.user_agents.clone_from(&self.user_agents);
+        filter.allow_users.clone_from(&self.allow_users);
+        filter.allow_groups.clone_from(&self.allow_groups);
+        filter.stop_admins = self.stop_admins;
+        filter.check().map_err(bad_request)?;
+        if self.scope == Target::Endpoint && filter != BreakerFilter::default() {
+            return Err(bad_request(
+                "an endpoint is drained of all requests; remove the filters",
+            ));
+        }
+        let heartbeats = match self.heartbeats {
+            HeartbeatsWord::Spare => Heartbeats::Spare,
+            HeartbeatsWord::Stop => Heartbeats::Stop,
+        };
+        Ok(BreakerTerms::new(&self.reason, by, heartbeats, filter))
+    }
+
+    fn lasting(&self) -> Result<Option<Duration>, Refusal> {
+        let text = self.duration.as_deref();
+        let lasting = text.map(|it| duration("duration", it)).transpose()?;
+        if lasting.is_some_and(|it| it.is_zero()) {
+            return Err(bad_request(
+                "duration: must not be zero; leave it out to trip until reset",
+            ));
+        }
+        Ok(lasting)
+    }
+}
+
+impl Context {
+    fn new(handles: AdminHandles, caller: Caller, manual: Process) -> Self {
+        Context {
+            is_kept: manual.is_some(),
+            manual: manual.map_or_else(|| Arc::new(Manual::in_memory(&handles.live)), |it| it.0),
+            handles,
+            caller,
+        }
+    }
+
+    async fn trip(&self, body: TripBody) -> Result<Response, Refusal> {
+        let by = &self.caller.user.name;
+        let (terms, lasting) = (body.terms(by)?, body.lasting()?);
+        let (scope, name) = (body.scope, &body.name);
+        let before = self.manual.terms(scope, name);
+        let changed = if scope == Target::Endpoint {
+            let endpoints = &self.handles.endpoint_breakers;
+            endpoints.trip(name, &body.reason, lasting, by)
+        } else {
+            let duration_ms = lasting.map(millis);
+            self.open(scope, name, Action::Trip { duration_ms }, &terms)
+        };
+        let mut warnings = self.hints(scope, name, &terms.filter);
+        if let Some(before) = before.filter(|it| it.filter != terms.filter) {
+            warnings.push(match describe(&before.filter, false).as_str() {
+                "" => "this replaces a trip without filters; other requests pass again".to_owned(),
+                filter => format!("this replaces the trip with {filter}"),
+            });
+        }
+        let stops_heartbeats = terms.heartbeats == Heartbeats::Stop;
+        let mut resources = terms.filter.resources.iter();
+        if !stops_heartbeats && resources.any(|it| hints::plural(it) == "leases") {
+            warnings.push("lease renewals still pass unless heartbeats are stopped".to_owned());
+        }
+        let until = body.duration.as_ref();
+        let until = until.map_or("until reset".to_owned(), |text| format!("for {text}"));
+        let how = match describe(&terms.filter, stops_heartbeats).as_str() {
+            "" => until,
+            filter => format!("{until} ({filter})"),
+        };
+        let change = Change {
+            action: "breaker.trip",
+            scope,
+            name: body.name,
+            how,
+            reason: body.reason,
+        };
+        self.finish(change, changed, warnings).await
+    }
+
+    async fn reset(&self, body: ResetBody) -> Result<Response, Refusal> {
+        let (scope, name) = (body.scope, &body.name);
+        let changed = if scope == Target::Endpoint {
+            self.handles.endpoint_breakers.reset(name)
+        } else {
+            let (by, filter) = (&self.caller.user.name, BreakerFilter::default());
+            let terms = BreakerTerms::new("", by, Heartbeats::Spare, filter);
+            let reset = self.manual.change(scope, name, Action::Reset, &terms);
+            reset.map_err(error)
+        };
+        let change = Change {
+            action: "breaker.reset",
+            scope,
+            name: body.name,
+            how: String::new(),
+            reason: body.reason,
+        };
+        self.finish(change, changed, Vec::new()).await
+    }
+
+    async fn ramp(&self, body: RampBody) -> Result<Response, Refusal> {
         let from = Percent::new(body.from)
             .ok_or_else(|| bad_request("from: must be a percentage from 0 to 100"))?;
         let over = duration("over", &body.over)?;
-        let step = Move {
+        let (scope, name, by) = (body.scope, &body.name, &self.caller.user.name);
+        let mut warnings = Vec::new();
+        let changed = if scope == Target::Endpoint {
+            let endpoints = &self.handles.endpoint_breakers;
+            endpoints.ramp(name, Ramp { from, over }, by)
+        } else {
+            let terms = self.manual.terms(scope, name).unwrap_or_else(|| {
+                warnings = self.hints(scope, name, &BreakerFilter::default());
+                BreakerTerms::of_ramp(by)
+            });
+            let (from, over_ms) = (body.from, millis(over));
+            self.open(scope, name, Action::Ramp { from, over_ms }, &terms)
+        };
+        let change = Change {
             action: "breaker.ramp",
-            scope: body.scope,
+            scope,
             name: body.name,
             how: format!("from {}% over {}", body.from, body.over),
             reason: body.reason,
         };
-        let moved = check_name(&handles, step.scope, &step.name)
-            .and_then(|()| ramp_one(&handles, &caller, &step, Ramp { from, over }));
-        finish(&handles, &caller, step, moved)
-    };
-    answered
-        .await
-        .unwrap_or_else(|it: Refusal| refusal(it, &headers))
-}
+        self.finish(change, changed, warnings).await
+    }
 
-fn ramp_one(
-    handles: &AdminHandles,
-    caller: &Caller,
-    step: &Move,
-    ramp: Ramp,
-) -> Result<(), BreakerError> {
-    let by = &caller.user.name;
-    match step.scope.flow() {
-        None => handles.endpoint_breakers.ramp(&step.name, ramp, by),
-        Some(scope) => {
-            let breakers = handles.live.breakers();
-            breakers
-                .ramp(scope, &step.name, ramp, by, clock::now())
-                .map_err(error)
+    /// A typing error in the name of a cluster or rule must not look like a tripped breaker.
+    fn open(
+        &self,
+        scope: Target,
+        name: &str,
+        action: Action,
+        terms: &BreakerTerms,
+    ) -> Result<(), BreakerError> {
+        let known = match scope {
+            Target::Cluster => Some(self.handles.control.clusters()),
+            Target::Rule => {
+                let flows = (self.handles.flows)();
+                Some(flows.iter().map(|it| it.counts.rule.to_string()).collect())
+            }
+            Target::Client | Target::Endpoint => None,
+        };
+        match known.filter(|known: &Vec<String>| !known.iter().any(|it| it == name)) {
+            Some(known) => Err(BreakerError::unknown(scope.as_str(), name, known)),
+            None => self
+                .manual
+                .change(scope, name, action, terms)
+                .map_err(error),
         }
+    }
+
+    fn hints(&self, scope: Target, name: &str, filter: &BreakerFilter) -> Vec<String> {
+        let profiles = (scope == Target::Client).then(|| (self.handles.profiles)());
+        Vec::from_iter(profiles.and_then(|it| hints::of_client(&it, name, filter)))
+    }
+
+    /// Audits the change, waits until it is saved and shared, and responds.
+    async fn finish(
+        &self,
+        change: Change,
+        changed: Result<(), BreakerError>,
+        mut warnings: Vec<String>,
+    ) -> Result<Response, Refusal> {
+        let target = format!("{}/{}", change.scope.as_str(), change.name);
+        let message = format!("{} {target} {}", change.action, change.how);
+        self.handles.audit.record(&AdminChange {
+            who: Arc::clone(&self.caller.user),
+            from: self.caller.address,
+            action: change.action,
+            target,
+            how: change.how,
+            reason: change.reason,
+            outcome: changed.as_ref().copied().map_err(ToString::to_string),
+        });
+        changed.map_err(|it| answer_fault(&it))?;
+        let kept = match self.is_kept {
+            true => self.manual.keep().await,
+            false => Kept::default(),
+        };
+        warnings.extend(kept.warnings);
+        Ok(json(&serde_json::json!({
+            "kind": "Status",
+            "apiVersion": "v1",
+            "metadata": {},
+            "status": "Success",
+            "message": message.trim_end(),
+            "code": StatusCode::OK.as_u16(),
+            "saved": kept.saved,
+            "shared": kept.shared,
+            "warnings": warnings,
+        })))
     }
 }
 
-/// A typing error must not look like a breaker that was tripped. Clients and endpoints are not
-/// known here: the former come and go, the latter's breakers check for themselves.
-fn check_name(handles: &AdminHandles, scope: ScopeWord, name: &str) -> Result<(), BreakerError> {
-    let mut known = match scope {
-        ScopeWord::Cluster => handles.control.clusters(),
-        ScopeWord::Rule => {
-            let flows = (handles.flows)();
-            flows
-                .iter()
-                .map(|flow| flow.counts.rule.to_string())
-                .collect()
-        }
-        ScopeWord::Client | ScopeWord::Endpoint => return Ok(()),
-    };
-    if known.iter().any(|it| it == name) {
-        return Ok(());
+/// A filter in the words of the command line.
+fn describe(filter: &BreakerFilter, stops_heartbeats: bool) -> String {
+    let lists = [
+        ("verb", &filter.verbs),
+        ("resource", &filter.resources),
+        ("namespace", &filter.namespaces),
+        ("user-agent", &filter.user_agents),
+        ("allow-user", &filter.allow_users),
+        ("allow-group", &filter.allow_groups),
+    ];
+    let lists = lists.into_iter().filter(|(_, list)| !list.is_empty());
+    let mut words: Vec<_> = lists
+        .map(|(name, list)| format!("{name}={}", list.join(",")))
+        .collect();
+    words.extend(filter.stop_admins.then(|| "stop-admins".to_owned()));
+    words.extend(stops_heartbeats.then(|| "stop-heartbeats".to_owned()));
+    words.join(" ")
+}
+
+impl BreakerError {
+    /// For a name that is not one of `known`.
+    pub(crate) fn unknown(scope: &str, name: &str, mut known: Vec<String>) -> Self {
+        known.sort();
+        known.dedup();
+        let count = known.len();
+        known.truncate(HINTS_MAX);
+        let known = known.join(", ");
+        BreakerError::NotFound(format!(
+            "there is no {scope} \"{name}\"; there are {count}: {known}"
+        ))
     }
-    known.sort();
-    known.dedup();
-    let count = known.len();
-    known.truncate(HINTS_MAX);
-    let known = known.join(", ");
-    let scope = scope.as_str();
-    Err(BreakerError::NotFound(format!(
-        "there is no {scope} \"{name}\"; there are {count}: {known}"
-    )))
 }
 
 fn error(fault: BreakerFault) -> BreakerError {
     match fault {
         BreakerFault::Closed { .. } => BreakerError::NotFound(fault.to_string()),
         BreakerFault::TooMany | BreakerFault::Name(_) => BreakerError::Conflict(fault.to_string()),
-    }
-}
-
-/// Writes the move down and answers it.
-fn finish(
-    handles: &AdminHandles,
-    caller: &Caller,
-    step: Move,
-    moved: Result<(), BreakerError>,
-) -> Result<Response, Refusal> {
-    let target = format!("{}/{}", step.scope.as_str(), step.name);
-    handles.audit.record(&AdminChange {
-        who: Arc::clone(&caller.user),
-        from: caller.address,
-        action: step.action,
-        target: target.clone(),
-        how: step.how.clone(),
-        reason: step.reason,
-        outcome: moved.as_ref().copied().map_err(ToString::to_string),
-    });
-    match moved {
-        Ok(()) => {
-            let message = format!("{} {target} {}", step.action, step.how);
-            Ok(done(StatusCode::OK, message.trim_end()))
-        }
-        Err(fault) => Err(answer_fault(&fault)),
     }
 }
 

@@ -131,6 +131,11 @@ pub trait Control: Send + Sync {
     /// What is wrong with them, with file, line and column; nothing has changed then.
     fn reload(&self) -> Result<ConfigView, String>;
 
+    /// A digest of the active rule files; equal on replicas that have the same.
+    fn rules_digest(&self) -> Option<String> {
+        None
+    }
+
     /// Begins to drain, and returns at once.
     fn drain(&self);
 

@@ -22,18 +22,21 @@ pub(crate) mod explain;
 pub(crate) mod guards;
 mod handles;
 mod health;
+mod hints;
 pub(crate) mod metastore;
 mod openapi;
 pub(crate) mod overload;
 mod places;
 mod query;
 mod roles;
+pub(crate) mod rules;
 mod serve;
 pub(crate) mod tap;
 mod ui;
 mod views;
 
 pub use access::{Access, Peer};
+pub(crate) use breakers::BreakerItem;
 pub use handles::{
     AdminChange, AuditSink, BreakerError, BreakerRow, ConfigView, Control, EndpointBreakers, Source,
 };

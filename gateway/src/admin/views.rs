@@ -10,7 +10,7 @@ use axum::response::{IntoResponse as _, Response};
 use super::AdminHandles;
 use super::access::Caller;
 use super::answer::{done, items, json, refusal, refuse};
-use super::handles::AdminChange;
+use super::handles::{AdminChange, ConfigView};
 
 pub(super) async fn metrics(State(handles): State<AdminHandles>) -> Response {
     let media = "text/plain; version=0.0.4; charset=utf-8";
@@ -30,7 +30,15 @@ pub(super) async fn profiles(State(handles): State<AdminHandles>) -> Response {
 }
 
 pub(super) async fn config(State(handles): State<AdminHandles>) -> Response {
-    json(&handles.control.config())
+    with_digest(&handles, handles.control.config())
+}
+
+fn with_digest(handles: &AdminHandles, config: ConfigView) -> Response {
+    let mut body = serde_json::json!(config);
+    if let Some((fields, digest)) = body.as_object_mut().zip(handles.control.rules_digest()) {
+        fields.insert("rulesDigest".to_owned(), digest.into());
+    }
+    json(&body)
 }
 
 pub(super) async fn reload(
@@ -44,7 +52,7 @@ pub(super) async fn reload(
     let outcome = reloaded.as_ref().map(|_| ()).map_err(String::clone);
     record(&handles, &caller, "reload", outcome);
     match reloaded {
-        Ok(config) => json(&config),
+        Ok(config) => with_digest(&handles, config),
         Err(fault) => {
             let code = StatusCode::UNPROCESSABLE_ENTITY;
             let message = format!("the active configuration is unchanged: {fault}");

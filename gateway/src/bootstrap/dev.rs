@@ -294,7 +294,8 @@ fn process_file(dir: &Path, options: &DevOptions) -> String {
         rules.display(),
         audit.display(),
     );
-    let ca = ca.display();
+    let state = dir.join("state");
+    let (ca, state) = (ca.display(), state.display());
     format!(
         "# Written by `sluice run --dev` at each start; copy it to change it.\n\
          apiVersion: sluice.io/v1alpha1\n\
@@ -305,6 +306,7 @@ fn process_file(dir: &Path, options: &DevOptions) -> String {
          api:\n  default: true\n  clientCAFile: {ca}\n\
          rulesDir: {rules}\n\
          audit:\n  path: {audit}\n\
+         stateDir: {state}\n\
          drainTimeout: 10s\n\
          log:\n  level: info\n  format: text\n"
     )

@@ -13,6 +13,7 @@ use sluice_policy::flow::LiveState;
 use sluice_proxy::listener::ListenerCounters;
 use sluice_proxy::upstream::{Cluster, ClusterCounters, EndpointView, GateView, ProbeState};
 
+use crate::breakers::Manual;
 use crate::control::ControlHandle;
 use crate::global_limits::Replicas;
 use crate::snapshot::{RoutingSnapshot, Target};
@@ -21,6 +22,7 @@ use crate::snapshot::{RoutingSnapshot, Target};
 pub(super) struct Sources {
     pub(super) listener: Arc<ListenerCounters>,
     pub(super) live: Arc<LiveState>,
+    pub(super) manual: Arc<Manual>,
     pub(super) snapshot: Arc<ArcSwap<RoutingSnapshot>>,
     pub(super) control: ControlHandle,
     pub(super) recorder: Recorder,
@@ -154,13 +156,16 @@ impl Sources {
 
     fn breakers(&self) -> Vec<Reading> {
         let open = self.live.breakers().list(clock::now());
-        open.into_iter()
-            .map(|breaker| Reading {
+        let open = open.into_iter();
+        let open = open.map(|it| (it.scope.as_str(), it.name, it.phase));
+        let drained = self.manual.drained().into_iter();
+        open.chain(drained.map(|it| ("endpoint", it.url, it.phase)))
+            .map(|(scope, name, phase)| Reading {
                 value: 1,
                 labels: vec![
-                    ("scope", breaker.scope.as_str().to_owned()),
-                    ("name", breaker.name),
-                    ("phase", breaker.phase.to_owned()),
+                    ("scope", scope.to_owned()),
+                    ("name", name),
+                    ("phase", phase.to_owned()),
                 ],
             })
             .collect()

@@ -11,6 +11,7 @@
 
 mod access;
 mod activation;
+mod breakers;
 mod cache;
 pub mod dev;
 mod ending;

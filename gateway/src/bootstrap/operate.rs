@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use serde_json::{Value, json};
@@ -14,15 +13,12 @@ use sluice_observe::audit::{self, Recorder};
 use sluice_observe::profile::Profiles;
 use sluice_observe::telemetry::Telemetry;
 use sluice_policy::flow::LiveState;
-use sluice_proxy::upstream::{EndpointView, GateView, ProbeState};
-use sluice_ratelimit::Ramp;
+use sluice_proxy::upstream::{EndpointUse, EndpointView, GateView, ProbeState};
 use tokio_util::sync::CancellationToken;
 
+use super::breakers::Breakers;
 use super::gauges;
-use crate::admin::{
-    Access, AdminHandles, AuditSink, BreakerError, BreakerRow, ConfigView, EndpointBreakers,
-    HealthChecks, Probe,
-};
+use crate::admin::{Access, AdminHandles, AuditSink, ConfigView, HealthChecks, Probe};
 use crate::control::{ControlHandle, Reloaded};
 use crate::snapshot::RoutingSnapshot;
 
@@ -32,6 +28,7 @@ type Snapshot = Arc<ArcSwap<RoutingSnapshot>>;
 pub(super) struct Parts<'a> {
     pub(super) config: &'a GatewayConfig,
     pub(super) live: Arc<LiveState>,
+    pub(super) breakers: Breakers,
     pub(super) snapshot: Snapshot,
     pub(super) control: ControlHandle,
     pub(super) recorder: Recorder,
@@ -46,6 +43,7 @@ pub(super) fn handles(parts: Parts<'_>) -> AdminHandles {
     let Parts {
         config,
         live,
+        breakers,
         snapshot,
         control,
         recorder,
@@ -67,7 +65,7 @@ pub(super) fn handles(parts: Parts<'_>) -> AdminHandles {
     AdminHandles {
         access: Arc::new(ArcSwap::from_pointee(access)),
         live,
-        endpoint_breakers: Arc::new(Endpoints(Arc::clone(&snapshot))),
+        endpoint_breakers: Arc::new(breakers),
         flows: Arc::new(move || {
             flows
                 .load()
@@ -187,13 +185,14 @@ fn show_endpoints(snapshot: &RoutingSnapshot) -> Value {
             cluster
                 .endpoints()
                 .iter()
-                .map(|view| show_endpoint(&name, view)),
+                .zip(cluster.endpoint_use())
+                .map(|(view, used)| show_endpoint(&name, view, &used)),
         );
     }
     json!(shown)
 }
 
-fn show_endpoint(cluster: &str, view: &EndpointView) -> Value {
+fn show_endpoint(cluster: &str, view: &EndpointView, used: &EndpointUse) -> Value {
     let EndpointView {
         id,
         probe,
@@ -218,6 +217,9 @@ fn show_endpoint(cluster: &str, view: &EndpointView) -> Value {
         },
         "probeFault": probe_fault.as_deref(),
         "breaker": show_gate(*gate),
+        "reads": show_gate(used.reads),
+        "writes": show_gate(used.writes),
+        "admittingPercent": used.admitting_percent,
         "inFlight": in_flight,
         "longRunning": long_running,
         "served": served,
@@ -228,66 +230,11 @@ fn show_endpoint(cluster: &str, view: &EndpointView) -> Value {
 }
 
 /// An endpoint's gate in the words of breakers.
-fn show_gate(gate: GateView) -> &'static str {
+pub(super) fn show_gate(gate: GateView) -> &'static str {
     match gate {
         GateView::Admitting => "closed",
         GateView::Ejected => "open",
         GateView::Trial => "half-open",
-    }
-}
-
-/// Breakers of endpoints move by outcome alone: an endpoint that an operator wants left out is
-/// taken out of the cluster's file.
-struct Endpoints(Snapshot);
-
-impl Endpoints {
-    fn by_outcome(name: &str) -> BreakerError {
-        BreakerError::Conflict(format!(
-            "the breaker of endpoint {name} is controlled only by request outcomes; to stop using the endpoint, remove it from its UpstreamCluster"
-        ))
-    }
-}
-
-impl EndpointBreakers for Endpoints {
-    fn list(&self) -> Vec<BreakerRow> {
-        let mut rows = Vec::new();
-        for cluster in gauges::clusters(&self.0.load()) {
-            for view in cluster.endpoints() {
-                if view.gate == GateView::Admitting {
-                    continue;
-                }
-                rows.push(BreakerRow {
-                    scope: "endpoint".to_owned(),
-                    name: view.id.to_string(),
-                    phase: show_gate(view.gate).to_owned(),
-                    admitting_percent: 0,
-                    reason: "requests to it failed".to_owned(),
-                    by: String::new(),
-                    since_seconds: 0,
-                    remaining_seconds: None,
-                    refused: 0,
-                });
-            }
-        }
-        rows
-    }
-
-    fn trip(
-        &self,
-        name: &str,
-        _reason: &str,
-        _lasting: Option<Duration>,
-        _by: &str,
-    ) -> Result<(), BreakerError> {
-        Err(Endpoints::by_outcome(name))
-    }
-
-    fn reset(&self, name: &str) -> Result<(), BreakerError> {
-        Err(Endpoints::by_outcome(name))
-    }
-
-    fn ramp(&self, name: &str, _ramp: Ramp, _by: &str) -> Result<(), BreakerError> {
-        Err(Endpoints::by_outcome(name))
     }
 }
 
@@ -314,6 +261,10 @@ impl crate::admin::Control for Operator {
             Some(Reloaded::Refused(why)) => Err(why),
             None => Err("the process is stopping".to_owned()),
         }
+    }
+
+    fn rules_digest(&self) -> Option<String> {
+        Some(self.snapshot.load().rules().digest.clone())
     }
 
     fn drain(&self) {

@@ -22,11 +22,13 @@ use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
+use super::breakers::{self, Breakers};
 use super::ending::Pace;
 use super::handover::{Giver, HandoverError, Taking};
 use super::sockets::Sockets;
 use super::{BootstrapError, access, cache, gauges, guards, monitoring, operate};
 use crate::admin;
+use crate::breakers::Manual;
 use crate::control::{self, AssembleError, Control, ControlOptions};
 use crate::global_limits::Replicas;
 use crate::guard;
@@ -118,8 +120,12 @@ impl Process {
                 open_control(&loaded, live, api).await?
             }
         };
+        let (manual, stop) = (&parts.limits.manual, &parts.stop_rest);
+        breakers::start_sharing(manual, parts.limits.replicas.as_ref(), stop).await;
         if let Some(taking) = taking {
             taking.ready().await?;
+            // The old process may have changed a breaker since this one started.
+            let _ = manual.save().await;
         }
         // Nothing may fail from here on: nobody else serves any more.
         let (snapshot, webhook_tls) = (control.snapshot(), control.webhook_tls());
@@ -160,6 +166,7 @@ impl Process {
 #[derive(Clone)]
 pub(super) struct Limits {
     live: Arc<LiveState>,
+    manual: Arc<Manual>,
     replicas: Option<Arc<Replicas>>,
 }
 
@@ -212,7 +219,11 @@ impl<'a> Parts<'a> {
             memory,
             stop_rest,
         } = self;
-        let Limits { live, replicas } = limits.clone();
+        let Limits {
+            live,
+            manual,
+            replicas,
+        } = limits.clone();
         let snapshot = control.snapshot();
         let (tls, admin_tls) = (control.tls(), control.admin_tls());
         let asked_to_end = CancellationToken::new();
@@ -224,6 +235,8 @@ impl<'a> Parts<'a> {
         cache::register_metrics(&telemetry, Arc::clone(&snapshot));
         super::overload::register_metrics(&telemetry, Arc::clone(&snapshot));
         let control = control.spawn(stop_rest.child_token());
+        let breakers = Breakers::start(&manual, &snapshot, control.state(), &stop_rest);
+        breakers.register_metrics(&telemetry);
         if let (Some(store), Some(schedule)) = (&store, super::snapshots(config)) {
             let stop = stop_rest.child_token();
             tokio::spawn(schedule::run(store.clone(), schedule, stop));
@@ -231,6 +244,7 @@ impl<'a> Parts<'a> {
         telemetry.observe(gauges::source(gauges::Sources {
             listener: front.counters(),
             live: Arc::clone(&live),
+            manual: Arc::clone(&manual),
             snapshot: Arc::clone(&snapshot),
             control: control.clone(),
             recorder: recorder.clone(),
@@ -254,6 +268,7 @@ impl<'a> Parts<'a> {
         let routes = admin::cache::routes(Arc::new(move || cache::status(&caches.load())));
         let routes = routes
             .merge(admin::explain::routes(Arc::clone(&snapshot)))
+            .merge(admin::rules::routes(Arc::clone(&snapshot)))
             .merge(admin::metastore::routes(store.clone()));
         let (protected, reported) = (Arc::clone(&snapshot), Arc::clone(&snapshot));
         let status = Arc::new(move || super::overload::status(&reported.load()));
@@ -261,6 +276,7 @@ impl<'a> Parts<'a> {
         let handles = operate::handles(operate::Parts {
             config,
             live: Arc::clone(&live),
+            breakers,
             snapshot,
             control,
             recorder: recorder.clone(),
@@ -283,7 +299,7 @@ impl<'a> Parts<'a> {
         let admin = admin.zip(admin_tls).map(|(listener, tls)| {
             let (tls, router) = (
                 Arc::new(move || tls.current()),
-                admin::router_with(handles, routes).layer(roles),
+                admin::router_with(handles, routes).layer((roles, axum::Extension(manual))),
             );
             tokio::spawn(admin::serve(listener, tls, router, stop_admin.clone()))
         });
@@ -356,7 +372,7 @@ async fn until_probed(control: &Control) -> Result<(), HandoverError> {
     }
 }
 
-fn new_limits(config: &GatewayConfig) -> Result<Limits, AssembleError> {
+fn new_limits(config: &GatewayConfig) -> Result<Limits, BootstrapError> {
     let seed = u64::from(clock::wall().subsec_nanos()) ^ u64::from(std::process::id());
     let live = match &config.global_limits {
         Some(limits) => LiveState::among(limits.replicas.get(), clock::now(), seed),
@@ -364,8 +380,9 @@ fn new_limits(config: &GatewayConfig) -> Result<Limits, AssembleError> {
     };
     let replicas = control::lower_replicas(config).map(|spec| Replicas::new(spec, &live));
     Ok(Limits {
+        manual: breakers::open(config, &live)?,
         live,
-        replicas: replicas.transpose()?,
+        replicas: replicas.transpose().map_err(AssembleError::from)?,
     })
 }
 

@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use super::ConnectionArgs;
 use super::admin_client::{AdminClient, AdminClientError};
-use super::output::{OutputFormat, structured, table};
-use crate::admin::BreakerRow;
+use super::output::{OutputFormat, printable, structured, table};
+use crate::admin::BreakerItem;
 
 const BREAKERS: &str = "/admin/v1/breakers";
 
@@ -28,7 +28,7 @@ pub struct BreakerArgs {
 enum BreakerCommand {
     /// Show all breakers that are not closed.
     List,
-    /// Open a breaker: reject all matching requests.
+    /// Open a breaker: reject matching requests, or drain an endpoint.
     Trip {
         #[command(flatten)]
         target: Target,
@@ -38,10 +38,8 @@ enum BreakerCommand {
         /// How long the breaker stays open, such as 90s or 10m. Default: until it is reset.
         #[arg(long)]
         duration: Option<String>,
-        /// For a cluster: also reject node heartbeats. Within a minute nodes become NotReady, and
-        /// their pods are then evicted.
-        #[arg(long)]
-        stop_heartbeats: bool,
+        #[command(flatten)]
+        filter: Box<FilterArgs>,
     },
     /// Close a breaker: admit all requests immediately.
     Reset {
@@ -68,11 +66,59 @@ enum BreakerCommand {
 }
 
 #[derive(Clone, Debug, clap::Args)]
+struct FilterArgs {
+    /// Reject only these verbs, such as list or create,update. list includes streaming lists.
+    #[arg(long, value_delimiter = ',', help_heading = "Filters")]
+    verb: Vec<String>,
+    /// Reject only these resources, such as pods, deployments.apps or pods/log.
+    #[arg(long, value_delimiter = ',', help_heading = "Filters")]
+    resource: Vec<String>,
+    /// Reject only requests in these namespaces.
+    #[arg(long, value_delimiter = ',', help_heading = "Filters")]
+    namespace: Vec<String>,
+    /// Reject only user agents that begin with this text, or match it if it contains *. Repeatable.
+    #[arg(long, help_heading = "Filters")]
+    user_agent: Vec<String>,
+    /// Let this user pass. Repeatable.
+    #[arg(long, value_name = "USER", help_heading = "Filters")]
+    allow_user: Vec<String>,
+    /// Let members of this group pass. Repeatable.
+    #[arg(long, value_name = "GROUP", help_heading = "Filters")]
+    allow_group: Vec<String>,
+    /// For a cluster: also reject system:masters and kubeadm:cluster-admins.
+    #[arg(long, help_heading = "Filters")]
+    stop_admins: bool,
+    /// Also reject node heartbeats and leader election. Within a minute nodes become NotReady, and
+    /// their pods are then evicted.
+    #[arg(long, help_heading = "Filters")]
+    stop_heartbeats: bool,
+}
+
+impl FilterArgs {
+    /// Only what was given is sent, so that a gateway of an earlier release accepts the rest.
+    fn put_into(self, body: &mut Value) {
+        for (field, list) in [
+            ("verbs", self.verb),
+            ("resources", self.resource),
+            ("namespaces", self.namespace),
+            ("userAgents", self.user_agent),
+            ("allowUsers", self.allow_user),
+            ("allowGroups", self.allow_group),
+        ] {
+            put(body, field, (!list.is_empty()).then(|| list.into()));
+        }
+        put(body, "stopAdmins", self.stop_admins.then(|| true.into()));
+        let heartbeats = self.stop_heartbeats.then(|| "stop".into());
+        put(body, "heartbeats", heartbeats);
+    }
+}
+
+#[derive(Clone, Debug, clap::Args)]
 struct Target {
     /// Scope of the breaker.
     #[arg(value_enum)]
     scope: ScopeArg,
-    /// Name of the cluster, rule (as RULES/RULE), user (* matches any text) or endpoint.
+    /// Name of the cluster, rule (as RULES/RULE), user (* matches any text) or endpoint (its URL).
     name: String,
 }
 
@@ -121,15 +167,11 @@ pub async fn run(args: BreakerArgs, out: &mut (dyn Write + Send)) -> Result<(), 
             target,
             reason,
             duration,
-            stop_heartbeats,
+            filter,
         } => {
             let mut body = target_body(&target, &reason);
             put(&mut body, "duration", duration.map(Value::from));
-            put(
-                &mut body,
-                "heartbeats",
-                stop_heartbeats.then(|| "stop".into()),
-            );
+            filter.put_into(&mut body);
             ("trip", body)
         }
         BreakerCommand::Reset { target, reason } => ("reset", target_body(&target, &reason)),
@@ -146,11 +188,16 @@ pub async fn run(args: BreakerArgs, out: &mut (dyn Write + Send)) -> Result<(), 
         }
     };
     let answer = client.post(&format!("{BREAKERS}/{verb}"), &body).await?;
-    let printed = structured(args.output, &answer).unwrap_or_else(|| {
-        let message = answer.get("message").and_then(Value::as_str);
-        format!("{}\n", message.unwrap_or("done"))
-    });
-    Ok(out.write_all(printed.as_bytes())?)
+    if let Some(printed) = structured(args.output, &answer) {
+        return Ok(out.write_all(printed.as_bytes())?);
+    }
+    let message = answer.get("message").and_then(Value::as_str);
+    writeln!(out, "{}", message.unwrap_or("done"))?;
+    let warnings = answer.get("warnings").and_then(Value::as_array);
+    for warning in warnings.into_iter().flatten().filter_map(Value::as_str) {
+        eprintln!("warning: {}", printable(warning));
+    }
+    Ok(())
 }
 
 async fn list(
@@ -163,18 +210,20 @@ async fn list(
         return Ok(out.write_all(printed.as_bytes())?);
     }
     let rows = answer.get("items").cloned().unwrap_or_default();
-    let rows: Vec<BreakerRow> = serde_json::from_value(rows)?;
+    let rows: Vec<BreakerItem> = serde_json::from_value(rows)?;
     if rows.is_empty() {
         return Ok(out.write_all(b"all breakers are closed\n")?);
     }
     let head = [
-        "SCOPE", "NAME", "PHASE", "ADMITS", "SINCE", "ENDS IN", "REFUSED", "BY", "REASON",
+        "SCOPE", "NAME", "PHASE", "ADMITS", "SINCE", "ENDS IN", "REFUSED", "FILTER", "BY", "REASON",
     ];
     let rows: Vec<_> = rows.into_iter().map(cells).collect();
     Ok(out.write_all(table(head, &rows).as_bytes())?)
 }
 
-fn cells(row: BreakerRow) -> [String; 9] {
+fn cells(item: BreakerItem) -> [String; 10] {
+    let filter = Some(item.filter_text()).filter(|it| !it.is_empty());
+    let row = item.row;
     [
         row.scope,
         row.name,
@@ -183,6 +232,7 @@ fn cells(row: BreakerRow) -> [String; 9] {
         span(row.since_seconds),
         row.remaining_seconds.map_or("reset".to_owned(), span),
         row.refused.to_string(),
+        filter.unwrap_or_else(|| "-".to_owned()),
         row.by,
         row.reason,
     ]

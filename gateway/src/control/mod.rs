@@ -7,6 +7,7 @@
 //! shown by [`ConfigState`] until it is mended. The process file itself is read at the start only;
 //! a later change of it is reported and takes a restart.
 
+mod active;
 mod assemble;
 pub(crate) mod certificates;
 mod clients;
@@ -51,6 +52,7 @@ pub use self::clients::ClientsFault;
 pub use self::expiry::expired;
 pub use self::issuer::DiscoveryFault;
 pub use self::state::{ConfigFault, ConfigState, ConfigView};
+pub(crate) use active::ActiveRules;
 pub(crate) use guards::{check_guards, compile_guards, volatile_latches};
 pub use loops::looping;
 pub(crate) use lower::lower_replicas;
@@ -181,6 +183,7 @@ impl Control {
         let files = files_of(&process, rules);
         let mut assembler = Assembler::new(Arc::clone(live), local.cloned());
         let snapshot = assembler.assemble(1, &process, rules, &tls)?;
+        let snapshot = snapshot.with_rules(ActiveRules::of(rules));
         kept::keep(&process, rules);
         tell_oddities(&process, rules);
         let state = ConfigState::default();
@@ -318,6 +321,7 @@ impl Control {
             .assembler
             .assemble(generation, &self.process, &rules, &self.tls)
             .map_err(|error| error.to_string())?;
+        let snapshot = snapshot.with_rules(ActiveRules::of(&rules));
         self.published.store(Arc::new(snapshot));
         kept::keep(&self.process, &rules);
         tell_oddities(&self.process, &rules);

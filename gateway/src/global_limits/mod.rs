@@ -8,6 +8,7 @@
 //! Bound: one connection, one report on its way. It knows no rule and no request; what a report does
 //! to a bucket is [`sluice_ratelimit::Global`]'s affair.
 
+mod breakers;
 mod report;
 mod session;
 
@@ -17,9 +18,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sluice_core::runtime::clock;
-use sluice_migrate::etcd::{Access, AccessError, Address, TlsFiles};
+use sluice_migrate::etcd::{self, Access, AccessError, Address, TlsFiles};
 use sluice_policy::flow::LiveState;
 use tokio_util::sync::CancellationToken;
+use tonic::transport::Channel;
 
 /// Before the next endpoint is tried: short enough that the loss of one member costs no touch.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
@@ -88,6 +90,16 @@ impl Replicas {
             }
         };
         stop.run_until_cancelled(Box::pin(in_turn)).await;
+    }
+
+    async fn connect(&self, address: &Address) -> Result<Channel, String> {
+        // Read each time: certificates are renewed.
+        let (files, addresses) = (self.tls.clone(), self.addresses.clone());
+        let read = tokio::task::spawn_blocking(move || files.client(&addresses)).await;
+        let tls = read
+            .map_err(|e| e.to_string())?
+            .map_err(|e| e.to_string())?;
+        etcd::open(address, tls).await
     }
 
     /// Whether global rates are counted together now.

@@ -48,13 +48,7 @@ async fn begin(
     replicas: &Replicas,
     address: &Address,
 ) -> Result<(Channel, Streaming<pb::WatchResponse>), String> {
-    // Read each time: certificates are renewed.
-    let (files, addresses) = (replicas.tls.clone(), replicas.addresses.clone());
-    let read = tokio::task::spawn_blocking(move || files.client(&addresses)).await;
-    let tls = read
-        .map_err(|e| e.to_string())?
-        .map_err(|e| e.to_string())?;
-    let channel = etcd::open(address, tls).await?;
+    let channel = replicas.connect(address).await?;
     let create = pb::WatchCreateRequest {
         key: replicas.key.clone(),
         ..Default::default()
@@ -146,6 +140,6 @@ fn now(replicas: &Replicas) -> Moment {
     replicas.live.moment(clock::now())
 }
 
-fn said(status: Status) -> String {
+pub(super) fn said(status: Status) -> String {
     status.message().to_owned()
 }

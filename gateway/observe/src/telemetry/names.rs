@@ -64,6 +64,12 @@ pub(super) const GLOBAL_IN_TOUCH: &str = "sluice_global_limits_in_touch";
 pub(super) const GLOBAL_REPORTS: &str = "sluice_global_limits_reports_total";
 /// Breakers that are not closed, by scope, name and phase: 1 while they are.
 pub(super) const BREAKER_OPEN: &str = "sluice_breaker_open";
+/// 1 while shared breakers are in sync with the store.
+pub(super) const BREAKERS_IN_SYNC: &str = "sluice_breakers_in_sync";
+/// Always 1; its label is the digest of the active rules.
+pub(super) const RULES_INFO: &str = "sluice_rules_info";
+/// 1 while an endpoint's reads or writes are sent elsewhere.
+pub(super) const ENDPOINT_DIVERTED: &str = "sluice_endpoint_diverted";
 /// Endpoints, by cluster and endpoint: 1 when ready, else 0.
 pub(super) const ENDPOINT_READY: &str = "sluice_endpoint_ready";
 /// 1 while an endpoint is left out for failed or slow requests, whatever its probes say.

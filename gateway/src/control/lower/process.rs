@@ -91,6 +91,7 @@ pub(crate) fn lower_replicas(process: &config::GatewayConfig) -> Option<Replicas
         tls,
         key,
         replicas: _,
+        share_breakers: _,
     } = process.global_limits.as_ref()?;
     let urls: Vec<String> = endpoints.iter().map(|url| url.to_string()).collect();
     let tls = tls.as_ref().map(|tls| TlsFiles {

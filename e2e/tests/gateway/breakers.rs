@@ -1,0 +1,241 @@
+//! An incident handled with `sluice breaker`, as docs/circuit-breakers.md describes it.
+#![expect(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    reason = "tests fail loudly"
+)]
+
+use std::process::{Command, Output};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use sluice_e2e::fake::{self, Fake};
+use sluice_e2e::kubectl::{Credential, Kubectl};
+use sluice_e2e::parts::Parts;
+use sluice_e2e::process::{Process, eventually};
+use sluice_e2e::site::Site;
+use sluice_e2e::sluice::{Gateway, binary};
+use sluice_e2e::store::Store;
+
+const LIMIT: Duration = Duration::from_secs(60);
+const PODS: &str = "/api/v1/namespaces/ci/pods";
+const STATE: &str = "stateDir: state\nupgradeSocket: upgrade.sock\n";
+
+const RULES: &str = "\
+apiVersion: sluice.io/v1alpha1
+kind: RateRules
+metadata: { name: limits }
+spec:
+  cluster: main
+  rules:
+  - { name: secrets, match: { resources: [secrets] }, exempt: true }
+";
+
+struct Replica {
+    gateway: Gateway,
+    site: Site,
+    upstreams: [Fake; 2],
+}
+
+impl Replica {
+    /// `more` is added to its configuration file.
+    async fn start(more: &str) -> Replica {
+        let site = Site::make();
+        let leaf = site.own.issue("upstream", &[], &[]);
+        let upstream = || Fake::start(0, &leaf, |_| async { fake::answer(200, "{}") });
+        let upstreams = [upstream().await, upstream().await];
+        site.write("sluice.yaml", &format!("{}{more}", site.front()));
+        site.write("rules/limits.yaml", RULES);
+        site.cluster("main", upstreams[0].port, "own.crt", "  default: true\n");
+        let cluster = std::fs::read_to_string(site.path("rules/main.yaml")).unwrap();
+        let second = format!("endpoints: [{{ url: {:?} }}, ", url(&upstreams[1]));
+        site.write("rules/main.yaml", &cluster.replace("endpoints: [", &second));
+        let mut gateway = site.gateway();
+        gateway.start();
+        gateway.ready().await;
+        Replica {
+            gateway,
+            site,
+            upstreams,
+        }
+    }
+
+    async fn kill_and_start(&mut self) {
+        self.gateway.kill();
+        self.gateway.start();
+        self.gateway.ready().await;
+    }
+
+    fn run(&self, line: &str) -> Output {
+        let (site, mut command) = (&self.site, Command::new(binary()));
+        command.arg("breaker").args(line.split(' '));
+        command.arg(format!("--server=https://127.0.0.1:{}", site.ports[1]));
+        command.arg("--certificate-authority").arg(&site.own.ca);
+        command.arg("--client-certificate").arg(&site.operator.cert);
+        command.arg("--client-key").arg(&site.operator.key);
+        command.output().unwrap()
+    }
+
+    /// Runs `sluice breaker`, and returns all that it printed.
+    fn breaker(&self, line: &str) -> String {
+        let output = self.run(line);
+        assert!(output.status.success(), "{line}: {output:?}");
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    }
+
+    fn listed(&self) -> Value {
+        serde_json::from_str::<Value>(&self.breaker("list -o json")).unwrap()["items"].take()
+    }
+
+    async fn status(&self, user: &str, path: &str) -> u16 {
+        let leaf = self.site.users.issue(user, &[], &[]);
+        let response = self.site.client(Some(&leaf)).once("GET", path, "").await;
+        response.unwrap().status.as_u16()
+    }
+
+    async fn until(&self, user: &str, status: u16) {
+        eventually(&format!("{status} for {user}"), LIMIT, || async {
+            let found = self.status(user, PODS).await;
+            (found == status).then_some(()).ok_or(found.to_string())
+        })
+        .await;
+    }
+
+    async fn admin(&self, method: &str, route: &str) -> Value {
+        let path = format!("/admin/v1/{route}");
+        let response = self.gateway.admin.once(method, &path, "").await.unwrap();
+        assert_eq!(response.status, 200, "{response:?}");
+        response.json()
+    }
+}
+
+fn url(upstream: &Fake) -> String {
+    format!("https://127.0.0.1:{}", upstream.port)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_incident_on_two_replicas_trip_restart_ramp_reset() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut store = Store::new(dir.path(), None);
+    store.start(&[]).await;
+    let shared = format!(
+        "{STATE}globalLimits: {{ replicas: 2, endpoints: [{:?}], shareBreakers: true }}\n",
+        store.url()
+    );
+    let (a, mut b) = (Replica::start(&shared).await, Replica::start(&shared).await);
+    assert_eq!(b.status("runner", PODS).await, 200);
+
+    a.breaker("trip client runner --verb list --reason storm");
+    b.until("runner", 429).await;
+    let streaming = format!("{PODS}?watch=1&sendInitialEvents=true");
+    for replica in [&a, &b] {
+        assert_eq!(replica.status("runner", &streaming).await, 429);
+        assert_eq!(replica.status("runner", &format!("{PODS}/x")).await, 200);
+        assert_eq!(replica.status("alice", PODS).await, 200);
+    }
+
+    // Without the store, only its own state directory can bring the breaker back.
+    eventually("the breaker to be saved", LIMIT, || async {
+        let saved = std::fs::metadata(b.site.path("state/breakers.json"));
+        saved.map(drop).map_err(|it| it.to_string())
+    })
+    .await;
+    store.process.take().unwrap().kill();
+    b.kill_and_start().await;
+    assert_eq!(b.status("runner", PODS).await, 429);
+    assert!(b.gateway.metric("sluice_breakers_in_sync").await < 0.5);
+    let said = b.breaker("trip client late --reason outage");
+    assert!(said.contains("on this replica only"), "{said}");
+    store.start(&[]).await;
+    a.until("late", 429).await;
+    a.breaker("reset client late");
+    b.until("late", 200).await;
+
+    b.breaker("ramp client runner --from 50 --over 10h");
+    for status in [200, 429] {
+        a.until("runner", status).await;
+    }
+    let ramp = &a.listed()[0];
+    assert_eq!(
+        [&ramp["phase"], &ramp["admittingPercent"], &ramp["verbs"]],
+        [&json!("ramp"), &json!(50), &json!(["list"])]
+    );
+
+    // A replica that was down for the reset does not bring the breaker back.
+    b.gateway.kill();
+    a.breaker("reset client runner");
+    b.kill_and_start().await;
+    eventually("the reset to arrive", LIMIT, || async {
+        let listed = b.listed();
+        (listed == json!([]))
+            .then_some(())
+            .ok_or(listed.to_string())
+    })
+    .await;
+    assert_eq!(a.breaker("list"), "all breakers are closed\n");
+    assert_eq!(b.status("runner", PODS).await, 200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_drain_survives_kill_and_upgrade_and_a_rules_breaker_goes_with_the_rule() {
+    let mut one = Replica::start(STATE).await;
+    let [drained, other] = [0, 1].map(|at| url(&one.upstreams[at]));
+    one.breaker(&format!("trip endpoint {drained} --reason maintenance"));
+    let last = one.run(&format!("trip endpoint {other} --reason maintenance"));
+    assert!(String::from_utf8_lossy(&last.stderr).contains("is the last endpoint"));
+    one.kill_and_start().await;
+    one.breaker("trip rule limits/secrets --reason leak --duration 1h");
+    one.gateway.hand_over(LIMIT).await;
+    assert_eq!(one.status("alice", "/api/v1/secrets").await, 429);
+    for _ in 0..10 {
+        assert_eq!(one.status("alice", PODS).await, 200);
+    }
+    assert!(one.upstreams[0].seen().is_empty());
+    one.breaker(&format!("reset endpoint {drained}"));
+    eventually("a request at the endpoint", LIMIT, || async {
+        one.status("alice", PODS).await;
+        let seen = one.upstreams[0].seen();
+        seen.first().map(drop).ok_or_else(String::new)
+    })
+    .await;
+
+    let before = one.admin("GET", "config").await["rulesDigest"].take();
+    let series = format!("sluice_rules_info{{digest={before}}}");
+    assert!(one.gateway.metric(&series).await > 0.5);
+    one.site.write("rules/limits.yaml", "kind: [");
+    let active = one.admin("GET", "rules").await;
+    assert_eq!(active["digest"], before);
+    let limits = json!({"file": "limits.yaml", "text": RULES});
+    assert_eq!(active["items"][0], limits);
+    std::fs::remove_file(one.site.path("rules/limits.yaml")).unwrap();
+    assert_ne!(one.admin("POST", "reload").await["rulesDigest"], before);
+    assert_eq!(one.listed(), json!([]));
+    one.site.write("rules/limits.yaml", RULES);
+    assert_eq!(one.admin("POST", "reload").await["rulesDigest"], before);
+    assert_eq!(one.status("alice", "/api/v1/secrets").await, 200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn kubectl_shows_the_reason_and_an_administrator_gets_in() {
+    let (parts, site) = (Parts::require(&["kubectl"]), Site::make());
+    let mut gateway = site.gateway();
+    gateway.start();
+    gateway.ready().await;
+    let trip = json!({"scope": "cluster", "name": "local", "reason": "restoring etcd"});
+    let route = "/admin/v1/breakers/trip";
+    let tripped = gateway.admin.once("POST", route, trip.to_string()).await;
+    assert_eq!(tripped.unwrap().status, 200);
+    let (dir, ca) = (site.dir.path(), &site.own.ca);
+    let kubectl = |name, leaf| {
+        let who = Credential::Certificate(leaf);
+        Kubectl::new(&parts, dir, name, site.ports[0], ca, &who)
+    };
+    // With Retry-After, kubectl would print nothing for much longer than the limit.
+    let jane = site.users.issue("jane", &[], &[]);
+    let mut command = kubectl("jane", &jane).command(&["get", "configmaps"]);
+    let mut process = Process::start("kubectl", dir, &mut command);
+    assert!(!process.wait_exit(Duration::from_secs(40)).success());
+    let said = process.log_tail(5);
+    assert!(said.contains("is open: restoring etcd"), "{said}");
+    kubectl("admin", &site.admin).ok(&["get", "configmaps"]);
+}

@@ -1,0 +1,34 @@
+//! Metrics that show whether replicas agree, and which endpoints are partly out of use.
+
+use std::sync::Arc;
+
+use super::gauges::{Reading, register_one};
+use super::{Telemetry, names};
+
+/// One of these metrics.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum IncidentMetric {
+    /// The digest of the active rules.
+    RulesInfo,
+    /// Whether shared breakers are in sync with the store.
+    BreakersInSync,
+    /// Whether an endpoint's reads or writes are sent elsewhere.
+    EndpointDiverted,
+}
+
+impl Telemetry {
+    /// As [`Telemetry::observe`], for one [`IncidentMetric`].
+    pub fn observe_incident(
+        &self,
+        metric: IncidentMetric,
+        source: Arc<dyn Fn() -> Vec<Reading> + Send + Sync>,
+    ) {
+        let name = match metric {
+            IncidentMetric::RulesInfo => names::RULES_INFO,
+            IncidentMetric::BreakersInSync => names::BREAKERS_IN_SYNC,
+            IncidentMetric::EndpointDiverted => names::ENDPOINT_DIVERTED,
+        };
+        register_one(&self.meter, name, false, move || source());
+    }
+}
