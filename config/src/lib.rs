@@ -27,6 +27,7 @@ mod moment;
 mod overload;
 mod path;
 mod process;
+mod profiles;
 mod rate;
 mod replica;
 mod schema;
@@ -69,6 +70,7 @@ pub use process::{
     Admin, AdminTokenReview, Api, Audit, AuditFailure, BreakGlass, Etcd, EtcdAccess, GatewayConfig,
     Http2, Listen, Log, LogFormat, LogLevel, Metastore, MutualTls, ServerTls, Snapshots, Tracing,
 };
+pub use profiles::{ProfileAnomaly, Profiles};
 pub use rate::{
     ByteRate, CostRate, InFlight, KeyField, ListShape, LongRunning, Match, Mode, Queue, Rate,
     RateRule, RateRules, RateRulesSpec, Refuse, SendTo,

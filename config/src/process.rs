@@ -11,6 +11,7 @@ use crate::guard_webhook::GuardWebhook;
 use crate::located::Located;
 use crate::moment::Moment;
 use crate::path::FilePath;
+use crate::profiles::Profiles;
 use crate::replica::{Engine, Replica};
 use crate::units::{ByteSize, Count, TimeSpan};
 
@@ -39,6 +40,9 @@ pub struct GatewayConfig {
     pub zone: Option<Located<String>>,
     /// Where audit events go; without it they go nowhere.
     pub audit: Option<Audit>,
+    /// Client profiles.
+    #[serde(default)]
+    pub profiles: Profiles,
     /// The memory that this process may take: when little of it is left, requests are refused. Without
     /// it the limit of the control group that it runs in counts, where that has one.
     pub memory_limit: Option<Located<ByteSize>>,
@@ -276,8 +280,10 @@ pub struct Api {
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Audit {
-    /// The file being written.
+    /// The file being written, or `-` for standard output.
     pub path: FilePath,
+    /// An `audit.k8s.io/v1` `Policy` that chooses the events.
+    pub policy_file: Option<FilePath>,
     /// The size at which a new file is begun.
     #[serde(default = "default_audit_size")]
     pub max_size: Located<ByteSize>,
@@ -287,6 +293,14 @@ pub struct Audit {
     /// What becomes of requests while events cannot be written.
     #[serde(default)]
     pub on_failure: AuditFailure,
+}
+
+impl Audit {
+    /// Whether events go to standard output.
+    #[must_use]
+    pub fn is_stdout(&self) -> bool {
+        self.path.as_path().as_os_str() == "-"
+    }
 }
 
 /// What becomes of requests while their events cannot be written.
@@ -461,7 +475,12 @@ impl GatewayConfig {
             visit("upgradeSocket", path, false);
         }
         if let Some(audit) = &mut self.audit {
-            visit("audit.path", &mut audit.path, false);
+            if !audit.is_stdout() {
+                visit("audit.path", &mut audit.path, false);
+            }
+            if let Some(path) = &mut audit.policy_file {
+                visit("audit.policyFile", path, true);
+            }
         }
         if let Some(path) = self.tracing.as_mut().and_then(|it| it.ca_file.as_mut()) {
             visit("tracing.caFile", path, true);

@@ -17,6 +17,7 @@ mod access;
 mod answer;
 mod breakers;
 pub(crate) mod cache;
+pub(crate) mod clients;
 pub(crate) mod cross_site;
 pub(crate) mod explain;
 pub(crate) mod guards;

@@ -264,6 +264,10 @@ impl audit::Sink for Tap {
         }
     }
 
+    fn stream_started(&mut self, event: &Event, details: &Details) {
+        self.detailed_event(event, details);
+    }
+
     fn admin(&mut self, _change: &audit::AdminChange) {}
 
     fn flush(&mut self) {}

@@ -164,6 +164,7 @@ impl Process {
         }
         let recorder = self.recorder;
         tokio::task::spawn_blocking(move || recorder.flush(AUDIT_FLUSH_MAX)).await?;
+        self.profiles.save().await;
         close_traces(self.traces).await;
         self.telemetry.close();
         if let Some(store) = self.store {

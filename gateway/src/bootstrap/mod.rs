@@ -11,6 +11,7 @@
 
 mod access;
 mod activation;
+mod audit;
 mod breakers;
 mod cache;
 pub mod dev;
@@ -25,6 +26,7 @@ mod operate;
 mod overload;
 pub(crate) mod preflight;
 mod process;
+mod profiles;
 mod signals;
 mod sockets;
 mod store;
@@ -39,8 +41,6 @@ use sluice_core::runtime::memory::{self, Memory};
 use sluice_metastore::backup::Schedule;
 use sluice_metastore::etcd::{EtcdOptions, EtcdTls};
 use sluice_metastore::store::{Store, StoreAhead};
-use sluice_observe::audit::{self, FileOptions, FileSink, Recorder, Sink};
-use sluice_observe::profile::Profiles;
 use sluice_observe::telemetry::{LogFormat, TraceOptions, Traces, init_logs};
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
@@ -50,7 +50,6 @@ use self::handover::{Handed, Taking};
 use self::notify::notify;
 use self::process::Process;
 use self::sockets::{Role, Sockets};
-use crate::admin::tap::Tap;
 use crate::control;
 
 pub use activation::ActivationError;
@@ -342,35 +341,4 @@ fn start_traces(config: &GatewayConfig) -> Result<Option<Traces>, BootstrapError
         samples_per_million: samples_per_million.value,
     };
     Ok(Some(Traces::start(&options, Handle::current())?))
-}
-
-fn start_audit(
-    config: &GatewayConfig,
-    profiles: &Profiles,
-    tap: &Tap,
-) -> Result<Recorder, BootstrapError> {
-    let mut sinks: Vec<Box<dyn Sink>> = vec![Box::new(profiles.sink()), Box::new(tap.clone())];
-    let mut blocks = false;
-    if let Some(audit) = &config.audit {
-        let sluice_config::Audit {
-            path,
-            max_size,
-            max_backups,
-            on_failure,
-        } = audit;
-        blocks = *on_failure == sluice_config::AuditFailure::Block;
-        let options = FileOptions {
-            path: path.as_path().to_owned(),
-            bytes_max: max_size.value.bytes(),
-            backups_max: usize::from(*max_backups),
-        };
-        let path = options.path.clone();
-        let sink = FileSink::open(options).map_err(|source| BootstrapError::File {
-            what: "cannot open the audit file",
-            path,
-            source,
-        })?;
-        sinks.push(Box::new(sink));
-    }
-    Ok(audit::spawn(sinks)?.blocking(blocks))
 }

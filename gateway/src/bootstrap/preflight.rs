@@ -37,8 +37,15 @@ pub(crate) fn errors(config: &GatewayConfig) -> Vec<String> {
     if let Some(path) = &config.state_dir {
         results.push(("stateDir", directory(path.as_path())));
     }
-    if let Some(audit) = &config.audit {
+    if let Some(audit) = config.audit.as_ref().filter(|it| !it.is_stdout()) {
         results.push(("audit.path", file(audit.path.as_path())));
+    }
+    if let Some(path) = config.audit.as_ref().and_then(|it| it.policy_file.as_ref()) {
+        let policy = super::audit::read_policy(path.as_path());
+        results.push((
+            "audit.policyFile",
+            policy.map(drop).map_err(|it| it.to_string()),
+        ));
     }
     if let Some(path) = &config.upgrade_socket {
         results.push(("upgradeSocket", socket(path.as_path())));

@@ -14,7 +14,6 @@ use sluice_core::runtime::memory::Memory;
 use sluice_metastore::backup::schedule;
 use sluice_metastore::store::Store;
 use sluice_observe::audit::Recorder;
-use sluice_observe::profile::Profiles;
 use sluice_observe::telemetry::{Telemetry, Traces};
 use sluice_policy::flow::LiveState;
 use sluice_proxy::listener::Listener;
@@ -25,6 +24,7 @@ use tokio_util::sync::CancellationToken;
 use super::breakers::{self, Breakers};
 use super::ending::Pace;
 use super::handover::{Giver, HandoverError, Taking};
+use super::profiles::KeptProfiles;
 use super::sockets::Sockets;
 use super::{BootstrapError, access, cache, gauges, guards, monitoring, operate};
 use crate::admin;
@@ -58,6 +58,7 @@ pub(super) struct Process {
     /// Requests are answered from the store, and not only apiservers'.
     pub(super) serves_api: bool,
     pub(super) recorder: Recorder,
+    pub(super) profiles: KeptProfiles,
     pub(super) telemetry: Arc<Telemetry>,
     pub(super) traces: Option<Traces>,
     /// An operator's wish, by the admin API.
@@ -174,7 +175,7 @@ pub(super) struct Limits {
 struct Parts<'a> {
     config: &'a GatewayConfig,
     limits: Limits,
-    profiles: Profiles,
+    profiles: KeptProfiles,
     tap: admin::tap::Tap,
     recorder: Recorder,
     telemetry: Arc<Telemetry>,
@@ -185,11 +186,11 @@ struct Parts<'a> {
 
 impl<'a> Parts<'a> {
     fn start(config: &'a GatewayConfig, limits: Option<Limits>) -> Result<Self, BootstrapError> {
-        let (profiles, stop_rest) = (Profiles::new(), CancellationToken::new());
+        let (profiles, stop_rest) = (KeptProfiles::open(config), CancellationToken::new());
         let tap = admin::tap::Tap::default();
         Ok(Parts {
             config,
-            recorder: super::start_audit(config, &profiles, &tap)?,
+            recorder: super::audit::start(config, &profiles.profiles, &tap)?,
             profiles,
             tap,
             limits: limits.map_or_else(|| new_limits(config), Ok)?,
@@ -280,7 +281,7 @@ impl<'a> Parts<'a> {
             snapshot,
             control,
             recorder: recorder.clone(),
-            profiles,
+            profiles: profiles.profiles.clone(),
             telemetry: Arc::clone(&telemetry),
             store: store.clone(),
             drain: drain.clone(),
@@ -294,6 +295,7 @@ impl<'a> Parts<'a> {
             audit,
             stop,
         ));
+        let routes = routes.merge(profiles.serve(&telemetry, &stop_rest));
         let stop_admin = CancellationToken::new();
         let routes = routes.merge(admin::tap::routes(tap, stop_admin.clone()));
         let admin = admin.zip(admin_tls).map(|(listener, tls)| {
@@ -318,6 +320,7 @@ impl<'a> Parts<'a> {
             store,
             serves_api: false,
             recorder,
+            profiles,
             telemetry,
             traces,
             asked_to_end,

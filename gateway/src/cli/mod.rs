@@ -1,6 +1,7 @@
 //! The command line: one file a subcommand, and here only which there are.
 
 mod admin_client;
+mod audit_files;
 mod cache;
 mod completion;
 mod connection;
@@ -11,10 +12,12 @@ mod kubeconfig;
 mod metastore;
 mod output;
 mod overload;
+mod profile;
 mod progress;
 mod run;
 mod schema;
 mod tap;
+mod top;
 mod version;
 
 pub mod breaker;
@@ -67,7 +70,11 @@ enum Command {
     Explain(explain::ExplainArgs),
     /// Convert another gateway's configuration objects to Sluice's format
     Import(import::ImportArgs),
-    /// Work with rule files
+    /// Show the clients of a running gateway by load, against their baselines
+    Top(top::TopArgs),
+    /// Show one client in depth, or report on the clients in an audit log
+    Profile(profile::ProfileArgs),
+    /// Validate rule files, suggest rate rules, and simulate them on an audit log
     Rules(rules::RulesArgs),
     /// Run, migrate and back up the etcd-compatible metastore
     #[command(subcommand)]
@@ -96,6 +103,8 @@ pub fn main() -> ExitCode {
         Command::Tap(args) => call_admin(tap::run(args)),
         Command::Explain(args) => call_admin(explain::run(args)),
         Command::Import(args) => import::run(&args),
+        Command::Top(args) => call_admin(top::run(args)),
+        Command::Profile(args) => call_admin(profile::run(args)),
         Command::Rules(args) => rules::run(&args),
         Command::Metastore(command) => metastore::run(command),
         Command::Schema(args) => schema::run(&args),

@@ -1,6 +1,10 @@
 //! `sluice rules`: work on a folder of rule files without a gateway.
 
+mod simulate;
+mod suggest;
+
 use std::fmt::Write as _;
+use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -9,7 +13,7 @@ use sluice_config::{LOCAL_CLUSTER, Match, Mode, RateRule, RuleSet};
 use super::check::{complaints, finish};
 use super::import::differences;
 
-/// Validate rule files.
+/// Validate, suggest and simulate rules.
 #[derive(Clone, Debug, clap::Args)]
 pub struct RulesArgs {
     #[command(subcommand)]
@@ -24,13 +28,27 @@ enum RulesCommand {
         #[arg(value_name = "DIR")]
         dir: PathBuf,
     },
+    /// Print rate rules in observe mode, with headroom over the peaks of each client.
+    Suggest(Box<suggest::SuggestArgs>),
+    /// Replay an audit log against a directory of rules, and count what they would reject.
+    Simulate(simulate::SimulateArgs),
 }
 
 /// Runs the command.
 #[must_use]
 pub fn run(args: &RulesArgs) -> ExitCode {
-    let RulesCommand::Lint { dir } = &args.command;
-    finish(lint(dir))
+    match &args.command {
+        RulesCommand::Lint { dir } => finish(lint(dir)),
+        RulesCommand::Suggest(args) => super::call_admin(async {
+            let text = suggest::run(args).await.map_err(|it| it.to_string())?;
+            std::io::stdout()
+                .write_all(text.as_bytes())
+                .map_err(|it| it.to_string())
+        }),
+        RulesCommand::Simulate(args) => {
+            finish(simulate::run(args).map_err(|it| format!("sluice: {it}\n")))
+        }
+    }
 }
 
 fn lint(dir: &std::path::Path) -> Result<String, String> {

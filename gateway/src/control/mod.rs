@@ -18,6 +18,7 @@ mod issuer;
 mod kept;
 mod loops;
 mod lower;
+mod offline;
 mod resources;
 mod reviewer;
 mod state;
@@ -56,6 +57,7 @@ pub(crate) use active::ActiveRules;
 pub(crate) use guards::{check_guards, compile_guards, volatile_latches};
 pub use loops::looping;
 pub(crate) use lower::lower_replicas;
+pub(crate) use offline::flow_spec;
 
 /// Requests to reload that wait at once; more are answered as soon as there is room.
 const ASKING_MAX: usize = 16;

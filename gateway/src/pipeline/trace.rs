@@ -7,14 +7,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use http::{HeaderValue, Method, Response, StatusCode, Uri};
+use http_body_util::BodyExt as _;
 use sluice_core::body::{Body, Endless, Witness};
 use sluice_core::context::{Names, RequestId, TraceId};
 use sluice_core::identity::UserInfo;
-use sluice_core::request::RequestInfo;
+use sluice_core::request::{RequestInfo, Verb};
 use sluice_core::runtime::clock;
 use sluice_core::runtime::memory::Newcomer;
 use sluice_core::status::Refusal;
-use sluice_observe::audit::{Details, Event, EventStage, Recorder};
+use sluice_observe::audit::{
+    Details, Event, EventStage, Recorder, ResponsePrefix, ResponseSummary,
+};
 use sluice_observe::telemetry::{RequestMetrics, RequestSpan, ServedAs, Serving};
 use sluice_policy::authn::Verdict;
 use sluice_policy::cost::Price;
@@ -64,6 +67,8 @@ pub(super) struct Trace {
     told: u32,
     served: Option<Served>,
     price: Option<Price>,
+    /// The beginning of a response body that the audit event summarizes.
+    prefix: Option<ResponsePrefix>,
 }
 
 impl Trace {
@@ -107,6 +112,7 @@ impl Trace {
             told: 0,
             served: None,
             price: None,
+            prefix: None,
         }
     }
 
@@ -305,18 +311,43 @@ impl Trace {
         if let Some(rule) = &refusal.rule {
             facts.rule = Some(Arc::from(rule.as_str()));
         }
+        if self.recorder.wants_responses() {
+            self.details.response = Some(Box::new(ResponseSummary::of_refusal(refusal)));
+        }
+    }
+
+    /// Records the start of a long-running response.
+    fn record_start(&mut self) {
+        let mut event = self.seen().clone();
+        event.took = event.head_took;
+        self.recorder.started(event, &mut self.details);
+    }
+
+    /// Keeps the beginning of a body that names a created object or explains an error.
+    fn inspect(&mut self, body: Body) -> Body {
+        let event = self.seen();
+        let is_wanted = self.recorder.wants_responses()
+            && event.info.as_ref().is_some_and(|info| {
+                let is_unnamed = info.verb() == Verb::Create && info.name().is_empty();
+                !info.is_proxied() && (is_unnamed || event.code >= 400)
+            });
+        if !is_wanted {
+            return body;
+        }
+        let prefix = self.prefix.insert(ResponsePrefix::default()).clone();
+        Body::boxed(body.inspect_frame(move |frame| {
+            if let Some(data) = frame.data_ref() {
+                prefix.push(data);
+            }
+        }))
     }
 
     /// Writes a tunnel's beginning down; its end is the account's.
-    fn begun(self, traffic: Arc<Traffic>) -> TunnelEnd {
-        let mut event = self.seen().clone();
-        event.stage = EventStage::Started;
-        let now = clock::now();
-        event.took = now.saturating_duration_since(self.started);
+    fn begun(mut self, traffic: Arc<Traffic>) -> TunnelEnd {
         if let Some(span) = &self.span {
-            span::tunnel_ready(span, now);
+            span::tunnel_ready(span, clock::now());
         }
-        self.recorder.detailed_event(event, self.details.clone());
+        self.record_start();
         TunnelEnd {
             trace: self,
             traffic,
@@ -364,6 +395,11 @@ impl Trace {
         if self.standing.is_some() {
             response.extensions_mut().insert(Endless);
         }
+        let is_long_running = self.seen().info.as_ref().map(RequestInfo::is_long_running);
+        if is_long_running == Some(true) && response.status().is_success() {
+            self.record_start();
+        }
+        let response = response.map(|body| self.inspect(body));
         let account = Account {
             trace: self,
             admission,
@@ -405,6 +441,9 @@ impl Witness for Trace {
                 span::end(&span, &event, (self.started, now));
             }
             self.metrics.ended(event.sent, event.broken);
+            if let (Some(prefix), Some(info)) = (self.prefix.take(), &event.info) {
+                self.details.response = prefix.summary(info, event.code).map(Box::new);
+            }
             self.recorder
                 .detailed_event(event, std::mem::take(&mut self.details));
         }

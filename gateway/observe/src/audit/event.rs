@@ -9,10 +9,12 @@ use sluice_core::context::{RequestId, TraceId};
 use sluice_core::identity::UserInfo;
 use sluice_core::request::RequestInfo;
 
+use super::response::ResponseSummary;
+
 /// How far a request is when it is written down.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum EventStage {
-    /// A tunnel stands; its end is another event.
+    /// A long-running response has started; its end is another event.
     Started,
     /// It is over.
     #[default]
@@ -91,6 +93,10 @@ pub struct Details {
     pub cache: Option<&'static str>,
     /// What it cost an apiserver, where overload protection has counted that.
     pub cost: Option<u64>,
+    /// Whether the sinks were told of its start; set by `Recorder::started`.
+    pub is_open: bool,
+    /// What the response says of a created object or of an error.
+    pub response: Option<Box<ResponseSummary>>,
 }
 
 /// A change by an operator through the admin API.

@@ -3,21 +3,26 @@
 //! Rotated files carry the time of their rotation in their name, like a kube-apiserver's:
 //! `audit.log` becomes `audit-2026-01-31T13-00-00.000.log`. A disk that refuses does not stop the
 //! process: the refusal is logged once, what was lost is counted, and writing is tried again with
-//! each event.
+//! each event. Standard output, pipes and devices are never rotated.
 
 use std::fs::{DirBuilder, File, OpenOptions};
 use std::io::{BufWriter, Write as _};
+use std::os::fd::AsFd as _;
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use super::event::{AdminChange, Details, Event};
 use super::format;
+use super::policy::Policy;
 use super::recorder::Sink;
+
+/// The path that stands for standard output, as in kube-apiserver's `--audit-log-path`.
+const STDOUT: &str = "-";
 
 /// Where, and how much is kept.
 #[derive(Clone, Debug)]
 pub struct FileOptions {
-    /// The file.
+    /// The file, or `-` for standard output.
     pub path: PathBuf,
     /// Its size at which it is rotated.
     pub bytes_max: u64,
@@ -28,6 +33,8 @@ pub struct FileOptions {
 /// Writes events to a file.
 pub struct FileSink {
     options: FileOptions,
+    policy: Option<Policy>,
+    is_rotated: bool,
     file: Option<BufWriter<File>>,
     written: u64,
     failing: bool,
@@ -46,7 +53,9 @@ impl FileSink {
     pub fn open(options: FileOptions) -> std::io::Result<Self> {
         let (file, written) = open(&options.path)?;
         Ok(FileSink {
+            is_rotated: can_rotate(&options.path, file.get_ref())?,
             options,
+            policy: None,
             file: Some(file),
             written,
             failing: false,
@@ -54,6 +63,12 @@ impl FileSink {
             unflushed: 0,
             lost: 0,
         })
+    }
+
+    /// Writes only the events that the policy selects, among them the starts of watches.
+    #[must_use]
+    pub fn with_policy(self, policy: Option<Policy>) -> Self {
+        FileSink { policy, ..self }
     }
 
     fn line(&mut self, write: impl FnOnce(&mut Vec<u8>)) {
@@ -81,7 +96,7 @@ impl FileSink {
 
     fn append(&mut self) -> std::io::Result<()> {
         let length = self.text.len() as u64;
-        if self.written > 0 && self.written + length > self.options.bytes_max {
+        if self.is_rotated && self.written > 0 && self.written + length > self.options.bytes_max {
             self.rotate()?;
         }
         let file = match &mut self.file {
@@ -89,6 +104,7 @@ impl FileSink {
             None => {
                 let (file, written) = open(&self.options.path)?;
                 self.written = written;
+                self.is_rotated = can_rotate(&self.options.path, file.get_ref())?;
                 self.file.insert(file)
             }
         };
@@ -136,7 +152,19 @@ impl Sink for FileSink {
     }
 
     fn detailed_event(&mut self, event: &Event, details: &Details) {
-        self.line(|out| format::line(out, event, details));
+        if self.policy.as_ref().is_none_or(|it| it.selects(event)) {
+            self.line(|out| format::line(out, event, details));
+        }
+    }
+
+    fn stream_started(&mut self, event: &Event, details: &Details) {
+        if self.policy.is_some() {
+            self.detailed_event(event, details);
+        }
+    }
+
+    fn wants_responses(&self) -> bool {
+        true
     }
 
     fn admin(&mut self, change: &AdminChange) {
@@ -156,7 +184,19 @@ impl Sink for FileSink {
     }
 }
 
+fn can_rotate(path: &Path, file: &File) -> std::io::Result<bool> {
+    // `/dev/stdout` is a link, and leads to a regular file when the output is redirected.
+    let is_descriptor =
+        path.is_symlink() && (path.starts_with("/dev") || path.starts_with("/proc"));
+    Ok(path != Path::new(STDOUT) && !is_descriptor && file.metadata()?.is_file())
+}
+
 fn open(path: &Path) -> std::io::Result<(BufWriter<File>, u64)> {
+    const BUFFER: usize = 64 * 1024;
+    if path == Path::new(STDOUT) {
+        let file = File::from(std::io::stdout().as_fd().try_clone_to_owned()?);
+        return Ok((BufWriter::with_capacity(BUFFER, file), 0));
+    }
     if let Some(directory) = path.parent() {
         DirBuilder::new()
             .recursive(true)
@@ -170,7 +210,7 @@ fn open(path: &Path) -> std::io::Result<(BufWriter<File>, u64)> {
         .mode(0o640)
         .open(path)?;
     let length = file.metadata()?.len();
-    Ok((BufWriter::with_capacity(64 * 1024, file), length))
+    Ok((BufWriter::with_capacity(BUFFER, file), length))
 }
 
 fn parts(path: &Path) -> (String, String) {

@@ -16,6 +16,7 @@ use sluice_core::request::RequestInfo;
 use uuid::Uuid;
 
 use super::event::{AdminChange, Details, Event, EventStage};
+use super::response::ResponseSummary;
 
 /// Appends an event as one line.
 pub(super) fn line(out: &mut Vec<u8>, event: &Event, details: &Details) {
@@ -31,6 +32,13 @@ pub(super) fn line(out: &mut Vec<u8>, event: &Event, details: &Details) {
         (user, _) => (user, None),
     };
     let resource = event.info.as_ref().filter(|info| info.is_resource());
+    let response = details.response.as_deref();
+    let mut object_ref = resource.map(ObjectRef::from);
+    if let (Some(object), Some(response)) = (&mut object_ref, response)
+        && object.name.is_empty()
+    {
+        object.name = &response.name;
+    }
     let line = Line {
         kind: KIND,
         api_version: API_VERSION,
@@ -39,12 +47,12 @@ pub(super) fn line(out: &mut Vec<u8>, event: &Event, details: &Details) {
         audit_id: Uuid::from_u128(event.id.0),
         request_uri: uri.map(masked),
         verb,
-        object_ref: resource.map(ObjectRef::from),
+        object_ref,
         user: user.map(User::from).unwrap_or_default(),
         impersonated_user: impersonated.map(User::from),
         source_ips: [Some(event.source.ip()), details.proxy],
         user_agent: event.agent(),
-        response_status: Status::of(event.code),
+        response_status: Status::new(event.code, response),
         request_received_timestamp: MicroTime(event.received),
         stage_timestamp: MicroTime(event.received + event.took),
         annotations: Annotations::new(event, details),
@@ -71,7 +79,7 @@ pub(super) fn admin_line(out: &mut Vec<u8>, change: &AdminChange) {
         impersonated_user: None,
         source_ips: [change.source.map(|source| source.ip()), None],
         user_agent: None,
-        response_status: Status::of(change.code),
+        response_status: Status::new(change.code, None),
         request_received_timestamp: MicroTime(change.at),
         stage_timestamp: MicroTime(change.at),
         annotations: AdminAnnotations {
@@ -138,7 +146,7 @@ struct Line<'a, A> {
     source_ips: [Option<IpAddr>; 2],
     #[serde(skip_serializing_if = "Option::is_none")]
     user_agent: Option<&'a str>,
-    response_status: Status,
+    response_status: Status<'a>,
     request_received_timestamp: MicroTime,
     stage_timestamp: MicroTime,
     annotations: A,
@@ -199,18 +207,30 @@ impl<'a> From<&'a UserInfo> for User<'a> {
 }
 
 #[derive(Serialize)]
-struct Status {
+struct Status<'a> {
     metadata: Empty,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    status: Option<&'static str>,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    message: &'a str,
+    #[serde(skip_serializing_if = "str::is_empty")]
+    reason: &'a str,
     code: u16,
 }
 
 #[derive(Serialize)]
 struct Empty {}
 
-impl Status {
-    fn of(code: u16) -> Self {
-        let metadata = Empty {};
-        Status { metadata, code }
+impl<'a> Status<'a> {
+    fn new(code: u16, response: Option<&'a ResponseSummary>) -> Self {
+        let failure = response.filter(|_| code >= 400);
+        Status {
+            metadata: Empty {},
+            status: failure.map(|_| "Failure"),
+            message: failure.map_or("", |it| &it.message),
+            reason: failure.map_or("", |it| &it.reason),
+            code,
+        }
     }
 }
 
@@ -222,6 +242,8 @@ struct Annotations<'a> {
     endpoint: Option<&'a str>,
     #[serde(rename = "sluice.io/cache", skip_serializing_if = "Option::is_none")]
     cache: Option<&'a str>,
+    #[serde(rename = "sluice.io/cost", skip_serializing_if = "Option::is_none")]
+    cost: Option<Text<u64>>,
     #[serde(rename = "sluice.io/rule", skip_serializing_if = "Option::is_none")]
     rule: Option<&'a str>,
     #[serde(rename = "sluice.io/refused-by")]
@@ -262,6 +284,7 @@ impl<'a> Annotations<'a> {
             cluster: facts.cluster.as_deref(),
             endpoint: facts.endpoint.as_deref(),
             cache: details.cache,
+            cost: details.cost.map(Text),
             rule: facts.rule.as_deref(),
             refused_by: facts.refused_by,
             tunnel_end: facts.tunnel_end,

@@ -8,11 +8,15 @@
 mod event;
 mod file;
 mod format;
+mod policy;
 mod recorder;
+mod response;
 
 pub use event::{AdminChange, Details, Event, EventStage, Facts};
 pub use file::{FileOptions, FileSink};
+pub use policy::Policy;
 pub use recorder::{Recorder, Sink, spawn};
+pub use response::{ResponsePrefix, ResponseSummary};
 
 #[cfg(test)]
 mod tests;

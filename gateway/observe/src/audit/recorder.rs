@@ -9,7 +9,7 @@ use parking_lot::{Condvar, Mutex};
 use sluice_core::runtime::ration::Ration;
 use sluice_core::status::{Refusal, Stage};
 
-use super::event::{AdminChange, Details, Event};
+use super::event::{AdminChange, Details, Event, EventStage};
 
 /// Events waiting for the writer: at about half a kilobyte each this is 16 MiB at the most, and at
 /// 10,000 requests a second three seconds of a disk that does not answer.
@@ -41,6 +41,12 @@ pub trait Sink: Send {
     fn detailed_event(&mut self, event: &Event, _details: &Details) {
         self.event(event);
     }
+    /// Takes the start of a watch or log stream. The start of a tunnel is an ordinary event.
+    fn stream_started(&mut self, _event: &Event, _details: &Details) {}
+    /// Whether it uses [`Details::response`], which takes work to collect.
+    fn wants_responses(&self) -> bool {
+        false
+    }
     /// Takes a change by an operator.
     fn admin(&mut self, change: &AdminChange);
     /// Makes what was taken visible to others.
@@ -64,6 +70,8 @@ pub struct Recorder {
     /// Tells the writer when the last handle is gone.
     _open: Arc<Open>,
     blocks: bool,
+    has_sinks: bool,
+    wants_responses: bool,
 }
 
 /// What handles and writer share.
@@ -122,25 +130,54 @@ impl Recorder {
 
     /// As [`Recorder::event`], with further facts.
     pub fn detailed_event(&self, event: impl Into<Box<Event>>, details: Details) {
-        let event = event.into();
-        let bytes = size(&event);
+        if let Err(why) = self.enqueue(event.into(), details) {
+            self.shared.lose(1, why);
+        }
+    }
+
+    /// Hands over the start of a long-running response. `details` must come with its end.
+    pub fn started(&self, mut event: Event, details: &mut Details) {
+        event.stage = EventStage::Started;
+        details.is_open = true;
+        if let Err(why) = self.enqueue(Box::new(event), details.clone()) {
+            details.is_open = false;
+            self.shared.lose(1, why);
+        }
+    }
+
+    /// Whether a sink uses [`Details::response`].
+    #[must_use]
+    pub fn wants_responses(&self) -> bool {
+        self.wants_responses
+    }
+
+    fn enqueue(&self, event: Box<Event>, details: Details) -> Result<(), &'static str> {
+        if !self.has_sinks {
+            return Ok(());
+        }
+        let bytes = size(&event, &details);
         if event.user.is_none() && !self.shared.strangers.take(bytes as u64) {
-            return self.shared.lose(1, "too many unauthenticated requests");
+            return Err("too many unauthenticated requests");
         }
         // Whoever is refused in numbers must not have the others blocked.
         if self.blocks && event.facts.refused_by.is_some() && self.shared.is_full_by(4) {
-            return self.shared.lose(1, "the writer cannot keep up");
+            return Err("the writer cannot keep up");
         }
+        // A lost end would leave a watch open in the profiles for ever. There is at most one such
+        // event for each start that the queue accepted.
+        let is_forced = details.is_open && event.stage == EventStage::Complete;
         let before = self.shared.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
-        if before + bytes > QUEUE_BYTES_MAX || !self.send(Message::Event(event, details)) {
+        let fits = is_forced || before + bytes <= QUEUE_BYTES_MAX;
+        if !fits || !self.send(Message::Event(event, details), is_forced) {
             self.shared.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
-            self.shared.lose(1, "the writer cannot keep up");
+            return Err("the writer cannot keep up");
         }
+        Ok(())
     }
 
     /// Hands over a change by an operator; never waits.
     pub fn admin(&self, change: AdminChange) {
-        if !self.send(Message::Admin(Box::new(change))) {
+        if !self.send(Message::Admin(Box::new(change)), false) {
             self.shared.lose(1, "the writer cannot keep up");
         }
     }
@@ -165,10 +202,10 @@ impl Recorder {
         let _ = wait.recv_timeout(limit);
     }
 
-    fn send(&self, message: Message) -> bool {
+    fn send(&self, message: Message, is_forced: bool) -> bool {
         let mut queue = self.shared.queue.lock();
         // Under the lock, so that no two count as the last.
-        if self.shared.pending.load(Ordering::Relaxed) >= QUEUE_MAX {
+        if !is_forced && self.shared.pending.load(Ordering::Relaxed) >= QUEUE_MAX {
             return false;
         }
         self.shared.pending.fetch_add(1, Ordering::Relaxed);
@@ -200,7 +237,7 @@ impl Shared {
 }
 
 /// About what a waiting event takes.
-fn size(event: &Event) -> usize {
+fn size(event: &Event, details: &Details) -> usize {
     // As it came, and decoded.
     let info = event
         .info
@@ -211,7 +248,12 @@ fn size(event: &Event) -> usize {
         .as_deref()
         .map(|(method, uri)| method.len() + uri.len());
     let agent = event.user_agent.as_ref().map(http::HeaderValue::len);
-    EVENT_BYTES + info.unwrap_or(0) + raw.unwrap_or(0) + agent.unwrap_or(0)
+    let response = details.response.as_ref().map(|it| it.message.len());
+    EVENT_BYTES
+        + [info, raw, agent, response]
+            .into_iter()
+            .flatten()
+            .sum::<usize>()
 }
 
 /// Starts the writer thread; it ends when the last handle is gone.
@@ -228,6 +270,8 @@ pub fn spawn(sinks: Vec<Box<dyn Sink>>) -> std::io::Result<Recorder> {
         queued_bytes: AtomicUsize::new(0),
         is_failing: AtomicBool::new(false),
     });
+    let has_sinks = !sinks.is_empty();
+    let wants_responses = sinks.iter().any(|sink| sink.wants_responses());
     let writer = Writer {
         shared: Arc::clone(&shared),
         sinks,
@@ -239,6 +283,8 @@ pub fn spawn(sinks: Vec<Box<dyn Sink>>) -> std::io::Result<Recorder> {
         _open: Arc::new(Open(Arc::clone(&shared))),
         shared,
         blocks: false,
+        has_sinks,
+        wants_responses,
     })
 }
 
@@ -270,12 +316,19 @@ impl Writer {
     fn write(&mut self, message: Message) {
         match message {
             Message::Event(event, details) => {
+                let is_stream_start = details.is_open
+                    && event.stage == EventStage::Started
+                    && event.code != http::StatusCode::SWITCHING_PROTOCOLS.as_u16();
                 for sink in &mut self.sinks {
-                    sink.detailed_event(&event, &details);
+                    if is_stream_start {
+                        sink.stream_started(&event, &details);
+                    } else {
+                        sink.detailed_event(&event, &details);
+                    }
                 }
                 self.shared
                     .queued_bytes
-                    .fetch_sub(size(&event), Ordering::Relaxed);
+                    .fetch_sub(size(&event, &details), Ordering::Relaxed);
             }
             Message::Admin(change) => {
                 self.sinks.iter_mut().for_each(|sink| sink.admin(&change));

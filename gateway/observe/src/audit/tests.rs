@@ -358,3 +358,117 @@ fn the_directory_is_created_and_a_proxy_follows_the_client() {
         "{text}"
     );
 }
+
+fn policy(rules: Value) -> Policy {
+    let policy =
+        serde_json::json!({"apiVersion": "audit.k8s.io/v1", "kind": "Policy", "rules": rules});
+    serde_json::from_value(policy).unwrap()
+}
+
+#[test]
+fn a_policy_rule_matches_as_in_kubernetes() {
+    use serde_json::json;
+    let scale = "/apis/apps/v1/namespaces/ns/deployments/d/scale";
+    let apps = |resource: &str| json!({"resources": [{"group": "apps", "resources": [resource]}]});
+    let named =
+        |name: &str| json!({"resources": [{"resources": ["pods"], "resourceNames": [name]}]});
+    for (mut rule, uri, expected) in [
+        (json!({"users": null}), "/", true),
+        (json!({"users": ["jane"]}), "/", true),
+        (json!({"users": ["bob"]}), "/", false),
+        (json!({"userGroups": ["g"]}), "/", false),
+        (json!({"verbs": ["list"]}), "/api/v1/pods", true),
+        (json!({"verbs": ["get"]}), "/api/v1/pods", false),
+        (json!({"namespaces": [""]}), "/api/v1/nodes", true),
+        (json!({"namespaces": [""]}), "/healthz", false),
+        (json!({"resources": [{"group": ""}]}), scale, false),
+        (json!({"resources": [{"group": "*"}]}), scale, true),
+        (apps("deployments"), scale, false),
+        (apps("deployments/scale"), scale, true),
+        (apps("deployments/*"), scale, true),
+        (apps("*/scale"), scale, true),
+        (apps("*/status"), scale, false),
+        (apps("*"), scale, true),
+        (named("p"), "/api/v1/namespaces/a/pods/p", true),
+        (named("q"), "/api/v1/namespaces/a/pods/p", false),
+        (
+            json!({"nonResourceURLs": ["/healthz*"]}),
+            "/healthz/etcd",
+            true,
+        ),
+        (
+            json!({"nonResourceURLs": ["/healthz"]}),
+            "/healthz/etcd",
+            false,
+        ),
+        (json!({"nonResourceURLs": ["*"]}), "/api/v1/pods", false),
+        (json!({"omitStages": ["ResponseComplete"]}), "/", false),
+    ] {
+        rule["level"] = "RequestResponse".into();
+        let policy = policy(json!([rule]));
+        assert_eq!(policy.validate(), Ok(()));
+        assert_eq!(policy.selects(&event(uri)), expected, "{rule} {uri}");
+    }
+    let first_wins = policy(json!([{"level": "None", "verbs": ["list"]}, {"level": "Metadata"}]));
+    assert!(!first_wins.selects(&event("/api/v1/pods")) && first_wins.selects(&event("/")));
+    let mixed = json!([{"level": "None", "namespaces": ["a"], "nonResourceURLs": ["/"]}]);
+    assert!(
+        policy(mixed)
+            .validate()
+            .unwrap_err()
+            .starts_with("rules[0]: ")
+    );
+    assert!(policy(json!([])).validate().is_err());
+}
+
+#[test]
+fn the_start_of_a_watch_is_written_only_with_a_policy() {
+    let everything = policy(serde_json::json!([{"level": "Metadata"}]));
+    for (policy, started) in [(None, 0), (Some(everything), 1)] {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("audit.log");
+        let options = FileOptions {
+            path: path.clone(),
+            bytes_max: 1 << 20,
+            backups_max: 1,
+        };
+        let sink = FileSink::open(options).unwrap().with_policy(policy);
+        let recorder = spawn(vec![Box::new(sink)]).unwrap();
+        let (watch, mut details) = (event("/api/v1/pods?watch=1"), Details::default());
+        recorder.started(watch.clone(), &mut details);
+        recorder.detailed_event(watch, details);
+        recorder.flush(Duration::from_secs(60));
+        let text = std::fs::read_to_string(path).unwrap();
+        assert_eq!(text.matches("ResponseStarted").count(), started);
+        assert_eq!(text.matches("ResponseComplete").count(), 1);
+    }
+}
+
+#[test]
+fn a_full_queue_takes_the_end_of_a_watch_whose_start_it_took() {
+    let (release, stuck) = std::sync::mpsc::channel();
+    let recorder = spawn(vec![Box::new(Stuck(stuck))]).unwrap();
+    let watch = event("/api/v1/pods?watch=1");
+    let (mut early, mut late) = (Details::default(), Details::default());
+    recorder.event(watch.clone());
+    recorder.started(watch.clone(), &mut early);
+    while recorder.dropped() == 0 {
+        recorder.event(watch.clone());
+    }
+    recorder.started(watch.clone(), &mut late);
+    assert!(early.is_open && !late.is_open);
+    recorder.detailed_event(watch, early);
+    assert_eq!(recorder.dropped(), 2);
+    drop(release);
+}
+
+#[test]
+fn a_device_is_not_rotated() {
+    let dir = tempfile::tempdir().unwrap();
+    std::os::unix::fs::symlink("/dev/null", dir.path().join("audit.log")).unwrap();
+    let recorder = spawn(vec![file(dir.path(), 100, 2)]).unwrap();
+    (0..5).for_each(|_| recorder.event(event("/api/v1/pods")));
+    recorder.flush(Duration::from_secs(60));
+    assert!(dir.path().join("audit.log").is_symlink());
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
+}

@@ -1,13 +1,31 @@
-//! What the audit stream says about each client: how often it asks for what, how long that takes,
-//! how much it is sent, and what was refused. Built from that stream alone, in bounded memory.
+//! What each client does, what is normal for it, and when it departs from that.
 //!
-//! A row is a (client, verb, group, resource); a client is a user name, that is, what limits are
-//! keyed by. It knows neither limits nor upstreams.
+//! A client is a user name. The engine takes [`Sample`]s from a running gateway or from an audit
+//! log, and takes its time from them. It knows neither limits nor upstreams.
 
+mod anomaly;
+mod client;
+mod counts;
+mod engine;
+mod forecast;
+mod history;
+mod query;
+mod report;
 mod row;
+mod sample;
+mod state;
 mod table;
+mod timeline;
 mod view;
 
+pub use engine::{Counters, Settings};
+pub use report::{
+    AgentCount, Anomaly, Baseline, Basis, ClientAnomaly, ClientDetail, ClientList, ClientSummary,
+    Forecast, HourPoint, ListCounts, Peaks, Point, RowDetail, Series, Traffic,
+};
+pub use row::TEXT_MAX;
+pub(crate) use row::cut;
+pub use sample::{Outcome, Phase, Sample};
 pub use table::{ProfileSink, Profiles};
 pub use view::{ClientView, RowView, ShapesView};
 

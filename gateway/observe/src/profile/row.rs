@@ -1,111 +1,284 @@
 //! The counts of one client, verb and resource.
 
-use std::time::Duration;
+use std::net::IpAddr;
 
+use datasketches::hll::{HllSketch, HllType};
 use hdrhistogram::Histogram;
-use sluice_core::request::RequestInfo;
+use sluice_core::identity::ANONYMOUS;
+use sluice_core::request::{ListShape, RequestInfo, Verb};
 
+use super::counts::{Meter, Step, rounded};
+use super::history::PeakCounts;
+use super::report::{ListCounts, Peaks, RowDetail};
+use super::sample::{Phase, Sample};
 use super::view::{RowView, ShapesView};
-use crate::audit::Event;
 
-/// Latencies are counted up to an hour: beyond it only watches live, which are not counted here.
-const MICROS_MAX: u64 = 3_600_000_000;
-/// Sizes are counted up to 16 GiB.
-const BYTES_MAX: u64 = 1 << 34;
-/// One significant digit: a percentile is right within 10 %, and a histogram is a few kilobytes.
-const DIGITS: u8 = 1;
-/// The window over which a rate is averaged: after it, a burst counts by a third.
-const RATE_WINDOW: f64 = 60.0;
+/// The bytes kept of a name, user agent or resource, all of which a caller can choose.
+pub const TEXT_MAX: usize = 256;
 
-/// What is counted; every field only grows, but for the rate, which forgets.
+pub(crate) fn cut(text: &str) -> &str {
+    text.get(..text.floor_char_boundary(TEXT_MAX))
+        .unwrap_or_default()
+}
+
+/// What tells a client's rows apart.
+#[derive(Clone, Copy, Hash)]
+pub(super) struct RowKey<'a> {
+    verb: Verb,
+    group: &'a str,
+    resource: &'a str,
+    subresource: &'a str,
+    is_path: bool,
+}
+
+impl<'a> RowKey<'a> {
+    pub(super) fn of(sample: &Sample<'a>) -> Self {
+        let info = sample.info;
+        let any = RowKey::any(info.verb());
+        if sample.client == ANONYMOUS {
+            // Unauthenticated callers must not be able to use up the rows.
+            any
+        } else if info.is_resource() {
+            RowKey {
+                group: cut(info.group()),
+                resource: cut(info.resource()),
+                subresource: cut(info.subresource()),
+                ..any
+            }
+        } else {
+            let first = info.path().trim_start_matches('/').split('/').next();
+            RowKey {
+                resource: cut(first.unwrap_or_default()),
+                is_path: true,
+                ..any
+            }
+        }
+    }
+
+    /// The row for all resources that have none of their own.
+    pub(super) fn any(verb: Verb) -> Self {
+        RowKey {
+            verb,
+            group: "",
+            resource: "*",
+            subresource: "",
+            is_path: false,
+        }
+    }
+}
+
+/// A histogram that is accurate to 10 % and grows with its largest value, to about 2 KiB.
+pub(super) struct Percentiles(Histogram<u32>);
+
+impl Percentiles {
+    /// Five hours in microseconds, or 16 GiB.
+    const MAX: u64 = 1 << 34;
+
+    pub(super) fn new() -> Self {
+        Percentiles(Histogram::new(1).expect("one digit is a valid precision"))
+    }
+
+    pub(super) fn record(&mut self, value: u64) {
+        // It resizes itself for any value up to the bound.
+        let _ = self.0.record(value.clamp(1, Percentiles::MAX));
+    }
+
+    pub(super) fn get(&self) -> [u64; 3] {
+        if self.0.is_empty() {
+            return [0; 3];
+        }
+        [0.5, 0.9, 0.99].map(|quantile| self.0.value_at_quantile(quantile))
+    }
+
+    pub(super) fn seconds(&self) -> [f64; 3] {
+        self.get().map(|micros| micros as f64 / 1e6)
+    }
+
+    /// Returns the percentiles in seconds, if there are any, and starts again.
+    pub(super) fn take_seconds(&mut self) -> Option<[f64; 3]> {
+        let seconds = (!self.0.is_empty()).then(|| self.seconds())?;
+        self.0.reset();
+        Some(seconds)
+    }
+}
+
+/// Distinct addresses: exact up to a few hundred, then within 3 % in 2 KiB.
+pub(super) struct Sources(HllSketch);
+
+impl Sources {
+    pub(super) fn new() -> Self {
+        Sources(HllSketch::new(12, HllType::Hll4).expect("12 is a valid size"))
+    }
+
+    #[expect(clippy::cast_possible_truncation, reason = "an estimate of a count")]
+    pub(super) fn count(&self) -> u64 {
+        self.0.estimate().round() as u64
+    }
+}
+
+/// Requests in the current period of [`Peaks::SECONDS`].
+#[derive(Default)]
+struct Period {
+    number: u64,
+    count: u32,
+}
+
+impl Period {
+    fn add(&mut self, second: u64) -> u32 {
+        let number = second / Peaks::SECONDS;
+        if number != self.number {
+            *self = Period { number, count: 0 };
+        }
+        self.count = self.count.saturating_add(1);
+        self.count
+    }
+}
+
 pub(super) struct Row {
-    count: u64,
-    errors: u64,
-    refused: u64,
-    would_refuse: u64,
-    watches: u64,
-    shapes: ShapesView,
-    latency: Histogram<u32>,
-    size: Histogram<u32>,
-    rate: f64,
-    pub(super) last_seen: Duration,
+    pub(super) verb: Verb,
+    group: Box<str>,
+    pub(super) resource: Box<str>,
+    pub(super) meter: Meter,
+    pub(super) sources: Sources,
+    pub(super) last_shape: Option<ListShape>,
+    last_source: Option<IpAddr>,
+    latency: Percentiles,
+    size: Percentiles,
+    lists: ListCounts,
+    released_shapes: ShapesView,
+    period: Period,
+    streaming_lists: Period,
+    peak_per_second: f32,
 }
 
 impl Row {
-    pub(super) fn new(now: Duration) -> Self {
-        let histogram = |max| {
-            Histogram::new_with_bounds(1, max, DIGITS).expect("constant bounds and digits hold")
+    pub(super) fn new(key: RowKey<'_>) -> Self {
+        let resource = match (key.is_path, key.subresource) {
+            (true, _) => format!("/{}", key.resource),
+            (false, "") => key.resource.to_owned(),
+            (false, subresource) => format!("{}/{subresource}", key.resource),
         };
         Row {
-            count: 0,
-            errors: 0,
-            refused: 0,
-            would_refuse: 0,
-            watches: 0,
-            shapes: ShapesView::default(),
-            latency: histogram(MICROS_MAX),
-            size: histogram(BYTES_MAX),
-            rate: 0.0,
-            last_seen: now,
+            verb: key.verb,
+            group: key.group.into(),
+            resource: resource.into(),
+            meter: Meter::default(),
+            sources: Sources::new(),
+            last_shape: None,
+            last_source: None,
+            latency: Percentiles::new(),
+            size: Percentiles::new(),
+            lists: ListCounts::default(),
+            released_shapes: ShapesView::default(),
+            period: Period::default(),
+            streaming_lists: Period::default(),
+            peak_per_second: 0.0,
         }
     }
 
-    pub(super) fn observe(&mut self, event: &Event) {
-        let now = event.received + event.took;
-        self.rate = decayed(self.rate, self.last_seen, now) + 1.0 / RATE_WINDOW;
-        self.last_seen = self.last_seen.max(now);
-        self.count += 1;
-        if event.facts.refused_by.is_some() {
-            self.refused += 1;
-        } else if event.code >= 500 || event.broken {
-            self.errors += 1;
+    /// Records all but the counts, which the caller has added to the meter.
+    pub(super) fn observe(&mut self, sample: &Sample<'_>, second: u64, all_sources: &mut Sources) {
+        sample.track_watch(&mut self.meter.open_watches);
+        if let Some(micros) = sample.latency_micros() {
+            self.latency.record(micros);
         }
-        if !event.facts.would_refuse.is_empty() {
-            self.would_refuse += 1;
+        if let Some(bytes) = sample
+            .outcome
+            .bytes
+            .filter(|_| sample.phase != Phase::Start)
+        {
+            self.size.record(bytes);
         }
-        let Some(info) = &event.info else { return };
-        if info.is_watch() {
-            self.watches += 1;
-        } else {
-            let micros = u64::try_from(event.head_took.as_micros()).unwrap_or(MICROS_MAX);
-            self.latency.saturating_record(micros.clamp(1, MICROS_MAX));
+        if sample.phase == Phase::End {
+            return;
         }
-        self.size.saturating_record(event.sent.clamp(1, BYTES_MAX));
+        self.peak_per_second = self.peak_per_second.max(self.meter.at(second).requests);
+        if let Some(source) = sample.source.filter(|it| Some(*it) != self.last_source) {
+            self.last_source = Some(source);
+            self.sources.0.update(source);
+            all_sources.0.update(source);
+        }
+        if sample.has_query {
+            self.count_shape(sample.info);
+        }
+    }
+
+    fn count_shape(&mut self, info: &RequestInfo) {
+        if let Some(shape) = info.list_shape() {
+            self.last_shape = Some(shape);
+            self.lists.total += 1;
+            self.lists.unpaged += u64::from(shape.is_unpaged);
+            self.lists.cluster_wide += u64::from(shape.is_cluster_wide);
+            self.lists.no_selector += u64::from(shape.has_no_selector);
+            self.lists.read_through += u64::from(shape.is_read_through);
+        }
         if info.is_list() {
-            count_shape(&mut self.shapes, info);
+            let shapes = &mut self.released_shapes;
+            shapes.total += 1;
+            shapes.unpaged += u64::from(info.limit().is_none());
+            shapes.from_cache += u64::from(info.resource_version() == "0");
+            shapes.cluster_wide += u64::from(info.namespace().is_empty());
+            shapes.selected +=
+                u64::from(!info.label_selector().is_empty() || !info.field_selector().is_empty());
         }
     }
 
-    pub(super) fn view(&self, now: Duration) -> RowView {
-        let latency = |q| self.latency.value_at_quantile(q) as f64 / 1e6;
-        let size = |q| self.size.value_at_quantile(q);
+    /// Counts an admitted request towards the peaks from which limits are suggested. Leaves out
+    /// what the suggested rules do not match: heartbeats, and paths that are not resources.
+    pub(super) fn count_peak(&mut self, info: &RequestInfo, second: u64, peaks: &mut PeakCounts) {
+        if info.is_watch() && info.send_initial_events() == Some(true) {
+            peaks.streaming_lists = peaks.streaming_lists.max(self.streaming_lists.add(second));
+        }
+        let peak = match (info.verb(), info.resource(), info.subresource()) {
+            (Verb::List, ..) => &mut peaks.lists,
+            (_, "" | "leases", _) | (_, "nodes", "status") => return,
+            (Verb::Get | Verb::Watch, "nodes", "") => return,
+            (Verb::Get | Verb::Watch, ..) => &mut peaks.reads,
+            _ => &mut peaks.writes,
+        };
+        *peak = (*peak).max(self.period.add(second));
+    }
+
+    pub(super) fn detail(&self, rates: Step) -> RowDetail {
+        let totals = &self.meter.totals;
+        RowDetail {
+            verb: self.verb.as_str().to_owned(),
+            group: self.group.to_string(),
+            resource: self.resource.to_string(),
+            rate_per_second: rounded(rates.requests),
+            cost_per_second: rounded(rates.cost),
+            requests: totals.requests,
+            cost: totals.cost,
+            bytes: totals.bytes,
+            errors: totals.errors,
+            rejected: totals.rejected,
+            would_reject: totals.would_reject,
+            open_watches: self.meter.open_watches,
+            sources: self.sources.count(),
+            peak_per_second: rounded(self.peak_per_second),
+            latency_seconds: self.latency.seconds(),
+            response_bytes: self.size.get(),
+            lists: (self.lists.total > 0).then_some(self.lists),
+        }
+    }
+
+    /// The row in the form of `/admin/v1/profiles`.
+    pub(super) fn view(&self, rates: Step) -> RowView {
+        let totals = &self.meter.totals;
+        let ended = totals.requests.saturating_sub(self.meter.open_watches);
         RowView {
-            verb: String::new(),
-            group: String::new(),
-            resource: String::new(),
-            count: self.count,
-            rate_per_second: decayed(self.rate, self.last_seen, now),
-            errors: self.errors,
-            refused: self.refused,
-            would_refuse: self.would_refuse,
-            watches: self.watches,
-            lists: (self.shapes != ShapesView::default()).then(|| self.shapes.clone()),
-            latency_seconds: [latency(0.5), latency(0.9), latency(0.99)],
-            response_bytes: [size(0.5), size(0.9), size(0.99)],
+            verb: self.verb.as_str().to_owned(),
+            group: self.group.to_string(),
+            resource: self.resource.to_string(),
+            count: totals.requests,
+            rate_per_second: rounded(rates.requests),
+            errors: totals.errors,
+            refused: totals.rejected,
+            would_refuse: totals.would_reject,
+            watches: if self.verb == Verb::Watch { ended } else { 0 },
+            lists: (self.released_shapes.total > 0).then(|| self.released_shapes.clone()),
+            latency_seconds: self.latency.seconds(),
+            response_bytes: self.size.get(),
         }
     }
-}
-
-/// A rate after the time from `since` to `now` without a request.
-fn decayed(rate: f64, since: Duration, now: Duration) -> f64 {
-    rate * (-now.saturating_sub(since).as_secs_f64() / RATE_WINDOW).exp()
-}
-
-fn count_shape(shapes: &mut ShapesView, info: &RequestInfo) {
-    shapes.total += 1;
-    shapes.unpaged += u64::from(info.limit().is_none());
-    shapes.from_cache += u64::from(info.resource_version() == "0");
-    shapes.cluster_wide += u64::from(info.namespace().is_empty());
-    shapes.selected +=
-        u64::from(!info.label_selector().is_empty() || !info.field_selector().is_empty());
 }

@@ -1,4 +1,4 @@
-//! Profiles from scripted events: rates that forget, percentiles within their digit, and a bound.
+//! Profiles from scripted events: rates, baselines, anomalies, bounds and saved state.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use sluice_core::identity::UserInfo;
 use sluice_core::request::RequestInfo;
 
 use super::*;
-use crate::audit::{Event, EventStage, Facts, Sink as _};
+use crate::audit::{Details, Event, EventStage, Facts, Sink as _};
 
 fn event(user: &str, uri: &str, at: u64, millis: u64, code: u16) -> Event {
     let uri: Uri = uri.parse().unwrap();
@@ -77,33 +77,9 @@ fn a_client_is_described_by_what_it_did() {
     assert!((0.045..0.056).contains(&p50), "{p50}");
     assert!((0.09..0.111).contains(&p99), "{p99}");
     assert_eq!(view[1].rows[0].resource, "/healthz");
-    // 101 requests within a minute; five minutes later hardly any are left.
-    assert!(
-        (1.6..1.7).contains(&row.rate_per_second),
-        "{}",
-        row.rate_per_second
-    );
-    let later = profiles.view(Duration::from_secs(1300));
-    assert!(later[0].rate_per_second < 0.02);
-}
-
-#[test]
-fn new_names_take_the_place_of_quiet_ones() {
-    let profiles = Profiles::new();
-    let mut sink = profiles.sink();
-    for n in 0..10_000 {
-        sink.event(&event(
-            &format!("user-{n}"),
-            "/api/v1/pods",
-            1000 + n,
-            1,
-            200,
-        ));
-    }
-    let view = profiles.view(Duration::from_secs(11_000));
-    assert!(view.len() <= 4096, "{}", view.len());
-    assert!(profiles.evicted() >= 10_000 - 4096);
-    assert!(view.iter().any(|c| c.client == "user-9999"));
+    assert_eq!(row.rate_per_second, 101.0 / 4.0);
+    let later = profiles.view(Duration::from_secs(1005));
+    assert_eq!(later[0].rate_per_second, 0.0);
 }
 
 #[test]
@@ -128,4 +104,260 @@ fn anonymous_callers_cannot_push_others_out_nor_fill_the_memory() {
     assert_eq!(find("system:anonymous").rows.len(), 1);
     let loud = find("loud");
     assert!(loud.rows[0].resource.len() < 300 && loud.user_agent.len() < 300);
+}
+
+/// A Monday, 00:00 UTC.
+const START: u64 = 1_772_409_600;
+const HOUR: u64 = 3600;
+const WEEK: u64 = 168 * HOUR;
+
+fn at(second: u64) -> Duration {
+    Duration::from_secs(START + second)
+}
+
+/// `rate` lists in each of these seconds, from 200 addresses in turn.
+fn send(profiles: &Profiles, user: &str, seconds: impl IntoIterator<Item = u64>, rate: u64) {
+    let (mut sink, mut list) = (profiles.sink(), event(user, "/api/v1/pods", 0, 1, 200));
+    for second in seconds {
+        for n in 0..rate {
+            list.received = at(second) + Duration::from_millis(n * 990 / rate);
+            let host = u8::try_from((second * rate + n) % 200).unwrap();
+            list.source = ([10, 0, 0, host], 1).into();
+            sink.event(&list);
+        }
+    }
+}
+
+fn summary(profiles: &Profiles, user: &str, second: u64) -> ClientSummary {
+    profiles.tick(at(second));
+    profiles.client(at(second), user).unwrap().summary
+}
+
+#[test]
+fn a_rate_settles_within_five_seconds() {
+    let profiles = Profiles::new();
+    send(&profiles, "bot", 0..5, 32);
+    assert_eq!(summary(&profiles, "bot", 5).rate_per_second, 32.0);
+    assert_eq!(summary(&profiles, "bot", 10).rate_per_second, 0.0);
+    let traffic = profiles.traffic(at(10));
+    let rates: Vec<f64> = traffic
+        .recent
+        .points
+        .iter()
+        .map(|it| it.rate_per_second)
+        .collect();
+    assert_eq!(rates[144..], [0.0, 32.0, 32.0, 16.0, 0.0, 0.0]);
+    assert!(traffic.recent.points[145].latency_seconds.is_some());
+    assert_eq!(summary(&profiles, "bot", 10).peaks.lists, 160);
+}
+
+#[test]
+fn cost_follows_the_response_size_and_is_zero_without_an_apiserver() {
+    let profiles = Profiles::new();
+    let mut sink = profiles.sink();
+    let mut list = event("bot", "/api/v1/pods", START, 1, 200);
+    list.sent = 950_000;
+    sink.event(&list);
+    sink.detailed_event(
+        &list,
+        &Details {
+            cost: Some(100),
+            ..Details::default()
+        },
+    );
+    sink.detailed_event(
+        &list,
+        &Details {
+            cache: Some("hit"),
+            ..Details::default()
+        },
+    );
+    list.facts.refused_by = Some("limit");
+    sink.event(&list);
+    let bot = summary(&profiles, "bot", 0);
+    assert_eq!(
+        (bot.requests, bot.cost, bot.rejected, bot.load),
+        (4, 110, 1, 112.0 / 4.0)
+    );
+}
+
+#[test]
+fn a_watch_counts_once_at_its_start_and_its_bytes_are_no_spike() {
+    let profiles = Profiles::new();
+    let mut sink = profiles.sink();
+    let mut watch = event("bot", "/api/v1/pods?watch=1", START, 1, 200);
+    let open = Details {
+        is_open: true,
+        ..Details::default()
+    };
+    watch.stage = EventStage::Started;
+    sink.stream_started(&watch, &open);
+    let bot = summary(&profiles, "bot", 1);
+    assert_eq!((bot.requests, bot.open_watches), (1, 1));
+    (watch.stage, watch.took, watch.sent) =
+        (EventStage::Complete, Duration::from_secs(300), 1 << 30);
+    sink.detailed_event(&watch, &open);
+    let bot = summary(&profiles, "bot", 301);
+    assert_eq!(
+        (bot.requests, bot.open_watches, bot.bytes, bot.load),
+        (1, 0, 1 << 30, 0.0)
+    );
+}
+
+#[test]
+fn a_flood_is_flagged_with_its_reason_and_is_not_learned() {
+    let profiles = Profiles::new();
+    send(&profiles, "agent", 0..300, 2);
+    assert!(summary(&profiles, "agent", 300).anomaly.is_none());
+    send(&profiles, "agent", 300..303, 80);
+    let reason = summary(&profiles, "agent", 303).anomaly.unwrap().reason;
+    assert_eq!(
+        reason,
+        "lists pods 40x its baseline, unpaged, from 200 sources"
+    );
+    send(&profiles, "agent", 303..900, 80);
+    let agent = summary(&profiles, "agent", 900);
+    assert_eq!(
+        (agent.anomaly.unwrap().since, agent.baseline.unwrap().load),
+        (START + 302, 2.0)
+    );
+    assert_eq!(
+        (profiles.counters().anomalous, profiles.counters().anomalies),
+        (1, 1)
+    );
+    assert!(summary(&profiles, "agent", 920).anomaly.is_none());
+}
+
+#[test]
+fn a_new_client_is_flagged_for_a_flood_but_not_for_a_burst() {
+    let profiles = Profiles::new();
+    send(&profiles, "informers", 0..1, 300);
+    send(&profiles, "new", 10..13, 50);
+    let reason = summary(&profiles, "new", 13).anomaly.unwrap().reason;
+    assert!(
+        reason.starts_with("lists pods with 100% of all load and no baseline"),
+        "{reason}"
+    );
+    assert_eq!(profiles.clients(at(13), 1).items[0].client, "new");
+    // A load that lasts is the client's normal one.
+    send(&profiles, "new", 13..700, 50);
+    let new = summary(&profiles, "new", 700);
+    assert!(new.anomaly.is_none() && new.baseline.unwrap().load == 50.0);
+    assert_eq!(profiles.counters().anomalies, 1);
+}
+
+#[test]
+fn a_weekly_job_is_normal_in_its_hour_also_after_a_restart() {
+    let before = Profiles::new();
+    send(&before, "job", 0..HOUR, 25);
+    (1..=3).for_each(|hour| before.tick(at(hour * HOUR)));
+    let profiles = Profiles::new();
+    profiles.restore(&before.save(), at(WEEK - 600)).unwrap();
+    send(&profiles, "job", WEEK..WEEK + 10, 25);
+    let job = summary(&profiles, "job", WEEK + 10);
+    let baseline = job.baseline.unwrap();
+    assert_eq!((baseline.basis, baseline.load), (Basis::HourOfWeek, 25.0));
+    assert!(job.anomaly.is_none());
+    // The time in which the gateway was down is not history.
+    let history = profiles.client(at(WEEK + 10), "job").unwrap().history;
+    let hours: Vec<u64> = history.iter().map(|it| (it.time - START) / HOUR).collect();
+    assert_eq!(hours, [1, 2, 167, 168]);
+    (1..=2).for_each(|half| profiles.tick(at(WEEK + half * HOUR / 2)));
+    send(&profiles, "job", WEEK + HOUR + 600..WEEK + HOUR + 610, 25);
+    assert!(
+        summary(&profiles, "job", WEEK + HOUR + 610)
+            .anomaly
+            .is_some()
+    );
+}
+
+#[test]
+fn state_of_version_1_is_read() {
+    let profiles = Profiles::new();
+    let saved = include_str!("state-v1.json");
+    let newer = saved.replace(r#""version":1"#, r#""version":2"#);
+    assert!(
+        profiles
+            .restore(newer.as_bytes(), at(0))
+            .unwrap_err()
+            .contains("version 2")
+    );
+    profiles.restore(saved.as_bytes(), at(2 * HOUR)).unwrap();
+    let job = profiles.client(at(2 * HOUR), "job").unwrap();
+    assert_eq!((job.summary.requests, job.summary.peaks.lists), (7200, 20));
+    assert_eq!(
+        (job.history[0].load, job.summary.baseline.unwrap().load),
+        (2.0, 1.5)
+    );
+    assert_eq!(profiles.traffic(at(2 * HOUR)).forecast.peak_load, 2.0);
+}
+
+#[test]
+fn the_forecast_follows_the_trend_and_ignores_one_flood() {
+    let profiles = Profiles::with_settings(Settings {
+        capacity: Some(100.0),
+        ..Settings::default()
+    });
+    for (day, rate) in (0..).zip([10, 12, 14, 300, 18, 20, 22]) {
+        send(
+            &profiles,
+            "bot",
+            day * 24 * HOUR..day * 24 * HOUR + 10,
+            rate,
+        );
+    }
+    profiles.tick(at(WEEK));
+    let forecast = profiles.traffic(at(WEEK)).forecast;
+    assert_eq!(
+        (forecast.peak_load, forecast.trend_per_day),
+        (300.0, Some(2.0))
+    );
+    assert_eq!(
+        (forecast.peak_in_30_days, forecast.days_until_capacity),
+        (Some(84.0), Some(38.0))
+    );
+}
+
+#[test]
+fn a_flood_of_names_evicts_no_heavy_client() {
+    let profiles = Profiles::new();
+    send(&profiles, "heavy", 0..20, 10);
+    let (mut sink, mut one) = (
+        profiles.sink(),
+        event("", "/api/v1/pods", START + 100, 1, 200),
+    );
+    for n in 0..110_000 {
+        let name = format!("user-{n}");
+        one.user = Some(Arc::new(UserInfo {
+            name,
+            ..UserInfo::default()
+        }));
+        sink.event(&one);
+    }
+    let counters = profiles.counters();
+    assert!(
+        counters.clients <= 100_000 && counters.evicted >= 10_000,
+        "{counters:?}"
+    );
+    assert!(profiles.view(at(100)).len() <= 1024);
+    assert_eq!(
+        profiles.client(at(100), "heavy").unwrap().rows[0].requests,
+        200
+    );
+    // A light client that starts to flood gets details in time for its reason.
+    send(&profiles, "user-109999", 200..204, 50);
+    let reason = summary(&profiles, "user-109999", 204)
+        .anomaly
+        .unwrap()
+        .reason;
+    assert!(reason.starts_with("lists pods "), "{reason}");
+}
+
+#[test]
+fn rates_go_on_after_the_clock_is_set_back() {
+    let profiles = Profiles::new();
+    send(&profiles, "bot", HOUR..HOUR + 5, 3);
+    profiles.tick(at(0));
+    send(&profiles, "bot", 0..6, 7);
+    assert_eq!(summary(&profiles, "bot", 6).rate_per_second, 7.0);
 }

@@ -1,4 +1,4 @@
-//! Profiles as operators read them.
+//! The response of `/admin/v1/profiles`.
 
 use serde::Serialize;
 
@@ -10,7 +10,7 @@ pub struct ClientView {
     pub client: String,
     /// Its last user agent.
     pub user_agent: String,
-    /// Requests a second over the last minute, all rows together.
+    /// Requests a second over the last five seconds, all rows together.
     pub rate_per_second: f64,
     /// One row a verb and resource, busiest first.
     pub rows: Vec<RowView>,
@@ -28,7 +28,7 @@ pub struct RowView {
     pub resource: String,
     /// Requests in all.
     pub count: u64,
-    /// Requests a second over the last minute.
+    /// Requests a second over the last five seconds.
     pub rate_per_second: f64,
     /// Answers of 500 and above, and answers that broke off.
     pub errors: u64,

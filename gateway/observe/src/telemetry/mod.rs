@@ -14,6 +14,7 @@ mod logs;
 mod names;
 mod overload;
 mod process;
+mod profiles;
 mod requests;
 mod resources;
 mod traces;
@@ -105,6 +106,11 @@ impl Telemetry {
     /// As [`Telemetry::observe`], for guards.
     pub fn observe_guards(&self, source: GuardSource) {
         guards::register(&self.meter, &source);
+    }
+
+    /// Adds the metrics of client profiles.
+    pub fn observe_profiles(&self, profiles: &crate::profile::Profiles) {
+        profiles::register(&self.meter, profiles);
     }
 
     /// Everything in Prometheus' text format.

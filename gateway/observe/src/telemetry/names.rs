@@ -94,6 +94,14 @@ pub(super) const MEMORY_LEVEL: &str = "sluice_memory_level";
 pub(super) const MEMORY_SHED: &str = "sluice_memory_shed_total";
 /// Audit events lost: the writer could not keep up, too many had no user, or the file could not be written.
 pub(super) const AUDIT_DROPPED: &str = "sluice_audit_events_dropped_total";
+/// Clients that have a profile.
+pub(super) const PROFILE_CLIENTS: &str = "sluice_profile_clients";
+/// Profiles dropped to stay within the memory bound.
+pub(super) const PROFILE_EVICTED: &str = "sluice_profile_evictions_total";
+/// Clients that are flagged now.
+pub(super) const PROFILE_ANOMALOUS: &str = "sluice_profile_anomalous_clients";
+/// Times that a client was flagged.
+pub(super) const PROFILE_ANOMALIES: &str = "sluice_profile_anomalies_total";
 /// The configuration's generation.
 pub(super) const CONFIG_GENERATION: &str = "sluice_config_generation";
 /// 1 while the files on disk are not what is running, since they have faults.

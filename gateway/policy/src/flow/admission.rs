@@ -63,6 +63,11 @@ impl Admission {
         }
     }
 
+    /// Releases the in-flight permits of a streaming list at once, for a replay that has no response.
+    pub fn release_list_permits(&mut self) {
+        self.list = None;
+    }
+
     /// The rule whose limits it was admitted by; `None` when no enforced rule matched.
     #[must_use]
     pub fn rule(&self) -> Option<&Arc<str>> {

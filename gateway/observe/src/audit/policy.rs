@@ -1,0 +1,193 @@
+//! An `audit.k8s.io/v1` `Policy`, evaluated as kube-apiserver does.
+//!
+//! The gateway records no bodies, so every level but `None` means `Metadata`.
+
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Deserializer};
+use sluice_core::identity::UserInfo;
+use sluice_core::request::RequestInfo;
+
+use super::event::{Event, EventStage};
+
+/// Chooses the events that are written.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+pub struct Policy {
+    api_version: String,
+    kind: String,
+    #[serde(default, deserialize_with = "list")]
+    rules: Vec<Rule>,
+    #[serde(default, deserialize_with = "list")]
+    omit_stages: Vec<Stage>,
+    #[serde(rename = "metadata")]
+    _metadata: Option<IgnoredAny>,
+    #[serde(rename = "omitManagedFields")]
+    _omit_managed_fields: Option<bool>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+struct Rule {
+    level: Level,
+    #[serde(default, deserialize_with = "list")]
+    users: Vec<String>,
+    #[serde(default, deserialize_with = "list")]
+    user_groups: Vec<String>,
+    #[serde(default, deserialize_with = "list")]
+    verbs: Vec<String>,
+    #[serde(default, deserialize_with = "list")]
+    resources: Vec<GroupResources>,
+    #[serde(default, deserialize_with = "list")]
+    namespaces: Vec<String>,
+    #[serde(default, deserialize_with = "list", rename = "nonResourceURLs")]
+    non_resource_urls: Vec<String>,
+    #[serde(default, deserialize_with = "list")]
+    omit_stages: Vec<Stage>,
+    #[serde(rename = "omitManagedFields")]
+    _omit_managed_fields: Option<bool>,
+}
+
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+struct GroupResources {
+    group: Option<String>,
+    #[serde(default, deserialize_with = "list")]
+    resources: Vec<String>,
+    #[serde(default, deserialize_with = "list")]
+    resource_names: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Deserialize)]
+enum Level {
+    None,
+    Metadata,
+    Request,
+    RequestResponse,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Deserialize)]
+enum Stage {
+    RequestReceived,
+    ResponseStarted,
+    ResponseComplete,
+    Panic,
+}
+
+/// Kubernetes reads a key without a value as an empty list.
+fn list<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<Vec<T>, D::Error> {
+    Ok(Option::<Vec<T>>::deserialize(from)?.unwrap_or_default())
+}
+
+impl Policy {
+    /// Applies kube-apiserver's validation.
+    ///
+    /// # Errors
+    /// What is wrong with the first invalid rule, and how to fix it.
+    pub fn validate(&self) -> Result<(), String> {
+        if self.api_version != "audit.k8s.io/v1" || self.kind != "Policy" {
+            return Err("expected `apiVersion: audit.k8s.io/v1` and `kind: Policy`".to_owned());
+        }
+        if self.rules.is_empty() {
+            return Err("the policy has no rules; `- level: Metadata` logs everything".to_owned());
+        }
+        for (index, rule) in self.rules.iter().enumerate() {
+            rule.validate()
+                .map_err(|why| format!("rules[{index}]: {why}"))?;
+        }
+        Ok(())
+    }
+
+    /// Whether the event is written. The first matching rule decides.
+    pub(super) fn selects(&self, event: &Event) -> bool {
+        // kube-apiserver evaluates the policy before impersonation.
+        let user = event.impersonator.as_deref().or(event.user.as_deref());
+        let stage = match event.stage {
+            EventStage::Started => Stage::ResponseStarted,
+            EventStage::Complete => Stage::ResponseComplete,
+        };
+        let rule = self
+            .rules
+            .iter()
+            .find(|it| it.matches(user, event.info.as_ref()));
+        !self.omit_stages.contains(&stage)
+            && rule.is_some_and(|it| it.level != Level::None && !it.omit_stages.contains(&stage))
+    }
+}
+
+impl Rule {
+    fn validate(&self) -> Result<(), String> {
+        if !self.non_resource_urls.is_empty() && self.is_for_resources() {
+            let why =
+                "nonResourceURLs cannot be combined with resources or namespaces; use two rules";
+            return Err(why.to_owned());
+        }
+        for url in self.non_resource_urls.iter().filter(|url| *url != "*") {
+            if !url.starts_with('/') || url.strip_suffix('*').unwrap_or(url).contains('*') {
+                return Err(format!(
+                    "{url:?} must start with `/`, and may have `*` only at its end"
+                ));
+            }
+        }
+        for entry in &self.resources {
+            if entry.resources.is_empty() && !entry.resource_names.is_empty() {
+                return Err("resourceNames needs at least one resource".to_owned());
+            }
+            if let Some(group) = entry.group.as_ref().filter(|it| it.contains('/')) {
+                return Err(format!(
+                    "{group:?} is not an API group; leave out the version"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn is_for_resources(&self) -> bool {
+        !self.resources.is_empty() || !self.namespaces.is_empty()
+    }
+
+    fn matches(&self, user: Option<&UserInfo>, info: Option<&RequestInfo>) -> bool {
+        let is_member = |group: &String| user.is_some_and(|it| it.is_member(group));
+        if !allows(&self.users, user.map(|it| it.name.as_str()))
+            || !(self.user_groups.is_empty() || self.user_groups.iter().any(is_member))
+            || !allows(&self.verbs, info.map(RequestInfo::verb_name))
+        {
+            return false;
+        }
+        if self.is_for_resources() {
+            return info.is_some_and(|info| {
+                info.is_resource()
+                    && allows(&self.namespaces, Some(info.namespace()))
+                    && (self.resources.is_empty()
+                        || self.resources.iter().any(|it| it.matches(info)))
+            });
+        }
+        let path = info.filter(|it| !it.is_resource()).map(RequestInfo::path);
+        let matches_path = |url: &String| match (path, url.strip_suffix('*')) {
+            (Some(path), Some(prefix)) => path.starts_with(prefix),
+            (path, _) => path == Some(url.as_str()),
+        };
+        self.non_resource_urls.is_empty() || self.non_resource_urls.iter().any(matches_path)
+    }
+}
+
+impl GroupResources {
+    fn matches(&self, info: &RequestInfo) -> bool {
+        let group = self.group.as_deref().unwrap_or_default();
+        let (resource, subresource) = (info.resource(), info.subresource());
+        let matches_resource = |pattern: &String| match pattern.split_once('/') {
+            None => pattern == "*" || (pattern == resource && subresource.is_empty()),
+            Some((base, "*")) => base == resource,
+            Some((base, sub)) => {
+                !sub.is_empty() && sub == subresource && (base == "*" || base == resource)
+            }
+        };
+        (group == "*" || group == info.group())
+            && (self.resources.is_empty() || self.resources.iter().any(matches_resource))
+            && allows(&self.resource_names, Some(info.name()))
+    }
+}
+
+/// An empty list allows everything.
+fn allows(list: &[String], value: Option<&str>) -> bool {
+    list.is_empty() || list.iter().any(|it| Some(it.as_str()) == value)
+}

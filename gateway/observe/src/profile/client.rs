@@ -1,0 +1,271 @@
+//! The profile of one client: a small record for all, and details for the heavier ones.
+
+use std::collections::HashMap;
+use std::hash::BuildHasher as _;
+use std::sync::Arc;
+
+use foldhash::quality::RandomState;
+use serde::{Deserialize, Serialize};
+
+use super::anomaly::{Excess, Flag, LINGER};
+use super::counts::{Counts, Meter, Step, WINDOW};
+use super::engine::Settings;
+use super::history::{HOUR, History, Level};
+use super::report::Basis;
+use super::row::{Row, RowKey, Sources, cut};
+use super::sample::{Phase, Sample};
+use super::timeline::Timeline;
+
+/// The garbage collector lists and watches every resource, of which a large cluster has hundreds.
+const ROWS_MAX: usize = 1024;
+const AGENTS_MAX: usize = 8;
+
+/// How long a client must have been seen before its mean is a baseline.
+const OBSERVED_MIN: f32 = 60.0;
+
+/// How long an abnormal load lasts before it is learned as normal: with a baseline, and without
+/// one, as all clients are when a gateway first starts.
+const ACCEPTED_AFTER: u64 = HOUR;
+const NEW_ACCEPTED_AFTER: u64 = 600;
+
+/// The mean of about the last hour, without the times in which the client was flagged.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Mean {
+    level: Level,
+    seconds: f32,
+    /// The first second that is not included yet.
+    #[serde(skip)]
+    pub(super) next: u64,
+}
+
+impl Mean {
+    /// Includes the idle time before `second`.
+    pub(super) fn idle_until(&mut self, second: u64) {
+        let idle = second.saturating_sub(self.next) as f32;
+        self.next = self.next.max(second);
+        if idle > 0.0 {
+            // A plain mean until an hour is full, and an exponential one after that.
+            let filling = idle.min(HOUR as f32 - self.seconds).max(0.0);
+            let kept =
+                self.seconds / (self.seconds + filling) * ((filling - idle) / HOUR as f32).exp();
+            self.level.rate *= kept;
+            self.level.load *= kept;
+            self.seconds = (self.seconds + idle).min(HOUR as f32);
+        }
+    }
+
+    fn add(&mut self, second: u64, step: Step) {
+        if second < self.next {
+            return;
+        }
+        self.idle_until(second);
+        self.next = second + 1;
+        self.seconds = (self.seconds + 1.0).min(HOUR as f32);
+        self.level.rate += (step.requests - self.level.rate) / self.seconds;
+        self.level.load += (step.load - self.level.load) / self.seconds;
+    }
+}
+
+pub(super) struct Client {
+    pub(super) name: Arc<str>,
+    pub(super) meter: Meter,
+    pub(super) mean: Mean,
+    pub(super) first_seen: u64,
+    pub(super) last_seen: u64,
+    /// The load so far, fading over hours. It decides what is evicted.
+    pub(super) weight: f64,
+    /// Whether the engine closes its seconds.
+    pub(super) is_active: bool,
+    pub(super) flag: Option<Box<Flag>>,
+    pub(super) detail: Option<Box<Detail>>,
+}
+
+pub(super) struct Detail {
+    /// By the hash of the key, so that a lookup builds no strings.
+    pub(super) rows: HashMap<u64, Box<Row>, RandomState>,
+    /// With their requests, the latest first.
+    pub(super) agents: Vec<(Box<str>, u64)>,
+    pub(super) sources: Sources,
+    pub(super) timeline: Timeline,
+}
+
+/// How a client's flag changed in a second.
+pub(super) enum Change {
+    Raised,
+    Cleared(Box<Flag>),
+}
+
+impl Client {
+    pub(super) fn new(name: Arc<str>, second: u64) -> Self {
+        Client {
+            name,
+            meter: Meter::default(),
+            mean: Mean {
+                next: second,
+                ..Mean::default()
+            },
+            first_seen: second,
+            last_seen: second,
+            weight: 0.0,
+            is_active: false,
+            flag: None,
+            detail: None,
+        }
+    }
+
+    /// How much it is worth keeping. A client that is busy now counts as if it had been for hours.
+    pub(super) fn score(&self, second: u64) -> f64 {
+        const BUSY_LOAD: f32 = 25.0;
+        const HOURS: f64 = 10.0;
+        let load = self.meter.sum(second).load;
+        let busy = if load >= BUSY_LOAD {
+            f64::from(load)
+        } else {
+            0.0
+        };
+        self.weight + busy / WINDOW as f64 * HOURS * HOUR as f64 + self.meter.open_watches as f64
+    }
+
+    pub(super) fn baseline(&self, now: u64) -> Option<(Basis, Level)> {
+        let weekly = self
+            .detail
+            .as_ref()
+            .and_then(|it| it.timeline.history.baseline(now));
+        weekly
+            .map(|level| (Basis::HourOfWeek, level))
+            .or_else(|| Some((Basis::Recent, self.recent(now)?)))
+    }
+
+    fn recent(&self, now: u64) -> Option<Level> {
+        let mut mean = self.mean;
+        mean.idle_until(now.saturating_sub(WINDOW + 1));
+        (mean.seconds >= OBSERVED_MIN).then_some(mean.level)
+    }
+
+    /// Accounts for a finished second, in whose window all clients made `total_load`.
+    pub(super) fn close_second(
+        &mut self,
+        second: u64,
+        total_load: f32,
+        settings: &Settings,
+    ) -> Option<Change> {
+        let baseline = self.baseline(second).map(|(_, level)| level.load);
+        if let Some(detail) = &mut self.detail {
+            detail.timeline.close_second(&self.meter, second);
+            detail.timeline.history.current.baseline = baseline;
+        }
+        // Load that has become normal in the last hour is not abnormal for its hour of the week.
+        let usual = baseline.map(|it| it.max(self.recent(second).map_or(0.0, |it| it.load)));
+        let change = match Excess::find(&self.meter, second, usual, total_load, settings) {
+            Some(excess) => self.raise(excess, second),
+            None => {
+                let is_over = |flag: &mut Box<Flag>| second.abs_diff(flag.last_abnormal) >= LINGER;
+                self.flag.take_if(is_over).map(Change::Cleared)
+            }
+        };
+        // Learning lags by a window, so that the start of a flood is not learned before it is seen.
+        let learned = second.saturating_sub(WINDOW);
+        let patience = baseline.map_or(NEW_ACCEPTED_AFTER, |_| ACCEPTED_AFTER);
+        match &self.flag {
+            Some(flag) if second.saturating_sub(flag.anomaly.since) < patience => {
+                self.mean.next = self.mean.next.max(learned + 1);
+            }
+            Some(_) => {
+                let rates = self.meter.sum(second).per(WINDOW as f32);
+                self.mean = Mean {
+                    level: Level {
+                        rate: rates.requests,
+                        load: rates.load,
+                    },
+                    seconds: OBSERVED_MIN,
+                    next: learned + 1,
+                };
+            }
+            None => self.mean.add(learned, self.meter.at(learned)),
+        }
+        change
+    }
+
+    fn raise(&mut self, excess: Excess, second: u64) -> Option<Change> {
+        let rows = self.detail.iter().flat_map(|it| it.rows.values());
+        let load = |row: &Row| row.meter.sum(second).load;
+        let heaviest = || {
+            rows.map(|row| &**row)
+                .max_by(|a, b| load(a).total_cmp(&load(b)))
+        };
+        let Some(flag) = &mut self.flag else {
+            self.flag = Some(Box::new(Flag {
+                anomaly: excess.describe(heaviest(), second),
+                peak: excess.load,
+                last_abnormal: second,
+            }));
+            return Some(Change::Raised);
+        };
+        flag.last_abnormal = second;
+        // The reason keeps describing the flood while it fades.
+        if excess.load >= flag.peak * 0.9 {
+            flag.anomaly = excess.describe(heaviest(), flag.anomaly.since);
+            flag.peak = flag.peak.max(excess.load);
+        }
+        None
+    }
+}
+
+impl Detail {
+    pub(super) fn new(history: History) -> Box<Self> {
+        Box::new(Detail {
+            rows: HashMap::default(),
+            agents: Vec::new(),
+            sources: Sources::new(),
+            timeline: Timeline::new(history),
+        })
+    }
+
+    /// Returns whether a row was added.
+    pub(super) fn observe(
+        &mut self,
+        sample: &Sample<'_>,
+        second: u64,
+        (totals, step): (Counts, Step),
+    ) -> bool {
+        let before = self.rows.len();
+        let mut key = RowKey::of(sample);
+        let mut hash = self.rows.hasher().hash_one(key);
+        if before >= ROWS_MAX && !self.rows.contains_key(&hash) {
+            key = RowKey::any(sample.info.verb());
+            hash = self.rows.hasher().hash_one(key);
+        }
+        let row = self
+            .rows
+            .entry(hash)
+            .or_insert_with(|| Box::new(Row::new(key)));
+        row.meter.add(second, totals, step);
+        row.observe(sample, second, &mut self.sources);
+        if step.requests > 0.0 && !sample.outcome.is_rejected {
+            let history = &mut self.timeline.history;
+            history.advance(second);
+            row.count_peak(sample.info, second, &mut history.current.peaks);
+        }
+        if sample.phase != Phase::End {
+            self.count_agent(cut(sample.agent));
+        }
+        self.rows.len() > before
+    }
+
+    fn count_agent(&mut self, agent: &str) {
+        let known = self.agents.iter().position(|(name, _)| **name == *agent);
+        let at = known.unwrap_or_else(|| {
+            if self.agents.len() >= AGENTS_MAX {
+                self.agents
+                    .sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+                self.agents.pop();
+            }
+            self.agents.push((agent.into(), 0));
+            self.agents.len() - 1
+        });
+        self.agents.swap(0, at);
+        if let Some((_, count)) = self.agents.first_mut() {
+            *count += 1;
+        }
+    }
+}

@@ -1,0 +1,366 @@
+//! All clients, in bounded memory, and the clock that closes their seconds.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use foldhash::quality::RandomState;
+use sluice_core::runtime::ration::may_warn;
+
+use super::anomaly::Flag;
+use super::client::{Change, Client, Detail};
+use super::counts::{Meter, Step, WINDOW};
+use super::forecast::DailyPeaks;
+use super::history::{HOUR, History};
+use super::row::{Percentiles, cut};
+use super::sample::Sample;
+use super::timeline::{STEP_SECONDS, Steps, Timeline};
+
+/// At about 400 bytes each, 40 MB.
+pub(super) const CLIENTS_MAX: usize = 100_000;
+
+/// Clients with details. A week of history and the fine series take up to 25 KB each.
+pub(super) const DETAILED_MAX: usize = 1024;
+
+/// Rows of all clients. A row takes about 2 KB, and 7 KB at most.
+const ROWS_MAX: usize = 16_384;
+
+/// A log is written as requests end, so it is only roughly in order. A sample that is later than
+/// this counts in totals alone.
+const LATE_MAX: u64 = 60;
+
+/// What is left of a client's weight after an hour.
+const FADING: f64 = 0.9;
+
+/// The anomalies that the report of a log keeps.
+pub(super) const PAST_MAX: usize = 100;
+
+/// When clients are flagged, and what the forecast compares with.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Settings {
+    /// How many times its baseline a client's load must be.
+    pub factor: f32,
+    /// The load per second below which no client is flagged.
+    pub min_load: f32,
+    /// The load per second that the apiservers can take.
+    pub capacity: Option<f64>,
+    /// Whether samples come from a log. Rates are then means over the log, and anomalies are kept
+    /// after they end.
+    pub is_log: bool,
+    /// Multiplies the bounds on clients with details and on their rows.
+    pub detail_factor: usize,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Settings {
+            factor: 10.0,
+            min_load: 20.0,
+            capacity: None,
+            is_log: false,
+            detail_factor: 1,
+        }
+    }
+}
+
+/// The state of the profiles, for metrics.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct Counters {
+    /// Clients with a profile.
+    pub clients: u64,
+    /// Clients that lost their profile or its details.
+    pub evicted: u64,
+    /// Clients that are flagged now.
+    pub anomalous: u64,
+    /// Times that a client was flagged.
+    pub anomalies: u64,
+    /// Samples of a log that came too late to count in rates and peaks.
+    pub late: u64,
+}
+
+/// All clients together.
+pub(super) struct Total {
+    pub(super) meter: Meter,
+    pub(super) timeline: Timeline,
+    pub(super) latencies: Steps<Option<[f64; 3]>>,
+    pub(super) days: DailyPeaks,
+    latency: Percentiles,
+}
+
+pub(super) struct Engine {
+    pub(super) settings: Settings,
+    pub(super) clients: Vec<Client>,
+    pub(super) index: HashMap<Arc<str>, usize, RandomState>,
+    /// The clients that have something in their window, or a flag.
+    pub(super) active: Vec<usize>,
+    pub(super) total: Total,
+    /// The current second, and the earliest one; 0 before the first sample.
+    pub(super) second: u64,
+    pub(super) first_second: u64,
+    pub(super) past: Vec<(Arc<str>, Flag)>,
+    pub(super) counters: Counters,
+    detailed: usize,
+    rows: usize,
+    /// The score that earns details while they are scarce.
+    bar: f64,
+}
+
+impl Default for Engine {
+    fn default() -> Self {
+        Engine {
+            settings: Settings::default(),
+            clients: Vec::new(),
+            index: HashMap::default(),
+            active: Vec::new(),
+            total: Total {
+                meter: Meter::default(),
+                timeline: Timeline::new(History::new(0)),
+                latencies: Steps::default(),
+                days: DailyPeaks::default(),
+                latency: Percentiles::new(),
+            },
+            second: 0,
+            first_second: 0,
+            past: Vec::new(),
+            counters: Counters::default(),
+            detailed: 0,
+            rows: 0,
+            bar: 0.0,
+        }
+    }
+}
+
+/// Evictions free an eighth at once, so that a flood of new names does not cost a sort each.
+const fn low_water(max: usize) -> usize {
+    max / 8 * 7
+}
+
+impl Engine {
+    pub(super) fn record(&mut self, sample: &Sample<'_>) {
+        let at = sample.at.as_secs();
+        self.advance(at);
+        let second = self.second;
+        let (totals, current) = sample.counts();
+        let mut step = Step::from(current);
+        if self.settings.is_log && at + LATE_MAX < second {
+            self.counters.late += 1;
+            step = Step::default();
+        }
+        self.first_second = self.first_second.min(at);
+        self.total.meter.add(second, totals, step);
+        sample.track_watch(&mut self.total.meter.open_watches);
+        if let Some(micros) = sample
+            .latency_micros()
+            .filter(|_| !sample.outcome.is_rejected)
+        {
+            self.total.latency.record(micros);
+        }
+
+        let (detailed_max, rows_max) = self.bounds();
+        let number = self.find_or_add(cut(sample.client));
+        let Some(client) = self.clients.get_mut(number) else {
+            return;
+        };
+        client.meter.add(second, totals, step);
+        sample.track_watch(&mut client.meter.open_watches);
+        client.weight += totals.load as f64;
+        client.first_seen = client.first_seen.min(at);
+        client.last_seen = client.last_seen.max(at);
+        if !std::mem::replace(&mut client.is_active, true) {
+            self.active.push(number);
+        }
+        if client.detail.is_none() {
+            let is_free =
+                self.detailed < low_water(detailed_max) && self.rows < low_water(rows_max);
+            if is_free || client.score(second) > self.bar {
+                client.detail = Some(Detail::new(History::new(second)));
+                self.detailed += 1;
+            }
+        }
+        if let Some(detail) = &mut client.detail {
+            self.rows += usize::from(detail.observe(sample, second, (totals, step)));
+        }
+        if self.detailed > detailed_max || self.rows > rows_max {
+            self.evict_details();
+        }
+    }
+
+    /// The most clients with details, and the most rows.
+    fn bounds(&self) -> (usize, usize) {
+        let factor = self.settings.detail_factor;
+        (DETAILED_MAX * factor, ROWS_MAX * factor)
+    }
+
+    fn find_or_add(&mut self, name: &str) -> usize {
+        if let Some(number) = self.index.get(name) {
+            return *number;
+        }
+        if self.clients.len() >= CLIENTS_MAX {
+            self.evict_clients();
+        }
+        self.add(Client::new(name.into(), self.second))
+    }
+
+    pub(super) fn add(&mut self, client: Client) -> usize {
+        let number = self.clients.len();
+        self.index.insert(Arc::clone(&client.name), number);
+        if let Some(detail) = &client.detail {
+            self.detailed += 1;
+            self.rows += detail.rows.len();
+        }
+        if client.is_active {
+            self.active.push(number);
+        }
+        self.clients.push(client);
+        number
+    }
+
+    /// Drops the lightest clients, and of equally light ones the oldest.
+    fn evict_clients(&mut self) {
+        let (second, mut all) = (self.second, std::mem::take(&mut self.clients));
+        // Scores are not negative, so their bits sort as they do.
+        all.sort_by_cached_key(|it| std::cmp::Reverse((it.score(second).to_bits(), it.last_seen)));
+        self.counters.evicted += all.len().saturating_sub(low_water(CLIENTS_MAX)) as u64;
+        all.truncate(low_water(CLIENTS_MAX));
+        self.index.clear();
+        self.active.clear();
+        (self.detailed, self.rows) = (0, 0);
+        self.clients.reserve_exact(CLIENTS_MAX);
+        for client in all {
+            self.add(client);
+        }
+    }
+
+    /// Takes the details from the lightest clients that have them.
+    fn evict_details(&mut self) {
+        let (detailed_max, rows_max) = self.bounds();
+        let second = self.second;
+        let detailed = self.clients.iter_mut().filter(|it| it.detail.is_some());
+        let mut detailed: Vec<_> = detailed.map(|it| (it.score(second), it)).collect();
+        detailed.sort_by(|a, b| a.0.total_cmp(&b.0));
+        for (score, client) in detailed {
+            if self.detailed <= low_water(detailed_max) && self.rows <= low_water(rows_max) {
+                break;
+            }
+            self.rows -= client.detail.take().map_or(0, |it| it.rows.len());
+            self.detailed -= 1;
+            self.counters.evicted += 1;
+            // Well above, or equal clients would keep displacing each other.
+            self.bar = score * 2.0;
+        }
+    }
+
+    /// Closes the seconds before `now`.
+    pub(super) fn advance(&mut self, now: u64) {
+        if now <= self.second {
+            return;
+        }
+        if self.second == 0 {
+            self.first_second = now;
+            return self.resume(now);
+        }
+        let before = self.second;
+        while self.second < now && !self.active.is_empty() {
+            self.close_second();
+            self.second += 1;
+        }
+        if now - self.second > HOUR {
+            // A file is missing, or the host was suspended: do not learn this as idle time.
+            self.advance_histories();
+            self.resume(now);
+        }
+        self.second = now;
+        if now / HOUR > before / HOUR {
+            self.advance_histories();
+            self.clients.iter_mut().for_each(|it| it.weight *= FADING);
+            self.bar *= FADING;
+        }
+    }
+
+    /// Follows the wall clock, also when it is set back.
+    pub(super) fn tick(&mut self, now: u64) {
+        if now + WINDOW < self.second {
+            self.resume(now);
+        }
+        self.advance(now);
+    }
+
+    fn histories(&mut self) -> impl Iterator<Item = &mut History> {
+        let details = self.clients.iter_mut().filter_map(|it| it.detail.as_mut());
+        details
+            .map(|it| &mut it.timeline.history)
+            .chain([&mut self.total.timeline.history])
+    }
+
+    pub(super) fn advance_histories(&mut self) {
+        let now = self.second;
+        self.histories().for_each(|it| it.advance(now));
+        let learned = now.saturating_sub(WINDOW + 1);
+        self.clients
+            .iter_mut()
+            .for_each(|it| it.mean.idle_until(learned));
+    }
+
+    /// Sets the clock without counting the time between as observed.
+    pub(super) fn resume(&mut self, now: u64) {
+        self.second = now;
+        self.histories().for_each(|it| it.resume(now));
+        self.clients.iter_mut().for_each(|it| it.mean.next = now);
+    }
+
+    fn close_second(&mut self) {
+        let (second, total) = (self.second, &mut self.total);
+        let total_load = total.meter.sum(second).load;
+        total.timeline.close_second(&total.meter, second);
+        total.days.add(second, total_load / WINDOW as f32);
+        if (second + 1).is_multiple_of(STEP_SECONDS) {
+            let percentiles = total.latency.take_seconds();
+            total.latencies.update(second, |it| *it = percentiles);
+        }
+        let mut changes = Vec::new();
+        self.active.retain(|number| {
+            let Some(client) = self.clients.get_mut(*number) else {
+                return false;
+            };
+            let change = client.close_second(second, total_load, &self.settings);
+            changes.extend(change.map(|it| (*number, it)));
+            client.is_active = client.flag.is_some() || !client.meter.is_idle(second);
+            client.is_active
+        });
+        for (number, change) in changes {
+            self.announce(number, change);
+        }
+    }
+
+    fn announce(&mut self, number: usize, change: Change) {
+        let Some(client) = self.clients.get(number) else {
+            return;
+        };
+        let name = &*client.name;
+        match change {
+            Change::Raised => {
+                self.counters.anomalies += 1;
+                if let Some(flag) = client
+                    .flag
+                    .as_ref()
+                    .filter(|_| !self.settings.is_log && may_warn())
+                {
+                    tracing::warn!(
+                        client = name,
+                        reason = flag.anomaly.reason,
+                        "client load is abnormal"
+                    );
+                }
+            }
+            Change::Cleared(flag) if self.settings.is_log => {
+                self.past.push((Arc::clone(&client.name), *flag));
+                if self.past.len() >= 2 * PAST_MAX {
+                    self.past.sort_by(|a, b| b.1.peak.total_cmp(&a.1.peak));
+                    self.past.truncate(PAST_MAX);
+                }
+            }
+            Change::Cleared(_) => tracing::info!(client = name, "client is no longer flagged"),
+        }
+    }
+}

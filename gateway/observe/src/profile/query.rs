@@ -1,0 +1,220 @@
+//! Builds the admin API's responses from the engine.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use super::anomaly::Flag;
+use super::client::Client;
+use super::counts::{Meter, Step, rounded};
+use super::engine::{Counters, Engine, PAST_MAX};
+use super::report::{
+    AgentCount, Baseline, ClientAnomaly, ClientDetail, ClientList, ClientSummary, Series, Traffic,
+};
+use super::row::{Row, cut};
+use super::timeline::STEP_SECONDS;
+use super::view::ClientView;
+
+/// The engine at one moment.
+pub(super) struct Query<'a> {
+    pub(super) engine: &'a Engine,
+    pub(super) now: Duration,
+}
+
+impl<'a> Query<'a> {
+    fn rates(&self, meter: &Meter) -> Step {
+        let engine = self.engine;
+        if engine.settings.is_log {
+            let seconds = engine.second.saturating_sub(engine.first_second).max(1);
+            Step::from(meter.totals).per(seconds as f32)
+        } else {
+            meter.rates(self.now)
+        }
+    }
+
+    /// Sorts heaviest first: by current load, then by all load. Loads are not negative, so their
+    /// bits sort as they do.
+    fn order(&self, meter: &Meter) -> Reverse<(u32, u64)> {
+        Reverse((self.rates(meter).load.to_bits(), meter.totals.load))
+    }
+
+    fn rows(&self, client: &'a Client) -> Vec<&'a Row> {
+        let rows = client.detail.iter().flat_map(|it| it.rows.values());
+        let mut rows: Vec<&'a Row> = rows.map(|row| &**row).collect();
+        rows.sort_by_cached_key(|&row| (self.order(&row.meter), &*row.resource, row.verb.as_str()));
+        rows
+    }
+
+    fn heaviest(&self, clients: impl Iterator<Item = &'a Client>, limit: usize) -> Vec<&'a Client> {
+        let mut ranked: Vec<_> = clients
+            .map(|it| ((self.order(&it.meter), &*it.name), it))
+            .collect();
+        if limit < ranked.len() {
+            ranked.select_nth_unstable_by_key(limit, |it| it.0);
+            ranked.truncate(limit);
+        }
+        ranked.sort_unstable_by_key(|it| it.0);
+        ranked.into_iter().map(|it| it.1).collect()
+    }
+
+    /// Current flags, and for a log the past ones.
+    fn flags(&self) -> impl Iterator<Item = (&'a str, &'a Flag)> + use<'a> {
+        let engine = self.engine;
+        let active = engine
+            .active
+            .iter()
+            .filter_map(move |it| engine.clients.get(*it));
+        let current = active.filter_map(|it| Some((&*it.name, it.flag.as_deref()?)));
+        current.chain(engine.past.iter().map(|(name, flag)| (&**name, flag)))
+    }
+
+    pub(super) fn counters(&self) -> Counters {
+        Counters {
+            clients: self.engine.clients.len() as u64,
+            anomalous: self.flags().count() as u64,
+            ..self.engine.counters
+        }
+    }
+
+    pub(super) fn clients(&self, limit: usize) -> ClientList {
+        let heaviest = self.heaviest(self.engine.clients.iter(), limit);
+        ClientList {
+            time: self.now.as_secs(),
+            total: self.engine.clients.len() as u64,
+            evicted: self.engine.counters.evicted,
+            items: heaviest.into_iter().map(|it| self.summary(it)).collect(),
+        }
+    }
+
+    fn summary(&self, client: &'a Client) -> ClientSummary {
+        let (rates, totals) = (self.rates(&client.meter), &client.meter.totals);
+        let detail = client.detail.as_deref();
+        let top = self
+            .rows(client)
+            .first()
+            .map(|row| format!("{} {}", row.verb, row.resource));
+        let past = self.engine.past.iter().filter(|it| it.0 == client.name);
+        let flags = past.map(|it| &it.1).chain(client.flag.as_deref());
+        let worst = flags.max_by(|a, b| a.peak.total_cmp(&b.peak));
+        ClientSummary {
+            client: client.name.to_string(),
+            user_agent: latest_agent(client),
+            top_request: top.unwrap_or_default(),
+            load: rounded(rates.load),
+            rate_per_second: rounded(rates.requests),
+            cost_per_second: rounded(rates.cost),
+            bytes_per_second: rounded(rates.bytes),
+            rejected_per_second: rounded(rates.rejected),
+            errors_per_second: rounded(rates.errors),
+            requests: totals.requests,
+            cost: totals.cost,
+            bytes: totals.bytes,
+            errors: totals.errors,
+            rejected: totals.rejected,
+            would_reject: totals.would_reject,
+            open_watches: client.meter.open_watches,
+            sources: detail.map_or(0, |it| it.sources.count()),
+            first_seen: client.first_seen,
+            last_seen: client.last_seen,
+            peaks: detail
+                .map(|it| it.timeline.history.peaks())
+                .unwrap_or_default(),
+            baseline: client
+                .baseline(self.engine.second)
+                .map(|(basis, level)| Baseline {
+                    basis,
+                    rate_per_second: rounded(level.rate),
+                    load: rounded(level.load),
+                }),
+            anomaly: worst.map(|it| it.anomaly.clone()),
+        }
+    }
+
+    pub(super) fn client(&self, name: &str) -> Option<ClientDetail> {
+        let engine = self.engine;
+        let client = engine.clients.get(*engine.index.get(cut(name))?)?;
+        let timeline = client.detail.as_ref().map(|it| &it.timeline);
+        let agents = client.detail.iter().flat_map(|it| &it.agents);
+        let mut user_agents: Vec<_> = agents
+            .map(|(agent, requests)| AgentCount {
+                user_agent: agent.to_string(),
+                requests: *requests,
+            })
+            .collect();
+        user_agents.sort_by_key(|it| Reverse(it.requests));
+        let rows = self.rows(client).into_iter();
+        let no_series = || Series {
+            step_seconds: STEP_SECONDS,
+            points: Vec::new(),
+        };
+        Some(ClientDetail {
+            summary: self.summary(client),
+            rows: rows.map(|row| row.detail(self.rates(&row.meter))).collect(),
+            user_agents,
+            recent: timeline.map_or_else(no_series, |it| it.series(engine.second)),
+            history: timeline
+                .map(|it| it.history.points(engine.second))
+                .unwrap_or_default(),
+        })
+    }
+
+    pub(super) fn traffic(&self) -> Traffic {
+        let (engine, total) = (self.engine, &self.engine.total);
+        let rates = self.rates(&total.meter);
+        let mut recent = total.timeline.series(engine.second);
+        for point in &mut recent.points {
+            point.latency_seconds = total.latencies.get(point.time);
+        }
+        let mut flags: Vec<_> = self.flags().collect();
+        flags.sort_by(|a, b| b.1.peak.total_cmp(&a.1.peak));
+        let anomalies = flags
+            .into_iter()
+            .take(PAST_MAX)
+            .map(|(client, flag)| ClientAnomaly {
+                client: client.to_owned(),
+                anomaly: flag.anomaly.clone(),
+            });
+        Traffic {
+            time: self.now.as_secs(),
+            clients: engine.clients.len() as u64,
+            open_watches: total.meter.open_watches,
+            rate_per_second: rounded(rates.requests),
+            cost_per_second: rounded(rates.cost),
+            rejected_per_second: rounded(rates.rejected),
+            errors_per_second: rounded(rates.errors),
+            recent,
+            history: total.timeline.history.points(engine.second),
+            anomalies: anomalies.collect(),
+            forecast: total.days.forecast(engine.second, engine.settings.capacity),
+        }
+    }
+
+    /// The clients with details, in the form of `/admin/v1/profiles`.
+    pub(super) fn views(&self) -> Vec<ClientView> {
+        let view = |client: &'a Client| {
+            let rows = self.rows(client).into_iter();
+            let mut rows: Vec<_> = rows.map(|row| row.view(self.rates(&row.meter))).collect();
+            rows.sort_by(|a, b| b.rate_per_second.total_cmp(&a.rate_per_second));
+            ClientView {
+                client: client.name.to_string(),
+                user_agent: latest_agent(client),
+                rate_per_second: rounded(self.rates(&client.meter).requests),
+                rows,
+            }
+        };
+        let detailed = self.engine.clients.iter().filter(|it| it.detail.is_some());
+        let mut views: Vec<_> = self
+            .heaviest(detailed, usize::MAX)
+            .into_iter()
+            .map(view)
+            .collect();
+        views.sort_by(|a, b| b.rate_per_second.total_cmp(&a.rate_per_second));
+        views
+    }
+}
+
+fn latest_agent(client: &Client) -> String {
+    let latest = client.detail.as_ref().and_then(|it| it.agents.first());
+    latest
+        .map(|(agent, _)| agent.to_string())
+        .unwrap_or_default()
+}

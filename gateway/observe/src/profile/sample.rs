@@ -1,0 +1,156 @@
+//! One request as profiles see it, whether it comes from the gateway or from a log.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use sluice_core::cost;
+use sluice_core::request::RequestInfo;
+
+use super::counts::Counts;
+use crate::audit::{Details, Event, EventStage};
+
+/// A streaming list that ends this soon was used as a list, so its cost counts as current load.
+const BRIEF: Duration = Duration::from_secs(60);
+
+/// Which part of a request a sample reports.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Phase {
+    /// All of it.
+    Whole,
+    /// The start of a long-running request.
+    Start,
+    /// The end of a request whose start was reported.
+    End,
+}
+
+/// How a request went.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct Outcome {
+    /// The time to the response headers, if known.
+    pub latency: Option<Duration>,
+    /// The time to the end of the response.
+    pub duration: Duration,
+    /// The size of the response body, if known.
+    pub bytes: Option<u64>,
+    /// The apiserver's work, in the units of `sluice_core::cost`.
+    pub cost: u64,
+    /// A 5xx or an interrupted response.
+    pub is_error: bool,
+    /// It was rejected instead of served.
+    pub is_rejected: bool,
+    /// A rule in observe mode would have rejected it.
+    pub would_reject: bool,
+}
+
+impl Outcome {
+    /// Sets the cost from the rest, unless it was `counted` already.
+    pub(crate) fn priced(mut self, counted: Option<u64>, cache: Option<&str>) -> Self {
+        self.cost = if self.is_rejected || matches!(cache, Some("hit" | "stale")) {
+            0
+        } else {
+            counted.unwrap_or_else(|| cost::of_bytes(self.bytes.unwrap_or(0)))
+        };
+        self
+    }
+}
+
+/// A request, or its start or end.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct Sample<'a> {
+    /// The user name.
+    pub client: &'a str,
+    /// The user agent, or empty.
+    pub agent: &'a str,
+    /// The client's address.
+    pub source: Option<IpAddr>,
+    /// What was requested.
+    pub info: &'a RequestInfo,
+    /// False if the source drops query strings, so that the shape of a list is unknown.
+    pub has_query: bool,
+    /// Which part of the request this is.
+    pub phase: Phase,
+    /// When, as time since the Unix epoch.
+    pub at: Duration,
+    /// How it went.
+    pub outcome: Outcome,
+}
+
+impl<'a> Sample<'a> {
+    /// `None` without a user or a readable request.
+    pub(super) fn of_event(event: &'a Event, details: &Details) -> Option<Self> {
+        let phase = match (event.stage, details.is_open) {
+            (EventStage::Started, true) => Phase::Start,
+            // Its end will not be marked, and counts as the whole request.
+            (EventStage::Started, false) => return None,
+            (EventStage::Complete, true) => Phase::End,
+            (EventStage::Complete, false) => Phase::Whole,
+        };
+        let is_rejected = event.facts.refused_by.is_some();
+        let outcome = Outcome {
+            latency: Some(event.head_took),
+            duration: event.took,
+            bytes: Some(event.sent),
+            cost: 0,
+            is_error: !is_rejected && (event.code >= 500 || event.broken),
+            is_rejected,
+            would_reject: !event.facts.would_refuse.is_empty(),
+        };
+        Some(Sample {
+            client: &event.impersonator.as_ref().or(event.user.as_ref())?.name,
+            agent: event.agent().unwrap_or_default(),
+            source: Some(event.source.ip()),
+            info: event.info.as_ref()?,
+            has_query: true,
+            phase,
+            at: event.received + event.took,
+            outcome: outcome.priced(details.cost, details.cache),
+        })
+    }
+
+    /// What it adds to the totals, and what to the current rates. The bytes of a watch were sent
+    /// over minutes, and would look like a spike if they counted at its end.
+    pub(super) fn counts(&self) -> (Counts, Counts) {
+        let outcome = &self.outcome;
+        let mut start = Counts::default();
+        if self.phase != Phase::End {
+            start.requests = 1;
+            start.load = 1;
+            start.cost = outcome.cost.min(1);
+            start.rejected = outcome.is_rejected.into();
+            start.would_reject = outcome.would_reject.into();
+        }
+        if self.phase == Phase::Start {
+            return (start, start);
+        }
+        start.errors = outcome.is_error.into();
+        let extra = outcome.cost.saturating_sub(1);
+        let all = Counts {
+            cost: start.cost + extra,
+            load: start.load + extra,
+            bytes: outcome.bytes.unwrap_or(0),
+            ..start
+        };
+        let is_current = !self.info.is_long_running()
+            || (outcome.duration < BRIEF && self.info.list_shape().is_some());
+        (all, if is_current { all } else { start })
+    }
+
+    /// Updates a count of open watches.
+    pub(super) fn track_watch(&self, open: &mut u64) {
+        match self.phase {
+            Phase::Start if self.info.is_watch() => *open += 1,
+            Phase::End if self.info.is_watch() => *open = open.saturating_sub(1),
+            _ => {}
+        }
+    }
+
+    /// The latency in microseconds, once for each request other than a watch.
+    pub(super) fn latency_micros(&self) -> Option<u64> {
+        let latency = self.outcome.latency?;
+        (self.phase != Phase::End && !self.info.is_watch())
+            .then(|| u64::try_from(latency.as_micros()).unwrap_or(u64::MAX))
+    }
+}

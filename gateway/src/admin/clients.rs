@@ -1,0 +1,86 @@
+//! `GET /admin/v1/clients`, `/admin/v1/client` and `/admin/v1/traffic`: the client profiles.
+
+use axum::Router;
+use axum::extract::{Query, State};
+use axum::http::{HeaderMap, StatusCode, Uri};
+use axum::response::Response;
+use axum::routing::get;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use sluice_core::runtime::clock;
+use sluice_core::status::Refusal;
+use sluice_observe::profile::Profiles;
+
+use super::AdminHandles;
+use super::answer::{bad_request, json, refusal, refuse};
+
+const LIMIT_DEFAULT: usize = 100;
+
+/// Requests wait to be recorded while a list is built, and this many take milliseconds.
+const LIMIT_MAX: usize = 10_000;
+
+/// `None` if profiles are disabled.
+type Source = State<Option<Profiles>>;
+
+pub(crate) fn routes(profiles: Option<Profiles>) -> Router<AdminHandles> {
+    Router::new()
+        .route("/admin/v1/clients", get(clients))
+        .route("/admin/v1/client", get(client))
+        .route("/admin/v1/traffic", get(traffic))
+        .with_state(profiles)
+}
+
+async fn clients(source: Source, uri: Uri, headers: HeaderMap) -> Response {
+    #[derive(Deserialize)]
+    struct Options {
+        limit: Option<usize>,
+    }
+    respond(&source, &headers, |profiles| {
+        let limit = query::<Options>(&uri)?.limit.unwrap_or(LIMIT_DEFAULT);
+        Ok(profiles.clients(clock::wall(), limit.min(LIMIT_MAX)))
+    })
+}
+
+async fn client(source: Source, uri: Uri, headers: HeaderMap) -> Response {
+    #[derive(Deserialize)]
+    struct Options {
+        name: String,
+    }
+    respond(&source, &headers, |profiles| {
+        let Options { name } = query(&uri)?;
+        profiles.client(clock::wall(), &name).ok_or_else(|| {
+            not_found(format!(
+                "client {name:?} has no profile; `sluice top` lists the user names"
+            ))
+        })
+    })
+}
+
+async fn traffic(source: Source, headers: HeaderMap) -> Response {
+    respond(&source, &headers, |profiles| {
+        Ok(profiles.traffic(clock::wall()))
+    })
+}
+
+fn respond<T: Serialize>(
+    source: &Source,
+    headers: &HeaderMap,
+    read: impl FnOnce(&Profiles) -> Result<T, Refusal>,
+) -> Response {
+    let disabled =
+        || not_found("client profiles are disabled; set `profiles.enabled: true`".to_owned());
+    match source.0.as_ref().ok_or_else(disabled).and_then(read) {
+        Ok(value) => json(&value),
+        Err(error) => refusal(error, headers),
+    }
+}
+
+fn query<T: DeserializeOwned>(uri: &Uri) -> Result<T, Refusal> {
+    Query::try_from_uri(uri)
+        .map(|Query(it)| it)
+        .map_err(|it| bad_request(it.body_text()))
+}
+
+fn not_found(message: String) -> Refusal {
+    refuse(StatusCode::NOT_FOUND, "NotFound", message)
+}

@@ -1,0 +1,120 @@
+//! Connects client profiles to the process: their settings, their clock and their file in `stateDir`.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use parking_lot::Mutex;
+use sluice_config::GatewayConfig;
+use sluice_core::runtime::clock;
+use sluice_observe::profile::{Profiles, Settings};
+use sluice_observe::telemetry::Telemetry;
+use tokio::time::{Instant, MissedTickBehavior, interval, interval_at};
+use tokio_util::sync::CancellationToken;
+
+use crate::admin::{self, AdminHandles};
+use crate::atomic_file;
+
+const FILE: &str = "profiles.json";
+
+/// The history that a crash or a live upgrade can lose.
+const SAVE_EVERY: Duration = Duration::from_secs(300);
+
+const TICK_EVERY: Duration = Duration::from_millis(500);
+
+/// Events reach the profiles in batches, and should still find their second open.
+const TICK_LAG: Duration = Duration::from_millis(250);
+
+/// The profiles of a process.
+#[derive(Clone)]
+pub(super) struct KeptProfiles {
+    pub(super) profiles: Profiles,
+    is_enabled: bool,
+    /// Locked while it is written.
+    file: Option<Arc<Mutex<PathBuf>>>,
+}
+
+impl KeptProfiles {
+    pub(super) fn open(config: &GatewayConfig) -> Self {
+        let written = &config.profiles;
+        let mut settings = Settings::default();
+        settings.factor = written.anomaly.factor.get().get() as f32;
+        settings.min_load = written.anomaly.min_load.get().get() as f32;
+        settings.capacity = written.capacity.map(|it| f64::from(it.get().get()));
+        let profiles = Profiles::with_settings(settings);
+        let directory = config.state_dir.as_ref().filter(|_| written.enabled);
+        let file = directory.map(|it| it.as_path().join(FILE));
+        if let Some(file) = &file {
+            restore(&profiles, file);
+        }
+        KeptProfiles {
+            profiles,
+            is_enabled: written.enabled,
+            file: file.map(|it| Arc::new(Mutex::new(it))),
+        }
+    }
+
+    /// Starts the clock and the metrics, and returns the admin routes.
+    pub(super) fn serve(
+        &self,
+        telemetry: &Telemetry,
+        stop: &CancellationToken,
+    ) -> Router<AdminHandles> {
+        if self.is_enabled {
+            telemetry.observe_profiles(&self.profiles);
+            tokio::spawn(
+                stop.child_token()
+                    .run_until_cancelled_owned(self.clone().run()),
+            );
+        }
+        admin::clients::routes(self.is_enabled.then(|| self.profiles.clone()))
+    }
+
+    async fn run(self) {
+        let (mut ticks, mut saves) = (
+            interval(TICK_EVERY),
+            interval_at(Instant::now() + SAVE_EVERY, SAVE_EVERY),
+        );
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        saves.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        loop {
+            tokio::select! {
+                _ = ticks.tick() => self.profiles.tick(clock::wall().saturating_sub(TICK_LAG)),
+                _ = saves.tick() => self.save().await,
+            }
+        }
+    }
+
+    pub(super) async fn save(&self) {
+        let Some(file) = self.file.clone() else {
+            return;
+        };
+        let profiles = self.profiles.clone();
+        let write = move || {
+            let path = file.lock();
+            if let Err(error) = atomic_file::write(&path, &profiles.save()) {
+                tracing::warn!(path = %path.display(), %error, "cannot save the client profiles");
+            }
+        };
+        // It fails only when the runtime is shutting down.
+        let _ = tokio::task::spawn_blocking(write).await;
+    }
+}
+
+/// History is not worth refusing to start. A file that cannot be used is set aside, not overwritten.
+fn restore(profiles: &Profiles, path: &Path) {
+    let restored = match std::fs::read(path) {
+        Ok(saved) => profiles.restore(&saved, clock::wall()),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(error.to_string()),
+    };
+    if let Err(error) = restored {
+        let aside = path.with_extension("json.unreadable");
+        let moved_to = std::fs::rename(path, &aside)
+            .ok()
+            .map(|()| aside.display().to_string());
+        tracing::warn!(path = %path.display(), error, moved_to, "cannot read the saved client profiles; starting without history");
+    }
+}

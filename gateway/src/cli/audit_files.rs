@@ -1,0 +1,92 @@
+//! `--audit`: reads audit logs with a progress bar, and reports what was skipped.
+
+use std::path::PathBuf;
+
+use sluice_migrate::Report as _;
+use sluice_observe::audit_log::{BadLine, Entry, LogFiles, LogSummary, Ordered, Request};
+
+use super::output::printable;
+use super::progress::Progress;
+
+/// A smaller log is read before a progress bar could be seen.
+const QUIET_BYTES_MAX: u64 = 16 << 20;
+
+/// Reads requests in the order of the log. Fails if there is none.
+pub(super) fn read(
+    paths: &[PathBuf],
+    visit: &mut dyn FnMut(&Entry<'_>),
+) -> Result<LogSummary, String> {
+    let files = LogFiles::open(paths).map_err(|it| it.to_string())?;
+    let (progress, size) = (Progress::new(), files.size());
+    if size.is_none_or(|it| it > QUIET_BYTES_MAX) {
+        progress.begin("reading", "MiB", size.map(|it| it >> 20));
+    }
+    let summary = files.read(&|bytes| progress.at(bytes >> 20, 0), visit);
+    progress.end();
+    let summary = summary.map_err(|it| it.to_string())?;
+    let place = |it: &BadLine| format!("{}:{}: {}", it.file, it.line, it.error);
+    if let Some(first) = &summary.first_bad_line {
+        let lines = plural(summary.bad_lines, "bad line");
+        warn(&format!("skipped {lines}; the first is {}", place(first)));
+    }
+    for broken in &summary.incomplete_files {
+        warn(&format!("a file ends early, at {}", place(broken)));
+    }
+    if summary.clusters.len() > 1 {
+        let names: Vec<&str> = summary.clusters.iter().map(String::as_str).collect();
+        warn(&format!(
+            "the requests of several clusters ({}) are counted together",
+            names.join(", ")
+        ));
+    }
+    match (summary.requests, summary.events) {
+        (0, 0) => Err(
+            "found no audit events; expected audit.k8s.io JSON lines, or an EKS, GKE or AKS export"
+                .to_owned(),
+        ),
+        (0, events) => Err(format!(
+            "found {}, but none with a user at stage ResponseStarted or ResponseComplete",
+            plural(events, "audit event")
+        )),
+        _ => Ok(summary),
+    }
+}
+
+/// As [`read`], in the order in which the requests arrived.
+pub(super) fn replay(paths: &[PathBuf], visit: impl FnMut(&Request)) -> Result<LogSummary, String> {
+    let mut ordered = Ordered::new(visit);
+    let summary = read(paths, &mut |entry| ordered.push(entry))?;
+    warn_of_late(ordered.finish());
+    Ok(summary)
+}
+
+pub(super) fn warn_of_late(late: u64) {
+    if late > 0 {
+        warn(&format!(
+            "{} came more than a minute out of order, so rates and peaks are wrong; export the log oldest first",
+            plural(late, "request")
+        ));
+    }
+}
+
+pub(super) fn warn(text: &str) {
+    eprintln!("warning: {}", printable(text));
+}
+
+pub(super) fn plural(count: u64, word: &str) -> String {
+    format!("{count} {word}{}", if count == 1 { "" } else { "s" })
+}
+
+/// A time in seconds since the Unix epoch, in UTC.
+pub(super) fn timestamp(seconds: u64) -> String {
+    let time = i64::try_from(seconds)
+        .ok()
+        .and_then(|it| jiff::Timestamp::from_second(it).ok());
+    time.map(|it| it.to_string()).unwrap_or_default()
+}
+
+/// The size and the time span of a log.
+pub(super) fn describe(log: &LogSummary) -> String {
+    let [from, to] = [log.from, log.to].map(|it| timestamp(it.unwrap_or(0)));
+    format!("{} from {from} to {to}", plural(log.requests, "request"))
+}

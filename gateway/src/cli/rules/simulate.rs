@@ -1,0 +1,261 @@
+//! `sluice rules simulate`: runs the gateway's rule table on the timestamps of an audit log.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use serde::Serialize;
+use serde_json::json;
+use sluice_core::runtime::clock;
+use sluice_observe::audit_log::{LogSummary, Request};
+use sluice_observe::profile::Phase;
+use sluice_policy::flow::{Admission, Entry, Extras, FlowSpec, FlowTable, LiveState, Mode};
+
+use crate::cli::audit_files::{self, describe, plural, timestamp, warn};
+use crate::cli::check::complaints;
+use crate::cli::output::{OutputFormat, structured, table};
+
+/// Further clients are counted together.
+const CLIENTS_MAX: usize = 100_000;
+const OTHERS: &str = "(other clients)";
+
+/// Idle buckets are dropped this often in the log's time.
+const SWEEP_EVERY: Duration = Duration::from_secs(60);
+
+const TABLE_ROWS: usize = 50;
+
+#[derive(Clone, Debug, clap::Args)]
+pub(super) struct SimulateArgs {
+    /// The rules directory.
+    #[arg(value_name = "DIR")]
+    dir: PathBuf,
+    /// Audit logs: files, directories, or - for standard input.
+    #[arg(long, value_name = "FILE", num_args = 1.., required = true)]
+    audit: Vec<PathBuf>,
+    /// The cluster whose rules apply. Needed if the rules name several.
+    #[arg(long, value_name = "NAME")]
+    cluster: Option<String>,
+    /// Output format.
+    #[arg(short, long, value_enum, default_value_t)]
+    output: OutputFormat,
+}
+
+#[derive(Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Item {
+    client: String,
+    requests: u64,
+    rejected: u64,
+    /// In seconds since the Unix epoch.
+    first_rejected: Option<u64>,
+    /// Rejections by rule ID.
+    rules: BTreeMap<String, u64>,
+}
+
+pub(super) fn run(args: &SimulateArgs) -> Result<String, String> {
+    let rules =
+        sluice_config::lint_rules(&args.dir).map_err(|it| complaints(&it).trim_end().to_owned())?;
+    let (mut spec, extras) = crate::control::flow_spec(&rules)?;
+    if spec.rules.is_empty() {
+        return Err(format!(
+            "{} has no RateRules; `sluice rules suggest` writes some",
+            args.dir.display()
+        ));
+    }
+    let cluster = choose_cluster(&spec, args.cluster.as_deref())?;
+    for rule in &mut spec.rules {
+        if rule.mode == Mode::Observe {
+            rule.mode = Mode::Enforce;
+        }
+        if rule
+            .in_flight
+            .as_mut()
+            .and_then(|it| it.queue.take())
+            .is_some()
+        {
+            warn(&format!(
+                "the queue of {} is not simulated; requests that would wait count as rejected",
+                rule.id
+            ));
+        }
+    }
+    let mut simulation = Simulation::new(&spec, &extras, &cluster)?;
+    let log = audit_files::replay(&args.audit, |request| simulation.step(request))?;
+    let mut items: Vec<Item> = simulation.clients.into_values().collect();
+    items.sort_by(|a, b| {
+        (b.rejected, b.requests, &a.client).cmp(&(a.rejected, a.requests, &b.client))
+    });
+    let rejected: u64 = items.iter().map(|it| it.rejected).sum();
+    let result =
+        json!({"log": log, "requests": log.requests, "rejected": rejected, "items": items});
+    Ok(structured(args.output, &result).unwrap_or_else(|| render(&log, &items, rejected)))
+}
+
+fn choose_cluster(spec: &FlowSpec, given: Option<&str>) -> Result<String, String> {
+    let named: BTreeSet<&str> = spec
+        .rules
+        .iter()
+        .filter_map(|it| it.cluster.as_deref())
+        .collect();
+    let list = || named.iter().copied().collect::<Vec<_>>().join(", ");
+    let has_general = spec.rules.iter().any(|it| it.cluster.is_none());
+    match given {
+        Some(name) if has_general || named.contains(name) => Ok(name.to_owned()),
+        Some(name) => Err(format!(
+            "no rule applies to cluster {name}; the rules name {}",
+            list()
+        )),
+        None if named.len() > 1 => Err(format!(
+            "the rules name several clusters ({}); choose one with --cluster",
+            list()
+        )),
+        None => Ok(named.first().copied().unwrap_or("default").to_owned()),
+    }
+}
+
+struct Simulation {
+    table: FlowTable,
+    live: Arc<LiveState>,
+    /// The instant that stands for the first request, and that request's time.
+    epoch: Instant,
+    first: Option<Duration>,
+    swept: Duration,
+    /// The permits of admitted requests: by their end and number, or by ID until their end is logged.
+    running: BTreeMap<(Duration, u64), Admission>,
+    open: HashMap<u64, Admission>,
+    count: u64,
+    clients: HashMap<String, Item>,
+}
+
+impl Simulation {
+    fn new(spec: &FlowSpec, extras: &Extras, cluster: &str) -> Result<Self, String> {
+        let epoch = clock::now();
+        let live = LiveState::new(epoch, 0);
+        Ok(Simulation {
+            table: FlowTable::compile_with(spec, extras, cluster, &live)
+                .map_err(|it| it.to_string())?,
+            live,
+            epoch,
+            first: None,
+            swept: Duration::ZERO,
+            running: BTreeMap::new(),
+            open: HashMap::new(),
+            count: 0,
+            clients: HashMap::new(),
+        })
+    }
+
+    fn step(&mut self, request: &Request) {
+        let now = self.epoch
+            + request
+                .at
+                .saturating_sub(*self.first.get_or_insert(request.at));
+        while let Some(ended) = self
+            .running
+            .first_entry()
+            .filter(|it| it.key().0 <= request.at)
+        {
+            ended.remove();
+        }
+        if request.at >= self.swept + SWEEP_EVERY {
+            self.swept = request.at;
+            self.live.sweep(now);
+        }
+        if request.phase == Phase::End {
+            if let Some(mut admission) = self.open.remove(&request.id) {
+                admission.settle(request.outcome.bytes.unwrap_or(0), now);
+            }
+            return;
+        }
+        let agent = Some(&*request.agent).filter(|it| !it.is_empty());
+        let entry = self.table.enter_from(
+            request.source,
+            &request.info,
+            &request.user,
+            None,
+            agent,
+            now,
+        );
+        let rejected_by = match entry {
+            Ok(Entry::Admitted(admission)) => {
+                self.hold(request, admission, now);
+                None
+            }
+            Ok(Entry::Waiting(_)) => unreachable!("the queues were removed from the rules"),
+            Err(refusal) => Some(refusal.rule.unwrap_or_default()),
+        };
+        let name = &request.user.name;
+        let has_room = self.clients.len() < CLIENTS_MAX || self.clients.contains_key(name);
+        let name = if has_room {
+            name.clone()
+        } else {
+            OTHERS.to_owned()
+        };
+        let item = self.clients.entry(name).or_insert_with_key(|client| Item {
+            client: client.clone(),
+            ..Item::default()
+        });
+        item.requests += 1;
+        if let Some(rule) = rejected_by {
+            item.rejected += 1;
+            item.first_rejected.get_or_insert(request.at.as_secs());
+            *item.rules.entry(rule).or_default() += 1;
+        }
+    }
+
+    fn hold(&mut self, request: &Request, mut admission: Admission, now: Instant) {
+        // A log does not say when the initial events of a streaming list were sent.
+        admission.release_list_permits();
+        if request.phase == Phase::Start {
+            self.open.insert(request.id, admission);
+        } else {
+            admission.settle(request.outcome.bytes.unwrap_or(0), now);
+            self.count += 1;
+            self.running.insert(
+                (request.at + request.outcome.duration, self.count),
+                admission,
+            );
+        }
+    }
+}
+
+fn render(log: &LogSummary, items: &[Item], rejected: u64) -> String {
+    let affected: Vec<_> = items.iter().filter(|it| it.rejected > 0).collect();
+    let head = format!(
+        "{}, by {}\n",
+        describe(log),
+        plural(items.len() as u64, "client")
+    );
+    if affected.is_empty() {
+        return head + "The rules reject none of them.\n";
+    }
+    let cells = |it: &&Item| {
+        [
+            it.client.clone(),
+            it.requests.to_string(),
+            it.rejected.to_string(),
+            format!("{:.1}%", it.rejected as f64 * 100.0 / it.requests as f64),
+            it.first_rejected.map(timestamp).unwrap_or_default(),
+            it.rules
+                .keys()
+                .map(String::as_str)
+                .collect::<Vec<_>>()
+                .join(","),
+        ]
+    };
+    let rows: Vec<_> = affected.iter().take(TABLE_ROWS).map(cells).collect();
+    let more = if affected.len() > rows.len() {
+        "and more; -o json lists all clients\n"
+    } else {
+        ""
+    };
+    format!(
+        "{head}The rules reject {rejected} of them, from {}.\n\n{}{more}",
+        plural(affected.len() as u64, "client"),
+        table(
+            ["CLIENT", "REQUESTS", "REJECTED", "SHARE", "FIRST", "RULES"],
+            &rows
+        )
+    )
+}

@@ -1,0 +1,307 @@
+//! `sluice rules suggest`: rate rules from the peaks in profiles.
+//!
+//! The rules only observe, and none is exempt, so adding the file changes nothing for any request.
+//! An observing rule does not end the search, so the rules exclude each other instead of relying on
+//! their order.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::error::Error;
+use std::fmt::Write as _;
+use std::path::PathBuf;
+
+use sluice_core::identity::UserInfo;
+use sluice_core::priority::is_control_plane;
+use sluice_core::runtime::clock;
+use sluice_observe::profile::{ClientList, ClientSummary, Peaks, TEXT_MAX};
+
+use crate::cli::audit_files::{self, describe, timestamp};
+use crate::cli::output::{OutputFormat, structured};
+use crate::cli::{ConnectionArgs, profile};
+
+/// More than the clients that have peaks.
+const CLIENTS_MAX: usize = 10_000;
+
+/// Only clients with details have peaks. This makes room for those of a cluster with 5,000 nodes.
+const DETAIL_FACTOR: usize = 8;
+
+/// Clients with a rule of their own in one class. The rule for all others covers the rest.
+const NAMED_MAX: usize = 30;
+
+const NODES: &str = "system:node:";
+
+/// Other control-plane accounts are added once they are seen.
+const CONTROL_PLANE: [&str; 9] = [
+    "system:apiserver",
+    "system:cloud-controller-manager",
+    "system:kube-controller-manager",
+    "system:kube-scheduler",
+    "system:serviceaccount:kube-system:*-controller",
+    "system:serviceaccount:kube-system:generic-garbage-collector",
+    "system:serviceaccount:kube-system:horizontal-pod-autoscaler",
+    "system:serviceaccount:kube-system:persistent-volume-binder",
+    "system:serviceaccount:kube-system:pod-garbage-collector",
+];
+
+/// A kind of request, as `Peaks` counts them.
+struct Class {
+    name: &'static str,
+    verbs: &'static str,
+    resources: &'static str,
+    key: &'static str,
+    peak: fn(&Peaks) -> u32,
+    /// The smallest burst. client-go's defaults and a starting informer stay below it.
+    burst_min: u64,
+}
+
+const CLASSES: [Class; 3] = [
+    Class {
+        name: "lists",
+        verbs: "list",
+        resources: r#""*""#,
+        key: "user, resource",
+        peak: |it| it.lists,
+        burst_min: 20,
+    },
+    Class {
+        name: "writes",
+        verbs: "create, update, patch, delete, deletecollection",
+        resources: r#""*", -leases.coordination.k8s.io, -nodes/status"#,
+        key: "user, verb, resource",
+        peak: |it| it.writes,
+        burst_min: 200,
+    },
+    Class {
+        name: "reads",
+        verbs: "get, watch",
+        resources: r#""*", -leases.coordination.k8s.io, -nodes/status, -nodes"#,
+        key: "user, verb, resource",
+        peak: |it| it.reads,
+        burst_min: 200,
+    },
+];
+
+#[derive(Clone, Debug, clap::Args)]
+pub(super) struct SuggestArgs {
+    /// The cluster that the rules are for, or * for all.
+    #[arg(long, value_name = "NAME")]
+    cluster: String,
+    /// Read audit logs instead of asking a gateway: files, directories, or - for standard input.
+    #[arg(long, value_name = "FILE", num_args = 1..)]
+    audit: Vec<PathBuf>,
+    /// How many times its observed peak a client may send. At least 2.
+    #[arg(long, default_value_t = 3, value_name = "FACTOR", value_parser = clap::value_parser!(u32).range(2..=1000))]
+    headroom: u32,
+    /// Output format. Only JSON differs: it has no comments.
+    #[arg(short, long, value_enum, default_value = "yaml")]
+    output: OutputFormat,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+pub(super) async fn run(args: &SuggestArgs) -> Result<String, Box<dyn Error>> {
+    let (clients, source) = if args.audit.is_empty() {
+        let path = format!("/admin/v1/clients?limit={CLIENTS_MAX}");
+        let clients: ClientList =
+            serde_json::from_value(args.connection.open()?.get(&path).await?)?;
+        let first = clients.items.iter().map(|it| it.first_seen).min();
+        let first =
+            first.ok_or("the gateway has seen no client yet; try again later, or use --audit")?;
+        let week_ago = clock::wall().as_secs().saturating_sub(7 * 86_400);
+        (
+            clients,
+            format!(
+                "one gateway's profiles since {}",
+                timestamp(first.max(week_ago))
+            ),
+        )
+    } else {
+        let profiles = profile::for_log(DETAIL_FACTOR);
+        let log = audit_files::replay(&args.audit, |request| profiles.record(&request.sample()))?;
+        (
+            profiles.clients(profile::close(&profiles, log.to), CLIENTS_MAX),
+            describe(&log),
+        )
+    };
+    let yaml = document(&clients.items, &source, &args.cluster, args.headroom.into());
+    if args.output != OutputFormat::Json {
+        return Ok(yaml);
+    }
+    let value: serde_json::Value = serde_saphyr::from_str(&yaml)?;
+    Ok(structured(args.output, &value).unwrap_or(yaml))
+}
+
+fn document(clients: &[ClientSummary], source: &str, cluster: &str, headroom: u64) -> String {
+    let is_control = |it: &&ClientSummary| {
+        is_control_plane(&UserInfo {
+            name: it.client.clone(),
+            ..UserInfo::default()
+        })
+    };
+    let (control_plane, clients): (Vec<_>, Vec<_>) = clients.iter().partition(is_control);
+    let mut unlimited = BTreeSet::from(CONTROL_PLANE);
+    let names = control_plane.iter().map(|it| it.client.as_str());
+    unlimited.extend(names.filter(|name| !name.ends_with("-controller") && is_literal(name)));
+    let seconds = Peaks::SECONDS;
+    let mut out = format!(
+        "# Suggested from {source}.\n\
+         # A peak is the most requests for one verb and resource in {seconds} s. Each limit allows {headroom} times the peak.\n\
+         # Heartbeats, leader election and the control plane are not matched.\n\
+         # The rules only count. Check them with `sluice rules simulate`, or watch\n\
+         # sluice_rule_would_refuse_total, and then change `mode` to `enforce`.\n\
+         apiVersion: sluice.io/v1alpha1\n\
+         kind: RateRules\n\
+         metadata:\n  name: {}\n\
+         spec:\n  cluster: {}\n  rules:\n",
+        slug(&format!("suggested-{cluster}")),
+        quote(cluster),
+    );
+    let mut taken = BTreeSet::new();
+    for class in &CLASSES {
+        class.write(&mut out, (&clients, &unlimited), headroom, &mut taken);
+    }
+    out
+}
+
+impl Class {
+    fn write(
+        &self,
+        out: &mut String,
+        (clients, unlimited): (&[&ClientSummary], &BTreeSet<&str>),
+        headroom: u64,
+        taken: &mut BTreeSet<String>,
+    ) {
+        let mut peaks: BTreeMap<String, (u64, &ClientSummary)> = BTreeMap::new();
+        let mut notes = Vec::new();
+        for client in clients {
+            let (name, peak) = (
+                client.client.as_str(),
+                u64::from((self.peak)(&client.peaks)),
+            );
+            let pattern = if name.starts_with(NODES) {
+                format!("{NODES}*")
+            } else {
+                name.to_owned()
+            };
+            if peak * headroom <= self.burst_min {
+                continue;
+            }
+            if name.starts_with(NODES) || is_literal(name) {
+                let highest = peaks.entry(pattern).or_insert((peak, *client));
+                if peak > highest.0 {
+                    *highest = (peak, *client);
+                }
+            } else {
+                notes.push(format!(
+                    "No pattern selects only {}, whose peak was {peak}.",
+                    quote(name)
+                ));
+            }
+        }
+        let mut peaks: Vec<_> = peaks.into_iter().collect();
+        peaks.sort_by_key(|(_, (peak, _))| std::cmp::Reverse(*peak));
+        let rest = peaks.get(NAMED_MAX).map_or(0, |(_, (peak, _))| *peak);
+        peaks.truncate(NAMED_MAX);
+        for (pattern, (peak, client)) in &peaks {
+            let mut comments = vec![format!(
+                "{} had a peak of {peak} {}.",
+                quote(&client.client),
+                self.name
+            )];
+            let flagged = client.anomaly.iter();
+            comments.extend(flagged.map(|it| {
+                format!(
+                    "It was flagged, so that may be a flood: {}",
+                    quote(&it.reason)
+                )
+            }));
+            let name = self.unique_name(pattern, taken);
+            self.rule(out, &comments, &name, &[quote(pattern)], peak * headroom);
+        }
+        let excluded = unlimited
+            .iter()
+            .copied()
+            .chain(peaks.iter().map(|it| it.0.as_str()));
+        let users: Vec<_> = excluded.map(|it| quote(&format!("-{it}"))).collect();
+        notes.insert(
+            0,
+            format!("The {} of every other client, and of new ones.", self.name),
+        );
+        self.rule(
+            out,
+            &notes,
+            self.name,
+            &users,
+            self.burst_min.max(rest * headroom),
+        );
+    }
+
+    /// A bucket with twice a period's peak as its burst, refilled by one peak in each period, admits
+    /// all that was observed, wherever the periods begin.
+    fn rule(
+        &self,
+        out: &mut String,
+        comments: &[String],
+        name: &str,
+        users: &[String],
+        burst: u64,
+    ) {
+        let Class {
+            verbs,
+            resources,
+            key,
+            ..
+        } = self;
+        let burst = burst.min(1_000_000);
+        let per_second = burst.div_ceil(Peaks::SECONDS);
+        let comments: String = comments.iter().map(|it| format!("  # {it}\n")).collect();
+        let users: String = users.iter().map(|it| format!("      - {it}\n")).collect();
+        // Writing into a String cannot fail.
+        let _ = write!(
+            out,
+            "\n{comments}  - name: {name}\n    mode: observe\n    match:\n      users:\n{users}      \
+             verbs: [{verbs}]\n      resources: [{resources}]\n    \
+             rate: {{ perSecond: {per_second}, burst: {burst}, key: [{key}] }}\n"
+        );
+    }
+
+    fn unique_name(&self, pattern: &str, taken: &mut BTreeSet<String>) -> String {
+        let short = pattern
+            .trim_start_matches("system:")
+            .trim_start_matches("serviceaccount:");
+        let base = slug(&format!("{}-of-{short}", self.name));
+        let (mut name, mut number) = (base.clone(), 1);
+        while !taken.insert(name.clone()) {
+            number += 1;
+            name = format!("{base}-{number}");
+        }
+        name
+    }
+}
+
+/// Whether a name in a rule's `users` means just that user. Patterns have no escapes.
+fn is_literal(name: &str) -> bool {
+    let may_be_cut = name.len() + 4 > TEXT_MAX;
+    !may_be_cut && !name.contains('*') && !name.starts_with(['-', '!'])
+}
+
+/// A DNS label, with room for a number.
+fn slug(text: &str) -> String {
+    let words = text.split(|c: char| !c.is_ascii_alphanumeric());
+    let mut slug = words
+        .filter(|it| !it.is_empty())
+        .collect::<Vec<_>>()
+        .join("-");
+    slug.truncate(58);
+    slug.trim_end_matches('-').to_ascii_lowercase()
+}
+
+/// A double-quoted YAML scalar in printable ASCII, which is also safe in a comment and a terminal.
+fn quote(text: &str) -> String {
+    let escape = |c: char| match c {
+        '"' | '\\' => format!("\\{c}"),
+        ' '..='~' => c.to_string(),
+        '\0'..='\u{ffff}' => format!("\\u{:04x}", u32::from(c)),
+        _ => format!("\\U{:08x}", u32::from(c)),
+    };
+    format!("\"{}\"", text.chars().map(escape).collect::<String>())
+}
