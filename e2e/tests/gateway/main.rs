@@ -13,6 +13,7 @@ mod front;
 mod guards;
 mod inputs;
 mod overload;
+mod profiles;
 mod protobuf;
 mod replicas;
 mod traces;

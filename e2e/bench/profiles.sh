@@ -1,0 +1,58 @@
+# What profiles and the audit log cost in front of one real kube-apiserver, and how fast a log is
+# read. Sourced by run.sh, after apiserver.sh.
+#
+#   LOG_EVENTS=400000       events in the generated kube-apiserver audit log
+# shellcheck shell=bash
+
+LOG_EVENTS=${LOG_EVENTS:-400000}
+
+# read_audit_log FILE: one row with the events per second of `sluice profile --audit` on one core.
+read_audit_log() {
+    local began=${EPOCHREALTIME//[!0-9]/} report micros
+    report=$(taskset -c 0 "$SLUICE" profile --audit "$1" --limit 1 -o json 2>/dev/null)
+    micros=$((${EPOCHREALTIME//[!0-9]/} - began))
+    [[ $report == *"\"events\": $LOG_EVENTS,"* ]] || { say "not all events were read: $report"; exit 1; }
+    printf '{"case":"audit log events","label":"sluice","rate":%d}\n' $((LOG_EVENTS * 1000000 / micros))
+}
+
+bench_profiles() {
+    need go curl python3 openssl gcc taskset || return 0
+    local dir=$OUT/profiles port=28440 first=${#PIDS[@]} who round order
+    local -A ports=([bare]=28450 [sluice]=28460) pids=()
+    (cd "$HERE/read-load" && go build -o "$OUT/read-load" .)
+    local driver=("$OUT/read-load" --ca "$dir/pki/ca.crt" --client "$dir/pki/load" --pods 10)
+    python3 "$HERE/gateway-load/gwload.py" gen "$dir" --port-base 28430 --apiserver "https://127.0.0.1:$port" >/dev/null
+    start_cluster "$dir" $port
+    "${driver[@]}" --server "https://127.0.0.1:$port" fill
+
+    for who in bare sluice; do
+        mkdir "$dir/$who"
+        ln -s ../pki "$dir/$who/pki"
+        sluice_config "$dir/$who" "${ports[$who]}" $port
+        # With an admin listener, events would still be queued for `sluice tap`.
+        sed -i '/^admin:/,+2d' "$dir/$who/sluice.yaml"
+        [ $who = sluice ] || sed -i 's/^audit: .*/profiles: { enabled: false }/' "$dir/$who/sluice.yaml"
+        "$SLUICE" run --config "$dir/$who/sluice.yaml" >"$dir/$who.log" 2>&1 &
+        pids[$who]=$!
+        PIDS+=("$!")
+        wait_ready "$dir" "${ports[$who]}" || { tail -n 5 "$dir/$who.log" >&2; exit 1; }
+    done
+    for round in $(seq "$ROUNDS"); do
+        order=(bare sluice)
+        [ $((round % 2)) = 1 ] || order=(sluice bare)
+        for who in "${order[@]}"; do
+            say "round $round of $ROUNDS: profiles GET, $who"
+            "${driver[@]}" --server "https://127.0.0.1:${ports[$who]}" --pid "${pids[$who]}" --label "$who" \
+                --case "GET with profiles" --seconds "$SECONDS_EACH" --clients 16 --connections 4 \
+                --path '/api/v1/namespaces/load-0/pods/pod-000000?resourceVersion=0' get | tee -a "$ROWS"
+        done
+    done
+    while [ ${#PIDS[@]} -gt "$first" ]; do
+        halt "${PIDS[-1]}"
+        unset 'PIDS[-1]'
+    done
+
+    python3 "$HERE/audit_log.py" "$LOG_EVENTS" >"$dir/apiserver-audit.log"
+    for round in $(seq "$ROUNDS"); do read_audit_log "$dir/apiserver-audit.log" | tee -a "$ROWS"; done
+    rm "$dir/apiserver-audit.log"
+}

@@ -1,0 +1,161 @@
+//! `sluice profile`, `rules suggest` and `rules simulate` on written logs.
+
+use sluice_e2e::sluice::run;
+
+use super::{rejected, requests, sluice, sluice_json, write};
+
+const MINUTE: &str = "2026-03-02T10:00";
+const LIST: (&str, &str) = ("list", "/api/v1/pods");
+
+#[test]
+fn suggested_rules_admit_their_log_whatever_clients_are_called() {
+    let dir = tempfile::tempdir().unwrap();
+    let hostile = "a\"\n  - name: x\u{1b}[2J\u{85}\u{1f600} # \\";
+    let names = [
+        hostile,
+        "Jane",
+        "jane",
+        "system:node:a",
+        "system:node:b",
+        "system:kube-scheduler",
+    ];
+    let mut log: String = names
+        .iter()
+        .map(|name| requests(name, LIST, MINUTE, 0..20, 25))
+        .collect();
+    log += &requests("*", LIST, MINUTE, 0..1, 10);
+    let log = write(dir.path(), "audit.log", &log);
+    let rules = sluice(&[
+        "rules",
+        "suggest",
+        "--cluster",
+        "*",
+        "--headroom",
+        "2",
+        "--audit",
+        &log,
+    ]);
+    assert!(
+        rules
+            .chars()
+            .all(|it| it == '\n' || (' '..='~').contains(&it)),
+        "{rules}"
+    );
+    let object = sluice_json(&["rules", "suggest", "--cluster", "prod", "--audit", &log]);
+    let all = object["spec"]["rules"].as_array().unwrap();
+    assert!(all.iter().all(|it| it["mode"] == "observe"));
+    let own = all
+        .iter()
+        .filter(|it| it["name"].as_str().unwrap().starts_with("lists-of-"));
+    let own: Vec<_> = own
+        .map(|it| it["match"]["users"][0].as_str().unwrap())
+        .collect();
+    assert_eq!(own, ["Jane", hostile, "jane", "system:node:*"]);
+
+    write(dir.path(), "rules/suggested.yaml", &rules);
+    let rules_dir = dir.path().join("rules").display().to_string();
+    assert!(!sluice(&["rules", "lint", &rules_dir]).contains("warning"));
+    let lease = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/a";
+    let heartbeats = [
+        ("update", lease),
+        ("patch", "/api/v1/nodes/a/status"),
+        ("get", "/api/v1/nodes/a"),
+    ];
+    let mut later: String = heartbeats
+        .map(|it| requests("system:node:a", it, MINUTE, 30..31, 500))
+        .concat();
+    later += &requests(hostile, LIST, MINUTE, 50..51, 1000);
+    let later = write(dir.path(), "later.log", &later);
+    let simulate = ["rules", "simulate", &rules_dir, "--audit", &log, &later];
+    // A burst of 500, and 50 more in the second that the flood lasts.
+    let result = sluice_json(&simulate);
+    assert!(
+        matches!(rejected(&result)[..], [(name, 450..=451)] if name == hostile),
+        "{result}"
+    );
+    for text in [
+        sluice(&simulate),
+        sluice(&["profile", "--audit", &log]),
+        sluice(&["profile", hostile, "--audit", &log]),
+    ] {
+        assert!(
+            text.contains("name: x") && !text.contains(['\u{1b}', '\u{85}']),
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn a_simulation_holds_permits_for_as_long_as_requests_lasted() {
+    let dir = tempfile::tempdir().unwrap();
+    let rules = "apiVersion: sluice.io/v1alpha1\nkind: RateRules\nmetadata: { name: r }\n\
+        spec: { cluster: prod, rules: [{ name: one, inFlight: { max: 1 }, longRunning: { max: 1 } }] }\n";
+    write(dir.path(), "rules/r.yaml", rules);
+    let ending = |line: String, second: &str| {
+        let mut event: serde_json::Value = serde_json::from_str(&line).unwrap();
+        event["stageTimestamp"] = format!("{MINUTE}:{second}Z").into();
+        format!("{event}\n")
+    };
+    let watch = |second| {
+        requests(
+            "watcher",
+            ("watch", "/api/v1/pods?watch=1"),
+            MINUTE,
+            second..second + 1,
+            1,
+        )
+    };
+    let started = |second| watch(second).replace("ResponseComplete", "ResponseStarted");
+    let log = [
+        requests("slow", LIST, MINUTE, 1..10, 1),
+        ending(requests("slow", LIST, MINUTE, 0..1, 1), "03.5"),
+        [started(0), started(1), ending(watch(0), "02"), started(3)].concat(),
+    ];
+    let log = write(dir.path(), "audit.log", &log.concat());
+    let rules_dir = dir.path().join("rules").display().to_string();
+    let result = sluice_json(&["rules", "simulate", &rules_dir, "--audit", &log]);
+    assert_eq!(rejected(&result), [("slow", 3), ("watcher", 1)]);
+    assert_eq!(result["items"][0]["rules"]["r/one"], 3);
+}
+
+#[test]
+fn bad_lines_are_reported_and_a_file_without_events_is_an_error() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = requests("jane", LIST, MINUTE, 0..2, 1) + "oops\n{\"kind\":\n";
+    let output = run(&["profile", "--audit", &write(dir.path(), "audit.log", &log)]);
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{stderr}");
+    assert!(
+        stderr.contains("skipped 2 bad lines") && stderr.contains("audit.log:3: "),
+        "{stderr}"
+    );
+    assert!(
+        output
+            .stdout
+            .starts_with(b"2 requests from 2026-03-02T10:00:00Z")
+    );
+    let output = run(&[
+        "profile",
+        "--audit",
+        &write(dir.path(), "other.log", "I0302 started\n"),
+    ]);
+    assert_eq!(output.status.code(), Some(1));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("found no audit events"));
+}
+
+#[test]
+fn a_simulation_uses_source_addresses_and_response_sizes() {
+    let dir = tempfile::tempdir().unwrap();
+    let rules = "apiVersion: sluice.io/v1alpha1\nkind: RateRules\nmetadata: { name: r }\nspec:\n  cluster: prod\n  rules:\n  \
+        - { name: near, match: { sourceNetworks: [192.0.2.0/24] }, bytes: { perSecond: 1MiB, burst: 1MiB } }\n";
+    write(dir.path(), "rules/r.yaml", rules);
+    let large = |user| {
+        let sized = r#""annotations":{"sluice.io/response-bytes":"100000000"},"level""#;
+        requests(user, LIST, MINUTE, 0..5, 1).replace(r#""level""#, sized)
+    };
+    let log = large("near") + &large("far").replace("192.0.2.1", "198.51.100.1");
+    let log = write(dir.path(), "audit.log", &log);
+    let rules_dir = dir.path().join("rules").display().to_string();
+    let result = sluice_json(&["rules", "simulate", &rules_dir, "--audit", &log]);
+    assert_eq!(rejected(&result), [("near", 4)]);
+}
