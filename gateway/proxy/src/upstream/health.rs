@@ -5,7 +5,7 @@
 //! judgement: the endpoint keeps its traffic. One that was down does not get it back by them, and one
 //! that is new does not get it at once: see [`REFUSALS_MIN`].
 
-use std::sync::atomic::{AtomicU8, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -19,6 +19,7 @@ use sluice_core::runtime::clock;
 use super::cluster::Cluster;
 use super::endpoint::Endpoint;
 use super::http2::Http2;
+use super::peer::{APISERVERS_ONLY, Peer};
 use super::send::SendBody;
 use super::spec::{HealthSpec, IdentityMode};
 use super::view::View;
@@ -66,6 +67,9 @@ pub(super) struct Standing {
     fault: Mutex<Option<Arc<str>>>,
     /// Probes for which it is still taken to be starting.
     starting: AtomicU32,
+    /// The newest probe got 401.
+    is_unauthorized: AtomicBool,
+    pub(super) peer: Peer,
 }
 
 impl Standing {
@@ -99,6 +103,10 @@ impl Standing {
         self.starting.load(Ordering::Relaxed) > 0
     }
 
+    pub(super) fn is_unauthorized(&self) -> bool {
+        self.is_unauthorized.load(Ordering::Relaxed)
+    }
+
     /// Takes note of a probe's answer, or of why there was none.
     fn note(&self, answer: &Result<StatusCode, Silence>, path: &str) {
         let starting = match answer {
@@ -111,9 +119,16 @@ impl Standing {
         };
         let fault = match answer {
             Ok(status) if status.is_success() => None,
+            Ok(status) if *status == StatusCode::LOOP_DETECTED && self.peer.is_gateway() => Some(
+                format!("{path} returned {status}: the endpoint is a gateway, not an apiserver")
+                    .into(),
+            ),
             Ok(status) => Some(format!("{path} returned {status}").into()),
             Err(silence) => Some(silence.to_string().into()),
         };
+        let is_unauthorized = matches!(answer, Ok(StatusCode::UNAUTHORIZED));
+        self.is_unauthorized
+            .store(is_unauthorized, Ordering::Relaxed);
         self.starting.store(starting, Ordering::Relaxed);
         *self.fault.lock() = fault;
     }
@@ -239,6 +254,7 @@ async fn ask(
     connection: &mut Option<Http2>,
 ) -> Result<StatusCode, String> {
     let usable = connection.take().filter(|sender| !sender.is_closed());
+    let is_new = usable.is_none();
     let sender = match usable {
         Some(sender) => sender,
         None => {
@@ -248,10 +264,32 @@ async fn ask(
             sender
         }
     };
+    let is_chained = || endpoint.standing.peer.is_gateway() && !view.excludes(endpoint);
+    let mut status = StatusCode::LOOP_DETECTED;
+    if is_new || !is_chained() {
+        status = request(endpoint, view, &sender, true).await?;
+    }
+    if is_chained() {
+        status = request(endpoint, view, &sender, false).await?;
+    }
+    *connection = Some(sender);
+    Ok(status)
+}
+
+/// With `identifies`, a gateway does not forward the request.
+async fn request(
+    endpoint: &Endpoint,
+    view: &View,
+    sender: &Http2,
+    identifies: bool,
+) -> Result<StatusCode, String> {
     let path = view.spec.health.path.as_str();
     let path = PathAndQuery::try_from(path).map_err(|error| error.to_string())?;
     let mut headers = view.own_headers();
     headers.insert(USER_AGENT, HeaderValue::from_static("sluice-probe"));
+    if identifies {
+        headers.insert(APISERVERS_ONLY, HeaderValue::from_static("true"));
+    }
     let request = endpoint
         .address
         .request(Method::GET, path, headers, SendBody::Empty);
@@ -260,10 +298,12 @@ async fn ask(
         .await
         .map_err(|failure| failure.to_string())?;
     let status = answer.status();
+    if identifies {
+        endpoint.standing.peer.identify(status, answer.headers());
+    }
     let body = Body::boxed(answer.into_body());
     let read = body.collect_up_to(ANSWER_MAX).await;
     read.map_err(|error| error.to_string())?;
-    *connection = Some(sender);
     Ok(status)
 }
 

@@ -13,6 +13,7 @@ mod cluster;
 mod connect;
 mod converge;
 mod credentials;
+mod direct;
 mod discover;
 mod divert;
 mod drain;
@@ -26,6 +27,7 @@ mod io;
 mod kept;
 mod own;
 mod pace;
+mod peer;
 mod pick;
 mod pool;
 mod send;
@@ -37,10 +39,13 @@ mod wish;
 pub use call::{CallError, CallOptions};
 pub use cluster::{Cluster, ClusterCounters};
 pub use connect::ConnectError;
+pub use direct::Direct;
+pub use discover::PUBLISHED_BY;
 pub use drain::EndpointUse;
 pub use endpoint::{EndpointView, GateView};
 pub use health::ProbeState;
 pub use own::OwnResponse;
+pub use peer::{APISERVERS_ONLY, Access};
 pub use spec::{
     BreakerSpec, ClusterSpec, CredentialsSpec, DiscoverySpec, EjectionSpec, EndpointSpec,
     HealthSpec, IdentityMode, PingSpec, SubsetMembers, SubsetSpec, TimeoutSpec, UpstreamError,

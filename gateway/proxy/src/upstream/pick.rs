@@ -15,10 +15,10 @@ pub(super) enum Tier {
     Good,
     /// As good, but too short a time back for what is asked of it.
     Fresh,
-    /// Admitting, and not probed yet.
-    Unproven,
     /// Good, and there for when no other is.
     Reserve,
+    /// Admitting, and not probed yet: it may turn out to be a gateway.
+    Unproven,
     /// Good, and it has told this caller to come back later.
     Busy,
     /// Ready by its own word, and failing: clients ask again after that.
@@ -31,6 +31,8 @@ pub(super) enum Tier {
     Drained,
     /// Tried already by this request.
     Tried,
+    /// Another gateway.
+    Gateway,
 }
 
 /// What an endpoint carries, and what it is to carry.

@@ -180,6 +180,9 @@ impl View {
         else {
             return Tier::Tried;
         };
+        if self.excludes(endpoint) {
+            return Tier::Gateway;
+        }
         if tried.contains(at) {
             return Tier::Tried;
         }

@@ -8,6 +8,7 @@ use http::header::HOST;
 use http::uri::Authority;
 use sluice_core::net::via;
 use sluice_core::status::{Refusal, Stage};
+use sluice_proxy::upstream::APISERVERS_ONLY;
 
 use crate::pipeline::exchange::Exchange;
 use crate::pipeline::layer::RequestStage;
@@ -36,6 +37,11 @@ impl RequestStage for Route {
         if matches!(route.target, Target::Upstream(_)) {
             // Before authentication, whose TokenReview would loop as well.
             via::refuse_loop(request.headers())?;
+            if request.headers().contains_key(APISERVERS_ONLY) {
+                let message = "this is a Sluice gateway, and the request is for apiservers only";
+                let code = StatusCode::LOOP_DETECTED;
+                return Err(Refusal::new(Stage::Route, code, "InternalError", message));
+            }
         }
         exchange.cache = snapshot.cache(&route.name).cloned();
         exchange.overload = snapshot.overload(&route.name).cloned();

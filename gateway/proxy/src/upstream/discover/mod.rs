@@ -21,6 +21,9 @@ use super::cluster::Cluster;
 use super::endpoint::parse;
 use super::spec::{DiscoverySpec, EndpointSpec};
 
+/// The label of the `kubernetes` EndpointSlice while it lists gateways instead of apiservers.
+pub const PUBLISHED_BY: (&str, &str) = ("endpointslice.kubernetes.io/managed-by", "sluice.io");
+
 /// As many as one request tells apart.
 const FOUND_MAX: usize = 64;
 

@@ -1,12 +1,13 @@
 //! What the cluster says of its own endpoints: the EndpointSlice, its list, and the events of a
 //! watch on it, out of the JSON of an apiserver. Pure.
 
+use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Deserializer};
 
-use super::endpoint;
+use super::{PUBLISHED_BY, endpoint};
 use crate::upstream::spec::EndpointSpec;
 
 /// The slice of the service `kubernetes`, which the apiservers write.
@@ -51,6 +52,7 @@ struct Metadata {
     name: String,
     #[serde(default)]
     resource_version: String,
+    labels: Option<HashMap<String, String>>,
 }
 
 #[derive(Deserialize)]
@@ -149,6 +151,11 @@ fn read_event(line: &[u8], is_tls: bool) -> Result<Option<Event>, String> {
 impl Slice {
     /// The ready addresses, each with the first port.
     fn endpoints(&self, is_tls: bool) -> Result<Vec<EndpointSpec>, String> {
+        let (label, value) = PUBLISHED_BY;
+        let manager = self.metadata.labels.as_ref().and_then(|it| it.get(label));
+        if manager.is_some_and(|it| it == value) {
+            return Err("the EndpointSlice lists gateways, not apiservers".to_owned());
+        }
         let port = self.ports.iter().find_map(|it| it.port);
         let port = port.ok_or("the EndpointSlice has no port")?;
         // Not said is ready.

@@ -25,6 +25,8 @@ fn slices_give_their_ready_addresses() {
     for bad in [
         &b"{}"[..],
         b"no",
+        br#"{"metadata":{"labels":{"endpointslice.kubernetes.io/managed-by":"sluice.io"}},
+            "endpoints":[{"addresses":["10.0.0.1"]}],"ports":[{"port":8443}]}"#,
         br#"{"endpoints":[{"addresses":["x"]}],"ports":[{"port":1}]}"#,
     ] {
         assert!(read(bad, true).is_err());

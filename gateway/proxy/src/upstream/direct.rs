@@ -1,0 +1,82 @@
+//! A separate connection to one endpoint, for checks and writes of the gateway itself.
+//!
+//! Its requests are not retried, and count neither as load nor towards the endpoint's ejection.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::uri::PathAndQuery;
+use http::{Request, Response};
+use sluice_core::body::Body;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::call::{CallError, CallOptions};
+use super::cluster::Cluster;
+use super::endpoint::Endpoint;
+use super::http2::Http2;
+use super::send::SendBody;
+use super::view::View;
+
+/// See the module. It keeps the credential that it was opened with, and closes when dropped.
+pub struct Direct {
+    sender: Http2,
+    endpoint: Arc<Endpoint>,
+    view: Arc<View>,
+    _driver: AbortOnDropHandle<()>,
+}
+
+impl Cluster {
+    /// Connects to one of the endpoints with the gateway's own credential.
+    ///
+    /// # Errors
+    /// The cluster has no such endpoint, or the connection fails.
+    pub async fn connect(&self, endpoint: &str) -> Result<Direct, CallError> {
+        let view = self.view();
+        let found = view.endpoints().find(|it| &*it.id == endpoint).cloned();
+        let endpoint =
+            found.ok_or_else(|| CallError::Unavailable(format!("{endpoint} was removed")))?;
+        let opened = view.own_connector.http2(&endpoint.address).await;
+        let (sender, driver) = opened.map_err(|it| CallError::Unavailable(it.to_string()))?;
+        let driver = tokio::spawn(driver);
+        Ok(Direct {
+            sender,
+            endpoint,
+            view,
+            _driver: AbortOnDropHandle::new(driver),
+        })
+    }
+}
+
+impl Direct {
+    /// Sends a request, whose headers override the gateway's own, and reads the whole response.
+    ///
+    /// # Errors
+    /// No complete response arrived within `options`. No HTTP status is an error.
+    pub async fn send(
+        &self,
+        request: Request<Bytes>,
+        options: CallOptions,
+    ) -> Result<Response<Bytes>, CallError> {
+        let (parts, body) = request.into_parts();
+        let mut headers = self.view.own_headers();
+        headers.extend(parts.headers);
+        let path = parts.uri.path_and_query().cloned();
+        let path = path.unwrap_or_else(|| PathAndQuery::from_static("/"));
+        let body = match body.is_empty() {
+            true => SendBody::Empty,
+            false => SendBody::Full(body),
+        };
+        let address = &self.endpoint.address;
+        let request = address.request(parts.method, path, headers, body);
+        let exchange = async {
+            let response = self.sender.send(request).await;
+            let (parts, body) = response.map_err(|it| it.to_string())?.into_parts();
+            let body = Body::boxed(body).collect_up_to(options.answer_max).await;
+            let body = body.map_err(|it| it.to_string())?;
+            Ok(Response::from_parts(parts, body))
+        };
+        let timed = tokio::time::timeout(options.timeout, exchange).await;
+        let result = timed.map_err(|_| CallError::Timeout(options.timeout))?;
+        result.map_err(CallError::Unavailable)
+    }
+}
