@@ -21,6 +21,7 @@ mod guards;
 mod ignored;
 mod kept;
 mod kubegateway;
+mod kubernetes_service;
 mod load;
 mod located;
 mod moment;
@@ -59,6 +60,7 @@ pub use guards::{
 };
 pub use kept::{KeptError, load_kept, load_kept_rules, pack};
 pub use kubegateway::{Imported, import, import_global};
+pub use kubernetes_service::KubernetesService;
 pub use load::{
     Loaded, RuleSet, Sourced, lint_rules, load, load_process, load_rules, load_rules_of, rule_files,
 };

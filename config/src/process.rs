@@ -8,6 +8,7 @@ use serde::Deserialize;
 use crate::address::{HostPattern, ListenAddress, Network};
 use crate::global::GlobalLimits;
 use crate::guard_webhook::GuardWebhook;
+use crate::kubernetes_service::KubernetesService;
 use crate::located::Located;
 use crate::moment::Moment;
 use crate::path::FilePath;
@@ -66,6 +67,8 @@ pub struct GatewayConfig {
     pub state_dir: Option<FilePath>,
     /// The listener on which guards answer as an admission webhook.
     pub guard_webhook: Option<GuardWebhook>,
+    /// Publishes this replica as an endpoint of the `kubernetes` Service.
+    pub kubernetes_service: Option<KubernetesService>,
 }
 
 /// The listener of the Kubernetes side.

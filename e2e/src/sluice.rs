@@ -136,12 +136,13 @@ impl Gateway {
         self.ready().await;
     }
 
-    /// Waits until its `/readyz` says ok.
+    /// Waits until its `/readyz` says ok, apart from the check of its permissions, which many tests
+    /// grant later.
     ///
     /// # Panics
     /// When it does not within a minute.
     pub async fn ready(&mut self) {
-        self.answers("/readyz").await;
+        self.answers("/readyz?exclude=access").await;
     }
 
     /// Waits until its `/livez` says ok, which asks nothing of any upstream.

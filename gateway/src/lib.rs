@@ -13,7 +13,9 @@ pub mod cli;
 pub mod control;
 mod global_limits;
 mod guard;
+mod live;
 pub mod pipeline;
+mod publish;
 pub mod snapshot;
 
 pub use sluice_apiserver as api;

@@ -8,6 +8,7 @@ mod cache;
 mod clients;
 mod cluster;
 mod guards;
+mod kubernetes_service;
 mod overload;
 mod process;
 mod rate;
@@ -122,6 +123,7 @@ pub(crate) fn together(
     }
     admin::check_token_review(process, rules, faults);
     cache::check_metastore(process, rules, faults);
+    kubernetes_service::check(process, rules, &mut Report::new(&process.source, faults));
     if process.api.is_none() && rules.clusters.is_empty() {
         let message = "neither an api nor any UpstreamCluster: there is nothing to serve";
         let mut fault = Diagnostic::of_file(&process.source.file, message);

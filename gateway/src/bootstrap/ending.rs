@@ -136,7 +136,8 @@ impl Process {
 
     async fn end(self, why: Why, spare: Sockets) -> Result<(), BootstrapError> {
         if why == Why::Asked {
-            serve_on(&self.drain, self.pace.delay).await;
+            let withdrawn = crate::publish::withdraw(self.publisher);
+            tokio::join!(serve_on(&self.drain, self.pace.delay), withdrawn);
         }
         tracing::info!(budget = ?self.pace.drain, "draining");
         self.drain.start(self.pace.drain);

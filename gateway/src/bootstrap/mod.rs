@@ -27,6 +27,7 @@ mod overload;
 pub(crate) mod preflight;
 mod process;
 mod profiles;
+mod service;
 mod signals;
 mod sockets;
 mod store;

@@ -126,6 +126,7 @@ fn health(
             _ => Ok(()),
         }
     });
+    let access = crate::live::readiness(Arc::clone(snapshot));
     let snapshot = Arc::clone(snapshot);
     let was_ready = AtomicBool::new(false);
     checks.register("clusters", Probe::Ready, move || {
@@ -133,6 +134,7 @@ fn health(
         was_ready.store(true, Ordering::Relaxed);
         Ok(())
     });
+    checks.register("access", Probe::Ready, access);
     checks
 }
 

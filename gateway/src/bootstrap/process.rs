@@ -68,6 +68,9 @@ pub(super) struct Process {
     /// Hears the next process.
     pub(super) giver: Option<Giver>,
     pub(super) limits: Limits,
+    pub(super) health: Arc<admin::HealthChecks>,
+    /// Keeps this replica in the `kubernetes` Service.
+    pub(super) publisher: Option<crate::publish::Publisher>,
 }
 
 impl Process {
@@ -130,7 +133,9 @@ impl Process {
         }
         // Nothing may fail from here on: nobody else serves any more.
         let (snapshot, webhook_tls) = (control.snapshot(), control.webhook_tls());
+        let serves_pods = control.serves_pods();
         let mut process = parts.serve(control, store, listeners.front, listeners.admin);
+        process.publish(&config, to_hand_on.front_address(), &snapshot, serves_pods);
         guards::register_metrics(&process.telemetry, Arc::clone(&snapshot));
         tokio::spawn(guard::tend(
             Arc::clone(&snapshot),
@@ -296,6 +301,7 @@ impl<'a> Parts<'a> {
             stop,
         ));
         let routes = routes.merge(profiles.serve(&telemetry, &stop_rest));
+        let health = Arc::clone(&handles.health);
         let stop_admin = CancellationToken::new();
         let routes = routes.merge(admin::tap::routes(tap, stop_admin.clone()));
         let admin = admin.zip(admin_tls).map(|(listener, tls)| {
@@ -326,6 +332,8 @@ impl<'a> Parts<'a> {
             asked_to_end,
             stop_rest,
             giver: None,
+            health,
+            publisher: None,
             limits,
         }
     }

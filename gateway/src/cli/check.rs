@@ -1,7 +1,8 @@
 //! `sluice check`: says everything that is wrong with a configuration before anything runs on it.
 //!
 //! It goes as far as a start would, short of opening sockets: files that are named are read and
-//! used. Exit code 0 when a start would take it, 1 when not.
+//! used. Exit code 0 when a start would take it, 1 when not. Only `--live` and `--print-rbac`
+//! contact the clusters.
 
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -20,6 +21,12 @@ pub struct CheckArgs {
     /// The configuration file.
     #[arg(short, long, value_name = "FILE", env = "SLUICE_CONFIG")]
     config: PathBuf,
+    /// Also contact each apiserver, and check certificates, permissions and request-header flags.
+    #[arg(long)]
+    live: bool,
+    /// Print the RBAC objects that this configuration needs in a cluster, for kubectl apply.
+    #[arg(long, value_name = "CLUSTER", conflicts_with = "live")]
+    print_rbac: Option<String>,
 }
 
 /// Runs the command.
@@ -39,8 +46,14 @@ fn check(args: &CheckArgs) -> Result<String, String> {
         out += &format!("\n\n{}\n", faults_word(unusable.len()));
         return Err(out);
     }
+    if let Some(cluster) = &args.print_rbac {
+        return block_on(control::live::rbac(process, rules, cluster))?
+            .map_err(|error| format!("sluice: {error}\n"));
+    }
     let notes: String = control::expired(process, clock::wall())
         .into_iter()
+        // The live check reports these as errors.
+        .filter(|_| !args.live)
         .chain(control::looping(process, rules))
         .map(|note| format!("note: {note}\n"))
         .chain(
@@ -50,11 +63,30 @@ fn check(args: &CheckArgs) -> Result<String, String> {
                 .map(|warning| format!("warning: {warning}\n")),
         )
         .collect();
+    let (mut live, mut errors) = (String::new(), 0);
+    if args.live {
+        let report = block_on(control::live::check(process, rules))?;
+        (live, errors) = (report.to_string(), report.errors());
+    }
+    if errors > 0 {
+        return Err(format!("{notes}{live}\n{}\n", faults_word(errors)));
+    }
     Ok(format!(
-        "{}: ok\n{}{notes}",
+        "{}: ok\n{}{notes}{live}",
         process.file().display(),
         summary(rules)
     ))
+}
+
+/// Runs the part of a command that contacts clusters.
+pub(super) fn block_on<T>(work: impl Future<Output = T>) -> Result<T, String> {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    let runtime = builder.enable_all().build();
+    let runtime = runtime.map_err(|error| format!("sluice: {error}\n"))?;
+    let done = runtime.block_on(work);
+    // A name lookup that has timed out may still be running.
+    runtime.shutdown_background();
+    Ok(done)
 }
 
 /// All faults with their excerpts, and how many there are.
@@ -124,6 +156,8 @@ tracing: { endpoint: 'https://127.0.0.1:1/v1/traces', caFile: ca.crt, samplesPer
             fs::write(at("gateway.yaml"), text).unwrap();
             check(&CheckArgs {
                 config: at("gateway.yaml"),
+                live: false,
+                print_rbac: None,
             })
         };
         check(valid).unwrap();
@@ -150,6 +184,8 @@ tracing: { endpoint: 'https://127.0.0.1:1/v1/traces', caFile: ca.crt, samplesPer
         let at = |name: &str| dir.path().join(name);
         let args = CheckArgs {
             config: at("gateway.yaml"),
+            live: false,
+            print_rbac: None,
         };
         assert!(
             check(&args)

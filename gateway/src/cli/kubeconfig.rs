@@ -65,6 +65,8 @@ struct User {
 /// The settings of one context.
 #[derive(Default)]
 pub(super) struct Context {
+    /// The name of its cluster.
+    pub(super) cluster: String,
     pub(super) server: Option<String>,
     pub(super) server_name: Option<String>,
     pub(super) authority: Option<Source>,
@@ -99,6 +101,11 @@ impl Files {
         if self.find(|it| &it.contexts, ADMIN_CONTEXT).is_some() {
             return ADMIN_CONTEXT;
         }
+        self.current_context()
+    }
+
+    /// Empty if no file has one.
+    pub(super) fn current_context(&self) -> &str {
         let current = self
             .0
             .iter()
@@ -141,6 +148,7 @@ impl Files {
             return Err(error(file, problem.to_owned()));
         }
         let mut context = Context {
+            cluster: names.cluster.clone(),
             server: cluster.server.clone(),
             server_name: cluster.tls_server_name.clone(),
             authority: source(

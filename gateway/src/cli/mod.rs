@@ -8,6 +8,7 @@ mod connection;
 mod dashboard;
 mod explain;
 mod guard;
+mod init;
 mod kubeconfig;
 mod metastore;
 mod output;
@@ -50,6 +51,8 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Write certificates, RBAC and a configuration for the cluster of a kubeconfig
+    Init(Box<init::InitArgs>),
     /// Run the gateway
     Run(run::RunArgs),
     /// Validate a configuration file, its rules and every file they refer to
@@ -93,6 +96,7 @@ pub fn main() -> ExitCode {
     forgo_core_dumps();
     let serve = metastore::parse_serve().map(Command::Metastore);
     match serve.unwrap_or_else(|| Cli::parse().command) {
+        Command::Init(args) => init::run(&args),
         Command::Run(args) => run::run(args),
         Command::Check(args) => check::run(&args),
         Command::Breaker(args) => call_admin(breaker::run(args, &mut std::io::stdout())),

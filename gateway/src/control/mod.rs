@@ -16,6 +16,7 @@ mod expiry;
 mod guards;
 mod issuer;
 mod kept;
+pub(crate) mod live;
 mod loops;
 mod lower;
 mod offline;
@@ -114,6 +115,7 @@ pub struct Control {
     state: ConfigState,
     options: ControlOptions,
     resource_checks: Vec<AbortOnDropHandle<()>>,
+    live_checks: live::Checks,
 }
 
 impl Control {
@@ -190,7 +192,10 @@ impl Control {
         tell_oddities(&process, rules);
         let state = ConfigState::default();
         state.applied(1, in_force.short(), clock::wall());
+        let mut live_checks = live::Checks::default();
+        live_checks.restart(&process, rules, |name| assembler.cluster(name));
         Ok(Control {
+            live_checks,
             resource_checks: resources::spawn_checks(rules, |name| assembler.cluster(name)),
             process_digest: Digest::of([process.file()]),
             process,
@@ -245,6 +250,11 @@ impl Control {
     /// Lets the caches verify consistent reads at the store of this process.
     pub(crate) fn use_metastore(&self, store: Arc<dyn sluice_cache::Metastore>) {
         self.assembler.metastore.get_or_init(|| store);
+    }
+
+    /// True while the live checks show that pods could use this gateway.
+    pub(crate) fn serves_pods(&self) -> Arc<std::sync::atomic::AtomicBool> {
+        Arc::clone(&self.live_checks.serves_pods)
     }
 
     /// The clusters in force.
@@ -328,6 +338,8 @@ impl Control {
         kept::keep(&self.process, &rules);
         tell_oddities(&self.process, &rules);
         self.resource_checks = resources::spawn_checks(&rules, |name| self.assembler.cluster(name));
+        self.live_checks
+            .restart(&self.process, &rules, |name| self.assembler.cluster(name));
         self.generation = generation;
         if let (Some(source), Some(spec)) = (&self.admin_tls, admin) {
             source.replace(&spec).map_err(|e| format!("admin {e}"))?;

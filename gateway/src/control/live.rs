@@ -1,0 +1,230 @@
+//! Derives from the configuration what [`crate::live`] checks, and starts those checks.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use futures_util::future::join_all;
+use sluice_config::{FilePath, GatewayConfig, RuleSet, Sourced, UpstreamCluster};
+use sluice_core::runtime::clock;
+use sluice_proxy::upstream::{Cluster, ClusterSpec, DiscoverySpec, IdentityMode};
+use tokio_util::task::AbortOnDropHandle;
+
+use super::lower::{lower_cluster, material};
+use crate::live::api::{Api, text};
+use crate::live::certificates::{self, CertificateFile, Usage};
+use crate::live::rights::{self, Role};
+use crate::live::{self, Needs, PodEntry, Report, identity};
+
+/// The checks of a running gateway. Dropping it stops them.
+#[derive(Default)]
+pub(super) struct Checks {
+    tasks: Vec<AbortOnDropHandle<()>>,
+    pub(super) serves_pods: Arc<AtomicBool>,
+}
+
+impl Checks {
+    /// Starts over with new rules. Blocking.
+    pub(super) fn restart(
+        &mut self,
+        process: &Sourced<GatewayConfig>,
+        rules: &RuleSet,
+        cluster: impl Fn(&str) -> Option<Arc<Cluster>>,
+    ) {
+        let logged = super::expired(process, clock::wall());
+        for finding in certificates::check_all(&listener_files(process), clock::wall()) {
+            if !logged.iter().any(|it| it.starts_with(&finding.subject)) {
+                finding.log();
+            }
+        }
+        let tasks = rules.clusters.iter().filter_map(|it| {
+            let (needs, serves_pods) = (needs(process, rules, it), Arc::clone(&self.serves_pods));
+            let task = live::monitor(cluster(&needs.spec.name)?, needs, serves_pods);
+            Some(AbortOnDropHandle::new(tokio::spawn(task)))
+        });
+        self.tasks = tasks.collect();
+    }
+}
+
+/// Checks every cluster once. The configuration must have passed [`super::unusable`].
+pub(crate) async fn check(process: &Sourced<GatewayConfig>, rules: &RuleSet) -> Report {
+    let mut report = Report {
+        findings: certificates::check_all(&listener_files(process), clock::wall()),
+        ..Report::default()
+    };
+    let checks = rules.clusters.iter().map(|it| async move {
+        let needs = needs(process, rules, it);
+        let cluster = Cluster::spawn(needs.spec.clone()).ok()?;
+        Some(live::check(&cluster, &needs).await)
+    });
+    for part in join_all(checks).await.into_iter().flatten() {
+        report.passed.extend(part.passed);
+        report.findings.extend(part.findings);
+    }
+    report
+}
+
+/// What the configuration relies on in the cluster of this name.
+pub(crate) fn needs_of(
+    process: &Sourced<GatewayConfig>,
+    rules: &RuleSet,
+    name: &str,
+) -> Result<Needs, String> {
+    let mut clusters = rules.clusters.iter();
+    let Some(cluster) = clusters.find(|it| it.metadata.name.as_str() == name) else {
+        let names = rules.clusters.iter().map(|it| it.metadata.name.as_str());
+        let names = names.collect::<Vec<_>>().join(", ");
+        return Err(format!(
+            "there is no UpstreamCluster named `{name}`; the configuration has: {names}"
+        ));
+    };
+    Ok(needs(process, rules, cluster))
+}
+
+/// The RBAC objects for one cluster. It is contacted only to learn the user of a token.
+pub(crate) async fn rbac(
+    process: &Sourced<GatewayConfig>,
+    rules: &RuleSet,
+    name: &str,
+) -> Result<String, String> {
+    let needs = needs_of(process, rules, name)?;
+    let user = match identity::expected_user(&needs.spec) {
+        Some(user) => user,
+        None => ask_for_user(&needs.spec)
+            .await?
+            .ok_or("the apiservers do not accept the gateway's credential")?,
+    };
+    rights::manifest(&needs.roles, &user)
+}
+
+/// The gateway's user at an apiserver; `None` if that does not accept the credential.
+pub(crate) async fn ask_for_user(spec: &ClusterSpec) -> Result<Option<String>, String> {
+    let asked = async {
+        let cluster = Cluster::spawn(spec.clone()).map_err(|error| error.to_string())?;
+        live::until_probed(&cluster).await;
+        let endpoints = cluster.endpoints_by_preference();
+        let endpoint = endpoints.first().ok_or("there is no endpoint")?;
+        identity::who_am_i(&Api::connect(&cluster, endpoint).await?, spec).await
+    };
+    let failed = |error: String| format!("cannot find the gateway's user: {error}");
+    let Some(info) = asked.await.map_err(failed)? else {
+        return Ok(None);
+    };
+    let user = match text(&info, "/username") {
+        "" => identity::expected_user(spec)
+            .ok_or_else(|| failed("a token needs Kubernetes 1.28 or newer".to_owned()))?,
+        user => user.to_owned(),
+    };
+    let is_front_proxy = spec.identity == IdentityMode::FrontProxy;
+    Ok(Some(user).filter(|it| !is_front_proxy || it == identity::FRONT_PROXY_USER))
+}
+
+/// A path as one word of a shell command that a user may copy.
+pub(crate) fn shell_word(path: &Path) -> String {
+    let text = path.display().to_string();
+    let is_plain = |it: char| it.is_ascii_alphanumeric() || "/._-".contains(it);
+    match text.chars().all(is_plain) {
+        true => text,
+        false => format!("'{}'", text.replace('\'', r"'\''")),
+    }
+}
+
+fn needs(process: &Sourced<GatewayConfig>, rules: &RuleSet, cluster: &UpstreamCluster) -> Needs {
+    let plan = lower_cluster(cluster, None);
+    let service = process.kubernetes_service.as_ref();
+    let is_published = service.is_some_and(|it| *it.cluster == plan.name);
+    let mut roles = roles(rules, cluster, &plan.upstream);
+    roles.extend(is_published.then(Role::service));
+    let file = shell_word(process.file());
+    Needs {
+        roles,
+        certificates: cluster_files(cluster),
+        pods: is_published.then(|| PodEntry {
+            certificate: material(&process.listen.tls.cert_file),
+            is_default: plan.is_default,
+            hosts: plan.hosts,
+        }),
+        print_rbac: format!("sluice check --config {file} --print-rbac {}", plan.name),
+        spec: plan.upstream,
+    }
+}
+
+fn roles(rules: &RuleSet, cluster: &UpstreamCluster, spec: &ClusterSpec) -> Vec<Role> {
+    let name = spec.name.as_str();
+    let mut roles = vec![Role::gateway(&spec.health.path)];
+    match spec.identity {
+        IdentityMode::Impersonate => roles.push(Role::impersonation()),
+        IdentityMode::FrontProxy => roles.push(Role::request_headers()),
+        IdentityMode::PassThrough => {}
+    }
+    let accounts = cluster.spec.clients.service_accounts.as_ref();
+    if accounts.is_some_and(|it| it.key_files.is_empty()) {
+        roles.push(Role::signing_keys());
+    }
+    if let Some(DiscoverySpec::Kubernetes { .. }) = spec.discovery {
+        roles.push(Role::discovery());
+    }
+    let mut caches = rules.caches.iter();
+    if let Some(cache) = caches.find(|it| it.spec.cluster.as_str() == name) {
+        let resources = cache.spec.resources.iter();
+        roles.push(Role::cache(resources.map(|it| it.as_str())));
+    }
+    let objects = rules.guards.iter();
+    let objects = objects.filter(|it| ["*", name].contains(&it.spec.cluster.as_str()));
+    let guards: Vec<_> = objects.flat_map(|it| it.spec.guards.iter()).collect();
+    if !guards.is_empty() {
+        let mut guards = guards.iter();
+        let is_wide =
+            guards.any(|it| it.deletion_limit.is_none() && it.matches.resources.is_none());
+        roles.push(Role::guards(is_wide));
+    }
+    roles
+}
+
+type Named<'a> = (&'a str, Option<&'a FilePath>, Usage);
+
+fn files(prefix: &str, named: &[Named<'_>]) -> Vec<CertificateFile> {
+    let configured = named.iter().filter_map(|&(key, file, usage)| {
+        Some(CertificateFile {
+            key: format!("{prefix}{key}"),
+            file: material(file?),
+            usage,
+        })
+    });
+    configured.collect()
+}
+
+fn listener_files(process: &GatewayConfig) -> Vec<CertificateFile> {
+    let admin = process.admin.as_ref().map(|it| &it.tls);
+    let admin_ca = admin.map(|it| &it.client_ca_file);
+    let admin = admin.map(|it| &it.cert_file);
+    let webhook = process.guard_webhook.as_ref().map(|it| &it.tls.cert_file);
+    let etcd = process.metastore.as_ref().and_then(|it| it.etcd.as_ref());
+    let etcd = etcd.and_then(|it| Some(&it.tls.as_ref()?.cert_file));
+    let listen = Some(&process.listen.tls.cert_file);
+    let named = [
+        ("listen.tls.certFile", listen, Usage::Server),
+        ("admin.tls.certFile", admin, Usage::Server),
+        ("admin.tls.clientCAFile", admin_ca, Usage::Authorities),
+        ("guardWebhook.tls.certFile", webhook, Usage::Server),
+        ("metastore.etcd.tls.certFile", etcd, Usage::Server),
+    ];
+    files("", &named)
+}
+
+fn cluster_files(cluster: &UpstreamCluster) -> Vec<CertificateFile> {
+    let spec = &cluster.spec;
+    let serving = spec.serving.as_ref().map(|it| &it.cert_file);
+    let own = spec.credentials.as_ref();
+    let own = own.and_then(|it| it.client_cert_file.as_ref());
+    let upstream_ca = spec.tls.as_ref().map(|it| &it.ca_file);
+    let client_ca = spec.clients.client_ca_file.as_ref();
+    let named = [
+        ("serving.certFile", serving, Usage::Server),
+        ("credentials.clientCertFile", own, Usage::Client),
+        ("tls.caFile", upstream_ca, Usage::Authorities),
+        ("clients.clientCAFile", client_ca, Usage::Authorities),
+    ];
+    let name = cluster.metadata.name.as_str();
+    files(&format!("cluster {name}: spec."), &named)
+}

@@ -1,0 +1,147 @@
+//! Validity periods and key usages of the configured certificates.
+
+use std::time::Duration;
+
+use rustls_pki_types::CertificateDer;
+use rustls_pki_types::pem::PemObject as _;
+use sluice_core::net::material::Material;
+use x509_parser::certificate::X509Certificate;
+use x509_parser::parse_x509_certificate;
+
+use super::Finding;
+
+/// Enough notice to renew a certificate by hand. Short-lived ones get a tenth of their lifetime.
+const NOTICE_SECONDS: i64 = 30 * 86_400;
+
+/// What a certificate file is used for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Usage {
+    Server,
+    Client,
+    /// A bundle, in which one valid certificate is enough.
+    Authorities,
+}
+
+/// A configured certificate file.
+pub(crate) struct CertificateFile {
+    /// The configuration key that names it.
+    pub(crate) key: String,
+    pub(crate) file: Material,
+    pub(crate) usage: Usage,
+}
+
+/// The well-formed certificates of a PEM text.
+pub(crate) fn parse(pem: &[u8]) -> Vec<CertificateDer<'static>> {
+    let all = CertificateDer::pem_slice_iter(pem);
+    all.map_while(Result::ok).collect()
+}
+
+/// The common name of the first certificate.
+pub(crate) fn common_name(file: &Material) -> Option<String> {
+    let all = parse(&file.read().ok()?);
+    let (_, leaf) = parse_x509_certificate(all.first()?).ok()?;
+    let name = leaf.subject().iter_common_name().next()?;
+    name.as_str().ok().map(str::to_owned)
+}
+
+/// `wall` is the time since the Unix epoch. Unreadable files are reported by whatever uses them.
+pub(crate) fn check_all(files: &[CertificateFile], wall: Duration) -> Vec<Finding> {
+    let now = i64::try_from(wall.as_secs()).unwrap_or(i64::MAX);
+    files.iter().flat_map(|it| check(it, now)).collect()
+}
+
+fn check(file: &CertificateFile, now: i64) -> Vec<Finding> {
+    let all = parse(&file.file.read().unwrap_or_default());
+    let parsed = all.iter().filter_map(|it| parse_x509_certificate(it).ok());
+    let mut parsed = parsed.map(|(_, it)| it);
+    let certificate = match file.usage {
+        Usage::Authorities => parsed.max_by_key(|it| it.validity().not_after.timestamp()),
+        Usage::Server | Usage::Client => parsed.next(),
+    };
+    let Some(certificate) = certificate else {
+        return Vec::new();
+    };
+    let name = format!("the certificate in {}", file.file.place().display());
+    let (key, validity) = (&file.key, certificate.validity());
+    let (from, until) = (validity.not_before, validity.not_after);
+    let notice = NOTICE_SECONDS.min((until.timestamp() - from.timestamp()) / 10);
+    let renew = "renew it; a running gateway picks up the new file";
+    let mut findings = Vec::new();
+    if until.timestamp() < now {
+        let problem = format!("{name} expired at {until}");
+        findings.push(Finding::error(key, problem, renew));
+    } else if from.timestamp() > now {
+        let problem = format!("{name} is not valid before {from}");
+        let fix = "correct the clock of this host, or issue the certificate again";
+        findings.push(Finding::error(key, problem, fix));
+    } else if until.timestamp() - now < notice {
+        let problem = format!("{name} expires at {until}");
+        findings.push(Finding::warning(key, problem, renew));
+    }
+    if let Some(usage) = missing_usage(&certificate, file.usage) {
+        let problem = format!("{name} lacks the usage {usage}");
+        let fix = format!("issue it with extendedKeyUsage={usage}");
+        findings.push(Finding::error(key, problem, fix));
+    }
+    findings
+}
+
+/// A certificate without the extension has every usage.
+fn missing_usage(certificate: &X509Certificate<'_>, usage: Usage) -> Option<&'static str> {
+    let has = certificate.extended_key_usage().ok()??.value;
+    match usage {
+        Usage::Server if !has.any && !has.server_auth => Some("serverAuth"),
+        Usage::Client if !has.any && !has.client_auth => Some("clientAuth"),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rcgen::{CertificateParams, ExtendedKeyUsagePurpose, KeyPair, date_time_ymd};
+
+    use super::*;
+
+    fn client_certificate(from: i32, until: i32) -> String {
+        let mut params = CertificateParams::default();
+        params.not_before = date_time_ymd(from, 1, 1);
+        params.not_after = date_time_ymd(until, 1, 1);
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+        let key = KeyPair::generate().unwrap();
+        params.self_signed(&key).unwrap().pem()
+    }
+
+    #[test]
+    fn dates_and_usages_are_reported() {
+        let now = date_time_ymd(2030, 12, 20).unix_timestamp();
+        let (old, good) = (
+            client_certificate(2020, 2021),
+            client_certificate(2030, 2040),
+        );
+        let (early, ending) = (
+            client_certificate(2035, 2040),
+            client_certificate(2030, 2031),
+        );
+        let both = format!("{old}{good}");
+        for (pem, usage, expected) in [
+            (&good, Usage::Client, None),
+            (&both, Usage::Authorities, None),
+            (&both, Usage::Client, Some((true, "expired at"))),
+            (&good, Usage::Server, Some((true, "serverAuth"))),
+            (&early, Usage::Client, Some((true, "not valid before"))),
+            (&ending, Usage::Client, Some((false, "expires at"))),
+        ] {
+            let file = CertificateFile {
+                key: "key".to_owned(),
+                file: Material::inline("a.crt".into(), pem.as_bytes().into()),
+                usage,
+            };
+            match (check(&file, now).as_slice(), expected) {
+                ([], None) => {}
+                ([it], Some((is_error, words)))
+                    if it.is_error == is_error && it.problem.contains(words) => {}
+                (found, _) => panic!("{found:?}, not {expected:?}"),
+            }
+        }
+    }
+}

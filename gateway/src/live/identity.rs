@@ -1,0 +1,229 @@
+//! Whether an apiserver authenticates the gateway, and lets it act for clients.
+
+use http::{HeaderName, StatusCode};
+use serde_json::{Value, json};
+use sluice_proxy::upstream::{Access, ClusterSpec, IdentityMode};
+
+use super::api::{Api, items, post, strings, text};
+use super::{Finding, certificates, rights};
+
+const SELF_REVIEW: &str = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
+const RULES_REVIEW: &str = "/apis/authorization.k8s.io/v1/selfsubjectrulesreviews";
+
+/// Where apiservers publish their client CAs and `--requestheader-*` flags.
+pub(crate) const AUTHENTICATION_CONFIG: &str =
+    "/api/v1/namespaces/kube-system/configmaps/extension-apiserver-authentication";
+
+/// The gateway's own user in `frontProxy` mode.
+pub(crate) const FRONT_PROXY_USER: &str = "system:sluice";
+
+/// Sent as group, UID and extra, to see which of them an apiserver reads.
+const MARK: &str = "sluice-check";
+
+pub(super) struct Identity {
+    /// `None` if the gateway is not authenticated as it should be.
+    pub(super) user: Option<String>,
+    pub(super) access: Access,
+    pub(super) findings: Vec<Finding>,
+}
+
+/// The user that the configuration implies; unknown for a token.
+pub(crate) fn expected_user(spec: &ClusterSpec) -> Option<String> {
+    match spec.identity {
+        IdentityMode::FrontProxy => Some(FRONT_PROXY_USER.to_owned()),
+        _ => certificates::common_name(spec.credentials.client_cert_file.as_ref()?),
+    }
+}
+
+/// The apiserver's `UserInfo` for the gateway; `None` if it does not authenticate the gateway.
+/// Before Kubernetes 1.28 there is no way to ask, and the result is null.
+pub(crate) async fn who_am_i(api: &Api, spec: &ClusterSpec) -> Result<Option<Value>, String> {
+    let mut request = post(SELF_REVIEW);
+    if spec.identity == IdentityMode::FrontProxy {
+        let names = &spec.request_headers;
+        let extra = names.extra_prefixes.first().map(|it| format!("{it}check"));
+        let plain = [names.group.first(), names.uid.first()];
+        let plain = plain.into_iter().flatten().map(HeaderName::to_string);
+        for name in plain.chain(extra) {
+            request = request.header(name, MARK);
+        }
+    }
+    let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
+    let reply = api.send(request, Some(review)).await?;
+    let is_anonymous = text(&reply.body, "/message").contains("\"system:anonymous\"");
+    match reply.status {
+        StatusCode::UNAUTHORIZED => Ok(None),
+        StatusCode::FORBIDDEN if is_anonymous => Ok(None),
+        StatusCode::NOT_FOUND => Ok(Some(Value::Null)),
+        _ => {
+            let user = reply.ok()?.pointer("/status/userInfo").cloned();
+            let user = user.ok_or("the response is not a SelfSubjectReview")?;
+            Ok(Some(user).filter(|it| text(it, "/username") != "system:anonymous"))
+        }
+    }
+}
+
+pub(super) async fn check(
+    api: &Api,
+    spec: &ClusterSpec,
+    endpoint: &str,
+) -> Result<Identity, String> {
+    let rejected = |finding: Finding| Identity {
+        user: None,
+        access: match spec.identity {
+            // Clients bring their own credentials.
+            IdentityMode::PassThrough => Access::Accepted,
+            _ => Access::Rejected(finding.problem.clone()),
+        },
+        findings: vec![finding],
+    };
+    let Some(info) = who_am_i(api, spec).await? else {
+        return Ok(rejected(unauthenticated(spec, endpoint)));
+    };
+    let user = match text(&info, "/username") {
+        "" => expected_user(spec).unwrap_or_else(|| "its token's user".to_owned()),
+        name => name.to_owned(),
+    };
+    let (mut access, mut findings) = (Access::Accepted, Vec::new());
+    match spec.identity {
+        IdentityMode::FrontProxy if user != FRONT_PROXY_USER => {
+            let problem = format!("it ignores the identity headers: every client would be {user}");
+            let finding = Finding::error(endpoint, problem, front_proxy_fix(spec));
+            return Ok(rejected(finding));
+        }
+        IdentityMode::FrontProxy if !info.is_null() => {
+            findings = ignored_headers(&info, spec, endpoint);
+        }
+        IdentityMode::Impersonate if impersonates_nobody(api).await? => {
+            access = Access::Rejected(format!("{user} may not impersonate anyone"));
+        }
+        _ => {}
+    }
+    Ok(Identity {
+        user: Some(user),
+        access,
+        findings,
+    })
+}
+
+/// The finding for a 401 to the gateway's credential.
+pub(crate) fn unauthenticated(spec: &ClusterSpec, endpoint: &str) -> Finding {
+    let credentials = &spec.credentials;
+    let fix = if spec.identity == IdentityMode::FrontProxy {
+        front_proxy_fix(spec)
+    } else if let Some(file) = &credentials.client_cert_file {
+        format!(
+            "replace {} with a valid certificate for clientAuth, signed by a CA in the apiserver's --client-ca-file",
+            file.place().display()
+        )
+    } else if let Some(file) = &credentials.token_file {
+        format!("put a valid token in {}", file.place().display())
+    } else {
+        "set spec.credentials".to_owned()
+    };
+    Finding::error(endpoint, "it does not accept the gateway's credential", fix)
+}
+
+fn front_proxy_fix(spec: &ClusterSpec) -> String {
+    let certificate = spec.credentials.client_cert_file.as_ref();
+    let name = certificate.and_then(certificates::common_name);
+    let header = spec.request_headers.user.first().map(HeaderName::as_str);
+    format!(
+        "the apiserver needs the CA of the gateway's certificate in --requestheader-client-ca-file, {} in --requestheader-allowed-names, and {} in --requestheader-username-headers",
+        name.as_deref().unwrap_or("its common name"),
+        header.unwrap_or_default(),
+    )
+}
+
+fn ignored_headers(info: &Value, spec: &ClusterSpec, endpoint: &str) -> Vec<Finding> {
+    let names = &spec.request_headers;
+    let first = |names: &[HeaderName]| names.first().map(HeaderName::to_string);
+    let checks = [
+        (
+            "group-headers",
+            first(&names.group),
+            strings(info, "/groups").contains(&MARK),
+        ),
+        ("uid-headers", first(&names.uid), text(info, "/uid") == MARK),
+        (
+            "extra-headers-prefix",
+            names.extra_prefixes.first().map(ToString::to_string),
+            strings(info, "/extra/check") == [MARK],
+        ),
+    ];
+    let ignored = checks.into_iter().filter(|(_, _, is_read)| !is_read);
+    let findings = ignored.filter_map(|(flag, name, _)| {
+        let name = name?;
+        let problem = format!("it ignores the header {name}");
+        let fix = format!(
+            "start it with --requestheader-{flag}={name}, or list its own names in spec.identity.requestHeaders"
+        );
+        // kubeadm does not set the UID flag, and authorization does not use the UID.
+        Some(match flag {
+            "uid-headers" => Finding::warning(endpoint, problem, fix),
+            _ => Finding::error(endpoint, problem, fix),
+        })
+    });
+    findings.collect()
+}
+
+/// True only with proof. The right may be limited to some names, or come from a webhook.
+async fn impersonates_nobody(api: &Api) -> Result<bool, String> {
+    let users = json!({"resourceAttributes": {"verb": "impersonate", "resource": "users"}});
+    if rights::is_allowed(api, users).await? {
+        return Ok(false);
+    }
+    let review = json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectRulesReview",
+        "spec": {"namespace": "default"}});
+    let review = api.send(post(RULES_REVIEW), Some(review)).await?.ok()?;
+    let rules = items(&review, "/status/resourceRules").iter();
+    let mut verbs = rules.flat_map(|rule| strings(rule, "/verbs"));
+    let is_complete = review.pointer("/status/incomplete") == Some(&Value::Bool(false));
+    Ok(is_complete && !verbs.any(|it| it == "*" || it.starts_with("impersonate")))
+}
+
+/// The values of `--requestheader-FLAG` in the object at [`AUTHENTICATION_CONFIG`].
+pub(crate) fn flag_values(config: &Value, flag: &str) -> Vec<String> {
+    let list = text(config, &format!("/data/requestheader-{flag}"));
+    serde_json::from_str(list).unwrap_or_default()
+}
+
+/// Finds identity headers that apiservers trust and the gateway does not remove.
+pub(super) async fn check_header_flags(
+    api: &Api,
+    spec: &ClusterSpec,
+    subject: &str,
+) -> Vec<Finding> {
+    if spec.identity != IdentityMode::FrontProxy {
+        return Vec::new();
+    }
+    // A missing permission is a finding of its own.
+    let reply = api.get(AUTHENTICATION_CONFIG).await;
+    let config = reply.map(|it| it.body).unwrap_or_default();
+    let names = &spec.request_headers;
+    let plain = names.user.iter().chain(&names.uid).chain(&names.group);
+    let plain: Vec<&str> = plain.map(HeaderName::as_str).collect();
+    let mut findings = Vec::new();
+    for (flag, key) in [
+        ("username-headers", "username"),
+        ("uid-headers", "uid"),
+        ("group-headers", "group"),
+        ("extra-headers-prefix", "extraPrefixes"),
+    ] {
+        for name in flag_values(&config, flag) {
+            let lower = name.to_ascii_lowercase();
+            let mut prefixes = names.extra_prefixes.iter();
+            let is_removed = lower.starts_with("x-remote-")
+                || prefixes.any(|it| lower.starts_with(&**it))
+                || (key != "extraPrefixes" && plain.contains(&lower.as_str()));
+            if !is_removed {
+                let problem = format!(
+                    "--requestheader-{flag} lists {name}, which the gateway does not remove from requests, so clients can forge their identity"
+                );
+                let fix = format!("add {name} to spec.identity.requestHeaders.{key}");
+                findings.push(Finding::error(subject, problem, fix));
+            }
+        }
+    }
+    findings
+}

@@ -1,0 +1,271 @@
+//! Checks a configuration against the running cluster: for `sluice check --live`, the log and
+//! `/readyz`.
+//!
+//! Only reads and reviews are sent, on separate connections, so nothing in the cluster changes.
+//! Each finding names what is wrong and how to fix it.
+
+pub(crate) mod api;
+pub(crate) mod certificates;
+pub(crate) mod identity;
+mod monitor;
+pub(crate) mod rights;
+pub(crate) mod service;
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use sluice_core::net::material::Material;
+use sluice_core::runtime::clock;
+use sluice_proxy::upstream::{Access, Cluster, ClusterSpec, EndpointView, ProbeState};
+
+use self::api::Api;
+use self::certificates::CertificateFile;
+use self::rights::Role;
+
+pub(crate) use monitor::{monitor, readiness};
+
+/// Longer than the default connect and health timeouts.
+const PROBED_MAX: Duration = Duration::from_secs(10);
+
+const ONLY_APISERVERS: &str = "list only apiservers as endpoints";
+
+/// What a cluster's configuration relies on.
+pub(crate) struct Needs {
+    pub(crate) spec: ClusterSpec,
+    pub(crate) roles: Vec<Role>,
+    pub(crate) certificates: Vec<CertificateFile>,
+    /// Set if the gateway is published in this cluster's `kubernetes` Service.
+    pub(crate) pods: Option<PodEntry>,
+    /// The command that prints the RBAC objects.
+    pub(crate) print_rbac: String,
+}
+
+/// How requests of pods reach a cluster.
+pub(crate) struct PodEntry {
+    /// The listener's certificate, which clients get that connect to an IP address.
+    pub(crate) certificate: Material,
+    pub(crate) is_default: bool,
+    pub(crate) hosts: Vec<String>,
+}
+
+/// Something that is wrong.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Finding {
+    pub(crate) is_error: bool,
+    /// An endpoint, a cluster or a configuration key.
+    pub(crate) subject: String,
+    pub(crate) problem: String,
+    pub(crate) fix: String,
+}
+
+impl Finding {
+    fn error(subject: &str, problem: impl Into<String>, fix: impl Into<String>) -> Self {
+        Finding {
+            is_error: true,
+            subject: subject.to_owned(),
+            problem: problem.into(),
+            fix: fix.into(),
+        }
+    }
+
+    fn warning(subject: &str, problem: impl Into<String>, fix: impl Into<String>) -> Self {
+        Finding {
+            is_error: false,
+            ..Finding::error(subject, problem, fix)
+        }
+    }
+
+    pub(crate) fn log(&self) {
+        let (subject, problem, fix) = (&self.subject, &self.problem, self.fix.as_str());
+        match self.is_error {
+            true => tracing::error!(fix, "{subject}: {problem}"),
+            false => tracing::warn!(fix, "{subject}: {problem}"),
+        }
+    }
+}
+
+/// The result of a check.
+#[derive(Debug, Default)]
+pub(crate) struct Report {
+    /// A line for each endpoint that accepts the gateway.
+    pub(crate) passed: Vec<String>,
+    pub(crate) findings: Vec<Finding>,
+}
+
+impl Report {
+    pub(crate) fn errors(&self) -> usize {
+        self.findings.iter().filter(|it| it.is_error).count()
+    }
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // Some of the text comes from servers and certificates.
+        let plain = |text: &str| text.replace(char::is_control, " ");
+        for line in &self.passed {
+            writeln!(f, "ok: {}", plain(line))?;
+        }
+        for it in &self.findings {
+            let level = if it.is_error { "error" } else { "warning" };
+            writeln!(f, "{level}: {}: {}", it.subject, plain(&it.problem))?;
+            writeln!(f, "  fix: {}", plain(&it.fix))?;
+        }
+        Ok(())
+    }
+}
+
+/// Waits until every endpoint of a new cluster has had its first health check.
+pub(crate) async fn until_probed(cluster: &Cluster) {
+    let until = clock::now() + PROBED_MAX;
+    let is_waiting = || {
+        let all = cluster.endpoints();
+        !cluster.is_probed() || all.iter().any(|it| it.probe == ProbeState::Unprobed)
+    };
+    while is_waiting() && clock::now() < until {
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+/// Checks everything once, at every endpoint that responds.
+pub(crate) async fn check(cluster: &Cluster, needs: &Needs) -> Report {
+    until_probed(cluster).await;
+    if needs.spec.discovery.is_some() {
+        // Discovery does not report when it is done; it needs one request.
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        until_probed(cluster).await;
+    }
+    let (mut report, mut responding) = (Report::default(), Vec::new());
+    report.findings = certificates::check_all(&needs.certificates, clock::wall());
+    for endpoint in cluster.endpoints() {
+        match unusable(cluster, &endpoint) {
+            Some(finding) => report.findings.push(finding),
+            None => responding.push(endpoint.id),
+        }
+    }
+    if cluster.endpoints().is_empty() {
+        let (problem, fix) = ("no endpoint was found", "check spec.discovery");
+        let finding = Finding::error(&subject(needs), problem, fix);
+        report.findings.push(finding);
+    }
+    let visits = visit_all(cluster, needs, &responding).await;
+    for visit in &visits {
+        report.findings.extend(visit.findings.iter().cloned());
+        if let Some((_, user)) = &visit.session
+            && !visit.findings.iter().any(|it| it.is_error)
+        {
+            let line = format!("{} authenticates the gateway as {user}", visit.endpoint);
+            report.passed.push(line);
+        }
+    }
+    if let Some((api, user)) = visits.iter().find_map(|it| it.session.as_ref()) {
+        report.findings.extend(settings(api, user, needs).await.0);
+    }
+    report
+}
+
+fn subject(needs: &Needs) -> String {
+    format!("cluster {}", needs.spec.name)
+}
+
+/// What the health checks say is wrong with an endpoint.
+fn unusable(cluster: &Cluster, endpoint: &EndpointView) -> Option<Finding> {
+    if cluster.excludes(&endpoint.id) {
+        let problem = "the endpoint is a gateway, so it gets no requests";
+        return Some(Finding::error(&endpoint.id, problem, ONLY_APISERVERS));
+    }
+    if !matches!(endpoint.probe, ProbeState::Unready | ProbeState::Unprobed) {
+        return None;
+    }
+    let problem = endpoint.probe_fault.as_deref().unwrap_or("no response");
+    let fix = if cluster.is_gateway(&endpoint.id) {
+        ONLY_APISERVERS
+    } else {
+        connection_fix(problem)
+    };
+    Some(Finding::error(&endpoint.id, problem, fix))
+}
+
+/// Health checks keep only the text of an error.
+fn connection_fix(problem: &str) -> &'static str {
+    if problem.contains("not signed by a CA") {
+        "set spec.tls.caFile to the CA of the apiservers' serving certificates"
+    } else if problem.contains("not valid for name") {
+        "set spec.tls.serverName to a name in the apiserver's certificate"
+    } else if problem.contains("invalid peer certificate") {
+        "renew the apiserver's serving certificate, with the usage serverAuth"
+    } else if problem.contains("fatal alert") {
+        "give the gateway a client certificate that the endpoint trusts, in spec.credentials"
+    } else if problem.contains(" returned ") {
+        "run `kubectl get --raw '/readyz?verbose'` against this apiserver to see what fails"
+    } else {
+        "start the apiserver, or correct the URL in spec.endpoints"
+    }
+}
+
+/// How one endpoint treats the gateway.
+struct Visit {
+    endpoint: Arc<str>,
+    findings: Vec<Finding>,
+    /// `None` if the responses allow no conclusion.
+    access: Option<Access>,
+    /// The connection and the gateway's user, if it was authenticated.
+    session: Option<(Api, String)>,
+}
+
+async fn visit_all(cluster: &Cluster, needs: &Needs, endpoints: &[Arc<str>]) -> Vec<Visit> {
+    join_all(endpoints.iter().map(|it| visit(cluster, needs, it))).await
+}
+
+async fn visit(cluster: &Cluster, needs: &Needs, endpoint: &Arc<str>) -> Visit {
+    let mut visit = Visit {
+        endpoint: Arc::clone(endpoint),
+        findings: Vec::new(),
+        access: None,
+        session: None,
+    };
+    let checked = async {
+        let api = Api::connect(cluster, endpoint).await?;
+        let identity = identity::check(&api, &needs.spec, endpoint).await?;
+        Ok::<_, String>((api, identity))
+    };
+    match checked.await {
+        Ok((api, identity)) => {
+            visit.findings = identity.findings;
+            visit.access = Some(identity.access);
+            visit.session = identity.user.map(|user| (api, user));
+        }
+        Err(error) => visit.findings.push(Finding::warning(
+            endpoint,
+            format!("cannot verify the gateway's identity: {error}"),
+            "check that the endpoint is a ready kube-apiserver, and that the role system:basic-user is bound",
+        )),
+    }
+    visit
+}
+
+/// Checks what all apiservers of a cluster share. Also returns whether pods could use the gateway,
+/// unless a request failed.
+async fn settings(api: &Api, user: &str, needs: &Needs) -> (Vec<Finding>, Option<bool>) {
+    let subject = subject(needs);
+    let mut findings = rights::check(api, user, needs, &subject).await;
+    findings.extend(identity::check_header_flags(api, &needs.spec, &subject).await);
+    let Some(entry) = &needs.pods else {
+        return (findings, None);
+    };
+    let serves_pods = match service::check(api, entry, &needs.spec).await {
+        Ok(found) if found.is_empty() => rights::serves_pods(api, &needs.spec).await.ok(),
+        Ok(found) => {
+            findings.extend(found);
+            Some(false)
+        }
+        Err(error) => {
+            let problem = format!("cannot read the Service: {error}");
+            let fix = "grant the permissions for kubernetesService";
+            findings.push(Finding::error(service::SUBJECT, problem, fix));
+            None
+        }
+    };
+    (findings, serves_pods)
+}

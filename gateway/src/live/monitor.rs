@@ -1,0 +1,185 @@
+//! Repeats the live checks in a running gateway, logs what changes, and feeds `/readyz`.
+//!
+//! It sends requests only to endpoints that health checks have shown to be running kube-apiservers.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use arc_swap::ArcSwap;
+use sluice_core::runtime::clock;
+use sluice_proxy::upstream::{Access, Cluster, ProbeState};
+
+use super::{Finding, Needs, certificates, identity, settings, unusable, visit_all};
+use crate::snapshot::{RoutingSnapshot, Target};
+
+/// How soon a new endpoint is noticed. Readiness waits for the first check.
+const TICK: Duration = Duration::from_millis(200);
+
+/// Two small requests per endpoint, which notice a revoked credential.
+const IDENTITY_EVERY: Duration = Duration::from_secs(15);
+
+/// While the gateway is rejected, an operator is waiting for the fix to take effect.
+const REJECTED_EVERY: Duration = Duration::from_secs(2);
+
+/// Permissions take a few dozen requests, so they are checked rarely while all is well. After an error
+/// the interval starts at [`REJECTED_EVERY`] and doubles up to [`ERRORS_EVERY`].
+const SETTINGS_EVERY: Duration = Duration::from_secs(600);
+const ERRORS_EVERY: Duration = Duration::from_secs(60);
+
+/// Findings that have been logged.
+#[derive(Default)]
+struct Logged(Vec<Finding>);
+
+impl Logged {
+    fn update(&mut self, now: Vec<Finding>) {
+        for finding in now.iter().filter(|it| !self.0.contains(it)) {
+            finding.log();
+        }
+        for old in self.0.iter().filter(|it| !now.contains(it)) {
+            tracing::info!("no longer reported: {}: {}", old.subject, old.problem);
+        }
+        self.0 = now;
+    }
+}
+
+struct Monitor {
+    cluster: Arc<Cluster>,
+    needs: Needs,
+    serves_pods: Arc<AtomicBool>,
+    /// The last conclusive result of each endpoint that is up.
+    access: HashMap<Arc<str>, Access>,
+    settings_due: Instant,
+    settings_retry: Duration,
+    of_certificates: Logged,
+    of_endpoints: Logged,
+    of_settings: Logged,
+}
+
+/// Runs until it is dropped. If the cluster has [`Needs::pods`], it keeps `serves_pods` current.
+pub(crate) async fn monitor(cluster: Arc<Cluster>, needs: Needs, serves_pods: Arc<AtomicBool>) {
+    let mut monitor = Monitor {
+        cluster: Arc::clone(&cluster),
+        needs,
+        serves_pods,
+        access: HashMap::new(),
+        settings_due: clock::now(),
+        settings_retry: REJECTED_EVERY,
+        of_certificates: Logged::default(),
+        of_endpoints: Logged::default(),
+        of_settings: Logged::default(),
+    };
+    let (mut due, mut known) = (clock::now(), Vec::new());
+    loop {
+        let states = cluster.endpoints().into_iter();
+        let states: Vec<_> = states.map(|it| (it.id, it.probe)).collect();
+        if clock::now() >= due || states != known {
+            known = states;
+            monitor.round().await;
+            due = clock::now() + monitor.interval();
+        }
+        tokio::time::sleep(TICK).await;
+    }
+}
+
+impl Monitor {
+    fn interval(&self) -> Duration {
+        match self.cluster.access() {
+            Some(Access::Rejected(_)) => REJECTED_EVERY,
+            _ => match self.settings_due.checked_duration_since(clock::now()) {
+                Some(left) => left.min(IDENTITY_EVERY),
+                None => IDENTITY_EVERY,
+            },
+        }
+    }
+
+    async fn round(&mut self) {
+        let (cluster, needs) = (&self.cluster, &self.needs);
+        let of_files = certificates::check_all(&needs.certificates, clock::wall());
+        self.of_certificates.update(of_files);
+        let checkable = cluster.checkable_endpoints();
+        self.access.retain(|id, _| checkable.contains(id));
+        let mut findings = Vec::new();
+        for endpoint in cluster.endpoints() {
+            let fault = endpoint.probe_fault.as_deref().unwrap_or_default();
+            match endpoint.probe {
+                ProbeState::Unready => findings.extend(unusable(cluster, &endpoint)),
+                ProbeState::Refusing if fault.ends_with("401 Unauthorized") => {
+                    findings.push(identity::unauthenticated(&needs.spec, &endpoint.id));
+                }
+                _ => {}
+            }
+        }
+        // Apiservers restart, and one that is down is no error of this gateway.
+        findings.iter_mut().for_each(|it| it.is_error = false);
+        let visits = visit_all(cluster, needs, &checkable).await;
+        for visit in &visits {
+            let before = self.access.get(&visit.endpoint).cloned();
+            let access = visit.access.clone().or_else(|| before.clone());
+            let access = access.unwrap_or(Access::Accepted);
+            if before.is_some_and(|it| it != access) {
+                (self.settings_due, self.settings_retry) = (clock::now(), REJECTED_EVERY);
+            }
+            self.access
+                .insert(Arc::clone(&visit.endpoint), access.clone());
+            cluster.set_access(&visit.endpoint, access);
+            findings.extend(visit.findings.iter().cloned());
+        }
+        self.of_endpoints.update(findings);
+        if clock::now() >= self.settings_due
+            && let Some((api, user)) = visits.iter().find_map(|it| it.session.as_ref())
+        {
+            let (findings, serves_pods) = settings(api, user, needs).await;
+            let mut is_well = !findings.iter().any(|it| it.is_error);
+            if needs.pods.is_some() {
+                // A request that fails under load must not take a working replica out of the Service.
+                if let Some(serves_pods) = serves_pods {
+                    self.serves_pods.store(serves_pods, Ordering::Relaxed);
+                }
+                is_well &= serves_pods == Some(true);
+            }
+            let pause = match is_well {
+                true => SETTINGS_EVERY,
+                false => self.settings_retry,
+            };
+            self.settings_retry = ERRORS_EVERY.min(self.settings_retry * 2);
+            self.settings_due = clock::now() + pause;
+            self.of_settings.update(findings);
+        }
+    }
+}
+
+/// The `access` check of `/readyz`. As with outages, one working cluster keeps the gateway ready.
+pub(crate) fn readiness(
+    snapshot: Arc<ArcSwap<RoutingSnapshot>>,
+) -> impl Fn() -> Result<(), String> + Send + Sync + 'static {
+    let was_accepted = AtomicBool::new(false);
+    move || {
+        let (snapshot, mut reasons) = (snapshot.load(), Vec::new());
+        for route in snapshot.routes() {
+            let access = match &route.target {
+                Target::Api(_) => Some(Access::Accepted),
+                Target::Upstream(cluster) => cluster.access(),
+            };
+            let name = &route.name;
+            match access {
+                None => {}
+                Some(Access::Rejected(reason)) => reasons.push(format!(
+                    "no apiserver accepts the gateway in {name}: {reason}; run `sluice check --live`"
+                )),
+                Some(Access::Unchecked) if !was_accepted.load(Ordering::Relaxed) => {
+                    reasons.push(format!("access to {name} has not been checked yet"));
+                }
+                Some(_) => {
+                    was_accepted.store(true, Ordering::Relaxed);
+                    return Ok(());
+                }
+            }
+        }
+        match reasons.is_empty() {
+            true => Ok(()),
+            false => Err(reasons.join("; ")),
+        }
+    }
+}

@@ -1,0 +1,300 @@
+//! The permissions that each feature needs. The same list is checked against the cluster and printed
+//! as RBAC objects, so the two cannot differ.
+
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+use sluice_proxy::upstream::{ClusterSpec, IdentityMode};
+
+use super::api::{Api, post};
+use super::{Finding, Needs};
+use crate::publish::LEASE;
+
+const ACCESS_REVIEW: &str = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
+const RBAC: &str = "rbac.authorization.k8s.io";
+const AUTHENTICATION: &str = "authentication.k8s.io";
+
+/// Stand for `*` in the impersonation rule: every identity that the gateway forwards has these.
+const IMPERSONATED: [&str; 2] = [
+    "uids",
+    "userextras/authentication.kubernetes.io/credential-id",
+];
+
+/// The permissions of one feature.
+pub(crate) struct Role {
+    name: &'static str,
+    purpose: &'static str,
+    /// Empty for a ClusterRole.
+    namespace: &'static str,
+    rules: Vec<Rule>,
+    /// False if a narrower grant may be enough.
+    is_required: bool,
+}
+
+struct Rule {
+    verbs: &'static [&'static str],
+    group: String,
+    /// A resource, or a path that starts with a slash.
+    resource: String,
+    /// Empty for all objects.
+    name: &'static str,
+}
+
+fn rule(verbs: &'static [&'static str], group: &str, resource: &str) -> Rule {
+    named(verbs, group, resource, "")
+}
+
+fn named(verbs: &'static [&'static str], group: &str, resource: &str, name: &'static str) -> Rule {
+    Rule {
+        verbs,
+        group: group.to_owned(),
+        resource: resource.to_owned(),
+        name,
+    }
+}
+
+impl Role {
+    fn new(name: &'static str, purpose: &'static str, rules: Vec<Rule>) -> Self {
+        Role {
+            name,
+            purpose,
+            namespace: "",
+            rules,
+            is_required: true,
+        }
+    }
+
+    fn within(self, namespace: &'static str) -> Self {
+        Role { namespace, ..self }
+    }
+
+    pub(crate) fn gateway(health_path: &str) -> Self {
+        let path = health_path.split('?').next().unwrap_or_default();
+        let rules = vec![
+            rule(&["create"], AUTHENTICATION, "tokenreviews"),
+            rule(&["create"], "authorization.k8s.io", "subjectaccessreviews"),
+            rule(&["get"], "", path),
+        ];
+        Role::new("sluice-gateway", "reviews and health checks", rules)
+    }
+
+    pub(crate) fn impersonation() -> Self {
+        let verbs = &["impersonate"];
+        let rules = ["users", "groups", "serviceaccounts"].map(|it| rule(verbs, "", it));
+        let mut rules = Vec::from(rules);
+        rules.push(rule(verbs, AUTHENTICATION, "*"));
+        Role::new("sluice-impersonates", "forwarding requests", rules)
+    }
+
+    pub(crate) fn request_headers() -> Self {
+        let name = "extension-apiserver-authentication";
+        let rules = vec![named(&["get"], "", "configmaps", name)];
+        let purpose = "checking the request-header flags";
+        Role {
+            is_required: false,
+            ..Role::new("sluice-request-headers", purpose, rules).within("kube-system")
+        }
+    }
+
+    pub(crate) fn signing_keys() -> Self {
+        let rules = vec![rule(&["get"], "", "/openid/v1/jwks")];
+        let purpose = "verifying service account tokens";
+        Role::new("sluice-signing-keys", purpose, rules)
+    }
+
+    /// Each resource is `plural` or `plural.group`.
+    pub(crate) fn cache<'a>(resources: impl Iterator<Item = &'a str>) -> Self {
+        let rules = resources.map(|it| {
+            let (plural, group) = it.split_once('.').unwrap_or((it, ""));
+            rule(&["list", "watch"], group, plural)
+        });
+        Role::new("sluice-cache", "the watch cache", rules.collect())
+    }
+
+    pub(crate) fn guards(cover_all_resources: bool) -> Self {
+        let rules = vec![rule(&["get", "list", "watch"], "*", "*")];
+        Role {
+            is_required: cover_all_resources,
+            ..Role::new("sluice-guards", "guards", rules)
+        }
+    }
+
+    pub(crate) fn discovery() -> Self {
+        let verbs = &["get", "list", "watch"];
+        let slice = named(verbs, "discovery.k8s.io", "endpointslices", "kubernetes");
+        Role::new("sluice-discovery", "discovering apiservers", vec![slice]).within("default")
+    }
+
+    pub(crate) fn service() -> Self {
+        let verbs = &["get", "create", "patch"];
+        let rules = vec![
+            named(&["get"], "", "services", "kubernetes"),
+            named(verbs, "discovery.k8s.io", "endpointslices", "kubernetes"),
+            named(&["create", "patch"], "coordination.k8s.io", "leases", LEASE),
+        ];
+        Role::new("sluice-service", "kubernetesService", rules).within("default")
+    }
+
+    /// Each permission in words, with the `spec` of its access review.
+    fn reviews(&self) -> Vec<(String, Value)> {
+        let mut reviews = Vec::new();
+        for rule in &self.rules {
+            let resources = match (rule.group.as_str(), rule.resource.as_str()) {
+                (AUTHENTICATION, "*") => IMPERSONATED.to_vec(),
+                (_, resource) => vec![resource],
+            };
+            for resource in resources {
+                let each = rule.verbs.iter();
+                reviews.extend(each.map(|verb| review(verb, resource, rule, self.namespace)));
+            }
+        }
+        reviews
+    }
+
+    fn objects(&self, user: &str) -> [Value; 2] {
+        let (kind, metadata) = match self.namespace {
+            "" => ("ClusterRole", json!({"name": self.name})),
+            namespace => ("Role", json!({"name": self.name, "namespace": namespace})),
+        };
+        let rules = self.rules.iter().map(|it| match it.name {
+            _ if it.resource.starts_with('/') => {
+                json!({"nonResourceURLs": [it.resource], "verbs": it.verbs})
+            }
+            "" => json!({"apiGroups": [it.group], "resources": [it.resource], "verbs": it.verbs}),
+            name => json!({"apiGroups": [it.group], "resources": [it.resource],
+                "resourceNames": [name], "verbs": it.verbs}),
+        });
+        let (version, rules) = (format!("{RBAC}/v1"), rules.collect::<Vec<_>>());
+        [
+            json!({"apiVersion": version, "kind": kind, "metadata": metadata, "rules": rules}),
+            json!({"apiVersion": version, "kind": format!("{kind}Binding"), "metadata": metadata,
+                "roleRef": {"apiGroup": RBAC, "kind": kind, "name": self.name},
+                "subjects": [{"apiGroup": RBAC, "kind": "User", "name": user}]}),
+        ]
+    }
+}
+
+fn review(verb: &str, resource: &str, rule: &Rule, namespace: &str) -> (String, Value) {
+    if resource.starts_with('/') {
+        let spec = json!({"nonResourceAttributes": {"verb": verb, "path": resource}});
+        return (format!("{verb} {resource}"), spec);
+    }
+    let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
+    let mut words = format!("{verb} {resource}");
+    let parts = [
+        (".", &*rule.group),
+        ("/", subresource),
+        (" ", rule.name),
+        (" in ", namespace),
+    ];
+    for (separator, part) in parts {
+        if !part.is_empty() {
+            words = format!("{words}{separator}{part}");
+        }
+    }
+    let attributes = json!({"verb": verb, "group": rule.group, "resource": resource,
+        "subresource": subresource, "name": rule.name, "namespace": namespace});
+    (words, json!({"resourceAttributes": attributes}))
+}
+
+/// Whether the gateway's own user has the permission in an access review's `spec`.
+pub(super) async fn is_allowed(api: &Api, spec: Value) -> Result<bool, String> {
+    let review = json!({"apiVersion": "authorization.k8s.io/v1",
+        "kind": "SelfSubjectAccessReview", "spec": spec});
+    let review = api.send(post(ACCESS_REVIEW), Some(review)).await?.ok()?;
+    let allowed = review.pointer("/status/allowed").and_then(Value::as_bool);
+    allowed.ok_or_else(|| "the response is not a SelfSubjectAccessReview".to_owned())
+}
+
+async fn missing(api: &Api, role: &Role) -> Result<Vec<String>, String> {
+    let (words, specs): (Vec<_>, Vec<_>) = role.reviews().into_iter().unzip();
+    let results = join_all(specs.into_iter().map(|it| is_allowed(api, it))).await;
+    let mut missing = Vec::new();
+    for (words, is_allowed) in words.into_iter().zip(results) {
+        if !is_allowed? {
+            missing.push(words);
+        }
+    }
+    Ok(missing)
+}
+
+pub(super) async fn check(api: &Api, user: &str, needs: &Needs, subject: &str) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for role in &needs.roles {
+        let missing = match missing(api, role).await {
+            Ok(missing) if missing.is_empty() => continue,
+            Ok(missing) => missing.join(", "),
+            Err(error) => {
+                let problem = format!("cannot verify the permissions of {user}: {error}");
+                let fix = "allow it to create selfsubjectaccessreviews";
+                findings.push(Finding::warning(subject, problem, fix));
+                break;
+            }
+        };
+        let purpose = role.purpose;
+        findings.push(Finding {
+            is_error: role.is_required,
+            subject: subject.to_owned(),
+            problem: format!("{user} lacks permissions for {purpose}: {missing}"),
+            fix: format!("{} | kubectl apply -f -", needs.print_rbac),
+        });
+    }
+    findings
+}
+
+/// Whether the gateway may authenticate the requests of pods, and forward them.
+pub(super) async fn serves_pods(api: &Api, spec: &ClusterSpec) -> Result<bool, String> {
+    let mut roles = vec![Role::gateway(&spec.health.path)];
+    roles.extend((spec.identity == IdentityMode::Impersonate).then(Role::impersonation));
+    for role in &roles {
+        if !missing(api, role).await?.is_empty() {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
+/// API Priority and Fairness sees the impersonated user, so this matches only the gateway's own calls.
+fn flow_schema(name: &str, level: &str, precedence: u32, user: &str, verbs: &[&str]) -> Value {
+    json!({
+        "apiVersion": "flowcontrol.apiserver.k8s.io/v1",
+        "kind": "FlowSchema",
+        "metadata": {"name": name},
+        "spec": {
+            "priorityLevelConfiguration": {"name": level},
+            "matchingPrecedence": precedence,
+            "distinguisherMethod": {"type": "ByUser"},
+            "rules": [{
+                "subjects": [{"kind": "User", "user": {"name": user}}],
+                "resourceRules": [{"verbs": verbs, "apiGroups": ["*"], "resources": ["*"],
+                    "namespaces": ["*"], "clusterScope": true}],
+                "nonResourceRules": [{"verbs": verbs, "nonResourceURLs": ["*"]}],
+            }],
+        },
+    })
+}
+
+/// The roles, their bindings and the gateway's FlowSchemas, as commented YAML.
+pub(crate) fn manifest(roles: &[Role], user: &str) -> Result<String, String> {
+    let mut objects = Vec::new();
+    for role in roles {
+        let [object, binding] = role.objects(user);
+        objects.push((format!("# For {}.\n", role.purpose), object));
+        objects.push((String::new(), binding));
+    }
+    let feeds = &["list", "watch"];
+    objects.push((
+        "# The gateway's lists are large, so they queue apart from its reviews.\n".to_owned(),
+        flow_schema("sluice-gateway-feeds", "workload-high", 450, user, feeds),
+    ));
+    objects.push((
+        "# Clients wait for the gateway's reviews, so these must not queue behind clients.\n"
+            .to_owned(),
+        flow_schema("sluice-gateway", "system", 451, user, &["*"]),
+    ));
+    let mut text = String::new();
+    for (comment, object) in objects {
+        let yaml = serde_saphyr::to_string(&object).map_err(|error| error.to_string())?;
+        text += &format!("---\n{comment}{yaml}");
+    }
+    Ok(text)
+}

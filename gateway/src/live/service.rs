@@ -1,0 +1,81 @@
+//! Whether pods could use the gateway through the `kubernetes` Service.
+
+use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::server::ParsedCertificate;
+use rustls_pki_types::{ServerName, UnixTime};
+use sluice_core::net::tls::Pem;
+use sluice_core::runtime::clock;
+use sluice_proxy::upstream::ClusterSpec;
+
+use super::api::{Api, text};
+use super::{Finding, PodEntry, certificates};
+
+pub(super) const SUBJECT: &str = "kubernetesService";
+
+pub(crate) const SERVICE: &str = "/api/v1/namespaces/default/services/kubernetes";
+
+/// Clients that do not use the Service's address use this name.
+pub(crate) const SERVICE_NAME: &str = "kubernetes.default.svc";
+
+pub(super) async fn check(
+    api: &Api,
+    entry: &PodEntry,
+    spec: &ClusterSpec,
+) -> Result<Vec<Finding>, String> {
+    let service = api.get(SERVICE).await?.ok()?;
+    let names = [text(&service, "/spec/clusterIP"), SERVICE_NAME];
+    let mut findings = check_certificate(entry, spec, &names);
+    for name in names {
+        if !entry.is_default && !entry.hosts.iter().any(|it| it == name) {
+            let problem = format!("requests for {name} do not reach cluster {}", spec.name);
+            let fix = format!("set its spec.default to true, or add {name} to its spec.hosts");
+            findings.push(Finding::error(SUBJECT, problem, fix));
+        }
+    }
+    Ok(findings)
+}
+
+/// Pods verify the gateway as they verify an apiserver.
+fn check_certificate(entry: &PodEntry, spec: &ClusterSpec, names: &[&str]) -> Vec<Finding> {
+    let file = entry.certificate.place().display();
+    let fix = format!(
+        "issue listen.tls.certFile from the CA of the apiservers' certificates, for {}",
+        names.join(" and ")
+    );
+    let finding = |problem: String| Finding::error(SUBJECT, problem, &fix);
+    let chain = certificates::parse(&entry.certificate.read().unwrap_or_default());
+    let parsed = chain
+        .split_first()
+        .map(|(leaf, rest)| (ParsedCertificate::try_from(leaf), rest));
+    let Some((Ok(leaf), intermediates)) = parsed else {
+        return vec![finding(format!("{file} contains no valid certificate"))];
+    };
+    let mut findings = Vec::new();
+    for name in names {
+        let parsed = ServerName::try_from(*name);
+        if !parsed.is_ok_and(|it| verify_server_name(&leaf, &it).is_ok()) {
+            findings.push(finding(format!("{file} is not valid for {name}")));
+        }
+    }
+    if let Some(ca) = &spec.tls.ca_file
+        && let Ok(text) = &ca.read()
+        && let file = ca.place()
+        && let Ok(roots) = (Pem { file, text }).roots()
+    {
+        let provider = rustls::crypto::aws_lc_rs::default_provider();
+        let algorithms = provider.signature_verification_algorithms.all;
+        let now = UnixTime::since_unix_epoch(clock::wall());
+        let verified = verify_server_cert_signed_by_trust_anchor(
+            &leaf,
+            &roots,
+            intermediates,
+            now,
+            algorithms,
+        );
+        if let Err(error) = verified {
+            let file = entry.certificate.place().display();
+            findings.push(finding(format!("pods would not trust {file}: {error}")));
+        }
+    }
+    findings
+}

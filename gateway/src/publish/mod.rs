@@ -1,0 +1,233 @@
+//! Publishes gateway replicas as the endpoints of the `kubernetes` Service.
+//!
+//! There is no leader. Every second, each ready replica reads the EndpointSlice, renews its heartbeat
+//! in a shared Lease, and corrects the slice by compare-and-swap. The slice is read first, so every
+//! live replica that it lists has a heartbeat in the Lease. It is never left empty.
+
+mod members;
+mod objects;
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use sluice_core::runtime::clock;
+use sluice_core::runtime::drain::Drain;
+use sluice_proxy::upstream::Cluster;
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+
+use self::members::Members;
+use crate::live::api::Api;
+
+pub(crate) use objects::Slice;
+
+/// The Lease in the namespace `default` that holds the heartbeats.
+pub(crate) const LEASE: &str = "sluice-gateways";
+
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Short enough to try another apiserver before the other replicas give up on this one.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The longest that withdrawing delays a shutdown. After that, the other replicas do it.
+const WITHDRAW_MAX: Duration = Duration::from_secs(3);
+
+/// A condition that lasts is logged this often.
+const WARN_EVERY: Duration = Duration::from_secs(60);
+
+/// This process, as the publisher sees it.
+pub(crate) struct Replica {
+    /// A wildcard stands for the local address that routes to an apiserver.
+    pub(crate) address: SocketAddr,
+    pub(crate) cluster: Box<dyn Fn() -> Option<Arc<Cluster>> + Send + Sync>,
+    pub(crate) is_ready: Box<dyn Fn() -> bool + Send + Sync>,
+    pub(crate) drain: Drain,
+}
+
+/// The running task.
+pub(crate) struct Publisher {
+    leave: CancellationToken,
+    task: JoinHandle<Option<()>>,
+}
+
+impl Publisher {
+    /// `stop` ends it without withdrawing, as a process must whose successor has the same address.
+    pub(crate) fn spawn(replica: Replica, stop: CancellationToken) -> Self {
+        let leave = CancellationToken::new();
+        let task = Task {
+            replica,
+            api: None,
+            attempts: 0,
+            members: Members::default(),
+            joined: None,
+            is_listed: false,
+            warned: None,
+        };
+        let running = stop.run_until_cancelled_owned(Box::pin(task.run(leave.clone())));
+        let task = tokio::spawn(running);
+        Publisher { leave, task }
+    }
+}
+
+/// Takes this replica out of the Service, and returns when that is done or has timed out.
+pub(crate) async fn withdraw(publisher: Option<Publisher>) {
+    if let Some(Publisher { leave, task }) = publisher {
+        leave.cancel();
+        if tokio::time::timeout(WITHDRAW_MAX, task).await.is_err() {
+            tracing::warn!("could not withdraw from the kubernetes Service in time");
+        }
+    }
+}
+
+/// The local address from which `url` is reached. It sends no packet.
+pub(crate) async fn local_address(url: &str) -> Option<IpAddr> {
+    let url: http::Uri = url.parse().ok()?;
+    let host = url.host()?.trim_matches(['[', ']']);
+    let remote = tokio::net::lookup_host((host, url.port_u16().unwrap_or(443))).await;
+    let remote = remote.ok()?.next()?;
+    let any = match remote {
+        SocketAddr::V4(_) => IpAddr::from(Ipv4Addr::UNSPECIFIED),
+        SocketAddr::V6(_) => IpAddr::from(Ipv6Addr::UNSPECIFIED),
+    };
+    let socket = UdpSocket::bind((any, 0)).ok()?;
+    socket.connect(remote).ok()?;
+    Some(socket.local_addr().ok()?.ip()).filter(|it| !it.is_loopback())
+}
+
+struct Task {
+    replica: Replica,
+    api: Option<Api>,
+    /// Connections so far; each goes to the next apiserver.
+    attempts: usize,
+    members: Members,
+    /// The address under which this replica may have a heartbeat.
+    joined: Option<SocketAddr>,
+    is_listed: bool,
+    warned: Option<(String, Instant)>,
+}
+
+impl Task {
+    async fn run(mut self, leave: CancellationToken) {
+        while !self.replica.drain.is_handed_over() {
+            let is_leaving = leave.is_cancelled();
+            let is_ready = !is_leaving && (self.replica.is_ready)();
+            if (is_ready || self.joined.is_some())
+                && let Err(error) = self.step(is_ready).await
+            {
+                self.warn(format!("cannot update the kubernetes Service: {error}"));
+            }
+            if !is_leaving {
+                leave
+                    .run_until_cancelled(tokio::time::sleep(INTERVAL))
+                    .await;
+            } else if self.joined.is_some() {
+                tokio::time::sleep(INTERVAL / 10).await;
+            } else {
+                return;
+            }
+        }
+    }
+
+    /// The connection is kept only after a success.
+    async fn step(&mut self, is_ready: bool) -> Result<(), String> {
+        let cluster = (self.replica.cluster)().ok_or("its cluster is not configured")?;
+        let api = match self.api.take() {
+            Some(api) => api,
+            None => self.connect(&cluster).await?,
+        };
+        let own = match self.joined {
+            Some(own) => own,
+            None => self.own_address(&cluster).await?,
+        };
+        self.joined = Some(own);
+        match is_ready {
+            true => self.renew(&api, own).await?,
+            false => self.leave(&api, own).await?,
+        }
+        self.api = Some(api);
+        Ok(())
+    }
+
+    async fn connect(&mut self, cluster: &Cluster) -> Result<Api, String> {
+        let endpoints = cluster.usable_endpoints();
+        self.attempts = self.attempts.wrapping_add(1);
+        let endpoint = endpoints.get(self.attempts % endpoints.len().max(1));
+        let mut api = Api::connect(cluster, endpoint.ok_or("no apiserver is ready")?).await?;
+        api.options.timeout = TIMEOUT;
+        Ok(api)
+    }
+
+    async fn own_address(&self, cluster: &Cluster) -> Result<SocketAddr, String> {
+        let address = self.replica.address;
+        if !address.ip().is_unspecified() {
+            return Ok(address);
+        }
+        for endpoint in cluster.usable_endpoints() {
+            if let Some(ip) = local_address(&endpoint).await {
+                return Ok(SocketAddr::new(ip, address.port()));
+            }
+        }
+        Err("cannot find this host's address; set kubernetesService.advertiseAddress".to_owned())
+    }
+
+    async fn renew(&mut self, api: &Api, own: SocketAddr) -> Result<(), String> {
+        let slice = Slice::read(api).await?;
+        let value = clock::wall().as_millis().to_string();
+        let heartbeats = objects::heartbeat(api, own, Some(&value)).await?;
+        self.members.observe(heartbeats.into_iter());
+        let mut wanted = self.members.others(&slice.listed, own);
+        if let Some(other) = wanted.first().filter(|it| it.port() != own.port()) {
+            self.warn(format!(
+                "not joining the kubernetes Service as {own}, because {other} is in it; all replicas need the same port"
+            ));
+            return Ok(());
+        }
+        wanted.insert(own);
+        if self.is_listed && !slice.is_of_gateways {
+            self.warn(
+                "the endpoints of the kubernetes Service were overwritten; start every apiserver with --endpoint-reconciler-type=none".to_owned(),
+            );
+        }
+        if wanted != slice.listed || !slice.is_of_gateways {
+            if !slice.replace(api, &wanted).await? {
+                return Ok(());
+            }
+            tracing::info!(endpoints = ?wanted, "updated the kubernetes Service");
+        }
+        self.is_listed = true;
+        if let Some(dead) = self.members.expired().filter(|it| *it != own) {
+            objects::heartbeat(api, dead, None).await?;
+        }
+        Ok(())
+    }
+
+    async fn leave(&mut self, api: &Api, own: SocketAddr) -> Result<(), String> {
+        let slice = Slice::read(api).await?;
+        let heartbeats = objects::heartbeat(api, own, None).await?;
+        self.members.observe(heartbeats.into_iter());
+        let others = self.members.others(&slice.listed, own);
+        if slice.is_of_gateways && slice.listed.contains(&own) {
+            if others.is_empty() {
+                tracing::warn!(
+                    "this was the last replica in the kubernetes Service; pods cannot reach the API until a gateway is ready"
+                );
+            } else if slice.replace(api, &others).await? {
+                tracing::info!("withdrew from the kubernetes Service");
+            } else {
+                return Ok(());
+            }
+        }
+        (self.joined, self.is_listed) = (None, false);
+        Ok(())
+    }
+
+    fn warn(&mut self, message: String) {
+        let now = clock::now();
+        let is_repeat = |(last, at): &(String, Instant)| *last == message && now < *at + WARN_EVERY;
+        if !self.warned.as_ref().is_some_and(is_repeat) {
+            tracing::warn!("{message}");
+            self.warned = Some((message, now));
+        }
+    }
+}

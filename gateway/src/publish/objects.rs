@@ -1,0 +1,112 @@
+//! Reads and writes the EndpointSlice and the Lease, by server-side apply.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+
+use http::header::CONTENT_TYPE;
+use http::{Request, StatusCode};
+use serde_json::{Value, json};
+use sluice_proxy::upstream::PUBLISHED_BY;
+
+use super::LEASE;
+use crate::live::api::{Api, Reply, items, text};
+
+const SLICE: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes";
+const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
+
+/// Each replica has one annotation on the Lease, with its address and a changing value.
+const HEARTBEAT: &str = "replica.sluice.io/";
+
+/// The `kubernetes` EndpointSlice.
+#[derive(Debug, Default)]
+pub(crate) struct Slice {
+    /// Empty if the slice does not exist.
+    version: String,
+    pub(crate) is_of_gateways: bool,
+    pub(crate) listed: BTreeSet<SocketAddr>,
+}
+
+impl Slice {
+    pub(crate) async fn read(api: &Api) -> Result<Slice, String> {
+        let reply = api.get(SLICE).await?;
+        if reply.status == StatusCode::NOT_FOUND {
+            return Ok(Slice::default());
+        }
+        let slice = reply.ok()?;
+        let port = slice.pointer("/ports/0/port").and_then(Value::as_u64);
+        let port = port.and_then(|it| u16::try_from(it).ok());
+        let listed = items(&slice, "/endpoints").iter().filter_map(|it| {
+            let ip: IpAddr = text(it, "/addresses/0").parse().ok()?;
+            Some(SocketAddr::new(ip, port?))
+        });
+        let labels = slice.pointer("/metadata/labels");
+        let manager = labels.and_then(|it| it.get(PUBLISHED_BY.0));
+        Ok(Slice {
+            version: text(&slice, "/metadata/resourceVersion").to_owned(),
+            is_of_gateways: manager.is_some_and(|it| it == PUBLISHED_BY.1),
+            listed: listed.collect(),
+        })
+    }
+
+    /// Lists `addresses`, which share a port. Returns false if the slice has changed since it was read.
+    pub(super) async fn replace(
+        &self,
+        api: &Api,
+        addresses: &BTreeSet<SocketAddr>,
+    ) -> Result<bool, String> {
+        let first = addresses.first().ok_or("no address to publish")?;
+        let endpoint = |it: &SocketAddr| json!({"addresses": [it.ip().to_string()], "conditions": {"ready": true}});
+        let slice = json!({
+            "apiVersion": "discovery.k8s.io/v1",
+            "kind": "EndpointSlice",
+            "metadata": {
+                "name": "kubernetes",
+                "resourceVersion": self.version,
+                "labels": {"kubernetes.io/service-name": "kubernetes", (PUBLISHED_BY.0): PUBLISHED_BY.1},
+            },
+            "addressType": if first.is_ipv4() { "IPv4" } else { "IPv6" },
+            "endpoints": addresses.iter().map(endpoint).collect::<Vec<_>>(),
+            "ports": [{"name": "https", "protocol": "TCP", "port": first.port()}],
+        });
+        let reply = apply(api, SLICE, "sluice", slice).await?;
+        if reply.status == StatusCode::CONFLICT {
+            return Ok(false);
+        }
+        reply.ok().map(|_| true)
+    }
+}
+
+/// Sets a replica's heartbeat, or with `None` removes it, and returns the heartbeats of all.
+pub(super) async fn heartbeat(
+    api: &Api,
+    replica: SocketAddr,
+    value: Option<&str>,
+) -> Result<Vec<(SocketAddr, String)>, String> {
+    // Annotation names allow neither colons nor a leading hyphen.
+    let id = format!("ip-{}-{}", replica.ip(), replica.port()).replace(':', "-");
+    let metadata = match value {
+        Some(value) => {
+            let (key, value) = (format!("{HEARTBEAT}{id}"), format!("{replica} {value}"));
+            json!({"name": LEASE, "annotations": {key: value}})
+        }
+        None => json!({"name": LEASE}),
+    };
+    let lease =
+        json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": metadata});
+    let (path, manager) = (format!("{LEASES}/{LEASE}"), format!("sluice-{id}"));
+    let lease = apply(api, &path, &manager, lease).await?.ok()?;
+    let annotations = lease.pointer("/metadata/annotations");
+    let annotations = annotations.and_then(Value::as_object).into_iter().flatten();
+    let heartbeats = annotations.filter_map(|(key, value)| {
+        key.strip_prefix(HEARTBEAT)?;
+        let (address, value) = value.as_str()?.split_once(' ')?;
+        Some((address.parse().ok()?, value.to_owned()))
+    });
+    Ok(heartbeats.collect())
+}
+
+async fn apply(api: &Api, path: &str, manager: &str, object: Value) -> Result<Reply, String> {
+    let request = Request::patch(format!("{path}?fieldManager={manager}&force=true"));
+    let request = request.header(CONTENT_TYPE, "application/apply-patch+yaml");
+    api.send(request, Some(object)).await
+}
