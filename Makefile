@@ -9,7 +9,7 @@ RELEASED ?= d96eefa
 export TEST_BUILD = --locked --workspace --features sluice-gateway/injected-faults
 
 .DEFAULT_GOAL := help
-.PHONY: help run build test test-unit test-build compat verify verify-scripts verify-fmt verify-lint verify-docs verify-tidy fix-fmt bench fuzz parts conformance robustness faults audit dist reproduce
+.PHONY: help run demo rollout build test test-unit test-build compat verify verify-scripts verify-fmt verify-lint verify-docs verify-tidy fix-fmt bench fuzz parts conformance robustness faults audit dist reproduce
 
 help: ## show this
 	@awk -F':.*## ' '/^[a-z-]+:.*## /{printf "  make %-12s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -19,6 +19,12 @@ run: export CARGO_PROFILE_RELEASE_LTO = thin
 run: export CARGO_PROFILE_RELEASE_CODEGEN_UNITS = 4
 run: ## all-in-one on the embedded engine: prints a kubeconfig and the dashboard's address
 	$(CARGO) run --locked --release --bin sluice -- run --dev $(ARGS)
+
+demo: export CARGO_PROFILE_RELEASE_LTO = thin
+demo: export CARGO_PROFILE_RELEASE_CODEGEN_UNITS = 4
+demo: ## a real control plane behind the gateway, with a misbehaving client; SLUICE= to use a built binary (needs Go)
+	$(if $(SLUICE),,$(CARGO) build --locked --release --bin sluice)
+	@SLUICE="$(or $(SLUICE),target/release/sluice)" e2e/demo.sh
 
 build: ## the release binary, target/release/sluice
 	$(CARGO) build --locked --release --bin sluice
@@ -75,6 +81,9 @@ robustness: test-build ## the store under kills and failing disks for SECONDS=, 
 faults: ## the faults of a gateway at full length, NAME= to choose (fault_10); needs a machine of its own
 	$(CARGO) build --locked --release --bin sluice
 	SLUICE=$(CURDIR)/target/release/sluice SLUICE_FAULTS_FULL=1 $(CARGO) test --locked --workspace --config profile.dev.package.sluice-e2e.opt-level=2 --test faults $(NAME) -- --include-ignored --nocapture --test-threads=1
+
+rollout: test-build ## move the kubernetes Service to the gateways and back, with apiserver restarts (needs root)
+	$(CARGO) test $(TEST_BUILD) --test gateway the_service_moves_to_the_gateways_and_back -- --ignored --nocapture
 
 audit: ## the dependencies against RustSec's advisories (fetches them, or ADVISORIES= a copy)
 	e2e/supply.sh audit

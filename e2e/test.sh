@@ -100,6 +100,7 @@ all)
         filter='all()'
         optional+=" | (binary(store) & test(/^replicas::/) - test(::cluster::) - ($(unrunnable_replica_tests)))"
         has_tools 'the installed chart and the metrics' helm promtool && include deploy::cluster::the_chart
+        has ip nsenter && unshare --net ip link add type veth 2>/dev/null && include three_commands_protect_a_kubeadm_cluster
         has go jq openssl curl script tput && include a_few_groups_of_kubernetes_own_kubectl_suite
     else
         echo "skipping the end-to-end suites that use real parts: install Go to build them" >&2

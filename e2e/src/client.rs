@@ -112,6 +112,13 @@ impl Client {
         self
     }
 
+    /// The same client connecting to another address.
+    #[must_use]
+    pub fn with_address(mut self, address: &str) -> Self {
+        address.clone_into(&mut self.address);
+        self
+    }
+
     /// The same client asking for another server name.
     #[must_use]
     pub fn with_server_name(mut self, name: &str) -> Self {

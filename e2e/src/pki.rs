@@ -41,6 +41,12 @@ impl Authority {
         Authority::made(dir, name, None)
     }
 
+    /// Its private key, PEM.
+    #[must_use]
+    pub fn key_pem(&self) -> String {
+        self.issuer.key().serialize_pem()
+    }
+
     /// Makes an intermediate with this serial number.
     ///
     /// # Panics

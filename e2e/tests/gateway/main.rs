@@ -16,5 +16,6 @@ mod overload;
 mod profiles;
 mod protobuf;
 mod replicas;
+mod setup;
 mod traces;
 mod upgrade;

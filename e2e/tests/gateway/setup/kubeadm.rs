@@ -1,0 +1,247 @@
+//! The three commands on a kubeadm cluster, and pods that then use the gateways.
+
+use std::fs;
+use std::time::Instant;
+
+use serde_json::json;
+use sluice_e2e::client::Client;
+use sluice_e2e::pki::Leaf;
+use sluice_e2e::process::{Process, eventually};
+use sluice_e2e::robust::replicas::in_namespace;
+
+use super::findings;
+use super::nodes::{CLUSTER_IP, LIMIT, NODES, Nodes, SLICES, contains, until_status};
+
+const NO_RECONCILER: &str = "--endpoint-reconciler-type=none";
+const INIT: &str = "init --kubeconfig admin.conf --ca-cert ca.crt --ca-key ca.key --listen :8443 \
+                    --admin-listen :9443 --publish-service --out site";
+
+const RULE: &str = "\
+apiVersion: sluice.io/v1alpha1
+kind: RateRules
+metadata: {name: pods}
+spec:
+  cluster: kubernetes
+  rules:
+  - name: discovery
+    match: {users: ['system:serviceaccount:default:app'], nonResourcePaths: [/apis]}
+    rate: {perSecond: 0.01, burst: 2}
+";
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs network namespaces; `make test` runs it where it can create them"]
+async fn three_commands_protect_a_kubeadm_cluster() {
+    if !in_namespace() {
+        return;
+    }
+    let nodes = Nodes::start(&[NO_RECONCILER]).await;
+    // As the apiservers published it before they got that flag; the next test has the restarts.
+    let endpoints = NODES.map(|it| json!({"addresses": [it]}));
+    let slice = json!({
+        "metadata": {"name": "kubernetes", "labels": {"kubernetes.io/service-name": "kubernetes"}},
+        "addressType": "IPv4", "endpoints": endpoints, "ports": [{"name": "https", "port": 6443}],
+    });
+    nodes.create(SLICES, &slice).await;
+    init(&nodes).await;
+    findings::init_loses_nothing(&nodes, INIT);
+
+    let mut first = run(&nodes, 0);
+    a_gateway_without_permissions_is_not_ready(&nodes).await;
+    grant(&nodes).await;
+    until_status(&admin(&nodes, 0), "/readyz", 200).await;
+    let mut second = run(&nodes, 1);
+    nodes.until_endpoints(&[0, 1], 8443).await;
+    let token = token(&nodes);
+    for address in nodes.endpoints().await {
+        a_pod_is_limited(&nodes, &address, &token).await;
+    }
+
+    first.kill();
+    let killed = Instant::now();
+    nodes.until_endpoints(&[1], 8443).await;
+    println!("a killed replica was removed after {:?}", killed.elapsed());
+    pods_work(&nodes, &token).await;
+
+    first = run(&nodes, 0);
+    nodes.until_endpoints(&[0, 1], 8443).await;
+    findings::check_names_each_mistake(&nodes).await;
+    second.signal(rustix::process::Signal::TERM);
+    nodes.until_endpoints(&[0], 8443).await;
+    until_logged(&nodes, 1, "withdrew from the kubernetes Service").await;
+    pods_work(&nodes, &token).await;
+    first.signal(rustix::process::Signal::TERM);
+    until_logged(&nodes, 0, "this was the last replica").await;
+    assert_eq!(nodes.endpoints().await, [format!("{}:8443", NODES[0])]);
+    second.kill();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "restarts apiservers, and needs network namespaces; run it with `make rollout`"]
+async fn the_service_moves_to_the_gateways_and_back() {
+    if !in_namespace() {
+        return;
+    }
+    let mut nodes = Nodes::start(&[]).await;
+    nodes.until_endpoints(&[0, 1], 6443).await;
+    init(&nodes).await;
+    grant(&nodes).await;
+    let token = token(&nodes);
+    let gateways = [run(&nodes, 0), run(&nodes, 1)];
+    until_logged(&nodes, 0, NO_RECONCILER).await;
+    for n in 0..2 {
+        pods_work(&nodes, &token).await;
+        nodes.restart_apiserver(n, &[NO_RECONCILER]).await;
+    }
+    nodes.until_endpoints(&[0, 1], 8443).await;
+    pods_work(&nodes, &token).await;
+
+    // The emergency command of docs/in-cluster-clients.md.
+    drop(gateways);
+    let patch = json!({"endpoints": [{"addresses": [NODES[0]]}], "ports": [{"name": "https", "port": 6443}]});
+    let command = "-n default patch endpointslice kubernetes --type merge -p";
+    let (mut command, patch): (Vec<_>, _) = (command.split(' ').collect(), patch.to_string());
+    command.push(&patch);
+    nodes.kubectl.ok(&command);
+    nodes.until_endpoints(&[0], 6443).await;
+    pods_work(&nodes, &token).await;
+    let gateway = run(&nodes, 1);
+    nodes.until_endpoints(&[1], 8443).await;
+
+    for n in 0..2 {
+        nodes.restart_apiserver(n, &[]).await;
+    }
+    drop(gateway);
+    nodes.until_endpoints(&[0, 1], 6443).await;
+    pods_work(&nodes, &token).await;
+    let path = format!("{SLICES}/kubernetes");
+    let slice = nodes.direct(0).once("GET", &path, "").await.unwrap().json();
+    let labels = json!({"kubernetes.io/service-name": "kubernetes"});
+    assert_eq!(slice["metadata"]["labels"], labels);
+}
+
+/// Runs the first command, and gives each node its copy.
+async fn init(nodes: &Nodes) {
+    let admin = nodes
+        .ca
+        .issue("other-admin", &["kubeadm:cluster-admins"], &[]);
+    let admin = Client::new(0, &nodes.ca.ca, Some(&admin));
+    let admin = admin.with_address(&format!("{}:6443", NODES[0]));
+    let published = "/api/v1/namespaces/kube-system/configmaps/extension-apiserver-authentication";
+    until_status(&admin, published, 200).await;
+    until_status(
+        &admin,
+        "/api/v1/namespaces/default/services/kubernetes",
+        200,
+    )
+    .await;
+    nodes.sluice(INIT, 0);
+    let cluster = nodes.read("site/rules/cluster.yaml");
+    contains(&cluster, &NODES);
+    contains(
+        &cluster,
+        &["anonymous: true", "constrainedImpersonation: true"],
+    );
+    fs::write(nodes.path("site/rules/limits.yaml"), RULE).unwrap();
+    nodes.copy("site", "site-0");
+    nodes.copy("site", "site-1");
+}
+
+/// Runs the second command.
+async fn grant(nodes: &Nodes) {
+    let rbac = nodes.path("site/rbac.yaml");
+    nodes.kubectl.ok(&["apply", "-f", rbac.to_str().unwrap()]);
+    let report = eventually("a clean check", LIMIT, || async {
+        let output = nodes.command(0, findings::CHECK).output().unwrap();
+        let report = String::from_utf8(output.stdout).unwrap();
+        let errors = String::from_utf8(output.stderr).unwrap();
+        output.status.success().then_some(report).ok_or(errors)
+    })
+    .await;
+    let passed = report.matches("authenticates the gateway as sluice-gateway");
+    assert_eq!(passed.count(), 2, "{report}");
+    assert!(!report.contains("warning"), "{report}");
+}
+
+/// Runs the third command.
+fn run(nodes: &Nodes, n: usize) -> Process {
+    let mut command = nodes.command(n, &format!("run --config site-{n}/sluice.yaml"));
+    Process::start(&format!("sluice-{n}"), nodes.dir.path(), &mut command)
+}
+
+fn admin(nodes: &Nodes, n: usize) -> Client {
+    let operator = Leaf {
+        cert: nodes.path("site/tls/operator.crt"),
+        key: nodes.path("site/tls/operator.key"),
+        public_key: Default::default(),
+    };
+    let client = Client::new(0, &nodes.path("site/tls/admin-ca.crt"), Some(&operator));
+    let client = client.with_address(&format!("{}:9443", NODES[n]));
+    client.with_server_name(NODES[n])
+}
+
+async fn until_logged(nodes: &Nodes, n: usize, text: &str) {
+    eventually(text, LIMIT, || async {
+        let log = nodes.read(&format!("sluice-{n}.log"));
+        log.contains(text).then_some(()).ok_or(log)
+    })
+    .await;
+}
+
+async fn a_gateway_without_permissions_is_not_ready(nodes: &Nodes) {
+    let missing = [
+        "impersonate serviceaccounts",
+        "impersonate uids.authentication.k8s.io",
+        "create tokenreviews.authentication.k8s.io",
+        "watch endpointslices.discovery.k8s.io",
+        "patch leases.coordination.k8s.io sluice-gateways in default",
+        "--print-rbac kubernetes | kubectl apply -f -",
+    ];
+    contains(&nodes.sluice(findings::CHECK, 1), &missing);
+    for text in missing {
+        until_logged(nodes, 0, text).await;
+    }
+    let response = admin(nodes, 0).once("GET", "/readyz", "").await.unwrap();
+    assert_eq!(response.status, 500, "{response:?}");
+    let reason = String::from_utf8_lossy(&response.body);
+    contains(&reason, &["sluice-gateway may not impersonate anyone"]);
+    nodes.until_endpoints(&[0, 1], 6443).await;
+    let printed = nodes.sluice("check --config site/sluice.yaml --print-rbac kubernetes", 0);
+    assert_eq!(printed, nodes.read("site/rbac.yaml"));
+}
+
+fn token(nodes: &Nodes) -> String {
+    nodes.kubectl.ok(&["create", "serviceaccount", "app"]);
+    let token = nodes.kubectl.ok(&["create", "token", "app"]);
+    token.trim().to_owned()
+}
+
+/// A client with the in-cluster configuration, whose connection kube-proxy sent to `endpoint`.
+fn pod(nodes: &Nodes, endpoint: &str) -> Client {
+    let client = Client::new(0, &nodes.ca.ca, None).with_address(endpoint);
+    client.with_server_name(CLUSTER_IP)
+}
+
+async fn pods_work(nodes: &Nodes, token: &str) {
+    let endpoints = nodes.endpoints().await;
+    assert!(!endpoints.is_empty());
+    for endpoint in endpoints {
+        let path = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
+        let pod = pod(nodes, &endpoint).with_token(token);
+        let review = pod.once("POST", path, "{}").await.unwrap().json();
+        let user = &review["status"]["userInfo"]["username"];
+        assert_eq!(user, "system:serviceaccount:default:app", "{review}");
+    }
+}
+
+async fn a_pod_is_limited(nodes: &Nodes, endpoint: &str, token: &str) {
+    let anonymous = pod(nodes, endpoint).with_server_name("kubernetes.default.svc.cluster.local");
+    let health = anonymous.once("GET", "/healthz", "").await.unwrap();
+    assert_eq!(health.status, 200, "{health:?}");
+    let pod = pod(nodes, endpoint).with_token(token);
+    for status in [200, 200, 429] {
+        let response = pod.once("GET", "/apis", "").await.unwrap();
+        assert_eq!(response.status, status, "{response:?}");
+        let origin = response.headers.get("x-sluice-origin");
+        assert_eq!(origin.is_some_and(|it| it == "limit"), status == 429);
+    }
+}

@@ -1,0 +1,11 @@
+//! Setting a gateway up: `init`, `check --live`, and the `kubernetes` Service.
+#![expect(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    reason = "tests fail loudly"
+)]
+
+mod findings;
+mod kubeadm;
+mod nodes;
+mod peers;

@@ -1,0 +1,276 @@
+//! Two control-plane nodes as kubeadm sets them up, each in its own network namespace.
+//!
+//! The test's namespace is the rest of the network: it holds the bridge, the store and the clients.
+
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+use std::time::Duration;
+
+use rcgen::{ExtendedKeyUsagePurpose, SanType};
+use serde_json::{Value, json};
+use sluice_e2e::client::Client;
+use sluice_e2e::kubectl::Kubectl;
+use sluice_e2e::parts::Parts;
+use sluice_e2e::pki::{Authority, Leaf};
+use sluice_e2e::process::{Process, eventually};
+use sluice_e2e::sluice::binary;
+
+pub(super) const LIMIT: Duration = Duration::from_secs(120);
+pub(super) const NODES: [&str; 2] = ["192.168.77.10", "192.168.77.11"];
+pub(super) const CLUSTER_IP: &str = "10.96.0.1";
+pub(super) const SLICES: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices";
+const BRIDGE: &str = "192.168.77.1";
+
+pub(super) struct Nodes {
+    // Fields drop in order: the processes go before their directory.
+    apiservers: [Option<Process>; 2],
+    /// Each keeps a namespace alive.
+    holders: Vec<Process>,
+    _store: Process,
+    parts: Parts,
+    pub(super) ca: Authority,
+    /// In `system:masters`, for the test's own requests.
+    root: Leaf,
+    pub(super) kubectl: Kubectl,
+    pub(super) dir: tempfile::TempDir,
+}
+
+fn succeed(command: &mut Command) {
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{command:?}: {output:?}");
+}
+
+fn ip(arguments: &str) {
+    succeed(Command::new("ip").args(arguments.split(' ')));
+}
+
+fn enter(holder: &Process, program: impl AsRef<std::ffi::OsStr>) -> Command {
+    let mut command = Command::new("nsenter");
+    let target = format!("--target={}", holder.id());
+    command.args(["--net", &target]).arg(program);
+    command
+}
+
+async fn add_node(dir: &std::path::Path, n: usize) -> Process {
+    let mut command = Command::new("unshare");
+    let holder = Process::start("holder", dir, command.args(["--net", "sleep", "900"]));
+    let pid = holder.id();
+    eventually("the namespace", LIMIT, || async {
+        let name = fs::read_to_string(format!("/proc/{pid}/comm")).unwrap();
+        (name == "sleep\n").then_some(()).ok_or(name)
+    })
+    .await;
+    ip(&format!(
+        "link add name node{n} type veth peer name eth0 netns {pid}"
+    ));
+    ip(&format!("link set node{n} master br0 up"));
+    let address = format!("address add {}/24 dev eth0", NODES[n]);
+    for arguments in ["link set lo up", &address, "link set eth0 up"] {
+        succeed(enter(&holder, "ip").args(arguments.split(' ')));
+    }
+    holder
+}
+
+fn serving(ca: &Authority, name: &str, addresses: &[&str]) -> Leaf {
+    let names = [
+        "kubernetes",
+        "kubernetes.default.svc",
+        "kubernetes.default.svc.cluster.local",
+    ];
+    ca.issue_with(name, &[], &names, |params| {
+        let addresses = addresses.iter();
+        let addresses = addresses.map(|it| SanType::IpAddress(it.parse().unwrap()));
+        params.subject_alt_names.extend(addresses);
+        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
+    })
+}
+
+impl Nodes {
+    /// Call it only inside the test's own namespace. `flags` are added to kubeadm's.
+    pub(super) async fn start(flags: &[&str]) -> Nodes {
+        let parts = Parts::require(&["kube-apiserver", "kubectl"]);
+        let dir = tempfile::tempdir().unwrap();
+        let at = dir.path();
+        ip("link add name br0 type bridge");
+        ip(&format!("address add {BRIDGE}/24 dev br0"));
+        ip("link set br0 up");
+        let holders = vec![add_node(at, 0).await, add_node(at, 1).await];
+        let ca = Authority::new(at, "ca");
+        fs::write(at.join("ca.key"), ca.key_pem()).unwrap();
+        for (n, address) in NODES.iter().enumerate() {
+            serving(&ca, &format!("apiserver-{n}"), &[address, CLUSTER_IP]);
+        }
+        let _ = ca.issue("sa", &[], &[]);
+        let _ = Authority::new(at, "front-proxy-ca").issue("front-proxy-client", &[], &[]);
+        let etcd = Authority::new(at, "etcd-ca");
+        serving(&etcd, "etcd", &[BRIDGE]);
+        let _ = etcd.issue("etcd-client", &[], &[]);
+        let store = format!(
+            "metastore serve --data-dir store --listen-client-urls https://{BRIDGE}:2379 \
+             --trusted-ca-file etcd-ca.crt --cert-file etcd.crt --key-file etcd.key"
+        );
+        let mut command = Command::new(binary());
+        let store = Process::start("store", at, command.args(store.split(' ')).current_dir(at));
+        let _ = ca.issue("kubernetes-admin", &["kubeadm:cluster-admins"], &[]);
+        let server = format!("https://{}:6443", NODES[0]);
+        let config = json!({
+            "apiVersion": "v1", "kind": "Config", "current-context": "admin@kubernetes",
+            "contexts": [{"name": "admin@kubernetes", "context": {"cluster": "kubernetes", "user": "admin"}}],
+            "clusters": [{"name": "kubernetes", "cluster": {"server": server, "certificate-authority": "ca.crt"}}],
+            "users": [{"name": "admin", "user":
+                {"client-certificate": "kubernetes-admin.crt", "client-key": "kubernetes-admin.key"}}],
+        });
+        fs::write(at.join("admin.conf"), config.to_string()).unwrap();
+        let mut nodes = Nodes {
+            apiservers: [None, None],
+            holders,
+            _store: store,
+            kubectl: Kubectl::with_config(&parts, at, &at.join("admin.conf")),
+            parts,
+            root: ca.issue("super-admin", &["system:masters"], &[]),
+            ca,
+            dir,
+        };
+        (0..2).for_each(|n| nodes.spawn_apiserver(n, flags));
+        nodes.until_ready(0).await;
+        nodes.until_ready(1).await;
+        let binding = json!({
+            "metadata": {"name": "kubeadm:cluster-admins"},
+            "roleRef": {"kind": "ClusterRole", "name": "cluster-admin"},
+            "subjects": [{"kind": "Group", "name": "kubeadm:cluster-admins"}],
+        });
+        let bindings = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings";
+        nodes.create(bindings, &binding).await;
+        nodes
+    }
+
+    fn spawn_apiserver(&mut self, n: usize, more: &[&str]) {
+        let flags = format!(
+            "--advertise-address={} --allow-privileged=true --authorization-mode=Node,RBAC \
+             --client-ca-file=ca.crt --enable-admission-plugins=NodeRestriction \
+             --enable-bootstrap-token-auth=true --etcd-cafile=etcd-ca.crt \
+             --etcd-certfile=etcd-client.crt --etcd-keyfile=etcd-client.key \
+             --etcd-servers=https://{BRIDGE}:2379 \
+             --kubelet-client-certificate=super-admin.crt --kubelet-client-key=super-admin.key \
+             --kubelet-preferred-address-types=InternalIP,ExternalIP,Hostname \
+             --proxy-client-cert-file=front-proxy-client.crt --proxy-client-key-file=front-proxy-client.key \
+             --requestheader-allowed-names=front-proxy-client \
+             --requestheader-client-ca-file=front-proxy-ca.crt \
+             --requestheader-extra-headers-prefix=X-Remote-Extra- \
+             --requestheader-group-headers=X-Remote-Group --requestheader-username-headers=X-Remote-User \
+             --secure-port=6443 --service-account-issuer=https://kubernetes.default.svc.cluster.local \
+             --service-account-key-file=sa.pub --service-account-signing-key-file=sa.key \
+             --service-cluster-ip-range=10.96.0.0/12 \
+             --tls-cert-file=apiserver-{n}.crt --tls-private-key-file=apiserver-{n}.key",
+            NODES[n]
+        );
+        let mut command = enter(&self.holders[n], self.parts.path("kube-apiserver"));
+        command.args(flags.split(' ')).args(more);
+        let (name, dir) = (format!("apiserver-{n}"), self.dir.path());
+        self.apiservers[n] = Some(Process::start(&name, dir, command.current_dir(dir)));
+    }
+
+    async fn until_ready(&self, n: usize) {
+        until_status(&self.direct(n), "/readyz", 200).await;
+    }
+
+    /// Stops it as a kubelet does: SIGTERM, and SIGKILL if open watches keep it running.
+    pub(super) async fn restart_apiserver(&mut self, n: usize, flags: &[&str]) {
+        let old = self.apiservers[n].take().unwrap();
+        old.signal(rustix::process::Signal::TERM);
+        let direct = self.direct(n);
+        eventually("the apiserver to stop listening", LIMIT, || async {
+            let connected = direct.http2().await;
+            connected.err().map(drop).ok_or("it listens".to_owned())
+        })
+        .await;
+        drop(old);
+        self.spawn_apiserver(n, flags);
+        self.until_ready(n).await;
+    }
+
+    pub(super) fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join(name)
+    }
+
+    pub(super) fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.path(name)).unwrap()
+    }
+
+    pub(super) fn direct(&self, n: usize) -> Client {
+        let client = Client::new(0, &self.ca.ca, Some(&self.root));
+        client.with_address(&format!("{}:6443", NODES[n]))
+    }
+
+    pub(super) async fn create(&self, path: &str, object: &Value) {
+        let response = self.direct(0).once("POST", path, object.to_string()).await;
+        let response = response.unwrap();
+        assert_eq!(response.status, 201, "{response:?}");
+    }
+
+    /// `sluice` on a node, with arguments separated by spaces.
+    pub(super) fn command(&self, n: usize, arguments: &str) -> Command {
+        let mut command = enter(&self.holders[n], binary());
+        command.args(arguments.split(' '));
+        command.current_dir(self.dir.path());
+        command
+    }
+
+    /// Runs `sluice` on the first node, checks its exit code, and returns all that it printed.
+    pub(super) fn sluice(&self, arguments: &str, code: i32) -> String {
+        let output = self.command(0, arguments).output().unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert_eq!(output.status.code(), Some(code), "{arguments}: {text}");
+        text
+    }
+
+    pub(super) fn copy(&self, from: &str, to: &str) {
+        let mut command = Command::new("cp");
+        succeed(command.args(["-r", from, to]).current_dir(self.dir.path()));
+    }
+
+    /// The ready addresses of the Service, selected as kube-proxy selects them.
+    pub(super) async fn endpoints(&self) -> Vec<String> {
+        let path = format!("{SLICES}?labelSelector=kubernetes.io%2Fservice-name%3Dkubernetes");
+        let list = self.direct(1).once("GET", &path, "").await.unwrap().json();
+        let mut found = Vec::new();
+        for slice in list["items"].as_array().unwrap() {
+            for endpoint in slice["endpoints"].as_array().into_iter().flatten() {
+                let (ip, port) = (&endpoint["addresses"][0], &slice["ports"][0]);
+                if endpoint["conditions"]["ready"] != false && port["name"] == "https" {
+                    found.push(format!("{}:{}", ip.as_str().unwrap(), port["port"]));
+                }
+            }
+        }
+        found.sort();
+        found
+    }
+
+    pub(super) async fn until_endpoints(&self, nodes: &[usize], port: u16) {
+        let wanted = nodes.iter().map(|n| format!("{}:{port}", NODES[*n]));
+        let wanted: Vec<String> = wanted.collect();
+        eventually(&format!("the endpoints {wanted:?}"), LIMIT, || async {
+            let found = self.endpoints().await;
+            (found == wanted).then_some(()).ok_or(format!("{found:?}"))
+        })
+        .await;
+    }
+}
+
+pub(super) async fn until_status(client: &Client, path: &str, status: u16) {
+    eventually(&format!("{status} from {path}"), LIMIT, || async {
+        let response = client.once("GET", path, "").await;
+        let response = response.map_err(|error| error.to_string())?;
+        let is_expected = response.status == status;
+        is_expected.then_some(()).ok_or(format!("{response:?}"))
+    })
+    .await;
+}
+
+#[track_caller]
+pub(super) fn contains(text: &str, parts: &[&str]) {
+    for part in parts {
+        assert!(text.contains(part), "no {part:?} in:\n{text}");
+    }
+}
