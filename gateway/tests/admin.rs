@@ -387,6 +387,22 @@ async fn a_filter_is_audited_listed_and_checked() {
 }
 
 #[tokio::test]
+async fn a_ramp_takes_an_automatic_breaker_over() {
+    let fixture = Fixture::start().await;
+    fixture.pki.issue("sluice", &["system:masters"]);
+    let body = json!({"scope": "client", "name": "alice", "reason": "overload"});
+    let gateway = fixture.client("sluice");
+    gateway
+        .post("/admin/v1/breakers/trip", &body)
+        .await
+        .unwrap();
+    let ramp = ["ramp", "client", "alice", "--over", "1h"];
+    fixture.breaker(&ramp).await.unwrap();
+    let shown = fixture.breaker(&["list"]).await.unwrap();
+    assert!(shown.ends_with("oncall  overload\n"), "{shown}");
+}
+
+#[tokio::test]
 async fn clusters_rules_and_endpoints_are_moved_by_name() {
     let fixture = Fixture::start().await;
     let typo = ["trip", "cluster", "prdo", "--reason", "x"];

@@ -24,6 +24,9 @@ use crate::breakers::{Action, Kept, Manual, Target, millis};
 /// Names listed when one is not known: enough to see the typing error.
 const HINTS_MAX: usize = 10;
 
+/// The `by` of a breaker that the gateway tripped by itself.
+const AUTOMATIC: &str = "sluice";
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 enum HeartbeatsWord {
@@ -290,10 +293,14 @@ impl Context {
             let endpoints = &self.handles.endpoint_breakers;
             endpoints.ramp(name, Ramp { from, over }, by)
         } else {
-            let terms = self.manual.terms(scope, name).unwrap_or_else(|| {
+            let mut terms = self.manual.terms(scope, name).unwrap_or_else(|| {
                 warnings = self.hints(scope, name, &BreakerFilter::default());
                 BreakerTerms::of_ramp(by)
             });
+            // Otherwise the automatic release would replace the operator's ramp.
+            if terms.by == AUTOMATIC {
+                terms.by.clone_from(by);
+            }
             let (from, over_ms) = (body.from, millis(over));
             self.open(scope, name, Action::Ramp { from, over_ms }, &terms)
         };
