@@ -55,8 +55,8 @@ use sluice_core::runtime::clock;
 use sluice_core::status::Refusal;
 
 use crate::upstream::{
-    Access, Cluster, IdentityMode, Kept, Lease, LoadClass, Outcome, SendBody, SendFailure, Ticket,
-    Tried, View, Wish,
+    AccessKind, Cluster, IdentityMode, Kept, Lease, LoadClass, Outcome, SendBody, SendFailure,
+    Ticket, Tried, View, Wish,
 };
 use attempts::Stopwatch;
 use beginning::Opened;
@@ -141,7 +141,7 @@ pub async fn forward_to(
     request: Request<Body>,
     served: &mut Option<Served>,
 ) -> Result<Response<Body>, Refusal> {
-    let (shape, access) = (Shape::of(info), Access::of(info));
+    let (shape, access) = (Shape::of(info), AccessKind::of(info));
     run(cluster, ctx, shape, access, subset, request, served).await
 }
 
@@ -171,7 +171,7 @@ async fn run(
     cluster: &Arc<Cluster>,
     ctx: &RequestContext,
     mut shape: Shape,
-    access: Option<Access>,
+    access: Option<AccessKind>,
     subset: Option<&str>,
     mut request: Request<Body>,
     served: &mut Option<Served>,
@@ -214,7 +214,7 @@ async fn run(
 fn wish<'a>(
     cluster: &Cluster,
     shape: &Shape,
-    access: Option<Access>,
+    access: Option<AccessKind>,
     subset: Option<&'a str>,
     ctx: &'a RequestContext,
 ) -> Wish<'a> {

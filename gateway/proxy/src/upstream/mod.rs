@@ -53,7 +53,7 @@ pub use spec::{
 };
 
 pub(crate) use connect::Http1;
-pub(crate) use divert::Access;
+pub(crate) use divert::Access as AccessKind;
 pub(crate) use endpoint::{Company, Endpoint, LoadClass, Ticket};
 pub(crate) use estimate::Estimates;
 pub(crate) use gate::Outcome;
