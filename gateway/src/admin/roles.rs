@@ -14,8 +14,8 @@ use sluice_policy::authn::Authenticator;
 use super::access::Access;
 use super::handles::Source;
 
-/// Counters and state. Not `tap`, which shows single requests, nor `explain`, which shows how the
-/// rules treat any user.
+/// Counters and state. Not `tap`, which shows single requests, nor `explain` and `rules`, which
+/// show who is exempt.
 const READ_ONLY_ROUTES: &[&str] = &[
     "/metrics",
     "/admin/v1/breakers",
@@ -26,9 +26,12 @@ const READ_ONLY_ROUTES: &[&str] = &[
     "/admin/v1/endpoints",
     "/admin/v1/flows",
     "/admin/v1/guards",
+    "/admin/v1/metastore",
+    "/admin/v1/openapi.json",
     "/admin/v1/overload",
     "/admin/v1/profiles",
     "/admin/v1/traffic",
+    "/ui",
 ];
 
 /// What the access check takes from a request's extensions, besides the peer.
@@ -58,5 +61,6 @@ impl Roles {
 }
 
 pub(super) fn is_read_only(method: &Method, path: &str) -> bool {
-    (method == Method::GET || method == Method::HEAD) && READ_ONLY_ROUTES.contains(&path)
+    let is_listed = READ_ONLY_ROUTES.contains(&path) || path.starts_with("/ui/");
+    (method == Method::GET || method == Method::HEAD) && is_listed
 }
