@@ -60,6 +60,14 @@ tests:
     values: 0+1x30
   - series: 'sluice_store_snapshots_failed_total{job="sluice",instance="a"}'
     values: 0x10 1x19
+  - series: 'sluice_overload_active{job="sluice",instance="a"}'
+    values: 1x30
+  - series: 'sluice_profile_anomalous_clients{job="sluice",instance="a"}'
+    values: 1x30
+  - series: 'sluice_rules_info{job="sluice",instance="a",digest="1"}'
+    values: 1x30
+  - series: 'sluice_rules_info{job="sluice",instance="b",digest="2"}'
+    values: 1x30
   promql_expr_test:
   - expr: count by (alertname) (ALERTS{alertstate="firing"})
     eval_time: 20m
@@ -81,6 +89,9 @@ tests:
     - { labels: '{alertname="SluiceFileDescriptorsLow"}', value: 1 }
     - { labels: '{alertname="SluiceAuditEventsDropped"}', value: 1 }
     - { labels: '{alertname="SluiceSnapshotsFailing"}', value: 1 }
+    - { labels: '{alertname="SluiceOverloaded"}', value: 1 }
+    - { labels: '{alertname="SluiceAbnormalClient"}', value: 1 }
+    - { labels: '{alertname="SluiceRulesDiffer"}', value: 1 }
   alert_rule_test:
   - alertname: SluiceHighErrorRate
     eval_time: 20m
@@ -157,6 +168,14 @@ tests:
     values: 1000x30
   - series: 'process_max_fds{job="other",instance="b"}'
     values: 1024x30
+  - series: 'sluice_overload_active{job="sluice",instance="a"}'
+    values: 0x10 1x1 0x17
+  - series: 'sluice_profile_anomalous_clients{job="sluice",instance="a"}'
+    values: 0x10 1x1 0x17
+  - series: 'sluice_rules_info{job="sluice",instance="a",digest="1"}'
+    values: 1x30
+  - series: 'sluice_rules_info{job="sluice",instance="b",digest="1"}'
+    values: 1x30
   promql_expr_test:
   - expr: count_over_time(ALERTS{alertstate="firing"}[30m])
     eval_time: 30m

@@ -55,6 +55,30 @@ groups:
       summary: "Rule {{ $labels.rule }} rejects {{ $value | humanize }} requests per second on {{ $labels.instance }}."
       runbook_url: docs/troubleshooting.md#sluicerulerejecting
 
+  - alert: SluiceOverloaded
+    expr: avg_over_time(sluice_overload_active[5m]) > 0.5
+    for: 5m
+    labels: { severity: warning }
+    annotations:
+      summary: "Cluster {{ $labels.cluster }} is overloaded, and {{ $labels.instance }} queues its requests."
+      runbook_url: docs/troubleshooting.md#sluiceoverloaded
+
+  - alert: SluiceAbnormalClient
+    expr: sluice_profile_anomalous_clients > 0
+    for: 5m
+    labels: { severity: warning }
+    annotations:
+      summary: "A client of {{ $labels.instance }} causes abnormal load."
+      runbook_url: docs/troubleshooting.md#sluiceabnormalclient
+
+  - alert: SluiceRulesDiffer
+    expr: count by (job) (count by (job, digest) (sluice_rules_info)) > 1
+    for: 15m
+    labels: { severity: warning }
+    annotations:
+      summary: "The replicas of {{ $labels.job }} have different rules."
+      runbook_url: docs/troubleshooting.md#sluicerulesdiffer
+
   - alert: SluiceBreakerOpen
     expr: max without (phase) (sluice_breaker_open) == 1
     for: 15m

@@ -50,7 +50,7 @@ async fn chart_runs(stack: &Stack, kubectl: &Kubectl) {
         );
         config
     };
-    install(json!({}));
+    install(json!({ "publishService": true }));
 
     let (front, admin) = (ports::free(), ports::free());
     let apiserver = stack.apiservers.first().unwrap().port;

@@ -23,13 +23,18 @@ metadata: {name: cache}
 spec: {cluster: main, resources: [pods]}
 ---
 apiVersion: sluice.io/v1alpha1
+kind: OverloadPolicy
+metadata: {name: overload}
+spec: {cluster: main}
+---
+apiVersion: sluice.io/v1alpha1
 kind: Guards
 metadata: {name: guards}
 spec: {cluster: main, guards: [{name: nodes, deletionLimit: {resources: [nodes], max: 5, per: 10m}}]}
 ";
 
 /// PromQL's own words, and what Prometheus adds to a scrape.
-const NOT_EXPORTED: &str = "and by count histogram_quantile increase instance job label_values max \
+const NOT_EXPORTED: &str = "and avg_over_time by count histogram_quantile increase instance job label_values max \
                             min on or rate sum time topk up vector without";
 
 pub(super) async fn check(stack: &Stack) {

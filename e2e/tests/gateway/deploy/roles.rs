@@ -37,7 +37,15 @@ async fn assert_read_only(client: &Client) {
         let path = format!("/admin/v1/{route}");
         assert_eq!(status(client, "GET", &path).await, 200, "{path}");
     }
-    assert_eq!(status(client, "GET", "/metrics").await, 200);
+    for path in [
+        "/metrics",
+        "/ui/",
+        "/ui/app.js",
+        "/admin/v1/clients",
+        "/admin/v1/overload",
+    ] {
+        assert_eq!(status(client, "GET", path).await, 200, "{path}");
+    }
     for route in [
         "breakers/trip",
         "breakers",
