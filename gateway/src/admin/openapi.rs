@@ -4,8 +4,11 @@
 use std::sync::LazyLock;
 
 use axum::response::Response;
+use schemars::JsonSchema as _;
 use schemars::generate::SchemaSettings;
 use serde_json::{Value, json};
+use sluice_observe::profile;
+use sluice_policy::overload;
 
 use super::{answer, explain, metastore, tap};
 
@@ -18,7 +21,13 @@ static DOCUMENT: LazyLock<Value> = LazyLock::new(|| {
     generator.subschema_for::<explain::Explanation>();
     generator.subschema_for::<metastore::Metastore>();
     generator.subschema_for::<tap::TapLine>();
+    generator.subschema_for::<profile::ClientList>();
+    generator.subschema_for::<profile::ClientDetail>();
+    generator.subschema_for::<profile::Traffic>();
+    // Its Rust name is that of the Kubernetes Status.
+    let overload = overload::Status::json_schema(&mut generator);
     if let Some(Value::Object(schemas)) = document.pointer_mut("/components/schemas") {
+        schemas.insert("Overload".to_owned(), overload.to_value());
         schemas.extend(generator.take_definitions(true));
     }
     if let Some(version) = document.pointer_mut("/info/version") {

@@ -102,6 +102,38 @@ paths:
       responses:
         "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/ProfileList" } } } }
         default: *error
+  /admin/v1/clients:
+    get:
+      summary: Clients by load, heaviest first
+      parameters: [{ name: limit, in: query, schema: { type: integer, default: 100, maximum: 10000 } }]
+      responses:
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/ClientList" } } } }
+        default: *error
+  /admin/v1/client:
+    get:
+      summary: One client with its requests, history and baseline
+      parameters: [{ name: name, in: query, required: true, schema: { type: string } }]
+      responses:
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/ClientDetail" } } } }
+        default: *error
+  /admin/v1/traffic:
+    get:
+      summary: Rate, latency, anomalies and forecast of all clients
+      responses:
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/Traffic" } } } }
+        default: *error
+  /admin/v1/overload:
+    get:
+      summary: Limits, lanes and queues of each OverloadPolicy
+      responses:
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/OverloadList" } } } }
+        default: *error
+  /admin/v1/rules:
+    get:
+      summary: The text of the active rule files
+      responses:
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/RuleFiles" } } } }
+        default: *error
   /admin/v1/tap:
     get:
       summary: Stream requests as they end
@@ -187,12 +219,27 @@ components:
         reason: *string
         details: { type: object }
         code: &integer { type: integer }
+        saved: { type: boolean, description: A breaker change was written to stateDir. }
+        shared: { type: boolean, description: A breaker change was written to the store of the replicas. }
+        warnings: *strings
     Config:
       type: object
       required: [generation]
       properties:
         generation: *integer
+        rulesDigest: &digest { type: string, description: Equal on replicas with the same rule files. }
         lastError: { type: string, description: Why the last reload failed. }
+    RuleFiles:
+      type: object
+      required: [generation, digest, items]
+      properties:
+        generation: *integer
+        digest: *digest
+        items: { type: array, items: { type: object, properties: { file: *string, text: *string } } }
+    OverloadList:
+      type: object
+      required: [items]
+      properties: { items: { type: array, items: { $ref: "#/components/schemas/Overload" } } }
     Trip:
       type: object
       required: [scope, name, reason]
@@ -202,7 +249,14 @@ components:
         name: &name { type: string, description: "A cluster name, rule ID, user name (* matches any text) or endpoint URL." }
         reason: { type: string, description: Returned to rejected clients. }
         duration: *duration
-        heartbeats: { enum: [spare, stop], default: spare }
+        heartbeats: &heartbeats { enum: [spare, stop], default: spare }
+        verbs: *strings
+        resources: *strings
+        namespaces: *strings
+        userAgents: *strings
+        allowUsers: *strings
+        allowGroups: *strings
+        stopAdmins: &stop-admins { type: boolean, description: A cluster breaker also rejects administrators. }
     Ramp:
       type: object
       required: [scope, name, from, over]
@@ -235,6 +289,14 @@ components:
         sinceSeconds: *integer
         remainingSeconds: { type: integer, description: Until the phase ends by itself. }
         refused: *integer
+        heartbeats: *heartbeats
+        verbs: *strings
+        resources: *strings
+        namespaces: *strings
+        userAgents: *strings
+        allowUsers: *strings
+        allowGroups: *strings
+        stopAdmins: *stop-admins
     FlowList:
       type: object
       required: [items]
@@ -274,6 +336,9 @@ components:
         probe: { enum: [ready, unready, unjudged, unprobed, refusing] }
         probeFault: { type: [string, "null"], description: Why the health check fails. }
         breaker: &phase { enum: [closed, open, half-open] }
+        reads: *phase
+        writes: *phase
+        admittingPercent: *percent
         inFlight: *integer
         longRunning: *integer
         served: *integer
