@@ -16,7 +16,7 @@ use sluice_core::request::RequestInfo;
 use sluice_core::runtime::clock;
 use sluice_core::status::Refusal;
 use sluice_policy::flow::{MatchedRule, RuleOutcome};
-use sluice_proxy::upstream::{GateView, ProbeState};
+use sluice_proxy::upstream::{Cluster, GateView, ProbeState};
 
 use super::answer::{bad_request, json, refusal, refuse};
 use super::{AdminHandles, query};
@@ -87,7 +87,7 @@ pub(crate) struct ExplainedGuard {
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct ExplainedEndpoint {
     pub(crate) endpoint: String,
-    /// Ready, and not ejected.
+    /// Ready, and neither ejected nor drained.
     pub(crate) available: bool,
 }
 
@@ -226,14 +226,9 @@ fn explain(snapshot: &RoutingSnapshot, input: Input) -> Result<Explanation, Refu
     let cache = cache.map(|it| it.predict(info));
     let (backend, endpoints) = match &route.target {
         Target::Api(_) => ("embedded", Vec::new()),
-        Target::Upstream(cluster) if cache == Some("hit") => ("cache", cluster.endpoints()),
-        Target::Upstream(cluster) => ("upstream", cluster.endpoints()),
+        Target::Upstream(cluster) if cache == Some("hit") => ("cache", endpoints(cluster)),
+        Target::Upstream(cluster) => ("upstream", endpoints(cluster)),
     };
-    let endpoints = endpoints.iter().map(|view| ExplainedEndpoint {
-        endpoint: view.id.to_string(),
-        available: matches!(view.probe, ProbeState::Ready | ProbeState::Unjudged)
-            && view.gate == GateView::Admitting,
-    });
     let (verdict, reason) = verdict(&breakers, &flow.rules);
     let lane = match snapshot.overload(&route.name) {
         Some(overload) => overload.lane(info, user, None),
@@ -250,10 +245,21 @@ fn explain(snapshot: &RoutingSnapshot, input: Input) -> Result<Explanation, Refu
         guards: guards.collect(),
         cache: cache.map(str::to_owned),
         backend: backend.to_owned(),
-        endpoints: endpoints.collect(),
+        endpoints,
         verdict: verdict.to_owned(),
         reason,
     })
+}
+
+fn endpoints(cluster: &Cluster) -> Vec<ExplainedEndpoint> {
+    let all = cluster.endpoints().into_iter().zip(cluster.endpoint_use());
+    all.map(|(view, used)| ExplainedEndpoint {
+        endpoint: view.id.to_string(),
+        available: matches!(view.probe, ProbeState::Ready | ProbeState::Unjudged)
+            && view.gate == GateView::Admitting
+            && used.admitting_percent > 0,
+    })
+    .collect()
 }
 
 fn attributes(info: &RequestInfo) -> ExplainedRequest {

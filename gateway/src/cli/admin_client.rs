@@ -11,6 +11,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use sluice_core::net::http_client::{HttpClient, Limits};
 use sluice_core::net::tls::{self, Pem};
+use sluice_core::status::{ORIGIN_HEADER, Stage};
 
 use super::output::printable;
 
@@ -242,14 +243,14 @@ impl AdminClient {
     /// The body of a successful response, as it arrives.
     pub(super) async fn stream(&self, path: &str) -> Result<Incoming, AdminClientError> {
         let response = self.forward(Method::GET, path, Bytes::new()).await?;
-        let (code, body) = (response.status(), response.into_body());
-        if code.is_success() {
+        let (parts, body) = response.into_parts();
+        if parts.status.is_success() {
             return Ok(body);
         }
         let body = Limited::new(body, LIMITS.body_bytes).collect();
         let body = tokio::time::timeout(LIMITS.timeout, body).await;
         let body = body.ok().and_then(Result::ok).unwrap_or_default();
-        Err(refused(code, &parse(&body.to_bytes())))
+        Err(self.refused(&Response::from_parts(parts, body.to_bytes())))
     }
 
     /// The response as it is, whatever its status.
@@ -271,11 +272,30 @@ impl AdminClient {
     ) -> Result<Value, AdminClientError> {
         let response = self.client.send(self.request(method, path, body)?).await;
         let response = response.map_err(|error| self.unreachable(&error))?;
-        let value = parse(response.body());
         if response.status().is_success() {
-            return Ok(value);
+            return Ok(parse(response.body()));
         }
-        Err(refused(response.status(), &value))
+        Err(self.refused(&response))
+    }
+
+    fn refused(&self, response: &Response<Bytes>) -> AdminClientError {
+        let (code, status) = (response.status(), parse(response.body()));
+        let text = |field: &str| status.get(field).and_then(Value::as_str).map(str::to_owned);
+        let message = text("message").unwrap_or_else(|| status.to_string());
+        // The errors of a reload have several lines.
+        let mut lines: Vec<_> = message.lines().map(printable).collect();
+        let origin = response.headers().get(ORIGIN_HEADER);
+        if origin.is_none_or(|it| it != Stage::Admin.as_str()) {
+            let server = &self.server;
+            lines.push(format!(
+                "{server} is not a Sluice admin listener; set --server or --context"
+            ));
+        }
+        AdminClientError::Refused {
+            code,
+            reason: text("reason").map_or_else(|| code.to_string(), |it| printable(&it)),
+            message: lines.join("\n"),
+        }
     }
 
     fn request(
@@ -320,16 +340,4 @@ pub(super) fn with_query<'a>(
 fn parse(body: &[u8]) -> Value {
     serde_json::from_slice(body)
         .unwrap_or_else(|_| Value::from(String::from_utf8_lossy(body).trim()))
-}
-
-fn refused(code: StatusCode, status: &Value) -> AdminClientError {
-    let text = |field: &str| status.get(field).and_then(Value::as_str).map(str::to_owned);
-    let message = text("message").unwrap_or_else(|| status.to_string());
-    // The errors of a reload have several lines.
-    let lines: Vec<_> = message.lines().map(printable).collect();
-    AdminClientError::Refused {
-        code,
-        reason: text("reason").map_or_else(|| code.to_string(), |it| printable(&it)),
-        message: lines.join("\n"),
-    }
 }
