@@ -110,6 +110,11 @@ all)
     has_tools 'the Helm chart' helm && include deploy::files::helm
     has_tools 'the alert rules' promtool && include deploy::files::promtool
     has_tools 'the systemd units' systemd-analyze && include deploy::files::systemd
+    if has chromium node npm; then
+        include a_flood_is_found_tripped_and_ramped_in_a_browser
+    else
+        echo "skipping the dashboard's browser test: it needs chromium, node and npm on PATH" >&2
+    fi
     has nginx && include nginx_and_the_gateway_see_the_same_requests
     has haproxy && include haproxy_and_the_gateway_see_the_same_requests
     can_mount && include a_full_disk_refuses_writes_until_there_is_room

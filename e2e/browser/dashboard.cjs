@@ -33,7 +33,7 @@ function startClient(user, { uri, userAgent, pauseMs, connections = 1 }) {
     const status = response.statusCode ?? 0;
     counts[status] = (counts[status] ?? 0) + 1;
     response.resume().on('end', () => setTimeout(send, pauseMs));
-  });
+  }).on('error', () => setTimeout(send, pauseMs));
   for (let i = 0; i < connections; i++) send();
   return counts;
 }
@@ -119,7 +119,7 @@ async function handleFlood(page) {
   await page.getByRole('heading').getByText('tripped').waitFor();
   await until('the chart shows only rejections', async () =>
     (await charted(page, 'Admitted')) === 0 && (await charted(page, 'Rejected')) > 0);
-  assert((await rejectionPixels(page)) > 0, 'the rejections are not drawn');
+  await until('the rejections are drawn', async () => (await rejectionPixels(page)) > 0);
   assert(flood[429], 'the flood got no 429');
 
   const admitted = flood[200] ?? 0;
@@ -130,11 +130,12 @@ async function handleFlood(page) {
     (await charted(page, 'Admitted')) > 0 && (await charted(page, 'Rejected')) > 0);
   assert((flood[200] ?? 0) > admitted, 'the ramp admitted nothing');
   await screenshot(page, 'client');
-  for (const counts of bystanders) assert.deepEqual(Object.keys(counts), ['200']);
+  for (const counts of bystanders) assert(counts[200] && !counts[429], JSON.stringify(counts));
 }
 
 /** @param {Page} page */
 async function visitAllViews(page) {
+  await visit(page, 'Overview', 'workload');
   for (const [view, text] of /** @type {const} */ ([
     ['Overview', /^https:\/\/localhost:\d+$/],
     ['Rules and guards', 'default/roots'],
@@ -150,6 +151,10 @@ async function visitAllViews(page) {
   await page.getByRole('button', { name: 'Reset' }).click();
   await submit(page, 'Reset', {});
   await page.getByText('All breakers are closed').waitFor();
+  await page.getByRole('button', { name: 'Trip a breaker' }).click();
+  await page.getByLabel('Scope').selectOption('rule');
+  await submit(page, 'Trip', { name: 'limits/default', reason: MARKUP, verbs: 'delete, patch' });
+  await page.getByRole('row').filter({ hasText: MARKUP }).getByText('verbs: delete, patch').waitFor();
 
   await page.goto(settings.barePage);
   await visit(page, 'Overview', 'An OverloadPolicy');

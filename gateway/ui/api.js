@@ -27,7 +27,8 @@ async function call(path, options) {
   }
   const body = await response.json().catch(() => null);
   if (!response.ok || body === null) {
-    throw new Error(body?.message ?? `Unexpected response with status ${response.status}.`);
+    const message = body?.message ?? `Unexpected response with status ${response.status}.`;
+    throw new Error(message, { cause: response.status });
   }
   return body;
 }
@@ -50,6 +51,7 @@ export async function post(path, body) {
  * @typedef {object} Polled
  * @property {T} [data] The last successful response.
  * @property {string} [error] Why the last call failed.
+ * @property {boolean} [isMissing] The error is a 404: the feature is off, or the client unknown.
  * @property {{ time: number, data: T }[]} samples Recent responses, oldest first.
  */
 
@@ -81,7 +83,8 @@ export function usePoll(route, { query, keepSamples } = {}) {
         }));
       } catch (error) {
         if (id !== newest) return;
-        setState((old) => ({ ...old, error: /** @type {Error} */ (error).message }));
+        const { message, cause } = /** @type {Error} */ (error);
+        setState((old) => ({ ...old, error: message, isMissing: cause === 404 }));
       }
       timer = window.setTimeout(poll, POLL_MS);
     };

@@ -10,10 +10,11 @@ import { badge, notice } from './components.js';
 
 const TITLES = { trip: 'Trip', ramp: 'Ramp', reset: 'Reset' };
 const EFFECTS = {
-  trip: 'Rejects matching requests until the breaker is ramped or reset, or its time is up.',
+  trip: 'Rejects matching requests until a ramp, a reset, or the end of the duration.',
   ramp: 'Admits a growing share of requests, and then closes the breaker.',
   reset: 'Closes the breaker. All waiting clients return at once; a ramp is gentler.',
 };
+const DRAIN_EFFECT = 'Drains this apiserver: its requests go to the others.';
 const FILTERS = ['verbs', 'resources', 'namespaces'];
 
 /** @param {Breaker | undefined} breaker */
@@ -75,7 +76,7 @@ function field(label, name, attributes) {
 function fields(action, scope, breaker) {
   if (action === 'trip') {
     return html`
-      ${field('Reason, shown to rejected clients', 'reason', { required: true, defaultValue: breaker?.reason })}
+      ${field(scope === 'endpoint' ? 'Reason' : 'Reason, shown to rejected clients', 'reason', { required: true, defaultValue: breaker?.reason })}
       ${field('Duration', 'duration', { placeholder: 'until reset; or 90s, 10m, 1h' })}
       ${scope !== 'endpoint' && html`<div class="row">
         ${field('Only verbs', 'verbs', { placeholder: 'all', defaultValue: breaker?.verbs?.join(', ') })}
@@ -114,10 +115,10 @@ function BreakerDialog({ action, target, breaker, onClose }) {
     }
   };
   const form = html`<form onSubmit=${submit}>
-    <p class="muted">${EFFECTS[action]}</p>
+    <p class="muted">${action === 'trip' && scope === 'endpoint' ? DRAIN_EFFECT : EFFECTS[action]}</p>
     ${!target && html`<div class="row">
       <label>Scope<select onChange=${(/** @type {any} */ event) => setScope(event.target.value)}>
-        ${['client', 'rule', 'cluster', 'endpoint'].map((it) => html`<option>${it}</option>`)}
+        ${['client', 'rule', 'cluster', 'endpoint'].map((it) => html`<option value=${it}>${it}</option>`)}
       </select></label>
       ${field('Name', 'name', { required: true })}
     </div>`}

@@ -16,6 +16,8 @@ import { count, dateTime } from './format.js';
 /** @typedef {(value: number | null | undefined) => string} Format */
 
 const HEIGHT = 190;
+const SPAN_SECONDS_MIN = 60;
+const LEAD_SECONDS = 10;
 const darkMode = matchMedia('(prefers-color-scheme: dark)');
 
 /** @param {string} name */
@@ -31,6 +33,12 @@ function timeLabels(_plot, ticks, _axis, _space, step) {
   return ticks.map((tick) => format.format(tick * 1000));
 }
 
+/** @param {uPlot} plot @param {number} series */
+function isolatedPoints(plot, series) {
+  const values = plot.data[series] ?? [];
+  return [...values.keys()].filter((i) => values[i] != null && values[i - 1] == null && values[i + 1] == null);
+}
+
 /**
  * @param {Series[]} series
  * @param {Format} format
@@ -38,14 +46,18 @@ function timeLabels(_plot, ticks, _axis, _space, step) {
  * @returns {Omit<uPlot.Options, 'width'>}
  */
 function options(series, format, onHover) {
-  const axis = { stroke: () => color('muted'), font: '11px system-ui, sans-serif', ticks: { show: false } };
+  const font = `11px ${getComputedStyle(document.body).fontFamily}`;
+  const axis = { stroke: () => color('muted'), font, ticks: { show: false } };
   return {
     height: HEIGHT,
     padding: [10, 24, 0, 0],
     legend: { show: false },
     cursor: { y: false, drag: { x: false, y: false } },
     hooks: { setCursor: [(plot) => onHover(plot.cursor.idx ?? null)] },
-    scales: { y: { range: (_plot, _min, max) => [0, max > 0 ? max * 1.1 : 1] } },
+    scales: {
+      x: { range: (_plot, min, max) => [Math.min(min, max - SPAN_SECONDS_MIN), max] },
+      y: { range: (_plot, _min, max) => [0, max > 0 ? max * 1.1 : 1] },
+    },
     axes: [
       { ...axis, size: 28, space: 80, grid: { show: false }, values: timeLabels },
       {
@@ -57,12 +69,14 @@ function options(series, format, onHover) {
     ],
     series: [
       {},
-      ...series.map((it) => ({
+      // Reversed, so that the first series is drawn on top.
+      ...series.toReversed().map((it) => ({
         stroke: () => color(it.color),
         fill: it.style === 'area' ? () => `${color(it.color)}24` : undefined,
         dash: it.style === 'dashed' ? [5, 5] : undefined,
         width: 1.75,
-        points: { show: false },
+        // A value between two gaps has no line.
+        points: { show: false, size: 4, fill: () => color(it.color), filter: isolatedPoints },
       })),
     ],
   };
@@ -87,7 +101,7 @@ export function Chart({ times, series, format }) {
       created.destroy();
     };
   }, []);
-  useLayoutEffect(() => plot.current?.setData([times, ...series.map((it) => it.values)]), [times, series]);
+  useLayoutEffect(() => plot.current?.setData([times, ...series.toReversed().map((it) => it.values)]), [times, series]);
   const index = hovered ?? times.length - 1;
   return html`
     <div class="plot" ref=${element} aria-hidden="true" />
@@ -99,18 +113,29 @@ export function Chart({ times, series, format }) {
     </ul>`;
 }
 
-/** @param {Point[]} points @param {Series[]} [more] */
-export function requestChart(points, more = []) {
-  if (points.length === 0) return empty('Time series are kept only for the heaviest clients.');
+/** Leaves out the idle time before the first request, down to the shortest span. @param {Point[]} points */
+export function sinceFirstRequest(points) {
+  const end = points.at(-1)?.time ?? 0;
+  const first = points.find((it) => it.ratePerSecond > 0)?.time ?? end;
+  const start = Math.min(first - LEAD_SECONDS, end - SPAN_SECONDS_MIN);
+  return points.filter((it) => it.time >= start);
+}
+
+/** @param {Point[]} recent @param {number} [baseline] */
+export function requestChart(recent, baseline) {
+  if (recent.length === 0) return empty('Time series are kept only for the heaviest clients.');
+  const points = sinceFirstRequest(recent);
   const admitted = points.map((it) => Math.max(it.ratePerSecond - it.rejectedPerSecond, 0));
   /** @type {Series[]} */
   const series = [
-    { label: 'Errors', color: 'warn', values: points.map((it) => it.errorsPerSecond) },
-    { label: 'Rejected', color: 'bad', style: 'area', values: points.map((it) => it.rejectedPerSecond) },
     { label: 'Admitted', color: 'info', style: 'area', values: admitted },
-    ...more,
+    { label: 'Rejected', color: 'bad', style: 'area', values: points.map((it) => it.rejectedPerSecond) },
+    { label: 'Errors', color: 'warn', values: points.map((it) => it.errorsPerSecond) },
   ];
-  return html`<${Chart} times=${points.map((it) => it.time)} series=${series} format=${count} />`;
+  if (baseline !== undefined) {
+    series.push({ label: 'Baseline', color: 'muted', style: 'dashed', values: points.map(() => baseline) });
+  }
+  return html`<${Chart} key=${series.length} times=${points.map((it) => it.time)} series=${series} format=${count} />`;
 }
 
 /** @param {Hour[]} history */

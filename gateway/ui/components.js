@@ -90,7 +90,8 @@ export function table(rows, key, columns) {
  * @param {Polled<T>} polled
  * @param {(data: T) => unknown} content
  */
-export function loaded({ data, error }, content) {
+export function loaded({ data, error, isMissing }, content) {
+  if (isMissing) return notice('plain', error);
   const problem = error && notice('bad', data ? `${error} The data below is out of date.` : error);
   return [problem, data ? content(data) : !error && empty('Loading…')];
 }

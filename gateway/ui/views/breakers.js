@@ -46,7 +46,7 @@ export function Breakers({ breakers }) {
       <button class="danger" onClick=${() => openDialog('trip')}>Trip a breaker</button>
     <//>
     <${Card} title="Open and ramping">${loaded(breakers, ({ items }) => breakerTable(items))}<//>
-    <${Card} title="Requests per second" note="all clients, last 5 minutes">
+    <${Card} title="Requests per second" note="all clients">
       ${loaded(traffic, ({ recent }) => requestChart(recent.points))}
     <//>`;
 }

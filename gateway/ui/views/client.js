@@ -27,17 +27,12 @@ export function ClientDetail({ name, breakers }) {
         ['Requests/s', count(data.ratePerSecond)],
         ['Rejected/s', count(data.rejectedPerSecond), data.rejectedPerSecond > 0 && 'bad'],
         ['Load', count(data.load)],
-        ['Vs. baseline', againstBaseline(data), data.anomaly !== null && 'warn'],
+        ['Vs. baseline', againstBaseline(data), data.anomaly !== null && data.baseline !== null && 'warn'],
         ['Open watches', count(data.openWatches)],
         ['Source addresses', count(data.sources)],
       ])}
-      <${Card} title="Requests per second" note="last 5 minutes">
-        ${requestChart(data.recent.points, [{
-          label: 'Baseline',
-          color: 'muted',
-          style: 'dashed',
-          values: data.recent.points.map(() => data.baseline?.ratePerSecond ?? null),
-        }])}
+      <${Card} title="Requests per second" note="up to 5 minutes">
+        ${requestChart(data.recent.points, data.baseline?.ratePerSecond)}
       <//>
       <${Card} title="Requests">${requests(data.rows)}<//>
       <div class="columns">

@@ -15,7 +15,7 @@ const CLIENTS_SEARCHED = 2000;
 
 /** @param {Client} client */
 export function againstBaseline({ load, baseline }) {
-  if (!baseline) return 'none yet';
+  if (!baseline) return '–';
   return baseline.load > 0 ? `${count(load / baseline.load)}×` : 'idle';
 }
 

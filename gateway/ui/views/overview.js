@@ -3,7 +3,7 @@
 import { html } from '../vendor/htm-preact.js';
 import { currentRate, usePoll } from '../api.js';
 import { breakerButtons, findBreaker, phaseBadge } from '../breaker-controls.js';
-import { Chart, historyChart, requestChart } from '../chart.js';
+import { Chart, historyChart, requestChart, sinceFirstRequest } from '../chart.js';
 import { Card, Heading, alarming, badge, bar, clientLink, empty, loaded, notice, stats, table, twoLines } from '../components.js';
 import { count, duration, percent, sum } from '../format.js';
 
@@ -29,20 +29,20 @@ export function Overview({ breakers }) {
         ['Clients', count(data.clients)],
       ])}
       <div class="columns">
-        <${Card} title="Requests per second" note="last 5 minutes">${requestChart(data.recent.points)}<//>
-        <${Card} title="Latency" note="without watches">${latencyChart(data.recent.points)}<//>
-      </div>
-      <${Apiservers} breakers=${breakers.data?.items} />
-      <div class="columns">
-        <${Card} title="Overload protection">
-          ${loaded(overload, ({ items }) => items.length > 0
-            ? items.map(lanes)
-            : empty('Off. An OverloadPolicy in the rules directory turns it on.'))}
-        <//>
-        <${Card} title="Load by hour" note="cost per second">
-          ${historyChart(data.history)}<p class="foot muted">${data.forecast.summary}</p>
-        <//>
-      </div>`)}`;
+        <${Card} title="Requests per second" note="up to 5 minutes">${requestChart(data.recent.points)}<//>
+        <${Card} title="Latency" note="without watches">${latencyChart(sinceFirstRequest(data.recent.points))}<//>
+      </div>`)}
+    <${Apiservers} breakers=${breakers.data?.items} />
+    <div class="columns">
+      <${Card} title="Overload protection">
+        ${loaded(overload, ({ items }) => items.length > 0
+          ? items.map(lanes)
+          : empty('Off. An OverloadPolicy in the rules directory turns it on.'))}
+      <//>
+      ${traffic.data && html`<${Card} title="Load by hour" note="cost per second">
+        ${historyChart(traffic.data.history)}<p class="foot muted">${traffic.data.forecast.summary}</p>
+      <//>`}
+    </div>`;
 }
 
 /** @param {Point[]} points */

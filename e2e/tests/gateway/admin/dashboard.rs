@@ -65,6 +65,10 @@ async fn the_development_server_has_sample_rules_and_a_protected_dashboard() {
     let command = |line| run(&mut sluice(home.path(), line)).unwrap();
     assert!(command("explain --user a GET /api/v1/pods").contains("samples/lists (observe)"));
 
+    let wrong = "breaker list --kubeconfig .sluice/kubeconfig --context sluice";
+    let error = run(&mut sluice(home.path(), wrong)).unwrap_err();
+    assert!(error.contains("is not a Sluice admin listener"), "{error}");
+
     let trip = "admin/v1/breakers/trip";
     let body = json!({"scope": "client", "name": "a", "reason": "r"}).to_string();
     for (path, headers) in [

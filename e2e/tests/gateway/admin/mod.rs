@@ -51,6 +51,11 @@ apiVersion: sluice.io/v1alpha1
 kind: CachePolicy
 metadata: { name: hot }
 spec: { cluster: prod, resources: [configmaps] }
+---
+apiVersion: sluice.io/v1alpha1
+kind: OverloadPolicy
+metadata: { name: default }
+spec: { cluster: prod }
 ";
 
 /// A gateway with a metastore, and a cluster `prod` that has rules, guards and a cache.
@@ -88,7 +93,7 @@ impl Rig {
         );
         site.write("rules/prod.yaml", &format!("{cluster}---\n{RULES}"));
         let store = format!(
-            "metastore:\n  dataDir: data\n  etcd: {{ address: \"127.0.0.1:{etcd}\", insecureLoopback: true }}\n"
+            "stateDir: state\nmetastore:\n  dataDir: data\n  etcd: {{ address: \"127.0.0.1:{etcd}\", insecureLoopback: true }}\n"
         );
         site.write("sluice.yaml", &(site.front() + &store));
         site.write("kubeconfig", &kubeconfig(site.ports[1]).to_string());
