@@ -87,6 +87,7 @@ async function submit(page, action, values) {
 async function visit(page, view, text) {
   await page.getByRole('navigation').getByRole('link', { name: view }).click();
   await page.getByRole('main').getByText(text).first().waitFor();
+  assert.equal(await page.locator('main > :first-child h1').innerText(), view);
 }
 
 /** @param {Page} page */

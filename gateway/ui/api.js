@@ -1,6 +1,6 @@
 // Calls to the admin API. URLs are relative, because `sluice dashboard` serves it below a prefix.
 
-import { useEffect, useState } from './vendor/htm-preact.js';
+import { useEffect, useState } from './html.js';
 
 /** @import { Routes } from './types.js' */
 

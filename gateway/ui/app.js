@@ -1,6 +1,6 @@
 // The page's frame: navigation, and the view that the URL's fragment names.
 
-import { html, render, useEffect, useErrorBoundary, useState } from './vendor/htm-preact.js';
+import { html, render, useEffect, useErrorBoundary, useState } from './html.js';
 import { usePoll } from './api.js';
 import { badge, notice } from './components.js';
 import { Breakers } from './views/breakers.js';

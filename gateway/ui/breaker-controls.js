@@ -1,6 +1,6 @@
 // The buttons and the dialog that trip, ramp and reset a breaker.
 
-import { html, render, useLayoutEffect, useRef, useState } from './vendor/htm-preact.js';
+import { html, render, useLayoutEffect, useRef, useState } from './html.js';
 import { post } from './api.js';
 import { badge, notice } from './components.js';
 

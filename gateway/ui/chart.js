@@ -1,6 +1,6 @@
 // Time series. The legend shows the newest values, or those under the pointer.
 
-import { html, useLayoutEffect, useRef, useState } from './vendor/htm-preact.js';
+import { html, useLayoutEffect, useRef, useState } from './html.js';
 import uPlot from './vendor/uplot.js';
 import { empty } from './components.js';
 import { count, dateTime } from './format.js';

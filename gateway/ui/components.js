@@ -1,6 +1,6 @@
 // Building blocks of the views. Preact inserts every value as text, never as markup.
 
-import { html } from './vendor/htm-preact.js';
+import { html } from './html.js';
 
 /** @import { Column } from './types.js' */
 /** @import { Polled } from './api.js' */

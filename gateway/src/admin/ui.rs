@@ -9,9 +9,11 @@ use axum::routing::get;
 use super::AdminHandles;
 use super::answer::no_such_path;
 
-/// The page loads only its own files, and no string can become markup or code.
-const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; \
-    img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; \
+/// The page loads only its own files, and no string can become markup or code. The hash is that
+/// of the import map in `index.html`.
+const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; \
+    script-src 'self' 'sha256-5wQ7tU6d2zPQZpVknqCtWlf5TMJTmcgumDZNO4BZiKk='; \
+    style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; \
     frame-ancestors 'none'; require-trusted-types-for 'script'";
 
 macro_rules! files {
@@ -27,11 +29,14 @@ const FILES: &[(&str, &[u8])] = files![
     "chart.js",
     "components.js",
     "format.js",
+    "html.js",
     "icon.svg",
     "index.html",
     "style.css",
     "vendor/LICENSES.txt",
-    "vendor/htm-preact.js",
+    "vendor/hooks.js",
+    "vendor/htm.js",
+    "vendor/preact.js",
     "vendor/uplot.css",
     "vendor/uplot.js",
     "views/breakers.js",

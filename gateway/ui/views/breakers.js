@@ -1,6 +1,6 @@
 // The breakers that are not closed, and their effect on traffic.
 
-import { html } from '../vendor/htm-preact.js';
+import { html } from '../html.js';
 import { usePoll } from '../api.js';
 import { breakerButtons, openDialog, phaseBadge } from '../breaker-controls.js';
 import { requestChart } from '../chart.js';

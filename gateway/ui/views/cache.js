@@ -1,6 +1,6 @@
 // The feeds of the watch cache.
 
-import { html } from '../vendor/htm-preact.js';
+import { html } from '../html.js';
 import { usePoll } from '../api.js';
 import { Card, Heading, badge, bar, empty, loaded, stats, table, twoLines } from '../components.js';
 import { bytes, count, duration, percent, sum } from '../format.js';

@@ -1,6 +1,6 @@
 // One client: its traffic against its baseline, its requests, and its breaker.
 
-import { html } from '../vendor/htm-preact.js';
+import { html } from '../html.js';
 import { usePoll } from '../api.js';
 import { breakerButtons, findBreaker, phaseBadge } from '../breaker-controls.js';
 import { historyChart, requestChart } from '../chart.js';

@@ -1,6 +1,6 @@
 // Clients by load, against their baselines.
 
-import { html, useState } from '../vendor/htm-preact.js';
+import { html, useState } from '../html.js';
 import { usePoll } from '../api.js';
 import { breakerButtons, findBreaker, phaseBadge } from '../breaker-controls.js';
 import { Card, Heading, alarming, badge, bar, clientLink, empty, loaded, table, twoLines } from '../components.js';

@@ -1,6 +1,6 @@
 // The size, write activity and replicas of the metastore.
 
-import { html } from '../vendor/htm-preact.js';
+import { html } from '../html.js';
 import { rateBetween, usePoll } from '../api.js';
 import { Chart } from '../chart.js';
 import { Card, Heading, badge, bar, empty, loaded, notice, stats, table } from '../components.js';

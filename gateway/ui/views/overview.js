@@ -1,6 +1,6 @@
 // Rate, latency and rejections of all traffic, and its balance over the apiservers.
 
-import { html } from '../vendor/htm-preact.js';
+import { html } from '../html.js';
 import { currentRate, usePoll } from '../api.js';
 import { breakerButtons, findBreaker, phaseBadge } from '../breaker-controls.js';
 import { Chart, historyChart, requestChart, sinceFirstRequest } from '../chart.js';

@@ -1,6 +1,6 @@
 // Rate rules and guards, with what they have done.
 
-import { html } from '../vendor/htm-preact.js';
+import { html } from '../html.js';
 import { currentRate, usePoll } from '../api.js';
 import { breakerButtons, findBreaker, phaseBadge } from '../breaker-controls.js';
 import { Card, Heading, alarming, badge, empty, loaded, table, twoLines } from '../components.js';

@@ -1,0 +1,8 @@
+// Preact, its hooks, and the htm template tag in one import.
+
+import htm from './vendor/htm.js';
+import { h } from './vendor/preact.js';
+
+export { useEffect, useErrorBoundary, useLayoutEffect, useRef, useState } from './vendor/hooks.js';
+export { render } from './vendor/preact.js';
+export const html = htm.bind(h);
