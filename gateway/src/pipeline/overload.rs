@@ -18,7 +18,7 @@ pub(super) async fn forward(mut exchange: Box<Exchange>) -> Result<Response<Body
     if let Some(overload) = overload.filter(|_| Overload::covers(exchange.info.get())) {
         let (verdict, arrived) = (exchange.caller.get(), clock::now());
         let mut caller = Caller::new(&verdict.user, exchange.client.ip());
-        caller.impersonator = verdict.impersonator.as_deref();
+        caller.impersonator = verdict.impersonator.as_ref();
         caller.subset = exchange.admission.subset();
         caller.is_exempt = exchange.admission.is_exempt();
         let entry = overload.enter(exchange.info.get(), caller, arrived);

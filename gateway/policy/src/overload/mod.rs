@@ -135,7 +135,7 @@ pub struct Caller<'a> {
     /// The user that the request is made as.
     pub user: &'a Arc<UserInfo>,
     /// With impersonation, the real caller.
-    pub impersonator: Option<&'a UserInfo>,
+    pub impersonator: Option<&'a Arc<UserInfo>>,
     /// The client's address.
     pub source: IpAddr,
     /// The subset of endpoints that the request goes to.
@@ -273,11 +273,11 @@ impl Overload {
     #[must_use]
     pub fn enter(&self, info: &RequestInfo, caller: Caller<'_>, now: Instant) -> Entry {
         let list = self.costs.estimate(&self.cluster, info, now);
-        let lane = self.lane(info, caller.user, caller.impersonator);
+        let lane = self.lane(info, caller.user, caller.impersonator.map(Arc::as_ref));
         // Acting under many names must not multiply a caller's share.
         let real = caller.impersonator.unwrap_or(caller.user);
         let arrival = Arrival {
-            user: caller.user,
+            user: real,
             client: self.hasher.hash_one(&real.name),
             lane,
             fallback_lane: if lane == Lane::Critical {

@@ -353,6 +353,20 @@ fn a_client_is_excessive_only_after_a_lasting_overload() {
 }
 
 #[test]
+fn an_impersonator_is_the_client_whatever_name_it_uses() {
+    let overload = overload(Settings::new("default", MAX_WAIT));
+    let (real, names) = (user("proxy", &[]), [user("a", &[]), user("b", &[])]);
+    let _entries = names.each_ref().map(|name| {
+        let mut caller = Caller::new(name, Ipv4Addr::LOCALHOST.into());
+        caller.impersonator = Some(&real);
+        overload.enter(&request(Method::GET, "/api"), caller, Instant::now())
+    });
+    let clients = overload.status(Instant::now()).clients;
+    let clients: Vec<_> = clients.iter().map(|it| (&*it.client, it.seats)).collect();
+    assert_eq!(clients, [("proxy", 2)]);
+}
+
+#[test]
 fn lanes_follow_the_request_and_the_real_caller() {
     let added = Settings::new("default", MAX_WAIT).with_system(&[], &["sre".to_owned()]);
     let overload = overload(added.unwrap());
