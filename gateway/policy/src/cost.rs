@@ -19,6 +19,9 @@ const UNSEEN_BYTES: u64 = 100 * BYTES_PER_UNIT;
 /// larger, and a storm's first wave is admitted before any response says so.
 const UNCERTAIN_BYTES: u64 = 24 * BYTES_PER_UNIT;
 
+/// A large object, for the most that a page of unknown size is expected to hold.
+const OBJECT_BYTES: u64 = 20_000;
+
 /// For how long the size of the same list is trusted.
 const FRESH: Duration = Duration::from_secs(10);
 
@@ -99,9 +102,13 @@ impl CostModel {
         let same = tables.exact.get(exact).or(whole.filter(|_| is_whole));
         let returned = match same {
             Some(size) if now.saturating_duration_since(size.at) <= FRESH => size.bytes,
-            _ => same
-                .or_else(|| tables.similar.get(similar))
-                .map_or(UNSEEN_BYTES, |it| it.bytes.max(UNCERTAIN_BYTES)),
+            _ => {
+                let full_page = page.map_or(u64::MAX, |it| it.get().saturating_mul(OBJECT_BYTES));
+                match same.or_else(|| tables.similar.get(similar)) {
+                    Some(size) => size.bytes.max(UNCERTAIN_BYTES.min(full_page)),
+                    None => UNSEEN_BYTES.min(full_page),
+                }
+            }
         };
         drop(tables);
         let scanned = whole.filter(|_| !shape.has_no_selector);
@@ -217,6 +224,10 @@ pub(crate) mod tests {
         let pods = "/api/v1/namespaces/a/pods";
         let unseen = estimate(&model, pods, now);
         assert_eq!(unseen.units(), 101);
+        assert_eq!(
+            estimate(&model, &format!("{pods}?limit=10"), now).units(),
+            3
+        );
         unseen.record(500, now);
         assert_eq!(estimate(&model, pods, now).units(), 1);
         assert_eq!(estimate(&model, pods, now + 2 * FRESH).units(), 25);
