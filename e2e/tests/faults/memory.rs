@@ -14,7 +14,7 @@ use sluice_e2e::process::eventually;
 use tokio::task::JoinSet;
 
 use crate::neighbour;
-use crate::rig::{Front, LARGE, LARGE_BYTES, LIMIT, QUICK, WATCH, benchmark, full};
+use crate::rig::{Front, LARGE, LARGE_BYTES, LIMIT, QUICK, WATCH, benchmark, full, huge_pages};
 
 const LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/n";
 
@@ -243,7 +243,7 @@ async fn fault_20_memory_limit() {
     let text = format!("{}memoryLimit: {limit_mib}MiB\n", front.site.front());
     front.site.write("sluice.yaml", &text);
     front.site.write("rules/limits.yaml", EXEMPT);
-    front.gateway.start();
+    front.gateway.start_after(&huge_pages());
     front.gateway.ready().await;
     let most = overload(&mut front, limit_mib, full(20, 200)).await;
     assert!(most <= limit_mib, "{most} MiB");
@@ -260,7 +260,7 @@ async fn fault_20_memory_cap() {
     let mut front = Front::of(1).await;
     front.site.write("rules/limits.yaml", EXEMPT);
     let procs = capped.0.join("cgroup.procs");
-    let enter = format!("echo $$ > {}", procs.display());
+    let enter = format!("echo $$ > {} && {}", procs.display(), huge_pages());
     front.gateway.start_after(&enter);
     front.gateway.ready().await;
     // Ten minutes at length, of which each crowd takes some seconds.

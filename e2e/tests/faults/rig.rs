@@ -41,6 +41,12 @@ pub(crate) fn is_full() -> bool {
     std::env::var_os("SLUICE_FAULTS_FULL").is_some()
 }
 
+/// A shell line that allows huge pages only at full length: the short form's memory figures are as
+/// small as a few of them.
+pub(crate) fn huge_pages() -> String {
+    format!("export MIMALLOC_ALLOW_THP={}", full(0, 1))
+}
+
 /// How much of a test is done: once in the gate, more by `make faults`.
 pub(crate) fn full(smoke: usize, full: usize) -> usize {
     if is_full() { full } else { smoke }
@@ -205,13 +211,10 @@ impl Front {
         front
     }
 
-    /// As [`Front::ready`] with one upstream, for figures of memory: the gate's are as small as a few
-    /// huge pages.
+    /// As [`Front::ready`] with one upstream, for figures of memory.
     pub(crate) async fn weighed() -> Front {
         let mut front = Front::of(1).await;
-        front
-            .gateway
-            .start_after(&format!("export MIMALLOC_ALLOW_THP={}", full(0, 1)));
+        front.gateway.start_after(&huge_pages());
         front.gateway.ready().await;
         front
     }
