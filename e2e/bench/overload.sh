@@ -101,21 +101,20 @@ overload_storm() {
 }
 
 overload_cpu() {
-    local round who order
+    local who
     local -A ports=([unprotected]=$((OVERLOAD_FRONT + 10)) [sluice]=$OVERLOAD_FRONT) pids=()
     overload_cluster 10
     overload_gateway plain "${ports[unprotected]}"
     pids[unprotected]=${PIDS[-1]}
     overload_gateway policy "${ports[sluice]}" policy
     pids[sluice]=${PIDS[-1]}
-    for round in $(seq "$ROUNDS"); do
-        order=(unprotected sluice)
-        [ $((round % 2)) = 1 ] || order=(sluice unprotected)
-        for who in "${order[@]}"; do
+    # Both at once: the machine's speed varies more between turns than the policy costs.
+    for _ in $(seq "$ROUNDS"); do
+        for who in unprotected sluice; do
             overload_load --server "https://127.0.0.1:${ports[$who]}" --pid "${pids[$who]}" --label "$who" \
                 --case "GET with overload policy" --seconds "$SECONDS_EACH" --clients 16 --connections 4 \
-                --path '/api/v1/namespaces/load-0/pods/pod-000000?resourceVersion=0' get | tee -a "$ROWS"
-        done
+                --path '/api/v1/namespaces/load-0/pods/pod-000000?resourceVersion=0' get &
+        done | tee -a "$ROWS"
     done
     overload_stop
 }

@@ -17,7 +17,7 @@ read_audit_log() {
 
 bench_profiles() {
     need go curl python3 openssl gcc taskset || return 0
-    local dir=$OUT/profiles port=28440 first=${#PIDS[@]} who round order
+    local dir=$OUT/profiles port=28440 first=${#PIDS[@]} who round
     local -A ports=([bare]=28450 [sluice]=28460) pids=()
     (cd "$HERE/read-load" && go build -o "$OUT/read-load" .)
     local driver=("$OUT/read-load" --ca "$dir/pki/ca.crt" --client "$dir/pki/load" --pods 10)
@@ -37,15 +37,14 @@ bench_profiles() {
         PIDS+=("$!")
         wait_ready "$dir" "${ports[$who]}" || { tail -n 5 "$dir/$who.log" >&2; exit 1; }
     done
+    # Both at once: the machine's speed varies more between turns than profiles cost.
     for round in $(seq "$ROUNDS"); do
-        order=(bare sluice)
-        [ $((round % 2)) = 1 ] || order=(sluice bare)
-        for who in "${order[@]}"; do
-            say "round $round of $ROUNDS: profiles GET, $who"
+        say "round $round of $ROUNDS: profiles GET"
+        for who in bare sluice; do
             "${driver[@]}" --server "https://127.0.0.1:${ports[$who]}" --pid "${pids[$who]}" --label "$who" \
                 --case "GET with profiles" --seconds "$SECONDS_EACH" --clients 16 --connections 4 \
-                --path '/api/v1/namespaces/load-0/pods/pod-000000?resourceVersion=0' get | tee -a "$ROWS"
-        done
+                --path '/api/v1/namespaces/load-0/pods/pod-000000?resourceVersion=0' get &
+        done | tee -a "$ROWS"
     done
     while [ ${#PIDS[@]} -gt "$first" ]; do
         halt "${PIDS[-1]}"
