@@ -233,7 +233,12 @@ impl Weigh for History {
     }
 
     fn stamp(&self) -> u64 {
-        self.newest().revision().get()
+        let Some(live) = self.live() else {
+            return self.newest().revision().get();
+        };
+        // An update does not change a count. An imported history may begin after the creation.
+        let oldest = self.versions().next().unwrap_or(self.newest());
+        live.create_revision().max(oldest.revision()).get()
     }
 }
 
@@ -262,6 +267,26 @@ mod tests {
 
     fn revisions(history: &History) -> Vec<u64> {
         history.versions().map(|v| v.revision().get()).collect()
+    }
+
+    #[test]
+    fn only_creations_and_deletions_move_the_stamp() {
+        let update = |at| {
+            let (created, at) = (Revision::new(2), Revision::new(at));
+            let record = Record::new(b"k", b"v", created, at, 2, LeaseId::NONE);
+            Version::Put(Kept::Whole(record))
+        };
+        let mut history = History::new(put(2));
+        history.push(update(5));
+        assert_eq!((history.stamp(), example().stamp()), (2, 9));
+        history.push(Version::Tombstone(Record::tombstone(
+            b"k",
+            Revision::new(7),
+        )));
+        assert_eq!(history.stamp(), 7);
+        let mut imported = History::new(update(5));
+        imported.push(update(6));
+        assert_eq!(imported.stamp(), 5);
     }
 
     fn example() -> History {

@@ -4,8 +4,8 @@
 //! The sequencer changes one copy in place (nodes nobody else holds are not copied again) and hands
 //! a copy to readers once a batch, so readers never wait and a batch that came to nothing is undone
 //! by going back to the copy before. Each subtree knows its weight (live keys at the newest
-//! revision) and its stamp (the newest revision that touched it), so that a count costs a walk only
-//! through what changed since the revision asked for.
+//! revision) and its stamp (the newest revision that changed a weight), so that a count walks only
+//! through what was created or deleted since the revision asked for.
 //!
 //! Values lie in the leaves themselves and bring their own keys: what a key costs besides its value
 //! is eight bytes of the leaf's notes.
@@ -32,7 +32,7 @@ pub(crate) trait Weigh: Clone {
     fn weight(&self) -> u64;
     /// What the entry counts for at revision `at`.
     fn weight_at(&self, at: u64) -> u64;
-    /// The newest revision that touched it; until then its weight is what it is now.
+    /// A revision from which on its weight is what it is now.
     fn stamp(&self) -> u64;
 }
 
