@@ -63,6 +63,8 @@ pub struct Replica {
     pub tls: Option<ClientTls>,
     /// How long a silent leader keeps its role.
     pub leader_lease: Option<Located<TimeSpan>>,
+    /// The longest wait for more writes before a batch starts, under concurrent load.
+    pub batch_delay: Option<Located<TimeSpan>>,
     /// The least size of the engine's log that triggers a checkpoint.
     pub checkpoint_bytes: Option<ByteSize>,
 }

@@ -27,6 +27,11 @@ pub trait Replication: Send + Sync + 'static {
     /// one batch in flight at most, and becomes a follower on `Fenced` or `Failed`.
     fn append(&self, epoch: Epoch, batch: Batch, done: AppendDone);
 
+    /// How long the store may wait for more writes before it starts a batch.
+    fn batch_delay(&self) -> Duration {
+        Duration::ZERO
+    }
+
     /// Whether the log has grown enough for a checkpoint.
     fn is_checkpoint_due(&self) -> bool;
 

@@ -158,6 +158,10 @@ pub(super) fn replica_of(config: &GatewayConfig) -> Option<ReplicaOptions> {
             .leader_lease
             .as_ref()
             .map_or(options.lease, |it| it.get());
+        options.batch_delay = replica
+            .batch_delay
+            .as_ref()
+            .map_or(options.batch_delay, |it| it.get());
         options.checkpoint_bytes = replica
             .checkpoint_bytes
             .map_or(options.checkpoint_bytes, |it| it.bytes());

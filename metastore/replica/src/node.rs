@@ -240,6 +240,10 @@ impl Replication for Node {
         }));
     }
 
+    fn batch_delay(&self) -> Duration {
+        self.options.batch_delay
+    }
+
     fn is_checkpoint_due(&self) -> bool {
         let checkpoint = self.checkpoint_size.load(Ordering::Relaxed);
         let threshold = checkpoint_threshold(self.options.checkpoint_bytes, checkpoint, self.quota);

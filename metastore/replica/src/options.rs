@@ -9,6 +9,7 @@ use crate::{ReplicaError, journal, marker};
 
 const LEASE_MIN: Duration = Duration::from_millis(500);
 const LEASE_MAX: Duration = Duration::from_secs(60);
+const BATCH_DELAY_MAX: Duration = Duration::from_millis(100);
 
 /// The kind of server that holds the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,6 +111,8 @@ pub struct ReplicaOptions {
     pub peer_tls: TlsFiles,
     /// How long a silent leader keeps its role.
     pub lease: Duration,
+    /// The longest wait for more writes before a batch starts, under concurrent load.
+    pub batch_delay: Duration,
     /// The least size of the log that triggers a checkpoint.
     pub checkpoint_bytes: u64,
     /// How long the start waits for the engine.
@@ -127,6 +130,7 @@ impl ReplicaOptions {
             url: url.into(),
             peer_tls: TlsFiles::default(),
             lease: Duration::from_secs(3),
+            batch_delay: Duration::from_millis(30),
             checkpoint_bytes: 256 << 20,
             start_timeout: Duration::from_secs(60),
         }
@@ -142,6 +146,12 @@ impl ReplicaOptions {
             return Err(ReplicaError::Invalid(format!(
                 "the leader lease must be between {LEASE_MIN:?} and {LEASE_MAX:?}, not {:?}",
                 self.lease
+            )));
+        }
+        if self.batch_delay > BATCH_DELAY_MAX {
+            return Err(ReplicaError::Invalid(format!(
+                "the batch delay must be at most {BATCH_DELAY_MAX:?}, not {:?}",
+                self.batch_delay
             )));
         }
         let access = Access {
@@ -189,11 +199,14 @@ mod tests {
         named.engine.store = "a/b".to_owned();
         let mut hasty = options(Etcd, etcd, url);
         hasty.lease = Duration::ZERO;
+        let mut slow = options(Etcd, etcd, url);
+        slow.batch_delay = Duration::from_secs(1);
         let mut user = options(Etcd, etcd, url);
         user.engine.user = Some("sluice".to_owned());
         for (wrong, expected) in [
             (named, "store name"),
             (hasty, "leader lease"),
+            (slow, "batch delay"),
             (user, "password file"),
             (options(Etcd, "127.0.0.1:1", url), "https://HOST:PORT"),
             (options(Etcd, "https://127.0.0.1:1", url), "CA file"),

@@ -42,7 +42,15 @@ pub(crate) enum Message {
 struct Queue {
     messages: Vec<Message>,
     is_asleep: bool,
+    /// The number of messages at which a request wakes the sequencer. Other messages always do.
+    wanted: usize,
     is_shut: bool,
+}
+
+impl Queue {
+    fn should_wake(&mut self, is_urgent: bool) -> bool {
+        (is_urgent || self.messages.len() >= self.wanted) && std::mem::take(&mut self.is_asleep)
+    }
 }
 
 /// The sequencer's one queue.
@@ -110,14 +118,14 @@ impl Inbox {
         u32::try_from(units).unwrap_or(u32::MAX)
     }
 
-    /// Puts messages in, all at once and in order; leaves them when nobody will read them.
+    /// Puts requests in, all at once and in order; leaves them when nobody will read them.
     pub(crate) fn send_all(&self, messages: &mut Vec<Message>) {
         let mut queue = self.queue.lock();
         if queue.is_shut {
             return;
         }
         queue.messages.append(messages);
-        let wake = std::mem::take(&mut queue.is_asleep);
+        let wake = queue.should_wake(false);
         drop(queue);
         if wake {
             self.bell.notify_one();
@@ -130,8 +138,9 @@ impl Inbox {
         if queue.is_shut {
             return false;
         }
+        let is_urgent = !matches!(message, Message::Request(_));
         queue.messages.push(message);
-        let wake = std::mem::take(&mut queue.is_asleep);
+        let wake = queue.should_wake(is_urgent);
         drop(queue);
         if wake {
             self.bell.notify_one();
@@ -144,11 +153,13 @@ impl Inbox {
         self.queue.lock().messages.is_empty()
     }
 
-    /// Takes all there is into `into`; if there is nothing, waits so long at most.
-    pub(crate) fn take(&self, patience: Option<Duration>, into: &mut Vec<Message>) {
+    /// Takes all there is into `into`. If there is nothing, waits up to `patience` for `wanted`
+    /// requests or for any other message.
+    pub(crate) fn take(&self, patience: Option<Duration>, wanted: usize, into: &mut Vec<Message>) {
         let mut queue = self.queue.lock();
         if queue.messages.is_empty() {
             queue.is_asleep = true;
+            queue.wanted = wanted;
             match patience {
                 Some(Duration::ZERO) => {}
                 Some(limit) => drop(self.bell.wait_for(&mut queue, limit)),

@@ -28,7 +28,7 @@ use crate::{Error, LeaseId, Revision};
 /// Bytes after which a batch is closed: a sync of so much costs hardly more than one of a page.
 pub(super) const BATCH_BYTES: usize = 512 << 10;
 /// Requests after which a batch is closed, so that answers are not held back by evaluation.
-const BATCH_REQUESTS: usize = 1024;
+pub(super) const BATCH_REQUESTS: usize = 1024;
 
 /// Bytes of room from which nothing is measured: as much as may wait in the inbox at once.
 const ROOM_AMPLE: u64 = 64 << 20;
@@ -113,9 +113,10 @@ impl Verdict {
 impl Sequencer {
     /// Turns what is queued into batches, as long as the window has room.
     pub(super) fn evaluate(&mut self) {
-        if self.queue.is_empty() || !self.window.has_room() {
+        if self.queue.is_empty() || !self.window.has_room() || self.requests_missing() > 0 {
             return;
         }
+        self.delay = None;
         let room = self.shared.room_again();
         let is_shut = self.shared.refuses_puts.load(Ordering::Relaxed);
         let mut room = if is_shut { 0 } else { room };

@@ -16,6 +16,7 @@
 //! same loop, each bounded, so that none holds up a write for long.
 
 mod batch;
+mod delay;
 mod housekeeping;
 mod outcome;
 mod pace;
@@ -32,6 +33,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
+use self::delay::Delay;
 use self::pace::Pace;
 pub(crate) use self::replica::{Command, Role};
 use self::spares::Spares;
@@ -63,6 +65,8 @@ pub(crate) struct Sequencer {
     /// Whom to wake for the answers given; empty between steps.
     round: Round,
     window: Window,
+    /// Set while a replica waits for more writes before it starts a batch.
+    delay: Option<Delay>,
     spares: Spares,
     token: u64,
     /// Invariant: when set, the window's head is held and to be sent at that time.
@@ -119,6 +123,7 @@ impl Sequencer {
             round: Round::default(),
             window: Window::new(role.is_some()),
             role,
+            delay: None,
             spares: Spares::default(),
             token: 0,
             resend: None,
@@ -160,7 +165,8 @@ impl Sequencer {
     }
 
     fn turn(&mut self, messages: &mut Vec<Message>) {
-        self.shared.inbox.take(self.patience(), messages);
+        let (patience, wanted) = (self.patience(), self.requests_wanted());
+        self.shared.inbox.take(patience, wanted, messages);
         for message in messages.drain(..) {
             self.receive(message);
         }
@@ -211,6 +217,26 @@ impl Sequencer {
         }
     }
 
+    /// How many requests are worth waking up for. A leader cannot start a batch before the outcome
+    /// of the last one, or during the delay after it.
+    fn requests_wanted(&self) -> usize {
+        if self.role.is_none() || self.is_follower() || self.shared.has_failed() {
+            1
+        } else if !self.window.has_room() {
+            usize::MAX
+        } else if self.queue.is_empty() {
+            // The delay's deadline is only set as a timeout once a request waits.
+            1
+        } else {
+            self.requests_missing()
+        }
+    }
+
+    fn requests_missing(&self) -> usize {
+        let missing = |delay: Delay| delay.missing(self.queue.len(), Instant::now());
+        self.delay.map_or(0, missing)
+    }
+
     /// How long there is nothing to do but for messages; `None` is for ever.
     fn patience(&self) -> Option<Duration> {
         if self.shared.failure.get().is_some() {
@@ -218,7 +244,8 @@ impl Sequencer {
         }
         // What was undone comes back to the queue without a message.
         if !self.queue.is_empty() && self.window.has_room() {
-            return Some(Duration::ZERO);
+            let left = |delay: &Delay| delay.deadline.saturating_duration_since(Instant::now());
+            return Some(self.delay.as_ref().map_or(Duration::ZERO, left));
         }
         let sweep = self.has_sweep().then(|| self.sweep_rests());
         let until = |at: Instant| {

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use super::batch::{BATCH_BYTES, BATCH_REQUESTS};
+use super::delay::Delay;
 use super::window::{InFlight, Phase, Verdict};
 use super::{Resend, Sequencer};
 use crate::changelog::log::Chunk;
@@ -112,6 +114,7 @@ impl Sequencer {
                 Verdict::Wait => return,
                 Verdict::Publish => {
                     if let Some(head) = self.window.pop() {
+                        self.delay = self.delay_after(&head);
                         self.publish(head);
                     }
                     self.resend = None;
@@ -140,6 +143,14 @@ impl Sequencer {
                 }
             }
         }
+    }
+
+    /// Only a shared log is worth a delay, and only after a batch that had room for more.
+    fn delay_after(&self, head: &InFlight) -> Option<Delay> {
+        let limit = self.shared.replication.as_ref()?.batch_delay();
+        let concurrency = head.decided.len() + self.queue.len();
+        let is_full = head.batch.payload.len() >= BATCH_BYTES || concurrency >= BATCH_REQUESTS;
+        Delay::after(concurrency, limit, Instant::now()).filter(|_| !is_full)
     }
 
     fn send_head_again(&mut self) {

@@ -38,7 +38,7 @@ async fn a_gateway_is_a_replica_across_an_upgrade_and_is_unready_without_its_eng
         "{}upgradeSocket: upgrade.sock\nmetastore:\n  dataDir: data\n  \
          etcd: {{ address: '{address}', insecureLoopback: true }}\n  \
          engine: {{ type: etcd, endpoints: ['{}'], store: shared }}\n  \
-         replica: {{ name: gateway, leaderLease: 1s }}\n",
+         replica: {{ name: gateway, leaderLease: 1s, batchDelay: 0s }}\n",
         site.front(),
         engine.endpoints(0),
     );

@@ -19,6 +19,7 @@ pub(super) async fn all(engine: &Engine) {
     a_running_replica_stops_when_the_log_goes_back(engine).await;
     a_damaged_entry_stops_the_start(engine).await;
     format_1_opens(engine).await;
+    a_batch_does_not_wait_for_clients_that_have_left(engine).await;
 }
 
 /// The replica is never served, so there must be no second one that forwards to it.
@@ -88,6 +89,19 @@ async fn large_values_survive_a_checkpoint_and_the_loss_of_every_disk(engine: &E
         .await
         .unwrap();
     assert!((contents(&store), store.revision(), store.leases()) == before);
+    store.close().await;
+}
+
+async fn a_batch_does_not_wait_for_clients_that_have_left(engine: &Engine) {
+    let dir = tempfile::tempdir().unwrap();
+    let store = open(engine, "delay", dir.path()).await.unwrap();
+    let keys: Vec<String> = (0..100).map(|n| n.to_string()).collect();
+    for clients in [100, 100, 40, 1] {
+        let puts = keys[..clients].iter().map(|key| put(&store, key, "value"));
+        let puts = tokio::time::timeout(LIMIT, futures_util::future::try_join_all(puts));
+        puts.await.unwrap().unwrap();
+    }
+    assert_eq!(store.revision().get(), 1 + 241);
     store.close().await;
 }
 

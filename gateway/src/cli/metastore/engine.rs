@@ -61,6 +61,9 @@ pub(super) struct ReplicaFlags {
     /// How long a silent leader keeps its role. Default: 3s
     #[arg(long, value_name = "TIME", value_parser = super::serve::time)]
     replica_leader_lease: Option<Duration>,
+    /// Longest wait for more writes before a batch starts, under concurrent load. Default: 30ms
+    #[arg(long, value_name = "TIME", value_parser = super::serve::time)]
+    replica_batch_delay: Option<Duration>,
     /// Minimum size of the engine's log that triggers a checkpoint. Default: 256 MiB
     #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u64).range(1..))]
     replica_checkpoint_bytes: Option<u64>,
@@ -116,6 +119,7 @@ impl ReplicaFlags {
             key: self.replica_key_file.or(tls.key),
         };
         options.lease = self.replica_leader_lease.unwrap_or(options.lease);
+        options.batch_delay = self.replica_batch_delay.unwrap_or(options.batch_delay);
         options.checkpoint_bytes = self
             .replica_checkpoint_bytes
             .unwrap_or(options.checkpoint_bytes);
