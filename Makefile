@@ -4,9 +4,10 @@ SECONDS ?= 60
 SEED   ?= 1
 RELEASED ?= d96eefa
 
-# Every test target builds with these flags, so the tree is compiled once. The feature adds hooks
-# that only the examples `faulty` and `mortal` can turn on; a release build refuses it.
-export TEST_BUILD = --locked --workspace --features sluice-gateway/injected-faults
+# Every test target builds with these flags, so the tree is compiled once. injected-faults adds
+# hooks that only the examples `faulty` and `mortal` can turn on; a release build refuses it.
+TIKV = sluice-gateway/tikv,sluice-e2e/tikv
+export TEST_BUILD = --locked --workspace --features sluice-gateway/injected-faults,$(TIKV)
 
 .DEFAULT_GOAL := help
 .PHONY: help run demo rollout build test test-unit test-build compat verify verify-scripts verify-fmt verify-lint verify-docs verify-tidy fix-fmt bench fuzz parts conformance robustness faults audit dist reproduce
@@ -26,8 +27,8 @@ demo: ## a real control plane behind the gateway, with a misbehaving client; SLU
 	$(if $(SLUICE),,$(CARGO) build --locked --release --bin sluice)
 	@SLUICE="$(or $(SLUICE),target/release/sluice)" e2e/demo.sh
 
-build: ## the release binary, target/release/sluice
-	$(CARGO) build --locked --release --bin sluice
+build: ## the release binary, target/release/sluice; FEATURES=tikv adds TiKV
+	$(CARGO) build --locked --release --bin sluice $(if $(FEATURES),--features sluice-gateway/$(FEATURES))
 
 test: ## all suites, ARGS= to filter; real parts are built once into a cache outside the checkout
 	e2e/test.sh all $(ARGS)
@@ -51,7 +52,7 @@ verify-scripts:
 	.ci/lint.sh
 
 verify-lint:
-	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
+	$(CARGO) clippy --locked --workspace --all-targets --features $(TIKV) -- -D warnings
 
 verify-docs:
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace --no-deps --document-private-items --keep-going
@@ -63,7 +64,7 @@ fix-fmt: ## format the tree
 	$(CARGO) fmt --all
 
 parts: ## build or find the real parts the suites run against
-	e2e/parts/build.sh kube-apiserver kubectl kubectl-convert kube-controller-manager kube-scheduler kwok etcd etcdctl etcdutl benchmark loop protobuf informer herd nodelet
+	e2e/parts/build.sh kube-apiserver kubectl kubectl-convert kube-controller-manager kube-scheduler kwok etcd etcdctl etcdutl benchmark loop protobuf informer herd nodelet robustness tikv-standin
 
 bench: ## measure beside peers in one run, PART= to choose (needs Go, nginx or haproxy, python3)
 	e2e/bench/run.sh $(PART)

@@ -55,12 +55,22 @@ build() {
     sha256sum sluice sluice.cdx.json sluice-*.tar.gz | tee SHA256SUMS
 }
 
+# Writes $WORK/Cargo.lock without the optional TiKV client and what only it needs.
+without_tikv() {
+    git ls-files -z | tar --null -cT - | tar -xC "$WORK"
+    find "$WORK" -name Cargo.toml -exec sed -i -E '/^tikv-client = /d; s/"dep:tikv-client"(, )?//' {} +
+    cargo update --quiet --workspace --manifest-path "$WORK/Cargo.toml"
+}
+
 WORK=$(mktemp -d)
 trap 'rm -rf "$WORK"' EXIT
 case ${1:-} in
 audit)
     need cargo-audit 0.22.1
-    cargo audit --deny warnings ${ADVISORIES:+--no-fetch --db "$ADVISORIES"}
+    without_tikv
+    cargo audit --deny warnings --file "$WORK/Cargo.lock" ${ADVISORIES:+--no-fetch --db "$ADVISORIES"}
+    echo "With the tikv feature, which is not in a release:"
+    cargo audit ${ADVISORIES:+--no-fetch --db "$ADVISORIES"} || true
     ;;
 dist) build "$DIST" ;;
 reproduce)

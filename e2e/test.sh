@@ -92,7 +92,7 @@ case $scope in
 unit) ;;
 replicas)
     has_parts || exit 0
-    filter="binary(store) & test(/^replicas::(cluster|faults)::/) - ($(unrunnable_replica_tests))"
+    filter="binary(store) & test(/^replicas::(cluster|etcd_traffic|faults)::/) - ($(unrunnable_replica_tests))"
     exec "${nextest[@]}" --run-ignored all --no-capture -E "$filter" "$@"
     ;;
 all)

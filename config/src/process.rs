@@ -183,7 +183,7 @@ pub struct AdminTokenReview {
     pub cluster: Located<String>,
 }
 
-/// The store in this process, on the embedded engine.
+/// The store in this process.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Metastore {

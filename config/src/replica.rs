@@ -15,7 +15,7 @@ use crate::units::{ByteSize, TimeSpan};
 pub struct Engine {
     /// The kind of server.
     pub r#type: EngineType,
-    /// The URLs of etcd's members, or one connection URL for PostgreSQL.
+    /// The URLs of etcd's or TiKV's PD members, or one connection URL for PostgreSQL.
     pub endpoints: Located<Vec<Located<String>>>,
     /// Separates this store from others in the same engine.
     pub store: Option<Located<String>>,
@@ -35,6 +35,8 @@ pub enum EngineType {
     Etcd,
     /// A PostgreSQL database.
     Postgres,
+    /// A TiKV cluster that TiDB does not use. Needs a build with the `tikv` feature.
+    Tikv,
 }
 
 /// TLS towards an engine.

@@ -10,6 +10,8 @@
 #        e2e.test (Kubernetes' e2e tests, one program)
 #        loop protobuf informer herd (the suites' own clients, from e2e/clients)
 #        nodelet (a kubelet's streams, from e2e/nodelet)
+#        robustness (etcd's robustness traffic, from e2e/conformance/etcd-robustness)
+#        tikv-standin (a test double of TiKV and PD, from e2e/tikv-standin)
 # Another Kubernetes: SLUICE_K8S_VERSION=1.37.2 build.sh kube-apiserver
 set -u
 
@@ -131,6 +133,17 @@ nodelet_module() {
     cp -r "$NODELET"/. "$1"/
 }
 
+# A program whose module is one directory under e2e.
+# local_part NAME DIRECTORY
+local_part() {
+    LOCAL=$(cd "$(dirname "$0")/../$2" && pwd)
+    build_part "$1" "$(cat "$LOCAL"/go.mod "$LOCAL"/go.sum "$LOCAL"/*.go | sha256sum | cut -c1-16)" local_module . ""
+}
+
+local_module() {
+    cp -r "$LOCAL"/. "$1"/
+}
+
 k8s_ldflags() {
     local minor=${K8S_VERSION#1.}
     minor=${minor%%.*}
@@ -155,6 +168,8 @@ for part in "$@"; do
     kwok) build_part kwok "$KWOK_VERSION" kwok_module sigs.k8s.io/kwok/cmd/kwok "" ;;
     loop | protobuf | informer | herd) build_part "$part" "$(clients_version)" clients_module "./$part" "" ;;
     nodelet) build_part nodelet "$(nodelet_version)" nodelet_module . "" ;;
+    robustness) local_part "$part" conformance/etcd-robustness ;;
+    tikv-standin) local_part "$part" tikv-standin ;;
     *) say "unknown part: $part"; exit 2 ;;
     esac
 done

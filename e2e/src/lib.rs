@@ -26,4 +26,5 @@ pub mod site;
 pub mod sluice;
 pub mod stack;
 pub mod store;
+pub mod tikv;
 pub mod workload;

@@ -51,14 +51,7 @@ impl Postgres {
     /// When PostgreSQL is not installed.
     #[must_use]
     pub fn create() -> Postgres {
-        let postgres = Postgres {
-            port: ports::free(),
-            settings: vec!["listen_addresses=127.0.0.1".to_owned()],
-            programs: programs(),
-            process: None,
-            dir: tempfile::tempdir().expect("a temporary directory"),
-        };
-        give_to_server(postgres.dir.path());
+        let postgres = Postgres::empty();
         let mut initdb = postgres.command("initdb");
         initdb.args([
             "-D",
@@ -72,6 +65,33 @@ impl Postgres {
         ]);
         let output = initdb.output().expect("initdb starts");
         assert!(output.status.success(), "{output:?}");
+        postgres
+    }
+
+    /// Copies the running server into a standby of it. Starts nothing.
+    ///
+    /// # Panics
+    /// When the copy fails.
+    #[must_use]
+    pub fn standby(&self) -> Postgres {
+        let standby = Postgres::empty();
+        let mut copy = standby.command("pg_basebackup");
+        copy.args(["-D", "data", "-R", "--checkpoint=fast", "--no-sync", "-d"]);
+        let output = copy.arg(self.url("127.0.0.1")).output();
+        let output = output.expect("pg_basebackup starts");
+        assert!(output.status.success(), "{output:?}");
+        standby
+    }
+
+    fn empty() -> Postgres {
+        let postgres = Postgres {
+            port: ports::free(),
+            settings: vec!["listen_addresses=127.0.0.1".to_owned()],
+            programs: programs(),
+            process: None,
+            dir: tempfile::tempdir().expect("a temporary directory"),
+        };
+        give_to_server(postgres.dir.path());
         postgres
     }
 

@@ -132,7 +132,7 @@ fn check_engine(config: &GatewayConfig, metastore: &Metastore, report: &mut Repo
         return;
     };
     if engine.endpoints.is_empty() {
-        let help = "name the members of an etcd, or a PostgreSQL database";
+        let help = "name the members of etcd or of PD, or a PostgreSQL database";
         report.fault(
             engine.endpoints.at,
             "metastore.engine has no endpoints",

@@ -30,7 +30,7 @@ import (
 
 type options struct {
 	start, faults, work, out, sabotage string
-	summary                            string
+	summary, endpoints                 string
 	seconds, killEvery                 time.Duration
 	qps, minQPS                        float64
 	rounds, port, sabotageCount        int
@@ -77,6 +77,7 @@ func main() {
 	opt := flag.Int("op-timeout-ms", 200, "deadline of a client request in ms (200 is etcd's value)")
 	st := flag.Int("start-timeout", 60, "seconds for the server to become ready")
 	flag.StringVar(&o.start, "start", "", "server command; {DIR} {CPORT} {PPORT} are replaced")
+	flag.StringVar(&o.endpoints, "endpoints", "", "in place of --start: running replicas of an empty store, comma-separated; the traffic ends with standard input")
 	flag.StringVar(&trafficSel, "traffic", "both", "kubernetes|etcd|both, or a list with kubernetes-create-delete, etcd-put, etcd-delete")
 	flag.StringVar(&o.faults, "faults", "kill", "kill|none")
 	flag.StringVar(&o.work, "work", "", "directory for server data (default: a temporary one)")
@@ -99,7 +100,7 @@ func main() {
 	o.opTimeout = time.Duration(*opt) * time.Millisecond
 	o.startTimeout = time.Duration(*st) * time.Second
 	ps, err := profiles(trafficSel)
-	if err != nil || o.start == "" || (o.faults != "kill" && o.faults != "none") ||
+	if err != nil || (o.start == "") == (o.endpoints == "") || (o.faults != "kill" && o.faults != "none") ||
 		(o.sabotage != "" && !slices.Contains(sabotageNames, o.sabotage)) {
 		fmt.Fprintln(os.Stderr, "usage error:", err)
 		flag.Usage()

@@ -52,12 +52,15 @@ func run(o *options, p profile, round int) *verdicts {
 	defer cancel()
 
 	b := &bench{o: o, p: p, v: newVerdicts()}
-	if !b.start(ctx, dir, filepath.Join(out, "server.log")) {
-		return b.v
+	if o.endpoints != "" {
+		defer b.connectReplicas()()
+	} else {
+		if !b.start(ctx, dir, filepath.Join(out, "server.log")) {
+			return b.v
+		}
+		defer b.srv.kill()
+		defer b.connect()()
 	}
-	defer b.srv.kill()
-	stop := b.connect()
-	defer stop()
 	if err := within(10*time.Second, func() error {
 		return traffic.CheckEmptyDatabaseAtStart(ctx, zap.NewNop(), []string{b.endpoint}, b.trafficSet)
 	}); err != nil {
@@ -118,6 +121,16 @@ func (b *bench) connect() func() {
 	g, err := newGate(b.o.port+3, b.endpoint)
 	must(err)
 	b.gate = g
+	disconnect := b.connectClients()
+	return func() {
+		disconnect()
+		g.close()
+		unproxy()
+	}
+}
+
+// connectClients starts the recorder and the client sets; what it returns closes them.
+func (b *bench) connectClients() func() {
 	b.base = time.Now()
 	b.ids = identity.NewIDProvider()
 	b.trafficSet = client.NewSet(b.ids, b.base)
@@ -128,8 +141,6 @@ func (b *bench) connect() func() {
 		b.rec.detach()
 		b.watchSet.Close()
 		b.trafficSet.Close()
-		g.close()
-		unproxy()
 	}
 }
 
@@ -145,6 +156,9 @@ func (b *bench) drive(ctx context.Context) faultReport {
 	keys := traffic.NewKeyStore(10, "key")
 	storage := traffic.NewKubernetesStorage()
 	endpoints := []string{b.endpoint}
+	if b.srv == nil {
+		endpoints = b.replicas()
+	}
 	var wg sync.WaitGroup
 	must(traffic.SimulateKeyValueTraffic(ctx, &wg, &kv, endpoints, b.trafficSet, b.p.tr, traffic.RunTrafficLoopParam{
 		QPSLimiter: limiter, IDs: b.ids, LeaseIDStorage: identity.NewLeaseIDStorage(),
@@ -154,13 +168,18 @@ func (b *bench) drive(ctx context.Context) faultReport {
 	must(traffic.SimulateWatchTraffic(ctx, &wg, &watch, endpoints, b.trafficSet, b.p.tr, traffic.RunWatchLoopParam{
 		Config: watch, QPSLimiter: limiter, KeyStore: keys, Storage: storage, Finish: finish, Logger: zap.NewNop(),
 	}))
-	if b.o.compaction > 0 {
+	if b.o.compaction > 0 && b.srv != nil {
 		must(traffic.SimulateCompactionTraffic(ctx, &wg, &traffic.Compaction{Period: b.o.compaction},
 			[]string{b.gate.addr()}, b.trafficSet, b.p.tr,
 			traffic.RunCompactLoopParam{Period: b.o.compaction, Finish: finish}))
 	}
-	b.sab.arm()
-	f := injectFaults(ctx, b.o, b.srv, b.rec, b.gate, b.v)
+	var f faultReport
+	if b.srv == nil {
+		f = b.followCaller(ctx)
+	} else {
+		b.sab.arm()
+		f = injectFaults(ctx, b.o, b.srv, b.rec, b.gate, b.v)
+	}
 	close(finish)
 	if err := within(60*time.Second, func() error { wg.Wait(); return nil }); err != nil {
 		b.v.fail("traffic-end", "the traffic did not end: "+err.Error())
@@ -197,13 +216,15 @@ func (b *bench) conclude(col *collector, f faultReport, began, ended time.Durati
 	}
 	reports := slices.Concat(kvReports, b.watchSet.Reports())
 	fin := readFinal(b.endpoint, rec.lastRev())
-	if b.srv.diedAlone() {
-		v.fail("server-alive", "the server process ended without being killed by us, see server.log")
-	} else {
-		v.pass("server-alive", "")
-	}
 	rec.detach()
-	b.srv.kill()
+	if b.srv != nil {
+		if b.srv.diedAlone() {
+			v.fail("server-alive", "the server process ended without being killed by us, see server.log")
+		} else {
+			v.pass("server-alive", "")
+		}
+		b.srv.kill()
+	}
 	if b.o.sabotage != "" {
 		v.note(fmt.Sprintf("sabotage %s struck %d times", b.o.sabotage, b.sab.struck()+int64(f.rolled)))
 	}

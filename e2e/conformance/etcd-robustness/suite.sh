@@ -6,16 +6,10 @@ set -uo pipefail
 . "$(dirname "${BASH_SOURCE[0]}")/../lib.sh"
 : "${SLUICE:?run by run.sh}" "${OUT:?}" "${SUMMARY:?}"
 
-source=$HERE/etcd-robustness
-digest=$(cat "$source"/*.go "$source"/go.* | sha256sum | cut -c1-16)
-program=$CACHE/robustness-$digest/robustness
+program=$("$ROOT/e2e/parts/build.sh" robustness | cut -f2)
 if [ ! -x "$program" ]; then
-    say "building the robustness traffic (once; kept in $(dirname "$program"))"
-    mkdir -p "$(dirname "$program")"
-    if ! (cd "$source" && nice go build -p "${BUILDS:-1}" -o "$program" .) >&2; then
-        skip etcd-robustness "etcd's modules cannot be had or built"
-        exit 2
-    fi
+    skip etcd-robustness "etcd's modules cannot be had or built"
+    exit 2
 fi
 
 # A loopback of its own where that can be had, else ports that are most likely free.

@@ -12,6 +12,7 @@ use crate::parts::Parts;
 use crate::ports;
 use crate::postgres::Postgres;
 use crate::process::{Process, eventually};
+use crate::tikv::StandIn;
 
 /// How long anything here may take on a busy machine.
 pub const LIMIT: Duration = Duration::from_secs(90);
@@ -153,6 +154,8 @@ pub enum Engine {
     Etcd(EtcdCluster),
     /// PostgreSQL.
     Postgres(Postgres),
+    /// The TiKV stand-in. It cannot be partitioned.
+    Tikv(StandIn),
 }
 
 impl Engine {
@@ -179,12 +182,18 @@ impl Engine {
         Engine::Postgres(postgres)
     }
 
+    /// Starts the TiKV stand-in with its data under `dir`.
+    pub async fn tikv(dir: &Path) -> Engine {
+        Engine::Tikv(StandIn::new(dir).await)
+    }
+
     /// Its name for `--engine`.
     #[must_use]
     pub fn name(&self) -> &'static str {
         match self {
             Engine::Etcd(_) => "etcd",
             Engine::Postgres(_) => "postgres",
+            Engine::Tikv(_) => "tikv",
         }
     }
 
@@ -201,6 +210,7 @@ impl Engine {
                 urls.collect::<Vec<_>>().join(",")
             }
             Engine::Postgres(postgres) => postgres.url(&host),
+            Engine::Tikv(stand_in) => stand_in.url(),
         }
     }
 
@@ -209,6 +219,7 @@ impl Engine {
         match self {
             Engine::Etcd(cluster) => cluster.processes.clear(),
             Engine::Postgres(postgres) => postgres.crash(),
+            Engine::Tikv(stand_in) => stand_in.crash(),
         }
     }
 
@@ -217,6 +228,7 @@ impl Engine {
         match self {
             Engine::Etcd(cluster) => cluster.start().await,
             Engine::Postgres(postgres) => postgres.start().await,
+            Engine::Tikv(stand_in) => stand_in.start().await,
         }
     }
 }

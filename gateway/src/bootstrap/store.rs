@@ -134,6 +134,7 @@ pub(super) fn replica_of(config: &GatewayConfig) -> Option<ReplicaOptions> {
     let kind = match written.r#type {
         EngineType::Etcd => EngineKind::Etcd,
         EngineType::Postgres => EngineKind::Postgres,
+        EngineType::Tikv => EngineKind::Tikv,
     };
     let endpoints: Vec<&str> = written.endpoints.iter().map(|it| it.as_str()).collect();
     let mut engine = EngineOptions::new(kind, endpoints.join(","));

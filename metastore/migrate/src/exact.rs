@@ -408,7 +408,7 @@ fn import(
     Ok(())
 }
 
-fn record(item: &Item) -> Record {
+pub(super) fn record(item: &Item) -> Record {
     let number = |field: i64| u64::try_from(field).unwrap_or(0);
     Record::new(
         &item.key,

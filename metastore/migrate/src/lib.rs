@@ -13,8 +13,9 @@
 //! the data directory (`work`), the second looks at what is there and writes what is missing.
 //! Memory is bounded by pages (`walk`), whatever the size of the store.
 //!
-//! It knows the wire of etcd and the handle of a store; nothing of Kubernetes, and no configuration
-//! file.
+//! A KubeBrain store is read from TiKV's rows instead (`kubebrain`).
+//!
+//! It knows the wire of etcd and the handle of a store, and no configuration file.
 
 mod compare;
 mod copy;
@@ -22,6 +23,7 @@ mod error;
 pub mod etcd;
 mod exact;
 mod group;
+mod kubebrain;
 mod lease;
 mod pad;
 mod remote;
@@ -31,6 +33,7 @@ mod snapshot;
 mod spool;
 mod tail;
 mod target;
+pub mod tikv;
 mod walk;
 mod work;
 
@@ -39,6 +42,7 @@ pub use compare::Equal;
 pub use copy::{IntoLive, Origin};
 pub use error::MigrateError;
 pub use exact::{Follow, IntoDirectory};
+pub use kubebrain::FromKubeBrain;
 pub use report::Report;
 pub use snapshot::fetch_snapshot;
 

@@ -35,17 +35,21 @@ impl Walk {
         at: Option<i64>,
         but: Option<&'static [u8]>,
     ) -> Walk {
-        let (sender, pages) = mpsc::channel(1);
+        let (sender, walk) = Walk::channel();
         tokio::spawn(async move {
             if let Err(error) = read(&side, spans, at, but, &sender).await {
                 // Nobody is there to be told when the walk was dropped.
                 let _ = sender.send(Err(error)).await;
             }
         });
-        Walk {
-            pages,
-            items: Vec::new().into_iter(),
-        }
+        walk
+    }
+
+    /// A walk over the pages that the caller sends.
+    pub(super) fn channel() -> (mpsc::Sender<Result<Vec<Item>, MigrateError>>, Walk) {
+        let (sender, pages) = mpsc::channel(1);
+        let items = Vec::new().into_iter();
+        (sender, Walk { pages, items })
     }
 
     /// The next page, which has keys; `None` at the end.

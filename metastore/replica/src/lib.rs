@@ -1,4 +1,4 @@
-//! Metastore replicas over etcd or PostgreSQL.
+//! Metastore replicas over etcd, PostgreSQL or TiKV.
 //!
 //! The engine holds the log, its checkpoint and one *head* record, which names the leader and the
 //! end of the log. Every append, heartbeat and election is a compare-and-swap of the head, so

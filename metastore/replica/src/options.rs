@@ -19,6 +19,8 @@ pub enum EngineKind {
     Etcd,
     /// A PostgreSQL database.
     Postgres,
+    /// A TiKV cluster that TiDB does not use. Needs the `tikv` feature.
+    Tikv,
 }
 
 /// Where the log is, and how to authenticate there.
@@ -27,7 +29,7 @@ pub enum EngineKind {
 pub struct EngineOptions {
     /// The kind of server.
     pub kind: EngineKind,
-    /// Comma-separated URLs for etcd, or one connection URL for PostgreSQL.
+    /// Comma-separated URLs of etcd's or TiKV's PD members, or one connection URL for PostgreSQL.
     pub endpoints: String,
     /// Separates this store from others in the same engine.
     pub store: String,
@@ -81,6 +83,13 @@ impl EngineOptions {
         }
         self.password()?;
         journal::validate(self)
+    }
+
+    pub(crate) fn access(&self) -> Access {
+        Access {
+            endpoints: self.endpoints.clone(),
+            tls: self.tls.clone(),
+        }
     }
 
     pub(crate) fn password(&self) -> Result<Option<String>, ReplicaError> {

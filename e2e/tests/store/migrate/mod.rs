@@ -7,6 +7,8 @@
 )]
 
 mod exact;
+#[cfg(feature = "tikv")]
+mod kubebrain;
 mod live;
 mod moving;
 mod plane;

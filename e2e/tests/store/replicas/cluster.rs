@@ -21,13 +21,6 @@ use super::faults::Fault;
 use super::operate::etcdctl;
 
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
-const FAULTS: [Fault; 5] = [
-    Fault::Kill,
-    Fault::Pause,
-    Fault::Partition,
-    Fault::Handover,
-    Fault::EngineCrash,
-];
 
 type Names = Arc<Mutex<BTreeSet<String>>>;
 
@@ -104,7 +97,7 @@ async fn cluster(dir: &Path, mut engine: Engine) {
     let watching = AbortOnDropHandle::new(tokio::spawn(watch(second.clone(), seen.clone())));
     let writing = AbortOnDropHandle::new(tokio::spawn(write(first.clone(), acknowledged.clone())));
     let lists_before = cache_initializations(&apiservers).await;
-    for (n, fault) in FAULTS.into_iter().enumerate() {
+    for (n, fault) in Fault::ALL.into_iter().enumerate() {
         fault
             .inject(&mut engine, &mut replicas, async |_| {
                 more_writes(&acknowledged).await

@@ -23,6 +23,13 @@ async fn postgres_keeps_the_contract() {
     Box::pin(contract(Engine::postgres().await)).await;
 }
 
+#[cfg(feature = "tikv")]
+#[tokio::test(flavor = "multi_thread")]
+async fn tikv_keeps_the_contract() {
+    let dir = tempfile::tempdir().unwrap();
+    Box::pin(contract(Engine::tikv(dir.path()).await)).await;
+}
+
 async fn contract(mut engine: Engine) {
     one_of_many_swaps_wins(&engine).await;
     a_read_is_one_snapshot(&engine).await;

@@ -10,7 +10,7 @@ use sluice_e2e::robust::replicas::{Engine, LIMIT, Replica, in_namespace, leader,
 use sluice_e2e::robust::run::{Cast, Run};
 
 /// Short, so that elections take little time, and small, so that there are many checkpoints.
-const FLAGS: [&str; 3] = [
+pub(super) const FLAGS: [&str; 3] = [
     "--replica-leader-lease=1s",
     "--replica-checkpoint-bytes=100000",
     "--watch-progress-notify-interval=150ms",
@@ -29,6 +29,14 @@ pub(super) enum Fault {
 }
 
 impl Fault {
+    pub(super) const ALL: [Fault; 5] = [
+        Fault::Kill,
+        Fault::Pause,
+        Fault::Partition,
+        Fault::Handover,
+        Fault::EngineCrash,
+    ];
+
     /// Injects the fault, runs `meanwhile` once there is a new leader, and repairs everything.
     pub(super) async fn inject(
         self,
@@ -85,7 +93,7 @@ pub(super) async fn isolated(replica: &Replica) {
     .await;
 }
 
-async fn advance(replica: &Replica, revisions: u64) {
+pub(super) async fn advance(replica: &Replica, revisions: u64) {
     let revision = || async { status(&replica.url).await.map(|it| it.raft_index) };
     let from = eventually("a status", LIMIT, revision).await;
     eventually("traffic to continue", LIMIT, || async {
@@ -136,21 +144,25 @@ async fn scenario(dir: &Path, engine: &mut Engine, faults: &[Fault], seed: u64) 
     }
 }
 
-/// Runs the scenario once, or with one seed after another for `SLUICE_ROBUSTNESS_SECONDS`.
-async fn rounds(mut engine: Engine, faults: &[Fault]) {
+/// One seed, or one after another for `SLUICE_ROBUSTNESS_SECONDS`.
+pub(super) fn seeds() -> impl Iterator<Item = u64> {
     let number = |name| {
         std::env::var(name)
             .ok()
             .map(|it| it.parse::<u64>().unwrap())
     };
     let seconds = Duration::from_secs(number("SLUICE_ROBUSTNESS_SECONDS").unwrap_or(0));
-    let started = Instant::now();
-    for seed in number("SLUICE_ROBUSTNESS_SEED").unwrap_or(1).. {
+    let (first, started) = (
+        number("SLUICE_ROBUSTNESS_SEED").unwrap_or(1),
+        Instant::now(),
+    );
+    (first..).take_while(move |seed| *seed == first || started.elapsed() < seconds)
+}
+
+async fn rounds(mut engine: Engine, faults: &[Fault]) {
+    for seed in seeds() {
         let dir = tempfile::tempdir().unwrap();
         Box::pin(scenario(dir.path(), &mut engine, faults, seed)).await;
-        if started.elapsed() >= seconds {
-            return;
-        }
     }
 }
 
@@ -173,6 +185,13 @@ async fn postgres_with_killed_and_paused_processes() {
     rounds(Engine::postgres().await, &PROCESS_FAULTS).await;
 }
 
+#[cfg(feature = "tikv")]
+#[tokio::test(flavor = "multi_thread")]
+async fn tikv_with_killed_and_paused_processes() {
+    let dir = tempfile::tempdir().unwrap();
+    rounds(Engine::tikv(dir.path()).await, &PROCESS_FAULTS).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a network namespace"]
 async fn etcd_with_a_partitioned_leader() {
@@ -188,4 +207,38 @@ async fn postgres_with_a_partitioned_leader() {
     if in_namespace() {
         rounds(Engine::postgres().await, &[Fault::Partition]).await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn postgres_with_a_promoted_standby() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut engine = Engine::postgres().await;
+    let Engine::Postgres(primary) = &engine else {
+        unreachable!();
+    };
+    let mut standby = primary.standby();
+    standby.start().await;
+    primary.sql("ALTER SYSTEM SET synchronous_standby_names = '*'");
+    primary.sql("SELECT pg_reload_conf()");
+    eventually("a synchronous standby", LIMIT, || async {
+        let state = primary.sql("SELECT sync_state FROM pg_stat_replication");
+        (state == "sync").then_some(()).ok_or(state)
+    })
+    .await;
+    let hosts = format!("127.0.0.1:{},127.0.0.1", standby.port);
+    let endpoints = format!("--engine-endpoints={}", primary.url(&hosts));
+    let replicas = three(dir.path(), &engine, &[&FLAGS[..], &[&endpoints]].concat()).await;
+    let urls: Vec<&str> = replicas.iter().map(|it| it.url.as_str()).collect();
+    let run = Run::start_on(Cast::new(1), &urls);
+    advance(&replicas[0], 60).await;
+    engine.crash();
+    assert_eq!(standby.sql("SELECT pg_promote()"), "t");
+    run.tape.restarted();
+    for replica in &replicas {
+        replica.ready().await;
+        advance(replica, 30).await;
+    }
+    let counts = run.finish().await.hold("a PostgreSQL failover");
+    assert!(counts.writes > 40, "{counts:?}");
 }

@@ -11,10 +11,13 @@
 mod cluster;
 mod configured;
 mod contract;
+mod etcd_traffic;
 mod faults;
 mod operate;
 mod security;
 mod stores;
+#[cfg(feature = "tikv")]
+mod tikv;
 
 use sluice_e2e::process::eventually;
 use sluice_e2e::robust::replicas::{Engine, LIMIT, channel};
@@ -25,6 +28,7 @@ fn engine_options(engine: &Engine, store: &str) -> EngineOptions {
     let kind = match engine {
         Engine::Etcd(_) => EngineKind::Etcd,
         Engine::Postgres(_) => EngineKind::Postgres,
+        Engine::Tikv(_) => EngineKind::Tikv,
     };
     let mut options = EngineOptions::new(kind, engine.endpoints(0));
     store.clone_into(&mut options.store);

@@ -14,6 +14,7 @@ enum Engine {
     Embedded,
     Etcd,
     Postgres,
+    Tikv,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
@@ -21,7 +22,7 @@ pub(super) struct EngineFlags {
     /// Where the data is stored: in --data-dir, or in an engine that several replicas share
     #[arg(long, value_name = "ENGINE", default_value = "embedded")]
     engine: Engine,
-    /// Comma-separated URLs of etcd members, or postgres://USER@HOST:PORT/DATABASE
+    /// Comma-separated URLs of etcd's or TiKV's PD members, or postgres://USER@HOST:PORT/DATABASE
     #[arg(long, value_name = "URLS")]
     engine_endpoints: Option<String>,
     /// Name that separates this store from others in the same engine. Default: default
@@ -75,6 +76,7 @@ impl EngineFlags {
         let kind = match self.engine {
             Engine::Etcd => EngineKind::Etcd,
             Engine::Postgres => EngineKind::Postgres,
+            Engine::Tikv => EngineKind::Tikv,
             Engine::Embedded if self == EngineFlags::default() => return Ok(None),
             Engine::Embedded => return Err(needs_engine("--engine-")),
         };
@@ -129,5 +131,5 @@ impl ReplicaFlags {
 }
 
 fn needs_engine(prefix: &str) -> String {
-    format!("the {prefix}* flags need --engine etcd or --engine postgres")
+    format!("the {prefix}* flags need --engine etcd, postgres or tikv")
 }

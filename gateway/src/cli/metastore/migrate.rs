@@ -9,7 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Args;
 use sluice_migrate::{
-    Access, Done, Follow, IntoDirectory, IntoLive, MigrateError, Origin, Report, TlsFiles,
+    Access, Done, Follow, FromKubeBrain, IntoDirectory, IntoLive, MigrateError, Origin, Report,
+    TlsFiles,
 };
 use tokio_util::sync::CancellationToken;
 
@@ -25,6 +26,14 @@ pub(in crate::cli) struct MigrateArgs {
     /// Running etcd or Sluice to read from: https://HOST:PORT, comma-separated
     #[arg(long, value_name = "ENDPOINTS")]
     from: Option<String>,
+    /// KubeBrain store to read from TiKV into --data-dir: the URLs of PD, comma-separated
+    #[arg(
+        long,
+        value_name = "ENDPOINTS",
+        requires = "data_dir",
+        conflicts_with_all = ["from", "to", "follow", "until_idle", "pad", "overwrite", "resume"]
+    )]
+    from_kubebrain: Option<String>,
     /// With --from: the data directory to create, with revisions preserved. With --to: the data
     /// directory to read, which must not be in use
     #[arg(long, value_name = "DIR")]
@@ -33,7 +42,7 @@ pub(in crate::cli) struct MigrateArgs {
     /// are higher
     #[arg(long, value_name = "ENDPOINTS")]
     to: Option<String>,
-    /// With --to: copy only keys with this prefix; may be repeated
+    /// With --to or --from-kubebrain: copy only keys with this prefix; may be repeated
     #[arg(long, value_name = "PREFIX")]
     prefix: Vec<String>,
     /// With --data-dir: keep copying the source's writes until stopped (Ctrl-C, SIGTERM)
@@ -90,6 +99,7 @@ pub(in crate::cli) struct MigrateArgs {
 enum Job {
     Directory(IntoDirectory),
     Live(IntoLive),
+    KubeBrain(FromKubeBrain),
 }
 
 pub(super) fn run(args: MigrateArgs) -> ExitCode {
@@ -121,6 +131,7 @@ async fn work(job: Job) -> Result<Done, MigrateError> {
     match job {
         Job::Directory(job) => job.run(stop, report).await,
         Job::Live(job) => job.run(stop, report).await,
+        Job::KubeBrain(job) => job.run(stop, report).await,
     }
 }
 
@@ -177,6 +188,12 @@ impl MigrateArgs {
 
     fn lower(self) -> Result<Job, String> {
         let own = [&self.from_cacert, &self.from_cert, &self.from_key];
+        if let (Some(endpoints), Some(dir)) = (&self.from_kubebrain, &self.data_dir) {
+            let mut job = FromKubeBrain::new(self.access(endpoints, own), dir.clone());
+            job.prefixes = self.prefix.into_iter().map(Bytes::from).collect();
+            job.compare = !self.no_verify;
+            return Ok(Job::KubeBrain(job));
+        }
         let from = self.from.as_deref().map(|given| self.access(given, own));
         let own = [&self.to_cacert, &self.to_cert, &self.to_key];
         let to = self.to.as_deref().map(|given| self.access(given, own));

@@ -11,7 +11,7 @@ use pb::request_op::Request as Op;
 use pb::response_op::Response as OpResponse;
 use sluice_core::causes::causes;
 use sluice_metastore::etcd::client::etcdserverpb as pb;
-use sluice_migrate::etcd::{Access, Address, one_watch, open};
+use sluice_migrate::etcd::{Address, one_watch, open};
 use tokio::sync::Notify;
 use tonic::metadata::{AsciiMetadataValue, MetadataValue};
 use tonic::transport::Channel;
@@ -32,17 +32,9 @@ pub(super) struct Etcd {
     token: Option<AsciiMetadataValue>,
 }
 
-fn addresses(options: &EngineOptions) -> Outcome<Vec<Address>> {
-    let access = Access {
-        endpoints: options.endpoints.clone(),
-        tls: options.tls.clone(),
-    };
-    Ok(access.addresses()?)
-}
-
 pub(super) fn validate(options: &EngineOptions) -> Outcome<()> {
     let invalid = |text: &str| Err(ReplicaError::Invalid(text.to_owned()));
-    let addresses = addresses(options)?;
+    let addresses = options.access().addresses()?;
     if options.tls.cacert.is_none() && addresses.iter().any(|it| it.url.starts_with("https")) {
         return invalid("an https:// engine endpoint needs the engine's CA file");
     }
@@ -55,7 +47,7 @@ pub(super) fn validate(options: &EngineOptions) -> Outcome<()> {
 
 /// The first attempt prefers etcd's leader, which saves a hop on every request.
 pub(super) async fn connect(options: &EngineOptions, attempt: usize) -> Outcome<Etcd> {
-    let addresses = addresses(options)?;
+    let addresses = options.access().addresses()?;
     if attempt == 0 && addresses.len() > 1 {
         let search = tokio::time::timeout(LEADER_SEARCH, find_leader(options, &addresses));
         if let Ok(Some(etcd)) = search.await {

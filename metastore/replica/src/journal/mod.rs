@@ -13,6 +13,8 @@
 
 mod etcd;
 mod postgres;
+#[cfg(feature = "tikv")]
+mod tikv;
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -59,6 +61,10 @@ pub(crate) fn validate(options: &EngineOptions) -> Outcome<()> {
     match options.kind {
         EngineKind::Etcd => etcd::validate(options),
         EngineKind::Postgres => postgres::validate(options),
+        EngineKind::Tikv if options.user.is_some() || options.password_file.is_some() => Err(
+            ReplicaError::Invalid("TiKV has no users: use a client certificate".to_owned()),
+        ),
+        EngineKind::Tikv => Ok(sluice_migrate::tikv::validate(&options.access())?),
     }
 }
 
@@ -196,6 +202,12 @@ impl Journal {
             EngineKind::Etcd => Arc::new(Box::pin(etcd::connect(&self.options, attempt)).await?),
             EngineKind::Postgres => {
                 Arc::new(Box::pin(postgres::connect(&self.options, attempt)).await?)
+            }
+            #[cfg(feature = "tikv")]
+            EngineKind::Tikv => Arc::new(Box::pin(tikv::connect(&self.options, attempt)).await?),
+            #[cfg(not(feature = "tikv"))]
+            EngineKind::Tikv => {
+                return Err(validate(&self.options).expect_err("there is no TiKV client"));
             }
         };
         Ok(Arc::clone(self.session.insert(session)))
