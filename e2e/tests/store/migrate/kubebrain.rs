@@ -110,6 +110,8 @@ async fn current_keys_keep_their_revisions_and_events_expire() {
     assert!((3000..=3600).contains(&ttl) && attached.len() == 100);
     assert!(revision > deleted);
     assert_eq!(wire.put("/registry/pods/a/new", "1").await, revision + 1);
+    let event = wire.events(revision + 1, 1).await.remove(0);
+    assert_eq!(event.kv.unwrap().key, "/registry/pods/a/new");
 }
 
 #[tokio::test(flavor = "multi_thread")]

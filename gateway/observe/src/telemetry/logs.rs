@@ -21,8 +21,10 @@ pub enum LogFormat {
 /// # Errors
 /// When `filter` is not one: a level, or directives such as `info,sluice_gateway::upstream=debug`.
 pub fn init(filter: &str, format: LogFormat) -> Result<(), String> {
+    // The TiKV client logs every attempt to connect, and its errors are reported by their callers.
+    // A later directive can turn it on.
     let filter = EnvFilter::builder()
-        .parse(with_moved_modules(filter))
+        .parse(format!("tikv_client=off,{}", with_moved_modules(filter)))
         .map_err(|e| format!("invalid log level {filter:?}: {e}"))?;
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
