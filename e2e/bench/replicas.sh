@@ -1,7 +1,8 @@
 # The replicated metastore, read by `run.sh`. REPLICA_GROUPS names the groups to run:
 #   cpu       a three-member etcd used directly, then as the engine of one and of three replicas
 #   failover  the time until a write succeeds after the leader's death, and after a handover
-#   scale     the write rate and data of large clusters, with one replica on PostgreSQL
+#   scale     the write rate and data of large clusters, with one replica on PostgreSQL;
+#             needs about 12 GiB of memory and 20 GiB of disk
 # Nothing is pinned. CPU is the sum over all server processes, engines included.
 # shellcheck shell=bash
 
@@ -9,7 +10,7 @@ REPLICA_GROUPS=${REPLICA_GROUPS:-cpu failover scale}
 REPLICA_SETUPS=${REPLICA_SETUPS:-direct one three follower}
 REPLICA_SHAPES=${REPLICA_SHAPES:-create update delete mixed}
 # Nodes, stored pods and writes per second.
-REPLICA_SCALES=${REPLICA_SCALES:-1000:40000:240 10000:400000:2400 50000:400000:12000}
+REPLICA_SCALES=${REPLICA_SCALES:-1000:40000:240 10000:400000:2400 50000:2000000:12000}
 ENGINE_PIDS=() ENGINE_URLS=() ENGINE_FLAGS=() REPLICA_PIDS=() REPLICA_URLS=()
 
 # await COMMAND...: retries for a minute.
@@ -40,7 +41,7 @@ start_postgres() {
     local dir=$1 port=$((24000 + RANDOM % 4000)) user=()
     local PATH=$PATH found
     for found in /usr/lib/postgresql/*/bin; do PATH+=:$found; done
-    need initdb postgres pg_isready || return
+    need initdb postgres pg_isready psql || return
     mkdir "$dir/pg"
     if [ "$(id -u)" = 0 ]; then
         user=(setpriv --reuid 65534 --regid 65534 --clear-groups)
@@ -156,6 +157,7 @@ replicas_scale() {
     local dir=$OUT/replicas scale nodes pods rate
     mkdir "$dir"
     start_postgres "$dir" || { rm -rf "$dir" && return; }
+    ENGINE_FLAGS+=(--quota-backend-bytes $((32 << 30)))
     start_replicas "$dir" 1
     for scale in $REPLICA_SCALES; do
         IFS=: read -r nodes pods rate <<<"$scale"
@@ -163,6 +165,9 @@ replicas_scale() {
         preload "${REPLICA_URLS[0]}" "${data[@]}"
         # Waits for a checkpoint that the preload has started, and takes one of the full store.
         "$ETCDCTL" --endpoints "${REPLICA_URLS[0]}" --command-timeout 10m defrag >&2
+        # Otherwise PostgreSQL cleans up after the preload during the measurement.
+        psql -q "${ENGINE_FLAGS[3]}" -c VACUUM -c CHECKPOINT >&2
+        sync
         measure_total postgres "$nodes nodes" "${REPLICA_URLS[0]}" --shape watch --watchers 3 --watch-streams 3 \
             --clients 300 --connections 3 --rate "$rate" --pid "${REPLICA_PIDS[0]}" "${data[@]}"
     done
