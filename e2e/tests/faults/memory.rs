@@ -168,14 +168,18 @@ async fn shed(front: &Front) -> f64 {
     all
 }
 
-/// A crowd beyond `limit_mib` comes, and goes. The most pages of its own that the gateway had.
-async fn overload(front: &mut Front, limit_mib: usize, clients: usize) -> usize {
-    let user = front.site.user();
+async fn calm(front: &Front) {
     eventually("memory to be calm", LIMIT, || async {
         let level = front.metric("sluice_memory_level").await;
         (level < 1.0).then_some(()).ok_or(level.to_string())
     })
     .await;
+}
+
+/// A crowd beyond `limit_mib` comes, and goes. The most pages of its own that the gateway had.
+async fn overload(front: &mut Front, limit_mib: usize, clients: usize) -> usize {
+    let user = front.site.user();
+    calm(front).await;
     let inside = user.http2().await.unwrap();
     // A connection without a request has ten seconds.
     assert_eq!(inside.send("GET", QUICK, "").await.unwrap().status, 200);
@@ -232,6 +236,8 @@ async fn overload(front: &mut Front, limit_mib: usize, clients: usize) -> usize 
     println!("at most {most} of {limit_mib} MiB; as before {took:?} after");
     println!("the worst of 100 reads: {alone:?} before, {worst:?} after");
     benchmark("recovery", took, 5_000);
+    // Some lists pass while memory is still tight, and one more can raise the level again.
+    calm(front).await;
     most
 }
 
