@@ -31,9 +31,12 @@ func (b *bench) followCaller(ctx context.Context) faultReport {
 		}
 		faults <- count
 	}()
-	compactor, err := b.trafficSet.NewClient(b.replicas())
+	compactor, err := b.trafficSet.NewClient([]string{b.endpoint})
 	must(err)
 	defer compactor.Close()
+	probe, err := plainClient(b.endpoint)
+	must(err)
+	defer probe.Close()
 	ticks, compacted := time.Tick(b.o.compaction), int64(1)
 	for {
 		select {
@@ -42,10 +45,13 @@ func (b *bench) followCaller(ctx context.Context) faultReport {
 		case <-ticks:
 		}
 		if revision := b.rec.lastRev() - rand.Int63n(10); revision > compacted {
-			compacted = revision
 			request, cancel := context.WithTimeout(ctx, b.o.opTimeout)
-			// The client records errors for the validators.
-			_, _ = compactor.Compact(request, revision)
+			// Each compaction that fails doubles the validator's search, so skip them in an outage.
+			if _, err := probe.Get(request, "probe"); err == nil {
+				compacted = revision
+				// The client records errors for the validators.
+				_, _ = compactor.Compact(request, revision)
+			}
 			cancel()
 		}
 	}
