@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # What is shipped, and what it is made of.
 #
-#   supply.sh audit       Cargo.lock against RustSec's advisories; ADVISORIES= names a copy of their
+#   supply.sh audit       the default build against RustSec's advisories; ADVISORIES= names a copy of their
 #                         database where it cannot be fetched
 #   supply.sh dist        HEAD's binary, its bill of materials (CycloneDX), an archive of both with the
 #                         deployment files, and their digests, in target/dist

@@ -2,7 +2,7 @@
 #   cpu       a three-member etcd used directly, then as the engine of one and of three replicas
 #   failover  the time until a write succeeds after the leader's death, and after a handover
 #   scale     the write rate and data of large clusters, with one replica on PostgreSQL;
-#             needs about 12 GiB of memory and 20 GiB of disk
+#             the largest holds over 5 GiB in memory
 # Nothing is pinned. CPU is the sum over all server processes, engines included.
 # shellcheck shell=bash
 

@@ -123,16 +123,6 @@ clients_module() {
     cp -r "$CLIENTS"/. "$1"/
 }
 
-# A kubelet's streaming half, from the checkout as well.
-NODELET=$(cd "$(dirname "$0")/../nodelet" && pwd)
-nodelet_version() {
-    cat "$NODELET"/go.mod "$NODELET"/go.sum "$NODELET"/*.go | sha256sum | cut -c1-16
-}
-
-nodelet_module() {
-    cp -r "$NODELET"/. "$1"/
-}
-
 # A program whose module is one directory under e2e.
 # local_part NAME DIRECTORY
 local_part() {
@@ -167,7 +157,7 @@ for part in "$@"; do
     benchmark) build_part benchmark "$BENCHMARK_VERSION" benchmark_module go.etcd.io/etcd/v3/tools/benchmark "" ;;
     kwok) build_part kwok "$KWOK_VERSION" kwok_module sigs.k8s.io/kwok/cmd/kwok "" ;;
     loop | protobuf | informer | herd) build_part "$part" "$(clients_version)" clients_module "./$part" "" ;;
-    nodelet) build_part nodelet "$(nodelet_version)" nodelet_module . "" ;;
+    nodelet) local_part "$part" nodelet ;;
     robustness) local_part "$part" conformance/etcd-robustness ;;
     tikv-standin) local_part "$part" tikv-standin ;;
     *) say "unknown part: $part"; exit 2 ;;

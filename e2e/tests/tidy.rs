@@ -427,8 +427,10 @@ fn dependencies_are_single_and_of_one_provider() {
     ] {
         assert_eq!(versions(name), 1, "{name} must be there exactly once");
     }
+    let lock = fs::read_to_string(root().join("Cargo.lock")).unwrap();
     for name in ["openssl", "native-tls", "tikv-jemallocator"] {
-        assert_eq!(versions(name), 0, "{name} must not be there");
+        let is_locked = lock.contains(&format!("\nname = \"{name}\"\n"));
+        assert!(!is_locked, "{name} must not be there, with any feature");
     }
     assert!(
         tree.lines().any(|l| l.starts_with("aws-lc-rs ")),
