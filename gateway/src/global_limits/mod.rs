@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use sluice_core::runtime::clock;
-use sluice_migrate::etcd::{self, Access, AccessError, Address, TlsFiles};
+use sluice_metastore_client::{Access, AccessError, Address, TlsFiles};
 use sluice_policy::flow::LiveState;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
@@ -99,7 +99,8 @@ impl Replicas {
         let tls = read
             .map_err(|e| e.to_string())?
             .map_err(|e| e.to_string())?;
-        etcd::open(address, tls).await
+        let channel = sluice_metastore_client::connect(address, tls).await;
+        channel.map_err(|e| e.to_string())
     }
 
     /// Whether global rates are counted together now.

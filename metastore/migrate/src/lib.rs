@@ -18,6 +18,7 @@
 //! It knows the wire of etcd and the handle of a store, and no configuration file.
 
 mod compare;
+mod compat;
 mod copy;
 mod error;
 pub mod etcd;
@@ -33,7 +34,6 @@ mod snapshot;
 mod spool;
 mod tail;
 mod target;
-pub mod tikv;
 mod walk;
 mod work;
 
@@ -44,6 +44,7 @@ pub use error::MigrateError;
 pub use exact::{Follow, IntoDirectory};
 pub use kubebrain::FromKubeBrain;
 pub use report::Report;
+pub use sluice_metastore_client::tikv;
 pub use snapshot::fetch_snapshot;
 
 /// What was done, for whoever asked for it.

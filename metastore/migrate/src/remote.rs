@@ -14,6 +14,7 @@ use pb::maintenance_client::MaintenanceClient;
 use pb::watch_client::WatchClient;
 use rustls::ClientConfig;
 use sluice_metastore::etcd::client::etcdserverpb as pb;
+use sluice_metastore_client::{Access, Address, connect, one_watch};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Channel;
@@ -21,7 +22,6 @@ use tonic::{Code, Response, Status, Streaming};
 
 use super::MigrateError;
 use super::report::Report;
-use crate::etcd::{Access, Address, one_watch, open};
 
 /// A page of one value as large as an etcd was ever set to take, or of many small ones.
 const MESSAGE_BYTES: usize = 64 << 20;
@@ -280,7 +280,8 @@ impl Remote {
         }
         let at = connection.at % self.0.addresses.len();
         let address = self.0.addresses.get(at).ok_or("no endpoint")?;
-        let channel = open(address, self.0.tls.clone()).await?;
+        let channel = connect(address, self.0.tls.clone()).await;
+        let channel = channel.map_err(|error| error.to_string())?;
         connection.channel = Some(channel.clone());
         Ok(channel)
     }

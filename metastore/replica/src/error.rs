@@ -1,7 +1,7 @@
 //! Why a replica cannot start or continue.
 
 use sluice_metastore::Error;
-use sluice_migrate::etcd::AccessError;
+use sluice_metastore_client::AccessError;
 
 /// An error of a replica or its engine.
 #[derive(Clone, Debug, thiserror::Error)]

@@ -23,4 +23,4 @@ pub use error::ReplicaError;
 pub use import::import;
 pub use open::open;
 pub use options::{EngineKind, EngineOptions, ReplicaOptions};
-pub use sluice_migrate::etcd::TlsFiles;
+pub use sluice_metastore_client::TlsFiles;

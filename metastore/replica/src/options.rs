@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use sluice_migrate::etcd::{Access, TlsFiles};
+use sluice_metastore_client::{Access, TlsFiles};
 
 use crate::{ReplicaError, journal, marker};
 

@@ -13,7 +13,7 @@ use pb::lease_client::LeaseClient;
 use sluice_metastore::etcd::client::etcdserverpb as pb;
 use sluice_metastore::txn::{Txn, TxnAnswer};
 use sluice_metastore::{Error, LeaseId, LeaseView, Revision};
-use sluice_migrate::etcd::{Access, open};
+use sluice_metastore_client::Access;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
@@ -70,7 +70,9 @@ async fn dial(node: &Node, url: &str) -> Result<Channel, String> {
         .starts_with("https://")
         .then(|| access.tls.client(&addresses));
     let tls = tls.transpose().map_err(|it| it.to_string())?.flatten();
-    open(addresses.first().ok_or("no address")?, tls).await
+    let address = addresses.first().ok_or("no address")?;
+    let channel = sluice_metastore_client::connect(address, tls).await;
+    channel.map_err(|it| it.to_string())
 }
 
 /// Runs `call` on the leader; `None` if that is this replica.

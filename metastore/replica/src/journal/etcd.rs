@@ -9,9 +9,8 @@ use futures_util::stream::FuturesUnordered;
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::request_op::Request as Op;
 use pb::response_op::Response as OpResponse;
-use sluice_core::causes::causes;
 use sluice_metastore::etcd::client::etcdserverpb as pb;
-use sluice_migrate::etcd::{Address, one_watch, open};
+use sluice_metastore_client::{Address, causes, one_watch};
 use tokio::sync::Notify;
 use tonic::metadata::{AsciiMetadataValue, MetadataValue};
 use tonic::transport::Channel;
@@ -77,7 +76,7 @@ async fn find_leader(options: &EngineOptions, addresses: &[Address]) -> Option<E
 
 async fn dial(options: &EngineOptions, address: &Address, all: &[Address]) -> Outcome<Etcd> {
     let url = address.url.clone();
-    let channel = open(address, options.tls.client(all)?).await;
+    let channel = sluice_metastore_client::connect(address, options.tls.client(all)?).await;
     let mut etcd = Etcd {
         channel: channel.map_err(|error| ReplicaError::Unavailable(format!("{url}: {error}")))?,
         url,

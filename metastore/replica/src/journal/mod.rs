@@ -64,7 +64,7 @@ pub(crate) fn validate(options: &EngineOptions) -> Outcome<()> {
         EngineKind::Tikv if options.user.is_some() || options.password_file.is_some() => Err(
             ReplicaError::Invalid("TiKV has no users: use a client certificate".to_owned()),
         ),
-        EngineKind::Tikv => Ok(sluice_migrate::tikv::validate(&options.access())?),
+        EngineKind::Tikv => Ok(sluice_metastore_client::tikv::validate(&options.access())?),
     }
 }
 

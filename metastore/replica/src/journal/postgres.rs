@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use sluice_core::causes::causes;
+use sluice_metastore_client::causes;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Notify;
 use tokio_postgres::config::{LoadBalanceHosts, SslMode, TargetSessionAttrs};

@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use sluice_migrate::tikv::{describe, each_error};
+use sluice_metastore_client::tikv::{describe, each_error};
 use tikv_client::transaction::HeartbeatOption;
 use tikv_client::{CheckLevel, Error, Key, Transaction, TransactionClient, TransactionOptions};
 use tokio::sync::Notify;
@@ -34,7 +34,7 @@ pub(super) async fn connect(options: &EngineOptions, attempt: usize) -> Outcome<
     let members = access.addresses()?;
     let member = members.get(attempt % members.len());
     let member = member.expect("there is an address");
-    let client = sluice_migrate::tikv::connect(&access, member).await;
+    let client = sluice_metastore_client::tikv::connect(&access, member).await;
     let unreachable = |it| ReplicaError::Unavailable(format!("{}: {}", member.url, describe(&it)));
     Ok(Tikv {
         client: client.map_err(unreachable)?,

@@ -8,7 +8,7 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::{ClientConfig, RootCertStore};
 use sluice_metastore::etcd::{ListenError, load_identity};
 
-/// Why an etcd cannot even be tried.
+/// An invalid endpoint or certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum AccessError {
     /// An address cannot be understood, or does not fit the certificates.
@@ -24,7 +24,7 @@ pub enum AccessError {
     },
 }
 
-/// Where an etcd is and how to be let in.
+/// The endpoints of an etcd, and the certificates for them.
 #[derive(Clone, Debug, Default)]
 pub struct Access {
     /// `https://HOST:PORT` or `http://HOST:PORT`, several with commas between them.
@@ -47,7 +47,7 @@ pub struct TlsFiles {
 /// One address of an etcd.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Address {
-    /// As it is written.
+    /// The URL, without credentials.
     pub url: String,
     pub(super) host: String,
     pub(super) port: u16,
@@ -61,9 +61,21 @@ impl Access {
     /// When an endpoint is not a valid address.
     pub fn addresses(&self) -> Result<Vec<Address>, AccessError> {
         let given = self.endpoints.split(',').map(str::trim);
+        // A database URL that was given by mistake can have a password, even one with commas.
+        let may_have_password = self.endpoints.contains(['@', '=']);
+        let invalid = |url: &str| {
+            let shown = if may_have_password {
+                "the given URL"
+            } else {
+                url
+            };
+            AccessError::Usage(format!(
+                "{shown} is not an endpoint: write https://HOST:PORT or http://HOST:PORT"
+            ))
+        };
         let addresses: Vec<Address> = given
             .filter(|url| !url.is_empty())
-            .map(address)
+            .map(|url| address(url).ok_or_else(|| invalid(url)))
             .collect::<Result<_, _>>()?;
         if addresses.is_empty() {
             return Err(AccessError::Usage(
@@ -74,27 +86,17 @@ impl Access {
     }
 }
 
-fn address(url: &str) -> Result<Address, AccessError> {
-    let fault = || {
-        AccessError::Usage(format!(
-            "{url} is not an endpoint: write https://HOST:PORT or http://HOST:PORT"
-        ))
-    };
-    let uri: http::Uri = url.parse().map_err(|_| fault())?;
-    let is_tls = match uri.scheme_str() {
-        Some("https") => true,
-        Some("http") => false,
-        _ => return Err(fault()),
-    };
-    if !matches!(uri.path(), "" | "/") || uri.query().is_some() {
-        return Err(fault());
-    }
-    let host = uri.host().ok_or_else(fault)?;
-    Ok(Address {
-        url: url.trim_end_matches('/').to_owned(),
+fn address(url: &str) -> Option<Address> {
+    let uri: http::Uri = url.parse().ok()?;
+    let (scheme, host, port) = (uri.scheme_str()?, uri.host()?, uri.port_u16()?);
+    let is_valid = matches!(scheme, "http" | "https")
+        && matches!(uri.path(), "" | "/")
+        && uri.query().is_none();
+    is_valid.then(|| Address {
+        url: format!("{scheme}://{host}:{port}"),
         host: host.trim_matches(['[', ']']).to_owned(),
-        port: uri.port_u16().ok_or_else(fault)?,
-        is_tls,
+        port,
+        is_tls: scheme == "https",
     })
 }
 
@@ -204,6 +206,21 @@ mod tests {
             let error = access(wrong).addresses().unwrap_err().to_string();
             assert!(error.contains("https://HOST:PORT"), "{wrong}: {error}");
         }
+    }
+
+    #[test]
+    fn passwords_in_endpoints_are_never_shown() {
+        for wrong in [
+            "postgres://u:hunter2@a:1/db",
+            "postgres://u:hunter2,x@a:1/db",
+            "postgres://a/db?password=hunter2",
+            "host=a password=hunter2",
+        ] {
+            let error = access(wrong).addresses().unwrap_err().to_string();
+            assert!(!error.contains("hunter2"), "{error}");
+        }
+        let read = access("https://u:hunter2@a:1/").addresses().unwrap();
+        assert_eq!(read[0].url, "https://a:1");
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! One connection to one address of an etcd; whoever asks decides on trying again.
+//! One connection to one address of an etcd; the caller decides whether to retry.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,25 +6,39 @@ use std::time::Duration;
 use hyper_util::rt::TokioIo;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
-use sluice_core::causes::causes;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tonic::transport::{Channel, Endpoint};
 
-use super::Address;
+use crate::{Address, causes};
 
-/// A connection that takes longer is taken for none.
+/// The limit for connecting, and for the response to a ping.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// etcd's own client pings as often; a server refuses what is more frequent than 5 s.
 const PING_EVERY: Duration = Duration::from_secs(30);
 
-/// Connects, or says why not.
+/// Why there is no connection.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum ConnectError {
+    /// The transport does not accept the URL.
+    #[error("{0}")]
+    InvalidUrl(tonic::transport::Error),
+    /// The TCP, TLS or HTTP/2 handshake failed or timed out.
+    #[error("{}", causes(.0))]
+    Handshake(tonic::transport::Error),
+}
+
+/// Connects to `address`. `tls` is used only if that is an `https://` URL.
 ///
 /// # Errors
 /// When the connection cannot be established.
-pub async fn open(address: &Address, tls: Option<Arc<ClientConfig>>) -> Result<Channel, String> {
+pub async fn connect(
+    address: &Address,
+    tls: Option<Arc<ClientConfig>>,
+) -> Result<Channel, ConnectError> {
     let endpoint = Endpoint::from_shared(address.url.clone())
-        .map_err(|error| error.to_string())?
+        .map_err(ConnectError::InvalidUrl)?
         .connect_timeout(CONNECT_TIMEOUT)
         .http2_keep_alive_interval(PING_EVERY)
         .keep_alive_timeout(CONNECT_TIMEOUT)
@@ -37,7 +51,7 @@ pub async fn open(address: &Address, tls: Option<Arc<ClientConfig>>) -> Result<C
         async move { dial(&host, port, tls).await }
     });
     let connected = endpoint.connect_with_connector(connector).await;
-    connected.map_err(|error| causes(&error))
+    connected.map_err(ConnectError::Handshake)
 }
 
 /// A byte stream to an etcd, encrypted or not.

@@ -1,7 +1,7 @@
 //! Connects to TiKV, for the KubeBrain reader and for replicas. The client needs the `tikv` feature,
 //! because it brings older versions of hyper, tonic and rustls.
 
-use crate::etcd::{Access, AccessError};
+use crate::{Access, AccessError};
 
 /// Checks the addresses of TiKV's placement driver (PD) and the certificates, without connecting.
 ///
@@ -14,7 +14,7 @@ pub fn validate(access: &Access) -> Result<(), AccessError> {
     }
     let addresses = access.addresses()?;
     let tls = &access.tls;
-    let is_tls = |address: &crate::etcd::Address| address.url.starts_with("https");
+    let is_tls = |address: &crate::Address| address.url.starts_with("https");
     if addresses.iter().any(is_tls) {
         if !addresses.iter().all(is_tls) {
             return usage("the TiKV endpoints must be all https:// or all http://");
@@ -35,7 +35,7 @@ mod client {
 
     use tikv_client::{Config, Error, TransactionClient};
 
-    use crate::etcd::{Access, Address};
+    use crate::{Access, Address};
 
     const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
     /// Callers bound a response by its number of rows.

@@ -1,0 +1,14 @@
+//! Connections to an etcd API or to TiKV: endpoints, certificates and dialing.
+//!
+//! Migration, replicas and global rate limits use it. It keeps no state and never retries.
+
+mod access;
+mod causes;
+mod connect;
+pub mod tikv;
+mod watch;
+
+pub use access::{Access, AccessError, Address, TlsFiles};
+pub use causes::causes;
+pub use connect::{ConnectError, connect};
+pub use watch::one_watch;
