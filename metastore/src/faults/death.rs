@@ -100,7 +100,7 @@ pub(crate) fn reached(step: Step) {
 
 /// The process is about to change a file of the data directory, in the midst of it or done.
 pub(crate) fn changing(change: &str, file: &str, time: &str) {
-    pass(|wanted| wanted == ANY || wanted.split(' ').eq([change, file, time].into_iter()));
+    pass(|wanted| wanted == ANY || wanted.split(' ').eq([change, file, time]));
 }
 
 fn pass(is_it: impl Fn(&str) -> bool) {
