@@ -125,13 +125,13 @@ impl Exchange {
         let response = without_body_if(self.is_head, response);
         let response = self.admission.meter(response, self.trace.is_cache_hit());
         let response = self.admission.release_after_initial_events(response);
-        self.trace.served(response, self.admission)
+        self.trace.attach_to(response, self.admission)
     }
 
     /// Finishes with an error of the gateway's own.
     pub(super) fn reject(mut self, mut refusal: Refusal) -> Response<Body> {
         refusal.shorten();
-        self.trace.refused(&refusal);
+        self.trace.record_refusal(&refusal);
         let (id, audit_id) = (self.trace.id(), self.audit_id());
         // The others name their rule, or use the apiserver's own words, which clients match on.
         if refusal.code.is_server_error() || matches!(refusal.stage, Stage::Route | Stage::Forward)
@@ -152,7 +152,7 @@ impl Exchange {
         let mut response = refusal.into_response(&accepted);
         response.headers_mut().insert(AUDIT_ID, audit_id);
         self.trace
-            .turned_away(without_body_if(self.is_head, response))
+            .finish_rejected(without_body_if(self.is_head, response))
     }
 }
 

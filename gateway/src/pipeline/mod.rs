@@ -14,9 +14,9 @@ mod exchange;
 mod guard;
 mod layer;
 mod overload;
+mod reauthentication;
 mod span;
 mod stages;
-mod standing;
 mod trace;
 
 use std::sync::Arc;
@@ -53,7 +53,7 @@ pub struct Gateway {
     traces: Option<Traces>,
     memory: Arc<Memory>,
     ids: Ids,
-    rejudge_every: Duration,
+    reauthentication_interval: Duration,
 }
 
 impl Gateway {
@@ -64,7 +64,12 @@ impl Gateway {
         recorder: Recorder,
         metrics: RequestMetrics,
     ) -> Arc<Self> {
-        Gateway::rejudging(snapshot, recorder, metrics, standing::REJUDGE_EVERY)
+        Gateway::rejudging(
+            snapshot,
+            recorder,
+            metrics,
+            reauthentication::DEFAULT_INTERVAL,
+        )
     }
 
     /// As [`Gateway::new`], with a time of one's own after which the caller of a long-running request
@@ -74,7 +79,7 @@ impl Gateway {
         snapshot: Arc<ArcSwap<RoutingSnapshot>>,
         recorder: Recorder,
         metrics: RequestMetrics,
-        rejudge_every: Duration,
+        reauthentication_interval: Duration,
     ) -> Arc<Self> {
         Arc::new(Gateway {
             snapshot,
@@ -83,7 +88,7 @@ impl Gateway {
             traces: None,
             memory: Memory::boundless(),
             ids: Ids::new(),
-            rejudge_every,
+            reauthentication_interval,
         })
     }
 
@@ -103,7 +108,7 @@ impl Gateway {
             traces,
             memory,
             ids: Ids::new(),
-            rejudge_every: standing::REJUDGE_EVERY,
+            reauthentication_interval: reauthentication::DEFAULT_INTERVAL,
         })
     }
 
@@ -131,7 +136,10 @@ impl Gateway {
                 self.recorder.clone(),
                 Arc::clone(&self.memory),
             )))
-            .layer(stage(Reauthenticate::new(snapshot(), self.rejudge_every)))
+            .layer(stage(Reauthenticate::new(
+                snapshot(),
+                self.reauthentication_interval,
+            )))
             .service(Dispatch::new(
                 guard::guarded(cache::cached(service_fn(overload::forward))),
                 service_fn(dispatch::embedded),
@@ -151,11 +159,11 @@ impl Gateway {
             self.recorder.clone(),
             self.metrics.clone(),
         );
-        trace.via(forwarded::proxy(&connection, client));
+        trace.set_proxy(forwarded::proxy(&connection, client));
         if let Some(traces) = &self.traces {
-            trace.traced(traces.begin(request.headers_mut(), trace.received()));
+            trace.set_span(traces.begin(request.headers_mut(), trace.received()));
         }
-        trace.brings(request.body());
+        trace.set_request_size(request.body());
         Exchange::new(request, connection, client, trace)
     }
 }

@@ -25,7 +25,7 @@ pub(super) async fn forward(mut exchange: Box<Exchange>) -> Result<Response<Body
         let waits = entry.is_queued();
         let admitted = overload.wait(entry).await;
         if waits {
-            exchange.trace.waited(arrived);
+            exchange.trace.record_wait(arrived);
         }
         let admitted = match admitted {
             Ok(admitted) => admitted,
@@ -44,7 +44,7 @@ pub(super) async fn forward(mut exchange: Box<Exchange>) -> Result<Response<Body
     if let Some(permit) = permit {
         let endpoint = exchange.trace.served_by().as_ref().map(|it| &*it.endpoint);
         let (held, price) = permit.respond(exchange.info.get(), endpoint, response, clock::now());
-        exchange.trace.priced(price);
+        exchange.trace.set_price(price);
         response = held;
     }
     Ok(exchange.respond(response))

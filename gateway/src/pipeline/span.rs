@@ -84,15 +84,15 @@ pub(super) fn attempt(span: &RequestSpan, attempt: Attempt, before: u32) {
 pub(super) fn end(span: &RequestSpan, event: &Event, (began, now): (Instant, Instant)) {
     let number = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
     let facts = &event.facts;
-    let words = [
+    let attributes = [
         ("sluice.cluster", facts.cluster.as_deref()),
         ("sluice.rule", facts.rule.as_deref()),
         ("sluice.endpoint", facts.endpoint.as_deref()),
         ("sluice.refused_by", facts.refused_by),
     ];
-    for (key, word) in words {
-        if let Some(word) = word {
-            span.fact(key, word.to_owned());
+    for (key, value) in attributes {
+        if let Some(value) = value {
+            span.fact(key, value.to_owned());
         }
     }
     span.fact("sluice.audit_id", event.id.to_string());
@@ -104,7 +104,7 @@ pub(super) fn end(span: &RequestSpan, event: &Event, (began, now): (Instant, Ins
     let mut name = "request".to_owned();
     if let Some(info) = &event.info {
         // No longer than names that exist: a stranger chooses them, and spans wait in a queue.
-        name = format!("{} {:.127}", info.verb_name(), what(info));
+        name = format!("{} {:.127}", info.verb_name(), resource_name(info));
         span.fact("k8s.verb", info.verb_name().to_owned());
         if !info.namespace().is_empty() {
             span.fact("k8s.namespace.name", format!("{:.63}", info.namespace()));
@@ -130,7 +130,7 @@ pub(super) fn end(span: &RequestSpan, event: &Event, (began, now): (Instant, Ins
 }
 
 /// The resource, or that it is none: paths have no end.
-fn what(info: &sluice_core::request::RequestInfo) -> String {
+fn resource_name(info: &sluice_core::request::RequestInfo) -> String {
     match (info.resource(), info.subresource()) {
         ("", _) => "path".to_owned(),
         (resource, "") => resource.to_owned(),

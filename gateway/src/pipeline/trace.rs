@@ -24,8 +24,8 @@ use sluice_policy::cost::Price;
 use sluice_policy::flow::Admission;
 use sluice_proxy::forward::{Attempts, Served, Tenure, Traffic};
 
+use super::reauthentication::Reauthentication;
 use super::span;
-use super::standing::Standing;
 
 /// Numbers for requests: a random half of this process and a counter, in the form of a UUID.
 pub(super) struct Ids {
@@ -59,12 +59,12 @@ pub(super) struct Trace {
     metrics: RequestMetrics,
     serving: Option<Serving>,
     cluster: Option<Arc<str>>,
-    standing: Option<Standing>,
+    reauthentication: Option<Reauthentication>,
     newcomer: Option<Newcomer>,
     span: Option<Box<RequestSpan>>,
     /// Where the forwarder tells its attempts of a request that is traced, and how many it has told.
     attempts: Option<Attempts>,
-    told: u32,
+    attempts_recorded: u32,
     served: Option<Served>,
     price: Option<Price>,
     /// The beginning of a response body that the audit event summarizes.
@@ -105,23 +105,23 @@ impl Trace {
             metrics,
             serving: None,
             cluster: None,
-            standing: None,
+            reauthentication: None,
             newcomer: None,
             span: None,
             attempts: None,
-            told: 0,
+            attempts_recorded: 0,
             served: None,
             price: None,
             prefix: None,
         }
     }
 
-    pub(super) fn via(&mut self, proxy: Option<IpAddr>) {
+    pub(super) fn set_proxy(&mut self, proxy: Option<IpAddr>) {
         self.details.proxy = proxy;
     }
 
     /// Notes what the cache did with the request.
-    pub(super) fn cached(&mut self, result: &'static str) {
+    pub(super) fn set_cache_result(&mut self, result: &'static str) {
         self.details.cache = Some(result);
     }
 
@@ -130,18 +130,18 @@ impl Trace {
     }
 
     /// Notes how the response's bytes convert to its cost.
-    pub(super) fn priced(&mut self, price: Price) {
+    pub(super) fn set_price(&mut self, price: Price) {
         self.price = Some(price);
     }
 
     /// Gives it the span of a request that is traced.
-    pub(super) fn traced(&mut self, span: Option<Box<RequestSpan>>) {
-        self.event().facts.trace = span.as_ref().and_then(|span| span.trace());
+    pub(super) fn set_span(&mut self, span: Option<Box<RequestSpan>>) {
+        self.event_mut().facts.trace = span.as_ref().and_then(|span| span.trace());
         self.span = span;
     }
 
     pub(super) fn trace_id(&self) -> Option<TraceId> {
-        self.seen().facts.trace
+        self.event().facts.trace
     }
 
     /// How log lines name the request.
@@ -160,16 +160,16 @@ impl Trace {
         self.attempts.clone()
     }
 
-    fn tell_attempts(&mut self) {
+    fn record_attempts(&mut self) {
         if let Some(served) = self.served.take() {
-            let facts = &mut self.event().facts;
+            let facts = &mut self.event_mut().facts;
             facts.endpoint = Some(served.endpoint);
             facts.attempts = served.attempts;
         }
         if let (Some(span), Some(attempts)) = (&self.span, &self.attempts) {
             for attempt in attempts.take() {
-                span::attempt(span, attempt, self.told);
-                self.told += 1;
+                span::attempt(span, attempt, self.attempts_recorded);
+                self.attempts_recorded += 1;
             }
         }
     }
@@ -179,35 +179,35 @@ impl Trace {
     }
 
     /// The beginning of a part, where that is traced.
-    pub(super) fn mark(&self) -> Option<Instant> {
+    pub(super) fn start_span(&self) -> Option<Instant> {
         self.is_traced().then(clock::now)
     }
 
     /// A part that began at `mark` is over.
-    pub(super) fn part(&self, name: &'static str, mark: Option<Instant>) {
-        if let (Some(span), Some(mark)) = (&self.span, mark) {
-            span::part(span, name, mark, clock::now());
+    pub(super) fn end_span(&self, name: &'static str, started: Option<Instant>) {
+        if let (Some(span), Some(started)) = (&self.span, started) {
+            span::part(span, name, started, clock::now());
         }
     }
 
-    fn event(&mut self) -> &mut Event {
+    fn event_mut(&mut self) -> &mut Event {
         self.event
             .as_deref_mut()
             .expect("the event is there until the account is ended by its drop")
     }
 
-    fn seen(&self) -> &Event {
+    fn event(&self) -> &Event {
         self.event
             .as_deref()
             .expect("the event is there until the account is ended by its drop")
     }
 
     pub(super) fn id(&self) -> RequestId {
-        self.seen().id
+        self.event().id
     }
 
     pub(super) fn wall(&self) -> Duration {
-        self.seen().received
+        self.event().received
     }
 
     pub(super) fn received(&self) -> Instant {
@@ -215,11 +215,11 @@ impl Trace {
     }
 
     pub(super) fn user_agent(&self) -> Option<&str> {
-        self.seen().agent()
+        self.event().agent()
     }
 
     /// Notes what is asked for, and hands it back for the phases.
-    pub(super) fn asked(&mut self, info: RequestInfo) -> RequestInfo {
+    pub(super) fn set_request_info(&mut self, info: RequestInfo) -> RequestInfo {
         let class = if info.is_long_running() {
             ServedAs::LongRunning
         } else if info.verb().is_read_only() {
@@ -228,49 +228,51 @@ impl Trace {
             ServedAs::Mutating
         };
         self.serving = Some(self.metrics.serve(class));
-        self.event().info = Some(info.clone());
+        self.event_mut().info = Some(info.clone());
         info
     }
 
-    pub(super) fn unreadable(&mut self, method: &Method, uri: &Uri) {
+    pub(super) fn set_unparsed_request(&mut self, method: &Method, uri: &Uri) {
         // Without the authority, which may hold a password.
         let target = uri
             .path_and_query()
             .map(ToString::to_string)
             .unwrap_or_default();
-        self.event().raw = Some(Box::new((method.to_string(), target)));
+        self.event_mut().raw = Some(Box::new((method.to_string(), target)));
     }
 
-    pub(super) fn routed(&mut self, cluster: &Arc<str>) {
+    pub(super) fn set_cluster(&mut self, cluster: &Arc<str>) {
         self.cluster = Some(Arc::clone(cluster));
-        self.event().facts.cluster = Some(Arc::clone(cluster));
+        self.event_mut().facts.cluster = Some(Arc::clone(cluster));
     }
 
-    pub(super) fn known(&mut self, caller: &Arc<UserInfo>) {
-        self.event().user = Some(Arc::clone(caller));
+    pub(super) fn set_user(&mut self, caller: &Arc<UserInfo>) {
+        self.event_mut().user = Some(Arc::clone(caller));
     }
 
     /// Notes both names, where the caller acts as another.
-    pub(super) fn acts(&mut self, verdict: &Verdict) {
+    pub(super) fn set_impersonation(&mut self, verdict: &Verdict) {
         if verdict.impersonator.is_some() {
-            self.known(&verdict.user);
-            self.event().impersonator.clone_from(&verdict.impersonator);
+            self.set_user(&verdict.user);
+            self.event_mut()
+                .impersonator
+                .clone_from(&verdict.impersonator);
         }
     }
 
-    pub(super) fn admitted(&mut self, admission: &Admission) {
-        let facts = &mut self.event().facts;
+    pub(super) fn set_admission(&mut self, admission: &Admission) {
+        let facts = &mut self.event_mut().facts;
         facts.rule = admission.rule().map(Arc::clone);
         facts.would_refuse = admission.would_refuse().map(Arc::clone).collect();
     }
 
     /// Notes the guards that would have denied the request, and one that it passed by an override.
-    pub(super) fn guarded<'a>(
+    pub(super) fn set_guard_results<'a>(
         &mut self,
         observed: impl Iterator<Item = &'a Arc<str>>,
         overridden: &[Arc<str>],
     ) {
-        let facts = &mut self.event().facts;
+        let facts = &mut self.event_mut().facts;
         facts.would_refuse.extend(observed.cloned());
         if let Some(guard) = overridden.first() {
             facts.rule = Some(format!("override:{guard}").into());
@@ -278,12 +280,12 @@ impl Trace {
     }
 
     /// Keeps judging its caller until its end.
-    pub(super) fn stands(&mut self, standing: Standing) {
-        self.standing = Some(standing);
+    pub(super) fn set_reauthentication(&mut self, reauthentication: Reauthentication) {
+        self.reauthentication = Some(reauthentication);
     }
 
     /// Counts among those that have just come, where that is counted, until its end.
-    pub(super) fn came(&mut self, newcomer: Option<Newcomer>) {
+    pub(super) fn set_newcomer(&mut self, newcomer: Option<Newcomer>) {
         self.newcomer = newcomer;
     }
 
@@ -293,20 +295,20 @@ impl Trace {
     }
 
     /// It has waited for its turn since `began`.
-    pub(super) fn waited(&mut self, began: Instant) {
-        self.event().facts.waited = Some(clock::now().saturating_duration_since(began));
-        self.part(span::LIMIT_WAIT, Some(began));
+    pub(super) fn record_wait(&mut self, began: Instant) {
+        self.event_mut().facts.waited = Some(clock::now().saturating_duration_since(began));
+        self.end_span(span::LIMIT_WAIT, Some(began));
     }
 
     /// Notes the length that its content is said to have.
-    pub(super) fn brings(&mut self, content: &Body) {
-        self.event().facts.content_bytes = http_body::Body::size_hint(content).lower();
+    pub(super) fn set_request_size(&mut self, body: &Body) {
+        self.event_mut().facts.content_bytes = http_body::Body::size_hint(body).lower();
     }
 
-    pub(super) fn refused(&mut self, refusal: &Refusal) {
+    pub(super) fn record_refusal(&mut self, refusal: &Refusal) {
         self.metrics
             .refused(refusal.stage.as_str(), refusal.code.as_u16());
-        let facts = &mut self.event().facts;
+        let facts = &mut self.event_mut().facts;
         facts.refused_by = Some(refusal.stage.as_str());
         if let Some(rule) = &refusal.rule {
             facts.rule = Some(Arc::from(rule.as_str()));
@@ -318,14 +320,14 @@ impl Trace {
 
     /// Records the start of a long-running response.
     fn record_start(&mut self) {
-        let mut event = self.seen().clone();
+        let mut event = self.event().clone();
         event.took = event.head_took;
         self.recorder.started(event, &mut self.details);
     }
 
     /// Keeps the beginning of a body that names a created object or explains an error.
     fn inspect(&mut self, body: Body) -> Body {
-        let event = self.seen();
+        let event = self.event();
         let is_wanted = self.recorder.wants_responses()
             && event.info.as_ref().is_some_and(|info| {
                 let is_unnamed = info.verb() == Verb::Create && info.name().is_empty();
@@ -343,7 +345,7 @@ impl Trace {
     }
 
     /// Writes a tunnel's beginning down; its end is the account's.
-    fn begun(mut self, traffic: Arc<Traffic>) -> TunnelEnd {
+    fn start_tunnel(mut self, traffic: Arc<Traffic>) -> TunnelEnd {
         if let Some(span) = &self.span {
             span::tunnel_ready(span, clock::now());
         }
@@ -354,58 +356,58 @@ impl Trace {
         }
     }
 
-    fn answered(&mut self, code: u16) {
+    fn record_response(&mut self, code: u16) {
         let head_took = clock::now().saturating_duration_since(self.started);
-        self.tell_attempts();
-        let event = self.event();
+        self.record_attempts();
+        let event = self.event_mut();
         event.head_took = head_took;
         event.code = code;
-        if let (Some(cluster), Some(info)) = (&self.cluster, &self.seen().info) {
+        if let (Some(cluster), Some(info)) = (&self.cluster, &self.event().info) {
             self.metrics.responded(cluster, info, code, head_took);
         }
     }
 
     /// Ends the account with a refusal of our own, at once: no limit counts what is refused, so one
     /// that nobody reads must not keep its request's texts.
-    pub(super) fn turned_away(mut self, response: Response<Body>) -> Response<Body> {
-        self.answered(response.status().as_u16());
-        self.event().sent = http_body::Body::size_hint(response.body()).lower();
+    pub(super) fn finish_rejected(mut self, response: Response<Body>) -> Response<Body> {
+        self.record_response(response.status().as_u16());
+        self.event_mut().sent = http_body::Body::size_hint(response.body()).lower();
         self.ended(true);
         response
     }
 
     /// Notes the answer's head, and gives its body the rest of the account. What was admitted is
     /// held until that body has ended.
-    pub(super) fn served(
+    pub(super) fn attach_to(
         mut self,
         mut response: Response<Body>,
         admission: Admission,
     ) -> Response<Body> {
-        self.answered(response.status().as_u16());
+        self.record_response(response.status().as_u16());
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             // A tunnel is written down when it begins: a session of hours must not wait for its
             // end, which is another event. Its place under the limits is taken until then.
             let serving = self.serving.take();
             if let Some(tenure) = response.extensions_mut().remove::<Tenure>() {
-                let end = self.begun(tenure.traffic());
+                let end = self.start_tunnel(tenure.traffic());
                 tenure.hold((serving, admission, end));
             }
             return response;
         }
-        if self.standing.is_some() {
+        if self.reauthentication.is_some() {
             response.extensions_mut().insert(Endless);
         }
-        let is_long_running = self.seen().info.as_ref().map(RequestInfo::is_long_running);
+        let is_long_running = self.event().info.as_ref().map(RequestInfo::is_long_running);
         if is_long_running == Some(true) && response.status().is_success() {
             self.record_start();
         }
         let response = response.map(|body| self.inspect(body));
-        let account = Account {
+        let witness = ResponseWitness {
             trace: self,
             admission,
-            is_over: false,
+            is_finished: false,
         };
-        response.map(|body| body.watched(account))
+        response.map(|body| body.watched(witness))
     }
 }
 
@@ -417,7 +419,7 @@ struct TunnelEnd {
 
 impl Drop for TunnelEnd {
     fn drop(&mut self) {
-        let event = self.trace.event();
+        let event = self.trace.event_mut();
         event.sent = self.traffic.down();
         event.taken = self.traffic.up();
         event.facts.tunnel_end = self.traffic.end();
@@ -427,12 +429,12 @@ impl Drop for TunnelEnd {
 
 impl Witness for Trace {
     fn passed(&mut self, bytes: usize) {
-        self.event().sent += bytes as u64;
+        self.event_mut().sent += bytes as u64;
     }
 
     fn ended(&mut self, whole: bool) {
         let now = clock::now();
-        self.tell_attempts();
+        self.record_attempts();
         if let Some(mut event) = self.event.take() {
             event.took = now.saturating_duration_since(self.started);
             event.broken = !whole;
@@ -448,7 +450,7 @@ impl Witness for Trace {
                 .detailed_event(event, std::mem::take(&mut self.details));
         }
         self.serving = None;
-        self.standing = None;
+        self.reauthentication = None;
         self.newcomer = None;
     }
 }
@@ -466,19 +468,19 @@ impl Drop for Trace {
 }
 
 /// The account of an answer under way, with what was admitted for it.
-struct Account {
+struct ResponseWitness {
     trace: Trace,
     admission: Admission,
-    is_over: bool,
+    is_finished: bool,
 }
 
-impl Witness for Account {
+impl Witness for ResponseWitness {
     fn passed(&mut self, bytes: usize) {
         self.trace.passed(bytes);
     }
 
     fn ended(&mut self, whole: bool) {
-        if !std::mem::replace(&mut self.is_over, true) {
+        if !std::mem::replace(&mut self.is_finished, true) {
             self.trace.ended(whole);
             // The permit is free before the connection lets the body go.
             self.admission = Admission::default();

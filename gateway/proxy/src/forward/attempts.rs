@@ -51,62 +51,68 @@ impl Attempts {
 
 /// Takes the times of one request's attempts.
 #[derive(Debug, Default)]
-pub(super) struct Stopwatch {
-    told: Option<Attempts>,
+pub(super) struct AttemptRecorder {
+    attempts: Option<Attempts>,
     began: Option<Instant>,
     connected: Option<Instant>,
     over: Option<Instant>,
 }
 
-impl Stopwatch {
+impl AttemptRecorder {
     pub(super) fn of(request: &mut Extensions) -> Self {
-        Stopwatch {
-            told: request.remove::<Attempts>(),
-            ..Stopwatch::default()
+        AttemptRecorder {
+            attempts: request.remove::<Attempts>(),
+            ..AttemptRecorder::default()
         }
     }
 
     pub(super) fn begin(&mut self) {
-        if self.told.is_some() {
+        if self.attempts.is_some() {
             self.began = Some(clock::now());
             self.connected = None;
             self.over = None;
         }
     }
 
-    pub(super) fn has_connection(&mut self) {
-        self.connected = self.told.is_some().then(clock::now);
+    pub(super) fn record_connected(&mut self) {
+        self.connected = self.attempts.is_some().then(clock::now);
     }
 
-    pub(super) fn has_head(&mut self) {
-        self.over = self.told.is_some().then(clock::now);
+    pub(super) fn record_headers(&mut self) {
+        self.over = self.attempts.is_some().then(clock::now);
     }
 
     /// The attempt was answered; `repeats` where another is asked for all that.
-    pub(super) fn answered(&self, endpoint: &Arc<str>, code: StatusCode, repeats: bool) {
-        if let Some(told) = &self.told {
-            let fault = repeats.then(|| Fault {
+    pub(super) fn record_response(&self, endpoint: &Arc<str>, code: StatusCode, will_retry: bool) {
+        if let Some(attempts) = &self.attempts {
+            let fault = will_retry.then(|| Fault {
                 kind: "answer",
                 text: format!("returned {code}; retried on another endpoint"),
             });
-            self.tell(told, endpoint, Some(code.as_u16()), fault);
+            self.push(attempts, endpoint, Some(code.as_u16()), fault);
         }
     }
 
-    pub(super) fn failed(&self, endpoint: &Arc<str>, failure: &Failure) {
-        if let Some(told) = &self.told {
+    pub(super) fn record_failure(&self, endpoint: &Arc<str>, failure: &Failure) {
+        if let Some(attempts) = &self.attempts {
             let fault = Fault {
                 kind: failure.kind(),
                 text: failure.to_string(),
             };
-            self.tell(told, endpoint, None, Some(fault));
+            self.push(attempts, endpoint, None, Some(fault));
         }
     }
 
-    fn tell(&self, told: &Attempts, endpoint: &Arc<str>, code: Option<u16>, fault: Option<Fault>) {
+    fn push(
+        &self,
+        attempts: &Attempts,
+        endpoint: &Arc<str>,
+        code: Option<u16>,
+        fault: Option<Fault>,
+    ) {
         let now = clock::now();
         let over = if fault.is_none() { self.over } else { None };
-        told.0.lock().push(Attempt {
+        attempts.0.lock().push(Attempt {
             endpoint: Arc::clone(endpoint),
             began: self.began.unwrap_or(now),
             connected: self.connected,
@@ -122,42 +128,42 @@ mod tests {
     use super::*;
 
     #[test]
-    fn attempts_are_told_to_whoever_asked_and_to_nobody_else() {
+    fn attempts_are_recorded_only_on_request() {
         let endpoint: Arc<str> = "https://a:6443".into();
         let mut extensions = Extensions::new();
         let attempts = Attempts::default();
         extensions.insert(attempts.clone());
-        let mut watch = Stopwatch::of(&mut extensions);
-        watch.begin();
-        watch.failed(&endpoint, &Failure::NeverSent);
-        watch.begin();
-        watch.has_connection();
-        watch.answered(&endpoint, StatusCode::SERVICE_UNAVAILABLE, true);
-        watch.begin();
-        watch.has_connection();
-        watch.has_head();
-        watch.answered(&endpoint, StatusCode::OK, false);
-        let told = attempts.take();
-        let kinds: Vec<_> = told
+        let mut recorder = AttemptRecorder::of(&mut extensions);
+        recorder.begin();
+        recorder.record_failure(&endpoint, &Failure::NeverSent);
+        recorder.begin();
+        recorder.record_connected();
+        recorder.record_response(&endpoint, StatusCode::SERVICE_UNAVAILABLE, true);
+        recorder.begin();
+        recorder.record_connected();
+        recorder.record_headers();
+        recorder.record_response(&endpoint, StatusCode::OK, false);
+        let recorded = attempts.take();
+        let kinds: Vec<_> = recorded
             .iter()
             .map(|it| it.fault.as_ref().map(|it| it.kind))
             .collect();
         assert_eq!(kinds, [Some("never sent"), Some("answer"), None]);
-        let codes: Vec<_> = told.iter().map(|it| it.code).collect();
+        let codes: Vec<_> = recorded.iter().map(|it| it.code).collect();
         assert_eq!(codes, [None, Some(503), Some(200)]);
-        assert!(told[0].connected.is_none() && told[1].connected.is_some());
+        assert!(recorded[0].connected.is_none() && recorded[1].connected.is_some());
         assert!(attempts.take().is_empty());
 
-        let mut unasked = Stopwatch::of(&mut Extensions::new());
-        unasked.begin();
-        unasked.has_connection();
-        unasked.has_head();
-        unasked.failed(&endpoint, &Failure::NeverSent);
+        let mut disabled = AttemptRecorder::of(&mut Extensions::new());
+        disabled.begin();
+        disabled.record_connected();
+        disabled.record_headers();
+        disabled.record_failure(&endpoint, &Failure::NeverSent);
         assert!(
-            unasked
+            disabled
                 .began
-                .or(unasked.connected)
-                .or(unasked.over)
+                .or(disabled.connected)
+                .or(disabled.over)
                 .is_none()
         );
     }

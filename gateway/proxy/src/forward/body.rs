@@ -19,21 +19,21 @@ use sluice_core::context::Names;
 use sluice_core::runtime::clock;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
-use super::beginning::Opened;
-use super::blame;
+use super::attribution;
+use super::body_timeout::BodyTimeout;
 use super::framing::{Framer, Framing};
-use super::patience::Patience;
+use super::min_watch_duration::MinWatchDuration;
+use super::prefetch::UpstreamBody;
 use super::shape::Shape;
-use super::youth::Youth;
-use crate::upstream::{Company, Estimates, Lease, Outcome, Ticket, View, WatchHandle};
+use crate::upstream::{Estimates, Lease, Outcome, PoolKind, Ticket, View, WatchHandle};
 
 /// What a response occupies upstream; free again when dropped.
-pub(super) struct Hold {
+pub(super) struct InFlight {
     view: Arc<View>,
     ticket: Ticket,
     /// Tunnels' connections are their own and need none.
     _lease: Option<Lease>,
-    company: Company,
+    pool_kind: PoolKind,
     /// The apiserver itself writes the response, so a stall counts against it.
     is_own: bool,
     size: Option<Size>,
@@ -47,7 +47,7 @@ pub(super) struct Size {
     pub(super) bytes: u64,
 }
 
-impl Hold {
+impl InFlight {
     pub(super) fn new(
         view: &Arc<View>,
         ticket: Ticket,
@@ -55,11 +55,11 @@ impl Hold {
         size: Option<Size>,
         names: Names,
     ) -> Self {
-        Hold {
+        InFlight {
             view: Arc::clone(view),
             ticket,
             _lease: Some(lease),
-            company: shape.company(),
+            pool_kind: shape.pool_kind(),
             is_own: shape.is_own,
             size,
             names,
@@ -85,23 +85,23 @@ impl Hold {
     }
 
     pub(super) fn without_lease(view: &Arc<View>, ticket: Ticket, names: Names) -> Self {
-        Hold {
+        InFlight {
             view: Arc::clone(view),
             ticket,
             _lease: None,
-            company: Company::Proxied,
+            pool_kind: PoolKind::Proxied,
             is_own: false,
             size: None,
             names,
         }
     }
 
-    fn observe_break(&self, error: &hyper::Error) {
+    fn observe_body_error(&self, error: &hyper::Error) {
         let endpoint = &self.ticket.endpoint;
         let (request, trace_id) = (self.names.id, self.names.trace_id());
         tracing::debug!(%request, trace_id, endpoint = &*endpoint.id, %error, "response body failed");
         endpoint.observe(
-            blame::of_break(self.company, error),
+            attribution::of_body_error(self.pool_kind, error),
             &self.view.spec,
             clock::now(),
         );
@@ -109,19 +109,19 @@ impl Hold {
 }
 
 /// The body of any answer that is not a stream of events.
-pub(super) fn plain(opened: Opened, mut hold: Hold, patience: Patience) -> Body {
-    if let Some(size) = &mut hold.size {
-        size.bytes = opened.beginning.bytes() as u64;
+pub(super) fn plain(upstream: UpstreamBody, mut in_flight: InFlight, timeout: BodyTimeout) -> Body {
+    if let Some(size) = &mut in_flight.size {
+        size.bytes = upstream.prefetched.bytes() as u64;
     }
     let mut plain = Plain {
-        opened,
-        hold: Some(hold),
-        patience,
+        upstream,
+        in_flight: Some(in_flight),
+        timeout,
     };
-    if plain.opened.is_over() {
+    if plain.upstream.is_finished() {
         plain.finish(); // the endpoint is done with what is at hand whole
     }
-    if plain.opened.is_spent() {
+    if plain.upstream.is_drained() {
         return Body::Empty;
     }
     Body::boxed(plain)
@@ -130,21 +130,21 @@ pub(super) fn plain(opened: Opened, mut hold: Hold, patience: Patience) -> Body 
 /// The body of a watch.
 pub(super) fn watch(
     incoming: Incoming,
-    hold: Hold,
+    in_flight: InFlight,
     headers: &HeaderMap,
     ending: CancellationToken,
-    youth: Youth,
+    min_duration: MinWatchDuration,
 ) -> Body {
     Body::boxed(Events {
         incoming,
-        seat: hold.ticket.endpoint.watches.register(),
-        hold: Some(hold),
+        handle: in_flight.ticket.endpoint.watches.register(),
+        in_flight: Some(in_flight),
         framer: Framer::new(framing(headers)),
         trailers: None,
-        youth,
+        min_duration,
         ending: Some(Box::pin(ending.cancelled_owned())),
         is_ending: false,
-        is_over: false,
+        is_finished: false,
     })
 }
 
@@ -162,9 +162,9 @@ fn framing(headers: &HeaderMap) -> Framing {
 }
 
 struct Plain {
-    opened: Opened,
-    hold: Option<Hold>,
-    patience: Patience,
+    upstream: UpstreamBody,
+    in_flight: Option<InFlight>,
+    timeout: BodyTimeout,
 }
 
 impl HttpBody for Plain {
@@ -176,26 +176,26 @@ impl HttpBody for Plain {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let this = &mut *self;
-        let opened = &mut this.opened;
-        if let Some(data) = opened.beginning.pop() {
+        let upstream = &mut this.upstream;
+        if let Some(data) = upstream.prefetched.pop() {
             return Poll::Ready(Some(Ok(Frame::data(data))));
         }
-        if opened.is_over() {
-            let trailers = opened.beginning.trailers().map(Frame::trailers);
+        if upstream.is_finished() {
+            let trailers = upstream.prefetched.trailers().map(Frame::trailers);
             return Poll::Ready(trailers.map(Ok));
         }
-        let Poll::Ready(next) = Pin::new(&mut opened.incoming).poll_frame(cx) else {
-            let why = ready!(this.patience.poll_over(cx));
-            return Poll::Ready(Some(Err(this.give_up(why))));
+        let Poll::Ready(next) = Pin::new(&mut upstream.incoming).poll_frame(cx) else {
+            let why = ready!(this.timeout.poll_expired(cx));
+            return Poll::Ready(Some(Err(this.abort(why))));
         };
-        this.patience.renew();
+        this.timeout.reset();
         match next {
             Some(Ok(frame)) => {
-                if let Some(hold) = &mut this.hold {
-                    hold.count(&frame);
+                if let Some(in_flight) = &mut this.in_flight {
+                    in_flight.count(&frame);
                 }
                 // A transport that knows this to be the end does not ask again.
-                if opened.incoming.is_end_stream() {
+                if upstream.incoming.is_end_stream() {
                     this.finish();
                 }
                 Poll::Ready(Some(Ok(frame)))
@@ -205,13 +205,13 @@ impl HttpBody for Plain {
                 Poll::Ready(None)
             }
             // Only its end is missing.
-            Some(Err(_)) if opened.is_whole() => {
+            Some(Err(_)) if upstream.is_complete() => {
                 this.finish();
                 Poll::Ready(None)
             }
             Some(Err(error)) => {
-                if let Some(hold) = this.hold.take() {
-                    hold.observe_break(&error);
+                if let Some(in_flight) = this.in_flight.take() {
+                    in_flight.observe_body_error(&error);
                 }
                 // Without the cause: its reset code is between us and the upstream.
                 Poll::Ready(Some(Err(BodyError::Cut("upstream body failed"))))
@@ -220,13 +220,13 @@ impl HttpBody for Plain {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.opened.is_spent()
+        self.upstream.is_drained()
     }
 
     fn size_hint(&self) -> SizeHint {
-        let held = self.opened.beginning.bytes() as u64;
-        match self.opened.incoming.size_hint().exact() {
-            Some(left) => SizeHint::with_exact(held + left),
+        let prefetched = self.upstream.prefetched.bytes() as u64;
+        match self.upstream.incoming.size_hint().exact() {
+            Some(left) => SizeHint::with_exact(prefetched + left),
             // The upstream has told no length, and neither do we.
             None => SizeHint::default(),
         }
@@ -235,23 +235,23 @@ impl HttpBody for Plain {
 
 impl Plain {
     /// The upstream's part is reset with the hold's end.
-    fn give_up(&mut self, why: &'static str) -> BodyError {
-        if let Some(hold) = self.hold.take()
-            && !self.patience.is_for_ever()
+    fn abort(&mut self, why: &'static str) -> BodyError {
+        if let Some(in_flight) = self.in_flight.take()
+            && !self.timeout.is_unlimited()
         {
-            let endpoint = &hold.ticket.endpoint;
-            let (request, trace_id) = (hold.names.id, hold.names.trace_id());
+            let endpoint = &in_flight.ticket.endpoint;
+            let (request, trace_id) = (in_flight.names.id, in_flight.names.trace_id());
             tracing::debug!(%request, trace_id, endpoint = &*endpoint.id, why, "response aborted");
-            if hold.is_own {
-                endpoint.observe(Outcome::Failure, &hold.view.spec, clock::now());
+            if in_flight.is_own {
+                endpoint.observe(Outcome::Failure, &in_flight.view.spec, clock::now());
             }
         }
         BodyError::Cut(why)
     }
 
     fn finish(&mut self) {
-        if let Some(hold) = self.hold.take() {
-            hold.finish();
+        if let Some(in_flight) = self.in_flight.take() {
+            in_flight.finish();
         }
     }
 }
@@ -259,14 +259,14 @@ impl Plain {
 struct Events {
     incoming: Incoming,
     /// Whether it is wanted elsewhere.
-    seat: Arc<WatchHandle>,
-    hold: Option<Hold>,
+    handle: Arc<WatchHandle>,
+    in_flight: Option<InFlight>,
     framer: Framer,
-    youth: Youth,
+    min_duration: MinWatchDuration,
     trailers: Option<Frame<Bytes>>,
     ending: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
     is_ending: bool,
-    is_over: bool,
+    is_finished: bool,
 }
 
 impl HttpBody for Events {
@@ -280,11 +280,11 @@ impl HttpBody for Events {
         let this = self.get_mut();
         loop {
             if let Some(data) = this.framer.pop() {
-                this.youth.observe(&data);
+                this.min_duration.observe(&data);
                 return Poll::Ready(Some(Ok(Frame::data(data))));
             }
-            if this.is_over {
-                ready!(this.youth.poll_over(cx));
+            if this.is_finished {
+                ready!(this.min_duration.poll_elapsed(cx));
                 return Poll::Ready(this.trailers.take().map(Ok));
             }
             if this.poll_ending(cx) && !this.framer.is_torn() {
@@ -301,8 +301,8 @@ impl HttpBody for Events {
                     this.finish();
                 }
                 Some(Err(error)) => {
-                    if let Some(hold) = &this.hold {
-                        hold.observe_break(&error);
+                    if let Some(in_flight) = &this.in_flight {
+                        in_flight.observe_body_error(&error);
                     }
                     this.finish();
                     if this.framer.is_torn() {
@@ -325,14 +325,14 @@ impl Events {
             self.ending = None;
             self.is_ending = true;
         }
-        if !self.is_ending && self.seat.poll_asked(cx).is_ready() {
+        if !self.is_ending && self.handle.poll_close(cx).is_ready() {
             self.is_ending = true;
         }
-        self.is_ending && self.youth.poll_over(cx).is_ready()
+        self.is_ending && self.min_duration.poll_elapsed(cx).is_ready()
     }
 
     fn finish(&mut self) {
-        self.is_over = true;
-        self.hold = None;
+        self.is_finished = true;
+        self.in_flight = None;
     }
 }

@@ -27,15 +27,15 @@ pub(super) enum Denial {
 impl Denial {
     /// Of an answer's head. What a pod says is between it and the caller.
     pub(super) fn of<B>(
-        answer: &Response<B>,
+        response: &Response<B>,
         shape: &Shape,
         mode: IdentityMode,
         endpoint: &Endpoint,
     ) -> Option<Denial> {
-        match answer.status() {
+        match response.status() {
             _ if shape.is_proxied => None,
             StatusCode::UNAUTHORIZED if mode != IdentityMode::PassThrough => {
-                (!answer.headers().contains_key(FLOW_SCHEMA)).then_some(Denial::Credential)
+                (!response.headers().contains_key(FLOW_SCHEMA)).then_some(Denial::Credential)
             }
             StatusCode::FORBIDDEN => endpoint.is_starting().then_some(Denial::Starting),
             _ => None,

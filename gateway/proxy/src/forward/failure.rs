@@ -34,19 +34,19 @@ pub(super) enum Failure {
     Timeout(Duration),
     /// No head of a watch in time, which the apiserver says at once.
     #[error("the watch did not start within {0:?}")]
-    Unbegun(Duration),
+    WatchNotStarted(Duration),
     /// The endpoint turned unready while a read waited for it.
     #[error("the endpoint turned unready before it responded")]
     Unready,
     /// The client's content broke off, or broke the rules.
     #[error("the request body failed")]
-    BadContent,
+    BadBody,
     /// The client has not sent all of its content by then.
     #[error("the request body did not arrive within {0:?}")]
-    SlowContent(Duration),
+    SlowBody(Duration),
     /// It would have to be sent again, and its content is no longer there.
     #[error("the request body is no longer buffered")]
-    ContentGone,
+    BodyNotBuffered,
 }
 
 impl Failure {
@@ -57,16 +57,16 @@ impl Failure {
             Failure::NeverSent => "never sent",
             Failure::Refused => "refused unseen",
             Failure::Broken(_) | Failure::TooManyHeaders => "broken",
-            Failure::Timeout(_) | Failure::Unbegun(_) => "timeout",
+            Failure::Timeout(_) | Failure::WatchNotStarted(_) => "timeout",
             Failure::Unready => "unready",
-            Failure::BadContent => "bad content",
-            Failure::SlowContent(_) => "slow content",
-            Failure::ContentGone => "content gone",
+            Failure::BadBody => "bad content",
+            Failure::SlowBody(_) => "slow content",
+            Failure::BodyNotBuffered => "content gone",
         }
     }
 
     /// Tells the log.
-    pub(super) fn say(&self, endpoint: &str, names: Names) {
+    pub(super) fn log(&self, endpoint: &str, names: Names) {
         let trace_id = names.trace_id();
         tracing::debug!(request = %names.id, trace_id, endpoint, failure = %self, "attempt failed");
     }
@@ -82,7 +82,7 @@ impl Failure {
                     "every upstream is shutting down; the request was not executed, try again";
                 Refusal::unavailable(Stage::Forward, message)
             }
-            Failure::ContentGone => {
+            Failure::BodyNotBuffered => {
                 let message = "the upstream closed the connection without processing the request, and the body \
                  is too large to buffer for a retry; the request was not executed, try again";
                 Refusal::unavailable(Stage::Forward, message)
@@ -112,7 +112,7 @@ impl Failure {
                     "upstream={endpoint} did not respond within {after:?}; the request may have been executed"
                 ),
             ),
-            Failure::Unbegun(after) => Refusal::unavailable(
+            Failure::WatchNotStarted(after) => Refusal::unavailable(
                 Stage::Forward,
                 format!("upstream={endpoint} did not start the watch within {after:?}"),
             ),
@@ -120,11 +120,11 @@ impl Failure {
                 Stage::Forward,
                 format!("upstream={endpoint} turned unready before it responded"),
             ),
-            Failure::BadContent => Refusal::bad_request(
+            Failure::BadBody => Refusal::bad_request(
                 Stage::Forward,
                 "request body is truncated or does not match Content-Length",
             ),
-            Failure::SlowContent(after) => Refusal::new(
+            Failure::SlowBody(after) => Refusal::new(
                 Stage::Forward,
                 StatusCode::REQUEST_TIMEOUT,
                 "Timeout",

@@ -23,7 +23,7 @@ pub(super) const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 const IMPERSONATE_PREFIX: &str = "impersonate-";
 
 /// Names removed in one go; more of them only take another round.
-const ROUND: usize = 8;
+const BATCH: usize = 8;
 
 /// Makes the headers of a client's request those of the gateway's.
 pub(super) fn prepare(
@@ -38,7 +38,7 @@ pub(super) fn prepare(
     if takes_trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));
     }
-    say(headers, view, ctx)
+    add_gateway_headers(headers, view, ctx)
 }
 
 /// Refuses what two readers may understand differently.
@@ -62,19 +62,19 @@ fn strip(headers: &mut HeaderMap, mode: IdentityMode, names: &RequestHeaders) {
         headers.remove(name);
     }
     loop {
-        let mut doomed: [Option<HeaderName>; ROUND] = Default::default();
+        let mut to_remove: [Option<HeaderName>; BATCH] = Default::default();
         let names = headers
             .keys()
-            .filter(|name| !travels(name, mode) || names.is_unusual(name));
+            .filter(|name| !is_forwarded(name, mode) || names.is_unusual(name));
         let mut count = 0;
-        for (place, name) in doomed.iter_mut().zip(names) {
-            *place = Some(name.clone());
+        for (slot, name) in to_remove.iter_mut().zip(names) {
+            *slot = Some(name.clone());
             count += 1;
         }
-        for name in doomed.into_iter().flatten() {
+        for name in to_remove.into_iter().flatten() {
             headers.remove(name);
         }
-        if count < ROUND {
+        if count < BATCH {
             return;
         }
     }
@@ -97,7 +97,7 @@ pub(super) fn named_by_connection(headers: &HeaderMap) -> Vec<HeaderName> {
 }
 
 /// Whether a client's header reaches the upstream.
-fn travels(name: &HeaderName, mode: IdentityMode) -> bool {
+fn is_forwarded(name: &HeaderName, mode: IdentityMode) -> bool {
     let passes_credentials = mode == IdentityMode::PassThrough;
     let text = name.as_str();
     match text.as_bytes().first() {
@@ -128,7 +128,11 @@ fn travels(name: &HeaderName, mode: IdentityMode) -> bool {
 }
 
 /// Adds the gateway's own lines.
-fn say(headers: &mut HeaderMap, view: &View, ctx: &RequestContext) -> Result<(), Refusal> {
+fn add_gateway_headers(
+    headers: &mut HeaderMap,
+    view: &View,
+    ctx: &RequestContext,
+) -> Result<(), Refusal> {
     let mode = view.spec.identity;
     match mode {
         IdentityMode::Impersonate => {
@@ -142,9 +146,10 @@ fn say(headers: &mut HeaderMap, view: &View, ctx: &RequestContext) -> Result<(),
         IdentityMode::PassThrough => {
             // Where there is no Authorization, the token was a WebSocket's subprotocol if anything:
             // certificates are not known here.
-            let shows = headers.contains_key(AUTHORIZATION) || headers.contains_key(SUBPROTOCOL);
-            if !shows && ctx.user.name != ANONYMOUS {
-                return Err(not_passable());
+            let has_token =
+                headers.contains_key(AUTHORIZATION) || headers.contains_key(SUBPROTOCOL);
+            if !has_token && ctx.user.name != ANONYMOUS {
+                return Err(missing_token());
             }
         }
     }
@@ -175,7 +180,7 @@ fn say(headers: &mut HeaderMap, view: &View, ctx: &RequestContext) -> Result<(),
 
 fn copy(headers: &mut HeaderMap, lines: &HeaderLines) {
     // Thousands of groups share one name, and reserving for them all would panic.
-    headers.reserve(lines.lines.len().min(ROUND) + 1);
+    headers.reserve(lines.lines.len().min(BATCH) + 1);
     for (name, value) in &lines.lines {
         headers.append(name.clone(), value.clone());
     }
@@ -189,7 +194,7 @@ fn audit_id(ctx: &RequestContext) -> Result<HeaderValue, Refusal> {
         .map_err(|_| Refusal::bad_request(Stage::Forward, "the request has no usable id"))
 }
 
-fn not_passable() -> Refusal {
+fn missing_token() -> Refusal {
     Refusal::new(
         Stage::Forward,
         StatusCode::UNAUTHORIZED,

@@ -65,10 +65,10 @@ pub(super) fn lines(
     client: SocketAddr,
 ) -> Result<HeaderLines, Refusal> {
     let mut lines = match mode {
-        IdentityMode::Impersonate => spell(user, &Names::impersonate())?,
+        IdentityMode::Impersonate => encode(user, &Names::impersonate())?,
         IdentityMode::FrontProxy => {
-            let names = Names::remote(names).ok_or_else(|| unspeakable("name"))?;
-            spell(user, &names)?
+            let names = Names::remote(names).ok_or_else(|| not_encodable("name"))?;
+            encode(user, &names)?
         }
         IdentityMode::PassThrough => Vec::new(),
     };
@@ -77,7 +77,7 @@ pub(super) fn lines(
         return Err(too_large(user));
     }
     let address = HeaderValue::from_str(&client.ip().to_canonical().to_string());
-    let address = address.map_err(|_| unspeakable("address"))?;
+    let address = address.map_err(|_| not_encodable("address"))?;
     lines.push((X_FORWARDED_FOR, address));
     lines.push((VIA, sluice_core::net::via::own()));
     lines.shrink_to_fit(); // they live as long as the connection
@@ -99,10 +99,10 @@ pub(super) fn style(mode: IdentityMode) -> u8 {
     }
 }
 
-fn spell(user: &UserInfo, names: &Names<'_>) -> Result<Vec<(HeaderName, HeaderValue)>, Refusal> {
+fn encode(user: &UserInfo, names: &Names<'_>) -> Result<Vec<(HeaderName, HeaderValue)>, Refusal> {
     // An empty name counts as absent upstream: the request would run as the gateway itself.
     if user.name.is_empty() {
-        return Err(unspeakable("name"));
+        return Err(not_encodable("name"));
     }
     let mut lines = vec![(names.user.clone(), value(&user.name, "name")?)];
     if let Some(uid) = names.uid
@@ -118,7 +118,7 @@ fn spell(user: &UserInfo, names: &Names<'_>) -> Result<Vec<(HeaderName, HeaderVa
     };
     for (key, values) in &user.extra {
         let name = format!("{prefix}{}", escape(key));
-        let name = HeaderName::try_from(name).map_err(|_| unspeakable("extra"))?;
+        let name = HeaderName::try_from(name).map_err(|_| not_encodable("extra"))?;
         for extra in values {
             lines.push((name.clone(), value(extra, "extra")?));
         }
@@ -129,9 +129,9 @@ fn spell(user: &UserInfo, names: &Names<'_>) -> Result<Vec<(HeaderName, HeaderVa
 fn value(text: &str, what: &'static str) -> Result<HeaderValue, Refusal> {
     // A receiver trims white space at the ends, and would see another name.
     if text.trim_matches([' ', '\t']).len() != text.len() {
-        return Err(unspeakable(what));
+        return Err(not_encodable(what));
     }
-    HeaderValue::from_bytes(text.as_bytes()).map_err(|_| unspeakable(what))
+    HeaderValue::from_bytes(text.as_bytes()).map_err(|_| not_encodable(what))
 }
 
 fn escape(key: &str) -> String {
@@ -165,7 +165,7 @@ fn too_large(user: &UserInfo) -> Refusal {
     )
 }
 
-fn unspeakable(what: &'static str) -> Refusal {
+fn not_encodable(what: &'static str) -> Refusal {
     Refusal::new(
         Stage::Forward,
         StatusCode::FORBIDDEN,
@@ -178,7 +178,7 @@ fn unspeakable(what: &'static str) -> Refusal {
 mod tests {
     use super::*;
 
-    fn told(user: UserInfo, mode: IdentityMode) -> Result<Vec<String>, Refusal> {
+    fn encoded(user: UserInfo, mode: IdentityMode) -> Result<Vec<String>, Refusal> {
         let peer = "[::ffff:192.0.2.7]:1234".parse().unwrap();
         let lines = lines(&Arc::new(user), mode, &Arc::default(), peer)?.lines;
         let text = |(n, v): &(HeaderName, HeaderValue)| {
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn every_part_of_a_user_is_told_on_its_own_line() {
+    fn every_part_of_a_user_gets_its_own_header() {
         let user = UserInfo {
             name: "alice".into(),
             uid: "7".into(),
@@ -203,7 +203,7 @@ mod tests {
             )],
         };
         assert_eq!(
-            told(user.clone(), IdentityMode::Impersonate).unwrap(),
+            encoded(user.clone(), IdentityMode::Impersonate).unwrap(),
             [
                 "impersonate-user: alice",
                 "impersonate-uid: 7",
@@ -214,10 +214,10 @@ mod tests {
                 "x-forwarded-for: 192.0.2.7",
             ]
         );
-        let remote = told(user.clone(), IdentityMode::FrontProxy).unwrap();
+        let remote = encoded(user.clone(), IdentityMode::FrontProxy).unwrap();
         assert_eq!(remote[0], "x-remote-user: alice");
         assert_eq!(remote.len(), 7);
-        let nothing = told(user, IdentityMode::PassThrough).unwrap();
+        let nothing = encoded(user, IdentityMode::PassThrough).unwrap();
         assert_eq!(nothing, ["x-forwarded-for: 192.0.2.7"]);
     }
 
@@ -228,21 +228,24 @@ mod tests {
             groups: vec!["g".repeat(46); count],
             ..UserInfo::default()
         };
-        let fits = told(with_groups(10_000), IdentityMode::Impersonate);
+        let fits = encoded(with_groups(10_000), IdentityMode::Impersonate);
         assert_eq!(fits.unwrap().len(), 10_002);
-        let too_many = told(with_groups(11_000), IdentityMode::Impersonate);
+        let too_many = encoded(with_groups(11_000), IdentityMode::Impersonate);
         assert_eq!(too_many.unwrap_err().code, 431);
-        assert!(told(with_groups(11_000), IdentityMode::PassThrough).is_ok());
+        assert!(encoded(with_groups(11_000), IdentityMode::PassThrough).is_ok());
     }
 
     #[test]
-    fn what_cannot_be_told_is_refused() {
+    fn names_that_cannot_be_encoded_are_rejected() {
         for name in ["", "a\nb", " alice", "alice\t"] {
             let user = UserInfo {
                 name: name.into(),
                 ..UserInfo::default()
             };
-            assert!(told(user, IdentityMode::Impersonate).is_err(), "{name:?}");
+            assert!(
+                encoded(user, IdentityMode::Impersonate).is_err(),
+                "{name:?}"
+            );
         }
     }
 }

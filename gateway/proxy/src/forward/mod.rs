@@ -16,25 +16,25 @@
 //! knows clusters and endpoints, and nothing of rules, limits or audit.
 
 mod attempts;
-mod beginning;
-mod blame;
+mod attribution;
 mod body;
+mod body_timeout;
 mod denial;
-mod doubt;
 mod failure;
 mod framing;
 mod headers;
 mod identity;
-mod idle;
-mod local;
+mod local_target;
 mod log_end;
-mod patience;
+mod min_watch_duration;
+mod prefetch;
 mod redirect;
+mod retry_500;
 mod shape;
 mod tunnel;
+mod tunnel_frames;
+mod tunnel_idle;
 mod upgrade;
-mod wire;
-mod youth;
 
 use std::hash::BuildHasher as _;
 use std::sync::Arc;
@@ -55,17 +55,17 @@ use sluice_core::runtime::clock;
 use sluice_core::status::Refusal;
 
 use crate::upstream::{
-    AccessKind, Cluster, IdentityMode, Kept, Lease, LoadClass, Outcome, SendBody, SendFailure,
-    Ticket, Tried, View, Wish,
+    AccessKind, Cluster, IdentityMode, Lease, LoadClass, Outcome, PickCriteria, ReplayBuffer,
+    SendBody, SendFailure, Ticket, Tried, View,
 };
-use attempts::Stopwatch;
-use beginning::Opened;
-use body::{Hold, Size};
+use attempts::AttemptRecorder;
+use body::{InFlight, Size};
+use body_timeout::BodyTimeout;
 use denial::Denial;
-use doubt::Doubt;
 use failure::Failure;
-use patience::Patience;
-use youth::Youth;
+use min_watch_duration::MinWatchDuration;
+use prefetch::UpstreamBody;
+use retry_500::Suspect;
 
 pub use attempts::{Attempt, Attempts, Fault};
 pub use shape::Shape;
@@ -198,32 +198,32 @@ async fn run(
         // two; apiservers since 1.37 encode the watches that begin with a list.
         request.headers_mut().remove(ACCEPT_ENCODING);
     }
-    let watch = Stopwatch::of(request.extensions_mut());
+    let recorder = AttemptRecorder::of(request.extensions_mut());
     let preferred = request.extensions_mut().remove::<PreferredEndpoint>();
     let (parts, body) = request.into_parts();
     let mut outgoing = Outgoing::new(cluster, parts, body, shape)?;
-    outgoing.watch = watch;
-    cluster.budget.deposit();
-    cluster.doubts.deposit();
-    let mut wish = wish(cluster, &shape, access, subset, ctx);
-    wish.preferred = preferred.as_ref().map(|it| &*it.0);
-    outgoing.run(cluster, &view, ctx, &wish, served).await
+    outgoing.recorder = recorder;
+    cluster.retry_budget.deposit();
+    cluster.speculative_budget.deposit();
+    let mut criteria = criteria(cluster, &shape, access, subset, ctx);
+    criteria.preferred = preferred.as_ref().map(|it| &*it.0);
+    outgoing.run(cluster, &view, ctx, &criteria, served).await
 }
 
 /// What the request asks of the choice of its endpoint.
-fn wish<'a>(
+fn criteria<'a>(
     cluster: &Cluster,
     shape: &Shape,
     access: Option<AccessKind>,
     subset: Option<&'a str>,
     ctx: &'a RequestContext,
-) -> Wish<'a> {
+) -> PickCriteria<'a> {
     let class = if shape.is_long_running {
         LoadClass::Long
     } else {
         LoadClass::Short
     };
-    Wish {
+    PickCriteria {
         class,
         subset,
         // A client is a user at an address: the thousand agents of one service account are many.
@@ -245,13 +245,13 @@ struct Outgoing {
     method: Method,
     path: PathAndQuery,
     headers: HeaderMap,
-    content: Option<Kept>,
+    replay: Option<ReplayBuffer>,
     tried: Tried,
     attempts: u32,
     replays: u32,
-    unreached: usize,
-    doubt: Doubt,
-    watch: Stopwatch,
+    connect_failures: usize,
+    suspect: Suspect,
+    recorder: AttemptRecorder,
 }
 
 impl Outgoing {
@@ -267,19 +267,20 @@ impl Outgoing {
         if header_bytes > HEADER_BYTES_MAX {
             return Err(failure::headers_too_large(header_bytes));
         }
-        let content = (!body.is_end_stream()).then(|| Kept::new(body, Arc::clone(&cluster.keeper)));
+        let replay = (!body.is_end_stream())
+            .then(|| ReplayBuffer::new(body, Arc::clone(&cluster.replay_memory)));
         Ok(Outgoing {
             shape,
             method: parts.method,
             path,
             headers: parts.headers,
-            content,
+            replay,
             tried: Tried::default(),
             attempts: 0,
             replays: 0,
-            unreached: 0,
-            doubt: Doubt::default(),
-            watch: Stopwatch::default(),
+            connect_failures: 0,
+            suspect: Suspect::default(),
+            recorder: AttemptRecorder::default(),
         })
     }
 
@@ -292,33 +293,35 @@ impl Outgoing {
         cluster: &Arc<Cluster>,
         view: &Arc<View>,
         ctx: &RequestContext,
-        wish: &Wish<'_>,
+        criteria: &PickCriteria<'_>,
         served: &mut Option<Served>,
     ) -> Result<Response<Body>, Refusal> {
         loop {
             self.attempts += 1;
             let (random, untried) = (cluster.random(), self.tried);
             let ticket = view
-                .pick(wish, &mut self.tried, random, clock::now())
+                .pick(criteria, &mut self.tried, random, clock::now())
                 .ok_or_else(failure::no_endpoint)?;
             let endpoint = &ticket.endpoint;
             *served = Some(Served {
                 endpoint: Arc::clone(&endpoint.id),
                 attempts: self.attempts,
             });
-            let attempted = self.attempt(cluster, view, &ticket, wish).await;
+            let attempted = self.attempt(cluster, view, &ticket, criteria).await;
             let status = attempted.as_ref().ok().map(|(it, _)| it.status());
-            endpoint.observe_access(wish.access, status, &view.spec, clock::now());
+            endpoint.observe_access(criteria.access, status, &view.spec, clock::now());
             match attempted {
                 Ok((response, lease)) => {
                     let denial = Denial::of(&response, &self.shape, view.spec.identity, endpoint);
-                    let repeats = match denial {
-                        Some(_) => self.is_denied(cluster, view, &ticket, wish),
-                        None => self.is_worth_another(cluster, view, &ticket, wish, &response),
+                    let will_retry = match denial {
+                        Some(_) => self.should_retry_denial(cluster, view, &ticket, criteria),
+                        None => {
+                            self.should_retry_response(cluster, view, &ticket, criteria, &response)
+                        }
                     };
-                    self.watch
-                        .answered(&endpoint.id, response.status(), repeats);
-                    if repeats {
+                    self.recorder
+                        .record_response(&endpoint.id, response.status(), will_retry);
+                    if will_retry {
                         continue;
                     }
                     if let Some(denial) = denial {
@@ -330,22 +333,23 @@ impl Outgoing {
                         kind,
                         bytes: 0,
                     });
-                    let hold = Hold::new(view, ticket, (lease, &self.shape), size, ctx.names());
-                    return self.respond(view, ctx, response, hold);
+                    let in_flight =
+                        InFlight::new(view, ticket, (lease, &self.shape), size, ctx.names());
+                    return self.respond(view, ctx, response, in_flight);
                 }
                 Err(failure) => {
-                    let said = blame::of_failure(&self.shape, &failure);
-                    let outcome = self.doubt.judge(false, said, (cluster, view));
+                    let attributed = attribution::of_failure(&self.shape, &failure);
+                    let outcome = self.suspect.resolve(false, attributed, (cluster, view));
                     ticket.endpoint.observe(outcome, &view.spec, clock::now());
-                    self.watch.failed(&ticket.endpoint.id, &failure);
-                    failure.say(&ticket.endpoint.id, ctx.names());
+                    self.recorder.record_failure(&ticket.endpoint.id, &failure);
+                    failure.log(&ticket.endpoint.id, ctx.names());
                     // A connection has left, not its endpoint, which is better than one that is out.
                     if matches!(failure, Failure::NeverSent | Failure::Refused)
-                        && !view.has_other(wish, self.tried, clock::now())
+                        && !view.has_other(criteria, self.tried, clock::now())
                     {
                         self.tried = untried;
                     }
-                    self.may_repeat(cluster, view, &failure)
+                    self.should_retry_failure(cluster, view, &failure)
                         .then_some(())
                         .ok_or_else(|| failure.into_refusal(&ticket.endpoint.id))?;
                 }
@@ -360,17 +364,17 @@ impl Outgoing {
         cluster: &Cluster,
         view: &View,
         ticket: &Ticket,
-        wish: &Wish<'_>,
-    ) -> Result<(Response<Opened>, Lease), Failure> {
+        criteria: &PickCriteria<'_>,
+    ) -> Result<(Response<UpstreamBody>, Lease), Failure> {
         let endpoint = &ticket.endpoint;
-        self.watch.begin();
+        self.recorder.begin();
         let lease = endpoint
-            .pool(self.shape.company())
+            .pool(self.shape.pool_kind())
             .lease(&endpoint.address, &view.connector)
             .await
             .map_err(Failure::Connect)?;
-        self.watch.has_connection();
-        let body = self.body().ok_or(Failure::ContentGone)?;
+        self.recorder.record_connected();
+        let body = self.body().ok_or(Failure::BodyNotBuffered)?;
         let (method, path) = (self.method.clone(), self.path.clone());
         let sending = lease.send(endpoint.address.request(
             method,
@@ -379,15 +383,15 @@ impl Outgoing {
             body,
         ));
         let began = clock::now();
-        let head_max = view.spec.timeouts.head;
+        let headers_timeout = view.spec.timeouts.head;
         // What others serve may keep its head back until there is something to say.
-        let is_prompt = self.shape.is_watch && self.shape.is_own;
-        let sent = if self.shape.is_long_running && !is_prompt {
+        let is_own_watch = self.shape.is_watch && self.shape.is_own;
+        let sent = if self.shape.is_long_running && !is_own_watch {
             sending.await
         } else {
             let mut sending = std::pin::pin!(sending);
-            let mut may_move = self.is_safe() && self.content.is_none() && !self.shape.is_proxied;
-            let mut left = head_max;
+            let mut may_move = self.is_safe() && self.replay.is_none() && !self.shape.is_proxied;
+            let mut left = headers_timeout;
             loop {
                 let step = left.min(if may_move { UNREADY_CHECK } else { left });
                 if let Ok(sent) = tokio::time::timeout(step, sending.as_mut()).await {
@@ -395,9 +399,9 @@ impl Outgoing {
                 }
                 left -= step;
                 if left.is_zero() {
-                    return Err(self.timed_out(head_max, is_prompt));
+                    return Err(self.timed_out(headers_timeout, is_own_watch));
                 }
-                if endpoint.is_unready() && view.has_other(wish, self.tried, clock::now()) {
+                if endpoint.is_unready() && view.has_other(criteria, self.tried, clock::now()) {
                     if self.attempts < ATTEMPTS_MAX && self.may_replay(cluster) {
                         return Err(Failure::Unready);
                     }
@@ -407,7 +411,7 @@ impl Outgoing {
         };
         match sent {
             Ok(response) => {
-                self.watch.has_head();
+                self.recorder.record_headers();
                 if self.shape.is_point_read {
                     let now = clock::now();
                     endpoint.measure(now.saturating_duration_since(began), now);
@@ -416,61 +420,65 @@ impl Outgoing {
             }
             Err(SendFailure::NeverSent) => Err(Failure::NeverSent),
             Err(SendFailure::Refused { .. }) => Err(Failure::Refused),
-            Err(SendFailure::BodyFailed) => Err(Failure::BadContent),
+            Err(SendFailure::BodyFailed) => Err(Failure::BadBody),
             Err(SendFailure::TooManyHeaders) => Err(Failure::TooManyHeaders),
             Err(SendFailure::Broken(error)) => Err(Failure::Broken(error)),
         }
     }
 
-    fn timed_out(&self, after: Duration, is_prompt: bool) -> Failure {
-        match &self.content {
+    fn timed_out(&self, after: Duration, is_own_watch: bool) -> Failure {
+        match &self.replay {
             // Who sends slowly says nothing of who has to wait for it.
-            Some(content) if !content.is_read() => Failure::SlowContent(after),
-            _ if is_prompt => Failure::Unbegun(after),
+            Some(replay) if !replay.is_received() => Failure::SlowBody(after),
+            _ if is_own_watch => Failure::WatchNotStarted(after),
             _ => Failure::Timeout(after),
         }
     }
 
     /// What was asked in full and has an end is waited for: see `beginning`.
-    async fn open(&self, response: Response<Incoming>) -> Result<Response<Opened>, Failure> {
-        let is_held =
-            !self.shape.is_long_running && self.content.as_ref().is_none_or(Kept::is_read);
+    async fn open(&self, response: Response<Incoming>) -> Result<Response<UpstreamBody>, Failure> {
+        let prefetches = !self.shape.is_long_running
+            && self.replay.as_ref().is_none_or(ReplayBuffer::is_received);
         let (parts, incoming) = response.into_parts();
-        let opened = if is_held {
-            Opened::held(incoming).await.map_err(Failure::Broken)?
+        let upstream = if prefetches {
+            UpstreamBody::prefetch(incoming)
+                .await
+                .map_err(Failure::Broken)?
         } else {
-            Opened::at_once(incoming)
+            UpstreamBody::streaming(incoming)
         };
-        Ok(Response::from_parts(parts, opened))
+        Ok(Response::from_parts(parts, upstream))
     }
 
     fn body(&self) -> Option<SendBody> {
-        match &self.content {
+        match &self.replay {
             None => Some(SendBody::Empty),
-            Some(kept) => kept.attempt().map(SendBody::Kept),
+            Some(replay) => replay.attempt().map(SendBody::Replay),
         }
     }
 
     /// The retry rule.
-    fn may_repeat(&mut self, cluster: &Cluster, view: &View, failure: &Failure) -> bool {
+    fn should_retry_failure(&mut self, cluster: &Cluster, view: &View, failure: &Failure) -> bool {
         if self.attempts >= ATTEMPTS_MAX {
             return false;
         }
         match failure {
             // An endpoint that cannot be reached will not be reached a moment later.
             Failure::Connect(_) => {
-                self.unreached += 1;
-                self.unreached < view.len()
+                self.connect_failures += 1;
+                self.connect_failures < view.len()
             }
             Failure::NeverSent | Failure::Refused => true,
             // The retry was paid for before the attempt was abandoned.
             Failure::Unready => true,
-            Failure::Broken(_) | Failure::Unbegun(_) => self.is_safe() && self.may_replay(cluster),
+            Failure::Broken(_) | Failure::WatchNotStarted(_) => {
+                self.is_safe() && self.may_replay(cluster)
+            }
             Failure::Timeout(_)
-            | Failure::SlowContent(_)
-            | Failure::BadContent
+            | Failure::SlowBody(_)
+            | Failure::BadBody
             | Failure::TooManyHeaders
-            | Failure::ContentGone => false,
+            | Failure::BodyNotBuffered => false,
         }
     }
 
@@ -478,7 +486,7 @@ impl Outgoing {
         if self.replays >= REPLAYS_MAX {
             return false;
         }
-        if !cluster.budget.withdraw() {
+        if !cluster.retry_budget.withdraw() {
             let refused = &cluster.counters.retries_refused;
             refused.fetch_add(1, Ordering::Relaxed);
             return false;
@@ -488,129 +496,147 @@ impl Outgoing {
     }
 
     /// Notes what an answer says of its endpoint; true when another one should be asked instead.
-    fn is_worth_another(
+    fn should_retry_response(
         &mut self,
         cluster: &Cluster,
         view: &View,
         ticket: &Ticket,
-        wish: &Wish<'_>,
-        response: &Response<Opened>,
+        criteria: &PickCriteria<'_>,
+        response: &Response<UpstreamBody>,
     ) -> bool {
         let status = response.status();
-        let is_fault = self.shape.is_telling && self.is_safe() && status.is_server_error();
+        let is_failure = self.shape.is_telling && self.is_safe() && status.is_server_error();
         if status == StatusCode::TOO_MANY_REQUESTS {
-            let outcome = self.doubt.judge(false, Outcome::Success, (cluster, view));
+            let outcome = self
+                .suspect
+                .resolve(false, Outcome::Success, (cluster, view));
             ticket.endpoint.observe(outcome, &view.spec, clock::now());
-            return self.is_told_to_wait(cluster, view, ticket, wish, response.headers());
+            return self.should_retry_throttled(
+                cluster,
+                view,
+                ticket,
+                criteria,
+                response.headers(),
+            );
         }
-        let is_500 = is_fault && status == StatusCode::INTERNAL_SERVER_ERROR;
-        let is_gone = matches!(
+        let is_500 = is_failure && status == StatusCode::INTERNAL_SERVER_ERROR;
+        let is_unavailable = matches!(
             status,
             StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT
         );
-        let said = blame::of_answer(&self.shape, status);
-        let is_sure = is_gone && said == Outcome::Failure;
-        let repeats =
-            is_fault && (is_gone || is_500) && self.reads_elsewhere(cluster, view, wish, is_sure);
-        if repeats && is_500 && said == Outcome::Failure {
-            self.doubt.hold(ticket);
+        let attributed = attribution::of_response(&self.shape, status);
+        let is_endpoint_failure = is_unavailable && attributed == Outcome::Failure;
+        let will_retry = is_failure
+            && (is_unavailable || is_500)
+            && self.may_retry_read(cluster, view, criteria, is_endpoint_failure);
+        if will_retry && is_500 && attributed == Outcome::Failure {
+            self.suspect.set(ticket);
             return true;
         }
-        let outcome = self.doubt.judge(is_500, said, (cluster, view));
+        let outcome = self.suspect.resolve(is_500, attributed, (cluster, view));
         ticket.endpoint.observe(outcome, &view.spec, clock::now());
-        repeats
+        will_retry
     }
 
     /// Has an endpoint probed that did not let the gateway in; true when another one is asked.
-    fn is_denied(
+    fn should_retry_denial(
         &mut self,
         cluster: &Cluster,
         view: &View,
         ticket: &Ticket,
-        wish: &Wish<'_>,
+        criteria: &PickCriteria<'_>,
     ) -> bool {
-        let outcome = self.doubt.judge(false, Outcome::Neutral, (cluster, view));
+        let outcome = self
+            .suspect
+            .resolve(false, Outcome::Neutral, (cluster, view));
         ticket.endpoint.observe(outcome, &view.spec, clock::now());
-        ticket.endpoint.suspect();
-        self.is_safe() && self.reads_elsewhere(cluster, view, wish, self.shape.is_own)
+        ticket.endpoint.request_probe();
+        self.is_safe() && self.may_retry_read(cluster, view, criteria, self.shape.is_own)
     }
 
     /// Whether a read that was answered is asked of another. Unless `is_sure`, a client may be able
     /// to cause that answer at will, and must not use up the replays of the others.
-    fn reads_elsewhere(
+    fn may_retry_read(
         &mut self,
         cluster: &Cluster,
         view: &View,
-        wish: &Wish<'_>,
-        is_sure: bool,
+        criteria: &PickCriteria<'_>,
+        is_endpoint_failure: bool,
     ) -> bool {
-        let repeats = self.content.is_none()
-            && view.has_other(wish, self.tried, clock::now())
-            && (is_sure || (self.replays == 0 && cluster.doubts.withdraw()))
+        let will_retry = self.replay.is_none()
+            && view.has_other(criteria, self.tried, clock::now())
+            && (is_endpoint_failure
+                || (self.replays == 0 && cluster.speculative_budget.withdraw()))
             && self.may_replay(cluster);
-        if repeats {
+        if will_retry {
             cluster.counters.retries.fetch_add(1, Ordering::Relaxed);
         }
-        repeats
+        will_retry
     }
 
     /// Notes that the caller has to stay away from an endpoint; true when another one can be asked
     /// meanwhile. Never for a write: the 429 may be of a server behind, which has acted.
-    fn is_told_to_wait(
+    fn should_retry_throttled(
         &mut self,
         cluster: &Cluster,
         view: &View,
         ticket: &Ticket,
-        wish: &Wish<'_>,
+        criteria: &PickCriteria<'_>,
         headers: &HeaderMap,
     ) -> bool {
-        let Some(wait) = refusal_of_load(headers, self.shape.is_telling) else {
+        let Some(wait) = overload_retry_after(headers, self.shape.is_telling) else {
             return false;
         };
         let now = clock::now();
-        if let Some(caller) = wish.caller {
-            ticket.endpoint.told_to_wait(caller, wait, now);
+        if let Some(caller) = criteria.caller {
+            ticket.endpoint.record_throttled(caller, wait, now);
         }
-        let repeats = self.is_safe()
+        let will_retry = self.is_safe()
             && !self.shape.is_proxied
             && self.attempts < ATTEMPTS_MAX
-            && self.content.as_ref().is_none_or(Kept::is_there)
-            && view.has_other(wish, self.tried, now)
-            && cluster.budget.withdraw();
-        if repeats {
+            && self.replay.as_ref().is_none_or(ReplayBuffer::is_replayable)
+            && view.has_other(criteria, self.tried, now)
+            && cluster.retry_budget.withdraw();
+        if will_retry {
             cluster.counters.retries.fetch_add(1, Ordering::Relaxed);
         }
-        repeats
+        will_retry
     }
 
     fn respond(
         &self,
         view: &View,
         ctx: &RequestContext,
-        response: Response<Opened>,
-        hold: Hold,
+        response: Response<UpstreamBody>,
+        in_flight: InFlight,
     ) -> Result<Response<Body>, Refusal> {
-        if let Some(kept) = &self.content {
-            kept.forget();
+        if let Some(replay) = &self.replay {
+            replay.release();
         }
-        let (mut parts, opened) = response.into_parts();
+        let (mut parts, upstream) = response.into_parts();
         if parts.status.is_redirection() && self.shape.is_proxied {
-            redirect::hide_endpoint(&mut parts.headers, hold.authority());
+            redirect::hide_endpoint(&mut parts.headers, in_flight.authority());
         } else if parts.status.is_redirection() {
             redirect::refuse_foreign(&parts.headers)?;
         }
         parts.version = Version::HTTP_11;
         let body = if self.shape.is_watch && parts.status == StatusCode::OK {
             let ending = ctx.ending();
-            let youth = Youth::begin(self.shape.is_streamed_list);
-            body::watch(opened.incoming, hold, &parts.headers, ending, youth)
+            let min_duration = MinWatchDuration::begin(self.shape.is_streamed_list);
+            body::watch(
+                upstream.incoming,
+                in_flight,
+                &parts.headers,
+                ending,
+                min_duration,
+            )
         } else {
-            let patience = if self.shape.is_long_running {
-                Patience::until(ctx.closing())
+            let timeout = if self.shape.is_long_running {
+                BodyTimeout::until(ctx.closing())
             } else {
-                Patience::of(view.spec.timeouts.head)
+                BodyTimeout::of(view.spec.timeouts.head)
             };
-            let body = body::plain(opened, hold, patience);
+            let body = body::plain(upstream, in_flight, timeout);
             if self.shape.is_long_running && !self.shape.is_proxied {
                 log_end::wrap(body, &parts.headers, ctx)
             } else {
@@ -624,7 +650,7 @@ impl Outgoing {
 /// How long a 429 asks to wait, where it is about the apiserver's load: its flow control answers in
 /// plain text before anything is looked at. One in JSON is the answer of what was asked, as a
 /// disruption budget's to an eviction, but for reads: those are of a cache that is not there yet.
-fn refusal_of_load(headers: &HeaderMap, is_read: bool) -> Option<Duration> {
+fn overload_retry_after(headers: &HeaderMap, is_read: bool) -> Option<Duration> {
     let media = headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes);
     let is_text = media.is_some_and(|media| media.starts_with(b"text/plain"));
     let wait = headers.get(RETRY_AFTER)?.to_str().ok()?;

@@ -4,8 +4,8 @@ use std::hash::BuildHasher as _;
 
 use sluice_core::request::{RequestInfo, Verb};
 
-use super::local;
-use crate::upstream::Company;
+use super::local_target;
+use crate::upstream::PoolKind;
 
 /// See the module.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -59,7 +59,7 @@ impl Shape {
             is_telling: is_own(info) && is_read(info),
             sets_terms: info.has_timeout() || names_version || !info.continue_token().is_empty(),
             is_proxied,
-            is_proxied_locally: is_proxied && local::is_named(info.resource(), info.name()),
+            is_proxied_locally: is_proxied && local_target::is_named(info.resource(), info.name()),
             is_anonymous: false,
             is_point_read: is_own(info) && info.verb() == Verb::Get && !names_version,
             reads_cache: reads_cache(info),
@@ -68,19 +68,19 @@ impl Shape {
         }
     }
 
-    pub(super) fn company(&self) -> Company {
+    pub(super) fn pool_kind(&self) -> PoolKind {
         match (self.is_anonymous, self.is_proxied) {
-            (true, _) => Company::Anonymous,
-            (false, true) => Company::Proxied,
-            (false, false) => Company::Ordinary,
+            (true, _) => PoolKind::Anonymous,
+            (false, true) => PoolKind::Proxied,
+            (false, false) => PoolKind::Ordinary,
         }
     }
 }
 
 /// No aggregated server and no kubelet has a part in these.
 fn is_own(info: &RequestInfo) -> bool {
-    let is_whole = matches!(info.subresource(), "" | "status" | "scale");
-    info.is_resource() && is_whole && is_built_in(info.group())
+    let is_stored = matches!(info.subresource(), "" | "status" | "scale");
+    info.is_resource() && is_stored && is_built_in(info.group())
 }
 
 fn list_kind(info: &RequestInfo) -> u64 {
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn tunnels_only_where_there_are_some() {
+    fn upgrades_only_on_paths_that_support_them() {
         let mut headers = HeaderMap::new();
         headers.insert(
             "connection",
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_an_apiserver_answers_itself_tells_of_it() {
+    fn only_reads_that_the_apiserver_serves_count_against_it() {
         let cases = [
             ("/api/v1/pods", true),
             ("/apis/apps/v1/namespaces/n/deployments/d/scale", true),

@@ -18,47 +18,47 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio_util::sync::CancellationToken;
 
 use super::Tenure;
-use super::idle::Idleness;
-use super::wire::{Why, Wire};
+use super::tunnel_frames::{CloseReason, FrameTracker};
+use super::tunnel_idle::IdleTimer;
 use crate::upstream::{ClusterCounters, Ticket};
 
 /// From our 101 until both sockets are handed over.
-const HANDOVER_MAX: Duration = Duration::from_secs(10);
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Bytes in flight in each direction of a tunnel.
 const COPY_BYTES: usize = 16 * 1024;
 
 /// From when it is time to end until both sockets are closed: for the rest of a frame, and for the
 /// client to read why and close its side. Closed before that, its socket would lose the word.
-const FAREWELL_MAX: Duration = Duration::from_millis(700);
+const CLOSE_TIMEOUT: Duration = Duration::from_millis(700);
 
 /// From the upstream's end until the client's side is closed for it: time to read what is on its way.
-const LINGER_MAX: Duration = Duration::from_secs(30);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// See the module.
 pub(super) struct Tunnel {
     _ticket: Ticket,
-    open: Open,
+    permit: TunnelPermit,
     tenure: Tenure,
     names: Names,
-    wire: Wire,
+    frame_tracker: FrameTracker,
     tether: Option<Arc<Tether>>,
 }
 
 impl Tunnel {
     pub(super) fn new(
         ticket: Ticket,
-        open: Open,
+        permit: TunnelPermit,
         (tenure, names): (Tenure, Names),
-        wire: Wire,
+        frame_tracker: FrameTracker,
         tether: Option<Arc<Tether>>,
     ) -> Self {
         Tunnel {
             _ticket: ticket,
-            open,
+            permit,
             tenure,
             names,
-            wire,
+            frame_tracker,
             tether,
         }
     }
@@ -73,14 +73,14 @@ impl Tunnel {
     ) {
         let Tunnel {
             _ticket,
-            open,
+            permit,
             tenure,
             names,
-            wire,
+            frame_tracker,
             tether,
         } = self;
         let joined = async { tokio::try_join!(client, upstream) };
-        let joined = tokio::time::timeout(HANDOVER_MAX, joined).await;
+        let joined = tokio::time::timeout(HANDOVER_TIMEOUT, joined).await;
         let traffic = tenure.traffic();
         let (request, trace_id) = (names.id, names.trace_id());
         let Ok(Ok((client, upstream))) = joined else {
@@ -90,22 +90,22 @@ impl Tunnel {
         };
         let (mut from_client, mut to_client) = tokio::io::split(TokioIo::new(client));
         let (mut from_upstream, mut to_upstream) = tokio::io::split(TokioIo::new(upstream));
-        let idleness = Idleness::default();
+        let idle_timer = IdleTimer::default();
         let direction = |counts| Direction {
             counts,
-            wire: wire.clone(),
-            idleness: &idleness,
+            frame_tracker: frame_tracker.clone(),
+            idle_timer: &idle_timer,
         };
-        let mut up = direction([&traffic.up, &open.0.tunnel_bytes_up]);
-        let mut down = direction([&traffic.down, &open.0.tunnel_bytes_down]);
-        let end = time_to_end(&ending, tether.as_deref(), idleness.lasted(idle_max));
-        let end = end.inspect(|why| traffic.over(why.word())).shared();
+        let mut up = direction([&traffic.up, &permit.0.tunnel_bytes_up]);
+        let mut down = direction([&traffic.down, &permit.0.tunnel_bytes_down]);
+        let end = close_reason(&ending, tether.as_deref(), idle_timer.expired(idle_max));
+        let end = end.inspect(|cause| traffic.over(cause.label())).shared();
         let upward = up.copy(&mut from_client, &mut to_upstream);
         let downward = down.copy_until(&mut from_upstream, &mut to_client, end.clone());
         let copied = tokio::select! {
             copied = both(upward, downward) => copied,
             // Beside both directions: a client that reads nothing must not keep its way in.
-            () = end.then(|_| tokio::time::sleep(FAREWELL_MAX)) => Ok(()),
+            () = end.then(|_| tokio::time::sleep(CLOSE_TIMEOUT)) => Ok(()),
         };
         let (up, down) = (traffic.up(), traffic.down());
         match copied {
@@ -128,7 +128,7 @@ async fn both(
 ) -> io::Result<()> {
     match select(pin!(upward), pin!(downward)).await {
         Either::Left((Ok(()), downward)) => downward.await,
-        Either::Right((Ok(()), upward)) => tokio::time::timeout(LINGER_MAX, upward)
+        Either::Right((Ok(()), upward)) => tokio::time::timeout(LINGER_TIMEOUT, upward)
             .await
             .unwrap_or(Ok(())),
         Either::Left((broken, _)) | Either::Right((broken, _)) => broken,
@@ -136,23 +136,23 @@ async fn both(
 }
 
 /// Waits until the gateway has to end a tunnel.
-async fn time_to_end(
+async fn close_reason(
     ending: &CancellationToken,
     tether: Option<&Tether>,
     idle: impl Future<Output = ()>,
-) -> Why {
+) -> CloseReason {
     match ending.run_until_cancelled(idle).await {
-        Some(()) => Why::Idle,
-        None if tether.is_some_and(Tether::is_disowned) => Why::Disowned,
-        None => Why::Stopping,
+        Some(()) => CloseReason::Idle,
+        None if tether.is_some_and(Tether::is_disowned) => CloseReason::Revoked,
+        None => CloseReason::Stopping,
     }
 }
 
 /// The bytes of one direction.
 struct Direction<'a> {
     counts: [&'a AtomicU64; 2],
-    wire: Wire,
-    idleness: &'a Idleness,
+    frame_tracker: FrameTracker,
+    idle_timer: &'a IdleTimer,
 }
 
 impl Direction<'_> {
@@ -163,8 +163,8 @@ impl Direction<'_> {
         to: &mut (impl AsyncWrite + Unpin),
     ) -> io::Result<()> {
         let bytes = buffer.get(..count).unwrap_or_default();
-        if self.wire.walk(bytes) {
-            self.idleness.interrupt();
+        if self.frame_tracker.advance(bytes) {
+            self.idle_timer.mark_active();
         }
         to.write_all(bytes).await?;
         to.flush().await?;
@@ -195,19 +195,20 @@ impl Direction<'_> {
         &mut self,
         from: &mut (impl AsyncRead + Unpin),
         to: &mut (impl AsyncWrite + Unpin),
-        end: impl Future<Output = Why>,
+        end: impl Future<Output = CloseReason>,
     ) -> io::Result<()> {
         let mut buffer = vec![0; COPY_BYTES];
         let (mut end, mut reason) = (pin!(end), None);
         loop {
-            if let Some(why) = reason.filter(|_| self.wire.is_between()) {
-                to.write_all(&self.wire.farewell(why)).await?;
+            if let Some(cause) = reason.filter(|_| self.frame_tracker.is_at_frame_boundary()) {
+                to.write_all(&self.frame_tracker.close_frames(cause))
+                    .await?;
                 return to.shutdown().await;
             }
             let count = tokio::select! {
                 biased; // an upstream that always has more must not put the end off
-                why = &mut end, if reason.is_none() => {
-                    reason = Some(why);
+                cause = &mut end, if reason.is_none() => {
+                    reason = Some(cause);
                     continue;
                 }
                 count = from.read(&mut buffer) => count?,
@@ -221,20 +222,20 @@ impl Direction<'_> {
 }
 
 /// Counts a tunnel from the request for it, which takes a connection already, to its end.
-pub(super) struct Open(Arc<ClusterCounters>);
+pub(super) struct TunnelPermit(Arc<ClusterCounters>);
 
-impl Open {
+impl TunnelPermit {
     /// One of `most` places, or how many are taken.
-    pub(super) fn take(counters: &Arc<ClusterCounters>, most: u64) -> Result<Self, u64> {
-        let more = |open| (open < most).then_some(open + 1);
+    pub(super) fn take(counters: &Arc<ClusterCounters>, limit: u64) -> Result<Self, u64> {
+        let more = |open| (open < limit).then_some(open + 1);
         counters
             .tunnels_open
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, more)?;
-        Ok(Open(Arc::clone(counters)))
+        Ok(TunnelPermit(Arc::clone(counters)))
     }
 }
 
-impl Drop for Open {
+impl Drop for TunnelPermit {
     fn drop(&mut self) {
         self.0.tunnels_open.fetch_sub(1, Ordering::Relaxed);
     }

@@ -22,22 +22,22 @@ use sluice_core::context::RequestContext;
 use sluice_core::runtime::clock;
 use sluice_core::status::{Refusal, Stage};
 
-use super::attempts::Stopwatch;
-use super::beginning::Opened;
-use super::blame;
-use super::body::{self, Hold};
+use super::attempts::AttemptRecorder;
+use super::attribution;
+use super::body::{self, InFlight};
+use super::body_timeout::BodyTimeout;
 use super::denial::Denial;
 use super::failure::Failure;
-use super::patience::Patience;
-use super::tunnel::{Open, Tunnel};
-use super::wire::Wire;
+use super::prefetch::UpstreamBody;
+use super::tunnel::{Tunnel, TunnelPermit};
+use super::tunnel_frames::FrameTracker;
 use super::{Served, Shape, Tenure, failure, headers};
 use crate::upstream::{
-    Cluster, Http1, IdentityMode, LoadClass, Outcome, Ticket, Tried, View, Wish,
+    Cluster, Http1, IdentityMode, LoadClass, Outcome, PickCriteria, Ticket, Tried, View,
 };
 
 /// For the upstream's answer to an upgrade; kubelets start containers' processes within it.
-const HEAD_MAX: Duration = Duration::from_secs(60);
+const RESPONSE_HEADERS_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Where an upstream says which version of Kubernetes' own protocol it speaks within SPDY.
 const SPDY_PROTOCOL: HeaderName = HeaderName::from_static("x-stream-protocol-version");
@@ -56,10 +56,10 @@ pub(super) async fn forward(
     served: &mut Option<Served>,
 ) -> Result<Response<Body>, Refusal> {
     let protocol = protocol(&request)?;
-    let open = Open::take(&cluster.counters, view.spec.tunnels_max.get().into())
+    let permit = TunnelPermit::take(&cluster.counters, view.spec.tunnels_max.get().into())
         .map_err(failure::too_many_tunnels)?;
     let client = hyper::upgrade::on(&mut request);
-    let mut watch = Stopwatch::of(request.extensions_mut());
+    let mut recorder = AttemptRecorder::of(request.extensions_mut());
     let subprotocols = subprotocols(request.headers(), view.spec.identity);
     headers::prepare(request.headers_mut(), view, ctx)?;
     let (mut parts, _) = request.into_parts();
@@ -72,38 +72,38 @@ pub(super) async fn forward(
         .insert(CONNECTION, HeaderValue::from_static("Upgrade"));
     parts.headers.insert(UPGRADE, protocol.clone());
 
-    let (ticket, sender) = connect(cluster, view, subset, ctx, &mut watch, served).await?;
+    let (ticket, sender) = connect(cluster, view, subset, ctx, &mut recorder, served).await?;
     let endpoint = Arc::clone(&ticket.endpoint.id);
     let request = outgoing(&ticket, &parts)?;
-    let answer = match ask(sender, request).await {
-        Ok(answer) => answer,
+    let response = match send(sender, request).await {
+        Ok(response) => response,
         Err(failure) => {
             ticket.endpoint.observe(
-                blame::of_failure(&shape, &failure),
+                attribution::of_failure(&shape, &failure),
                 &view.spec,
                 clock::now(),
             );
-            watch.failed(&endpoint, &failure);
-            failure.say(&endpoint, ctx.names());
+            recorder.record_failure(&endpoint, &failure);
+            failure.log(&endpoint, ctx.names());
             return Err(failure.into_refusal(&endpoint));
         }
     };
     ticket.endpoint.observe(
-        blame::of_answer(&shape, answer.status()),
+        attribution::of_response(&shape, response.status()),
         &view.spec,
         clock::now(),
     );
-    watch.has_head();
-    watch.answered(&endpoint, answer.status(), false);
-    if let Some(denial) = Denial::of(&answer, &shape, view.spec.identity, &ticket.endpoint) {
-        ticket.endpoint.suspect();
+    recorder.record_headers();
+    recorder.record_response(&endpoint, response.status(), false);
+    if let Some(denial) = Denial::of(&response, &shape, view.spec.identity, &ticket.endpoint) {
+        ticket.endpoint.request_probe();
         return Err(denial.into_refusal(&shape, &endpoint, false));
     }
-    if answer.status() == StatusCode::SWITCHING_PROTOCOLS {
+    if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         let idle_max = view.spec.tunnel_idle_max.filter(|_| !shape.is_watch);
-        join(open, ctx, (client, answer), ticket, &protocol, idle_max)
+        join(permit, ctx, (client, response), ticket, &protocol, idle_max)
     } else {
-        relay(view, ctx, answer, ticket)
+        relay(view, ctx, response, ticket)
     }
 }
 
@@ -123,16 +123,16 @@ fn protocol(request: &Request<Body>) -> Result<HeaderValue, Refusal> {
         return refuse("a tunnel needs HTTP/1.1; do not offer h2 in ALPN for it");
     }
     let headers = request.headers();
-    let has_content = headers.contains_key(TRANSFER_ENCODING)
+    let has_body = headers.contains_key(TRANSFER_ENCODING)
         || headers
             .get(CONTENT_LENGTH)
             .is_some_and(|length| length != "0")
         || !request.body().is_end_stream();
-    if has_content {
+    if has_body {
         return refuse("an upgrade request must not have a body");
     }
-    let mut asked = headers.get_all(UPGRADE).iter();
-    match (asked.next(), asked.next()) {
+    let mut requested = headers.get_all(UPGRADE).iter();
+    match (requested.next(), requested.next()) {
         (Some(one), None) if is_forwarded(one) => Ok(one.clone()),
         _ => refuse(
             "Upgrade must name one protocol that is not HTTP or TLS, such as websocket or SPDY/3.1",
@@ -156,7 +156,7 @@ fn subprotocols(headers: &HeaderMap, mode: IdentityMode) -> Vec<HeaderValue> {
         return lines.cloned().collect();
     }
     let is_secret = |entry: &&[u8]| entry.trim_ascii().starts_with(BEARER_PROTOCOL);
-    let sifted = lines.filter_map(|line| {
+    let filtered = lines.filter_map(|line| {
         let mut entries = line.as_bytes().split(|&b| b == b',');
         if !entries.any(|entry| is_secret(&entry)) {
             return Some(line.clone());
@@ -167,7 +167,7 @@ fn subprotocols(headers: &HeaderMap, mode: IdentityMode) -> Vec<HeaderValue> {
         let kept = kept.trim_ascii();
         HeaderValue::from_bytes(kept).ok().filter(|v| !v.is_empty())
     });
-    sifted.collect()
+    filtered.collect()
 }
 
 /// A fresh connection to the first endpoint that can be reached.
@@ -176,28 +176,28 @@ async fn connect(
     view: &Arc<View>,
     subset: Option<&str>,
     ctx: &RequestContext,
-    watch: &mut Stopwatch,
+    recorder: &mut AttemptRecorder,
     served: &mut Option<Served>,
 ) -> Result<(Ticket, Http1), Refusal> {
-    let wish = Wish {
+    let criteria = PickCriteria {
         subset,
         caller: Some(&ctx.user.name),
-        ..Wish::any(LoadClass::Long)
+        ..PickCriteria::any(LoadClass::Long)
     };
     let mut tried = Tried::default();
     let names = ctx.names();
     let mut last = None;
     for attempts in (1..=super::ATTEMPTS_MAX).take(view.len()) {
         let random = cluster.random();
-        let Some(ticket) = view.pick(&wish, &mut tried, random, clock::now()) else {
+        let Some(ticket) = view.pick(&criteria, &mut tried, random, clock::now()) else {
             break;
         };
         let endpoint = Arc::clone(&ticket.endpoint.id);
         *served = Some(Served { endpoint, attempts });
-        watch.begin();
+        recorder.begin();
         match view.connector.http1(&ticket.endpoint.address).await {
             Ok((sender, driver)) => {
-                watch.has_connection();
+                recorder.record_connected();
                 tokio::spawn(async move {
                     if let Err(error) = driver.with_upgrades().await {
                         let (request, trace_id) = (names.id, names.trace_id());
@@ -211,8 +211,8 @@ async fn connect(
                     .endpoint
                     .observe(Outcome::Failure, &view.spec, clock::now());
                 let failure = Failure::Connect(error);
-                watch.failed(&ticket.endpoint.id, &failure);
-                failure.say(&ticket.endpoint.id, names);
+                recorder.record_failure(&ticket.endpoint.id, &failure);
+                failure.log(&ticket.endpoint.id, names);
                 last = Some(failure);
             }
         }
@@ -235,24 +235,24 @@ fn outgoing(ticket: &Ticket, parts: &Parts) -> Result<Request<Body>, Refusal> {
 }
 
 /// Sends the request and waits for the head of the answer.
-async fn ask(mut sender: Http1, request: Request<Body>) -> Result<Response<Incoming>, Failure> {
-    match tokio::time::timeout(HEAD_MAX, sender.send_request(request)).await {
-        Ok(Ok(answer)) => Ok(answer),
+async fn send(mut sender: Http1, request: Request<Body>) -> Result<Response<Incoming>, Failure> {
+    match tokio::time::timeout(RESPONSE_HEADERS_TIMEOUT, sender.send_request(request)).await {
+        Ok(Ok(response)) => Ok(response),
         Ok(Err(error)) => Err(Failure::Broken(error)),
-        Err(_) => Err(Failure::Timeout(HEAD_MAX)),
+        Err(_) => Err(Failure::Timeout(RESPONSE_HEADERS_TIMEOUT)),
     }
 }
 
 /// Answers 101 and joins the sockets.
 fn join(
-    open: Open,
+    permit: TunnelPermit,
     ctx: &RequestContext,
-    (client, mut answer): (OnUpgrade, Response<Incoming>),
+    (client, mut response): (OnUpgrade, Response<Incoming>),
     ticket: Ticket,
     protocol: &HeaderValue,
     idle_max: Option<Duration>,
 ) -> Result<Response<Body>, Refusal> {
-    let given = answer.headers().get(UPGRADE);
+    let given = response.headers().get(UPGRADE);
     let is_given = given.is_some_and(|g| g.as_bytes().eq_ignore_ascii_case(protocol.as_bytes()));
     if !is_given {
         return Err(Refusal::new(
@@ -263,17 +263,17 @@ fn join(
         ));
     }
     let given = given.cloned();
-    let upstream = hyper::upgrade::on(&mut answer);
+    let upstream = hyper::upgrade::on(&mut response);
     let tenure = Tenure::default();
-    let chosen = answer.headers().get(SEC_WEBSOCKET_PROTOCOL);
-    let chosen = chosen.or_else(|| answer.headers().get(SPDY_PROTOCOL));
-    let wire = Wire::new(protocol.as_bytes(), chosen.map(HeaderValue::as_bytes));
+    let chosen = response.headers().get(SEC_WEBSOCKET_PROTOCOL);
+    let chosen = chosen.or_else(|| response.headers().get(SPDY_PROTOCOL));
+    let frame_tracker = FrameTracker::new(protocol.as_bytes(), chosen.map(HeaderValue::as_bytes));
     let tether = ctx.tether.clone();
     let ends = (tenure.clone(), ctx.names());
-    let tunnel = Tunnel::new(ticket, open, ends, wire, tether);
+    let tunnel = Tunnel::new(ticket, permit, ends, frame_tracker, tether);
     let tracker = &ctx.connection.drain.tracker;
     tracker.spawn(tunnel.run(client, upstream, ctx.ending(), idle_max));
-    let mut response = answer.map(|_| Body::Empty);
+    let mut response = response.map(|_| Body::Empty);
     response.extensions_mut().insert(tenure);
     let headers = response.headers_mut();
     strip_hops(headers);
@@ -288,16 +288,16 @@ fn join(
 fn relay(
     view: &Arc<View>,
     ctx: &RequestContext,
-    answer: Response<Incoming>,
+    response: Response<Incoming>,
     ticket: Ticket,
 ) -> Result<Response<Body>, Refusal> {
-    if answer.status().is_redirection() || answer.status().is_informational() {
+    if response.status().is_redirection() || response.status().is_informational() {
         return Err(failure::foreign_redirect());
     }
-    let hold = Hold::without_lease(view, ticket, ctx.names());
-    let patience = Patience::of(view.spec.timeouts.head);
+    let in_flight = InFlight::without_lease(view, ticket, ctx.names());
+    let timeout = BodyTimeout::of(view.spec.timeouts.head);
     let mut response =
-        answer.map(|incoming| body::plain(Opened::at_once(incoming), hold, patience));
+        response.map(|incoming| body::plain(UpstreamBody::streaming(incoming), in_flight, timeout));
     strip_hops(response.headers_mut());
     Ok(response)
 }

@@ -15,8 +15,8 @@ use sluice_core::runtime::drain::{ConnectionDrain, Drain};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
-use super::handshake::{Failed, Handshakes};
-use super::proxied;
+use super::handshake::{HandshakeError, Handshakes};
+use super::proxy_protocol;
 use super::{Handler, ListenerCounters, ListenerOptions, TlsSource};
 use crate::batch::Batched;
 
@@ -24,7 +24,7 @@ use crate::batch::Batched;
 const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(30);
 
 /// What is left of a connection's life once it speaks HTTP.
-type Life = Pin<Box<dyn Future<Output = ()> + Send>>;
+type ServeFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// What all connections of a listener share.
 pub(super) struct Serving {
@@ -59,8 +59,8 @@ impl Serving {
         self: Arc<Self>,
         tcp: std::net::TcpStream,
         peer: SocketAddr,
-        part: ConnectionDrain,
-    ) -> Option<Life> {
+        connection_drain: ConnectionDrain,
+    ) -> Option<ServeFuture> {
         let taken = TcpStream::from_std(tcp);
         let mut tcp = taken
             .inspect_err(|error| tracing::warn!(%error, "cannot serve a connection"))
@@ -73,23 +73,23 @@ impl Serving {
         let peer = self.source(&mut tcp, peer, deadline).await?;
         let stream = self.handshake(tcp, peer, deadline).await?;
         let (_, session) = stream.get_ref();
-        let mut facts = Connection::new(peer, local, accepted);
-        facts.server_name = session.server_name().map(str::to_ascii_lowercase);
+        let mut info = Connection::new(peer, local, accepted);
+        info.server_name = session.server_name().map(str::to_ascii_lowercase);
         if let Some(chain) = session.peer_certificates() {
-            facts.client_chain = chain.iter().map(|c| c.clone().into_owned()).collect();
+            info.client_chain = chain.iter().map(|c| c.clone().into_owned()).collect();
         }
-        facts.drain = part;
+        info.drain = connection_drain;
         let forwarders = &self.options.forwarded_from;
-        facts.forwarders = forwarders
+        info.forwarders = forwarders
             .contains(peer.ip())
             .then(|| Arc::clone(forwarders));
         // By ALPN, so that a client that sends nothing meets a timeout and no protocol sniffing.
         let is_h2 = session.alpn_protocol() == Some(b"h2");
-        let facts = Arc::new(facts);
+        let info = Arc::new(info);
         Some(if is_h2 {
-            Box::pin(self.http2(Batched::new(stream), facts))
+            Box::pin(self.http2(Batched::new(stream), info))
         } else {
-            Box::pin(self.http1(Box::new(stream), facts))
+            Box::pin(self.http1(Box::new(stream), info))
         })
     }
 
@@ -103,9 +103,9 @@ impl Serving {
         if !self.options.proxied_from.contains(peer.ip()) {
             return Some(peer);
         }
-        let reason = match tokio::time::timeout_at(deadline, proxied::source(tcp)).await {
+        let reason = match tokio::time::timeout_at(deadline, proxy_protocol::source(tcp)).await {
             Ok(Ok(source)) => return Some(source.unwrap_or(peer)),
-            Ok(Err(fault)) => fault.to_string(),
+            Ok(Err(error)) => error.to_string(),
             Err(_) => "timed out waiting for the PROXY header".to_owned(),
         };
         let refused = &self.counters.headers_refused;
@@ -123,11 +123,11 @@ impl Serving {
         peer: SocketAddr,
         deadline: tokio::time::Instant,
     ) -> Option<TlsStream<TcpStream>> {
-        let done = self.handshakes.shake(tcp, &self.tls, deadline).await;
+        let done = self.handshakes.accept(tcp, &self.tls, deadline).await;
         done.inspect_err(|reason| {
             let counter = match reason {
-                Failed::Shed => &self.counters.handshakes_shed,
-                Failed::Broken(_) => &self.counters.handshake_failures,
+                HandshakeError::Shed => &self.counters.handshakes_shed,
+                HandshakeError::Broken(_) => &self.counters.handshake_failures,
             };
             counter.fetch_add(1, Ordering::Relaxed);
             tracing::debug!(%peer, %reason, "handshake failed");

@@ -31,7 +31,7 @@ const GRACE: Duration = Duration::from_secs(1);
 
 /// Why a connection did not get as far as HTTP.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Failed {
+pub(super) enum HandshakeError {
     #[error("too many concurrent handshakes")]
     Shed,
     #[error(transparent)]
@@ -40,41 +40,41 @@ pub(super) enum Failed {
 
 /// Those of one listener.
 pub(super) struct Handshakes {
-    places: Semaphore,
+    permits: Semaphore,
     turns: Semaphore,
     memory: Arc<Memory>,
 }
 
 impl Handshakes {
-    pub(super) fn new(places: usize, memory: Arc<Memory>) -> Self {
+    pub(super) fn new(permits: usize, memory: Arc<Memory>) -> Self {
         Handshakes {
-            places: Semaphore::new(places),
+            permits: Semaphore::new(permits),
             turns: Semaphore::new(TURNS),
             memory,
         }
     }
 
     /// One handshake, over by `deadline`.
-    pub(super) async fn shake(
+    pub(super) async fn accept(
         &self,
         tcp: TcpStream,
         tls: &TlsSource,
         deadline: Instant,
-    ) -> Result<TlsStream<TcpStream>, Failed> {
-        let place = timeout_at(deadline, self.places.acquire()).await;
-        let _place = place.map_err(|_| Failed::Shed)?;
+    ) -> Result<TlsStream<TcpStream>, HandshakeError> {
+        let permit = timeout_at(deadline, self.permits.acquire()).await;
+        let _permit = permit.map_err(|_| HandshakeError::Shed)?;
         let local = tcp.local_addr()?.ip();
         // Each part is boxed, so that it takes memory only while it lasts.
         let acceptor = Box::pin(LazyConfigAcceptor::new(Acceptor::default(), tcp));
         let hello = Box::new(self.wait_for(acceptor, deadline).await?);
         self.turn(deadline).await;
         if Instant::now() >= deadline {
-            return Err(Failed::Shed);
+            return Err(HandshakeError::Shed);
         }
-        let mut answered = Box::pin(hello.into_stream(tls.current_at(local)));
-        let done = self.wait_for(&mut answered, deadline).await;
+        let mut accepting = Box::pin(hello.into_stream(tls.current_at(local)));
+        let done = self.wait_for(&mut accepting, deadline).await;
         // Still there when it is given up; its client may take the handshake for done.
-        if let Some(tcp) = answered.get_ref() {
+        if let Some(tcp) = accepting.get_ref() {
             socket::reset_on_close(tcp);
         }
         done
@@ -85,7 +85,7 @@ impl Handshakes {
         &self,
         mut part: impl Future<Output = io::Result<T>> + Unpin,
         deadline: Instant,
-    ) -> Result<T, Failed> {
+    ) -> Result<T, HandshakeError> {
         let began = Instant::now();
         loop {
             if let Some(done) = poll_immediate(&mut part).await {
@@ -93,10 +93,10 @@ impl Handshakes {
             }
             let now = Instant::now();
             if now >= deadline {
-                return Err(Failed::Broken(io::ErrorKind::TimedOut.into()));
+                return Err(HandshakeError::Broken(io::ErrorKind::TimedOut.into()));
             }
-            if now >= began + GRACE && self.is_short() {
-                return Err(Failed::Shed);
+            if now >= began + GRACE && self.is_under_pressure() {
+                return Err(HandshakeError::Shed);
             }
             // By the socket or by the clock: which, is found above.
             let _ = timeout_at(deadline.min(now + GRACE), woken()).await;
@@ -104,8 +104,8 @@ impl Handshakes {
         }
     }
 
-    fn is_short(&self) -> bool {
-        self.places.available_permits() == 0 || self.memory.level() >= Level::Tight
+    fn is_under_pressure(&self) -> bool {
+        self.permits.available_permits() == 0 || self.memory.level() >= Level::Tight
     }
 
     /// Ends when something may be computed, or the time is over.
@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn the_silent_are_shed_only_when_memory_is_short() {
+    async fn silent_clients_are_shed_only_when_memory_is_short() {
         for (level, expected) in [(Level::Calm, GRACE * 10), (Level::Tight, GRACE)] {
             let memory = Memory::of(1 << 30);
             memory.note(0, level);
@@ -134,7 +134,10 @@ mod tests {
             let waited = handshakes
                 .wait_for::<()>(std::future::pending(), began + GRACE * 10)
                 .await;
-            assert_eq!(matches!(waited, Err(Failed::Shed)), level == Level::Tight);
+            assert_eq!(
+                matches!(waited, Err(HandshakeError::Shed)),
+                level == Level::Tight
+            );
             assert_eq!(began.elapsed(), expected);
         }
     }

@@ -9,15 +9,15 @@
 //! no users, and no configuration.
 
 mod connection;
+mod deferred_verifier;
 mod handshake;
 mod http1;
 mod http2;
 mod linger;
 mod options;
-mod proxied;
+mod proxy_protocol;
 mod request_body;
 mod tls;
-mod unjudged;
 
 use std::convert::Infallible;
 use std::net::{SocketAddr, TcpStream};
@@ -45,15 +45,15 @@ pub type Handler = BoxCloneSyncService<Request<Body>, Response<Body>, Infallible
 
 /// How long the listener rests when the process is out of file descriptors: long enough not to
 /// spin, short enough to be back within the second in which some are freed.
-const ACCEPT_REST: Duration = Duration::from_millis(50);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 /// From one new connection to the next when the memory is spent. They come in still, for a client
 /// that renews a lease may have lost its connection; twenty a second take a quarter of a MiB.
-const ACCEPT_PACE: Duration = Duration::from_millis(50);
+const LOW_MEMORY_ACCEPT_DELAY: Duration = Duration::from_millis(50);
 
 /// How long connections are still taken once the end was asked for: those that wait in the kernel's
 /// queue would be reset with the socket.
-const LAST_CALL: Duration = Duration::from_millis(100);
+const ACCEPT_GRACE: Duration = Duration::from_millis(100);
 
 /// The address cannot be listened on.
 #[derive(Debug, thiserror::Error)]
@@ -108,9 +108,9 @@ impl Listener {
         address: SocketAddr,
         options: ListenerOptions,
     ) -> Result<Self, BindError> {
-        let fault = |source| BindError { address, source };
-        let socket = TcpListener::bind(address).await.map_err(fault)?;
-        let address = socket.local_addr().map_err(fault)?;
+        let bind_error = |source| BindError { address, source };
+        let socket = TcpListener::bind(address).await.map_err(bind_error)?;
+        let address = socket.local_addr().map_err(bind_error)?;
         Ok(Listener::of(socket, address, options))
     }
 
@@ -157,7 +157,7 @@ impl Listener {
 
     /// Accepts until `drain` starts, and what had connected by then; connections live on as tasks of the drain's tracker.
     pub async fn serve(self, tls: Arc<TlsSource>, handler: Handler, drain: Drain) {
-        let places = Arc::new(Semaphore::new(self.options.connections_max));
+        let permits = Arc::new(Semaphore::new(self.options.connections_max));
         let memory = Arc::clone(&self.options.memory);
         let serving = Arc::new(Serving::new(
             self.options,
@@ -166,53 +166,53 @@ impl Listener {
             drain.clone(),
             self.counters,
         ));
-        let mut last_call = pin!(async {
+        let mut grace = pin!(async {
             drain.started().await;
             if !drain.is_handed_over() {
-                tokio::time::sleep(LAST_CALL).await;
+                tokio::time::sleep(ACCEPT_GRACE).await;
             }
         });
         loop {
             let accepted = tokio::select! {
                 biased; // the wish to stop comes before new work
                 () = drain.cut() => return,
-                () = &mut last_call => return,
-                accepted = accept(&self.socket, &places) => accepted,
+                () = &mut grace => return,
+                accepted = accept(&self.socket, &permits) => accepted,
             };
-            let Some((tcp, peer, place)) = accepted else {
-                tokio::time::sleep(ACCEPT_REST).await;
+            let Some((tcp, peer, permit)) = accepted else {
+                tokio::time::sleep(ACCEPT_BACKOFF).await;
                 continue;
             };
             if memory.level() == Level::Spent {
-                tokio::time::sleep(ACCEPT_PACE).await;
+                tokio::time::sleep(LOW_MEMORY_ACCEPT_DELAY).await;
             }
             let serving = Arc::clone(&serving);
-            let part = drain.connection();
-            let tracked = part.tracker.token();
+            let connection_drain = drain.connection();
+            let tracked = connection_drain.tracker.token();
             lanes::spawn(move || async move {
-                let _held = (place, tracked);
+                let _held = (permit, tracked);
                 // Boxed: what a beginning takes is given back before the connection rests.
-                let begun = Box::pin(serving.begin(tcp, peer, part));
-                if let Some(life) = begun.await {
-                    life.await;
+                let begun = Box::pin(serving.begin(tcp, peer, connection_drain));
+                if let Some(serve_future) = begun.await {
+                    serve_future.await;
                 }
             });
         }
     }
 }
 
-type Place = tokio::sync::OwnedSemaphorePermit;
+type Permit = tokio::sync::OwnedSemaphorePermit;
 
 /// The next connection, once there is a place for it. `None` when the system has none to give.
 async fn accept(
     socket: &TcpListener,
-    places: &Arc<Semaphore>,
-) -> Option<(TcpStream, SocketAddr, Place)> {
-    let place = Arc::clone(places).acquire_owned().await.ok()?;
+    permits: &Arc<Semaphore>,
+) -> Option<(TcpStream, SocketAddr, Permit)> {
+    let permit = Arc::clone(permits).acquire_owned().await.ok()?;
     // Out of this runtime: it is served by its lane's.
     let accepted = socket.accept().await;
     match accepted.and_then(|(stream, peer)| Ok((stream.into_std()?, peer))) {
-        Ok((stream, peer)) => Some((stream, peer, place)),
+        Ok((stream, peer)) => Some((stream, peer, permit)),
         Err(error) => {
             tracing::warn!(%error, "cannot accept a connection");
             None

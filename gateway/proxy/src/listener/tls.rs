@@ -27,7 +27,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use sha2::{Digest as _, Sha256};
 use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
-use super::unjudged::Unjudged;
+use super::deferred_verifier::DeferredVerifier;
 
 /// Sessions remembered for resumption, some 3 KiB each: enough for the reconnects of a few
 /// hundred nodes in a minute.
@@ -203,7 +203,7 @@ fn compile(spec: &TlsSpec) -> Result<Compiled, TlsError> {
             .map_err(|error| unusable("client CA", &error))?;
         let verifier: Arc<dyn ClientCertVerifier> = match spec.client_certificates {
             ClientCertificates::OfAuthorities => strict,
-            ClientCertificates::JudgedLater => Arc::new(Unjudged::new(strict)),
+            ClientCertificates::JudgedLater => Arc::new(DeferredVerifier::new(strict)),
         };
         builder.with_client_cert_verifier(verifier)
     };

@@ -14,15 +14,15 @@ use sluice_core::body::Body;
 use sluice_core::net::via;
 use sluice_core::runtime::clock;
 
+use super::balance::criteria::PickCriteria;
+use super::balance::pick::Tried;
 use super::cluster::Cluster;
-use super::endpoint::{Company, LoadClass, Ticket};
-use super::gate::Outcome;
-use super::pick::Tried;
+use super::endpoint::{LoadClass, PoolKind, Ticket};
+use super::health::outlier::Outcome;
 use super::pool::Lease;
-use super::send::{SendBody, SendFailure, is_connection_error};
+use super::pool::send::{SendBody, SendFailure, is_connection_error};
 use super::spec::IdentityMode;
 use super::view::View;
-use super::wish::Wish;
 
 /// Whom the gateway names as itself where it is a front proxy; that user needs the cluster role
 /// `system:auth-delegator`, as whoever asks for reviews does.
@@ -141,37 +141,41 @@ impl Cluster {
     async fn within(&self, timeout: Duration, call: &Call) -> Result<Opened, CallError> {
         let calling = self.call_somewhere(call, timeout / ATTEMPTS_MAX);
         match tokio::time::timeout(timeout, calling).await {
-            Ok(answer) => answer,
+            Ok(response) => response,
             Err(_) => Err(CallError::Timeout(timeout)),
         }
     }
 
     /// After `patience` another endpoint is asked as well; a slow one may still be the first to answer.
-    async fn call_somewhere(&self, call: &Call, patience: Duration) -> Result<Opened, CallError> {
+    async fn call_somewhere(
+        &self,
+        call: &Call,
+        hedge_after: Duration,
+    ) -> Result<Opened, CallError> {
         let view = self.view();
-        let wish = Wish::any(match call.reading {
+        let criteria = PickCriteria::any(match call.reading {
             Reading::UpTo(_) => LoadClass::Short,
             Reading::AsItComes => LoadClass::Long,
         });
         let (mut tried, mut attempts) = (Tried::default(), 0);
-        let mut asked = FuturesUnordered::new();
+        let mut pending = FuturesUnordered::new();
         let mut last = Err(String::new());
         // The same one again only where its connection was at fault just now.
         let mut may_repeat = true;
         loop {
             if attempts < ATTEMPTS_MAX
-                && (may_repeat || view.has_other(&wish, tried, clock::now()))
-                && let Some(ticket) = view.pick(&wish, &mut tried, self.random(), clock::now())
+                && (may_repeat || view.has_other(&criteria, tried, clock::now()))
+                && let Some(ticket) = view.pick(&criteria, &mut tried, self.random(), clock::now())
             {
                 attempts += 1;
-                asked.push(view.attempt(ticket, call));
+                pending.push(view.attempt(ticket, call));
             }
             // Reviews and reads change nothing, and one ill apiserver must refuse no logins.
-            let is_ill = |status: StatusCode| matches!(status.as_u16(), 401 | 429 | 500..);
-            let next = tokio::time::timeout(patience, asked.next()).await;
+            let is_retryable = |status: StatusCode| matches!(status.as_u16(), 401 | 429 | 500..);
+            let next = tokio::time::timeout(hedge_after, pending.next()).await;
             may_repeat = matches!(next, Ok(Some(Err(_))));
             match next {
-                Ok(Some(Ok(opened))) if !is_ill(opened.status) => return Ok(opened),
+                Ok(Some(Ok(opened))) if !is_retryable(opened.status) => return Ok(opened),
                 Ok(Some(called)) => last = called,
                 Ok(None) => return last.map_err(CallError::Unavailable),
                 Err(_silent) => {}
@@ -239,7 +243,7 @@ impl View {
     async fn call(&self, ticket: Ticket, call: &Call) -> Result<Opened, (Outcome, String)> {
         let endpoint = &ticket.endpoint;
         let pool = if self.connector.generation == self.own_connector.generation {
-            endpoint.pool(Company::Ordinary)
+            endpoint.pool(PoolKind::Ordinary)
         } else {
             &endpoint.own
         };
@@ -259,7 +263,7 @@ impl View {
         let request = endpoint
             .address
             .request(method, call.path.clone(), headers, body);
-        let answer = lease
+        let response = lease
             .send(request)
             .await
             .map_err(|failure| match &failure {
@@ -268,10 +272,10 @@ impl View {
                 }
                 _ => (Outcome::Neutral, failure.to_string()),
             })?;
-        let (parts, body) = answer.into_parts();
+        let (parts, body) = response.into_parts();
         let mut body = Body::boxed(body);
-        if let Reading::UpTo(most) = call.reading {
-            let whole = body.collect_up_to(most).await;
+        if let Reading::UpTo(limit) = call.reading {
+            let whole = body.collect_up_to(limit).await;
             body = Body::from(whole.map_err(|error| (Outcome::Neutral, error.to_string()))?);
         }
         Ok(Opened {

@@ -14,21 +14,21 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::budget::Budget;
-use super::converge::{converge, leave};
-use super::credentials::Files;
+use super::balance::pick;
+use super::balance::rebalance::{close_watches_of_removed, rebalance};
 use super::discover::{Source, discover, merge};
 use super::endpoint::{Endpoint, EndpointView};
 use super::estimate::Estimates;
-use super::health::{self, ProbeState};
-use super::kept::Keeper;
-use super::pick;
+use super::health::probe::{ProbeState, run_probes};
+use super::pool::credentials::Files;
+use super::pool::replay::ReplayMemory;
+use super::retry_budget::RetryBudget;
 use super::spec::{ClusterSpec, EndpointSpec, IdentityMode, PingSpec, UpstreamError};
 use super::view::View;
 
 /// How often idle connections are looked for and credential files read again. kubelet-style
 /// rotation leaves minutes between the new file and the old one's end.
-const KEEPING: Duration = Duration::from_secs(15);
+const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(15);
 
 /// Counters of a cluster; all only grow, but for `tunnels_open`.
 #[derive(Debug, Default)]
@@ -61,9 +61,9 @@ pub struct Cluster {
     pub(super) is_unresolved: AtomicBool,
     draws: AtomicU64,
     pub(crate) counters: Arc<ClusterCounters>,
-    pub(crate) keeper: Arc<Keeper>,
-    pub(crate) budget: Budget,
-    pub(crate) doubts: Budget,
+    pub(crate) replay_memory: Arc<ReplayMemory>,
+    pub(crate) retry_budget: RetryBudget,
+    pub(crate) speculative_budget: RetryBudget,
     pub(crate) estimates: Arc<Estimates>,
     me: Weak<Cluster>,
     _stop: DropGuard,
@@ -72,7 +72,7 @@ pub struct Cluster {
 /// What a view is made of.
 struct Parts {
     /// As operators wrote it.
-    written: ClusterSpec,
+    configured: ClusterSpec,
     ping: PingSpec,
     found: Vec<EndpointSpec>,
 }
@@ -80,8 +80,8 @@ struct Parts {
 impl Parts {
     fn spec(&self) -> ClusterSpec {
         ClusterSpec {
-            endpoints: merge(&self.written.endpoints, &self.found),
-            ..self.written.clone()
+            endpoints: merge(&self.configured.endpoints, &self.found),
+            ..self.configured.clone()
         }
     }
 }
@@ -105,7 +105,7 @@ impl Cluster {
         let cluster = Arc::new_cyclic(|me| Cluster {
             view: ArcSwap::from_pointee(view),
             parts: Mutex::new(Parts {
-                written: spec,
+                configured: spec,
                 ping,
                 found: Vec::new(),
             }),
@@ -114,9 +114,9 @@ impl Cluster {
             is_unresolved: AtomicBool::new(false),
             draws: AtomicU64::new(sluice_core::runtime::clock::wall().subsec_nanos().into()),
             counters: Arc::default(),
-            keeper: Arc::default(),
-            budget: Budget::of_retries(),
-            doubts: Budget::of_doubts(),
+            replay_memory: Arc::default(),
+            retry_budget: RetryBudget::for_retries(),
+            speculative_budget: RetryBudget::for_speculative_retries(),
             estimates: Arc::default(),
             me: me.clone(),
             _stop: stop.clone().drop_guard(),
@@ -124,8 +124,8 @@ impl Cluster {
         for endpoint in cluster.view().endpoints() {
             cluster.probe(endpoint);
         }
-        tokio::spawn(keep(cluster.me.clone(), stop.clone()));
-        tokio::spawn(converge(cluster.me.clone(), stop.clone()));
+        tokio::spawn(maintain(cluster.me.clone(), stop.clone()));
+        tokio::spawn(rebalance(cluster.me.clone(), stop.clone()));
         tokio::spawn(discover(cluster.me.clone(), stop));
         Ok(cluster)
     }
@@ -154,13 +154,13 @@ impl Cluster {
     pub fn apply_with_ping(&self, spec: ClusterSpec, ping: PingSpec) -> Result<(), UpstreamError> {
         let mut parts = self.parts.lock();
         let source = |spec: &ClusterSpec| spec.discovery.as_ref().map(Source::of);
-        let is_found_anew = source(&parts.written) != source(&spec);
-        let is_asked_anew = parts.written.discovery != spec.discovery;
+        let has_new_source = source(&parts.configured) != source(&spec);
+        let has_new_discovery = parts.configured.discovery != spec.discovery;
         let new = Parts {
-            written: spec,
+            configured: spec,
             ping,
             // What another way has found says nothing of this one.
-            found: if is_found_anew {
+            found: if has_new_source {
                 Vec::new()
             } else {
                 parts.found.clone()
@@ -168,7 +168,7 @@ impl Cluster {
         };
         self.replace(&new)?;
         *parts = new;
-        if is_asked_anew {
+        if has_new_discovery {
             self.discovery_changed.notify_one();
         }
         Ok(())
@@ -186,18 +186,18 @@ impl Cluster {
                 .map(|it| (it.url.clone(), it.zone.clone()))
                 .collect()
         };
-        let asked = parts.written.discovery.as_ref().map(Source::of);
-        if asked.as_ref() != Some(source) || urls(&parts.found) == urls(&found) {
+        let current = parts.configured.discovery.as_ref().map(Source::of);
+        if current.as_ref() != Some(source) || urls(&parts.found) == urls(&found) {
             return Ok(());
         }
         let new = Parts {
-            written: parts.written.clone(),
+            configured: parts.configured.clone(),
             ping: parts.ping,
             found,
         };
         self.replace(&new)?;
         let found: Vec<&str> = new.found.iter().map(|it| it.url.as_str()).collect();
-        tracing::info!(cluster = new.written.name, ?found, "endpoints found");
+        tracing::info!(cluster = new.configured.name, ?found, "endpoints found");
         *parts = new;
         Ok(())
     }
@@ -215,7 +215,7 @@ impl Cluster {
         }
         for endpoint in old.endpoints().filter(|it| !new.has(it)) {
             endpoint.stop.cancel();
-            tokio::spawn(leave(Arc::clone(endpoint)));
+            tokio::spawn(close_watches_of_removed(Arc::clone(endpoint)));
         }
         new.sweep();
         Ok(())
@@ -248,7 +248,7 @@ impl Cluster {
     }
 
     fn probe(&self, endpoint: &Arc<Endpoint>) {
-        tokio::spawn(health::watch_over(Arc::clone(endpoint), self.me.clone()));
+        tokio::spawn(run_probes(Arc::clone(endpoint), self.me.clone()));
     }
 
     /// Its name.
@@ -275,7 +275,7 @@ impl Cluster {
     pub fn is_ready(&self) -> bool {
         let view = self.view.load();
         let usable = |state| !matches!(state, ProbeState::Unprobed | ProbeState::Unready);
-        view.endpoints().any(|it| usable(it.standing.get()))
+        view.endpoints().any(|it| usable(it.probe_status.get()))
     }
 
     /// Whether an answer may be that of an apiserver which has not read its roles yet: one starts,
@@ -290,7 +290,7 @@ impl Cluster {
     #[must_use]
     pub fn is_probed(&self) -> bool {
         let view = self.view.load();
-        let probed = |it: &Arc<Endpoint>| it.standing.get() != ProbeState::Unprobed;
+        let probed = |it: &Arc<Endpoint>| it.probe_status.get() != ProbeState::Unprobed;
         view.endpoints().any(probed)
             || (view.len() == 0 && self.is_unresolved.load(Ordering::Relaxed))
     }
@@ -312,12 +312,12 @@ impl Cluster {
 }
 
 /// Looks after the cluster until it is dropped.
-async fn keep(cluster: Weak<Cluster>, stop: CancellationToken) {
+async fn maintain(cluster: Weak<Cluster>, stop: CancellationToken) {
     loop {
         tokio::select! {
             biased; // the end comes first
             () = stop.cancelled() => return,
-            () = tokio::time::sleep(KEEPING) => {}
+            () = tokio::time::sleep(MAINTENANCE_INTERVAL) => {}
         }
         let Some(cluster) = cluster.upgrade() else {
             return;

@@ -13,8 +13,8 @@ use tokio_util::task::AbortOnDropHandle;
 use super::call::{CallError, CallOptions};
 use super::cluster::Cluster;
 use super::endpoint::Endpoint;
-use super::http2::Http2;
-use super::send::SendBody;
+use super::pool::http2::Http2;
+use super::pool::send::SendBody;
 use super::view::View;
 
 /// See the module. It keeps the credential that it was opened with, and closes when dropped.

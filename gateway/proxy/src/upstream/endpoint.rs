@@ -9,17 +9,17 @@ use http::Uri;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-use super::busy::Busy;
-use super::connect::Address;
-use super::divert::{Class, Outcomes};
-use super::drain::Allowance;
-use super::gate::{Gate, Outcome, State};
-use super::health::{ProbeState, Standing};
-use super::pace::Pace;
+use super::balance::criteria::{PickCriteria, caller_hash};
+use super::balance::drain::Allowance;
+use super::balance::schedule::Schedule;
+use super::balance::throttled::ThrottledCallers;
+use super::balance::watch_registry::WatchRegistry;
+use super::health::divert::{Class, Outcomes};
+use super::health::outlier::{Outcome, OutlierDetector, State};
+use super::health::probe::{ProbeState, ProbeStatus};
 use super::pool::Pool;
+use super::pool::connect::Address;
 use super::spec::{ClusterSpec, UpstreamError};
-use super::watch_registry::WatchRegistry;
-use super::wish::{Wish, number};
 
 /// What kind of work a request is. Watches live for minutes and cost little: were they counted
 /// with the rest, an endpoint that holds many would get nothing else.
@@ -33,7 +33,7 @@ pub(crate) enum LoadClass {
 
 /// With whom a request shares its connection: those who can end one are kept among themselves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Company {
+pub(crate) enum PoolKind {
     Ordinary,
     /// Whatever a pod says is passed on by the apiserver, heads of megabytes included.
     Proxied,
@@ -46,17 +46,17 @@ pub(crate) struct Endpoint {
     /// `scheme://host:port`; by it an endpoint is known across reloads.
     pub(crate) id: Arc<str>,
     pub(crate) address: Arc<Address>,
-    /// Connections for clients' requests, by [`Company`].
+    /// Connections for clients' requests, by [`PoolKind`].
     pub(super) pools: [Pool; 3],
     /// Connections for the gateway's own calls, where those need another credential.
     pub(super) own: Pool,
-    pub(super) gate: Gate,
+    pub(super) outlier: OutlierDetector,
     reads: Outcomes,
     writes: Outcomes,
     pub(super) allowance: Allowance,
-    pub(super) standing: Standing,
-    pub(super) pace: Pace,
-    busy: Busy,
+    pub(super) probe_status: ProbeStatus,
+    pub(super) schedule: Schedule,
+    throttled: ThrottledCallers,
     /// Its number among those that clients stick to; the same in every gateway.
     pub(super) seed: u64,
     /// Its watches.
@@ -138,13 +138,13 @@ impl Endpoint {
             address,
             pools: Default::default(),
             own: Pool::default(),
-            gate: Gate::new(now),
+            outlier: OutlierDetector::new(now),
             reads: Outcomes::new(now),
             writes: Outcomes::new(now),
             allowance: Allowance::default(),
-            standing: Standing::default(),
-            pace: Pace::new(now),
-            busy: Busy::new(now),
+            probe_status: ProbeStatus::default(),
+            schedule: Schedule::new(now),
+            throttled: ThrottledCallers::new(now),
             seed: foldhash::quality::FixedState::default().hash_one(url),
             watches: WatchRegistry::default(),
             probe_now: Notify::new(),
@@ -157,12 +157,12 @@ impl Endpoint {
         })
     }
 
-    pub(crate) fn pool(&self, company: Company) -> &Pool {
+    pub(crate) fn pool(&self, pool_kind: PoolKind) -> &Pool {
         let [ordinary, proxied, anonymous] = &self.pools;
-        match company {
-            Company::Ordinary => ordinary,
-            Company::Proxied => proxied,
-            Company::Anonymous => anonymous,
+        match pool_kind {
+            PoolKind::Ordinary => ordinary,
+            PoolKind::Proxied => proxied,
+            PoolKind::Anonymous => anonymous,
         }
     }
 
@@ -181,35 +181,36 @@ impl Endpoint {
     }
 
     pub(crate) fn is_unready(&self) -> bool {
-        self.standing.get() == ProbeState::Unready
+        self.probe_status.get() == ProbeState::Unready
     }
 
     /// Whether it is probed, admitting and not drained.
     pub(super) fn is_good(&self, now: Instant) -> bool {
-        let state = self.standing.get();
+        let state = self.probe_status.get();
         matches!(state, ProbeState::Ready | ProbeState::Unjudged)
-            && self.gate.is_open(now)
+            && self.outlier.is_available(now)
             && !self.allowance.is_drained()
     }
 
     /// Whether it has come up and is not ready yet.
     pub(crate) fn is_starting(&self) -> bool {
-        self.standing.is_starting()
+        self.probe_status.is_starting()
     }
 
     /// Has it probed before its time.
-    pub(crate) fn suspect(&self) {
+    pub(crate) fn request_probe(&self) {
         self.probe_now.notify_one();
     }
 
     /// A caller was answered with 429.
-    pub(crate) fn told_to_wait(&self, caller: &str, wait: Duration, now: Instant) {
-        self.busy.tell(number(caller), wait, now);
+    pub(crate) fn record_throttled(&self, caller: &str, wait: Duration, now: Instant) {
+        self.throttled.insert(caller_hash(caller), wait, now);
     }
 
     /// Whether a caller is to stay away for now.
-    pub(super) fn is_busy_for(&self, caller: Option<&str>, now: Instant) -> bool {
-        self.busy.has_any(now) && caller.is_some_and(|it| self.busy.has(number(it), now))
+    pub(super) fn is_throttling(&self, caller: Option<&str>, now: Instant) -> bool {
+        self.throttled.has_any(now)
+            && caller.is_some_and(|it| self.throttled.contains(caller_hash(it), now))
     }
 
     pub(super) fn served(&self) -> u64 {
@@ -225,29 +226,29 @@ impl Endpoint {
 
     /// Takes note of how long the head of a small read's answer took.
     pub(crate) fn measure(&self, took: Duration, now: Instant) {
-        self.pace.measure(took, now);
+        self.schedule.measure(took, now);
     }
 
     /// Takes note of what became of a request.
     pub(crate) fn observe(&self, outcome: Outcome, spec: &ClusterSpec, now: Instant) {
         if outcome == Outcome::Failure {
             self.failed.fetch_add(1, Ordering::Relaxed);
-            self.suspect();
+            self.request_probe();
         }
         if self
-            .gate
+            .outlier
             .observe(outcome, &spec.ejection, &spec.breaker, now)
         {
-            self.pace.come_back(now);
+            self.schedule.mark_returned(now);
         }
     }
 
     pub(super) fn view(&self) -> EndpointView {
         EndpointView {
             id: Arc::clone(&self.id),
-            probe: self.standing.get(),
-            probe_fault: self.standing.fault(),
-            gate: self.gate.state().into(),
+            probe: self.probe_status.get(),
+            probe_fault: self.probe_status.error(),
+            gate: self.outlier.state().into(),
             in_flight: self.short.load(Ordering::Relaxed),
             long_running: self.long.load(Ordering::Relaxed),
             served: self.served(),
@@ -259,8 +260,8 @@ impl Endpoint {
 }
 
 impl Ticket {
-    pub(super) fn new(endpoint: Arc<Endpoint>, wish: &Wish<'_>) -> Self {
-        let (class, cost) = (wish.class, wish.cost);
+    pub(super) fn new(endpoint: Arc<Endpoint>, criteria: &PickCriteria<'_>) -> Self {
+        let (class, cost) = (criteria.class, criteria.cost);
         endpoint.counter(class).fetch_add(1, Ordering::Relaxed);
         if class == LoadClass::Short {
             endpoint.work.fetch_add(cost, Ordering::Relaxed);
@@ -291,26 +292,26 @@ impl std::fmt::Debug for Ticket {
 }
 
 pub(super) fn parse(url: &str) -> Result<Address, UpstreamError> {
-    let fault = || UpstreamError::Url {
+    let invalid = || UpstreamError::Url {
         url: url.to_owned(),
     };
-    let uri: Uri = url.parse().map_err(|_| fault())?;
+    let uri: Uri = url.parse().map_err(|_| invalid())?;
     let is_tls = match uri.scheme_str() {
         Some("https") => true,
         Some("http") => false,
-        _ => return Err(fault()),
+        _ => return Err(invalid()),
     };
-    let authority = uri.authority().ok_or_else(fault)?.clone();
+    let authority = uri.authority().ok_or_else(invalid)?.clone();
     let has_more = uri.path() != "/" || uri.query().is_some();
     if has_more || authority.as_str().contains('@') {
-        return Err(fault());
+        return Err(invalid());
     }
     let host = authority.host();
     // Brackets belong to the URL, not to the IPv6 address.
     let bare = host.strip_prefix('[').and_then(|h| h.strip_suffix(']'));
     let host = bare.unwrap_or(host).to_owned();
     if host.is_empty() {
-        return Err(fault());
+        return Err(invalid());
     }
     // A port that is no number reads as none; it must not become the default one.
     let after_host = authority.as_str().strip_prefix(authority.host());
@@ -318,7 +319,7 @@ pub(super) fn parse(url: &str) -> Result<Address, UpstreamError> {
         (Some(port), _) => port.as_u16(),
         (None, Some("")) if is_tls => 443,
         (None, Some("")) => 80,
-        _ => return Err(fault()),
+        _ => return Err(invalid()),
     };
     Ok(Address {
         authority,

@@ -6,61 +6,45 @@
 //! a new one keeps the live state of every endpoint that stays. It knows nothing of users, routes
 //! or retries: those are the forwarder's.
 
-mod budget;
-mod busy;
+mod balance;
 mod call;
 mod cluster;
-mod connect;
-mod converge;
-mod credentials;
 mod direct;
 mod discover;
-mod divert;
-mod drain;
 mod endpoint;
 mod estimate;
-mod gate;
-mod group;
 mod health;
-mod http2;
-mod io;
-mod kept;
 mod own;
-mod pace;
-mod peer;
-mod pick;
 mod pool;
-mod send;
+mod retry_budget;
 mod spec;
 mod view;
-mod watch_registry;
-mod wish;
 
+pub use balance::drain::EndpointUse;
 pub use call::{CallError, CallOptions};
 pub use cluster::{Cluster, ClusterCounters};
-pub use connect::ConnectError;
 pub use direct::Direct;
 pub use discover::PUBLISHED_BY;
-pub use drain::EndpointUse;
 pub use endpoint::{EndpointView, GateView};
-pub use health::ProbeState;
+pub use health::peer::{APISERVERS_ONLY, Access};
+pub use health::probe::ProbeState;
 pub use own::OwnResponse;
-pub use peer::{APISERVERS_ONLY, Access};
+pub use pool::connect::ConnectError;
 pub use spec::{
     BreakerSpec, ClusterSpec, CredentialsSpec, DiscoverySpec, EjectionSpec, EndpointSpec,
     HealthSpec, IdentityMode, PingSpec, SubsetMembers, SubsetSpec, TimeoutSpec, UpstreamError,
     UpstreamTlsSpec,
 };
 
-pub(crate) use connect::Http1;
-pub(crate) use divert::Access as AccessKind;
-pub(crate) use endpoint::{Company, Endpoint, LoadClass, Ticket};
+pub(crate) use balance::criteria::PickCriteria;
+pub(crate) use balance::pick::Tried;
+pub(crate) use balance::watch_registry::WatchHandle;
+pub(crate) use endpoint::{Endpoint, LoadClass, PoolKind, Ticket};
 pub(crate) use estimate::Estimates;
-pub(crate) use gate::Outcome;
-pub(crate) use kept::Kept;
-pub(crate) use pick::Tried;
+pub(crate) use health::divert::Access as AccessKind;
+pub(crate) use health::outlier::Outcome;
 pub(crate) use pool::Lease;
-pub(crate) use send::{SendBody, SendFailure, is_connection_error};
+pub(crate) use pool::connect::Http1;
+pub(crate) use pool::replay::ReplayBuffer;
+pub(crate) use pool::send::{SendBody, SendFailure, is_connection_error};
 pub(crate) use view::View;
-pub(crate) use watch_registry::WatchHandle;
-pub(crate) use wish::Wish;

@@ -7,12 +7,12 @@ use http::{HeaderMap, StatusCode};
 use sluice_core::body::Body;
 use sluice_core::runtime::clock;
 
+use super::balance::criteria::PickCriteria;
+use super::balance::pick::Tried;
 use super::call::{Call, CallError};
 use super::cluster::Cluster;
 use super::endpoint::{LoadClass, Ticket};
-use super::pick::Tried;
 use super::pool::Lease;
-use super::wish::Wish;
 
 /// Enough to find one that works, in a cluster of any size.
 const CHOICES_MAX: usize = 8;
@@ -48,9 +48,9 @@ impl Cluster {
     #[must_use]
     pub fn endpoints_by_preference(&self) -> Vec<Arc<str>> {
         let (view, mut tried) = (self.view(), Tried::default());
-        let wish = Wish::any(LoadClass::Long);
+        let criteria = PickCriteria::any(LoadClass::Long);
         let picks = (0..view.len().min(CHOICES_MAX))
-            .map_while(|_| view.peek(&wish, &mut tried, self.random(), clock::now()));
+            .map_while(|_| view.peek(&criteria, &mut tried, self.random(), clock::now()));
         picks.collect()
     }
 
@@ -70,7 +70,7 @@ impl Cluster {
         let found = view.endpoints().find(|it| &*it.id == endpoint);
         let found =
             found.ok_or_else(|| CallError::Unavailable(format!("{endpoint} was removed")))?;
-        let ticket = Ticket::new(Arc::clone(found), &Wish::any(LoadClass::Long));
+        let ticket = Ticket::new(Arc::clone(found), &PickCriteria::any(LoadClass::Long));
         let call = Call::streaming(path, accept)?;
         let opened = tokio::time::timeout(timeout, view.attempt(ticket, &call)).await;
         let opened = opened.map_err(|_| CallError::Timeout(timeout))?;

@@ -9,16 +9,16 @@ use http::HeaderValue;
 use rustls_pki_types::ServerName;
 use sluice_core::runtime::clock;
 
-use super::connect::Connector;
-use super::credentials::Files;
-use super::divert::Access;
+use super::balance::criteria::PickCriteria;
+use super::balance::group::Groups;
+use super::balance::pick::{self, Candidate, Tier, Tried};
+use super::balance::schedule::SHARE_FULL;
 use super::endpoint::{Endpoint, LoadClass, Ticket};
-use super::group::Groups;
-use super::health::ProbeState;
-use super::pace::SHARE_FULL;
-use super::pick::{self, Burden, Tier, Tried};
+use super::health::divert::Access;
+use super::health::probe::ProbeState;
+use super::pool::connect::Connector;
+use super::pool::credentials::Files;
 use super::spec::{ClusterSpec, IdentityMode, PingSpec, UpstreamError};
-use super::wish::Wish;
 
 /// An apiserver that starts knows no resource version older than its first lists: who goes on with
 /// a watch there starts anew with a list. Clients hear of newer versions about once a minute.
@@ -100,16 +100,21 @@ impl View {
     }
 
     /// Whether an endpoint in good standing is left that `tried` does not name.
-    pub(crate) fn has_other(&self, wish: &Wish<'_>, tried: Tried, now: Instant) -> bool {
-        let tier = |at| self.tier(at, wish, tried, now);
-        let among = self.groups.candidates(wish.subset, tier);
-        among.iter().any(|&at| tier(at) <= Tier::Fresh)
+    pub(crate) fn has_other(
+        &self,
+        criteria: &PickCriteria<'_>,
+        tried: Tried,
+        now: Instant,
+    ) -> bool {
+        let tier = |at| self.tier(at, criteria, tried, now);
+        let among = self.groups.candidates(criteria.subset, tier);
+        among.iter().any(|&at| tier(at) <= Tier::SecondChoice)
     }
 
     /// The endpoints that a request for `subset` is sent to now.
     pub(super) fn serving(&self, subset: Option<&str>, now: Instant) -> Vec<Arc<str>> {
-        let wish = Wish::any(LoadClass::Short);
-        let tier = |at| self.tier(at, &wish, Tried::default(), now);
+        let criteria = PickCriteria::any(LoadClass::Short);
+        let tier = |at| self.tier(at, &criteria, Tried::default(), now);
         let among = self.groups.candidates(subset, tier);
         let best = among.iter().map(|&at| tier(at)).min();
         let serving = among.iter().filter(|&&at| Some(tier(at)) == best);
@@ -124,54 +129,55 @@ impl View {
     /// Chooses an endpoint and notes it in `tried`.
     pub(crate) fn pick(
         &self,
-        wish: &Wish<'_>,
+        criteria: &PickCriteria<'_>,
         tried: &mut Tried,
         random: u64,
         now: Instant,
     ) -> Option<Ticket> {
         let before = *tried;
-        let tier = |at| self.tier(at, wish, before, now);
-        let among = self.groups.candidates(wish.subset, tier);
-        let home = wish.client.and_then(|client| {
+        let tier = |at| self.tier(at, criteria, before, now);
+        let among = self.groups.candidates(criteria.subset, tier);
+        let home = criteria.client.and_then(|client| {
             let member = |at: usize| self.members.get(at);
             let seed = |at| member(at).map_or(0, |it| it.endpoint.seed);
-            let load = |at| member(at).map_or(u64::MAX, |it| it.endpoint.load(wish.class));
-            let share = |at| self.burden(at, wish, now).share;
-            let home = pick::stick(among, client, tier, seed, share, load)?;
+            let load = |at| member(at).map_or(u64::MAX, |it| it.endpoint.load(criteria.class));
+            let share = |at| self.candidate(at, criteria, now).share;
+            let home = pick::choose_sticky(among, client, tier, seed, share, load)?;
             Some((home, share(home)))
         });
         let (chosen, share) = match home {
             Some(home) => home,
-            None => pick::choose(among, random, tier, |at| self.burden(at, wish, now))?,
+            None => pick::choose(among, random, tier, |at| self.candidate(at, criteria, now))?,
         };
         let endpoint = &self.members.get(chosen)?.endpoint;
         tried.insert(chosen);
-        endpoint.gate.enter(now);
-        if let Some(access) = wish.access {
-            endpoint.outcomes(access.class).gate.enter(now);
+        endpoint.outlier.enter(now);
+        if let Some(access) = criteria.access {
+            endpoint.outcomes(access.class).outlier.enter(now);
         }
-        endpoint.pace.take_turn(share, &self.newest);
-        Some(Ticket::new(Arc::clone(endpoint), wish))
+        endpoint.schedule.take_turn(share, &self.newest);
+        Some(Ticket::new(Arc::clone(endpoint), criteria))
     }
 
     /// As [`View::pick`], without counting a request.
     pub(super) fn peek(
         &self,
-        wish: &Wish<'_>,
+        criteria: &PickCriteria<'_>,
         tried: &mut Tried,
         random: u64,
         now: Instant,
     ) -> Option<Arc<str>> {
         let before = *tried;
-        let tier = |at| self.tier(at, wish, before, now);
-        let among = self.groups.candidates(wish.subset, tier);
-        let (chosen, _) = pick::choose(among, random, tier, |at| self.burden(at, wish, now))?;
+        let tier = |at| self.tier(at, criteria, before, now);
+        let among = self.groups.candidates(criteria.subset, tier);
+        let (chosen, _) =
+            pick::choose(among, random, tier, |at| self.candidate(at, criteria, now))?;
         tried.insert(chosen);
         let endpoint = &self.members.get(chosen)?.endpoint;
         (!before.contains(chosen)).then(|| Arc::clone(&endpoint.id))
     }
 
-    fn tier(&self, at: usize, wish: &Wish<'_>, tried: Tried, now: Instant) -> Tier {
+    fn tier(&self, at: usize, criteria: &PickCriteria<'_>, tried: Tried, now: Instant) -> Tier {
         let Some(Member {
             endpoint,
             is_reserve,
@@ -186,22 +192,24 @@ impl View {
         if tried.contains(at) {
             return Tier::Tried;
         }
-        let is_diverted = |it: Access| !endpoint.outcomes(it.class).gate.is_open(now);
-        match endpoint.standing.get() {
+        let is_diverted = |it: Access| !endpoint.outcomes(it.class).outlier.is_available(now);
+        match endpoint.probe_status.get() {
             _ if endpoint.allowance.is_drained() => Tier::Drained,
-            ProbeState::Unready => Tier::Desperate,
+            ProbeState::Unready => Tier::Unready,
             ProbeState::Refusing => Tier::Refusing,
-            _ if !endpoint.gate.is_open(now) || wish.access.is_some_and(is_diverted) => {
+            _ if !endpoint.outlier.is_available(now)
+                || criteria.access.is_some_and(is_diverted) =>
+            {
                 Tier::Ejected
             }
-            _ if endpoint.is_busy_for(wish.caller, now) => Tier::Busy,
+            _ if endpoint.is_throttling(criteria.caller, now) => Tier::Throttled,
             _ if *is_reserve => Tier::Reserve,
-            ProbeState::Unprobed => Tier::Unproven,
+            ProbeState::Unprobed => Tier::Unprobed,
             ProbeState::Ready | ProbeState::Unjudged => {
-                let pace = &endpoint.pace;
-                let is_full = wish.preferred.is_some_and(|it| it != &*endpoint.id);
-                if is_full || wish.is_resumed && pace.is_back_since_less_than(RESUMES_AFTER, now) {
-                    Tier::Fresh
+                let schedule = &endpoint.schedule;
+                let is_full = criteria.preferred.is_some_and(|it| it != &*endpoint.id);
+                if is_full || criteria.is_resumed && schedule.returned_within(RESUMES_AFTER, now) {
+                    Tier::SecondChoice
                 } else {
                     Tier::Good
                 }
@@ -209,24 +217,24 @@ impl View {
         }
     }
 
-    fn burden(&self, at: usize, wish: &Wish<'_>, now: Instant) -> Burden {
+    fn candidate(&self, at: usize, criteria: &PickCriteria<'_>, now: Instant) -> Candidate {
         let Some(Member {
             endpoint, share, ..
         }) = self.members.get(at)
         else {
-            return Burden {
+            return Candidate {
                 load: u64::MAX,
-                pass: u64::MAX,
+                virtual_time: u64::MAX,
                 share: 1,
                 latency: None,
             };
         };
         let share = endpoint.allowance.scale(*share);
-        Burden {
-            load: endpoint.load(wish.class),
-            pass: endpoint.pace.pass(&self.newest),
-            share: endpoint.pace.ramp(share, self.spec.slow_start, now),
-            latency: endpoint.pace.latency(now),
+        Candidate {
+            load: endpoint.load(criteria.class),
+            virtual_time: endpoint.schedule.virtual_time(&self.newest),
+            share: endpoint.schedule.ramp(share, self.spec.slow_start, now),
+            latency: endpoint.schedule.latency(now),
         }
     }
 
@@ -270,7 +278,7 @@ fn added(url: &str, tls_name: Option<String>, joins: bool) -> Result<Endpoint, U
     let now = clock::now();
     let endpoint = Endpoint::new(url, tls_name, now)?;
     if joins {
-        endpoint.pace.come_back(now);
+        endpoint.schedule.mark_returned(now);
     }
     Ok(endpoint)
 }
@@ -288,8 +296,8 @@ fn connectors(
         ),
         None => None,
     };
-    let connector = |shows_certificate| {
-        let tls = files.tls(&spec.tls, &spec.credentials, shows_certificate)?;
+    let connector = |presents_certificate| {
+        let tls = files.tls(&spec.tls, &spec.credentials, presents_certificate)?;
         if tls.is_none() && needs_tls {
             let cluster = spec.name.clone();
             return Err(UpstreamError::NoCa { cluster });

@@ -185,7 +185,7 @@ impl<'a> Call<'a> {
     ) -> Result<Response<Body>, Refusal> {
         self.guards.record(op, &decision).await;
         let trace = &mut self.exchange.trace;
-        trace.guarded(
+        trace.set_guard_results(
             decision.observed.iter().map(|it| &it.guard),
             &decision.overridden,
         );

@@ -16,9 +16,9 @@ pub(in crate::pipeline) struct Authenticate;
 
 impl RequestStage for Authenticate {
     async fn run(&self, exchange: &mut Exchange) -> Result<(), Refusal> {
-        let mark = exchange.trace.mark();
+        let started = exchange.trace.start_span();
         let verdict = identify(exchange).await;
-        exchange.trace.part(span::AUTHN, mark);
+        exchange.trace.end_span(span::AUTHN, started);
         let mut verdict = verdict?;
         // Only now, so that the audit log names the slow client.
         reject_overdue_body(&exchange.request)?;
@@ -28,7 +28,7 @@ impl RequestStage for Authenticate {
             && let Some(user) = api.acting(&verdict.user, headers).await?
         {
             verdict.impersonator = Some(std::mem::replace(&mut verdict.user, user));
-            exchange.trace.acts(&verdict);
+            exchange.trace.set_impersonation(&verdict);
         }
         exchange.caller.set(verdict);
         Ok(())
@@ -47,11 +47,11 @@ async fn identify(exchange: &mut Exchange) -> Result<Verdict, Refusal> {
             trace.wall(),
         )
         .await?;
-    trace.known(&caller);
+    trace.set_user(&caller);
     let verdict = authenticator
         .acting(caller, exchange.info.get(), headers)
         .await?;
-    trace.acts(&verdict);
+    trace.set_impersonation(&verdict);
     Ok(verdict)
 }
 

@@ -27,7 +27,7 @@ impl RequestStage for Limit {
     async fn run(&self, exchange: &mut Exchange) -> Result<(), Refusal> {
         let (info, caller) = (exchange.info.get(), exchange.caller.get());
         let trace = &mut exchange.trace;
-        let mark = trace.mark();
+        let started = trace.start_span();
         // With the impersonator: a tripped client stays tripped whatever name it acts under.
         let entry = exchange.route.get().flows.enter_from(
             Some(exchange.client.ip()),
@@ -37,24 +37,24 @@ impl RequestStage for Limit {
             trace.user_agent(),
             clock::now(),
         );
-        trace.part(span::MATCH, mark);
+        trace.end_span(span::MATCH, started);
         let entry = entry?;
         if !entry.is_exempt() {
             self.recorder.admit()?;
             // Consecutive ids differ, which spreads the Retry-After of clients that come together.
             let jitter = trace.id().0;
-            trace.came(self.memory.enter(info, jitter)?);
+            trace.set_newcomer(self.memory.enter(info, jitter)?);
         }
         exchange.admission = match entry {
             Entry::Admitted(admission) => admission,
             Entry::Waiting(waiting) => {
                 let began = clock::now();
                 let admitted = waiting.turn(clock::now).await;
-                trace.waited(began);
+                trace.record_wait(began);
                 admitted?
             }
         };
-        trace.admitted(&exchange.admission);
+        trace.set_admission(&exchange.admission);
         Ok(())
     }
 }

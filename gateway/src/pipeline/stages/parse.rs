@@ -12,8 +12,8 @@ impl RequestStage for Parse {
     async fn run(&self, exchange: &mut Exchange) -> Result<(), Refusal> {
         let Exchange { request, trace, .. } = exchange;
         let info = RequestInfo::parse(request.method(), request.uri(), request.headers())
-            .inspect_err(|_| trace.unreadable(request.method(), request.uri()))?;
-        exchange.info.set(trace.asked(info));
+            .inspect_err(|_| trace.set_unparsed_request(request.method(), request.uri()))?;
+        exchange.info.set(trace.set_request_info(info));
         Ok(())
     }
 }

@@ -9,7 +9,7 @@ use sluice_core::status::Refusal;
 
 use crate::pipeline::exchange::Exchange;
 use crate::pipeline::layer::RequestStage;
-use crate::pipeline::standing::{Caller, Standing};
+use crate::pipeline::reauthentication::{Caller, Reauthentication};
 use crate::snapshot::{RoutingSnapshot, Target};
 
 pub(in crate::pipeline) struct Reauthenticate {
@@ -55,8 +55,8 @@ impl RequestStage for Reauthenticate {
             Tether::new(drain)
         };
         let snapshot = Arc::clone(&self.snapshot);
-        let check = Standing::of(caller, snapshot, self.interval, Arc::clone(&tether));
-        exchange.trace.stands(check);
+        let check = Reauthentication::of(caller, snapshot, self.interval, Arc::clone(&tether));
+        exchange.trace.set_reauthentication(check);
         exchange.tether = Some(tether);
         Ok(())
     }

@@ -33,7 +33,7 @@ impl RequestStage for Route {
         let route = snapshot
             .route(exchange.connection.server_name.as_deref(), host)
             .map_err(|misrouted| misdirected(misrouted, host.unwrap_or_default()))?;
-        exchange.trace.routed(&route.name);
+        exchange.trace.set_cluster(&route.name);
         if matches!(route.target, Target::Upstream(_)) {
             // Before authentication, whose TokenReview would loop as well.
             via::refuse_loop(request.headers())?;

@@ -70,7 +70,7 @@ impl Guarded {
     /// Called when there is nothing to read; ready when a request's headers have taken too long.
     fn poll_header_timeout(&mut self, cx: &mut Context<'_>) -> Poll<io::Error> {
         let request = match &self.guard {
-            Guard::Strict(strict) if strict.is_amid_head() => Some(strict.requests()),
+            Guard::Strict(strict) if strict.is_in_headers() => Some(strict.requests()),
             _ => None,
         };
         self.header_deadline
@@ -86,7 +86,7 @@ impl Guarded {
 
     fn may_have_unread_request(&self) -> bool {
         match &self.guard {
-            Guard::Strict(strict) => strict.is_amid_request(),
+            Guard::Strict(strict) => strict.is_in_request(),
             Guard::Poisoned(_) => true,
         }
     }
@@ -112,7 +112,7 @@ impl AsyncRead for Guarded {
         }
         let checked = strict.take(buf.filled().get(before..).unwrap_or_default());
         let is_reading_headers = &this.state.is_reading_headers;
-        is_reading_headers.store(strict.is_amid_head(), Ordering::Relaxed);
+        is_reading_headers.store(strict.is_in_headers(), Ordering::Relaxed);
         if let Err(invalid) = checked {
             tracing::debug!(reason = invalid.reason, "invalid HTTP/1.1 request");
             buf.set_filled(before + invalid.at);

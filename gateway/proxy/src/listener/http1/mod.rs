@@ -42,15 +42,15 @@ impl Serving {
     pub(super) async fn http1(
         self: Arc<Self>,
         stream: Box<TlsStream<TcpStream>>,
-        facts: Arc<Connection>,
+        info: Arc<Connection>,
     ) {
         let state = Arc::<ConnectionState>::default();
         let stream = Guarded::new(stream, &self.options, Arc::clone(&state));
-        let service = Http1Service::new(&self, Arc::clone(&facts), Arc::clone(&state));
+        let service = Http1Service::new(&self, Arc::clone(&info), Arc::clone(&state));
         let connection = builder(&self.options).serve_connection(TokioIo::new(stream), service);
         let mut connection = pin!(connection.with_upgrades());
         let mut first_request = pin!(tokio::time::sleep(self.options.first_request_timeout));
-        let mut told_to_leave = pin!(self.drain.paced(&facts.drain, Carries::Sessions));
+        let mut drain_signal = pin!(self.drain.paced(&info.drain, Carries::Sessions));
         let mut cut = pin!(self.drain.cut());
         let is = |flag: &AtomicBool| flag.load(Ordering::Relaxed);
         loop {
@@ -58,12 +58,12 @@ impl Serving {
                 biased;
                 result = &mut connection => {
                     if let Err(error) = result {
-                        tracing::debug!(peer = %facts.peer, %error, "connection failed");
+                        tracing::debug!(peer = %info.peer, %error, "connection failed");
                     }
                     return;
                 }
                 () = &mut cut => return,
-                () = &mut told_to_leave, if !is(&state.is_draining) => {
+                () = &mut drain_signal, if !is(&state.is_draining) => {
                     state.is_draining.store(true, Ordering::Relaxed);
                     // Otherwise a request is on its way, and hyper would close without serving it.
                     if is(&state.has_seen_request) && !is(&state.is_reading_headers) {

@@ -29,7 +29,7 @@ const PREFETCH_BYTES: usize = 8 * 1024;
 /// The handler as hyper calls it for one connection.
 pub(super) struct Http1Service {
     handler: Handler,
-    facts: Arc<Connection>,
+    info: Arc<Connection>,
     state: Arc<ConnectionState>,
     header_bytes_max: usize,
     body_timeout: Duration,
@@ -38,12 +38,12 @@ pub(super) struct Http1Service {
 impl Http1Service {
     pub(super) fn new(
         serving: &Serving,
-        facts: Arc<Connection>,
+        info: Arc<Connection>,
         state: Arc<ConnectionState>,
     ) -> Self {
         Http1Service {
             handler: serving.handler.clone(),
-            facts,
+            info,
             state,
             header_bytes_max: serving.options.header_bytes_max as usize,
             body_timeout: serving.options.content_timeout,
@@ -70,7 +70,7 @@ impl hyper::service::Service<Request<Incoming>> for Http1Service {
             let response = closing(refusal.into_response(request.headers()));
             return Box::pin(std::future::ready(Ok(response)));
         }
-        request.extensions_mut().insert(Arc::clone(&self.facts));
+        request.extensions_mut().insert(Arc::clone(&self.info));
         let state = Arc::clone(&self.state);
         Box::pin(serve(
             request,

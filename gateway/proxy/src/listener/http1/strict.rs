@@ -15,17 +15,17 @@ const CHUNK_DIGITS_MAX: usize = 15;
 
 /// Bytes up to `at` of what was taken are fine, the rest is not to be read.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Fault {
+pub(super) struct Invalid {
     pub(super) at: usize,
     pub(super) reason: &'static str,
 }
 
 /// Where in the stream a connection is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Place {
+enum State {
     RequestLine,
     Fields,
-    Content(u64),
+    Body(u64),
     ChunkSize,
     Chunk(u64),
     ChunkEnd,
@@ -35,21 +35,21 @@ enum Place {
 
 /// What a head has said so far.
 #[derive(Debug, Default)]
-struct Head {
+struct Headers {
     /// The first line names the host, or need not.
     needs_no_host: bool,
     is_http11: bool,
     has_host: bool,
     length: Option<u64>,
     is_chunked: bool,
-    asks_tunnel: bool,
+    wants_tunnel: bool,
 }
 
 /// The state of one connection.
 #[derive(Debug)]
 pub(super) struct Strict {
-    place: Place,
-    head: Head,
+    state: State,
+    headers: Headers,
     requests: u64,
     empty_lines: u8,
     line: Vec<u8>,
@@ -61,8 +61,8 @@ impl Strict {
     /// Lines longer than `line_max` are refused where the reader behind has not done so.
     pub(super) fn new(line_max: usize) -> Self {
         Strict {
-            place: Place::RequestLine,
-            head: Head::default(),
+            state: State::RequestLine,
+            headers: Headers::default(),
             requests: 0,
             empty_lines: 0,
             line: Vec::new(),
@@ -72,17 +72,17 @@ impl Strict {
     }
 
     /// Takes what was read.
-    pub(super) fn take(&mut self, bytes: &[u8]) -> Result<(), Fault> {
+    pub(super) fn take(&mut self, bytes: &[u8]) -> Result<(), Invalid> {
         let mut at = 0;
         while let Some(rest) = bytes.get(at..).filter(|rest| !rest.is_empty()) {
-            match &mut self.place {
-                Place::Tunnel => return Ok(()),
-                Place::Content(left) | Place::Chunk(left) => {
+            match &mut self.state {
+                State::Tunnel => return Ok(()),
+                State::Body(left) | State::Chunk(left) => {
                     let taken = usize::try_from(*left).unwrap_or(usize::MAX).min(rest.len());
                     *left -= taken as u64;
                     at += taken;
                     if *left == 0 {
-                        self.end_content();
+                        self.end_body();
                     }
                 }
                 _ => {
@@ -92,7 +92,7 @@ impl Strict {
                     };
                     let piece = rest.get(..=end).unwrap_or(rest);
                     self.whole_line(piece)
-                        .map_err(|reason| Fault { at, reason })?;
+                        .map_err(|reason| Invalid { at, reason })?;
                     at += piece.len();
                 }
             }
@@ -101,14 +101,14 @@ impl Strict {
     }
 
     /// Whether a part of a request has come, and not its end.
-    pub(super) fn is_amid_request(&self) -> bool {
-        self.is_amid_head() || !matches!(self.place, Place::RequestLine | Place::Tunnel)
+    pub(super) fn is_in_request(&self) -> bool {
+        self.is_in_headers() || !matches!(self.state, State::RequestLine | State::Tunnel)
     }
 
     /// Whether a part of a head has come, and not its end.
-    pub(super) fn is_amid_head(&self) -> bool {
+    pub(super) fn is_in_headers(&self) -> bool {
         let has_begun = !self.line.is_empty() || self.is_overlong;
-        self.place == Place::Fields || (self.place == Place::RequestLine && has_begun)
+        self.state == State::Fields || (self.state == State::RequestLine && has_begun)
     }
 
     /// How many requests have come whole.
@@ -128,38 +128,38 @@ impl Strict {
     /// Judges a line whose last piece this is.
     fn whole_line(&mut self, piece: &[u8]) -> Result<(), &'static str> {
         if self.line.is_empty() && !self.is_overlong {
-            return self.judge(piece);
+            return self.check_line(piece);
         }
         self.keep(piece);
         if self.is_overlong {
             return Err("a line is too long");
         }
         let line = std::mem::take(&mut self.line);
-        self.judge(&line)
+        self.check_line(&line)
     }
 
-    fn judge(&mut self, line: &[u8]) -> Result<(), &'static str> {
+    fn check_line(&mut self, line: &[u8]) -> Result<(), &'static str> {
         let line = line.strip_suffix(b"\r\n").ok_or("a line ends without CR")?;
         let is_plain = |byte: &u8| *byte == b'\t' || (*byte >= b' ' && *byte != 0x7f);
         if !line.iter().all(is_plain) {
             return Err("a control character");
         }
-        match self.place {
-            Place::RequestLine => self.request_line(line),
-            Place::Fields if line.is_empty() => self.end_head(),
-            Place::Fields => self.field(line),
-            Place::ChunkSize => self.chunk_size(line),
-            Place::ChunkEnd if line.is_empty() => {
-                self.place = Place::ChunkSize;
+        match self.state {
+            State::RequestLine => self.request_line(line),
+            State::Fields if line.is_empty() => self.end_headers(),
+            State::Fields => self.field(line),
+            State::ChunkSize => self.chunk_size(line),
+            State::ChunkEnd if line.is_empty() => {
+                self.state = State::ChunkSize;
                 Ok(())
             }
-            Place::ChunkEnd => Err("a chunk is longer than its declared size"),
-            Place::Trailers if line.is_empty() => {
+            State::ChunkEnd => Err("a chunk is longer than its declared size"),
+            State::Trailers if line.is_empty() => {
                 self.end_request();
                 Ok(())
             }
-            Place::Trailers => trailer(line),
-            Place::Content(_) | Place::Chunk(_) | Place::Tunnel => Ok(()),
+            State::Trailers => trailer(line),
+            State::Body(_) | State::Chunk(_) | State::Tunnel => Ok(()),
         }
     }
 
@@ -185,51 +185,51 @@ impl Strict {
         if target.is_empty() || !target.iter().all(is_visible) {
             return Err("invalid character in the request target");
         }
-        self.head = Head {
+        self.headers = Headers {
             is_http11: match version {
                 b"HTTP/1.1" => true,
                 b"HTTP/1.0" => false,
                 _ => return Err("invalid HTTP version"),
             },
             needs_no_host: version == b"HTTP/1.0" || target.first() != Some(&b'/'),
-            asks_tunnel: method == b"CONNECT",
-            ..Head::default()
+            wants_tunnel: method == b"CONNECT",
+            ..Headers::default()
         };
-        self.place = Place::Fields;
+        self.state = State::Fields;
         Ok(())
     }
 
     fn field(&mut self, line: &[u8]) -> Result<(), &'static str> {
         let (name, value) = split_field(line)?;
         if name.eq_ignore_ascii_case(b"host") {
-            if std::mem::replace(&mut self.head.has_host, true) {
+            if std::mem::replace(&mut self.headers.has_host, true) {
                 return Err("more than one Host header");
             }
         } else if name.eq_ignore_ascii_case(b"content-length") {
-            if self.head.length.is_some() || self.head.is_chunked {
+            if self.headers.length.is_some() || self.headers.is_chunked {
                 return Err("more than one Content-Length header");
             }
-            self.head.length = Some(length(value)?);
+            self.headers.length = Some(length(value)?);
         } else if name.eq_ignore_ascii_case(b"transfer-encoding") {
-            let is_alone = !self.head.is_chunked && self.head.length.is_none();
-            if !is_alone || !self.head.is_http11 || !value.eq_ignore_ascii_case(b"chunked") {
+            let is_alone = !self.headers.is_chunked && self.headers.length.is_none();
+            if !is_alone || !self.headers.is_http11 || !value.eq_ignore_ascii_case(b"chunked") {
                 return Err("a transfer-encoding other than one `chunked`");
             }
-            self.head.is_chunked = true;
+            self.headers.is_chunked = true;
         } else if name.eq_ignore_ascii_case(b"upgrade") {
-            self.head.asks_tunnel = true;
+            self.headers.wants_tunnel = true;
         }
         Ok(())
     }
 
-    fn end_head(&mut self) -> Result<(), &'static str> {
-        if !self.head.needs_no_host && !self.head.has_host {
+    fn end_headers(&mut self) -> Result<(), &'static str> {
+        if !self.headers.needs_no_host && !self.headers.has_host {
             return Err("no Host header");
         }
-        match (self.head.is_chunked, self.head.length) {
-            (true, _) => self.place = Place::ChunkSize,
+        match (self.headers.is_chunked, self.headers.length) {
+            (true, _) => self.state = State::ChunkSize,
             (false, None | Some(0)) => self.end_request(),
-            (false, Some(length)) => self.place = Place::Content(length),
+            (false, Some(length)) => self.state = State::Body(length),
         }
         Ok(())
     }
@@ -240,17 +240,17 @@ impl Strict {
         if !is_hex || text.len() > CHUNK_DIGITS_MAX {
             return Err("unexpected characters after a chunk size");
         }
-        self.place = match u64::from_str_radix(text, 16) {
-            Ok(0) => Place::Trailers,
-            Ok(size) => Place::Chunk(size),
+        self.state = match u64::from_str_radix(text, 16) {
+            Ok(0) => State::Trailers,
+            Ok(size) => State::Chunk(size),
             Err(_) => return Err("a chunk without size"),
         };
         Ok(())
     }
 
-    fn end_content(&mut self) {
-        match self.place {
-            Place::Chunk(_) => self.place = Place::ChunkEnd,
+    fn end_body(&mut self) {
+        match self.state {
+            State::Chunk(_) => self.state = State::ChunkEnd,
             _ => self.end_request(),
         }
     }
@@ -258,10 +258,10 @@ impl Strict {
     fn end_request(&mut self) {
         self.requests += 1;
         self.empty_lines = 0;
-        self.place = if self.head.asks_tunnel {
-            Place::Tunnel
+        self.state = if self.headers.wants_tunnel {
+            State::Tunnel
         } else {
-            Place::RequestLine
+            State::RequestLine
         };
     }
 }
@@ -313,14 +313,14 @@ mod tests {
         let whole = Strict::new(1000).take(text.as_bytes());
         let mut strict = Strict::new(1000);
         let piecewise = text.bytes().try_for_each(|byte| strict.take(&[byte]));
-        let reason = |fault: Fault| fault.reason;
+        let reason = |invalid: Invalid| invalid.reason;
         let whole = whole.map_err(reason);
         assert_eq!(whole, piecewise.map_err(reason), "{text:?}");
         whole
     }
 
     #[test]
-    fn honest_requests_follow_each_other() {
+    fn valid_requests_follow_each_other() {
         for first in [
             "",
             "\r\n",
@@ -337,23 +337,23 @@ mod tests {
 
     #[test]
     fn nothing_is_looked_at_in_a_tunnel() {
-        for head in [
+        for headers in [
             "GET /a HTTP/1.1\r\nHost: x\r\nUpgrade: websocket\r\n\r\n",
             "CONNECT x:1 HTTP/1.1\r\nHost: x:1\r\n\r\n",
         ] {
-            assert_eq!(verdict(&format!("{head}\0\n\n")), Ok(()), "{head:?}");
+            assert_eq!(verdict(&format!("{headers}\0\n\n")), Ok(()), "{headers:?}");
         }
     }
 
     #[test]
-    fn what_is_fine_before_a_fault_is_handed_on() {
+    fn bytes_before_an_error_are_passed_on() {
         let text = format!("{GET}GET /b HTTP/1.1\r\nHost : y\r\n\r\n");
-        let fault = Strict::new(1000).take(text.as_bytes()).unwrap_err();
-        assert_eq!(fault.at, text.find("Host :").unwrap());
+        let invalid = Strict::new(1000).take(text.as_bytes()).unwrap_err();
+        assert_eq!(invalid.at, text.find("Host :").unwrap());
     }
 
     #[test]
-    fn long_lines_end_somewhere() {
+    fn overlong_lines_are_rejected() {
         let long = format!(
             "GET /a HTTP/1.1\r\nHost: x\r\nA: {}\r\n\r\n",
             "b".repeat(1000)

@@ -51,30 +51,30 @@ enum End {
 }
 
 impl Serving {
-    pub(super) async fn http2(self: Arc<Self>, io: Io, facts: Arc<Connection>) {
-        match self.serve_http2(&io, &facts).await {
+    pub(super) async fn http2(self: Arc<Self>, io: Io, info: Arc<Connection>) {
+        match self.serve_http2(&io, &info).await {
             End::Cut => {}
             End::Closed(Ok(())) => close(&io).await,
             End::Closed(Err(error)) if !error.is_timeout() => {
-                self.report(&facts, &error);
+                self.report(&info, &error);
                 close(&io).await;
             }
             End::Closed(Err(_)) | End::NoRequest => {
-                tracing::debug!(peer = %facts.peer, "closed an unresponsive connection");
+                tracing::debug!(peer = %info.peer, "closed an unresponsive connection");
                 io.with_stream(|stream| socket::reset_on_close(stream.get_ref().0));
             }
         }
     }
 
-    async fn serve_http2(self: &Arc<Self>, io: &Io, facts: &Arc<Connection>) -> End {
-        let service = Http2Service::new(self, Arc::clone(facts));
+    async fn serve_http2(self: &Arc<Self>, io: &Io, info: &Arc<Connection>) -> End {
+        let service = Http2Service::new(self, Arc::clone(info));
         let state = service.state();
         let connection = builder(&self.options).serve_connection(TokioIo::new(io.clone()), service);
         let mut connection = pin!(connection);
         // A task of its own: the drain's tokens are shared by all threads, and this task is polled
         // for every frame.
-        let (leave, mut told_to_leave) = oneshot::channel();
-        let (drain, part) = (self.drain.clone(), facts.drain.clone());
+        let (leave, mut drain_signal) = oneshot::channel();
+        let (drain, part) = (self.drain.clone(), info.drain.clone());
         let mut cut = AbortOnDropHandle::new(tokio::spawn(async move {
             tokio::select! {
                 () = drain.cut() => return,
@@ -84,7 +84,7 @@ impl Serving {
         }));
         let mut first_request = pin!(tokio::time::sleep(self.options.first_request_timeout));
         poll_fn(|cx| {
-            if !told_to_leave.is_terminated() && told_to_leave.poll_unpin(cx).is_ready() {
+            if !drain_signal.is_terminated() && drain_signal.poll_unpin(cx).is_ready() {
                 connection.as_mut().graceful_shutdown();
             }
             let polled = connection.as_mut().poll(cx);
@@ -100,19 +100,19 @@ impl Serving {
         .await
     }
 
-    fn report(&self, facts: &Connection, error: &hyper::Error) {
+    fn report(&self, info: &Connection, error: &hyper::Error) {
         let cause = error.source().and_then(|it| it.downcast_ref::<h2::Error>());
         let is_flood =
             |it: &&h2::Error| it.is_library() && it.reason() == Some(h2::Reason::ENHANCE_YOUR_CALM);
         let Some(flood) = cause.filter(is_flood) else {
-            tracing::debug!(peer = %facts.peer, %error, "connection failed");
+            tracing::debug!(peer = %info.peer, %error, "connection failed");
             return;
         };
         self.counters
             .closed_for_hurry
             .fetch_add(1, Ordering::Relaxed);
         if may_warn() {
-            tracing::warn!(peer = %facts.peer, "closed a connection for flooding: {flood}");
+            tracing::warn!(peer = %info.peer, "closed a connection for flooding: {flood}");
         }
     }
 }

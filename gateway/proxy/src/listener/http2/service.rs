@@ -34,7 +34,7 @@ const EXPECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// The handler as hyper calls it for one connection.
 pub(super) struct Http2Service {
     handler: Handler,
-    facts: Arc<Connection>,
+    info: Arc<Connection>,
     state: Arc<ConnectionState>,
     header_names_max: usize,
     header_budget: usize,
@@ -67,11 +67,11 @@ impl Drop for HeaderCharge {
 }
 
 impl Http2Service {
-    pub(super) fn new(serving: &Serving, facts: Arc<Connection>) -> Self {
+    pub(super) fn new(serving: &Serving, info: Arc<Connection>) -> Self {
         let options = &serving.options;
         Http2Service {
             handler: serving.handler.clone(),
-            facts,
+            info,
             state: Arc::default(),
             header_names_max: options.header_count_max,
             header_budget: options.header_bytes_max as usize * HEADER_BUDGET_FACTOR,
@@ -126,7 +126,7 @@ impl hyper::service::Service<Request<Incoming>> for Http2Service {
                 return Box::pin(std::future::ready(Ok(response)));
             }
         };
-        request.extensions_mut().insert(Arc::clone(&self.facts));
+        request.extensions_mut().insert(Arc::clone(&self.info));
         let handler = self.handler.clone();
         Box::pin(async move {
             let request = if request.body().is_end_stream() {

@@ -24,7 +24,7 @@ use super::slice::{self, Event, Lines, Listed};
 use super::{ANSWER_IN, Source, take};
 use crate::upstream::call::Opened;
 use crate::upstream::cluster::Cluster;
-use crate::upstream::health::ProbeState;
+use crate::upstream::health::probe::ProbeState;
 
 /// The list of one.
 const LIST: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices\
@@ -293,7 +293,7 @@ impl Following {
                 frame = self.opened.body.frame() => frame,
                 () = &mut silent => return over("the apiserver did not close the watch in time"),
                 () = tokio::time::sleep(LOOK) => {
-                    if endpoint.standing.get() == ProbeState::Unready {
+                    if endpoint.probe_status.get() == ProbeState::Unready {
                         return over("its apiserver is not ready any more");
                     }
                     continue;

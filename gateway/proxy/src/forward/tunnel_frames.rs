@@ -28,42 +28,42 @@ const GOING_AWAY: u16 = 1001;
 
 /// Why a tunnel has to end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Why {
+pub(super) enum CloseReason {
     /// The gateway does.
     Stopping,
     /// Its caller is nobody any more.
-    Disowned,
+    Revoked,
     /// Nobody uses it.
     Idle,
 }
 
-impl Why {
+impl CloseReason {
     /// In a word.
-    pub(super) fn word(self) -> &'static str {
+    pub(super) fn label(self) -> &'static str {
         match self {
-            Why::Stopping => "drained",
-            Why::Disowned => "disowned",
-            Why::Idle => "idle",
+            CloseReason::Stopping => "drained",
+            CloseReason::Revoked => "disowned",
+            CloseReason::Idle => "idle",
         }
     }
 
     /// What a client is told, in words that a person reads.
     fn text(self) -> &'static str {
         match self {
-            Why::Stopping => "the gateway is stopping; try again to reach another instance",
-            Why::Disowned => {
+            CloseReason::Stopping => "the gateway is stopping; try again to reach another instance",
+            CloseReason::Revoked => {
                 "the credential or permission that this request started with is no longer valid"
             }
-            Why::Idle => "the session was idle for longer than the gateway allows",
+            CloseReason::Idle => "the session was idle for longer than the gateway allows",
         }
     }
 
     /// The same as Kubernetes says it.
     fn status(self) -> String {
         let (reason, code) = match self {
-            Why::Stopping => ("ServiceUnavailable", 503),
-            Why::Disowned => ("Unauthorized", 401),
-            Why::Idle => ("Timeout", 408),
+            CloseReason::Stopping => ("ServiceUnavailable", 503),
+            CloseReason::Revoked => ("Unauthorized", 401),
+            CloseReason::Idle => ("Timeout", 408),
         };
         let text = self.text();
         format!(
@@ -91,22 +91,22 @@ enum ErrorStream {
     Unopened,
     Open,
     /// The upstream has said how the command ended, or ends the tunnel itself.
-    Spent,
+    Closed,
 }
 
 /// Follows the frames of one direction.
 #[derive(Clone, Debug)]
-pub(super) struct Wire {
+pub(super) struct FrameTracker {
     framing: Framing,
-    head: [u8; 14],
-    head_seen: usize,
-    content_left: u64,
+    header: [u8; 14],
+    header_len: usize,
+    payload_left: u64,
     /// Between two parts of one message.
     is_in_message: bool,
     errors: ErrorStream,
 }
 
-impl Wire {
+impl FrameTracker {
     /// `protocol` is what was upgraded to, `chosen` the version of Kubernetes' own protocol in it.
     pub(super) fn new(protocol: &[u8], chosen: Option<&[u8]>) -> Self {
         let has_status = chosen.is_some_and(|it| STATUS_PROTOCOLS.contains(&it));
@@ -117,39 +117,39 @@ impl Wire {
         } else {
             Framing::Opaque
         };
-        Wire {
+        FrameTracker {
             framing,
-            head: [0; 14],
-            head_seen: 0,
-            content_left: 0,
+            header: [0; 14],
+            header_len: 0,
+            payload_left: 0,
             is_in_message: false,
             errors: ErrorStream::Unopened,
         }
     }
 
     /// Takes in bytes that pass, and says whether content of more than pings was among them.
-    pub(super) fn walk(&mut self, mut bytes: &[u8]) -> bool {
+    pub(super) fn advance(&mut self, mut bytes: &[u8]) -> bool {
         if self.framing == Framing::Opaque {
             return !bytes.is_empty();
         }
         let mut is_used = false;
         while let Some((&first, rest)) = bytes.split_first() {
-            if self.content_left > 0 {
+            if self.payload_left > 0 {
                 is_used |= !self.is_in_ping();
-                let left = usize::try_from(self.content_left).unwrap_or(usize::MAX);
+                let left = usize::try_from(self.payload_left).unwrap_or(usize::MAX);
                 let taken = left.min(bytes.len());
-                self.content_left -= taken as u64;
+                self.payload_left -= taken as u64;
                 bytes = bytes.get(taken..).unwrap_or_default();
                 continue;
             }
-            if let Some(place) = self.head.get_mut(self.head_seen) {
-                *place = first;
-                self.head_seen += 1;
+            if let Some(slot) = self.header.get_mut(self.header_len) {
+                *slot = first;
+                self.header_len += 1;
             }
             bytes = rest;
-            if let Some(content) = self.content() {
-                self.content_left = content;
-                self.head_seen = 0;
+            if let Some(payload) = self.payload_len() {
+                self.payload_left = payload;
+                self.header_len = 0;
             }
         }
         is_used
@@ -158,30 +158,30 @@ impl Wire {
     /// Whether the last whole head is that of a ping or of the answer to one.
     fn is_in_ping(&self) -> bool {
         match self.framing {
-            Framing::Spdy { .. } => matches!(self.head, [0x80, _, 0, PING, ..]),
-            Framing::WebSocket { .. } => matches!(self.head, [0x89 | 0x8a, ..]),
+            Framing::Spdy { .. } => matches!(self.header, [0x80, _, 0, PING, ..]),
+            Framing::WebSocket { .. } => matches!(self.header, [0x89 | 0x8a, ..]),
             Framing::Opaque => false,
         }
     }
 
     /// Whether the last frame is whole.
-    pub(super) fn is_between(&self) -> bool {
-        self.head_seen == 0 && self.content_left == 0
+    pub(super) fn is_at_frame_boundary(&self) -> bool {
+        self.header_len == 0 && self.payload_left == 0
     }
 
     /// The length of the content behind a head that is whole.
-    fn content(&mut self) -> Option<u64> {
-        let seen = self.head.get(..self.head_seen)?;
+    fn payload_len(&mut self) -> Option<u64> {
+        let seen = self.header.get(..self.header_len)?;
         match self.framing {
             Framing::Opaque => None,
             Framing::Spdy { .. } => {
-                let (head, length) = seen.split_first_chunk::<5>()?;
+                let (header, length) = seen.split_first_chunk::<5>()?;
                 let [a, b, c] = *length else { return None };
                 let length = u64::from(u32::from_be_bytes([0, a, b, c]));
-                self.errors = match (*head, self.errors) {
+                self.errors = match (*header, self.errors) {
                     ([0x80, _, 0, SYN_REPLY, _], ErrorStream::Unopened) => ErrorStream::Open,
-                    ([0x80, _, 0, RST_STREAM | GOAWAY, _], _) => ErrorStream::Spent,
-                    ([a, b, c, d, _], _) if [a, b, c, d] == ERROR_STREAM => ErrorStream::Spent,
+                    ([0x80, _, 0, RST_STREAM | GOAWAY, _], _) => ErrorStream::Closed,
+                    ([a, b, c, d, _], _) if [a, b, c, d] == ERROR_STREAM => ErrorStream::Closed,
                     (_, errors) => errors,
                 };
                 Some(length)
@@ -213,13 +213,13 @@ impl Wire {
     }
 
     /// What is sent before the tunnel is closed; to be sent between two frames.
-    pub(super) fn farewell(&self, why: Why) -> Vec<u8> {
+    pub(super) fn close_frames(&self, cause: CloseReason) -> Vec<u8> {
         match self.framing {
             Framing::Opaque => Vec::new(),
             Framing::Spdy { has_status } => {
                 let mut frames = Vec::new();
                 if has_status && self.errors == ErrorStream::Open {
-                    let status = why.status();
+                    let status = cause.status();
                     let length = u32::try_from(status.len()).unwrap_or_default();
                     let [_, length @ ..] = length.to_be_bytes();
                     frames.extend_from_slice(&ERROR_STREAM);
@@ -235,16 +235,16 @@ impl Wire {
                 frames
             }
             Framing::WebSocket { has_status } => {
-                let says_status = has_status && !self.is_in_message;
+                let sends_status = has_status && !self.is_in_message;
                 let mut frames = Vec::new();
-                if says_status {
-                    let content = [&[ERROR_CHANNEL], why.status().as_bytes()].concat();
-                    push_frame(&mut frames, 0x82, &content);
+                if sends_status {
+                    let payload = [&[ERROR_CHANNEL], cause.status().as_bytes()].concat();
+                    push_frame(&mut frames, 0x82, &payload);
                 }
                 // A client takes the status for what it is only when the close is an orderly one.
-                let code = if says_status { NORMAL } else { GOING_AWAY };
-                let content = [&code.to_be_bytes()[..], why.text().as_bytes()].concat();
-                push_frame(&mut frames, 0x88, &content);
+                let code = if sends_status { NORMAL } else { GOING_AWAY };
+                let payload = [&code.to_be_bytes()[..], cause.text().as_bytes()].concat();
+                push_frame(&mut frames, 0x88, &payload);
                 frames
             }
         }
@@ -252,17 +252,17 @@ impl Wire {
 }
 
 /// Appends an unmasked frame of less than 64 KiB.
-fn push_frame(frames: &mut Vec<u8>, first: u8, content: &[u8]) {
+fn push_frame(frames: &mut Vec<u8>, first: u8, payload: &[u8]) {
     frames.push(first);
-    match u8::try_from(content.len()) {
+    match u8::try_from(payload.len()) {
         Ok(short @ 0..=125) => frames.push(short),
         _ => {
-            let length = u16::try_from(content.len()).unwrap_or(u16::MAX);
+            let length = u16::try_from(payload.len()).unwrap_or(u16::MAX);
             frames.push(126);
             frames.extend_from_slice(&length.to_be_bytes());
         }
     }
-    frames.extend_from_slice(content);
+    frames.extend_from_slice(payload);
 }
 
 #[cfg(test)]
@@ -270,11 +270,11 @@ mod tests {
     use super::*;
 
     /// Where in `bytes` a frame ends, told byte by byte.
-    fn ends(mut wire: Wire, bytes: &[u8]) -> Vec<usize> {
+    fn ends(mut frame_tracker: FrameTracker, bytes: &[u8]) -> Vec<usize> {
         let mut ends = Vec::new();
         for (at, byte) in bytes.iter().enumerate() {
-            wire.walk(&[*byte]);
-            if wire.is_between() {
+            frame_tracker.advance(&[*byte]);
+            if frame_tracker.is_at_frame_boundary() {
                 ends.push(at + 1);
             }
         }
@@ -282,65 +282,72 @@ mod tests {
     }
 
     #[test]
-    fn websocket_frames_end_where_they_end() {
+    fn finds_websocket_frame_boundaries() {
         let mut bytes = vec![0x82, 2, 1, b'a', 0x89, 0];
         bytes.extend([0x82, 126, 1, 0]);
         bytes.extend([7; 256]);
         bytes.extend([0x82, 127, 0, 0, 0, 0, 0, 0, 0, 1, 9]);
         bytes.extend([0x82, 0x81, 1, 2, 3, 4, 9]); // masked
-        let wire = || Wire::new(b"WebSocket", None);
-        assert_eq!(ends(wire(), &bytes), [4, 6, 266, 277, 284]);
-        let mut at_once = wire();
-        at_once.walk(&bytes);
-        assert!(at_once.is_between());
-        at_once.walk(&[0x82]);
-        assert!(!at_once.is_between());
+        let frame_tracker = || FrameTracker::new(b"WebSocket", None);
+        assert_eq!(ends(frame_tracker(), &bytes), [4, 6, 266, 277, 284]);
+        let mut whole = frame_tracker();
+        whole.advance(&bytes);
+        assert!(whole.is_at_frame_boundary());
+        whole.advance(&[0x82]);
+        assert!(!whole.is_at_frame_boundary());
     }
 
     #[test]
-    fn spdy_frames_end_where_they_end() {
+    fn finds_spdy_frame_boundaries() {
         let ping = [0x80, 3, 0, 6, 0, 0, 0, 4, 0, 0, 0, 1];
         let data = [0, 0, 0, 1, 1, 0, 0, 2, b'h', b'i'];
         let bytes = [&ping[..], &data, &ping].concat();
-        assert_eq!(ends(Wire::new(b"SPDY/3.1", None), &bytes), [12, 22, 34]);
+        assert_eq!(
+            ends(FrameTracker::new(b"SPDY/3.1", None), &bytes),
+            [12, 22, 34]
+        );
     }
 
     #[test]
-    fn farewells_are_frames_themselves_and_say_why() {
+    fn close_frames_are_valid_and_give_the_reason() {
         for (protocol, chosen) in [
             (&b"SPDY/3.1"[..], None),
             (b"websocket", None),
             (b"websocket", Some(&b"v5.channel.k8s.io"[..])),
         ] {
-            let mut wire = Wire::new(protocol, chosen);
-            let farewell = wire.farewell(Why::Stopping);
-            wire.walk(&farewell);
-            assert!(wire.is_between(), "{protocol:?}");
-            let text = String::from_utf8_lossy(&farewell).into_owned();
-            assert_eq!(text.contains(Why::Stopping.text()), protocol != b"SPDY/3.1");
+            let mut frame_tracker = FrameTracker::new(protocol, chosen);
+            let close_frames = frame_tracker.close_frames(CloseReason::Stopping);
+            frame_tracker.advance(&close_frames);
+            assert!(frame_tracker.is_at_frame_boundary(), "{protocol:?}");
+            let text = String::from_utf8_lossy(&close_frames).into_owned();
+            assert_eq!(
+                text.contains(CloseReason::Stopping.text()),
+                protocol != b"SPDY/3.1"
+            );
             assert_eq!(text.contains("\"code\":503"), chosen.is_some());
         }
         let replied = [0x80, 3, 0, SYN_REPLY, 0, 0, 0, 4, 0, 0, 0, 1];
-        let said = [0, 0, 0, 1, 1, 0, 0, 2, b'{', b'}'];
+        let finished = [0, 0, 0, 1, 1, 0, 0, 2, b'{', b'}'];
         for (seen, is_open) in [
             (&[][..], false), // a stream that is not there
             (&replied, true),
-            (&[&replied[..], &said].concat(), false), // and nothing more after the last word
+            (&[&replied[..], &finished].concat(), false), // and nothing more after the last word
         ] {
-            let mut wire = Wire::new(b"SPDY/3.1", Some(b"v4.channel.k8s.io"));
-            wire.walk(seen);
-            let farewell = wire.farewell(Why::Stopping);
-            let text = String::from_utf8_lossy(&farewell).into_owned();
+            let mut frame_tracker = FrameTracker::new(b"SPDY/3.1", Some(b"v4.channel.k8s.io"));
+            frame_tracker.advance(seen);
+            let close_frames = frame_tracker.close_frames(CloseReason::Stopping);
+            let text = String::from_utf8_lossy(&close_frames).into_owned();
             assert_eq!(text.contains("\"code\":503"), is_open, "{seen:?}");
-            wire.walk(&farewell);
-            assert!(wire.is_between());
+            frame_tracker.advance(&close_frames);
+            assert!(frame_tracker.is_at_frame_boundary());
         }
-        let disowned = Wire::new(b"websocket", Some(b"v4.channel.k8s.io")).farewell(Why::Disowned);
-        let text = String::from_utf8_lossy(&disowned).into_owned();
+        let revoked = FrameTracker::new(b"websocket", Some(b"v4.channel.k8s.io"))
+            .close_frames(CloseReason::Revoked);
+        let text = String::from_utf8_lossy(&revoked).into_owned();
         assert!(text.contains("is no longer valid") && text.contains("\"code\":401"));
-        let mut torn = Wire::new(b"websocket", Some(b"v4.channel.k8s.io"));
-        torn.walk(&[0x02, 1, 1]);
-        let text = String::from_utf8_lossy(&torn.farewell(Why::Stopping)).into_owned();
+        let mut torn = FrameTracker::new(b"websocket", Some(b"v4.channel.k8s.io"));
+        torn.advance(&[0x02, 1, 1]);
+        let text = String::from_utf8_lossy(&torn.close_frames(CloseReason::Stopping)).into_owned();
         assert!(!text.contains("Status"), "not inside another message");
     }
 }

@@ -16,16 +16,16 @@ use parking_lot::Mutex;
 use sluice_core::body::Body;
 use sluice_core::runtime::clock;
 
-use super::cluster::Cluster;
-use super::endpoint::Endpoint;
-use super::http2::Http2;
 use super::peer::{APISERVERS_ONLY, Peer};
-use super::send::SendBody;
-use super::spec::{HealthSpec, IdentityMode};
-use super::view::View;
+use crate::upstream::cluster::Cluster;
+use crate::upstream::endpoint::Endpoint;
+use crate::upstream::pool::http2::Http2;
+use crate::upstream::pool::send::SendBody;
+use crate::upstream::spec::{HealthSpec, IdentityMode};
+use crate::upstream::view::View;
 
 /// A probe's answer is a word; with `?verbose` it is a page.
-const ANSWER_MAX: usize = 64 * 1024;
+const RESPONSE_BYTES_MAX: usize = 64 * 1024;
 
 /// A kube-apiserver that starts refuses everybody until it has read its roles: 403 for seconds,
 /// from an authorizer that knows nobody yet, in the very words of one that knows and forbids. By
@@ -51,29 +51,29 @@ pub enum ProbeState {
 
 /// Why a probe has no answer.
 #[derive(Debug, thiserror::Error)]
-enum Silence {
+enum ProbeError {
     /// As of an apiserver that is overloaded, or whose etcd is.
     #[error("no response within {0:?}")]
-    Late(Duration),
+    Timeout(Duration),
     /// As of one that has ended.
     #[error("{0}")]
-    Gone(String),
+    Unreachable(String),
 }
 
 /// A [`ProbeState`] that others read while the prober writes, with what the newest probe ran into.
 #[derive(Debug, Default)]
-pub(super) struct Standing {
+pub(in crate::upstream) struct ProbeStatus {
     state: AtomicU8,
-    fault: Mutex<Option<Arc<str>>>,
+    error: Mutex<Option<Arc<str>>>,
     /// Probes for which it is still taken to be starting.
     starting: AtomicU32,
     /// The newest probe got 401.
     is_unauthorized: AtomicBool,
-    pub(super) peer: Peer,
+    pub(in crate::upstream) peer: Peer,
 }
 
-impl Standing {
-    pub(super) fn get(&self) -> ProbeState {
+impl ProbeStatus {
+    pub(in crate::upstream) fn get(&self) -> ProbeState {
         match self.state.load(Ordering::Relaxed) {
             0 => ProbeState::Unprobed,
             1 => ProbeState::Ready,
@@ -83,7 +83,7 @@ impl Standing {
         }
     }
 
-    pub(super) fn set(&self, state: ProbeState) {
+    pub(in crate::upstream) fn set(&self, state: ProbeState) {
         let code = match state {
             ProbeState::Unprobed => 0,
             ProbeState::Ready => 1,
@@ -94,55 +94,55 @@ impl Standing {
         self.state.store(code, Ordering::Relaxed);
     }
 
-    pub(super) fn fault(&self) -> Option<Arc<str>> {
-        self.fault.lock().clone()
+    pub(in crate::upstream) fn error(&self) -> Option<Arc<str>> {
+        self.error.lock().clone()
     }
 
     /// Whether it was gone and has not been ready since: whom it forbids, it may only not know yet.
-    pub(super) fn is_starting(&self) -> bool {
+    pub(in crate::upstream) fn is_starting(&self) -> bool {
         self.starting.load(Ordering::Relaxed) > 0
     }
 
-    pub(super) fn is_unauthorized(&self) -> bool {
+    pub(in crate::upstream) fn is_unauthorized(&self) -> bool {
         self.is_unauthorized.load(Ordering::Relaxed)
     }
 
     /// Takes note of a probe's answer, or of why there was none.
-    fn note(&self, answer: &Result<StatusCode, Silence>, path: &str) {
-        let starting = match answer {
+    fn record(&self, response: &Result<StatusCode, ProbeError>, path: &str) {
+        let starting = match response {
             // Credentials are judged from the first moment on; this one will never learn more.
             Ok(status) if status.is_success() || *status == StatusCode::UNAUTHORIZED => 0,
-            Ok(_) | Err(Silence::Late(_)) => {
+            Ok(_) | Err(ProbeError::Timeout(_)) => {
                 self.starting.load(Ordering::Relaxed).saturating_sub(1)
             }
-            Err(Silence::Gone(_)) => REFUSALS_MIN,
+            Err(ProbeError::Unreachable(_)) => REFUSALS_MIN,
         };
-        let fault = match answer {
+        let error = match response {
             Ok(status) if status.is_success() => None,
             Ok(status) if *status == StatusCode::LOOP_DETECTED && self.peer.is_gateway() => Some(
                 format!("{path} returned {status}: the endpoint is a gateway, not an apiserver")
                     .into(),
             ),
             Ok(status) => Some(format!("{path} returned {status}").into()),
-            Err(silence) => Some(silence.to_string().into()),
+            Err(error) => Some(error.to_string().into()),
         };
-        let is_unauthorized = matches!(answer, Ok(StatusCode::UNAUTHORIZED));
+        let is_unauthorized = matches!(response, Ok(StatusCode::UNAUTHORIZED));
         self.is_unauthorized
             .store(is_unauthorized, Ordering::Relaxed);
         self.starting.store(starting, Ordering::Relaxed);
-        *self.fault.lock() = fault;
+        *self.error.lock() = error;
     }
 }
 
 /// Counts probes in a row; pure.
 #[derive(Debug)]
-struct Judge {
+struct ProbeCounter {
     state: ProbeState,
-    against: u32,
+    contrary: u32,
     refusals: u32,
 }
 
-impl Judge {
+impl ProbeCounter {
     /// Takes in one probe's verdict; true when the state has changed.
     fn observe(&mut self, verdict: ProbeState, spec: &HealthSpec) -> bool {
         let refused = verdict == ProbeState::Unjudged;
@@ -154,31 +154,31 @@ impl Judge {
         let may_start = matches!(self.state, ProbeState::Unready | ProbeState::Refusing);
         let is_starting = may_start && refused && self.refusals < REFUSALS_MIN;
         if verdict == self.state || is_starting {
-            self.against = 0;
+            self.contrary = 0;
             return false;
         }
-        self.against += 1;
+        self.contrary += 1;
         let needed = match (self.state, verdict) {
             (ProbeState::Unprobed, _) | (_, ProbeState::Unjudged) => 1,
             (ProbeState::Refusing, ProbeState::Unready) => 1,
             (_, ProbeState::Unready | ProbeState::Refusing) => spec.fall.get(),
             _ => spec.rise.get(),
         };
-        if self.against < needed {
+        if self.contrary < needed {
             return false;
         }
         self.state = verdict;
-        self.against = 0;
+        self.contrary = 0;
         self.refusals = 0;
         true
     }
 }
 
 /// Probes `endpoint` until it or the cluster is gone.
-pub(super) async fn watch_over(endpoint: Arc<Endpoint>, cluster: Weak<Cluster>) {
-    let mut judge = Judge {
+pub(in crate::upstream) async fn run_probes(endpoint: Arc<Endpoint>, cluster: Weak<Cluster>) {
+    let mut counter = ProbeCounter {
         state: ProbeState::Unprobed,
-        against: 0,
+        contrary: 0,
         refusals: 0,
     };
     let (mut connection, mut generation) = (None, 0);
@@ -191,30 +191,32 @@ pub(super) async fn watch_over(endpoint: Arc<Endpoint>, cluster: Weak<Cluster>) 
         if std::mem::replace(&mut generation, view.own_connector.generation) != generation {
             connection = None;
         }
-        let answer = probe(&endpoint, &view, &mut connection).await;
-        endpoint.standing.note(&answer, &view.spec.health.path);
-        let verdict = verdict(answer.ok(), view.spec.identity);
-        if judge.observe(verdict, &view.spec.health) {
-            let fault = endpoint.standing.fault();
+        let response = probe(&endpoint, &view, &mut connection).await;
+        endpoint
+            .probe_status
+            .record(&response, &view.spec.health.path);
+        let verdict = verdict(response.ok(), view.spec.identity);
+        if counter.observe(verdict, &view.spec.health) {
+            let error = endpoint.probe_status.error();
             tracing::info!(
                 cluster = view.spec.name,
                 endpoint = &*endpoint.id,
-                state = ?judge.state,
-                reason = fault.as_deref().unwrap_or_default(),
+                state = ?counter.state,
+                reason = error.as_deref().unwrap_or_default(),
                 "endpoint changed"
             );
-            let before = endpoint.standing.get();
-            let was_starting = before == ProbeState::Refusing && judge.state == ProbeState::Ready;
+            let before = endpoint.probe_status.get();
+            let was_starting = before == ProbeState::Refusing && counter.state == ProbeState::Ready;
             if before == ProbeState::Unready || was_starting {
-                endpoint.pace.come_back(clock::now());
+                endpoint.schedule.mark_returned(clock::now());
             }
-            endpoint.standing.set(judge.state);
+            endpoint.probe_status.set(counter.state);
         }
         let pause = view.spec.health.interval;
         drop(view);
         // Failed requests hurry a probe, but not again after one that found nothing new: each costs an
         // ill apiserver a call of its etcd.
-        let takes_hint = !was_hinted || judge.against > 0;
+        let takes_hint = !was_hinted || counter.contrary > 0;
         was_hinted = tokio::select! {
             biased; // the end comes first, a hint before its time
             () = endpoint.stop.cancelled() => return,
@@ -240,15 +242,15 @@ async fn probe(
     endpoint: &Endpoint,
     view: &View,
     connection: &mut Option<Http2>,
-) -> Result<StatusCode, Silence> {
+) -> Result<StatusCode, ProbeError> {
     let timeout: Duration = view.spec.health.timeout;
-    let asked = tokio::time::timeout(timeout, ask(endpoint, view, connection)).await;
-    asked
-        .map_err(|_| Silence::Late(timeout))?
-        .map_err(Silence::Gone)
+    let result = tokio::time::timeout(timeout, send_probe(endpoint, view, connection)).await;
+    result
+        .map_err(|_| ProbeError::Timeout(timeout))?
+        .map_err(ProbeError::Unreachable)
 }
 
-async fn ask(
+async fn send_probe(
     endpoint: &Endpoint,
     view: &View,
     connection: &mut Option<Http2>,
@@ -264,7 +266,7 @@ async fn ask(
             sender
         }
     };
-    let is_chained = || endpoint.standing.peer.is_gateway() && !view.excludes(endpoint);
+    let is_chained = || endpoint.probe_status.peer.is_gateway() && !view.excludes(endpoint);
     let mut status = StatusCode::LOOP_DETECTED;
     if is_new || !is_chained() {
         status = request(endpoint, view, &sender, true).await?;
@@ -293,16 +295,19 @@ async fn request(
     let request = endpoint
         .address
         .request(Method::GET, path, headers, SendBody::Empty);
-    let answer = sender
+    let response = sender
         .send(request)
         .await
         .map_err(|failure| failure.to_string())?;
-    let status = answer.status();
+    let status = response.status();
     if identifies {
-        endpoint.standing.peer.identify(status, answer.headers());
+        endpoint
+            .probe_status
+            .peer
+            .identify(status, response.headers());
     }
-    let body = Body::boxed(answer.into_body());
-    let read = body.collect_up_to(ANSWER_MAX).await;
+    let body = Body::boxed(response.into_body());
+    let read = body.collect_up_to(RESPONSE_BYTES_MAX).await;
     read.map_err(|error| error.to_string())?;
     Ok(status)
 }
@@ -312,16 +317,16 @@ mod tests {
     use super::*;
     use ProbeState::{Ready, Refusing, Unjudged, Unprobed, Unready};
 
-    fn judge_after(state: ProbeState, verdicts: &[ProbeState]) -> ProbeState {
-        let mut judge = Judge {
+    fn state_after(state: ProbeState, verdicts: &[ProbeState]) -> ProbeState {
+        let mut counter = ProbeCounter {
             state,
-            against: 0,
+            contrary: 0,
             refusals: 0,
         };
         for verdict in verdicts {
-            judge.observe(*verdict, &HealthSpec::default()); // rise 2, fall 2
+            counter.observe(*verdict, &HealthSpec::default()); // rise 2, fall 2
         }
-        judge.state
+        counter.state
     }
 
     #[test]
@@ -340,53 +345,54 @@ mod tests {
         ];
         let verdicts = steps.map(|(verdict, _)| verdict);
         for (step, (_, expected)) in steps.into_iter().enumerate() {
-            let state = judge_after(Unprobed, verdicts.get(..=step).unwrap());
+            let state = state_after(Unprobed, verdicts.get(..=step).unwrap());
             assert_eq!(state, expected, "step {step}");
         }
     }
 
     #[test]
-    fn a_refusal_of_an_apiserver_that_starts_does_not_let_it_in() {
+    fn a_403_from_a_starting_apiserver_does_not_admit_it() {
         // As seen of one that was killed: no connection, 403, 500, 200.
         let starting = [Unready, Unjudged, Unjudged, Unready, Unjudged, Ready];
-        assert_eq!(judge_after(Unready, &starting), Unready);
+        assert_eq!(state_after(Unready, &starting), Unready);
         let ready = [&starting[..], &[Ready]].concat();
-        assert_eq!(judge_after(Unready, &ready), Ready);
+        assert_eq!(state_after(Unready, &ready), Ready);
         // What is refused for good is the credential's fault.
         let refused = [Unjudged; REFUSALS_MIN as usize];
-        assert_eq!(judge_after(Unready, &refused), Unjudged);
-        assert_eq!(judge_after(Unready, &refused[1..]), Unready);
+        assert_eq!(state_after(Unready, &refused), Unjudged);
+        assert_eq!(state_after(Unready, &refused[1..]), Unready);
         let late = [Unready, Unjudged, Unready, Unjudged];
         assert_eq!(
-            judge_after(Unready, &[&late[..], &refused[1..]].concat()),
+            state_after(Unready, &[&late[..], &refused[1..]].concat()),
             Unjudged
         );
     }
 
     #[test]
-    fn a_newcomer_that_refuses_is_not_taken_for_ready() {
+    fn a_new_endpoint_that_returns_403_is_not_ready() {
         // Added while it starts: 403, 500, 200. At once it may serve only when nobody else can.
-        assert_eq!(judge_after(Unprobed, &[Unjudged]), Refusing);
-        assert_eq!(judge_after(Unprobed, &[Unjudged, Unready]), Unready);
+        assert_eq!(state_after(Unprobed, &[Unjudged]), Refusing);
+        assert_eq!(state_after(Unprobed, &[Unjudged, Unready]), Unready);
         assert_eq!(
-            judge_after(Unprobed, &[Unjudged, Unjudged, Ready]),
+            state_after(Unprobed, &[Unjudged, Unjudged, Ready]),
             Refusing
         );
-        assert_eq!(judge_after(Unprobed, &[Unjudged, Ready, Ready]), Ready);
+        assert_eq!(state_after(Unprobed, &[Unjudged, Ready, Ready]), Ready);
         let refused = [Unjudged; REFUSALS_MIN as usize];
-        assert_eq!(judge_after(Unprobed, &refused[1..]), Refusing);
-        assert_eq!(judge_after(Unprobed, &refused), Unjudged);
+        assert_eq!(state_after(Unprobed, &refused[1..]), Refusing);
+        assert_eq!(state_after(Unprobed, &refused), Unjudged);
     }
 
     #[test]
-    fn a_start_lasts_from_an_end_until_it_is_ready_and_not_for_ever() {
-        let standing = Standing::default();
+    fn starting_lasts_from_an_outage_until_ready_and_is_bounded() {
+        let probe_status = ProbeStatus::default();
         let after = |code: u16| {
-            let answer = StatusCode::from_u16(code).map_err(|_| Silence::Gone(String::new()));
-            standing.note(&answer, "/readyz");
-            standing.is_starting()
+            let response =
+                StatusCode::from_u16(code).map_err(|_| ProbeError::Unreachable(String::new()));
+            probe_status.record(&response, "/readyz");
+            probe_status.is_starting()
         };
-        standing.note(&Err(Silence::Late(Duration::ZERO)), "/readyz");
+        probe_status.record(&Err(ProbeError::Timeout(Duration::ZERO)), "/readyz");
         assert_eq!([403, 500].map(after), [false; 2], "never seen gone");
         assert_eq!([0, 403, 500].map(after), [true; 3]);
         assert_eq!([200, 500].map(after), [false; 2], "it is leaving");

@@ -1,7 +1,7 @@
 //! Whether the caller of a long-running request is still somebody.
 //!
 //! A watch or a session may be open for hours, longer than the token or the certificate it began
-//! with. So who makes it is judged again, every [`REJUDGE_EVERY`], by the newest snapshot and as a
+//! with. So who makes it is judged again, every [`DEFAULT_INTERVAL`], by the newest snapshot and as a
 //! new request's would be: a token that has run out or was revoked, a certificate that has, an
 //! authority that is trusted no more. What does not hold any more ends the request between two
 //! frames. An outage of whoever judges is no verdict, and ends nothing.
@@ -26,7 +26,7 @@ use tokio::task::AbortHandle;
 use crate::snapshot::{Route, RoutingSnapshot, Target};
 
 /// Half of the time in which a stream has to be over: a verdict may be a moment old.
-pub(super) const REJUDGE_EVERY: Duration = Duration::from_secs(15);
+pub(super) const DEFAULT_INTERVAL: Duration = Duration::from_secs(15);
 
 /// What a caller was judged by.
 pub(super) struct Caller {
@@ -41,19 +41,19 @@ pub(super) struct Caller {
 }
 
 /// Judges again until it is dropped.
-pub(super) struct Standing(AbortHandle);
+pub(super) struct Reauthentication(AbortHandle);
 
-impl Drop for Standing {
+impl Drop for Reauthentication {
     fn drop(&mut self) {
         self.0.abort();
     }
 }
 
-impl Standing {
+impl Reauthentication {
     pub(super) fn of(
         caller: Caller,
         snapshot: Arc<ArcSwap<RoutingSnapshot>>,
-        every: Duration,
+        interval: Duration,
         tether: Arc<Tether>,
     ) -> Self {
         let task = tokio::spawn(async move {
@@ -65,15 +65,15 @@ impl Standing {
             };
             tokio::select! {
                 () = drained => {}
-                () = caller.until_nobody(&snapshot, every) => {}
-                () = caller.until_forbidden(&snapshot, every) => {}
+                () = caller.until_unauthenticated(&snapshot, interval) => {}
+                () = caller.until_forbidden(&snapshot, interval) => {}
             }
             let (request, trace_id) = (caller.names.id, caller.names.trace_id());
             let user = &caller.user.load().name;
             tracing::debug!(%request, trace_id, user, "closing a stream whose credential or access is no longer valid");
             tether.disown();
         });
-        Standing(task.abort_handle())
+        Reauthentication(task.abort_handle())
     }
 }
 
@@ -84,22 +84,22 @@ impl Caller {
         snapshot.routes().find(|it| it.name == self.route).cloned()
     }
 
-    async fn until_nobody(&self, snapshot: &ArcSwap<RoutingSnapshot>, every: Duration) {
+    async fn until_unauthenticated(&self, snapshot: &ArcSwap<RoutingSnapshot>, interval: Duration) {
         loop {
-            tokio::time::sleep(every).await;
+            tokio::time::sleep(interval).await;
             // Boxed, as below: the task sleeps mostly.
             if let Some(route) = self.route(snapshot)
                 && route.authenticator.reauthenticates()
-                && !Box::pin(self.holds(&route)).await
+                && !Box::pin(self.is_still_valid(&route)).await
             {
                 return;
             }
         }
     }
 
-    async fn until_forbidden(&self, snapshot: &ArcSwap<RoutingSnapshot>, every: Duration) {
+    async fn until_forbidden(&self, snapshot: &ArcSwap<RoutingSnapshot>, interval: Duration) {
         loop {
-            tokio::time::sleep(every).await;
+            tokio::time::sleep(interval).await;
             let route = self.route(snapshot);
             if let Some(rights) = route.and_then(|route| route.authenticator.rights())
                 && Box::pin(rights.are_withdrawn(&self.user.load_full(), &self.headers, &self.info))
@@ -110,14 +110,14 @@ impl Caller {
         }
     }
 
-    async fn holds(&self, route: &Route) -> bool {
-        let judging = route.authenticator.authenticate_from(
+    async fn is_still_valid(&self, route: &Route) -> bool {
+        let authenticating = route.authenticator.authenticate_from(
             self.source,
             &self.connection,
             (&self.info, &self.headers),
             clock::wall(),
         );
-        let verdict = match judging.await {
+        let verdict = match authenticating.await {
             Ok(verdict) => verdict,
             Err(refusal) => {
                 return !matches!(

@@ -10,11 +10,11 @@ use rustls::ClientConfig;
 use sluice_core::net::material::Material;
 use sluice_core::net::tls::{Pem, client_config};
 
-use super::spec::{CredentialsSpec, UpstreamError, UpstreamTlsSpec};
+use crate::upstream::spec::{CredentialsSpec, UpstreamError, UpstreamTlsSpec};
 
 /// The content of every file a cluster names; compared to see whether anything has changed.
 #[derive(Clone, Default, PartialEq, Eq)]
-pub(super) struct Files {
+pub(in crate::upstream) struct Files {
     ca: Option<Vec<u8>>,
     client: Option<(Vec<u8>, Vec<u8>)>,
     token: Option<Vec<u8>>,
@@ -22,15 +22,15 @@ pub(super) struct Files {
 
 /// TLS configurations for one kind of connection each.
 #[derive(Clone)]
-pub(super) struct TlsConfigs {
+pub(in crate::upstream) struct TlsConfigs {
     /// ALPN h2: the pools.
-    pub(super) http2: Arc<ClientConfig>,
+    pub(in crate::upstream) http2: Arc<ClientConfig>,
     /// ALPN http/1.1: tunnels.
-    pub(super) http1: Arc<ClientConfig>,
+    pub(in crate::upstream) http1: Arc<ClientConfig>,
 }
 
 impl Files {
-    pub(super) fn read(
+    pub(in crate::upstream) fn read(
         tls: &UpstreamTlsSpec,
         credentials: &CredentialsSpec,
     ) -> Result<Self, UpstreamError> {
@@ -51,17 +51,17 @@ impl Files {
         })
     }
 
-    pub(super) fn has_client(&self) -> bool {
+    pub(in crate::upstream) fn has_client(&self) -> bool {
         self.client.is_some()
     }
 
     /// Whether the TLS parts are the same, so that connections may stay.
-    pub(super) fn has_same_tls(&self, other: &Files) -> bool {
+    pub(in crate::upstream) fn has_same_tls(&self, other: &Files) -> bool {
         self.ca == other.ca && self.client == other.client
     }
 
     /// The value of the gateway's own Authorization header.
-    pub(super) fn bearer(
+    pub(in crate::upstream) fn bearer(
         &self,
         credentials: &CredentialsSpec,
     ) -> Result<Option<HeaderValue>, UpstreamError> {
@@ -71,21 +71,21 @@ impl Files {
         let path = place(credentials.token_file.as_ref());
         let token = token.trim_ascii();
         if token.is_empty() {
-            return Err(fault(path, "it is empty; put a bearer token into it"));
+            return Err(invalid(path, "it is empty; put a bearer token into it"));
         }
         let mut value = HeaderValue::from_bytes(&[b"Bearer ", token].concat())
-            .map_err(|_| fault(path, "it contains characters that are not valid in a token"))?;
+            .map_err(|_| invalid(path, "it contains characters that are not valid in a token"))?;
         value.set_sensitive(true);
         Ok(Some(value))
     }
 
     /// `None` without authorities. `shows_certificate` is false where the caller's own token has
     /// to be the only credential: kube-apiserver takes a certificate before a token.
-    pub(super) fn tls(
+    pub(in crate::upstream) fn tls(
         &self,
         tls: &UpstreamTlsSpec,
         credentials: &CredentialsSpec,
-        shows_certificate: bool,
+        presents_certificate: bool,
     ) -> Result<Option<TlsConfigs>, UpstreamError> {
         let (Some(ca), Some(ca_file)) = (&self.ca, &tls.ca_file) else {
             return Ok(None);
@@ -96,7 +96,7 @@ impl Files {
         };
         let cert_file = place(credentials.client_cert_file.as_ref());
         let key_file = place(credentials.client_key_file.as_ref());
-        let client = self.client.as_ref().filter(|_| shows_certificate);
+        let client = self.client.as_ref().filter(|_| presents_certificate);
         let identity = client.map(|(cert, key)| {
             (
                 Pem {
@@ -110,7 +110,7 @@ impl Files {
             )
         });
         let mut config =
-            client_config(ca, identity).map_err(|error| fault(error.file, error.reason))?;
+            client_config(ca, identity).map_err(|error| invalid(error.file, error.reason))?;
         config.alpn_protocols = vec![b"h2".to_vec()];
         let mut http1 = config.clone();
         http1.alpn_protocols = vec![b"http/1.1".to_vec()];
@@ -124,14 +124,14 @@ impl Files {
 fn read(material: &Material) -> Result<Vec<u8>, UpstreamError> {
     material
         .read()
-        .map_err(|error| fault(material.place().to_owned(), error.to_string()))
+        .map_err(|error| invalid(material.place().to_owned(), error.to_string()))
 }
 
 fn place(material: Option<&Material>) -> PathBuf {
     material.map_or_else(PathBuf::new, |it| it.place().to_owned())
 }
 
-fn fault(path: PathBuf, reason: impl Into<String>) -> UpstreamError {
+fn invalid(path: PathBuf, reason: impl Into<String>) -> UpstreamError {
     UpstreamError::File {
         path,
         reason: reason.into(),

@@ -14,16 +14,16 @@ use crate::upstream::{Cluster, Endpoint, Outcome, Ticket, View};
 
 /// The endpoint whose 500 another one is asked about.
 #[derive(Default)]
-pub(super) struct Doubt(Option<Arc<Endpoint>>);
+pub(super) struct Suspect(Option<Arc<Endpoint>>);
 
-impl Doubt {
+impl Suspect {
     /// Leaves the judgement of an endpoint to the next answer.
-    pub(super) fn hold(&mut self, ticket: &Ticket) {
+    pub(super) fn set(&mut self, ticket: &Ticket) {
         self.0 = Some(Arc::clone(&ticket.endpoint));
     }
 
     /// What an answer says of the endpoint that gave it. Whoever was doubted is judged by it.
-    pub(super) fn judge(
+    pub(super) fn resolve(
         &mut self,
         is_500: bool,
         outcome: Outcome,
@@ -33,7 +33,7 @@ impl Doubt {
             None => outcome,
             Some(_) if is_500 => Outcome::Neutral,
             Some(first) => {
-                cluster.doubts.refund();
+                cluster.speculative_budget.refund();
                 first.observe(Outcome::Failure, &view.spec, clock::now());
                 outcome
             }

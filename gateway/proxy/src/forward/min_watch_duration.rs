@@ -11,10 +11,10 @@ use std::time::Duration;
 use tokio::time::{Instant, Sleep};
 
 /// The client's second began before ours.
-const LASTS: Duration = Duration::from_secs(1);
+const MIN_DURATION: Duration = Duration::from_secs(1);
 
 /// After a streamed list the client counts anew, from when it has worked through it.
-const LASTS_AFTER_LIST: Duration = Duration::from_millis(1500);
+const MIN_DURATION_AFTER_LIST: Duration = Duration::from_millis(1500);
 
 /// The annotation of the bookmark that ends a streamed list, spelt so in JSON and in protobuf.
 const LIST_END: &[u8] = b"k8s.io/initial-events-end";
@@ -23,16 +23,16 @@ const LIST_END: &[u8] = b"k8s.io/initial-events-end";
 const LIST_END_WITHIN: usize = 768;
 
 /// One watch's.
-pub(super) struct Youth {
+pub(super) struct MinWatchDuration {
     until: Option<Instant>,
     timer: Option<Pin<Box<Sleep>>>,
     is_listing: bool,
 }
 
-impl Youth {
+impl MinWatchDuration {
     pub(super) fn begin(is_listing: bool) -> Self {
-        Youth {
-            until: Some(Instant::now() + LASTS),
+        MinWatchDuration {
+            until: Some(Instant::now() + MIN_DURATION),
             timer: None,
             is_listing,
         }
@@ -44,12 +44,12 @@ impl Youth {
         let mut last = events.windows(LIST_END.len()).rev().take(LIST_END_WITHIN);
         if self.is_listing && last.any(|it| it == LIST_END) {
             self.is_listing = false;
-            self.until = Some(Instant::now() + LASTS_AFTER_LIST);
+            self.until = Some(Instant::now() + MIN_DURATION_AFTER_LIST);
         }
     }
 
     /// Ready when the watch may end.
-    pub(super) fn poll_over(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    pub(super) fn poll_elapsed(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let Some(until) = self.until else {
             return Poll::Ready(());
         };

@@ -10,64 +10,64 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// A retry in units of the purse; a request pays in one.
-const RETRY: u32 = 5;
+const RETRY_COST: u32 = 5;
 
 /// As many retries as a full purse holds: twice the streams of two full connections.
 const RETRIES_MAX: u32 = 400;
 
 /// A doubt that was wrong: reads of what no apiserver can read add a twentieth at most.
-const DOUBT: u32 = 20;
+const SPECULATIVE_COST: u32 = 20;
 
 /// Doubts at once: half the streams of a connection.
-const DOUBTS_MAX: u32 = 50;
+const SPECULATIVE_MAX: u32 = 50;
 
 /// See the module.
 #[derive(Debug)]
-pub(crate) struct Budget {
+pub(crate) struct RetryBudget {
     units: AtomicU32,
-    price: u32,
-    purse: u32,
+    cost: u32,
+    capacity: u32,
 }
 
-impl Budget {
+impl RetryBudget {
     /// For retries.
-    pub(super) const fn of_retries() -> Budget {
-        Budget::full(RETRY, RETRIES_MAX)
+    pub(super) const fn for_retries() -> RetryBudget {
+        RetryBudget::full(RETRY_COST, RETRIES_MAX)
     }
 
     /// For doubts.
-    pub(super) const fn of_doubts() -> Budget {
-        Budget::full(DOUBT, DOUBTS_MAX)
+    pub(super) const fn for_speculative_retries() -> RetryBudget {
+        RetryBudget::full(SPECULATIVE_COST, SPECULATIVE_MAX)
     }
 
-    const fn full(price: u32, times: u32) -> Budget {
-        Budget {
-            units: AtomicU32::new(price * times),
-            price,
-            purse: price * times,
+    const fn full(cost: u32, times: u32) -> RetryBudget {
+        RetryBudget {
+            units: AtomicU32::new(cost * times),
+            cost,
+            capacity: cost * times,
         }
     }
 
     /// A request is made for the first time.
     pub(crate) fn deposit(&self) {
-        self.pay_in(1);
+        self.add(1);
     }
 
     /// What was paid for is given back.
     pub(crate) fn refund(&self) {
-        self.pay_in(self.price);
+        self.add(self.cost);
     }
 
-    fn pay_in(&self, units: u32) {
+    fn add(&self, units: u32) {
         // Full is the common case, and then nothing is written.
-        if self.units.load(Ordering::Relaxed) < self.purse {
+        if self.units.load(Ordering::Relaxed) < self.capacity {
             self.units.fetch_add(units, Ordering::Relaxed);
         }
     }
 
     /// Whether one may be made once more; if so, it is paid for.
     pub(crate) fn withdraw(&self) -> bool {
-        let paid = |units: u32| units.checked_sub(self.price);
+        let paid = |units: u32| units.checked_sub(self.cost);
         self.units
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, paid)
             .is_ok()
@@ -80,7 +80,7 @@ mod tests {
 
     #[test]
     fn five_requests_buy_a_retry() {
-        let budget = Budget::of_retries();
+        let budget = RetryBudget::for_retries();
         let burst = (0..10_000).filter(|_| budget.withdraw()).count();
         assert_eq!(burst, 400);
         for _ in 0..1_000 {
@@ -91,17 +91,17 @@ mod tests {
     }
 
     #[test]
-    fn doubts_that_were_right_cost_nothing() {
-        let doubts = Budget::of_doubts();
+    fn speculative_retries_that_help_cost_nothing() {
+        let budget = RetryBudget::for_speculative_retries();
         for _ in 0..10_000 {
-            assert!(doubts.withdraw());
-            doubts.refund();
+            assert!(budget.withdraw());
+            budget.refund();
         }
-        let wrong = (0..10_000).filter(|_| doubts.withdraw()).count();
+        let wrong = (0..10_000).filter(|_| budget.withdraw()).count();
         assert_eq!(wrong, 50);
         for _ in 0..1_000 {
-            doubts.deposit();
+            budget.deposit();
         }
-        assert_eq!((0..10_000).filter(|_| doubts.withdraw()).count(), 50);
+        assert_eq!((0..10_000).filter(|_| budget.withdraw()).count(), 50);
     }
 }

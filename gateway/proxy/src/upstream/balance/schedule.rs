@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 /// The share of the endpoint of the largest weight in full health.
-pub(super) const SHARE_FULL: u32 = 1 << 16;
+pub(in crate::upstream) const SHARE_FULL: u32 = 1 << 16;
 
 /// A turn's length at a share of one.
 const TURN: u64 = 1 << 32;
@@ -42,9 +42,9 @@ const SLOW_MAX: u64 = 16;
 
 /// See the module.
 #[derive(Debug)]
-pub(super) struct Pace {
+pub(in crate::upstream) struct Schedule {
     base: Instant,
-    pass: AtomicU64,
+    virtual_time: AtomicU64,
     /// When it came back, in milliseconds since `base` and one; zero when it was never away.
     returned: AtomicU64,
     /// Smoothed time to an answer's head, in microseconds, and when it was measured.
@@ -52,11 +52,11 @@ pub(super) struct Pace {
     measured: AtomicU64,
 }
 
-impl Pace {
-    pub(super) fn new(now: Instant) -> Self {
-        Pace {
+impl Schedule {
+    pub(in crate::upstream) fn new(now: Instant) -> Self {
+        Schedule {
             base: now,
-            pass: AtomicU64::new(0),
+            virtual_time: AtomicU64::new(0),
             returned: AtomicU64::new(0),
             latency: AtomicU64::new(0),
             measured: AtomicU64::new(0),
@@ -69,36 +69,36 @@ impl Pace {
     }
 
     /// Its pass, with no more lag than is allowed.
-    pub(super) fn pass(&self, newest: &AtomicU64) -> u64 {
+    pub(in crate::upstream) fn virtual_time(&self, newest: &AtomicU64) -> u64 {
         let least = newest.load(Ordering::Relaxed).saturating_sub(LAG_MAX);
-        self.pass.load(Ordering::Relaxed).max(least)
+        self.virtual_time.load(Ordering::Relaxed).max(least)
     }
 
     /// Takes a turn at `share` of [`SHARE_FULL`].
-    pub(super) fn take_turn(&self, share: u32, newest: &AtomicU64) {
-        let start = self.pass(newest);
+    pub(in crate::upstream) fn take_turn(&self, share: u32, newest: &AtomicU64) {
+        let start = self.virtual_time(newest);
         let turn = TURN / u64::from(share.max(1));
-        self.pass.fetch_max(start, Ordering::Relaxed);
-        self.pass.fetch_add(turn, Ordering::Relaxed);
+        self.virtual_time.fetch_max(start, Ordering::Relaxed);
+        self.virtual_time.fetch_add(turn, Ordering::Relaxed);
         if newest.load(Ordering::Relaxed) < start {
             newest.fetch_max(start, Ordering::Relaxed);
         }
     }
 
     /// It was away, and is back.
-    pub(super) fn come_back(&self, now: Instant) {
+    pub(in crate::upstream) fn mark_returned(&self, now: Instant) {
         self.returned.store(self.millis(now), Ordering::Relaxed);
         self.measured.store(0, Ordering::Relaxed);
     }
 
     /// Whether it came back less than `span` ago.
-    pub(super) fn is_back_since_less_than(&self, span: Duration, now: Instant) -> bool {
+    pub(in crate::upstream) fn returned_within(&self, span: Duration, now: Instant) -> bool {
         let returned = self.returned.load(Ordering::Relaxed);
         returned != 0 && u128::from(self.millis(now).saturating_sub(returned)) < span.as_millis()
     }
 
     /// What part of `share` it is given while it comes back over `span`.
-    pub(super) fn ramp(&self, share: u32, span: Duration, now: Instant) -> u32 {
+    pub(in crate::upstream) fn ramp(&self, share: u32, span: Duration, now: Instant) -> u32 {
         let returned = self.returned.load(Ordering::Relaxed);
         let span = u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
         if returned == 0 || span == 0 {
@@ -114,7 +114,7 @@ impl Pace {
     }
 
     /// Takes note of an answer's head.
-    pub(super) fn measure(&self, took: Duration, now: Instant) {
+    pub(in crate::upstream) fn measure(&self, took: Duration, now: Instant) {
         let took = u64::try_from(took.as_micros()).unwrap_or(u64::MAX).max(1);
         let before = self.latency(now).unwrap_or(took);
         // Two at once lose one of two measurements, which is no harm.
@@ -125,7 +125,7 @@ impl Pace {
     }
 
     /// Its smoothed latency in microseconds, where it is known.
-    pub(super) fn latency(&self, now: Instant) -> Option<u64> {
+    pub(in crate::upstream) fn latency(&self, now: Instant) -> Option<u64> {
         let measured = self.measured.load(Ordering::Relaxed);
         let age = u128::from(self.millis(now).saturating_sub(measured));
         let is_known = measured != 0 && age < LATENCY_AGE_MAX.as_millis();
@@ -134,12 +134,12 @@ impl Pace {
 }
 
 /// Whether who has this pass is behind another in its turns.
-pub(super) fn is_behind(mine: u64, others: u64) -> bool {
+pub(in crate::upstream) fn is_behind(mine: u64, others: u64) -> bool {
     others.saturating_sub(mine) > LAG_NOTED
 }
 
 /// By how much the share of an endpoint is divided for its latency, compared with another's.
-pub(super) fn slowness(mine: Option<u64>, others: Option<u64>) -> u32 {
+pub(in crate::upstream) fn slowness(mine: Option<u64>, others: Option<u64>) -> u32 {
     let (Some(mine), Some(others)) = (mine, others) else {
         return 1;
     };
@@ -157,11 +157,11 @@ mod tests {
     #[test]
     fn turns_follow_shares_and_lag_is_forgotten() {
         let now = Instant::now();
-        let (a, b, newest) = (Pace::new(now), Pace::new(now), AtomicU64::new(0));
+        let (a, b, newest) = (Schedule::new(now), Schedule::new(now), AtomicU64::new(0));
         let mut taken = [0; 2];
         let take = |count: usize, taken: &mut [usize; 2]| {
             for _ in 0..count {
-                if a.pass(&newest) <= b.pass(&newest) {
+                if a.virtual_time(&newest) <= b.virtual_time(&newest) {
                     a.take_turn(SHARE_FULL, &newest);
                     taken[0] += 1;
                 } else {
@@ -183,18 +183,18 @@ mod tests {
     #[test]
     fn share_grows_from_a_tenth_to_all_of_it() {
         let start = Instant::now();
-        let (pace, span) = (Pace::new(start), Duration::from_secs(10));
-        let share = |now| pace.ramp(1_000, span, now);
+        let (schedule, span) = (Schedule::new(start), Duration::from_secs(10));
+        let share = |now| schedule.ramp(1_000, span, now);
         assert_eq!(share(start), 1_000, "never away");
-        pace.come_back(start);
+        schedule.mark_returned(start);
         let seconds = |n| start + Duration::from_secs(n);
         assert_eq!(
             [0, 3, 9, 10].map(|n| share(seconds(n))),
             [100, 300, 900, 1_000]
         );
-        assert_eq!(pace.ramp(1_000, Duration::ZERO, start), 1_000);
-        assert!(pace.is_back_since_less_than(span, seconds(9)));
-        assert!(!pace.is_back_since_less_than(span, seconds(10)));
+        assert_eq!(schedule.ramp(1_000, Duration::ZERO, start), 1_000);
+        assert!(schedule.returned_within(span, seconds(9)));
+        assert!(!schedule.returned_within(span, seconds(10)));
     }
 
     #[test]
@@ -206,10 +206,10 @@ mod tests {
         assert_eq!(slowness(ms(9_000), ms(8)), 16);
         assert_eq!(slowness(ms(9_000), None), 1);
         let now = Instant::now();
-        let pace = Pace::new(now);
-        pace.measure(Duration::from_millis(8), now);
-        pace.measure(Duration::from_millis(16), now);
-        assert_eq!(pace.latency(now), Some(9_000));
-        assert_eq!(pace.latency(now + LATENCY_AGE_MAX), None);
+        let schedule = Schedule::new(now);
+        schedule.measure(Duration::from_millis(8), now);
+        schedule.measure(Duration::from_millis(16), now);
+        assert_eq!(schedule.latency(now), Some(9_000));
+        assert_eq!(schedule.latency(now + LATENCY_AGE_MAX), None);
     }
 }

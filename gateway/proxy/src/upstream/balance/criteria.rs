@@ -2,12 +2,12 @@
 
 use std::hash::BuildHasher as _;
 
-use super::divert::Access;
-use super::endpoint::LoadClass;
+use crate::upstream::endpoint::LoadClass;
+use crate::upstream::health::divert::Access;
 
 /// See the module.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Wish<'a> {
+pub(crate) struct PickCriteria<'a> {
     /// What kind of work it is.
     pub(crate) class: LoadClass,
     /// The subset it has to go to, by name; all endpoints otherwise.
@@ -28,10 +28,10 @@ pub(crate) struct Wish<'a> {
     pub(crate) access: Option<Access>,
 }
 
-impl Wish<'_> {
+impl PickCriteria<'_> {
     /// Any endpoint.
     pub(crate) fn any(class: LoadClass) -> Self {
-        Wish {
+        PickCriteria {
             class,
             subset: None,
             client: None,
@@ -45,6 +45,6 @@ impl Wish<'_> {
 }
 
 /// A caller's number.
-pub(super) fn number(caller: &str) -> u64 {
+pub(in crate::upstream) fn caller_hash(caller: &str) -> u64 {
     foldhash::quality::FixedState::default().hash_one(caller)
 }

@@ -2,13 +2,13 @@
 //! zone first. Compiled once a configuration; positions are those of the cluster's endpoints.
 
 use super::pick::Tier;
-use super::spec::{ClusterSpec, EndpointSpec, SubsetMembers, SubsetSpec};
+use crate::upstream::spec::{ClusterSpec, EndpointSpec, SubsetMembers, SubsetSpec};
 
 /// Endpoints that requests are spread over.
 #[derive(Debug)]
-pub(super) struct Group {
+pub(in crate::upstream) struct Group {
     /// Empty for the whole cluster.
-    pub(super) name: Box<str>,
+    pub(in crate::upstream) name: Box<str>,
     members: Box<[usize]>,
     /// Those of them in the gateway's zone; empty when that tells none apart.
     near: Box<[usize]>,
@@ -17,19 +17,19 @@ pub(super) struct Group {
 
 /// All groups of a cluster.
 #[derive(Debug)]
-pub(super) struct Groups {
+pub(in crate::upstream) struct Groups {
     all: Group,
     subsets: Box<[Group]>,
 }
 
 impl Groups {
-    pub(super) fn compile(spec: &ClusterSpec) -> Self {
+    pub(in crate::upstream) fn compile(spec: &ClusterSpec) -> Self {
         let zone = spec.zone.as_deref();
         let group = |name: &str, is_strict, has: &dyn Fn(&EndpointSpec) -> bool| {
             let among = |test: &dyn Fn(&EndpointSpec) -> bool| -> Box<[usize]> {
-                let places = spec.endpoints.iter().enumerate();
-                let found = places.filter(|(_, it)| has(it) && test(it));
-                found.map(|(place, _)| place).collect()
+                let indexed = spec.endpoints.iter().enumerate();
+                let found = indexed.filter(|(_, it)| has(it) && test(it));
+                found.map(|(index, _)| index).collect()
             };
             let members = among(&|_| true);
             let near = among(&|it| zone.is_some() && it.zone.as_deref() == zone);
@@ -52,20 +52,20 @@ impl Groups {
     }
 
     /// The endpoints to choose from, given how good each is now.
-    pub(super) fn candidates(
+    pub(in crate::upstream) fn candidates(
         &self,
         subset: Option<&str>,
         tier: impl Fn(usize) -> Tier,
     ) -> &[usize] {
         let named = |name: &str| self.subsets.iter().find(|it| *it.name == *name);
         let group = subset.and_then(named).unwrap_or(&self.all);
-        let is_fine = |at: &&usize| tier(**at) <= Tier::Fresh;
+        let is_fine = |at: &&usize| tier(**at) <= Tier::SecondChoice;
         let near = group.near.iter().filter(is_fine).count();
         // Fewer than half of them could not carry what all of them did.
         if near > 0 && near * 2 >= group.near.len() {
             return &group.near;
         }
-        let is_usable = |at: &usize| tier(*at) <= Tier::Unproven;
+        let is_usable = |at: &usize| tier(*at) <= Tier::Unprobed;
         let spills = !group.is_strict
             && !group.members.iter().any(is_usable)
             && self.all.members.iter().any(is_usable);
@@ -124,7 +124,7 @@ mod tests {
     fn with_out<'a>(out: &'a [usize]) -> impl Fn(usize) -> Tier + 'a {
         |at| {
             if out.contains(&at) {
-                Tier::Desperate
+                Tier::Unready
             } else {
                 Tier::Good
             }

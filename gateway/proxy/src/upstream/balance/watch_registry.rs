@@ -22,34 +22,34 @@ pub(crate) struct WatchRegistry {
 /// One watch's.
 #[derive(Debug, Default)]
 pub(crate) struct WatchHandle {
-    is_asked: AtomicBool,
+    should_close: AtomicBool,
     waker: AtomicWaker,
 }
 
 impl WatchRegistry {
     /// A watch begins; it has left when its seat is dropped.
     pub(crate) fn register(&self) -> Arc<WatchHandle> {
-        let seat = Arc::new(WatchHandle::default());
-        self.list.lock().push_back(Arc::downgrade(&seat));
-        seat
+        let handle = Arc::new(WatchHandle::default());
+        self.list.lock().push_back(Arc::downgrade(&handle));
+        handle
     }
 
     /// How many there are.
-    pub(super) fn count(&self) -> usize {
+    pub(in crate::upstream) fn count(&self) -> usize {
         let mut list = self.list.lock();
-        list.retain(|seat| seat.strong_count() > 0);
+        list.retain(|handle| handle.strong_count() > 0);
         list.len()
     }
 
     /// Asks so many to go.
-    pub(super) fn ask(&self, count: usize) {
+    pub(in crate::upstream) fn close_oldest(&self, count: usize) {
         for _ in 0..count {
             let Some(oldest) = self.list.lock().pop_front() else {
                 return;
             };
-            if let Some(seat) = oldest.upgrade() {
-                seat.is_asked.store(true, Ordering::Release);
-                seat.waker.wake();
+            if let Some(handle) = oldest.upgrade() {
+                handle.should_close.store(true, Ordering::Release);
+                handle.waker.wake();
             }
         }
     }
@@ -57,9 +57,9 @@ impl WatchRegistry {
 
 impl WatchHandle {
     /// Ready when it has been asked to go.
-    pub(crate) fn poll_asked(&self, cx: &mut Context<'_>) -> Poll<()> {
+    pub(crate) fn poll_close(&self, cx: &mut Context<'_>) -> Poll<()> {
         self.waker.register(cx.waker());
-        if self.is_asked.load(Ordering::Acquire) {
+        if self.should_close.load(Ordering::Acquire) {
             Poll::Ready(())
         } else {
             Poll::Pending
@@ -72,25 +72,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn oldest_that_is_still_there_is_asked_first() {
-        let seats = WatchRegistry::default();
-        let all: Vec<_> = (0..4).map(|_| seats.register()).collect();
+    fn the_oldest_open_watch_is_closed_first() {
+        let registry = WatchRegistry::default();
+        let all: Vec<_> = (0..4).map(|_| registry.register()).collect();
         let mut cx = Context::from_waker(std::task::Waker::noop());
-        let asked = |seat: &Arc<WatchHandle>| {
+        let is_closing = |handle: &Arc<WatchHandle>| {
             let mut cx = Context::from_waker(std::task::Waker::noop());
-            seat.poll_asked(&mut cx).is_ready()
+            handle.poll_close(&mut cx).is_ready()
         };
-        assert!(all[0].poll_asked(&mut cx).is_pending());
+        assert!(all[0].poll_close(&mut cx).is_pending());
         let mut all = all.into_iter();
         drop(all.next());
         let rest: Vec<_> = all.collect();
-        assert_eq!(seats.count(), 3);
-        seats.ask(2);
+        assert_eq!(registry.count(), 3);
+        registry.close_oldest(2);
         assert_eq!(
-            rest.iter().map(asked).collect::<Vec<_>>(),
+            rest.iter().map(is_closing).collect::<Vec<_>>(),
             [true, true, false]
         );
-        seats.ask(9);
-        assert!(asked(&rest[2]));
+        registry.close_oldest(9);
+        assert!(is_closing(&rest[2]));
     }
 }

@@ -29,11 +29,11 @@ const V2_MAX: usize = 2048;
 const FIRST: usize = V2_SIGNATURE.len();
 
 /// Signature, version, family and length.
-const V2_HEAD: usize = FIRST + 4;
+const V2_FIXED_BYTES: usize = FIRST + 4;
 
 /// Why a connection from a named network is not taken.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum HeaderFault {
+pub(super) enum HeaderError {
     /// Something else came.
     #[error(
         "it sent no PROXY header; make the load balancer send one, or remove it from listen.proxyProtocolFrom"
@@ -53,8 +53,8 @@ pub(super) enum HeaderFault {
 /// Reads the header off. `None` when the balancer speaks for itself, as for its health checks.
 ///
 /// # Errors
-/// [`HeaderFault`]; the connection cannot be used then.
-pub(super) async fn source(stream: &mut TcpStream) -> Result<Option<SocketAddr>, HeaderFault> {
+/// [`HeaderError`]; the connection cannot be used then.
+pub(super) async fn source(stream: &mut TcpStream) -> Result<Option<SocketAddr>, HeaderError> {
     let mut header = [0; V2_MAX];
     let (first, rest) = header.split_at_mut(FIRST);
     stream.read_exact(first).await?;
@@ -63,33 +63,33 @@ pub(super) async fn source(stream: &mut TcpStream) -> Result<Option<SocketAddr>,
     } else if first.starts_with(V1_BEGIN) {
         FIRST + read_line(stream, rest).await?
     } else {
-        return Err(HeaderFault::Missing);
+        return Err(HeaderError::Missing);
     };
     parse(header.get(..length).unwrap_or_default())
 }
 
 /// Reads what is after the signature; says how much that was.
-async fn read_v2(stream: &mut TcpStream, into: &mut [u8]) -> Result<usize, HeaderFault> {
-    let (head, rest) = into.split_at_mut(V2_HEAD - FIRST);
-    stream.read_exact(head).await?;
-    let length = match head {
+async fn read_v2(stream: &mut TcpStream, into: &mut [u8]) -> Result<usize, HeaderError> {
+    let (fixed, rest) = into.split_at_mut(V2_FIXED_BYTES - FIRST);
+    stream.read_exact(fixed).await?;
+    let length = match fixed {
         [_, _, high, low] => usize::from(u16::from_be_bytes([*high, *low])),
         _ => 0,
     };
-    let rest = rest.get_mut(..length).ok_or(HeaderFault::TooLong)?;
+    let rest = rest.get_mut(..length).ok_or(HeaderError::TooLong)?;
     stream.read_exact(rest).await?;
-    Ok(head.len() + length)
+    Ok(fixed.len() + length)
 }
 
 /// Reads to the end of the line and not a byte further; says how much that was.
-async fn read_line(stream: &mut TcpStream, into: &mut [u8]) -> Result<usize, HeaderFault> {
+async fn read_line(stream: &mut TcpStream, into: &mut [u8]) -> Result<usize, HeaderError> {
     let mut filled = 0;
-    while let Some(room) = into.get_mut(filled..V1_MAX - FIRST)
-        && !room.is_empty()
+    while let Some(space) = into.get_mut(filled..V1_MAX - FIRST)
+        && !space.is_empty()
     {
         // What is looked at is taken at once, or looking again would not wait for more.
-        let seen = stream.peek(room).await?;
-        let seen = room.get_mut(..seen).unwrap_or_default();
+        let seen = stream.peek(space).await?;
+        let seen = space.get_mut(..seen).unwrap_or_default();
         let end = seen.iter().position(|&byte| byte == b'\n');
         let take = end.map_or(seen.len(), |end| end + 1);
         if take == 0 {
@@ -103,11 +103,11 @@ async fn read_line(stream: &mut TcpStream, into: &mut [u8]) -> Result<usize, Hea
             return Ok(filled);
         }
     }
-    Err(HeaderFault::Malformed)
+    Err(HeaderError::Malformed)
 }
 
 /// Reads a whole header.
-fn parse(header: &[u8]) -> Result<Option<SocketAddr>, HeaderFault> {
+fn parse(header: &[u8]) -> Result<Option<SocketAddr>, HeaderError> {
     let config = ParseConfig {
         include_tlvs: false,
         ..ParseConfig::default()
@@ -117,9 +117,9 @@ fn parse(header: &[u8]) -> Result<Option<SocketAddr>, HeaderFault> {
             None => Ok(None),
             Some(address) if address.protocol == Protocol::Stream => Ok(Some(address.source)),
             // Nobody passes datagrams on over TCP.
-            Some(_) => Err(HeaderFault::Malformed),
+            Some(_) => Err(HeaderError::Malformed),
         },
-        Ok(_) | Err(_) => Err(HeaderFault::Malformed),
+        Ok(_) | Err(_) => Err(HeaderError::Malformed),
     }
 }
 
@@ -136,7 +136,7 @@ mod tests {
     }
 
     /// What comes of these bytes when they arrive one by one, and what is left for TLS.
-    async fn arriving(sent: &[u8]) -> Result<(Option<SocketAddr>, Vec<u8>), HeaderFault> {
+    async fn arriving(sent: &[u8]) -> Result<(Option<SocketAddr>, Vec<u8>), HeaderError> {
         use tokio::io::AsyncWriteExt as _;
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut client = TcpStream::connect(listener.local_addr().unwrap())
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_no_header_is_refused() {
+    async fn invalid_headers_are_rejected() {
         let long = [b"PROXY TCP4 ".as_slice(), &[b'1'; 200], b"\r\n"].concat();
         let unknown = [b"PROXY UNKNOWN ".as_slice(), &[b'x'; 200], b"\r\n"].concat();
         let hello = [b"\x16\x03\x01".as_slice(), &[0; 40]].concat();

@@ -3,7 +3,7 @@
 //! A 5xx to a write may be a webhook's, and successes of one class hide failures of the other, so
 //! `gate` sees neither case. Here each class has its own run of failures. A run counts only if a peer
 //! serves the same kind of request without failing it: what a client or a webhook causes fails at
-//! every endpoint. Trials and their backoff are those of [`Gate`]. Bound: [`KINDS`] slots per class.
+//! every endpoint. Trials and their backoff are those of [`OutlierDetector`]. Bound: [`KINDS`] slots per class.
 
 use std::hash::BuildHasher as _;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 use http::StatusCode;
 use sluice_core::request::{RequestInfo, Verb};
 
-use super::endpoint::Endpoint;
-use super::gate::{Gate, Outcome, State};
-use super::spec::ClusterSpec;
-use super::view::View;
+use super::outlier::{Outcome, OutlierDetector, State};
+use crate::upstream::endpoint::Endpoint;
+use crate::upstream::spec::ClusterSpec;
+use crate::upstream::view::View;
 
 /// Kinds share slots by hash; with this many, the few busy kinds of a cluster rarely collide.
 const KINDS: usize = 256;
@@ -39,7 +39,7 @@ pub(crate) enum Class {
 /// A request's class, and the slot of its verb, resource and namespace.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Access {
-    pub(super) class: Class,
+    pub(in crate::upstream) class: Class,
     kind: usize,
 }
 
@@ -68,8 +68,8 @@ impl Access {
 
 /// The recent outcomes of one class at one endpoint.
 #[derive(Debug)]
-pub(super) struct Outcomes {
-    pub(super) gate: Gate,
+pub(in crate::upstream) struct Outcomes {
+    pub(in crate::upstream) outlier: OutlierDetector,
     start: Instant,
     /// Failures since the last success, and the ticks of the first and the last of them.
     run: AtomicU32,
@@ -86,9 +86,9 @@ struct Kind {
 }
 
 impl Outcomes {
-    pub(super) fn new(now: Instant) -> Self {
+    pub(in crate::upstream) fn new(now: Instant) -> Self {
         Outcomes {
-            gate: Gate::new(now),
+            outlier: OutlierDetector::new(now),
             start: now,
             run: AtomicU32::new(0),
             run_first: AtomicU64::new(0),
@@ -125,9 +125,9 @@ impl Outcomes {
             Outcome::Neutral => {}
         }
         // Only the comparison opens the gate, so it is told of trials alone.
-        if !self.gate.is_admitting() {
+        if !self.outlier.is_admitting() {
             let (ejection, breaker) = (&spec.ejection, &spec.breaker);
-            self.gate.observe(outcome, ejection, breaker, now);
+            self.outlier.observe(outcome, ejection, breaker, now);
         }
     }
 
@@ -175,14 +175,14 @@ impl Endpoint {
 
 impl View {
     /// Diverts each class from the endpoints that fail it.
-    pub(super) fn divert(&self, now: Instant) {
+    pub(in crate::upstream) fn divert(&self, now: Instant) {
         let failures_min = self.spec.ejection.consecutive_failures.get();
         for class in [Class::Read, Class::Write] {
             let in_use = || {
                 self.endpoints().filter(|it| {
                     it.is_good(now)
-                        && it.gate.state() == State::Admitting
-                        && it.outcomes(class).gate.is_admitting()
+                        && it.outlier.state() == State::Admitting
+                        && it.outcomes(class).outlier.is_admitting()
                 })
             };
             for endpoint in in_use() {
@@ -195,7 +195,7 @@ impl View {
                         ?class,
                         "endpoint fails requests that others serve; sending that class elsewhere"
                     );
-                    mine.gate.rest(&self.spec.ejection, now);
+                    mine.outlier.eject(&self.spec.ejection, now);
                 }
             }
         }
@@ -207,7 +207,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::upstream::{LoadClass, ProbeState, Tried, Wish};
+    use crate::upstream::{LoadClass, PickCriteria, ProbeState, Tried};
 
     const PODS: Access = write(1);
     const EVENTS: Access = write(2);
@@ -232,7 +232,7 @@ mod tests {
             let spec = ClusterSpec::new("test", ["http://a:1", "http://b:1"].map(String::from));
             let view = View::compile(spec, Default::default(), None).unwrap();
             view.endpoints()
-                .for_each(|it| it.standing.set(ProbeState::Ready));
+                .for_each(|it| it.probe_status.set(ProbeState::Ready));
             let (now, requests) = (Instant::now(), 0);
             Pair {
                 view,
@@ -267,20 +267,20 @@ mod tests {
 
         fn pick(&mut self, access: Access) -> Arc<Endpoint> {
             self.requests += 1;
-            let wish = Wish {
+            let criteria = PickCriteria {
                 access: Some(access),
-                ..Wish::any(LoadClass::Short)
+                ..PickCriteria::any(LoadClass::Short)
             };
-            let random = crate::upstream::pick::mix(self.requests);
+            let random = crate::upstream::balance::pick::mix(self.requests);
             let ticket = self
                 .view
-                .pick(&wish, &mut Tried::default(), random, self.now);
+                .pick(&criteria, &mut Tried::default(), random, self.now);
             Arc::clone(&ticket.unwrap().endpoint)
         }
 
         fn is_diverted(&self) -> bool {
             let mut all = self.view.endpoints();
-            all.any(|it| !it.outcomes(Class::Write).gate.is_admitting())
+            all.any(|it| !it.outcomes(Class::Write).outlier.is_admitting())
         }
     }
 

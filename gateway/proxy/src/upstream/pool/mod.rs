@@ -9,6 +9,13 @@
 //! A request prefers the connections of its own lane. Where these have no room it takes another lane's
 //! at once, and has one opened for those after it: no lane waits, or fails, while another has room.
 
+pub(super) mod connect;
+pub(super) mod credentials;
+pub(super) mod http2;
+pub(super) mod io;
+pub(super) mod replay;
+pub(super) mod send;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
@@ -19,9 +26,9 @@ use parking_lot::Mutex;
 use sluice_core::runtime::lanes::{self, Lane};
 use tokio::sync::Notify;
 
-use super::connect::{Address, ConnectError, Connector};
-use super::http2::{Http2, Http2Driver};
-use super::send::{SendBody, SendFailure};
+use self::connect::{Address, ConnectError, Connector};
+use self::http2::{Http2, Http2Driver};
+use self::send::{SendBody, SendFailure};
 
 /// Connections to one endpoint. kube-apiserver publishes 100 streams when left alone: 25,600
 /// streams are beyond what one apiserver serves.
@@ -51,7 +58,7 @@ struct Inner {
 /// Guards the list's changes, too.
 #[derive(Default)]
 struct Opening {
-    under_way: usize,
+    in_progress: usize,
     /// How many attempts have failed, ever; a waiter gives up on a failure younger than itself.
     failures: u64,
     last_failure: Option<ConnectError>,
@@ -191,7 +198,7 @@ impl Inner {
         if open >= CONNECTIONS_MAX {
             return Err(ConnectError::Full(open));
         }
-        while opening.under_way < wanted.min(CONNECTIONS_MAX - open) {
+        while opening.in_progress < wanted.min(CONNECTIONS_MAX - open) {
             self.open(&mut opening, to, connector);
         }
         Ok(())
@@ -201,7 +208,7 @@ impl Inner {
     #[cold]
     fn open_for_lane(self: &Arc<Self>, to: &Arc<Address>, connector: &Arc<Connector>) {
         let mut opening = self.opening.lock();
-        let is_calm = opening.under_way == 0 && opening.failures == opening.failures_swept;
+        let is_calm = opening.in_progress == 0 && opening.failures == opening.failures_swept;
         if is_calm && self.connections.load().len() < CONNECTIONS_MAX {
             self.open(&mut opening, to, connector);
         }
@@ -213,7 +220,7 @@ impl Inner {
         to: &Arc<Address>,
         connector: &Arc<Connector>,
     ) {
-        opening.under_way += 1;
+        opening.in_progress += 1;
         let inner = Arc::clone(self);
         let (to, connector) = (Arc::clone(to), Arc::clone(connector));
         // A task of its own, so that the connection outlives whoever wanted it first.
@@ -229,7 +236,7 @@ impl Inner {
         generation: u64,
     ) {
         let mut opening = self.opening.lock();
-        opening.under_way -= 1;
+        opening.in_progress -= 1;
         match opened {
             Ok(_) if self.is_shut.load(Ordering::Relaxed) => {}
             Ok((sender, driver)) => {

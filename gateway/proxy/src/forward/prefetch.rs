@@ -3,8 +3,8 @@
 //! An apiserver that is killed has often sent a head whose content never comes. While nothing of
 //! the answer has reached the client, a read can be had elsewhere and a write can be told what
 //! happened; so a head waits for its first content, and a small answer for all of it. A client can
-//! do nothing with a head alone: nobody waits longer for a whole answer. Bounds: [`HELD_MAX`] bytes,
-//! [`FIRST_MAX`] for the first content and [`REST_MAX`] for what follows it;
+//! do nothing with a head alone: nobody waits longer for a whole answer. Bounds: [`PREFETCH_BYTES_MAX`] bytes,
+//! [`FIRST_DATA_TIMEOUT`] for the first content and [`REST_TIMEOUT`] for what follows it;
 //! whatever is there then is passed on. An answer in one frame needs no allocation. It knows
 //! nothing of retries.
 
@@ -19,38 +19,38 @@ use http_body::Body as _;
 use hyper::body::Incoming;
 
 /// Objects are a few KiB. What is longer is not waited for, nor kept for a client that does not read.
-const HELD_MAX: usize = 16 * 1024;
+const PREFETCH_BYTES_MAX: usize = 16 * 1024;
 
 /// A kube-apiserver writes its head with the first content; a pause of this length is its way.
-const FIRST_MAX: Duration = Duration::from_secs(5);
+const FIRST_DATA_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What follows of a small answer is on its way already; a trickle must not be held up for long.
-const REST_MAX: Duration = Duration::from_secs(1);
+const REST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Content that has come and was not handed on yet.
 #[derive(Debug, Default)]
-pub(super) struct Beginning {
+pub(super) struct Prefetched {
     first: Option<Bytes>,
     more: VecDeque<Bytes>,
     trailers: Option<Box<HeaderMap>>,
     bytes: usize,
     /// Nothing more will come.
-    is_over: bool,
+    is_finished: bool,
 }
 
 /// An answer's content, part of it at hand.
 #[derive(Debug)]
-pub(super) struct Opened {
+pub(super) struct UpstreamBody {
     pub(super) incoming: Incoming,
-    pub(super) beginning: Beginning,
+    pub(super) prefetched: Prefetched,
 }
 
-impl Opened {
+impl UpstreamBody {
     /// Takes the content as it comes.
-    pub(super) fn at_once(incoming: Incoming) -> Self {
-        Opened {
+    pub(super) fn streaming(incoming: Incoming) -> Self {
+        UpstreamBody {
             incoming,
-            beginning: Beginning::default(),
+            prefetched: Prefetched::default(),
         }
     }
 
@@ -58,45 +58,46 @@ impl Opened {
     ///
     /// # Errors
     /// The content broke; nothing of it has been handed on.
-    pub(super) async fn held(incoming: Incoming) -> Result<Self, hyper::Error> {
-        let mut opened = Opened::at_once(incoming);
-        let has_begun = |opened: &Opened| opened.beginning.bytes > 0;
+    pub(super) async fn prefetch(incoming: Incoming) -> Result<Self, hyper::Error> {
+        let mut upstream = UpstreamBody::streaming(incoming);
+        let has_begun = |upstream: &UpstreamBody| upstream.prefetched.bytes > 0;
         // Nearly always all of it is there already, and no timer is set.
-        let done = std::future::poll_fn(|cx| Poll::Ready(opened.poll_held(cx, |_| false))).await;
+        let done =
+            std::future::poll_fn(|cx| Poll::Ready(upstream.poll_prefetch(cx, |_| false))).await;
         if let Poll::Ready(done) = done {
-            return done.map(|()| opened);
+            return done.map(|()| upstream);
         }
-        let first = std::future::poll_fn(|cx| opened.poll_held(cx, has_begun));
-        if let Ok(first) = tokio::time::timeout(FIRST_MAX, first).await {
+        let first = std::future::poll_fn(|cx| upstream.poll_prefetch(cx, has_begun));
+        if let Ok(first) = tokio::time::timeout(FIRST_DATA_TIMEOUT, first).await {
             first?;
-            let rest = std::future::poll_fn(|cx| opened.poll_held(cx, |_| false));
-            if let Ok(rest) = tokio::time::timeout(REST_MAX, rest).await {
+            let rest = std::future::poll_fn(|cx| upstream.poll_prefetch(cx, |_| false));
+            if let Ok(rest) = tokio::time::timeout(REST_TIMEOUT, rest).await {
                 rest?;
             }
         }
-        Ok(opened)
+        Ok(upstream)
     }
 
     /// Ready when all is there, too much is there, or `is_enough`.
-    fn poll_held(
+    fn poll_prefetch(
         &mut self,
         cx: &mut Context<'_>,
-        is_enough: impl Fn(&Opened) -> bool,
+        is_enough: impl Fn(&UpstreamBody) -> bool,
     ) -> Poll<Result<(), hyper::Error>> {
         loop {
-            let is_all = self.beginning.is_over || self.incoming.is_end_stream();
-            let is_full = self.beginning.bytes >= HELD_MAX;
-            if is_all || is_full || self.is_whole() || is_enough(self) {
+            let is_all = self.prefetched.is_finished || self.incoming.is_end_stream();
+            let is_full = self.prefetched.bytes >= PREFETCH_BYTES_MAX;
+            if is_all || is_full || self.is_complete() || is_enough(self) {
                 return Poll::Ready(Ok(()));
             }
             match ready!(Pin::new(&mut self.incoming).poll_frame(cx)) {
-                None => self.beginning.is_over = true,
+                None => self.prefetched.is_finished = true,
                 Some(Err(error)) => return Poll::Ready(Err(error)),
                 Some(Ok(frame)) => match frame.into_data() {
-                    Ok(data) => self.beginning.push(data),
+                    Ok(data) => self.prefetched.push(data),
                     Err(frame) => {
-                        self.beginning.trailers = frame.into_trailers().ok().map(Box::new);
-                        self.beginning.is_over = true;
+                        self.prefetched.trailers = frame.into_trailers().ok().map(Box::new);
+                        self.prefetched.is_finished = true;
                     }
                 },
             }
@@ -104,22 +105,22 @@ impl Opened {
     }
 
     /// Whether as much has come as the head has said; a break after that takes nothing away.
-    pub(super) fn is_whole(&self) -> bool {
+    pub(super) fn is_complete(&self) -> bool {
         self.incoming.size_hint().exact() == Some(0)
     }
 
     /// Whether nothing more will come from the upstream.
-    pub(super) fn is_over(&self) -> bool {
-        self.beginning.is_over || self.incoming.is_end_stream()
+    pub(super) fn is_finished(&self) -> bool {
+        self.prefetched.is_finished || self.incoming.is_end_stream()
     }
 
     /// Whether everything has been handed on.
-    pub(super) fn is_spent(&self) -> bool {
-        self.is_over() && self.beginning.first.is_none() && self.beginning.trailers.is_none()
+    pub(super) fn is_drained(&self) -> bool {
+        self.is_finished() && self.prefetched.first.is_none() && self.prefetched.trailers.is_none()
     }
 }
 
-impl Beginning {
+impl Prefetched {
     fn push(&mut self, data: Bytes) {
         if data.is_empty() {
             return;

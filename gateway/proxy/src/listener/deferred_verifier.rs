@@ -20,17 +20,17 @@ const CHAIN_BYTES_MAX: usize = 12 * 1024;
 
 /// Hands everything but the verdict on the chain to a verifier that would judge it.
 #[derive(Debug)]
-pub(super) struct Unjudged {
+pub(super) struct DeferredVerifier {
     strict: Arc<dyn ClientCertVerifier>,
 }
 
-impl Unjudged {
+impl DeferredVerifier {
     pub(super) fn new(strict: Arc<dyn ClientCertVerifier>) -> Self {
-        Unjudged { strict }
+        DeferredVerifier { strict }
     }
 }
 
-impl ClientCertVerifier for Unjudged {
+impl ClientCertVerifier for DeferredVerifier {
     fn offer_client_auth(&self) -> bool {
         true
     }

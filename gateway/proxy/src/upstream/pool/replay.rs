@@ -2,8 +2,8 @@
 //!
 //! Frames pass as they come and as fast as the endpoint takes them; beside that, their bytes (by
 //! reference count) are kept until the response head has come. A replay begins with what is kept
-//! and goes on with what the client has still to send. Bounds: [`KEPT_MAX`] for one request,
-//! [`Keeper`] for all of a cluster; beyond either nothing is kept and nothing replayed, the
+//! and goes on with what the client has still to send. Bounds: [`REQUEST_BYTES_MAX`] for one request,
+//! [`ReplayMemory`] for all of a cluster; beyond either nothing is kept and nothing replayed, the
 //! content itself still passes. Trailers do not: Go ends a connection on which they come for a stream
 //! that it has answered, and hands on none that were not announced.
 
@@ -19,29 +19,29 @@ use parking_lot::Mutex;
 use sluice_core::body::{Body, BodyError};
 
 /// kube-apiserver refuses larger request bodies.
-const KEPT_MAX: usize = 3 * 1024 * 1024;
+const REQUEST_BYTES_MAX: usize = 3 * 1024 * 1024;
 
 /// All kept bodies of a cluster: a burst of two hundred ordinary writes of 300 KB.
-const KEPT_ALL_MAX: usize = 64 * 1024 * 1024;
+const CLUSTER_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// What it takes to keep a frame, however little it holds.
 const FRAME_BYTES_MIN: usize = 96;
 
 /// Counts the bytes kept by all requests of a cluster.
 #[derive(Debug, Default)]
-pub(crate) struct Keeper {
+pub(crate) struct ReplayMemory {
     bytes: AtomicUsize,
 }
 
 /// The forwarder's side: decides how long to keep, and makes the content anew.
 #[derive(Debug)]
-pub(crate) struct Kept {
+pub(crate) struct ReplayBuffer {
     shared: Arc<Mutex<Shared>>,
 }
 
 /// The connection's side: the content, from its beginning.
 #[derive(Debug)]
-pub(crate) struct KeptBody {
+pub(crate) struct ReplayBody {
     shared: Arc<Mutex<Shared>>,
     /// Only the youngest attempt may read.
     attempt: u32,
@@ -55,94 +55,96 @@ struct Shared {
     /// it has still to send are all there are.
     position: usize,
     bytes: usize,
-    is_keeping: bool,
+    is_buffering: bool,
     is_lost: bool,
     /// The client's end has come.
     is_ended: bool,
     attempt: u32,
-    keeper: Arc<Keeper>,
+    replay_memory: Arc<ReplayMemory>,
 }
 
-impl Kept {
+impl ReplayBuffer {
     /// Takes the client's content.
-    pub(crate) fn new(body: Body, keeper: Arc<Keeper>) -> Self {
+    pub(crate) fn new(body: Body, replay_memory: Arc<ReplayMemory>) -> Self {
         let shared = Shared {
             rest: body,
             frames: VecDeque::new(),
             position: 0,
             bytes: 0,
-            is_keeping: true,
+            is_buffering: true,
             is_lost: false,
             is_ended: false,
             attempt: 0,
-            keeper,
+            replay_memory,
         };
-        Kept {
+        ReplayBuffer {
             shared: Arc::new(Mutex::new(shared)),
         }
     }
 
     /// The content for one more attempt; earlier ones can read no further. `None` when some of it
     /// is gone.
-    pub(crate) fn attempt(&self) -> Option<KeptBody> {
+    pub(crate) fn attempt(&self) -> Option<ReplayBody> {
         let mut shared = self.shared.lock();
         if shared.is_lost {
             return None;
         }
         shared.attempt += 1;
         shared.position = 0;
-        Some(KeptBody {
+        Some(ReplayBody {
             shared: Arc::clone(&self.shared),
             attempt: shared.attempt,
         })
     }
 
     /// Whether the client has sent all of it.
-    pub(crate) fn is_read(&self) -> bool {
+    pub(crate) fn is_received(&self) -> bool {
         let shared = self.shared.lock();
         shared.is_ended || shared.rest.is_end_stream()
     }
 
     /// Whether one more attempt could be made.
-    pub(crate) fn is_there(&self) -> bool {
+    pub(crate) fn is_replayable(&self) -> bool {
         !self.shared.lock().is_lost
     }
 
     /// No further attempt will be made.
-    pub(crate) fn forget(&self) {
-        self.shared.lock().stop_keeping();
+    pub(crate) fn release(&self) {
+        self.shared.lock().stop_buffering();
     }
 }
 
 impl Shared {
-    fn keep(&mut self, data: &Bytes) {
-        if !self.is_keeping {
+    fn buffer(&mut self, data: &Bytes) {
+        if !self.is_buffering {
             self.is_lost = true;
             return;
         }
         let cost = data.len().max(FRAME_BYTES_MIN);
-        let all = self.keeper.bytes.fetch_add(cost, Ordering::Relaxed);
+        let all = self.replay_memory.bytes.fetch_add(cost, Ordering::Relaxed);
         self.bytes += cost;
         self.frames.push_back(data.clone());
         self.position = self.frames.len();
-        if self.bytes > KEPT_MAX || all + cost > KEPT_ALL_MAX {
-            self.stop_keeping();
+        if self.bytes > REQUEST_BYTES_MAX || all + cost > CLUSTER_BYTES_MAX {
+            self.stop_buffering();
         }
     }
 
     /// Lets go of what has been sent; what has not been still passes.
-    fn stop_keeping(&mut self) {
-        self.is_keeping = false;
+    fn stop_buffering(&mut self) {
+        self.is_buffering = false;
         self.is_lost |= self.position > 0;
         self.frames.drain(..self.position.min(self.frames.len()));
         self.position = 0;
-        self.keeper.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.replay_memory
+            .bytes
+            .fetch_sub(self.bytes, Ordering::Relaxed);
         self.bytes = 0;
     }
 
     /// The next frame that an earlier attempt has read already.
-    fn next_kept(&mut self) -> Option<Bytes> {
-        if !self.is_keeping {
+    fn next_buffered(&mut self) -> Option<Bytes> {
+        if !self.is_buffering {
             let next = self.frames.pop_front();
             self.is_lost |= next.is_some();
             return next;
@@ -155,12 +157,12 @@ impl Shared {
 
 impl Drop for Shared {
     fn drop(&mut self) {
-        self.stop_keeping();
+        self.stop_buffering();
     }
 }
 
-impl KeptBody {
-    pub(super) fn poll_next(
+impl ReplayBody {
+    pub(in crate::upstream) fn poll_next(
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
@@ -168,13 +170,13 @@ impl KeptBody {
         if shared.attempt != self.attempt {
             return Poll::Ready(Some(Err(BodyError::Cut("sent again elsewhere"))));
         }
-        if let Some(data) = shared.next_kept() {
+        if let Some(data) = shared.next_buffered() {
             return Poll::Ready(Some(Ok(Frame::data(data))));
         }
         match Pin::new(&mut shared.rest).poll_frame(cx) {
             Poll::Ready(Some(Ok(frame))) => match frame.into_data() {
                 Ok(data) => {
-                    shared.keep(&data);
+                    shared.buffer(&data);
                     Poll::Ready(Some(Ok(Frame::data(data))))
                 }
                 Err(_trailers) => {
@@ -189,12 +191,12 @@ impl KeptBody {
         }
     }
 
-    pub(super) fn is_over(&self) -> bool {
+    pub(in crate::upstream) fn is_finished(&self) -> bool {
         let shared = self.shared.lock();
         shared.frames.len() <= shared.position && shared.rest.is_end_stream()
     }
 
-    pub(super) fn size(&self) -> SizeHint {
+    pub(in crate::upstream) fn size(&self) -> SizeHint {
         let shared = self.shared.lock();
         if shared.is_lost || !shared.frames.is_empty() {
             return SizeHint::default();
@@ -212,15 +214,15 @@ mod tests {
     use super::*;
     use crate::upstream::SendBody;
 
-    fn kept(frames: &[&'static [u8]]) -> (Kept, Arc<Keeper>) {
+    fn replay(frames: &[&'static [u8]]) -> (ReplayBuffer, Arc<ReplayMemory>) {
         let frames: Vec<_> = frames
             .iter()
             .map(|f| Ok::<_, BodyError>(Frame::data(Bytes::from_static(f))))
             .collect();
         let body = StreamBody::new(stream::iter(frames));
-        let keeper = Arc::new(Keeper::default());
-        let kept = Kept::new(Body::boxed(body), Arc::clone(&keeper));
-        (kept, keeper)
+        let replay_memory = Arc::new(ReplayMemory::default());
+        let replay = ReplayBuffer::new(Body::boxed(body), Arc::clone(&replay_memory));
+        (replay, replay_memory)
     }
 
     fn next(body: &mut SendBody) -> Option<Result<Bytes, BodyError>> {
@@ -236,47 +238,53 @@ mod tests {
 
     #[test]
     fn second_attempt_sends_all_and_the_first_no_more() {
-        let (kept, keeper) = kept(&[b"ab", b"cd", b"ef"]);
-        let mut first = SendBody::Kept(kept.attempt().unwrap());
+        let (replay, replay_memory) = replay(&[b"ab", b"cd", b"ef"]);
+        let mut first = SendBody::Replay(replay.attempt().unwrap());
         assert_eq!(next(&mut first).unwrap().unwrap(), "ab");
         assert_eq!(next(&mut first).unwrap().unwrap(), "cd");
-        let mut second = SendBody::Kept(kept.attempt().unwrap());
+        let mut second = SendBody::Replay(replay.attempt().unwrap());
         assert!(next(&mut first).unwrap().is_err());
         assert_eq!(rest(&mut second), b"abcdef");
-        assert_eq!(keeper.bytes.load(Ordering::Relaxed), 3 * FRAME_BYTES_MIN);
-        kept.forget();
-        assert_eq!(keeper.bytes.load(Ordering::Relaxed), 0);
-        assert!(kept.attempt().is_none());
+        assert_eq!(
+            replay_memory.bytes.load(Ordering::Relaxed),
+            3 * FRAME_BYTES_MIN
+        );
+        replay.release();
+        assert_eq!(replay_memory.bytes.load(Ordering::Relaxed), 0);
+        assert!(replay.attempt().is_none());
     }
 
     #[test]
-    fn early_answer_takes_nothing_from_the_replay() {
-        let (kept, _) = kept(&[b"ab", b"cd", b"ef"]);
-        let mut first = SendBody::Kept(kept.attempt().unwrap());
+    fn an_early_response_does_not_truncate_the_replay() {
+        let (replay, _) = replay(&[b"ab", b"cd", b"ef"]);
+        let mut first = SendBody::Replay(replay.attempt().unwrap());
         next(&mut first);
         next(&mut first);
-        let mut second = SendBody::Kept(kept.attempt().unwrap());
+        let mut second = SendBody::Replay(replay.attempt().unwrap());
         assert_eq!(next(&mut second).unwrap().unwrap(), "ab");
-        kept.forget();
+        replay.release();
         assert_eq!(rest(&mut second), b"cdef");
     }
 
     #[test]
-    fn too_much_is_not_kept_and_passes_all_the_same() {
+    fn an_oversized_body_is_sent_but_not_buffered() {
         static MEGABYTE: [u8; 1 << 20] = [0; 1 << 20];
-        let (kept, keeper) = kept(&[&MEGABYTE[..]; 5]);
-        let mut first = SendBody::Kept(kept.attempt().unwrap());
+        let (replay, replay_memory) = replay(&[&MEGABYTE[..]; 5]);
+        let mut first = SendBody::Replay(replay.attempt().unwrap());
         assert_eq!(rest(&mut first).len(), 5 << 20);
-        assert_eq!(keeper.bytes.load(Ordering::Relaxed), 0);
-        assert!(kept.attempt().is_none());
+        assert_eq!(replay_memory.bytes.load(Ordering::Relaxed), 0);
+        assert!(replay.attempt().is_none());
     }
 
     #[test]
-    fn unread_content_is_never_lost() {
-        let (kept, _) = kept(&[b"ab"]);
-        let unsent = kept.attempt().unwrap();
-        kept.forget();
+    fn an_unread_body_stays_replayable() {
+        let (replay, _) = replay(&[b"ab"]);
+        let unsent = replay.attempt().unwrap();
+        replay.release();
         drop(unsent);
-        assert_eq!(rest(&mut SendBody::Kept(kept.attempt().unwrap())), b"ab");
+        assert_eq!(
+            rest(&mut SendBody::Replay(replay.attempt().unwrap())),
+            b"ab"
+        );
     }
 }

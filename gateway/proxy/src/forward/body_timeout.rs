@@ -11,17 +11,17 @@ use tokio::time::{Instant, Sleep};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
 /// See the module.
-pub(super) struct Patience {
+pub(super) struct BodyTimeout {
     pause_max: Option<Duration>,
     pause: Option<Pin<Box<Sleep>>>,
     is_waiting: bool,
     closing: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
 }
 
-impl Patience {
+impl BodyTimeout {
     /// For an answer that ends.
     pub(super) fn of(pause_max: Duration) -> Self {
-        Patience {
+        BodyTimeout {
             pause_max: Some(pause_max),
             pause: None,
             is_waiting: false,
@@ -31,7 +31,7 @@ impl Patience {
 
     /// For an answer that may be silent for hours, such as a log that is followed.
     pub(super) fn until(closing: CancellationToken) -> Self {
-        Patience {
+        BodyTimeout {
             pause_max: None,
             pause: None,
             is_waiting: false,
@@ -40,17 +40,17 @@ impl Patience {
     }
 
     /// Whether silence is no fault.
-    pub(super) fn is_for_ever(&self) -> bool {
+    pub(super) fn is_unlimited(&self) -> bool {
         self.pause_max.is_none()
     }
 
     /// Something has come.
-    pub(super) fn renew(&mut self) {
+    pub(super) fn reset(&mut self) {
         self.is_waiting = false;
     }
 
     /// Nothing has come yet; the reason to wait no longer, if there is one.
-    pub(super) fn poll_over(&mut self, cx: &mut Context<'_>) -> Poll<&'static str> {
+    pub(super) fn poll_expired(&mut self, cx: &mut Context<'_>) -> Poll<&'static str> {
         if let Some(closing) = &mut self.closing
             && closing.as_mut().poll(cx).is_ready()
         {

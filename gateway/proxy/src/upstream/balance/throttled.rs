@@ -18,7 +18,7 @@ const TIME_BITS: u32 = 40;
 
 /// See the module.
 #[derive(Debug)]
-pub(super) struct Busy {
+pub(in crate::upstream) struct ThrottledCallers {
     base: Instant,
     /// When the last one of all may come back.
     last: AtomicU64,
@@ -26,9 +26,9 @@ pub(super) struct Busy {
     slots: Box<[AtomicU64]>,
 }
 
-impl Busy {
-    pub(super) fn new(now: Instant) -> Self {
-        Busy {
+impl ThrottledCallers {
+    pub(in crate::upstream) fn new(now: Instant) -> Self {
+        ThrottledCallers {
             base: now,
             last: AtomicU64::new(0),
             slots: (0..CALLERS_MAX).map(|_| AtomicU64::new(0)).collect(),
@@ -36,7 +36,7 @@ impl Busy {
     }
 
     /// Takes note of an answer.
-    pub(super) fn tell(&self, caller: u64, wait: Duration, now: Instant) {
+    pub(in crate::upstream) fn insert(&self, caller: u64, wait: Duration, now: Instant) {
         let until = self.millis(now + wait.min(WAIT_MAX));
         self.last.fetch_max(until, Ordering::Relaxed);
         if let Some(slot) = self.slot(caller) {
@@ -45,19 +45,19 @@ impl Busy {
     }
 
     /// Whether anybody is to stay away: nearly always nobody.
-    pub(super) fn has_any(&self, now: Instant) -> bool {
+    pub(in crate::upstream) fn has_any(&self, now: Instant) -> bool {
         let last = self.last.load(Ordering::Relaxed);
         last != 0 && self.millis(now) < last
     }
 
     /// Whether that one is.
-    pub(super) fn has(&self, caller: u64, now: Instant) -> bool {
+    pub(in crate::upstream) fn contains(&self, caller: u64, now: Instant) -> bool {
         let Some(slot) = self.slot(caller) else {
             return false;
         };
-        let told = slot.load(Ordering::Relaxed);
-        let until = told & ((1 << TIME_BITS) - 1);
-        told != 0 && told & !((1 << TIME_BITS) - 1) == tag(caller) && self.millis(now) < until
+        let entry = slot.load(Ordering::Relaxed);
+        let until = entry & ((1 << TIME_BITS) - 1);
+        entry != 0 && entry & !((1 << TIME_BITS) - 1) == tag(caller) && self.millis(now) < until
     }
 
     fn millis(&self, now: Instant) -> u64 {
@@ -66,8 +66,8 @@ impl Busy {
     }
 
     fn slot(&self, caller: u64) -> Option<&AtomicU64> {
-        let place = caller % (CALLERS_MAX as u64);
-        self.slots.get(usize::try_from(place).ok()?)
+        let index = caller % (CALLERS_MAX as u64);
+        self.slots.get(usize::try_from(index).ok()?)
     }
 }
 
@@ -82,15 +82,15 @@ mod tests {
     #[test]
     fn one_caller_stays_away_for_its_time_and_no_other() {
         let now = Instant::now();
-        let busy = Busy::new(now);
+        let throttled = ThrottledCallers::new(now);
         let (alice, bob) = (5 << 40 | 1, 6 << 40 | 1);
-        assert!(!busy.has_any(now) && !busy.has(alice, now));
-        busy.tell(alice, Duration::from_secs(2), now);
-        assert!(busy.has_any(now) && busy.has(alice, now));
-        assert!(!busy.has(bob, now));
+        assert!(!throttled.has_any(now) && !throttled.contains(alice, now));
+        throttled.insert(alice, Duration::from_secs(2), now);
+        assert!(throttled.has_any(now) && throttled.contains(alice, now));
+        assert!(!throttled.contains(bob, now));
         let later = now + Duration::from_secs(2);
-        assert!(!busy.has_any(later) && !busy.has(alice, later));
-        busy.tell(alice, Duration::from_secs(9_999), now);
-        assert!(!busy.has(alice, now + WAIT_MAX));
+        assert!(!throttled.has_any(later) && !throttled.contains(alice, later));
+        throttled.insert(alice, Duration::from_secs(9_999), now);
+        assert!(!throttled.contains(alice, now + WAIT_MAX));
     }
 }

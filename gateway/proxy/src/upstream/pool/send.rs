@@ -10,7 +10,7 @@ use http_body::{Body as HttpBody, Frame, SizeHint};
 use hyper::body::Incoming;
 use sluice_core::body::BodyError;
 
-use super::kept::KeptBody;
+use super::replay::ReplayBody;
 
 /// Distinct header names of a response, which may come from a pod. Inserting into a `HeaderMap` that
 /// thousands of names have filled would panic.
@@ -22,7 +22,7 @@ pub(crate) enum SendBody {
     Empty,
     Full(Bytes),
     /// The client's, kept as long as it may have to be sent again.
-    Kept(KeptBody),
+    Replay(ReplayBody),
 }
 
 impl HttpBody for SendBody {
@@ -41,7 +41,7 @@ impl HttpBody for SendBody {
                 *this = SendBody::Empty;
                 Poll::Ready(Some(Ok(Frame::data(bytes))))
             }
-            SendBody::Kept(kept) => kept.poll_next(cx),
+            SendBody::Replay(replay) => replay.poll_next(cx),
         }
     }
 
@@ -49,7 +49,7 @@ impl HttpBody for SendBody {
         match self {
             SendBody::Empty => true,
             SendBody::Full(bytes) => bytes.is_empty(),
-            SendBody::Kept(kept) => kept.is_over(),
+            SendBody::Replay(replay) => replay.is_finished(),
         }
     }
 
@@ -57,7 +57,7 @@ impl HttpBody for SendBody {
         match self {
             SendBody::Empty => SizeHint::with_exact(0),
             SendBody::Full(bytes) => SizeHint::with_exact(bytes.len() as u64),
-            SendBody::Kept(kept) => kept.size(),
+            SendBody::Replay(replay) => replay.size(),
         }
     }
 }
@@ -104,7 +104,7 @@ impl From<hyper::Error> for SendFailure {
     }
 }
 
-pub(super) fn check_response(
+pub(in crate::upstream) fn check_response(
     response: Response<Incoming>,
 ) -> Result<Response<Incoming>, SendFailure> {
     if response.headers().keys_len() > HEADER_NAMES_MAX {

@@ -11,11 +11,11 @@ use http::{HeaderMap, HeaderName, StatusCode};
 use parking_lot::Mutex;
 use sluice_core::status::ORIGIN_HEADER;
 
-use super::cluster::Cluster;
-use super::endpoint::Endpoint;
-use super::health::ProbeState;
-use super::spec::DiscoverySpec;
-use super::view::View;
+use super::probe::ProbeState;
+use crate::upstream::cluster::Cluster;
+use crate::upstream::endpoint::Endpoint;
+use crate::upstream::spec::DiscoverySpec;
+use crate::upstream::view::View;
 
 /// A gateway returns 508 to a request with this header instead of forwarding it.
 pub const APISERVERS_ONLY: HeaderName = HeaderName::from_static("x-sluice-apiservers-only");
@@ -40,14 +40,14 @@ pub enum Access {
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(super) struct Peer {
+pub(in crate::upstream) struct Peer {
     kind: AtomicU8,
     access: Mutex<Access>,
 }
 
 impl Peer {
     /// Records the response to a request with [`APISERVERS_ONLY`].
-    pub(super) fn identify(&self, status: StatusCode, headers: &HeaderMap) {
+    pub(in crate::upstream) fn identify(&self, status: StatusCode, headers: &HeaderMap) {
         let kind = if is_from_gateway(status, headers) {
             GATEWAY
         } else if headers.contains_key("audit-id") {
@@ -58,7 +58,7 @@ impl Peer {
         self.kind.store(kind, Ordering::Relaxed);
     }
 
-    pub(super) fn is_gateway(&self) -> bool {
+    pub(in crate::upstream) fn is_gateway(&self) -> bool {
         self.kind() == GATEWAY
     }
 
@@ -74,29 +74,31 @@ fn is_from_gateway(status: StatusCode, headers: &HeaderMap) -> bool {
 impl View {
     /// Whether the endpoint is a gateway among apiservers. A cluster that consists of gateways alone
     /// is a deliberate chain.
-    pub(super) fn excludes(&self, endpoint: &Endpoint) -> bool {
-        endpoint.standing.peer.is_gateway()
+    pub(in crate::upstream) fn excludes(&self, endpoint: &Endpoint) -> bool {
+        endpoint.probe_status.peer.is_gateway()
             && (matches!(self.spec.discovery, Some(DiscoverySpec::Kubernetes { .. }))
-                || self.endpoints().any(|it| it.standing.peer.kind() >= SERVER))
+                || self
+                    .endpoints()
+                    .any(|it| it.probe_status.peer.kind() >= SERVER))
     }
 }
 
 impl Endpoint {
     fn is_checkable(&self) -> bool {
         matches!(
-            self.standing.get(),
+            self.probe_status.get(),
             ProbeState::Ready | ProbeState::Unjudged
-        ) && self.standing.peer.kind() == KUBE_APISERVER
+        ) && self.probe_status.peer.kind() == KUBE_APISERVER
     }
 
     /// `None` while the endpoint is down.
     fn access(&self) -> Option<Access> {
-        match self.standing.get() {
+        match self.probe_status.get() {
             ProbeState::Unprobed | ProbeState::Unready => None,
-            ProbeState::Refusing if self.standing.is_unauthorized() => Some(Access::Rejected(
+            ProbeState::Refusing if self.probe_status.is_unauthorized() => Some(Access::Rejected(
                 "it returns 401 to the gateway's credential".to_owned(),
             )),
-            _ if self.is_checkable() => Some(self.standing.peer.access.lock().clone()),
+            _ if self.is_checkable() => Some(self.probe_status.peer.access.lock().clone()),
             _ => Some(Access::Accepted),
         }
     }
@@ -108,7 +110,7 @@ impl Cluster {
     pub fn is_gateway(&self, endpoint: &str) -> bool {
         let view = self.view();
         let mut all = view.endpoints();
-        all.any(|it| &*it.id == endpoint && it.standing.peer.is_gateway())
+        all.any(|it| &*it.id == endpoint && it.probe_status.peer.is_gateway())
     }
 
     /// Whether the endpoint is a gateway that gets no requests for that reason.
@@ -130,7 +132,7 @@ impl Cluster {
     /// Records the result of a check. It does not affect which endpoint gets a request.
     pub fn set_access(&self, endpoint: &str, access: Access) {
         if let Some(found) = self.view().endpoints().find(|it| &*it.id == endpoint) {
-            *found.standing.peer.access.lock() = access;
+            *found.probe_status.peer.access.lock() = access;
         }
     }
 

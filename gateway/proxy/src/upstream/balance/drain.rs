@@ -8,19 +8,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicUsize, Ordering};
 use std::time::Instant;
 
-use super::cluster::Cluster;
-use super::divert::Class;
-use super::endpoint::{Endpoint, GateView};
-use super::view::View;
+use crate::upstream::cluster::Cluster;
+use crate::upstream::endpoint::{Endpoint, GateView};
+use crate::upstream::health::divert::Class;
+use crate::upstream::view::View;
 
 /// In how many looks, a second apart, a drained endpoint loses its watches.
-const LOOKS: usize = 10;
+const TICKS: usize = 10;
 
 /// The part of its normal share that an endpoint gets.
 #[derive(Debug)]
-pub(super) struct Allowance {
+pub(in crate::upstream) struct Allowance {
     percent: AtomicU8,
-    looks_left: AtomicUsize,
+    ticks_left: AtomicUsize,
 }
 
 /// Which requests an endpoint gets, apart from its health.
@@ -41,23 +41,23 @@ impl Default for Allowance {
     fn default() -> Self {
         Allowance {
             percent: AtomicU8::new(100),
-            looks_left: AtomicUsize::new(LOOKS),
+            ticks_left: AtomicUsize::new(TICKS),
         }
     }
 }
 
 impl Allowance {
-    pub(super) fn percent(&self) -> u8 {
+    pub(in crate::upstream) fn percent(&self) -> u8 {
         self.percent.load(Ordering::Relaxed)
     }
 
-    pub(super) fn is_drained(&self) -> bool {
+    pub(in crate::upstream) fn is_drained(&self) -> bool {
         self.percent() == 0
     }
 
     /// A drained endpoint keeps its share. At the least share, one use as the last resort would cost
     /// it thousands of turns after the drain.
-    pub(super) fn scale(&self, share: u32) -> u32 {
+    pub(in crate::upstream) fn scale(&self, share: u32) -> u32 {
         let scaled = match self.percent() {
             0 => return share,
             percent => u64::from(share) * u64::from(percent) / 100,
@@ -73,36 +73,36 @@ impl Cluster {
         let show = |it: &Arc<Endpoint>| EndpointUse {
             id: Arc::clone(&it.id),
             admitting_percent: it.allowance.percent(),
-            reads: it.outcomes(Class::Read).gate.state().into(),
-            writes: it.outcomes(Class::Write).gate.state().into(),
+            reads: it.outcomes(Class::Read).outlier.state().into(),
+            writes: it.outcomes(Class::Write).outlier.state().into(),
         };
         self.view().endpoints().map(show).collect()
     }
 }
 
 impl View {
-    pub(super) fn allow(&self, percents: &BTreeMap<String, u8>, now: Instant) {
+    pub(in crate::upstream) fn allow(&self, percents: &BTreeMap<String, u8>, now: Instant) {
         for endpoint in self.endpoints() {
             let percent = percents.get(&*endpoint.id).map_or(100, |it| *it.min(&100));
             let before = endpoint.allowance.percent.swap(percent, Ordering::Relaxed);
             // It has probably been restarted, and has no watches.
             if before == 0 && percent > 0 {
-                endpoint.pace.come_back(now);
+                endpoint.schedule.mark_returned(now);
             }
         }
     }
 
     /// Closes a part of the watches of drained endpoints, if they have somewhere else to go.
-    pub(super) fn drain_watches(&self, now: Instant) {
+    pub(in crate::upstream) fn drain_watches(&self, now: Instant) {
         let has_other = self.endpoints().any(|it| it.is_good(now));
         for endpoint in self.endpoints() {
-            let looks_left = &endpoint.allowance.looks_left;
+            let ticks_left = &endpoint.allowance.ticks_left;
             if !has_other || !endpoint.allowance.is_drained() {
-                looks_left.store(LOOKS, Ordering::Relaxed);
-            } else if let left @ 1.. = looks_left.load(Ordering::Relaxed) {
-                looks_left.store(left - 1, Ordering::Relaxed);
+                ticks_left.store(TICKS, Ordering::Relaxed);
+            } else if let left @ 1.. = ticks_left.load(Ordering::Relaxed) {
+                ticks_left.store(left - 1, Ordering::Relaxed);
                 let watches = &endpoint.watches;
-                watches.ask(watches.count().div_ceil(left));
+                watches.close_oldest(watches.count().div_ceil(left));
             }
         }
     }
@@ -111,7 +111,8 @@ impl View {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::upstream::{ClusterSpec, LoadClass, ProbeState, Tried, Wish, pick};
+    use crate::upstream::balance::pick;
+    use crate::upstream::{ClusterSpec, LoadClass, PickCriteria, ProbeState, Tried};
 
     #[test]
     fn a_drained_endpoint_is_the_last_resort_and_loses_its_watches() {
@@ -119,10 +120,10 @@ mod tests {
         spec.slow_start = std::time::Duration::ZERO;
         let view = View::compile(spec, Default::default(), None).unwrap();
         let [a, b] = [0, 1].map(|at| view.endpoints().nth(at).unwrap());
-        let (now, wish) = (Instant::now(), Wish::any(LoadClass::Short));
+        let (now, criteria) = (Instant::now(), PickCriteria::any(LoadClass::Short));
         let allow = |percent| view.allow(&[("http://a:1".to_owned(), percent)].into(), now);
         let is_a = |tried: &mut Tried, n| {
-            let ticket = view.pick(&wish, tried, pick::mix(n), now).unwrap();
+            let ticket = view.pick(&criteria, tried, pick::mix(n), now).unwrap();
             Arc::ptr_eq(&ticket.endpoint, a)
         };
         let at_a = || {
@@ -131,19 +132,19 @@ mod tests {
                 .count()
         };
         let _watches: Vec<_> = (0..100).map(|_| a.watches.register()).collect();
-        a.standing.set(ProbeState::Ready);
-        b.standing.set(ProbeState::Unready);
+        a.probe_status.set(ProbeState::Ready);
+        b.probe_status.set(ProbeState::Unready);
         allow(0);
         let mut tried = Tried::default();
         assert_eq!([0, 1].map(|n| is_a(&mut tried, n)), [false, true]);
         view.drain_watches(now);
         assert_eq!(a.watches.count(), 100, "they have nowhere to go");
 
-        b.standing.set(ProbeState::Ready);
+        b.probe_status.set(ProbeState::Ready);
         assert_eq!(at_a(), 0);
         view.drain_watches(now);
         assert_eq!(a.watches.count(), 90);
-        (1..LOOKS).for_each(|_| view.drain_watches(now));
+        (1..TICKS).for_each(|_| view.drain_watches(now));
         assert_eq!(a.watches.count(), 0);
 
         allow(25);

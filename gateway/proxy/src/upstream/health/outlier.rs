@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use parking_lot::Mutex;
 use sluice_ratelimit::{Breaker, BreakerPolicy, Epoch, FailureRatio, Moment, Pass, Percent};
 
-use super::spec::{BreakerSpec, EjectionSpec};
+use crate::upstream::spec::{BreakerSpec, EjectionSpec};
 
 /// The longest ejection, and how long an endpoint must stay healthy for its next one to be short.
 const EJECTION_MAX: Duration = Duration::from_secs(60);
@@ -46,7 +46,7 @@ pub(crate) enum Outcome {
 
 /// See the module.
 #[derive(Debug)]
-pub(crate) struct Gate {
+pub(crate) struct OutlierDetector {
     breaker: Breaker,
     epoch: Epoch,
     /// The end of the current [`WINDOW`], as the nanoseconds of a [`Moment`].
@@ -71,9 +71,9 @@ pub(crate) enum State {
     Trial,
 }
 
-impl Gate {
+impl OutlierDetector {
     pub(crate) fn new(now: Instant) -> Self {
-        Gate {
+        OutlierDetector {
             breaker: Breaker::new(),
             epoch: Epoch::new(now),
             window_ends: AtomicU64::new(0),
@@ -91,12 +91,12 @@ impl Gate {
     }
 
     /// Whether it is neither ejected nor on trial. Takes no lock.
-    pub(super) fn is_admitting(&self) -> bool {
+    pub(in crate::upstream) fn is_admitting(&self) -> bool {
         self.breaker.is_closed()
     }
 
-    /// Whether [`Gate::enter`] would let a request through.
-    pub(crate) fn is_open(&self, now: Instant) -> bool {
+    /// Whether [`OutlierDetector::enter`] would let a request through.
+    pub(crate) fn is_available(&self, now: Instant) -> bool {
         self.breaker.is_closed() || self.breaker.may_admit(&TRIALS, self.epoch.moment(now))
     }
 
@@ -137,7 +137,7 @@ impl Gate {
     }
 
     /// Ejects an admitting endpoint although its requests succeed.
-    pub(super) fn rest(&self, ejection: &EjectionSpec, now: Instant) {
+    pub(in crate::upstream) fn eject(&self, ejection: &EjectionSpec, now: Instant) {
         let now = self.epoch.moment(now);
         let mut history = self.history.lock();
         if self.breaker.is_closed() {
@@ -229,109 +229,109 @@ fn ratio(spec: &BreakerSpec) -> Option<FailureRatio> {
 mod tests {
     use super::*;
 
-    fn fail(gate: &Gate, times: usize, now: Instant) {
+    fn fail(outlier: &OutlierDetector, times: usize, now: Instant) {
         for _ in 0..times {
             let spec = (EjectionSpec::default(), BreakerSpec::default());
-            gate.observe(Outcome::Failure, &spec.0, &spec.1, now);
+            outlier.observe(Outcome::Failure, &spec.0, &spec.1, now);
         }
     }
 
-    fn succeed(gate: &Gate, now: Instant) -> bool {
+    fn succeed(outlier: &OutlierDetector, now: Instant) -> bool {
         let spec = (EjectionSpec::default(), BreakerSpec::default());
-        gate.observe(Outcome::Success, &spec.0, &spec.1, now)
+        outlier.observe(Outcome::Success, &spec.0, &spec.1, now)
     }
 
     #[test]
     fn failures_in_a_row_eject_and_one_trial_readmits() {
-        let (gate, start) = (Gate::new(Instant::now()), Instant::now());
-        fail(&gate, 4, start);
-        succeed(&gate, start);
-        fail(&gate, 4, start);
+        let (outlier, start) = (OutlierDetector::new(Instant::now()), Instant::now());
+        fail(&outlier, 4, start);
+        succeed(&outlier, start);
+        fail(&outlier, 4, start);
         assert!(
-            gate.is_open(start),
+            outlier.is_available(start),
             "a success between them starts the count anew"
         );
-        fail(&gate, 1, start);
-        assert!(!gate.is_open(start));
-        assert!(!succeed(&gate, start), "a late success proves nothing");
+        fail(&outlier, 1, start);
+        assert!(!outlier.is_available(start));
+        assert!(!succeed(&outlier, start), "a late success proves nothing");
         let over = start + EjectionSpec::default().base_time;
-        assert!(gate.is_open(over));
-        gate.enter(over);
-        assert!(!gate.is_open(over), "one trial at a time");
-        assert!(succeed(&gate, over));
-        assert!(gate.is_open(over));
+        assert!(outlier.is_available(over));
+        outlier.enter(over);
+        assert!(!outlier.is_available(over), "one trial at a time");
+        assert!(succeed(&outlier, over));
+        assert!(outlier.is_available(over));
     }
 
     #[test]
     fn failed_trial_doubles_the_time() {
-        let (gate, start) = (Gate::new(Instant::now()), Instant::now());
+        let (outlier, start) = (OutlierDetector::new(Instant::now()), Instant::now());
         let base = EjectionSpec::default().base_time;
-        fail(&gate, 5, start);
-        gate.enter(start + base);
-        fail(&gate, 1, start + base);
-        assert!(!gate.is_open(start + base + base));
-        assert!(gate.is_open(start + base + base * 2));
+        fail(&outlier, 5, start);
+        outlier.enter(start + base);
+        fail(&outlier, 1, start + base);
+        assert!(!outlier.is_available(start + base + base));
+        assert!(outlier.is_available(start + base + base * 2));
     }
 
     #[test]
     fn half_of_twenty_in_a_second_trips() {
-        let (gate, start) = (Gate::new(Instant::now()), Instant::now());
+        let (outlier, start) = (OutlierDetector::new(Instant::now()), Instant::now());
         for _ in 0..9 {
-            fail(&gate, 1, start);
-            succeed(&gate, start);
+            fail(&outlier, 1, start);
+            succeed(&outlier, start);
         }
-        succeed(&gate, start);
-        assert!(gate.is_open(start), "nine of nineteen");
-        fail(&gate, 1, start);
-        assert!(!gate.is_open(start), "ten of twenty");
-        let (gate, spread) = (Gate::new(start), WINDOW / 4);
+        succeed(&outlier, start);
+        assert!(outlier.is_available(start), "nine of nineteen");
+        fail(&outlier, 1, start);
+        assert!(!outlier.is_available(start), "ten of twenty");
+        let (outlier, spread) = (OutlierDetector::new(start), WINDOW / 4);
         for n in 0..40 {
-            fail(&gate, 1, start + spread * n);
-            succeed(&gate, start + spread * n);
+            fail(&outlier, 1, start + spread * n);
+            succeed(&outlier, start + spread * n);
         }
         assert!(
-            gate.is_open(start + spread * 40),
+            outlier.is_available(start + spread * 40),
             "eight in a second are too few to judge"
         );
     }
 
     #[test]
     fn a_trial_that_says_nothing_is_followed_by_one_a_second() {
-        let (gate, start, ejection) = (
-            Gate::new(Instant::now()),
+        let (outlier, start, ejection) = (
+            OutlierDetector::new(Instant::now()),
             Instant::now(),
             EjectionSpec::default(),
         );
-        fail(&gate, 5, start);
+        fail(&outlier, 5, start);
         let over = start + ejection.base_time;
-        gate.enter(over);
-        assert!(!gate.observe(Outcome::Neutral, &ejection, &BreakerSpec::default(), over));
-        assert!(!gate.is_open(over + RETRIAL_AFTER / 2));
-        assert!(gate.is_open(over + RETRIAL_AFTER));
+        outlier.enter(over);
+        assert!(!outlier.observe(Outcome::Neutral, &ejection, &BreakerSpec::default(), over));
+        assert!(!outlier.is_available(over + RETRIAL_AFTER / 2));
+        assert!(outlier.is_available(over + RETRIAL_AFTER));
     }
 
     #[test]
     fn lost_trial_is_made_again() {
-        let (gate, start) = (Gate::new(Instant::now()), Instant::now());
-        fail(&gate, 5, start);
+        let (outlier, start) = (OutlierDetector::new(Instant::now()), Instant::now());
+        fail(&outlier, 5, start);
         let over = start + EjectionSpec::default().base_time;
-        gate.enter(over);
-        assert!(!gate.is_open(over + TRIAL_MAX / 2));
-        assert!(gate.is_open(over + TRIAL_MAX));
+        outlier.enter(over);
+        assert!(!outlier.is_available(over + TRIAL_MAX / 2));
+        assert!(outlier.is_available(over + TRIAL_MAX));
     }
 
     #[test]
     fn a_trial_long_after_the_ejection_is_still_the_only_one() {
-        let (gate, start) = (Gate::new(Instant::now()), Instant::now());
-        fail(&gate, 5, start);
+        let (outlier, start) = (OutlierDetector::new(Instant::now()), Instant::now());
+        fail(&outlier, 5, start);
         let late = start + EJECTION_MAX;
-        assert!(gate.is_open(late));
-        assert_eq!(gate.state(), State::Ejected);
-        gate.enter(late);
-        assert_eq!(gate.state(), State::Trial);
-        assert!(!gate.is_open(late));
-        assert!(succeed(&gate, late));
-        assert_eq!(gate.state(), State::Admitting);
+        assert!(outlier.is_available(late));
+        assert_eq!(outlier.state(), State::Ejected);
+        outlier.enter(late);
+        assert_eq!(outlier.state(), State::Trial);
+        assert!(!outlier.is_available(late));
+        assert!(succeed(&outlier, late));
+        assert_eq!(outlier.state(), State::Admitting);
     }
 
     #[test]
@@ -339,14 +339,14 @@ mod tests {
         let ejection = EjectionSpec::default();
         let base = ejection.base_time;
         for (healthy, next) in [(WINDOW, base * 2), (EJECTION_MAX, base)] {
-            let (gate, start) = (Gate::new(Instant::now()), Instant::now());
-            gate.rest(&ejection, start);
-            gate.enter(start + base);
-            assert!(succeed(&gate, start + base));
+            let (outlier, start) = (OutlierDetector::new(Instant::now()), Instant::now());
+            outlier.eject(&ejection, start);
+            outlier.enter(start + base);
+            assert!(succeed(&outlier, start + base));
             let again = start + base + healthy;
-            fail(&gate, 5, again);
-            assert!(!gate.is_open(again + next - WINDOW));
-            assert!(gate.is_open(again + next));
+            fail(&outlier, 5, again);
+            assert!(!outlier.is_available(again + next - WINDOW));
+            assert!(outlier.is_available(again + next));
         }
     }
 }

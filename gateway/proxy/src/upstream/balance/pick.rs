@@ -6,27 +6,27 @@
 //! Endpoints come in tiers (see [`Tier`]); a worse tier is looked at only when the better ones are
 //! empty, so there is always an answer while there is an endpoint at all.
 
-use super::pace::{is_behind, slowness};
+use super::schedule::{is_behind, slowness};
 
 /// How good a choice an endpoint is; lower is better.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Tier {
+pub(in crate::upstream) enum Tier {
     /// Probed, and admitting.
     Good,
     /// As good, but too short a time back for what is asked of it.
-    Fresh,
+    SecondChoice,
     /// Good, and there for when no other is.
     Reserve,
     /// Admitting, and not probed yet: it may turn out to be a gateway.
-    Unproven,
+    Unprobed,
     /// Good, and it has told this caller to come back later.
-    Busy,
+    Throttled,
     /// Ready by its own word, and failing: clients ask again after that.
     Ejected,
     /// It may say 401 or 403 to everybody.
     Refusing,
     /// Unready: better than nothing.
-    Desperate,
+    Unready,
     /// Drained by an operator.
     Drained,
     /// Tried already by this request.
@@ -37,13 +37,13 @@ pub(super) enum Tier {
 
 /// What an endpoint carries, and what it is to carry.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Burden {
-    pub(super) load: u64,
-    pub(super) pass: u64,
+pub(in crate::upstream) struct Candidate {
+    pub(in crate::upstream) load: u64,
+    pub(in crate::upstream) virtual_time: u64,
     /// Relative to others', latency not counted.
-    pub(super) share: u32,
+    pub(in crate::upstream) share: u32,
     /// In microseconds, where it is known.
-    pub(super) latency: Option<u64>,
+    pub(in crate::upstream) latency: Option<u64>,
 }
 
 /// The endpoints one request has tried, by position; beyond the 64th they are not told apart.
@@ -51,11 +51,11 @@ pub(super) struct Burden {
 pub(crate) struct Tried(u64);
 
 impl Tried {
-    pub(super) fn insert(&mut self, position: usize) {
+    pub(in crate::upstream) fn insert(&mut self, position: usize) {
         self.0 |= Tried::bit(position);
     }
 
-    pub(super) fn contains(self, position: usize) -> bool {
+    pub(in crate::upstream) fn contains(self, position: usize) -> bool {
         self.0 & Tried::bit(position) != 0
     }
 
@@ -68,17 +68,17 @@ impl Tried {
 }
 
 /// The one of `among` that is chosen, and its share; `None` when there are none.
-pub(super) fn choose(
+pub(in crate::upstream) fn choose(
     among: &[usize],
     random: u64,
     tier: impl Fn(usize) -> Tier,
-    burden: impl Fn(usize) -> Burden,
+    candidate: impl Fn(usize) -> Candidate,
 ) -> Option<(usize, u32)> {
     let (first, second) = draw(among.len(), random);
     let (&first, &second) = (among.get(first)?, among.get(second)?);
     // The common case: both are good, and nothing else is looked at.
     if tier(first) == Tier::Good && tier(second) == Tier::Good {
-        return Some(lighter(first, second, burden));
+        return Some(less_loaded(first, second, candidate));
     }
     let all = || among.iter().copied();
     let best = all().map(&tier).min()?;
@@ -87,17 +87,17 @@ pub(super) fn choose(
     // The tiers may move between the passes; then the first of all will do.
     let nth = |n: usize| all().filter(is_best).nth(n);
     match (nth(first), nth(second)) {
-        (Some(first), Some(second)) => Some(lighter(first, second, burden)),
+        (Some(first), Some(second)) => Some(less_loaded(first, second, candidate)),
         _ => {
             let first = *among.first()?;
-            Some(lighter(first, first, burden))
+            Some(less_loaded(first, first, candidate))
         }
     }
 }
 
 /// Of those in the best tier the one that `number` always comes to, unless it has far more to do
 /// than the least loaded one. Each has its `share` of all numbers.
-pub(super) fn stick(
+pub(in crate::upstream) fn choose_sticky(
     among: &[usize],
     number: u64,
     tier: impl Fn(usize) -> Tier,
@@ -136,17 +136,22 @@ fn draw(count: usize, random: u64) -> (usize, usize) {
 
 /// The better one of two, with the share it has beside the other. Latency only makes turns longer:
 /// where requests overlap, a slow endpoint has more of them in flight, which says it already.
-fn lighter(first: usize, second: usize, burden: impl Fn(usize) -> Burden) -> (usize, u32) {
-    let (a, b) = (burden(first), burden(second));
-    let share =
-        |mine: &Burden, other: &Burden| (mine.share / slowness(mine.latency, other.latency)).max(1);
+fn less_loaded(
+    first: usize,
+    second: usize,
+    candidate: impl Fn(usize) -> Candidate,
+) -> (usize, u32) {
+    let (a, b) = (candidate(first), candidate(second));
+    let share = |mine: &Candidate, other: &Candidate| {
+        (mine.share / slowness(mine.latency, other.latency)).max(1)
+    };
     let (share_a, share_b) = (share(&a, &b), share(&b, &a));
-    let load = |mine: &Burden, other: &Burden| {
-        let more = u64::from(is_behind(other.pass, mine.pass));
+    let load = |mine: &Candidate, other: &Candidate| {
+        let more = u64::from(is_behind(other.virtual_time, mine.virtual_time));
         u128::from(mine.load.saturating_add(more)) * u128::from(other.share)
     };
     let (load_a, load_b) = (load(&a, &b), load(&b, &a));
-    if (load_b, b.pass) < (load_a, a.pass) {
+    if (load_b, b.virtual_time) < (load_a, a.virtual_time) {
         (second, share_b)
     } else {
         (first, share_a)
@@ -155,7 +160,7 @@ fn lighter(first: usize, second: usize, burden: impl Fn(usize) -> Burden) -> (us
 
 /// A sequence of well-mixed numbers from a counter (Steele's splitmix64): no state but the count,
 /// so that threads share it without a lock.
-pub(super) fn mix(count: u64) -> u64 {
+pub(in crate::upstream) fn mix(count: u64) -> u64 {
     let mut z = count.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -166,10 +171,10 @@ pub(super) fn mix(count: u64) -> u64 {
 mod tests {
     use super::*;
 
-    fn even(load: u64, pass: u64) -> Burden {
-        Burden {
+    fn even(load: u64, virtual_time: u64) -> Candidate {
+        Candidate {
             load,
-            pass,
+            virtual_time,
             share: 1_000,
             latency: None,
         }
@@ -197,8 +202,8 @@ mod tests {
         for n in 0..10_000 {
             let done = usize::from(mix(n) % 20 >= load[0]);
             load[done] -= 1;
-            let burden = |at: usize| even(load[at], served[at] * TURN);
-            let (at, _) = choose(&[0, 1], mix(n), |_| Tier::Good, burden).unwrap();
+            let candidate = |at: usize| even(load[at], served[at] * TURN);
+            let (at, _) = choose(&[0, 1], mix(n), |_| Tier::Good, candidate).unwrap();
             load[at] += 1;
             served[at] += 1;
             assert!(load[at] <= 12, "one more, and one on its way: {load:?}");
@@ -210,15 +215,16 @@ mod tests {
     fn less_loaded_wins_and_share_and_latency_count() {
         let tier = |_| Tier::Good;
         for n in 0..100 {
-            let chosen =
-                |burden: &dyn Fn(usize) -> Burden| choose(&[0, 1], mix(n), tier, burden).unwrap().0;
+            let chosen = |candidate: &dyn Fn(usize) -> Candidate| {
+                choose(&[0, 1], mix(n), tier, candidate).unwrap().0
+            };
             assert_eq!(chosen(&|i| even([5, 1][i], 0)), 1);
-            let shared = |i: usize| Burden {
+            let shared = |i: usize| Candidate {
                 share: [4_000, 1_000][i],
                 ..even([5, 2][i], 0)
             };
             assert_eq!(chosen(&shared), 0, "5/4 < 2/1");
-            let slow = |i: usize| Burden {
+            let slow = |i: usize| Candidate {
                 latency: [Some(70_000), Some(2_000)][i],
                 ..even(3, [0, 1][i])
             };
@@ -229,7 +235,7 @@ mod tests {
 
     #[test]
     fn worse_tiers_only_when_better_ones_are_empty() {
-        let tiers = [Tier::Tried, Tier::Desperate, Tier::Unproven, Tier::Good];
+        let tiers = [Tier::Tried, Tier::Unready, Tier::Unprobed, Tier::Good];
         for n in 0..200 {
             let pick = |count: usize| {
                 let among: Vec<usize> = (0..count).collect();
@@ -255,30 +261,40 @@ mod tests {
     fn clients_stick_are_spread_and_leave_what_is_overloaded() {
         let all = [0, 1, 2];
         let seed = |at: usize| mix(at as u64);
-        let home = |client, tier: fn(usize) -> Tier| stick(&all, client, tier, seed, |_| 1, |_| 0);
+        let home =
+            |client, tier: fn(usize) -> Tier| choose_sticky(&all, client, tier, seed, |_| 1, |_| 0);
         let mut counts = [0; 3];
         for client in (0..3_000).map(mix) {
             let at = home(client, |_| Tier::Good).unwrap();
             counts[at] += 1;
-            let without_2 = |at| if at == 2 { Tier::Fresh } else { Tier::Good };
+            let without_2 = |at| {
+                if at == 2 {
+                    Tier::SecondChoice
+                } else {
+                    Tier::Good
+                }
+            };
             if at != 2 {
                 assert_eq!(home(client, without_2), Some(at), "others stay");
             }
             let load = |it: usize| if it == at { 65 } else { 0 };
-            assert_eq!(stick(&all, client, |_| Tier::Good, seed, |_| 1, load), None);
+            assert_eq!(
+                choose_sticky(&all, client, |_| Tier::Good, seed, |_| 1, load),
+                None
+            );
         }
         assert!(
             counts.iter().all(|n| (900..1_100).contains(n)),
             "{counts:?}"
         );
-        assert_eq!(home(1, |_| Tier::Desperate), None);
+        assert_eq!(home(1, |_| Tier::Unready), None);
     }
 
     #[test]
     fn clients_stick_by_share_and_move_only_to_who_grows() {
         let home = |client, third: u32| {
             let (seed, share) = (|at| mix(at as u64), |at| [100, 100, third][at]);
-            stick(&[0, 1, 2], client, |_| Tier::Good, seed, share, |_| 0).unwrap()
+            choose_sticky(&[0, 1, 2], client, |_| Tier::Good, seed, share, |_| 0).unwrap()
         };
         let clients = || (0..21_000).map(mix);
         let early = clients().filter(|&client| home(client, 10) == 2).count();

@@ -5,27 +5,27 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 /// Looks within the time allowed: a tunnel ends at most an eighth of it late.
-const LOOKS: u32 = 8;
+const CHECKS: u32 = 8;
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(super) struct Idleness {
+pub(super) struct IdleTimer {
     was_used: AtomicBool,
 }
 
-impl Idleness {
-    pub(super) fn interrupt(&self) {
+impl IdleTimer {
+    pub(super) fn mark_active(&self) {
         self.was_used.store(true, Ordering::Relaxed);
     }
 
     /// Ends when it has lasted so long; never without a time.
-    pub(super) async fn lasted(&self, most: Option<Duration>) {
-        let Some(most) = most else {
+    pub(super) async fn expired(&self, timeout: Option<Duration>) {
+        let Some(timeout) = timeout else {
             return std::future::pending().await;
         };
         let mut quiet = 0;
-        while quiet < LOOKS {
-            tokio::time::sleep(most / LOOKS).await;
+        while quiet < CHECKS {
+            tokio::time::sleep(timeout / CHECKS).await;
             let was_used = self.was_used.swap(false, Ordering::Relaxed);
             quiet = if was_used { 0 } else { quiet + 1 };
         }
@@ -39,11 +39,11 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn it_is_counted_from_the_last_use() {
-        let (idleness, began) = (Idleness::default(), Instant::now());
-        tokio::join!(idleness.lasted(Some(Duration::from_secs(80))), async {
+    async fn idle_time_counts_from_the_last_activity() {
+        let (idle_timer, began) = (IdleTimer::default(), Instant::now());
+        tokio::join!(idle_timer.expired(Some(Duration::from_secs(80))), async {
             sleep(Duration::from_secs(75)).await;
-            idleness.interrupt();
+            idle_timer.mark_active();
         });
         assert_eq!(began.elapsed().as_secs(), 160);
     }

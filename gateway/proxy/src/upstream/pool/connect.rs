@@ -22,7 +22,7 @@ use super::credentials::TlsConfigs;
 use super::http2::{self, Http2, Http2Driver};
 use super::io::Stream;
 use super::send::SendBody;
-use super::spec::PingSpec;
+use crate::upstream::spec::PingSpec;
 
 /// rustls reads one record at a time; this buffer saves most of those system calls.
 const READ_BUFFER_BYTES: usize = 64 * 1024;
@@ -90,7 +90,7 @@ pub(crate) struct Connector {
     tls: Option<TlsConfigs>,
     server_name: Option<ServerName<'static>>,
     pub(crate) timeout: Duration,
-    pub(super) ping: PingSpec,
+    pub(in crate::upstream) ping: PingSpec,
 }
 
 static GENERATION: AtomicU64 = AtomicU64::new(1);
@@ -99,7 +99,7 @@ pub(crate) type Http1 = http1::SendRequest<Body>;
 pub(crate) type Http1Driver = http1::Connection<TokioIo<Stream>, Body>;
 
 impl Connector {
-    pub(super) fn new(
+    pub(in crate::upstream) fn new(
         tls: Option<TlsConfigs>,
         server_name: Option<ServerName<'static>>,
         timeout: Duration,

@@ -2,7 +2,7 @@
 //! leave one that was taken out, and an endpoint far slower than the others rests.
 //!
 //! Requests are balanced one by one, watches stand for minutes: without this an apiserver that
-//! returns would be idle until they end. Only for [`CONVERGE_FOR`] after a return, since what is
+//! returns would be idle until they end. Only for [`REBALANCE_FOR`] after a return, since what is
 //! uneven for other reasons (zones, rules, clients that stick) comes back as it was. The choice of
 //! numbers is pure.
 
@@ -12,73 +12,73 @@ use std::time::{Duration, Instant};
 use sluice_core::runtime::clock;
 use tokio_util::sync::CancellationToken;
 
-use super::cluster::Cluster;
-use super::endpoint::Endpoint;
 use super::pick::mix;
-use super::view::{RESUMES_AFTER, View};
+use crate::upstream::cluster::Cluster;
+use crate::upstream::endpoint::Endpoint;
+use crate::upstream::view::{RESUMES_AFTER, View};
 
 /// From one look to the next, a quarter more or less.
-const LOOK: Duration = Duration::from_secs(1);
+const TICK: Duration = Duration::from_secs(1);
 
 /// How long after a return watches are moved: as long as a reflector's own watch lasts at most.
-const CONVERGE_FOR: Duration = Duration::from_secs(600);
+const REBALANCE_FOR: Duration = Duration::from_secs(600);
 
 /// In how many looks an excess is worked off, and the most watches that one look ends: so many new
 /// starts a second an apiserver does not feel.
-const LOOKS: usize = 60;
+const TICKS: usize = 60;
 const MOVES_MAX: usize = 20;
 
 /// An endpoint with a tenth too many is let be.
 const SLACK_PERCENT: usize = 10;
 
 /// In how many looks an endpoint that was taken out loses its watches.
-const LEAVING_LOOKS: usize = 20;
+const REMOVAL_TICKS: usize = 20;
 
 /// An endpoint so many times slower than the fastest, and as slow as this, rests.
 const OUTLIER_FACTOR: u64 = 8;
 const OUTLIER_US: u64 = 500_000;
 
 /// Looks after the cluster until it is dropped.
-pub(super) async fn converge(cluster: Weak<Cluster>, stop: CancellationToken) {
+pub(in crate::upstream) async fn rebalance(cluster: Weak<Cluster>, stop: CancellationToken) {
     for round in 0.. {
-        let jitter = LOOK * u32::try_from(mix(round) % 512).unwrap_or(0) / 1024;
+        let jitter = TICK * u32::try_from(mix(round) % 512).unwrap_or(0) / 1024;
         tokio::select! {
             biased; // the end comes first
             () = stop.cancelled() => return,
-            () = tokio::time::sleep(LOOK - LOOK / 4 + jitter) => {}
+            () = tokio::time::sleep(TICK - TICK / 4 + jitter) => {}
         }
         let Some(cluster) = cluster.upgrade() else {
             return;
         };
-        cluster.view().look_after(clock::now());
+        cluster.view().tick(clock::now());
     }
 }
 
 /// Sends the watches of an endpoint that was taken out elsewhere, a part at a time.
-pub(super) async fn leave(endpoint: Arc<Endpoint>) {
-    for left in (1..=LEAVING_LOOKS).rev() {
+pub(in crate::upstream) async fn close_watches_of_removed(endpoint: Arc<Endpoint>) {
+    for left in (1..=REMOVAL_TICKS).rev() {
         let count = endpoint.watches.count();
         if count == 0 {
             return;
         }
-        endpoint.watches.ask(count.div_ceil(left));
-        tokio::time::sleep(LOOK).await;
+        endpoint.watches.close_oldest(count.div_ceil(left));
+        tokio::time::sleep(TICK).await;
     }
 }
 
 impl View {
-    fn look_after(&self, now: Instant) {
-        self.rest_outlier(now);
+    fn tick(&self, now: Instant) {
+        self.eject_slow_outlier(now);
         self.divert(now);
         self.drain_watches(now);
         self.move_watches(now);
     }
 
     fn move_watches(&self, now: Instant) {
-        let recent = RESUMES_AFTER + CONVERGE_FOR;
+        let recent = RESUMES_AFTER + REBALANCE_FOR;
         let good = || self.endpoints().filter(|it| it.is_good(now));
-        let takes = |it: &&Arc<Endpoint>| !it.pace.is_back_since_less_than(RESUMES_AFTER, now);
-        let is_new = |it: &Arc<Endpoint>| it.pace.is_back_since_less_than(recent, now);
+        let takes = |it: &&Arc<Endpoint>| !it.schedule.returned_within(RESUMES_AFTER, now);
+        let is_new = |it: &Arc<Endpoint>| it.schedule.returned_within(recent, now);
         if !good().filter(takes).any(is_new) {
             return;
         }
@@ -93,14 +93,14 @@ impl View {
             .map(|(_, count, share)| (*count, *share))
             .collect();
         for ((endpoint, ..), moves) in counted.iter().zip(moves(&numbers)) {
-            endpoint.watches.ask(moves);
+            endpoint.watches.close_oldest(moves);
         }
     }
 
     /// Takes out the slowest if it is an outlier and another one is left.
-    fn rest_outlier(&self, now: Instant) {
+    fn eject_slow_outlier(&self, now: Instant) {
         let good = self.endpoints().filter(|it| it.is_good(now));
-        let known = good.filter_map(|it| it.pace.latency(now).map(|latency| (latency, it)));
+        let known = good.filter_map(|it| it.schedule.latency(now).map(|latency| (latency, it)));
         let known: Vec<_> = known.collect();
         let slowest = known.iter().max_by_key(|(latency, _)| *latency);
         let fastest = known.iter().map(|(latency, _)| *latency).min();
@@ -115,7 +115,7 @@ impl View {
                 fastest_us = fastest,
                 "endpoint temporarily ejected: it is much slower than the others"
             );
-            endpoint.gate.rest(&self.spec.ejection, now);
+            endpoint.outlier.eject(&self.spec.ejection, now);
         }
     }
 }
@@ -131,7 +131,7 @@ fn moves(counted: &[(usize, u32)]) -> Vec<usize> {
         if excess <= 1 + target * SLACK_PERCENT / 100 {
             0
         } else {
-            excess.div_ceil(LOOKS).min(MOVES_MAX)
+            excess.div_ceil(TICKS).min(MOVES_MAX)
         }
     });
     moves.collect()
@@ -147,40 +147,40 @@ mod tests {
         let view = View::compile(ClusterSpec::new("test", urls), Default::default(), None).unwrap();
         let both = [0, 1].map(|at| Arc::clone(view.endpoints().nth(at).unwrap()));
         for endpoint in &both {
-            endpoint.standing.set(ProbeState::Ready);
+            endpoint.probe_status.set(ProbeState::Ready);
         }
         (view, both)
     }
 
     #[test]
-    fn watches_move_to_who_is_back_once_it_knows_their_versions() {
+    fn watches_move_to_a_returned_endpoint_once_it_can_resume_them() {
         let ((view, [stayed, back]), start) = (two(), Instant::now());
-        let mut seats: Vec<_> = (0..1_000).map(|_| stayed.watches.register()).collect();
-        back.pace.come_back(start);
-        for look in 0..400 {
+        let mut handles: Vec<_> = (0..1_000).map(|_| stayed.watches.register()).collect();
+        back.schedule.mark_returned(start);
+        for tick in 0..400 {
             let before = stayed.watches.count();
-            view.look_after(start + LOOK * look);
+            view.tick(start + TICK * tick);
             let moved = before - stayed.watches.count();
-            let is_early = LOOK * look < RESUMES_AFTER;
+            let is_early = TICK * tick < RESUMES_AFTER;
             assert!(
                 moved <= if is_early { 0 } else { MOVES_MAX },
-                "{moved} at {look}"
+                "{moved} at {tick}"
             );
-            seats.extend((0..moved).map(|_| back.watches.register()));
+            handles.extend((0..moved).map(|_| back.watches.register()));
         }
         assert!((449..=500).contains(&back.watches.count()));
     }
 
     #[test]
-    fn only_who_is_both_slow_and_far_slower_rests() {
-        for (fast, slow, rests) in [(10, 600, true), (10, 400, false), (100, 600, false)] {
+    fn only_an_endpoint_both_slow_and_far_slower_is_ejected() {
+        for (fast, slow, is_ejected) in [(10, 600, true), (10, 400, false), (100, 600, false)] {
             let ((view, [first, second]), now) = (two(), Instant::now());
             first.measure(Duration::from_millis(fast), now);
             second.measure(Duration::from_millis(slow), now);
-            view.look_after(now);
+            view.tick(now);
             assert_eq!(
                 (first.is_good(now), second.is_good(now)),
-                (true, !rests),
+                (true, !is_ejected),
                 "{fast}, {slow}"
             );
         }
@@ -198,7 +198,7 @@ mod tests {
         assert_eq!(moves(&[(200, 2), (100, 1)]), [0, 0]);
         assert_eq!(moves(&[]), Vec::<usize>::new());
         let mut counts = [900, 0, 0];
-        let mut looks = 0;
+        let mut ticks = 0;
         loop {
             let moving = moves(&counts.map(|count| (count, 1)));
             let moved: usize = moving.iter().sum();
@@ -212,9 +212,9 @@ mod tests {
             for _ in 0..moved {
                 *counts.iter_mut().min().unwrap() += 1; // to the least loaded
             }
-            looks += 1;
+            ticks += 1;
         }
-        assert!(looks < 300, "{looks}");
+        assert!(ticks < 300, "{ticks}");
         assert!(counts.iter().all(|n| (270..=331).contains(n)), "{counts:?}");
     }
 }

@@ -17,8 +17,8 @@ use parking_lot::Mutex;
 
 use super::io::Stream;
 use super::send::{SendBody, SendFailure};
-use super::spec::PingSpec;
 use crate::batch::Batched;
+use crate::upstream::spec::PingSpec;
 
 /// What one response may hold here while its client does not read.
 const STREAM_WINDOW: u32 = 128 * 1024;
@@ -50,7 +50,7 @@ pub(crate) struct Http2Driver {
 }
 
 /// Starts HTTP/2 on `stream`. The stream limit is zero until the endpoint's SETTINGS arrive.
-pub(super) async fn handshake(
+pub(in crate::upstream) async fn handshake(
     stream: Stream,
     ping: PingSpec,
 ) -> Result<(Http2, Http2Driver), hyper::Error> {
@@ -85,7 +85,7 @@ pub(super) async fn handshake(
 
 impl Http2 {
     /// Sends a request and waits for the response headers.
-    pub(super) async fn send(
+    pub(in crate::upstream) async fn send(
         &self,
         request: Request<SendBody>,
     ) -> Result<Response<Incoming>, SendFailure> {
@@ -101,14 +101,14 @@ impl Http2 {
     }
 
     /// Whether the connection is broken or has received GOAWAY.
-    pub(super) fn is_closed(&self) -> bool {
+    pub(in crate::upstream) fn is_closed(&self) -> bool {
         self.0.lock().is_none()
     }
 }
 
 impl Http2Driver {
     /// The endpoint's limit of concurrent streams; `None` once it takes no more requests.
-    pub(super) fn streams_max(&self) -> Option<usize> {
+    pub(in crate::upstream) fn streams_max(&self) -> Option<usize> {
         let dispatcher = self.dispatcher.as_ref()?;
         Some(dispatcher.current_max_send_streams())
     }

@@ -1,0 +1,10 @@
+//! Load balancing: which endpoint gets a request, and when open watches move to another one.
+
+pub(super) mod criteria;
+pub(super) mod drain;
+pub(super) mod group;
+pub(super) mod pick;
+pub(super) mod rebalance;
+pub(super) mod schedule;
+pub(super) mod throttled;
+pub(super) mod watch_registry;
