@@ -1,15 +1,14 @@
-//! Whether the caller of a long-running request is still somebody.
+//! Re-authenticates the callers of long-running requests.
 //!
-//! A watch or a session may be open for hours, longer than the token or the certificate it began
-//! with. So who makes it is judged again, every [`DEFAULT_INTERVAL`], by the newest snapshot and as a
-//! new request's would be: a token that has run out or was revoked, a certificate that has, an
-//! authority that is trusted no more. What does not hold any more ends the request between two
-//! frames. An outage of whoever judges is no verdict, and ends nothing.
+//! A watch or a session can outlive its token or certificate. Every [`DEFAULT_INTERVAL`], its
+//! caller is authenticated against the newest snapshot, as a new request would be. An expired or
+//! revoked credential, or a CA that is no longer trusted, closes the request between two frames. An
+//! outage of the authenticator closes nothing.
 //!
-//! Rights are judged again in the Kubernetes API of our own, and by an upstream where its operator
-//! wants that. Those questions take turns, which the credential does not wait for.
+//! Authorization is rechecked by the embedded API server, and by an upstream if that is configured.
+//! Those reviews are queued, and the credential check does not wait for them.
 //!
-//! Bound: one sleeping task and one copy of the head a long-running request.
+//! Bound: one sleeping task and one copy of the headers per long-running request.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -25,22 +24,22 @@ use tokio::task::AbortHandle;
 
 use crate::snapshot::{Route, RoutingSnapshot, Target};
 
-/// Half of the time in which a stream has to be over: a verdict may be a moment old.
+/// Half the time within which a stream must close, because a cached result may be slightly stale.
 pub(super) const DEFAULT_INTERVAL: Duration = Duration::from_secs(15);
 
-/// What a caller was judged by.
+/// What is needed to authenticate a caller again.
 pub(super) struct Caller {
     pub(super) connection: Arc<Connection>,
     pub(super) source: IpAddr,
     pub(super) headers: HeaderMap,
     pub(super) info: RequestInfo,
-    /// Whom it was found to be, the last time: a token keeps its name and may lose a group.
+    /// The latest result: a token keeps its user name, but may lose a group.
     pub(super) user: ArcSwap<UserInfo>,
     pub(super) route: Arc<str>,
     pub(super) names: Names,
 }
 
-/// Judges again until it is dropped.
+/// Re-authenticates a caller until dropped.
 pub(super) struct Reauthentication(AbortHandle);
 
 impl Drop for Reauthentication {
@@ -78,7 +77,7 @@ impl Reauthentication {
 }
 
 impl Caller {
-    /// Its cluster as it is now; one that is gone is its forwarder's affair.
+    /// The current route. If the cluster was removed, the forwarder ends the request.
     fn route(&self, snapshot: &ArcSwap<RoutingSnapshot>) -> Option<Arc<Route>> {
         let snapshot = snapshot.load();
         snapshot.routes().find(|it| it.name == self.route).cloned()
@@ -87,7 +86,7 @@ impl Caller {
     async fn until_unauthenticated(&self, snapshot: &ArcSwap<RoutingSnapshot>, interval: Duration) {
         loop {
             tokio::time::sleep(interval).await;
-            // Boxed, as below: the task sleeps mostly.
+            // Boxed, here and below, to keep the mostly sleeping task small.
             if let Some(route) = self.route(snapshot)
                 && route.authenticator.reauthenticates()
                 && !Box::pin(self.is_still_valid(&route)).await

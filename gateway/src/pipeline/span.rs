@@ -1,16 +1,16 @@
-//! How a request looks in a trace: one span of a server, and its parts below it.
+//! The spans of a request: one server span with children.
 //!
 //! ```text
 //! list pods                       cluster, rule, endpoint, attempts, code, audit id
-//!   authn | match | limit wait    the last where it had to wait for its turn
-//!   connect | upstream            of each attempt: a connection, the answer's head
-//!   body                          from the answer's head to its last byte
-//!   tunnel                        in its place where the answer is one: until both sides are done
+//!   authn | match | limit wait    the last only if it waited in a queue
+//!   connect | upstream            per attempt: until connected, until response headers
+//!   body                          from the response headers to the last byte
+//!   tunnel                        instead of body, until both sides have closed
 //! ```
-//! A tunnel's request is one span to the tunnel's end, as that of any stream is; that it stands is an
-//! event, and the attempts are told at once, so that a session of hours is seen before its end.
-//! Neither users nor names of objects are told: collectors are read by more people than the audit,
-//! whose event is found by the id.
+//! The span of a tunnel lasts until it closes, as for any stream. Its establishment is an event,
+//! and its attempts are exported at once, so that a long session is visible before it ends. User
+//! and object names are omitted, because more people read traces than the audit log; the audit id
+//! links the two.
 
 use std::time::Instant;
 
@@ -34,12 +34,12 @@ pub(super) fn part(span: &RequestSpan, name: &'static str, from: Instant, to: In
     span.part(name, SpanKind::Internal, (from, to), Vec::new(), None);
 }
 
-/// The tunnel that was asked for stands.
+/// Records that the tunnel is established.
 pub(super) fn tunnel_ready(span: &RequestSpan, now: Instant) {
     span.event(TUNNEL_READY, now);
 }
 
-/// One attempt, which others may have preceded.
+/// Records one attempt, which `before` others preceded.
 pub(super) fn attempt(span: &RequestSpan, attempt: Attempt, before: u32) {
     let Attempt {
         endpoint,
@@ -80,7 +80,7 @@ pub(super) fn attempt(span: &RequestSpan, attempt: Attempt, before: u32) {
     span.part(UPSTREAM, SpanKind::Client, (connected, over), last, fault);
 }
 
-/// Ends it by what the audit says; `began` and `now` are its own times.
+/// Ends the span with the attributes of the audit event.
 pub(super) fn end(span: &RequestSpan, event: &Event, (began, now): (Instant, Instant)) {
     let number = |n: u64| i64::try_from(n).unwrap_or(i64::MAX);
     let facts = &event.facts;
@@ -103,7 +103,7 @@ pub(super) fn end(span: &RequestSpan, event: &Event, (began, now): (Instant, Ins
     }
     let mut name = "request".to_owned();
     if let Some(info) = &event.info {
-        // No longer than names that exist: a stranger chooses them, and spans wait in a queue.
+        // Truncated to the longest valid name: any client chooses it, and spans wait in a queue.
         name = format!("{} {:.127}", info.verb_name(), resource_name(info));
         span.fact("k8s.verb", info.verb_name().to_owned());
         if !info.namespace().is_empty() {
@@ -129,7 +129,7 @@ pub(super) fn end(span: &RequestSpan, event: &Event, (began, now): (Instant, Ins
     span.end(name, fault, now);
 }
 
-/// The resource, or that it is none: paths have no end.
+/// The resource, or `path` for a non-resource request, since paths are unbounded.
 fn resource_name(info: &sluice_core::request::RequestInfo) -> String {
     match (info.resource(), info.subresource()) {
         ("", _) => "path".to_owned(),

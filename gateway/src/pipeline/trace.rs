@@ -1,5 +1,7 @@
-//! What is gathered of one request on its way, and told to audit and metrics when its last byte is
-//! gone: by then the answer's body holds this, and dropping it ends the account.
+//! Collects the audit event, metrics and spans of one request.
+//!
+//! Once the response has started, its body owns the [`Trace`], and everything is reported when that
+//! body ends or is dropped.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -27,7 +29,7 @@ use sluice_proxy::forward::{Attempts, Served, Tenure, Traffic};
 use super::reauthentication::Reauthentication;
 use super::span;
 
-/// Numbers for requests: a random half of this process and a counter, in the form of a UUID.
+/// Generates request ids in UUID form: a random half per process, and a counter.
 pub(super) struct Ids {
     high: u64,
     next: AtomicU64,
@@ -44,13 +46,13 @@ impl Ids {
 
     pub(super) fn next(&self) -> RequestId {
         let low = self.next.fetch_add(1, Ordering::Relaxed);
-        // The variant's two bits, so that the number reads as a UUID.
+        // Sets the two variant bits of a UUID.
         let low = (low & !(0b11 << 62)) | (0b10 << 62);
         RequestId((u128::from(self.high) << 64) | u128::from(low))
     }
 }
 
-/// The account of one request.
+/// The record of one request.
 pub(super) struct Trace {
     event: Option<Box<Event>>,
     details: Details,
@@ -62,7 +64,7 @@ pub(super) struct Trace {
     reauthentication: Option<Reauthentication>,
     newcomer: Option<Newcomer>,
     span: Option<Box<RequestSpan>>,
-    /// Where the forwarder tells its attempts of a request that is traced, and how many it has told.
+    /// Filled by the forwarder if the request is traced.
     attempts: Option<Attempts>,
     attempts_recorded: u32,
     served: Option<Served>,
@@ -120,7 +122,7 @@ impl Trace {
         self.details.proxy = proxy;
     }
 
-    /// Notes what the cache did with the request.
+    /// Records what the cache did with the request.
     pub(super) fn set_cache_result(&mut self, result: &'static str) {
         self.details.cache = Some(result);
     }
@@ -129,12 +131,12 @@ impl Trace {
         matches!(self.details.cache, Some("hit" | "stale"))
     }
 
-    /// Notes how the response's bytes convert to its cost.
+    /// Records how the response's bytes convert to its cost.
     pub(super) fn set_price(&mut self, price: Price) {
         self.price = Some(price);
     }
 
-    /// Gives it the span of a request that is traced.
+    /// Sets the span, if the request is traced.
     pub(super) fn set_span(&mut self, span: Option<Box<RequestSpan>>) {
         self.event_mut().facts.trace = span.as_ref().and_then(|span| span.trace());
         self.span = span;
@@ -152,7 +154,7 @@ impl Trace {
         }
     }
 
-    /// What the forwarder is to tell its attempts to, where that is traced.
+    /// The extension in which the forwarder records its attempts, if the request is traced.
     pub(super) fn attempts(&mut self) -> Option<Attempts> {
         if self.is_traced() {
             self.attempts = Some(Attempts::default());
@@ -178,12 +180,12 @@ impl Trace {
         self.span.is_some()
     }
 
-    /// The beginning of a part, where that is traced.
+    /// The start time of a child span, if the request is traced.
     pub(super) fn start_span(&self) -> Option<Instant> {
         self.is_traced().then(clock::now)
     }
 
-    /// A part that began at `mark` is over.
+    /// Records a child span from `started` until now.
     pub(super) fn end_span(&self, name: &'static str, started: Option<Instant>) {
         if let (Some(span), Some(started)) = (&self.span, started) {
             span::part(span, name, started, clock::now());
@@ -218,7 +220,7 @@ impl Trace {
         self.event().agent()
     }
 
-    /// Notes what is asked for, and hands it back for the phases.
+    /// Records the parsed request, counts it as in flight, and returns it.
     pub(super) fn set_request_info(&mut self, info: RequestInfo) -> RequestInfo {
         let class = if info.is_long_running() {
             ServedAs::LongRunning
@@ -250,7 +252,7 @@ impl Trace {
         self.event_mut().user = Some(Arc::clone(caller));
     }
 
-    /// Notes both names, where the caller acts as another.
+    /// Records both users if the caller impersonates another.
     pub(super) fn set_impersonation(&mut self, verdict: &Verdict) {
         if verdict.impersonator.is_some() {
             self.set_user(&verdict.user);
@@ -266,7 +268,7 @@ impl Trace {
         facts.would_refuse = admission.would_refuse().map(Arc::clone).collect();
     }
 
-    /// Notes the guards that would have denied the request, and one that it passed by an override.
+    /// Records the guards that would have denied the request, and one that an override bypassed.
     pub(super) fn set_guard_results<'a>(
         &mut self,
         observed: impl Iterator<Item = &'a Arc<str>>,
@@ -279,28 +281,28 @@ impl Trace {
         }
     }
 
-    /// Keeps judging its caller until its end.
+    /// Keeps the re-authentication task running until the request ends.
     pub(super) fn set_reauthentication(&mut self, reauthentication: Reauthentication) {
         self.reauthentication = Some(reauthentication);
     }
 
-    /// Counts among those that have just come, where that is counted, until its end.
+    /// Counts the request for memory load shedding until it ends.
     pub(super) fn set_newcomer(&mut self, newcomer: Option<Newcomer>) {
         self.newcomer = newcomer;
     }
 
-    /// Where the forwarder says whom it has asked.
+    /// Where the forwarder stores the endpoint of its last attempt.
     pub(super) fn served_by(&mut self) -> &mut Option<Served> {
         &mut self.served
     }
 
-    /// It has waited for its turn since `began`.
+    /// Records a wait in a queue since `began`.
     pub(super) fn record_wait(&mut self, began: Instant) {
         self.event_mut().facts.waited = Some(clock::now().saturating_duration_since(began));
         self.end_span(span::LIMIT_WAIT, Some(began));
     }
 
-    /// Notes the length that its content is said to have.
+    /// Records the declared length of the request body.
     pub(super) fn set_request_size(&mut self, body: &Body) {
         self.event_mut().facts.content_bytes = http_body::Body::size_hint(body).lower();
     }
@@ -344,7 +346,7 @@ impl Trace {
         }))
     }
 
-    /// Writes a tunnel's beginning down; its end is the account's.
+    /// Records the start of a tunnel. Dropping the result records its end.
     fn start_tunnel(mut self, traffic: Arc<Traffic>) -> TunnelEnd {
         if let Some(span) = &self.span {
             span::tunnel_ready(span, clock::now());
@@ -367,8 +369,8 @@ impl Trace {
         }
     }
 
-    /// Ends the account with a refusal of our own, at once: no limit counts what is refused, so one
-    /// that nobody reads must not keep its request's texts.
+    /// Reports a request that the gateway rejected, at once. No limit counts rejected requests, so
+    /// an unread response must not keep the request's strings in memory.
     pub(super) fn finish_rejected(mut self, response: Response<Body>) -> Response<Body> {
         self.record_response(response.status().as_u16());
         self.event_mut().sent = http_body::Body::size_hint(response.body()).lower();
@@ -376,8 +378,8 @@ impl Trace {
         response
     }
 
-    /// Notes the answer's head, and gives its body the rest of the account. What was admitted is
-    /// held until that body has ended.
+    /// Records the response status, and moves the trace and the permits into the response body,
+    /// which holds them until it ends.
     pub(super) fn attach_to(
         mut self,
         mut response: Response<Body>,
@@ -385,8 +387,8 @@ impl Trace {
     ) -> Response<Body> {
         self.record_response(response.status().as_u16());
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-            // A tunnel is written down when it begins: a session of hours must not wait for its
-            // end, which is another event. Its place under the limits is taken until then.
+            // A session can last hours, so its start and end are separate events. It holds its
+            // permits until the end.
             let serving = self.serving.take();
             if let Some(tenure) = response.extensions_mut().remove::<Tenure>() {
                 let end = self.start_tunnel(tenure.traffic());
@@ -411,7 +413,7 @@ impl Trace {
     }
 }
 
-/// Ends the account of a tunnel when the tunnel lets go of it.
+/// Reports a tunnel when the tunnel drops it.
 struct TunnelEnd {
     trace: Trace,
     traffic: Arc<Traffic>,
@@ -457,7 +459,7 @@ impl Witness for Trace {
 
 impl Drop for Trace {
     fn drop(&mut self) {
-        // A client that went away: the end of a watch is its way of closing it, not a fault.
+        // The client disconnected. That is the normal end of a watch, and an error otherwise.
         let is_watch = self
             .event
             .as_ref()
@@ -467,7 +469,7 @@ impl Drop for Trace {
     }
 }
 
-/// The account of an answer under way, with what was admitted for it.
+/// Follows a response body, and holds the request's trace and permits.
 struct ResponseWitness {
     trace: Trace,
     admission: Admission,
@@ -482,7 +484,7 @@ impl Witness for ResponseWitness {
     fn ended(&mut self, whole: bool) {
         if !std::mem::replace(&mut self.is_finished, true) {
             self.trace.ended(whole);
-            // The permit is free before the connection lets the body go.
+            // Release the permits now; the connection may drop the body later.
             self.admission = Admission::default();
         }
     }

@@ -1,5 +1,7 @@
-//! What became of each attempt to get a request answered, told to whoever has asked for it by an
-//! extension of the request. Nobody else pays for it: no clock is read and nothing is kept.
+//! Records each upstream attempt of a request, for tracing.
+//!
+//! Recording is requested with the [`Attempts`] extension. Without it, no clock is read and nothing
+//! is stored.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -10,46 +12,46 @@ use sluice_core::runtime::clock;
 
 use super::failure::Failure;
 
-/// Asks for a request's attempts, and has them; clones are the same. Bound: as many as there may be
-/// attempts.
+/// A request extension that collects the request's attempts. Clones share one list, which the
+/// attempt limit bounds.
 #[derive(Clone, Debug, Default)]
 pub struct Attempts(Arc<Mutex<Vec<Attempt>>>);
 
-/// One attempt that is over: its answer has begun, or it has failed.
+/// A finished attempt: its response has started, or it has failed.
 #[derive(Clone, Debug)]
 pub struct Attempt {
     /// The endpoint's URL.
     pub endpoint: Arc<str>,
-    /// A connection was asked for.
+    /// When a connection was requested.
     pub began: Instant,
-    /// It was there.
+    /// When the connection was ready.
     pub connected: Option<Instant>,
-    /// The answer had begun, or there was none to come.
+    /// When the response started, or the attempt failed.
     pub over: Instant,
-    /// The answer's code.
+    /// The response's status code.
     pub code: Option<u16>,
-    /// Why another attempt was made, or the client told of a failure.
+    /// Why the request was retried, or the client got an error.
     pub fault: Option<Fault>,
 }
 
-/// What was wrong with an attempt.
+/// The error of an attempt.
 #[derive(Clone, Debug)]
 pub struct Fault {
-    /// In a word of a closed set, or the answer's code.
+    /// A label from a fixed set.
     pub kind: &'static str,
-    /// In a sentence.
+    /// A description for people.
     pub text: String,
 }
 
 impl Attempts {
-    /// Those since the last call.
+    /// Takes the attempts recorded since the last call.
     #[must_use]
     pub fn take(&self) -> Vec<Attempt> {
         std::mem::take(&mut *self.0.lock())
     }
 }
 
-/// Takes the times of one request's attempts.
+/// Times the attempts of one request.
 #[derive(Debug, Default)]
 pub(super) struct AttemptRecorder {
     attempts: Option<Attempts>,
@@ -82,7 +84,7 @@ impl AttemptRecorder {
         self.over = self.attempts.is_some().then(clock::now);
     }
 
-    /// The attempt was answered; `repeats` where another is asked for all that.
+    /// `will_retry` is set if the response is discarded for another attempt.
     pub(super) fn record_response(&self, endpoint: &Arc<str>, code: StatusCode, will_retry: bool) {
         if let Some(attempts) = &self.attempts {
             let fault = will_retry.then(|| Fault {

@@ -1,7 +1,7 @@
-//! What an answer or a failure says of its endpoint. Pure.
+//! Failure attribution: whether a response or an error counts for or against its endpoint.
 //!
-//! Endpoints are shared, so nothing may count against one that a client, a pod or a webhook can bring
-//! about at will; and nothing that failed may count for one. What is neither says nothing.
+//! Endpoints are shared, so nothing that a client, a pod or a webhook can cause at will counts as a
+//! failure. An error never counts as a success. Everything else is neutral.
 
 use http::StatusCode;
 
@@ -9,7 +9,7 @@ use super::failure::Failure;
 use super::shape::Shape;
 use crate::upstream::{ConnectError, Outcome, PoolKind, is_connection_error};
 
-/// Of an answer's head.
+/// The outcome of a response's status.
 pub(super) fn of_response(shape: &Shape, status: StatusCode) -> Outcome {
     match status {
         _ if !status.is_server_error() => Outcome::Success,
@@ -20,7 +20,7 @@ pub(super) fn of_response(shape: &Shape, status: StatusCode) -> Outcome {
     }
 }
 
-/// Of an attempt that brought no answer. Going away is no fault.
+/// The outcome of an attempt without a response. A graceful shutdown is not a failure.
 pub(super) fn of_failure(shape: &Shape, failure: &Failure) -> Outcome {
     failure_if(match failure {
         Failure::Connect(ConnectError::Full(_)) => shape.pool_kind() == PoolKind::Ordinary,
@@ -41,8 +41,8 @@ pub(super) fn of_failure(shape: &Shape, failure: &Failure) -> Outcome {
     })
 }
 
-/// Of an answer that broke off on its way. An apiserver resets that of a client which reads too
-/// slowly, and that of a pod which has hung up.
+/// The outcome of a response body that broke. A stream reset is neutral: an apiserver sends one
+/// when a client reads too slowly or a pod hangs up.
 pub(super) fn of_body_error(pool_kind: PoolKind, error: &hyper::Error) -> Outcome {
     failure_if(is_connection_error(error) && pool_kind == PoolKind::Ordinary)
 }

@@ -1,9 +1,8 @@
-//! An upstream's response body on its way to the client.
+//! Streams an upstream response body to the client.
 //!
-//! Frames pass as they come, at the client's pace. A body that breaks is reset, never ended: half
-//! a list must not look whole. A watch that breaks ends cleanly between two events, so that the
-//! client watches on from its last resource version; so does one that has to end for a drain, or
-//! is wanted at another endpoint.
+//! Frames pass at the client's pace. A broken body is reset, so that half a list cannot look
+//! complete. A watch ends cleanly between two events when it breaks, is drained or is rebalanced,
+//! so that its client resumes from the last resource version.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -27,11 +26,11 @@ use super::prefetch::UpstreamBody;
 use super::shape::Shape;
 use crate::upstream::{Estimates, Lease, Outcome, PoolKind, Ticket, View, WatchHandle};
 
-/// What a response occupies upstream; free again when dropped.
+/// The upstream resources that a response occupies; released on drop.
 pub(super) struct InFlight {
     view: Arc<View>,
     ticket: Ticket,
-    /// Tunnels' connections are their own and need none.
+    /// `None` for upgrades, whose connections are not pooled.
     _lease: Option<Lease>,
     pool_kind: PoolKind,
     /// The apiserver itself writes the response, so a stall counts against it.
@@ -40,7 +39,7 @@ pub(super) struct InFlight {
     names: Names,
 }
 
-/// How large an answer is, for those who want to know in the end.
+/// Counts the bytes of a list, for the cost estimate.
 pub(super) struct Size {
     pub(super) estimates: Arc<Estimates>,
     pub(super) kind: u64,
@@ -71,7 +70,7 @@ impl InFlight {
         &self.ticket.endpoint.address.authority
     }
 
-    /// The answer has ended whole.
+    /// The response is complete.
     fn finish(self) {
         if let Some(size) = &self.size {
             size.estimates.note(size.kind, size.bytes);
@@ -108,7 +107,7 @@ impl InFlight {
     }
 }
 
-/// The body of any answer that is not a stream of events.
+/// The body of any response other than a watch.
 pub(super) fn plain(upstream: UpstreamBody, mut in_flight: InFlight, timeout: BodyTimeout) -> Body {
     if let Some(size) = &mut in_flight.size {
         size.bytes = upstream.prefetched.bytes() as u64;
@@ -119,7 +118,7 @@ pub(super) fn plain(upstream: UpstreamBody, mut in_flight: InFlight, timeout: Bo
         timeout,
     };
     if plain.upstream.is_finished() {
-        plain.finish(); // the endpoint is done with what is at hand whole
+        plain.finish(); // fully prefetched, so the endpoint is free
     }
     if plain.upstream.is_drained() {
         return Body::Empty;
@@ -194,7 +193,7 @@ impl HttpBody for Plain {
                 if let Some(in_flight) = &mut this.in_flight {
                     in_flight.count(&frame);
                 }
-                // A transport that knows this to be the end does not ask again.
+                // A transport that sees the end of the stream does not poll again.
                 if upstream.incoming.is_end_stream() {
                     this.finish();
                 }
@@ -204,7 +203,7 @@ impl HttpBody for Plain {
                 this.finish();
                 Poll::Ready(None)
             }
-            // Only its end is missing.
+            // All declared bytes have arrived; only the end-of-stream flag is missing.
             Some(Err(_)) if upstream.is_complete() => {
                 this.finish();
                 Poll::Ready(None)
@@ -213,7 +212,7 @@ impl HttpBody for Plain {
                 if let Some(in_flight) = this.in_flight.take() {
                     in_flight.observe_body_error(&error);
                 }
-                // Without the cause: its reset code is between us and the upstream.
+                // The cause is dropped: the upstream's reset code must not reach the client.
                 Poll::Ready(Some(Err(BodyError::Cut("upstream body failed"))))
             }
         }
@@ -227,14 +226,14 @@ impl HttpBody for Plain {
         let prefetched = self.upstream.prefetched.bytes() as u64;
         match self.upstream.incoming.size_hint().exact() {
             Some(left) => SizeHint::with_exact(prefetched + left),
-            // The upstream has told no length, and neither do we.
+            // The upstream declared no length, so none is passed on.
             None => SizeHint::default(),
         }
     }
 }
 
 impl Plain {
-    /// The upstream's part is reset with the hold's end.
+    /// Dropping `in_flight` resets the upstream stream.
     fn abort(&mut self, why: &'static str) -> BodyError {
         if let Some(in_flight) = self.in_flight.take()
             && !self.timeout.is_unlimited()
@@ -258,7 +257,7 @@ impl Plain {
 
 struct Events {
     incoming: Incoming,
-    /// Whether it is wanted elsewhere.
+    /// Signals that the watch should move to another endpoint.
     handle: Arc<WatchHandle>,
     in_flight: Option<InFlight>,
     framer: Framer,

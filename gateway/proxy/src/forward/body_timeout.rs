@@ -1,7 +1,7 @@
-//! How long an answer may pause, and when one without an end has to be given up.
+//! Decides when to abort a silent response body.
 //!
-//! Only waiting for the upstream counts: while a client does not read, nobody asks. No timer is set
-//! before the first wait. Knows nothing of what it waits for.
+//! Only time spent waiting for the upstream counts, because the body is not polled while the client
+//! does not read. The timer is created at the first wait.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -10,7 +10,7 @@ use std::time::Duration;
 use tokio::time::{Instant, Sleep};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
-/// See the module.
+/// The timeout of one response body.
 pub(super) struct BodyTimeout {
     pause_max: Option<Duration>,
     pause: Option<Pin<Box<Sleep>>>,
@@ -19,7 +19,7 @@ pub(super) struct BodyTimeout {
 }
 
 impl BodyTimeout {
-    /// For an answer that ends.
+    /// For a finite response, which may pause for `pause_max`.
     pub(super) fn of(pause_max: Duration) -> Self {
         BodyTimeout {
             pause_max: Some(pause_max),
@@ -29,7 +29,7 @@ impl BodyTimeout {
         }
     }
 
-    /// For an answer that may be silent for hours, such as a log that is followed.
+    /// For a response that may be silent for hours, such as a followed log. It ends on `closing`.
     pub(super) fn until(closing: CancellationToken) -> Self {
         BodyTimeout {
             pause_max: None,
@@ -39,17 +39,17 @@ impl BodyTimeout {
         }
     }
 
-    /// Whether silence is no fault.
+    /// Whether the upstream may stay silent indefinitely.
     pub(super) fn is_unlimited(&self) -> bool {
         self.pause_max.is_none()
     }
 
-    /// Something has come.
+    /// Called when a frame arrives.
     pub(super) fn reset(&mut self) {
         self.is_waiting = false;
     }
 
-    /// Nothing has come yet; the reason to wait no longer, if there is one.
+    /// Called while waiting for a frame. Ready with the reason when the body must be aborted.
     pub(super) fn poll_expired(&mut self, cx: &mut Context<'_>) -> Poll<&'static str> {
         if let Some(closing) = &mut self.closing
             && closing.as_mut().poll(cx).is_ready()

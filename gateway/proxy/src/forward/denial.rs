@@ -1,8 +1,8 @@
-//! An upstream's 401 or 403 that is not about the caller, and so must not reach it as one.
+//! Turns an upstream 401 or 403 that is not about the caller into a 503.
 //!
-//! Clients throw good credentials away on a 401 and give up on a 403; on a 503 they come again, which
-//! is safe, since nothing was carried out. It knows nothing of when another endpoint
-//! may be asked.
+//! Clients discard good credentials on a 401 and give up on a 403. They retry a 503, which is safe
+//! because the request was not executed. The forwarder decides whether to try another endpoint
+//! first.
 
 use http::{HeaderName, Response, StatusCode};
 use sluice_core::status::{Refusal, Stage};
@@ -10,22 +10,22 @@ use sluice_core::status::{Refusal, Stage};
 use super::shape::Shape;
 use crate::upstream::{Endpoint, IdentityMode};
 
-/// Set by an apiserver's flow control, which only those reach who were let in: a 401 beside it is a
-/// webhook's or an aggregated server's. Logs and sessions never have it, nor does anything where
-/// flow control is switched off.
+/// Set by API Priority and Fairness, which runs after authentication. A 401 with this header
+/// therefore comes from a webhook or an aggregated server. It is absent from logs and sessions, and
+/// when the feature is disabled.
 const FLOW_SCHEMA: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowschema-uid");
 
-/// See the module.
+/// The cause of a 401 or 403 that is not the caller's.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Denial {
-    /// The gateway's own credential does not hold.
+    /// The apiserver rejects the gateway's own credential.
     Credential,
-    /// The apiserver may not have read its roles yet.
+    /// The apiserver may not have loaded its RBAC rules yet.
     Starting,
 }
 
 impl Denial {
-    /// Of an answer's head. What a pod says is between it and the caller.
+    /// Classifies a response. Responses of proxied pods always pass unchanged.
     pub(super) fn of<B>(
         response: &Response<B>,
         shape: &Shape,
@@ -55,7 +55,7 @@ impl Denial {
         };
         let mut refusal =
             Refusal::unavailable(Stage::Forward, format!("upstream={endpoint} {why}"));
-        // It may be a webhook's after all, which no wait changes.
+        // The 401 may still be a webhook's, and then a retry would not help.
         if matches!(self, Denial::Credential) && !is_read {
             refusal.retry_after = None;
         }

@@ -1,7 +1,7 @@
-//! Why an attempt came to nothing, and what the client is told when it was the last one.
+//! Why an attempt failed, and the error that the client gets if it was the last one.
 //!
-//! `Retry-After` is set only where the request cannot have been carried out: client-go repeats
-//! any verb on it.
+//! `Retry-After` is set only if the request cannot have been executed, because client-go then
+//! retries any verb.
 
 use std::time::Duration;
 
@@ -11,46 +11,46 @@ use sluice_core::status::{Refusal, Stage};
 
 use crate::upstream::ConnectError;
 
-/// See the module.
+/// Why an attempt got no response.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Failure {
     /// No connection.
     #[error(transparent)]
     Connect(ConnectError),
-    /// The connection had ended before it took the request.
+    /// The connection closed before it took the request.
     #[error("the connection closed before the request was sent")]
     NeverSent,
-    /// The endpoint says that it did not look at it.
+    /// The endpoint says that it did not process the request.
     #[error("the endpoint refused the request without processing it")]
     Refused,
-    /// The connection broke before the head came.
+    /// The connection broke before the response started.
     #[error("the connection failed: {0}")]
     Broken(hyper::Error),
     /// The response has more header names than the gateway passes on.
     #[error("the response has too many headers")]
     TooManyHeaders,
-    /// No head in time.
+    /// The response headers timed out.
     #[error("no response within {0:?}")]
     Timeout(Duration),
-    /// No head of a watch in time, which the apiserver says at once.
+    /// The response headers of a watch timed out; a healthy apiserver sends them at once.
     #[error("the watch did not start within {0:?}")]
     WatchNotStarted(Duration),
     /// The endpoint turned unready while a read waited for it.
     #[error("the endpoint turned unready before it responded")]
     Unready,
-    /// The client's content broke off, or broke the rules.
+    /// The request body is truncated or malformed.
     #[error("the request body failed")]
     BadBody,
-    /// The client has not sent all of its content by then.
+    /// The client did not send its whole body in time.
     #[error("the request body did not arrive within {0:?}")]
     SlowBody(Duration),
-    /// It would have to be sent again, and its content is no longer there.
+    /// A retry needs the request body, which is no longer buffered.
     #[error("the request body is no longer buffered")]
     BodyNotBuffered,
 }
 
 impl Failure {
-    /// In a word, for those who count kinds.
+    /// The `error.type` in traces.
     pub(super) fn kind(&self) -> &'static str {
         match self {
             Failure::Connect(_) => "connect",
@@ -65,7 +65,6 @@ impl Failure {
         }
     }
 
-    /// Tells the log.
     pub(super) fn log(&self, endpoint: &str, names: Names) {
         let trace_id = names.trace_id();
         tracing::debug!(request = %names.id, trace_id, endpoint, failure = %self, "attempt failed");
@@ -87,8 +86,8 @@ impl Failure {
                  is too large to buffer for a retry; the request was not executed, try again";
                 Refusal::unavailable(Stage::Forward, message)
             }
-            // As after a timeout nobody knows: clients know that reason, and no kube-apiserver
-            // answers 502.
+            // The outcome is unknown, as after a timeout. Clients handle that reason, and
+            // kube-apiserver never returns 502.
             Failure::Broken(_) => Refusal::new(
                 Stage::Forward,
                 StatusCode::GATEWAY_TIMEOUT,

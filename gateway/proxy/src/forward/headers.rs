@@ -1,8 +1,7 @@
-//! Takes out of a request's headers what a client must not say to an upstream, then says what the
-//! gateway has to.
+//! Removes the request headers that a client must not send upstream, then adds the gateway's.
 //!
-//! The order is the point: hop-by-hop headers and those that `Connection` names go first, the
-//! gateway's own lines come last, so that no `Connection: impersonate-user` can take them away.
+//! The order matters. Hop-by-hop headers and those named in `Connection` are removed first, so that
+//! `Connection: impersonate-user` cannot remove a header of the gateway.
 
 use std::sync::Arc;
 
@@ -22,10 +21,10 @@ pub(super) const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 
 const IMPERSONATE_PREFIX: &str = "impersonate-";
 
-/// Names removed in one go; more of them only take another round.
+/// Header names removed per pass; more names take another pass.
 const BATCH: usize = 8;
 
-/// Makes the headers of a client's request those of the gateway's.
+/// Rewrites a client's request headers for the upstream.
 pub(super) fn prepare(
     headers: &mut HeaderMap,
     view: &View,
@@ -41,7 +40,7 @@ pub(super) fn prepare(
     add_gateway_headers(headers, view, ctx)
 }
 
-/// Refuses what two readers may understand differently.
+/// Rejects headers that two parsers could read differently.
 fn check(headers: &HeaderMap) -> Result<(), Refusal> {
     if headers.get_all(HOST).iter().nth(1).is_some() {
         return Err(Refusal::bad_request(
@@ -56,7 +55,7 @@ fn check(headers: &HeaderMap) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Removes everything that does not travel on.
+/// Removes every header that is not forwarded.
 fn strip(headers: &mut HeaderMap, mode: IdentityMode, names: &RequestHeaders) {
     for name in named_by_connection(headers) {
         headers.remove(name);
@@ -80,7 +79,8 @@ fn strip(headers: &mut HeaderMap, mode: IdentityMode, names: &RequestHeaders) {
     }
 }
 
-/// The headers `Connection` lists. The two that frame and address the request are not its to name.
+/// The headers that `Connection` lists, except `Content-Length` and `Host`, which it may not
+/// remove.
 pub(super) fn named_by_connection(headers: &HeaderMap) -> Vec<HeaderName> {
     let mut named = Vec::new();
     for value in headers.get_all(CONNECTION) {
@@ -113,7 +113,7 @@ fn is_forwarded(name: &HeaderName, mode: IdentityMode) -> bool {
         Some(b'i') => passes_credentials || !begins(text, IMPERSONATE_PREFIX),
         Some(b'k') => text != "keep-alive",
         Some(b'p') => !begins(text, "proxy-"),
-        // A browser's bearer token; a tunnel's own part of it is put back by `upgrade`.
+        // May carry a browser's bearer token. `upgrade` restores the real subprotocols.
         Some(b's') => passes_credentials || text != "sec-websocket-protocol",
         Some(b't') => !matches!(text, "te" | "trailer" | "transfer-encoding"),
         Some(b'u') => text != "upgrade",
@@ -127,7 +127,7 @@ fn is_forwarded(name: &HeaderName, mode: IdentityMode) -> bool {
     }
 }
 
-/// Adds the gateway's own lines.
+/// Adds the gateway's credential, the caller's identity and the audit id.
 fn add_gateway_headers(
     headers: &mut HeaderMap,
     view: &View,
@@ -140,12 +140,12 @@ fn add_gateway_headers(
                 headers.insert(AUTHORIZATION, bearer.clone());
             }
         }
-        // The client certificate speaks alone: beside a token, a certificate that the upstream
-        // does not take for a front proxy's would make everyone the gateway itself.
+        // No token is sent. With one, an upstream that does not accept the certificate as a front
+        // proxy's would run every request as the gateway itself.
         IdentityMode::FrontProxy => {}
         IdentityMode::PassThrough => {
-            // Where there is no Authorization, the token was a WebSocket's subprotocol if anything:
-            // certificates are not known here.
+            // The token is in Authorization or in a WebSocket subprotocol. A client certificate
+            // cannot be passed through.
             let has_token =
                 headers.contains_key(AUTHORIZATION) || headers.contains_key(SUBPROTOCOL);
             if !has_token && ctx.user.name != ANONYMOUS {

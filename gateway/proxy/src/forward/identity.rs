@@ -1,8 +1,8 @@
-//! Spells a user out as header lines, in the way the upstream is told identities.
+//! Encodes a user as request headers, according to the cluster's identity mode.
 //!
-//! One line for the name, one for each group, one for each extra value; nothing is joined by
-//! commas, which are legal in group names. Keys of extras are percent-escaped byte by byte where
-//! they are not lower-case token characters, since receivers lower-case header names.
+//! The name, each group and each extra value get their own header field, because group names may
+//! contain commas. In extra keys, every byte that is not a lower-case token character is
+//! percent-escaped, because receivers lower-case header names.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use sluice_core::status::{Refusal, Stage};
 
 use crate::upstream::IdentityMode;
 
-/// The header families of one way of telling; what has no name is not told.
+/// The header names of one identity mode. A part without a name is not sent.
 struct Names<'a> {
     user: &'a HeaderName,
     uid: Option<&'a HeaderName>,
@@ -40,7 +40,7 @@ impl Names<'_> {
         }
     }
 
-    /// `None` when the headers cannot name a user, which would be the gateway itself.
+    /// `None` if the headers cannot name a user; the request would then run as the gateway.
     fn remote(headers: &RequestHeaders) -> Option<Names<'_>> {
         Some(Names {
             user: headers.user.first()?,
@@ -57,7 +57,7 @@ const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 /// the connection, which other clients share. The rest is left for the request's own headers.
 const IDENTITY_BYTES_MAX: usize = (1024 - 64) * 1024;
 
-/// All lines that are the same for every request of a user on a connection.
+/// The header fields that are the same for all requests of a user on a connection.
 pub(super) fn lines(
     user: &Arc<UserInfo>,
     mode: IdentityMode,
@@ -90,7 +90,7 @@ pub(super) fn lines(
     })
 }
 
-/// The number by which cached lines know their mode.
+/// Identifies the mode of cached header fields.
 pub(super) fn style(mode: IdentityMode) -> u8 {
     match mode {
         IdentityMode::Impersonate => 0,
@@ -127,7 +127,7 @@ fn encode(user: &UserInfo, names: &Names<'_>) -> Result<Vec<(HeaderName, HeaderV
 }
 
 fn value(text: &str, what: &'static str) -> Result<HeaderValue, Refusal> {
-    // A receiver trims white space at the ends, and would see another name.
+    // The receiver trims surrounding white space, and would see a different name.
     if text.trim_matches([' ', '\t']).len() != text.len() {
         return Err(not_encodable(what));
     }

@@ -1,8 +1,8 @@
-//! Targets of the subresource `proxy` that are named as an apiserver's own machine, its link or its
-//! cloud's metadata service.
+//! Detects `proxy` targets that name the apiserver's own host, its link or a cloud metadata
+//! service.
 //!
-//! Judged by the name alone, for no object is known here. An object of another name with such an
-//! address in its status passes: that is the apiserver's to refuse, or a rule's on `*/proxy`.
+//! Only the name is checked, because no objects are known here. An object with another name and
+//! such an address in its status passes; the apiserver or a rule on `*/proxy` has to reject it.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -12,16 +12,16 @@ const METADATA: [IpAddr; 2] = [
     IpAddr::V6(Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254)),
 ];
 
-/// Of nodes only, whose names are those of hosts: a pod may be called anything.
+/// Checked for nodes only: node names are host names, while a pod may have any name.
 const HOSTS: [&str; 2] = ["localhost", "metadata.google.internal"];
 
-/// Whether `[scheme:]name[:port]` is one of them.
+/// Whether `[scheme:]name[:port]` names such a target.
 pub(super) fn is_named(resource: &str, target: &str) -> bool {
     let rest = match target.split_once(':') {
         Some(("http" | "https" | "", rest)) => rest,
         _ => target,
     };
-    // With colons in an address there are several readings: any of them counts.
+    // An IPv6 address makes the colons ambiguous, so every reading is checked.
     let readings = [target, without_port(target), rest, without_port(rest)];
     readings.into_iter().any(|name| {
         let name = name.trim_matches(['[', ']', '.']);

@@ -1,8 +1,8 @@
-//! The first second of a watch, in which it must not end without an event.
+//! Keeps a watch without events open for at least a second.
 //!
-//! client-go takes such an end for a failure and lists everything again (`VeryShortWatchError` in
-//! `tools/cache/reflector.go`). Just that happens to the watches that come from an apiserver that has
-//! left to one that leaves next; so their end waits. No timer is set until there is an end to hold back.
+//! client-go treats an earlier close as a failure and relists (`VeryShortWatchError` in
+//! `tools/cache/reflector.go`). This would hit watches that move from a stopped apiserver to the
+//! next one to stop. The timer is created only when a close has to be delayed.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -10,19 +10,19 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Sleep};
 
-/// The client's second began before ours.
+/// client-go's threshold. Its clock started before ours, so no margin is needed.
 const MIN_DURATION: Duration = Duration::from_secs(1);
 
-/// After a streamed list the client counts anew, from when it has worked through it.
+/// After a streamed list, the client restarts its clock once it has processed the list.
 const MIN_DURATION_AFTER_LIST: Duration = Duration::from_millis(1500);
 
-/// The annotation of the bookmark that ends a streamed list, spelt so in JSON and in protobuf.
+/// The annotation of the bookmark that ends a streamed list; the same bytes in JSON and protobuf.
 const LIST_END: &[u8] = b"k8s.io/initial-events-end";
 
-/// Within so many bytes of a bookmark's end: only the empty fields of its kind follow.
+/// How far from the bookmark's end to search. Only empty fields follow the annotation.
 const LIST_END_WITHIN: usize = 768;
 
-/// One watch's.
+/// The earliest time at which one watch may close.
 pub(super) struct MinWatchDuration {
     until: Option<Instant>,
     timer: Option<Pin<Box<Sleep>>>,
@@ -38,7 +38,7 @@ impl MinWatchDuration {
         }
     }
 
-    /// Events are handed on.
+    /// Called with the events that are sent to the client.
     pub(super) fn observe(&mut self, events: &[u8]) {
         (self.until, self.timer) = (None, None);
         let mut last = events.windows(LIST_END.len()).rev().take(LIST_END_WITHIN);
@@ -48,7 +48,7 @@ impl MinWatchDuration {
         }
     }
 
-    /// Ready when the watch may end.
+    /// Ready when the watch may close.
     pub(super) fn poll_elapsed(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let Some(until) = self.until else {
             return Poll::Ready(());

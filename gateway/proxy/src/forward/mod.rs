@@ -1,19 +1,20 @@
-//! Sends a request to an endpoint of its cluster and streams the answer back.
+//! Sends a request to an endpoint of its cluster and streams the response back.
 //!
-//! ```text
-//!   strip the client's identity and hop-by-hop headers, then set the gateway's
-//!   pick an endpoint -> a stream on a connection -> send
-//!     never left, or refused unseen ....... again elsewhere, any verb
-//!     broke before the head, GET or HEAD .. again elsewhere, within the budget
-//!     broke before the head, else ......... 504: its fate is not known
-//!     a read's 502, 503, 504 or 500 ....... once elsewhere, within the budget: see `doubt`
-//!     a 401 or 403 that is not the caller's  a read once elsewhere, else 503: see `denial`
-//!     a read waits at an unready endpoint . once elsewhere, within the budget
-//!     broke before any content of the answer: as before its head
-//!   content came: stream the body; a broken one is reset, a broken watch ends between two events
-//! ```
-//! Upgrades take a connection of their own (`upgrade`). The URI's bytes are never touched. It
-//! knows clusters and endpoints, and nothing of rules, limits or audit.
+//! The forwarder replaces the client's identity and hop-by-hop headers, picks an endpoint, and
+//! sends the request on a pooled connection. It retries on another endpoint as follows.
+//!
+//! | The attempt | Result |
+//! | --- | --- |
+//! | was never sent, or refused unprocessed | retried, any verb |
+//! | broke before any response data, GET or HEAD | retried once, within the budget |
+//! | broke before any response data, other methods | 504, since the outcome is unknown |
+//! | is a read that got 500, 502, 503 or 504 | retried once, within the budget; see `retry_500` |
+//! | got a 401 or 403 that is not the caller's | a read is retried once, else 503; see `denial` |
+//! | is a read waiting at an unready endpoint | retried once, within the budget |
+//! | broke after response data | the body is reset; a watch ends between two events |
+//!
+//! Upgrades use their own connection (`upgrade`). The URI is forwarded byte for byte. This module
+//! does not depend on rules, limits or audit.
 
 mod attempts;
 mod attribution;
@@ -71,10 +72,11 @@ pub use attempts::{Attempt, Attempts, Fault};
 pub use shape::Shape;
 pub use sluice_core::tenure::{Tenure, Traffic};
 
-/// Attempts for one request, free ones included: more only happen when everything is leaving.
+/// Attempts per request, including those that cost no budget. More are needed only when all
+/// endpoints are shutting down.
 const ATTEMPTS_MAX: u32 = 5;
 
-/// Replays of a request that may have been carried out.
+/// Retries of a request that may have been executed.
 const REPLAYS_MAX: u32 = 1;
 
 /// How often a waiting read checks whether its endpoint has turned unready. One that shuts down
@@ -84,7 +86,7 @@ const UNREADY_CHECK: Duration = Duration::from_secs(1);
 /// A kube-apiserver's limit. It may close the connection, which other clients share, for more.
 const HEADER_BYTES_MAX: usize = 1024 * 1024;
 
-/// Which endpoint was asked last.
+/// The endpoint of a request's last attempt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Served {
     /// Its URL.
@@ -105,11 +107,11 @@ impl PreferredEndpoint {
     }
 }
 
-/// Forwards `request` to an endpoint of `cluster`, on behalf of `ctx.user`. Which one answered is an
-/// extension of the response.
+/// Forwards `request` to an endpoint of `cluster`, on behalf of `ctx.user`. The response has a
+/// [`Served`] extension.
 ///
 /// # Errors
-/// A [`Refusal`] of stage `forward` when no endpoint gave an answer.
+/// A [`Refusal`] of stage `forward` if no endpoint responded.
 ///
 /// # Cancellation
 /// Dropping the future resets the request upstream.
@@ -124,12 +126,11 @@ pub async fn forward(
     Ok(with_served(response, served))
 }
 
-/// Forwards a request to one of a subset of the endpoints, where one is named; see [`forward`]. The
-/// name of a subset that the cluster does not have stands for all of them. `served` says which was
-/// asked last, however the request ends.
+/// As [`forward`], to an endpoint of `subset`. An unknown subset means all endpoints. `served` is
+/// set to the last endpoint tried, even on an error.
 ///
 /// # Errors
-/// A [`Refusal`] of stage `forward` when no endpoint gave an answer.
+/// A [`Refusal`] of stage `forward` if no endpoint responded.
 ///
 /// # Cancellation
 /// Dropping the future resets the request upstream.
@@ -145,10 +146,10 @@ pub async fn forward_to(
     run(cluster, ctx, shape, access, subset, request, served).await
 }
 
-/// Forwards a request whose shape is known; see [`forward`].
+/// As [`forward`], for a request whose shape is known.
 ///
 /// # Errors
-/// A [`Refusal`] of stage `forward` when no endpoint gave an answer.
+/// A [`Refusal`] of stage `forward` if no endpoint responded.
 pub async fn forward_shaped(
     cluster: &Arc<Cluster>,
     ctx: &RequestContext,
@@ -190,12 +191,12 @@ async fn run(
         .await;
     }
     headers::prepare(request.headers_mut(), &view, ctx)?;
-    // One who is impersonated comes in by the gateway's credential.
+    // With impersonation, even an anonymous request carries the gateway's credential.
     shape.is_anonymous = view.spec.identity != IdentityMode::Impersonate
         && (ctx.user.name == ANONYMOUS || ctx.user.groups.iter().any(|it| it == UNAUTHENTICATED));
     if shape.is_watch {
-        // Where events end cannot be seen in an encoded stream, so that it could not end between
-        // two; apiservers since 1.37 encode the watches that begin with a list.
+        // A compressed stream hides its event boundaries, so it could not be closed cleanly. Since
+        // 1.37, apiservers compress watches that begin with a list.
         request.headers_mut().remove(ACCEPT_ENCODING);
     }
     let recorder = AttemptRecorder::of(request.extensions_mut());
@@ -210,7 +211,7 @@ async fn run(
     outgoing.run(cluster, &view, ctx, &criteria, served).await
 }
 
-/// What the request asks of the choice of its endpoint.
+/// The request's criteria for picking an endpoint.
 fn criteria<'a>(
     cluster: &Cluster,
     shape: &Shape,
@@ -226,7 +227,7 @@ fn criteria<'a>(
     PickCriteria {
         class,
         subset,
-        // A client is a user at an address: the thousand agents of one service account are many.
+        // A client is a user at an address, so that the agents of one service account are spread.
         client: shape.reads_cache.then(|| {
             let hasher = foldhash::quality::FixedState::default();
             hasher.hash_one((&ctx.user.name, ctx.connection.peer.ip()))
@@ -239,7 +240,7 @@ fn criteria<'a>(
     }
 }
 
-/// A request on its way, with all that another attempt would need.
+/// A request in progress, with everything that a retry needs.
 struct Outgoing {
     shape: Shape,
     method: Method,
@@ -343,7 +344,8 @@ impl Outgoing {
                     ticket.endpoint.observe(outcome, &view.spec, clock::now());
                     self.recorder.record_failure(&ticket.endpoint.id, &failure);
                     failure.log(&ticket.endpoint.id, ctx.names());
-                    // A connection has left, not its endpoint, which is better than one that is out.
+                    // Only the connection is closing. Its endpoint is still better than an
+                    // unhealthy one.
                     if matches!(failure, Failure::NeverSent | Failure::Refused)
                         && !view.has_other(criteria, self.tried, clock::now())
                     {
@@ -358,7 +360,7 @@ impl Outgoing {
         }
     }
 
-    /// One try.
+    /// Sends the request once.
     async fn attempt(
         &mut self,
         cluster: &Cluster,
@@ -384,7 +386,7 @@ impl Outgoing {
         ));
         let began = clock::now();
         let headers_timeout = view.spec.timeouts.head;
-        // What others serve may keep its head back until there is something to say.
+        // A watch that another server handles may delay its headers until the first event.
         let is_own_watch = self.shape.is_watch && self.shape.is_own;
         let sent = if self.shape.is_long_running && !is_own_watch {
             sending.await
@@ -428,14 +430,14 @@ impl Outgoing {
 
     fn timed_out(&self, after: Duration, is_own_watch: bool) -> Failure {
         match &self.replay {
-            // Who sends slowly says nothing of who has to wait for it.
+            // A slow client must not count against the endpoint.
             Some(replay) if !replay.is_received() => Failure::SlowBody(after),
             _ if is_own_watch => Failure::WatchNotStarted(after),
             _ => Failure::Timeout(after),
         }
     }
 
-    /// What was asked in full and has an end is waited for: see `beginning`.
+    /// Prefetches the start of a finite response, if the request was sent in full; see `prefetch`.
     async fn open(&self, response: Response<Incoming>) -> Result<Response<UpstreamBody>, Failure> {
         let prefetches = !self.shape.is_long_running
             && self.replay.as_ref().is_none_or(ReplayBuffer::is_received);
@@ -457,13 +459,13 @@ impl Outgoing {
         }
     }
 
-    /// The retry rule.
+    /// Whether to retry an attempt that got no response.
     fn should_retry_failure(&mut self, cluster: &Cluster, view: &View, failure: &Failure) -> bool {
         if self.attempts >= ATTEMPTS_MAX {
             return false;
         }
         match failure {
-            // An endpoint that cannot be reached will not be reached a moment later.
+            // Each endpoint gets one try: a failed connect would fail again a moment later.
             Failure::Connect(_) => {
                 self.connect_failures += 1;
                 self.connect_failures < view.len()
@@ -495,7 +497,7 @@ impl Outgoing {
         true
     }
 
-    /// Notes what an answer says of its endpoint; true when another one should be asked instead.
+    /// Records the response's outcome for its endpoint. Returns true to retry on another one.
     fn should_retry_response(
         &mut self,
         cluster: &Cluster,
@@ -538,7 +540,7 @@ impl Outgoing {
         will_retry
     }
 
-    /// Has an endpoint probed that did not let the gateway in; true when another one is asked.
+    /// Requests a probe of an endpoint that rejected the gateway. Returns true to retry on another.
     fn should_retry_denial(
         &mut self,
         cluster: &Cluster,
@@ -554,8 +556,9 @@ impl Outgoing {
         self.is_safe() && self.may_retry_read(cluster, view, criteria, self.shape.is_own)
     }
 
-    /// Whether a read that was answered is asked of another. Unless `is_sure`, a client may be able
-    /// to cause that answer at will, and must not use up the replays of the others.
+    /// Whether a read that got an error response may be retried elsewhere. Unless
+    /// `is_endpoint_failure`, a client may be able to cause that response at will, so the retry
+    /// also needs the smaller speculative budget.
     fn may_retry_read(
         &mut self,
         cluster: &Cluster,
@@ -574,8 +577,9 @@ impl Outgoing {
         will_retry
     }
 
-    /// Notes that the caller has to stay away from an endpoint; true when another one can be asked
-    /// meanwhile. Never for a write: the 429 may be of a server behind, which has acted.
+    /// Records that the endpoint throttles this caller. Returns true to retry on another one.
+    /// Writes are never retried: the 429 may come from a server behind the apiserver that has
+    /// acted.
     fn should_retry_throttled(
         &mut self,
         cluster: &Cluster,
@@ -647,9 +651,11 @@ impl Outgoing {
     }
 }
 
-/// How long a 429 asks to wait, where it is about the apiserver's load: its flow control answers in
-/// plain text before anything is looked at. One in JSON is the answer of what was asked, as a
-/// disruption budget's to an eviction, but for reads: those are of a cache that is not there yet.
+/// The `Retry-After` of a 429 that is about the apiserver's load.
+///
+/// API Priority and Fairness rejects in plain text before any work. A 429 in JSON is the result of
+/// the request itself, such as an eviction that a disruption budget blocks. For reads, however, it
+/// means that the watch cache is not ready.
 fn overload_retry_after(headers: &HeaderMap, is_read: bool) -> Option<Duration> {
     let media = headers.get(CONTENT_TYPE).map(HeaderValue::as_bytes);
     let is_text = media.is_some_and(|media| media.starts_with(b"text/plain"));

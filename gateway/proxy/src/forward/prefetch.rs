@@ -1,12 +1,12 @@
-//! The beginning of an answer, held back until the answer is sure to be one.
+//! Prefetches the start of a response body before the headers go to the client.
 //!
-//! An apiserver that is killed has often sent a head whose content never comes. While nothing of
-//! the answer has reached the client, a read can be had elsewhere and a write can be told what
-//! happened; so a head waits for its first content, and a small answer for all of it. A client can
-//! do nothing with a head alone: nobody waits longer for a whole answer. Bounds: [`PREFETCH_BYTES_MAX`] bytes,
-//! [`FIRST_DATA_TIMEOUT`] for the first content and [`REST_TIMEOUT`] for what follows it;
-//! whatever is there then is passed on. An answer in one frame needs no allocation. It knows
-//! nothing of retries.
+//! A killed apiserver has often sent headers without a body. While the client has seen nothing, a
+//! read can be retried and a write can get a proper error. So the headers wait for the first data,
+//! and a small response for its whole body. Headers alone are useless to a client, so the complete
+//! response arrives no later.
+//!
+//! Bounds: [`PREFETCH_BYTES_MAX`], [`FIRST_DATA_TIMEOUT`] and [`REST_TIMEOUT`]; at any of them,
+//! what has arrived is passed on. A body of one frame needs no allocation.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -18,27 +18,28 @@ use http::HeaderMap;
 use http_body::Body as _;
 use hyper::body::Incoming;
 
-/// Objects are a few KiB. What is longer is not waited for, nor kept for a client that does not read.
+/// Objects are a few KiB. Longer bodies are not awaited, nor buffered for a client that does not
+/// read.
 const PREFETCH_BYTES_MAX: usize = 16 * 1024;
 
-/// A kube-apiserver writes its head with the first content; a pause of this length is its way.
+/// kube-apiserver sends its headers with the first data, so a longer pause is intentional.
 const FIRST_DATA_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What follows of a small answer is on its way already; a trickle must not be held up for long.
+/// The rest of a small response is already in transit, and a trickle must not be delayed for long.
 const REST_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Content that has come and was not handed on yet.
+/// Data that has arrived and has not been passed on.
 #[derive(Debug, Default)]
 pub(super) struct Prefetched {
     first: Option<Bytes>,
     more: VecDeque<Bytes>,
     trailers: Option<Box<HeaderMap>>,
     bytes: usize,
-    /// Nothing more will come.
+    /// The upstream body has ended.
     is_finished: bool,
 }
 
-/// An answer's content, part of it at hand.
+/// A response body, of which a part may be prefetched.
 #[derive(Debug)]
 pub(super) struct UpstreamBody {
     pub(super) incoming: Incoming,
@@ -46,7 +47,7 @@ pub(super) struct UpstreamBody {
 }
 
 impl UpstreamBody {
-    /// Takes the content as it comes.
+    /// Prefetches nothing.
     pub(super) fn streaming(incoming: Incoming) -> Self {
         UpstreamBody {
             incoming,
@@ -54,14 +55,14 @@ impl UpstreamBody {
         }
     }
 
-    /// Waits for the beginning.
+    /// Waits for the start of the body.
     ///
     /// # Errors
-    /// The content broke; nothing of it has been handed on.
+    /// The body broke before any of it was passed on.
     pub(super) async fn prefetch(incoming: Incoming) -> Result<Self, hyper::Error> {
         let mut upstream = UpstreamBody::streaming(incoming);
         let has_begun = |upstream: &UpstreamBody| upstream.prefetched.bytes > 0;
-        // Nearly always all of it is there already, and no timer is set.
+        // Usually the whole body is already there, and no timer is needed.
         let done =
             std::future::poll_fn(|cx| Poll::Ready(upstream.poll_prefetch(cx, |_| false))).await;
         if let Poll::Ready(done) = done {
@@ -78,7 +79,7 @@ impl UpstreamBody {
         Ok(upstream)
     }
 
-    /// Ready when all is there, too much is there, or `is_enough`.
+    /// Ready when the body is complete, the byte limit is reached, or `is_enough`.
     fn poll_prefetch(
         &mut self,
         cx: &mut Context<'_>,
@@ -104,7 +105,7 @@ impl UpstreamBody {
         }
     }
 
-    /// Whether as much has come as the head has said; a break after that takes nothing away.
+    /// Whether all bytes of `Content-Length` have arrived, so that a later error loses nothing.
     pub(super) fn is_complete(&self) -> bool {
         self.incoming.size_hint().exact() == Some(0)
     }
@@ -114,7 +115,7 @@ impl UpstreamBody {
         self.prefetched.is_finished || self.incoming.is_end_stream()
     }
 
-    /// Whether everything has been handed on.
+    /// Whether everything has been passed on.
     pub(super) fn is_drained(&self) -> bool {
         self.is_finished() && self.prefetched.first.is_none() && self.prefetched.trailers.is_none()
     }
@@ -132,14 +133,14 @@ impl Prefetched {
         }
     }
 
-    /// The next content at hand.
+    /// The next prefetched data.
     pub(super) fn pop(&mut self) -> Option<Bytes> {
         let next = std::mem::replace(&mut self.first, self.more.pop_front())?;
         self.bytes -= next.len();
         Some(next)
     }
 
-    /// The trailers, once all content is gone.
+    /// The trailers, once all data has been taken.
     pub(super) fn trailers(&mut self) -> Option<HeaderMap> {
         self.trailers.take().map(|trailers| *trailers)
     }

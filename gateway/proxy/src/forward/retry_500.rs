@@ -1,10 +1,9 @@
-//! Whether a 500 is the endpoint's fault or the answer to what was asked.
+//! Decides whether a 500 is the endpoint's failure or the correct response to the request.
 //!
-//! An apiserver says 500 when it is ill, and also when it is well and the object is not, or when
-//! the storage behind all of them is not. One answer does not tell these apart; a second one from
-//! another endpoint does. So the first is held back, unjudged, and the second is what the client
-//! gets: the same again speaks against neither endpoint, anything else against the first. It holds
-//! one endpoint, and knows nothing of when another may be asked.
+//! A healthy apiserver also returns 500 for a corrupt object, or when the shared storage fails.
+//! Only a retry on another endpoint tells these cases apart, and the client gets that second
+//! response. If it is also 500, neither endpoint is marked unhealthy. Anything else counts against
+//! the first.
 
 use std::sync::Arc;
 
@@ -12,17 +11,17 @@ use sluice_core::runtime::clock;
 
 use crate::upstream::{Cluster, Endpoint, Outcome, Ticket, View};
 
-/// The endpoint whose 500 another one is asked about.
+/// The endpoint that returned 500, while the retry is in progress.
 #[derive(Default)]
 pub(super) struct Suspect(Option<Arc<Endpoint>>);
 
 impl Suspect {
-    /// Leaves the judgement of an endpoint to the next answer.
+    /// Defers the endpoint's outcome until the retry has finished.
     pub(super) fn set(&mut self, ticket: &Ticket) {
         self.0 = Some(Arc::clone(&ticket.endpoint));
     }
 
-    /// What an answer says of the endpoint that gave it. Whoever was doubted is judged by it.
+    /// Settles the suspect's outcome, and returns that of the current attempt.
     pub(super) fn resolve(
         &mut self,
         is_500: bool,

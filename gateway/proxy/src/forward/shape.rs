@@ -1,4 +1,4 @@
-//! What the forwarder needs to know of a request's attributes, and no more.
+//! The properties of a request that affect how it is forwarded.
 
 use std::hash::BuildHasher as _;
 
@@ -7,41 +7,41 @@ use sluice_core::request::{RequestInfo, Verb};
 use super::local_target;
 use crate::upstream::PoolKind;
 
-/// See the module.
+/// The properties of a request that affect how it is forwarded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Shape {
-    /// It asks for a tunnel, on a path where there are tunnels.
+    /// It requests an upgrade, on a path that supports one.
     pub is_upgrade: bool,
-    /// It asks for a stream of events.
+    /// It is a watch.
     pub is_watch: bool,
-    /// These begin with all objects, and a bookmark behind them.
+    /// The watch begins with all objects, followed by a bookmark.
     pub is_streamed_list: bool,
-    /// No bound for its answer's head or length.
+    /// Its response has no time or size limit.
     pub is_long_running: bool,
-    /// The apiserver itself answers it, but for what admission webhooks refuse.
+    /// The apiserver handles it without another server, except for admission webhooks.
     pub is_own: bool,
-    /// A 5xx to it speaks against the endpoint: its own, and a read.
+    /// A 5xx counts against the endpoint, because this is a read and `is_own`.
     pub is_telling: bool,
-    /// It names a time or a version, which no apiserver may be able to meet.
+    /// It sets a timeout, a resource version or a continue token, which may fail at any apiserver.
     pub sets_terms: bool,
-    /// A server behind the apiserver answers it, with redirects of its own.
+    /// A server behind the apiserver responds, possibly with redirects.
     pub is_proxied: bool,
-    /// That server is named as the apiserver's own machine or link.
+    /// The proxy target names the apiserver's own host or link.
     pub is_proxied_locally: bool,
-    /// The apiserver will take its caller for nobody. Not of its attributes: the forwarder sets it.
+    /// The apiserver will see an anonymous caller. Set by the forwarder, not by [`Shape::of`].
     pub is_anonymous: bool,
-    /// It reads one object of the apiserver's own: how long that takes tells of the endpoint.
+    /// It gets one built-in object, so its latency is a measure of the endpoint.
     pub is_point_read: bool,
-    /// It takes what an apiserver's cache has, which may be older than what another's showed.
+    /// It may be served from the watch cache, which can be older at one apiserver than at another.
     pub reads_cache: bool,
-    /// It goes on with a watch from a version.
+    /// It resumes a watch from a resource version.
     pub is_resumed: bool,
-    /// A number for lists of its kind, by what decides on their size; zero for what is no list.
+    /// A hash of the parameters that determine a list's size; zero for other requests.
     pub list_kind: u64,
 }
 
 impl Shape {
-    /// Reads it off the request's attributes.
+    /// Derives the shape from a request's attributes.
     #[must_use]
     pub fn of(info: &RequestInfo) -> Self {
         let has_tunnels = matches!(
@@ -77,7 +77,7 @@ impl Shape {
     }
 }
 
-/// No aggregated server and no kubelet has a part in these.
+/// Whether neither an aggregated server nor a kubelet is involved.
 fn is_own(info: &RequestInfo) -> bool {
     let is_stored = matches!(info.subresource(), "" | "status" | "scale");
     info.is_resource() && is_stored && is_built_in(info.group())
@@ -92,8 +92,8 @@ fn list_kind(info: &RequestInfo) -> u64 {
     foldhash::quality::FixedState::default().hash_one((what, which))
 }
 
-/// Without a version reads are as new as the store, on whichever apiserver; a page and an exact
-/// version are what they are.
+/// Reads without a resource version are consistent at every apiserver. Pages and exact versions are
+/// fixed snapshots.
 fn reads_cache(info: &RequestInfo) -> bool {
     let version = info.resource_version();
     match info.verb() {
@@ -109,7 +109,7 @@ fn reads_cache(info: &RequestInfo) -> bool {
     }
 }
 
-/// No admission webhook has a part in these.
+/// Whether no admission webhook is involved.
 fn is_read(info: &RequestInfo) -> bool {
     matches!(info.verb(), Verb::Get | Verb::List | Verb::Watch)
 }

@@ -1,7 +1,8 @@
-//! A tunnel that stands: bytes in both directions until both sides have ended, one breaks, or the
-//! gateway has to end it, which the client is told between two frames. Silence ends a tunnel only
-//! where an operator has said so: TCP keepalive on both sides finds peers that are gone.
-//! Bound: [`COPY_BYTES`] a direction.
+//! Copies the bytes of an established tunnel in both directions.
+//!
+//! A tunnel ends when both sides have closed, one fails, or the gateway closes it and tells the
+//! client why between two frames. The idle timeout is optional, because TCP keepalive on both sides
+//! finds dead peers. Bound: [`COPY_BYTES`] per direction.
 
 use std::io;
 use std::pin::pin;
@@ -28,14 +29,14 @@ const HANDOVER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Bytes in flight in each direction of a tunnel.
 const COPY_BYTES: usize = 16 * 1024;
 
-/// From when it is time to end until both sockets are closed: for the rest of a frame, and for the
-/// client to read why and close its side. Closed before that, its socket would lose the word.
+/// How long closing may take: to finish the current frame, and for the client to read the reason
+/// and close its side. Closing the socket earlier would discard the reason.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(700);
 
-/// From the upstream's end until the client's side is closed for it: time to read what is on its way.
+/// How long the client may take to read the remaining data after the upstream has closed.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// See the module.
+/// An upgraded request, with the resources that it holds until it closes.
 pub(super) struct Tunnel {
     _ticket: Ticket,
     permit: TunnelPermit,
@@ -63,7 +64,7 @@ impl Tunnel {
         }
     }
 
-    /// Carries bytes until the tunnel is over.
+    /// Copies bytes until the tunnel closes.
     pub(super) async fn run(
         self,
         client: OnUpgrade,
@@ -104,7 +105,7 @@ impl Tunnel {
         let downward = down.copy_until(&mut from_upstream, &mut to_client, end.clone());
         let copied = tokio::select! {
             copied = both(upward, downward) => copied,
-            // Beside both directions: a client that reads nothing must not keep its way in.
+            // Runs beside the copies, so that a client cannot keep the tunnel open by not reading.
             () = end.then(|_| tokio::time::sleep(CLOSE_TIMEOUT)) => Ok(()),
         };
         let (up, down) = (traffic.up(), traffic.down());
@@ -121,7 +122,8 @@ impl Tunnel {
     }
 }
 
-/// A client that has said all may wait for its answer for ever; an upstream that has is done.
+/// A client that has closed its side may wait indefinitely for output. Once the upstream has
+/// closed, the tunnel only lingers.
 async fn both(
     upward: impl Future<Output = io::Result<()>>,
     downward: impl Future<Output = io::Result<()>>,
@@ -135,7 +137,7 @@ async fn both(
     }
 }
 
-/// Waits until the gateway has to end a tunnel.
+/// Waits until the gateway has to close the tunnel.
 async fn close_reason(
     ending: &CancellationToken,
     tether: Option<&Tether>,
@@ -148,7 +150,7 @@ async fn close_reason(
     }
 }
 
-/// The bytes of one direction.
+/// One direction of a tunnel.
 struct Direction<'a> {
     counts: [&'a AtomicU64; 2],
     frame_tracker: FrameTracker,
@@ -174,7 +176,7 @@ impl Direction<'_> {
         Ok(())
     }
 
-    /// Copies to the end, and passes the end on.
+    /// Copies until the end of the stream, then shuts down `to`.
     async fn copy(
         &mut self,
         from: &mut (impl AsyncRead + Unpin),
@@ -190,7 +192,7 @@ impl Direction<'_> {
         }
     }
 
-    /// As [`Direction::copy`]; once there is a reason to end, says it behind a whole frame.
+    /// As [`Direction::copy`]. When `end` completes, sends the reason at the next frame boundary.
     async fn copy_until(
         &mut self,
         from: &mut (impl AsyncRead + Unpin),
@@ -206,7 +208,7 @@ impl Direction<'_> {
                 return to.shutdown().await;
             }
             let count = tokio::select! {
-                biased; // an upstream that always has more must not put the end off
+                biased; // a busy upstream must not delay the close
                 cause = &mut end, if reason.is_none() => {
                     reason = Some(cause);
                     continue;
@@ -221,11 +223,11 @@ impl Direction<'_> {
     }
 }
 
-/// Counts a tunnel from the request for it, which takes a connection already, to its end.
+/// Counts a tunnel as open from its request, which already takes a connection, until it closes.
 pub(super) struct TunnelPermit(Arc<ClusterCounters>);
 
 impl TunnelPermit {
-    /// One of `most` places, or how many are taken.
+    /// Takes one of `limit` permits, or returns how many are taken.
     pub(super) fn take(counters: &Arc<ClusterCounters>, limit: u64) -> Result<Self, u64> {
         let more = |open| (open < limit).then_some(open + 1);
         counters

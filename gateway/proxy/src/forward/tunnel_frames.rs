@@ -1,19 +1,17 @@
-//! Where one frame of a tunnel ends and the next begins, which of them are only pings, and what
-//! can be said to the client there before the tunnel is closed.
+//! Tracks the frame boundaries of a tunnel, recognizes pings, and builds the frames that close it.
 //!
-//! A tunnel's bytes pass untouched; only when the gateway has to end it, it waits for the end of a
-//! frame and says why: to a WebSocket by a close frame, to SPDY by GOAWAY, and before it by a
-//! `Status` on the error channel where the subprotocol has one. That one is not for the words alone:
-//! to kubectl, whose error stream ends with nothing in it, a command that was cut off has succeeded.
-//! Knows no sockets.
+//! A tunnel's bytes pass unchanged. When the gateway closes one, it waits for a frame boundary and
+//! sends a WebSocket close frame or a SPDY GOAWAY. Before that it sends a `Status` on the error
+//! channel, if the subprotocol has one: with an empty error stream, kubectl would report an
+//! interrupted command as successful. This module does no I/O.
 
 /// The subprotocols that end a command with a `Status` in JSON.
 const STATUS_PROTOCOLS: [&[u8]; 2] = [b"v5.channel.k8s.io", b"v4.channel.k8s.io"];
 
-/// The WebSocket channel of errors, in binary frames.
+/// The WebSocket error channel, in binary frames.
 const ERROR_CHANNEL: u8 = 3;
 
-/// The SPDY stream of errors: the first of the client's, since there has been a client.
+/// The SPDY error stream, which every client opens first.
 const ERROR_STREAM: [u8; 4] = [0, 0, 0, 1];
 
 /// Types of SPDY control frames.
@@ -22,23 +20,23 @@ const RST_STREAM: u8 = 3;
 const PING: u8 = 6;
 const GOAWAY: u8 = 7;
 
-/// Close codes of RFC 6455: all that was to be said has been said; the server goes away.
+/// Close codes of RFC 6455.
 const NORMAL: u16 = 1000;
 const GOING_AWAY: u16 = 1001;
 
-/// Why a tunnel has to end.
+/// Why the gateway closes a tunnel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum CloseReason {
-    /// The gateway does.
+    /// The gateway is shutting down.
     Stopping,
-    /// Its caller is nobody any more.
+    /// The caller's credential or permission is no longer valid.
     Revoked,
-    /// Nobody uses it.
+    /// The idle timeout has expired.
     Idle,
 }
 
 impl CloseReason {
-    /// In a word.
+    /// The value in audit events and traces.
     pub(super) fn label(self) -> &'static str {
         match self {
             CloseReason::Stopping => "drained",
@@ -47,7 +45,7 @@ impl CloseReason {
         }
     }
 
-    /// What a client is told, in words that a person reads.
+    /// The message for the client.
     fn text(self) -> &'static str {
         match self {
             CloseReason::Stopping => "the gateway is stopping; try again to reach another instance",
@@ -58,7 +56,7 @@ impl CloseReason {
         }
     }
 
-    /// The same as Kubernetes says it.
+    /// The message as a Kubernetes `Status`.
     fn status(self) -> String {
         let (reason, code) = match self {
             CloseReason::Stopping => ("ServiceUnavailable", 503),
@@ -72,7 +70,7 @@ impl CloseReason {
     }
 }
 
-/// How frames are told apart.
+/// The tunnel's protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Framing {
     WebSocket {
@@ -85,12 +83,12 @@ enum Framing {
     Opaque,
 }
 
-/// How far the SPDY stream of errors has come.
+/// The state of the SPDY error stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ErrorStream {
     Unopened,
     Open,
-    /// The upstream has said how the command ended, or ends the tunnel itself.
+    /// The upstream has sent the command's result, or is closing the tunnel itself.
     Closed,
 }
 
@@ -101,13 +99,13 @@ pub(super) struct FrameTracker {
     header: [u8; 14],
     header_len: usize,
     payload_left: u64,
-    /// Between two parts of one message.
+    /// Between two fragments of one WebSocket message.
     is_in_message: bool,
     errors: ErrorStream,
 }
 
 impl FrameTracker {
-    /// `protocol` is what was upgraded to, `chosen` the version of Kubernetes' own protocol in it.
+    /// `protocol` is the value of `Upgrade`, and `chosen` the negotiated Kubernetes subprotocol.
     pub(super) fn new(protocol: &[u8], chosen: Option<&[u8]>) -> Self {
         let has_status = chosen.is_some_and(|it| STATUS_PROTOCOLS.contains(&it));
         let framing = if protocol.eq_ignore_ascii_case(b"websocket") {
@@ -127,7 +125,7 @@ impl FrameTracker {
         }
     }
 
-    /// Takes in bytes that pass, and says whether content of more than pings was among them.
+    /// Consumes forwarded bytes. Returns whether they had payload other than pings.
     pub(super) fn advance(&mut self, mut bytes: &[u8]) -> bool {
         if self.framing == Framing::Opaque {
             return !bytes.is_empty();
@@ -155,7 +153,7 @@ impl FrameTracker {
         is_used
     }
 
-    /// Whether the last whole head is that of a ping or of the answer to one.
+    /// Whether the last complete header is that of a ping or a pong.
     fn is_in_ping(&self) -> bool {
         match self.framing {
             Framing::Spdy { .. } => matches!(self.header, [0x80, _, 0, PING, ..]),
@@ -164,12 +162,12 @@ impl FrameTracker {
         }
     }
 
-    /// Whether the last frame is whole.
+    /// Whether the last frame is complete.
     pub(super) fn is_at_frame_boundary(&self) -> bool {
         self.header_len == 0 && self.payload_left == 0
     }
 
-    /// The length of the content behind a head that is whole.
+    /// The payload length, once the frame header is complete.
     fn payload_len(&mut self) -> Option<u64> {
         let seen = self.header.get(..self.header_len)?;
         match self.framing {
@@ -212,7 +210,7 @@ impl FrameTracker {
         }
     }
 
-    /// What is sent before the tunnel is closed; to be sent between two frames.
+    /// The frames to send, at a frame boundary, before closing the tunnel.
     pub(super) fn close_frames(&self, cause: CloseReason) -> Vec<u8> {
         match self.framing {
             Framing::Opaque => Vec::new(),
@@ -223,12 +221,12 @@ impl FrameTracker {
                     let length = u32::try_from(status.len()).unwrap_or_default();
                     let [_, length @ ..] = length.to_be_bytes();
                     frames.extend_from_slice(&ERROR_STREAM);
-                    frames.push(1); // the last of its stream
+                    frames.push(1); // FLAG_FIN
                     frames.extend_from_slice(&length);
                     frames.extend_from_slice(status.as_bytes());
                 }
-                // A control frame of version 3 without flags; eight bytes: no stream after the
-                // last of all is refused, and no fault.
+                // Version 3, no flags, eight bytes: the highest possible stream id, so that no
+                // stream counts as refused, and the status OK.
                 frames.extend_from_slice(&[0x80, 3, 0, GOAWAY, 0, 0, 0, 8]);
                 frames.extend_from_slice(&0x7fff_ffff_u32.to_be_bytes());
                 frames.extend_from_slice(&0_u32.to_be_bytes());
@@ -241,7 +239,7 @@ impl FrameTracker {
                     let payload = [&[ERROR_CHANNEL], cause.status().as_bytes()].concat();
                     push_frame(&mut frames, 0x82, &payload);
                 }
-                // A client takes the status for what it is only when the close is an orderly one.
+                // Clients use the status only after a normal close.
                 let code = if sends_status { NORMAL } else { GOING_AWAY };
                 let payload = [&code.to_be_bytes()[..], cause.text().as_bytes()].concat();
                 push_frame(&mut frames, 0x88, &payload);
@@ -269,7 +267,7 @@ fn push_frame(frames: &mut Vec<u8>, first: u8, payload: &[u8]) {
 mod tests {
     use super::*;
 
-    /// Where in `bytes` a frame ends, told byte by byte.
+    /// The offsets at which frames end, when `bytes` arrive one by one.
     fn ends(mut frame_tracker: FrameTracker, bytes: &[u8]) -> Vec<usize> {
         let mut ends = Vec::new();
         for (at, byte) in bytes.iter().enumerate() {
@@ -331,7 +329,7 @@ mod tests {
         for (seen, is_open) in [
             (&[][..], false), // a stream that is not there
             (&replied, true),
-            (&[&replied[..], &finished].concat(), false), // and nothing more after the last word
+            (&[&replied[..], &finished].concat(), false), // the result was already sent
         ] {
             let mut frame_tracker = FrameTracker::new(b"SPDY/3.1", Some(b"v4.channel.k8s.io"));
             frame_tracker.advance(seen);

@@ -1,13 +1,13 @@
-//! Whether a tunnel is still used: a flag that its bytes raise and a timer lowers, so that passing
-//! bytes read no clock. It knows no frames.
+//! The idle timeout of a tunnel. Traffic sets a flag that a timer clears, so copying reads no
+//! clock.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-/// Looks within the time allowed: a tunnel ends at most an eighth of it late.
+/// Checks per timeout, so a tunnel closes at most an eighth of the timeout late.
 const CHECKS: u32 = 8;
 
-/// See the module.
+/// Tracks the activity of one tunnel.
 #[derive(Debug, Default)]
 pub(super) struct IdleTimer {
     was_used: AtomicBool,
@@ -18,7 +18,7 @@ impl IdleTimer {
         self.was_used.store(true, Ordering::Relaxed);
     }
 
-    /// Ends when it has lasted so long; never without a time.
+    /// Completes after `timeout` without activity; never if it is `None`.
     pub(super) async fn expired(&self, timeout: Option<Duration>) {
         let Some(timeout) = timeout else {
             return std::future::pending().await;

@@ -1,10 +1,9 @@
-//! Tunnels: any upgrade that the apiserver accepts, such as exec, port-forward or logs over WebSocket.
+//! Forwards upgrades, such as exec, port-forward or logs over WebSocket.
 //!
-//! The request goes out on an HTTP/1.1 connection of its own, which is never pooled. Only when the
-//! upstream has answered 101 with the protocol asked for are the two sockets joined, and nothing
-//! the client sends before that is passed on (CVE-2018-1002105). Every other answer is an ordinary
-//! response, after which the connection is closed. Redirects are errors (CVE-2020-8559). What a
-//! tunnel does once it stands is said in `tunnel`.
+//! Each uses its own HTTP/1.1 connection, which is never pooled. The sockets are joined only after
+//! the upstream has returned 101 with the requested protocol, and no client data is passed on
+//! before that (CVE-2018-1002105). Any other response is relayed, and the connection is then
+//! closed. Redirects are errors (CVE-2020-8559). `tunnel` takes over after the 101.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,16 +35,16 @@ use crate::upstream::{
     Cluster, Http1, IdentityMode, LoadClass, Outcome, PickCriteria, Ticket, Tried, View,
 };
 
-/// For the upstream's answer to an upgrade; kubelets start containers' processes within it.
+/// Long enough for a kubelet to start the process in the container.
 const RESPONSE_HEADERS_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Where an upstream says which version of Kubernetes' own protocol it speaks within SPDY.
+/// The response header with the negotiated Kubernetes subprotocol of SPDY.
 const SPDY_PROTOCOL: HeaderName = HeaderName::from_static("x-stream-protocol-version");
 
-/// The subprotocol under which browsers show bearer tokens.
+/// The subprotocol in which browsers send bearer tokens.
 const BEARER_PROTOCOL: &[u8] = b"base64url.bearer.authorization.k8s.io.";
 
-/// Forwards a request that asks for a tunnel.
+/// Forwards an upgrade request.
 pub(super) async fn forward(
     cluster: &Arc<Cluster>,
     view: &Arc<View>,
@@ -116,7 +115,7 @@ pub(super) fn is_requested(request: &Request<Body>) -> bool {
         && protocol(request).is_ok()
 }
 
-/// The protocol asked for, if it may be forwarded.
+/// The requested protocol, if it may be forwarded.
 fn protocol(request: &Request<Body>) -> Result<HeaderValue, Refusal> {
     let refuse = |message| Err(Refusal::bad_request(Stage::Forward, message));
     if request.version() != Version::HTTP_11 {
@@ -148,8 +147,8 @@ fn is_forwarded(protocol: &HeaderValue) -> bool {
     is_single && !matches!(name, "" | "h2c" | "h2" | "http" | "tls")
 }
 
-/// The WebSocket subprotocols that travel on: all lines, but for a bearer token among them where
-/// the gateway says who calls.
+/// The WebSocket subprotocols to forward. A bearer token among them is removed, except in
+/// `passThrough` mode.
 fn subprotocols(headers: &HeaderMap, mode: IdentityMode) -> Vec<HeaderValue> {
     let lines = headers.get_all(SEC_WEBSOCKET_PROTOCOL).iter();
     if mode == IdentityMode::PassThrough {
@@ -234,7 +233,7 @@ fn outgoing(ticket: &Ticket, parts: &Parts) -> Result<Request<Body>, Refusal> {
     Ok(request)
 }
 
-/// Sends the request and waits for the head of the answer.
+/// Sends the request and waits for the response headers.
 async fn send(mut sender: Http1, request: Request<Body>) -> Result<Response<Incoming>, Failure> {
     match tokio::time::timeout(RESPONSE_HEADERS_TIMEOUT, sender.send_request(request)).await {
         Ok(Ok(response)) => Ok(response),
@@ -243,7 +242,7 @@ async fn send(mut sender: Http1, request: Request<Body>) -> Result<Response<Inco
     }
 }
 
-/// Answers 101 and joins the sockets.
+/// Returns 101 and joins the sockets.
 fn join(
     permit: TunnelPermit,
     ctx: &RequestContext,
@@ -284,7 +283,7 @@ fn join(
     Ok(response)
 }
 
-/// Passes on an answer that is not 101; the connection closes behind it.
+/// Relays a response other than 101. The connection closes after it.
 fn relay(
     view: &Arc<View>,
     ctx: &RequestContext,

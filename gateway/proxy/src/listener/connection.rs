@@ -1,6 +1,6 @@
-//! One accepted connection: socket options, TLS, then HTTP until it ends, is drained or is cut.
+//! Serves one accepted connection: socket options, TLS, then HTTP until it closes or is drained.
 //!
-//! HTTP/2 is spoken by [`http2`](super::http2), HTTP/1.1 by [`http1`](super::http1).
+//! The protocols are in [`http2`](super::http2) and [`http1`](super::http1).
 
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -20,10 +20,10 @@ use super::proxy_protocol;
 use super::{Handler, ListenerCounters, ListenerOptions, TlsSource};
 use crate::batch::Batched;
 
-/// Sent bytes a client may leave unacknowledged: two lost probes of a slow mobile link.
+/// How long sent bytes may stay unacknowledged: two lost probes on a slow mobile link.
 const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(30);
 
-/// What is left of a connection's life once it speaks HTTP.
+/// Serves HTTP on an established connection.
 type ServeFuture = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// What all connections of a listener share.
@@ -54,7 +54,7 @@ impl Serving {
         }
     }
 
-    /// All up to HTTP, and the rest of the connection's life. `None` when it was none.
+    /// Sets up the connection, and returns the future that serves it; `None` if the setup failed.
     pub(super) async fn begin(
         self: Arc<Self>,
         tcp: std::net::TcpStream,
@@ -68,7 +68,7 @@ impl Serving {
         self.counters.accepted.fetch_add(1, Ordering::Relaxed);
         let accepted = clock::now();
         let deadline = tokio::time::Instant::now() + self.options.handshake_timeout;
-        let local = tcp.local_addr().ok()?; // or it has gone already
+        let local = tcp.local_addr().ok()?; // fails if the peer is already gone
         socket::tune(&tcp, UNACKNOWLEDGED_MAX);
         let peer = self.source(&mut tcp, peer, deadline).await?;
         let stream = self.handshake(tcp, peer, deadline).await?;
@@ -83,7 +83,8 @@ impl Serving {
         info.forwarders = forwarders
             .contains(peer.ip())
             .then(|| Arc::clone(forwarders));
-        // By ALPN, so that a client that sends nothing meets a timeout and no protocol sniffing.
+        // ALPN decides, without protocol sniffing, so a silent client meets the first-request
+        // timeout.
         let is_h2 = session.alpn_protocol() == Some(b"h2");
         let info = Arc::new(info);
         Some(if is_h2 {
@@ -93,7 +94,7 @@ impl Serving {
         })
     }
 
-    /// Whose connection it is: the peer's, or that of whom a named balancer speaks for.
+    /// The client's address: the peer's, or the one in a trusted load balancer's PROXY header.
     async fn source(
         &self,
         tcp: &mut TcpStream,
@@ -110,7 +111,7 @@ impl Serving {
         };
         let refused = &self.counters.headers_refused;
         let count = refused.fetch_add(1, Ordering::Relaxed) + 1;
-        // Mostly a balancer set up wrongly, which then goes on for ever.
+        // Usually a misconfigured load balancer, which would fill the log.
         if count.is_power_of_two() {
             tracing::warn!(%peer, count, "rejected a connection from a load balancer: {reason}");
         }

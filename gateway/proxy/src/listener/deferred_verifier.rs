@@ -1,7 +1,7 @@
-//! Lets any client certificate through a handshake whose owner proves to hold its key.
+//! Accepts any client certificate in the handshake, if the client proves that it has the key.
 //!
-//! The chain is not judged: `authn` does that, by the authority of the cluster that a request is
-//! for. Until then it is bytes of a stranger's, and bounded, since a connection keeps them.
+//! `authn` verifies the chain later, against the CA of the request's cluster. Until then the chain
+//! is untrusted input that the connection stores, so its size is limited.
 
 use std::sync::Arc;
 
@@ -12,13 +12,13 @@ use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use rustls_pki_types::{CertificateDer, UnixTime};
 use sluice_core::net::certificate;
 
-/// Certificates beside the leaf: twice what a private authority has.
+/// Twice as many intermediates as a private CA has.
 const INTERMEDIATES_MAX: usize = 6;
 
-/// Bytes of a chain: a leaf has one to two KiB. What is kept of each connection.
+/// The connection stores the chain. A leaf has one to two KiB.
 const CHAIN_BYTES_MAX: usize = 12 * 1024;
 
-/// Hands everything but the verdict on the chain to a verifier that would judge it.
+/// Delegates everything except the verification of the chain to `strict`.
 #[derive(Debug)]
 pub(super) struct DeferredVerifier {
     strict: Arc<dyn ClientCertVerifier>,
@@ -83,8 +83,8 @@ impl ClientCertVerifier for DeferredVerifier {
     }
 }
 
-/// The same proof where the verifier cannot read the certificate for its version. In the schemes of
-/// TLS 1.3, which clients of 1.2 prefer as well.
+/// Verifies the signature for an X.509 v1 certificate, which the verifier cannot parse. It uses the
+/// schemes of TLS 1.3, which TLS 1.2 clients also prefer.
 fn by_key_alone(
     message: &[u8],
     leaf: &CertificateDer<'_>,

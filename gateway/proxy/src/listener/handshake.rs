@@ -1,10 +1,10 @@
-//! TLS handshakes, so that a crowd of them starves neither who is in nor who comes honestly.
+//! Limits TLS handshakes, so that a flood starves neither open connections nor legitimate new ones.
 //!
 //! ```text
-//! a place -> the client's hello -> a turn: our answer -> the client's last word -> a turn: its check
+//! permit -> ClientHello -> turn: our response -> client's Finished -> turn: verification
 //! ```
-//! Places bound the memory, turns the share of the processors. Nobody has a turn while it waits for its
-//! client, and who lets us wait while places or memory are short loses its own. It knows no HTTP.
+//! Permits bound memory, and turns bound the share of CPU. A handshake holds no turn while it waits
+//! for its client. When permits or memory are short, a silent client loses its permit.
 
 use std::io;
 use std::sync::Arc;
@@ -23,13 +23,13 @@ use tokio_rustls::server::TlsStream;
 
 use super::tls::TlsSource;
 
-/// Steps that are computed before everybody else has had a turn: some milliseconds together.
+/// Handshake steps that run before other tasks get the CPU; a few milliseconds in total.
 const TURNS: usize = 128;
 
-/// For a client's next word when places are short: several times around the earth.
+/// How long a client may be silent under pressure: several round trips on any network.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// Why a connection did not get as far as HTTP.
+/// Why a handshake did not complete.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum HandshakeError {
     #[error("too many concurrent handshakes")]
@@ -38,7 +38,7 @@ pub(super) enum HandshakeError {
     Broken(#[from] io::Error),
 }
 
-/// Those of one listener.
+/// The handshake limits of one listener.
 pub(super) struct Handshakes {
     permits: Semaphore,
     turns: Semaphore,
@@ -54,7 +54,7 @@ impl Handshakes {
         }
     }
 
-    /// One handshake, over by `deadline`.
+    /// Performs one handshake before `deadline`.
     pub(super) async fn accept(
         &self,
         tcp: TcpStream,
@@ -64,7 +64,7 @@ impl Handshakes {
         let permit = timeout_at(deadline, self.permits.acquire()).await;
         let _permit = permit.map_err(|_| HandshakeError::Shed)?;
         let local = tcp.local_addr()?.ip();
-        // Each part is boxed, so that it takes memory only while it lasts.
+        // Each step is boxed, so that its memory is freed when it ends.
         let acceptor = Box::pin(LazyConfigAcceptor::new(Acceptor::default(), tcp));
         let hello = Box::new(self.wait_for(acceptor, deadline).await?);
         self.turn(deadline).await;
@@ -73,14 +73,14 @@ impl Handshakes {
         }
         let mut accepting = Box::pin(hello.into_stream(tls.current_at(local)));
         let done = self.wait_for(&mut accepting, deadline).await;
-        // Still there when it is given up; its client may take the handshake for done.
+        // Reset an abandoned socket, since its client may consider the handshake complete.
         if let Some(tcp) = accepting.get_ref() {
             socket::reset_on_close(tcp);
         }
         done
     }
 
-    /// Drives a part to its end; each time that the client has said more, in a turn.
+    /// Drives a step to completion, taking a turn each time the client has sent more.
     async fn wait_for<T>(
         &self,
         mut part: impl Future<Output = io::Result<T>> + Unpin,
@@ -98,7 +98,7 @@ impl Handshakes {
             if now >= began + GRACE && self.is_under_pressure() {
                 return Err(HandshakeError::Shed);
             }
-            // By the socket or by the clock: which, is found above.
+            // The next iteration finds out whether the socket or the timer woke the task.
             let _ = timeout_at(deadline.min(now + GRACE), woken()).await;
             self.turn(deadline).await;
         }
@@ -108,14 +108,14 @@ impl Handshakes {
         self.permits.available_permits() == 0 || self.memory.level() >= Level::Tight
     }
 
-    /// Ends when something may be computed, or the time is over.
+    /// Waits for a turn on the CPU, or until `deadline`.
     async fn turn(&self, deadline: Instant) {
         let _turn = timeout_at(deadline, self.turns.acquire()).await;
         tokio::task::yield_now().await;
     }
 }
 
-/// Ends when the task is woken, by whatever.
+/// Completes when the task is next woken, for any reason.
 async fn woken() {
     let mut next = Poll::Pending;
     std::future::poll_fn(|_| std::mem::replace(&mut next, Poll::Ready(()))).await;

@@ -1,12 +1,11 @@
-//! Accepts the connections of clients: TCP, TLS, HTTP/1.1 and HTTP/2, and hands each request to
-//! one boxed handler.
+//! Accepts client connections (TCP, TLS, HTTP/1.1 and HTTP/2) and passes each request to one
+//! handler.
 //!
-//! Each request carries its [`Connection`](sluice_core::context::Connection) as an `Arc` in its
-//! extensions. A client certificate is asked for and not required; who it stands for is judged
-//! later, per cluster, by `authn`. Bounds: connections, handshakes at once, header size, streams
-//! of a connection, time to the first request. HTTP/1.1 is held to
-//! the letter. The listener knows no routes,
-//! no users, and no configuration.
+//! Each request has its [`Connection`](sluice_core::context::Connection) as an `Arc` in its
+//! extensions. A client certificate is optional, and `authn` verifies it later, per cluster.
+//! HTTP/1.1 framing is strict. [`ListenerOptions`] bounds connections, concurrent handshakes,
+//! header size, streams and the time to the first request. The listener does not depend on routes,
+//! users or configuration.
 
 mod connection;
 mod deferred_verifier;
@@ -40,41 +39,41 @@ use sluice_core::runtime::drain::Drain;
 use sluice_core::runtime::lanes;
 use sluice_core::runtime::memory::{Level, Memory};
 
-/// What answers requests; cloned for each.
+/// The service that handles requests; cloned for each one.
 pub type Handler = BoxCloneSyncService<Request<Body>, Response<Body>, Infallible>;
 
-/// How long the listener rests when the process is out of file descriptors: long enough not to
-/// spin, short enough to be back within the second in which some are freed.
+/// The pause when the process is out of file descriptors: long enough not to spin, and short enough
+/// to resume well within a second.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
-/// From one new connection to the next when the memory is spent. They come in still, for a client
-/// that renews a lease may have lost its connection; twenty a second take a quarter of a MiB.
+/// The delay between new connections when memory is exhausted. They are still accepted, because a
+/// client may have to reconnect to renew a lease. Twenty a second take a quarter of a MiB.
 const LOW_MEMORY_ACCEPT_DELAY: Duration = Duration::from_millis(50);
 
-/// How long connections are still taken once the end was asked for: those that wait in the kernel's
-/// queue would be reset with the socket.
+/// How long accepting continues after a drain starts. Closing the socket would reset the
+/// connections in the kernel's backlog.
 const ACCEPT_GRACE: Duration = Duration::from_millis(100);
 
 /// The address cannot be listened on.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot listen on {address}: {source}; free the address or choose another one")]
 pub struct BindError {
-    /// The address asked for.
+    /// The requested address.
     pub address: SocketAddr,
-    /// What the system says.
+    /// The operating system's error.
     pub source: std::io::Error,
 }
 
-/// What a listener has met since it began; all only grow.
+/// The counters of a listener.
 #[derive(Debug, Default)]
 pub struct ListenerCounters {
     /// Connections accepted.
     pub accepted: AtomicU64,
-    /// Connections that left before they had shown TLS.
+    /// Connections that closed or timed out during the TLS handshake.
     pub handshake_failures: AtomicU64,
-    /// Connections given up for want of places for handshakes.
+    /// Connections dropped because of too many concurrent handshakes.
     pub handshakes_shed: AtomicU64,
-    /// Connections of named balancers that had no PROXY header to be understood.
+    /// Connections from trusted load balancers without a valid PROXY header.
     pub headers_refused: AtomicU64,
     /// HTTP/2 connections closed for a flood, such as rapid resets.
     pub closed_for_hurry: AtomicU64,
@@ -92,18 +91,18 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// Binds `address`; port 0 takes a free one, see [`Listener::address`].
+    /// Binds `address`. Port 0 takes a free port; see [`Listener::address`].
     ///
     /// # Errors
-    /// [`BindError`] when the address is taken or not ours.
+    /// [`BindError`] if the address is in use or not local.
     pub async fn bind(address: SocketAddr) -> Result<Self, BindError> {
         Listener::bind_with(address, ListenerOptions::default()).await
     }
 
-    /// As [`Listener::bind`], with bounds of one's own.
+    /// As [`Listener::bind`], with other limits than the defaults.
     ///
     /// # Errors
-    /// [`BindError`] when the address is taken or not ours.
+    /// [`BindError`] if the address is in use or not local.
     pub async fn bind_with(
         address: SocketAddr,
         options: ListenerOptions,
@@ -114,10 +113,10 @@ impl Listener {
         Ok(Listener::of(socket, address, options))
     }
 
-    /// Serves on a socket that listens already and does not block.
+    /// Uses a non-blocking socket that is already listening.
     ///
     /// # Errors
-    /// When the system does not know it.
+    /// The socket is invalid.
     pub fn over(socket: std::net::TcpListener, options: ListenerOptions) -> std::io::Result<Self> {
         let address = socket.local_addr()?;
         Ok(Listener::of(
@@ -136,26 +135,27 @@ impl Listener {
         }
     }
 
-    /// The same, slower with new connections once this memory is spent.
+    /// Accepts connections more slowly while `memory` is exhausted.
     #[must_use]
     pub fn paced_by(mut self, memory: Arc<Memory>) -> Self {
         self.options.memory = memory;
         self
     }
 
-    /// Where it listens, with the port it got.
+    /// The bound address, with its actual port.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// What it has met so far; stays readable while it serves.
+    /// The counters, which stay readable while the listener serves.
     #[must_use]
     pub fn counters(&self) -> Arc<ListenerCounters> {
         Arc::clone(&self.counters)
     }
 
-    /// Accepts until `drain` starts, and what had connected by then; connections live on as tasks of the drain's tracker.
+    /// Accepts connections until shortly after `drain` starts. They continue as tasks of the
+    /// drain's tracker.
     pub async fn serve(self, tls: Arc<TlsSource>, handler: Handler, drain: Drain) {
         let permits = Arc::new(Semaphore::new(self.options.connections_max));
         let memory = Arc::clone(&self.options.memory);
@@ -174,7 +174,7 @@ impl Listener {
         });
         loop {
             let accepted = tokio::select! {
-                biased; // the wish to stop comes before new work
+                biased; // stopping comes first
                 () = drain.cut() => return,
                 () = &mut grace => return,
                 accepted = accept(&self.socket, &permits) => accepted,
@@ -191,7 +191,7 @@ impl Listener {
             let tracked = connection_drain.tracker.token();
             lanes::spawn(move || async move {
                 let _held = (permit, tracked);
-                // Boxed: what a beginning takes is given back before the connection rests.
+                // Boxed, so that an idle connection does not keep the memory of its setup.
                 let begun = Box::pin(serving.begin(tcp, peer, connection_drain));
                 if let Some(serve_future) = begun.await {
                     serve_future.await;
@@ -203,13 +203,13 @@ impl Listener {
 
 type Permit = tokio::sync::OwnedSemaphorePermit;
 
-/// The next connection, once there is a place for it. `None` when the system has none to give.
+/// Waits for a permit, then for a connection. `None` if accepting fails.
 async fn accept(
     socket: &TcpListener,
     permits: &Arc<Semaphore>,
 ) -> Option<(TcpStream, SocketAddr, Permit)> {
     let permit = Arc::clone(permits).acquire_owned().await.ok()?;
-    // Out of this runtime: it is served by its lane's.
+    // Detached from this runtime, because the connection's lane serves it.
     let accepted = socket.accept().await;
     match accepted.and_then(|(stream, peer)| Ok((stream.into_std()?, peer))) {
         Ok((stream, peer)) => Some((stream, peer, permit)),

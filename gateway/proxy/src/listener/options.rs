@@ -1,4 +1,4 @@
-//! The bounds of a listener, each with the reason for its default.
+//! The limits of a listener, each with the reason for its default.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,33 +6,33 @@ use std::time::Duration;
 use sluice_core::net::networks::Networks;
 use sluice_core::runtime::memory::Memory;
 
-/// What a listener grants to clients that nobody knows yet.
+/// The limits that apply to clients before they are authenticated.
 #[derive(Clone, Debug)]
 pub struct ListenerOptions {
-    /// Connections at once. A node has two or three; 50,000 nodes behind three replicas need
+    /// Concurrent connections. A node has two or three, so 50,000 nodes behind three replicas need
     /// 50,000 each.
     pub connections_max: usize,
-    /// TLS handshakes under way, 16 KiB each and 64 more for a hello of the largest size.
-    /// When all places are taken, the silent lose theirs.
+    /// Concurrent TLS handshakes. Each takes 16 KiB, and 64 KiB more for the largest ClientHello.
+    /// At the limit, silent clients are dropped.
     pub handshakes_max: usize,
-    /// From accept to the end of the handshake, waiting for a place included.
+    /// From accept to the end of the handshake, including the wait for a permit.
     pub handshake_timeout: Duration,
-    /// From the handshake to the first request: clients connect because they have one. Over
-    /// HTTP/1.1 also from the first pause in any head to its end.
+    /// From the handshake to the first request, which clients normally send at once. For HTTP/1.1,
+    /// also from the first pause in any request's headers to their end.
     pub first_request_timeout: Duration,
     /// HTTP/1.1: between requests; Go's servers idle out at 90 s.
     pub http1_idle_timeout: Duration,
-    /// HTTP/1.1: for the beginning of a content, before its request is served; what a kube-apiserver
-    /// grants for all of one.
+    /// HTTP/1.1: the wait for the start of a request body, before the request is handled.
+    /// kube-apiserver allows this long for a whole request.
     pub content_timeout: Duration,
     /// All header fields of a request. A kube-apiserver accepts 1 MiB.
     pub header_bytes_max: u32,
     /// Header lines of an HTTP/1.1 request, and distinct header names of an HTTP/2 request.
     pub header_count_max: usize,
-    /// HTTP/2 streams of a connection: a kubelet holds a watch a secret, Go opens a second
-    /// connection when these run out.
+    /// HTTP/2 streams per connection. A kubelet has one watch per Secret, and Go opens another
+    /// connection at the limit.
     pub streams_max: u32,
-    /// HTTP/2 bytes of an upload taken before someone reads them, per stream.
+    /// HTTP/2: bytes of a request body that are buffered unread, per stream.
     pub stream_window: u32,
     /// The same for the connection: seven stuck uploads do not stop the eighth.
     pub connection_window: u32,
@@ -40,18 +40,18 @@ pub struct ListenerOptions {
     pub ping_interval: Duration,
     /// See `ping_interval`.
     pub ping_timeout: Duration,
-    /// HTTP/2: for a client to go on with an answer that has an end; what a kube-apiserver grants
-    /// for all of one.
+    /// HTTP/2: how long a client may leave a finite response unread. kube-apiserver allows this
+    /// long for a whole request.
     pub unread_timeout: Duration,
     /// HTTP/2 streams that a client may reset before they are accepted, `streams_max` at least. Beyond
     /// that its connection is closed (CVE-2023-44487).
     pub hasty_resets_max: u32,
-    /// Balancers that say before TLS whose connection they pass on (the PROXY protocol): from
-    /// them a connection without that is refused, from others one with it.
+    /// Load balancers that use the PROXY protocol. Their connections must have the header, and
+    /// those of other peers must not.
     pub proxied_from: Networks,
-    /// Proxies that say in a header whose request they pass on.
+    /// Proxies that are trusted to give the client's address in a header.
     pub forwarded_from: Arc<Networks>,
-    /// What connections are paced by once it is spent.
+    /// New connections are slowed while this memory is exhausted.
     pub memory: Arc<Memory>,
 }
 

@@ -1,10 +1,10 @@
-//! The PROXY protocol, versions 1 and 2: a load balancer in front says whose connection it passes
-//! on, before the first byte of TLS.
+//! The PROXY protocol, versions 1 and 2, in which a load balancer sends the client's address before
+//! TLS.
 //!
-//! Only asked of peers in the networks an operator has named, and of those always: whether one
-//! comes cannot be guessed, since a client behind a balancer that sends none could then send its
-//! own. Read to its exact end, so that what follows is left for TLS. Bounded by its own longest
-//! form, in version 2 by [`V2_MAX`]; the caller bounds the time.
+//! The header is mandatory for peers in the configured networks, and never read from others. It
+//! cannot be optional, because a client behind a load balancer that sends none could forge one. It
+//! is read to its exact end, leaving the rest for TLS. Bounds: [`V1_MAX`] and [`V2_MAX`]; the
+//! caller sets the timeout.
 
 use std::net::SocketAddr;
 
@@ -18,42 +18,38 @@ const V2_SIGNATURE: &[u8; 12] = b"\r\n\r\n\0\r\nQUIT\n";
 /// How version 1 begins.
 const V1_BEGIN: &[u8] = b"PROXY ";
 
-/// The longest line of version 1, by its definition.
+/// The longest line that version 1 allows.
 const V1_MAX: usize = 107;
 
-/// The longest header of version 2 that is taken: addresses need 52 bytes at most, what balancers
-/// add to them (names, identifiers of networks, a client certificate's name) some hundred.
+/// The longest accepted header of version 2. Addresses need at most 52 bytes, and extensions
+/// (names, network ids, a client certificate's name) a few hundred.
 const V2_MAX: usize = 2048;
 
-/// What is read before the version is known: shorter than the shortest header.
+/// Bytes read to detect the version; fewer than the shortest header has.
 const FIRST: usize = V2_SIGNATURE.len();
 
 /// Signature, version, family and length.
 const V2_FIXED_BYTES: usize = FIRST + 4;
 
-/// Why a connection from a named network is not taken.
+/// Why a connection from a trusted load balancer is rejected.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum HeaderError {
-    /// Something else came.
     #[error(
         "it sent no PROXY header; make the load balancer send one, or remove it from listen.proxyProtocolFrom"
     )]
     Missing,
-    /// It is not to be understood.
     #[error("its PROXY header is malformed")]
     Malformed,
-    /// It is longer than anything known.
     #[error("its PROXY header is longer than {V2_MAX} bytes")]
     TooLong,
-    /// The connection broke off.
     #[error("its PROXY header is truncated: {0}")]
     Broken(#[from] std::io::Error),
 }
 
-/// Reads the header off. `None` when the balancer speaks for itself, as for its health checks.
+/// Reads the header. `None` for the load balancer's own connections, such as health checks.
 ///
 /// # Errors
-/// [`HeaderError`]; the connection cannot be used then.
+/// [`HeaderError`]; the connection is then unusable.
 pub(super) async fn source(stream: &mut TcpStream) -> Result<Option<SocketAddr>, HeaderError> {
     let mut header = [0; V2_MAX];
     let (first, rest) = header.split_at_mut(FIRST);
@@ -68,7 +64,7 @@ pub(super) async fn source(stream: &mut TcpStream) -> Result<Option<SocketAddr>,
     parse(header.get(..length).unwrap_or_default())
 }
 
-/// Reads what is after the signature; says how much that was.
+/// Reads the part after the signature, and returns its length.
 async fn read_v2(stream: &mut TcpStream, into: &mut [u8]) -> Result<usize, HeaderError> {
     let (fixed, rest) = into.split_at_mut(V2_FIXED_BYTES - FIRST);
     stream.read_exact(fixed).await?;
@@ -81,13 +77,13 @@ async fn read_v2(stream: &mut TcpStream, into: &mut [u8]) -> Result<usize, Heade
     Ok(fixed.len() + length)
 }
 
-/// Reads to the end of the line and not a byte further; says how much that was.
+/// Reads exactly to the end of the line, and returns the number of bytes.
 async fn read_line(stream: &mut TcpStream, into: &mut [u8]) -> Result<usize, HeaderError> {
     let mut filled = 0;
     while let Some(space) = into.get_mut(filled..V1_MAX - FIRST)
         && !space.is_empty()
     {
-        // What is looked at is taken at once, or looking again would not wait for more.
+        // Consume what was peeked, or the next peek would return at once without new data.
         let seen = stream.peek(space).await?;
         let seen = space.get_mut(..seen).unwrap_or_default();
         let end = seen.iter().position(|&byte| byte == b'\n');
@@ -106,7 +102,7 @@ async fn read_line(stream: &mut TcpStream, into: &mut [u8]) -> Result<usize, Hea
     Err(HeaderError::Malformed)
 }
 
-/// Reads a whole header.
+/// Parses a complete header.
 fn parse(header: &[u8]) -> Result<Option<SocketAddr>, HeaderError> {
     let config = ParseConfig {
         include_tlvs: false,
@@ -116,7 +112,7 @@ fn parse(header: &[u8]) -> Result<Option<SocketAddr>, HeaderError> {
         Ok((parsed, length)) if length == header.len() => match parsed.proxied_address() {
             None => Ok(None),
             Some(address) if address.protocol == Protocol::Stream => Ok(Some(address.source)),
-            // Nobody passes datagrams on over TCP.
+            // A TCP connection cannot carry proxied datagrams.
             Some(_) => Err(HeaderError::Malformed),
         },
         Ok(_) | Err(_) => Err(HeaderError::Malformed),
@@ -135,7 +131,7 @@ mod tests {
         header
     }
 
-    /// What comes of these bytes when they arrive one by one, and what is left for TLS.
+    /// Sends the bytes one by one. Returns the parsed address and the bytes left for TLS.
     async fn arriving(sent: &[u8]) -> Result<(Option<SocketAddr>, Vec<u8>), HeaderError> {
         use tokio::io::AsyncWriteExt as _;
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -1,14 +1,13 @@
-//! What a listener shows and asks for in a TLS handshake, replaceable while it serves.
+//! The TLS configuration of a listener, which can be replaced while it serves.
 //!
-//! Certificates are chosen by server name, or, since who dials an address names no server, by the
-//! address that was reached. A client certificate is asked for and not required.
-//! Whose it is, and for which cluster it is good, is decided later by `authn`; this file gives
-//! nobody an identity. As with a kube-apiserver one of an unknown authority does not fail the
-//! handshake, so that whoever has it may still show a token; only that its owner holds the key is
-//! proven here. A listener without a judge behind it has strangers refused in the handshake
-//! ([`ClientCertificates::OfAuthorities`]). Early data is never taken. Sessions are resumed only
-//! under the configuration that made them, authorities included: another [`TlsSpec`] comes with an
-//! empty session store.
+//! The server certificate is chosen by SNI, or by the local address for clients that dial an IP
+//! address. A client certificate is optional, and `authn` decides later whom it identifies for
+//! which cluster. As with kube-apiserver, a certificate from an unknown CA does not fail the
+//! handshake, so that its client can still use a token; only possession of the key is proven here.
+//! A listener without `authn` behind it uses [`ClientCertificates::OfAuthorities`] instead.
+//!
+//! Early data is never accepted. A new [`TlsSpec`] starts with an empty session store, so sessions
+//! resume only under the configuration and CAs that created them.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -29,8 +28,8 @@ use x509_parser::prelude::{FromDer as _, GeneralName, X509Certificate};
 
 use super::deferred_verifier::DeferredVerifier;
 
-/// Sessions remembered for resumption, some 3 KiB each: enough for the reconnects of a few
-/// hundred nodes in a minute.
+/// Sessions stored for resumption, about 3 KiB each: enough for a few hundred nodes that reconnect
+/// within a minute.
 const SESSIONS: usize = 1024;
 
 /// A server certificate with its key, both PEM.
@@ -40,30 +39,30 @@ pub struct ServerIdentity {
     pub certificate_pem: Vec<u8>,
     /// PKCS#8, PKCS#1 or SEC1.
     pub key_pem: Vec<u8>,
-    /// The names and addresses it is shown for, lower-case, whatever it carries; none: the names that
-    /// it carries, as far as no other identity names them.
+    /// The lower-case names and addresses to present it for, regardless of its SANs. If empty, it
+    /// is used for those of its DNS SANs that no other identity lists.
     pub names: Vec<String>,
 }
 
-/// All a listener needs for TLS. The first identity serves clients that name no server, or one
-/// that none of the certificates carries.
+/// The TLS settings of a listener. The first identity is the default, for clients that send no
+/// server name or an unknown one.
 #[derive(Clone, Default)]
 pub struct TlsSpec {
     /// At least one.
     pub identities: Vec<ServerIdentity>,
-    /// PEM bundles of the authorities of client certificates; none: no certificate is asked for.
+    /// PEM bundles of client CAs. If empty, no client certificate is requested.
     pub client_cas_pem: Vec<Vec<u8>>,
-    /// Which client certificates come through the handshake.
+    /// Which client certificates pass the handshake.
     pub client_certificates: ClientCertificates,
 }
 
-/// Which client certificates come through the handshake.
+/// Which client certificates pass the handshake.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ClientCertificates {
-    /// Those of the authorities named; nobody has to look at them again.
+    /// Only those that the client CAs have signed; they need no further verification.
     #[default]
     OfAuthorities,
-    /// All: who serves the requests judges them.
+    /// All; the request handler must verify them.
     JudgedLater,
 }
 
@@ -73,7 +72,7 @@ pub enum TlsError {
     /// No identity was given.
     #[error("no server certificate is given; name at least one")]
     NoIdentity,
-    /// The PEM text holds no such thing.
+    /// The PEM text cannot be parsed.
     #[error("{what} is not readable: {reason}; give PEM text")]
     Unreadable {
         /// Which part.
@@ -81,7 +80,7 @@ pub enum TlsError {
         /// Why.
         reason: String,
     },
-    /// The parts do not make a configuration.
+    /// A part is invalid, or does not match another.
     #[error("{what} cannot be used: {reason}")]
     Unusable {
         /// Which part.
@@ -95,14 +94,14 @@ pub enum TlsError {
 #[derive(Debug)]
 pub struct TlsSource {
     current: ArcSwap<Compiled>,
-    /// Tells what `current` was made of.
+    /// Identifies the spec that `current` was compiled from.
     digest: Mutex<SpecDigest>,
 }
 
 #[derive(Debug)]
 struct Compiled {
     anywhere: Arc<ServerConfig>,
-    /// The same, with another certificate for those who name no server.
+    /// Variants of `anywhere` with another default certificate, by local address.
     by_address: HashMap<IpAddr, Arc<ServerConfig>>,
 }
 
@@ -112,7 +111,7 @@ impl TlsSource {
     /// Compiles `spec`.
     ///
     /// # Errors
-    /// [`TlsError`] names the part that does not fit.
+    /// [`TlsError`] names the invalid part.
     pub fn new(spec: &TlsSpec) -> Result<Arc<Self>, TlsError> {
         Ok(Arc::new(TlsSource {
             current: ArcSwap::from_pointee(compile(spec)?),
@@ -120,8 +119,8 @@ impl TlsSource {
         }))
     }
 
-    /// Takes `spec` for all later handshakes; connections that stand are not touched. The same spec
-    /// changes nothing, so that sessions outlive reloads of other things.
+    /// Uses `spec` for later handshakes; open connections are unaffected. An identical spec changes
+    /// nothing, so that sessions survive unrelated reloads.
     ///
     /// # Errors
     /// As [`TlsSource::new`]; the old configuration stays.
@@ -135,7 +134,7 @@ impl TlsSource {
         Ok(())
     }
 
-    /// What the next handshake is made with.
+    /// The configuration for the next handshake.
     #[must_use]
     pub fn current(&self) -> Arc<ServerConfig> {
         Arc::clone(&self.current.load().anywhere)
@@ -150,7 +149,7 @@ impl TlsSource {
 }
 
 impl TlsSpec {
-    /// The same for the same spec; no key can be had from it.
+    /// A hash for comparing specs without storing their keys.
     fn digest(&self) -> SpecDigest {
         let TlsSpec {
             identities,
@@ -257,7 +256,7 @@ fn unusable(what: &'static str, error: &dyn std::fmt::Display) -> TlsError {
     }
 }
 
-/// Certificates by the DNS names they are given or carry, lower-case; `*.` stands for one label.
+/// Certificates by lower-case DNS name. `*.` matches one label.
 #[derive(Debug)]
 struct ByName {
     names: Arc<HashMap<String, Arc<CertifiedKey>>>,
@@ -307,7 +306,7 @@ impl ByName {
 
 impl ResolvesServerCert for ByName {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        // rustls hands the name on in lower case.
+        // rustls has already lower-cased the name.
         let named = hello.server_name().and_then(|name| self.find(name));
         Some(Arc::clone(named.unwrap_or(&self.first)))
     }

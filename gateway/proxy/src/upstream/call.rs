@@ -1,6 +1,7 @@
-//! Small JSON calls of the gateway itself: reviews, endpoints, keys of service accounts; with its own
-//! credential, a bounded answer and a bounded time. The answer to a watch may be read as it comes. They
-//! change nothing upstream, so they are made again elsewhere when an endpoint fails or is silent.
+//! The gateway's own JSON calls, such as reviews, endpoint discovery and service account keys.
+//!
+//! They use the gateway's credential, a timeout and a size limit; a watch is streamed instead. They
+//! change nothing upstream, so they are retried elsewhere when an endpoint fails or is slow.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,27 +25,27 @@ use super::pool::send::{SendBody, SendFailure, is_connection_error};
 use super::spec::IdentityMode;
 use super::view::View;
 
-/// Whom the gateway names as itself where it is a front proxy; that user needs the cluster role
-/// `system:auth-delegator`, as whoever asks for reviews does.
+/// The gateway's own user in front-proxy mode. Reviews need the cluster role
+/// `system:auth-delegator`.
 const OWN_USER: &str = "system:sluice";
 
 /// A kube-apiserver serves key sets only under their own media type.
 const ACCEPT_JSON: &str = "application/json, application/jwk-set+json";
 
-/// Endpoints asked for one call.
+/// Endpoints tried for one call.
 const ATTEMPTS_MAX: u32 = 3;
 
-/// Bounds of a call.
+/// The limits of a call.
 #[derive(Clone, Copy, Debug)]
 pub struct CallOptions {
     /// For all attempts together.
     pub timeout: Duration,
-    /// Bytes of the answer.
+    /// Bytes of the response body.
     pub answer_max: usize,
 }
 
 impl Default for CallOptions {
-    /// Reviews answer in milliseconds and in a few KiB; a user with 10,000 groups needs 500 KiB.
+    /// Reviews take milliseconds and a few KiB; a user with 10,000 groups needs 500 KiB.
     fn default() -> Self {
         CallOptions {
             timeout: Duration::from_secs(5),
@@ -53,16 +54,16 @@ impl Default for CallOptions {
     }
 }
 
-/// Why a call has no answer: the upstream is out, which says nothing about the caller.
+/// Why a call got no response. This says nothing about the client on whose behalf it was made.
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
-    /// Not in time.
+    /// The call timed out.
     #[error("no response within {0:?}")]
     Timeout(Duration),
-    /// No endpoint answered.
+    /// No endpoint responded.
     #[error("no endpoint responded: {0}")]
     Unavailable(String),
-    /// The path is none.
+    /// The path is invalid.
     #[error("path={0} is invalid")]
     Path(String),
 }
@@ -71,7 +72,7 @@ impl Cluster {
     /// Posts `json` to `path` with the gateway's own credential.
     ///
     /// # Errors
-    /// [`CallError`]; any HTTP status is an answer and no error.
+    /// [`CallError`]; no HTTP status is an error.
     ///
     /// # Cancellation
     /// Dropping the future resets the call.
@@ -112,8 +113,8 @@ impl Cluster {
         self.ask(path, None, options).await
     }
 
-    /// Opens a stream of answers at `path` with the gateway's own credential; its head has to come
-    /// within `timeout`, and how long it lasts is the caller's affair.
+    /// Opens a stream at `path` with the gateway's own credential. `timeout` is for the response
+    /// headers only.
     pub(super) async fn open(&self, path: &str, timeout: Duration) -> Result<Opened, CallError> {
         self.within(timeout, &Call::streaming(path, ACCEPT_JSON)?)
             .await
@@ -132,7 +133,7 @@ impl Cluster {
             reading: Reading::UpTo(options.answer_max),
         };
         let opened = self.within(options.timeout, &call).await?;
-        // It is at hand whole.
+        // The body is already buffered.
         let body = opened.body.collect_up_to(options.answer_max).await;
         let body = body.map_err(|error| CallError::Unavailable(error.to_string()))?;
         Ok((opened.status, body))
@@ -146,7 +147,7 @@ impl Cluster {
         }
     }
 
-    /// After `patience` another endpoint is asked as well; a slow one may still be the first to answer.
+    /// After `hedge_after`, also calls another endpoint. The first usable response wins.
     async fn call_somewhere(
         &self,
         call: &Call,
@@ -160,7 +161,7 @@ impl Cluster {
         let (mut tried, mut attempts) = (Tried::default(), 0);
         let mut pending = FuturesUnordered::new();
         let mut last = Err(String::new());
-        // The same one again only where its connection was at fault just now.
+        // An endpoint is tried twice only directly after a connection error.
         let mut may_repeat = true;
         loop {
             if attempts < ATTEMPTS_MAX
@@ -170,7 +171,7 @@ impl Cluster {
                 attempts += 1;
                 pending.push(view.attempt(ticket, call));
             }
-            // Reviews and reads change nothing, and one ill apiserver must refuse no logins.
+            // Retrying is safe, and one unhealthy apiserver must not fail logins.
             let is_retryable = |status: StatusCode| matches!(status.as_u16(), 401 | 429 | 500..);
             let next = tokio::time::timeout(hedge_after, pending.next()).await;
             may_repeat = matches!(next, Ok(Some(Err(_))));
@@ -188,7 +189,7 @@ fn parse(path: &str) -> Result<PathAndQuery, CallError> {
     PathAndQuery::try_from(path).map_err(|_| CallError::Path(path.to_owned()))
 }
 
-/// What is asked.
+/// The request of a call.
 pub(super) struct Call {
     path: PathAndQuery,
     json: Option<Bytes>,
@@ -207,16 +208,16 @@ impl Call {
     }
 }
 
-/// How its answer is read.
+/// How a call's response body is read.
 #[derive(Clone, Copy)]
 enum Reading {
-    /// All of it, which is no more than so many bytes.
+    /// Buffered, up to this many bytes.
     UpTo(usize),
-    /// By the caller.
+    /// Streamed by the caller.
     AsItComes,
 }
 
-/// An answer that has begun; it occupies its place upstream until dropped.
+/// A response that has started. It counts as load of its endpoint until dropped.
 pub(super) struct Opened {
     pub(super) status: StatusCode,
     pub(super) headers: HeaderMap,
@@ -239,7 +240,7 @@ impl View {
         called.map_err(|(_, reason)| reason)
     }
 
-    /// An error is what it says of the endpoint, and its text.
+    /// An error has the endpoint's outcome and a message.
     async fn call(&self, ticket: Ticket, call: &Call) -> Result<Opened, (Outcome, String)> {
         let endpoint = &ticket.endpoint;
         let pool = if self.connector.generation == self.own_connector.generation {
@@ -287,7 +288,7 @@ impl View {
         })
     }
 
-    /// What the gateway says of itself.
+    /// The headers that identify the gateway.
     pub(super) fn own_headers(&self) -> HeaderMap {
         let mut headers = HeaderMap::new();
         headers.insert(VIA, via::own());
@@ -295,7 +296,7 @@ impl View {
         if let Some(bearer) = &self.bearer {
             headers.insert(AUTHORIZATION, bearer.clone());
         } else if self.spec.identity == IdentityMode::FrontProxy {
-            // A front proxy's certificate by itself is nobody: it speaks for whom it names.
+            // A front proxy's certificate has no identity of its own, so it must name a user.
             if let Some(name) = self.spec.request_headers.user.first() {
                 headers.insert(name.clone(), HeaderValue::from_static(OWN_USER));
             }

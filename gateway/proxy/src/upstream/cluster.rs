@@ -1,8 +1,9 @@
-//! The handle to a set of equal kube-apiservers: what it is now, and the tasks that keep it so.
+//! A set of equivalent kube-apiservers, with its background tasks.
 //!
-//! The current `View` is one immutable value, swapped whole; a request takes it once. Endpoints
-//! are found again by their URL, so a reload forgets no ejection and closes no stream. Tasks: one
-//! prober an endpoint, three keepers a cluster; they end when the last handle is dropped.
+//! The current `View` is immutable and swapped as a whole; a request loads it once. Endpoints are
+//! identified by URL, so a reload keeps ejections and open streams. There is one probe task per
+//! endpoint, and three tasks per cluster for maintenance, rebalancing and discovery. All end when
+//! the last handle is dropped.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -26,38 +27,38 @@ use super::retry_budget::RetryBudget;
 use super::spec::{ClusterSpec, EndpointSpec, IdentityMode, PingSpec, UpstreamError};
 use super::view::View;
 
-/// How often idle connections are looked for and credential files read again. kubelet-style
-/// rotation leaves minutes between the new file and the old one's end.
+/// How often idle connections are closed and credential files are reread. With kubelet-style
+/// rotation, the old credential stays valid for minutes.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(15);
 
-/// Counters of a cluster; all only grow, but for `tunnels_open`.
+/// The counters of a cluster. `tunnels_open` is a gauge.
 #[derive(Debug, Default)]
 pub struct ClusterCounters {
-    /// Requests sent once more.
+    /// Requests that were retried.
     pub retries: AtomicU64,
     /// Retries that the budget refused.
     pub retries_refused: AtomicU64,
-    /// Tunnels that stand.
+    /// Open tunnels.
     pub tunnels_open: AtomicU64,
     /// Bytes that tunnels have carried from clients.
     pub tunnel_bytes_up: AtomicU64,
     /// Bytes that tunnels have carried to clients.
     pub tunnel_bytes_down: AtomicU64,
-    /// Credential files that could not be read again; the last good ones stay in use.
+    /// Failures to reread the credential files; the last known good ones stay in use.
     pub refresh_failures: AtomicU64,
 }
 
-/// A set of equal kube-apiservers.
+/// A set of equivalent kube-apiservers.
 pub struct Cluster {
     view: ArcSwap<View>,
-    /// What views are made of; held while one is made, so that a reload and a discovery do not
-    /// lose each other's endpoints.
+    /// Locked while a view is built, so that a reload and discovery cannot lose each other's
+    /// endpoints.
     parts: Mutex<Parts>,
     /// What [`Cluster::limit_endpoints`] was given; held while a view is published.
     allowed: Mutex<BTreeMap<String, u8>>,
-    /// The way to find endpoints is another one.
+    /// Notified when a reload changes the discovery settings.
     pub(super) discovery_changed: Arc<Notify>,
-    /// Its name was looked up in vain.
+    /// The last DNS lookup failed.
     pub(super) is_unresolved: AtomicBool,
     draws: AtomicU64,
     pub(crate) counters: Arc<ClusterCounters>,
@@ -69,9 +70,9 @@ pub struct Cluster {
     _stop: DropGuard,
 }
 
-/// What a view is made of.
+/// The inputs of a view.
 struct Parts {
-    /// As operators wrote it.
+    /// The spec without discovered endpoints.
     configured: ClusterSpec,
     ping: PingSpec,
     found: Vec<EndpointSpec>,
@@ -87,10 +88,10 @@ impl Parts {
 }
 
 impl Cluster {
-    /// Compiles `spec`, and begins to probe the endpoints. Needs a tokio runtime.
+    /// Compiles `spec` and starts probing the endpoints. Needs a tokio runtime.
     ///
     /// # Errors
-    /// [`UpstreamError`] names what does not fit.
+    /// [`UpstreamError`] names what is invalid.
     pub fn spawn(spec: ClusterSpec) -> Result<Arc<Self>, UpstreamError> {
         Cluster::spawn_with_ping(spec, PingSpec::default())
     }
@@ -130,19 +131,19 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Compiles `spec` and keeps nothing of it: whether [`Cluster::apply`] would take it. Blocking.
+    /// Checks whether [`Cluster::apply`] would accept `spec`. Blocking.
     ///
     /// # Errors
-    /// [`UpstreamError`] names what does not fit.
+    /// [`UpstreamError`] names what is invalid.
     pub fn check(spec: ClusterSpec) -> Result<(), UpstreamError> {
         View::compile(spec, PingSpec::default(), None).map(drop)
     }
 
-    /// Takes a new spec: endpoints that stay keep their state, connections stay unless
-    /// credentials have changed, requests in flight run to their end.
+    /// Applies a new spec. Remaining endpoints keep their state, connections stay unless the
+    /// credentials have changed, and requests in flight finish.
     ///
     /// # Errors
-    /// [`UpstreamError`] names what does not fit; nothing has changed then.
+    /// [`UpstreamError`] names what is invalid; nothing has changed then.
     pub fn apply(&self, spec: ClusterSpec) -> Result<(), UpstreamError> {
         self.apply_with_ping(spec, self.view().connector.ping)
     }
@@ -159,7 +160,7 @@ impl Cluster {
         let new = Parts {
             configured: spec,
             ping,
-            // What another way has found says nothing of this one.
+            // Endpoints from the previous source no longer apply.
             found: if has_new_source {
                 Vec::new()
             } else {
@@ -174,7 +175,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Takes the endpoints that `source` knows, if it is still the one to say so. Blocking.
+    /// Applies discovered endpoints, if `source` is still the configured one. Blocking.
     pub(super) fn found(
         &self,
         source: &Source,
@@ -202,7 +203,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Makes a view of `parts` and moves over to it.
+    /// Builds a view from `parts` and publishes it.
     fn replace(&self, parts: &Parts) -> Result<(), UpstreamError> {
         let old = self.view();
         let new = Arc::new(View::compile(parts.spec(), parts.ping, Some(&old))?);
@@ -232,10 +233,10 @@ impl Cluster {
         }
     }
 
-    /// Reads the credential files again, and takes what has changed. Blocking.
+    /// Rereads the credential files and applies any changes. Blocking.
     ///
     /// # Errors
-    /// [`UpstreamError`] when a file cannot be used; the last good ones stay in use.
+    /// [`UpstreamError`] if a file is unusable; the last known good ones stay in use.
     pub fn refresh(&self) -> Result<(), UpstreamError> {
         let view = self.view();
         let files = Files::read(&view.spec.tls, &view.spec.credentials)?;
@@ -257,7 +258,7 @@ impl Cluster {
         self.view.load().spec.name.clone()
     }
 
-    /// How identities travel to it.
+    /// How callers' identities are sent upstream.
     #[must_use]
     pub fn identity_mode(&self) -> IdentityMode {
         self.view.load().spec.identity
@@ -270,7 +271,7 @@ impl Cluster {
         view.endpoints().map(|it| it.view()).collect()
     }
 
-    /// Whether a probe of some endpoint has said that traffic makes sense.
+    /// Whether some endpoint has been probed and is not unready.
     #[must_use]
     pub fn is_ready(&self) -> bool {
         let view = self.view.load();
@@ -278,15 +279,15 @@ impl Cluster {
         view.endpoints().any(|it| usable(it.probe_status.get()))
     }
 
-    /// Whether an answer may be that of an apiserver which has not read its roles yet: one starts,
-    /// and none is in good standing.
+    /// Whether a response may come from an apiserver that has not loaded its RBAC rules: one is
+    /// starting, and none is healthy.
     #[must_use]
     pub fn is_starting(&self) -> bool {
         let (view, now) = (self.view.load(), sluice_core::runtime::clock::now());
         view.endpoints().any(|it| it.is_starting()) && !view.endpoints().any(|it| it.is_good(now))
     }
 
-    /// Whether some endpoint has been probed, however that went, or none is to be found.
+    /// Whether some endpoint has been probed, with any result, or discovery has found none.
     #[must_use]
     pub fn is_probed(&self) -> bool {
         let view = self.view.load();
@@ -295,7 +296,7 @@ impl Cluster {
             || (view.len() == 0 && self.is_unresolved.load(Ordering::Relaxed))
     }
 
-    /// What has been counted.
+    /// Its counters.
     #[must_use]
     pub fn counters(&self) -> &ClusterCounters {
         &self.counters
@@ -305,17 +306,17 @@ impl Cluster {
         self.view.load_full()
     }
 
-    /// A number nobody can foresee well enough to matter.
+    /// A pseudo-random number for balancing and jitter.
     pub(crate) fn random(&self) -> u64 {
         pick::mix(self.draws.fetch_add(1, Ordering::Relaxed))
     }
 }
 
-/// Looks after the cluster until it is dropped.
+/// Closes idle connections and refreshes credentials until the cluster is dropped.
 async fn maintain(cluster: Weak<Cluster>, stop: CancellationToken) {
     loop {
         tokio::select! {
-            biased; // the end comes first
+            biased; // stopping comes first
             () = stop.cancelled() => return,
             () = tokio::time::sleep(MAINTENANCE_INTERVAL) => {}
         }
@@ -331,7 +332,7 @@ async fn maintain(cluster: Weak<Cluster>, stop: CancellationToken) {
                 tracing::warn!(%error, "cannot refresh credentials; using the last known good ones");
             }
         });
-        let _ = refreshed.await; // a panic in it is no reason to stop looking after the rest
+        let _ = refreshed.await; // maintenance continues after a panic
     }
 }
 

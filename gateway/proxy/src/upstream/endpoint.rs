@@ -1,4 +1,4 @@
-//! The live state of one address of a cluster; it outlives every reload that keeps the address.
+//! The live state of one endpoint, which survives every reload that keeps its URL.
 
 use std::hash::BuildHasher as _;
 use std::sync::Arc;
@@ -21,34 +21,34 @@ use super::pool::Pool;
 use super::pool::connect::Address;
 use super::spec::{ClusterSpec, UpstreamError};
 
-/// What kind of work a request is. Watches live for minutes and cost little: were they counted
-/// with the rest, an endpoint that holds many would get nothing else.
+/// Load is counted per class. Watches last for minutes and cost little; counted with other
+/// requests, they would keep those away from their endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LoadClass {
-    /// Answered and done.
+    /// A request with a finite response.
     Short,
     /// Watches, logs, tunnels.
     Long,
 }
 
-/// With whom a request shares its connection: those who can end one are kept among themselves.
+/// Requests that can make an apiserver close a connection get separate pools.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PoolKind {
     Ordinary,
-    /// Whatever a pod says is passed on by the apiserver, heads of megabytes included.
+    /// The apiserver relays whatever a pod sends, including megabytes of headers.
     Proxied,
-    /// An apiserver says GOAWAY after each (kubernetes-semantics 2.9).
+    /// An apiserver sends GOAWAY after each anonymous request.
     Anonymous,
 }
 
-/// See the module.
+/// One apiserver of a cluster.
 pub(crate) struct Endpoint {
-    /// `scheme://host:port`; by it an endpoint is known across reloads.
+    /// `scheme://host:port`, which identifies the endpoint across reloads.
     pub(crate) id: Arc<str>,
     pub(crate) address: Arc<Address>,
     /// Connections for clients' requests, by [`PoolKind`].
     pub(super) pools: [Pool; 3],
-    /// Connections for the gateway's own calls, where those need another credential.
+    /// Connections for the gateway's own calls, if those need another credential.
     pub(super) own: Pool,
     pub(super) outlier: OutlierDetector,
     reads: Outcomes,
@@ -57,14 +57,14 @@ pub(crate) struct Endpoint {
     pub(super) probe_status: ProbeStatus,
     pub(super) schedule: Schedule,
     throttled: ThrottledCallers,
-    /// Its number among those that clients stick to; the same in every gateway.
+    /// Its seed for sticky clients; the same in every gateway.
     pub(super) seed: u64,
     /// Its watches.
     pub(crate) watches: WatchRegistry,
     pub(super) probe_now: Notify,
     pub(super) stop: CancellationToken,
     short: AtomicUsize,
-    /// The work of the short requests in flight, in ordinary ones.
+    /// The total cost of the short requests in flight.
     work: AtomicU64,
     long: AtomicUsize,
     served: AtomicU64,
@@ -76,11 +76,11 @@ pub(crate) struct Endpoint {
 pub struct EndpointView {
     /// Its URL.
     pub id: Arc<str>,
-    /// What probes say.
+    /// The result of active probes.
     pub probe: ProbeState,
-    /// Why the newest probe was not a good one.
+    /// Why the last probe failed.
     pub probe_fault: Option<Arc<str>>,
-    /// What the outcome of requests says.
+    /// The state of outlier detection.
     pub gate: GateView,
     /// Short requests in flight.
     pub in_flight: usize,
@@ -88,7 +88,7 @@ pub struct EndpointView {
     pub long_running: usize,
     /// Requests sent since it was added.
     pub served: u64,
-    /// Those that spoke against it.
+    /// Requests that counted as its failures.
     pub failed: u64,
     /// Pooled connections.
     pub connections: usize,
@@ -96,14 +96,14 @@ pub struct EndpointView {
     pub connections_opened: u64,
 }
 
-/// The outcome gate's state.
+/// The state of an endpoint's outlier detection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GateView {
-    /// Requests pass.
+    /// It gets requests.
     Admitting,
-    /// None pass while others can take them.
+    /// It gets no requests while others can take them.
     Ejected,
-    /// One is being tried.
+    /// A trial request is in progress.
     Trial,
 }
 
@@ -117,7 +117,7 @@ impl From<State> for GateView {
     }
 }
 
-/// A request's place in an endpoint's load, from the pick to the end of the response.
+/// Counts a request as load of an endpoint, from the pick to the end of the response.
 pub(crate) struct Ticket {
     pub(crate) endpoint: Arc<Endpoint>,
     class: LoadClass,
@@ -197,17 +197,17 @@ impl Endpoint {
         self.probe_status.is_starting()
     }
 
-    /// Has it probed before its time.
+    /// Triggers an early probe.
     pub(crate) fn request_probe(&self) {
         self.probe_now.notify_one();
     }
 
-    /// A caller was answered with 429.
+    /// Records a 429 to `caller`.
     pub(crate) fn record_throttled(&self, caller: &str, wait: Duration, now: Instant) {
         self.throttled.insert(caller_hash(caller), wait, now);
     }
 
-    /// Whether a caller is to stay away for now.
+    /// Whether `caller` should avoid this endpoint for now.
     pub(super) fn is_throttling(&self, caller: Option<&str>, now: Instant) -> bool {
         self.throttled.has_any(now)
             && caller.is_some_and(|it| self.throttled.contains(caller_hash(it), now))
@@ -224,12 +224,12 @@ impl Endpoint {
         }
     }
 
-    /// Takes note of how long the head of a small read's answer took.
+    /// Records the time to the response headers of a point read.
     pub(crate) fn measure(&self, took: Duration, now: Instant) {
         self.schedule.measure(took, now);
     }
 
-    /// Takes note of what became of a request.
+    /// Records the outcome of a request.
     pub(crate) fn observe(&self, outcome: Outcome, spec: &ClusterSpec, now: Instant) {
         if outcome == Outcome::Failure {
             self.failed.fetch_add(1, Ordering::Relaxed);
@@ -313,7 +313,7 @@ pub(super) fn parse(url: &str) -> Result<Address, UpstreamError> {
     if host.is_empty() {
         return Err(invalid());
     }
-    // A port that is no number reads as none; it must not become the default one.
+    // An invalid port parses as none, and must not become the default port.
     let after_host = authority.as_str().strip_prefix(authority.host());
     let port = match (authority.port(), after_host) {
         (Some(port), _) => port.as_u16(),

@@ -1,10 +1,9 @@
-//! Sets of equal kube-apiservers and the connections to them.
+//! Clusters of equivalent kube-apiservers, and the connections to them.
 //!
-//! A [`Cluster`] is the handle: it picks an endpoint for each request by two random choices,
-//! keeps pooled HTTP/2 connections to each, opens HTTP/1.1 ones for tunnels, probes health on
-//! connections of their own, and takes endpoints out that fail. Specs are plain values; applying
-//! a new one keeps the live state of every endpoint that stays. It knows nothing of users, routes
-//! or retries: those are the forwarder's.
+//! A [`Cluster`] picks an endpoint for each request (`balance`), probes endpoints and ejects
+//! failing ones (`health`), keeps HTTP/2 connections and opens HTTP/1.1 ones for tunnels (`pool`),
+//! and finds endpoints (`discover`). Specs are plain values, and applying one keeps the live state
+//! of every remaining endpoint. Users, routes and retry rules belong to the forwarder.
 
 mod balance;
 mod call;

@@ -1,27 +1,28 @@
-//! How many requests of a cluster may be sent once more, so that retries do not multiply a fault.
+//! Retry budgets, which keep retries from amplifying an outage.
 //!
-//! Every request pays in a fifth of a retry; the purse begins full, so that the requests in
-//! flight on a connection that breaks may all be repeated at once. Retries of requests that never
-//! left, or that the endpoint says it did not look at, cost nothing: they add no work.
+//! Each request earns a fifth of a retry. The budget starts full, so that all requests in flight on
+//! a broken connection can be retried at once. Requests that were never sent, or that the endpoint
+//! refused unprocessed, are retried for free, because they add no work.
 //!
-//! Doubts of a 500 have a purse of their own besides: who was right to doubt is given back what it
-//! cost, so that endpoints that all say 500 are soon asked once, and one that does is not believed.
+//! A speculative retry follows an error that may be the request's own, such as a 500. It also needs
+//! a second, smaller budget, which is refunded if another endpoint does better. So retries soon
+//! stop if all endpoints return 500, and continue if only one does.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
-/// A retry in units of the purse; a request pays in one.
+/// The cost of a retry; each request deposits 1.
 const RETRY_COST: u32 = 5;
 
-/// As many retries as a full purse holds: twice the streams of two full connections.
+/// Retries in a full budget: twice the streams of two full connections.
 const RETRIES_MAX: u32 = 400;
 
-/// A doubt that was wrong: reads of what no apiserver can read add a twentieth at most.
+/// Limits speculative retries that do not help to 5% of requests.
 const SPECULATIVE_COST: u32 = 20;
 
-/// Doubts at once: half the streams of a connection.
+/// Speculative retries in a full budget: half the streams of a connection.
 const SPECULATIVE_MAX: u32 = 50;
 
-/// See the module.
+/// A token bucket that is filled by requests.
 #[derive(Debug)]
 pub(crate) struct RetryBudget {
     units: AtomicU32,
@@ -30,12 +31,10 @@ pub(crate) struct RetryBudget {
 }
 
 impl RetryBudget {
-    /// For retries.
     pub(super) const fn for_retries() -> RetryBudget {
         RetryBudget::full(RETRY_COST, RETRIES_MAX)
     }
 
-    /// For doubts.
     pub(super) const fn for_speculative_retries() -> RetryBudget {
         RetryBudget::full(SPECULATIVE_COST, SPECULATIVE_MAX)
     }
@@ -48,24 +47,24 @@ impl RetryBudget {
         }
     }
 
-    /// A request is made for the first time.
+    /// Called once per request.
     pub(crate) fn deposit(&self) {
         self.add(1);
     }
 
-    /// What was paid for is given back.
+    /// Returns the cost of one retry.
     pub(crate) fn refund(&self) {
         self.add(self.cost);
     }
 
     fn add(&self, units: u32) {
-        // Full is the common case, and then nothing is written.
+        // The budget is usually full, which saves the write.
         if self.units.load(Ordering::Relaxed) < self.capacity {
             self.units.fetch_add(units, Ordering::Relaxed);
         }
     }
 
-    /// Whether one may be made once more; if so, it is paid for.
+    /// Pays for one retry. Returns false if the budget is exhausted.
     pub(crate) fn withdraw(&self) -> bool {
         let paid = |units: u32| units.checked_sub(self.cost);
         self.units

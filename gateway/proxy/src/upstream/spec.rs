@@ -1,4 +1,4 @@
-//! What a cluster is told to be: plain values, lowered from configuration by whoever reads that.
+//! The settings of a cluster as plain values, independent of the configuration format.
 
 use std::num::NonZeroU32;
 use std::path::PathBuf;
@@ -8,42 +8,42 @@ use std::time::Duration;
 use sluice_core::identity::RequestHeaders;
 use sluice_core::net::material::Material;
 
-/// A set of equal kube-apiservers.
+/// A set of equivalent kube-apiservers.
 #[derive(Clone, Debug)]
 pub struct ClusterSpec {
     /// For logs, metrics and messages.
     pub name: String,
-    /// At least one, unless they are found.
+    /// At least one, unless `discovery` is set.
     pub endpoints: Vec<EndpointSpec>,
-    /// Where more of them are found.
+    /// How further endpoints are discovered.
     pub discovery: Option<DiscoverySpec>,
-    /// Parts of them that requests may be sent to.
+    /// Named groups of endpoints that rules can send requests to.
     pub subsets: Vec<SubsetSpec>,
-    /// Where the gateway itself stands; its endpoints there are preferred.
+    /// The gateway's own zone, whose endpoints are preferred.
     pub zone: Option<String>,
-    /// How long an endpoint that has come back takes to its full share.
+    /// How long a returned endpoint takes to reach its full share.
     pub slow_start: Duration,
     /// How `https` endpoints are verified.
     pub tls: UpstreamTlsSpec,
-    /// What the gateway shows as its own.
+    /// The gateway's own credentials.
     pub credentials: CredentialsSpec,
-    /// How a caller's identity travels.
+    /// How a caller's identity is sent upstream.
     pub identity: IdentityMode,
-    /// The headers it travels in from a front proxy; a client's own are taken out in every mode.
+    /// The front-proxy header names. They are removed from clients' requests in every mode.
     pub request_headers: Arc<RequestHeaders>,
     /// Active probes.
     pub health: HealthSpec,
-    /// Leaving out endpoints that fail in a row.
+    /// Ejection after consecutive failures.
     pub ejection: EjectionSpec,
-    /// Leaving out endpoints that fail too often.
+    /// Ejection by failure ratio.
     pub breaker: BreakerSpec,
-    /// Bounds of waiting.
+    /// Connect and response timeouts.
     pub timeouts: TimeoutSpec,
-    /// Tunnels that may stand at once.
+    /// The limit of concurrent tunnels.
     pub tunnels_max: NonZeroU32,
-    /// How long nothing but pings may pass through a tunnel; `None` for ever.
+    /// How long a tunnel may carry nothing but pings; `None` for no limit.
     pub tunnel_idle_max: Option<Duration>,
-    /// Whether apiservers are asked to proxy to what is named as their own machine or link.
+    /// Whether `proxy` requests may name the apiserver's own host or link.
     pub allows_local_proxy: bool,
 }
 
@@ -73,7 +73,7 @@ impl ClusterSpec {
     }
 }
 
-/// A tunnel is two sockets and two tasks: some 100 KiB, so that this is a gigabyte.
+/// A tunnel has two sockets and two tasks, about 100 KiB, so 10,000 take a gigabyte.
 const TUNNELS_MAX: NonZeroU32 = NonZeroU32::MIN.saturating_add(9_999);
 
 /// One address of a cluster.
@@ -83,13 +83,13 @@ pub struct EndpointSpec {
     pub url: String,
     /// Its share relative to the others'.
     pub weight: NonZeroU32,
-    /// Where it stands.
+    /// Its zone.
     pub zone: Option<String>,
-    /// Words by which subsets know it.
+    /// Labels by which subsets select it.
     pub labels: Vec<String>,
-    /// The name its certificate must bear, where it is not the host of the URL.
+    /// The name to verify in its certificate, if it differs from the URL's host.
     pub tls_name: Option<String>,
-    /// Used only when no other can be.
+    /// Used only if no other endpoint is available.
     pub is_reserve: bool,
 }
 
@@ -108,28 +108,28 @@ impl EndpointSpec {
     }
 }
 
-/// Where endpoints are found.
+/// How endpoints are discovered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DiscoverySpec {
-    /// The addresses of a name.
+    /// The addresses of a DNS name.
     Dns {
         /// `https://name:port`.
         url: String,
-        /// From one question to the next.
+        /// The time between lookups.
         interval: Duration,
     },
-    /// The EndpointSlice that kube-apiservers keep of themselves.
+    /// The EndpointSlice in which kube-apiservers list themselves.
     Kubernetes {
-        /// From one question to the next, where it may not be watched.
+        /// The polling interval, if watching is forbidden.
         interval: Duration,
-        /// How long one watch of it stands, up to a half longer by chance; whole seconds.
+        /// The duration of one watch, in whole seconds, plus up to 50% of jitter.
         watch_for: Duration,
     },
 }
 
 impl DiscoverySpec {
-    /// How long one watch stands unless something else is wanted: an apiserver that hears nothing of
-    /// its store any more, and does not say so, is believed no longer than that.
+    /// The default of `watch_for`. It bounds how long an apiserver that has silently lost its
+    /// storage is trusted.
     pub const WATCH_FOR: Duration = Duration::from_secs(120);
 }
 
@@ -138,9 +138,9 @@ impl DiscoverySpec {
 pub struct SubsetSpec {
     /// Unique within the cluster.
     pub name: String,
-    /// Which.
+    /// Its endpoints.
     pub members: SubsetMembers,
-    /// Whether its requests stay in it when none of its endpoints is in good standing.
+    /// Whether its requests stay in it even if none of its endpoints is healthy.
     pub is_strict: bool,
 }
 
@@ -156,9 +156,9 @@ pub enum SubsetMembers {
 /// How `https` endpoints are verified. There is no way to skip it.
 #[derive(Clone, Debug, Default)]
 pub struct UpstreamTlsSpec {
-    /// PEM bundle of the authorities; needed for `https`.
+    /// PEM bundle of the CAs; required for `https`.
     pub ca_file: Option<Material>,
-    /// The name to verify, where it is not the host of the URL.
+    /// The name to verify, if it differs from the URL's host.
     pub server_name: Option<String>,
 }
 
@@ -187,7 +187,7 @@ pub enum IdentityMode {
 /// Active probes.
 #[derive(Clone, Debug)]
 pub struct HealthSpec {
-    /// Asked with GET and the gateway's credential.
+    /// Requested with GET and the gateway's credential.
     pub path: String,
     /// Between probes.
     pub interval: Duration,
@@ -213,7 +213,7 @@ impl Default for HealthSpec {
     }
 }
 
-/// Leaving out endpoints that fail in a row.
+/// Ejection after consecutive failures.
 #[derive(Clone, Copy, Debug)]
 pub struct EjectionSpec {
     /// Failures in a row that eject.
@@ -231,12 +231,12 @@ impl Default for EjectionSpec {
     }
 }
 
-/// Leaving out endpoints that fail too often: the endpoint breaker.
+/// Ejection by failure ratio: the endpoint breaker.
 #[derive(Clone, Copy, Debug)]
 pub struct BreakerSpec {
     /// Share of failures in a second's window that trips it, in percent; 0 switches it off.
     pub failure_percent: u32,
-    /// Requests in the window before the share means anything.
+    /// The fewest requests in the window for the ratio to apply.
     pub requests_min: NonZeroU32,
 }
 
@@ -249,13 +249,13 @@ impl Default for BreakerSpec {
     }
 }
 
-/// Bounds of waiting.
+/// Connect and response timeouts.
 #[derive(Clone, Copy, Debug)]
 pub struct TimeoutSpec {
     /// For a connection: TCP, TLS and the first SETTINGS.
     pub connect: Duration,
-    /// For the response head of a request that is not long-running, and for each further part of
-    /// its answer; kube-apiserver itself gives up after 60 s.
+    /// For the response headers of a request that is not long-running, and for each pause in its
+    /// body. kube-apiserver itself times out after 60 s.
     pub head: Duration,
 }
 
@@ -305,39 +305,39 @@ pub enum UpstreamError {
     /// An endpoint is named twice.
     #[error("endpoint url={url} is named twice; use a weight instead")]
     Duplicate {
-        /// Which.
+        /// The URL.
         url: String,
     },
-    /// An URL of the wrong form.
+    /// A malformed URL.
     #[error("endpoint url={url} is not of the form https://host:port")]
     Url {
-        /// Which.
+        /// The URL.
         url: String,
     },
-    /// A name that no certificate can carry.
+    /// An invalid TLS server name.
     #[error("server name={name} is neither a host name nor an address")]
     ServerName {
-        /// Which.
+        /// The name.
         name: String,
     },
-    /// `https` without authorities.
+    /// `https` without a CA.
     #[error("cluster={cluster} has https endpoints but no tls.caFile to verify them; name it")]
     NoCa {
         /// Which cluster.
         cluster: String,
     },
-    /// A file that cannot be read or holds the wrong thing.
+    /// A file is unreadable or invalid.
     #[error("cannot use file={}: {reason}", path.display())]
     File {
-        /// Which.
+        /// The file.
         path: PathBuf,
         /// Why.
         reason: String,
     },
-    /// Half a pair.
+    /// A client certificate without a key, or the reverse.
     #[error("a client certificate needs both a certificate file and a key file")]
     HalfPair,
-    /// What rustls objects to.
+    /// An error from rustls.
     #[error("invalid TLS configuration: {0}")]
     Tls(#[from] rustls::Error),
 }

@@ -1,5 +1,5 @@
-//! What a cluster is at one moment: compiled, immutable, taken once by a request, and the choice of
-//! an endpoint in it. Endpoints are shared with the views before and after it.
+//! An immutable, compiled snapshot of a cluster, in which a request picks its endpoint. Successive
+//! views share their endpoints.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -20,21 +20,21 @@ use super::pool::connect::Connector;
 use super::pool::credentials::Files;
 use super::spec::{ClusterSpec, IdentityMode, PingSpec, UpstreamError};
 
-/// An apiserver that starts knows no resource version older than its first lists: who goes on with
-/// a watch there starts anew with a list. Clients hear of newer versions about once a minute.
+/// How long resumed watches avoid a restarted apiserver. It knows no resource version older than
+/// its first lists, so they would have to relist. Clients get a newer version about once a minute.
 pub(super) const RESUMES_AFTER: Duration = Duration::from_secs(120);
 
-/// See the module.
+/// A snapshot of a cluster.
 pub(crate) struct View {
     pub(crate) spec: ClusterSpec,
     pub(crate) bearer: Option<HeaderValue>,
     /// For clients' requests.
     pub(crate) connector: Arc<Connector>,
-    /// For the gateway's own; the same, unless callers' tokens must be the only credential.
+    /// For the gateway's own calls. It differs only if callers' tokens must be the sole credential.
     pub(crate) own_connector: Arc<Connector>,
     members: Vec<Member>,
     groups: Groups,
-    /// The newest turn that any endpoint has begun.
+    /// The virtual time of the newest turn of any endpoint.
     newest: Arc<AtomicU64>,
     pub(super) files: Files,
 }
@@ -99,7 +99,7 @@ impl View {
         self.endpoints().any(|it| Arc::ptr_eq(it, endpoint))
     }
 
-    /// Whether an endpoint in good standing is left that `tried` does not name.
+    /// Whether a healthy endpoint remains that is not in `tried`.
     pub(crate) fn has_other(
         &self,
         criteria: &PickCriteria<'_>,
@@ -126,7 +126,7 @@ impl View {
         self.members.len()
     }
 
-    /// Chooses an endpoint and notes it in `tried`.
+    /// Picks an endpoint and adds it to `tried`.
     pub(crate) fn pick(
         &self,
         criteria: &PickCriteria<'_>,

@@ -1,26 +1,25 @@
-//! HTTP/1.1 to the letter: one way to say where a line, a head, a body ends.
+//! Strict HTTP/1.1 framing, against request smuggling.
 //!
-//! It follows the stream of a connection from head to head, byte for byte, and is stricter than
-//! whoever reads after it in every place where two readers may differ: line ends, spaces, folded
-//! lines, lengths given twice or beside chunks, extensions of chunks. After a request for a tunnel
-//! it looks no further: the listener closes a connection on which that was refused. Keeps one
-//! unfinished line, bounded; copies nothing else.
+//! It follows every byte of a connection, and is stricter than hyper wherever two parsers may
+//! disagree: line endings, spaces, folded lines, duplicate lengths, a length with chunking, and
+//! chunk extensions. It stops checking after an upgrade request; the listener closes the connection
+//! if that is refused. It buffers only one unfinished line, of bounded length.
 
-/// An empty line before a request is of old browsers; more are of nobody.
+/// Old browsers send one empty line before a request; no legitimate client sends more.
 const EMPTY_LINES_MAX: u8 = 1;
 
-/// Digits of a length: more do not fit in memory, nor in 64 bits.
+/// Longer numbers could overflow 64 bits, and no such body fits in memory.
 const LENGTH_DIGITS_MAX: usize = 18;
 const CHUNK_DIGITS_MAX: usize = 15;
 
-/// Bytes up to `at` of what was taken are fine, the rest is not to be read.
+/// The input is valid up to the offset `at`; the rest must not be read.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Invalid {
     pub(super) at: usize,
     pub(super) reason: &'static str,
 }
 
-/// Where in the stream a connection is.
+/// The part of a request that comes next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     RequestLine,
@@ -33,10 +32,10 @@ enum State {
     Tunnel,
 }
 
-/// What a head has said so far.
+/// What the current request's headers have declared so far.
 #[derive(Debug, Default)]
 struct Headers {
-    /// The first line names the host, or need not.
+    /// The target names the host, or the request is HTTP/1.0.
     needs_no_host: bool,
     is_http11: bool,
     has_host: bool,
@@ -58,7 +57,7 @@ pub(super) struct Strict {
 }
 
 impl Strict {
-    /// Lines longer than `line_max` are refused where the reader behind has not done so.
+    /// Lines longer than `line_max` are rejected, unless hyper has rejected them first.
     pub(super) fn new(line_max: usize) -> Self {
         Strict {
             state: State::RequestLine,
@@ -71,7 +70,7 @@ impl Strict {
         }
     }
 
-    /// Takes what was read.
+    /// Checks the next bytes of the connection.
     pub(super) fn take(&mut self, bytes: &[u8]) -> Result<(), Invalid> {
         let mut at = 0;
         while let Some(rest) = bytes.get(at..).filter(|rest| !rest.is_empty()) {
@@ -100,18 +99,18 @@ impl Strict {
         Ok(())
     }
 
-    /// Whether a part of a request has come, and not its end.
+    /// Whether a request is partly received.
     pub(super) fn is_in_request(&self) -> bool {
         self.is_in_headers() || !matches!(self.state, State::RequestLine | State::Tunnel)
     }
 
-    /// Whether a part of a head has come, and not its end.
+    /// Whether a request's headers are partly received.
     pub(super) fn is_in_headers(&self) -> bool {
         let has_begun = !self.line.is_empty() || self.is_overlong;
         self.state == State::Fields || (self.state == State::RequestLine && has_begun)
     }
 
-    /// How many requests have come whole.
+    /// The number of complete requests so far.
     pub(super) fn requests(&self) -> u64 {
         self.requests
     }
@@ -125,7 +124,7 @@ impl Strict {
         }
     }
 
-    /// Judges a line whose last piece this is.
+    /// Checks the line that `piece` completes.
     fn whole_line(&mut self, piece: &[u8]) -> Result<(), &'static str> {
         if self.line.is_empty() && !self.is_overlong {
             return self.check_line(piece);
@@ -266,7 +265,7 @@ impl Strict {
     }
 }
 
-/// Trailers say nothing that a head has to.
+/// Trailers must not contain framing or routing headers.
 fn trailer(line: &[u8]) -> Result<(), &'static str> {
     let (name, _) = split_field(line)?;
     let framing: [&[u8]; 3] = [b"content-length", b"transfer-encoding", b"host"];
@@ -276,7 +275,7 @@ fn trailer(line: &[u8]) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// Name and value; a line that begins with a space, or has one before its colon, has no name.
+/// Splits a field into name and value. A space before the name or the colon is invalid.
 fn split_field(line: &[u8]) -> Result<(&[u8], &[u8]), &'static str> {
     let colon = line.iter().position(|&byte| byte == b':');
     let colon = colon.ok_or("a header field without a colon")?;
@@ -308,7 +307,7 @@ mod tests {
 
     const GET: &str = "GET /a HTTP/1.1\r\nHost: x\r\n\r\n";
 
-    /// Taken whole, and byte by byte.
+    /// Checks `text` both at once and byte by byte.
     fn verdict(text: &str) -> Result<(), &'static str> {
         let whole = Strict::new(1000).take(text.as_bytes());
         let mut strict = Strict::new(1000);

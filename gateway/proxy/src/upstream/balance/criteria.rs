@@ -1,28 +1,27 @@
-//! What a request asks of the choice of its endpoint, in terms that know no users and no paths.
+//! The criteria by which an endpoint is picked for a request.
 
 use std::hash::BuildHasher as _;
 
 use crate::upstream::endpoint::LoadClass;
 use crate::upstream::health::divert::Access;
 
-/// See the module.
+/// What the balancer needs to know about a request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PickCriteria<'a> {
-    /// What kind of work it is.
+    /// Whether it is short or long-running.
     pub(crate) class: LoadClass,
-    /// The subset it has to go to, by name; all endpoints otherwise.
+    /// The name of the subset to pick from; `None` for all endpoints.
     pub(crate) subset: Option<&'a str>,
-    /// Whose reads must not go back in time: those of one number go to one endpoint while it is
-    /// in good standing.
+    /// Requests with the same value go to one endpoint while that is healthy, so that a client's
+    /// cached reads do not go back in time.
     pub(crate) client: Option<u64>,
-    /// Who asks, where an endpoint's 429 is to be heeded.
+    /// The user name, for avoiding endpoints that have returned 429 to it.
     pub(crate) caller: Option<&'a str>,
-    /// The endpoint that overload protection has found room at.
+    /// The endpoint at which overload protection has found capacity.
     pub(crate) preferred: Option<&'a str>,
-    /// Its work, in ordinary requests.
+    /// Its cost, where an ordinary request costs 1.
     pub(crate) cost: u64,
-    /// It goes on with a watch: an endpoint that has just come back would answer that it is too
-    /// late.
+    /// It resumes a watch, which a restarted endpoint would reject as too old.
     pub(crate) is_resumed: bool,
     /// Whether it reads or writes: an endpoint may fail only one of the two.
     pub(crate) access: Option<Access>,
@@ -44,7 +43,7 @@ impl PickCriteria<'_> {
     }
 }
 
-/// A caller's number.
+/// The key of a caller in the table of throttled callers.
 pub(in crate::upstream) fn caller_hash(caller: &str) -> u64 {
     foldhash::quality::FixedState::default().hash_one(caller)
 }

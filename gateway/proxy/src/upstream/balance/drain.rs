@@ -13,7 +13,7 @@ use crate::upstream::endpoint::{Endpoint, GateView};
 use crate::upstream::health::divert::Class;
 use crate::upstream::view::View;
 
-/// In how many looks, a second apart, a drained endpoint loses its watches.
+/// A drained endpoint loses its watches over this many ticks of one second.
 const TICKS: usize = 10;
 
 /// The part of its normal share that an endpoint gets.

@@ -1,5 +1,5 @@
-//! Which endpoints a request may be given: all of a cluster or a subset, those of the gateway's own
-//! zone first. Compiled once a configuration; positions are those of the cluster's endpoints.
+//! The endpoints that a request may go to: those of the cluster or of a subset, with the gateway's
+//! own zone first. Compiled once per configuration; positions index the cluster's endpoints.
 
 use super::pick::Tier;
 use crate::upstream::spec::{ClusterSpec, EndpointSpec, SubsetMembers, SubsetSpec};
@@ -10,7 +10,7 @@ pub(in crate::upstream) struct Group {
     /// Empty for the whole cluster.
     pub(in crate::upstream) name: Box<str>,
     members: Box<[usize]>,
-    /// Those of them in the gateway's zone; empty when that tells none apart.
+    /// The members in the gateway's zone; empty if that is all of them.
     near: Box<[usize]>,
     is_strict: bool,
 }
@@ -51,7 +51,7 @@ impl Groups {
         }
     }
 
-    /// The endpoints to choose from, given how good each is now.
+    /// The endpoints to choose from, given the current tier of each.
     pub(in crate::upstream) fn candidates(
         &self,
         subset: Option<&str>,
@@ -61,7 +61,7 @@ impl Groups {
         let group = subset.and_then(named).unwrap_or(&self.all);
         let is_fine = |at: &&usize| tier(**at) <= Tier::SecondChoice;
         let near = group.near.iter().filter(is_fine).count();
-        // Fewer than half of them could not carry what all of them did.
+        // Fewer than half of the zone's endpoints could not carry its whole load.
         if near > 0 && near * 2 >= group.near.len() {
             return &group.near;
         }
@@ -69,7 +69,7 @@ impl Groups {
         let spills = !group.is_strict
             && !group.members.iter().any(is_usable)
             && self.all.members.iter().any(is_usable);
-        // A subset that a reload has left without endpoints has nobody to be strict with.
+        // Even a strict subset spills over if a reload has left it without endpoints.
         if spills || group.members.is_empty() {
             &self.all.members
         } else {

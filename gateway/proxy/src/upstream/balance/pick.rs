@@ -1,10 +1,9 @@
-//! Which of several endpoints gets a request: two are drawn, the less loaded one wins, a tie goes
-//! to the one whose turn it is (see `pace`), and one that has missed turns may have one request more
-//! until it has made up for them. Pure: what endpoints look like and randomness are
-//! arguments.
+//! Picks an endpoint by the power of two choices.
 //!
-//! Endpoints come in tiers (see [`Tier`]); a worse tier is looked at only when the better ones are
-//! empty, so there is always an answer while there is an endpoint at all.
+//! Of two random endpoints, the less loaded one wins, and a tie goes to the one whose turn it is
+//! (see `schedule`). One that has missed turns may have one more request in flight until it catches
+//! up. A worse [`Tier`] is used only if the better ones are empty, so a pick fails only without any
+//! endpoints. Endpoint state and randomness are arguments.
 
 use super::schedule::{is_behind, slowness};
 
@@ -13,19 +12,19 @@ use super::schedule::{is_behind, slowness};
 pub(in crate::upstream) enum Tier {
     /// Probed, and admitting.
     Good,
-    /// As good, but too short a time back for what is asked of it.
+    /// Healthy, but restarted too recently to resume a watch, or not the preferred endpoint.
     SecondChoice,
-    /// Good, and there for when no other is.
+    /// Healthy, and used only if no other endpoint is.
     Reserve,
     /// Admitting, and not probed yet: it may turn out to be a gateway.
     Unprobed,
-    /// Good, and it has told this caller to come back later.
+    /// Healthy, but it has returned 429 to this caller.
     Throttled,
-    /// Ready by its own word, and failing: clients ask again after that.
+    /// It passes probes but fails requests. Clients retry such errors, unlike a 401 or 403.
     Ejected,
-    /// It may say 401 or 403 to everybody.
+    /// It may return 401 or 403 to everyone.
     Refusing,
-    /// Unready: better than nothing.
+    /// It fails probes.
     Unready,
     /// Drained by an operator.
     Drained,
@@ -35,18 +34,18 @@ pub(in crate::upstream) enum Tier {
     Gateway,
 }
 
-/// What an endpoint carries, and what it is to carry.
+/// An endpoint's current load and intended share.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::upstream) struct Candidate {
     pub(in crate::upstream) load: u64,
     pub(in crate::upstream) virtual_time: u64,
-    /// Relative to others', latency not counted.
+    /// Relative to the others, before latency is considered.
     pub(in crate::upstream) share: u32,
-    /// In microseconds, where it is known.
+    /// In microseconds, if known.
     pub(in crate::upstream) latency: Option<u64>,
 }
 
-/// The endpoints one request has tried, by position; beyond the 64th they are not told apart.
+/// The positions of the endpoints that one request has tried. Only the first 64 are tracked.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Tried(u64);
 
@@ -67,7 +66,7 @@ impl Tried {
     }
 }
 
-/// The one of `among` that is chosen, and its share; `None` when there are none.
+/// Returns the chosen position and its share; `None` if `among` is empty.
 pub(in crate::upstream) fn choose(
     among: &[usize],
     random: u64,
@@ -76,7 +75,7 @@ pub(in crate::upstream) fn choose(
 ) -> Option<(usize, u32)> {
     let (first, second) = draw(among.len(), random);
     let (&first, &second) = (among.get(first)?, among.get(second)?);
-    // The common case: both are good, and nothing else is looked at.
+    // The common case needs no scan of the other endpoints.
     if tier(first) == Tier::Good && tier(second) == Tier::Good {
         return Some(less_loaded(first, second, candidate));
     }
@@ -84,7 +83,7 @@ pub(in crate::upstream) fn choose(
     let best = all().map(&tier).min()?;
     let is_best = |position: &usize| tier(*position) == best;
     let (first, second) = draw(all().filter(is_best).count(), random);
-    // The tiers may move between the passes; then the first of all will do.
+    // Tiers can change between the passes; then any endpoint will do.
     let nth = |n: usize| all().filter(is_best).nth(n);
     match (nth(first), nth(second)) {
         (Some(first), Some(second)) => Some(less_loaded(first, second, candidate)),
@@ -95,8 +94,8 @@ pub(in crate::upstream) fn choose(
     }
 }
 
-/// Of those in the best tier the one that `number` always comes to, unless it has far more to do
-/// than the least loaded one. Each has its `share` of all numbers.
+/// The healthy endpoint that the client `number` hashes to, unless it is far busier than the least
+/// loaded one. Clients are distributed by `share`.
 pub(in crate::upstream) fn choose_sticky(
     among: &[usize],
     number: u64,
@@ -106,8 +105,8 @@ pub(in crate::upstream) fn choose_sticky(
     load: impl Fn(usize) -> u64,
 ) -> Option<usize> {
     let good = || among.iter().copied().filter(|&at| tier(at) == Tier::Good);
-    // Weighted rendezvous hashing (Schindelhauer and Schomaker, 2005): whoever leaves, comes back or
-    // grows moves nobody else's clients.
+    // Weighted rendezvous hashing (Schindelhauer and Schomaker, 2005): when an endpoint leaves,
+    // returns or grows, no client moves between the other endpoints.
     let distance = |at: usize| {
         let lot = u32::try_from(mix(number ^ seed(at)) >> 32).unwrap_or(0);
         -(f64::from(lot) / f64::from(u32::MAX)).ln() / f64::from(share(at))
@@ -118,11 +117,11 @@ pub(in crate::upstream) fn choose_sticky(
     (load(home) <= least.saturating_mul(STICK_FACTOR) + STICK_MORE).then_some(home)
 }
 
-/// How much more than the least loaded endpoint one may have to do and still keep its clients.
+/// An endpoint keeps its sticky clients up to `least load * STICK_FACTOR + STICK_MORE`.
 const STICK_FACTOR: u64 = 4;
 const STICK_MORE: u64 = 64;
 
-/// Two positions below `count`, different where that can be.
+/// Two positions below `count`, distinct if possible.
 fn draw(count: usize, random: u64) -> (usize, usize) {
     let count = count.max(1) as u64;
     let first = (random >> 32) % count;
@@ -134,8 +133,8 @@ fn draw(count: usize, random: u64) -> (usize, usize) {
     (position(first), position((first + step) % count))
 }
 
-/// The better one of two, with the share it has beside the other. Latency only makes turns longer:
-/// where requests overlap, a slow endpoint has more of them in flight, which says it already.
+/// The better of two endpoints, and its share. Latency only lengthens turns: under concurrent load,
+/// a slow endpoint already has more requests in flight.
 fn less_loaded(
     first: usize,
     second: usize,
@@ -158,8 +157,7 @@ fn less_loaded(
     }
 }
 
-/// A sequence of well-mixed numbers from a counter (Steele's splitmix64): no state but the count,
-/// so that threads share it without a lock.
+/// Steele's splitmix64. Its only state is a counter, which threads share without a lock.
 pub(in crate::upstream) fn mix(count: u64) -> u64 {
     let mut z = count.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -194,7 +192,7 @@ mod tests {
         );
     }
 
-    /// A steady load: who has answered is asked again, so that nothing ever ties.
+    /// Under a steady load each response triggers the next request, so loads never tie.
     #[test]
     fn what_was_missed_in_a_pause_is_made_up_for() {
         const TURN: u64 = 1 << 16;

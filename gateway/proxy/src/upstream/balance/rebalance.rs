@@ -1,10 +1,9 @@
-//! What is done about a cluster once a second: watches move to an apiserver that has come back,
-//! leave one that was taken out, and an endpoint far slower than the others rests.
+//! The cluster's once-a-second task. It moves watches to an apiserver that has returned and away
+//! from one that was removed, and ejects an endpoint that is far slower than the others.
 //!
-//! Requests are balanced one by one, watches stand for minutes: without this an apiserver that
-//! returns would be idle until they end. Only for [`REBALANCE_FOR`] after a return, since what is
-//! uneven for other reasons (zones, rules, clients that stick) comes back as it was. The choice of
-//! numbers is pure.
+//! Watches last for minutes, so a returned apiserver would otherwise stay idle until they end.
+//! Rebalancing stops [`REBALANCE_FOR`] after a return, because an imbalance from zones, rules or
+//! sticky clients would only come back.
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -17,33 +16,34 @@ use crate::upstream::cluster::Cluster;
 use crate::upstream::endpoint::Endpoint;
 use crate::upstream::view::{RESUMES_AFTER, View};
 
-/// From one look to the next, a quarter more or less.
+/// The interval of the task, with up to 25% of jitter.
 const TICK: Duration = Duration::from_secs(1);
 
-/// How long after a return watches are moved: as long as a reflector's own watch lasts at most.
+/// How long watches are moved after a return: the longest that a reflector's watch lasts.
 const REBALANCE_FOR: Duration = Duration::from_secs(600);
 
-/// In how many looks an excess is worked off, and the most watches that one look ends: so many new
-/// starts a second an apiserver does not feel.
+/// An excess is moved over `TICKS` ticks, at most `MOVES_MAX` watches in each. An apiserver does
+/// not notice that many new watches a second.
 const TICKS: usize = 60;
 const MOVES_MAX: usize = 20;
 
-/// An endpoint with a tenth too many is let be.
+/// An excess of up to this percentage is left alone.
 const SLACK_PERCENT: usize = 10;
 
-/// In how many looks an endpoint that was taken out loses its watches.
+/// A removed endpoint loses its watches over this many ticks.
 const REMOVAL_TICKS: usize = 20;
 
-/// An endpoint so many times slower than the fastest, and as slow as this, rests.
+/// An endpoint is ejected if it is this many times slower than the fastest, and at least
+/// `OUTLIER_US` slow.
 const OUTLIER_FACTOR: u64 = 8;
 const OUTLIER_US: u64 = 500_000;
 
-/// Looks after the cluster until it is dropped.
+/// Runs until the cluster is dropped.
 pub(in crate::upstream) async fn rebalance(cluster: Weak<Cluster>, stop: CancellationToken) {
     for round in 0.. {
         let jitter = TICK * u32::try_from(mix(round) % 512).unwrap_or(0) / 1024;
         tokio::select! {
-            biased; // the end comes first
+            biased; // stopping comes first
             () = stop.cancelled() => return,
             () = tokio::time::sleep(TICK - TICK / 4 + jitter) => {}
         }
@@ -54,7 +54,7 @@ pub(in crate::upstream) async fn rebalance(cluster: Weak<Cluster>, stop: Cancell
     }
 }
 
-/// Sends the watches of an endpoint that was taken out elsewhere, a part at a time.
+/// Closes the watches of a removed endpoint, a part in each tick.
 pub(in crate::upstream) async fn close_watches_of_removed(endpoint: Arc<Endpoint>) {
     for left in (1..=REMOVAL_TICKS).rev() {
         let count = endpoint.watches.count();
@@ -97,7 +97,7 @@ impl View {
         }
     }
 
-    /// Takes out the slowest if it is an outlier and another one is left.
+    /// Ejects the slowest endpoint if it is an outlier and another one remains.
     fn eject_slow_outlier(&self, now: Instant) {
         let good = self.endpoints().filter(|it| it.is_good(now));
         let known = good.filter_map(|it| it.schedule.latency(now).map(|latency| (latency, it)));
@@ -120,7 +120,7 @@ impl View {
     }
 }
 
-/// How many watches each endpoint should give away now, by what each has and its share.
+/// How many watches to close at each endpoint now, given its count and share.
 fn moves(counted: &[(usize, u32)]) -> Vec<usize> {
     let all: usize = counted.iter().map(|(count, _)| count).sum();
     let shares: u64 = counted.iter().map(|(_, share)| u64::from(*share)).sum();

@@ -1,53 +1,53 @@
-//! How fast an endpoint gets and gives: its turn among equals, its way back, its latency.
+//! Per-endpoint balancing state: weighted turns, slow start and latency.
 //!
-//! Turns are counted as in start-time fair queueing: a request moves its endpoint's pass on by the
-//! inverse of its share, and of two endpoints with equal load the one with the lesser pass is
-//! chosen. A pass lags at most [`LAG_MAX`] behind the newest turn, so that whoever was away is not
-//! flooded to make up for it. Pure but for atomics; the time is an argument.
+//! Turns follow start-time fair queueing. Each request advances its endpoint's virtual time by the
+//! inverse of its share, and at equal load the lower virtual time wins. It lags at most [`LAG_MAX`]
+//! behind the newest turn, so that an endpoint is not flooded after an absence. The current time is
+//! an argument.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// The share of the endpoint of the largest weight in full health.
+/// The share of a healthy endpoint with the largest weight.
 pub(in crate::upstream) const SHARE_FULL: u32 = 1 << 16;
 
 /// A turn's length at a share of one.
 const TURN: u64 = 1 << 32;
 
-/// Turns at full share that are made up for: what load decides evens out in the long run, and an
-/// endpoint that was away has this much more to do and no flood.
+/// The most turns, at full share, that an endpoint makes up for. This evens out the traffic in the
+/// long run without flooding an endpoint that was away.
 const LAG_MAX: u64 = 256 * (TURN / SHARE_FULL as u64);
 
-/// Turns at full share from which on a lag counts as one request less in flight. A steady load from
-/// few clients never ties: whoever has answered is asked again. What an endpoint has missed in a
-/// pause of a tenth of a second, some hundred turns, would be missed for good.
+/// A lag of this many turns at full share counts as one request less in flight. A steady load from
+/// few clients never ties, because each response triggers the next request. Without this, the
+/// hundreds of turns missed in a 100 ms pause would never be made up.
 const LAG_NOTED: u64 = 16 * (TURN / SHARE_FULL as u64);
 
-/// The least part of its share with which an endpoint begins when it comes back, in percent.
+/// The percentage of its share at which slow start begins.
 const RAMP_FLOOR: u64 = 10;
 
-/// A latency that nobody has measured for so long says nothing any more.
+/// Older latency measurements are ignored.
 const LATENCY_AGE_MAX: Duration = Duration::from_secs(10);
 
-/// Below this an endpoint is not slow, however fast another is.
+/// Latency below this is noise, however fast another endpoint is.
 const LATENCY_NOISE_US: u64 = 5_000;
 
-/// One measurement counts as so many times what was known before at most: a pause of a busy
-/// machine is no slowness.
+/// One sample counts as at most this multiple of the average, so that a single pause of a busy
+/// machine does not make an endpoint slow.
 const SAMPLE_FACTOR: u64 = 4;
 
-/// How many times slower an endpoint must be until that counts, and how much at most is counted.
+/// The latency ratio from which an endpoint's share is reduced, and the largest reduction.
 const SLOW_FROM: u64 = 3;
 const SLOW_MAX: u64 = 16;
 
-/// See the module.
+/// The balancing state of one endpoint.
 #[derive(Debug)]
 pub(in crate::upstream) struct Schedule {
     base: Instant,
     virtual_time: AtomicU64,
-    /// When it came back, in milliseconds since `base` and one; zero when it was never away.
+    /// When it last returned, in milliseconds since `base` plus one; zero for never.
     returned: AtomicU64,
-    /// Smoothed time to an answer's head, in microseconds, and when it was measured.
+    /// The smoothed time to response headers, in microseconds, and when it was measured.
     latency: AtomicU64,
     measured: AtomicU64,
 }
@@ -68,7 +68,7 @@ impl Schedule {
         u64::try_from(since).unwrap_or(u64::MAX - 1) + 1
     }
 
-    /// Its pass, with no more lag than is allowed.
+    /// Its virtual time, at most [`LAG_MAX`] behind `newest`.
     pub(in crate::upstream) fn virtual_time(&self, newest: &AtomicU64) -> u64 {
         let least = newest.load(Ordering::Relaxed).saturating_sub(LAG_MAX);
         self.virtual_time.load(Ordering::Relaxed).max(least)
@@ -85,19 +85,19 @@ impl Schedule {
         }
     }
 
-    /// It was away, and is back.
+    /// Starts slow start, and forgets the latency.
     pub(in crate::upstream) fn mark_returned(&self, now: Instant) {
         self.returned.store(self.millis(now), Ordering::Relaxed);
         self.measured.store(0, Ordering::Relaxed);
     }
 
-    /// Whether it came back less than `span` ago.
+    /// Whether it returned less than `span` ago.
     pub(in crate::upstream) fn returned_within(&self, span: Duration, now: Instant) -> bool {
         let returned = self.returned.load(Ordering::Relaxed);
         returned != 0 && u128::from(self.millis(now).saturating_sub(returned)) < span.as_millis()
     }
 
-    /// What part of `share` it is given while it comes back over `span`.
+    /// The part of `share` that it gets during a slow start of length `span`.
     pub(in crate::upstream) fn ramp(&self, share: u32, span: Duration, now: Instant) -> u32 {
         let returned = self.returned.load(Ordering::Relaxed);
         let span = u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
@@ -113,18 +113,18 @@ impl Schedule {
         u32::try_from(part).unwrap_or(share).max(1)
     }
 
-    /// Takes note of an answer's head.
+    /// Records the time that a response's headers took.
     pub(in crate::upstream) fn measure(&self, took: Duration, now: Instant) {
         let took = u64::try_from(took.as_micros()).unwrap_or(u64::MAX).max(1);
         let before = self.latency(now).unwrap_or(took);
-        // Two at once lose one of two measurements, which is no harm.
+        // Concurrent updates can lose a sample, which is harmless.
         let took = took.min(before * SAMPLE_FACTOR + LATENCY_NOISE_US);
         let smoothed = before - before / 8 + took / 8;
         self.latency.store(smoothed.max(1), Ordering::Relaxed);
         self.measured.store(self.millis(now), Ordering::Relaxed);
     }
 
-    /// Its smoothed latency in microseconds, where it is known.
+    /// Its smoothed latency in microseconds, if recently measured.
     pub(in crate::upstream) fn latency(&self, now: Instant) -> Option<u64> {
         let measured = self.measured.load(Ordering::Relaxed);
         let age = u128::from(self.millis(now).saturating_sub(measured));
@@ -133,12 +133,12 @@ impl Schedule {
     }
 }
 
-/// Whether who has this pass is behind another in its turns.
+/// Whether the virtual time `mine` lags noticeably behind `others`.
 pub(in crate::upstream) fn is_behind(mine: u64, others: u64) -> bool {
     others.saturating_sub(mine) > LAG_NOTED
 }
 
-/// By how much the share of an endpoint is divided for its latency, compared with another's.
+/// The divisor of an endpoint's share for its latency relative to another's.
 pub(in crate::upstream) fn slowness(mine: Option<u64>, others: Option<u64>) -> u32 {
     let (Some(mine), Some(others)) = (mine, others) else {
         return 1;

@@ -1,28 +1,28 @@
-//! Who was told by an endpoint to come back later, and until when.
+//! The callers to which an endpoint has returned 429, and until when they avoid it.
 //!
-//! A kube-apiserver's 429 is about one caller's share of it, so it says nothing against the
-//! endpoint and nothing about others: it is kept by caller. A table of fixed size without locks;
-//! a caller that loses its place is sent there once more, and told so again.
+//! A 429 from kube-apiserver concerns one caller's share, so it affects neither the endpoint's
+//! health nor other callers. The table is lock-free and of fixed size. A caller that loses its slot
+//! merely gets one more 429.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// Callers remembered an endpoint: those that are being throttled at one time.
+/// Slots per endpoint: enough for the callers that are throttled at one time.
 const CALLERS_MAX: usize = 256;
 
-/// The longest that is believed: an apiserver says one second, or a little more.
+/// The cap on `Retry-After`; an apiserver sends one second or a little more.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
-/// Bits of a slot that are the time, in milliseconds: 34 years.
+/// The bits of a slot that hold the time in milliseconds: 34 years.
 const TIME_BITS: u32 = 40;
 
-/// See the module.
+/// The throttled callers of one endpoint.
 #[derive(Debug)]
 pub(in crate::upstream) struct ThrottledCallers {
     base: Instant,
-    /// When the last one of all may come back.
+    /// The latest expiry of any slot.
     last: AtomicU64,
-    /// The upper bits of a caller's number, and until when.
+    /// The upper bits of a caller's hash, and the expiry.
     slots: Box<[AtomicU64]>,
 }
 
@@ -35,7 +35,7 @@ impl ThrottledCallers {
         }
     }
 
-    /// Takes note of an answer.
+    /// Records a 429.
     pub(in crate::upstream) fn insert(&self, caller: u64, wait: Duration, now: Instant) {
         let until = self.millis(now + wait.min(WAIT_MAX));
         self.last.fetch_max(until, Ordering::Relaxed);
@@ -44,13 +44,13 @@ impl ThrottledCallers {
         }
     }
 
-    /// Whether anybody is to stay away: nearly always nobody.
+    /// Whether any caller is throttled. Usually none is, which saves hashing the name.
     pub(in crate::upstream) fn has_any(&self, now: Instant) -> bool {
         let last = self.last.load(Ordering::Relaxed);
         last != 0 && self.millis(now) < last
     }
 
-    /// Whether that one is.
+    /// Whether `caller` is throttled.
     pub(in crate::upstream) fn contains(&self, caller: u64, now: Instant) -> bool {
         let Some(slot) = self.slot(caller) else {
             return false;

@@ -1,9 +1,8 @@
-//! The watches at an endpoint, so that some of them can be asked to go elsewhere.
+//! The open watches of an endpoint, so that some can be moved to another one.
 //!
-//! A watch that is asked ends between two events, and its client goes on from its last version,
-//! wherever it is sent then. The oldest is asked first: it has the longest history behind it. The
-//! list holds those that have left until it is looked at again; bound: what comes and goes in a
-//! second.
+//! A watch is moved by closing it between two events; its client resumes from the last resource
+//! version. The oldest goes first, because it has the longest history. Finished watches stay in the
+//! list until the next count, which bounds them to one second's worth.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,13 +12,13 @@ use std::task::{Context, Poll};
 use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
 
-/// See the module.
+/// The open watches of one endpoint.
 #[derive(Debug, Default)]
 pub(crate) struct WatchRegistry {
     list: Mutex<VecDeque<Weak<WatchHandle>>>,
 }
 
-/// One watch's.
+/// The close signal of one watch.
 #[derive(Debug, Default)]
 pub(crate) struct WatchHandle {
     should_close: AtomicBool,
@@ -27,21 +26,21 @@ pub(crate) struct WatchHandle {
 }
 
 impl WatchRegistry {
-    /// A watch begins; it has left when its seat is dropped.
+    /// Registers a watch until its handle is dropped.
     pub(crate) fn register(&self) -> Arc<WatchHandle> {
         let handle = Arc::new(WatchHandle::default());
         self.list.lock().push_back(Arc::downgrade(&handle));
         handle
     }
 
-    /// How many there are.
+    /// The number of open watches.
     pub(in crate::upstream) fn count(&self) -> usize {
         let mut list = self.list.lock();
         list.retain(|handle| handle.strong_count() > 0);
         list.len()
     }
 
-    /// Asks so many to go.
+    /// Signals the `count` oldest watches to close.
     pub(in crate::upstream) fn close_oldest(&self, count: usize) {
         for _ in 0..count {
             let Some(oldest) = self.list.lock().pop_front() else {
@@ -56,7 +55,7 @@ impl WatchRegistry {
 }
 
 impl WatchHandle {
-    /// Ready when it has been asked to go.
+    /// Ready when the watch should close.
     pub(crate) fn poll_close(&self, cx: &mut Context<'_>) -> Poll<()> {
         self.waker.register(cx.waker());
         if self.should_close.load(Ordering::Acquire) {

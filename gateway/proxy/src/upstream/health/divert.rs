@@ -1,9 +1,10 @@
 //! Moves reads or writes away from an endpoint that fails them while another serves them.
 //!
 //! A 5xx to a write may be a webhook's, and successes of one class hide failures of the other, so
-//! `gate` sees neither case. Here each class has its own run of failures. A run counts only if a peer
-//! serves the same kind of request without failing it: what a client or a webhook causes fails at
-//! every endpoint. Trials and their backoff are those of [`OutlierDetector`]. Bound: [`KINDS`] slots per class.
+//! `outlier` sees neither case. Here each class has its own run of failures. A run counts only if a
+//! peer serves the same kind of request without failing it: what a client or a webhook causes fails
+//! at every endpoint. Trials and their backoff are those of [`OutlierDetector`]. Bound: [`KINDS`]
+//! slots per class.
 
 use std::hash::BuildHasher as _;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
@@ -124,7 +125,7 @@ impl Outcomes {
             }
             Outcome::Neutral => {}
         }
-        // Only the comparison opens the gate, so it is told of trials alone.
+        // Only the comparison ejects, so the detector sees only the outcomes of trials.
         if !self.outlier.is_admitting() {
             let (ejection, breaker) = (&spec.ejection, &spec.breaker);
             self.outlier.observe(outcome, ejection, breaker, now);
@@ -163,7 +164,7 @@ impl Endpoint {
         let Some(Access { class, kind }) = access else {
             return;
         };
-        // An apiserver without storage still answers 403, 404 and 422.
+        // An apiserver without storage still returns 403, 404 and 422.
         let outcome = match status {
             Some(status) if status.is_success() => Outcome::Success,
             Some(status) if status.is_server_error() => Outcome::Failure,

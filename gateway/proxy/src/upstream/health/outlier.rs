@@ -44,7 +44,7 @@ pub(crate) enum Outcome {
     Neutral,
 }
 
-/// See the module.
+/// The outlier state of one endpoint.
 #[derive(Debug)]
 pub(crate) struct OutlierDetector {
     breaker: Breaker,

@@ -1,9 +1,12 @@
-//! Asks each endpoint by itself whether it is ready, on a connection of its own, so that neither
-//! a full pool nor a slow list makes a probe fail. The first probe goes out at once and decides
-//! alone; afterwards it takes `rise` good or `fall` bad ones in a row. Who says 401 to the
-//! credential that requests go by only gets what no other can take. Else 401 and 403 allow no
-//! judgement: the endpoint keeps its traffic. One that was down does not get it back by them, and one
-//! that is new does not get it at once: see [`REFUSALS_MIN`].
+//! Active health probes.
+//!
+//! Each endpoint is probed on its own connection, so that a full pool or a slow list cannot fail a
+//! probe. The first probe is sent at once and decides alone; later changes need `rise` successes or
+//! `fall` failures in a row.
+//!
+//! An endpoint that returns 401 to the credential used for forwarding gets only the requests that
+//! no other can take. Any other 401 or 403 is inconclusive, and a healthy endpoint keeps its
+//! traffic. One that is new or was down gets traffic only after [`REFUSALS_MIN`] of them.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering};
 use std::sync::{Arc, Weak};
@@ -24,48 +27,49 @@ use crate::upstream::pool::send::SendBody;
 use crate::upstream::spec::{HealthSpec, IdentityMode};
 use crate::upstream::view::View;
 
-/// A probe's answer is a word; with `?verbose` it is a page.
+/// The response is one word, or a page with `?verbose`.
 const RESPONSE_BYTES_MAX: usize = 64 * 1024;
 
-/// A kube-apiserver that starts refuses everybody until it has read its roles: 403 for seconds,
-/// from an authorizer that knows nobody yet, in the very words of one that knows and forbids. By
-/// default everybody who has a credential may ask (`system:public-info-viewer`); where an operator
-/// has taken that away, the refusals do not end. So it takes that many in a row, a minute's at the
-/// usual interval, until those of an endpoint that was not seen well are about the credential.
+/// Consecutive 403s, a minute's worth at the default interval, after which an endpoint that was
+/// never seen ready is assumed to forbid the probe permanently.
+///
+/// A starting kube-apiserver returns 403 for seconds, until it has loaded its RBAC rules, with the
+/// same message as a real denial. By default any authenticated user may probe
+/// (`system:public-info-viewer`), but an operator can remove that binding.
 const REFUSALS_MIN: u32 = 60;
 
-/// What probes say of an endpoint.
+/// The result of probing an endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProbeState {
-    /// No probe has come back yet.
+    /// No probe has finished yet.
     Unprobed,
-    /// It says that it is ready.
+    /// It reports that it is ready.
     Ready,
-    /// It says that it is not, or does not answer.
+    /// It reports that it is not ready, or does not respond.
     Unready,
-    /// It does not let the gateway ask.
+    /// It forbids the probe, so its health is unknown.
     Unjudged,
-    /// It does not know the gateway, or has only refused it so far and may just be starting.
+    /// It rejects the gateway's credential, or has only returned 403 so far and may be starting.
     Refusing,
 }
 
-/// Why a probe has no answer.
+/// Why a probe got no response.
 #[derive(Debug, thiserror::Error)]
 enum ProbeError {
-    /// As of an apiserver that is overloaded, or whose etcd is.
+    /// Typical of an overloaded apiserver or etcd.
     #[error("no response within {0:?}")]
     Timeout(Duration),
-    /// As of one that has ended.
+    /// Typical of an apiserver that has stopped.
     #[error("{0}")]
     Unreachable(String),
 }
 
-/// A [`ProbeState`] that others read while the prober writes, with what the newest probe ran into.
+/// The shared [`ProbeState`] of an endpoint, with the error of its last probe.
 #[derive(Debug, Default)]
 pub(in crate::upstream) struct ProbeStatus {
     state: AtomicU8,
     error: Mutex<Option<Arc<str>>>,
-    /// Probes for which it is still taken to be starting.
+    /// The remaining probes for which it is assumed to be starting.
     starting: AtomicU32,
     /// The newest probe got 401.
     is_unauthorized: AtomicBool,
@@ -98,7 +102,7 @@ impl ProbeStatus {
         self.error.lock().clone()
     }
 
-    /// Whether it was gone and has not been ready since: whom it forbids, it may only not know yet.
+    /// Whether it was unreachable and has not been ready since, so that its 403s may be temporary.
     pub(in crate::upstream) fn is_starting(&self) -> bool {
         self.starting.load(Ordering::Relaxed) > 0
     }
@@ -107,10 +111,10 @@ impl ProbeStatus {
         self.is_unauthorized.load(Ordering::Relaxed)
     }
 
-    /// Takes note of a probe's answer, or of why there was none.
+    /// Records the result of a probe.
     fn record(&self, response: &Result<StatusCode, ProbeError>, path: &str) {
         let starting = match response {
-            // Credentials are judged from the first moment on; this one will never learn more.
+            // Authentication works from the first moment, so a 401 will not go away.
             Ok(status) if status.is_success() || *status == StatusCode::UNAUTHORIZED => 0,
             Ok(_) | Err(ProbeError::Timeout(_)) => {
                 self.starting.load(Ordering::Relaxed).saturating_sub(1)
@@ -134,7 +138,7 @@ impl ProbeStatus {
     }
 }
 
-/// Counts probes in a row; pure.
+/// Applies the `rise` and `fall` thresholds to consecutive probes.
 #[derive(Debug)]
 struct ProbeCounter {
     state: ProbeState,
@@ -143,7 +147,7 @@ struct ProbeCounter {
 }
 
 impl ProbeCounter {
-    /// Takes in one probe's verdict; true when the state has changed.
+    /// Counts one probe. Returns true if the state has changed.
     fn observe(&mut self, verdict: ProbeState, spec: &HealthSpec) -> bool {
         let refused = verdict == ProbeState::Unjudged;
         self.refusals = if refused { self.refusals + 1 } else { 0 };
@@ -187,7 +191,8 @@ pub(in crate::upstream) async fn run_probes(endpoint: Arc<Endpoint>, cluster: We
         let Some(view) = cluster.upgrade().map(|cluster| cluster.view()) else {
             return;
         };
-        // An apiserver looks at a connection's certificate with each request, and the old one will end.
+        // Reconnect with a new certificate: the apiserver checks the old one's expiry on each
+        // request.
         if std::mem::replace(&mut generation, view.own_connector.generation) != generation {
             connection = None;
         }
@@ -214,11 +219,11 @@ pub(in crate::upstream) async fn run_probes(endpoint: Arc<Endpoint>, cluster: We
         }
         let pause = view.spec.health.interval;
         drop(view);
-        // Failed requests hurry a probe, but not again after one that found nothing new: each costs an
-        // ill apiserver a call of its etcd.
+        // A failed request triggers an early probe, but not after one that found nothing new,
+        // because each costs a struggling apiserver a call to etcd.
         let takes_hint = !was_hinted || counter.contrary > 0;
         was_hinted = tokio::select! {
-            biased; // the end comes first, a hint before its time
+            biased; // stopping first, then an early probe
             () = endpoint.stop.cancelled() => return,
             () = endpoint.probe_now.notified(), if takes_hint => true,
             () = tokio::time::sleep(pause) => false,
@@ -226,7 +231,7 @@ pub(in crate::upstream) async fn run_probes(endpoint: Arc<Endpoint>, cluster: We
     }
 }
 
-/// What one probe says; `None` is no answer.
+/// The state that one probe indicates; `None` means no response.
 fn verdict(status: Option<StatusCode>, mode: IdentityMode) -> ProbeState {
     match status {
         Some(status) if status.is_success() => ProbeState::Ready,
@@ -237,7 +242,7 @@ fn verdict(status: Option<StatusCode>, mode: IdentityMode) -> ProbeState {
     }
 }
 
-/// One probe's answer, or why there is none. The connection is kept only after an answer.
+/// Sends one probe, within the timeout. The connection is kept only after a response.
 async fn probe(
     endpoint: &Endpoint,
     view: &View,
@@ -352,12 +357,12 @@ mod tests {
 
     #[test]
     fn a_403_from_a_starting_apiserver_does_not_admit_it() {
-        // As seen of one that was killed: no connection, 403, 500, 200.
+        // The sequence seen after a kill: no connection, 403, 500, 200.
         let starting = [Unready, Unjudged, Unjudged, Unready, Unjudged, Ready];
         assert_eq!(state_after(Unready, &starting), Unready);
         let ready = [&starting[..], &[Ready]].concat();
         assert_eq!(state_after(Unready, &ready), Ready);
-        // What is refused for good is the credential's fault.
+        // A permanent 403 is about the credential.
         let refused = [Unjudged; REFUSALS_MIN as usize];
         assert_eq!(state_after(Unready, &refused), Unjudged);
         assert_eq!(state_after(Unready, &refused[1..]), Unready);
@@ -370,7 +375,7 @@ mod tests {
 
     #[test]
     fn a_new_endpoint_that_returns_403_is_not_ready() {
-        // Added while it starts: 403, 500, 200. At once it may serve only when nobody else can.
+        // Added while it starts: 403, 500, 200. At first it serves only if no other endpoint can.
         assert_eq!(state_after(Unprobed, &[Unjudged]), Refusing);
         assert_eq!(state_after(Unprobed, &[Unjudged, Unready]), Unready);
         assert_eq!(

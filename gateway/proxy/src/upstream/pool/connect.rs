@@ -1,5 +1,5 @@
-//! Opens connections to an endpoint: TCP, TLS, and HTTP/2 up to the endpoint's first SETTINGS, or
-//! HTTP/1.1 for a tunnel. One attempt, one deadline; what to do about a failure is others'.
+//! Opens connections to an endpoint: TCP, TLS, and then HTTP/2 up to the first SETTINGS, or
+//! HTTP/1.1 for a tunnel. Each call is one attempt with one deadline; callers decide about retries.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -27,34 +27,34 @@ use crate::upstream::spec::PingSpec;
 /// rustls reads one record at a time; this buffer saves most of those system calls.
 const READ_BUFFER_BYTES: usize = 64 * 1024;
 
-/// Why there is no connection. Nothing of a request was sent.
+/// Why connecting failed. No part of a request was sent.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ConnectError {
-    /// It took too long.
+    /// The connect timeout expired.
     #[error("no connection within {0:?}")]
     Timeout(Duration),
-    /// Name or address.
+    /// Name resolution or the TCP connection failed.
     #[error("cannot connect: {0}")]
     Tcp(Arc<std::io::Error>),
-    /// The certificate, mostly.
+    /// The TLS handshake failed, usually because of the certificate.
     #[error("tls handshake failed: {0}")]
     Tls(Arc<std::io::Error>),
-    /// What is there is no such server.
+    /// The HTTP handshake failed, or the TLS settings are unusable.
     #[error("{0}")]
     Http(String),
-    /// Every connection allowed is full of streams.
+    /// The pool is at its connection limit, and every connection at its stream limit.
     #[error("all {0} connections to the endpoint are full")]
     Full(usize),
 }
 
-/// Where an endpoint is.
+/// The network address of an endpoint.
 #[derive(Debug)]
 pub(crate) struct Address {
     pub(crate) authority: Authority,
     pub(crate) host: String,
     pub(crate) port: u16,
     pub(crate) is_tls: bool,
-    /// The name to verify, where it is not the host.
+    /// The name to verify, if it differs from the host.
     pub(crate) tls_name: Option<String>,
 }
 
@@ -185,7 +185,7 @@ impl Connector {
     }
 }
 
-/// Waits for the endpoint's first SETTINGS: before them it takes no streams.
+/// Waits for the endpoint's first SETTINGS, before which the stream limit is zero.
 async fn settled(driver: &mut Http2Driver) -> Result<(), ConnectError> {
     std::future::poll_fn(|cx| {
         let is_closed = Pin::new(&mut *driver).poll(cx).is_ready();

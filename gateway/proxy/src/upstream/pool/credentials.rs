@@ -1,6 +1,5 @@
-//! Reads the gateway's own credentials and the upstream's authorities from files, and makes TLS
-//! configurations of them. Read again by the cluster while it runs: tokens and certificates are
-//! rotated in place.
+//! Loads the gateway's credentials and the upstream CAs from files, and builds TLS configurations.
+//! The cluster rereads them periodically, because tokens and certificates are rotated in place.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,7 +11,7 @@ use sluice_core::net::tls::{Pem, client_config};
 
 use crate::upstream::spec::{CredentialsSpec, UpstreamError, UpstreamTlsSpec};
 
-/// The content of every file a cluster names; compared to see whether anything has changed.
+/// The contents of a cluster's credential files, compared to detect changes.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(in crate::upstream) struct Files {
     ca: Option<Vec<u8>>,
@@ -79,8 +78,8 @@ impl Files {
         Ok(Some(value))
     }
 
-    /// `None` without authorities. `shows_certificate` is false where the caller's own token has
-    /// to be the only credential: kube-apiserver takes a certificate before a token.
+    /// `None` without a CA. `presents_certificate` is false if the caller's token must be the only
+    /// credential, because kube-apiserver prefers a certificate to a token.
     pub(in crate::upstream) fn tls(
         &self,
         tls: &UpstreamTlsSpec,

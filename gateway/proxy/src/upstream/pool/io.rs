@@ -8,7 +8,7 @@ use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 
-/// Either kind.
+/// A plain or TLS connection.
 #[derive(Debug)]
 pub(crate) enum Stream {
     Plain(BufReader<TcpStream>),

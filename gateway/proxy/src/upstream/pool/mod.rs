@@ -1,13 +1,14 @@
 //! The pooled HTTP/2 connections to one endpoint.
 //!
-//! A connection takes as many streams as the endpoint publishes and lets those beyond wait, so they
-//! are counted here and a further connection is opened when all are full. Packing requests
-//! on few connections is deliberate: each further one costs batching. A connection leaves the
-//! list when its driver ends (closed, or GOAWAY) or its credentials have been replaced; streams
-//! on it run to their end. Bounds: [`CONNECTIONS_MAX`], and a wait as long as a connect may take.
+//! Streams beyond the endpoint's limit would queue inside a connection, so the pool counts them and
+//! opens another connection when all are full. Using few connections is deliberate, because it
+//! improves write batching. A connection leaves the pool when it closes, gets GOAWAY, or its
+//! credentials are replaced; its streams run to completion. Bounds: [`CONNECTIONS_MAX`], and the
+//! connect timeout for waiting.
 //!
-//! A request prefers the connections of its own lane. Where these have no room it takes another lane's
-//! at once, and has one opened for those after it: no lane waits, or fails, while another has room.
+//! A request prefers connections of its own lane (runtime). If those are full, it uses another
+//! lane's at once and starts a connect for later requests, so no lane waits or fails while another
+//! has capacity.
 
 pub(super) mod connect;
 pub(super) mod credentials;
@@ -30,15 +31,14 @@ use self::connect::{Address, ConnectError, Connector};
 use self::http2::{Http2, Http2Driver};
 use self::send::{SendBody, SendFailure};
 
-/// Connections to one endpoint. kube-apiserver publishes 100 streams when left alone: 25,600
-/// streams are beyond what one apiserver serves.
+/// Connections per endpoint. With kube-apiserver's default of 100 streams, this is 25,600 streams,
+/// more than one apiserver serves.
 const CONNECTIONS_MAX: usize = 256;
 
-/// Streams a new connection is expected to take, when deciding how many to open for those that
-/// wait.
+/// The assumed stream limit of a new connection, for deciding how many to open for the waiters.
 const STREAMS_EXPECTED: usize = 100;
 
-/// The list, and how to be told that it changed.
+/// The connections to one endpoint.
 #[derive(Default)]
 pub(crate) struct Pool {
     inner: Arc<Inner>,
@@ -51,18 +51,19 @@ struct Inner {
     waiters: AtomicUsize,
     changed: Notify,
     opened: AtomicU64,
-    /// Nobody will ask for connections any more.
+    /// The pool has been dropped.
     is_shut: AtomicBool,
 }
 
-/// Guards the list's changes, too.
+/// The state of connects. Its lock also guards changes of the connection list.
 #[derive(Default)]
 struct Opening {
     in_progress: usize,
-    /// How many attempts have failed, ever; a waiter gives up on a failure younger than itself.
+    /// The total of failed connects. A waiter gives up when one fails after it began to wait.
     failures: u64,
     last_failure: Option<ConnectError>,
-    /// The failures at the last sweep: after another none is opened that nobody waits for.
+    /// `failures` at the last sweep. After a newer failure, connections are opened only for
+    /// waiters.
     failures_swept: u64,
 }
 
@@ -79,13 +80,13 @@ struct Pooled {
     pool: Arc<Inner>,
 }
 
-/// A stream's place on a connection; free again when dropped.
+/// A stream slot on a connection; released on drop.
 pub(crate) struct Lease {
     connection: Arc<Pooled>,
 }
 
 impl Pool {
-    /// A place on a connection, opening one if need be.
+    /// Takes a stream slot, opening a connection if necessary.
     pub(crate) async fn lease(
         &self,
         to: &Arc<Address>,
@@ -100,7 +101,7 @@ impl Pool {
         self.lease_slowly(to, connector).await
     }
 
-    /// Cancel-safe: a connection that is opened for somebody who leaves stays in the pool.
+    /// Cancel-safe: a connection opened for a cancelled request stays in the pool.
     async fn lease_slowly(
         &self,
         to: &Arc<Address>,
@@ -137,8 +138,8 @@ impl Pool {
         self.inner.opened.load(Ordering::Relaxed)
     }
 
-    /// Drops connections of other generations, and those that nobody has used since the last
-    /// sweep, but for one.
+    /// Drops connections of other generations, and all but one of those unused since the last
+    /// sweep.
     pub(crate) fn sweep(&self, generation: u64) {
         let inner = &self.inner;
         let mut opening = inner.opening.lock();
@@ -157,7 +158,7 @@ impl Pool {
 }
 
 impl Drop for Pool {
-    /// Connections refer to the list, so it is emptied by hand; streams run to their end.
+    /// Connections point back to the list, so it must be emptied. Open streams run to completion.
     fn drop(&mut self) {
         let _guard = self.inner.opening.lock();
         self.inner.is_shut.store(true, Ordering::Relaxed);
@@ -177,7 +178,7 @@ impl Inner {
         })
     }
 
-    /// Starts as many connects as those who wait need, unless one has failed since they began.
+    /// Starts as many connects as the waiters need, unless one has failed since this wait began.
     fn open_enough(
         self: &Arc<Self>,
         to: &Arc<Address>,
@@ -204,7 +205,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Starts a connect that nobody waits for, one at a time.
+    /// Starts a background connect for the current lane, one at a time.
     #[cold]
     fn open_for_lane(self: &Arc<Self>, to: &Arc<Address>, connector: &Arc<Connector>) {
         let mut opening = self.opening.lock();
@@ -223,7 +224,7 @@ impl Inner {
         opening.in_progress += 1;
         let inner = Arc::clone(self);
         let (to, connector) = (Arc::clone(to), Arc::clone(connector));
-        // A task of its own, so that the connection outlives whoever wanted it first.
+        // A separate task, so that the connection outlives the request that needed it.
         tokio::spawn(async move {
             let opened = connector.http2(&to).await;
             inner.finish_opening(opened, connector.generation);
@@ -274,7 +275,7 @@ impl Inner {
     }
 }
 
-/// Runs the connection, and publishes its stream limit each time it moves.
+/// Drives the connection, and publishes each change of its stream limit.
 async fn drive(connection: Arc<Pooled>, mut driver: Http2Driver) {
     // The task must not keep the sender alive: a connection that has left the list ends when its
     // last lease does.
@@ -330,7 +331,7 @@ impl Lease {
             Err(SendFailure::NeverSent | SendFailure::Refused { is_leaving: true })
         );
         if is_leaving {
-            // Its driver may not have come to see that: nobody else need try.
+            // The driver may not have noticed yet, so keep other requests off the connection.
             self.connection.is_closed.store(true, Ordering::Relaxed);
         }
         sent
@@ -353,7 +354,7 @@ impl std::fmt::Debug for Lease {
     }
 }
 
-/// Counts somebody who waits, as long as they do.
+/// Counts a waiter until dropped.
 struct Waiting<'a>(&'a Inner);
 
 impl<'a> Waiting<'a> {

@@ -1,11 +1,12 @@
-//! A client's request content on its way upstream, kept as long as it may have to be sent again.
+//! Buffers a request body while it is sent upstream, so that the request can be retried.
 //!
-//! Frames pass as they come and as fast as the endpoint takes them; beside that, their bytes (by
-//! reference count) are kept until the response head has come. A replay begins with what is kept
-//! and goes on with what the client has still to send. Bounds: [`REQUEST_BYTES_MAX`] for one request,
-//! [`ReplayMemory`] for all of a cluster; beyond either nothing is kept and nothing replayed, the
-//! content itself still passes. Trailers do not: Go ends a connection on which they come for a stream
-//! that it has answered, and hands on none that were not announced.
+//! Frames pass as fast as the endpoint takes them, and references to them are kept until the
+//! response headers arrive. A retry sends the buffered frames and continues with the client's.
+//! Beyond [`REQUEST_BYTES_MAX`] or [`CLUSTER_BYTES_MAX`], the body is still forwarded but cannot be
+//! replayed.
+//!
+//! Trailers are dropped. Go closes the connection if they arrive after its response, and ignores
+//! those that were not announced.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -18,32 +19,32 @@ use http_body::{Body as _, Frame, SizeHint};
 use parking_lot::Mutex;
 use sluice_core::body::{Body, BodyError};
 
-/// kube-apiserver refuses larger request bodies.
+/// kube-apiserver rejects larger request bodies.
 const REQUEST_BYTES_MAX: usize = 3 * 1024 * 1024;
 
-/// All kept bodies of a cluster: a burst of two hundred ordinary writes of 300 KB.
+/// For all requests of a cluster: a burst of two hundred writes of 300 KB.
 const CLUSTER_BYTES_MAX: usize = 64 * 1024 * 1024;
 
-/// What it takes to keep a frame, however little it holds.
+/// The overhead of buffering a frame, however small it is.
 const FRAME_BYTES_MIN: usize = 96;
 
-/// Counts the bytes kept by all requests of a cluster.
+/// Counts the bytes buffered by all requests of a cluster.
 #[derive(Debug, Default)]
 pub(crate) struct ReplayMemory {
     bytes: AtomicUsize,
 }
 
-/// The forwarder's side: decides how long to keep, and makes the content anew.
+/// The forwarder's handle: it creates a body for each attempt, and ends the buffering.
 #[derive(Debug)]
 pub(crate) struct ReplayBuffer {
     shared: Arc<Mutex<Shared>>,
 }
 
-/// The connection's side: the content, from its beginning.
+/// The body of one attempt, from its first byte.
 #[derive(Debug)]
 pub(crate) struct ReplayBody {
     shared: Arc<Mutex<Shared>>,
-    /// Only the youngest attempt may read.
+    /// Only the latest attempt may read.
     attempt: u32,
 }
 
@@ -51,20 +52,20 @@ pub(crate) struct ReplayBody {
 struct Shared {
     rest: Body,
     frames: VecDeque<Bytes>,
-    /// How many of the frames the youngest attempt has sent; while nothing is kept any more, those
-    /// it has still to send are all there are.
+    /// How many of `frames` the latest attempt has sent. Once buffering has stopped, `frames` holds
+    /// only unsent ones.
     position: usize,
     bytes: usize,
     is_buffering: bool,
     is_lost: bool,
-    /// The client's end has come.
+    /// The client's body has ended.
     is_ended: bool,
     attempt: u32,
     replay_memory: Arc<ReplayMemory>,
 }
 
 impl ReplayBuffer {
-    /// Takes the client's content.
+    /// Wraps the client's body.
     pub(crate) fn new(body: Body, replay_memory: Arc<ReplayMemory>) -> Self {
         let shared = Shared {
             rest: body,
@@ -82,8 +83,8 @@ impl ReplayBuffer {
         }
     }
 
-    /// The content for one more attempt; earlier ones can read no further. `None` when some of it
-    /// is gone.
+    /// The body for a new attempt, after which earlier attempts cannot read. `None` if a part was
+    /// already discarded.
     pub(crate) fn attempt(&self) -> Option<ReplayBody> {
         let mut shared = self.shared.lock();
         if shared.is_lost {
@@ -97,18 +98,18 @@ impl ReplayBuffer {
         })
     }
 
-    /// Whether the client has sent all of it.
+    /// Whether the client has sent the whole body.
     pub(crate) fn is_received(&self) -> bool {
         let shared = self.shared.lock();
         shared.is_ended || shared.rest.is_end_stream()
     }
 
-    /// Whether one more attempt could be made.
+    /// Whether another attempt is possible.
     pub(crate) fn is_replayable(&self) -> bool {
         !self.shared.lock().is_lost
     }
 
-    /// No further attempt will be made.
+    /// Stops buffering, because no further attempt will be made.
     pub(crate) fn release(&self) {
         self.shared.lock().stop_buffering();
     }
@@ -130,7 +131,7 @@ impl Shared {
         }
     }
 
-    /// Lets go of what has been sent; what has not been still passes.
+    /// Frees the frames that were sent. Unsent ones are still delivered.
     fn stop_buffering(&mut self) {
         self.is_buffering = false;
         self.is_lost |= self.position > 0;

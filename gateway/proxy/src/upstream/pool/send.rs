@@ -21,7 +21,7 @@ const HEADER_NAMES_MAX: usize = 1024;
 pub(crate) enum SendBody {
     Empty,
     Full(Bytes),
-    /// The client's, kept as long as it may have to be sent again.
+    /// The client's body, buffered for retries.
     Replay(ReplayBody),
 }
 
