@@ -38,7 +38,7 @@ async fn read(
     let context = exchange.context();
     let (info, headers) = (exchange.info.get(), exchange.request.headers());
     let outcome = cache.read(&context, info, headers).await;
-    exchange.trace.set_cache_result(outcome.name());
+    exchange.trace.set_cache_result(&outcome);
     match outcome {
         Outcome::Served(response, _) => Ok(exchange.respond(response)),
         Outcome::Rejected(refusal) => Ok(exchange.reject(refusal)),

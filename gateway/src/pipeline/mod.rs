@@ -72,8 +72,8 @@ impl Gateway {
         )
     }
 
-    /// As [`Gateway::new`], with a time of one's own after which the caller of a long-running request
-    /// is judged again.
+    /// As [`Gateway::new`], with another interval for re-authenticating the callers of
+    /// long-running requests.
     #[must_use]
     pub fn rejudging(
         snapshot: Arc<ArcSwap<RoutingSnapshot>>,

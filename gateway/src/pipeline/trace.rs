@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 
 use http::{HeaderValue, Method, Response, StatusCode, Uri};
 use http_body_util::BodyExt as _;
+use sluice_cache::Outcome;
 use sluice_core::body::{Body, Endless, Witness};
 use sluice_core::context::{Names, RequestId, TraceId};
 use sluice_core::identity::UserInfo;
@@ -56,6 +57,7 @@ impl Ids {
 pub(super) struct Trace {
     event: Option<Box<Event>>,
     details: Details,
+    is_cache_hit: bool,
     started: Instant,
     recorder: Recorder,
     metrics: RequestMetrics,
@@ -102,6 +104,7 @@ impl Trace {
         Trace {
             event: Some(Box::new(event)),
             details: Details::default(),
+            is_cache_hit: false,
             started: clock::now(),
             recorder,
             metrics,
@@ -123,12 +126,13 @@ impl Trace {
     }
 
     /// Records what the cache did with the request.
-    pub(super) fn set_cache_result(&mut self, result: &'static str) {
-        self.details.cache = Some(result);
+    pub(super) fn set_cache_result(&mut self, outcome: &Outcome) {
+        self.details.cache = Some(outcome.name());
+        self.is_cache_hit = matches!(outcome, Outcome::Served(..));
     }
 
     pub(super) fn is_cache_hit(&self) -> bool {
-        matches!(self.details.cache, Some("hit" | "stale"))
+        self.is_cache_hit
     }
 
     /// Records how the response's bytes convert to its cost.
@@ -195,13 +199,13 @@ impl Trace {
     fn event_mut(&mut self) -> &mut Event {
         self.event
             .as_deref_mut()
-            .expect("the event is there until the account is ended by its drop")
+            .expect("the event is there until the request has ended")
     }
 
     fn event(&self) -> &Event {
         self.event
             .as_deref()
-            .expect("the event is there until the account is ended by its drop")
+            .expect("the event is there until the request has ended")
     }
 
     pub(super) fn id(&self) -> RequestId {
