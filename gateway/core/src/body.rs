@@ -10,6 +10,9 @@ use http_body_util::BodyExt as _;
 use http_body_util::combinators::UnsyncBoxBody;
 use hyper::body::Incoming;
 
+#[expect(deprecated, reason = "its released path")]
+pub use crate::compat::Paced;
+
 /// Why a body ended before its end; the transport then resets the stream instead of ending it.
 #[derive(Debug, thiserror::Error)]
 pub enum BodyError {
@@ -37,24 +40,14 @@ pub enum Body {
     Full(Bytes),
     /// Straight from a connection.
     Incoming(Incoming),
-    /// Fetched as the client has room for it.
+    /// Read like [`Body::Boxed`].
+    #[deprecated(note = "the listener does not pace bodies; use `Body::boxed`")]
+    #[expect(deprecated, reason = "the variant is deprecated with its trait")]
     Paced(Box<dyn Paced>),
     /// Anything else.
     Boxed(UnsyncBoxBody<Bytes, BodyError>),
     /// Another body, with somebody who is told how it went.
     Watched(Box<Watched<dyn Witness>>),
-}
-
-/// A body that can be told how much its client can take. The listener does not use it.
-pub trait Paced: HttpBody<Data = Bytes, Error = BodyError> + Send + Unpin {
-    /// There is room for so many bytes from here on.
-    fn offer(&mut self, room: u64);
-}
-
-impl std::fmt::Debug for dyn Paced {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Paced")
-    }
 }
 
 /// Among a response's extensions: its client may leave it unread as long as it likes, as one does
@@ -77,7 +70,7 @@ pub trait Witness: Send {
 
 /// A body and its witness in one allocation.
 pub struct Watched<W: Witness + ?Sized> {
-    inner: Body,
+    pub(crate) inner: Body,
     over: bool,
     witness: W,
 }
@@ -145,15 +138,6 @@ impl Body {
         Body::Watched(Box::new(watched))
     }
 
-    /// Says how many bytes the client has room for, before a frame is asked for.
-    pub fn offer(&mut self, room: u64) {
-        match self {
-            Body::Paced(paced) => paced.offer(room),
-            Body::Watched(watched) => watched.inner.offer(room),
-            Body::Empty | Body::Full(_) | Body::Incoming(_) | Body::Boxed(_) => {}
-        }
-    }
-
     /// Reads all of it, up to `limit` bytes.
     ///
     /// # Errors
@@ -208,6 +192,7 @@ fn own(part: Bytes) -> Bytes {
     Bytes::copy_from_slice(&part)
 }
 
+#[expect(deprecated, reason = "a paced body still works as a plain one")]
 impl HttpBody for Body {
     type Data = Bytes;
     type Error = BodyError;

@@ -41,6 +41,7 @@ pub struct Connection {
     /// What was last found of it as a front proxy's.
     pub known_proxy: ArcSwapOption<KnownCaller>,
     /// Unused; always `u64::MAX`.
+    #[deprecated(note = "the listener does not pace bodies")]
     pub room: AtomicU64,
 }
 
@@ -85,6 +86,7 @@ impl Connection {
             lines: ArcSwapOption::const_empty(),
             known: ArcSwapOption::const_empty(),
             known_proxy: ArcSwapOption::const_empty(),
+            #[expect(deprecated, reason = "the field needs a value")]
             room: AtomicU64::new(u64::MAX),
         }
     }

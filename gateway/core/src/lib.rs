@@ -5,6 +5,7 @@
 
 pub mod body;
 pub mod causes;
+mod compat;
 pub mod context;
 pub mod cost;
 pub mod identity;

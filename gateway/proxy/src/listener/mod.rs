@@ -78,6 +78,7 @@ pub struct ListenerCounters {
     /// HTTP/2 connections closed for a flood, such as rapid resets.
     pub closed_for_hurry: AtomicU64,
     /// Always zero: idle HTTP/1.1 connections are not parked.
+    #[deprecated(note = "always zero")]
     pub parked: AtomicU64,
 }
 
