@@ -39,6 +39,7 @@ async fn guards_check_every_form_of_request() {
     replicas_change_only_when_confirmed(&rig).await;
     the_stateful_examples_hold(&rig).await;
     deletions_are_checked_in_every_form(&rig).await;
+    padded_requests_are_checked_like_others(&rig).await;
     callers_without_rights_learn_nothing(&rig).await;
     unprotected_updates_make_no_other_call(&rig).await;
     concurrent_writes_see_no_conflict_from_the_pin(&rig).await;
@@ -320,10 +321,34 @@ async fn deletions_are_checked_in_every_form(rig: &Rig) {
     );
 }
 
+async fn padded_requests_are_checked_like_others(rig: &Rig) {
+    // One more parameter, and Go would drop the whole query.
+    let (admin, padding) = (rig.admin(), "&".repeat(9999));
+    let (padded, patch) = (
+        format!("{WEB}?fieldManager=test{padding}"),
+        r#"{"spec": {"replicas": 0}}"#,
+    );
+    let large = format!("{patch}{}", " ".repeat(100_000));
+    for body in [patch.to_owned(), large] {
+        let response = admin.once("PATCH", &padded, body).await.unwrap();
+        assert_denied(&response, "from 1 to 0");
+    }
+    assert_eq!(at(&rig.get(WEB).await, "/spec/replicas"), 1);
+
+    rig.create(&[config_map("scratch", "scratch", false)]);
+    let before = rig.count(MAPS, is_alive).await;
+    let padded = format!("{MAPS}?labelSelector=app%3Dscratch{padding}");
+    assert_eq!(admin.once("DELETE", &padded, "").await.unwrap().status, 200);
+    assert_eq!(rig.count(MAPS, is_alive).await, before - 1);
+}
+
 async fn callers_without_rights_learn_nothing(rig: &Rig) {
     rig.ok("kubectl create serviceaccount one");
     let nobody = rig.client(&rig.stack.pki.authority.issue("nobody", &[], &[]));
+    let large = format!("[{}{{}}]", "{},".repeat(100_000));
     for (method, path, body) in [
+        ("DELETE", format!("{MAPS}/keys"), large.as_str()),
+        ("PATCH", WEB.to_owned(), &large),
         ("DELETE", format!("{MAPS}/keys"), ""),
         ("DELETE", format!("{MAPS}/keys"), "{"),
         ("DELETE", format!("{MAPS}/absent"), ""),
@@ -336,7 +361,7 @@ async fn callers_without_rights_learn_nothing(rig: &Rig) {
         ("PATCH", WEB.to_owned(), r#"{"spec": {"replicas": 9}}"#),
         ("PATCH", WEB.to_owned(), "{"),
     ] {
-        let response = nobody.once(method, &path, body).await.unwrap();
+        let response = nobody.once(method, &path, body.to_owned()).await.unwrap();
         assert_denied(&response, r#"User \"nobody\" cannot"#);
         assert!(
             !response.headers.contains_key("x-sluice-origin"),

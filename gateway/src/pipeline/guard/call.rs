@@ -15,7 +15,8 @@ use sluice_core::status::{Refusal, Stage};
 use sluice_policy::guard::{Decision, Denial, Operation};
 use sluice_proxy::forward::forward_to;
 
-use super::body::JSON;
+use super::body::{JSON, SMALL_BYTES_MAX};
+use super::query::Query;
 use crate::guard::ClusterGuards;
 use crate::pipeline::exchange::Exchange;
 
@@ -26,7 +27,8 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 /// What to send in place of the client's query and body.
 #[derive(Clone)]
 pub(super) struct Variant {
-    pub(super) query: String,
+    /// `None` for the client's own bytes.
+    pub(super) query: Option<Query>,
     pub(super) body: Bytes,
     /// Whether the body is now `application/json`, whatever it was.
     pub(super) is_json: bool,
@@ -37,6 +39,7 @@ pub(super) struct Call<'a> {
     pub(super) guards: &'a ClusterGuards,
     pub(super) info: &'a RequestInfo,
     head: Parts,
+    pub(super) query: Query,
     pub(super) body: Bytes,
 }
 
@@ -46,6 +49,7 @@ impl<'a> Call<'a> {
         guards: &'a ClusterGuards,
         info: &'a RequestInfo,
     ) -> Result<Self, Refusal> {
+        let query = Query::parse(info.uri().query().unwrap_or_default())?;
         let (mut head, body) = std::mem::take(&mut exchange.request).into_parts();
         let refuse = |code, reason, why: &str| {
             let message = format!("the request body {why}; the request was not executed");
@@ -81,6 +85,7 @@ impl<'a> Call<'a> {
             guards,
             info,
             head,
+            query,
             body,
         })
     }
@@ -89,8 +94,9 @@ impl<'a> Call<'a> {
         self.head.method == Method::PATCH
     }
 
-    pub(super) fn has_dry_run_query(&self) -> bool {
-        self.info.query_value("dryRun").as_deref() == Some("All")
+    /// Whether the body may be decoded before the caller is authorized.
+    pub(super) fn is_small(&self) -> bool {
+        self.body.len() <= SMALL_BYTES_MAX
     }
 
     /// In lower case and without parameters; JSON if the request does not say.
@@ -109,9 +115,17 @@ impl<'a> Call<'a> {
 
     pub(super) fn original(&self) -> Variant {
         Variant {
-            query: self.info.uri().query().unwrap_or_default().to_owned(),
+            query: None,
             body: self.body.clone(),
             is_json: false,
+        }
+    }
+
+    /// The client's request with the query as it was parsed, to be changed further.
+    pub(super) fn derived(&self) -> Variant {
+        Variant {
+            query: Some(self.query.clone()),
+            ..self.original()
         }
     }
 
@@ -132,9 +146,8 @@ impl<'a> Call<'a> {
     /// in the body, which replaces the options in the query.
     pub(super) async fn dry_run(&mut self, variant: &Variant) -> Result<Response<Body>, Refusal> {
         let mut variant = variant.clone();
-        if !self.has_dry_run_query() {
-            variant.query.insert_str(0, "dryRun=All&");
-        }
+        let query = variant.query.get_or_insert_with(|| self.query.clone());
+        query.set("dryRun", "All");
         let mut request = self.request(&variant)?;
         request
             .headers_mut()
@@ -144,10 +157,9 @@ impl<'a> Call<'a> {
     }
 
     fn request(&self, variant: &Variant) -> Result<Request<Body>, Refusal> {
-        let path = self.info.uri().path();
-        let uri = match variant.query.as_str() {
-            "" => path.parse(),
-            query => format!("{path}?{query}").parse(),
+        let uri = match &variant.query {
+            Some(query) => format!("{}{query}", self.info.uri().path()).parse(),
+            None => Ok(self.info.uri().clone().into()),
         };
         let mut request = Request::new(match variant.body.is_empty() {
             true => Body::default(),

@@ -10,6 +10,8 @@
 mod body;
 mod call;
 mod delete;
+mod options;
+mod query;
 mod update;
 
 use std::convert::Infallible;

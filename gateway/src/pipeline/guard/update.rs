@@ -10,6 +10,7 @@ use sluice_core::status::Refusal;
 use sluice_objects::protobuf::TypeMeta;
 use sluice_policy::guard::{ClusterState as _, Operation, text};
 
+use super::body::Unreadable;
 use super::call::{Call, Variant};
 use super::{ATTEMPTS_MAX, body};
 
@@ -23,12 +24,13 @@ pub(super) async fn run(
     mut op: Operation<'_>,
 ) -> Result<Response<Body>, Refusal> {
     let guards = call.guards;
-    op.is_dry_run = call.has_dry_run_query();
+    op.is_dry_run = call.query.is_dry_run();
     let op = &op;
     // Kubelets patch the status of every pod and node. They need neither a read nor a feed.
     if call.is_patch() && guards.table.checks_only_labels(op) && keeps_labels(call) {
         return call.send_original().await;
     }
+    let mut may_decode = call.is_small();
     let mut conflict: Option<(String, Response<Body>)> = None;
     for _ in 0..ATTEMPTS_MAX {
         let old = match guards.upstream.read(&op.path()).await {
@@ -40,11 +42,22 @@ pub(super) async fn run(
         if conflict.as_ref().is_some_and(|(seen, _)| seen == version) {
             break;
         }
+        if !may_decode {
+            let original = call.original();
+            let response = call.dry_run(&original).await?;
+            match response.status() {
+                status if status.is_success() || status == StatusCode::CONFLICT => {
+                    may_decode = true
+                }
+                _ if guards.table.enforces(op) => return Ok(response),
+                _ => return call.send_original().await,
+            }
+        }
         match attempt(call, op, &old).await? {
             Attempt::Done(response) => return Ok(response),
             Attempt::Conflict(response) => conflict = Some((version.to_owned(), response)),
             Attempt::Stale => {}
-            Attempt::Unreadable(why) => return unverified(call, op, &why).await,
+            Attempt::Unreadable(why) => return unverified(call, op, &why.to_string()).await,
         }
     }
     match conflict {
@@ -86,7 +99,7 @@ enum Attempt {
     Conflict(Response<Body>),
     /// The dry run saw another version of the object than the read.
     Stale,
-    Unreadable(String),
+    Unreadable(Unreadable),
 }
 
 async fn attempt(call: &mut Call<'_>, op: &Operation<'_>, old: &Value) -> Result<Attempt, Refusal> {
@@ -98,6 +111,7 @@ async fn attempt(call: &mut Call<'_>, op: &Operation<'_>, old: &Value) -> Result
     };
     let mut variant = match &pinned {
         Pinned::Rewritten(variant) => variant.clone(),
+        Pinned::ByClient | Pinned::ByResult if is_enforced => call.derived(),
         Pinned::ByClient | Pinned::ByResult => call.original(),
     };
     let outcome = |response: Response<Body>| match response.status() {
@@ -117,9 +131,7 @@ async fn attempt(call: &mut Call<'_>, op: &Operation<'_>, old: &Value) -> Result
         .await
         .ok();
     let Some((Ok(new), result)) = result.map(|it| (json::read(&it), it)) else {
-        return Ok(Attempt::Unreadable(
-            "the result of its dry run is not JSON".to_owned(),
-        ));
+        return Ok(Attempt::Unreadable(Unreadable::DryRunResult));
     };
     if text(&new, VERSION) != text(old, VERSION) {
         return Ok(Attempt::Stale);
@@ -143,7 +155,7 @@ enum Pinned {
     ByResult,
 }
 
-fn decode(call: &Call<'_>) -> Result<Written, String> {
+fn decode(call: &Call<'_>) -> Result<Written, Unreadable> {
     let unknown = TypeMeta {
         api_version: "",
         kind: "",
@@ -156,7 +168,7 @@ fn is_version(text: &str) -> bool {
     text.parse::<u64>().is_ok_and(|it| it != 0)
 }
 
-fn pin(call: &Call<'_>, old: &Value) -> Result<Pinned, String> {
+fn pin(call: &Call<'_>, old: &Value) -> Result<Pinned, Unreadable> {
     let (media_type, version) = (call.media_type(), text(old, VERSION));
     let is_rewritable = call.is_patch() || media_type == body::JSON;
     let Written { value, duplicates } = match decode(call) {
@@ -198,7 +210,7 @@ fn pin(call: &Call<'_>, old: &Value) -> Result<Pinned, String> {
     };
     Ok(Pinned::Rewritten(Variant {
         body: Bytes::from(rewritten.to_string()),
-        ..call.original()
+        ..call.derived()
     }))
 }
 
@@ -214,7 +226,7 @@ fn written_version(operation: &Value) -> Option<&str> {
 /// Whether a patch certainly leaves the labels as they are.
 fn keeps_labels(call: &Call<'_>) -> bool {
     let media_type = call.media_type();
-    if media_type == body::APPLY {
+    if media_type == body::APPLY || !call.is_small() {
         return false;
     }
     match decode(call) {
