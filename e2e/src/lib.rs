@@ -26,5 +26,6 @@ pub mod site;
 pub mod sluice;
 pub mod stack;
 pub mod store;
+pub mod threshold;
 pub mod tikv;
 pub mod workload;

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use sluice_e2e::client::{Answer, Client};
 use sluice_e2e::process::eventually;
+use sluice_e2e::threshold::{at_least, at_most};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -54,11 +55,7 @@ async fn fault_09_fd_exhaustion() {
     tokio::time::sleep(Duration::from_secs(2)).await;
     let busy = process.usage().cpu - before;
     let share = busy.as_secs_f64() / at.elapsed().as_secs_f64();
-    println!(
-        "out of descriptors and idle: {:.1} % of a processor",
-        share * 100.0
-    );
-    assert!(share <= 0.2, "{busy:?} of {:?}", at.elapsed());
+    at_most("share of a core, idle without descriptors", share, 0.2);
     if began.elapsed() < Duration::from_secs(9) {
         assert!(!waiting.is_finished(), "there was room after all");
     }
@@ -105,12 +102,11 @@ async fn fault_13_handshake_flood() {
     for (who, asked) in [("reads", reads), ("newcomers", newcomers)] {
         let asked = asked.join_all().await;
         let good = asked.iter().filter(|is_good| **is_good).count();
-        println!("{good} of {} {who} were served in time", asked.len());
-        assert!(good * 10 >= asked.len() * 9);
+        assert!(good > 0, "no {who} were served");
+        at_least(&format!("{who} served in time"), good, asked.len() * 9 / 10);
     }
     let grown = (front.gateway.process().unwrap().usage().resident_max - before) >> 20;
-    println!("{grown} MiB more at most");
-    assert!(grown <= 64);
+    at_most("peak growth in MiB", grown, 64);
     let shed = "sluice_connections_given_up_total{reason=\"handshake_shed\"}";
     assert!(
         front.metric(shed).await >= full(0, all / 4) as f64,

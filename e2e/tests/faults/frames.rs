@@ -3,6 +3,7 @@
 
 use sluice_e2e::client::Client;
 use sluice_e2e::process::eventually;
+use sluice_e2e::threshold::at_most;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::neighbour::notices_nothing;
@@ -121,9 +122,8 @@ async fn fault_14_rapid_reset() {
         attack(&user, next).await;
         let reached = seen(&front) - before;
         let grown = front.resident().saturating_sub(resident) >> 20;
-        println!("{name}: {reached} reached the upstream, {grown} MiB more memory");
         assert!(reached <= full(1_000, 50_000), "{name}: {reached}");
-        assert!(grown <= 32, "{name}: {grown} MiB");
+        at_most(&format!("{name}: growth in MiB"), grown, 32);
         assert_eq!(neighbour.send("GET", QUICK, "").await.unwrap().status, 200);
     }
     notices_nothing(&front).await;
@@ -151,7 +151,8 @@ async fn fault_15_floods_cost_no_memory() {
         })
         .await;
         let most = front.gateway.process().unwrap().usage().resident_max;
-        assert!(most <= before + (8 << 20), "{before}, then {most}");
+        at_most("peak resident bytes", most, before + (8 << 20));
+        assert_eq!(user.once("GET", QUICK, "").await.unwrap().status, 200);
     }
 }
 
@@ -205,11 +206,7 @@ async fn fault_15_header_bomb() {
     let reading = stream.read_to_end(&mut answers);
     let _ = tokio::time::timeout(LIMIT, reading).await.unwrap();
     let grown = front.resident().saturating_sub(before) >> 10;
-    println!(
-        "{} KiB of answers, {grown} KiB more memory",
-        answers.len() >> 10
-    );
-    assert!(grown <= 8 << 10, "{grown} KiB");
+    at_most("growth in KiB", grown, 8 << 10);
     assert!(
         front.reads() <= 60,
         "{} reached the upstream",

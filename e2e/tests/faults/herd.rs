@@ -12,6 +12,7 @@ use sluice_e2e::kubectl::Credential;
 use sluice_e2e::parts::Parts;
 use sluice_e2e::process::{Process, eventually};
 use sluice_e2e::stack::{Stack, StackOptions, Store};
+use sluice_e2e::threshold::at_most;
 
 use crate::rig::{LIMIT, benchmark, full};
 use crate::rolling::GRACEFUL;
@@ -53,7 +54,7 @@ async fn fault_19_informers_do_not_list_again() {
             "{restart:?}: {size} in step after {took:?}, {lists} lists anew, {most} MiB at most"
         );
         assert_eq!(lists, 0.0, "{}", herd.log_tail(40));
-        assert!(most <= 1024, "{most} MiB");
+        at_most("peak MiB", most, 1024);
         benchmark("all informers in step", took, 60_000);
     }
 }

@@ -7,6 +7,7 @@ use base64::Engine as _;
 use serde_json::json;
 use sluice_e2e::site::Site;
 use sluice_e2e::sluice;
+use sluice_e2e::threshold::at_most;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::rig::{CONFIGMAPS, Front, QUICK, benchmark, full};
@@ -46,8 +47,7 @@ async fn threat_13_oversize_input() {
         .await;
     assert_eq!(answer.unwrap().status, 201, "the bound is the upstream's");
     let grown = front.resident().saturating_sub(before) >> 20;
-    println!("{grown} MiB more memory");
-    assert!(grown <= 48, "{grown} MiB");
+    at_most("growth in MiB", grown, 48);
     assert_eq!(user.once("GET", QUICK, "").await.unwrap().status, 200);
 }
 

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use sluice_e2e::client::{Client, Http2};
 use sluice_e2e::lines::Lines;
+use sluice_e2e::threshold::at_least;
 use tokio::task::JoinSet;
 
 use crate::rig::{Front, SLOW, SLOW_TAKES, WATCH, benchmark, full};
@@ -68,10 +69,8 @@ async fn leases_are_renewed_while_lists_queue() {
     );
     assert_eq!(most, ROOM, "all the room is used, and no more");
     let overtaken = served.iter().filter(|took| **took > median * 2).count();
-    assert!(
-        overtaken * 2 > served.len(),
-        "renewals queue behind lists: {median:?}"
-    );
+    assert!(overtaken > 0, "renewals queue behind lists: {median:?}");
+    at_least("lists overtaken by renewals", overtaken, served.len() / 2);
     let late = longest.saturating_sub(WAIT + SLOW_TAKES);
     benchmark("the slowest list, beyond its queue timeout", late, 3_000);
     assert!(*longest > SLOW_TAKES * 2, "some waited: {longest:?}");

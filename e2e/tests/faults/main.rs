@@ -2,7 +2,7 @@
 //! files, overload and restarts.
 //!
 //! `make test` runs each case briefly and asserts outcomes, order and counts. `make faults` runs
-//! them at full length on a release build, and checks their time limits as well.
+//! them at full length on a release build, and checks limits on time, memory and rates as well.
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,

@@ -11,6 +11,7 @@ use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use sluice_e2e::client::{Client, Http2};
 use sluice_e2e::process::eventually;
+use sluice_e2e::threshold::at_most;
 use tokio::task::JoinSet;
 
 use crate::neighbour;
@@ -252,7 +253,7 @@ async fn fault_20_memory_limit() {
     front.gateway.start_after(&huge_pages());
     front.gateway.ready().await;
     let most = overload(&mut front, limit_mib, full(20, 200)).await;
-    assert!(most <= limit_mib, "{most} MiB");
+    at_most("peak MiB", most, limit_mib);
     // Afterwards: as quick as a gateway that never had the load.
     neighbour::notices_nothing(&front).await;
 }

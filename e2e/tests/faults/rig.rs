@@ -16,6 +16,8 @@ use sluice_e2e::ports;
 use sluice_e2e::process::eventually;
 use sluice_e2e::site::Site;
 use sluice_e2e::sluice::Gateway;
+use sluice_e2e::threshold::at_most;
+pub(crate) use sluice_e2e::threshold::is_full;
 use tokio::sync::mpsc::{self, UnboundedSender};
 
 pub(crate) const CONFIGMAPS: &str = "/api/v1/namespaces/n/configmaps";
@@ -36,11 +38,6 @@ static LIST: LazyLock<Bytes> = LazyLock::new(|| vec![b'x'; LARGE_BYTES].into());
 /// How long a slow list takes.
 pub(crate) const SLOW_TAKES: Duration = Duration::from_millis(100);
 
-/// Whether this is `make faults`: full length, a release build and an otherwise idle machine.
-pub(crate) fn is_full() -> bool {
-    std::env::var_os("SLUICE_FAULTS_FULL").is_some()
-}
-
 /// A shell line that allows huge pages only at full length: the short form's memory figures are as
 /// small as a few of them.
 pub(crate) fn huge_pages() -> String {
@@ -52,14 +49,10 @@ pub(crate) fn full(smoke: usize, full: usize) -> usize {
     if is_full() { full } else { smoke }
 }
 
-/// Reports a time and checks its limit, in `make faults` only. The gate shares its machine, so
-/// there this checks nothing: the caller must also assert the outcome.
+/// A time limit in milliseconds, which only `make faults` checks.
 #[track_caller]
 pub(crate) fn benchmark(what: &str, took: Duration, millis_max: usize) {
-    if is_full() {
-        println!("{what}: {took:?} (limit {millis_max} ms)");
-        assert!(took.as_millis() <= millis_max as u128, "{what}: {took:?}");
-    }
+    at_most(what, took, Duration::from_millis(millis_max as u64));
 }
 
 /// One scripted kube-apiserver.

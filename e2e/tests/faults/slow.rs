@@ -6,11 +6,12 @@ use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
 use sluice_e2e::client::Client;
+use sluice_e2e::threshold::at_most;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinHandle;
 
 use crate::neighbour;
-use crate::rig::{Front, LARGE, LARGE_BYTES, LIMIT, QUICK, WATCH, full};
+use crate::rig::{Front, LARGE, LARGE_BYTES, LIMIT, QUICK, WATCH, benchmark, full};
 
 /// In this time the gateway has given back what it needed only for a moment.
 const GIVEN_BACK: Duration = Duration::from_secs(7);
@@ -37,8 +38,7 @@ async fn crowd<T>(
         resident.push(front.resident());
     }
     let each = resident[1].saturating_sub(resident[0]) / counted as u64;
-    println!("{counted} cost {:.1} KiB each", each as f64 / 1024.0);
-    assert!(each <= kib_max * full(1536, 1024) as u64, "{each} bytes");
+    at_most("bytes per client", each, kib_max << 10);
     (front, members)
 }
 
@@ -111,19 +111,14 @@ async fn fault_11_slow_heads() {
     let begun = format!("GET {QUICK} HTTP/1.1\r\nhost: localhost\r\nx-filler: ");
     let (front, writers) = crowd(64, None, async |user| dribble(user, &begun).await).await;
     let gone = writers.iter().filter(|it| it.is_finished()).count();
-    assert!(
-        gone <= full(100, 0),
-        "{gone} had left before they were counted"
-    );
+    at_most("clients that left before they were counted", gone, 0);
     neighbour::notices_nothing(&front).await;
+    let mut longest = Duration::ZERO;
     for writer in writers {
         let lasted = tokio::time::timeout(LIMIT, writer).await.unwrap().unwrap();
-        // Ten seconds; the margin is the machine's.
-        assert!(
-            lasted.as_millis() <= full(20_000, 10_500) as u128,
-            "{lasted:?}"
-        );
+        longest = longest.max(lasted);
     }
+    benchmark("the longest incomplete request", longest, 10_500);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -210,8 +205,7 @@ async fn fault_11_unread_refusals() {
     }
     assert!(unread.iter().all(|answer| answer.status() == 401));
     let grown = front.resident().saturating_sub(before) >> 20;
-    println!("{} refusals took {grown} MiB", unread.len());
-    assert!(grown <= 25);
+    at_most("growth in MiB", grown, 25);
 }
 
 /// Each crumb comes by a read of its own, and all are kept for another attempt.
@@ -241,8 +235,7 @@ async fn fault_11_a_content_in_crumbs_costs_little() {
         .resident_max
         .saturating_sub(before)
         >> 20;
-    println!("{BYTES} bytes took {grown} MiB");
-    assert!(grown <= 12);
+    at_most("peak growth in MiB", grown, 12);
 }
 
 /// Says `begun` and then a byte a second; ends with how long it was listened to.

@@ -9,6 +9,7 @@ use sluice_e2e::client::Client;
 use sluice_e2e::lines::Lines;
 use sluice_e2e::process::eventually;
 use sluice_e2e::site::Site;
+use sluice_e2e::threshold::at_most;
 use tokio::sync::Barrier;
 use tokio::task::JoinSet;
 
@@ -155,5 +156,5 @@ async fn fault_19_relist_storm() {
         "{informers} informers of {objects} objects: {lists} lists, all in sync {took:?} after the start, {most} MiB at most"
     );
     assert!(lists > informers, "they did come back");
-    assert!(most <= 1024, "{most} MiB");
+    at_most("peak MiB", most, 1024);
 }

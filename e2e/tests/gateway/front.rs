@@ -22,6 +22,7 @@ use sluice_e2e::pki::Authority;
 use sluice_e2e::process::eventually;
 use sluice_e2e::sluice;
 use sluice_e2e::stack::{Stack, StackOptions, Store};
+use sluice_e2e::threshold::{at_least, at_most};
 use tokio::sync::Mutex;
 
 const TOKENS: &[(&str, &str, &[&str])] = &[
@@ -474,9 +475,11 @@ async fn ten_thousand_requests_of_one_connection_are_spread(stack: &Stack) {
     println!("10,000 requests of one connection: {served:?}");
     let half = REQUESTS as f64 / 2.0;
     for share in &served {
-        assert!(
-            (share - half).abs() <= half * 0.05,
-            "spread within 5 %: {served:?}"
+        assert!(*share > half / 5.0, "one connection uses both: {served:?}");
+        at_most(
+            "deviation from an even spread",
+            (share - half).abs() / half,
+            0.05,
         );
     }
 }
@@ -514,9 +517,10 @@ async fn one_user_is_limited_and_another_is_not(stack: &Stack) {
         assert_eq!(bob.send("GET", CONFIGMAPS, "").await.unwrap().status, 200);
     }
     assert!(
-        (6..=7).contains(&refused),
+        (1..=7).contains(&refused),
         "{refused} of 10 lists were refused with a burst of 3"
     );
+    at_least("lists refused", refused, 6);
 }
 
 async fn generation(stack: &Stack) -> u64 {

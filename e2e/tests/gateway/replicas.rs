@@ -18,6 +18,7 @@ use sluice_e2e::process::eventually;
 use sluice_e2e::site::Site;
 use sluice_e2e::sluice::Gateway;
 use sluice_e2e::store::Store;
+use sluice_e2e::threshold::{at_most, is_full};
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 const RULES: &str = "\
@@ -95,13 +96,19 @@ struct Offered {
 }
 
 impl Offered {
-    /// That a rate and a burst of a second's worth were admitted, to five per cent.
+    /// A rate and a burst of a second's worth were admitted. A busy machine may admit less, but a
+    /// replica that ignored the others would admit three times as much.
     #[track_caller]
     fn was_held_to(&self, rate: f64) {
         let due = rate * (self.took.as_secs_f64() + 1.0);
-        println!("{due:.0} due: {self:?}");
-        let off = (f64::from(self.admitted) - due).abs();
-        assert!(off <= due / 20.0, "{due:.0} due: {self:?}");
+        let admitted = f64::from(self.admitted);
+        assert!(self.admitted > 0 && self.refused > 0, "{self:?}");
+        assert!(admitted < due * 2.0, "{due:.0} due: {self:?}");
+        at_most(
+            "deviation from the rate",
+            (admitted - due).abs() / due,
+            0.05,
+        );
     }
 }
 
@@ -135,7 +142,11 @@ async fn offer(at: &[Replica], user: &str, per_second: u32, seconds: u64) -> Off
 
 async fn the_sum_is_the_rate(all: &[Replica]) {
     until_in_touch(all).await;
-    let (alice, bob) = tokio::join!(offer(all, "alice", 1_000, 15), offer(all, "bob", 50, 15));
+    let seconds = if is_full() { 15 } else { 6 };
+    let (alice, bob) = tokio::join!(
+        offer(all, "alice", 1_000, seconds),
+        offer(all, "bob", 50, seconds)
+    );
     alice.was_held_to(100.0);
     assert_eq!(bob.refused, 0, "{bob:?}");
 }
@@ -152,7 +163,10 @@ async fn each_keeps_to_its_share(all: &[Replica]) {
 
 async fn one_replica_has_the_whole_rate(all: &[Replica]) {
     until_in_touch(all).await;
-    offer(&all[..1], "dave", 500, 4).await.was_held_to(100.0);
+    let dave = offer(&all[..1], "dave", 500, 4).await;
+    dave.was_held_to(100.0);
+    let one_share = 100.0 / 3.0 * (dave.took.as_secs_f64() + 1.0);
+    assert!(f64::from(dave.admitted) > one_share, "{dave:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -7,6 +7,7 @@ use http_body_util::Full;
 use rustix::process::Signal;
 use sluice_e2e::lines::Lines;
 use sluice_e2e::process::eventually;
+use sluice_e2e::threshold::{at_least, at_most};
 
 use crate::upstream::{Behind, QUICK, SLOW, WATCH};
 
@@ -15,12 +16,15 @@ const LIMIT: Duration = Duration::from_secs(60);
 /// Enough that their ends must lie apart, few enough to be opened in a moment.
 const WATCHES: usize = 8;
 
+/// Long enough for a few requests on a busy machine.
+const DELAY: Duration = Duration::from_secs(5);
+
 #[tokio::test(flavor = "multi_thread")]
 async fn an_end_is_announced_then_paced() {
-    let behind = Behind::of("shutdownDelay: 1500ms\n").await;
+    let behind = Behind::of("").await;
     let site = &behind.site;
     let text = site.front().replace("drainTimeout: 2s", "drainTimeout: 4s");
-    site.write("sluice.yaml", &format!("{text}shutdownDelay: 1500ms\n"));
+    site.write("sluice.yaml", &format!("{text}shutdownDelay: {DELAY:?}\n"));
     let mut gateway = site.gateway();
     gateway.start();
     gateway.ready().await;
@@ -61,10 +65,6 @@ async fn an_end_is_announced_then_paced() {
     let request = request.header("host", "localhost").body(Full::default());
     let answer = idle.send_request(request.unwrap()).await.unwrap();
     assert_eq!(answer.status(), 200);
-    assert!(
-        asked.elapsed() < Duration::from_millis(1500),
-        "too slow to say anything about the delay"
-    );
 
     let mut watching = tokio::task::JoinSet::new();
     for mut lines in watches {
@@ -76,7 +76,7 @@ async fn an_end_is_announced_then_paced() {
     }
     let mut ends = vec![watching.join_next().await.unwrap().unwrap()];
     // Nothing new is taken, which is said: a client that waits in vain goes nowhere else.
-    let late = tokio::time::timeout(Duration::from_secs(1), site.user().http2()).await;
+    let late = tokio::time::timeout(LIMIT, site.user().http2()).await;
     assert!(
         late.is_ok_and(|late| late.is_err()),
         "connected while it drains"
@@ -92,8 +92,8 @@ async fn an_end_is_announced_then_paced() {
         ends[0],
         ends[WATCHES - 1]
     );
-    assert!(ends[0] >= Duration::from_millis(1500), "within the delay");
-    assert!(apart >= Duration::from_secs(1), "together: {ends:?}");
+    assert!(ends[0] >= DELAY, "within the delay");
+    at_least("spread of the watches' ends", apart, Duration::from_secs(1));
     let status = gateway.process().unwrap().wait_exit(LIMIT);
     assert_eq!(status.code(), Some(0));
     println!("ended {:?} after the signal", asked.elapsed());
@@ -122,8 +122,7 @@ async fn a_second_signal_ends_at_once() {
         process.signal(second);
         let status = process.wait_exit(LIMIT);
         let took = asked.elapsed();
-        println!("ended {took:?} after the second signal");
         assert_eq!(status.code(), Some(code));
-        assert!(took < Duration::from_secs(1), "{took:?}");
+        at_most("exit after the second signal", took, Duration::from_secs(1));
     }
 }

@@ -9,6 +9,7 @@ use sluice_gateway::upstream::{ClusterSpec, ProbeState};
 
 use crate::fake::{Fake, Options, Script, answer, fine, script};
 use crate::rig::{Rig, alice, text, until};
+use crate::threshold::{at_least, at_most};
 
 const POD: &str = "/api/v1/namespaces/n/pods/p";
 
@@ -121,8 +122,9 @@ async fn slow_endpoint_gets_less_than_its_share() {
         text(client.get(POD).await).await;
     }
     let [first, second, slow] = counts(&all);
-    assert!(slow < 20, "under 40 % of fifty: {first}, {second}, {slow}");
-    assert!(first > 40 && second > 40, "{first}, {second}, {slow}");
+    assert!(slow < 50, "less than a third: {first}, {second}, {slow}");
+    at_most("requests to the slow endpoint", slow, 19);
+    at_least("requests to each fast endpoint", first.min(second), 41);
 }
 
 #[tokio::test]
@@ -148,8 +150,10 @@ async fn returned_endpoint_begins_with_a_part_of_its_share() {
         text(client.get(POD).await).await;
     }
     let given = returning.requests() - before;
-    // Half of them without: what else the machine does makes either seem slow at times.
-    assert!((3..40).contains(&given), "about one in eleven: {given}");
+    assert!((1..55).contains(&given), "less than half: {given}");
+    // About one in eleven. Other load on the machine makes either endpoint seem slow at times.
+    at_least("requests to the returned endpoint", given, 3);
+    at_most("requests to the returned endpoint", given, 39);
 }
 
 /// What an apiserver's cache shows may be older than what another's showed before.
@@ -304,7 +308,8 @@ async fn caller_that_one_endpoint_throttles_is_served_by_others() {
         assert_eq!(status, StatusCode::OK, "request {n}");
     }
     let told = throttling.requests();
-    assert!((1..=4).contains(&told), "once, and once a second: {told}");
+    assert!((1..20).contains(&told), "it is avoided: {told}");
+    at_most("requests to the throttling endpoint", told, 4);
     assert_eq!(rig.cluster.endpoints()[0].failed, 0);
     second.store(true, Ordering::SeqCst);
     let refused = client.get(POD).await;

@@ -12,6 +12,7 @@ use tokio::sync::mpsc;
 
 use crate::fake::{Exchange, Fake, Options, Script, answer, fine, script};
 use crate::rig::{Rig, alice, until};
+use crate::threshold::at_most;
 
 const POD: &str = "/api/v1/namespaces/n/pods/p";
 
@@ -235,13 +236,14 @@ async fn endpoints_that_come_and_go_are_known_by_a_watch_within_a_second() {
         let changed = Instant::now();
         slice.change(&[1, 2, 3][..count]);
         while rig.ids().len() != count + 1 {
-            assert!(
-                changed.elapsed() < Duration::from_secs(1),
-                "{:?}",
-                rig.ids()
-            );
+            assert!(changed.elapsed().as_secs() < 60, "{:?}", rig.ids());
             assert_eq!(client.get(POD).await.status(), StatusCode::OK);
         }
+        at_most(
+            "a change applied",
+            changed.elapsed(),
+            Duration::from_secs(1),
+        );
         let expected: Vec<String> = all.iter().take(count).map(Fake::url).collect();
         let expected = [expected, vec![bootstrap.url()]].concat();
         assert_eq!(rig.ids(), expected, "what is written stays in reserve");

@@ -13,6 +13,7 @@ use sluice_gateway::upstream::{CallOptions, Cluster, ClusterSpec, GateView};
 
 use crate::fake::{Fake, Options, answer, content, fine, script};
 use crate::rig::{Rig, alice, get, post, text, until};
+use crate::threshold::at_most;
 
 const PODS: &str = "/api/v1/namespaces/n/pods";
 
@@ -85,7 +86,7 @@ async fn watches_do_not_crowd_out_short_requests() {
     for _ in 0..100 {
         assert_eq!(text(client.get(PODS).await).await, "{}");
     }
-    assert!(begun.elapsed() < Duration::from_secs(5));
+    at_most("100 lists", begun.elapsed(), Duration::from_secs(5));
     let view = &rig.cluster.endpoints()[0];
     assert_eq!((view.long_running, view.in_flight), (450, 0));
     assert!(view.connections >= 5, "{} connections", view.connections);

@@ -9,6 +9,9 @@
 mod ambiguous;
 mod fake;
 mod rig;
+#[path = "../../../e2e/src/threshold.rs"]
+#[expect(unreachable_pub, reason = "shared with the end-to-end library")]
+mod threshold;
 
 mod balance;
 mod blame;
