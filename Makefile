@@ -2,15 +2,14 @@
 CARGO  ?= cargo
 SECONDS ?= 60
 SEED   ?= 1
-RELEASED ?= d96eefa
+RELEASED ?= d96eefa 7d7fb07
 
 # Every test target builds with these flags, so the tree is compiled once. injected-faults adds
 # hooks that only the examples `faulty` and `mortal` can turn on; a release build refuses it.
-TIKV = sluice-gateway/tikv,sluice-e2e/tikv
-export TEST_BUILD = --locked --workspace --features sluice-gateway/injected-faults,$(TIKV)
+export TEST_BUILD = --locked --workspace --features sluice-gateway/injected-faults
 
 .DEFAULT_GOAL := help
-.PHONY: help run demo rollout build test test-unit test-build compat verify verify-scripts verify-fmt verify-lint verify-docs verify-tidy fix-fmt bench fuzz parts conformance robustness faults audit dist reproduce
+.PHONY: help run demo rollout build test test-unit test-tikv test-build compat verify verify-deps verify-scripts verify-fmt verify-lint verify-docs verify-tidy fix-fmt bench fuzz parts conformance robustness faults audit dist reproduce
 
 help: ## show this
 	@awk -F':.*## ' '/^[a-z-]+:.*## /{printf "  make %-12s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -37,13 +36,20 @@ test: ## all suites, ARGS= to filter; real parts are built once into a cache out
 test-unit: ## the tests that need no real parts, ARGS= to filter
 	e2e/test.sh unit $(ARGS)
 
+# The TiKV client brings a second network stack, which the other targets need not compile.
+test-tikv: TEST_BUILD := $(TEST_BUILD),sluice-gateway/tikv,sluice-e2e/tikv
+test-tikv: ## lint and test the build with FEATURES=tikv (needs Go)
+	e2e/parts/build.sh tikv-standin
+	$(CARGO) clippy $(TEST_BUILD) --all-targets -- -D warnings
+	e2e/test.sh tikv $(ARGS)
+
 test-build:
 	$(CARGO) test $(TEST_BUILD) --no-run
 
-compat: ## type-check the released commit's examples and tests against today's libraries
+compat: ## type-check the released commits' examples and tests against today's libraries
 	CARGO=$(CARGO) e2e/compat.sh $(RELEASED)
 
-verify: verify-fmt verify-scripts verify-lint verify-docs verify-tidy ## format, lints, docs, dependency and layout rules
+verify: verify-fmt verify-scripts verify-deps verify-lint verify-docs verify-tidy ## format, lints, docs, dependency and layout rules
 
 verify-fmt:
 	$(CARGO) fmt --all --check
@@ -51,8 +57,12 @@ verify-fmt:
 verify-scripts:
 	.ci/lint.sh
 
+verify-deps:
+	"$$(.ci/tool.sh cargo-deny)" --locked check --config .ci/deny.toml bans licenses
+	"$$(.ci/tool.sh cargo-deny)" --locked check --config .ci/deny-all-features.toml bans sources
+
 verify-lint:
-	$(CARGO) clippy --locked --workspace --all-targets --features $(TIKV) -- -D warnings
+	$(CARGO) clippy $(TEST_BUILD) --all-targets -- -D warnings
 
 verify-docs:
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace --no-deps --document-private-items --keep-going
@@ -64,7 +74,7 @@ fix-fmt: ## format the tree
 	$(CARGO) fmt --all
 
 parts: ## build or find the real parts the suites run against
-	e2e/parts/build.sh kube-apiserver kubectl kubectl-convert kube-controller-manager kube-scheduler kwok etcd etcdctl etcdutl benchmark loop protobuf informer herd nodelet robustness tikv-standin
+	e2e/parts/build.sh kube-apiserver kubectl kubectl-convert kube-controller-manager kube-scheduler kwok etcd etcdctl etcdutl benchmark loop protobuf informer herd nodelet robustness
 
 bench: ## measure beside peers in one run, PART= to choose (needs Go, nginx or haproxy, python3)
 	e2e/bench/run.sh $(PART)
@@ -79,9 +89,9 @@ robustness: test-build ## the store under kills and failing disks for SECONDS=, 
 	SLUICE_ROBUSTNESS_SECONDS=$(SECONDS) SLUICE_ROBUSTNESS_SEED=$(SEED) $(CARGO) test $(TEST_BUILD) --test robustness -- --include-ignored --nocapture --test-threads=1
 	SLUICE_ROBUSTNESS_SECONDS=$(SECONDS) SLUICE_ROBUSTNESS_SEED=$(SEED) e2e/test.sh replicas
 
-faults: ## the faults of a gateway at full length, NAME= to choose (fault_10); needs a machine of its own
+faults: ## the faults of a gateway at full length, with limits on time and memory, NAME= to choose (fault_10); needs a machine of its own
 	$(CARGO) build --locked --release --bin sluice
-	SLUICE=$(CURDIR)/target/release/sluice SLUICE_FAULTS_FULL=1 $(CARGO) test --locked --workspace --config profile.dev.package.sluice-e2e.opt-level=2 --test faults $(NAME) -- --include-ignored --nocapture --test-threads=1
+	SLUICE=$(CURDIR)/target/release/sluice SLUICE_FAULTS_FULL=1 e2e/test.sh faults $(NAME)
 
 rollout: test-build ## move the kubernetes Service to the gateways and back, with apiserver restarts (needs root)
 	$(CARGO) test $(TEST_BUILD) --test gateway the_service_moves_to_the_gateways_and_back -- --ignored --nocapture

@@ -1,37 +1,44 @@
 #!/usr/bin/env bash
-# Type-checks the examples and integration tests of a released commit against today's libraries.
+# Type-checks the examples and integration tests of released commits against today's libraries.
 #
-# usage: compat.sh COMMIT
+# usage: compat.sh COMMIT...
 #
-# The commit is unpacked as a workspace of its own. Each package loses its library and depends on
+# Each commit is unpacked as a workspace of its own. Each package loses its library and depends on
 # today's crate of that name instead.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-commit=${1:?usage: compat.sh COMMIT}
+: "${1:?usage: compat.sh COMMIT...}"
 root=$PWD
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$root/target}
 old=$root/target/compat
 
-git cat-file -e "$commit^{commit}" 2>/dev/null || {
-    echo "commit $commit is not in this clone: run git fetch --unshallow" >&2
-    exit 1
-}
-rm -rf "$old"
-mkdir -p "$old"
-git archive "$commit" | tar -xm -C "$old"
-cp Cargo.lock "$old"
-cd "$old"
+check() (
+    commit=$1
+    git cat-file -e "$commit^{commit}" 2>/dev/null || {
+        echo "commit $commit is not in this clone: run git fetch --unshallow" >&2
+        exit 1
+    }
+    rm -rf "$old"
+    mkdir -p "$old"
+    git archive "$commit" | tar -xm -C "$old"
+    cp Cargo.lock "$old"
+    cd "$old"
 
-sed -i "/^sluice-/d" Cargo.toml
-while read -r manifest; do
-    dir=$(dirname "${manifest#./}")
-    name=$(sed -n '0,/^name = /s/^name = "\(.*\)"/\1/p' "$manifest")
-    rm -f "$dir/src/lib.rs" "$dir/build.rs"
-    sed -i "/^\[workspace.dependencies\]/a $name = { path = \"$root/$dir\" }" Cargo.toml
-    sed -i -e "0,/^name = \"/s//name = \"released-/" \
-        -e "/^\[dependencies\]/a $name = { workspace = true }" \
-        -e "s|^injected-faults = .*|injected-faults = [\"$name/injected-faults\"]|" "$manifest"
-done < <(find . -mindepth 2 -name Cargo.toml)
+    sed -i "/^sluice-/d" Cargo.toml
+    while read -r manifest; do
+        dir=$(dirname "${manifest#./}")
+        name=$(sed -n '0,/^name = /s/^name = "\(.*\)"/\1/p' "$manifest")
+        rm -f "$dir/src/lib.rs" "$dir/build.rs"
+        sed -i "/^\[workspace.dependencies\]/a $name = { path = \"$root/$dir\" }" Cargo.toml
+        sed -i -e "0,/^name = \"/s//name = \"released-/" \
+            -e "/^\[dependencies\]/a $name = { workspace = true }" \
+            -e "s|^injected-faults = .*|injected-faults = [\"$name/injected-faults\"]|" "$manifest"
+    done < <(find . -mindepth 2 -name Cargo.toml)
 
-"${CARGO:-cargo}" check --workspace --all-targets --all-features --keep-going
-echo "the examples and integration tests of $commit compile"
+    "${CARGO:-cargo}" check --workspace --all-targets --all-features --keep-going
+    echo "the examples and integration tests of $commit compile"
+)
+
+for released; do
+    check "$released"
+done

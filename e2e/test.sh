@@ -2,11 +2,11 @@
 # Runs the tests with cargo-nextest, scheduled by .config/nextest.toml. A test that cannot run on
 # this machine is left out and reported as skipped.
 #
-# usage: test.sh all|unit|replicas [NEXTEST OPTION]...
+# usage: test.sh all|unit|replicas|tikv|faults [NEXTEST OPTION]...
 #   TEST_THREADS   slots for concurrent tests (default: three per core)
 set -euo pipefail
 cd "$(dirname "$0")/.."
-scope=${1:?usage: test.sh all|unit|replicas [NEXTEST OPTION]...}
+scope=${1:?usage: test.sh all|unit|replicas|tikv|faults [NEXTEST OPTION]...}
 shift
 read -ra build <<<"${TEST_BUILD:?run this through make test or make test-unit}"
 tool=$(.ci/tool.sh cargo-nextest)
@@ -62,6 +62,10 @@ can_make_cgroup() {
 unrunnable_replica_tests() {
     local tests='none()'
     if ! has initdb && ! compgen -G '/usr/lib/postgresql/*/bin/initdb' >/dev/null; then
+        if [ -n "${SLUICE_EXPECT_TOOLS:-}" ]; then
+            echo "PostgreSQL is missing, and the replica tests need it" >&2
+            exit 1
+        fi
         echo "skipping the replica tests on PostgreSQL: it is not installed" >&2
         tests+=' | test(postgres)'
     fi
@@ -73,7 +77,7 @@ unrunnable_replica_tests() {
 }
 
 # Tests that need something of the host are marked #[ignore], so that plain cargo skips them. Those
-# that can run here do so in a second pass.
+# that can run here are included.
 optional='none()'
 include() { optional+=" | test($1)"; }
 
@@ -92,13 +96,26 @@ case $scope in
 unit) ;;
 replicas)
     has_parts || exit 0
-    filter="binary(store) & test(/^replicas::(cluster|etcd_traffic|faults)::/) - ($(unrunnable_replica_tests))"
+    unrunnable=$(unrunnable_replica_tests)
+    filter="binary(store) & test(/^replicas::(cluster|etcd_traffic|faults)::/) - ($unrunnable)"
     exec "${nextest[@]}" --run-ignored all --no-capture -E "$filter" "$@"
+    ;;
+tikv)
+    exec "${nextest[@]}" -E 'test(/tikv|kubebrain/)' "$@"
+    ;;
+faults)
+    # Besides the faults themselves, the tests that call sluice_e2e::threshold.
+    filter='binary(faults) | (binary(life) & test(/^ending::/))
+        | (binary(gateway) & test(/^replicas::|^front::real_apiservers_behind_one_front/))
+        | (binary(front) & test(/^(balance|discovery|faults)::/))'
+    exec "$tool" nextest run --locked --workspace --config profile.dev.package.sluice-e2e.opt-level=2 \
+        --profile faults --run-ignored all --no-capture -E "$filter" "$@"
     ;;
 all)
     if has_parts; then
         filter='all()'
-        optional+=" | (binary(store) & test(/^replicas::/) - test(::cluster::) - ($(unrunnable_replica_tests)))"
+        unrunnable=$(unrunnable_replica_tests)
+        optional+=" | (binary(store) & test(/^replicas::/) - test(::cluster::) - ($unrunnable))"
         has_tools 'the installed chart and the metrics' helm promtool && include deploy::cluster::the_chart
         has ip nsenter && unshare --net ip link add type veth 2>/dev/null && include three_commands_protect_a_kubeadm_cluster
         has go jq openssl curl script tput && include a_few_groups_of_kubernetes_own_kubectl_suite
@@ -121,18 +138,17 @@ all)
     can_make_cgroup && include fault_20_memory_cap
     ;;
 *)
-    echo "unknown scope '$scope': use all, unit or replicas" >&2
+    echo "unknown scope '$scope': use all, unit, replicas, tikv or faults" >&2
     exit 2
     ;;
 esac
 
+# A filter cannot name the #[ignore] attribute, so the ignored tests that stay out are listed by name.
+left_out=$("$tool" nextest list "${build[@]}" --run-ignored only --message-format oneline -E "not ($optional)" |
+    awk '{ printf " | (binary_id(=%s) & test(=%s))", $1, $2 }')
+
 status=0
 rm -f "$report"
-"${nextest[@]}" -E "$filter" "$@" || status=$?
-# Without a report, the build failed.
-[ -f "$report" ] || exit 1
-print_times
-if [ "$optional" != 'none()' ]; then
-    "${nextest[@]}" --run-ignored only --no-tests pass -E "$optional" "$@" || status=$?
-fi
+"${nextest[@]}" --run-ignored all -E "($filter | $optional) - (none()$left_out)" "$@" || status=$?
+[ ! -f "$report" ] || print_times
 exit $status

@@ -165,11 +165,11 @@ fn config_and_ratelimit_do_nothing_by_themselves() {
 fn every_real_part_of_a_suite_is_built_by_make_parts() {
     let script = fs::read_to_string(root().join("e2e/parts/build.sh")).unwrap();
     let makefile = fs::read_to_string(root().join("Makefile")).unwrap();
-    let made = makefile
+    let made: Vec<&str> = makefile
         .lines()
-        .find_map(|line| line.trim().strip_prefix("e2e/parts/build.sh "))
-        .unwrap();
-    let made: Vec<&str> = made.split(' ').collect();
+        .filter_map(|line| line.trim().strip_prefix("e2e/parts/build.sh "))
+        .flat_map(|parts| parts.split(' '))
+        .collect();
     // The arms of the script's one `case` are the names it knows.
     let known: BTreeSet<&str> = script
         .lines()
@@ -331,116 +331,6 @@ fn nothing_of_one_machine_is_in_the_tree() {
         }
     }
     report("no path of one machine is written down", &faults);
-}
-
-/// A line of this format for each crate that is built.
-fn built(format: &str) -> String {
-    let output = std::process::Command::new(env!("CARGO"))
-        .args([
-            "tree",
-            "--workspace",
-            "--locked",
-            "--offline",
-            "--prefix",
-            "none",
-            "-e",
-            "normal,build,dev",
-            "--format",
-            format,
-        ])
-        .current_dir(root())
-        .output()
-        .unwrap();
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
-    String::from_utf8_lossy(&output.stdout).into_owned()
-}
-
-#[test]
-fn dependencies_are_released_and_freely_licensed() {
-    const WORDS: &str = "AND OR WITH Apache-2.0 BSD-2-Clause BSD-3-Clause BSL-1.0 CC0-1.0 ISC \
-                         LLVM-exception MIT MIT-0 MPL-2.0+ Unicode-3.0 Unlicense Zlib";
-    let mut faults = Vec::new();
-    let tree = built("{l}|{p}");
-    assert!(tree.contains("|rustls "), "{tree}");
-    for (licence, name) in tree.lines().filter_map(|line| line.split_once('|')) {
-        let is_known = |word: &str| word.is_empty() || WORDS.split(' ').any(|it| it == word);
-        if licence.is_empty() || !licence.split([' ', '/', '(', ')']).all(is_known) {
-            faults.push(format!("{name} is under `{licence}`"));
-        }
-    }
-    let lock = fs::read_to_string(root().join("Cargo.lock")).unwrap();
-    let of_git = lock.lines().filter(|it| it.starts_with("source = \"git"));
-    faults.extend(of_git.map(str::to_owned));
-    report("a dependency is a release, under a listed licence", &faults);
-}
-
-/// The gate fetches no advisories (`make audit` does); it holds what reads the wire above known ones.
-#[test]
-fn dependencies_are_above_their_known_advisories() {
-    const MENDED_IN: [(&str, [u32; 3], &str); 8] = [
-        ("aws-lc-sys", [0, 39, 0], "RUSTSEC-2026-0048"),
-        ("bytes", [1, 11, 1], "RUSTSEC-2026-0007"),
-        ("h2", [0, 4, 16], "RUSTSEC-2026-0258"),
-        ("rustix", [1, 1, 6], "RUSTSEC-2026-0486"),
-        ("rustls", [0, 23, 46], "RUSTSEC-2026-0349"),
-        ("rustls-webpki", [0, 103, 16], "RUSTSEC-2026-0382"),
-        ("time", [0, 3, 47], "RUSTSEC-2026-0009"),
-        ("tokio", [1, 54, 1], "RUSTSEC-2026-0384"),
-    ];
-    let tree = built("{p}");
-    let numbers = |version: &str| -> Vec<u32> {
-        let parts = version.split(['.', ' ', '-', '+']).take(3);
-        parts.map(|part| part.parse().unwrap()).collect()
-    };
-    for (name, floor, advisory) in MENDED_IN {
-        let versions = tree
-            .lines()
-            .filter_map(|it| it.strip_prefix(name)?.strip_prefix(" v"));
-        let oldest = versions.map(numbers).min().expect(name);
-        assert!(oldest[..] >= floor[..], "{name} {oldest:?} has {advisory}");
-    }
-}
-
-#[test]
-fn dependencies_are_single_and_of_one_provider() {
-    // A lockfile keeps optional dependencies too, such as the TiKV client's older HTTP and TLS
-    // crates: what is built by default is what counts.
-    let tree = built("{p}");
-    let versions = |name: &str| {
-        let found = tree
-            .lines()
-            .filter_map(|it| it.strip_prefix(name)?.strip_prefix(" v")?.split(' ').next());
-        found.collect::<BTreeSet<_>>().len()
-    };
-    for name in [
-        "hyper",
-        "rustls",
-        "h2",
-        "http",
-        "tokio",
-        "dashmap",
-        "mimalloc",
-        "aws-lc-rs",
-    ] {
-        assert_eq!(versions(name), 1, "{name} must be there exactly once");
-    }
-    let lock = fs::read_to_string(root().join("Cargo.lock")).unwrap();
-    for name in ["openssl", "native-tls", "tikv-jemallocator"] {
-        let is_locked = lock.contains(&format!("\nname = \"{name}\"\n"));
-        assert!(!is_locked, "{name} must not be there, with any feature");
-    }
-    assert!(
-        tree.lines().any(|l| l.starts_with("aws-lc-rs ")),
-        "aws-lc-rs is not built"
-    );
-    assert!(
-        !tree.lines().any(|l| l.starts_with("ring ")),
-        "ring is built beside aws-lc-rs"
-    );
 }
 
 #[test]
