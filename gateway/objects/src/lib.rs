@@ -1,5 +1,5 @@
 //! Kubernetes objects without a client or a store: kinds, metadata, selectors, tables, and the
-//! protobuf reader.
+//! readers of their JSON and protobuf.
 //!
 //! This crate is internal. Programs use the paths that `sluice-gateway` re-exports.
 
@@ -10,6 +10,7 @@ pub mod meta;
 pub mod names;
 pub mod object;
 pub mod protobuf;
+pub mod raw;
 pub mod resource;
 pub mod seek;
 pub mod selectors;

@@ -204,11 +204,11 @@ async fn what_is_repeated_has_a_bound() {
         "status.phase!%3Dx,".repeat(33)
     );
     is_refused(&client.get(&terms).await, 400, "32 terms");
-    let objects = json!({"x": vec![json!({"": 0}); 100_000]});
+    let objects = json!({"x": vec![json!({"": 0}); 200_000]});
     is_refused(
         &client.post(CONFIGMAPS, objects).await,
         400,
-        "100000 objects",
+        "too many fields and items",
     );
     let mut names = definition("things.example.com", &json!({}));
     names["spec"]["names"]["shortNames"] = vec!["a"; 65].into();

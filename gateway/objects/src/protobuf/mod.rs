@@ -15,12 +15,11 @@
 //! without elements, a zero time) is left out.
 //!
 //! A field that the table does not know is passed over. The result is at most `DEPTH_MAX` levels
-//! deep; its size is bounded by that of the body, as of one in JSON. Custom kinds are not read here:
-//! no table knows them.
+//! deep, and has the same memory budget as JSON. Custom kinds are not read here: no table knows them.
 
 mod read;
 mod table;
-mod wire;
+pub mod wire;
 
 #[cfg(test)]
 mod tests;
@@ -28,6 +27,7 @@ mod tests;
 use std::fmt;
 
 use serde_json::Value;
+use sluice_core::json::{Budget, OverBudget};
 
 use super::object::Object;
 use table::TABLE;
@@ -38,6 +38,8 @@ pub const MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf";
 /// Levels of JSON that an object may have. What reads it from the store takes 128, and lists and
 /// events put a few around it. Schemas are the only messages that hold themselves.
 const DEPTH_MAX: usize = 100;
+
+const TOO_LARGE: &str = "the object has too many fields and items to decode";
 
 /// Version and kind of an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,6 +80,12 @@ impl Fault {
     }
 }
 
+impl From<OverBudget> for Fault {
+    fn from(_: OverBudget) -> Self {
+        Fault::message(TOO_LARGE)
+    }
+}
+
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -101,6 +109,18 @@ impl fmt::Display for Fault {
 /// # Errors
 /// [`Fault`] says why the body cannot be decoded.
 pub fn decode(bytes: &[u8], expected: TypeMeta<'_>) -> Result<Object, Fault> {
+    decode_within(bytes, expected, &Budget::for_input(bytes.len()))
+}
+
+/// As [`decode`], within the caller's budget.
+///
+/// # Errors
+/// As [`decode`].
+pub fn decode_within(
+    bytes: &[u8],
+    expected: TypeMeta<'_>,
+    budget: &Budget,
+) -> Result<Object, Fault> {
     let (mut types, raw) = wire::open(bytes)?;
     if types.kind.is_empty() {
         types = expected;
@@ -117,7 +137,7 @@ pub fn decode(bytes: &[u8], expected: TypeMeta<'_>) -> Result<Object, Fault> {
             kind: types.kind.to_owned(),
         })?;
     let mut object = Object::new();
-    read::fields(&TABLE, raw, message, DEPTH_MAX, &mut object)?;
+    read::Reader::new(&TABLE, budget, DEPTH_MAX).fields(raw, message, &mut object)?;
     let texts = [("apiVersion", types.api_version), ("kind", types.kind)];
     object.extend(texts.map(|(name, text)| (name.to_owned(), Value::from(text))));
     Ok(object)

@@ -2,90 +2,97 @@
 //!
 //! What occurs twice is as protobuf wants it: the last number or text counts, messages merge, lists
 //! and maps grow. `depth` counts the levels of JSON that may still be opened; recursion is bounded
-//! by it alone.
+//! by it alone. Everything that is kept is charged to the budget.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use serde_json::{Map, Number, Value};
+use sluice_core::json::Budget;
 
-use super::Fault;
 use super::table::{Field, Form, MessageId, Place, Table};
 use super::wire::{self, Content, Fields};
+use super::{Fault, TOO_LARGE};
 use crate::object::Object;
 
 const TOO_DEEP: &str = "the object has too many levels";
 /// The seconds of the years that RFC 3339 can write, 0 to 9999.
 const SECONDS: std::ops::RangeInclusive<i64> = -62_167_219_200..=253_402_300_799;
 
-/// Reads a message's fields into an object.
-pub(super) fn fields(
-    table: &Table,
-    message: &[u8],
-    id: MessageId,
+/// Reads one object, at some level of it.
+#[derive(Clone, Copy)]
+pub(super) struct Reader<'t> {
+    table: &'t Table,
+    budget: &'t Budget,
     depth: usize,
-    into: &mut Object,
-) -> Result<(), Fault> {
-    let depth = inner(depth)?;
-    for field in Fields::new(message) {
-        let (number, content) = field?;
-        if let Some(field) = table.field(id, number) {
-            let reader = Reader { table, depth };
-            reader
-                .field(field, content, into)
-                .map_err(|fault| fault.within(field.name))?;
+}
+
+impl<'t> Reader<'t> {
+    pub(super) fn new(table: &'t Table, budget: &'t Budget, depth: usize) -> Self {
+        Reader {
+            table,
+            budget,
+            depth,
         }
     }
-    Ok(())
-}
 
-fn inner(depth: usize) -> Result<usize, Fault> {
-    depth.checked_sub(1).ok_or(Fault::message(TOO_DEEP))
-}
-
-/// Reads what lies in an object.
-#[derive(Clone, Copy)]
-struct Reader<'t> {
-    table: &'t Table,
-    depth: usize,
-}
-
-impl Reader<'_> {
     fn inner(self) -> Result<Self, Fault> {
-        let depth = inner(self.depth)?;
+        let depth = self.depth.checked_sub(1).ok_or(Fault::message(TOO_DEEP))?;
         Ok(Reader { depth, ..self })
+    }
+
+    /// Reads a message's fields into an object.
+    pub(super) fn fields(
+        self,
+        message: &[u8],
+        id: MessageId,
+        into: &mut Object,
+    ) -> Result<(), Fault> {
+        let reader = self.inner()?;
+        for field in Fields::new(message) {
+            let (number, content) = field?;
+            if let Some(field) = self.table.field(id, number) {
+                reader
+                    .field(field, content, into)
+                    .map_err(|fault| fault.within(field.name))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The list or map under `name`, which starts as `empty`.
+    fn container<'o>(
+        self,
+        into: &'o mut Object,
+        name: &str,
+        empty: Value,
+    ) -> Result<Option<&'o mut Value>, Fault> {
+        if !into.contains_key(name) {
+            self.budget.insert(into, name.to_owned(), empty)?;
+        }
+        Ok(into.get_mut(name))
     }
 
     /// Puts a field's content in its place.
     fn field(self, field: Field, content: Content<'_>, into: &mut Object) -> Result<(), Fault> {
         match (field.place, field.form) {
-            (Place::Inline, Form::Message(id)) => {
-                fields(self.table, content.bytes()?, id, self.depth, into)
-            }
-            (Place::List, _) => {
-                let list = into
-                    .entry(field.name)
-                    .or_insert_with(|| Value::Array(Vec::new()));
-                match list {
-                    Value::Array(list) => self.inner()?.element(field.form, content, list),
+            (Place::Inline, Form::Message(id)) => self.fields(content.bytes()?, id, into),
+            (Place::List, form) => {
+                match self.container(into, field.name, Value::Array(Vec::new()))? {
+                    Some(Value::Array(list)) => self.inner()?.element(form, content, list),
                     _ => Ok(()),
                 }
             }
-            (Place::Map, _) => {
-                let map = into
-                    .entry(field.name)
-                    .or_insert_with(|| Value::Object(Map::new()));
-                match map {
-                    Value::Object(map) => self.inner()?.entry(field.form, content, map),
-                    _ => Ok(()),
-                }
-            }
+            (Place::Map, form) => match self.container(into, field.name, Map::new().into())? {
+                Some(Value::Object(map)) => self.inner()?.entry(form, content, map),
+                _ => Ok(()),
+            },
             (place, form) => {
                 let before = into.remove(field.name);
                 let value = self.value(form, content, before)?;
                 let is_left_out = value.is_null() || (place == Place::Plain && is_empty(&value));
                 if !is_left_out {
-                    into.insert(field.name.to_owned(), value);
+                    self.budget.insert(into, field.name.to_owned(), value)?;
                 }
                 Ok(())
             }
@@ -99,27 +106,20 @@ impl Reader<'_> {
                 while !packed.is_empty() {
                     let number = wire::varint(&mut packed)
                         .ok_or_else(|| Fault::message("a number is malformed"))?;
-                    list.push(self.value(form, Content::Number(number), None)?);
+                    let value = self.value(form, Content::Number(number), None)?;
+                    self.budget.push(list, value)?;
                 }
             }
-            _ => list.push(self.value(form, content, None)?),
+            _ => self.budget.push(list, self.value(form, content, None)?)?,
         }
         Ok(())
     }
 
     fn entry(self, form: Form, content: Content<'_>, map: &mut Object) -> Result<(), Fault> {
-        // What is not written is empty, and no map of ours has numbers.
-        let (mut key, mut value) = ("", Content::Bytes(&[]));
-        for field in Fields::new(content.bytes()?) {
-            match field? {
-                (1, text) => key = text.text()?,
-                (2, content) => value = content,
-                _ => {}
-            }
-        }
+        let (key, value) = wire::map_entry(content.bytes()?)?;
         let value = self.value(form, value, None)?;
         if !value.is_null() {
-            map.insert(key.to_owned(), value);
+            self.budget.insert(map, key.to_owned(), value)?;
         }
         Ok(())
     }
@@ -131,33 +131,37 @@ impl Reader<'_> {
         content: Content<'_>,
         before: Option<Value>,
     ) -> Result<Value, Fault> {
-        Ok(match form {
+        let value = match form {
             Form::Text => content.text()?.into(),
             Form::Flag => (content.number()? != 0).into(),
             Form::Int32 => low_half(content.number()?).into(),
             Form::Int64 => content.number()?.cast_signed().into(),
             Form::Float => float(content)?,
             Form::Bytes => STANDARD.encode(content.bytes()?).into(),
-            Form::Texts => texts(content.bytes()?)?,
+            Form::Texts => texts(content.bytes()?, self.budget)?,
             Form::Time => time(content.bytes()?, "%Y-%m-%dT%H:%M:%SZ")?,
             Form::MicroTime => time(content.bytes()?, "%Y-%m-%dT%H:%M:%S.%6fZ")?,
             Form::Quantity => quantity(content.bytes()?)?,
             Form::IntOrString => int_or_string(content.bytes()?)?,
-            Form::Raw => raw(content.bytes()?, self.depth)?,
+            Form::Raw => raw(content.bytes()?, self.depth, self.budget)?,
             Form::Message(id) => {
                 let mut object = match before {
                     Some(Value::Object(object)) => object,
                     _ => Map::new(),
                 };
-                fields(self.table, content.bytes()?, id, self.depth, &mut object)?;
+                self.fields(content.bytes()?, id, &mut object)?;
                 Value::Object(object)
             }
             Form::Union(id) => {
                 let mut object = Map::new();
-                fields(self.table, content.bytes()?, id, self.depth, &mut object)?;
+                self.fields(content.bytes()?, id, &mut object)?;
                 union(object)
             }
-        })
+        };
+        if let Value::String(text) = &value {
+            self.budget.text(text)?;
+        }
+        Ok(value)
     }
 }
 
@@ -190,11 +194,13 @@ fn float(content: Content<'_>) -> Result<Value, Fault> {
     Ok(number.into())
 }
 
-fn texts(message: &[u8]) -> Result<Value, Fault> {
+fn texts(message: &[u8], budget: &Budget) -> Result<Value, Fault> {
     let mut list = Vec::new();
     for field in Fields::new(message) {
         if let (1, text) = field? {
-            list.push(text.text()?.into());
+            let text = text.text()?;
+            budget.text(text)?;
+            budget.push(&mut list, text.into())?;
         }
     }
     Ok(Value::Array(list))
@@ -247,7 +253,7 @@ fn int_or_string(message: &[u8]) -> Result<Value, Fault> {
     }
 }
 
-fn raw(message: &[u8], depth: usize) -> Result<Value, Fault> {
+fn raw(message: &[u8], depth: usize, budget: &Budget) -> Result<Value, Fault> {
     let mut json: &[u8] = &[];
     for field in Fields::new(message) {
         if let (1, content) = field? {
@@ -258,8 +264,12 @@ fn raw(message: &[u8], depth: usize) -> Result<Value, Fault> {
         return Ok(Value::Null);
     }
     // The parser has a bound of its own, so the walk after it is bounded too.
-    let value = sluice_core::json::read(json)
-        .map_err(|_| Fault::message("raw content is not JSON: send the object as JSON"))?;
+    let value = sluice_core::json::read_within(json, budget).map_err(|_| {
+        Fault::message(match budget.is_exceeded() {
+            true => TOO_LARGE,
+            false => "raw content is not JSON: send the object as JSON",
+        })
+    })?;
     if levels(&value) > depth {
         return Err(Fault::message(TOO_DEEP));
     }

@@ -295,3 +295,31 @@ fn damaged_messages_do_no_harm() {
     // Both happen, or this test tests nothing.
     assert!(read > 300 && refused > 300, "read={read} refused={refused}");
 }
+
+#[test]
+fn a_body_of_empty_messages_exceeds_the_budget() {
+    let pod = |count| envelope("v1", "Pod", field(2, field(2, field(1, "")).repeat(count)));
+    assert_eq!(read(&pod(1000))["spec"]["containers"][999]["name"], "");
+    let refused = decode(&pod(780_000), UNSAID).expect_err("too large");
+    assert!(refused.to_string().contains("too many fields"), "{refused}");
+}
+
+#[test]
+fn a_definition_of_the_largest_size_fits_the_budget() {
+    // Go writes the empty `id`, `$schema`, `description`, `format` and `title` of every schema.
+    let empty = [1, 2, 4, 6, 7].map(|number| field(number, "")).concat();
+    let schema = [empty, field(5, "string")].concat();
+    let property = |n| {
+        field(
+            29,
+            [field(1, format!("p{n:05}")), field(2, &schema)].concat(),
+        )
+    };
+    let properties: Vec<u8> = (0..100_000).flat_map(property).collect();
+    let spec = field(7, field(4, field(1, properties)));
+    let kind = "CustomResourceDefinition";
+    let body = envelope("apiextensions.k8s.io/v1", kind, field(2, spec));
+    assert!(body.len() > 2900 << 10);
+    let schema = &read(&body)["spec"]["versions"][0]["schema"]["openAPIV3Schema"];
+    assert_eq!(schema["properties"]["p99999"], json!({"type": "string"}));
+}

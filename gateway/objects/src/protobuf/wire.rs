@@ -1,15 +1,18 @@
 //! The wire form of protobuf messages, field by field, and Kubernetes' envelope around them.
 //!
-//! Nothing is copied: what a field holds is a slice of the body.
+//! Every reader of Kubernetes protobuf in the gateway is built on this module. Nothing is copied: a
+//! field's content is a slice of the body.
+
+use std::ops::Range;
 
 use super::{Fault, TypeMeta};
 
-/// The envelope begins so.
-const MAGIC: &[u8] = b"k8s\0";
+/// The first bytes of an envelope.
+pub const MAGIC: &[u8] = b"k8s\0";
 
 /// What a field holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Content<'b> {
+pub enum Content<'b> {
     /// An integer or a flag.
     Number(u64),
     /// Eight bytes: a float.
@@ -21,31 +24,48 @@ pub(super) enum Content<'b> {
 }
 
 impl<'b> Content<'b> {
-    pub(super) fn bytes(self) -> Result<&'b [u8], Fault> {
+    /// The content of a length-delimited field.
+    ///
+    /// # Errors
+    /// It has another wire type.
+    #[inline]
+    pub fn bytes(self) -> Result<&'b [u8], Fault> {
         match self {
             Content::Bytes(bytes) => Ok(bytes),
             _ => Err(Fault::message("wrong wire type")),
         }
     }
 
-    pub(super) fn number(self) -> Result<u64, Fault> {
+    /// The content of an integer or boolean field.
+    ///
+    /// # Errors
+    /// It has another wire type.
+    #[inline]
+    pub fn number(self) -> Result<u64, Fault> {
         match self {
             Content::Number(number) => Ok(number),
             _ => Err(Fault::message("wrong wire type")),
         }
     }
 
-    pub(super) fn text(self) -> Result<&'b str, Fault> {
+    /// The content of a string field.
+    ///
+    /// # Errors
+    /// It has another wire type, or is not UTF-8.
+    #[inline]
+    pub fn text(self) -> Result<&'b str, Fault> {
         std::str::from_utf8(self.bytes()?).map_err(|_| Fault::message("a string is not UTF-8"))
     }
 }
 
 /// The fields of a message, each with its number, in the order of the wire. Ends after a fault.
 #[derive(Clone, Debug)]
-pub(super) struct Fields<'b>(&'b [u8]);
+pub struct Fields<'b>(&'b [u8]);
 
 impl<'b> Fields<'b> {
-    pub(super) fn new(message: &'b [u8]) -> Self {
+    /// The fields of `message`.
+    #[must_use]
+    pub fn new(message: &'b [u8]) -> Self {
         Fields(message)
     }
 
@@ -104,8 +124,50 @@ pub(super) fn varint(bytes: &mut &[u8]) -> Option<u64> {
     None
 }
 
-/// What an envelope says of its object, and the object's message.
-pub(super) fn open(bytes: &[u8]) -> Result<(TypeMeta<'_>, &[u8]), Fault> {
+/// The first field with this number, and its position in `message`, key and length included.
+#[must_use]
+pub fn find(message: &[u8], number: u32) -> Option<(Range<usize>, Content<'_>)> {
+    let mut fields = Fields::new(message);
+    loop {
+        let start = message.len() - fields.0.len();
+        let (found, content) = fields.field()?;
+        if found == u64::from(number) {
+            return Some((start..message.len() - fields.0.len(), content));
+        }
+    }
+}
+
+/// As much of a length-delimited field as there is in a message that may be cut off.
+pub(crate) fn find_truncated(message: &[u8], number: u32) -> Option<&[u8]> {
+    let mut fields = Fields::new(message);
+    loop {
+        let mut rest = fields.0;
+        if varint(&mut rest)? == (u64::from(number) << 3) | 2 {
+            let length = usize::try_from(varint(&mut rest)?).ok()?;
+            return Some(rest.get(..length).unwrap_or(rest));
+        }
+        fields.field()?;
+    }
+}
+
+/// The key and value of a map entry. What is absent is empty; no Kubernetes map has numbers.
+pub(crate) fn map_entry(entry: &[u8]) -> Result<(&str, Content<'_>), Fault> {
+    let (mut key, mut value) = ("", Content::Bytes(&[]));
+    for field in Fields::new(entry) {
+        match field? {
+            (1, text) => key = text.text()?,
+            (2, content) => value = content,
+            _ => {}
+        }
+    }
+    Ok((key, value))
+}
+
+/// The type that an envelope names, and the object's message.
+///
+/// # Errors
+/// The bytes are not an envelope.
+pub fn open(bytes: &[u8]) -> Result<(TypeMeta<'_>, &[u8]), Fault> {
     let envelope = bytes.strip_prefix(MAGIC).ok_or(Fault::Envelope)?;
     let (mut api_version, mut kind, mut raw) = ("", "", [].as_slice());
     for field in Fields::new(envelope) {

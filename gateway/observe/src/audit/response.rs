@@ -2,16 +2,14 @@
 //! message of an error.
 //!
 //! The name comes from the response because only that has a generated name. Only the beginning of a
-//! body is kept, so both readers use what they found before the text broke off.
+//! body is kept, which is enough for the readers in `sluice_objects::raw`.
 
-use std::fmt;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use prost::encoding::{WireType, decode_key, decode_varint};
-use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, Visitor};
 use sluice_core::request::{RequestInfo, Verb};
 use sluice_core::status::Refusal;
+use sluice_objects::raw::{self, Status};
 
 /// The keys of a custom resource are sorted, so its annotations and managed fields precede its name.
 const PREFIX_MAX: usize = 64 * 1024;
@@ -58,20 +56,13 @@ impl ResponsePrefix {
     #[must_use]
     pub fn summary(&self, info: &RequestInfo, code: u16) -> Option<ResponseSummary> {
         let bytes = std::mem::take(&mut *self.0.lock());
-        let is_status = code >= 400;
         let mut found = ResponseSummary::default();
-        match bytes.strip_prefix(b"k8s\0") {
-            Some(envelope) => read_protobuf(field(envelope, 2)?, is_status, &mut found),
-            None => {
-                let level = if is_status {
-                    Level::Status
-                } else {
-                    Level::Object
-                };
-                let mut json = serde_json::Deserializer::from_slice(&bytes);
-                // An error only ends the search.
-                let _ = Scan(level, &mut found).deserialize(&mut json);
-            }
+        if code >= 400 {
+            let status = Status::read(&bytes);
+            (found.name, found.reason, found.message) =
+                (status.name, status.reason, status.message);
+        } else {
+            found.name = raw::name(&bytes);
         }
         if info.verb() != Verb::Create {
             found.name.clear();
@@ -89,90 +80,6 @@ impl ResponsePrefix {
             text.shrink_to_fit();
         }
         (found != ResponseSummary::default()).then_some(found)
-    }
-}
-
-fn read_protobuf(message: &[u8], is_status: bool, found: &mut ResponseSummary) {
-    let text =
-        |bytes: Option<&[u8]>| String::from_utf8_lossy(bytes.unwrap_or_default()).into_owned();
-    // `Status.details` and every object's `metadata` have the name as their first field.
-    let named = field(message, if is_status { 5 } else { 1 });
-    found.name = text(named.and_then(|it| field(it, 1)));
-    if is_status {
-        found.message = text(field(message, 3));
-        found.reason = text(field(message, 4));
-    }
-}
-
-/// As much of a length-delimited field as is there.
-fn field(mut message: &[u8], number: u32) -> Option<&[u8]> {
-    loop {
-        let (tag, wire_type) = decode_key(&mut message).ok()?;
-        let value = decode_varint(&mut message).ok()?;
-        match wire_type {
-            WireType::Varint => {}
-            WireType::LengthDelimited => {
-                let length = usize::try_from(value).ok()?.min(message.len());
-                let (content, rest) = message.split_at(length);
-                if tag == number {
-                    return Some(content);
-                }
-                message = rest;
-            }
-            _ => return None,
-        }
-    }
-}
-
-#[derive(Clone, Copy, PartialEq)]
-enum Level {
-    Object,
-    Status,
-    Metadata,
-    Details,
-}
-
-struct Scan<'a>(Level, &'a mut ResponseSummary);
-
-impl<'de> DeserializeSeed<'de> for Scan<'_> {
-    type Value = ();
-
-    fn deserialize<D: Deserializer<'de>>(self, from: D) -> Result<(), D::Error> {
-        from.deserialize_map(self)
-    }
-}
-
-impl<'de> Visitor<'de> for Scan<'_> {
-    type Value = ();
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object")
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
-        let Scan(level, found) = self;
-        while let Some(key) = map.next_key::<&str>()? {
-            match (level, key) {
-                (Level::Object, "metadata") => {
-                    return map.next_value_seed(Scan(Level::Metadata, found));
-                }
-                (Level::Status, "details") => {
-                    map.next_value_seed(Scan(Level::Details, &mut *found))?
-                }
-                (Level::Details, "name") => found.name = map.next_value()?,
-                (Level::Status, "reason") => found.reason = map.next_value()?,
-                (Level::Status, "message") => found.message = map.next_value()?,
-                // Stopping here skips the rest of a large object.
-                (Level::Metadata, "name") => {
-                    found.name = map.next_value()?;
-                    break;
-                }
-                _ => {
-                    map.next_value::<IgnoredAny>()?;
-                }
-            }
-        }
-        Ok(())
     }
 }
 

@@ -1,0 +1,283 @@
+//! Reads untrusted JSON and YAML into a [`Value`], within a depth and a memory [`Budget`].
+//!
+//! `Value`'s own reader takes the text under the key [`RESERVED`] for more JSON, and counts depth anew
+//! in it: by that a caller could overflow the stack, or have an object mean one thing when it is checked
+//! and another when it is read back. Here that key is refused. Depth is bounded by the parser's limit.
+
+mod budget;
+
+use std::cell::RefCell;
+use std::fmt;
+
+use serde::Deserialize;
+use serde::de::{DeserializeSeed, Deserializer, Error as _, MapAccess, SeqAccess, Visitor};
+use serde_json::{Map, Number, Value};
+
+pub use budget::{Budget, OverBudget};
+
+/// How the keys begin to which `serde_json` gives a meaning.
+pub const RESERVED: &str = "$serde_json::private::";
+
+/// Duplicates named to a client; more teach it nothing.
+const DUPLICATES_MAX: usize = 16;
+
+/// Characters of a name in a path: as many as the longest key of a label has.
+const NAME_MAX: usize = 317;
+
+/// A value as written. It is deserialized within the budget of a request body.
+pub struct Written {
+    /// The parsed value.
+    pub value: Value,
+    /// Paths of fields that occur twice in it; the last one counts.
+    pub duplicates: Vec<String>,
+}
+
+/// Reads JSON, where duplicates do not matter.
+///
+/// # Errors
+/// `bytes` is not valid JSON, or exceeds [`Budget::for_input`].
+pub fn read(bytes: &[u8]) -> serde_json::Result<Value> {
+    read_within(bytes, &Budget::for_input(bytes.len()))
+}
+
+/// As [`read`], within the caller's budget.
+///
+/// # Errors
+/// `bytes` is not valid JSON, or exceeds the budget.
+pub fn read_within(bytes: &[u8], budget: &Budget) -> serde_json::Result<Value> {
+    let mut reader = serde_json::Deserializer::from_slice(bytes);
+    let written = Written::within(&mut reader, budget)?;
+    reader.end()?;
+    Ok(written.value)
+}
+
+/// Whether an object that was put together otherwise has a [`RESERVED`] key, at any depth.
+pub fn has_reserved(object: &Map<String, Value>) -> bool {
+    fn within(value: &Value) -> bool {
+        match value {
+            Value::Object(object) => has_reserved(object),
+            Value::Array(items) => items.iter().any(within),
+            _ => false,
+        }
+    }
+    object
+        .iter()
+        .any(|(key, value)| key.starts_with(RESERVED) || within(value))
+}
+
+impl<'de> Deserialize<'de> for Written {
+    fn deserialize<D: Deserializer<'de>>(reader: D) -> Result<Self, D::Error> {
+        Written::within(reader, &Budget::for_input(0))
+    }
+}
+
+impl Written {
+    fn within<'de, D: Deserializer<'de>>(reader: D, budget: &Budget) -> Result<Self, D::Error> {
+        let found = RefCell::default();
+        let value = Watchful {
+            path: Path::Root,
+            found: &found,
+            budget,
+        }
+        .deserialize(reader)?;
+        Ok(Written {
+            value,
+            duplicates: found.into_inner(),
+        })
+    }
+}
+
+/// Where a value lies; spelt out for duplicates alone.
+#[derive(Clone, Copy)]
+enum Path<'a> {
+    Root,
+    Field(&'a Path<'a>, &'a str),
+    Item(&'a Path<'a>, usize),
+}
+
+impl fmt::Display for Path<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Path::Root => Ok(()),
+            Path::Field(Path::Root, name) => write!(f, "{name:.NAME_MAX$}"),
+            Path::Field(above, name) => write!(f, "{above}.{name:.NAME_MAX$}"),
+            Path::Item(above, index) => write!(f, "{above}[{index}]"),
+        }
+    }
+}
+
+/// Builds a value and notes duplicate fields on the way.
+struct Watchful<'a> {
+    path: Path<'a>,
+    found: &'a RefCell<Vec<String>>,
+    budget: &'a Budget,
+}
+
+impl<'de> DeserializeSeed<'de> for Watchful<'_> {
+    type Value = Value;
+
+    fn deserialize<D: Deserializer<'de>>(self, reader: D) -> Result<Value, D::Error> {
+        reader.deserialize_any(self)
+    }
+}
+
+impl<'de> Visitor<'de> for Watchful<'_> {
+    type Value = Value;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("any JSON")
+    }
+
+    fn visit_bool<E>(self, value: bool) -> Result<Value, E> {
+        Ok(value.into())
+    }
+
+    fn visit_i64<E>(self, value: i64) -> Result<Value, E> {
+        Ok(value.into())
+    }
+
+    fn visit_u64<E>(self, value: u64) -> Result<Value, E> {
+        Ok(value.into())
+    }
+
+    fn visit_f64<E: serde::de::Error>(self, value: f64) -> Result<Value, E> {
+        let number = Number::from_f64(value);
+        number
+            .map(Value::Number)
+            .ok_or_else(|| E::custom("not a number"))
+    }
+
+    fn visit_str<E: serde::de::Error>(self, value: &str) -> Result<Value, E> {
+        self.budget.text(value).map_err(E::custom)?;
+        Ok(value.into())
+    }
+
+    fn visit_unit<E>(self) -> Result<Value, E> {
+        Ok(Value::Null)
+    }
+
+    fn visit_none<E>(self) -> Result<Value, E> {
+        Ok(Value::Null)
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut seq: A) -> Result<Value, A::Error> {
+        let mut list = Vec::new();
+        loop {
+            let path = Path::Item(&self.path, list.len());
+            match seq.next_element_seed(Watchful { path, ..self })? {
+                Some(value) => (self.budget.push(&mut list, value)).map_err(A::Error::custom)?,
+                None => return Ok(Value::Array(list)),
+            }
+        }
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Value, A::Error> {
+        let mut object = Map::new();
+        while let Some(key) = map.next_key::<String>()? {
+            let path = Path::Field(&self.path, &key);
+            if key.starts_with(RESERVED) {
+                return Err(A::Error::custom(format!(
+                    "the name of field {path} is reserved"
+                )));
+            }
+            let value = map.next_value_seed(Watchful { path, ..self })?;
+            if object.contains_key(&key) {
+                let mut found = self.found.try_borrow_mut().map_err(A::Error::custom)?;
+                if found.len() < DUPLICATES_MAX {
+                    found.push(path.to_string());
+                }
+            }
+            (self.budget.insert(&mut object, key, value)).map_err(A::Error::custom)?;
+        }
+        Ok(Value::Object(object))
+    }
+}
+
+/// For tests of parsers: JSON that `Value`'s own reader follows `120 * rounds` levels deep.
+#[doc(hidden)]
+pub fn abyss(rounds: usize) -> String {
+    (0..rounds).fold(String::new(), |inner, _| {
+        let text = inner.replace('\\', "\\u005c").replace('"', "\\u0022");
+        format!(r#"{{"{RESERVED}RawValue":"{}{text}"}}"#, "[".repeat(120))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn yaml_is_read_as_a_value_reads_it() {
+        let text = "1: a\ntrue: ~\nb:\nc: [1, -1, 1.5, no, '2', null, {}]\nd: &x {e: 0x10}\nf: {<<: *x, 2.5: g}\n";
+        let written: Written = serde_saphyr::from_str(text).unwrap();
+        assert_eq!(
+            written.value,
+            serde_saphyr::from_str::<Value>(text).unwrap()
+        );
+    }
+
+    #[test]
+    fn every_part_of_a_tree_counts_against_the_budget() {
+        let keys: Vec<_> = (0..1000).map(|it| format!(r#""{it}":0"#)).collect();
+        let list = |item: &str, count| format!("[{}]", vec![item; count].join(","));
+        for text in [
+            list("0", 4000),
+            list(r#"{"":0}"#, 200),
+            format!("{{{}}}", keys.join(",")),
+            format!(r#""{}""#, "x".repeat(100_000)),
+            format!(r#"{{"{}":0}}"#, "x".repeat(100_000)),
+        ] {
+            assert!(read_within(text.as_bytes(), &Budget::new(200_000)).is_ok());
+            let error = read_within(text.as_bytes(), &Budget::new(100_000)).unwrap_err();
+            assert!(error.to_string().contains("too many fields"), "{error}");
+        }
+    }
+
+    #[test]
+    fn yaml_aliases_count_against_the_budget() {
+        let aliases = vec!["*a"; 60].join(",");
+        let text = format!("a: &a {}\nb: [{aliases}]\n", "x".repeat(50_000));
+        let read = |limit| {
+            serde_saphyr::with_deserializer_from_str(&text, |reader| {
+                Written::within(reader, &Budget::new(limit))
+            })
+        };
+        assert!(read(4 << 20).is_ok());
+        assert!(read(2 << 20).is_err());
+    }
+
+    #[test]
+    fn the_densest_real_objects_fit_at_the_largest_size() {
+        let fill = |open: &str, item: fn(usize) -> String, close: &str| {
+            let mut text = open.to_owned() + &item(0);
+            for index in 1.. {
+                if text.len() > (3 << 20) - 100 {
+                    break;
+                }
+                text.extend([",", &item(index)]);
+            }
+            text + close
+        };
+        let property = |it| format!(r#""p{it}":{{"type":"string"}}"#);
+        let block = |it| {
+            format!(
+                r#"{{"ipBlock":{{"cidr":"10.{}.{}.100/32"}}}}"#,
+                it >> 8,
+                it & 255
+            )
+        };
+        for text in [
+            fill(r#"{"properties":{"#, property, "}}"),
+            fill(r#"{"from":["#, block, "]}"),
+        ] {
+            assert_eq!(
+                serde_json::from_str::<Written>(&text)
+                    .err()
+                    .map(|it| it.to_string()),
+                None
+            );
+        }
+        let hostile = fill("[", |_| r#"{"":0}"#.to_owned(), "]");
+        assert!(read(hostile.as_bytes()).is_err());
+    }
+}

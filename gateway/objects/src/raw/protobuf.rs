@@ -1,0 +1,105 @@
+//! Lists, events and items in protobuf. In every kind, `metadata` is field 1.
+
+use bytes::Bytes;
+
+use super::{Field, Item, List, Malformed};
+use crate::protobuf::Fault;
+use crate::protobuf::wire::{self, Content, Fields};
+
+/// An apiserver writes each field once. Readers differ in which of two they take.
+const REPEATED: Malformed = Malformed::Protobuf("a field occurs twice");
+
+impl From<Fault> for Malformed {
+    fn from(fault: Fault) -> Self {
+        match fault {
+            Fault::Message { why, .. } => Malformed::Protobuf(why),
+            Fault::Envelope | Fault::Kind { .. } => Malformed::NotProtobuf,
+        }
+    }
+}
+
+pub(super) fn list(body: &Bytes) -> Result<List, Malformed> {
+    let (types, message) = wire::open(body)?;
+    let (mut resource_version, mut continue_token, mut items) = ("", "", Vec::new());
+    for field in Fields::new(message) {
+        match field? {
+            (1, metadata) => {
+                for field in Fields::new(metadata.bytes()?) {
+                    match field? {
+                        (2, text) => resource_version = text.text()?,
+                        (3, text) => continue_token = text.text()?,
+                        _ => {}
+                    }
+                }
+            }
+            (2, item) => items.push(body.slice_ref(item.bytes()?)),
+            _ => {}
+        }
+    }
+    Ok(List {
+        kind: types.kind.to_owned(),
+        is_custom: false,
+        resource_version: resource_version.to_owned(),
+        continue_token: continue_token.to_owned(),
+        items,
+    })
+}
+
+/// The type of a `WatchEvent`, and the message inside its `RawExtension` and envelope.
+pub(super) fn event(frame: &[u8]) -> Result<(&str, &[u8]), Malformed> {
+    let (mut event_type, mut object) = ("", [].as_slice());
+    for field in Fields::new(frame) {
+        match field? {
+            (1, text) => event_type = text.text()?,
+            (2, extension) => {
+                for field in Fields::new(extension.bytes()?) {
+                    if let (1, raw) = field? {
+                        object = raw.bytes()?;
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+    Ok((event_type, wire::open(object)?.1))
+}
+
+pub(super) fn item<'a>(bytes: &'a [u8], fields: &[Field]) -> Result<Item<'a>, Malformed> {
+    let mut metadata = None;
+    for field in Fields::new(bytes) {
+        if let (1, content) = field?
+            && metadata.replace(content.bytes()?).is_some()
+        {
+            return Err(REPEATED);
+        }
+    }
+    let (mut item, mut resource_version) = (Item::default(), None);
+    for field in Fields::new(metadata.unwrap_or_default()) {
+        match field? {
+            (1, text) => item.name = text.text()?.into(),
+            (3, text) => item.namespace = text.text()?.into(),
+            (6, _) if resource_version.is_some() => return Err(REPEATED),
+            (6, text) => resource_version = Some(text.text()?),
+            (11, entry) => {
+                let (key, value) = wire::map_entry(entry.bytes()?)?;
+                item.labels.insert(key.into(), value.text()?.into());
+            }
+            _ => {}
+        }
+    }
+    item.resource_version = resource_version.unwrap_or_default();
+    let value = |it: &Field| field_value(bytes, it).unwrap_or_else(|| it.zero());
+    item.fields = fields.iter().map(value).collect();
+    Ok(item)
+}
+
+fn field_value(item: &[u8], field: &Field) -> Option<String> {
+    let mut content = Content::Bytes(item);
+    for &number in field.numbers {
+        content = wire::find(content.bytes().ok()?, number)?.1;
+    }
+    Some(match field.is_boolean {
+        true => (content.number().ok()? != 0).to_string(),
+        false => String::from_utf8_lossy(content.bytes().ok()?).into_owned(),
+    })
+}
