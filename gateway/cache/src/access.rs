@@ -10,13 +10,11 @@ use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use moka::policy::EvictionPolicy;
 use parking_lot::Mutex;
-use serde_json::{Map, Value, json};
 use sluice_core::identity::{ANONYMOUS, UNAUTHENTICATED, UserInfo, begins};
 use sluice_core::request::{RequestInfo, Verb};
 use sluice_core::runtime::{clock, ration::may_warn};
-use sluice_proxy::upstream::{CallOptions, Cluster, IdentityMode};
-
-const REVIEWS_PATH: &str = "/apis/authorization.k8s.io/v1/subjectaccessreviews";
+use sluice_kube::{Attributes, Client, Error, Limits};
+use sluice_proxy::upstream::{Cluster, IdentityMode};
 
 /// From the start of a review. It leaves the apiserver two seconds to learn of a revocation.
 const ALLOWED_FOR: Duration = Duration::from_secs(8);
@@ -82,33 +80,19 @@ impl Question {
         u32::try_from(bytes + 400).unwrap_or(u32::MAX)
     }
 
-    fn review(&self) -> Value {
+    fn action(&self) -> Attributes<'_> {
         let [group, version, resource, namespace, name, fields, labels] = &self.attributes;
-        let selector = |raw: &str| (!raw.is_empty()).then(|| json!({ "rawSelector": raw }));
-        let extra = self.user.extra.iter();
-        let extra: Map<_, _> = extra
-            .map(|(key, values)| (key.clone(), json!(values)))
-            .collect();
-        json!({
-            "apiVersion": "authorization.k8s.io/v1",
-            "kind": "SubjectAccessReview",
-            "spec": {
-                "user": self.user.name,
-                "uid": self.user.uid,
-                "groups": self.user.groups,
-                "extra": extra,
-                "resourceAttributes": {
-                    "verb": self.verb.as_str(),
-                    "group": group,
-                    "version": version,
-                    "resource": resource,
-                    "namespace": namespace,
-                    "name": name,
-                    "fieldSelector": selector(fields),
-                    "labelSelector": selector(labels),
-                },
-            },
-        })
+        Attributes {
+            verb: self.verb.as_str(),
+            group,
+            version,
+            resource,
+            namespace,
+            name,
+            field_selector: fields,
+            label_selector: labels,
+            ..Attributes::default()
+        }
     }
 }
 
@@ -217,18 +201,12 @@ impl Access {
 
     async fn review(&self, cluster: &Cluster, question: &Question, entry: &Entry) {
         let began = clock::now();
-        let body = question.review().to_string().into();
-        let allowed = match cluster
-            .call(REVIEWS_PATH, body, CallOptions::default())
-            .await
-        {
-            Ok((status, body)) if status.is_success() => {
-                let review: Value = serde_json::from_slice(&body).unwrap_or_default();
-                let says = |pointer| review.pointer(pointer) == Some(&Value::Bool(true));
-                Some(says("/status/allowed") && !says("/status/denied"))
-            }
-            Ok((status, _)) => {
-                if status == http::StatusCode::FORBIDDEN && may_warn() {
+        let client = Client::new(cluster, Limits::SMALL);
+        let allowed = match client.allows(&question.user, &question.action()).await {
+            Ok(is_allowed) => Some(is_allowed),
+            Err(Error::Malformed(_)) => Some(false),
+            Err(error) => {
+                if error.status() == Some(http::StatusCode::FORBIDDEN) && may_warn() {
                     tracing::warn!(
                         cluster = cluster.name(),
                         "the cache cannot authorize reads, so they are forwarded; bind system:auth-delegator to the gateway's user"
@@ -236,7 +214,6 @@ impl Access {
                 }
                 None
             }
-            Err(_) => None,
         };
         let mut results = entry.results.lock();
         if let Some(is_allowed) = allowed {

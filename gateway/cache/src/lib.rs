@@ -26,6 +26,8 @@ mod view;
 
 pub use barrier::{Metastore, PrefixChanges};
 pub use cache::Cache;
+#[doc(hidden)]
+pub use codec::fuzzing;
 pub use contents::Change;
 pub use object::Object;
 pub use serve::{Forwarding, Outcome};

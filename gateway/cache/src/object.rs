@@ -4,6 +4,8 @@ use std::hash::BuildHasher as _;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use sluice_objects::raw::Item;
+
 use crate::codec::Malformed;
 
 /// The struct, its allocations' rounding and its entry in the tree.
@@ -29,40 +31,27 @@ pub struct Object {
     fields: Box<str>,
 }
 
-/// What a decoder found in an object.
-pub(crate) struct Attributes<'a, L> {
-    pub(crate) namespace: &'a str,
-    pub(crate) name: &'a str,
-    pub(crate) resource_version: &'a str,
-    pub(crate) revision_at: usize,
-    pub(crate) labels: L,
-    pub(crate) fields: Vec<String>,
-}
-
 impl Object {
-    pub(crate) fn new<'a>(
-        bytes: &[u8],
-        found: Attributes<'a, impl Iterator<Item = (&'a str, &'a str)>>,
-    ) -> Result<Arc<Self>, Malformed> {
+    pub(crate) fn new(bytes: &[u8], found: &Item<'_>) -> Result<Arc<Self>, Malformed> {
         static SERIALS: AtomicU64 = AtomicU64::new(0);
         let mut labels = String::new();
-        for (key, value) in found.labels {
+        for (key, value) in &found.labels {
             if key.contains([',', '=']) || value.contains(',') {
                 return Err(Malformed::new("an object has an invalid label"));
             }
             let separator = if labels.is_empty() { "" } else { "," };
-            labels.extend([separator, key, "=", value]);
+            labels.extend([separator, &**key, "=", &**value]);
         }
         // A Secret's type is free text. Selectors that contain either character are forwarded.
         let fields = found.fields.iter().map(|it| it.replace('\0', "\u{1}"));
-        let key: Arc<str> = key(found.namespace, found.name).into();
+        let key: Arc<str> = key(&found.namespace, &found.name).into();
         Ok(Arc::new(Object {
             key_hash: foldhash::quality::FixedState::default().hash_one(&*key),
             name_at: key.len() - found.name.len(),
             key,
             serial: SERIALS.fetch_add(1, Ordering::Relaxed),
             bytes: bytes.into(),
-            revision_at: found.revision_at,
+            revision_at: found.resource_version_at,
             revision: parse_revision(found.resource_version)?,
             labels: labels.into(),
             fields: fields.collect::<Vec<_>>().join("\0").into(),

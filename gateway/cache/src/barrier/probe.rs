@@ -150,7 +150,6 @@ impl Prober {
                     contents.advance(revision);
                     return Some(());
                 }
-                Event::Error(..) => return None,
             }
         }
     }

@@ -1,6 +1,8 @@
-//! Reads the apiserver's lists and events, and wraps raw objects into responses of the same form.
+//! Turns the apiserver's items and events into cached objects, and wraps those into responses of
+//! the same form. The readers are in `sluice_objects::raw`.
 
 mod fields;
+pub mod fuzzing;
 mod json;
 mod protobuf;
 
@@ -9,63 +11,16 @@ pub(crate) mod tests;
 
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
-use http::HeaderValue;
+use bytes::Bytes;
+use sluice_objects::raw::{self, Field};
 
-use crate::object::Object;
+use crate::object::{Object, parse_revision};
 
-pub(crate) use fields::{Field, NODE_NAME};
+pub(crate) use fields::NODE_NAME;
+pub(crate) use raw::Encoding;
 
 /// The annotation of the bookmark that ends a streaming list.
 pub(crate) const INITIAL_EVENTS_END: &str = "k8s.io/initial-events-end";
-
-/// The limit of client-go for one event.
-const EVENT_BYTES_MAX: usize = 16 << 20;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Encoding {
-    Json,
-    Protobuf,
-}
-
-impl Encoding {
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Encoding::Json => "json",
-            Encoding::Protobuf => "protobuf",
-        }
-    }
-
-    pub(crate) fn media_type(self) -> &'static str {
-        match self {
-            Encoding::Json => "application/json",
-            Encoding::Protobuf => sluice_objects::protobuf::MEDIA_TYPE,
-        }
-    }
-
-    pub(crate) fn content_type(self, is_watch: bool) -> HeaderValue {
-        HeaderValue::from_static(match (self, is_watch) {
-            (Encoding::Protobuf, true) => "application/vnd.kubernetes.protobuf;stream=watch",
-            _ => self.media_type(),
-        })
-    }
-
-    /// The encoding of a response with this `Content-Type`.
-    pub(crate) fn of(content_type: &HeaderValue) -> Option<Self> {
-        let media_type = content_type.to_str().ok()?.split(';').next()?;
-        [Encoding::Json, Encoding::Protobuf]
-            .into_iter()
-            .find(|it| it.media_type() == media_type)
-    }
-
-    /// Splits a list into its items, without looking into them.
-    pub(crate) fn decode_list(self, body: Bytes) -> Result<List, Malformed> {
-        match self {
-            Encoding::Json => json::decode_list(&body),
-            Encoding::Protobuf => protobuf::decode_list(body),
-        }
-    }
-}
 
 /// A response that the cache cannot use.
 #[derive(Debug, thiserror::Error)]
@@ -78,6 +33,12 @@ impl Malformed {
     }
 }
 
+impl From<raw::Malformed> for Malformed {
+    fn from(error: raw::Malformed) -> Self {
+        Malformed::new(error)
+    }
+}
+
 /// One page of an upstream list.
 pub(crate) struct List {
     pub(crate) kind: String,
@@ -86,6 +47,20 @@ pub(crate) struct List {
     pub(crate) revision: u64,
     pub(crate) continue_token: String,
     pub(crate) items: Vec<Bytes>,
+}
+
+impl TryFrom<raw::List> for List {
+    type Error = Malformed;
+
+    fn try_from(list: raw::List) -> Result<Self, Malformed> {
+        Ok(List {
+            revision: parse_revision(&list.resource_version)?,
+            kind: list.kind,
+            is_custom: list.is_custom,
+            continue_token: list.continue_token,
+            items: list.items,
+        })
+    }
 }
 
 /// The metadata of a list that the cache serves.
@@ -101,8 +76,6 @@ pub(crate) enum Event {
     Put(Arc<Object>),
     Deleted(Arc<Object>),
     Bookmark(u64),
-    /// The code and message of a `Status`.
-    Error(i32, String),
 }
 
 /// The form of one kind in one encoding.
@@ -146,22 +119,19 @@ impl Codec {
     }
 
     pub(crate) fn decode_item(&self, item: &[u8]) -> Result<Arc<Object>, Malformed> {
-        match self.encoding {
-            Encoding::Json => json::decode_item(self, item),
-            Encoding::Protobuf => protobuf::decode_item(self, item),
-        }
+        Object::new(item, &raw::item(self.encoding, item, self.fields)?)
     }
 
-    /// Takes the first event off `buffer`, if all of it has arrived.
-    pub(crate) fn decode_event(&self, buffer: &mut BytesMut) -> Result<Option<Event>, Malformed> {
-        let event = match self.encoding {
-            Encoding::Json => json::decode_event(self, buffer)?,
-            Encoding::Protobuf => protobuf::decode_event(self, buffer)?,
+    pub(crate) fn decode_event(&self, event: &raw::Event) -> Result<Event, Malformed> {
+        let decode = |object: &[u8]| match self.encoding {
+            Encoding::Json => self.decode_item(&json::item_of(self, object)?),
+            Encoding::Protobuf => self.decode_item(object),
         };
-        if event.is_none() && buffer.len() > EVENT_BYTES_MAX {
-            return Err(Malformed::new("a watch event is larger than 16 MiB"));
-        }
-        Ok(event)
+        Ok(match event {
+            raw::Event::Added(object) | raw::Event::Modified(object) => Event::Put(decode(object)?),
+            raw::Event::Deleted(object) => Event::Deleted(decode(object)?),
+            raw::Event::Bookmark(version) => Event::Bookmark(parse_revision(version)?),
+        })
     }
 
     /// The bytes before and after the items of a list. `item_bytes` sums [`Codec::item_len`].

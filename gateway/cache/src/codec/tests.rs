@@ -1,6 +1,7 @@
 //! Events survive a round trip through each encoding, in any chunking.
 
 use serde_json::{Value, json};
+use sluice_kube::Framer;
 
 use super::*;
 
@@ -48,10 +49,13 @@ fn events_round_trip_byte_by_byte() {
         codec.write_event(&mut stream, "ADDED", &object.bytes);
         codec.write_deleted(&mut stream, &object, 1000);
         codec.write_bookmark(&mut stream, 1001, true);
-        let (mut buffer, mut events) = (BytesMut::new(), Vec::new());
+        let (mut framer, mut events) = (Framer::new(encoding, 1000), Vec::new());
         for byte in stream {
-            buffer.extend_from_slice(&[byte]);
-            events.extend(codec.decode_event(&mut buffer).unwrap());
+            framer.push(vec![byte].into());
+            if let Some(frame) = framer.pop().unwrap() {
+                let event = raw::event(encoding, &frame).unwrap().unwrap();
+                events.push(codec.decode_event(&event).unwrap());
+            }
         }
         let [
             Event::Put(put),

@@ -147,7 +147,6 @@ impl Contents {
                 self.advance(revision);
                 return Ok(());
             }
-            Event::Error(_, message) => return Err(Malformed::new(message)),
         };
         let revision = object.resource_version();
         let mut wakeups = Wakeups::default();

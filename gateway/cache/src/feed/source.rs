@@ -4,19 +4,19 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use http::HeaderValue;
 use http::header::WARNING;
-use http::{HeaderValue, StatusCode};
-use http_body_util::BodyExt as _;
-use serde::Deserialize;
-use sluice_core::body::BodyError;
-use sluice_proxy::upstream::{Cluster, OwnResponse};
+use sluice_kube::{ApiResource, Client, Collection, Error, Limits, Resource, Watch};
+use sluice_proxy::upstream::Cluster;
 
 use crate::codec::{Codec, Encoding, Event, List, Malformed};
 use crate::settings::qualified;
 
-/// For a watch's response headers.
-const WATCH_START_TIMEOUT: Duration = Duration::from_secs(5);
+/// The time for a watch's response headers, and the limit of client-go for one event.
+const WATCH: Limits = Limits {
+    timeout: Duration::from_secs(5),
+    bytes: 16 << 20,
+};
 
 /// The apiserver's own limit for a list.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -31,7 +31,7 @@ const PAGE_ITEMS_MAX: usize = 5000;
 /// Well above a page whose objects are much larger than those before.
 const PAGE_BYTES_MAX: usize = 512 << 20;
 
-/// For discovery documents, probes and errors.
+/// For discovery documents and probes.
 const SMALL_BYTES_MAX: usize = 4 << 20;
 
 /// Identifies a feed.
@@ -55,9 +55,9 @@ impl FeedKey {
         }
     }
 
-    fn api_path(&self) -> String {
-        let root = if self.group.is_empty() { "api" } else { "apis" };
-        format!("/{root}/{}", self.api_version())
+    fn collection(&self, namespace: &str) -> Collection {
+        let resource = Resource::new(&self.group, &self.version, &self.resource);
+        Collection::new(resource.collection(namespace), self.encoding)
     }
 
     /// Events share resource versions when they expire, and their watches send no bookmarks.
@@ -77,32 +77,29 @@ pub(crate) enum SourceError {
     #[error("the resource version has expired")]
     Expired,
     #[error("the apiserver returned {0}")]
-    Rejected(i32),
+    Rejected(u16),
     #[error("{0}")]
     Malformed(#[from] Malformed),
 }
 
-impl SourceError {
-    fn of_code(code: i32) -> Self {
-        match code {
-            403 => SourceError::Forbidden,
-            404 => SourceError::NotFound,
-            410 => SourceError::Expired,
-            502..=504 => SourceError::Unreachable(format!("the apiserver returned {code}")),
-            code => SourceError::Rejected(code),
+impl From<Error> for SourceError {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::Status { code, .. } => match code.as_u16() {
+                403 => SourceError::Forbidden,
+                404 => SourceError::NotFound,
+                410 => SourceError::Expired,
+                code @ 502..=504 => {
+                    SourceError::Unreachable(format!("the apiserver returned {code}"))
+                }
+                code => SourceError::Rejected(code),
+            },
+            Error::Timeout(_) | Error::Unreachable(_) => {
+                SourceError::Unreachable(error.to_string())
+            }
+            error => Malformed::new(error).into(),
         }
     }
-
-    fn unreachable(error: impl ToString) -> Self {
-        SourceError::Unreachable(error.to_string())
-    }
-}
-
-#[derive(Deserialize)]
-pub(super) struct Discovered {
-    name: String,
-    pub(super) kind: String,
-    pub(super) namespaced: bool,
 }
 
 /// One feed's resource at one apiserver.
@@ -114,57 +111,15 @@ pub(crate) struct Source<'a> {
 }
 
 impl<'a> Source<'a> {
-    async fn open(
-        self,
-        path: &str,
-        encoding: Encoding,
-        timeout: Duration,
-    ) -> Result<OwnResponse, SourceError> {
-        let response = self
-            .cluster
-            .open_at(self.endpoint, path, encoding.media_type(), timeout);
-        let response = response.await.map_err(SourceError::unreachable)?;
-        match response.status {
-            StatusCode::OK => Ok(response),
-            status => Err(SourceError::of_code(status.as_u16().into())),
-        }
-    }
-
-    /// The body and the `Warning` headers.
-    async fn read(
-        self,
-        path: &str,
-        encoding: Encoding,
-        timeout: Duration,
-        bytes_max: usize,
-    ) -> Result<(Bytes, Vec<HeaderValue>), SourceError> {
-        let reading = async {
-            let mut response = self.open(path, encoding, timeout).await?;
-            let warnings = response.headers.get_all(WARNING).iter().cloned().collect();
-            match std::mem::take(&mut response.body)
-                .collect_up_to(bytes_max)
-                .await
-            {
-                Ok(body) => Ok((body, warnings)),
-                Err(BodyError::Cut(_)) => Err(Malformed::new("a response is too large").into()),
-                Err(error) => Err(SourceError::unreachable(error)),
-            }
+    pub(super) async fn discover(self) -> Result<ApiResource, SourceError> {
+        let limits = Limits {
+            timeout: PAGE_TIMEOUT,
+            bytes: SMALL_BYTES_MAX,
         };
-        let read = tokio::time::timeout(timeout, reading).await;
-        read.map_err(|_| SourceError::unreachable(format!("no response within {timeout:?}")))?
-    }
-
-    pub(super) async fn discover(self) -> Result<Discovered, SourceError> {
-        #[derive(Deserialize)]
-        struct Document {
-            resources: Vec<Discovered>,
-        }
-        let path = self.key.api_path();
-        let (body, _) = self
-            .read(&path, Encoding::Json, PAGE_TIMEOUT, SMALL_BYTES_MAX)
-            .await?;
-        let document: Document = serde_json::from_slice(&body).map_err(Malformed::new)?;
-        let mut resources = document.resources.into_iter();
+        let transport = self.cluster.at(self.endpoint);
+        let resources =
+            Client::new(&transport, limits).resources(&self.key.group, &self.key.version);
+        let mut resources = resources.await?.into_iter();
         resources
             .find(|it| it.name == self.key.resource)
             .ok_or(SourceError::NotFound)
@@ -177,26 +132,22 @@ impl<'a> Source<'a> {
         timeout: Duration,
     ) -> Result<u64, SourceError> {
         // Without a namespace the apiserver would scan the resource.
-        let scope = if is_namespaced {
-            "/namespaces/default"
-        } else {
-            ""
-        };
-        let (api, resource) = (self.key.api_path(), &self.key.resource);
-        let path =
-            format!("{api}{scope}/{resource}?fieldSelector=metadata.name%3Dsluice-cache-probe");
-        let (body, _) = self
-            .read(&path, self.key.encoding, timeout, SMALL_BYTES_MAX)
-            .await?;
-        Ok(self.key.encoding.decode_list(body)?.revision)
+        let namespace = if is_namespaced { "default" } else { "" };
+        let absent = (self.key.collection(namespace)).fields("metadata.name=sluice-cache-probe");
+        let (transport, bytes) = (self.cluster.at(self.endpoint), SMALL_BYTES_MAX);
+        let client = Client::new(&transport, Limits { timeout, bytes });
+        Ok(List::try_from(client.list(&absent).await?.list)?.revision)
     }
 
     /// A list of all objects, now or at an `exact` revision.
     pub(super) fn pages(self, exact: Option<u64>) -> Pages<'a> {
-        let version = exact.map(|it| format!("&resourceVersionMatch=Exact&resourceVersion={it}"));
+        let pages = sluice_kube::Pages::new(self.key.collection(""));
         Pages {
             source: self,
-            query: Some(version.unwrap_or_default()),
+            pages: match exact {
+                Some(revision) => pages.at_version(revision),
+                None => pages,
+            },
             limit: FIRST_PAGE_ITEMS,
             bytes_read: 0,
             warnings: Vec::new(),
@@ -209,24 +160,19 @@ impl<'a> Source<'a> {
         after: u64,
         seconds: u64,
     ) -> Result<Events, SourceError> {
-        let (api, resource) = (self.key.api_path(), &self.key.resource);
-        let path = format!(
-            "{api}/{resource}?watch=true&allowWatchBookmarks=true&resourceVersion={after}&timeoutSeconds={seconds}"
-        );
+        let (all, after) = (self.key.collection(""), after.to_string());
+        let transport = self.cluster.at(self.endpoint);
+        let watch = Client::new(&transport, WATCH).watch(&all, &after, seconds);
         Ok(Events {
-            response: self
-                .open(&path, codec.encoding, WATCH_START_TIMEOUT)
-                .await?,
+            watch: Box::pin(watch).await?,
             codec: Arc::clone(codec),
-            buffer: BytesMut::new(),
         })
     }
 }
 
 pub(super) struct Pages<'a> {
     source: Source<'a>,
-    /// The next page's parameters; `None` after the last page.
-    query: Option<String>,
+    pages: sluice_kube::Pages,
     limit: usize,
     bytes_read: usize,
     pub(super) warnings: Vec<HeaderValue>,
@@ -234,31 +180,22 @@ pub(super) struct Pages<'a> {
 
 impl Pages<'_> {
     pub(super) async fn next(&mut self) -> Result<Option<List>, SourceError> {
-        let Some(query) = self.query.take() else {
+        let limits = Limits {
+            timeout: PAGE_TIMEOUT,
+            bytes: PAGE_BYTES_MAX,
+        };
+        let transport = self.source.cluster.at(self.source.endpoint);
+        let client = Client::new(&transport, limits);
+        let Some(page) = Box::pin(self.pages.next(client, self.limit)).await? else {
             return Ok(None);
         };
-        let FeedKey {
-            resource, encoding, ..
-        } = self.source.key;
-        let path = format!(
-            "{}/{resource}?limit={}{query}",
-            self.source.key.api_path(),
-            self.limit
-        );
-        let (body, warnings) = self
-            .source
-            .read(&path, *encoding, PAGE_TIMEOUT, PAGE_BYTES_MAX)
-            .await?;
-        let (bytes, encoding) = (body.len(), *encoding);
-        let list = blocking(move || encoding.decode_list(body)).await?;
-        self.warnings = warnings;
-        self.bytes_read += bytes;
+        self.warnings = page.headers.get_all(WARNING).iter().cloned().collect();
+        self.bytes_read += page.bytes;
         let page_bytes =
             (self.bytes_read / PAGE_SHARE).clamp(*PAGE_BYTES.start(), *PAGE_BYTES.end());
-        self.limit = (page_bytes * list.items.len() / bytes.max(1)).clamp(10, PAGE_ITEMS_MAX);
-        self.query =
-            (!list.continue_token.is_empty()).then(|| format!("&continue={}", list.continue_token));
-        Ok(Some(list))
+        let items = page_bytes * page.list.items.len() / page.bytes.max(1);
+        self.limit = items.clamp(10, PAGE_ITEMS_MAX);
+        Ok(Some(page.list.try_into()?))
     }
 }
 
@@ -273,26 +210,14 @@ pub(super) async fn blocking<T: Send + 'static>(
 
 /// An open upstream watch.
 pub(crate) struct Events {
-    response: OwnResponse,
+    watch: Watch,
     codec: Arc<Codec>,
-    buffer: BytesMut,
 }
 
 impl Events {
-    /// The next event, never [`Event::Error`]; `None` at the end. Safe to cancel.
+    /// The next event; `None` at the end. Safe to cancel.
     pub(crate) async fn next(&mut self) -> Result<Option<Event>, SourceError> {
-        loop {
-            match self.codec.decode_event(&mut self.buffer)? {
-                Some(Event::Error(code, _)) => return Err(SourceError::of_code(code)),
-                Some(event) => return Ok(Some(event)),
-                None => {}
-            }
-            let Some(frame) = self.response.body.frame().await else {
-                return Ok(None);
-            };
-            if let Some(data) = frame.map_err(SourceError::unreachable)?.data_ref() {
-                self.buffer.extend_from_slice(data);
-            }
-        }
+        let event = self.watch.next().await?;
+        Ok(event.map(|it| self.codec.decode_event(&it)).transpose()?)
     }
 }

@@ -150,6 +150,13 @@ struct Untrusted {
     file: PathBuf,
 }
 
+/// Whether a handshake with a [`client_config`] failed because no configured CA signed the server's
+/// certificate.
+#[must_use]
+pub fn is_untrusted(error: &Error) -> bool {
+    matches!(error, Error::Other(OtherError(cause)) if cause.is::<Untrusted>())
+}
+
 impl Verifier {
     fn name_file(&self, error: Error) -> Error {
         // `Other` is how a self-signed CA certificate that is not in the file fails.

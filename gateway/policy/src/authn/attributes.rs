@@ -3,7 +3,7 @@
 //! The fields are those of a `SubjectAccessReview`. It knows neither who asks nor the answer.
 
 use http::StatusCode;
-use serde_json::{Value, json};
+use serde_json::json;
 use sluice_core::request::RequestInfo;
 use sluice_core::status::{Refusal, Stage};
 
@@ -40,27 +40,20 @@ impl Attributes {
         }
     }
 
-    /// The member of a review's `spec` that says it: name and value.
-    pub(super) fn member(&self) -> (&'static str, Value) {
-        if let Some(path) = &self.path {
-            return (
-                "nonResourceAttributes",
-                json!({"verb": self.verb, "path": path}),
-            );
+    /// The same attributes, for a review.
+    pub(super) fn borrowed(&self) -> sluice_kube::Attributes<'_> {
+        sluice_kube::Attributes {
+            verb: &self.verb,
+            path: self.path.as_deref(),
+            group: &self.group,
+            version: &self.version,
+            resource: &self.resource,
+            subresource: &self.subresource,
+            namespace: &self.namespace,
+            name: &self.name,
+            field_selector: &self.field_selector,
+            label_selector: &self.label_selector,
         }
-        let selector = |raw: &str| (!raw.is_empty()).then(|| json!({ "rawSelector": raw }));
-        let value = json!({
-            "verb": self.verb,
-            "group": self.group,
-            "version": self.version,
-            "resource": self.resource,
-            "subresource": self.subresource,
-            "namespace": self.namespace,
-            "name": self.name,
-            "fieldSelector": selector(&self.field_selector),
-            "labelSelector": selector(&self.label_selector),
-        });
-        ("resourceAttributes", value)
     }
 
     /// Of all its texts.

@@ -3,12 +3,11 @@
 use std::pin::Pin;
 
 use bytes::Bytes;
-use serde_json::{Map, Value, json};
+use serde_json::Value;
 use sluice_core::identity::UserInfo;
+use sluice_kube::{SUBJECT_ACCESS_REVIEWS, subject_access_review};
 
 use super::attributes::Attributes;
-
-const ACCESS_PATH: &str = "/apis/authorization.k8s.io/v1/subjectaccessreviews";
 
 /// Nobody could be asked: an outage, never a verdict.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -60,20 +59,8 @@ pub(super) async fn access(
     user: &UserInfo,
     what: &Attributes,
 ) -> Result<Value, ReviewerOutage> {
-    let (member, what) = what.member();
-    let extra = user.extra.iter().map(|(k, v)| (k.clone(), json!(v)));
-    let review = json!({
-        "apiVersion": "authorization.k8s.io/v1",
-        "kind": "SubjectAccessReview",
-        "spec": {
-            "user": user.name,
-            "uid": user.uid,
-            "groups": user.groups,
-            "extra": extra.collect::<Map<_, _>>(),
-            member: what,
-        },
-    });
-    ask(reviewer, ACCESS_PATH, &review).await
+    let review = subject_access_review(user, &what.borrowed());
+    ask(reviewer, SUBJECT_ACCESS_REVIEWS, &review).await
 }
 
 /// Whether the `status` of a `SubjectAccessReview` is a plain no, and not an authorizer's failure.

@@ -1,13 +1,13 @@
-//! Finds where one event of a watch ends and the next begins, so that a watch whose upstream
-//! breaks can end between two.
+//! Holds back the unfinished last event of a watch, so that a watch whose upstream breaks can end
+//! between two events.
 //!
-//! The last, unfinished event is held back until it is whole; whole ones pass without a copy.
-//! JSON events end with a newline, protobuf ones are led by their length in four bytes. Bound:
-//! [`HELD_MAX`]; a larger event passes as it comes, and a break in the middle of it is a reset.
+//! Complete events pass without a copy. An event larger than [`HELD_MAX`] passes as it arrives, and
+//! a break in the middle of it resets the stream.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use sluice_kube::{Encoding, EventBoundaries};
 
 /// Bytes of an unfinished event that wait for its end: the largest object etcd takes, in JSON.
 const HELD_MAX: usize = 3 * 1024 * 1024;
@@ -26,32 +26,28 @@ pub(super) enum Framing {
 /// Cuts a stream of chunks between events.
 #[derive(Debug)]
 pub(super) struct Framer {
-    framing: Framing,
+    /// `None` for an opaque stream.
+    boundaries: Option<EventBoundaries>,
     ready: VecDeque<Bytes>,
     held: VecDeque<Bytes>,
     held_bytes: usize,
     /// Part of the current event has been handed on.
     is_torn: bool,
-    length: Length,
-}
-
-/// Where in a length-led event the stream is.
-#[derive(Debug, Default)]
-struct Length {
-    prefix: [u8; 4],
-    prefix_seen: usize,
-    content_left: usize,
 }
 
 impl Framer {
     pub(super) fn new(framing: Framing) -> Self {
+        let encoding = match framing {
+            Framing::Lines => Some(Encoding::Json),
+            Framing::Lengths => Some(Encoding::Protobuf),
+            Framing::Opaque => None,
+        };
         Framer {
-            framing,
+            boundaries: encoding.map(EventBoundaries::new),
             ready: VecDeque::new(),
             held: VecDeque::new(),
             held_bytes: 0,
             is_torn: framing == Framing::Opaque,
-            length: Length::default(),
         }
     }
 
@@ -70,17 +66,11 @@ impl Framer {
         if chunk.is_empty() {
             return;
         }
-        let whole = match self.framing {
-            Framing::Opaque => {
-                self.ready.push_back(chunk);
-                return;
-            }
-            Framing::Lines => chunk
-                .iter()
-                .rposition(|&b| b == b'\n')
-                .map_or(0, |at| at + 1),
-            Framing::Lengths => self.length.walk(&chunk),
+        let Some(boundaries) = &mut self.boundaries else {
+            self.ready.push_back(chunk);
+            return;
         };
+        let whole = boundaries.last_end(&chunk);
         if whole > 0 {
             self.release();
             self.is_torn = false;
@@ -105,35 +95,6 @@ impl Framer {
     pub(super) fn release(&mut self) {
         self.held_bytes = 0;
         self.ready.append(&mut self.held);
-    }
-}
-
-impl Length {
-    /// Bytes of `chunk` up to the end of the last event that ends in it.
-    fn walk(&mut self, chunk: &[u8]) -> usize {
-        let (mut at, mut whole) = (0, 0);
-        while let Some(rest) = chunk.get(at..).filter(|rest| !rest.is_empty()) {
-            if self.prefix_seen < self.prefix.len() {
-                let wanted = self.prefix.iter_mut().skip(self.prefix_seen);
-                let taken = wanted.zip(rest).map(|(to, &from)| *to = from).count();
-                self.prefix_seen += taken;
-                at += taken;
-                if self.prefix_seen < self.prefix.len() {
-                    break;
-                }
-                let length = u32::from_be_bytes(self.prefix);
-                self.content_left = usize::try_from(length).unwrap_or(usize::MAX);
-            } else {
-                let taken = rest.len().min(self.content_left);
-                self.content_left -= taken;
-                at += taken;
-            }
-            if self.content_left == 0 {
-                self.prefix_seen = 0;
-                whole = at;
-            }
-        }
-        whole
     }
 }
 

@@ -7,11 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::stream::{FuturesUnordered, StreamExt as _};
+use futures_util::stream::{self, FuturesUnordered, StreamExt as _};
 use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, USER_AGENT, VIA};
 use http::uri::PathAndQuery;
-use http::{HeaderMap, HeaderValue, Method, StatusCode};
-use sluice_core::body::Body;
+use http::{HeaderMap, HeaderValue, Method, Request, StatusCode};
+use http_body_util::StreamBody;
+use sluice_core::body::{Body, BodyError};
 use sluice_core::net::via;
 use sluice_core::runtime::clock;
 
@@ -100,26 +101,6 @@ impl Cluster {
         self.ask(path, None, options).await
     }
 
-    /// Gets `path` with the gateway's own credential, within `timeout`.
-    pub(super) async fn get(
-        &self,
-        path: &str,
-        timeout: Duration,
-    ) -> Result<(StatusCode, Bytes), CallError> {
-        let options = CallOptions {
-            timeout,
-            ..CallOptions::default()
-        };
-        self.ask(path, None, options).await
-    }
-
-    /// Opens a stream at `path` with the gateway's own credential. `timeout` is for the response
-    /// headers only.
-    pub(super) async fn open(&self, path: &str, timeout: Duration) -> Result<Opened, CallError> {
-        self.within(timeout, &Call::streaming(path, ACCEPT_JSON)?)
-            .await
-    }
-
     async fn ask(
         &self,
         path: &str,
@@ -129,7 +110,7 @@ impl Cluster {
         let call = Call {
             path: parse(path)?,
             json,
-            accept: ACCEPT_JSON,
+            headers: accepting(ACCEPT_JSON),
             reading: Reading::UpTo(options.answer_max),
         };
         let opened = self.within(options.timeout, &call).await?;
@@ -139,7 +120,7 @@ impl Cluster {
         Ok((opened.status, body))
     }
 
-    async fn within(&self, timeout: Duration, call: &Call) -> Result<Opened, CallError> {
+    pub(super) async fn within(&self, timeout: Duration, call: &Call) -> Result<Opened, CallError> {
         let calling = self.call_somewhere(call, timeout / ATTEMPTS_MAX);
         match tokio::time::timeout(timeout, calling).await {
             Ok(response) => response,
@@ -189,11 +170,16 @@ fn parse(path: &str) -> Result<PathAndQuery, CallError> {
     PathAndQuery::try_from(path).map_err(|_| CallError::Path(path.to_owned()))
 }
 
+fn accepting(media_types: &'static str) -> HeaderMap {
+    HeaderMap::from_iter([(ACCEPT, HeaderValue::from_static(media_types))])
+}
+
 /// The request of a call.
 pub(super) struct Call {
     path: PathAndQuery,
     json: Option<Bytes>,
-    accept: &'static str,
+    /// They override the gateway's own.
+    headers: HeaderMap,
     reading: Reading,
 }
 
@@ -202,15 +188,27 @@ impl Call {
         Ok(Call {
             path: parse(path)?,
             json: None,
-            accept,
+            headers: accepting(accept),
             reading: Reading::AsItComes,
         })
+    }
+
+    /// A GET, or the POST of a review.
+    pub(super) fn of_request(request: Request<Bytes>, reading: Reading) -> Self {
+        let (parts, body) = request.into_parts();
+        let path = parts.uri.path_and_query().cloned();
+        Call {
+            path: path.unwrap_or_else(|| PathAndQuery::from_static("/")),
+            json: (parts.method == Method::POST).then_some(body),
+            headers: parts.headers,
+            reading,
+        }
     }
 }
 
 /// How a call's response body is read.
 #[derive(Clone, Copy)]
-enum Reading {
+pub(super) enum Reading {
     /// Buffered, up to this many bytes.
     UpTo(usize),
     /// Streamed by the caller.
@@ -257,7 +255,7 @@ impl View {
             None => (Method::GET, SendBody::Empty),
         };
         let mut headers = self.own_headers();
-        headers.insert(ACCEPT, HeaderValue::from_static(call.accept));
+        headers.extend(call.headers.clone());
         if call.json.is_some() {
             headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         }
@@ -276,8 +274,14 @@ impl View {
         let (parts, body) = response.into_parts();
         let mut body = Body::boxed(body);
         if let Reading::UpTo(limit) = call.reading {
-            let whole = body.collect_up_to(limit).await;
-            body = Body::from(whole.map_err(|error| (Outcome::Neutral, error.to_string()))?);
+            body = match body.collect_up_to(limit).await {
+                Ok(whole) => Body::from(whole),
+                // Not retried, because it would be as large at any endpoint. The reader gets the error.
+                Err(error @ BodyError::Cut(_)) => {
+                    Body::boxed(StreamBody::new(stream::iter([Err(error)])))
+                }
+                Err(error) => return Err((Outcome::Neutral, error.to_string())),
+            };
         }
         Ok(Opened {
             status: parts.status,

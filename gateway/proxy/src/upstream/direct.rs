@@ -8,13 +8,14 @@ use bytes::Bytes;
 use http::uri::PathAndQuery;
 use http::{Request, Response};
 use sluice_core::body::Body;
+use sluice_kube::{Error, ResponseFuture, SendOptions, Transport};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::call::{CallError, CallOptions};
 use super::cluster::Cluster;
 use super::endpoint::Endpoint;
 use super::pool::http2::Http2;
-use super::pool::send::SendBody;
+use super::pool::send::{SendBody, SendFailure};
 use super::view::View;
 
 /// See the module. It keeps the credential that it was opened with, and closes when dropped.
@@ -57,6 +58,19 @@ impl Direct {
         request: Request<Bytes>,
         options: CallOptions,
     ) -> Result<Response<Bytes>, CallError> {
+        let exchange = async {
+            let response = self.open(request).await;
+            let (parts, body) = response.map_err(|it| it.to_string())?.into_parts();
+            let body = body.collect_up_to(options.answer_max).await;
+            let body = body.map_err(|it| it.to_string())?;
+            Ok(Response::from_parts(parts, body))
+        };
+        let timed = tokio::time::timeout(options.timeout, exchange).await;
+        let result = timed.map_err(|_| CallError::Timeout(options.timeout))?;
+        result.map_err(CallError::Unavailable)
+    }
+
+    async fn open(&self, request: Request<Bytes>) -> Result<Response<Body>, SendFailure> {
         let (parts, body) = request.into_parts();
         let mut headers = self.view.own_headers();
         headers.extend(parts.headers);
@@ -68,15 +82,15 @@ impl Direct {
         };
         let address = &self.endpoint.address;
         let request = address.request(parts.method, path, headers, body);
-        let exchange = async {
-            let response = self.sender.send(request).await;
-            let (parts, body) = response.map_err(|it| it.to_string())?.into_parts();
-            let body = Body::boxed(body).collect_up_to(options.answer_max).await;
-            let body = body.map_err(|it| it.to_string())?;
-            Ok(Response::from_parts(parts, body))
-        };
-        let timed = tokio::time::timeout(options.timeout, exchange).await;
-        let result = timed.map_err(|_| CallError::Timeout(options.timeout))?;
-        result.map_err(CallError::Unavailable)
+        Ok(self.sender.send(request).await?.map(Body::boxed))
+    }
+}
+
+impl Transport for Direct {
+    fn request(&self, request: Request<Bytes>, _: SendOptions) -> ResponseFuture<'_> {
+        Box::pin(async move {
+            let response = self.open(request).await;
+            response.map_err(|failure| Error::Unreachable(failure.to_string()))
+        })
     }
 }

@@ -17,6 +17,7 @@ mod own;
 mod pool;
 mod retry_budget;
 mod spec;
+mod transport;
 mod view;
 
 pub use balance::drain::EndpointUse;
@@ -25,6 +26,7 @@ pub use cluster::{Cluster, ClusterCounters};
 pub use direct::Direct;
 pub use discover::PUBLISHED_BY;
 pub use endpoint::{EndpointView, GateView};
+pub use health::failure::ProbeFailure;
 pub use health::peer::{APISERVERS_ONLY, Access};
 pub use health::probe::ProbeState;
 pub use own::OwnResponse;
@@ -34,6 +36,7 @@ pub use spec::{
     HealthSpec, IdentityMode, PingSpec, SubsetMembers, SubsetSpec, TimeoutSpec, UpstreamError,
     UpstreamTlsSpec,
 };
+pub use transport::AtEndpoint;
 
 pub(crate) use balance::criteria::PickCriteria;
 pub(crate) use balance::pick::Tried;

@@ -9,7 +9,7 @@ use sluice_core::runtime::clock;
 
 use super::balance::criteria::PickCriteria;
 use super::balance::pick::Tried;
-use super::call::{Call, CallError};
+use super::call::{Call, CallError, Opened};
 use super::cluster::Cluster;
 use super::endpoint::{LoadClass, Ticket};
 use super::pool::Lease;
@@ -66,20 +66,29 @@ impl Cluster {
         accept: &'static str,
         timeout: Duration,
     ) -> Result<OwnResponse, CallError> {
-        let view = self.view();
-        let found = view.endpoints().find(|it| &*it.id == endpoint);
-        let found =
-            found.ok_or_else(|| CallError::Unavailable(format!("{endpoint} was removed")))?;
-        let ticket = Ticket::new(Arc::clone(found), &PickCriteria::any(LoadClass::Long));
         let call = Call::streaming(path, accept)?;
-        let opened = tokio::time::timeout(timeout, view.attempt(ticket, &call)).await;
-        let opened = opened.map_err(|_| CallError::Timeout(timeout))?;
-        let opened = opened.map_err(CallError::Unavailable)?;
+        let opened = self.call_at(endpoint, &call, timeout).await?;
         Ok(OwnResponse {
             status: opened.status,
             headers: opened.headers,
             body: opened.body,
             _held: (opened.ticket, opened.lease),
         })
+    }
+
+    pub(super) async fn call_at(
+        &self,
+        endpoint: &str,
+        call: &Call,
+        timeout: Duration,
+    ) -> Result<Opened, CallError> {
+        let view = self.view();
+        let found = view.endpoints().find(|it| &*it.id == endpoint);
+        let found =
+            found.ok_or_else(|| CallError::Unavailable(format!("{endpoint} was removed")))?;
+        let ticket = Ticket::new(Arc::clone(found), &PickCriteria::any(LoadClass::Long));
+        let opened = tokio::time::timeout(timeout, view.attempt(ticket, call)).await;
+        let opened = opened.map_err(|_| CallError::Timeout(timeout))?;
+        opened.map_err(CallError::Unavailable)
     }
 }

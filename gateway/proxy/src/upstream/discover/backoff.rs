@@ -1,22 +1,22 @@
-//! How long to leave the cluster alone after a question that came to nothing. Pure.
+//! Exponential backoff with jitter between failed discovery requests.
 
 use std::time::Duration;
 
 /// The pause after the second failure in a row; each further one is twice as long.
 const FIRST: Duration = Duration::from_millis(250);
 
-/// The longest: as often as the slice was asked for before it was watched.
+/// The longest pause, which equals the default polling interval.
 const MAX: Duration = Duration::from_secs(5);
 
-/// Failures in a row.
+/// Counts consecutive failures.
 #[derive(Debug, Default)]
 pub(super) struct Backoff {
     failures: u32,
 }
 
 impl Backoff {
-    /// One more: how long to wait now. The first time not at all, since the next endpoint may well
-    /// answer; afterwards half of the time by chance, so that gateways do not come in step.
+    /// Records a failure and returns the pause. The first has none, since the next endpoint may
+    /// work. Half of each later pause is random, so that gateways do not retry together.
     pub(super) fn fail(&mut self, random: u64) -> Duration {
         let failures = self.failures;
         self.failures = failures.saturating_add(1);
@@ -27,7 +27,7 @@ impl Backoff {
         pause / 2 + pause / 2 * u32::try_from(random % 256).unwrap_or(0) / 255
     }
 
-    /// It has come to something.
+    /// Records a success.
     pub(super) fn reset(&mut self) {
         self.failures = 0;
     }
@@ -38,12 +38,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pauses_double_up_to_a_bound_and_begin_anew() {
+    fn pauses_double_up_to_a_limit_and_reset() {
         let mut backoff = Backoff::default();
         let ms = |pause: Duration| pause.as_millis();
         let longest: Vec<u128> = (0..8).map(|_| ms(backoff.fail(255))).collect();
         assert_eq!(longest, [0, 250, 500, 1_000, 2_000, 4_000, 5_000, 5_000]);
-        assert_eq!(ms(backoff.fail(0)), 2_500, "half of it is by chance");
+        assert_eq!(ms(backoff.fail(0)), 2_500, "half of it is random");
         for _ in 0..100 {
             backoff.fail(1);
         }

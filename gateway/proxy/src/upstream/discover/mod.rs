@@ -1,9 +1,11 @@
-//! Finds a cluster's endpoints while it runs: the addresses of a name, or what the cluster says of
-//! itself, which is watched (`reflect`). No answer, an empty one, or one that cannot be used changes
-//! nothing. Bound: [`FOUND_MAX`]. It decides what is found; moving the cluster over is the cluster's.
+//! Discovers a cluster's endpoints from DNS, or from the `kubernetes` EndpointSlice (`reflector`).
+//!
+//! A failed, empty or invalid result keeps the last known endpoints. At most [`ENDPOINTS_MAX`] are
+//! used. The cluster applies the result.
 
 mod backoff;
-mod reflect;
+mod error;
+mod reflector;
 mod slice;
 
 #[cfg(test)]
@@ -16,7 +18,8 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 
-use self::reflect::{Asking, Reflector};
+use self::error::DiscoveryError;
+use self::reflector::{Reflector, Timing};
 use super::cluster::Cluster;
 use super::endpoint::parse;
 use super::spec::{DiscoverySpec, EndpointSpec};
@@ -24,35 +27,35 @@ use super::spec::{DiscoverySpec, EndpointSpec};
 /// The label of the `kubernetes` EndpointSlice while it lists gateways instead of apiservers.
 pub const PUBLISHED_BY: (&str, &str) = ("endpointslice.kubernetes.io/managed-by", "sluice.io");
 
-/// As many as one request tells apart.
-const FOUND_MAX: usize = 64;
+/// The number of endpoints that a request can mark as tried.
+const ENDPOINTS_MAX: usize = 64;
 
-/// For one question.
-const ANSWER_IN: Duration = Duration::from_secs(5);
+/// For a DNS lookup or an API request.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// How long a cluster without discovery is left alone; a reload that brings one wakes it.
-const NOTHING_TO_DO: Duration = Duration::from_secs(3600);
+/// The pause of a cluster without discovery. A reload that enables discovery ends it.
+const IDLE_PAUSE: Duration = Duration::from_secs(3600);
 
-/// How long after a question without an answer the next one comes, if that is sooner.
-const AGAIN_AFTER: Duration = Duration::from_secs(2);
+/// The longest pause after a failed DNS lookup.
+const DNS_RETRY: Duration = Duration::from_secs(2);
 
-/// Who knows the endpoints; how often they are asked is another matter.
+/// Where endpoints come from, without the timing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Source {
-    Name(String),
+    Dns(String),
     Slice,
 }
 
 impl Source {
     pub(super) fn of(discovery: &DiscoverySpec) -> Source {
         match discovery {
-            DiscoverySpec::Dns { url, .. } => Source::Name(url.clone()),
+            DiscoverySpec::Dns { url, .. } => Source::Dns(url.clone()),
             DiscoverySpec::Kubernetes { .. } => Source::Slice,
         }
     }
 }
 
-/// Looks for endpoints until the cluster is gone.
+/// Runs until the cluster is dropped.
 pub(super) async fn discover(cluster: Weak<Cluster>, stop: CancellationToken) {
     let Some(changed) = cluster
         .upgrade()
@@ -67,7 +70,7 @@ pub(super) async fn discover(cluster: Weak<Cluster>, stop: CancellationToken) {
             tokio::time::sleep(pause).await;
         };
         tokio::select! {
-            biased; // the end comes first
+            biased; // stopping takes precedence
             () = stop.cancelled() => return,
             () = changed.notified() => reflector = Reflector::default(),
             () = step => {}
@@ -75,96 +78,89 @@ pub(super) async fn discover(cluster: Weak<Cluster>, stop: CancellationToken) {
     }
 }
 
-/// One step; how long to the next.
+/// Runs one step, and returns the pause before the next.
 async fn step(cluster: &Weak<Cluster>, reflector: &mut Reflector) -> Duration {
-    let Some(held) = cluster.upgrade() else {
-        return NOTHING_TO_DO; // about to be stopped
+    let Some(strong) = cluster.upgrade() else {
+        return IDLE_PAUSE; // the task is about to be stopped
     };
-    let discovery = held.view().spec.discovery.clone();
+    let discovery = strong.view().spec.discovery.clone();
     match discovery {
-        None => NOTHING_TO_DO,
+        None => IDLE_PAUSE,
         Some(DiscoverySpec::Dns { url, interval }) => {
-            let pause = by_name(held.clone(), url, interval).await;
-            let jitter = pause / 5 * u32::try_from(held.random() % 256).unwrap_or(0) / 256;
+            let pause = step_dns(strong.clone(), url, interval).await;
+            let jitter = pause / 5 * u32::try_from(strong.random() % 256).unwrap_or(0) / 256;
             pause - pause / 10 + jitter
         }
         Some(DiscoverySpec::Kubernetes {
             interval,
             watch_for,
         }) => {
-            drop(held);
-            let asking = Asking {
+            drop(strong);
+            let timing = Timing {
                 interval,
                 watch_for,
             };
-            reflector.step(cluster, asking).await
+            reflector.step(cluster, timing).await
         }
     }
 }
 
-async fn by_name(cluster: Arc<Cluster>, url: String, interval: Duration) -> Duration {
-    let taken = match resolve(&url).await {
-        Ok(found) => take(Arc::clone(&cluster), Source::Name(url), found).await,
+async fn step_dns(cluster: Arc<Cluster>, url: String, interval: Duration) -> Duration {
+    let applied = match resolve(&url).await {
+        Ok(found) => apply(Arc::clone(&cluster), Source::Dns(url), found).await,
         Err(reason) => Err(reason),
     };
     cluster
         .is_unresolved
-        .store(taken.is_err(), Ordering::Relaxed);
-    match taken {
+        .store(applied.is_err(), Ordering::Relaxed);
+    match applied {
         Ok(()) => interval,
         Err(reason) => {
             tracing::warn!(
-                reason,
+                reason = reason.to_string(),
                 "endpoint discovery failed; keeping the last known endpoints"
             );
-            interval.min(AGAIN_AFTER)
+            interval.min(DNS_RETRY)
         }
     }
 }
 
-/// Moves the cluster over to what `source` says.
-async fn take(
+/// Replaces the cluster's discovered endpoints. That reads files, so it runs on a blocking thread.
+async fn apply(
     cluster: Arc<Cluster>,
     source: Source,
     found: Vec<EndpointSpec>,
-) -> Result<(), String> {
-    let taking = tokio::task::spawn_blocking(move || {
-        let taken = cluster.found(&source, found);
-        taken.map_err(|error| error.to_string())
-    });
-    taking.await.map_err(|error| error.to_string())?
+) -> Result<(), DiscoveryError> {
+    Ok(tokio::task::spawn_blocking(move || cluster.found(&source, found)).await??)
 }
 
-async fn resolve(url: &str) -> Result<Vec<EndpointSpec>, String> {
-    let address = parse(url).map_err(|error| error.to_string())?;
-    let looking = tokio::net::lookup_host((address.host.as_str(), address.port));
-    let addresses = match tokio::time::timeout(ANSWER_IN, looking).await {
-        Ok(addresses) => addresses.map_err(|error| format!("{}: {error}", address.host))?,
-        Err(_) => {
-            return Err(format!(
-                "{}: no response within {ANSWER_IN:?}",
-                address.host
-            ));
-        }
+async fn resolve(url: &str) -> Result<Vec<EndpointSpec>, DiscoveryError> {
+    let address = parse(url)?;
+    let host = address.host.clone();
+    let lookup = tokio::net::lookup_host((address.host.as_str(), address.port));
+    let addresses = match tokio::time::timeout(REQUEST_TIMEOUT, lookup).await {
+        Ok(Ok(addresses)) => addresses,
+        Ok(Err(error)) => return Err(DiscoveryError::Lookup { host, error }),
+        Err(_) => return Err(DiscoveryError::LookupTimeout { host }),
     };
     let name = address.is_tls.then(|| address.host.clone());
     let found = addresses.map(|it| endpoint(address.is_tls, it, name.clone()));
-    finish(found.collect())
+    normalize(found.collect())
 }
 
-/// In a fixed order, each once, and not none.
-fn finish(mut found: Vec<EndpointSpec>) -> Result<Vec<EndpointSpec>, String> {
+/// Sorts the endpoints and removes duplicates.
+fn normalize(mut found: Vec<EndpointSpec>) -> Result<Vec<EndpointSpec>, DiscoveryError> {
     found.sort_by(|a, b| a.url.cmp(&b.url));
     found.dedup_by(|a, b| a.url == b.url);
     if found.is_empty() {
-        return Err("no endpoints were found".to_owned());
+        return Err(DiscoveryError::NoEndpoints);
     }
-    if found.len() > FOUND_MAX {
+    if found.len() > ENDPOINTS_MAX {
         tracing::warn!(
             found = found.len(),
-            "only the first {FOUND_MAX} endpoints are used"
+            "only the first {ENDPOINTS_MAX} endpoints are used"
         );
-        found.truncate(FOUND_MAX);
+        found.truncate(ENDPOINTS_MAX);
     }
     Ok(found)
 }
@@ -177,23 +173,23 @@ fn endpoint(is_tls: bool, address: SocketAddr, tls_name: Option<String>) -> Endp
     }
 }
 
-/// The endpoints in force: what was found, with what is written of the same ones, and those that
-/// are only written in reserve.
-pub(super) fn merge(written: &[EndpointSpec], found: &[EndpointSpec]) -> Vec<EndpointSpec> {
+/// The active endpoints. A discovered endpoint that is also configured keeps its configured
+/// settings, and one that is only configured becomes a reserve.
+pub(super) fn merge(configured: &[EndpointSpec], found: &[EndpointSpec]) -> Vec<EndpointSpec> {
     if found.is_empty() {
-        return written.to_vec();
+        return configured.to_vec();
     }
     let is_same = |a: &EndpointSpec, b: &EndpointSpec| {
         a.url.trim_end_matches('/') == b.url.trim_end_matches('/')
     };
     let known = |it: &EndpointSpec| {
-        let known = written.iter().find(|other| is_same(it, other));
+        let known = configured.iter().find(|other| is_same(it, other));
         known.unwrap_or(it).clone()
     };
-    let only_written = written
+    let only_configured = configured
         .iter()
         .filter(|it| !found.iter().any(|other| is_same(it, other)));
-    let reserve = only_written.map(|it| EndpointSpec {
+    let reserve = only_configured.map(|it| EndpointSpec {
         is_reserve: true,
         ..it.clone()
     });

@@ -1,6 +1,7 @@
 //! Endpoint health: active probes, and outlier detection from the outcomes of real requests.
 
 pub(super) mod divert;
+pub(super) mod failure;
 pub(super) mod outlier;
 pub(super) mod peer;
 pub(super) mod probe;

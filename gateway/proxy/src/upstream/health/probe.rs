@@ -19,9 +19,11 @@ use parking_lot::Mutex;
 use sluice_core::body::Body;
 use sluice_core::runtime::clock;
 
+use super::failure::ProbeFailure;
 use super::peer::{APISERVERS_ONLY, Peer};
 use crate::upstream::cluster::Cluster;
 use crate::upstream::endpoint::Endpoint;
+use crate::upstream::pool::connect::ConnectError;
 use crate::upstream::pool::http2::Http2;
 use crate::upstream::pool::send::SendBody;
 use crate::upstream::spec::{HealthSpec, IdentityMode};
@@ -62,13 +64,15 @@ enum ProbeError {
     /// Typical of an apiserver that has stopped.
     #[error("{0}")]
     Unreachable(String),
+    #[error(transparent)]
+    Connect(#[from] ConnectError),
 }
 
 /// The shared [`ProbeState`] of an endpoint, with the error of its last probe.
 #[derive(Debug, Default)]
 pub(in crate::upstream) struct ProbeStatus {
     state: AtomicU8,
-    error: Mutex<Option<Arc<str>>>,
+    error: Mutex<Option<(ProbeFailure, Arc<str>)>>,
     /// The remaining probes for which it is assumed to be starting.
     starting: AtomicU32,
     /// The newest probe got 401.
@@ -99,7 +103,11 @@ impl ProbeStatus {
     }
 
     pub(in crate::upstream) fn error(&self) -> Option<Arc<str>> {
-        self.error.lock().clone()
+        self.error.lock().clone().map(|(_, message)| message)
+    }
+
+    pub(super) fn failure(&self) -> Option<ProbeFailure> {
+        self.error.lock().as_ref().map(|(failure, _)| *failure)
     }
 
     /// Whether it was unreachable and has not been ready since, so that its 403s may be temporary.
@@ -119,7 +127,7 @@ impl ProbeStatus {
             Ok(_) | Err(ProbeError::Timeout(_)) => {
                 self.starting.load(Ordering::Relaxed).saturating_sub(1)
             }
-            Err(ProbeError::Unreachable(_)) => REFUSALS_MIN,
+            Err(ProbeError::Unreachable(_) | ProbeError::Connect(_)) => REFUSALS_MIN,
         };
         let error = match response {
             Ok(status) if status.is_success() => None,
@@ -134,7 +142,12 @@ impl ProbeStatus {
         self.is_unauthorized
             .store(is_unauthorized, Ordering::Relaxed);
         self.starting.store(starting, Ordering::Relaxed);
-        *self.error.lock() = error;
+        let failure = match response {
+            Ok(status) => ProbeFailure::Status(*status),
+            Err(ProbeError::Connect(error)) => ProbeFailure::of_connect(error),
+            Err(_) => ProbeFailure::Unreachable,
+        };
+        *self.error.lock() = error.map(|message| (failure, message));
     }
 }
 
@@ -250,23 +263,20 @@ async fn probe(
 ) -> Result<StatusCode, ProbeError> {
     let timeout: Duration = view.spec.health.timeout;
     let result = tokio::time::timeout(timeout, send_probe(endpoint, view, connection)).await;
-    result
-        .map_err(|_| ProbeError::Timeout(timeout))?
-        .map_err(ProbeError::Unreachable)
+    result.map_err(|_| ProbeError::Timeout(timeout))?
 }
 
 async fn send_probe(
     endpoint: &Endpoint,
     view: &View,
     connection: &mut Option<Http2>,
-) -> Result<StatusCode, String> {
+) -> Result<StatusCode, ProbeError> {
     let usable = connection.take().filter(|sender| !sender.is_closed());
     let is_new = usable.is_none();
     let sender = match usable {
         Some(sender) => sender,
         None => {
-            let opened = view.own_connector.http2(&endpoint.address).await;
-            let (sender, driver) = opened.map_err(|error| error.to_string())?;
+            let (sender, driver) = view.own_connector.http2(&endpoint.address).await?;
             tokio::spawn(driver);
             sender
         }
@@ -274,10 +284,14 @@ async fn send_probe(
     let is_chained = || endpoint.probe_status.peer.is_gateway() && !view.excludes(endpoint);
     let mut status = StatusCode::LOOP_DETECTED;
     if is_new || !is_chained() {
-        status = request(endpoint, view, &sender, true).await?;
+        status = request(endpoint, view, &sender, true)
+            .await
+            .map_err(ProbeError::Unreachable)?;
     }
     if is_chained() {
-        status = request(endpoint, view, &sender, false).await?;
+        status = request(endpoint, view, &sender, false)
+            .await
+            .map_err(ProbeError::Unreachable)?;
     }
     *connection = Some(sender);
     Ok(status)

@@ -1,0 +1,50 @@
+//! The codecs' entry point for `e2e/fuzz`. It is no stable API.
+
+use sluice_objects::raw::{self, Encoding};
+
+use super::{Codec, Event, List, ListMeta};
+
+/// What the cache would send for one pod.
+#[non_exhaustive]
+pub struct Responses {
+    /// `ADDED`, then `DELETED` and a bookmark at the given revision.
+    pub watch: Vec<u8>,
+    /// A list at the given revision that holds the pod twice.
+    pub list: Vec<u8>,
+    /// The response to a GET.
+    pub object: Vec<u8>,
+}
+
+/// Caches the pod of an upstream event and serves it again; `None` if the cache refuses it.
+#[must_use]
+pub fn serve_pod(encoding: Encoding, event: &raw::Event, revision: u64) -> Option<Responses> {
+    let first_page = List {
+        kind: "PodList".to_owned(),
+        is_custom: false,
+        revision,
+        continue_token: String::new(),
+        items: Vec::new(),
+    };
+    let codec = Codec::new(encoding, ("v1", "Pod"), true, &first_page);
+    let (Event::Put(pod) | Event::Deleted(pod)) = codec.decode_event(event).ok()? else {
+        return None;
+    };
+    let mut watch = Vec::new();
+    codec.write_event(&mut watch, "ADDED", &pod.bytes);
+    codec.write_deleted(&mut watch, &pod, revision);
+    codec.write_bookmark(&mut watch, revision, true);
+    let meta = ListMeta {
+        revision,
+        ..ListMeta::default()
+    };
+    let item_bytes = codec.item_len(&pod, true) + codec.item_len(&pod, false);
+    let (mut list, tail) = codec.list_frame(&meta, item_bytes);
+    codec.write_item(&mut list, &pod, true);
+    codec.write_item(&mut list, &pod, false);
+    list.extend(tail);
+    Some(Responses {
+        watch,
+        list,
+        object: codec.whole_object(&pod),
+    })
+}

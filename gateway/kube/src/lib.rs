@@ -1,0 +1,32 @@
+//! The gateway's Kubernetes client: get, list, watch, access reviews and discovery.
+//!
+//! It has no connections or credentials of its own: a [`Transport`] sends its requests, so the same
+//! code runs on the endpoint pools, on one direct connection, or as a client's user. Objects stay
+//! the apiserver's bytes. Paths and queries are built from values and always escaped, and every
+//! response is read within the caller's [`Limits`].
+//!
+//! This crate is internal, and must not depend on the proxy, which uses it to discover endpoints.
+
+mod client;
+mod discovery;
+mod error;
+mod framer;
+mod list;
+mod request;
+mod review;
+mod transport;
+mod watch;
+
+#[cfg(test)]
+mod tests;
+
+pub use client::{Client, Limits, Response};
+pub use discovery::{ApiGroup, ApiResource, GroupVersion};
+pub use error::Error;
+pub use framer::{EventBoundaries, Framer};
+pub use list::{Collection, Page, Pages};
+pub use request::{Path, Request, Resource};
+pub use review::{Attributes, SUBJECT_ACCESS_REVIEWS, subject_access_review};
+pub use sluice_objects::raw::{Encoding, Event, Malformed};
+pub use transport::{ResponseFuture, SendOptions, Transport};
+pub use watch::Watch;
