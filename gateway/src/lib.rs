@@ -11,6 +11,7 @@ pub mod bootstrap;
 mod breakers;
 pub mod cli;
 pub mod control;
+mod direct_api;
 mod global_limits;
 mod guard;
 mod live;

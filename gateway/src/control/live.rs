@@ -11,10 +11,11 @@ use sluice_proxy::upstream::{Cluster, ClusterSpec, DiscoverySpec, IdentityMode};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::lower::{lower_cluster, material};
-use crate::live::api::{Api, text};
+use crate::direct_api::{Api, text};
 use crate::live::certificates::{self, CertificateFile, Usage};
 use crate::live::rights::{self, Role};
 use crate::live::{self, Needs, PodEntry, Report, identity};
+use crate::publish::LEASE;
 
 /// The checks of a running gateway. Dropping it stops them.
 #[derive(Default)]
@@ -104,7 +105,9 @@ pub(crate) async fn ask_for_user(spec: &ClusterSpec) -> Result<Option<String>, S
         live::until_probed(&cluster).await;
         let endpoints = cluster.endpoints_by_preference();
         let endpoint = endpoints.first().ok_or("there is no endpoint")?;
-        identity::who_am_i(&Api::connect(&cluster, endpoint).await?, spec).await
+        let review =
+            async { identity::who_am_i(&Api::connect(&cluster, endpoint).await?, spec).await };
+        review.await.map_err(|error| error.to_string())
     };
     let failed = |error: String| format!("cannot find the gateway's user: {error}");
     let Some(info) = asked.await.map_err(failed)? else {
@@ -134,7 +137,7 @@ fn needs(process: &Sourced<GatewayConfig>, rules: &RuleSet, cluster: &UpstreamCl
     let service = process.kubernetes_service.as_ref();
     let is_published = service.is_some_and(|it| *it.cluster == plan.name);
     let mut roles = roles(rules, cluster, &plan.upstream);
-    roles.extend(is_published.then(Role::service));
+    roles.extend(is_published.then(|| Role::service(LEASE)));
     let file = shell_word(process.file());
     Needs {
         roles,

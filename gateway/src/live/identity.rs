@@ -1,11 +1,13 @@
 //! Whether an apiserver authenticates the gateway, and lets it act for clients.
 
-use http::{HeaderName, StatusCode};
+use http::{HeaderName, HeaderValue, StatusCode};
 use serde_json::{Value, json};
+use sluice_core::identity::ANONYMOUS;
+use sluice_kube::{Attributes, Error, Malformed, Path, Request};
 use sluice_proxy::upstream::{Access, ClusterSpec, IdentityMode};
 
-use super::api::{Api, items, post, strings, text};
-use super::{Finding, certificates, rights};
+use super::{Finding, certificates};
+use crate::direct_api::{Api, items, strings, text};
 
 const SELF_REVIEW: &str = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
 const RULES_REVIEW: &str = "/apis/authorization.k8s.io/v1/selfsubjectrulesreviews";
@@ -37,29 +39,33 @@ pub(crate) fn expected_user(spec: &ClusterSpec) -> Option<String> {
 
 /// The apiserver's `UserInfo` for the gateway; `None` if it does not authenticate the gateway.
 /// Before Kubernetes 1.28 there is no way to ask, and the result is null.
-pub(crate) async fn who_am_i(api: &Api, spec: &ClusterSpec) -> Result<Option<Value>, String> {
-    let mut request = post(SELF_REVIEW);
+pub(crate) async fn who_am_i(api: &Api, spec: &ClusterSpec) -> Result<Option<Value>, Error> {
+    let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
+    let mut request = Request::review(Path::fixed(SELF_REVIEW), &review);
     if spec.identity == IdentityMode::FrontProxy {
         let names = &spec.request_headers;
-        let extra = names.extra_prefixes.first().map(|it| format!("{it}check"));
+        let extra = names.extra_prefixes.first();
+        let extra = extra.and_then(|it| HeaderName::try_from(format!("{it}check")).ok());
         let plain = [names.group.first(), names.uid.first()];
-        let plain = plain.into_iter().flatten().map(HeaderName::to_string);
-        for name in plain.chain(extra) {
-            request = request.header(name, MARK);
+        for name in plain.into_iter().flatten().cloned().chain(extra) {
+            request = request.header(name, HeaderValue::from_static(MARK));
         }
     }
-    let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
-    let reply = api.send(request, Some(review)).await?;
-    let is_anonymous = text(&reply.body, "/message").contains("\"system:anonymous\"");
-    match reply.status {
-        StatusCode::UNAUTHORIZED => Ok(None),
-        StatusCode::FORBIDDEN if is_anonymous => Ok(None),
-        StatusCode::NOT_FOUND => Ok(Some(Value::Null)),
-        _ => {
-            let user = reply.ok()?.pointer("/status/userInfo").cloned();
-            let user = user.ok_or("the response is not a SelfSubjectReview")?;
-            Ok(Some(user).filter(|it| text(it, "/username") != "system:anonymous"))
+    match api.client().send(request).await?.json() {
+        Ok(review) => {
+            let user = review.pointer("/status/userInfo").cloned();
+            let user = user.ok_or(Malformed::Kind("SelfSubjectReview"))?;
+            Ok(Some(user).filter(|it| text(it, "/username") != ANONYMOUS))
         }
+        Err(error) if error.status() == Some(StatusCode::UNAUTHORIZED) => Ok(None),
+        Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => Ok(Some(Value::Null)),
+        // A 403 names its user only in the message.
+        Err(Error::Status {
+            code: StatusCode::FORBIDDEN,
+            message,
+            ..
+        }) if message.contains("\"system:anonymous\"") => Ok(None),
+        Err(error) => Err(error),
     }
 }
 
@@ -67,7 +73,7 @@ pub(super) async fn check(
     api: &Api,
     spec: &ClusterSpec,
     endpoint: &str,
-) -> Result<Identity, String> {
+) -> Result<Identity, Error> {
     let rejected = |finding: Finding| Identity {
         user: None,
         access: match spec.identity {
@@ -168,14 +174,19 @@ fn ignored_headers(info: &Value, spec: &ClusterSpec, endpoint: &str) -> Vec<Find
 }
 
 /// True only with proof. The right may be limited to some names, or come from a webhook.
-async fn impersonates_nobody(api: &Api) -> Result<bool, String> {
-    let users = json!({"resourceAttributes": {"verb": "impersonate", "resource": "users"}});
-    if rights::is_allowed(api, users).await? {
+async fn impersonates_nobody(api: &Api) -> Result<bool, Error> {
+    let users = Attributes {
+        verb: "impersonate",
+        resource: "users",
+        ..Attributes::default()
+    };
+    if api.client().allows_self(&users).await? {
         return Ok(false);
     }
     let review = json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectRulesReview",
         "spec": {"namespace": "default"}});
-    let review = api.send(post(RULES_REVIEW), Some(review)).await?.ok()?;
+    let request = Request::review(Path::fixed(RULES_REVIEW), &review);
+    let review = api.client().send(request).await?.json()?;
     let rules = items(&review, "/status/resourceRules").iter();
     let mut verbs = rules.flat_map(|rule| strings(rule, "/verbs"));
     let is_complete = review.pointer("/status/incomplete") == Some(&Value::Bool(false));
@@ -198,8 +209,8 @@ pub(super) async fn check_header_flags(
         return Vec::new();
     }
     // A missing permission is a finding of its own.
-    let reply = api.get(AUTHENTICATION_CONFIG).await;
-    let config = reply.map(|it| it.body).unwrap_or_default();
+    let config = api.client().get(Path::fixed(AUTHENTICATION_CONFIG)).await;
+    let config = config.unwrap_or_default();
     let names = &spec.request_headers;
     let plain = names.user.iter().chain(&names.uid).chain(&names.group);
     let plain: Vec<&str> = plain.map(HeaderName::as_str).collect();

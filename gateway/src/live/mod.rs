@@ -4,7 +4,6 @@
 //! Only reads and reviews are sent, on separate connections, so nothing in the cluster changes.
 //! Each finding names what is wrong and how to fix it.
 
-pub(crate) mod api;
 pub(crate) mod certificates;
 pub(crate) mod identity;
 mod monitor;
@@ -18,11 +17,13 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use sluice_core::net::material::Material;
 use sluice_core::runtime::clock;
-use sluice_proxy::upstream::{Access, Cluster, ClusterSpec, EndpointView, ProbeState};
+use sluice_proxy::upstream::{
+    Access, Cluster, ClusterSpec, EndpointView, ProbeFailure, ProbeState,
+};
 
-use self::api::Api;
 use self::certificates::CertificateFile;
 use self::rights::Role;
+use crate::direct_api::Api;
 
 pub(crate) use monitor::{monitor, readiness};
 
@@ -182,25 +183,29 @@ fn unusable(cluster: &Cluster, endpoint: &EndpointView) -> Option<Finding> {
     let fix = if cluster.is_gateway(&endpoint.id) {
         ONLY_APISERVERS
     } else {
-        connection_fix(problem)
+        connection_fix(cluster.probe_failure(&endpoint.id))
     };
     Some(Finding::error(&endpoint.id, problem, fix))
 }
 
-/// Health checks keep only the text of an error.
-fn connection_fix(problem: &str) -> &'static str {
-    if problem.contains("not signed by a CA") {
-        "set spec.tls.caFile to the CA of the apiservers' serving certificates"
-    } else if problem.contains("not valid for name") {
-        "set spec.tls.serverName to a name in the apiserver's certificate"
-    } else if problem.contains("invalid peer certificate") {
-        "renew the apiserver's serving certificate, with the usage serverAuth"
-    } else if problem.contains("fatal alert") {
-        "give the gateway a client certificate that the endpoint trusts, in spec.credentials"
-    } else if problem.contains(" returned ") {
-        "run `kubectl get --raw '/readyz?verbose'` against this apiserver to see what fails"
-    } else {
-        "start the apiserver, or correct the URL in spec.endpoints"
+fn connection_fix(failure: Option<ProbeFailure>) -> &'static str {
+    match failure {
+        Some(ProbeFailure::UntrustedCertificate) => {
+            "set spec.tls.caFile to the CA of the apiservers' serving certificates"
+        }
+        Some(ProbeFailure::WrongServerName) => {
+            "set spec.tls.serverName to a name in the apiserver's certificate"
+        }
+        Some(ProbeFailure::InvalidCertificate) => {
+            "renew the apiserver's serving certificate, with the usage serverAuth"
+        }
+        Some(ProbeFailure::TlsAlert) => {
+            "give the gateway a client certificate that the endpoint trusts, in spec.credentials"
+        }
+        Some(ProbeFailure::Status(_)) => {
+            "run `kubectl get --raw '/readyz?verbose'` against this apiserver to see what fails"
+        }
+        _ => "start the apiserver, or correct the URL in spec.endpoints",
     }
 }
 
@@ -228,7 +233,7 @@ async fn visit(cluster: &Cluster, needs: &Needs, endpoint: &Arc<str>) -> Visit {
     let checked = async {
         let api = Api::connect(cluster, endpoint).await?;
         let identity = identity::check(&api, &needs.spec, endpoint).await?;
-        Ok::<_, String>((api, identity))
+        Ok::<_, sluice_kube::Error>((api, identity))
     };
     match checked.await {
         Ok((api, identity)) => {

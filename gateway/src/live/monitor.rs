@@ -8,8 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
+use http::StatusCode;
 use sluice_core::runtime::clock;
-use sluice_proxy::upstream::{Access, Cluster, ProbeState};
+use sluice_proxy::upstream::{Access, Cluster, ProbeFailure, ProbeState};
 
 use super::{Finding, Needs, certificates, identity, settings, unusable, visit_all};
 use crate::snapshot::{RoutingSnapshot, Target};
@@ -102,10 +103,12 @@ impl Monitor {
         self.access.retain(|id, _| checkable.contains(id));
         let mut findings = Vec::new();
         for endpoint in cluster.endpoints() {
-            let fault = endpoint.probe_fault.as_deref().unwrap_or_default();
+            let failure = cluster.probe_failure(&endpoint.id);
             match endpoint.probe {
                 ProbeState::Unready => findings.extend(unusable(cluster, &endpoint)),
-                ProbeState::Refusing if fault.ends_with("401 Unauthorized") => {
+                ProbeState::Refusing
+                    if failure == Some(ProbeFailure::Status(StatusCode::UNAUTHORIZED)) =>
+                {
                     findings.push(identity::unauthenticated(&needs.spec, &endpoint.id));
                 }
                 _ => {}

@@ -3,13 +3,12 @@
 
 use futures_util::future::join_all;
 use serde_json::{Value, json};
+use sluice_kube::{Attributes, Error};
 use sluice_proxy::upstream::{ClusterSpec, IdentityMode};
 
-use super::api::{Api, post};
 use super::{Finding, Needs};
-use crate::publish::LEASE;
+use crate::direct_api::Api;
 
-const ACCESS_REVIEW: &str = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
 const RBAC: &str = "rbac.authorization.k8s.io";
 const AUTHENTICATION: &str = "authentication.k8s.io";
 
@@ -124,18 +123,19 @@ impl Role {
         Role::new("sluice-discovery", "discovering apiservers", vec![slice]).within("default")
     }
 
-    pub(crate) fn service() -> Self {
+    /// `lease` holds the replicas' heartbeats.
+    pub(crate) fn service(lease: &'static str) -> Self {
         let verbs = &["get", "create", "patch"];
         let rules = vec![
             named(&["get"], "", "services", "kubernetes"),
             named(verbs, "discovery.k8s.io", "endpointslices", "kubernetes"),
-            named(&["create", "patch"], "coordination.k8s.io", "leases", LEASE),
+            named(&["create", "patch"], "coordination.k8s.io", "leases", lease),
         ];
         Role::new("sluice-service", "kubernetesService", rules).within("default")
     }
 
-    /// Each permission in words, with the `spec` of its access review.
-    fn reviews(&self) -> Vec<(String, Value)> {
+    /// Each permission in words, and as an access review describes it.
+    fn reviews(&self) -> Vec<(String, Attributes<'_>)> {
         let mut reviews = Vec::new();
         for rule in &self.rules {
             let resources = match (rule.group.as_str(), rule.resource.as_str()) {
@@ -173,10 +173,19 @@ impl Role {
     }
 }
 
-fn review(verb: &str, resource: &str, rule: &Rule, namespace: &str) -> (String, Value) {
+fn review<'a>(
+    verb: &'a str,
+    resource: &'a str,
+    rule: &'a Rule,
+    namespace: &'a str,
+) -> (String, Attributes<'a>) {
     if resource.starts_with('/') {
-        let spec = json!({"nonResourceAttributes": {"verb": verb, "path": resource}});
-        return (format!("{verb} {resource}"), spec);
+        let action = Attributes {
+            verb,
+            path: Some(resource),
+            ..Attributes::default()
+        };
+        return (format!("{verb} {resource}"), action);
     }
     let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
     let mut words = format!("{verb} {resource}");
@@ -191,23 +200,21 @@ fn review(verb: &str, resource: &str, rule: &Rule, namespace: &str) -> (String, 
             words = format!("{words}{separator}{part}");
         }
     }
-    let attributes = json!({"verb": verb, "group": rule.group, "resource": resource,
-        "subresource": subresource, "name": rule.name, "namespace": namespace});
-    (words, json!({"resourceAttributes": attributes}))
+    let action = Attributes {
+        verb,
+        group: &rule.group,
+        resource,
+        subresource,
+        name: rule.name,
+        namespace,
+        ..Attributes::default()
+    };
+    (words, action)
 }
 
-/// Whether the gateway's own user has the permission in an access review's `spec`.
-pub(super) async fn is_allowed(api: &Api, spec: Value) -> Result<bool, String> {
-    let review = json!({"apiVersion": "authorization.k8s.io/v1",
-        "kind": "SelfSubjectAccessReview", "spec": spec});
-    let review = api.send(post(ACCESS_REVIEW), Some(review)).await?.ok()?;
-    let allowed = review.pointer("/status/allowed").and_then(Value::as_bool);
-    allowed.ok_or_else(|| "the response is not a SelfSubjectAccessReview".to_owned())
-}
-
-async fn missing(api: &Api, role: &Role) -> Result<Vec<String>, String> {
-    let (words, specs): (Vec<_>, Vec<_>) = role.reviews().into_iter().unzip();
-    let results = join_all(specs.into_iter().map(|it| is_allowed(api, it))).await;
+async fn missing(api: &Api, role: &Role) -> Result<Vec<String>, Error> {
+    let (words, actions): (Vec<_>, Vec<_>) = role.reviews().into_iter().unzip();
+    let results = join_all(actions.iter().map(|it| api.client().allows_self(it))).await;
     let mut missing = Vec::new();
     for (words, is_allowed) in words.into_iter().zip(results) {
         if !is_allowed? {
@@ -242,7 +249,7 @@ pub(super) async fn check(api: &Api, user: &str, needs: &Needs, subject: &str) -
 }
 
 /// Whether the gateway may authenticate the requests of pods, and forward them.
-pub(super) async fn serves_pods(api: &Api, spec: &ClusterSpec) -> Result<bool, String> {
+pub(super) async fn serves_pods(api: &Api, spec: &ClusterSpec) -> Result<bool, Error> {
     let mut roles = vec![Role::gateway(&spec.health.path)];
     roles.extend((spec.identity == IdentityMode::Impersonate).then(Role::impersonation));
     for role in &roles {

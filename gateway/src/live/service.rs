@@ -5,10 +5,11 @@ use rustls::server::ParsedCertificate;
 use rustls_pki_types::{ServerName, UnixTime};
 use sluice_core::net::tls::Pem;
 use sluice_core::runtime::clock;
+use sluice_kube::{Error, Path};
 use sluice_proxy::upstream::ClusterSpec;
 
-use super::api::{Api, text};
 use super::{Finding, PodEntry, certificates};
+use crate::direct_api::{Api, text};
 
 pub(super) const SUBJECT: &str = "kubernetesService";
 
@@ -21,8 +22,8 @@ pub(super) async fn check(
     api: &Api,
     entry: &PodEntry,
     spec: &ClusterSpec,
-) -> Result<Vec<Finding>, String> {
-    let service = api.get(SERVICE).await?.ok()?;
+) -> Result<Vec<Finding>, Error> {
+    let service = api.client().get(Path::fixed(SERVICE)).await?;
     let names = [text(&service, "/spec/clusterIP"), SERVICE_NAME];
     let mut findings = check_certificate(entry, spec, &names);
     for name in names {

@@ -18,7 +18,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use self::members::Members;
-use crate::live::api::Api;
+use crate::direct_api::Api;
 
 pub(crate) use objects::Slice;
 
@@ -95,6 +95,18 @@ pub(crate) async fn local_address(url: &str) -> Option<IpAddr> {
     Some(socket.local_addr().ok()?.ip()).filter(|it| !it.is_loopback())
 }
 
+#[derive(Debug, thiserror::Error)]
+enum PublishError {
+    #[error("its cluster is not configured")]
+    NoCluster,
+    #[error("no apiserver is ready")]
+    NoApiserver,
+    #[error("cannot find this host's address; set kubernetesService.advertiseAddress")]
+    NoAddress,
+    #[error(transparent)]
+    Request(#[from] sluice_kube::Error),
+}
+
 struct Task {
     replica: Replica,
     api: Option<Api>,
@@ -130,8 +142,8 @@ impl Task {
     }
 
     /// The connection is kept only after a success.
-    async fn step(&mut self, is_ready: bool) -> Result<(), String> {
-        let cluster = (self.replica.cluster)().ok_or("its cluster is not configured")?;
+    async fn step(&mut self, is_ready: bool) -> Result<(), PublishError> {
+        let cluster = (self.replica.cluster)().ok_or(PublishError::NoCluster)?;
         let api = match self.api.take() {
             Some(api) => api,
             None => self.connect(&cluster).await?,
@@ -149,16 +161,16 @@ impl Task {
         Ok(())
     }
 
-    async fn connect(&mut self, cluster: &Cluster) -> Result<Api, String> {
+    async fn connect(&mut self, cluster: &Cluster) -> Result<Api, PublishError> {
         let endpoints = cluster.usable_endpoints();
         self.attempts = self.attempts.wrapping_add(1);
         let endpoint = endpoints.get(self.attempts % endpoints.len().max(1));
-        let mut api = Api::connect(cluster, endpoint.ok_or("no apiserver is ready")?).await?;
-        api.options.timeout = TIMEOUT;
+        let mut api = Api::connect(cluster, endpoint.ok_or(PublishError::NoApiserver)?).await?;
+        api.limits.timeout = TIMEOUT;
         Ok(api)
     }
 
-    async fn own_address(&self, cluster: &Cluster) -> Result<SocketAddr, String> {
+    async fn own_address(&self, cluster: &Cluster) -> Result<SocketAddr, PublishError> {
         let address = self.replica.address;
         if !address.ip().is_unspecified() {
             return Ok(address);
@@ -168,10 +180,10 @@ impl Task {
                 return Ok(SocketAddr::new(ip, address.port()));
             }
         }
-        Err("cannot find this host's address; set kubernetesService.advertiseAddress".to_owned())
+        Err(PublishError::NoAddress)
     }
 
-    async fn renew(&mut self, api: &Api, own: SocketAddr) -> Result<(), String> {
+    async fn renew(&mut self, api: &Api, own: SocketAddr) -> Result<(), PublishError> {
         let slice = Slice::read(api).await?;
         let value = clock::wall().as_millis().to_string();
         let heartbeats = objects::heartbeat(api, own, Some(&value)).await?;
@@ -202,7 +214,7 @@ impl Task {
         Ok(())
     }
 
-    async fn leave(&mut self, api: &Api, own: SocketAddr) -> Result<(), String> {
+    async fn leave(&mut self, api: &Api, own: SocketAddr) -> Result<(), PublishError> {
         let slice = Slice::read(api).await?;
         let heartbeats = objects::heartbeat(api, own, None).await?;
         self.members.observe(heartbeats.into_iter());

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-use http::header::CONTENT_TYPE;
-use http::{Request, StatusCode};
+use http::StatusCode;
 use serde_json::{Value, json};
+use sluice_kube::{Error, Path, Request};
 use sluice_proxy::upstream::PUBLISHED_BY;
 
 use super::LEASE;
-use crate::live::api::{Api, Reply, items, text};
+use crate::direct_api::{Api, items, text};
 
 const SLICE: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes";
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
@@ -27,12 +27,10 @@ pub(crate) struct Slice {
 }
 
 impl Slice {
-    pub(crate) async fn read(api: &Api) -> Result<Slice, String> {
-        let reply = api.get(SLICE).await?;
-        if reply.status == StatusCode::NOT_FOUND {
+    pub(crate) async fn read(api: &Api) -> Result<Slice, Error> {
+        let Some(slice) = api.client().get_optional(Path::fixed(SLICE)).await? else {
             return Ok(Slice::default());
-        }
-        let slice = reply.ok()?;
+        };
         let port = slice.pointer("/ports/0/port").and_then(Value::as_u64);
         let port = port.and_then(|it| u16::try_from(it).ok());
         let listed = items(&slice, "/endpoints").iter().filter_map(|it| {
@@ -53,8 +51,10 @@ impl Slice {
         &self,
         api: &Api,
         addresses: &BTreeSet<SocketAddr>,
-    ) -> Result<bool, String> {
-        let first = addresses.first().ok_or("no address to publish")?;
+    ) -> Result<bool, Error> {
+        let first = addresses
+            .first()
+            .ok_or(Error::InvalidRequest("no address to publish"))?;
         let endpoint = |it: &SocketAddr| json!({"addresses": [it.ip().to_string()], "conditions": {"ready": true}});
         let slice = json!({
             "apiVersion": "discovery.k8s.io/v1",
@@ -68,11 +68,12 @@ impl Slice {
             "endpoints": addresses.iter().map(endpoint).collect::<Vec<_>>(),
             "ports": [{"name": "https", "protocol": "TCP", "port": first.port()}],
         });
-        let reply = apply(api, SLICE, "sluice", slice).await?;
-        if reply.status == StatusCode::CONFLICT {
+        let request = Request::apply(Path::fixed(SLICE), "sluice", &slice);
+        let response = api.client().send(request).await?;
+        if response.status == StatusCode::CONFLICT {
             return Ok(false);
         }
-        reply.ok().map(|_| true)
+        response.success().map(|_| true)
     }
 }
 
@@ -81,7 +82,7 @@ pub(super) async fn heartbeat(
     api: &Api,
     replica: SocketAddr,
     value: Option<&str>,
-) -> Result<Vec<(SocketAddr, String)>, String> {
+) -> Result<Vec<(SocketAddr, String)>, Error> {
     // Annotation names allow neither colons nor a leading hyphen.
     let id = format!("ip-{}-{}", replica.ip(), replica.port()).replace(':', "-");
     let metadata = match value {
@@ -93,8 +94,9 @@ pub(super) async fn heartbeat(
     };
     let lease =
         json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": metadata});
-    let (path, manager) = (format!("{LEASES}/{LEASE}"), format!("sluice-{id}"));
-    let lease = apply(api, &path, &manager, lease).await?.ok()?;
+    let (path, manager) = (Path::fixed(LEASES).join(LEASE), format!("sluice-{id}"));
+    let request = Request::apply(path, &manager, &lease);
+    let lease = api.client().send(request).await?.json()?;
     let annotations = lease.pointer("/metadata/annotations");
     let annotations = annotations.and_then(Value::as_object).into_iter().flatten();
     let heartbeats = annotations.filter_map(|(key, value)| {
@@ -103,10 +105,4 @@ pub(super) async fn heartbeat(
         Some((address.parse().ok()?, value.to_owned()))
     });
     Ok(heartbeats.collect())
-}
-
-async fn apply(api: &Api, path: &str, manager: &str, object: Value) -> Result<Reply, String> {
-    let request = Request::patch(format!("{path}?fieldManager={manager}&force=true"));
-    let request = request.header(CONTENT_TYPE, "application/apply-patch+yaml");
-    api.send(request, Some(object)).await
 }

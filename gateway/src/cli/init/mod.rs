@@ -96,7 +96,8 @@ async fn init(args: &InitArgs) -> Result<String, String> {
     let name = args.name.clone();
     let name = name.unwrap_or_else(|| cluster_name(&context.cluster));
     let authority = pki::Authority::read(args)?;
-    let survey = Survey::take(args, context).await?;
+    let survey = Survey::take(args, context).await;
+    let survey = survey.map_err(|error| error.to_string())?;
     let mut files = pki::files(args, authority.as_ref(), &survey)?;
     files.extend(render::files(args, &name, &survey));
     let mut staged = Staged::new(&args.out, args.force)?;

@@ -1,18 +1,20 @@
 //! Reads from a cluster what the gateway's configuration must match.
 
 use std::net::IpAddr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use http::{Request, StatusCode};
+use http::StatusCode;
 use rustls_pki_types::ServerName;
 use serde_json::Value;
 use sluice_config::EndpointUrl;
 use sluice_core::net::material::Material;
 use sluice_core::net::tls::{Pem, client_config};
+use sluice_kube::{Limits, Path, Request};
 use sluice_proxy::upstream::{
-    CallOptions, Cluster, ClusterSpec, CredentialsSpec, EndpointSpec, EndpointView, ProbeState,
+    Cluster, ClusterSpec, CredentialsSpec, EndpointSpec, EndpointView, ProbeFailure, ProbeState,
+    UpstreamError,
 };
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -21,17 +23,47 @@ use x509_parser::extensions::GeneralName;
 use super::InitArgs;
 use crate::cli::admin_client::Source;
 use crate::cli::kubeconfig::Context;
-use crate::live::api::{Api, strings, text};
+use crate::direct_api::{Api, strings, text};
 use crate::live::identity::{AUTHENTICATION_CONFIG, flag_values};
 use crate::live::service::{SERVICE, SERVICE_NAME};
 use crate::live::until_probed;
 use crate::publish::{Slice, local_address};
 
 /// The metrics of an apiserver with hundreds of CRDs take tens of megabytes.
-const METRICS: CallOptions = CallOptions {
+const METRICS: Limits = Limits {
     timeout: Duration::from_secs(30),
-    answer_max: 128 << 20,
+    bytes: 128 << 20,
 };
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SurveyError {
+    #[error("{}: invalid server: {reason}", file.display())]
+    InvalidServer { file: PathBuf, reason: String },
+    #[error("{}: the server must be an https URL", .0.display())]
+    NotHttps(PathBuf),
+    #[error("{} has no certificate-authority; add one", .0.display())]
+    NoAuthority(PathBuf),
+    #[error("there is no server")]
+    NoServer,
+    #[error("cannot use {server}, the server in {}: {problem}", file.display())]
+    UnusableServer {
+        server: Arc<str>,
+        file: PathBuf,
+        problem: String,
+    },
+    #[error("found no usable apiserver; name them with --apiserver\n  {}", notes.join("\n  "))]
+    NoApiserver { notes: Vec<String> },
+    #[error("cannot read {0}: {1}")]
+    Read(&'static str, sluice_kube::Error),
+    #[error("cannot read {0}: {1}; use the kubeconfig of a cluster administrator")]
+    Denied(&'static str, sluice_kube::Error),
+    #[error(transparent)]
+    Request(#[from] sluice_kube::Error),
+    #[error(transparent)]
+    Cluster(#[from] UpstreamError),
+    #[error(transparent)]
+    Authority(std::io::Error),
+}
 
 #[derive(Default)]
 pub(super) struct Survey {
@@ -54,21 +86,24 @@ pub(super) struct Survey {
 }
 
 /// The kubeconfig's way to the cluster.
-fn seed(args: &InitArgs, context: Context) -> Result<ClusterSpec, String> {
-    let file = args.kubeconfig.display();
+fn seed(args: &InitArgs, context: Context) -> Result<ClusterSpec, SurveyError> {
+    let file = || args.kubeconfig.clone();
     let material = |source: Source| match source {
         Source::File(_, path) => Material::from(path),
         Source::Inline(_, path, bytes) => Material::inline(path, bytes.into()),
     };
     let server = context.server.unwrap_or_default().parse::<EndpointUrl>();
-    let server = server.map_err(|error| format!("{file}: invalid server: {error}"))?;
+    let server = server.map_err(|error| SurveyError::InvalidServer {
+        file: file(),
+        reason: error.to_string(),
+    })?;
     let server = server.to_string();
     if !server.starts_with("https:") {
-        return Err(format!("{file}: the server must be an https URL"));
+        return Err(SurveyError::NotHttps(file()));
     }
     let ca = context.authority.map(material);
     let ca = ca.or_else(|| args.ca_cert.clone().map(Material::from));
-    let ca = ca.ok_or_else(|| format!("{file} has no certificate-authority; add one"))?;
+    let ca = ca.ok_or_else(|| SurveyError::NoAuthority(file()))?;
     let mut spec = ClusterSpec::new("kubeconfig", [server]);
     spec.tls.ca_file = Some(ca);
     spec.tls.server_name = context.server_name.filter(|it| !it.is_empty());
@@ -81,8 +116,8 @@ fn seed(args: &InitArgs, context: Context) -> Result<ClusterSpec, String> {
     Ok(spec)
 }
 
-async fn probe(spec: ClusterSpec) -> Result<Arc<Cluster>, String> {
-    let cluster = Cluster::spawn(spec).map_err(|error| error.to_string())?;
+async fn probe(spec: ClusterSpec) -> Result<Arc<Cluster>, SurveyError> {
+    let cluster = Cluster::spawn(spec)?;
     until_probed(&cluster).await;
     Ok(cluster)
 }
@@ -94,35 +129,35 @@ fn problem(endpoint: &EndpointView) -> Option<&str> {
 }
 
 /// An object; null if it does not exist.
-async fn read(api: &Api, path: &str) -> Result<Value, String> {
-    let reply = api.get(path).await?;
-    let advice = "use the kubeconfig of a cluster administrator";
-    match reply.status {
-        StatusCode::NOT_FOUND => Ok(Value::Null),
-        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => reply
-            .ok()
-            .map_err(|error| format!("cannot read {path}: {error}; {advice}")),
-        _ => reply
-            .ok()
-            .map_err(|error| format!("cannot read {path}: {error}")),
+async fn read(api: &Api, path: &'static str) -> Result<Value, SurveyError> {
+    match api.client().get_optional(Path::fixed(path)).await {
+        Ok(object) => Ok(object.unwrap_or_default()),
+        Err(error) => Err(match error.status() {
+            Some(StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) => {
+                SurveyError::Denied(path, error)
+            }
+            Some(_) => SurveyError::Read(path, error),
+            None => SurveyError::Request(error),
+        }),
     }
 }
 
 impl Survey {
-    pub(super) async fn take(args: &InitArgs, context: Context) -> Result<Survey, String> {
+    pub(super) async fn take(args: &InitArgs, context: Context) -> Result<Survey, SurveyError> {
         let seed = seed(args, context)?;
         let cluster = probe(seed.clone()).await?;
-        let server = cluster.endpoints().pop().ok_or("there is no server")?;
+        let server = cluster.endpoints().pop().ok_or(SurveyError::NoServer)?;
         if let Some(problem) = problem(&server) {
-            let (server, file) = (&server.id, args.kubeconfig.display());
-            return Err(format!(
-                "cannot use {server}, the server in {file}: {problem}"
-            ));
+            return Err(SurveyError::UnusableServer {
+                server: Arc::clone(&server.id),
+                file: args.kubeconfig.clone(),
+                problem: problem.to_owned(),
+            });
         }
         let api = Api::connect(&cluster, &server.id).await?;
         let mut survey = Survey::default();
         if let Some(ca) = &seed.tls.ca_file {
-            survey.ca = ca.read().map_err(|error| error.to_string())?;
+            survey.ca = ca.read().map_err(SurveyError::Authority)?;
         }
         survey.read_settings(&api).await?;
         let given = args.apiserver.iter().map(ToString::to_string);
@@ -130,7 +165,7 @@ impl Survey {
         let mut found = None;
         if urls.is_empty() {
             let slice = Slice::read(&api).await;
-            let slice = slice.map_err(|error| format!("cannot read the EndpointSlice: {error}"))?;
+            let slice = slice.map_err(|error| SurveyError::Read("the EndpointSlice", error))?;
             let listed = slice.listed.iter().filter(|_| !slice.is_of_gateways);
             urls = listed.map(|it| format!("https://{it}")).collect();
             found = survey.choose(&seed, &urls).await?;
@@ -146,10 +181,9 @@ impl Survey {
             found = survey.choose(&seed, &urls).await?;
         }
         let Some(mut reached) = found else {
-            let notes = survey.notes.join("\n  ");
-            return Err(format!(
-                "found no usable apiserver; name them with --apiserver\n  {notes}"
-            ));
+            return Err(SurveyError::NoApiserver {
+                notes: survey.notes,
+            });
         };
         survey.read_names(&reached).await;
         reached.credentials = CredentialsSpec::default();
@@ -163,14 +197,16 @@ impl Survey {
         &mut self,
         seed: &ClusterSpec,
         urls: &[String],
-    ) -> Result<Option<ClusterSpec>, String> {
+    ) -> Result<Option<ClusterSpec>, SurveyError> {
         if urls.is_empty() {
             return Ok(None);
         }
         let mut spec = seed.clone();
         spec.endpoints = urls.iter().cloned().map(EndpointSpec::new).collect();
         let mut cluster = probe(spec.clone()).await?;
-        let is_misnamed = |it: &EndpointView| problem(it).is_some_and(|it| it.contains("for name"));
+        let is_misnamed = |it: &EndpointView| {
+            cluster.probe_failure(&it.id) == Some(ProbeFailure::WrongServerName)
+        };
         if cluster.endpoints().iter().any(is_misnamed) {
             spec.tls.server_name = Some(SERVICE_NAME.to_owned());
             cluster = probe(spec.clone()).await?;
@@ -196,7 +232,7 @@ impl Survey {
         Ok(Some(spec))
     }
 
-    async fn read_settings(&mut self, api: &Api) -> Result<(), String> {
+    async fn read_settings(&mut self, api: &Api) -> Result<(), SurveyError> {
         let service = read(api, SERVICE).await?;
         let names = ["kubernetes", "kubernetes.default", SERVICE_NAME];
         let names = strings(&service, "/spec/clusterIPs")
@@ -219,13 +255,12 @@ impl Survey {
         ];
         self.request_headers =
             Vec::from(flags.map(|(key, flag)| (key, flag_values(&config, flag))));
-        let mut request = Request::new(Bytes::new());
-        *request.uri_mut() = http::Uri::from_static("/metrics");
-        match api.direct.send(request, METRICS).await {
-            Ok(metrics) if metrics.status().is_success() => {
+        let request = Request::get(Path::fixed("/metrics")).accept("text/plain");
+        match api.client_with(METRICS).send(request).await {
+            Ok(metrics) if metrics.status.is_success() => {
                 let gate = r#"kubernetes_feature_enabled{name="ConstrainedImpersonation""#;
                 let is_on = |line: &str| line.starts_with(gate) && line.ends_with(" 1");
-                let metrics = String::from_utf8_lossy(metrics.body());
+                let metrics = String::from_utf8_lossy(&metrics.body);
                 self.has_constrained_impersonation = metrics.lines().any(is_on);
             }
             _ => self.notes.push(
@@ -278,13 +313,14 @@ impl Survey {
     }
 
     /// `spec` has no credential.
-    async fn read_anonymous(&mut self, spec: ClusterSpec) -> Result<(), String> {
+    async fn read_anonymous(&mut self, spec: ClusterSpec) -> Result<(), SurveyError> {
         let url = spec.endpoints.first().map(|it| it.url.clone());
-        let cluster = Cluster::spawn(spec).map_err(|error| error.to_string())?;
+        let cluster = Cluster::spawn(spec)?;
         let api = Api::connect(&cluster, &url.unwrap_or_default()).await?;
-        self.is_anonymous_allowed = api.get("/api").await?.status != StatusCode::UNAUTHORIZED;
+        let get = |path| api.client().send(Request::get(Path::fixed(path)));
+        self.is_anonymous_allowed = get("/api").await?.status != StatusCode::UNAUTHORIZED;
         // Impersonating the anonymous user would get around the apiserver's list of paths.
-        if !self.is_anonymous_allowed && api.get("/healthz").await?.status.is_success() {
+        if !self.is_anonymous_allowed && get("/healthz").await?.status.is_success() {
             self.notes.push(
                 "the cluster allows anonymous requests on some paths only; the gateway allows none, so use /readyz on its admin listener for health checks".to_owned(),
             );

@@ -1,0 +1,52 @@
+//! A Kubernetes client on a connection of its own, for the live checks, Service publishing and
+//! `init`, and accessors for the JSON that they read.
+
+use serde_json::Value;
+use sluice_kube::{Client, Error, Limits};
+use sluice_proxy::upstream::{CallError, Cluster, Direct};
+
+/// A connection to one apiserver, with the gateway's own credential.
+pub(crate) struct Api {
+    direct: Direct,
+    pub(crate) limits: Limits,
+}
+
+impl Api {
+    pub(crate) async fn connect(cluster: &Cluster, endpoint: &str) -> Result<Self, Error> {
+        match cluster.connect(endpoint).await {
+            Ok(direct) => Ok(Api {
+                direct,
+                limits: Limits::SMALL,
+            }),
+            // Only one endpoint was tried, so its reason is the whole message.
+            Err(CallError::Unavailable(reason)) => Err(Error::Unreachable(reason)),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    pub(crate) fn client(&self) -> Client<'_> {
+        self.client_with(self.limits)
+    }
+
+    pub(crate) fn client_with(&self, limits: Limits) -> Client<'_> {
+        Client::new(&self.direct, limits)
+    }
+}
+
+/// The string at a JSON pointer; empty if there is none.
+pub(crate) fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
+    let found = value.pointer(pointer).and_then(Value::as_str);
+    found.unwrap_or_default()
+}
+
+/// The array at a JSON pointer; empty if there is none.
+pub(crate) fn items<'a>(value: &'a Value, pointer: &str) -> &'a [Value] {
+    let found = value.pointer(pointer).and_then(Value::as_array);
+    found.map_or(&[], Vec::as_slice)
+}
+
+/// The strings of the array at a JSON pointer.
+pub(crate) fn strings<'a>(value: &'a Value, pointer: &str) -> Vec<&'a str> {
+    let all = items(value, pointer).iter();
+    all.filter_map(Value::as_str).collect()
+}
