@@ -224,11 +224,16 @@ fn only_bootstrap_and_control_name_config_types() {
 #[test]
 fn gateway_modules_keep_their_ranks() {
     let above = ["pipeline", "control", "bootstrap", "cli", "admin"];
-    let never: [(&str, &[&str]); 5] = [
+    let never: [(&str, &[&str]); 10] = [
+        ("src/snapshot.rs", &above),
+        ("src/snapshot", &above),
         ("src/global_limits", &above),
         ("proxy/src/upstream", &["forward", "listener"]),
         ("proxy/src/forward", &["listener"]),
-        ("policy/src/authn", &["flow"]),
+        ("policy/src/authn", &["rules", "breakers", "overload"]),
+        ("policy/src/matching", &["rules", "breakers", "overload"]),
+        ("policy/src/overload", &["rules", "breakers"]),
+        ("policy/src/breakers", &["rules"]),
         ("observe/src/audit", &["profile"]),
     ];
     let src = root().join("gateway");

@@ -1,15 +1,14 @@
 //! The gateway: the `sluice` binary, and the public paths of the crates below it.
 //!
 //! A request meets the modules in this order: [`listener`] accepts and terminates TLS, [`request`]
-//! parses it, [`authn`] finds the caller, [`flow`] applies breakers and limits, [`forward`] or
+//! parses it, [`authn`] finds the caller, [`breakers`] and [`rules`] limit it, [`forward`] or
 //! [`api`] responds, and [`audit`] records it. [`pipeline`] composes those stages, [`bootstrap`]
 //! builds the process, and [`control`] publishes the configuration.
 
 pub mod admin;
-mod atomic_file;
 pub mod bootstrap;
-mod breakers;
 pub mod cli;
+mod compat;
 pub mod control;
 mod direct_api;
 mod global_limits;
@@ -19,6 +18,8 @@ pub mod pipeline;
 mod publish;
 pub mod snapshot;
 
+#[expect(deprecated, reason = "the old path stays")]
+pub use compat::flow;
 pub use sluice_apiserver as api;
 pub use sluice_core::net::{forwarded, material, networks};
 pub use sluice_core::runtime::{clock, drain, memory};
@@ -26,5 +27,5 @@ pub use sluice_core::{body, context, identity, request, status};
 pub use sluice_migrate as migrate;
 pub use sluice_migrate::etcd;
 pub use sluice_observe::{audit, profile, telemetry};
-pub use sluice_policy::{authn, flow};
+pub use sluice_policy::{authn, breakers, rules};
 pub use sluice_proxy::{forward, listener, upstream};

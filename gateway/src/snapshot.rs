@@ -3,19 +3,23 @@
 //! It holds what operators wrote, lowered, and handles to live parts found by stable name. A
 //! reload builds another and swaps the pointer; requests that hold the old one finish with it.
 
+mod certificate;
+mod rules;
+
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use sluice_apiserver::ApiServer;
 use sluice_cache::Cache;
 use sluice_policy::authn::Authenticator;
-use sluice_policy::flow::FlowTable;
 use sluice_policy::overload::Overload;
+use sluice_policy::rules::FlowTable;
 use sluice_proxy::upstream::Cluster;
 
-use crate::control::ActiveRules;
-use crate::control::certificates::Certificate;
 use crate::guard::ClusterGuards;
+
+pub(crate) use certificate::Certificate;
+pub(crate) use rules::ActiveRules;
 
 /// Who answers a cluster's requests.
 #[derive(Clone)]
@@ -203,7 +207,7 @@ fn without_port(host: &str) -> &str {
 mod tests {
     use super::*;
     use sluice_policy::authn::AuthenticatorOptions;
-    use sluice_policy::flow::{FlowSpec, LiveState};
+    use sluice_policy::rules::{FlowSpec, LiveState};
 
     fn route(name: &str) -> Route {
         let live = LiveState::new(sluice_core::runtime::clock::now(), 1);

@@ -3,6 +3,7 @@
 //!
 //! This crate is internal. Programs use the paths that `sluice-gateway` re-exports.
 
+pub mod atomic_file;
 pub mod body;
 pub mod causes;
 mod compat;

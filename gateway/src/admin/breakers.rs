@@ -12,20 +12,15 @@ use axum::response::Response;
 use serde::{Deserialize, Serialize};
 use sluice_core::runtime::clock;
 use sluice_core::status::Refusal;
-use sluice_policy::flow::{BreakerFault, BreakerFilter, BreakerTerms, Heartbeats};
+use sluice_policy::breakers::{
+    Action, BreakerError, BreakerFilter, BreakerRow, BreakerTerms, Heartbeats, Kept, Manual, Target,
+};
 use sluice_ratelimit::{Percent, Ramp};
 
 use super::access::Caller;
 use super::answer::{bad_request, duration, items, json, read, refusal, refuse};
-use super::handles::{AdminChange, BreakerError, BreakerRow};
+use super::handles::AdminChange;
 use super::{AdminHandles, hints};
-use crate::breakers::{Action, Kept, Manual, Target, millis};
-
-/// Names listed when one is not known: enough to see the typing error.
-const HINTS_MAX: usize = 10;
-
-/// The `by` of a breaker that the gateway tripped by itself.
-const AUTOMATIC: &str = "sluice";
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -217,7 +212,10 @@ impl Context {
     fn new(handles: AdminHandles, caller: Caller, manual: Process) -> Self {
         Context {
             is_kept: manual.is_some(),
-            manual: manual.map_or_else(|| Arc::new(Manual::in_memory(&handles.live)), |it| it.0),
+            manual: manual.map_or_else(
+                || Arc::new(Manual::in_memory(handles.live.breakers_handle())),
+                |it| it.0,
+            ),
             handles,
             caller,
         }
@@ -232,8 +230,7 @@ impl Context {
             let endpoints = &self.handles.endpoint_breakers;
             endpoints.trip(name, &body.reason, lasting, by)
         } else {
-            let duration_ms = lasting.map(millis);
-            self.open(scope, name, Action::Trip { duration_ms }, &terms)
+            self.open(scope, name, Action::trip(lasting), &terms)
         };
         let mut warnings = self.hints(scope, name, &terms.filter);
         if let Some(before) = before.filter(|it| it.filter != terms.filter) {
@@ -271,7 +268,7 @@ impl Context {
             let (by, filter) = (&self.caller.user.name, BreakerFilter::default());
             let terms = BreakerTerms::new("", by, Heartbeats::Spare, filter);
             let reset = self.manual.change(scope, name, Action::Reset, &terms);
-            reset.map_err(error)
+            reset.map_err(BreakerError::from)
         };
         let change = Change {
             action: "breaker.reset",
@@ -297,12 +294,8 @@ impl Context {
                 warnings = self.hints(scope, name, &BreakerFilter::default());
                 BreakerTerms::of_ramp(by)
             });
-            // Otherwise the automatic release would replace the operator's ramp.
-            if terms.by == AUTOMATIC {
-                terms.by.clone_from(by);
-            }
-            let (from, over_ms) = (body.from, millis(over));
-            self.open(scope, name, Action::Ramp { from, over_ms }, &terms)
+            terms.take_over(by);
+            self.open(scope, name, Action::ramp(Ramp { from, over }), &terms)
         };
         let change = Change {
             action: "breaker.ramp",
@@ -328,14 +321,14 @@ impl Context {
                 let flows = (self.handles.flows)();
                 Some(flows.iter().map(|it| it.counts.rule.to_string()).collect())
             }
-            Target::Client | Target::Endpoint => None,
+            _ => None,
         };
         match known.filter(|known: &Vec<String>| !known.iter().any(|it| it == name)) {
             Some(known) => Err(BreakerError::unknown(scope.as_str(), name, known)),
             None => self
                 .manual
                 .change(scope, name, action, terms)
-                .map_err(error),
+                .map_err(BreakerError::from),
         }
     }
 
@@ -367,7 +360,7 @@ impl Context {
             true => self.manual.keep().await,
             false => Kept::default(),
         };
-        warnings.extend(kept.warnings);
+        warnings.extend(kept.warnings.iter().map(ToString::to_string));
         Ok(json(&serde_json::json!({
             "kind": "Status",
             "apiVersion": "v1",
@@ -399,27 +392,6 @@ fn describe(filter: &BreakerFilter, stops_heartbeats: bool) -> String {
     words.extend(filter.stop_admins.then(|| "stop-admins".to_owned()));
     words.extend(stops_heartbeats.then(|| "stop-heartbeats".to_owned()));
     words.join(" ")
-}
-
-impl BreakerError {
-    /// For a name that is not one of `known`.
-    pub(crate) fn unknown(scope: &str, name: &str, mut known: Vec<String>) -> Self {
-        known.sort();
-        known.dedup();
-        let count = known.len();
-        known.truncate(HINTS_MAX);
-        let known = known.join(", ");
-        BreakerError::NotFound(format!(
-            "there is no {scope} \"{name}\"; there are {count}: {known}"
-        ))
-    }
-}
-
-fn error(fault: BreakerFault) -> BreakerError {
-    match fault {
-        BreakerFault::Closed { .. } => BreakerError::NotFound(fault.to_string()),
-        BreakerFault::TooMany | BreakerFault::Name(_) => BreakerError::Conflict(fault.to_string()),
-    }
 }
 
 fn answer_fault(fault: &BreakerError) -> Refusal {

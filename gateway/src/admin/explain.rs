@@ -15,7 +15,7 @@ use sluice_core::priority::Lane;
 use sluice_core::request::RequestInfo;
 use sluice_core::runtime::clock;
 use sluice_core::status::Refusal;
-use sluice_policy::flow::{MatchedRule, RuleOutcome};
+use sluice_policy::rules::{MatchedRule, RuleOutcome};
 use sluice_proxy::upstream::{Cluster, GateView, ProbeState};
 
 use super::answer::{bad_request, json, refusal, refuse};
@@ -278,7 +278,7 @@ fn attributes(info: &RequestInfo) -> ExplainedRequest {
 }
 
 fn verdict(breakers: &[ExplainedBreaker], rules: &[MatchedRule]) -> (&'static str, String) {
-    let enforced = rules.iter().filter(|it| it.mode == "enforce");
+    let enforced = rules.iter().filter(|it| it.is_enforced);
     let rule = enforced.rev().max_by_key(|it| it.outcome);
     let breaker = breakers.iter().min_by_key(|it| it.admitting_percent);
     let by_breaker = |it: &ExplainedBreaker| {

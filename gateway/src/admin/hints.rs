@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
-use sluice_policy::flow::{BreakerFilter, Breakers};
+use sluice_policy::breakers::{BreakerFilter, Breakers};
 
 /// Names in one hint: enough to see the typing error.
 const NAMES_MAX: usize = 3;

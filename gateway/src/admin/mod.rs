@@ -11,7 +11,7 @@ use arc_swap::ArcSwap;
 use axum::Router;
 use axum::middleware;
 use axum::routing::{get, post};
-use sluice_policy::flow::{FlowView, LiveState};
+use sluice_policy::rules::{FlowView, LiveState};
 
 mod access;
 mod answer;
@@ -38,12 +38,11 @@ mod views;
 
 pub use access::{Access, Peer};
 pub(crate) use breakers::BreakerItem;
-pub use handles::{
-    AdminChange, AuditSink, BreakerError, BreakerRow, ConfigView, Control, EndpointBreakers, Source,
-};
+pub use handles::{AdminChange, AuditSink, ConfigView, Control, Source};
 pub use health::{HealthChecks, Probe};
 pub(crate) use roles::Roles;
 pub use serve::serve;
+pub use sluice_policy::breakers::{BreakerError, BreakerRow, EndpointBreakers};
 
 /// All that the admin API shows and moves.
 #[derive(Clone)]

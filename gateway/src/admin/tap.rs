@@ -23,7 +23,7 @@ use sluice_core::identity::UserInfo;
 use sluice_core::runtime::ration::Ration;
 use sluice_core::status::Refusal;
 use sluice_observe::audit::{self, Details, Event, EventStage};
-use sluice_policy::flow::{MatchSpec, RequestFilter};
+use sluice_policy::rules::{MatchSpec, RequestFilter};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 

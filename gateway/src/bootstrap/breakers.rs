@@ -1,35 +1,29 @@
-//! Connects manual breakers to the rest of the process: `stateDir`, the store, endpoints, metrics.
+//! Connects breakers to the rest of the process: `stateDir`, the store, endpoints, audit and metrics.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
-use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use sluice_config::GatewayConfig;
+use sluice_core::identity::UserInfo;
 use sluice_observe::telemetry::{IncidentMetric, Reading, Telemetry};
-use sluice_policy::flow::{BreakerFilter, BreakerTerms, Heartbeats, LiveState};
+use sluice_policy::breakers::{
+    AutomaticChange, Ejection, EndpointState, Endpoints, Manual, Targets,
+};
+use sluice_policy::rules::LiveState;
 use sluice_proxy::upstream::GateView;
-use sluice_ratelimit::Ramp;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use super::operate::show_gate;
 use super::{BootstrapError, gauges};
-use crate::admin::{BreakerError, BreakerRow, EndpointBreakers};
-use crate::breakers::{Action, Manual, Target, millis};
+use crate::admin::{AdminChange, EndpointBreakers};
 use crate::control::ConfigState;
 use crate::global_limits::Replicas;
 use crate::snapshot::RoutingSnapshot;
 
 type Snapshot = Arc<ArcSwap<RoutingSnapshot>>;
-
-/// How often endpoints' percentages are updated, which is also the step of their ramps.
-const RECONCILE_EVERY: Duration = Duration::from_millis(250);
-
-/// How often changes from other replicas are saved, and a failed save is retried.
-const SAVE_EVERY: Duration = Duration::from_millis(500);
-
-/// How long a start waits for the shared breakers before it serves without them.
-const FIRST_SYNC_MAX: Duration = Duration::from_secs(2);
 
 pub(super) fn open(
     config: &GatewayConfig,
@@ -38,10 +32,11 @@ pub(super) fn open(
     let state_dir = config.state_dir.as_ref().map(|it| it.as_path());
     let limits = config.global_limits.as_ref();
     let is_shared = limits.is_some_and(|it| it.share_breakers);
-    Manual::open(live, state_dir, is_shared).map_err(|(path, source)| BootstrapError::File {
+    let opened = Manual::open(live.breakers_handle(), state_dir, is_shared);
+    opened.map_err(|error| BootstrapError::File {
         what: "cannot restore breakers from",
-        path,
-        source,
+        path: error.path,
+        source: error.source,
     })
 }
 
@@ -51,20 +46,37 @@ pub(super) async fn start_sharing(
     replicas: Option<&Arc<Replicas>>,
     stop: &CancellationToken,
 ) {
-    let Some((sharing, replicas)) = manual.sharing.as_ref().zip(replicas) else {
+    let Some(replicas) = replicas else {
         return;
     };
-    let mut stored = sharing.stored.subscribe();
-    let task = Box::pin(Arc::clone(replicas).share_breakers(Arc::clone(manual)));
+    let first_sync = manual.first_sync();
+    let (manual, stores) = (Arc::clone(manual), replicas.breaker_stores());
+    let task = Box::pin(async move { manual.share_through(&stores).await });
     tokio::spawn(stop.clone().run_until_cancelled_owned(task));
-    // It changes when the first attempt ends, well or not.
-    let _ = timeout(FIRST_SYNC_MAX, stored.changed()).await;
+    first_sync.await;
+}
+
+/// The audit record of an automatic trip or release.
+pub(super) fn audited(change: AutomaticChange) -> AdminChange {
+    AdminChange {
+        who: Arc::new(UserInfo {
+            name: AutomaticChange::AUTHOR.to_owned(),
+            ..UserInfo::default()
+        }),
+        from: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
+        action: change.action,
+        target: format!("client/{}", change.client),
+        how: change.how,
+        reason: change.reason,
+        outcome: change.outcome.map_err(|error| error.to_string()),
+    }
 }
 
 /// Manual breakers with the clusters that they apply to.
 #[derive(Clone)]
 pub(super) struct Breakers {
     manual: Arc<Manual>,
+    endpoints: Arc<Endpoints>,
     snapshot: Snapshot,
 }
 
@@ -76,38 +88,30 @@ impl Breakers {
         config: &ConfigState,
         stop: &CancellationToken,
     ) -> Self {
-        let breakers = Breakers {
-            manual: Arc::clone(manual),
-            snapshot: Arc::clone(snapshot),
-        };
-        breakers.reconcile();
-        breakers.tend(config, stop);
-        breakers
-    }
-
-    fn reconcile(&self) {
-        self.manual.reconcile(&self.snapshot.load());
-    }
-
-    fn tend(&self, config: &ConfigState, stop: &CancellationToken) {
-        let (breakers, mut reloads) = (self.clone(), config.subscribe());
+        let targets = Box::new(ActiveTargets(Arc::clone(snapshot)));
+        let endpoints = Arc::new(Endpoints::new(Arc::clone(manual), targets));
+        endpoints.reconcile();
+        let (reconciled, mut reloads) = (Arc::clone(&endpoints), config.subscribe());
         tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
             // An error means that the configuration is gone, and with it the process.
             while !matches!(
-                timeout(RECONCILE_EVERY, reloads.changed()).await,
+                timeout(Endpoints::RECONCILE_EVERY, reloads.changed()).await,
                 Ok(Err(_))
             ) {
-                breakers.reconcile();
+                reconciled.reconcile();
             }
         }));
-        let manual = Arc::clone(&self.manual);
-        tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
-            loop {
-                // It logs its own failure.
-                let _ = manual.save().await;
-                sleep(SAVE_EVERY).await;
-            }
-        }));
+        let saving = Arc::clone(manual).save_periodically();
+        tokio::spawn(stop.clone().run_until_cancelled_owned(saving));
+        Breakers {
+            manual: Arc::clone(manual),
+            endpoints,
+            snapshot: Arc::clone(snapshot),
+        }
+    }
+
+    pub(super) fn of_endpoints(&self) -> Arc<dyn EndpointBreakers> {
+        Arc::clone(&self.endpoints) as _
     }
 
     pub(super) fn register_metrics(&self, telemetry: &Telemetry) {
@@ -120,10 +124,14 @@ impl Breakers {
             vec![Reading { value: 1, labels }]
         });
         observe(IncidentMetric::BreakersInSync, |it| {
-            let readings = it.manual.sharing.iter().map(|sharing| Reading {
-                value: sharing.stored.borrow().is_some().into(),
-                labels: Vec::new(),
-            });
+            let readings = it
+                .manual
+                .is_in_sync()
+                .into_iter()
+                .map(|is_in_sync| Reading {
+                    value: is_in_sync.into(),
+                    labels: Vec::new(),
+                });
             readings.collect()
         });
         observe(IncidentMetric::EndpointDiverted, Breakers::diverted);
@@ -147,122 +155,42 @@ impl Breakers {
         }
         readings
     }
+}
 
-    /// The URL that `name` stands for; the scheme is optional. A drained endpoint that has left its
-    /// cluster is found too.
-    fn resolve(&self, name: &str) -> Result<String, BreakerError> {
-        let clusters = gauges::clusters(&self.snapshot.load());
-        let endpoints = clusters.iter().flat_map(|it| it.endpoint_use());
-        let mut urls: Vec<_> = endpoints.map(|it| it.id.to_string()).collect();
-        urls.extend(self.manual.drained().into_iter().map(|it| it.url));
-        let wanted = name.trim_end_matches('/');
-        let is_it = |url: &&String| {
-            *url == wanted || url.split_once("://").is_some_and(|it| it.1 == wanted)
-        };
-        let found = urls.iter().find(is_it).cloned();
-        found.ok_or_else(|| BreakerError::unknown("endpoint", name, urls))
+struct ActiveTargets(Snapshot);
+
+impl Targets for ActiveTargets {
+    fn has_cluster(&self, name: &str) -> bool {
+        self.0.load().routes().any(|it| &*it.name == name)
     }
 
-    fn change(&self, url: &str, action: Action, terms: &BreakerTerms) -> Result<(), BreakerError> {
-        let changed = self.manual.change(Target::Endpoint, url, action, terms);
-        self.reconcile();
-        changed.map_err(|it| BreakerError::Conflict(it.to_string()))
+    fn rules(&self) -> BTreeSet<Arc<str>> {
+        let snapshot = self.0.load();
+        let flows = snapshot.routes().flat_map(|it| it.flows.flows());
+        flows.map(|it| it.counts.rule).collect()
     }
 
-    /// Endpoints that outlier detection keeps some or all requests away from.
-    fn ejected(&self) -> Vec<BreakerRow> {
-        let mut rows = Vec::new();
-        for cluster in gauges::clusters(&self.snapshot.load()) {
+    fn endpoints(&self) -> BTreeMap<String, Vec<EndpointState>> {
+        let mut all = BTreeMap::<_, Vec<_>>::new();
+        for cluster in gauges::clusters(&self.0.load()) {
             for (view, it) in cluster.endpoints().iter().zip(cluster.endpoint_use()) {
                 let gates = [
-                    (view.gate, "requests to it failed"),
-                    (it.reads, "it fails reads that others serve"),
-                    (it.writes, "it fails writes that others serve"),
+                    (Ejection::All, view.gate),
+                    (Ejection::Reads, it.reads),
+                    (Ejection::Writes, it.writes),
                 ];
-                let mut open = gates.into_iter().filter(|it| it.0 != GateView::Admitting);
-                rows.extend(open.next().map(|(gate, reason)| BreakerRow {
-                    scope: "endpoint".to_owned(),
-                    name: view.id.to_string(),
-                    phase: show_gate(gate).to_owned(),
-                    admitting_percent: 0,
-                    reason: reason.to_owned(),
-                    by: String::new(),
-                    since_seconds: 0,
-                    remaining_seconds: None,
-                    refused: 0,
-                }));
+                let open = gates.into_iter().find(|it| it.1 != GateView::Admitting);
+                let mut state = EndpointState::new(&it.id, it.admitting_percent);
+                state.ejection = open.map(|(what, gate)| (what, show_gate(gate)));
+                all.entry(cluster.name()).or_default().push(state);
             }
         }
-        rows
-    }
-}
-
-fn plain_terms(reason: &str, by: &str) -> BreakerTerms {
-    BreakerTerms::new(reason, by, Heartbeats::Spare, BreakerFilter::default())
-}
-
-impl EndpointBreakers for Breakers {
-    fn list(&self) -> Vec<BreakerRow> {
-        // So that a list right after a reload does not show the breaker of a removed rule.
-        self.reconcile();
-        let drained = self.manual.drained().into_iter().map(|it| BreakerRow {
-            scope: "endpoint".to_owned(),
-            name: it.url,
-            phase: it.phase.to_owned(),
-            admitting_percent: it.percent,
-            reason: it.reason,
-            by: it.by,
-            since_seconds: it.since.as_secs(),
-            remaining_seconds: it.remaining.map(|it| it.as_secs()),
-            refused: 0,
-        });
-        let mut rows: Vec<_> = drained.collect();
-        let mut ejected = self.ejected();
-        ejected.retain(|it| rows.iter().all(|drained| drained.name != it.name));
-        rows.extend(ejected);
-        rows
+        all
     }
 
-    fn trip(
-        &self,
-        name: &str,
-        reason: &str,
-        lasting: Option<Duration>,
-        by: &str,
-    ) -> Result<(), BreakerError> {
-        let url = self.resolve(name)?;
-        for cluster in gauges::clusters(&self.snapshot.load()) {
-            let mut left = cluster.endpoint_use();
-            left.retain(|it| it.admitting_percent > 0);
-            if matches!(&left[..], [last] if *last.id == *url) {
-                let cluster = cluster.name();
-                return Err(BreakerError::Conflict(format!(
-                    "{url} is the last endpoint of cluster {cluster} that is not drained; to stop all requests, trip the cluster"
-                )));
-            }
+    fn limit_endpoints(&self, percents: &BTreeMap<String, u8>) {
+        for cluster in gauges::clusters(&self.0.load()) {
+            cluster.limit_endpoints(percents);
         }
-        let duration_ms = lasting.map(millis);
-        self.change(&url, Action::Trip { duration_ms }, &plain_terms(reason, by))
-    }
-
-    fn reset(&self, name: &str) -> Result<(), BreakerError> {
-        let url = self.resolve(name)?;
-        if self.manual.terms(Target::Endpoint, &url).is_some() {
-            return self.change(&url, Action::Reset, &plain_terms("", ""));
-        }
-        Err(match self.ejected().iter().any(|it| it.name == url) {
-            true => BreakerError::Conflict(format!(
-                "endpoint {url} was ejected because requests failed; it returns when a trial request succeeds"
-            )),
-            false => BreakerError::NotFound(format!("no breaker of endpoint {url} is open")),
-        })
-    }
-
-    fn ramp(&self, name: &str, ramp: Ramp, by: &str) -> Result<(), BreakerError> {
-        let url = self.resolve(name)?;
-        let terms = self.manual.terms(Target::Endpoint, &url);
-        let terms = terms.unwrap_or_else(|| BreakerTerms::of_ramp(by));
-        let (from, over_ms) = (ramp.from.get(), millis(ramp.over));
-        self.change(&url, Action::Ramp { from, over_ms }, &terms)
     }
 }

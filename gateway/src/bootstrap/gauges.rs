@@ -9,11 +9,11 @@ use sluice_core::runtime::memory::{Level, Memory};
 use sluice_metastore::store::Store;
 use sluice_observe::audit::Recorder;
 use sluice_observe::telemetry::{Gauge, GaugeSource, Reading};
-use sluice_policy::flow::LiveState;
+use sluice_policy::breakers::Manual;
+use sluice_policy::rules::LiveState;
 use sluice_proxy::listener::ListenerCounters;
 use sluice_proxy::upstream::{Cluster, ClusterCounters, EndpointView, GateView, ProbeState};
 
-use crate::breakers::Manual;
 use crate::control::ControlHandle;
 use crate::global_limits::Replicas;
 use crate::snapshot::{RoutingSnapshot, Target};
@@ -142,9 +142,9 @@ impl Sources {
         self.replicas.as_deref().map(read).unwrap_or_default()
     }
 
-    fn rules(&self, value: impl Fn(&sluice_policy::flow::RuleCounts) -> u64) -> Vec<Reading> {
+    fn rules(&self, value: impl Fn(&sluice_policy::rules::RuleCounts) -> u64) -> Vec<Reading> {
         let counts = self.live.counts();
-        let reading = |counts: &sluice_policy::flow::RuleCounts| Reading {
+        let reading = |counts: &sluice_policy::rules::RuleCounts| Reading {
             value: value(counts),
             labels: vec![
                 ("cluster", counts.cluster.to_string()),

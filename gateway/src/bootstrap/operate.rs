@@ -12,7 +12,7 @@ use sluice_metastore::store::Store;
 use sluice_observe::audit::{self, Recorder};
 use sluice_observe::profile::Profiles;
 use sluice_observe::telemetry::Telemetry;
-use sluice_policy::flow::LiveState;
+use sluice_policy::rules::LiveState;
 use sluice_proxy::upstream::{EndpointUse, EndpointView, GateView, ProbeState};
 use tokio_util::sync::CancellationToken;
 
@@ -65,7 +65,7 @@ pub(super) fn handles(parts: Parts<'_>) -> AdminHandles {
     AdminHandles {
         access: Arc::new(ArcSwap::from_pointee(access)),
         live,
-        endpoint_breakers: Arc::new(breakers),
+        endpoint_breakers: breakers.of_endpoints(),
         flows: Arc::new(move || {
             flows
                 .load()

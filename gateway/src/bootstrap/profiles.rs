@@ -15,7 +15,6 @@ use tokio::time::{Instant, MissedTickBehavior, interval, interval_at};
 use tokio_util::sync::CancellationToken;
 
 use crate::admin::{self, AdminHandles};
-use crate::atomic_file;
 
 const FILE: &str = "profiles.json";
 
@@ -94,7 +93,7 @@ impl KeptProfiles {
         let profiles = self.profiles.clone();
         let write = move || {
             let path = file.lock();
-            if let Err(error) = atomic_file::write(&path, &profiles.save()) {
+            if let Err(error) = sluice_core::atomic_file::write(&path, &profiles.save()) {
                 tracing::warn!(path = %path.display(), %error, "cannot save the client profiles");
             }
         };

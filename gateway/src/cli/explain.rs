@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::io::Write as _;
 
-use sluice_policy::flow::{MatchedRule, RuleOutcome};
+use sluice_policy::rules::{MatchedRule, RuleOutcome};
 
 use super::ConnectionArgs;
 use super::admin_client::with_query;

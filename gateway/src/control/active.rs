@@ -1,32 +1,20 @@
-//! The rule files behind a snapshot, and their digest.
+//! Records the rule files behind a snapshot, and their digest.
 //!
 //! The digest covers only the files' texts and their order. Paths and certificates may differ
 //! between replicas that have the same rules.
 
 use sha2::{Digest as _, Sha256};
-use sluice_config::{RuleSet, RuleTexts};
+use sluice_config::RuleSet;
 
-/// See the module.
-#[derive(Default)]
-pub(crate) struct ActiveRules {
-    pub(crate) digest: String,
-    texts: RuleTexts,
-}
+use crate::snapshot::ActiveRules;
 
-impl ActiveRules {
-    pub(super) fn of(rules: &RuleSet) -> Self {
-        let (texts, mut hasher) = (rules.texts(), Sha256::new());
-        for text in texts.raw() {
-            hasher.update((text.len() as u64).to_be_bytes());
-            hasher.update(text);
-        }
-        let mut digest = format!("{:x}", hasher.finalize());
-        digest.truncate(16);
-        ActiveRules { digest, texts }
+pub(super) fn rules(rules: &RuleSet) -> ActiveRules {
+    let (texts, mut hasher) = (rules.texts(), Sha256::new());
+    for text in texts.raw() {
+        hasher.update((text.len() as u64).to_be_bytes());
+        hasher.update(text);
     }
-
-    /// The name and text of each file, without embedded keys. Parses every file.
-    pub(crate) fn files(&self) -> Vec<(String, String)> {
-        self.texts.without_secrets()
-    }
+    let mut digest = format!("{:x}", hasher.finalize());
+    digest.truncate(16);
+    ActiveRules::new(digest, move || texts.without_secrets())
 }

@@ -14,8 +14,8 @@ use sluice_config::{Diagnostics, GatewayConfig, LOCAL_CLUSTER, RuleSet};
 use sluice_core::net::material::Material;
 use sluice_core::net::tls::Pem;
 use sluice_policy::authn::Authenticator;
-use sluice_policy::flow::{FlowTable, LiveState, SpecFault};
 use sluice_policy::overload::{self, Overload};
+use sluice_policy::rules::{FlowTable, LiveState, SpecFault};
 use sluice_proxy::listener::{ClientCertificates, ServerIdentity, TlsError, TlsSource, TlsSpec};
 use sluice_proxy::upstream::{Cluster, DiscoverySpec, UpstreamError};
 
@@ -270,8 +270,8 @@ impl Assembler {
     fn prepare_api(
         &self,
         process: &GatewayConfig,
-        flows: &sluice_policy::flow::FlowSpec,
-        extras: &sluice_policy::flow::Extras,
+        flows: &sluice_policy::rules::FlowSpec,
+        extras: &sluice_policy::rules::Extras,
     ) -> Result<Option<(Route, Vec<String>, bool, Known)>, AssembleError> {
         let Some(plan) = lower_api(process) else {
             return Ok(None);
@@ -351,7 +351,7 @@ pub fn unusable(process: &GatewayConfig, rules: &RuleSet) -> Vec<String> {
         Ok(flows) => flows,
         Err(fault) => {
             found.push(AssembleError::Rate(fault.to_string()));
-            sluice_policy::flow::FlowSpec::default()
+            sluice_policy::rules::FlowSpec::default()
         }
     };
     found.extend(

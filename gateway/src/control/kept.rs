@@ -24,7 +24,7 @@ pub(super) fn keep(process: &GatewayConfig, rules: &RuleSet) {
     if fs::read(path).is_ok_and(|there| there == bytes) {
         return;
     }
-    if let Err(error) = crate::atomic_file::write(path, &bytes) {
+    if let Err(error) = sluice_core::atomic_file::write(path, &bytes) {
         let file = path.display();
         tracing::error!(%error, %file, "cannot save the active rules as last known good");
     }

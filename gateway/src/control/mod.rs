@@ -9,7 +9,7 @@
 
 mod active;
 mod assemble;
-pub(crate) mod certificates;
+mod certificates;
 mod clients;
 mod content;
 mod expiry;
@@ -36,7 +36,7 @@ use arc_swap::ArcSwap;
 use sluice_config::{Diagnostics, GatewayConfig, KeptError, Loaded, RuleSet, Sourced};
 use sluice_core::net::material::Material;
 use sluice_core::runtime::clock;
-use sluice_policy::flow::LiveState;
+use sluice_policy::rules::LiveState;
 use sluice_proxy::listener::TlsSource;
 use sluice_proxy::upstream::Cluster;
 use tokio::sync::{Notify, mpsc, oneshot};
@@ -54,7 +54,6 @@ pub use self::clients::ClientsFault;
 pub use self::expiry::expired;
 pub use self::issuer::DiscoveryFault;
 pub use self::state::{ConfigFault, ConfigState, ConfigView};
-pub(crate) use active::ActiveRules;
 pub(crate) use guards::{check_guards, compile_guards, volatile_latches};
 pub use loops::looping;
 pub(crate) use lower::lower_replicas;
@@ -187,7 +186,7 @@ impl Control {
         let files = files_of(&process, rules);
         let mut assembler = Assembler::new(Arc::clone(live), local.cloned());
         let snapshot = assembler.assemble(1, &process, rules, &tls)?;
-        let snapshot = snapshot.with_rules(ActiveRules::of(rules));
+        let snapshot = snapshot.with_rules(active::rules(rules));
         kept::keep(&process, rules);
         tell_oddities(&process, rules);
         let state = ConfigState::default();
@@ -333,7 +332,7 @@ impl Control {
             .assembler
             .assemble(generation, &self.process, &rules, &self.tls)
             .map_err(|error| error.to_string())?;
-        let snapshot = snapshot.with_rules(ActiveRules::of(&rules));
+        let snapshot = snapshot.with_rules(active::rules(&rules));
         self.published.store(Arc::new(snapshot));
         kept::keep(&self.process, &rules);
         tell_oddities(&self.process, &rules);

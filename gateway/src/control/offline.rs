@@ -1,7 +1,7 @@
 //! Rate rules for commands that run them without a gateway.
 
 use sluice_config::RuleSet;
-use sluice_policy::flow::{Extras, FlowSpec};
+use sluice_policy::rules::{Extras, FlowSpec};
 
 use super::lower::{lower_extras, lower_rates};
 

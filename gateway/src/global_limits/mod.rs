@@ -8,7 +8,7 @@
 //! Bound: one connection, one report on its way. It knows no rule and no request; what a report does
 //! to a bucket is [`sluice_ratelimit::Global`]'s affair.
 
-mod breakers;
+mod breaker_store;
 mod report;
 mod session;
 
@@ -19,7 +19,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use sluice_core::runtime::clock;
 use sluice_metastore_client::{Access, AccessError, Address, TlsFiles};
-use sluice_policy::flow::LiveState;
+use sluice_policy::rules::LiveState;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 

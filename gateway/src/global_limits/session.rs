@@ -140,6 +140,6 @@ fn now(replicas: &Replicas) -> Moment {
     replicas.live.moment(clock::now())
 }
 
-pub(super) fn said(status: Status) -> String {
+fn said(status: Status) -> String {
     status.message().to_owned()
 }

@@ -8,8 +8,6 @@ use parking_lot::Mutex;
 use sluice_core::runtime::ration::may_warn;
 use sluice_policy::guard::Ledger;
 
-use crate::atomic_file;
-
 pub(crate) struct Store {
     pub(crate) ledger: Arc<Ledger>,
     file: Option<PathBuf>,
@@ -47,7 +45,7 @@ impl Store {
             let Some((revision, bytes)) = store.ledger.save(*saved) else {
                 return Ok(());
             };
-            atomic_file::write(&file, &bytes).inspect_err(|error| {
+            sluice_core::atomic_file::write(&file, &bytes).inspect_err(|error| {
                 if may_warn() {
                     let file = file.display();
                     tracing::error!(%error, %file, "cannot save guard state; a restart would lose it");

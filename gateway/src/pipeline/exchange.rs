@@ -13,8 +13,8 @@ use sluice_core::request::RequestInfo;
 use sluice_core::runtime::ration::may_warn;
 use sluice_core::status::{Refusal, Stage};
 use sluice_policy::authn::Verdict;
-use sluice_policy::flow::Admission;
 use sluice_policy::overload::Overload;
+use sluice_policy::rules::Admission;
 
 use super::trace::Trace;
 use crate::guard::ClusterGuards;

@@ -23,8 +23,8 @@ use sluice_observe::audit::{
 };
 use sluice_observe::telemetry::{RequestMetrics, RequestSpan, ServedAs, Serving};
 use sluice_policy::authn::Verdict;
-use sluice_policy::cost::Price;
-use sluice_policy::flow::Admission;
+use sluice_policy::overload::Price;
+use sluice_policy::rules::Admission;
 use sluice_proxy::forward::{Attempts, Served, Tenure, Traffic};
 
 use super::reauthentication::Reauthentication;

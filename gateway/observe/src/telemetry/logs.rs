@@ -47,7 +47,7 @@ const MOVED_MODULES: [(&str, &[&str]); 6] = [
     ("sluice_core::runtime", &["drain", "memory"]),
     ("sluice_core::net", &["material", "socket"]),
     ("sluice_proxy", &["forward", "listener", "upstream"]),
-    ("sluice_policy", &["authn", "flow"]),
+    ("sluice_policy", &["authn", "breakers", "rules"]),
     ("sluice_observe", &["audit", "profile", "telemetry"]),
     ("sluice_migrate", &["etcd"]),
 ];

@@ -3,7 +3,7 @@
 use super::object::Labelled;
 use super::operation::{Operation, Resource};
 use super::spec::{Protects, RuleSpec, ScopeSpec};
-use crate::flow::terms::{Terms, excluding};
+use crate::matching::terms::{Terms, excluding};
 
 pub(super) const CRITICAL: &str = "sluice.io/critical";
 pub(super) const KRUISE: &str = "policy.kruise.io/delete-protection";

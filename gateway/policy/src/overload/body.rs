@@ -14,8 +14,8 @@ use sluice_core::runtime::clock;
 use super::limit::Sample;
 use super::permit::Permit;
 use super::pool::Outcome;
-use crate::cost::{ListCost, Price};
-use crate::flow::initial_events::Scanner;
+use super::scanner::Scanner;
+use sluice_core::cost::{ListCost, Price};
 
 /// How far a list has come, for the pool to read at each tick.
 #[derive(Debug, Default)]

@@ -1,6 +1,6 @@
 //! Overload protection: keeps the work at each apiserver below the point where it slows down.
 //!
-//! A request takes seats by its estimated cost ([`crate::cost`]). Each endpoint has a limit of seats
+//! A request takes seats by its estimated cost ([`CostModel`]). Each endpoint has a limit of seats
 //! that follows its latency (`limit`). Requests beyond the limits wait by lane and fairly between
 //! clients (`queue`), for a bounded time. `pool` holds that state under one lock.
 
@@ -10,6 +10,7 @@ mod limit;
 mod permit;
 mod pool;
 mod queue;
+pub(crate) mod scanner;
 mod status;
 
 #[cfg(test)]
@@ -32,10 +33,10 @@ use sluice_core::runtime::clock;
 use sluice_core::status::{Refusal, Stage};
 use tokio::sync::oneshot;
 
-use crate::cost::{CostModel, ListCost};
-use crate::flow::terms::Terms;
+use crate::matching::terms::Terms;
 pub use permit::Permit;
 use pool::{Arrival, Joined, Pool, Ranks};
+pub use sluice_core::cost::{CostModel, ListCost, Price};
 pub use status::{ClientStatus, EndpointStatus, LaneStatus, Status};
 
 /// How often [`Overload::tick`] has to be called.

@@ -15,8 +15,8 @@ use sluice_core::runtime::clock;
 use super::body::{ListBody, Sending};
 use super::limit::Sample;
 use super::pool::{Outcome, Pool};
-use crate::cost::{ListCost, Price};
-use crate::flow::initial_events::Scanner;
+use super::scanner::Scanner;
+use sluice_core::cost::{ListCost, Price};
 
 /// The right to send one request to an apiserver. Dropping it frees its seats or its queue entry.
 #[derive(Debug)]

@@ -10,7 +10,7 @@ use super::body::Progress;
 use super::limit::{LIMIT_INITIAL, LIMIT_MIN, Sample};
 use super::pool::Outcome;
 use super::*;
-use crate::cost::tests::request;
+use crate::test_request as request;
 
 const MAX_WAIT: Duration = Duration::from_secs(10);
 const LARGE: u64 = 265;

@@ -15,6 +15,7 @@ use http_body::{Body as HttpBody, Frame, SizeHint};
 use hyper::body::Incoming;
 use sluice_core::body::{Body, BodyError};
 use sluice_core::context::Names;
+use sluice_core::cost::{ListCost, Price};
 use sluice_core::runtime::clock;
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
@@ -24,7 +25,7 @@ use super::framing::{Framer, Framing};
 use super::min_watch_duration::MinWatchDuration;
 use super::prefetch::UpstreamBody;
 use super::shape::Shape;
-use crate::upstream::{Estimates, Lease, Outcome, PoolKind, Ticket, View, WatchHandle};
+use crate::upstream::{Lease, Outcome, PoolKind, Ticket, View, WatchHandle};
 
 /// The upstream resources that a response occupies; released on drop.
 pub(super) struct InFlight {
@@ -41,8 +42,8 @@ pub(super) struct InFlight {
 
 /// Counts the bytes of a list, for the cost estimate.
 pub(super) struct Size {
-    pub(super) estimates: Arc<Estimates>,
-    pub(super) kind: u64,
+    pub(super) list: ListCost,
+    pub(super) price: Price,
     pub(super) bytes: u64,
 }
 
@@ -73,7 +74,8 @@ impl InFlight {
     /// The response is complete.
     fn finish(self) {
         if let Some(size) = &self.size {
-            size.estimates.note(size.kind, size.bytes);
+            size.list
+                .record(size.price.uncompressed(size.bytes), clock::now());
         }
     }
 

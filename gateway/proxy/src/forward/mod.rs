@@ -50,6 +50,7 @@ use http_body::Body as _;
 use hyper::body::Incoming;
 use sluice_core::body::Body;
 use sluice_core::context::RequestContext;
+use sluice_core::cost::{ListCost, Price};
 use sluice_core::identity::{ANONYMOUS, UNAUTHENTICATED};
 use sluice_core::request::RequestInfo;
 use sluice_core::runtime::clock;
@@ -143,7 +144,9 @@ pub async fn forward_to(
     served: &mut Option<Served>,
 ) -> Result<Response<Body>, Refusal> {
     let (shape, access) = (Shape::of(info), AccessKind::of(info));
-    run(cluster, ctx, shape, access, subset, request, served).await
+    let estimate = || cluster.costs.estimate("", info, clock::now()).map(Box::new);
+    let list = info.is_list().then(estimate).flatten();
+    run(cluster, ctx, (shape, list), access, subset, request, served).await
 }
 
 /// As [`forward`], for a request whose shape is known.
@@ -157,7 +160,16 @@ pub async fn forward_shaped(
     request: Request<Body>,
 ) -> Result<Response<Body>, Refusal> {
     let mut served = None;
-    let response = run(cluster, ctx, shape, None, None, request, &mut served).await?;
+    let response = run(
+        cluster,
+        ctx,
+        (shape, None),
+        None,
+        None,
+        request,
+        &mut served,
+    )
+    .await?;
     Ok(with_served(response, served))
 }
 
@@ -171,7 +183,7 @@ fn with_served(mut response: Response<Body>, served: Option<Served>) -> Response
 async fn run(
     cluster: &Arc<Cluster>,
     ctx: &RequestContext,
-    mut shape: Shape,
+    (mut shape, list): (Shape, Option<Box<ListCost>>),
     access: Option<AccessKind>,
     subset: Option<&str>,
     mut request: Request<Body>,
@@ -206,14 +218,21 @@ async fn run(
     outgoing.recorder = recorder;
     cluster.retry_budget.deposit();
     cluster.speculative_budget.deposit();
-    let mut criteria = criteria(cluster, &shape, access, subset, ctx);
+    let mut criteria = criteria(&shape, access, subset, ctx);
     criteria.preferred = preferred.as_ref().map(|it| &*it.0);
+    criteria.cost = list.as_deref().map_or(1, weight);
+    outgoing.list = list;
     outgoing.run(cluster, &view, ctx, &criteria, served).await
+}
+
+/// How many requests a list counts as in load balancing: one more for each 64 KiB that it had the
+/// last time, up to 256 MiB.
+fn weight(list: &ListCost) -> u64 {
+    (1 + list.known_bytes().unwrap_or(0) / (64 * 1024)).min(4096)
 }
 
 /// The request's criteria for picking an endpoint.
 fn criteria<'a>(
-    cluster: &Cluster,
     shape: &Shape,
     access: Option<AccessKind>,
     subset: Option<&'a str>,
@@ -234,7 +253,7 @@ fn criteria<'a>(
         }),
         caller: Some(&ctx.user.name),
         preferred: None,
-        cost: cluster.estimates.cost(shape.list_kind),
+        cost: 1,
         is_resumed: shape.is_resumed,
         access,
     }
@@ -253,6 +272,7 @@ struct Outgoing {
     connect_failures: usize,
     suspect: Suspect,
     recorder: AttemptRecorder,
+    list: Option<Box<ListCost>>,
 }
 
 impl Outgoing {
@@ -282,6 +302,7 @@ impl Outgoing {
             connect_failures: 0,
             suspect: Suspect::default(),
             recorder: AttemptRecorder::default(),
+            list: None,
         })
     }
 
@@ -328,10 +349,10 @@ impl Outgoing {
                     if let Some(denial) = denial {
                         return Err(denial.into_refusal(&self.shape, &endpoint.id, self.is_safe()));
                     }
-                    let kind = self.shape.list_kind;
-                    let size = (kind != 0).then(|| Size {
-                        estimates: Arc::clone(&cluster.estimates),
-                        kind,
+                    let is_listed = response.status() == StatusCode::OK;
+                    let size = self.list.take().filter(|_| is_listed).map(|list| Size {
+                        list: *list,
+                        price: Price::of(None, &response),
                         bytes: 0,
                     });
                     let in_flight =

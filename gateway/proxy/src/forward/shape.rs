@@ -36,7 +36,8 @@ pub struct Shape {
     pub reads_cache: bool,
     /// It resumes a watch from a resource version.
     pub is_resumed: bool,
-    /// A hash of the parameters that determine a list's size; zero for other requests.
+    /// A hash of the parameters that determine a list's size; zero for other requests. The
+    /// forwarder does not read it.
     pub list_kind: u64,
 }
 

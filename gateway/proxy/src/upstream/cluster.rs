@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
+use sluice_core::cost::CostModel;
 use tokio::sync::Notify;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -19,7 +20,6 @@ use super::balance::pick;
 use super::balance::rebalance::{close_watches_of_removed, rebalance};
 use super::discover::{Source, discover, merge};
 use super::endpoint::{Endpoint, EndpointView};
-use super::estimate::Estimates;
 use super::health::probe::{ProbeState, run_probes};
 use super::pool::credentials::Files;
 use super::pool::replay::ReplayMemory;
@@ -65,7 +65,7 @@ pub struct Cluster {
     pub(crate) replay_memory: Arc<ReplayMemory>,
     pub(crate) retry_budget: RetryBudget,
     pub(crate) speculative_budget: RetryBudget,
-    pub(crate) estimates: Arc<Estimates>,
+    pub(crate) costs: Arc<CostModel>,
     me: Weak<Cluster>,
     _stop: DropGuard,
 }
@@ -118,7 +118,7 @@ impl Cluster {
             replay_memory: Arc::default(),
             retry_budget: RetryBudget::for_retries(),
             speculative_budget: RetryBudget::for_speculative_retries(),
-            estimates: Arc::default(),
+            costs: Arc::default(),
             me: me.clone(),
             _stop: stop.clone().drop_guard(),
         });

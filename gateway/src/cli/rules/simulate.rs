@@ -10,7 +10,7 @@ use serde_json::json;
 use sluice_core::runtime::clock;
 use sluice_observe::audit_log::{LogSummary, Request};
 use sluice_observe::profile::Phase;
-use sluice_policy::flow::{Admission, Entry, Extras, FlowSpec, FlowTable, LiveState, Mode};
+use sluice_policy::rules::{Admission, Entry, Extras, FlowSpec, FlowTable, LiveState, Mode};
 
 use crate::cli::audit_files::{self, describe, plural, timestamp, warn};
 use crate::cli::check::complaints;

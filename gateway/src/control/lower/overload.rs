@@ -1,8 +1,8 @@
 //! From an `OverloadPolicy` to its settings.
 
 use sluice_config::RuleSet;
-use sluice_policy::flow::SpecFault;
 use sluice_policy::overload::{ClientBreakers, Settings};
+use sluice_policy::rules::SpecFault;
 
 use super::rate::entries;
 

@@ -4,7 +4,7 @@ use std::num::NonZeroU64;
 
 use sluice_config as config;
 use sluice_core::net::networks::Networks;
-use sluice_policy::flow::{
+use sluice_policy::rules::{
     ClientKey, Extras, FlowSpec, InFlightSpec, KeyField, MatchSpec, Mode, QueueSpec, RateSpec,
     Refuse, RuleExtras, RuleSpec, SendSpec, ShapeMatch, SourceMatch, VolumeSpec,
 };

@@ -4,7 +4,7 @@ use http::{HeaderMap, Method};
 use sluice_core::identity::UserInfo;
 use sluice_core::request::RequestInfo;
 use sluice_core::runtime::clock;
-use sluice_policy::flow::{FlowTable, LiveState};
+use sluice_policy::rules::{FlowTable, LiveState};
 
 use super::lower_rates;
 
@@ -32,7 +32,7 @@ fn table_of(rules: &str) -> FlowTable {
 fn get(
     table: &FlowTable,
     path: &str,
-) -> Result<sluice_policy::flow::Admission, (u16, Option<u32>)> {
+) -> Result<sluice_policy::rules::Admission, (u16, Option<u32>)> {
     let info = RequestInfo::parse(&Method::GET, &path.parse().unwrap(), &HeaderMap::new());
     let user = UserInfo {
         name: "alice".to_owned(),

@@ -6,7 +6,7 @@ use sluice_core::runtime::clock;
 use sluice_core::runtime::memory::Memory;
 use sluice_core::status::Refusal;
 use sluice_observe::audit::Recorder;
-use sluice_policy::flow::Entry;
+use sluice_policy::rules::Entry;
 
 use crate::pipeline::exchange::Exchange;
 use crate::pipeline::layer::RequestStage;

@@ -1,0 +1,277 @@
+//! Estimates what a list will cost an apiserver, from what such lists scanned and returned before.
+//!
+//! Overload protection, the `cost` and `bytes` limits of rules, and load balancing all use this model.
+
+use std::hash::{BuildHasher as _, Hash};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use foldhash::HashMap;
+use foldhash::quality::RandomState;
+use http::header::CONTENT_ENCODING;
+use http::{Response, StatusCode};
+use parking_lot::Mutex;
+
+use super::{BYTES_PER_UNIT, of_bytes};
+use crate::request::RequestInfo;
+
+/// A list that nothing is known about: some 2,000 pods.
+const UNSEEN_BYTES: u64 = 100 * BYTES_PER_UNIT;
+
+/// The least that is assumed when only similar or old lists are known. The collection may be much
+/// larger, and a storm's first wave is admitted before any response says so.
+const UNCERTAIN_BYTES: u64 = 24 * BYTES_PER_UNIT;
+
+/// A large object, for the most that a page of unknown size is expected to hold.
+const OBJECT_BYTES: u64 = 20_000;
+
+/// For how long the size of the same list is trusted.
+const FRESH: Duration = Duration::from_secs(10);
+
+/// Sizes in each table, of about 50 bytes. Clients choose selectors, so new keys replace old ones.
+const SIZES_MAX: u64 = 16_384;
+
+/// Filtering an object in the apiserver's cache takes about this much less than encoding it.
+const CACHE_SCAN_DIVISOR: u64 = 100;
+
+/// The same for a list that may be read from etcd, where each scanned object is decoded.
+const STORAGE_SCAN_DIVISOR: u64 = 10;
+
+/// Lists compress at least this well, and the apiserver has encoded all of it.
+const GZIP_FACTOR: u64 = 10;
+
+/// The sizes of recent lists, for all clusters.
+#[derive(Debug, Default)]
+pub struct CostModel {
+    hasher: RandomState,
+    tables: Mutex<Tables>,
+}
+
+#[derive(Debug, Default)]
+struct Tables {
+    /// By resource, namespace, selectors and page size.
+    exact: Sizes,
+    /// By resource and shape.
+    similar: Sizes,
+    /// Whole collections, by resource and namespace.
+    collections: Sizes,
+}
+
+#[derive(Debug, Default)]
+struct Sizes(HashMap<u64, Size>);
+
+#[derive(Clone, Copy, Debug)]
+struct Size {
+    key: u64,
+    bytes: u64,
+    at: Instant,
+}
+
+impl Sizes {
+    fn get(&self, key: u64) -> Option<Size> {
+        let found = self.0.get(&(key % SIZES_MAX));
+        found.copied().filter(|it| it.key == key)
+    }
+
+    /// Rises at once and falls slowly: one small response must not make the next storm look cheap.
+    fn record(&mut self, key: u64, bytes: u64, at: Instant) {
+        let before = self.get(key).map_or(0, |it| it.bytes);
+        let bytes = bytes.max(before - before / 4 + bytes / 4);
+        self.0.insert(key % SIZES_MAX, Size { key, bytes, at });
+    }
+}
+
+impl CostModel {
+    /// The estimate for a list or streaming list; `None` for other requests, which cost one unit.
+    #[must_use]
+    pub fn estimate(
+        self: &Arc<Self>,
+        cluster: &str,
+        info: &RequestInfo,
+        now: Instant,
+    ) -> Option<ListCost> {
+        let shape = info.list_shape()?;
+        let resource = (cluster, info.group(), info.resource());
+        let selectors = (info.label_selector(), info.field_selector());
+        let page = info.limit().filter(|_| !shape.is_unpaged);
+        let kind = (selectors.0.is_empty(), selectors.1.is_empty());
+        let exact = self.hash((resource, info.namespace(), selectors, page));
+        let similar = self.hash((resource, shape.is_cluster_wide, kind, page));
+        let collection = self.hash((resource, info.namespace()));
+        let is_whole = shape.has_no_selector && shape.is_unpaged;
+
+        let tables = self.tables.lock();
+        let whole = tables.collections.get(collection);
+        let same = tables.exact.get(exact).or(whole.filter(|_| is_whole));
+        let returned = match same {
+            Some(size) if now.saturating_duration_since(size.at) <= FRESH => size.bytes,
+            _ => {
+                let full_page = page.map_or(u64::MAX, |it| it.get().saturating_mul(OBJECT_BYTES));
+                match same.or_else(|| tables.similar.get(similar)) {
+                    Some(size) => size.bytes.max(UNCERTAIN_BYTES.min(full_page)),
+                    None => UNSEEN_BYTES.min(full_page),
+                }
+            }
+        };
+        drop(tables);
+        let scanned = whole.filter(|_| !shape.has_no_selector);
+        let divisor = if shape.is_read_through {
+            STORAGE_SCAN_DIVISOR
+        } else {
+            CACHE_SCAN_DIVISOR
+        };
+        Some(ListCost {
+            model: Arc::clone(self),
+            exact,
+            similar,
+            collection: is_whole.then_some(collection),
+            returned,
+            known: same.map(|it| it.bytes),
+            scan_bytes: scanned.map_or(0, |it| it.bytes / divisor),
+        })
+    }
+
+    /// Takes the size of a resource in all namespaces from the watch cache.
+    pub fn set_size(&self, cluster: &str, group: &str, resource: &str, bytes: u64, now: Instant) {
+        let key = self.hash(((cluster, group, resource), ""));
+        self.tables.lock().collections.record(key, bytes, now);
+    }
+
+    fn hash(&self, key: impl Hash) -> u64 {
+        self.hasher.hash_one(key)
+    }
+}
+
+/// What one list is expected to cost.
+#[derive(Clone, Debug)]
+pub struct ListCost {
+    model: Arc<CostModel>,
+    exact: u64,
+    similar: u64,
+    collection: Option<u64>,
+    returned: u64,
+    known: Option<u64>,
+    scan_bytes: u64,
+}
+
+impl ListCost {
+    /// The expected cost, in units.
+    #[must_use]
+    pub fn units(&self) -> u64 {
+        of_bytes(self.returned + self.scan_bytes)
+    }
+
+    /// The expected size of the response before compression.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.returned
+    }
+
+    /// The size that the same list had, however long ago, without any margin for uncertainty.
+    #[must_use]
+    pub fn known_bytes(&self) -> Option<u64> {
+        self.known
+    }
+
+    /// Records how large the response was before compression.
+    pub fn record(&self, bytes: u64, now: Instant) {
+        let mut tables = self.model.tables.lock();
+        tables.exact.record(self.exact, bytes, now);
+        tables.similar.record(self.similar, bytes, now);
+        if let Some(collection) = self.collection {
+            tables.collections.record(collection, bytes, now);
+        }
+    }
+}
+
+/// Converts the bytes of one response to its cost.
+#[derive(Clone, Copy, Debug)]
+pub struct Price {
+    scan_bytes: u64,
+    factor: u64,
+}
+
+impl Price {
+    /// The price of `response`. Only a successful list has scanned anything.
+    #[must_use]
+    pub fn of<B>(list: Option<&ListCost>, response: &Response<B>) -> Self {
+        let list = list.filter(|_| response.status() == StatusCode::OK);
+        let is_compressed = response.headers().contains_key(CONTENT_ENCODING);
+        Price {
+            scan_bytes: list.map_or(0, |it| it.scan_bytes),
+            factor: if is_compressed { GZIP_FACTOR } else { 1 },
+        }
+    }
+
+    /// The cost in units after `sent` bytes.
+    #[must_use]
+    pub fn units(self, sent: u64) -> u64 {
+        of_bytes(self.uncompressed(sent).saturating_add(self.scan_bytes))
+    }
+
+    /// The size of `sent` bytes of the response before compression.
+    #[must_use]
+    pub fn uncompressed(self, sent: u64) -> u64 {
+        sent.saturating_mul(self.factor)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use http::{HeaderMap, Method};
+
+    use super::*;
+
+    fn request(method: Method, uri: &str) -> RequestInfo {
+        RequestInfo::parse(&method, &uri.parse().unwrap(), &HeaderMap::new()).unwrap()
+    }
+
+    fn estimate(model: &Arc<CostModel>, uri: &str, now: Instant) -> ListCost {
+        let info = request(Method::GET, uri);
+        model.estimate("prod", &info, now).unwrap()
+    }
+
+    #[test]
+    fn a_list_is_expensive_until_the_same_list_was_recently_small() {
+        let (model, now) = (Arc::default(), Instant::now());
+        let pods = "/api/v1/namespaces/a/pods";
+        let unseen = estimate(&model, pods, now);
+        assert_eq!(unseen.units(), 101);
+        assert_eq!(
+            estimate(&model, &format!("{pods}?limit=10"), now).units(),
+            3
+        );
+        unseen.record(500, now);
+        assert_eq!(estimate(&model, pods, now).units(), 1);
+        assert_eq!(estimate(&model, pods, now + 2 * FRESH).units(), 25);
+        assert_eq!(
+            estimate(&model, "/api/v1/namespaces/b/pods", now).units(),
+            25
+        );
+        unseen.record(30_000_000, now);
+        unseen.record(500, now);
+        assert_eq!(estimate(&model, pods, now).units(), 226);
+    }
+
+    #[test]
+    fn a_selector_is_charged_for_the_collection_that_it_scans() {
+        let (model, now): (Arc<CostModel>, _) = (Arc::default(), Instant::now());
+        model.set_size("prod", "", "pods", 500_000_000, now);
+        assert_eq!(estimate(&model, "/api/v1/pods", now).units(), 5001);
+        let selected = "/api/v1/pods?labelSelector=app";
+        estimate(&model, selected, now).record(100, now);
+        assert_eq!(estimate(&model, selected, now).units(), 501);
+        let cached = format!("{selected}&resourceVersion=0");
+        assert_eq!(estimate(&model, &cached, now).units(), 51);
+    }
+
+    #[test]
+    fn a_million_selectors_fill_no_more_than_the_table() {
+        let (mut sizes, hasher) = (Sizes::default(), RandomState::default());
+        let now = Instant::now();
+        for selector in 0..1_000_000_u64 {
+            sizes.record(hasher.hash_one(selector), 1, now);
+        }
+        assert_eq!(sizes.0.len() as u64, SIZES_MAX);
+    }
+}

@@ -1,0 +1,201 @@
+//! The breakers of endpoints, which drain an apiserver instead of rejecting requests.
+//!
+//! The clusters are behind [`Targets`], because this crate does not depend on the proxy.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use sluice_ratelimit::Ramp;
+
+use super::{
+    Action, BreakerError, BreakerFilter, BreakerRow, BreakerTerms, EndpointBreakers, Heartbeats,
+    Manual, Target,
+};
+
+/// The clusters, rules and endpoints of the active configuration.
+pub trait Targets: Send + Sync {
+    /// Whether the cluster exists.
+    fn has_cluster(&self, name: &str) -> bool;
+
+    /// The ids of all rules.
+    fn rules(&self) -> BTreeSet<Arc<str>>;
+
+    /// The endpoints of each upstream cluster, by the cluster's name.
+    fn endpoints(&self) -> BTreeMap<String, Vec<EndpointState>>;
+
+    /// Sets the share of requests that each endpoint gets, by URL. Others get their full share.
+    fn limit_endpoints(&self, percents: &BTreeMap<String, u8>);
+}
+
+/// One endpoint of a cluster.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct EndpointState {
+    url: String,
+    admitting_percent: u8,
+    /// What outlier detection keeps away from it, and the phase to show.
+    pub ejection: Option<(Ejection, &'static str)>,
+}
+
+impl EndpointState {
+    /// An endpoint that is not ejected.
+    #[must_use]
+    pub fn new(url: &str, admitting_percent: u8) -> Self {
+        EndpointState {
+            url: url.to_owned(),
+            admitting_percent,
+            ejection: None,
+        }
+    }
+}
+
+/// The requests that an ejected endpoint does not get.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub enum Ejection {
+    /// All requests.
+    All,
+    /// Reads only.
+    Reads,
+    /// Writes only.
+    Writes,
+}
+
+impl Ejection {
+    fn reason(self) -> &'static str {
+        match self {
+            Ejection::All => "requests to it failed",
+            Ejection::Reads => "it fails reads that others serve",
+            Ejection::Writes => "it fails writes that others serve",
+        }
+    }
+}
+
+/// Manual breakers with the clusters that they apply to.
+pub struct Endpoints {
+    manual: Arc<Manual>,
+    targets: Box<dyn Targets>,
+}
+
+impl Endpoints {
+    /// How often to call [`Endpoints::reconcile`], which is also the step of an endpoint's ramp.
+    pub const RECONCILE_EVERY: Duration = Duration::from_millis(250);
+
+    /// Applies nothing until the first [`Endpoints::reconcile`].
+    #[must_use]
+    pub fn new(manual: Arc<Manual>, targets: Box<dyn Targets>) -> Self {
+        Endpoints { manual, targets }
+    }
+
+    /// Updates the shares of endpoints, and closes the breakers of removed rules and clusters.
+    pub fn reconcile(&self) {
+        self.manual.reconcile(&*self.targets);
+    }
+
+    /// The URL that `name` stands for; the scheme is optional. A drained endpoint that has left its
+    /// cluster is found too.
+    fn resolve(&self, name: &str) -> Result<String, BreakerError> {
+        let endpoints = self.targets.endpoints().into_values().flatten();
+        let mut urls: Vec<_> = endpoints.map(|it| it.url).collect();
+        urls.extend(self.manual.drained().into_iter().map(|it| it.url));
+        let wanted = name.trim_end_matches('/');
+        let is_it = |url: &&String| {
+            *url == wanted || url.split_once("://").is_some_and(|it| it.1 == wanted)
+        };
+        let found = urls.iter().find(is_it).cloned();
+        found.ok_or_else(|| BreakerError::unknown("endpoint", name, urls))
+    }
+
+    fn change(&self, url: &str, action: Action, terms: &BreakerTerms) -> Result<(), BreakerError> {
+        let changed = self.manual.change(Target::Endpoint, url, action, terms);
+        self.reconcile();
+        changed.map_err(|it| BreakerError::Conflict(it.to_string()))
+    }
+
+    /// Endpoints that outlier detection keeps some or all requests away from.
+    fn ejected(&self) -> Vec<BreakerRow> {
+        let row = |it: EndpointState| {
+            let (ejection, phase) = it.ejection?;
+            Some(BreakerRow {
+                scope: "endpoint".to_owned(),
+                name: it.url,
+                phase: phase.to_owned(),
+                admitting_percent: 0,
+                reason: ejection.reason().to_owned(),
+                by: String::new(),
+                since_seconds: 0,
+                remaining_seconds: None,
+                refused: 0,
+            })
+        };
+        let endpoints = self.targets.endpoints().into_values().flatten();
+        endpoints.filter_map(row).collect()
+    }
+}
+
+fn plain_terms(reason: &str, by: &str) -> BreakerTerms {
+    BreakerTerms::new(reason, by, Heartbeats::Spare, BreakerFilter::default())
+}
+
+impl EndpointBreakers for Endpoints {
+    fn list(&self) -> Vec<BreakerRow> {
+        // So that a list right after a reload does not show the breaker of a removed rule.
+        self.reconcile();
+        let drained = self.manual.drained().into_iter().map(|it| BreakerRow {
+            scope: "endpoint".to_owned(),
+            name: it.url,
+            phase: it.phase.to_owned(),
+            admitting_percent: it.percent,
+            reason: it.reason,
+            by: it.by,
+            since_seconds: it.since.as_secs(),
+            remaining_seconds: it.remaining.map(|it| it.as_secs()),
+            refused: 0,
+        });
+        let mut rows: Vec<_> = drained.collect();
+        let mut ejected = self.ejected();
+        ejected.retain(|it| rows.iter().all(|drained| drained.name != it.name));
+        rows.extend(ejected);
+        rows
+    }
+
+    fn trip(
+        &self,
+        name: &str,
+        reason: &str,
+        lasting: Option<Duration>,
+        by: &str,
+    ) -> Result<(), BreakerError> {
+        let url = self.resolve(name)?;
+        for (cluster, mut left) in self.targets.endpoints() {
+            left.retain(|it| it.admitting_percent > 0);
+            if matches!(&left[..], [last] if last.url == url) {
+                return Err(BreakerError::Conflict(format!(
+                    "{url} is the last endpoint of cluster {cluster} that is not drained; to stop all requests, trip the cluster"
+                )));
+            }
+        }
+        self.change(&url, Action::trip(lasting), &plain_terms(reason, by))
+    }
+
+    fn reset(&self, name: &str) -> Result<(), BreakerError> {
+        let url = self.resolve(name)?;
+        if self.manual.terms(Target::Endpoint, &url).is_some() {
+            return self.change(&url, Action::Reset, &plain_terms("", ""));
+        }
+        Err(match self.ejected().iter().any(|it| it.name == url) {
+            true => BreakerError::Conflict(format!(
+                "endpoint {url} was ejected because requests failed; it returns when a trial request succeeds"
+            )),
+            false => BreakerError::NotFound(format!("no breaker of endpoint {url} is open")),
+        })
+    }
+
+    fn ramp(&self, name: &str, ramp: Ramp, by: &str) -> Result<(), BreakerError> {
+        let url = self.resolve(name)?;
+        let terms = self.manual.terms(Target::Endpoint, &url);
+        let terms = terms.unwrap_or_else(|| BreakerTerms::of_ramp(by));
+        self.change(&url, Action::ramp(ramp), &terms)
+    }
+}

@@ -1,0 +1,94 @@
+//! Keeps the records and the active configuration in step: drains endpoints, and closes the
+//! breakers of rules and clusters that were removed.
+
+use std::time::{Duration, Instant};
+
+use sluice_core::runtime::clock;
+
+use super::{Action, Manual, Target, log};
+use crate::breakers::{BreakerFilter, BreakerTerms, Heartbeats, Targets};
+
+/// How long a breaker from another process may name a rule that this one has never had. The other
+/// may be ahead in a rollout.
+const ROLLOUT_MAX: Duration = Duration::from_secs(600);
+
+/// An endpoint that is drained or ramping up.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Drained {
+    /// The endpoint.
+    pub url: String,
+    /// `open` or `ramp`, for display.
+    pub phase: &'static str,
+    pub(crate) percent: u8,
+    pub(crate) since: Duration,
+    pub(crate) remaining: Option<Duration>,
+    pub(crate) reason: String,
+    pub(crate) by: String,
+}
+
+impl Manual {
+    /// The endpoints whose breaker is not closed.
+    #[must_use]
+    pub fn drained(&self) -> Vec<Drained> {
+        let (state, wall) = (self.state.lock(), clock::wall());
+        let records = state.records.iter();
+        let drained = records
+            .filter(|it| it.scope == Target::Endpoint)
+            .filter_map(|record| {
+                let phase = record.phase(wall)?;
+                Some(Drained {
+                    url: record.name.clone(),
+                    phase: phase.name,
+                    percent: phase.percent,
+                    since: phase.since,
+                    remaining: phase.remaining,
+                    reason: record.reason.clone(),
+                    by: record.by.clone(),
+                })
+            });
+        drained.collect()
+    }
+
+    /// Applies the records to `targets`, which must be the active configuration.
+    pub(in crate::breakers) fn reconcile(&self, targets: &dyn Targets) {
+        let drained = self.drained().into_iter();
+        targets.limit_endpoints(&drained.map(|it| (it.url, it.percent)).collect());
+        let mut rules = None;
+        self.close_orphans(clock::now(), |scope, name| match scope {
+            Target::Rule => rules.get_or_insert_with(|| targets.rules()).contains(name),
+            _ => targets.has_cluster(name),
+        });
+    }
+
+    pub(super) fn close_orphans(&self, now: Instant, mut exists: impl FnMut(Target, &str) -> bool) {
+        let (mut state, wall) = (self.state.lock(), clock::wall());
+        let open = state.records.iter().filter(|it| {
+            matches!(it.scope, Target::Rule | Target::Cluster) && it.phase(wall).is_some()
+        });
+        let open: Vec<_> = open.map(|it| (it.scope, it.name.clone())).collect();
+        let known = std::mem::take(&mut state.orphan_after);
+        // At the start of a lone replica, the rule was removed while it was down.
+        let may_be_others = std::mem::replace(&mut state.has_reconciled, true);
+        let grace = (may_be_others || self.sharing.is_some()).then_some(ROLLOUT_MAX);
+        for key in open {
+            let (scope, name) = (key.0, key.1.as_str());
+            if exists(scope, name) {
+                state.orphan_after.insert(key, now);
+                continue;
+            }
+            let after = known.get(&key).copied();
+            let after = after.unwrap_or(now + grace.unwrap_or_default());
+            if now < after {
+                state.orphan_after.insert(key, after);
+                continue;
+            }
+            let reason = format!("the {} was removed", scope.as_str());
+            let filter = BreakerFilter::default();
+            let terms = BreakerTerms::new(&reason, "sluice", Heartbeats::Spare, filter);
+            let record = state.next_record(scope, name, Action::Reset, &terms);
+            log(&record, self.close(&record));
+            state.add(&record);
+        }
+    }
+}

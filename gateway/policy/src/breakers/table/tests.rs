@@ -1,0 +1,179 @@
+//! Filters, and the requests that breakers spare.
+
+use http::{HeaderMap, Method};
+use sluice_core::identity::UserInfo;
+use sluice_core::request::RequestInfo;
+
+use super::*;
+use crate::rules::{FlowSpec, FlowTable, LiveState, RuleSpec};
+
+const PODS: &str = "/api/v1/namespaces/ci/pods";
+const KUBECTL: &str = "kubectl/v1.36.2 (linux/amd64) kubernetes/abcdef0";
+
+struct Tripped {
+    live: Arc<LiveState>,
+    table: FlowTable,
+    now: Instant,
+}
+
+fn terms(filter: BreakerFilter) -> BreakerTerms {
+    BreakerTerms::new("storm", "oncall", Heartbeats::Spare, filter)
+}
+
+fn tripped(scope: Scope, name: &str, terms: &BreakerTerms) -> Tripped {
+    let now = Instant::now();
+    let live = LiveState::new(now, 7);
+    let rules = vec![RuleSpec::new("all")];
+    let table = FlowTable::compile(&FlowSpec { rules }, "prod", &live).unwrap();
+    let breakers = live.breakers();
+    breakers.open(scope, name, terms, None, now).unwrap();
+    Tripped { live, table, now }
+}
+
+fn user(name: &str, groups: &[&str]) -> UserInfo {
+    UserInfo {
+        name: name.to_owned(),
+        groups: list(groups),
+        ..UserInfo::default()
+    }
+}
+
+fn list(entries: &[&str]) -> Vec<String> {
+    entries.iter().map(|it| (*it).to_owned()).collect()
+}
+
+impl Tripped {
+    fn refusal(
+        &self,
+        (user, impersonator): (&UserInfo, Option<&UserInfo>),
+        agent: &str,
+        request: &str,
+    ) -> Option<Refusal> {
+        let (method, uri) = request.split_once(' ').unwrap_or(("GET", request));
+        let (method, uri): (Method, _) = (method.parse().unwrap(), uri.parse().unwrap());
+        let info = RequestInfo::parse(&method, &uri, &HeaderMap::new()).unwrap();
+        let table = &self.table;
+        table
+            .enter(&info, user, impersonator, Some(agent), self.now)
+            .err()
+    }
+
+    fn passes(&self, user: &UserInfo, request: &str) -> bool {
+        self.refusal((user, None), "agent/1.0", request).is_none()
+    }
+}
+
+#[test]
+fn a_filter_stops_only_what_matches_all_of_it() {
+    let filter = BreakerFilter {
+        verbs: list(&["list"]),
+        resources: list(&["pods"]),
+        namespaces: list(&["ci"]),
+        user_agents: list(&["agent"]),
+        ..BreakerFilter::default()
+    };
+    let (gateway, bot) = (
+        tripped(Scope::Client, "bot", &terms(filter)),
+        user("bot", &[]),
+    );
+    for (request, passes) in [
+        (PODS, false),
+        (&format!("{PODS}?watch=1&sendInitialEvents=true"), false),
+        (&format!("{PODS}?watch=1"), true),
+        (&format!("{PODS}/one"), true),
+        (&format!("POST {PODS}"), true),
+        ("/api/v1/namespaces/ci/secrets", true),
+        ("/api/v1/namespaces/web/pods", true),
+    ] {
+        assert_eq!(gateway.passes(&bot, request), passes, "{request}");
+    }
+    assert!(gateway.refusal((&bot, None), "other/1.0", PODS).is_none());
+    assert!(gateway.passes(&user("alice", &[]), PODS));
+}
+
+#[test]
+fn no_scope_stops_heartbeats_or_leader_election_unless_told() {
+    let node = user("system:node:a", &["system:nodes"]);
+    let scheduler = user("system:kube-scheduler", &[]);
+    let lease = |of: &str| format!("PUT /apis/coordination.k8s.io/v1/namespaces/{of}/leases/a");
+    for (scope, name) in [
+        (Scope::Cluster, "prod"),
+        (Scope::Rule, "all"),
+        (Scope::Client, "system:*"),
+    ] {
+        for heartbeats in [Heartbeats::Spare, Heartbeats::Stop] {
+            let terms = BreakerTerms::new("storm", "oncall", heartbeats, BreakerFilter::default());
+            let gateway = tripped(scope, name, &terms);
+            let passed = [
+                gateway.passes(&node, &lease("kube-node-lease")),
+                gateway.passes(&node, "PATCH /api/v1/nodes/a/status"),
+                gateway.passes(&scheduler, &lease("kube-system")),
+            ];
+            assert_eq!(passed, [heartbeats == Heartbeats::Spare; 3], "{scope:?}");
+            assert!(!gateway.passes(&node, PODS) && !gateway.passes(&scheduler, PODS));
+        }
+    }
+}
+
+#[test]
+fn operators_pass_a_cluster_trip_but_not_on_behalf_of_others() {
+    let (admin, jane) = (user("root", &["system:masters"]), user("jane", &[]));
+    let mut filter = BreakerFilter {
+        allow_users: list(&["oidc:*"]),
+        allow_groups: list(&["sre"]),
+        ..BreakerFilter::default()
+    };
+    let gateway = tripped(Scope::Cluster, "prod", &terms(filter.clone()));
+    for operator in [&admin, &user("oidc:kim", &[]), &user("lee", &["sre"])] {
+        assert!(gateway.passes(operator, PODS), "{}", operator.name);
+    }
+    assert!(!gateway.passes(&jane, PODS));
+    assert!(gateway.refusal((&jane, Some(&admin)), "", PODS).is_some());
+    assert!(gateway.refusal((&admin, Some(&jane)), "", PODS).is_some());
+    assert!(!tripped(Scope::Client, "root", &terms(filter.clone())).passes(&admin, PODS));
+    filter.stop_admins = true;
+    assert!(!tripped(Scope::Cluster, "prod", &terms(filter)).passes(&admin, PODS));
+}
+
+#[test]
+fn kubectl_gets_the_reason_at_once_and_controllers_back_off() {
+    let gateway = tripped(Scope::Client, "jane", &terms(BreakerFilter::default()));
+    let jane = user("jane", &[]);
+    let refusal = |agent, request| gateway.refusal((&jane, None), agent, request);
+    assert_eq!(refusal(KUBECTL, PODS).unwrap().retry_after, None);
+    assert_eq!(refusal("manager/v1", PODS).unwrap().retry_after, Some(5));
+    for discovery in ["/api", "/apis/apps/v1", "/openapi/v3", "/version"] {
+        assert!(refusal(KUBECTL, discovery).is_none(), "{discovery}");
+        assert!(refusal("manager/v1", discovery).is_some(), "{discovery}");
+    }
+}
+
+#[test]
+fn a_breaker_from_before_the_start_continues_where_it_was() {
+    let terms = terms(BreakerFilter::default());
+    let Tripped { live, now, .. } = tripped(Scope::Client, "u", &terms);
+    let ramp = Ramp {
+        from: Percent::NONE,
+        over: Duration::from_secs(1000),
+    };
+    let (breakers, began) = (live.breakers(), now - Duration::from_secs(400));
+    breakers
+        .open_ramp(Scope::Client, "u", &terms, ramp, began)
+        .unwrap();
+    let shown = &breakers.list(now)[0];
+    assert_eq!((shown.admitting_percent, shown.since_seconds), (40, 400));
+}
+
+#[test]
+fn an_invalid_filter_names_its_field() {
+    let verb = BreakerFilter {
+        verbs: list(&["lsit"]),
+        ..BreakerFilter::default()
+    };
+    assert!(verb.check().unwrap_err().starts_with("verbs: \"lsit\""));
+    let resource = BreakerFilter {
+        resources: list(&["pods", "pods/"]),
+        ..BreakerFilter::default()
+    };
+    assert!(resource.check().unwrap_err().starts_with("resources[1]: "));
+}

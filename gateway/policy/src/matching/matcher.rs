@@ -1,0 +1,285 @@
+//! Whether a rule is about a request: predicates in the order of their cost, the first that fails
+//! ends it. A rule has only the predicates that it asks for; a cost is a count of comparisons.
+
+use std::net::IpAddr;
+
+use sluice_core::identity::UserInfo;
+use sluice_core::request::RequestInfo;
+
+use super::spec::{MatchSpec, ShapeMatch, SourceMatch, SpecFault};
+use super::terms::{Terms, excluding};
+use super::verbs::{VerbTerms, Verbs};
+
+/// What is judged: a request and who makes it. Attributes are places in a URI, so each is looked
+/// up once here and not once a rule.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Subject<'a> {
+    pub(crate) info: &'a RequestInfo,
+    pub(crate) user: &'a UserInfo,
+    pub(crate) group: &'a str,
+    pub(crate) resource: &'a str,
+    pub(crate) subresource: &'a str,
+    pub(crate) namespace: &'a str,
+    name: &'a str,
+    pub(crate) user_agent: &'a str,
+    pub(crate) source: Option<IpAddr>,
+    is_resource: bool,
+    pub(crate) verbs: Verbs,
+}
+
+impl<'a> Subject<'a> {
+    pub(crate) fn new(
+        info: &'a RequestInfo,
+        user: &'a UserInfo,
+        user_agent: Option<&'a str>,
+    ) -> Self {
+        Subject {
+            info,
+            user,
+            group: info.group(),
+            resource: info.resource(),
+            subresource: info.subresource(),
+            namespace: info.namespace(),
+            name: info.name(),
+            user_agent: user_agent.unwrap_or_default(),
+            source: None,
+            is_resource: info.is_resource(),
+            verbs: Verbs::of(info),
+        }
+    }
+}
+
+/// One entry of `resources`.
+#[derive(Debug)]
+struct ResourceTerm {
+    /// `None` for all.
+    resource: Option<Box<str>>,
+    /// `None` for all.
+    group: Option<Box<str>>,
+    sub: SubTerm,
+}
+
+#[derive(Debug)]
+enum SubTerm {
+    /// With and without subresource.
+    All,
+    /// That subresource, or with `""` none.
+    Just(Box<str>),
+}
+
+impl ResourceTerm {
+    fn parse(entry: &str) -> Result<Self, &'static str> {
+        let (main, sub) = match entry.split_once('/') {
+            Some((_, "")) => return Err("ends with a slash: name a subresource"),
+            Some((_, sub)) if sub.contains(['*', '/']) => {
+                return Err("is not a single subresource: list each, or use \"*\" for everything");
+            }
+            Some((main, sub)) => (main, Some(sub)),
+            None => (entry, None),
+        };
+        let (resource, group) = match main.split_once('.') {
+            Some((resource, group)) => (resource, Some(group)),
+            None => (main, None),
+        };
+        if resource.is_empty() {
+            return Err("names no resource: write <resource>, <resource>.<group> or \"*\"");
+        }
+        let is_part_glob = resource.contains('*') && resource != "*";
+        if is_part_glob || group.is_some_and(|group| group.contains('*')) {
+            return Err("combines \"*\" with other text: list each resource");
+        }
+        let resource = (resource != "*").then(|| resource.into());
+        Ok(ResourceTerm {
+            sub: match sub {
+                Some(sub) => SubTerm::Just(sub.into()),
+                None if resource.is_none() => SubTerm::All,
+                None => SubTerm::Just("".into()),
+            },
+            resource,
+            group: group.map(Box::from),
+        })
+    }
+
+    fn admits(&self, subject: &Subject<'_>) -> bool {
+        let is_sub = match &self.sub {
+            SubTerm::All => true,
+            SubTerm::Just(sub) => **sub == *subject.subresource,
+        };
+        is_sub
+            && self
+                .resource
+                .as_deref()
+                .is_none_or(|it| it == subject.resource)
+            && self.group.as_deref().is_none_or(|it| it == subject.group)
+    }
+}
+
+/// The entries of `resources`.
+#[derive(Debug, Default)]
+struct ResourceTerms {
+    wanted: Vec<ResourceTerm>,
+    excluded: Vec<ResourceTerm>,
+}
+
+impl ResourceTerms {
+    fn compile(entries: &[String]) -> Result<Self, (usize, String)> {
+        let mut terms = ResourceTerms::default();
+        for (place, entry) in entries.iter().enumerate() {
+            let fault = |fault: &str| (place, format!("\"{entry}\" {fault}"));
+            match excluding(entry) {
+                Some("*") => return Err(fault("excludes everything: remove it")),
+                Some(excluded) => {
+                    terms
+                        .excluded
+                        .push(ResourceTerm::parse(excluded).map_err(fault)?);
+                }
+                None => terms
+                    .wanted
+                    .push(ResourceTerm::parse(entry).map_err(fault)?),
+            }
+        }
+        Ok(terms)
+    }
+
+    /// A resource, and its subresource or group.
+    fn cost(&self) -> usize {
+        2 * (self.wanted.len() + self.excluded.len())
+    }
+
+    fn admits(&self, subject: &Subject<'_>) -> bool {
+        let is_wanted = self.wanted.is_empty() || self.wanted.iter().any(|it| it.admits(subject));
+        is_wanted && !self.excluded.iter().any(|it| it.admits(subject))
+    }
+}
+
+/// One thing to look at.
+#[derive(Debug)]
+enum Predicate {
+    /// Resources, paths, or both; `None` for none of that kind.
+    Target {
+        resources: Option<ResourceTerms>,
+        paths: Option<Terms>,
+    },
+    Namespace(Terms),
+    Name(Terms),
+    User(Terms),
+    Groups(Terms),
+    UserAgent(Terms),
+    ListShape(ShapeMatch),
+    Source(SourceMatch),
+}
+
+impl Predicate {
+    /// About how many comparisons of texts it takes to say no.
+    fn cost(&self) -> usize {
+        match self {
+            Predicate::Target { resources, paths } => {
+                let resources = resources.as_ref().map_or(0, ResourceTerms::cost);
+                resources + paths.as_ref().map_or(0, Terms::cost)
+            }
+            Predicate::Namespace(terms)
+            | Predicate::Name(terms)
+            | Predicate::User(terms)
+            | Predicate::UserAgent(terms) => terms.cost(),
+            // Users are in a handful of groups.
+            Predicate::Groups(terms) => 4 * terms.cost(),
+            Predicate::ListShape(_) | Predicate::Source(_) => 4,
+        }
+    }
+}
+
+/// A rule's predicates, cheapest first.
+#[derive(Debug)]
+pub(crate) struct Matcher {
+    verbs: Option<VerbTerms>,
+    predicates: Box<[Predicate]>,
+}
+
+impl Matcher {
+    /// # Errors
+    /// The entry that admits nothing or cannot be read, with its place.
+    pub(crate) fn compile(rule: &str, matches: &MatchSpec) -> Result<Self, SpecFault> {
+        Matcher::compile_with(rule, matches, None, None)
+    }
+
+    pub(crate) fn compile_with(
+        rule: &str,
+        matches: &MatchSpec,
+        list_shape: Option<ShapeMatch>,
+        sources: Option<SourceMatch>,
+    ) -> Result<Self, SpecFault> {
+        let MatchSpec {
+            users,
+            groups,
+            verbs,
+            resources,
+            namespaces,
+            names,
+            user_agents,
+            non_resource_paths,
+        } = matches;
+        let fault = |field: &'static str| {
+            move |(place, fault): (usize, String)| SpecFault {
+                rule: rule.to_owned(),
+                field: format!("match.{field}[{place}]"),
+                fault,
+            }
+        };
+        let terms =
+            |field: &'static str, entries: &[String]| Terms::compile(entries).map_err(fault(field));
+        let mut predicates = Vec::new();
+        let verbs = terms("verbs", verbs)?.map(VerbTerms::compile);
+        let paths = terms("nonResourcePaths", non_resource_paths)?;
+        if paths.is_some() || !resources.is_empty() {
+            let compiled = ResourceTerms::compile(resources).map_err(fault("resources"))?;
+            predicates.push(Predicate::Target {
+                resources: (!resources.is_empty()).then_some(compiled),
+                paths,
+            });
+        }
+        predicates.extend(terms("namespaces", namespaces)?.map(Predicate::Namespace));
+        predicates.extend(terms("names", names)?.map(Predicate::Name));
+        predicates.extend(terms("users", users)?.map(Predicate::User));
+        predicates.extend(terms("groups", groups)?.map(Predicate::Groups));
+        predicates.extend(terms("userAgents", user_agents)?.map(Predicate::UserAgent));
+        predicates.extend(list_shape.map(Predicate::ListShape));
+        predicates.extend(sources.map(Predicate::Source));
+        predicates.sort_by_key(Predicate::cost);
+        Ok(Matcher {
+            verbs,
+            predicates: predicates.into(),
+        })
+    }
+
+    /// The request's verbs under which the rule matches; `None` unless one of them is `undecided`.
+    pub(crate) fn matches(&self, subject: &Subject<'_>, undecided: Verbs) -> Option<Verbs> {
+        let verbs = match &self.verbs {
+            Some(terms) => terms.select(subject.verbs, subject.info),
+            None => subject.verbs,
+        };
+        (verbs.and(undecided) != Verbs::NONE && self.admits(subject)).then_some(verbs)
+    }
+
+    fn admits(&self, subject: &Subject<'_>) -> bool {
+        self.predicates.iter().all(|predicate| match predicate {
+            Predicate::Target { resources, paths } if subject.is_resource => match resources {
+                Some(resources) => resources.admits(subject),
+                None => paths.is_none(),
+            },
+            Predicate::Target { paths, .. } => {
+                let path = subject.info.path();
+                paths.as_ref().is_some_and(|paths| paths.admits(path))
+            }
+            Predicate::Namespace(terms) => terms.admits(subject.namespace),
+            Predicate::Name(terms) => terms.admits(subject.name),
+            Predicate::User(terms) => terms.admits(&subject.user.name),
+            Predicate::Groups(terms) => terms.admits_all(&subject.user.groups),
+            Predicate::UserAgent(terms) => terms.admits(subject.user_agent),
+            Predicate::ListShape(wanted) => subject
+                .info
+                .list_shape()
+                .is_some_and(|it| wanted.admits(it)),
+            Predicate::Source(sources) => sources.admits(subject.source),
+        })
+    }
+}

@@ -1,0 +1,11 @@
+//! Selects requests by user, verb, resource and more. Rules and breakers share it, and it depends on
+//! neither.
+
+mod matcher;
+mod spec;
+pub(crate) mod terms;
+mod verbs;
+
+pub(crate) use matcher::{Matcher, Subject};
+pub use spec::{MatchSpec, ShapeMatch, SourceMatch, SpecFault};
+pub(crate) use verbs::{Verbs, is_streaming_list};

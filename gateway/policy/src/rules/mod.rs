@@ -1,0 +1,46 @@
+//! Classify, break, limit: which rule a request falls under, and whether it may go on.
+//!
+//! [`FlowSpec`] is what operators wrote, as plain values; [`FlowTable::compile`] makes of it one
+//! immutable table a cluster, evaluated in the order of the rules, each rule's cheapest predicate
+//! first. What has happened (buckets, permits, counters, breakers) is not in the table but in
+//! [`LiveState`], found by stable ids: any number of tables come and go over it, and a reload
+//! neither refills a bucket nor drops a permit.
+//!
+//! The order within one request: breakers of cluster and client, then for each matching rule its
+//! breaker and its limits, up to the first rule that is enforced (for each verb, if the request
+//! has several). It reads no body, waits for
+//! nothing but a turn in the line that a rule may have, and knows neither configuration types nor HTTP beyond [`sluice_core::status::Refusal`].
+
+mod admission;
+mod extras;
+mod global;
+mod initial_events;
+mod live;
+mod refuse;
+mod request_filter;
+mod shares;
+mod spec;
+mod table;
+mod turn;
+mod volume;
+
+#[cfg(test)]
+mod extras_tests;
+#[cfg(test)]
+mod tests;
+#[cfg(test)]
+mod verbs_tests;
+
+pub use crate::matching::{MatchSpec, ShapeMatch, SourceMatch, SpecFault};
+pub use admission::Admission;
+pub use extras::{ClientKey, Extras, RuleExtras, VolumeSpec};
+pub use live::{LiveState, RuleCounts};
+pub use request_filter::RequestFilter;
+pub use spec::{
+    FlowSpec, InFlightSpec, KeyField, Mode, QueueSpec, RateSpec, Refuse, RuleSpec, SendSpec,
+};
+pub use table::explain::{
+    ConcurrencyState, FlowExplanation, MatchedRule, RateState, RuleOutcome, VolumeState,
+};
+pub use table::{Entry, FlowTable, FlowView};
+pub use turn::Waiting;

@@ -1,0 +1,355 @@
+//! What [`FlowTable::enter`] would do with a request, without taking a token or counting anything.
+//!
+//! It walks the rules in the same order; a test checks that the two agree.
+
+use std::net::IpAddr;
+use std::time::Instant;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use sluice_core::identity::UserInfo;
+use sluice_core::request::{RequestInfo, Verb};
+use sluice_ratelimit::{Bucket, InFlight};
+
+use super::{Asked, FlowTable, Limit, Rule, Volume, in_flight_text, key, rate_text, volume_text};
+use crate::breakers::{ManualBreaker, Who};
+use crate::matching::Subject;
+use crate::matching::Verbs;
+use crate::rules::global;
+use crate::rules::live::LiveState;
+use crate::rules::spec::{InFlightSpec, Mode, RateSpec};
+
+/// The breakers and rules that apply to one request.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct FlowExplanation {
+    /// Those that are open or ramping.
+    pub breakers: Vec<ManualBreaker>,
+    /// In evaluation order, up to the one that decides.
+    pub rules: Vec<MatchedRule>,
+}
+
+/// A rule that matches the request, and the state of its limits for this caller.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct MatchedRule {
+    /// The rule's ID.
+    pub rule: String,
+    /// `enforce` or `observe`.
+    pub mode: String,
+    /// Whether `mode` is `enforce`. Not part of the JSON.
+    #[serde(skip)]
+    pub is_enforced: bool,
+    /// What it would do now if it were enforced.
+    pub outcome: RuleOutcome,
+    /// Its token bucket.
+    pub rate: Option<RateState>,
+    /// Its limits in cost and bytes.
+    pub volumes: Vec<VolumeState>,
+    /// The concurrency limits that the request needs a permit of.
+    pub concurrency: Vec<ConcurrencyState>,
+    /// The subsets of endpoints that it sends requests to.
+    pub send_to: Vec<String>,
+}
+
+/// What a rule does with a request, mildest first.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub enum RuleOutcome {
+    /// It has no limits.
+    Exempt,
+    /// The request is within its limits.
+    Admit,
+    /// The request waits for a permit.
+    Queue,
+    /// The request is rejected.
+    Reject,
+}
+
+/// A token bucket.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct RateState {
+    /// The configured rate, as text.
+    pub limit: String,
+    /// Tokens left.
+    pub tokens: u64,
+    /// Tokens in a full bucket.
+    pub burst: u32,
+}
+
+/// A limit in cost or bytes.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct VolumeState {
+    /// The configured limit, as text.
+    pub limit: String,
+    /// Units or bytes owed.
+    pub owed: u64,
+    /// Requests are rejected while more than this is owed.
+    pub burst: u64,
+}
+
+/// A concurrency limit.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[non_exhaustive]
+pub struct ConcurrencyState {
+    /// The configured limit, as text.
+    pub limit: String,
+    /// Permits in use.
+    pub used: u32,
+    /// All permits.
+    pub max: u32,
+    /// Requests in its queue.
+    pub waiting: u32,
+}
+
+impl FlowTable {
+    /// The breakers and rules that would apply to a request now. Changes nothing.
+    #[must_use]
+    pub fn explain(
+        &self,
+        info: &RequestInfo,
+        user: &UserInfo,
+        user_agent: Option<&str>,
+        source: Option<IpAddr>,
+        now: Instant,
+    ) -> FlowExplanation {
+        let mut subject = Subject::new(info, user, user_agent);
+        subject.source = source;
+        let asked = Asked {
+            subject,
+            verb: info.verb_name(),
+            takes_token: true,
+            is_long_running: info.is_long_running(),
+            at: self.live.moment(now),
+            noise: 0,
+        };
+        let mut rules = Vec::new();
+        let mut undecided = asked.subject.verbs;
+        for rule in &self.rules {
+            let Some(matched) = rule.matcher.matches(&asked.subject, undecided) else {
+                continue;
+            };
+            if undecided.is_only_implied_get(info) && matched.contains(Verb::Create) {
+                continue;
+            }
+            let verbs = matched.and(undecided);
+            rules.push(rule.inspect(&self.live, &asked.under(verbs), verbs));
+            if rule.mode == Mode::Enforce {
+                undecided = undecided.without(verbs);
+                if undecided == Verbs::NONE || rule.refuse.is_some() {
+                    break;
+                }
+            }
+        }
+        let ids: Vec<&str> = rules.iter().map(|it| it.rule.as_str()).collect();
+        let who = Who::new(&asked.subject, None, user_agent);
+        let breakers = self.live.breakers();
+        FlowExplanation {
+            breakers: breakers.concerning(&self.cluster, &who, &ids, now),
+            rules,
+        }
+    }
+}
+
+impl Rule {
+    fn inspect(&self, live: &LiveState, asked: &Asked<'_>, verbs: Verbs) -> MatchedRule {
+        let rate = self.rate.as_ref().map(|it| it.inspect(live, asked));
+        let volumes: Vec<_> = self
+            .volumes
+            .iter()
+            .map(|it| it.inspect(live, asked))
+            .collect();
+        let mut concurrency = Vec::new();
+        let mut outcome = match &rate {
+            _ if self.refuse.is_some() => RuleOutcome::Reject,
+            _ if self.is_exempt() => RuleOutcome::Exempt,
+            _ if volumes.iter().any(|it| it.owed > it.burst) => RuleOutcome::Reject,
+            Some(rate) if rate.tokens == 0 => RuleOutcome::Reject,
+            _ => RuleOutcome::Admit,
+        };
+        let as_watch = Asked {
+            verb: Verb::Watch.as_str(),
+            is_long_running: true,
+            ..*asked
+        };
+        let is_streaming_list = verbs.contains(Verb::List) && verbs.contains(Verb::Watch);
+        for asked in std::iter::once(asked).chain(is_streaming_list.then_some(&as_watch)) {
+            let limit = if asked.is_long_running {
+                &self.long_running
+            } else {
+                &self.in_flight
+            };
+            let Some(limit) = limit else { continue };
+            let state = limit.inspect(live, asked);
+            if state.used >= state.max {
+                let queue = limit.spec.queue.filter(|_| !asked.is_long_running);
+                outcome = outcome.max(match queue {
+                    Some(queue) if state.max > 0 && state.waiting < queue.max => RuleOutcome::Queue,
+                    _ => RuleOutcome::Reject,
+                });
+            }
+            concurrency.push(state);
+        }
+        MatchedRule {
+            rule: self.state.id.to_string(),
+            mode: self.mode.as_str().to_owned(),
+            is_enforced: self.mode == Mode::Enforce,
+            outcome,
+            rate,
+            volumes,
+            concurrency,
+            send_to: self.send_to.subsets().map(str::to_owned).collect(),
+        }
+    }
+}
+
+impl Volume {
+    fn inspect(&self, live: &LiveState, asked: &Asked<'_>) -> VolumeState {
+        let key = key(self.id, &self.spec.key, self.spec.client_key, asked);
+        let debt = live
+            .debts
+            .peek(&key)
+            .map(|it| it.owed(asked.at))
+            .unwrap_or_default();
+        let owed = debt.as_micros() * u128::from(self.spec.per_second.get()) / 1_000_000;
+        VolumeState {
+            limit: volume_text(&self.spec, self.unit),
+            owed: u64::try_from(owed).unwrap_or(u64::MAX),
+            burst: self.spec.burst,
+        }
+    }
+}
+
+impl Limit<RateSpec, Bucket> {
+    fn inspect(&self, live: &LiveState, asked: &Asked<'_>) -> RateState {
+        let (quota, key) = (
+            &self.spec.quota,
+            key(self.id, &self.spec.key, self.client_key, asked),
+        );
+        let burst = quota.burst().get();
+        let tokens = if self.spec.is_global {
+            live.global.available(global::name(&key), quota, asked.at)
+        } else {
+            let bucket = self.only.clone().or_else(|| live.buckets.peek(&key));
+            bucket.map_or(burst.into(), |it| it.available(asked.at))
+        };
+        RateState {
+            limit: rate_text(self),
+            // A bucket learns of a lowered burst only at its next request.
+            tokens: tokens.min(burst.into()),
+            burst,
+        }
+    }
+}
+
+impl Limit<InFlightSpec, InFlight> {
+    fn inspect(&self, live: &LiveState, asked: &Asked<'_>) -> ConcurrencyState {
+        let key = key(self.id, &self.spec.key, self.client_key, asked);
+        let count = self.only.clone().or_else(|| live.in_flight.peek(&key));
+        ConcurrencyState {
+            limit: in_flight_text(self),
+            used: count.as_ref().map_or(0, |it| it.held()),
+            max: self.spec.max,
+            waiting: count.as_ref().map_or(0, |it| it.waiting()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::num::NonZeroU32;
+    use std::time::Duration;
+
+    use http::{HeaderMap, Method};
+    use sluice_ratelimit::Quota;
+
+    use super::*;
+    use crate::rules::{Entry, FlowSpec, KeyField, QueueSpec, RuleSpec};
+
+    fn rules() -> Vec<RuleSpec> {
+        let rule = |id: &str, verb: &str| {
+            let mut rule = RuleSpec::new(id);
+            rule.matches.verbs = vec![verb.to_owned()];
+            rule
+        };
+        let rate = |burst, is_global| RateSpec {
+            quota: Quota::per_second(NonZeroU32::MIN, NonZeroU32::new(burst).unwrap()).unwrap(),
+            is_global,
+            key: vec![KeyField::User],
+        };
+        let two = |queue| InFlightSpec {
+            max: 2,
+            key: vec![KeyField::User],
+            queue,
+        };
+        let wait = Duration::from_secs(1);
+        let mut rules = [
+            rule("trial", "*"),
+            rule("lists", "list"),
+            rule("watches", "watch"),
+            rule("gets", "get"),
+            rule("rest", "*"),
+        ];
+        rules[0].mode = Mode::Observe;
+        rules[0].rate = Some(rate(1, false));
+        rules[1].rate = Some(rate(3, false));
+        rules[2].long_running = Some(two(None));
+        rules[3].in_flight = Some(two(Some(QueueSpec { max: 1, wait })));
+        rules[4].rate = Some(rate(2, true));
+        rules.into()
+    }
+
+    #[test]
+    fn it_predicts_every_decision_and_changes_nothing() {
+        let mut now = Instant::now();
+        let live = LiveState::new(now, 7);
+        let table = FlowTable::compile(&FlowSpec { rules: rules() }, "c", &live).unwrap();
+        let requests = [
+            (Method::GET, "/api/v1/pods", "trial lists"),
+            (Method::GET, "/api/v1/pods?watch=1", "trial watches"),
+            (Method::GET, "/api/v1/nodes/a", "trial gets"),
+            (Method::DELETE, "/api/v1/nodes/a", "trial rest"),
+            (
+                Method::GET,
+                "/api/v1/pods?watch=1&sendInitialEvents=true",
+                "trial lists watches",
+            ),
+        ];
+        let (mut held, mut seen) = (Vec::new(), Vec::new());
+        for round in 0..40 {
+            now += Duration::from_millis(130);
+            let user = UserInfo {
+                name: format!("user{}", round % 2),
+                ..UserInfo::default()
+            };
+            for (method, uri, expected) in &requests {
+                let info = RequestInfo::parse(method, &uri.parse().unwrap(), &HeaderMap::new());
+                let info = info.unwrap();
+                let before = (live.keys_len(), live.counts());
+                let rules = table.explain(&info, &user, None, None, now).rules;
+                assert_eq!((live.keys_len(), live.counts()), before);
+                let ids: Vec<_> = rules.iter().map(|it| it.rule.as_str()).collect();
+                assert_eq!(ids.join(" "), *expected);
+                let predicted = rules.iter().skip(1).map(|it| it.outcome).max().unwrap();
+                let entry = table.enter(&info, &user, None, None, now);
+                let actual = match &entry {
+                    Ok(Entry::Admitted(_)) => RuleOutcome::Admit,
+                    Ok(Entry::Waiting(_)) => RuleOutcome::Queue,
+                    Err(_) => RuleOutcome::Reject,
+                };
+                assert_eq!(predicted, actual, "round {round}: {method} {uri}");
+                held.push(entry);
+                seen.push(actual);
+            }
+        }
+        seen.sort();
+        seen.dedup();
+        assert_eq!(seen.len(), 3, "{seen:?}");
+    }
+}

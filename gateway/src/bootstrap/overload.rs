@@ -1,0 +1,107 @@
+//! Connects overload protection to the rest of the process: endpoints, cache sizes and metrics.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use arc_swap::ArcSwap;
+use sluice_core::runtime::clock;
+use sluice_observe::telemetry::{OverloadMetric, Reading, Telemetry};
+use sluice_policy::breakers::AutomaticBreakers;
+use sluice_policy::overload::{EndpointStatus, LaneStatus, Status, TICK};
+use sluice_policy::rules::LiveState;
+use tokio_util::sync::CancellationToken;
+
+use crate::admin::AuditSink;
+use crate::snapshot::RoutingSnapshot;
+
+/// Drives the policies of all clusters until `stop`.
+pub(super) async fn run(
+    snapshot: Arc<ArcSwap<RoutingSnapshot>>,
+    live: Arc<LiveState>,
+    audit: Arc<dyn AuditSink>,
+    stop: CancellationToken,
+) {
+    let mut breakers = AutomaticBreakers::new(live.breakers_handle());
+    let mut reviewed = clock::now();
+    while stop
+        .run_until_cancelled(tokio::time::sleep(TICK))
+        .await
+        .is_some()
+    {
+        let (snapshot, now) = (snapshot.load_full(), clock::now());
+        for (cluster, overload) in snapshot.overloads() {
+            overload.tick(|subset| cluster.serving_endpoints(subset), now);
+        }
+        if now.saturating_duration_since(reviewed) >= Duration::from_secs(1) {
+            reviewed = now;
+            learn_sizes(&snapshot, &live, now);
+            for change in breakers.review(snapshot.overloads().map(|it| it.1), now) {
+                audit.record(&super::breakers::audited(change));
+            }
+        }
+    }
+}
+
+fn learn_sizes(snapshot: &RoutingSnapshot, live: &LiveState, now: Instant) {
+    for feed in super::cache::status(snapshot)
+        .iter()
+        .filter(|it| it.state == "ready")
+    {
+        let (resource, group) = feed
+            .resource
+            .split_once('.')
+            .unwrap_or((&feed.resource, ""));
+        live.costs()
+            .set_size(&feed.cluster, group, resource, feed.object_bytes, now);
+    }
+}
+
+/// The state of all policies.
+pub(super) fn status(snapshot: &RoutingSnapshot) -> Vec<Status> {
+    let now = clock::now();
+    snapshot.overloads().map(|(_, it)| it.status(now)).collect()
+}
+
+pub(super) fn register_metrics(telemetry: &Telemetry, snapshot: Arc<ArcSwap<RoutingSnapshot>>) {
+    telemetry.observe_overload(Arc::new(move |metric| {
+        let clusters = status(&snapshot.load());
+        clusters
+            .iter()
+            .flat_map(|it| readings(it, metric))
+            .collect()
+    }));
+}
+
+fn readings(status: &Status, metric: OverloadMetric) -> Vec<Reading> {
+    let cluster = || ("cluster", status.cluster.clone());
+    let of_endpoints = |value: fn(&EndpointStatus) -> u64| {
+        let reading = |it: &EndpointStatus| Reading {
+            value: value(it),
+            labels: vec![
+                cluster(),
+                ("endpoint", it.endpoint.clone()),
+                ("subset", it.subset.clone().unwrap_or_default()),
+            ],
+        };
+        status.endpoints.iter().map(reading).collect()
+    };
+    let of_lanes = |value: fn(&LaneStatus) -> u64| {
+        let reading = |it: &LaneStatus| Reading {
+            value: value(it),
+            labels: vec![cluster(), ("lane", it.lane.clone())],
+        };
+        status.lanes.iter().map(reading).collect()
+    };
+    match metric {
+        OverloadMetric::Active => vec![Reading {
+            value: status.overloaded.into(),
+            labels: vec![cluster()],
+        }],
+        OverloadMetric::Limit => of_endpoints(|it| it.limit),
+        OverloadMetric::InUse => of_endpoints(|it| it.in_use),
+        OverloadMetric::Waiting => of_lanes(|it| it.waiting),
+        OverloadMetric::Queued => of_lanes(|it| it.queued),
+        OverloadMetric::Rejected => of_lanes(|it| it.rejected),
+        _ => Vec::new(),
+    }
+}
