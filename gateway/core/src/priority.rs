@@ -7,7 +7,7 @@ use crate::request::{RequestInfo, Verb};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum Lane {
-    /// Node heartbeats, leader election and health checks.
+    /// Node heartbeats, the control plane's reads of them, leader election and health checks.
     Critical,
     /// Control-plane components and administrators.
     System,
@@ -23,7 +23,10 @@ impl Lane {
     #[must_use]
     pub fn of(info: &RequestInfo, user: &UserInfo, impersonator: Option<&UserInfo>) -> Lane {
         let caller = impersonator.unwrap_or(user);
-        if is_health_check(info) || (impersonator.is_none() && is_heartbeat(info, user)) {
+        if is_health_check(info)
+            || (impersonator.is_none()
+                && (is_heartbeat(info, user) || is_node_monitoring(info, user)))
+        {
             Lane::Critical
         } else if is_administrator(caller) || is_control_plane(caller) {
             Lane::System
@@ -59,11 +62,38 @@ pub fn is_heartbeat(info: &RequestInfo, user: &UserInfo) -> bool {
     }
 }
 
+/// Whether the control plane reads leases or nodes.
+///
+/// The node lifecycle controller sees heartbeats only through its informers, so it marks every node
+/// NotReady if these cannot resume. The informers run as the controller manager even when each
+/// controller has its own account; `node-controller` reads a node again after a failed update. Other
+/// accounts that end in `-controller` are left out: anybody can name an add-on so, and a breaker must
+/// be able to stop its lists.
+#[must_use]
+pub fn is_node_monitoring(info: &RequestInfo, user: &UserInfo) -> bool {
+    matches!(info.verb(), Verb::Get | Verb::List | Verb::Watch)
+        && matches!(
+            (info.resource(), info.group(), info.subresource()),
+            ("leases", "coordination.k8s.io", "") | ("nodes", "", "")
+        )
+        && (COMPONENTS.contains(&user.name.as_str()) || user.name == NODE_CONTROLLER)
+}
+
 /// Whether the user is in one of the administrator groups that Kubernetes and kubeadm define.
 #[must_use]
 pub fn is_administrator(user: &UserInfo) -> bool {
     user.is_member("system:masters") || user.is_member("kubeadm:cluster-admins")
 }
+
+/// The users of the control plane's processes.
+const COMPONENTS: [&str; 4] = [
+    "system:apiserver",
+    "system:cloud-controller-manager",
+    "system:kube-controller-manager",
+    "system:kube-scheduler",
+];
+
+const NODE_CONTROLLER: &str = "system:serviceaccount:kube-system:node-controller";
 
 /// The controller manager's service accounts whose names do not end in `-controller`.
 const CONTROLLER_ACCOUNTS: [&str; 10] = [
@@ -83,15 +113,9 @@ const CONTROLLER_ACCOUNTS: [&str; 10] = [
 /// Not every account in `kube-system` is: the per-node agents that cause list storms live there.
 #[must_use]
 pub fn is_control_plane(user: &UserInfo) -> bool {
-    let Some(name) = user.name.strip_prefix("system:") else {
-        return false;
-    };
-    match name.strip_prefix("serviceaccount:kube-system:") {
+    match user.name.strip_prefix("system:serviceaccount:kube-system:") {
         Some(account) => account.ends_with("-controller") || CONTROLLER_ACCOUNTS.contains(&account),
-        None => matches!(
-            name,
-            "apiserver" | "cloud-controller-manager" | "kube-controller-manager" | "kube-scheduler"
-        ),
+        None => COMPONENTS.contains(&user.name.as_str()),
     }
 }
 

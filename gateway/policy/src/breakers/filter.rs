@@ -131,9 +131,10 @@ impl<'a> Who<'a> {
     /// Acting as a node does not make a heartbeat, nor does a write to a node's lease by others.
     fn is_heartbeat(&self) -> bool {
         let (info, user) = (self.subject.info, self.subject.user);
-        self.impersonator.is_none()
-            && priority::is_heartbeat(info, user)
-            && (info.namespace() != "kube-node-lease" || user.is_member("system:nodes"))
+        let is_sent = priority::is_heartbeat(info, user)
+            && (info.namespace() != "kube-node-lease" || user.is_member("system:nodes"));
+        // A heartbeat that the control plane cannot read keeps no node alive.
+        self.impersonator.is_none() && (is_sent || priority::is_node_monitoring(info, user))
     }
 }
 

@@ -26,6 +26,9 @@ const WAITING_CLIENTS_MIN: usize = 8;
 /// Critical requests that one client may run without waiting. Any client can write leases.
 const CRITICAL_PER_CLIENT: u64 = 64;
 
+/// The same in seats for critical lists: the controller manager's leases and nodes at once, twice.
+const CRITICAL_LIST_SEATS: u64 = 4 * SEATS_MAX;
+
 /// A request with more seats is large.
 pub(super) const SMALL_SEATS_MAX: u64 = 10;
 
@@ -193,10 +196,13 @@ impl Pool {
             let flow = self.flows.get(&flow_of(arrival.client, lane, seats));
             flow.map_or(0, |it| it.running_seats)
         };
+        let critical_max = if seats > SMALL_SEATS_MAX {
+            CRITICAL_LIST_SEATS
+        } else {
+            CRITICAL_PER_CLIENT
+        };
         let lane = match arrival.lane {
-            Lane::Critical if running(Lane::Critical) >= CRITICAL_PER_CLIENT => {
-                arrival.fallback_lane
-            }
+            Lane::Critical if running(Lane::Critical) >= critical_max => arrival.fallback_lane,
             lane => lane,
         };
         let flow = flow_of(arrival.client, lane, seats);

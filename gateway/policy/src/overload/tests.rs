@@ -428,3 +428,20 @@ fn lanes_follow_the_request_and_the_real_caller() {
         Lane::Workload
     );
 }
+
+#[test]
+fn the_controller_manager_lists_leases_and_nodes_ahead_of_its_other_informers() {
+    let overload = overload(Settings::new("default", MAX_WAIT));
+    let manager = user("system:kube-controller-manager", &[]);
+    let (leases, nodes) = ("/apis/coordination.k8s.io/v1/leases", "/api/v1/nodes");
+    let pods = "/api/v1/pods";
+    let entries = [pods, pods, pods, leases, nodes, nodes, nodes, nodes].map(|uri| {
+        let caller = Caller::new(&manager, Ipv4Addr::LOCALHOST.into());
+        overload.enter(&request(Method::GET, uri), caller, Instant::now())
+    });
+    // The last one shows that a loop of such lists is still bounded.
+    assert_eq!(
+        entries.each_ref().map(Entry::is_queued),
+        [false, false, true, false, false, false, false, true]
+    );
+}

@@ -43,7 +43,11 @@ impl RequestStage for Limit {
             self.recorder.admit()?;
             // Consecutive ids differ, which spreads the Retry-After of clients that come together.
             let jitter = trace.id().0;
-            trace.set_newcomer(self.memory.enter(info, jitter)?);
+            let impersonator = caller.impersonator.as_deref();
+            trace.set_newcomer(
+                self.memory
+                    .enter_as(info, &caller.user, impersonator, jitter)?,
+            );
         }
         exchange.admission = match entry {
             Entry::Admitted(admission) => admission,

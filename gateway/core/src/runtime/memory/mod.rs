@@ -32,6 +32,7 @@ mod tests;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64, Ordering};
 
+use crate::identity::UserInfo;
 use crate::request::RequestInfo;
 use crate::status::Refusal;
 
@@ -157,6 +158,24 @@ impl Memory {
             // Those few that pass when it is tight.
             None => Ok(None),
         }
+    }
+
+    /// As [`Memory::enter`] for an authenticated request, which also spares the control plane's
+    /// reads of leases and nodes, and a kubelet's read of its node.
+    ///
+    /// # Errors
+    /// As [`Memory::enter`].
+    pub fn enter_as(
+        self: &Arc<Self>,
+        info: &RequestInfo,
+        user: &UserInfo,
+        impersonator: Option<&UserInfo>,
+        noise: u128,
+    ) -> Result<Option<Newcomer>, Refusal> {
+        if self.limit.is_some() && impersonator.is_none() && shed::is_essential_from(info, user) {
+            return Ok(None);
+        }
+        self.enter(info, noise)
     }
 
     fn refuse(&self, level: Level, noise: u128) -> Refusal {

@@ -3,6 +3,8 @@
 use http::StatusCode;
 
 use super::Level;
+use crate::identity::UserInfo;
+use crate::priority;
 use crate::request::{RequestInfo, Verb};
 use crate::status::{Refusal, Stage};
 
@@ -60,6 +62,12 @@ fn is_essential(info: &RequestInfo) -> bool {
             (info.group(), info.resource(), info.subresource()),
             ("coordination.k8s.io", "leases", "") | ("", "nodes", "status")
         )
+}
+
+/// Whether it is essential because of who sends it.
+pub(super) fn is_essential_from(info: &RequestInfo, user: &UserInfo) -> bool {
+    info.uri().as_str().len() <= ESSENTIAL_URI_BYTES_MAX
+        && (priority::is_heartbeat(info, user) || priority::is_node_monitoring(info, user))
 }
 
 pub(super) fn refusal(level: Level, noise: u128) -> Refusal {

@@ -311,3 +311,29 @@ fn no_lease_is_essential_whose_name_is_longer_than_any() {
         );
     }
 }
+
+#[test]
+fn the_control_plane_reads_heartbeats_at_every_level() {
+    let user = |name: &str| crate::identity::UserInfo {
+        name: name.to_owned(),
+        ..Default::default()
+    };
+    let (manager, other) = (user("system:kube-controller-manager"), user("jane"));
+    for level in [Level::Tight, Level::Scarce, Level::Spent] {
+        let memory = Memory::of(LIMIT);
+        memory.note(LIMIT, level);
+        let passes = |uri, user, impersonator| {
+            memory
+                .enter_as(&asked("GET", uri), user, impersonator, 0)
+                .is_ok()
+        };
+        for uri in [
+            "/apis/coordination.k8s.io/v1/leases?watch=1",
+            "/api/v1/nodes",
+        ] {
+            assert!(passes(uri, &manager, None), "{level:?} {uri}");
+            assert!(!passes(uri, &other, None) && !passes(uri, &manager, Some(&other)));
+        }
+        assert!(!passes("/api/v1/pods", &manager, None));
+    }
+}

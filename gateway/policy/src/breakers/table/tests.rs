@@ -116,6 +116,53 @@ fn no_scope_stops_heartbeats_or_leader_election_unless_told() {
 }
 
 #[test]
+fn the_control_plane_can_read_the_heartbeats_that_a_trip_spares() {
+    let manager = user("system:kube-controller-manager", &[]);
+    let account = |name| user(&format!("system:serviceaccount:kube-system:{name}"), &[]);
+    let reads = [
+        "/apis/coordination.k8s.io/v1/leases?watch=1&resourceVersion=7",
+        "/apis/coordination.k8s.io/v1/leases?watch=1&sendInitialEvents=true",
+        "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases",
+        "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/a",
+        "/api/v1/nodes?limit=500",
+        "/api/v1/nodes?watch=1",
+        "/api/v1/nodes/a",
+    ];
+    let scopes = [
+        (Scope::Cluster, "prod"),
+        (Scope::Rule, "all"),
+        (Scope::Client, "system:*"),
+    ];
+    for (scope, name) in scopes {
+        let mut terms = terms(BreakerFilter::default());
+        let gateway = tripped(scope, name, &terms);
+        terms.heartbeats = Heartbeats::Stop;
+        let stopped = tripped(scope, name, &terms);
+        for read in reads {
+            assert!(gateway.passes(&manager, read), "{scope:?} {read}");
+            assert!(gateway.passes(&account("node-controller"), read), "{read}");
+            assert!(
+                !gateway.passes(&account("addon-controller"), read),
+                "{read}"
+            );
+            assert!(
+                gateway
+                    .refusal((&manager, Some(&user("jane", &[]))), "", read)
+                    .is_some()
+            );
+            assert!(!stopped.passes(&manager, read), "{scope:?} {read}");
+        }
+        for other in [
+            "PUT /api/v1/nodes/a/status",
+            "DELETE /api/v1/nodes/a",
+            "/api/v1/nodes/a/proxy/x",
+        ] {
+            assert!(!gateway.passes(&manager, other), "{other}");
+        }
+    }
+}
+
+#[test]
 fn operators_pass_a_cluster_trip_but_not_on_behalf_of_others() {
     let (admin, jane) = (user("root", &["system:masters"]), user("jane", &[]));
     let mut filter = BreakerFilter {
