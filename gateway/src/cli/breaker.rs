@@ -67,7 +67,8 @@ enum BreakerCommand {
 
 #[derive(Clone, Debug, clap::Args)]
 struct FilterArgs {
-    /// Reject only these verbs, such as list or create,update. list includes streaming lists.
+    /// Reject only these verbs, such as list or create,update. list includes streaming lists,
+    /// and delete includes evictions and deletecollection.
     #[arg(long, value_delimiter = ',', help_heading = "Filters")]
     verb: Vec<String>,
     /// Reject only these resources, such as pods, deployments.apps or pods/log.

@@ -146,6 +146,8 @@ pub(super) struct Selection {
     allow_groups: Option<Terms>,
     spares_admins: bool,
     spares_heartbeats: bool,
+    /// The filter has `-deletecollection`.
+    spares_collections: bool,
 }
 
 impl Selection {
@@ -187,6 +189,10 @@ impl Selection {
             allow_groups: terms("allowGroups", &filter.allow_groups)?,
             spares_admins: scope == Scope::Cluster && !filter.stop_admins,
             spares_heartbeats: heartbeats == Heartbeats::Spare,
+            spares_collections: filter
+                .verbs
+                .iter()
+                .any(|it| excluding(it) == Some(Verb::DeleteCollection.as_str())),
         })
     }
 
@@ -196,7 +202,16 @@ impl Selection {
             // Both, or a proxy that impersonates its users would take all of them through.
             || who.users().all(|user| self.allows(user))
             || (is_discovery(subject.info) && who.is_interactive());
-        !is_spared && self.matcher.matches(subject, subject.verbs).is_some()
+        let matches = |it: &Subject<'_>| self.matcher.matches(it, it.verbs).is_some();
+        !is_spared
+            && (matches(subject)
+                || (self.counts_as_delete(subject) && matches(&subject.as_delete())))
+    }
+
+    /// A breaker that stops deletions also stops the other ways to delete, unless it excludes them.
+    fn counts_as_delete(&self, subject: &Subject<'_>) -> bool {
+        (subject.is_eviction() && !self.matcher.excludes_resource(subject))
+            || (subject.verbs.contains(Verb::DeleteCollection) && !self.spares_collections)
     }
 
     fn allows(&self, user: &UserInfo) -> bool {

@@ -4,7 +4,7 @@
 use std::net::IpAddr;
 
 use sluice_core::identity::UserInfo;
-use sluice_core::request::RequestInfo;
+use sluice_core::request::{RequestInfo, Verb};
 
 use super::spec::{MatchSpec, ShapeMatch, SourceMatch, SpecFault};
 use super::terms::{Terms, excluding};
@@ -45,6 +45,21 @@ impl<'a> Subject<'a> {
             source: None,
             is_resource: info.is_resource(),
             verbs: Verbs::of(info),
+        }
+    }
+
+    /// Whether it asks for the eviction of a pod.
+    pub(crate) fn is_eviction(&self) -> bool {
+        self.verbs.contains(Verb::Create)
+            && (self.group, self.resource, self.subresource) == ("", "pods", "eviction")
+    }
+
+    /// The same request as a plain `delete` of its resource.
+    pub(crate) fn as_delete(&self) -> Self {
+        Subject {
+            subresource: "",
+            verbs: Verbs::NONE.with(Verb::Delete),
+            ..*self
         }
     }
 }
@@ -258,6 +273,17 @@ impl Matcher {
             None => subject.verbs,
         };
         (verbs.and(undecided) != Verbs::NONE && self.admits(subject)).then_some(verbs)
+    }
+
+    /// Whether an entry of `resources` excludes the request.
+    pub(crate) fn excludes_resource(&self, subject: &Subject<'_>) -> bool {
+        self.predicates.iter().any(|predicate| match predicate {
+            Predicate::Target {
+                resources: Some(terms),
+                ..
+            } => terms.excluded.iter().any(|it| it.admits(subject)),
+            _ => false,
+        })
     }
 
     fn admits(&self, subject: &Subject<'_>) -> bool {

@@ -34,7 +34,7 @@ pub(crate) struct Verbs(u16);
 impl Verbs {
     pub(crate) const NONE: Verbs = Verbs(0);
 
-    fn with(self, verb: Verb) -> Self {
+    pub(super) fn with(self, verb: Verb) -> Self {
         Verbs(self.0 | 1 << verb as u16)
     }
 

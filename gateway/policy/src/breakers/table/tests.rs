@@ -92,6 +92,43 @@ fn a_filter_stops_only_what_matches_all_of_it() {
 }
 
 #[test]
+fn a_breaker_that_stops_deletions_stops_evictions_and_collection_deletes() {
+    let requests = [
+        format!("DELETE {PODS}/one"),
+        format!("POST {PODS}/one/eviction"),
+        format!("DELETE {PODS}"),
+        format!("POST {PODS}/one/binding"),
+    ];
+    let cases: [(&[&str], &[&str], _); 7] = [
+        (&["delete"], &[], [true, true, true, false]),
+        (&["delete"], &["pods"], [true, true, true, false]),
+        (&[], &["pods"], [true, true, true, false]),
+        (&["delete"], &["-pods/eviction"], [true, false, true, false]),
+        (
+            &["delete", "-deletecollection"],
+            &[],
+            [true, true, false, false],
+        ),
+        (&["delete"], &["-pods"], [false; 4]),
+        (&["create"], &["pods"], [false; 4]),
+    ];
+    for (verbs, resources, stopped) in cases {
+        let filter = BreakerFilter {
+            verbs: list(verbs),
+            resources: list(resources),
+            ..BreakerFilter::default()
+        };
+        let gateway = tripped(Scope::Cluster, "prod", &terms(filter));
+        let stops = |request: &String| !gateway.passes(&user("bot", &[]), request);
+        assert_eq!(
+            requests.each_ref().map(stops),
+            stopped,
+            "{verbs:?} {resources:?}"
+        );
+    }
+}
+
+#[test]
 fn no_scope_stops_heartbeats_or_leader_election_unless_told() {
     let node = user("system:node:a", &["system:nodes"]);
     let scheduler = user("system:kube-scheduler", &[]);
