@@ -12,6 +12,13 @@ spec:
       verbs: [get, update, patch]
       resources: [leases.coordination.k8s.io, nodes/status]
     exempt: true
+  # An operator that cannot renew its leader lease exits.
+  - name: leader-election
+    match:
+      groups: [system:authenticated]
+      verbs: [get, create, update, patch]
+      resources: [leases.coordination.k8s.io]
+    exempt: true
   - name: control-plane
     match:
       users:
@@ -33,14 +40,15 @@ metadata:
 spec:
   cluster: prod
   rules:
+  # All pods of a DaemonSet have one user name, so each source address is counted separately.
   - name: noisy-lists
     match:
       groups: [-system:masters, -system:nodes]
       verbs: [list]
       resources: [pods, events, deployments.apps]
-    rate: { perSecond: 10, burst: 20, key: [user] }
-    inFlight: { max: 5, key: [user] }
-    longRunning: { max: 500, key: [user] }
+    rate: { perSecond: 10, burst: 20, key: [user, sourceAddress] }
+    inFlight: { max: 5, key: [user, sourceAddress] }
+    longRunning: { max: 500, key: [user, sourceAddress] }
   - name: secrets-of-the-system
     match:
       resources: [secrets]
@@ -52,6 +60,9 @@ spec:
     match:
       nonResourcePaths: ["/metrics", "/metrics/*", "-/metrics/slis"]
     inFlight: { max: 2, key: [] }
+  - name: service-accounts
+    match: { groups: [system:serviceaccounts] }
+    rate: { perSecond: 200, burst: 400, key: [user, sourceAddress] }
   - name: everybody
     match:
       users: ["*", "-system:kube-*", "-system:apiserver"]

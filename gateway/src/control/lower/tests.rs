@@ -4,9 +4,9 @@ use http::{HeaderMap, Method};
 use sluice_core::identity::UserInfo;
 use sluice_core::request::RequestInfo;
 use sluice_core::runtime::clock;
-use sluice_policy::rules::{FlowTable, LiveState};
+use sluice_policy::rules::{Entry, FlowTable, LiveState};
 
-use super::lower_rates;
+use super::{lower_extras, lower_rates};
 
 /// A table of one rule that refuses everything it matches but the first request of a second.
 fn table(matches: &str) -> FlowTable {
@@ -17,15 +17,23 @@ fn table(matches: &str) -> FlowTable {
 
 /// A table of these rules.
 fn table_of(rules: &str) -> FlowTable {
-    let dir = tempfile::tempdir().unwrap();
     let text = format!(
         "apiVersion: sluice.io/v1alpha1\nkind: RateRules\nmetadata: {{ name: r }}\nspec:\n  \
          cluster: \"*\"\n  rules:\n{rules}"
     );
+    table_of_file(&text)
+}
+
+fn table_of_file(text: &str) -> FlowTable {
+    let dir = tempfile::tempdir().unwrap();
     std::fs::write(dir.path().join("r.yaml"), text).unwrap();
     let rules = sluice_config::load_rules(dir.path()).unwrap();
-    let spec = lower_rates(rules.rates.iter().map(|rates| &rates.value)).unwrap();
-    FlowTable::compile(&spec, "c", &LiveState::new(clock::now(), 1)).unwrap()
+    let rates = || rules.rates.iter().map(|rates| &rates.value);
+    let (spec, live) = (
+        lower_rates(rates()).unwrap(),
+        LiveState::new(clock::now(), 1),
+    );
+    FlowTable::compile_with(&spec, &lower_extras(rates()), "c", &live).unwrap()
 }
 
 /// What becomes of a GET by alice: the code and the wait of a refusal.
@@ -193,5 +201,56 @@ fn excluded_group_excludes_its_members() {
         ("{ groups: [dev] }", &node, false),
     ] {
         assert_eq!(matches(rule, pods, groups), expected, "{rule} {groups:?}");
+    }
+}
+
+#[test]
+fn the_manuals_starting_rules_do_not_hold_back_a_healthy_cluster() {
+    let manual = include_str!("../../../../docs/rate-limits.md");
+    let section = manual.split_once("## A starting set of rules").unwrap().1;
+    let yaml = section
+        .split("```")
+        .nth(1)
+        .unwrap()
+        .trim_start_matches("yaml");
+    let (table, now) = (table_of_file(yaml), clock::now());
+    let enter = |(name, group): (&str, &str), node: u8, method: Method, path: &str| {
+        let info = RequestInfo::parse(&method, &path.parse().unwrap(), &HeaderMap::new());
+        let user = UserInfo {
+            name: name.to_owned(),
+            groups: vec![group.to_owned(), "system:authenticated".to_owned()],
+            ..UserInfo::default()
+        };
+        let source = Some([10, 0, 0, node].into());
+        table.enter_from(source, &info.unwrap(), &user, None, None, now)
+    };
+    let agent = ("system:serviceaccount:a:agent", "system:serviceaccounts");
+    let kubelet = ("system:node:a", "system:nodes");
+    let watch = "/api/v1/services?watch=1";
+    let secret = "/api/v1/namespaces/a/secrets?watch=1&sendInitialEvents=true&fieldSelector=metadata.name%3Ds";
+    let mut open = Vec::new();
+    for node in 0..200 {
+        open.extend((0..15).map(|_| enter(agent, node, Method::GET, watch)));
+        open.push(enter(agent, node, Method::GET, "/api/v1/services"));
+        open.push(enter(kubelet, 0, Method::GET, secret));
+    }
+    assert!(open.iter().all(|it| matches!(it, Ok(Entry::Admitted(_)))));
+
+    // A process that has used up its rate still renews its leases.
+    for who in [agent, kubelet] {
+        assert!((0..1000).any(|_| enter(who, 0, Method::GET, "/api/v1/namespaces/a").is_err()));
+    }
+    let lease = "/apis/coordination.k8s.io/v1/namespaces/a/leases/leader";
+    let manager = ("system:kube-controller-manager", "");
+    for (who, method, path) in [
+        (agent, Method::PUT, lease),
+        (kubelet, Method::GET, "/api/v1/nodes/a"),
+        (
+            manager,
+            Method::GET,
+            "/apis/coordination.k8s.io/v1/leases?watch=1",
+        ),
+    ] {
+        assert!(enter(who, 0, method, path).unwrap().is_exempt(), "{path}");
     }
 }
