@@ -22,6 +22,10 @@ const UNSEEN_BYTES: u64 = 100 * BYTES_PER_UNIT;
 /// larger, and a storm's first wave is admitted before any response says so.
 const UNCERTAIN_BYTES: u64 = 24 * BYTES_PER_UNIT;
 
+/// The objects of one node, while no other node's are known: some 25 pods. Nodes are alike, and a
+/// node that joins has none.
+const UNSEEN_NODE_BYTES: u64 = 5 * BYTES_PER_UNIT;
+
 /// A large object, for the most that a page of unknown size is expected to hold.
 const OBJECT_BYTES: u64 = 20_000;
 
@@ -81,6 +85,57 @@ impl Sizes {
     }
 }
 
+/// A list's keys in the tables, and the rest of what its estimate depends on.
+#[derive(Clone, Copy, Debug)]
+struct Query {
+    exact: u64,
+    similar: u64,
+    collection: u64,
+    is_whole: bool,
+    /// It reads the objects of one node from the apiserver's cache.
+    is_of_one_node: bool,
+    /// The most that a page is expected to hold.
+    full_page: u64,
+    /// `None` if the apiserver looks only at the objects that it returns.
+    scan_divisor: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Estimate {
+    returned: u64,
+    known: Option<u64>,
+    scan_bytes: u64,
+}
+
+impl Estimate {
+    fn units(self) -> u64 {
+        of_bytes(self.returned + self.scan_bytes)
+    }
+}
+
+impl Tables {
+    fn estimate(&self, query: &Query, now: Instant) -> Estimate {
+        let whole = self.collections.get(query.collection);
+        let same = self
+            .exact
+            .get(query.exact)
+            .or(whole.filter(|_| query.is_whole));
+        let is_fresh = same.is_some_and(|it| now.saturating_duration_since(it.at) <= FRESH);
+        let returned = match same.or_else(|| self.similar.get(query.similar)) {
+            Some(size) if is_fresh || query.is_of_one_node => size.bytes,
+            Some(size) => size.bytes.max(UNCERTAIN_BYTES.min(query.full_page)),
+            None if query.is_of_one_node => UNSEEN_NODE_BYTES.min(query.full_page),
+            None => UNSEEN_BYTES.min(query.full_page),
+        };
+        let scanned = whole.zip(query.scan_divisor);
+        Estimate {
+            returned,
+            known: same.map(|it| it.bytes),
+            scan_bytes: scanned.map_or(0, |(size, divisor)| size.bytes / divisor),
+        }
+    }
+}
+
 impl CostModel {
     /// The estimate for a list or streaming list; `None` for other requests, which cost one unit.
     #[must_use]
@@ -95,39 +150,27 @@ impl CostModel {
         let selectors = (info.label_selector(), info.field_selector());
         let page = info.limit().filter(|_| !shape.is_unpaged);
         let kind = (selectors.0.is_empty(), selectors.1.is_empty());
-        let exact = self.hash((resource, info.namespace(), selectors, page));
-        let similar = self.hash((resource, shape.is_cluster_wide, kind, page));
-        let collection = self.hash((resource, info.namespace()));
-        let is_whole = shape.has_no_selector && shape.is_unpaged;
-
-        let tables = self.tables.lock();
-        let whole = tables.collections.get(collection);
-        let same = tables.exact.get(exact).or(whole.filter(|_| is_whole));
-        let returned = match same {
-            Some(size) if now.saturating_duration_since(size.at) <= FRESH => size.bytes,
-            _ => {
-                let full_page = page.map_or(u64::MAX, |it| it.get().saturating_mul(OBJECT_BYTES));
-                match same.or_else(|| tables.similar.get(similar)) {
-                    Some(size) => size.bytes.max(UNCERTAIN_BYTES.min(full_page)),
-                    None => UNSEEN_BYTES.min(full_page),
-                }
-            }
-        };
-        drop(tables);
-        let scanned = whole.filter(|_| !shape.has_no_selector);
+        let is_of_one_node = !shape.is_read_through && selects_one_node(selectors.1);
+        // The apiserver's cache has an index of pods by node.
+        let is_indexed = is_of_one_node && (info.group(), info.resource()) == ("", "pods");
         let divisor = if shape.is_read_through {
             STORAGE_SCAN_DIVISOR
         } else {
             CACHE_SCAN_DIVISOR
         };
+        let query = Query {
+            exact: self.hash((resource, info.namespace(), selectors, page)),
+            similar: self.hash((resource, shape.is_cluster_wide, kind, is_of_one_node, page)),
+            collection: self.hash((resource, info.namespace())),
+            is_whole: shape.has_no_selector && shape.is_unpaged,
+            is_of_one_node,
+            full_page: page.map_or(u64::MAX, |it| it.get().saturating_mul(OBJECT_BYTES)),
+            scan_divisor: (!shape.has_no_selector && !is_indexed).then_some(divisor),
+        };
         Some(ListCost {
             model: Arc::clone(self),
-            exact,
-            similar,
-            collection: is_whole.then_some(collection),
-            returned,
-            known: same.map(|it| it.bytes),
-            scan_bytes: scanned.map_or(0, |it| it.bytes / divisor),
+            estimate: self.tables.lock().estimate(&query, now),
+            query,
         })
     }
 
@@ -142,44 +185,53 @@ impl CostModel {
     }
 }
 
+/// Whether a field selector requires one node, as those of kubelets and per-node agents do.
+fn selects_one_node(selector: &str) -> bool {
+    let terms = selector.split(',');
+    let mut nodes = terms.filter_map(|it| it.strip_prefix("spec.nodeName="));
+    nodes.any(|node| !node.trim_start_matches('=').is_empty())
+}
+
 /// What one list is expected to cost.
 #[derive(Clone, Debug)]
 pub struct ListCost {
     model: Arc<CostModel>,
-    exact: u64,
-    similar: u64,
-    collection: Option<u64>,
-    returned: u64,
-    known: Option<u64>,
-    scan_bytes: u64,
+    query: Query,
+    estimate: Estimate,
 }
 
 impl ListCost {
     /// The expected cost, in units.
     #[must_use]
     pub fn units(&self) -> u64 {
-        of_bytes(self.returned + self.scan_bytes)
+        self.estimate.units()
+    }
+
+    /// The same with what has been learned since the estimate was made.
+    #[must_use]
+    pub fn revised_units(&self, now: Instant) -> u64 {
+        self.model.tables.lock().estimate(&self.query, now).units()
     }
 
     /// The expected size of the response before compression.
     #[must_use]
     pub fn bytes(&self) -> u64 {
-        self.returned
+        self.estimate.returned
     }
 
     /// The size that the same list had, however long ago, without any margin for uncertainty.
     #[must_use]
     pub fn known_bytes(&self) -> Option<u64> {
-        self.known
+        self.estimate.known
     }
 
     /// Records how large the response was before compression.
     pub fn record(&self, bytes: u64, now: Instant) {
         let mut tables = self.model.tables.lock();
-        tables.exact.record(self.exact, bytes, now);
-        tables.similar.record(self.similar, bytes, now);
-        if let Some(collection) = self.collection {
-            tables.collections.record(collection, bytes, now);
+        tables.exact.record(self.query.exact, bytes, now);
+        tables.similar.record(self.query.similar, bytes, now);
+        if self.query.is_whole {
+            tables.collections.record(self.query.collection, bytes, now);
         }
     }
 }
@@ -198,7 +250,7 @@ impl Price {
         let list = list.filter(|_| response.status() == StatusCode::OK);
         let is_compressed = response.headers().contains_key(CONTENT_ENCODING);
         Price {
-            scan_bytes: list.map_or(0, |it| it.scan_bytes),
+            scan_bytes: list.map_or(0, |it| it.estimate.scan_bytes),
             factor: if is_compressed { GZIP_FACTOR } else { 1 },
         }
     }
@@ -263,6 +315,29 @@ mod tests {
         assert_eq!(estimate(&model, selected, now).units(), 501);
         let cached = format!("{selected}&resourceVersion=0");
         assert_eq!(estimate(&model, &cached, now).units(), 51);
+    }
+
+    #[test]
+    fn the_pods_of_one_node_cost_what_those_of_other_nodes_did() {
+        let (model, now): (Arc<CostModel>, _) = (Arc::default(), Instant::now());
+        model.set_size("prod", "", "pods", 500_000_000, now);
+        let streamed = |selector: &str| {
+            let uri =
+                format!("/api/v1/pods?watch=1&sendInitialEvents=true&fieldSelector={selector}");
+            estimate(&model, &uri, now)
+        };
+        assert_eq!(streamed("spec.nodeName%3Da").units(), 6);
+        streamed("spec.nodeName%3Da").record(150_000, now);
+        assert_eq!(streamed("spec.nodeName%3Db").units(), 2);
+        for many in [
+            "spec.nodeName%3D",
+            "spec.nodeName!%3Da",
+            "status.phase%3DRunning",
+        ] {
+            assert_eq!(streamed(many).units(), 151, "{many}");
+        }
+        let from_etcd = "/api/v1/pods?fieldSelector=spec.nodeName%3Db";
+        assert_eq!(estimate(&model, from_etcd, now).units(), 601);
     }
 
     #[test]

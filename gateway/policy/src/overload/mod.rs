@@ -287,6 +287,7 @@ impl Overload {
                 lane
             },
             cost: list.as_ref().map_or(1, ListCost::units),
+            list: list.as_ref(),
             is_exempt: caller.is_exempt,
         };
         // The same on every replica, since a client's requests may reach several.

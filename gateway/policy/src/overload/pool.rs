@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use foldhash::{HashMap, HashSet};
+use sluice_core::cost::ListCost;
 use sluice_core::identity::UserInfo;
 use sluice_core::priority::Lane;
 use tokio::sync::oneshot;
@@ -48,6 +49,7 @@ pub(super) struct Arrival<'a> {
     /// The lane of a critical request whose client already runs too many.
     pub(super) fallback_lane: Lane,
     pub(super) cost: u64,
+    pub(super) list: Option<&'a ListCost>,
     pub(super) is_exempt: bool,
 }
 
@@ -77,10 +79,21 @@ struct Request {
     flow: u64,
     lane: Lane,
     cost: u64,
+    /// To estimate a list again, since the first response of a herd tells the size of the rest.
+    list: Option<Box<ListCost>>,
     /// The seats that it holds, or waits for.
     seats: u64,
     since: Instant,
     state: State,
+}
+
+impl Request {
+    /// The cost by what is known now. `cost` stays what the fair queue was charged.
+    fn revised_cost(&self, now: Instant) -> u64 {
+        self.list
+            .as_ref()
+            .map_or(self.cost, |it| it.revised_units(now))
+    }
 }
 
 #[derive(Debug)]
@@ -235,6 +248,7 @@ impl Pool {
             flow,
             lane,
             cost: arrival.cost,
+            list: arrival.list.cloned().map(Box::new),
             seats,
             since: now,
             state,
@@ -393,17 +407,19 @@ impl Pool {
                 && let Some(id) = self.queues.get_mut(lane).pop()
                 && let Some(request) = self.requests.get_mut(&id)
             {
-                let (seats, waited_since) = (request.seats, request.since);
+                let (waited_for, waited_since) = (request.seats, request.since);
+                let seats = request.revised_cost(now).min(SEATS_MAX);
+                request.seats = seats;
                 (request.state, request.since) = (State::Running { endpoint }, now);
                 if let Some(flow) = self.flows.get_mut(&request.flow) {
-                    flow.waiting_seats -= seats;
+                    flow.waiting_seats -= waited_for;
                     flow.running_seats += seats;
                 }
                 let counts = self.counts.get_mut(lane);
                 counts.running += 1;
                 counts.admitted += 1;
                 self.starts.all += 1;
-                self.starts.large += u32::from(seats > SMALL_SEATS_MAX);
+                self.starts.large += u32::from(waited_for > SMALL_SEATS_MAX);
                 self.endpoints.resize(endpoint, lane, 0, seats);
                 self.note_wait(waited_since, now);
             }
@@ -449,7 +465,10 @@ impl Pool {
             let seats = if transfer.stalled_ticks >= STALLED_TICKS {
                 0
             } else {
-                request.cost.max(transfer.progress.units()).min(SEATS_MAX)
+                request
+                    .revised_cost(now)
+                    .max(transfer.progress.units())
+                    .min(SEATS_MAX)
             };
             if let (State::Running { endpoint }, Some(flow)) =
                 (&request.state, self.flows.get_mut(&request.flow))

@@ -59,6 +59,7 @@ impl Simulation {
             lane,
             fallback_lane: Lane::Workload,
             cost,
+            list: None,
             is_exempt: false,
         };
         match self
@@ -255,6 +256,7 @@ fn a_million_clients_leave_nothing_behind_and_the_queue_is_bounded() {
             lane: Lane::Workload,
             fallback_lane: Lane::Workload,
             cost: LARGE,
+            list: None,
             is_exempt: false,
         };
         sim.pool.join(arrival, || Ranks { client, source: 0 }, now);
@@ -444,4 +446,60 @@ fn the_controller_manager_lists_leases_and_nodes_ahead_of_its_other_informers() 
         entries.each_ref().map(Entry::is_queued),
         [false, false, true, false, false, false, false, true]
     );
+}
+
+/// 500 nodes start within 20 s, and each streaming list takes the apiserver half a second.
+#[test]
+fn nodes_that_join_are_neither_shed_nor_kept_waiting() {
+    let overload = overload(Settings::new("default", MAX_WAIT));
+    let (start, took) = (Instant::now(), Duration::from_millis(500));
+    let lists = |node: u32| {
+        [
+            format!("/api/v1/pods?fieldSelector=spec.nodeName%3Dnode-{node}&"),
+            "/api/v1/services?fieldSelector=spec.clusterIP!%3DNone&".to_owned(),
+            "/api/v1/services?labelSelector=!proxy-name&".to_owned(),
+            "/apis/storage.k8s.io/v1/csidrivers?".to_owned(),
+            "/apis/node.k8s.io/v1/runtimeclasses?".to_owned(),
+            "/apis/discovery.k8s.io/v1/endpointslices?labelSelector=!headless&".to_owned(),
+            "/apis/networking.k8s.io/v1/servicecidrs?".to_owned(),
+        ]
+    };
+    let (mut waiting, mut running) = (Vec::new(), Vec::new());
+    for step in 0..600 {
+        let now = start + step * Duration::from_millis(40);
+        let kubelet = user(&format!("system:node:{step}"), &["system:nodes"]);
+        for uri in lists(step).into_iter().filter(|_| step < 500) {
+            let info = request(Method::GET, &format!("{uri}watch=1&sendInitialEvents=true"));
+            let caller = Caller::new(&kubelet, Ipv4Addr::LOCALHOST.into());
+            waiting.push((overload.enter(&info, caller, now), now));
+        }
+        let is_woken = |(entry, _): &mut (Entry, Instant)| {
+            let closed = Err(oneshot::error::TryRecvError::Closed);
+            entry
+                .woken
+                .as_mut()
+                .is_none_or(|it| it.try_recv() == closed)
+        };
+        for (Entry { permit, .. }, since) in waiting.extract_if(.., is_woken) {
+            assert!(
+                overload.main.lock().claim(permit.id.unwrap(), now),
+                "shed at step {step}"
+            );
+            assert!(now - since < MAX_WAIT / 2, "waited for {:?}", now - since);
+            running.push((permit, now + took));
+        }
+        for (permit, _) in running.extract_if(.., |it| it.1 <= now) {
+            permit.list.as_ref().unwrap().record(2000, now);
+            permit.finish(
+                Outcome {
+                    sample: None,
+                    cost: Some(1),
+                },
+                now,
+            );
+        }
+        overload.tick(|_| vec!["a".into()], now);
+    }
+    assert!(waiting.is_empty() && running.is_empty());
+    assert_eq!(in_use(&overload), 0);
 }
