@@ -4,6 +4,7 @@
 //! that follows its latency (`limit`). Requests beyond the limits wait by lane and fairly between
 //! clients (`queue`), for a bounded time. `pool` holds that state under one lock.
 
+mod aggregated;
 mod body;
 mod endpoints;
 mod limit;
@@ -34,6 +35,7 @@ use sluice_core::status::{Refusal, Stage};
 use tokio::sync::oneshot;
 
 use crate::matching::terms::Terms;
+use aggregated::AggregatedApis;
 pub use permit::Permit;
 use pool::{Arrival, Joined, Pool, Ranks};
 pub use sluice_core::cost::{CostModel, ListCost, Price};
@@ -191,6 +193,7 @@ type SharedPool = Arc<Mutex<Pool>>;
 pub struct Overload {
     cluster: Arc<str>,
     settings: ArcSwap<Settings>,
+    aggregated: ArcSwap<AggregatedApis>,
     costs: Arc<CostModel>,
     hasher: RandomState,
     main: SharedPool,
@@ -222,6 +225,7 @@ impl Overload {
             cluster: cluster.into(),
             main: Arc::new(Mutex::new(Pool::new(settings.max_wait, now))),
             settings: ArcSwap::from_pointee(settings),
+            aggregated: ArcSwap::default(),
             costs,
             hasher: RandomState::default(),
             subsets: Mutex::default(),
@@ -234,6 +238,12 @@ impl Overload {
             pool.lock().max_wait = settings.max_wait;
         }
         self.settings.store(Arc::new(settings));
+    }
+
+    /// Sets the groups and versions that aggregated API servers implement. Their requests take no
+    /// seats; neither do those of the metrics APIs, which need not be named.
+    pub fn set_aggregated(&self, apis: impl IntoIterator<Item = (String, String)>) {
+        self.aggregated.store(Arc::new(AggregatedApis::new(apis)));
     }
 
     /// The settings in force.
@@ -273,6 +283,19 @@ impl Overload {
     /// Takes seats for a request, or a place in the queue. [`Overload::wait`] completes it.
     #[must_use]
     pub fn enter(&self, info: &RequestInfo, caller: Caller<'_>, now: Instant) -> Entry {
+        if self.aggregated.load().serves(info) {
+            let permit = Permit {
+                pool: Arc::clone(&self.main),
+                id: None,
+                list: None,
+                started: now,
+                preferred: None,
+            };
+            return Entry {
+                permit,
+                woken: None,
+            };
+        }
         let list = self.costs.estimate(&self.cluster, info, now);
         let lane = self.lane(info, caller.user, caller.impersonator.map(Arc::as_ref));
         // Acting under many names must not multiply a caller's share.

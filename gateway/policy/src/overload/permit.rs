@@ -22,7 +22,7 @@ use sluice_core::cost::{ListCost, Price};
 #[derive(Debug)]
 pub struct Permit {
     pub(super) pool: Arc<Mutex<Pool>>,
-    /// `None` once the pool has been told that it is over.
+    /// `None` if it takes no seats, or once the pool has been told that it is over.
     pub(super) id: Option<u64>,
     pub(super) list: Option<ListCost>,
     pub(super) started: Instant,

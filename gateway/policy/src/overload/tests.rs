@@ -503,3 +503,23 @@ fn nodes_that_join_are_neither_shed_nor_kept_waiting() {
     assert!(waiting.is_empty() && running.is_empty());
     assert_eq!(in_use(&overload), 0);
 }
+
+#[test]
+fn requests_to_aggregated_apis_take_no_seats() {
+    let overload = overload(Settings::new("default", MAX_WAIT));
+    overload.set_aggregated([("example.com".to_owned(), "v1".to_owned())]);
+    let relayed = [
+        "/apis/external.metrics.k8s.io/v1beta1/namespaces/a/queue-length",
+        "/apis/metrics.k8s.io/v1beta1",
+        "/apis/example.com/v1/reports",
+    ];
+    let slow = relayed.repeat(100).into_iter();
+    let slow: Vec<_> = slow
+        .map(|uri| enter(&overload, uri, Instant::now()))
+        .collect();
+    assert!(!slow.iter().any(Entry::is_queued));
+    assert_eq!(in_use(&overload), 0);
+    let custom_resources = enter(&overload, "/apis/example.com/v2/reports", Instant::now());
+    assert!(!custom_resources.is_queued());
+    assert_eq!(in_use(&overload), SEATS_MAX);
+}
