@@ -72,6 +72,17 @@ impl Remote {
         role: &'static str,
         report: Arc<dyn Report>,
     ) -> Result<(Remote, Standing), MigrateError> {
+        let remote = Remote::open(access, role, report).await?;
+        let standing = remote.standing().await?;
+        Ok((remote, standing))
+    }
+
+    /// As [`Remote::connect`], without a first read.
+    pub(super) async fn open(
+        access: &Access,
+        role: &'static str,
+        report: Arc<dyn Report>,
+    ) -> Result<Remote, MigrateError> {
         let addresses = access.addresses()?;
         let tls = access.tls.client(&addresses)?;
         let remote = Remote(Arc::new(Inner {
@@ -84,10 +95,7 @@ impl Remote {
         let mut last = None;
         for _ in 0..remote.0.addresses.len() {
             match remote.channel().await {
-                Ok(_) => {
-                    let standing = remote.standing().await?;
-                    return Ok((remote, standing));
-                }
+                Ok(_) => return Ok(remote),
                 Err(reason) => {
                     let connection = remote.0.connection.lock().await;
                     last = Some(remote.unreachable(&connection, reason));
@@ -110,6 +118,19 @@ impl Remote {
             .ok()?
             .ok()?;
         (standing.revision > revision).then_some(standing.revision)
+    }
+
+    /// Tries one linearizable read, after which the server has every acknowledged write.
+    pub(super) async fn catch_up(&self, limit: Duration) -> Result<(), Status> {
+        let request = pb::RangeRequest {
+            key: Bytes::from_static(b"\0"),
+            count_only: true,
+            ..Default::default()
+        };
+        let mut client = KvClient::new(self.channel().await.map_err(Status::unavailable)?);
+        let read = timeout(limit, client.range(request)).await;
+        let late = |_| Status::unavailable(format!("no response within {limit:?}"));
+        read.map_err(late)?.map(drop)
     }
 
     /// Where it stands now.

@@ -6,12 +6,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use tonic::Status;
 
-use super::remote::Remote;
+use super::remote::{Remote, is_passing};
 use super::report::Report;
 use super::{Access, MigrateError};
 
 /// How long no piece may come before the server counts as gone.
 const STALL: Duration = Duration::from_secs(60);
+/// How long the server may take to get up to date first.
+const CATCH_UP: Duration = Duration::from_secs(5);
 const CALL: &str = "send a snapshot";
 
 /// Fetches a snapshot of now; `each` gets the pieces in order, with how many bytes of the database
@@ -24,7 +26,16 @@ pub async fn fetch_snapshot<E: From<MigrateError>>(
     report: Arc<dyn Report>,
     each: &mut dyn FnMut(Bytes, u64) -> Result<(), E>,
 ) -> Result<(), E> {
-    let (remote, _) = Remote::connect(access, "server", report).await?;
+    let remote = Remote::open(access, "server", Arc::clone(&report)).await?;
+    // A server that has lost its engine or its quorum may hold the only copy of the data.
+    if let Err(status) = remote.catch_up(CATCH_UP).await
+        && is_passing(&status)
+    {
+        report.say(&format!(
+            "the server cannot confirm that it is up to date ({}); saving the data that it has",
+            status.message()
+        ));
+    }
     let mut pieces = remote.snapshot().await?;
     loop {
         let piece = tokio::time::timeout(STALL, pieces.message()).await;
