@@ -97,6 +97,9 @@ pub enum Error {
         /// What happened.
         reason: String,
     },
+    /// Another replica forwarded the request, and this one does not lead. Nothing was done.
+    #[error("this replica is not the leader")]
+    NotLeader,
     /// What is on disk cannot be read or trusted.
     #[error("stored data is damaged: {reason}")]
     Corrupt {
@@ -136,7 +139,7 @@ impl Error {
             Error::LeaseExists => ErrorKind::Exists,
             Error::NoSpace | Error::Overloaded => ErrorKind::Exhausted,
             Error::Uncertain { .. } => ErrorKind::Uncertain,
-            Error::Stopped { .. } | Error::Io { .. } => ErrorKind::Unavailable,
+            Error::Stopped { .. } | Error::NotLeader | Error::Io { .. } => ErrorKind::Unavailable,
             Error::Corrupt { .. } => ErrorKind::Corrupt,
         }
     }

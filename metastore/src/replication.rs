@@ -15,6 +15,11 @@ use crate::stats::Timings;
 use crate::txn::{Txn, TxnAnswer};
 use crate::{Error, LeaseId, LeaseView, Revision};
 
+tokio::task_local! {
+    /// Whether the request that this task serves was forwarded by a follower.
+    pub(crate) static IS_FORWARDED: bool;
+}
+
 /// The future of a [`Replication`] method.
 pub type Pending<'a, T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send + 'a>>;
 
@@ -77,6 +82,16 @@ pub trait Replication: Send + Sync + 'static {
     /// The replicas and the leader.
     fn status(&self) -> ReplicaStatus;
 
+    /// The ID that forwarded requests must carry.
+    fn store_id(&self) -> Option<&str> {
+        None
+    }
+
+    /// The current epoch, if this replica is the leader.
+    fn leading_epoch(&self) -> Option<u64> {
+        None
+    }
+
     /// Gives up leadership, if this replica has it, and does not seek it again.
     fn hand_over(&self) -> Pending<'_, ()>;
 
@@ -98,14 +113,70 @@ pub struct ReplicaStatus {
     pub members: Vec<(String, String)>,
     /// Why this replica cannot keep up with the log, if it cannot.
     pub isolated: Option<String>,
+    /// The engine's last error, until a request succeeds again.
+    pub engine_error: Option<String>,
+    /// Whether the engine rejects writes for lack of space.
+    pub is_engine_full: bool,
+    /// Why this follower cannot forward writes to the leader, if it cannot.
+    pub forwarding_error: Option<String>,
+    /// What has happened since the process started.
+    pub counts: ReplicaCounts,
+}
+
+/// Counters of one replica.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct ReplicaCounts {
+    /// Failed requests to the engine.
+    pub engine_errors: u64,
+    /// Commits in the engine that took more than a third of the lease.
+    pub slow_commits: u64,
+    /// The durations of appends.
+    pub appends: Timings,
+    /// Requests for which a leader responded.
+    pub forwarded: u64,
+    /// Requests that reached no leader, or got no response from it.
+    pub forward_failures: u64,
 }
 
 impl ReplicaStatus {
     /// Why the replica is not ready to serve, if it is not.
     #[must_use]
     pub fn problem(&self) -> Option<String> {
-        let leaderless = || self.leader.is_none().then(|| "no leader".to_owned());
-        self.isolated.clone().or_else(leaderless)
+        match (&self.isolated, &self.leader, &self.engine_error) {
+            (Some(reason), ..) => Some(reason.clone()),
+            (None, None, Some(error)) => Some(format!("no leader: {error}")),
+            (None, None, None) => Some("no leader".to_owned()),
+            (None, Some(_), _) => self.forwarding_error.clone(),
+        }
+    }
+
+    /// The name and value of each metric. The names of counters end in `_total`.
+    #[must_use]
+    pub fn metrics(&self) -> [(&'static str, f64); 12] {
+        let flag = |is_set: bool| f64::from(u8::from(is_set));
+        let is_leader = self.leader.as_ref() == Some(&self.url);
+        let is_engine_up = self.isolated.is_none() && self.engine_error.is_none();
+        let can_forward = self.forwarding_error.is_none();
+        let counts = &self.counts;
+        let (errors, slow) = (counts.engine_errors as f64, counts.slow_commits as f64);
+        let appends: u64 = counts.appends.buckets().map(|(_, count)| count).sum();
+        let seconds = counts.appends.total().as_secs_f64();
+        let failures = counts.forward_failures as f64;
+        [
+            ("sluice_store_is_leader", flag(is_leader)),
+            ("sluice_store_has_leader", flag(self.leader.is_some())),
+            ("sluice_store_elections_total", self.epoch as f64),
+            ("sluice_store_engine_up", flag(is_engine_up)),
+            ("sluice_store_engine_full", flag(self.is_engine_full)),
+            ("sluice_store_engine_errors_total", errors),
+            ("sluice_store_engine_slow_commits_total", slow),
+            ("sluice_store_engine_appends_total", appends as f64),
+            ("sluice_store_engine_append_seconds_total", seconds),
+            ("sluice_store_forwarding_up", flag(can_forward)),
+            ("sluice_store_forwarded_total", counts.forwarded as f64),
+            ("sluice_store_forward_failures_total", failures),
+        ]
     }
 }
 

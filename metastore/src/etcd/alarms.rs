@@ -3,6 +3,7 @@
 //! | alarm | raised by | cleared by | what it stops |
 //! | --- | --- | --- | --- |
 //! | NOSPACE | no room for a put | there being room for it; hand | the puts for which there is none |
+//! | NOSPACE | a replica's engine being full | the engine accepting writes | every write |
 //! | NOSPACE | hand | hand, restart | puts and new leases |
 //! | CORRUPT | hand | hand, restart | every write of keys and leases |
 //!
@@ -72,7 +73,8 @@ pub(crate) fn act(shared: &Shared, request: &pb::AlarmRequest) -> Vec<pb::AlarmM
 /// All alarms that stand.
 pub(crate) fn list(shared: &Shared) -> Vec<pb::AlarmMember> {
     let mut all = shared.alarms.raised.lock().clone();
-    if shared.store.is_full() {
+    let replica = shared.store.replica_status();
+    if shared.store.is_full() || replica.is_some_and(|it| it.is_engine_full) {
         all.insert(own(shared));
     }
     all.into_iter().map(member).collect()

@@ -6,6 +6,7 @@
 
 use tonic::{Code, Status};
 
+use super::forwarded::Refusal;
 use crate::Error;
 use crate::faults::{Fault, injected};
 
@@ -75,6 +76,7 @@ pub(crate) fn status(error: &Error) -> Status {
         Error::Stopped { .. } | Error::Io { .. } | Error::Import { .. } => {
             (Code::Unavailable, STOPPED)
         }
+        Error::NotLeader => return Refusal::NotLeader.status(),
         Error::Corrupt { .. } => (Code::DataLoss, CORRUPT),
     };
     Status::new(code, text)

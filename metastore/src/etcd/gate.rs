@@ -13,9 +13,9 @@ use tonic::{Code, Status};
 
 use super::access::Right;
 use super::calls::Requests;
-use super::errors;
 use super::methods::{self, Method, Shape};
 use super::shared::Shared;
+use super::{errors, forwarded};
 
 /// What a client's library says of itself.
 const CLIENT_VERSION: &str = "client-api-version";
@@ -70,6 +70,14 @@ impl Visit {
                 counted.ended(refusal.code());
                 Entry::Refused(refusal)
             }
+        }
+    }
+
+    /// As [`Visit::enter`], for a request that a follower has forwarded.
+    pub(crate) fn enter_forwarded(&self, parts: &mut Parts) -> Entry {
+        match forwarded::accept(&self.shared.store, parts) {
+            Ok(()) => self.enter(parts),
+            Err(refusal) => Entry::Refused(refusal.status()),
         }
     }
 

@@ -32,6 +32,7 @@ impl Checked {
 pub(crate) fn page(shared: &Shared) -> String {
     let mut page = Page::default();
     server(&mut page, shared);
+    replica(&mut page, shared);
     store(&mut page, shared);
     watches(&mut page, shared);
     leases(&mut page, shared);
@@ -96,6 +97,21 @@ fn server(page: &mut Page, shared: &Shared) {
         Counter,
         failed(shared),
     );
+}
+
+fn replica(page: &mut Page, shared: &Shared) {
+    let Some(status) = shared.store.replica_status() else {
+        return;
+    };
+    for (name, value) in status.metrics() {
+        let is_counter = name.ends_with("_total");
+        let kind = if is_counter {
+            Kind::Counter
+        } else {
+            Kind::Gauge
+        };
+        page.one(name, kind, value);
+    }
 }
 
 /// Writes that were good and were not done, or of which nobody knows.

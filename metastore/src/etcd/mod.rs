@@ -25,6 +25,8 @@ mod convert;
 mod counters;
 mod errors;
 mod exposition;
+#[doc(hidden)]
+pub mod forwarded;
 mod gate;
 mod hash;
 mod health;
@@ -47,7 +49,8 @@ mod snapshot;
 mod tls;
 mod watch;
 mod wire;
-mod x509_v1;
+#[doc(hidden)]
+pub mod x509_v1;
 
 pub use access::{AccessEvent, AccessLog, BreakGlass, EtcdAccess};
 pub use listener::Listener;

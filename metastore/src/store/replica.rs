@@ -15,7 +15,7 @@ use crate::inbox::request::{Reply, Request};
 use crate::lease::LeaseView;
 use crate::lease::expiry::Expiry;
 use crate::recovery::Loading;
-use crate::replication::{Forwarded, ReplicaStatus, Replication, SharedLog};
+use crate::replication::{Forwarded, IS_FORWARDED, ReplicaStatus, Replication, SharedLog};
 use crate::sequencer::{Command, Role};
 use crate::shared::Shared;
 use crate::{Error, LeaseId};
@@ -89,6 +89,11 @@ impl Store {
             return Ok(None);
         };
         self.shared().check_running()?;
+        if IS_FORWARDED.try_with(|it| *it).unwrap_or(false) {
+            // The sender finds the next leader itself, so no request travels twice.
+            let is_leading = self.shared().is_leading.load(Ordering::Acquire);
+            return is_leading.then_some(None).ok_or(Error::NotLeader);
+        }
         call(replication.as_ref()).await
     }
 

@@ -44,9 +44,11 @@ use super::{HANDSHAKE_TIMEOUT, Site};
 use crate::etcd::access::ReadOnly;
 use crate::etcd::admission::Budget;
 use crate::etcd::errors;
+use crate::etcd::forwarded;
 use crate::etcd::gate::Entry;
 use crate::etcd::kv::KvService;
 use crate::etcd::shared::Shared;
+use crate::replication::IS_FORWARDED;
 use crate::store::{Courier, Outcome, Pipeline, Submitted};
 
 /// A request fits a stream's window, so that a writer never waits for a round trip.
@@ -314,10 +316,16 @@ where
         cx: &mut Context<'_>,
     ) {
         let (mut parts, body) = request.into_parts();
-        let entry = self.site.visit.enter(&mut parts);
+        let is_forwarded = forwarded::is_forwarded(&parts.headers);
+        let entry = if is_forwarded {
+            self.site.visit.enter_forwarded(&mut parts)
+        } else {
+            self.site.visit.enter(&mut parts)
+        };
         let mut caller = Caller {
             respond,
             counted: None,
+            is_forwarded,
         };
         match entry {
             Entry::Plain => {}
@@ -349,7 +357,9 @@ where
         let body = Received::new(ahead, body, self.share());
         let routes = self.site.routes.clone();
         let shared = Arc::clone(&self.site.shared);
-        tokio::spawn(bridge::pass(shared, routes, parts, body, caller));
+        let is_forwarded = caller.is_forwarded;
+        let serving = bridge::pass(shared, routes, parts, body, caller);
+        tokio::spawn(IS_FORWARDED.scope(is_forwarded, serving));
     }
 
     /// A hot call has been read.

@@ -69,6 +69,8 @@ pub(super) struct Caller {
     pub(super) respond: SendResponse<Bytes>,
     /// `None` for what is no call.
     pub(super) counted: Option<Counted>,
+    /// Whether it is a follower that forwards a client's request.
+    pub(super) is_forwarded: bool,
 }
 
 impl Caller {

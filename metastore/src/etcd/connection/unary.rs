@@ -18,6 +18,7 @@ use crate::etcd::kv::KvService;
 use crate::etcd::proto::etcdserverpb as pb;
 use crate::etcd::shared::Shared;
 use crate::etcd::{convert, errors, shape};
+use crate::replication::IS_FORWARDED;
 use crate::store::only;
 use crate::txn::{Op, Txn, TxnAnswer};
 
@@ -206,6 +207,7 @@ pub(super) fn write_later(shared: Arc<Shared>, txn: Txn, asked: Asked) -> Later 
 
 /// Answers a call when there is an answer, unless its client goes first.
 pub(super) fn spawn(shared: Arc<Shared>, answer: Later, mut caller: Caller) {
+    let answer = IS_FORWARDED.scope(caller.is_forwarded, answer);
     tokio::spawn(async move {
         let outcome = tokio::select! {
             biased;
