@@ -12,8 +12,10 @@ use tokio::sync::mpsc;
 
 use crate::error::damaged;
 use crate::format::{
-    Checkpoint, Entry, Head, Mark, Piece, decode, encode, entry_key, only, part_key, piece_key,
+    Checkpoint, Entry, Head, Mark, Piece, decode, election_key, encode, entry_key, only, part_key,
+    piece_key,
 };
+use crate::history::ELECTIONS_KEPT;
 use crate::journal::Journal;
 use crate::node::Node;
 use crate::{ReplicaError, log};
@@ -39,6 +41,11 @@ pub(crate) async fn take(
     let id = new_id(&head);
     if let Err(error) = clean_up(&mut journal, head.checkpoint.as_ref(), &id).await {
         tracing::warn!(%error, "cannot delete what earlier checkpoints have left behind");
+    }
+    if let Some(oldest) = epoch.checked_sub(ELECTIONS_KEPT) {
+        journal
+            .delete(election_key(0)..election_key(oldest))
+            .await?;
     }
     let at = mark_at(&mut journal, &head, position).await?;
     let checkpoint = write(&mut journal, id.clone(), at, chunks).await?;

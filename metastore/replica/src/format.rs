@@ -10,6 +10,8 @@ use crate::error::damaged;
 
 /// The version of everything here, stored in the head.
 pub(crate) const FORMAT: u32 = 1;
+/// The format of a head whose store is being removed. No version opens it.
+pub(crate) const REMOVED: u32 = 0;
 /// The most data in one value. etcd accepts requests of 1.5 MiB by default.
 pub(crate) const VALUE_BYTES: usize = 1 << 20;
 /// Added to the size of each log entry, for its key and the head that is written with it.
@@ -35,6 +37,20 @@ pub(crate) struct Head {
     pub(crate) end: Mark,
     #[prost(message, optional, tag = "7")]
     pub(crate) checkpoint: Option<Checkpoint>,
+    /// Random for each epoch, because an engine that goes back in time repeats epoch numbers. Zero
+    /// under a leader of an earlier version, which drops the fields that it does not know.
+    #[prost(fixed64, tag = "8")]
+    pub(crate) epoch_id: u64,
+}
+
+/// How the previous epoch ended. Written with the head that starts an epoch.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Election {
+    #[prost(fixed64, tag = "1")]
+    pub(crate) previous_epoch_id: u64,
+    /// The end of the log at the election.
+    #[prost(uint64, tag = "2")]
+    pub(crate) position: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -49,7 +65,7 @@ pub(crate) struct Leader {
 }
 
 /// A point in the log.
-#[derive(Clone, Copy, PartialEq, Message)]
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
 pub(crate) struct Mark {
     /// The number of entries up to here.
     #[prost(uint64, tag = "1")]
@@ -126,12 +142,17 @@ impl Head {
         Head {
             format: FORMAT,
             store_id: uuid::Uuid::new_v4().to_string(),
+            epoch_id: new_epoch_id(),
             ..Head::default()
         }
     }
 
     pub(crate) fn parse(value: Bytes) -> Result<Self, ReplicaError> {
         let head: Head = decode("the head", value)?;
+        if head.format == REMOVED {
+            let text = "the store is being removed from the engine; if `sluice metastore remove` was interrupted, run it again";
+            return Err(ReplicaError::Fatal(text.to_owned()));
+        }
         if head.format != FORMAT {
             return Err(ReplicaError::Fatal(format!(
                 "the store in the engine has format {}, but this version reads only format {FORMAT}; upgrade Sluice",
@@ -168,6 +189,11 @@ impl Mark {
     }
 }
 
+/// Never zero.
+pub(crate) fn new_epoch_id() -> u64 {
+    uuid::Uuid::new_v4().as_u64_pair().1 | 1
+}
+
 pub(crate) fn encode(record: &impl Message) -> Bytes {
     record.encode_to_vec().into()
 }
@@ -187,6 +213,10 @@ pub(crate) fn part_key(position: u64, epoch: u64, index: u64) -> String {
 
 pub(crate) fn piece_key(checkpoint: &str, index: u64) -> String {
     format!("checkpoint/{checkpoint}/{index:020}")
+}
+
+pub(crate) fn election_key(epoch: u64) -> String {
+    format!("election/{epoch:020}")
 }
 
 pub(crate) fn member_key(url: &str) -> String {

@@ -5,11 +5,13 @@
 //! safety depends on no clock. Each replica keeps the whole store in memory. `DESIGN.md` has the
 //! protocol and the formats.
 
+mod backoff;
 mod checkpoint;
 mod driver;
 mod error;
 mod format;
 mod forward;
+mod history;
 mod import;
 pub mod journal;
 mod log;
@@ -18,9 +20,11 @@ mod members;
 mod node;
 mod open;
 mod options;
+mod remove;
 
 pub use error::ReplicaError;
 pub use import::import;
 pub use open::open;
 pub use options::{EngineKind, EngineOptions, ReplicaOptions};
+pub use remove::remove;
 pub use sluice_metastore_client::TlsFiles;

@@ -12,12 +12,28 @@ use crate::ReplicaError;
 use crate::format::Head;
 
 const NAME: &str = "sluice.replica";
-const MAGIC: &str = "sluice-replica-1";
+/// Store ID and position.
+const FORMAT_1: &str = "sluice-replica-1";
+/// Store ID, position, checksum, epoch and epoch ID.
+const FORMAT_2: &str = "sluice-replica-2";
+
+pub(crate) const LOST_WRITES: &str = "so acknowledged writes are lost: save a snapshot from a replica that still runs, and restore it with --bump-revision";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Marker {
     pub(crate) store_id: String,
     pub(crate) position: u64,
+    /// Missing in format 1.
+    pub(crate) proof: Option<Proof>,
+}
+
+/// What tells the log up to a position from another log of the same length.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Proof {
+    pub(crate) digest: u32,
+    /// The epoch in which the position was first seen.
+    pub(crate) epoch: u64,
+    pub(crate) epoch_id: u64,
 }
 
 impl Marker {
@@ -25,12 +41,57 @@ impl Marker {
         Marker {
             store_id: head.store_id.clone(),
             position: head.end.position,
+            proof: Some(Proof {
+                digest: head.end.digest,
+                epoch: head.epoch,
+                epoch_id: head.epoch_id,
+            }),
+        }
+    }
+
+    /// Moves to the end of a log that is known to continue this one.
+    pub(crate) fn advance(&mut self, head: &Head) {
+        if head.end.position != self.position {
+            *self = Marker::of(head);
+        }
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        let (store_id, position, proof) = match *text.split_whitespace().collect::<Vec<_>>() {
+            [FORMAT_1, store_id, position] => (store_id, position, None),
+            [FORMAT_2, store_id, position, digest, epoch, epoch_id] => {
+                let proof = Proof {
+                    digest: digest.parse().ok()?,
+                    epoch: epoch.parse().ok()?,
+                    epoch_id: epoch_id.parse().ok()?,
+                };
+                (store_id, position, Some(proof))
+            }
+            _ => return None,
+        };
+        Some(Marker {
+            store_id: store_id.to_owned(),
+            position: position.parse().ok()?,
+            proof,
+        })
+    }
+
+    fn text(&self) -> String {
+        let (id, position) = (&self.store_id, self.position);
+        match self.proof {
+            None => format!("{FORMAT_1} {id} {position}\n"),
+            Some(it) => format!(
+                "{FORMAT_2} {id} {position} {} {} {}\n",
+                it.digest, it.epoch, it.epoch_id
+            ),
         }
     }
 
     /// Checks that `head` belongs to the same store, and is not behind this marker.
     pub(crate) fn check(&self, head: Option<&Head>, dir: &Path) -> Result<(), ReplicaError> {
-        let Marker { store_id, position } = self;
+        let Marker {
+            store_id, position, ..
+        } = self;
         let problem = match head {
             None => format!(
                 "the engine is empty, but this replica belongs to store {store_id}: check the engine's endpoints and the store name"
@@ -40,15 +101,12 @@ impl Marker {
                 head.store_id
             ),
             Some(head) if head.end.position < *position => format!(
-                "the log in the engine has gone back from position {position} to {}, so acknowledged writes are lost: restore a snapshot with --bump-revision",
+                "the log in the engine has gone back from position {position} to {}, {LOST_WRITES}",
                 head.end.position
             ),
             Some(_) => return Ok(()),
         };
-        Err(ReplicaError::Fatal(format!(
-            "{problem}. To accept the engine as it is, delete {} and restart",
-            dir.join(NAME).display()
-        )))
+        Err(mismatch(&problem, dir))
     }
 
     /// Replaces the file atomically. Blocks.
@@ -57,7 +115,7 @@ impl Marker {
             DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
             let temporary = dir.join(format!("{NAME}.tmp"));
             let mut file = File::create(&temporary)?;
-            file.write_all(format!("{MAGIC} {} {}\n", self.store_id, self.position).as_bytes())?;
+            file.write_all(self.text().as_bytes())?;
             file.sync_all()?;
             fs::rename(temporary, dir.join(NAME))
         };
@@ -68,6 +126,14 @@ impl Marker {
             ))
         })
     }
+}
+
+/// The error for an engine that does not match the marker in `dir`.
+pub(crate) fn mismatch(problem: &str, dir: &Path) -> ReplicaError {
+    ReplicaError::Fatal(format!(
+        "{problem}. To accept the engine as it is, delete {} and restart",
+        dir.join(NAME).display()
+    ))
 }
 
 /// Reads the marker; `None` for a new replica.
@@ -88,15 +154,8 @@ pub(crate) fn load(dir: &Path) -> Result<Option<Marker>, ReplicaError> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(unreadable(&error)),
     };
-    if let [MAGIC, store_id, position] = *text.split_whitespace().collect::<Vec<_>>()
-        && let Ok(position) = position.parse()
-    {
-        let store_id = store_id.to_owned();
-        return Ok(Some(Marker { store_id, position }));
-    }
-    Err(unreadable(
-        &"unknown format; delete it to join the store as a new replica",
-    ))
+    let unknown = || unreadable(&"unknown format; delete it to join the store as a new replica");
+    Marker::parse(&text).map(Some).ok_or_else(unknown)
 }
 
 #[cfg(test)]
@@ -104,19 +163,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn format_1_is_read_and_written() {
+    fn every_format_is_read_and_written() {
         let dir = tempfile::tempdir().unwrap();
         assert_eq!(load(dir.path()).unwrap(), None);
-        let (path, text) = (
-            dir.path().join("sluice.replica"),
-            "sluice-replica-1 a-b 42\n",
-        );
-        fs::write(&path, text).unwrap();
-        let marker = load(dir.path()).unwrap().unwrap();
-        assert_eq!((marker.store_id.as_str(), marker.position), ("a-b", 42));
-        marker.save(dir.path()).unwrap();
-        assert_eq!(fs::read_to_string(&path).unwrap(), text);
-        fs::write(&path, "sluice-replica-2 a-b 42\n").unwrap();
+        let path = dir.path().join("sluice.replica");
+        let proof = Proof {
+            digest: 7,
+            epoch: 8,
+            epoch_id: 9,
+        };
+        for (text, proof) in [
+            ("sluice-replica-1 a-b 42\n", None),
+            ("sluice-replica-2 a-b 42 7 8 9\n", Some(proof)),
+        ] {
+            fs::write(&path, text).unwrap();
+            let marker = load(dir.path()).unwrap().unwrap();
+            assert_eq!((marker.store_id.as_str(), marker.position), ("a-b", 42));
+            assert_eq!(marker.proof, proof);
+            marker.save(dir.path()).unwrap();
+            assert_eq!(fs::read_to_string(&path).unwrap(), text);
+        }
+        fs::write(&path, "sluice-replica-3 a-b 42\n").unwrap();
         assert!(load(dir.path()).is_err());
     }
 

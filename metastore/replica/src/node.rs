@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use sluice_metastore::engine::{AppendDone, Batch, Epoch};
-use sluice_metastore::replication::{Forwarded, Pending, ReplicaStatus, Replication};
+use sluice_metastore::replication::{
+    Forwarded, Pending, ReplicaCounts, ReplicaStatus, Replication,
+};
 use sluice_metastore::stats::Timings;
 use sluice_metastore::txn::{Txn, TxnAnswer};
 use sluice_metastore::{Error, LeaseId, LeaseView, Revision};
@@ -17,8 +19,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::error::stopped;
 use crate::format::{Checkpoint, Head};
-use crate::forward::{self, Connection};
+use crate::forward::{self, Connection, Reachability};
 use crate::marker::Marker;
+use crate::open::TIMEOUTS_PER_LEASE;
 use crate::{ReplicaError, ReplicaOptions, checkpoint};
 
 /// etcd's own timeout for a request.
@@ -26,6 +29,8 @@ const BARRIER_TIMEOUT: Duration = Duration::from_secs(7);
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause after a failed checkpoint.
 const CHECKPOINT_PAUSE: Duration = Duration::from_secs(5);
+/// The least time between two warnings about slow commits.
+const SLOW_WARNING_PAUSE: Duration = Duration::from_secs(30);
 
 /// Where writes go.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,10 +38,16 @@ pub(crate) enum Route {
     /// No leader is known.
     Unknown,
     Local,
-    Remote {
-        url: String,
-        epoch: u64,
-    },
+    Remote(Remote),
+}
+
+/// A leader other than this replica.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Remote {
+    pub(crate) url: String,
+    pub(crate) epoch: u64,
+    /// Whether its version checks the store and the epoch of a forwarded request.
+    pub(crate) checks_requests: bool,
 }
 
 /// Work that only the leader of `epoch` may do.
@@ -65,15 +76,18 @@ pub(crate) struct View {
     /// When it was last known to be up to date.
     pub(crate) synced: Instant,
     /// The last error since then.
-    pub(crate) error: Option<String>,
+    pub(crate) error: Option<ReplicaError>,
     pub(crate) epoch: u64,
     pub(crate) marker: Marker,
     pub(crate) members: Vec<(String, String)>,
-    pub(crate) appends: Timings,
+    pub(crate) counts: ReplicaCounts,
+    pub(crate) leader: Reachability,
+    slow_warning: Option<Instant>,
 }
 
 pub(crate) struct Node {
     pub(crate) options: ReplicaOptions,
+    pub(crate) store_id: String,
     /// Distinguishes this process from an earlier one at the same URL.
     pub(crate) instance: String,
     pub(crate) route: watch::Sender<Route>,
@@ -101,6 +115,7 @@ impl Node {
         let (job_sender, jobs) = mpsc::unbounded_channel();
         let (barrier_sender, barriers) = mpsc::unbounded_channel();
         let node = Arc::new_cyclic(|this| Node {
+            store_id: head.store_id.clone(),
             instance: uuid::Uuid::new_v4().to_string(),
             route: watch::Sender::new(Route::Unknown),
             view: Mutex::new(View {
@@ -109,7 +124,9 @@ impl Node {
                 epoch: head.epoch,
                 marker: Marker::of(head),
                 members: vec![(options.name.clone(), options.url.clone())],
-                appends: Timings::default(),
+                counts: ReplicaCounts::default(),
+                leader: Reachability::default(),
+                slow_warning: None,
             }),
             connection: Connection::default(),
             leaving: CancellationToken::new(),
@@ -138,7 +155,7 @@ impl Node {
         let mut view = self.view.lock();
         view.synced = Instant::now();
         view.epoch = head.epoch;
-        view.marker.position = head.end.position;
+        view.marker.advance(head);
     }
 
     /// Ends a series of errors.
@@ -150,23 +167,54 @@ impl Node {
 
     /// Records an error of the engine. Only the first in a row is logged.
     pub(crate) fn failed(&self, error: &ReplicaError) {
-        if self.view.lock().error.replace(error.to_string()).is_none() {
+        let mut view = self.view.lock();
+        view.counts.engine_errors += 1;
+        let is_first = view.error.replace(error.clone()).is_none();
+        drop(view);
+        if is_first {
             tracing::warn!(%error, "a request to the engine failed; retrying");
         }
+    }
+
+    /// Records how long a commit in the engine took.
+    pub(crate) fn committed(&self, took: Duration) {
+        let lease = self.options.lease;
+        if took <= lease / TIMEOUTS_PER_LEASE {
+            return;
+        }
+        let mut view = self.view.lock();
+        view.counts.slow_commits += 1;
+        if view
+            .slow_warning
+            .is_none_or(|at| at.elapsed() > SLOW_WARNING_PAUSE)
+        {
+            view.slow_warning = Some(Instant::now());
+            drop(view);
+            tracing::warn!(
+                ?took,
+                ?lease,
+                "a commit in the engine took more than a third of the leader lease: check the engine's disks and standbys, or raise --replica-leader-lease"
+            );
+        }
+    }
+
+    pub(crate) fn is_engine_full(&self) -> bool {
+        matches!(self.view.lock().error, Some(ReplicaError::Full(_)))
     }
 
     /// The engine's last error, once it has been failing for longer than the lease.
     pub(crate) fn outage(&self) -> Option<String> {
         let view = self.view.lock();
         view.error
-            .clone()
+            .as_ref()
+            .map(ToString::to_string)
             .filter(|_| view.synced.elapsed() > self.options.lease)
     }
 
     pub(crate) fn set_route(&self, route: Route) {
         self.route.send_if_modified(|current| {
             let is_new = *current != route;
-            if let (true, Route::Remote { url, epoch }) = (is_new, &route) {
+            if let (true, Route::Remote(Remote { url, epoch, .. })) = (is_new, &route) {
                 tracing::info!(leader = url, epoch, "following a leader");
             }
             *current = route;
@@ -271,7 +319,7 @@ impl Replication for Node {
     }
 
     fn appends(&self) -> Timings {
-        self.view.lock().appends
+        self.view.lock().counts.appends
     }
 
     fn barrier(&self) -> Pending<'_, ()> {
@@ -310,18 +358,35 @@ impl Replication for Node {
     fn status(&self) -> ReplicaStatus {
         let mut status = ReplicaStatus::default();
         status.url.clone_from(&self.options.url);
-        status.leader = match &*self.route.borrow() {
-            Route::Unknown => None,
-            Route::Local => Some(self.options.url.clone()),
-            Route::Remote { url, .. } => Some(url.clone()),
-        };
+        status.is_engine_full = self.is_engine_full();
+        let route = self.route.borrow().clone();
         let view = self.view.lock();
+        match route {
+            Route::Unknown => {}
+            Route::Local => status.leader = Some(self.options.url.clone()),
+            Route::Remote(leader) => {
+                let (lease, now) = (self.options.lease, Instant::now());
+                status.forwarding_error = view.leader.problem(&leader.url, lease, now);
+                status.leader = Some(leader.url);
+            }
+        }
         status.epoch = view.epoch;
         status.members.clone_from(&view.members);
+        status.counts = view.counts;
+        status.engine_error = view.error.as_ref().map(ToString::to_string);
         let behind = || "this replica is not up to date with the engine".to_owned();
         let is_isolated = view.synced.elapsed() > self.options.lease;
-        status.isolated = is_isolated.then(|| view.error.clone().unwrap_or_else(behind));
+        status.isolated = is_isolated.then(|| status.engine_error.clone().unwrap_or_else(behind));
         status
+    }
+
+    fn store_id(&self) -> Option<&str> {
+        Some(&self.store_id)
+    }
+
+    fn leading_epoch(&self) -> Option<u64> {
+        let is_leader = *self.route.borrow() == Route::Local;
+        is_leader.then(|| self.view.lock().epoch)
     }
 
     fn hand_over(&self) -> Pending<'_, ()> {

@@ -5,17 +5,18 @@ use std::time::{Duration, Instant};
 
 use sluice_metastore::{Store, StoreOptions};
 
-use crate::driver::{Driver, RETRY_PAUSE};
+use crate::backoff::Backoff;
+use crate::driver::Driver;
 use crate::format::{Head, encode};
 use crate::journal::Journal;
 use crate::marker::{self, Marker};
 use crate::node::Node;
-use crate::{ReplicaError, ReplicaOptions, members};
+use crate::{ReplicaError, ReplicaOptions, forward, history, members};
 
 /// The engine must hold two checkpoints and the log at once, with its own overhead.
 pub(crate) const ENGINE_QUOTA_SHARE: u64 = 3;
 /// A leader can then try two more endpoints before its lease ends.
-const TIMEOUTS_PER_LEASE: u32 = 3;
+pub(crate) const TIMEOUTS_PER_LEASE: u32 = 3;
 
 /// Joins the store in the engine, or creates it there, and returns once this replica is up to date.
 /// The replica runs on the current runtime until the store is closed.
@@ -54,12 +55,18 @@ async fn start(options: ReplicaOptions, mut store: StoreOptions) -> Result<Store
     let is_elected = loop {
         match driver.step(true).await {
             Ok(is_elected) => break is_elected,
+            // It serves reads, and shows the alarm.
+            Err(error @ ReplicaError::Full(_)) => {
+                node.failed(&error);
+                break false;
+            }
             Err(error) => retries.wait(error).await?,
         }
     };
     let closed = || node.closed.clone();
     tokio::spawn(closed().run_until_cancelled_owned(Box::pin(driver.run(is_elected))));
     tokio::spawn(closed().run_until_cancelled_owned(members::run(Arc::clone(&node))));
+    tokio::spawn(closed().run_until_cancelled_owned(forward::probe(Arc::clone(&node))));
     Ok(store)
 }
 
@@ -80,7 +87,16 @@ async fn join(
             marker.check(head.as_ref(), &options.data_dir)?;
         }
         if let Some(head) = head {
+            if let Some(marker) = marker {
+                history::verify(journal, marker, &head, &options.data_dir).await?;
+            }
             return Ok((head, journal.inspect().await?));
+        }
+        if options.must_exist {
+            return Err(ReplicaError::Invalid(format!(
+                "the engine has no store named {}: check the store name and the engine's endpoints. To create it, start the first replica once with the initial cluster state `new`",
+                options.engine.store
+            )));
         }
         if journal.swap(None, encode(&Head::first()), None).await? {
             tracing::info!(
@@ -95,6 +111,7 @@ async fn join(
 struct Retries {
     timeout: Duration,
     deadline: Option<Instant>,
+    backoff: Backoff,
 }
 
 impl Retries {
@@ -102,6 +119,7 @@ impl Retries {
         Retries {
             timeout,
             deadline: None,
+            backoff: Backoff::default(),
         }
     }
 
@@ -116,7 +134,7 @@ impl Retries {
         if Instant::now() >= deadline {
             return Err(error);
         }
-        tokio::time::sleep(RETRY_PAUSE * 4).await;
+        self.backoff.wait().await;
         Ok(())
     }
 }

@@ -1,6 +1,8 @@
 //! The settings of a replica and its engine.
 
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use sluice_metastore_client::{Access, TlsFiles};
@@ -39,6 +41,8 @@ pub struct EngineOptions {
     pub user: Option<String>,
     /// A file with that user's password. Read for each new connection.
     pub password_file: Option<PathBuf>,
+    /// The index of the endpoint that last responded, shared by all clones.
+    pub(crate) last_good: Arc<AtomicUsize>,
 }
 
 /// Leaves out the endpoints, which may contain a password.
@@ -62,6 +66,7 @@ impl EngineOptions {
             tls: TlsFiles::default(),
             user: None,
             password_file: None,
+            last_good: Arc::default(),
         }
     }
 
@@ -126,6 +131,8 @@ pub struct ReplicaOptions {
     pub checkpoint_bytes: u64,
     /// How long the start waits for the engine.
     pub start_timeout: Duration,
+    /// Whether the start fails if the engine has no such store, instead of creating it.
+    pub must_exist: bool,
 }
 
 impl ReplicaOptions {
@@ -142,6 +149,7 @@ impl ReplicaOptions {
             batch_delay: Duration::from_millis(30),
             checkpoint_bytes: 256 << 20,
             start_timeout: Duration::from_secs(60),
+            must_exist: false,
         }
     }
 
@@ -223,7 +231,11 @@ mod tests {
             (options(Etcd, etcd, "https://127.0.0.1:2"), "replica CA"),
             (options(Postgres, etcd, url), "postgres://"),
             (
-                options(Postgres, "postgres://u:hunter2@a/db?sslmode=require", url),
+                options(
+                    Postgres,
+                    "postgres://u:hunter2@a/db?sslmode=verify-full",
+                    url,
+                ),
                 "CA file",
             ),
             (

@@ -1,19 +1,19 @@
 //! Following: applies the log, and runs for election when the leader is gone.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::sync::Notify;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{Driver, RETRY_PAUSE};
+use super::Driver;
+use crate::backoff::Backoff;
 use crate::error::{damaged, stopped};
-use crate::format::{Head, Leader, Mark, encode};
+use crate::format::{Election, Head, Leader, Mark, election_key, encode, new_epoch_id};
 use crate::journal::Journal;
 use crate::log::{self, Tail};
-use crate::marker::Marker;
-use crate::node::Route;
-use crate::{EngineOptions, ReplicaError, checkpoint};
+use crate::node::{Remote, Route};
+use crate::{EngineOptions, ReplicaError, checkpoint, history};
 
 /// Polls per lease, for lost notifications and to notice that the lease has expired.
 const POLLS: u32 = 12;
@@ -26,18 +26,24 @@ impl Driver {
         let changed = Arc::new(Notify::new());
         let listening = listen(self.node.options.engine.clone(), Arc::clone(&changed));
         let _listening = AbortOnDropHandle::new(tokio::spawn(listening));
+        let mut backoff = Backoff::default();
         loop {
             if self.node.leaving.is_cancelled() {
                 self.node.left.cancel();
             }
-            match self.step(false).await.inspect(|_| self.node.succeeded()) {
+            let result = self.step(false).await;
+            if result.is_ok() {
+                self.node.succeeded();
+                backoff = Backoff::default();
+            }
+            match result {
                 Ok(true) => return Ok(()),
                 Ok(false) if self.applied != self.head.end => continue,
                 Ok(false) => {}
                 Err(error @ ReplicaError::Fatal(_)) => return Err(error),
                 Err(error) => {
                     self.note_failure(&error);
-                    tokio::time::sleep(RETRY_PAUSE).await;
+                    backoff.wait().await;
                     continue;
                 }
             }
@@ -59,10 +65,18 @@ impl Driver {
         self.node.synced(&self.head);
         self.release_barriers().await?;
         let own = &self.node;
+        if is_start {
+            // This process has the address, so the previous one has ended.
+            let leader = self
+                .head
+                .leader
+                .as_ref()
+                .filter(|it| it.url == own.options.url);
+            self.predecessor = leader.map(|it| it.instance.clone());
+        }
         let is_gone = |leader: &Leader| {
             leader.instance == own.instance
-                // This process has the address, so the previous one has ended.
-                || (is_start && leader.url == own.options.url)
+                || self.predecessor.as_ref() == Some(&leader.instance)
                 || self.changed.elapsed() >= Duration::from_millis(leader.lease_ms)
         };
         if let Some(leader) = self.head.leader.as_ref().filter(|leader| !is_gone(leader)) {
@@ -73,10 +87,11 @@ impl Driver {
                     leader.url
                 )));
             }
-            own.set_route(Route::Remote {
+            own.set_route(Route::Remote(Remote {
                 url: leader.url.clone(),
                 epoch: self.head.epoch,
-            });
+                checks_requests: self.head.epoch_id != 0,
+            }));
             return Ok(false);
         }
         own.set_route(Route::Unknown);
@@ -91,6 +106,7 @@ impl Driver {
         let options = &self.node.options;
         let next = Head {
             epoch: self.head.epoch + 1,
+            epoch_id: new_epoch_id(),
             leader: Some(Leader {
                 url: options.url.clone(),
                 instance: self.node.instance.clone(),
@@ -99,8 +115,15 @@ impl Driver {
             ..self.head.next()
         };
         let (expected, stored) = (Some(self.stored.clone()), encode(&next));
-        let is_elected = self.journal.swap(expected, stored.clone(), None).await?;
+        let election = Election {
+            previous_epoch_id: self.head.epoch_id,
+            position: self.head.end.position,
+        };
+        let row = Some((election_key(next.epoch), encode(&election)));
+        let started = Instant::now();
+        let is_elected = self.journal.swap(expected, stored.clone(), row).await?;
         if is_elected {
+            self.node.committed(started.elapsed());
             self.set_head(next, stored);
         }
         Ok(is_elected)
@@ -138,10 +161,12 @@ impl Driver {
 
     async fn read_after(&mut self, from: Mark) -> Result<Tail, ReplicaError> {
         let tail = log::read(&mut self.journal, from, self.head.end).await?;
-        if tail.head.store_id != self.head.store_id
-            || tail.head.end.position < self.head.end.position
-        {
-            Marker::of(&self.head).check(Some(&tail.head), &self.node.options.data_dir)?;
+        let (old, new, dir) = (&self.head, &tail.head, &self.node.options.data_dir);
+        // One leader's log cannot fork. Under an earlier version, only the leader tells epochs apart.
+        if (old.epoch, old.epoch_id, &old.leader) == (new.epoch, new.epoch_id, &new.leader) {
+            self.seen.check(Some(new), dir)?;
+        } else {
+            history::verify(&mut self.journal, &self.seen, new, dir).await?;
         }
         self.set_head(tail.head.clone(), tail.stored.clone());
         Ok(tail)
@@ -191,10 +216,14 @@ impl Driver {
 
 async fn listen(engine: EngineOptions, changed: Arc<Notify>) {
     let mut journal = Journal::new(&engine, Duration::from_secs(2));
+    let mut backoff = Backoff::default();
     loop {
-        if let Ok(result) = tokio::time::timeout(LISTEN_MAX, journal.listen(&changed)).await {
-            tracing::debug!(?result, "notifications from the engine ended");
-            tokio::time::sleep(RETRY_PAUSE * 4).await;
+        match tokio::time::timeout(LISTEN_MAX, journal.listen(&changed)).await {
+            Ok(result) => {
+                tracing::debug!(?result, "notifications from the engine ended");
+                backoff.wait().await;
+            }
+            Err(_elapsed) => backoff = Backoff::default(),
         }
     }
 }

@@ -4,7 +4,8 @@ use std::time::Instant;
 
 use sluice_metastore::engine::{AppendOutcome, Batch, Epoch};
 
-use super::{Driver, RETRY_PAUSE};
+use super::Driver;
+use crate::backoff::Backoff;
 use crate::format::{Head, encode};
 use crate::journal::Row;
 use crate::node::{Job, Route, Work};
@@ -118,7 +119,7 @@ impl Driver {
                 });
                 result?;
                 self.applied = self.head.end;
-                self.node.view.lock().appends.add(started.elapsed());
+                self.node.view.lock().counts.appends.add(started.elapsed());
             }
             Work::Swap(checkpoint, reply) => {
                 let mut next = self.head.next();
@@ -134,6 +135,7 @@ impl Driver {
         let encoded = log::encode_batch(&self.head, batch);
         for part in encoded.parts {
             let written = self.journal.put_retrying(part).await;
+            let written = written.inspect_err(|error| self.node.failed(error));
             written.map_err(|error| End::Uncertain(error.to_string()))?;
             if self.changed.elapsed() > self.node.options.lease / HEARTBEATS {
                 self.heartbeat().await?;
@@ -165,7 +167,8 @@ impl Driver {
     /// Replaces the head, and retries for one lease.
     async fn commit(&mut self, next: Head, row: Option<Row>) -> Result<(), End> {
         self.collect_barriers();
-        let deadline = Instant::now() + self.node.options.lease;
+        let started = Instant::now();
+        let deadline = started + self.node.options.lease;
         let mut is_clean = self.swap(next, row, deadline).await?;
         // A head that was only read back may not have reached a PostgreSQL standby yet. A later
         // commit that is acknowledged covers it.
@@ -173,6 +176,7 @@ impl Driver {
             let again = self.swap(self.head.next(), None, deadline).await;
             is_clean = again.map_err(|end| End::Uncertain(end.reason()))?;
         }
+        self.node.committed(started.elapsed());
         self.node.synced(&self.head);
         self.node.succeeded();
         self.release_barriers().await.map_err(End::Stopped)
@@ -181,7 +185,7 @@ impl Driver {
     /// Returns whether the engine acknowledged the swap, as opposed to showing it in a later read.
     async fn swap(&mut self, next: Head, row: Option<Row>, deadline: Instant) -> Result<bool, End> {
         let stored = encode(&next);
-        let mut is_first = true;
+        let (mut is_first, mut backoff) = (true, Backoff::default());
         let is_acknowledged = loop {
             let expected = Some(self.stored.clone());
             let error = match self
@@ -204,7 +208,7 @@ impl Driver {
                 return Err(End::Uncertain(error.to_string()));
             }
             is_first = false;
-            tokio::time::sleep(RETRY_PAUSE).await;
+            backoff.wait().await;
         };
         self.set_head(next, stored);
         Ok(is_acknowledged)

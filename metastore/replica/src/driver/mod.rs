@@ -5,7 +5,7 @@ mod follow;
 mod lead;
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::Bytes;
 use sluice_metastore::store::Replicator;
@@ -13,10 +13,8 @@ use sluice_metastore::store::Replicator;
 use crate::ReplicaError;
 use crate::format::{Head, Mark};
 use crate::journal::Journal;
+use crate::marker::Marker;
 use crate::node::{Barrier, Node, Queues, Route};
-
-/// The pause after an error of the engine.
-pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 pub(crate) struct Driver {
     node: Arc<Node>,
@@ -28,6 +26,10 @@ pub(crate) struct Driver {
     stored: Bytes,
     /// When that head was first seen.
     changed: Instant,
+    /// The end of that head's log. Every later head must continue it.
+    seen: Marker,
+    /// The process that led from this replica's URL when it started.
+    predecessor: Option<String>,
     /// How much of the log the store has.
     applied: Mark,
     /// Barriers that arrived before the current request to the engine was sent.
@@ -47,9 +49,11 @@ impl Driver {
             store,
             journal,
             queues,
+            seen: Marker::of(&head),
             head,
             stored: Bytes::new(),
             changed: Instant::now(),
+            predecessor: None,
             applied: Mark::default(),
             waiting: Vec::new(),
         }
@@ -77,6 +81,7 @@ impl Driver {
         if stored != self.stored {
             self.changed = Instant::now();
         }
+        self.seen.advance(&head);
         (self.head, self.stored) = (head, stored);
     }
 

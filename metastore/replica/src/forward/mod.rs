@@ -1,8 +1,10 @@
 //! Sends a follower's writes and lease requests to the leader, over the leader's etcd API.
 //!
-//! A request waits while there is no leader. It is sent again only if it cannot have arrived. A
-//! former leader forwards what still reaches it, always to a later epoch, so there are no loops.
+//! A request waits while there is no leader. It is sent again only if it cannot have been executed.
+//! A replica that does not lead refuses a forwarded request, so there are no loops.
 
+mod connection;
+mod probe;
 mod wire;
 
 use std::time::Duration;
@@ -13,14 +15,16 @@ use pb::lease_client::LeaseClient;
 use sluice_metastore::etcd::client::etcdserverpb as pb;
 use sluice_metastore::txn::{Txn, TxnAnswer};
 use sluice_metastore::{Error, LeaseId, LeaseView, Revision};
-use sluice_metastore_client::Access;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic::{Response, Status};
 
-use crate::driver::RETRY_PAUSE;
+use self::connection::{Link, RETRY_PAUSE, Undelivered, link};
 use crate::error::stopped;
 use crate::node::{Node, Route};
+
+pub(crate) use self::connection::Connection;
+pub(crate) use self::probe::{Reachability, probe};
 
 /// How much longer than the lease a request waits for a leader.
 const ELECTION_TIME: Duration = Duration::from_secs(2);
@@ -29,54 +33,43 @@ const GRACE: Duration = Duration::from_secs(1);
 
 type Forwarded<T> = Result<Option<T>, Error>;
 
-/// The connection to the leader, shared by all requests.
-#[derive(Default)]
-pub(crate) struct Connection(tokio::sync::Mutex<Option<Dialed>>);
-
-struct Dialed {
-    epoch: u64,
-    at: Instant,
-    channel: Result<Channel, String>,
+fn keys(link: &Link) -> KvClient<Channel> {
+    KvClient::with_origin(link.channel.clone(), link.origin()).max_decoding_message_size(usize::MAX)
 }
 
-async fn connect(node: &Node, url: &str, epoch: u64) -> Result<Channel, String> {
-    let mut last = node.connection.0.lock().await;
-    if let Some(last) = last.as_ref().filter(|it| it.epoch == epoch)
-        && (last.channel.is_ok() || last.at.elapsed() < RETRY_PAUSE)
-    {
-        return last.channel.clone();
-    }
-    let channel = Box::pin(dial(node, url)).await;
-    if let Err(error) = &channel
-        && last.as_ref().is_none_or(|it| it.channel.is_ok())
-    {
-        tracing::warn!(leader = url, error, "cannot connect to the leader");
-    }
-    *last = Some(Dialed {
-        epoch,
-        at: Instant::now(),
-        channel: channel.clone(),
-    });
-    channel
+fn leases(link: &Link) -> LeaseClient<Channel> {
+    LeaseClient::with_origin(link.channel.clone(), link.origin())
 }
 
-async fn dial(node: &Node, url: &str) -> Result<Channel, String> {
-    let access = Access {
-        endpoints: url.to_owned(),
-        tls: node.options.peer_tls.clone(),
-    };
-    let addresses = access.addresses().map_err(|it| it.to_string())?;
-    let tls = url
-        .starts_with("https://")
-        .then(|| access.tls.client(&addresses));
-    let tls = tls.transpose().map_err(|it| it.to_string())?.flatten();
-    let address = addresses.first().ok_or("no address")?;
-    let channel = sluice_metastore_client::connect(address, tls).await;
-    channel.map_err(|it| it.to_string())
+/// Counts a request as failed unless it ends otherwise, also when its client stops waiting.
+struct Failure<'a>(Option<&'a Node>);
+
+impl Drop for Failure<'_> {
+    fn drop(&mut self) {
+        if let Some(node) = self.0 {
+            node.view.lock().counts.forward_failures += 1;
+        }
+    }
 }
 
 /// Runs `call` on the leader; `None` if that is this replica.
-async fn forward<T, F>(node: &Node, call: impl Fn(Channel) -> F) -> Forwarded<T>
+async fn forward<T, F>(node: &Node, call: impl Fn(Link) -> F) -> Forwarded<T>
+where
+    F: Future<Output = Result<Response<T>, Status>>,
+{
+    let mut failure = Failure(Some(node));
+    let result = deliver(node, call).await;
+    let has_failed = matches!(result, Err(Error::Stopped { .. } | Error::Uncertain { .. }));
+    if !has_failed {
+        failure.0.take();
+        if !matches!(result, Ok(None)) {
+            node.view.lock().counts.forwarded += 1;
+        }
+    }
+    result
+}
+
+async fn deliver<T, F>(node: &Node, call: impl Fn(Link) -> F) -> Forwarded<T>
 where
     F: Future<Output = Result<Response<T>, Status>>,
 {
@@ -91,31 +84,32 @@ where
         let route = routes.borrow_and_update().clone();
         match route {
             Route::Local => return Ok(None),
+            Route::Unknown if node.is_engine_full() => return Err(Error::NoSpace),
             Route::Unknown => {
                 if let Some(reason) = node.outage() {
                     return Err(stopped(reason));
                 }
             }
-            Route::Remote { url, epoch } => {
-                let channel = tokio::select! {
+            Route::Remote(leader) => {
+                let link = tokio::select! {
                     biased;
-                    channel = connect(node, &url, epoch) => channel,
+                    link = link(node, &leader) => link,
                     _ = routes.changed() => continue,
                     () = tokio::time::sleep_until(deadline) => break,
                 };
-                if let Ok(channel) = channel {
+                if let Ok(link) = link {
                     let replaced = async {
                         drop(routes.changed().await);
                         tokio::time::sleep(GRACE).await;
                     };
                     let result = tokio::select! {
                         biased;
-                        result = call(channel) => result,
+                        result = call(link) => result,
                         () = replaced => Err(Status::unavailable("the leader changed")),
                     };
                     match result {
                         Ok(response) => return Ok(Some(response.into_inner())),
-                        Err(status) if wire::was_not_sent(&status) => {}
+                        Err(status) if Undelivered::of(&status).is_some() => {}
                         Err(status) => return Err(wire::error(&status)),
                     }
                 }
@@ -130,10 +124,7 @@ where
 }
 
 pub(crate) async fn txn(node: &Node, txn: &Txn) -> Forwarded<TxnAnswer> {
-    let call = |channel| async move {
-        let mut kv = KvClient::new(channel).max_decoding_message_size(usize::MAX);
-        kv.txn(wire::txn(txn)).await
-    };
+    let call = |link: Link| async move { keys(&link).txn(link.request(wire::txn(txn))).await };
     Ok(forward(node, call).await?.map(wire::txn_answer))
 }
 
@@ -142,7 +133,7 @@ pub(crate) async fn compact(node: &Node, at: Revision) -> Forwarded<Revision> {
         revision: at.to_wire(),
         physical: false,
     };
-    let call = |channel| async move { KvClient::new(channel).compact(request).await };
+    let call = |link: Link| async move { keys(&link).compact(link.request(request)).await };
     Ok(forward(node, call)
         .await?
         .map(|it| wire::revision(it.header)))
@@ -157,7 +148,7 @@ pub(crate) async fn lease_grant(
         id: id.0,
         ttl: i64::try_from(ttl.as_millis().div_ceil(1000)).unwrap_or(i64::MAX),
     };
-    let call = |channel| async move { LeaseClient::new(channel).lease_grant(request).await };
+    let call = |link: Link| async move { leases(&link).lease_grant(link.request(request)).await };
     Ok(forward(node, call)
         .await?
         .map(|it| (LeaseId(it.id), seconds(it.ttl))))
@@ -165,16 +156,18 @@ pub(crate) async fn lease_grant(
 
 pub(crate) async fn lease_revoke(node: &Node, id: LeaseId) -> Forwarded<Revision> {
     let request = pb::LeaseRevokeRequest { id: id.0 };
-    let call = |channel| async move { LeaseClient::new(channel).lease_revoke(request).await };
+    let call = |link: Link| async move { leases(&link).lease_revoke(link.request(request)).await };
     Ok(forward(node, call)
         .await?
         .map(|it| wire::revision(it.header)))
 }
 
 pub(crate) async fn lease_renew(node: &Node, id: LeaseId) -> Forwarded<Duration> {
-    let call = |channel| async move {
+    let call = |link: Link| async move {
         let requests = stream::iter([pb::LeaseKeepAliveRequest { id: id.0 }]);
-        let responses = LeaseClient::new(channel).lease_keep_alive(requests).await?;
+        let responses = leases(&link)
+            .lease_keep_alive(link.request(requests))
+            .await?;
         let mut responses = responses.into_inner();
         let response = responses.message().await?;
         // Reading to the end avoids a stream reset, of which the leader tolerates only so many.
@@ -194,7 +187,11 @@ pub(crate) async fn lease_remaining(node: &Node, id: LeaseId) -> Forwarded<Lease
         id: id.0,
         keys: false,
     };
-    let call = |channel| async move { LeaseClient::new(channel).lease_time_to_live(request).await };
+    let call = |link: Link| async move {
+        leases(&link)
+            .lease_time_to_live(link.request(request))
+            .await
+    };
     match forward(node, call).await? {
         Some(response) if response.ttl < 0 => Err(Error::LeaseNotFound),
         response => Ok(response.map(|it| LeaseView {

@@ -9,7 +9,7 @@ use sluice_metastore::etcd::client::{etcdserverpb as pb, mvccpb};
 use sluice_metastore::read::{At, Projection, Range, RangeAnswer, SortBy};
 use sluice_metastore::txn::{Compare, Op, OpAnswer, Relation, Target, Txn, TxnAnswer};
 use sluice_metastore::{Error, KeyRange, LeaseId, Record, Revision};
-use tonic::{Code, ConnectError, Status};
+use tonic::{Code, Status};
 
 use crate::error::stopped;
 
@@ -178,12 +178,6 @@ pub(super) fn txn_answer(response: pb::TxnResponse) -> TxnAnswer {
     }
 }
 
-/// Whether the request failed before there was a connection to send it on.
-pub(super) fn was_not_sent(status: &Status) -> bool {
-    let first = std::error::Error::source(status);
-    std::iter::successors(first, |error| error.source()).any(|error| error.is::<ConnectError>())
-}
-
 /// The error that gives the client the leader's status. Details that the wire lacks are zero.
 pub(super) fn error(status: &Status) -> Error {
     let zero = Revision::ZERO;
@@ -209,12 +203,7 @@ pub(super) fn error(status: &Status) -> Error {
         reason @ "corrupt cluster" => Error::Corrupt {
             reason: reason.to_owned(),
         },
-        reason if status.code() == Code::PermissionDenied => {
-            tracing::warn!(
-                "the leader denied a forwarded request: add this replica's certificate name to its writers"
-            );
-            stopped(reason)
-        }
+        reason if status.code() == Code::PermissionDenied => stopped(reason),
         reason => Error::Uncertain {
             reason: reason.to_owned(),
         },

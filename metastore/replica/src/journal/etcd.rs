@@ -10,7 +10,7 @@ use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::request_op::Request as Op;
 use pb::response_op::Response as OpResponse;
 use sluice_metastore::etcd::client::etcdserverpb as pb;
-use sluice_metastore_client::{Address, causes, one_watch};
+use sluice_metastore_client::{causes, one_watch};
 use tokio::sync::Notify;
 use tonic::metadata::{AsciiMetadataValue, MetadataValue};
 use tonic::transport::Channel;
@@ -23,10 +23,11 @@ use crate::{EngineOptions, ReplicaError};
 const QUOTA_DEFAULT: u64 = 2 << 30;
 /// How long the first connection looks for etcd's own leader.
 const LEADER_SEARCH: Duration = Duration::from_millis(300);
+/// etcd uses the same code for too many requests, and its clients tell them apart by this text.
+const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 
 pub(super) struct Etcd {
     channel: Channel,
-    url: String,
     prefix: String,
     token: Option<AsciiMetadataValue>,
 }
@@ -44,42 +45,36 @@ pub(super) fn validate(options: &EngineOptions) -> Outcome<()> {
     Ok(())
 }
 
-/// The first attempt prefers etcd's leader, which saves a hop on every request.
-pub(super) async fn connect(options: &EngineOptions, attempt: usize) -> Outcome<Etcd> {
-    let addresses = options.access().addresses()?;
-    if attempt == 0 && addresses.len() > 1 {
-        let search = tokio::time::timeout(LEADER_SEARCH, find_leader(options, &addresses));
-        if let Ok(Some(etcd)) = search.await {
-            return Ok(etcd);
-        }
+/// The index of etcd's own leader, which saves a hop on every request.
+pub(super) async fn find_leader(options: &EngineOptions) -> Option<usize> {
+    let count = options.access().addresses().ok()?.len();
+    if count == 1 {
+        return None;
     }
-    let address = addresses.get(attempt % addresses.len());
-    dial(options, address.expect("there is an address"), &addresses).await
-}
-
-async fn find_leader(options: &EngineOptions, addresses: &[Address]) -> Option<Etcd> {
     let mut probes = FuturesUnordered::new();
-    for address in addresses {
+    for index in 0..count {
         probes.push(async move {
-            let etcd = dial(options, address, addresses).await.ok()?;
-            let status = etcd.status().await.ok()?;
-            (status.header?.member_id == status.leader).then_some(etcd)
+            let status = connect(options, index).await.ok()?.status().await.ok()?;
+            (status.header?.member_id == status.leader).then_some(index)
         });
     }
-    while let Some(found) = probes.next().await {
-        if found.is_some() {
-            return found;
+    let search = async {
+        while let Some(found) = probes.next().await {
+            if found.is_some() {
+                return found;
+            }
         }
-    }
-    None
+        None
+    };
+    tokio::time::timeout(LEADER_SEARCH, search).await.ok()?
 }
 
-async fn dial(options: &EngineOptions, address: &Address, all: &[Address]) -> Outcome<Etcd> {
-    let url = address.url.clone();
-    let channel = sluice_metastore_client::connect(address, options.tls.client(all)?).await;
+pub(super) async fn connect(options: &EngineOptions, index: usize) -> Outcome<Etcd> {
+    let all = options.access().addresses()?;
+    let address = all.get(index).expect("the index of an endpoint");
+    let channel = sluice_metastore_client::connect(address, options.tls.client(&all)?).await;
     let mut etcd = Etcd {
-        channel: channel.map_err(|error| ReplicaError::Unavailable(format!("{url}: {error}")))?,
-        url,
+        channel: channel.map_err(|error| ReplicaError::Unavailable(error.to_string()))?,
         prefix: format!("/sluice/{}/", options.store),
         token: None,
     };
@@ -88,10 +83,24 @@ async fn dial(options: &EngineOptions, address: &Address, all: &[Address]) -> Ou
         let response = auth
             .authenticate(pb::AuthenticateRequest { name, password })
             .await;
-        let token = response.map_err(|it| etcd.error(&it))?.into_inner().token;
+        let token = response.map_err(|it| error(&it))?.into_inner().token;
         etcd.token = token.parse().ok();
     }
     Ok(etcd)
+}
+
+fn error(status: &Status) -> ReplicaError {
+    let detail = std::error::Error::source(status).map(causes);
+    let text = detail.unwrap_or_else(|| status.message().to_owned());
+    match status.code() {
+        Code::ResourceExhausted if status.message() == NO_SPACE => ReplicaError::Full(
+            "etcd has raised its NOSPACE alarm: compact and defragment that etcd or raise its quota, then run `etcdctl alarm disarm` against it".to_owned(),
+        ),
+        Code::InvalidArgument | Code::PermissionDenied | Code::FailedPrecondition => {
+            ReplicaError::Invalid(format!("the engine rejected a request: {text}"))
+        }
+        _ => ReplicaError::Unavailable(text),
+    }
 }
 
 impl Etcd {
@@ -109,21 +118,6 @@ impl Etcd {
         request
     }
 
-    fn error(&self, status: &Status) -> ReplicaError {
-        let detail = std::error::Error::source(status).map(causes);
-        let text = format!(
-            "{}: {}",
-            self.url,
-            detail.as_deref().unwrap_or(status.message())
-        );
-        match status.code() {
-            Code::InvalidArgument | Code::PermissionDenied | Code::FailedPrecondition => {
-                ReplicaError::Invalid(format!("the engine rejected a request: {text}"))
-            }
-            _ => ReplicaError::Unavailable(text),
-        }
-    }
-
     fn kv(&self) -> pb::kv_client::KvClient<Channel> {
         pb::kv_client::KvClient::new(self.channel.clone()).max_decoding_message_size(usize::MAX)
     }
@@ -136,7 +130,7 @@ impl Etcd {
             failure: Vec::new(),
         }));
         let response = self.kv().txn(request).await;
-        Ok(response.map_err(|it| self.error(&it))?.into_inner())
+        Ok(response.map_err(|it| error(&it))?.into_inner())
     }
 
     fn put_op(&self, key: &str, value: Bytes) -> Op {
@@ -159,7 +153,7 @@ impl Etcd {
         let mut client = pb::maintenance_client::MaintenanceClient::new(self.channel.clone());
         let request = self.authorized(Request::new(pb::StatusRequest {}));
         let response = client.status(request).await;
-        Ok(response.map_err(|it| self.error(&it))?.into_inner())
+        Ok(response.map_err(|it| error(&it))?.into_inner())
     }
 }
 
@@ -207,13 +201,13 @@ impl Session for Etcd {
             .map(drop)
     }
 
-    async fn delete(&self, keys: Range<String>) -> Outcome<()> {
+    async fn delete(&self, keys: Range<String>) -> Outcome<Option<String>> {
         let delete = Op::RequestDeleteRange(pb::DeleteRangeRequest {
             key: self.key(&keys.start),
             range_end: self.key(&keys.end),
             prev_kv: false,
         });
-        self.txn(None, vec![delete]).await.map(drop)
+        self.txn(None, vec![delete]).await.map(|_| None)
     }
 
     /// Compacts the whole etcd: it has no compaction of a prefix.
@@ -231,7 +225,7 @@ impl Session for Etcd {
                 Ok(())
             }
             // Out of range: another store's leader has just compacted.
-            Err(status) if status.code() != Code::OutOfRange => Err(self.error(&status)),
+            Err(status) if status.code() != Code::OutOfRange => Err(error(&status)),
             _ => Ok(()),
         }
     }
@@ -252,8 +246,8 @@ impl Session for Etcd {
         }));
         let mut client = pb::watch_client::WatchClient::new(self.channel.clone());
         let response = client.watch(request).await;
-        let mut events = response.map_err(|it| self.error(&it))?.into_inner();
-        while let Some(response) = events.message().await.map_err(|it| self.error(&it))? {
+        let mut events = response.map_err(|it| error(&it))?.into_inner();
+        while let Some(response) = events.message().await.map_err(|it| error(&it))? {
             if response.canceled {
                 break;
             }

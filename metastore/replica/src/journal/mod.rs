@@ -11,24 +11,27 @@
 //! 4. Keys are ordered by their bytes. Stores with different names share nothing.
 //! 5. A listener is woken after the head changes. This is only a hint; readers also poll.
 
+mod connect;
 mod etcd;
 mod postgres;
 #[cfg(feature = "tikv")]
 mod tikv;
+mod timeout;
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tokio::sync::Notify;
 
+use self::connect::Connected;
+use self::timeout::Timeout;
 use crate::{EngineKind, EngineOptions, ReplicaError};
 
-/// The key of the head. No range that callers use contains it.
-const HEAD: &str = "head";
-/// The timeout doubles after each timeout in a row, up to this factor, so a slow engine still works.
-const SLOWDOWN_MAX: u32 = 8;
+/// The key of the head. No range that is read contains it.
+pub(crate) const HEAD: &str = "head";
 
 type Outcome<T> = Result<T, ReplicaError>;
 
@@ -51,7 +54,8 @@ trait Session: Send + Sync {
     async fn read(&self, keys: Option<Range<String>>) -> Outcome<Page>;
     async fn swap(&self, expected: Option<Bytes>, head: Bytes, row: Option<Row>) -> Outcome<bool>;
     async fn put(&self, row: Row) -> Outcome<()>;
-    async fn delete(&self, keys: Range<String>) -> Outcome<()>;
+    /// Deletes the first rows or all of them, and returns the key to continue from if some may remain.
+    async fn delete(&self, keys: Range<String>) -> Outcome<Option<String>>;
     async fn reclaim(&self) -> Outcome<()>;
     async fn inspect(&self) -> Outcome<Option<u64>>;
     async fn listen(&self, changed: &Notify) -> Outcome<()>;
@@ -69,13 +73,21 @@ pub(crate) fn validate(options: &EngineOptions) -> Outcome<()> {
 }
 
 /// A client of one store in an engine. It connects on first use, and after an error it connects
-/// again, to the next endpoint. It does not retry.
+/// again, to whichever endpoint responds. It does not retry.
 pub struct Journal {
     options: EngineOptions,
-    session: Option<Arc<dyn Session>>,
-    connections: usize,
-    timeout: Duration,
-    slowdown: u32,
+    connected: Option<Connected>,
+    /// The endpoint to try first, if not the last good one.
+    next: Option<usize>,
+    /// Separate, because fast reads say nothing about the time that a commit takes.
+    reads: Timeout,
+    writes: Timeout,
+}
+
+#[derive(Clone, Copy)]
+enum Kind {
+    Read,
+    Write,
 }
 
 impl std::fmt::Debug for Journal {
@@ -85,15 +97,16 @@ impl std::fmt::Debug for Journal {
 }
 
 impl Journal {
-    /// A client whose calls fail after `timeout`.
+    /// A client whose requests fail after `timeout`, or later while the engine is slow. Connecting
+    /// has a limit of its own.
     #[must_use]
     pub fn new(options: &EngineOptions, timeout: Duration) -> Self {
         Journal {
             options: options.clone(),
-            session: None,
-            connections: 0,
-            timeout,
-            slowdown: 1,
+            connected: None,
+            next: None,
+            reads: Timeout::new(timeout),
+            writes: Timeout::new(timeout),
         }
     }
 
@@ -107,22 +120,29 @@ impl Journal {
     /// # Errors
     /// `Unavailable`; `Invalid` when the engine rejects the credentials.
     pub async fn read(&mut self, keys: Option<Range<String>>) -> Outcome<Page> {
-        self.call(|it| async move { it.read(keys).await }).await
+        self.call(Kind::Read, |it| async move { it.read(keys).await })
+            .await
     }
 
     /// Writes `head` and `row` if the head is `expected`, and returns whether it was. `None` expects
     /// that there is no head.
     ///
     /// # Errors
-    /// As [`Journal::read`]. The outcome is then unknown.
+    /// As [`Journal::read`], or `Full`. The outcome is then unknown.
     pub async fn swap(
         &mut self,
         expected: Option<Bytes>,
         head: Bytes,
         row: Option<Row>,
     ) -> Outcome<bool> {
-        self.call(|it| async move { it.swap(expected, head, row).await })
-            .await
+        let before = self.writes;
+        let swap = |it: Arc<dyn Session>| async move { it.swap(expected, head, row).await };
+        let is_swapped = self.call(Kind::Write, swap).await?;
+        if !is_swapped {
+            // There was no commit to measure.
+            self.writes = before;
+        }
+        Ok(is_swapped)
     }
 
     /// Writes a row, whatever the head is.
@@ -130,15 +150,22 @@ impl Journal {
     /// # Errors
     /// As [`Journal::swap`].
     pub async fn put(&mut self, row: Row) -> Outcome<()> {
-        self.call(|it| async move { it.put(row).await }).await
+        self.call(Kind::Write, |it| async move { it.put(row).await })
+            .await
     }
 
-    /// Deletes the rows in `keys`.
+    /// Deletes the rows in `keys`, in key order and not atomically.
     ///
     /// # Errors
     /// As [`Journal::swap`].
     pub async fn delete(&mut self, keys: Range<String>) -> Outcome<()> {
-        self.call(|it| async move { it.delete(keys).await }).await
+        let mut next = Some(keys.start);
+        while let Some(start) = next {
+            let rest = start..keys.end.clone();
+            let delete = |it: Arc<dyn Session>| async move { it.delete(rest).await };
+            next = self.call(Kind::Write, delete).await?;
+        }
+        Ok(())
     }
 
     /// Lets the engine reuse the space of deleted and overwritten values.
@@ -146,7 +173,8 @@ impl Journal {
     /// # Errors
     /// As [`Journal::read`].
     pub async fn reclaim(&mut self) -> Outcome<()> {
-        self.call(|it| async move { it.reclaim().await }).await
+        self.call(Kind::Write, |it| async move { it.reclaim().await })
+            .await
     }
 
     /// Logs warnings about the engine's settings, and returns its quota in bytes, if it has one.
@@ -154,7 +182,8 @@ impl Journal {
     /// # Errors
     /// As [`Journal::read`].
     pub async fn inspect(&mut self) -> Outcome<Option<u64>> {
-        self.call(|it| async move { it.inspect().await }).await
+        self.call(Kind::Read, |it| async move { it.inspect().await })
+            .await
     }
 
     /// Notifies `changed` once it is listening, and after each change of the head. Runs until the
@@ -163,54 +192,72 @@ impl Journal {
     /// # Errors
     /// As [`Journal::read`].
     pub async fn listen(&mut self, changed: &Notify) -> Outcome<()> {
-        let session = self.call(|it| async { Ok(it) }).await?;
-        self.session = None;
-        session.listen(changed).await
+        let Connected {
+            session,
+            index,
+            name,
+        } = self.connect().await?;
+        self.connected = None;
+        let result = session.listen(changed).await;
+        self.leave(index);
+        result.map_err(|error| error.at(&name))
     }
 
-    async fn call<T, F>(&mut self, call: impl FnOnce(Arc<dyn Session>) -> F) -> Outcome<T>
+    async fn call<T, F>(
+        &mut self,
+        kind: Kind,
+        call: impl FnOnce(Arc<dyn Session>) -> F,
+    ) -> Outcome<T>
     where
         F: Future<Output = Outcome<T>>,
     {
-        let timeout = self.timeout * self.slowdown;
-        let attempt = async { call(self.session().await?).await };
-        let result = match tokio::time::timeout(timeout, attempt).await {
-            Ok(result) => {
-                self.slowdown = 1;
-                result
+        let Connected {
+            session,
+            index,
+            name,
+        } = self.connect().await?;
+        let timeout = match kind {
+            Kind::Read => &mut self.reads,
+            Kind::Write => &mut self.writes,
+        };
+        let (limit, started) = (timeout.get(), Instant::now());
+        let error = match tokio::time::timeout(limit, call(session)).await {
+            Ok(Ok(value)) => {
+                timeout.succeeded(started.elapsed());
+                self.options.last_good.store(index, Ordering::Relaxed);
+                return Ok(value);
             }
+            Ok(Err(error)) => error,
             Err(_elapsed) => {
-                self.slowdown = SLOWDOWN_MAX.min(self.slowdown * 2);
-                Err(ReplicaError::Unavailable(format!(
-                    "no response within {timeout:?}"
-                )))
+                timeout.expired();
+                ReplicaError::Unavailable(format!("no response within {limit:.1?}"))
             }
         };
-        if result.is_err() {
-            self.session = None;
+        if !matches!(error, ReplicaError::Full(_)) {
+            self.leave(index);
         }
-        result
+        Err(error.at(&name))
     }
 
-    async fn session(&mut self) -> Outcome<Arc<dyn Session>> {
-        if let Some(session) = &self.session {
-            return Ok(Arc::clone(session));
+    /// Closes the connection to an endpoint that has failed.
+    fn leave(&mut self, index: usize) {
+        self.connected = None;
+        // Only one PostgreSQL host accepts writes, and it is most likely still this one.
+        self.next = (self.options.kind != EngineKind::Postgres).then_some(index + 1);
+    }
+
+    async fn connect(&mut self) -> Outcome<Connected> {
+        if let Some(connected) = &self.connected {
+            return Ok(connected.clone());
         }
-        let attempt = self.connections;
-        self.connections += 1;
-        let session: Arc<dyn Session> = match self.options.kind {
-            EngineKind::Etcd => Arc::new(Box::pin(etcd::connect(&self.options, attempt)).await?),
-            EngineKind::Postgres => {
-                Arc::new(Box::pin(postgres::connect(&self.options, attempt)).await?)
-            }
-            #[cfg(feature = "tikv")]
-            EngineKind::Tikv => Arc::new(Box::pin(tikv::connect(&self.options, attempt)).await?),
-            #[cfg(not(feature = "tikv"))]
-            EngineKind::Tikv => {
-                return Err(validate(&self.options).expect_err("there is no TiKV client"));
-            }
-        };
-        Ok(Arc::clone(self.session.insert(session)))
+        if self.next.is_none() && self.options.kind == EngineKind::Etcd {
+            self.next = Box::pin(etcd::find_leader(&self.options)).await;
+        }
+        let last_good = self.options.last_good.load(Ordering::Relaxed);
+        let timeout = self.reads.get().max(self.writes.get());
+        let connecting = connect::connect(&self.options, self.next.unwrap_or(last_good), timeout);
+        let connected = Box::pin(connecting).await?;
+        Ok(self.connected.insert(connected).clone())
     }
 
     /// [`Journal::put`], retried a few times.

@@ -29,21 +29,23 @@ pub(super) struct Tikv {
     prefix: String,
 }
 
-pub(super) async fn connect(options: &EngineOptions, attempt: usize) -> Outcome<Tikv> {
+pub(super) async fn connect(options: &EngineOptions, index: usize) -> Outcome<Tikv> {
     let access = options.access();
     let members = access.addresses()?;
-    let member = members.get(attempt % members.len());
-    let member = member.expect("there is an address");
+    let member = members.get(index).expect("the index of an endpoint");
     let client = sluice_metastore_client::tikv::connect(&access, member).await;
-    let unreachable = |it| ReplicaError::Unavailable(format!("{}: {}", member.url, describe(&it)));
     Ok(Tikv {
-        client: client.map_err(unreachable)?,
+        client: client.map_err(error)?,
         prefix: format!("/sluice/{}/", options.store),
     })
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "an argument of map_err")]
 fn error(error: Error) -> ReplicaError {
+    let is_full = |it: &&Error| matches!(it, Error::RegionError(it) if it.disk_full.is_some());
+    if each_error(&error).iter().any(is_full) {
+        return ReplicaError::Full(describe(&error));
+    }
     ReplicaError::Unavailable(describe(&error))
 }
 
@@ -175,9 +177,10 @@ impl Session for Tikv {
     }
 
     /// A long log takes many transactions, and they continue after a timeout.
-    async fn delete(&self, keys: Range<String>) -> Outcome<()> {
+    async fn delete(&self, keys: Range<String>) -> Outcome<Option<String>> {
         let (start, end) = (self.key(&keys.start), self.key(&keys.end));
-        detached(self.clone().delete_all(start, end)).await
+        detached(self.clone().delete_all(start, end)).await?;
+        Ok(None)
     }
 
     /// Moves the garbage collection safe point, of which a cluster has only one.

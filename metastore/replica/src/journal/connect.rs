@@ -1,0 +1,98 @@
+//! Finds an endpoint of the engine that accepts a connection.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+
+use super::{Outcome, Session, etcd, postgres};
+use crate::{EngineKind, EngineOptions, ReplicaError};
+
+/// The head start of one attempt over the next. A host that drops packets costs no more than this.
+const HEAD_START: Duration = Duration::from_millis(300);
+/// The limit of one attempt follows the timeout of requests within these bounds. It covers several
+/// round trips, TLS and password hashing.
+const ATTEMPT_MIN: Duration = Duration::from_secs(4);
+const ATTEMPT_MAX: Duration = Duration::from_secs(10);
+
+/// A session, and the endpoint that it is with.
+#[derive(Clone)]
+pub(super) struct Connected {
+    pub(super) session: Arc<dyn Session>,
+    pub(super) index: usize,
+    /// For messages. It has no credentials.
+    pub(super) name: Arc<str>,
+}
+
+/// Tries every endpoint, starting at index `first`. `timeout` is the longest that a request on the
+/// session will be waited for. The error names each endpoint with its failure.
+pub(super) async fn connect(
+    options: &EngineOptions,
+    first: usize,
+    timeout: Duration,
+) -> Outcome<Connected> {
+    let names = match options.kind {
+        EngineKind::Postgres => postgres::hosts(options)?,
+        EngineKind::Etcd | EngineKind::Tikv => {
+            let addresses = options.access().addresses()?;
+            addresses.into_iter().map(|it| it.url).collect()
+        }
+    };
+    let count = names.len();
+    let mut untried: Vec<(usize, String)> = names.into_iter().enumerate().collect();
+    untried.rotate_left(first % count);
+    untried.reverse();
+    let (mut attempts, mut errors) = (FuturesUnordered::new(), Vec::new());
+    while errors.len() < count {
+        if let Some((index, name)) = untried.pop() {
+            attempts.push(attempt(options, index, name, timeout));
+        }
+        match tokio::time::timeout(HEAD_START, attempts.next()).await {
+            Ok(Some(Ok(connected))) => return Ok(connected),
+            Ok(Some(Err(error))) => errors.push(error),
+            Ok(None) | Err(_) => {}
+        }
+    }
+    let error = errors.into_iter().reduce(ReplicaError::and);
+    Err(error.expect("there is an endpoint"))
+}
+
+async fn attempt(
+    options: &EngineOptions,
+    index: usize,
+    name: String,
+    timeout: Duration,
+) -> Outcome<Connected> {
+    let limit = timeout.clamp(ATTEMPT_MIN, ATTEMPT_MAX);
+    let late = |_| {
+        Err(ReplicaError::Unavailable(format!(
+            "no connection within {limit:?}"
+        )))
+    };
+    let session = tokio::time::timeout(limit, open(options, index, timeout)).await;
+    Ok(Connected {
+        session: session.unwrap_or_else(late).map_err(|it| it.at(&name))?,
+        index,
+        name: name.into(),
+    })
+}
+
+async fn open(
+    options: &EngineOptions,
+    index: usize,
+    timeout: Duration,
+) -> Outcome<Arc<dyn Session>> {
+    Ok(match options.kind {
+        EngineKind::Etcd => Arc::new(Box::pin(etcd::connect(options, index)).await?),
+        EngineKind::Postgres => {
+            Arc::new(Box::pin(postgres::connect(options, index, timeout)).await?)
+        }
+        #[cfg(feature = "tikv")]
+        EngineKind::Tikv => Arc::new(Box::pin(super::tikv::connect(options, index)).await?),
+        #[cfg(not(feature = "tikv"))]
+        EngineKind::Tikv => {
+            return Err(super::validate(options).expect_err("there is no TiKV client"));
+        }
+    })
+}
