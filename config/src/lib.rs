@@ -77,7 +77,7 @@ pub use rate::{
     ByteRate, CostRate, InFlight, KeyField, ListShape, LongRunning, Match, Mode, Queue, Rate,
     RateRule, RateRules, RateRulesSpec, Refuse, SendTo,
 };
-pub use replica::{Engine, EngineTls, EngineType, Replica};
+pub use replica::{ClusterState, Engine, EngineTls, EngineType, Replica};
 pub use schema::{schema, schema_kinds, schema_of_any_kind};
 pub use selector::{Glob, Part, ResourceName, Term, Terms, VerbName};
 pub use texts::RuleTexts;

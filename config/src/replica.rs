@@ -57,6 +57,9 @@ pub struct EngineTls {
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct Replica {
+    /// Whether the replica may create the store in the engine.
+    #[serde(default)]
+    pub initial_cluster_state: ClusterState,
     /// Its name in the member list.
     pub name: Option<Located<String>>,
     /// The URL at which the other replicas reach its etcd listener.
@@ -69,6 +72,18 @@ pub struct Replica {
     pub batch_delay: Option<Located<TimeSpan>>,
     /// The least size of the engine's log that triggers a checkpoint.
     pub checkpoint_bytes: Option<ByteSize>,
+}
+
+/// What a replica does when the engine has no store of its name.
+#[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub enum ClusterState {
+    /// It creates an empty store.
+    #[default]
+    New,
+    /// It fails to start.
+    Existing,
 }
 
 type Visit<'a> = dyn FnMut(&str, &mut FilePath, bool) + 'a;

@@ -66,7 +66,7 @@ fn every_example_loads() {
         }
         count += 1;
     }
-    assert_eq!(count, 3);
+    assert_eq!(count, 4);
 }
 
 #[test]

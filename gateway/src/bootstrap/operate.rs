@@ -107,7 +107,13 @@ fn health(
         });
     }
     if let Some(store) = store {
-        checks.register("metastore", Probe::LiveAndReady, move || {
+        // A restart cures no stopped replica, and it may hold the only copy of lost writes.
+        let probe = if store.is_replicated() {
+            Probe::Ready
+        } else {
+            Probe::LiveAndReady
+        };
+        checks.register("metastore", probe, move || {
             store.failure().map_or(Ok(()), Err)
         });
     }

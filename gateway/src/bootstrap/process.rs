@@ -243,6 +243,7 @@ impl<'a> Parts<'a> {
         let control = control.spawn(stop_rest.child_token());
         let breakers = Breakers::start(&manual, &snapshot, control.state(), &stop_rest);
         breakers.register_metrics(&telemetry);
+        super::store::register_metrics(&telemetry, store.as_ref());
         if let (Some(store), Some(schedule)) = (&store, super::snapshots(config)) {
             let stop = stop_rest.child_token();
             tokio::spawn(schedule::run(store.clone(), schedule, stop));

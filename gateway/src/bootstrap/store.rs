@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use sluice_config::{EngineType, FilePath, GatewayConfig};
+use sluice_config::{ClusterState, EngineType, FilePath, GatewayConfig};
 use sluice_core::runtime::memory;
 use sluice_metastore::backup::{Schedule, schedule};
 use sluice_metastore::compactor::{self, Retention};
@@ -11,6 +11,7 @@ use sluice_metastore::engine::Engine;
 use sluice_metastore::engine::embedded::{Embedded, EmbeddedOptions};
 use sluice_metastore::etcd::{EtcdOptions, Listener};
 use sluice_metastore::store::{Store, StoreAhead, StoreOptions};
+use sluice_observe::telemetry::Telemetry;
 use sluice_replica::{EngineKind, EngineOptions, ReplicaOptions, TlsFiles};
 use tokio_util::sync::CancellationToken;
 
@@ -153,6 +154,7 @@ pub(super) fn replica_of(config: &GatewayConfig) -> Option<ReplicaOptions> {
     let etcd = super::lower_etcd(metastore.etcd.as_ref()?);
     let mut options = super::store_spec(config)?.replica(engine, &etcd);
     if let Some(replica) = &metastore.replica {
+        options.must_exist = replica.initial_cluster_state == ClusterState::Existing;
         options.name = replica.name.as_deref().cloned().unwrap_or(options.name);
         options.url = replica.url.as_deref().cloned().unwrap_or(options.url);
         options.lease = replica
@@ -190,6 +192,19 @@ pub(super) async fn open_replica(
         action: "cannot start the replica".to_owned(),
         source: std::io::Error::other(error),
     })?)
+}
+
+/// Exports a replica's metrics on the admin listener.
+pub(super) fn register_metrics(telemetry: &Telemetry, store: Option<&Store>) {
+    let Some(store) = store else {
+        return;
+    };
+    let metrics = store.replica_status().map(|it| it.metrics());
+    for (index, (name, _)) in metrics.into_iter().flatten().enumerate() {
+        let store = store.clone();
+        let read = move || Some(store.replica_status()?.metrics().get(index)?.1);
+        telemetry.observe_replica(name, read);
+    }
 }
 
 /// Reads the store that another process has open, for it to be opened once that lets go. Blocks.

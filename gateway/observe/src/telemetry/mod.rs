@@ -15,6 +15,7 @@ mod names;
 mod overload;
 mod process;
 mod profiles;
+mod replica;
 mod requests;
 mod resources;
 mod traces;

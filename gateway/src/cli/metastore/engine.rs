@@ -17,6 +17,12 @@ enum Engine {
     Tikv,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum ClusterState {
+    New,
+    Existing,
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
 pub(super) struct EngineFlags {
     /// Where the data is stored: in --data-dir, or in an engine that several replicas share
@@ -47,6 +53,9 @@ pub(super) struct EngineFlags {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
 pub(super) struct ReplicaFlags {
+    /// With `existing`, a replica fails if the engine has no such store. Default: new, which creates it
+    #[arg(long, value_name = "STATE", env = "ETCD_INITIAL_CLUSTER_STATE")]
+    initial_cluster_state: Option<ClusterState>,
     /// Client URL at which the other replicas reach this one. Default: the first advertised URL
     #[arg(long, value_name = "URL")]
     replica_url: Option<String>,
@@ -71,6 +80,10 @@ pub(super) struct ReplicaFlags {
 }
 
 impl EngineFlags {
+    pub(super) fn names_store(&self) -> bool {
+        self.engine_store.is_some()
+    }
+
     /// `None` for the embedded engine.
     pub(super) fn lower(self) -> Result<Option<EngineOptions>, String> {
         let kind = match self.engine {
@@ -99,11 +112,16 @@ impl EngineFlags {
 impl ReplicaFlags {
     /// `None` for the embedded engine.
     pub(super) fn lower(
-        self,
+        mut self,
         engine: EngineFlags,
         spec: &ServeSpec,
     ) -> Result<Option<ReplicaOptions>, String> {
         let Some(engine) = engine.lower()? else {
+            if self.initial_cluster_state.take().is_some() {
+                tracing::warn!(
+                    "--initial-cluster-state (ETCD_INITIAL_CLUSTER_STATE) has no effect: the embedded engine has a single member and no peers"
+                );
+            }
             let is_unused = self == ReplicaFlags::default();
             return is_unused
                 .then_some(None)
@@ -120,6 +138,7 @@ impl ReplicaFlags {
             cert: self.replica_cert_file.or(tls.cert),
             key: self.replica_key_file.or(tls.key),
         };
+        options.must_exist = self.initial_cluster_state == Some(ClusterState::Existing);
         options.lease = self.replica_leader_lease.unwrap_or(options.lease);
         options.batch_delay = self.replica_batch_delay.unwrap_or(options.batch_delay);
         options.checkpoint_bytes = self

@@ -2,6 +2,7 @@
 
 mod engine;
 mod migrate;
+mod remove;
 mod scheduled;
 mod serve;
 mod snapshot;
@@ -19,6 +20,8 @@ pub(super) enum MetastoreCommand {
     /// Save, restore and inspect snapshots in etcd's format
     #[command(subcommand)]
     Snapshot(snapshot::SnapshotCommand),
+    /// Delete a store, whose replicas have stopped, from etcd, PostgreSQL or TiKV
+    Remove(Box<remove::RemoveArgs>),
 }
 
 /// Parses the process's command line if it is `metastore serve`, which follows etcd's grammar and
@@ -42,5 +45,6 @@ pub(super) fn run(command: MetastoreCommand) -> ExitCode {
         MetastoreCommand::Serve(args) => serve::run(*args),
         MetastoreCommand::Migrate(args) => migrate::run(*args),
         MetastoreCommand::Snapshot(command) => snapshot::run(command),
+        MetastoreCommand::Remove(args) => remove::run(*args),
     }
 }

@@ -55,7 +55,6 @@ const IDLE: &[(&str, &str)] = &[
     ("cors", NO_BROWSERS),
     ("host-whitelist", NO_BROWSERS),
     ("listen-peer-urls", NO_PEERS),
-    ("initial-cluster-state", NO_PEERS),
     ("initial-cluster-token", NO_PEERS),
     ("strict-reconfig-check", NO_PEERS),
     ("max-learners", NO_PEERS),
