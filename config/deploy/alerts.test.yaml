@@ -180,3 +180,41 @@ tests:
   - expr: count_over_time(ALERTS{alertstate="firing"}[30m])
     eval_time: 30m
     exp_samples: []
+
+- name: the alerts of a metastore replica fire for the one that has the problems
+  interval: 1m
+  input_series:
+  - series: 'sluice_store_has_leader{job="sluice",instance="bad"}'
+    values: 0x30
+  - series: 'sluice_store_has_leader{job="sluice",instance="good"}'
+    values: 1x10 0x0 1x18
+  - series: 'sluice_store_engine_up{job="sluice",instance="bad"}'
+    values: 0x30
+  - series: 'sluice_store_engine_up{job="sluice",instance="good"}'
+    values: 1x10 0x0 1x18
+  - series: 'sluice_store_engine_full{job="sluice",instance="bad"}'
+    values: 1x30
+  - series: 'sluice_store_engine_full{job="sluice",instance="good"}'
+    values: 0x30
+  - series: 'sluice_store_engine_slow_commits_total{job="sluice",instance="bad"}'
+    values: 0+5x30
+  - series: 'sluice_store_engine_slow_commits_total{job="sluice",instance="good"}'
+    values: 0x10 1x19
+  - series: 'sluice_store_forwarding_up{job="sluice",instance="bad"}'
+    values: 0x30
+  - series: 'sluice_store_forwarding_up{job="sluice",instance="good"}'
+    values: 1x10 0x0 1x18
+  - series: 'sluice_store_elections_total{job="sluice",instance="bad"}'
+    values: 0+1x30
+  - series: 'sluice_store_elections_total{job="sluice",instance="good"}'
+    values: 1x10 4x19
+  promql_expr_test:
+  - expr: count by (alertname, instance) (count_over_time(ALERTS{alertstate="firing"}[30m]))
+    eval_time: 30m
+    exp_samples:
+    - { labels: '{alertname="SluiceStoreNoLeader",instance="bad"}', value: 1 }
+    - { labels: '{alertname="SluiceStoreEngineDown",instance="bad"}', value: 1 }
+    - { labels: '{alertname="SluiceStoreEngineFull",instance="bad"}', value: 1 }
+    - { labels: '{alertname="SluiceStoreCommitsSlow",instance="bad"}', value: 1 }
+    - { labels: '{alertname="SluiceStoreForwardingFailing",instance="bad"}', value: 1 }
+    - { labels: '{alertname="SluiceStoreElectionsFrequent",instance="bad"}', value: 1 }

@@ -170,3 +170,50 @@ groups:
     annotations:
       summary: "{{ $labels.instance }} could not save a snapshot of the metastore."
       runbook_url: docs/troubleshooting.md#sluicesnapshotsfailing
+
+  - alert: SluiceStoreNoLeader
+    expr: sluice_store_has_leader == 0
+    for: 1m
+    labels: { severity: critical }
+    annotations:
+      summary: "The metastore replica on {{ $labels.instance }} has no leader."
+      runbook_url: docs/troubleshooting.md#sluicestorenoleader
+
+  - alert: SluiceStoreEngineDown
+    expr: sluice_store_engine_up == 0
+    for: 2m
+    labels: { severity: critical }
+    annotations:
+      summary: "The metastore replica on {{ $labels.instance }} cannot use its engine."
+      runbook_url: docs/troubleshooting.md#sluicestoreenginedown
+
+  - alert: SluiceStoreEngineFull
+    expr: sluice_store_engine_full == 1
+    labels: { severity: critical }
+    annotations:
+      summary: "The engine of the metastore replica on {{ $labels.instance }} is full."
+      runbook_url: docs/troubleshooting.md#sluicestoreenginefull
+
+  - alert: SluiceStoreCommitsSlow
+    expr: rate(sluice_store_engine_slow_commits_total[5m]) > 0
+    for: 10m
+    labels: { severity: warning }
+    annotations:
+      summary: "Commits of the metastore leader on {{ $labels.instance }} take over a third of its lease."
+      runbook_url: docs/troubleshooting.md#sluicestorecommitsslow
+
+  - alert: SluiceStoreForwardingFailing
+    expr: sluice_store_forwarding_up == 0
+    for: 1m
+    labels: { severity: critical }
+    annotations:
+      summary: "The metastore replica on {{ $labels.instance }} cannot forward writes to the leader."
+      runbook_url: docs/troubleshooting.md#sluicestoreforwardingfailing
+
+  - alert: SluiceStoreElectionsFrequent
+    expr: increase(sluice_store_elections_total[15m]) > 5
+    for: 5m
+    labels: { severity: warning }
+    annotations:
+      summary: "The metastore replica on {{ $labels.instance }} sees frequent elections."
+      runbook_url: docs/troubleshooting.md#sluicestoreelectionsfrequent

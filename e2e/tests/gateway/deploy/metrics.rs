@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use sluice_e2e::process::eventually;
 use sluice_e2e::stack::Stack;
+use sluice_metastore::replication::ReplicaStatus;
 
 use super::{deploy, read, succeeds, tool};
 
@@ -51,6 +52,8 @@ pub(super) async fn check(stack: &Stack) {
     let samples = text.lines().filter(|line| !line.starts_with('#'));
     let mut known: BTreeSet<String> = samples.flat_map(names).collect();
     known.extend(NOT_EXPORTED.split(' ').map(str::to_owned));
+    // This gateway has no replica. A test of replicas checks that one exports these.
+    known.extend(ReplicaStatus::default().metrics().map(|it| it.0.to_owned()));
     let (panels, alerts) = (dashboard_queries("expr"), alert_queries());
     assert!(panels.len() > 20 && alerts.len() > 10);
     let variables = dashboard_queries("query");
