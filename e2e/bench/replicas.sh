@@ -2,7 +2,7 @@
 #   cpu       a three-member etcd used directly, then as the engine of one and of three replicas
 #   failover  the time until a write succeeds after the leader's death, and after a handover
 #   scale     the write rate and data of large clusters, with one replica on PostgreSQL;
-#             the largest holds over 5 GiB in memory
+#             each row lasts SCALE_SECONDS and includes a checkpoint; the largest holds over 5 GiB
 # Nothing is pinned. CPU is the sum over all server processes, engines included.
 # shellcheck shell=bash
 
@@ -11,6 +11,7 @@ REPLICA_SETUPS=${REPLICA_SETUPS:-direct one three follower}
 REPLICA_SHAPES=${REPLICA_SHAPES:-create update delete mixed}
 # Nodes, stored pods and writes per second.
 REPLICA_SCALES=${REPLICA_SCALES:-1000:40000:240 10000:400000:2400 50000:2000000:12000}
+SCALE_SECONDS=${SCALE_SECONDS:-60}
 ENGINE_PIDS=() ENGINE_URLS=() ENGINE_FLAGS=() REPLICA_PIDS=() REPLICA_URLS=()
 
 # await COMMAND...: retries for a minute.
@@ -96,20 +97,56 @@ cpu_us() {
         END { printf "%.0f\n", ticks * 1e6 / hz }'
 }
 
+# append_times URL: the leader's histogram of appends to the engine, as JSON; empty for etcd itself.
+append_times() {
+    [ ${#REPLICA_PIDS[@]} != 0 ] || { echo '{}' && return; }
+    curl -s "$1/metrics" | jq -Rn '[inputs
+        | capture("^etcd_disk_wal_fsync_duration_seconds_(bucket.le=.)?(?<key>[^\" ]+)[^ ]* (?<value>.+)")
+        | .value |= tonumber] | from_entries'
+}
+
 # measure_total LABEL CASE URL OPTION...: one row. A run of no length measures what the load
-# generator's own setup costs the servers, which is subtracted.
+# generator's own setup costs the servers, which is subtracted. With CHECKPOINT_AFTER, a checkpoint
+# starts that many seconds into the row. append_p99_ms is the upper bound of a histogram bucket.
 measure_total() {
-    local load=("$OUT/store-load" --label "$1" --case "$2" --endpoint "$3" "${@:4}") row seconds
-    local engine=() replicas=()
-    for seconds in 0 "$SECONDS_EACH" ''; do
-        engine+=("$(cpu_us "${ENGINE_PIDS[@]}")") replicas+=("$(cpu_us "${REPLICA_PIDS[@]}")")
-        [ -z "$seconds" ] || row=$("${load[@]}" --seconds "$seconds")
-    done
+    local load=("$OUT/store-load" --label "$1" --case "$2" --endpoint "$3" "${@:4}") row before after
+    local engine=() replicas=() checkpoint=''
+    sample_cpu() { engine+=("$(cpu_us "${ENGINE_PIDS[@]}")") replicas+=("$(cpu_us "${REPLICA_PIDS[@]}")"); }
+    sample_cpu
+    "${load[@]}" --seconds 0 >/dev/null
+    before=$(append_times "${REPLICA_URLS[0]:-}")
+    sample_cpu
+    if [ -n "${CHECKPOINT_AFTER:-}" ]; then
+        timed_checkpoint "$3" >"$OUT/checkpoint" &
+        checkpoint=$!
+    fi
+    row=$("${load[@]}" --seconds "$SECONDS_EACH")
+    sample_cpu
+    after=$(append_times "${REPLICA_URLS[0]:-}")
+    if [ -n "$checkpoint" ]; then
+        wait "$checkpoint"
+        row=$(jq -c --argjson seconds "$(cat "$OUT/checkpoint")" '.checkpoint_s = $seconds' <<<"$row")
+    fi
     jq -c --argjson engine $((engine[2] - 2 * engine[1] + engine[0])) \
-        --argjson replicas $((replicas[2] - 2 * replicas[1] + replicas[0])) '
-        .engine_cpu_us = ($engine / .ops * 10 | round / 10)
+        --argjson replicas $((replicas[2] - 2 * replicas[1] + replicas[0])) \
+        --argjson before "$before" --argjson after "$after" '
+        ($after | with_entries(.value -= $before[.key])) as $appends
+        | if ($appends.count // 0) == 0 then . else
+            .append_mean_ms = ($appends.sum / $appends.count * 1e5 | round / 100)
+            | .append_p99_ms = ($appends | to_entries
+                | map(select(.value >= 0.99 * $appends.count) | .key | select(test("^[0-9]")) | tonumber * 1000) | min)
+          end
+        | .engine_cpu_us = ($engine / .ops * 10 | round / 10)
         | .replica_cpu_us = ($replicas / .ops * 10 | round / 10)
         | .cpu_us = (.engine_cpu_us + .replica_cpu_us)' <<<"$row" | tee -a "$ROWS"
+}
+
+# timed_checkpoint URL: prints the seconds that it took, which may reach past the end of the row.
+timed_checkpoint() {
+    sleep "$CHECKPOINT_AFTER"
+    local began=$SECONDS
+    "$ETCDCTL" --endpoints "$1" --command-timeout 20m defrag >&2
+    echo $((SECONDS - began))
 }
 
 preload() {
@@ -168,7 +205,9 @@ replicas_scale() {
         # Otherwise PostgreSQL cleans up after the preload during the measurement.
         psql -q "${ENGINE_FLAGS[3]}" -c VACUUM -c CHECKPOINT >&2
         sync
-        measure_total postgres "$nodes nodes" "${REPLICA_URLS[0]}" --shape watch --watchers 3 --watch-streams 3 \
+        # The log of one minute is too short to trigger a checkpoint by itself.
+        SECONDS_EACH=$SCALE_SECONDS CHECKPOINT_AFTER=$((SCALE_SECONDS / 6)) \
+            measure_total postgres "$nodes nodes" "${REPLICA_URLS[0]}" --shape watch --watchers 3 --watch-streams 3 \
             --clients 300 --connections 3 --rate "$rate" --pid "${REPLICA_PIDS[0]}" "${data[@]}"
     done
     stop_all "$dir"
@@ -195,4 +234,5 @@ bench_replicas() {
         | (map(select(.label == "direct").cpu_us) | median) as $direct | select($direct)
         | group_by(.label)[] | select(.[0].label != "direct")
         | "\(.[0].case), \(.[0].label): etcd used directly takes \($direct / (map(.cpu_us) | median) * 10 | round / 10)x the CPU"' "$ROWS" >&2
+    jq -r 'select(.checkpoint_s) | "\(.case): write p99 \(.p99_ms) ms; append mean \(.append_mean_ms) ms, p99 at most \(.append_p99_ms) ms; checkpoint \(.checkpoint_s) s"' "$ROWS" >&2
 }
