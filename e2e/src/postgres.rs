@@ -125,12 +125,28 @@ impl Postgres {
         format!("postgres://sluice@{host}:{}/postgres", self.port)
     }
 
+    /// A file in its data directory.
+    #[must_use]
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join("data").join(name)
+    }
+
+    /// Whether psql can connect to `url`.
+    ///
+    /// # Panics
+    /// When psql cannot be started.
+    #[must_use]
+    pub fn psql_connects(&self, url: &str) -> bool {
+        let output = self.command("psql").args(["-wc", "SELECT", url]).output();
+        output.expect("psql starts").status.success()
+    }
+
     /// Writes a file into its data directory.
     ///
     /// # Panics
     /// When it cannot be written.
     pub fn write(&self, name: &str, contents: &[u8]) {
-        let path = self.dir.path().join("data").join(name);
+        let path = self.path(name);
         std::fs::write(&path, contents).expect("the data directory is writable");
         let private = std::fs::Permissions::from_mode(0o600);
         std::fs::set_permissions(&path, private).expect("the file exists");

@@ -241,6 +241,8 @@ pub struct Replica {
     pub data_dir: PathBuf,
     /// Its flags, apart from the data directory.
     pub flags: Vec<String>,
+    /// The binary, if not the one under test.
+    pub binary: Option<PathBuf>,
     /// The process, while it runs.
     pub process: Option<Process>,
     number: usize,
@@ -263,6 +265,7 @@ impl Replica {
             url,
             data_dir: dir.join(format!("replica-{number}")),
             flags: all,
+            binary: None,
             process: None,
             number,
             dir: dir.to_owned(),
@@ -272,7 +275,7 @@ impl Replica {
     /// The command that serves.
     #[must_use]
     pub fn command(&self) -> Command {
-        let mut command = Command::new(crate::sluice::binary());
+        let mut command = Command::new(self.binary.clone().unwrap_or_else(crate::sluice::binary));
         command
             .args(["metastore", "serve", "--data-dir"])
             .arg(&self.data_dir);

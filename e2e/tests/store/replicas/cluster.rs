@@ -1,6 +1,8 @@
 //! Two real apiservers, a controller manager and kwok on replicas, through every fault. Events are
 //! in a second store on the same engine.
 
+mod upgrade;
+
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;

@@ -5,8 +5,11 @@ use sluice_e2e::ports;
 use sluice_e2e::process::eventually;
 use sluice_e2e::robust::replicas::{Engine, LIMIT, Replica};
 use sluice_e2e::site::Site;
+use sluice_metastore::replication::ReplicaStatus;
+use sluice_replica::journal::Journal;
 
-use super::{get, put};
+use super::stores::set_head;
+use super::{engine_options, get, put};
 
 /// A gateway needs a cluster.
 fn site(upstream_port: u16) -> Site {
@@ -73,6 +76,71 @@ async fn a_gateway_is_a_replica_across_an_upgrade_and_is_unready_without_its_eng
     gateway.live().await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_gateway_whose_engine_lost_writes_stays_alive_for_the_rescue() {
+    let site = site(ports::free());
+    let engine = Engine::etcd(site.dir.path(), 1, &[]).await;
+    let address = format!("127.0.0.1:{}", site.ports[2]);
+    let configure = |state: &str| {
+        let config = format!(
+            "{}metastore:\n  dataDir: data\n  \
+             etcd: {{ address: '{address}', insecureLoopback: true }}\n  \
+             engine: {{ type: etcd, endpoints: ['{}'] }}\n  \
+             replica: {{ initialClusterState: {state} }}\n",
+            site.front(),
+            engine.endpoints(0),
+        );
+        site.write("sluice.yaml", &config);
+    };
+    configure("existing");
+    let error = site.refused();
+    assert!(error.contains("no store named default"), "{error}");
+    configure("new");
+    let (mut gateway, url) = (site.gateway(), format!("http://{address}"));
+    gateway.start();
+    gateway.live().await;
+    let admin = async |path: &str| {
+        let response = gateway.admin.once("GET", path, "").await.unwrap();
+        (
+            response.status.as_u16(),
+            String::from_utf8(response.body.to_vec()).unwrap(),
+        )
+    };
+    let mut journal = Journal::new(&engine_options(&engine, "default"), LIMIT);
+    let backup = journal.read(None).await.unwrap().head.unwrap();
+    put(&url, "key", "lost").await;
+
+    let metrics = admin("/metrics").await.1;
+    for (name, _) in ReplicaStatus::default().metrics() {
+        assert!(metrics.contains(&format!("\n{name} ")), "{name}");
+        assert!(
+            !metrics.contains(&format!("{name} See METRICS.md")),
+            "{name} has no row"
+        );
+    }
+    assert!(metrics.contains("\nsluice_store_engine_appends_total 1\n"));
+
+    set_head(&mut journal, backup).await;
+    eventually("the gateway to notice", LIMIT, || async {
+        let body = admin("/readyz?verbose").await.1;
+        body.contains("gone back").then_some(()).ok_or(body)
+    })
+    .await;
+    assert_eq!(admin("/livez").await.0, 200);
+    let file = site.path("rescued.db").display().to_string();
+    let saved =
+        sluice_e2e::sluice::run(&["metastore", "snapshot", "save", "--endpoint", &url, &file]);
+    let printed = String::from_utf8([saved.stdout, saved.stderr].concat()).unwrap();
+    assert!(
+        saved.status.success() && printed.contains("revision 2,"),
+        "{printed}"
+    );
+    assert!(
+        printed.contains("cannot confirm that it is up to date"),
+        "{printed}"
+    );
+}
+
 #[test]
 fn settings_that_do_not_fit_a_replica_are_rejected() {
     let site = site(ports::free());
@@ -92,6 +160,11 @@ fn settings_that_do_not_fit_a_replica_are_rejected() {
             "needs the embedded engine",
         ),
         (
+            format!("engine: {{ type: etcd, endpoints: ['postgres://u:hunter2@a/db'] }}, {etcd}"),
+            "",
+            "not an endpoint",
+        ),
+        (
             format!("{engine}, {etcd}, replica: {{ url: nowhere }}"),
             "",
             "not an endpoint",
@@ -103,6 +176,7 @@ fn settings_that_do_not_fit_a_replica_are_rejected() {
         );
         site.write("sluice.yaml", &config);
         let error = check(&site).unwrap_err();
+        assert!(!error.contains("hunter2"), "{error}");
         assert!(error.contains(expected), "{error}");
     }
     for (flags, expected) in [

@@ -1,7 +1,8 @@
 //! The replicated metastore on real engines.
 //!
 //! Tests that need PostgreSQL or a network namespace are ignored by default; `make test` runs them
-//! where it can. `make robustness` repeats the fault tests, and adds those of `cluster.rs`.
+//! where it can. `make robustness` repeats the fault tests, and adds those of `cluster`,
+//! which include a rolling upgrade.
 #![expect(
     clippy::unwrap_used,
     clippy::indexing_slicing,
@@ -13,7 +14,9 @@ mod configured;
 mod contract;
 mod etcd_traffic;
 mod faults;
+mod forwarding;
 mod operate;
+mod postgres;
 mod security;
 mod stores;
 #[cfg(feature = "tikv")]

@@ -7,7 +7,7 @@ use pb::watch_request::RequestUnion;
 use rustix::process::Signal;
 use sluice_e2e::parts::Parts;
 use sluice_e2e::process::eventually;
-use sluice_e2e::robust::replicas::{Engine, LIMIT, Replica, channel, leader, three};
+use sluice_e2e::robust::replicas::{Engine, LIMIT, Replica, channel, leader, status, three};
 use sluice_e2e::robust::server::There;
 use sluice_metastore::etcd::client::etcdserverpb as pb;
 use tokio_stream::StreamExt as _;
@@ -17,7 +17,7 @@ use super::faults::isolated;
 use super::{get, put, try_get, try_put};
 
 /// Long enough that a busy machine causes no election.
-const STABLE: &str = "--replica-leader-lease=60s";
+pub(super) const STABLE: &str = "--replica-leader-lease=60s";
 
 pub(super) fn etcdctl(endpoint: &str, args: &[&str]) -> String {
     let mut command = Command::new(Parts::require(&["etcdctl"]).path("etcdctl"));
@@ -215,7 +215,7 @@ async fn without_the_engine_only_serializable_reads_work() {
     put(&replica.url, "key", "3").await;
 }
 
-async fn http_get(url: &str, path: &str) -> String {
+pub(super) async fn http_get(url: &str, path: &str) -> String {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     let stream = tokio::net::TcpStream::connect(url.trim_start_matches("http://")).await;
     let (mut stream, mut response) = (stream.unwrap(), String::new());
@@ -227,6 +227,92 @@ async fn http_get(url: &str, path: &str) -> String {
         .unwrap()
         .unwrap();
     response
+}
+
+/// Waits until `/readyz` at `url` fails with this reason.
+pub(super) async fn unready(url: &str, reason: &str) {
+    eventually("a replica to say why it is not ready", LIMIT, || async {
+        let connected = tokio::net::TcpStream::connect(url.trim_start_matches("http://")).await;
+        connected.map_err(|it| it.to_string())?;
+        let response = http_get(url, "/readyz").await;
+        let is_unready = response.contains(" 503 ") && response.contains(reason);
+        is_unready.then_some(()).ok_or(response)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_full_etcd_shows_as_an_alarm_until_the_documented_repair() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = Engine::etcd(dir.path(), 1, &["--quota-backend-bytes=4194304"]).await;
+    let mut replica = Replica::new(dir.path(), &engine, 0, &["--replica-leader-lease=1s"]);
+    replica.start().await;
+    put(&replica.url, "key", "1").await;
+    let (etcd, filler) = (engine.endpoints(0), "x".repeat(1 << 20));
+    while try_put(&etcd, "filler", &filler).await.is_ok() {}
+    for restarts in [false, true] {
+        if restarts {
+            replica.process = None;
+            replica.spawn();
+        }
+        unready(&replica.url, "no leader: the engine is full").await;
+        assert!(etcdctl(&replica.url, &["alarm", "list"]).contains("NOSPACE"));
+        let refusal = try_put(&replica.url, "key", "2").await.unwrap_err();
+        assert_eq!(refusal.code(), Code::ResourceExhausted, "{refusal}");
+        assert_eq!(get(&replica.url, "key").await, "1");
+    }
+    let header = status(&etcd).await.unwrap().header.unwrap();
+    etcdctl(
+        &etcd,
+        &["compact", "--physical", &header.revision.to_string()],
+    );
+    etcdctl(&etcd, &["defrag"]);
+    etcdctl(&etcd, &["alarm", "disarm"]);
+    replica.ready().await;
+    put(&replica.url, "key", "3").await;
+    assert_eq!(etcdctl(&replica.url, &["alarm", "list"]), "");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_store_is_removed_only_when_named_confirmed_and_stopped_and_then_cannot_be_joined() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = Engine::etcd(dir.path(), 1, &[]).await;
+    let mut replica = Replica::new(dir.path(), &engine, 0, &[]);
+    replica.start().await;
+    put(&replica.url, "key", "secret").await;
+    let (etcd, named) = (engine.endpoints(0), "--engine-store=default");
+    let remove = |flags: &[&str]| {
+        let command = [
+            "metastore",
+            "remove",
+            "--engine=etcd",
+            "--engine-endpoints",
+            &etcd,
+        ];
+        let output = sluice_e2e::sluice::run(&[&command[..], flags].concat());
+        let error = String::from_utf8(output.stderr).unwrap();
+        output.status.success().then_some(()).ok_or(error)
+    };
+    for (flags, expected) in [
+        (&["--yes"][..], "--engine-store"),
+        (&[named], "add --yes"),
+        (&[named, "--yes"], "in use"),
+        (&["--engine-store=other", "--yes"], "no store named other"),
+    ] {
+        let error = remove(flags).unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
+    replica.terminate();
+    assert_eq!(remove(&[named, "--yes"]), Ok(()));
+    let new = Replica::new(
+        dir.path(),
+        &engine,
+        1,
+        &["--initial-cluster-state=existing"],
+    );
+    let error = String::from_utf8(new.command().output().unwrap().stderr).unwrap();
+    assert!(error.contains("no store named default"), "{error}");
+    assert_eq!(etcdctl(&etcd, &["get", "--prefix", "--keys-only", "/"]), "");
 }
 
 async fn restore_into(engine: &Engine) {

@@ -2,13 +2,15 @@
 
 use std::path::Path;
 
-use sluice_e2e::pki::Authority;
+use sluice_e2e::pki::{Authority, Leaf};
 use sluice_e2e::ports;
 use sluice_e2e::postgres::Postgres;
 use sluice_e2e::process::eventually;
 use sluice_e2e::robust::replicas::{Engine, LIMIT, Replica};
+use sluice_replica::journal::Journal;
+use sluice_replica::{EngineKind, EngineOptions};
 
-use super::operate::etcdctl;
+use super::operate::{etcdctl, http_get, unready};
 use super::{get, put};
 
 fn flag(name: &str, path: &Path) -> String {
@@ -59,6 +61,105 @@ async fn postgres_with_tls_and_a_password() {
     needs_the_password(dir.path(), replica, "password authentication failed").await;
 }
 
+/// Every URL must connect exactly if psql does.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn postgres_urls_and_certificates_work_as_in_psql() {
+    let dir = tempfile::tempdir().unwrap();
+    let [ca, other, own] = ["ca", "other", "localhost"].map(|it| Authority::new(dir.path(), it));
+    let read = |path: &Path| std::fs::read(path).unwrap();
+    let pair = |leaf: Leaf| (read(&leaf.cert), read(&leaf.key));
+    let self_signed = (read(&own.ca), own.key_pem().into_bytes());
+    let expired = ca.issue_with("old", &[], &[], |it| {
+        it.not_after = rcgen::date_time_ymd(2001, 1, 1)
+    });
+    let servers = [
+        (self_signed.clone(), self_signed.0),
+        (pair(ca.issue("server", &[], &[])), read(&ca.ca)),
+        (
+            pair(ca.issue_version_one("localhost", |_| ())),
+            read(&ca.ca),
+        ),
+        (pair(expired), read(&ca.ca)),
+    ];
+    let mut postgres = Postgres::create();
+    let client = pair(ca.issue("client", &[], &[]));
+    let rules = "local all all trust\nhostssl all sluice all trust\nhostssl all client all cert\nhostnossl all plain all trust\n";
+    postgres.write("pg_hba.conf", rules.as_bytes());
+    postgres.write("client.crt", &client.0);
+    postgres.write("client.key", &client.1);
+    postgres.write("clients.crt", &read(&ca.ca));
+    postgres.write("other.crt", &read(&other.ca));
+    postgres
+        .settings
+        .extend(["ssl=on", "ssl_ca_file=clients.crt"].map(str::to_owned));
+    let mut outcomes = Vec::new();
+    for ((cert, key), root) in servers {
+        postgres.write("server.crt", &cert);
+        postgres.write("server.key", &key);
+        postgres.write("root.crt", &root);
+        postgres.start().await;
+        if outcomes.is_empty() {
+            postgres.sql("CREATE ROLE client LOGIN SUPERUSER; CREATE ROLE plain LOGIN SUPERUSER");
+        }
+        for (host, query) in [
+            ("sluice@localhost", "target_session_attrs=primary"),
+            ("sluice@localhost", "sslmode=disable"),
+            ("sluice@localhost", "sslmode=prefer"),
+            ("sluice@localhost", "sslmode=require"),
+            (
+                "sluice@localhost",
+                "sslmode=require&sslrootcert=DIR/other.crt",
+            ),
+            (
+                "sluice@127.0.0.1",
+                "sslmode=verify-ca&sslrootcert=DIR/root.crt",
+            ),
+            (
+                "sluice@127.0.0.1",
+                "sslmode=verify-ca&sslrootcert=DIR/other.crt",
+            ),
+            (
+                "sluice@localhost",
+                "sslmode=verify-full&sslrootcert=DIR/root.crt",
+            ),
+            (
+                "sluice@127.0.0.1",
+                "sslmode=verify-full&sslrootcert=DIR/root.crt",
+            ),
+            (
+                "sluice@wrong",
+                "sslmode=verify-full&sslrootcert=DIR/root.crt&hostaddr=127.0.0.1",
+            ),
+            ("client@localhost", "sslmode=require"),
+            (
+                "client@localhost",
+                "sslmode=require&sslcert=DIR/client.crt&sslkey=DIR/client.key",
+            ),
+            ("plain@localhost", "sslmode=prefer"),
+            ("plain@localhost", "sslmode=require"),
+        ] {
+            let query = query.replace("DIR/", &postgres.path("").display().to_string());
+            let url = format!("postgres://{host}:{}/postgres?{query}", postgres.port);
+            let options = EngineOptions::new(EngineKind::Postgres, &url);
+            let result = Journal::new(&options, LIMIT).read(None).await;
+            let case = outcomes.len();
+            assert_eq!(
+                result.is_ok(),
+                postgres.psql_connects(&url),
+                "{case} {url}: {result:?}"
+            );
+            outcomes.push(result.is_ok());
+        }
+        postgres.crash();
+    }
+    assert_eq!(
+        outcomes.iter().filter(|it| **it).count(),
+        27,
+        "{outcomes:?}"
+    );
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn etcd_with_a_user_who_may_only_use_the_prefix() {
     let dir = tempfile::tempdir().unwrap();
@@ -97,6 +198,23 @@ async fn replicas_use_mutual_tls_to_etcd_and_to_the_leader() {
     let listen = format!("--listen-client-urls={{url}},{secure}");
     let engine = Engine::etcd(dir.path(), 1, &[&serving[..], &[&listen]].concat()).await;
     let mut replicas = [0, 1].map(|n| Replica::new(dir.path(), &engine, n, &serving));
+    let issue_for_forwarding = |name, year| {
+        let leaf = authority.issue_with(&format!("forward-{year}"), &[], &[], |params| {
+            params
+                .distinguished_name
+                .push(rcgen::DnType::CommonName, name);
+            params.not_after = rcgen::date_time_ymd(year, 1, 1);
+        });
+        std::fs::rename(leaf.cert, dir.path().join("forward.crt")).unwrap();
+        std::fs::rename(leaf.key, dir.path().join("forward.key")).unwrap();
+    };
+    issue_for_forwarding("replica", 2001);
+    let probes = format!("http://127.0.0.1:{}", ports::free());
+    replicas[1].flags.extend([
+        flag("replica-cert-file", &dir.path().join("forward.crt")),
+        flag("replica-key-file", &dir.path().join("forward.key")),
+        format!("--listen-metrics-urls={probes}"),
+    ]);
     for replica in &mut replicas {
         replica.url = replica.url.replace("http:", "https:");
         replica.flags.extend([
@@ -116,7 +234,17 @@ async fn replicas_use_mutual_tls_to_etcd_and_to_the_leader() {
         })
         .await;
     }
-    let put_as = |leaf: &sluice_e2e::pki::Leaf| {
+    // The follower takes up each renewed certificate without a restart.
+    unready(&probes, "Expired").await;
+    issue_for_forwarding("reader", 3000);
+    unready(&probes, "permission denied").await;
+    issue_for_forwarding("replica", 3001);
+    eventually("the follower to be ready", LIMIT, || async {
+        let response = http_get(&probes, "/readyz").await;
+        response.contains(" 200 ").then_some(()).ok_or(response)
+    })
+    .await;
+    let put_as = |leaf: &Leaf| {
         let parts = sluice_e2e::parts::Parts::require(&["etcdctl"]);
         let mut command = std::process::Command::new(parts.path("etcdctl"));
         command.args([

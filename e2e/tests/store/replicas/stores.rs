@@ -8,7 +8,7 @@ use sluice_e2e::robust::replicas::{Engine, LIMIT, status};
 use sluice_metastore::read::Range;
 use sluice_metastore::txn::Put;
 use sluice_metastore::{Error, KeyRange, LeaseId, Store, StoreOptions};
-use sluice_replica::journal::Journal;
+use sluice_replica::journal::{Journal, Page};
 use sluice_replica::{ReplicaError, ReplicaOptions};
 
 use super::engine_options;
@@ -19,15 +19,25 @@ pub(super) async fn all(engine: &Engine) {
     a_running_replica_stops_when_the_log_goes_back(engine).await;
     a_damaged_entry_stops_the_start(engine).await;
     format_1_opens(engine).await;
+    Box::pin(a_forked_log_stops_a_replica_even_after_a_trim(engine)).await;
+    Box::pin(a_silent_first_endpoint_stops_no_start(engine)).await;
+    Box::pin(a_removed_store_leaves_nothing_and_is_not_created_again(
+        engine,
+    ))
+    .await;
     a_batch_does_not_wait_for_clients_that_have_left(engine).await;
 }
 
 /// The replica is never served, so there must be no second one that forwards to it.
 async fn open(engine: &Engine, store: &str, dir: &Path) -> Result<Store, ReplicaError> {
+    sluice_replica::open(options(engine, store, dir), StoreOptions::default()).await
+}
+
+fn options(engine: &Engine, store: &str, dir: &Path) -> ReplicaOptions {
     let engine = engine_options(engine, store);
     let mut options = ReplicaOptions::new(engine, dir.to_owned(), "http://127.0.0.1:1");
     options.lease = Duration::from_secs(60);
-    sluice_replica::open(options, StoreOptions::default()).await
+    options
 }
 
 fn journal(engine: &Engine, store: &str) -> Journal {
@@ -106,7 +116,7 @@ async fn a_batch_does_not_wait_for_clients_that_have_left(engine: &Engine) {
 }
 
 /// Replaces the head, as restoring an older backup of the engine would.
-async fn set_head(journal: &mut Journal, head: Bytes) {
+pub(super) async fn set_head(journal: &mut Journal, head: Bytes) {
     loop {
         let current = journal.read(None).await.unwrap().head;
         if journal.swap(current, head.clone(), None).await.unwrap() {
@@ -153,6 +163,88 @@ async fn a_running_replica_stops_when_the_log_goes_back(engine: &Engine) {
     store.close().await;
 }
 
+async fn a_forked_log_stops_a_replica_even_after_a_trim(engine: &Engine) {
+    let (dir, mut journal) = (tempfile::tempdir().unwrap(), journal(engine, "fork"));
+    let start = async |name: &str| open(engine, "fork", &dir.path().join(name)).await;
+    let before = start("before").await.unwrap();
+    put(&before, "a", "1").await.unwrap();
+    before.close().await;
+    let backup = journal.read(None).await.unwrap().head.unwrap();
+    let stopped = start("stopped").await.unwrap();
+    put(&stopped, "a", "lost").await.unwrap();
+    stopped.close().await;
+    let running = start("running").await.unwrap();
+    set_head(&mut journal, backup).await;
+    let lost = format!("log/{:020}", 2).."log0".to_owned();
+    journal.delete(lost).await.unwrap();
+    let other = start("other").await.unwrap();
+    for value in ["2", "3", "4"] {
+        put(&other, "b", value).await.unwrap();
+    }
+    for is_trimmed in [false, true] {
+        if is_trimmed {
+            other.defragment().await.unwrap();
+        }
+        let error = start("stopped").await.unwrap_err().to_string();
+        assert!(error.contains("has other writes there"), "{error}");
+    }
+    assert!(running.barrier().await.is_err());
+    assert!(running.failure().unwrap().contains("gone back"));
+    assert_eq!(contents(&running), [("a".into(), "lost".into(), 3)]);
+    running.close().await;
+    other.close().await;
+    // This one saw nothing of what was lost.
+    start("before").await.unwrap().close().await;
+}
+
+async fn a_silent_first_endpoint_stops_no_start(engine: &Engine) {
+    let dir = tempfile::tempdir().unwrap();
+    let [silent, closed] = [(); 2].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+    let [first, second] = [&silent, &closed].map(|it| it.local_addr().unwrap().to_string());
+    let mut options = options(engine, "large", dir.path());
+    let real = options.engine.endpoints.clone();
+    let is_postgres = matches!(engine, Engine::Postgres(_));
+    options.lease = Duration::from_secs(3);
+    options.engine.endpoints = if is_postgres {
+        real.replace('@', &format!("@{first},"))
+    } else {
+        format!("http://{first},{real}")
+    };
+    let store = sluice_replica::open(options.clone(), StoreOptions::default()).await;
+    let store = store.unwrap();
+    assert_eq!(contents(&store).len(), 2, "it has loaded the checkpoint");
+    store.close().await;
+
+    drop((silent, closed));
+    options.engine.endpoints = if is_postgres {
+        format!("postgres://u:hunter2@{first},{second}/db")
+    } else {
+        format!("http://u:hunter2@{first},http://{second}")
+    };
+    let error = Journal::new(&options.engine, LIMIT).read(None).await;
+    let error = error.unwrap_err().to_string();
+    assert!(error.contains(&first) && error.contains(&second), "{error}");
+    assert!(!error.contains("hunter2"), "{error}");
+}
+
+async fn a_removed_store_leaves_nothing_and_is_not_created_again(engine: &Engine) {
+    let (dir, mut large) = (tempfile::tempdir().unwrap(), journal(engine, "large"));
+    let mut options = options(engine, "large", dir.path());
+    assert!(sluice_replica::remove(&options.engine).await.unwrap());
+    options.must_exist = true;
+    let error = sluice_replica::open(options, StoreOptions::default()).await;
+    assert!(
+        error
+            .unwrap_err()
+            .to_string()
+            .contains("no store named large")
+    );
+    let page = large.read(Some(String::new().."~".to_owned())).await;
+    assert_eq!(page.unwrap(), Page::default());
+    let other = journal(engine, "fork").read(None).await.unwrap();
+    assert!(other.head.is_some(), "other stores stay");
+}
+
 async fn a_damaged_entry_stops_the_start(engine: &Engine) {
     let (dir, mut journal) = (tempfile::tempdir().unwrap(), journal(engine, "damaged"));
     let store = open(engine, "damaged", dir.path()).await.unwrap();
@@ -170,7 +262,8 @@ async fn a_damaged_entry_stops_the_start(engine: &Engine) {
     assert!(error.to_string().contains("entry 1 is missing"), "{error}");
 }
 
-/// Every later version must open these rows: a checkpoint with `a`, and a log entry with `b`.
+/// Every later version must open these rows and their marker: a checkpoint with `a`, and a log entry
+/// with `b`.
 async fn format_1_opens(engine: &Engine) {
     use base64::prelude::{BASE64_STANDARD, Engine as _};
     let mut journal = journal(engine, "fixture");
@@ -183,6 +276,8 @@ async fn format_1_opens(engine: &Engine) {
         }
     }
     let dir = tempfile::tempdir().unwrap();
+    let marker = include_str!("../../../../metastore/replica/fixtures/format-1.replica");
+    std::fs::write(dir.path().join("sluice.replica"), marker).unwrap();
     let store = open(engine, "fixture", dir.path()).await.unwrap();
     put(&store, "c", "3").await.unwrap();
     let expected = [("a", "1", 2), ("b", "2", 3), ("c", "3", 4)];

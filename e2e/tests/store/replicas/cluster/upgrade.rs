@@ -1,0 +1,81 @@
+//! A rolling upgrade from the last release, under traffic that the history checker judges.
+
+use std::path::{Path, PathBuf};
+
+use sluice_e2e::robust::replicas::{Engine, Replica, leader};
+use sluice_e2e::robust::run::{Cast, Run};
+
+use crate::replicas::faults::{FLAGS, advance};
+use crate::replicas::operate::etcdctl;
+use crate::replicas::{get, put};
+
+/// Restarts the other replicas, so that `wanted` wins the election.
+async fn elect(replicas: &mut [Replica], wanted: usize) {
+    while leader(replicas, None).await != wanted {
+        let others = [(wanted + 1) % 3, (wanted + 2) % 3];
+        for n in others {
+            replicas[n].terminate();
+        }
+        leader(replicas, None).await;
+        for n in others {
+            replicas[n].start().await;
+        }
+    }
+}
+
+async fn rolling_upgrade(dir: &Path, engine: &Engine) {
+    let released = std::env::var_os("SLUICE_RELEASED").map(PathBuf::from);
+    let released = released.expect("run this through `make robustness`, or set SLUICE_RELEASED");
+    let mut replicas = [0, 1, 2].map(|n| Replica::new(dir, engine, n, &FLAGS));
+    for replica in &mut replicas {
+        replica.binary = Some(released.clone());
+        replica.start().await;
+    }
+    let urls: Vec<String> = replicas.iter().map(|it| it.url.clone()).collect();
+    let run = Run::start_on(
+        Cast::new(1),
+        &urls.iter().map(String::as_str).collect::<Vec<_>>(),
+    );
+    advance(&replicas[0], 60).await;
+    for n in 0..3 {
+        // A new replica starts with the old one's marker, log and checkpoint.
+        replicas[n].terminate();
+        replicas[n].binary = None;
+        replicas[n]
+            .flags
+            .push("--initial-cluster-state=existing".to_owned());
+        replicas[n].start().await;
+        // Each version leads the other, and loads the other's checkpoints.
+        for wanted in [n, 2] {
+            elect(&mut replicas, wanted).await;
+            run.tape.restarted();
+            advance(&replicas[wanted], 60).await;
+            etcdctl(&urls[wanted], &["defrag"]);
+        }
+    }
+    let counts = run
+        .finish()
+        .await
+        .hold(&format!("a rolling upgrade on {}", engine.name()));
+    assert!(counts.writes > 40, "{counts:?}");
+    put(&urls[0], "key", "value").await;
+    assert_eq!(get(&urls[1], "key").await, "value");
+    for replica in &replicas {
+        sluice_e2e::sluice::without_panic(&replica.process.as_ref().unwrap().log);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the last release; run by `make robustness`"]
+async fn etcd_with_a_rolling_upgrade() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = Engine::etcd(dir.path(), 1, &[]).await;
+    Box::pin(rolling_upgrade(dir.path(), &engine)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL and the last release; run by `make robustness`"]
+async fn postgres_with_a_rolling_upgrade() {
+    let dir = tempfile::tempdir().unwrap();
+    Box::pin(rolling_upgrade(dir.path(), &Engine::postgres().await)).await;
+}

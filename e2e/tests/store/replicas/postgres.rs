@@ -1,0 +1,177 @@
+//! What operators of a PostgreSQL server meet: a missing standby, slow commits, long transactions,
+//! statement limits and outages.
+
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use sluice_e2e::postgres::Postgres;
+use sluice_e2e::process::eventually;
+use sluice_e2e::robust::replicas::{Engine, LIMIT, Replica};
+use sluice_replica::journal::Journal;
+use sluice_replica::{EngineKind, EngineOptions};
+
+use super::{get, put};
+
+fn journal(postgres: &Postgres, store: &str, timeout: Duration) -> Journal {
+    let mut options = EngineOptions::new(EngineKind::Postgres, postgres.url("127.0.0.1"));
+    store.clone_into(&mut options.store);
+    Journal::new(&options, timeout)
+}
+
+fn head(version: u32) -> Bytes {
+    format!("{version:400}").into()
+}
+
+/// Waits until this many sessions, apart from the one that asks, match `condition`.
+async fn sessions(postgres: &Postgres, condition: &str, count: u32) {
+    let query = format!(
+        "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend' AND pid <> pg_backend_pid() AND {condition}"
+    );
+    eventually(condition, LIMIT, || async {
+        let found = postgres.sql(&query);
+        (found == count.to_string()).then_some(()).ok_or(found)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn postgres_statements_stay_bounded() {
+    let mut postgres = Postgres::create();
+    postgres
+        .settings
+        .push("max_prepared_transactions=1".to_owned());
+    postgres.start().await;
+    a_long_transaction_does_not_slow_down_the_head(&postgres).await;
+    a_trim_deletes_in_small_statements(&postgres).await;
+    a_commit_without_its_standby_blocks_little_and_is_never_acknowledged(&postgres).await;
+}
+
+async fn a_long_transaction_does_not_slow_down_the_head(postgres: &Postgres) {
+    let created = journal(postgres, "old", LIMIT)
+        .swap(None, head(0), None)
+        .await;
+    assert!(created.unwrap());
+    // It keeps every version alive, as the snapshot of pg_dump does. These fill 170 pages.
+    postgres.sql("BEGIN; SELECT txid_current(); PREPARE TRANSACTION 'dump'");
+    postgres.sql(
+        "DO 'BEGIN FOR n IN 1..3000 LOOP UPDATE sluice_journal SET value = value; END LOOP; END'",
+    );
+    let pages = async || {
+        // A session reports its counts when it ends.
+        sessions(postgres, "true", 0).await;
+        let query = "SELECT heap_blks_hit + heap_blks_read FROM pg_statio_user_tables";
+        postgres.sql(query).parse::<u32>().unwrap()
+    };
+    let before = pages().await;
+    let [mut leader, mut follower] = [(); 2].map(|()| journal(postgres, "old", LIMIT));
+    for n in 0..100 {
+        assert!(leader.swap(Some(head(n)), head(n + 1), None).await.unwrap());
+        assert_eq!(follower.read(None).await.unwrap().head, Some(head(n + 1)));
+    }
+    drop((leader, follower));
+    let each = (pages().await - before) / 200;
+    assert!((1..40).contains(&each), "{each} pages per statement");
+    postgres.sql("ROLLBACK PREPARED 'dump'");
+}
+
+/// The trigger stands for a `statement_timeout`, without depending on the machine's speed.
+async fn a_trim_deletes_in_small_statements(postgres: &Postgres) {
+    postgres.sql(
+        "INSERT INTO sluice_journal SELECT 'trim', 'log/' || n, repeat('x', CASE WHEN n <= 12 THEN 1048576 ELSE 1 END)::bytea
+            FROM generate_series(1, 3500) n;
+        INSERT INTO sluice_journal VALUES ('trim', 'log0', '');
+        CREATE FUNCTION small() RETURNS trigger LANGUAGE plpgsql AS
+            'BEGIN ASSERT (SELECT count(*) <= 1000 AND coalesce(sum(length(value)), 0) <= 5242880 FROM deleted); RETURN NULL; END';
+        CREATE TRIGGER small AFTER DELETE ON sluice_journal REFERENCING OLD TABLE AS deleted EXECUTE FUNCTION small()",
+    );
+    let log = "log/".to_owned().."log0".to_owned();
+    journal(postgres, "trim", LIMIT).delete(log).await.unwrap();
+    assert_eq!(
+        postgres.sql("SELECT key FROM sluice_journal WHERE store = 'trim'"),
+        "log0"
+    );
+}
+
+async fn a_commit_without_its_standby_blocks_little_and_is_never_acknowledged(postgres: &Postgres) {
+    let mut leader = journal(postgres, "away", LIMIT);
+    assert!(leader.swap(None, head(0), None).await.unwrap());
+    postgres.sql("ALTER SYSTEM SET synchronous_standby_names = 'away'");
+    postgres.sql("SELECT pg_reload_conf()");
+    let writing = tokio::spawn(async move {
+        let mut n = 0;
+        while leader.swap(Some(head(n)), head(n + 1), None).await? {
+            n += 1;
+        }
+        Ok::<_, sluice_replica::ReplicaError>(())
+    });
+    sessions(postgres, "wait_event = 'SyncRep'", 1).await;
+    let server_wide_locks = "SELECT count(*) FROM pg_locks WHERE classid = 'pg_database'::regclass";
+    assert_eq!(
+        postgres.sql(server_wide_locks),
+        "0",
+        "other stores can commit"
+    );
+
+    let visible = journal(postgres, "away", LIMIT)
+        .read(None)
+        .await
+        .unwrap()
+        .head;
+    let mut candidate = journal(postgres, "away", Duration::from_millis(200));
+    for _ in 0..3 {
+        assert!(
+            candidate
+                .swap(visible.clone(), "new".into(), None)
+                .await
+                .is_err()
+        );
+    }
+    sessions(postgres, "wait_event IS DISTINCT FROM 'SyncRep'", 0).await;
+
+    postgres
+        .sql("SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'");
+    let result = tokio::time::timeout(LIMIT / 2, writing).await;
+    let error = result.unwrap().unwrap().unwrap_err().to_string();
+    assert!(error.contains("standby was cancelled"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn postgres_with_slow_commits_takes_writes_and_a_dead_one_gets_few_connections() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut engine = Engine::postgres().await;
+    let mut replica = Replica::new(dir.path(), &engine, 0, &[]);
+    replica.start().await;
+    let Engine::Postgres(postgres) = &mut engine else {
+        unreachable!();
+    };
+    // A deferred trigger runs during the commit.
+    postgres.sql(
+        "CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(1.2); RETURN NULL; END';
+        CREATE CONSTRAINT TRIGGER slow AFTER UPDATE ON sluice_journal INITIALLY DEFERRED
+            FOR EACH ROW WHEN (new.key = 'head') EXECUTE FUNCTION slow()",
+    );
+    for value in ["1", "2", "3"] {
+        put(&replica.url, "key", value).await;
+    }
+    assert_eq!(get(&replica.url, "key").await, "3");
+    let log = replica.process.as_ref().unwrap().log_tail(100);
+    for warning in ["a third of the leader lease", "does not use TLS"] {
+        assert!(log.contains(warning), "{log}");
+    }
+
+    postgres.crash();
+    let listener = tokio::net::TcpListener::bind(("127.0.0.1", postgres.port)).await;
+    let (listener, mut attempts) = (listener.unwrap(), Vec::new());
+    while attempts.len() < 28 {
+        drop(
+            tokio::time::timeout(LIMIT, listener.accept())
+                .await
+                .unwrap(),
+        );
+        attempts.push(Instant::now());
+    }
+    // A busy machine can only lengthen this.
+    assert!(attempts[27] - attempts[19] > Duration::from_secs(1));
+}
