@@ -83,7 +83,10 @@ const CRATES: &[(&str, &str)] = &[
         "config ratelimit metastore metastore-client migrate replica core objects kube proxy cache policy observe apiserver",
     ),
     ("e2e", "config ratelimit metastore replica"),
-    ("e2e/fuzz", "config ratelimit metastore gateway"),
+    (
+        "e2e/fuzz",
+        "config ratelimit metastore replica objects kube cache gateway",
+    ),
 ];
 
 #[test]

@@ -14,6 +14,7 @@
 )]
 
 mod bodies;
+mod cache_codecs;
 mod config;
 mod corpus;
 mod dice;
@@ -29,12 +30,13 @@ mod object;
 mod protobuf;
 mod recovery;
 mod replay;
+mod replica_format;
 mod request;
 mod rules;
 mod snapshot;
 
 /// How many tests share the seconds.
-const TARGETS: u32 = 14;
+const TARGETS: u32 = 16;
 
 #[test]
 fn request() {
@@ -104,4 +106,14 @@ fn etcd() {
 #[test]
 fn snapshot() {
     harness::run(snapshot::target);
+}
+
+#[test]
+fn cache_codecs() {
+    harness::run(cache_codecs::target);
+}
+
+#[test]
+fn replica_format() {
+    harness::run(replica_format::target);
 }
