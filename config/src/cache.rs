@@ -32,7 +32,7 @@ pub struct CachePolicySpec {
     pub cluster: Located<String>,
     /// Each is `plural` or `plural.group`.
     pub resources: Located<Vec<Located<String>>>,
-    /// For objects, recent events and compressed lists together.
+    /// For everything that the cache holds or keeps alive.
     #[serde(default = "default_memory_limit")]
     pub memory_limit: Located<ByteSize>,
     /// How long reads are served while no apiserver is reachable.
@@ -43,12 +43,19 @@ pub struct CachePolicySpec {
     /// Large lists of these resources that may be forwarded at once.
     #[serde(default = "default_max_forwarded_lists")]
     pub max_forwarded_lists: Count,
+    /// A consistent read with a smaller result is forwarded unless the apiservers are under load.
+    #[serde(default = "default_forward_below")]
+    pub forward_below: ByteSize,
     /// The apiservers' `--etcd-prefix`, if they store in this process's metastore.
     pub metastore_prefix: Option<Located<String>>,
 }
 
 fn default_memory_limit() -> Located<ByteSize> {
     Located::unwritten(ByteSize::from_mib(1024))
+}
+
+fn default_forward_below() -> ByteSize {
+    ByteSize::from_mib(1)
 }
 
 fn default_verify_every() -> Located<TimeSpan> {

@@ -6,6 +6,7 @@ metadata: { name: common }
 spec:
   cluster: main
   verifyEvery: 1m
+  forwardBelow: 0B    # the suites' lists are all small
   resources:
   - configmaps
   - endpoints

@@ -35,6 +35,18 @@ const RENEWALS_PER_SECOND: usize = 100;
 /// The longest that a feed takes to notice a silent apiserver, with default ping settings.
 const OUTAGE_NOTICED_WITHIN: Duration = Duration::from_secs(30);
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Decision {
+    Allowed,
+    Denied,
+    /// No apiserver answered the review, so the caller may well have the right.
+    Failed,
+}
+
+pub(crate) fn is_anonymous(user: &UserInfo) -> bool {
+    user.name == ANONYMOUS || user.is_member(UNAUTHENTICATED)
+}
+
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Question {
     user: Arc<UserInfo>,
@@ -51,7 +63,6 @@ impl Question {
         headers: &HeaderMap,
         mode: IdentityMode,
     ) -> Option<Self> {
-        let is_anonymous = user.name == ANONYMOUS || user.is_member(UNAUTHENTICATED);
         let is_decided_upstream = mode == IdentityMode::PassThrough
             && (!headers.contains_key(AUTHORIZATION)
                 || headers.keys().any(|it| begins(it.as_str(), "impersonate-")));
@@ -64,7 +75,7 @@ impl Question {
             info.field_selector(),
             info.label_selector(),
         ];
-        (!is_anonymous && !is_decided_upstream).then(|| Question {
+        (!is_anonymous(user) && !is_decided_upstream).then(|| Question {
             user: Arc::clone(user),
             verb: info.verb(),
             attributes: attributes.map(Box::from),
@@ -101,7 +112,7 @@ struct Results {
     /// When the review began that last allowed it. A later no clears it.
     allowed: Option<Instant>,
     /// When a review last denied it or failed.
-    refused: Option<Instant>,
+    refused: Option<(Instant, Decision)>,
 }
 
 #[derive(Default)]
@@ -112,12 +123,14 @@ struct Entry {
 }
 
 impl Entry {
-    fn current(&self, now: Instant) -> Option<bool> {
+    fn current(&self, now: Instant) -> Option<Decision> {
         let Results { allowed, refused } = *self.results.lock();
         if allowed.is_some_and(|at| now < at + ALLOWED_FOR) {
-            return Some(true);
+            return Some(Decision::Allowed);
         }
-        refused.filter(|at| now < *at + DENIED_FOR).map(|_| false)
+        refused
+            .filter(|(at, _)| now < *at + DENIED_FOR)
+            .map(|(_, it)| it)
     }
 }
 
@@ -141,7 +154,7 @@ impl Access {
         }
     }
 
-    pub(crate) async fn allows(&self, cluster: &Cluster, question: &Arc<Question>) -> bool {
+    pub(crate) async fn decide(&self, cluster: &Cluster, question: &Arc<Question>) -> Decision {
         let entry = match self.entries.get(question).await {
             Some(entry) => entry,
             None => {
@@ -152,14 +165,14 @@ impl Access {
                 .await
             }
         };
-        if let Some(is_allowed) = entry.current(clock::now()) {
-            return is_allowed;
+        if let Some(decision) = entry.current(clock::now()) {
+            return decision;
         }
         let _reviewing = entry.reviewing.lock().await;
         if entry.current(clock::now()).is_none() {
             Box::pin(self.review(cluster, question, &entry)).await;
         }
-        entry.current(clock::now()) == Some(true)
+        entry.current(clock::now()).unwrap_or(Decision::Failed)
     }
 
     /// Whether a yes was valid when the apiservers stopped answering.
@@ -221,6 +234,10 @@ impl Access {
             let mut last_answered = self.last_answered.lock();
             *last_answered = last_answered.max(Some(began));
         }
-        results.refused = (allowed != Some(true)).then(clock::now);
+        results.refused = match allowed {
+            Some(true) => None,
+            Some(false) => Some((clock::now(), Decision::Denied)),
+            None => Some((clock::now(), Decision::Failed)),
+        };
     }
 }

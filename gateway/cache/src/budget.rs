@@ -1,27 +1,38 @@
 //! Divides one cluster's memory limit among its feeds.
 //!
-//! Objects may take three quarters of the limit and events a fifth. Compressed lists use whatever
-//! is free, and are dropped first.
+//! Objects may take three quarters of the limit, and pages being read an eighth. Events take up to
+//! a fifth from the rest, and what slow responses keep alive comes after them; each of these two is
+//! sure of a twentieth. Compressed lists use whatever is free, and are dropped first.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-#[derive(Clone, Copy)]
+/// A page must have room for the largest object, which is about 3 MiB as JSON.
+const PAGE_BYTES: RangeInclusive<u64> = (4 << 20)..=(32 << 20);
+
+#[derive(Clone, Copy, Debug)]
 pub(crate) enum Use {
     /// Objects of a list that is not complete yet.
     Loading,
     Objects,
     Events,
     Compressed,
+    /// Upstream list pages that are being read.
+    Pages,
+    /// What has left the cache, and is still held by a response or a view.
+    Retained,
 }
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 pub(crate) struct Budget {
     limit: AtomicU64,
     loading: AtomicU64,
     objects: AtomicU64,
     events: AtomicU64,
     compressed: AtomicU64,
+    pages: AtomicU64,
+    retained: AtomicU64,
     rings: AtomicU64,
 }
 
@@ -34,26 +45,55 @@ impl Budget {
         self.limit.load(Relaxed)
     }
 
-    pub(crate) fn objects_fit(&self) -> bool {
-        self.objects.load(Relaxed) + self.loading.load(Relaxed) <= self.limit() / 4 * 3
+    /// By how much the objects exceed their share. A feed that is loading passes the bytes that it
+    /// is about to add; one that is serving passes `None`, and need not give way to any load.
+    pub(crate) fn object_excess(&self, to_load: Option<u64>) -> u64 {
+        let loading = to_load.map_or(0, |it| it + self.loading.load(Relaxed));
+        (self.objects.load(Relaxed) + loading).saturating_sub(self.limit() / 4 * 3)
     }
 
-    /// A feed that is loading must not push out those that are serving.
-    pub(crate) fn loaded_objects_fit(&self) -> bool {
-        self.objects.load(Relaxed) <= self.limit() / 4 * 3
+    /// The size of the largest page, and the share of all pages together.
+    pub(crate) fn page_limits(&self) -> (u64, u64) {
+        let limit = self.limit();
+        let page = (limit / 32).clamp(*PAGE_BYTES.start(), *PAGE_BYTES.end());
+        (page, limit / 8)
+    }
+
+    /// What events and retained objects may each take, however full the cache is.
+    pub(crate) fn reserve(&self) -> u64 {
+        self.limit() / 20
     }
 
     /// Whether a ring of this size must shrink. It may exceed an equal share while others use less.
     pub(crate) fn ring_is_too_large(&self, bytes: u64) -> bool {
-        let for_events = self.limit() / 5;
+        let left = self.left_after(&[&self.objects, &self.loading, &self.pages]);
+        let for_events = (self.limit() / 5).min(left.saturating_sub(self.reserve()));
+        let for_events = for_events.max(self.reserve());
         self.events.load(Relaxed) > for_events
             && bytes > for_events / self.rings.load(Relaxed).max(1)
     }
 
+    pub(crate) fn retains_too_much(&self) -> bool {
+        let left = self.left_after(&[&self.objects, &self.loading, &self.pages, &self.events]);
+        self.retained.load(Relaxed) > left.max(self.reserve())
+    }
+
     pub(crate) fn has_free(&self, bytes: u64) -> bool {
-        let used = [&self.loading, &self.objects, &self.events, &self.compressed]
-            .map(|it| it.load(Relaxed));
-        used.iter().sum::<u64>() + bytes <= self.limit()
+        let (pages, retained, compressed) = (&self.pages, &self.retained, &self.compressed);
+        let all = [
+            &self.objects,
+            &self.loading,
+            &self.events,
+            pages,
+            retained,
+            compressed,
+        ];
+        self.left_after(&all) > bytes
+    }
+
+    fn left_after(&self, uses: &[&AtomicU64]) -> u64 {
+        let used = uses.iter().map(|it| it.load(Relaxed));
+        self.limit().saturating_sub(used.sum())
     }
 
     pub(crate) fn charge(self: &Arc<Self>, purpose: Use) -> Charge {
@@ -69,6 +109,7 @@ impl Budget {
 }
 
 /// Bytes that count against the budget until this is dropped.
+#[derive(Debug)]
 pub(crate) struct Charge {
     budget: Arc<Budget>,
     purpose: Use,
@@ -101,6 +142,8 @@ impl Charge {
             Use::Objects => &self.budget.objects,
             Use::Events => &self.budget.events,
             Use::Compressed => &self.budget.compressed,
+            Use::Pages => &self.budget.pages,
+            Use::Retained => &self.budget.retained,
         }
     }
 }

@@ -8,14 +8,17 @@ use parking_lot::Mutex;
 use sluice_core::runtime::clock;
 use sluice_proxy::upstream::Cluster;
 use tokio::runtime::Handle;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::access::Access;
+use crate::aggregation::{Aggregation, Origin, is_built_in};
 use crate::barrier::Metastore;
-use crate::budget::Budget;
+use crate::budget::{Budget, Charge, Use};
 use crate::codec::Encoding;
+use crate::contents::Responses;
 use crate::feed::{Feed, FeedKey, Phase};
+use crate::serve::Pressure;
 use crate::settings::{CachedResource, Settings};
 use crate::status::{FeedStatus, ReadCounts, RequestCount};
 use crate::view::View;
@@ -23,8 +26,8 @@ use crate::view::View;
 /// More than the resources of a large cluster in both encodings.
 const FEEDS_MAX: usize = 1024;
 
-/// A feed outside the policy stops after this long without a view.
-const UNVIEWED_MAX: Duration = Duration::from_secs(3600);
+/// At most so many pages of built-in resources are read at once, and as many of others.
+const PAGES_MAX: u32 = 4;
 
 /// What all feeds of a cluster use.
 pub(crate) struct Shared {
@@ -37,6 +40,44 @@ pub(crate) struct Shared {
     /// Feeds run here, so that decoding does not delay a client's connection.
     pub(crate) runtime: Handle,
     pub(crate) stop: CancellationToken,
+    pub(crate) responses: Responses,
+    /// Each has half of the memory for pages, in equal parts. They are apart because a conversion
+    /// webhook that hangs keeps a custom resource's permit for a minute.
+    built_in_pages: Semaphore,
+    custom_pages: Semaphore,
+    cache: Weak<Cache>,
+}
+
+/// The memory for one upstream page.
+pub(crate) struct PageRoom<'a> {
+    pub(crate) bytes: usize,
+    _held: (Option<SemaphorePermit<'a>>, Charge),
+}
+
+impl Shared {
+    pub(crate) async fn reserve_page(&self, group: &str) -> PageRoom<'_> {
+        let (bytes, share) = self.budget.page_limits();
+        let (pages, share) = match is_built_in(group) {
+            true => (&self.built_in_pages, share / 2),
+            false => (&self.custom_pages, share / 2),
+        };
+        let permits = (bytes * u64::from(PAGES_MAX)).div_ceil(share.max(1));
+        let permits = u32::try_from(permits).map_or(PAGES_MAX, |it| it.min(PAGES_MAX));
+        let permit = pages.acquire_many(permits).await.ok();
+        let mut charge = self.budget.charge(Use::Pages);
+        charge.add(bytes.min(share));
+        PageRoom {
+            bytes: usize::try_from(bytes).unwrap_or(usize::MAX),
+            _held: (permit, charge),
+        }
+    }
+
+    /// Whether the objects fit, after stopping feeds that are needed less than `feed`.
+    /// `to_load` is as for [`Budget::object_excess`].
+    pub(crate) fn make_room(&self, feed: &Feed, to_load: Option<u64>) -> bool {
+        self.budget.object_excess(to_load) == 0
+            || (self.cache.upgrade()).is_some_and(|it| it.evict_for(feed, to_load))
+    }
 }
 
 /// The watch cache of one cluster. Its feeds stop when it is dropped.
@@ -45,6 +86,8 @@ pub struct Cache {
     pub(crate) access: Access,
     /// Permits for large lists that are forwarded.
     pub(crate) forwarded_lists: ArcSwap<Semaphore>,
+    pub(crate) aggregation: Arc<Aggregation>,
+    pub(crate) pressure: Arc<Pressure>,
     resources: ArcSwap<Vec<(CachedResource, Arc<ReadCounts>)>>,
     /// Copied on change, so that requests take no lock.
     feeds: ArcSwap<Vec<Arc<Feed>>>,
@@ -59,7 +102,9 @@ impl Cache {
         let (settings, stop) = (Settings::default(), CancellationToken::new());
         let budget = Arc::new(Budget::default());
         budget.set_limit(settings.memory_limit);
-        let cache = Arc::new(Cache {
+        let cache = Arc::new_cyclic(|cache| Cache {
+            aggregation: Aggregation::new(),
+            pressure: Arc::default(),
             access: Access::new(),
             forwarded_lists: ArcSwap::from_pointee(Semaphore::new(settings.max_forwarded_lists)),
             resources: ArcSwap::default(),
@@ -69,6 +114,10 @@ impl Cache {
             shared: Arc::new(Shared {
                 cluster,
                 settings: ArcSwap::from_pointee(settings),
+                responses: Responses::new(&budget),
+                built_in_pages: Semaphore::new(PAGES_MAX as usize),
+                custom_pages: Semaphore::new(PAGES_MAX as usize),
+                cache: Weak::clone(cache),
                 budget,
                 metastore,
                 verifying: tokio::sync::Mutex::default(),
@@ -77,6 +126,13 @@ impl Cache {
             }),
         });
         tokio::spawn(maintain(Arc::downgrade(&cache)));
+        let shared = Arc::clone(&cache.shared);
+        tokio::spawn(async move {
+            shared
+                .stop
+                .run_until_cancelled(shared.responses.run())
+                .await
+        });
         cache
     }
 
@@ -115,11 +171,10 @@ impl Cache {
                 };
                 self.start_feed(key, true)
             })?;
-        *feed.viewed.lock() = Some(clock::now());
+        feed.usage.note_view(clock::now());
         let link = feed.link.borrow().clone();
         let (contents, barrier) = link.data?;
-        (link.phase == Phase::Ready && barrier.lagging_since().is_none())
-            .then(|| View::of(contents))?
+        (link.phase == Phase::Ready && !barrier.is_behind()).then(|| View::of(contents))?
     }
 
     /// Whether it would serve reads now if no apiserver were ready.
@@ -188,21 +243,60 @@ impl Cache {
             return None;
         }
         let feed = Feed::spawn(key, &self.shared);
-        *feed.viewed.lock() = is_viewed.then(clock::now);
+        if is_viewed {
+            feed.usage.note_view(clock::now());
+        }
         feeds.push(Arc::clone(&feed));
         self.feeds.store(Arc::new(feeds));
         Some(feed)
     }
 
+    /// Stops no feed unless that frees enough.
+    fn evict_for(&self, feed: &Feed, to_load: Option<u64>) -> bool {
+        let _changing = self.changing_feeds.lock();
+        let (feeds, now, budget) = (self.feeds.load(), clock::now(), &self.shared.budget);
+        let demand = feed.demand(now);
+        let lesser = feeds.iter().filter_map(|other| {
+            let rank = (other.demand(now), other.usage.last_read());
+            let bytes = other.contents()?.sizes().held_bytes;
+            (rank.0 < demand && other.key != feed.key).then_some((rank, bytes, other))
+        });
+        let mut lesser: Vec<_> = lesser.collect();
+        if lesser.iter().map(|(_, bytes, _)| bytes).sum::<u64>() < budget.object_excess(to_load) {
+            return false;
+        }
+        lesser.sort_by_key(|(rank, ..)| *rank);
+        for (_, _, other) in lesser {
+            if budget.object_excess(to_load) == 0 {
+                break;
+            }
+            tracing::info!(
+                cluster = self.shared.cluster.name(),
+                resource = other.key.name(),
+                "stopped caching it, to make room for {}",
+                feed.key.name()
+            );
+            other.shut_down();
+        }
+        true
+    }
+
     fn remove_unused_feeds(&self) {
         let _changing = self.changing_feeds.lock();
-        let mut feeds = Vec::clone(&self.feeds.load());
+        let (mut feeds, now) = (Vec::clone(&self.feeds.load()), clock::now());
+        let stale_for = self.shared.settings.load().stale_for;
         feeds.retain(|feed| {
-            let is_viewed = feed
-                .viewed
-                .lock()
-                .is_some_and(|it| it.elapsed() < UNVIEWED_MAX);
-            if !is_viewed && self.counts(&feed.key.group, &feed.key.resource).is_none() {
+            let (key, link) = (&feed.key, feed.link.borrow().clone());
+            let origin = self.aggregation.origin(&key.group, &key.version);
+            let watched = feed.contents().filter(|it| it.sizes().watchers > 0);
+            let is_served = origin != Origin::Aggregated
+                && self.counts(&key.group, &key.resource).is_some()
+                && (feed.usage.is_requested(now) || link.serves_stale(stale_for));
+            // An extension server has taken the resource over.
+            if let Some(contents) = watched.filter(|_| origin == Origin::Aggregated) {
+                contents.mark_wrong();
+                feed.stop.cancel();
+            } else if !is_served && !feed.usage.is_viewed(now) {
                 feed.stop.cancel();
             }
             !feed.stop.is_cancelled()

@@ -6,10 +6,12 @@
 //!   request -> read -> access -> barrier ----> serve        anything else is forwarded
 //! ```
 //! There is one feed per resource, version and encoding. Objects are kept as the apiserver sent
-//! them and are never converted. The cache creates no error response of the API: whatever it
-//! cannot answer exactly, the caller forwards.
+//! them and are never converted. Whatever the cache cannot answer exactly, the caller
+//! forwards. The only API error that it creates is the 410 that makes a watch's client list again.
 
+mod accept;
 mod access;
+mod aggregation;
 mod barrier;
 mod budget;
 mod cache;

@@ -1,15 +1,16 @@
 //! One version of one object: its raw bytes, and what selectors need to know of it.
 
 use std::hash::BuildHasher as _;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use sluice_objects::raw::Item;
 
+use crate::budget::{Budget, Charge, Use};
 use crate::codec::Malformed;
 
 /// The struct, its allocations' rounding and its entry in the tree.
-const OVERHEAD_BYTES: usize = 224;
+const OVERHEAD_BYTES: usize = 240;
 
 /// An object in the cache.
 #[derive(Debug)]
@@ -29,6 +30,8 @@ pub struct Object {
     labels: Box<str>,
     /// The values of the kind's selectable fields, separated by NUL.
     fields: Box<str>,
+    /// Set when it leaves the cache while something else still holds it.
+    retained: OnceLock<Box<Charge>>,
 }
 
 impl Object {
@@ -55,6 +58,7 @@ impl Object {
             revision: parse_revision(found.resource_version)?,
             labels: labels.into(),
             fields: fields.collect::<Vec<_>>().join("\0").into(),
+            retained: OnceLock::new(),
         }))
     }
 
@@ -97,6 +101,15 @@ impl Object {
     /// The value of the kind's selectable field with this index.
     pub(crate) fn field(&self, index: usize) -> &str {
         self.fields.split('\0').nth(index).unwrap_or_default()
+    }
+
+    /// Counts it against the budget until its last holder drops it.
+    pub(crate) fn charge_as_retained(&self, budget: &Arc<Budget>) {
+        self.retained.get_or_init(|| {
+            let mut charge = budget.charge(Use::Retained);
+            charge.add(self.held_bytes());
+            Box::new(charge)
+        });
     }
 
     /// An estimate of the memory that it takes.

@@ -9,9 +9,11 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use http::HeaderMap;
 use http::header::{ACCEPT, ACCEPT_ENCODING};
+use jiff::SignedDuration;
 use serde::{Deserialize, Serialize};
 use sluice_core::request::{RequestInfo, Verb};
 
+use crate::accept::negotiate;
 use crate::codec::Encoding;
 use crate::object::parse_revision;
 use crate::status::Miss;
@@ -68,7 +70,8 @@ pub(crate) struct Read<'a> {
 
 impl<'a> Read<'a> {
     pub(crate) fn parse(info: &'a RequestInfo, headers: &HeaderMap) -> Result<Self, Miss> {
-        let (encoding, falls_back_to_json) = negotiate(headers).ok_or(Miss::Format)?;
+        let accept = headers.get(ACCEPT).map_or(Some(""), |it| it.to_str().ok());
+        let (encoding, falls_back_to_json) = accept.and_then(negotiate).ok_or(Miss::Format)?;
         let namespace = match (info.group(), info.resource()) {
             ("", "namespaces") => "",
             _ => info.namespace(),
@@ -89,20 +92,12 @@ impl<'a> Read<'a> {
     }
 }
 
-fn negotiate(headers: &HeaderMap) -> Option<(Encoding, bool)> {
-    let accept = headers
-        .get(ACCEPT)
-        .map_or(Some(""), |it| it.to_str().ok())?;
-    let mut clauses = accept.split(',').map(str::trim);
-    match (clauses.next()?, clauses.next()) {
-        _ if accept.contains("q=") => None,
-        ("application/json", _) | ("" | "*/*", None) => Some((Encoding::Json, false)),
-        (sluice_objects::protobuf::MEDIA_TYPE, second) => {
-            let is_json = matches!(second, Some("application/json" | "*/*"));
-            Some((Encoding::Protobuf, is_json && clauses.next().is_none()))
-        }
-        _ => None,
-    }
+/// How long the client waits for a response.
+pub(crate) fn client_timeout(info: &RequestInfo) -> Option<Duration> {
+    let text = info.has_timeout().then(|| info.query_value("timeout"))??;
+    let timeout = Duration::try_from(text.parse::<SignedDuration>().ok()?).ok()?;
+    // Zero means none, and a day is as good as none.
+    (!timeout.is_zero() && timeout.as_secs() < 86_400).then_some(timeout)
 }
 
 /// Excludes the deprecated `/watch/` paths, trailing slashes and extra segments.
@@ -296,6 +291,25 @@ mod tests {
         ] {
             let found = parse(&format!("/api/v1/pods?{query}"), "*/*");
             assert_eq!(found, Ok((expected, Encoding::Json)), "{query}");
+        }
+    }
+
+    #[test]
+    fn the_clients_timeout_is_read_as_client_go_writes_it() {
+        for (text, millis) in [
+            ("1m2.5s", Some(62_500)),
+            ("500ms", Some(500)),
+            ("0s", None),
+            ("-1s", None),
+            ("x", None),
+        ] {
+            let uri = format!("/api/v1/pods?timeout={text}").parse().unwrap();
+            let info = RequestInfo::parse(&Method::GET, &uri, &HeaderMap::new()).unwrap();
+            assert_eq!(
+                client_timeout(&info),
+                millis.map(Duration::from_millis),
+                "{text}"
+            );
         }
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 pub struct Settings {
     /// The resources whose reads are served.
     pub resources: Vec<CachedResource>,
-    /// Bytes for objects, events and compressed lists together.
+    /// Bytes for everything that the cache holds or keeps alive.
     pub memory_limit: u64,
     /// How long reads are served while no apiserver is reachable.
     pub stale_for: Option<Duration>,
@@ -16,6 +16,8 @@ pub struct Settings {
     pub verify_every: Duration,
     /// Large lists of cached resources that may be forwarded at once.
     pub max_forwarded_lists: usize,
+    /// A consistent read with a smaller result is forwarded unless the apiservers are under load.
+    pub forward_below: u64,
     /// The apiservers' key prefix, if they store in this process's metastore.
     pub metastore_prefix: Option<String>,
 }
@@ -28,6 +30,7 @@ impl Default for Settings {
             stale_for: None,
             verify_every: Duration::from_secs(600),
             max_forwarded_lists: 8,
+            forward_below: 1 << 20,
             metastore_prefix: None,
         }
     }

@@ -19,6 +19,10 @@ pub(crate) enum Miss {
     Barrier,
     History,
     NotFound,
+    Aggregated,
+    Small,
+    /// The caller's rights are unknown. It is reported as [`Miss::Access`].
+    Unreviewed,
 }
 
 /// How a read of a cached resource ended.
@@ -31,7 +35,7 @@ pub(crate) enum ReadResult {
 }
 
 /// Metric label values and audit annotations, in the order of [`ReadResult::index`].
-const NAMES: [&str; 15] = [
+const NAMES: [&str; 17] = [
     "hit",
     "stale",
     "rejected",
@@ -47,6 +51,8 @@ const NAMES: [&str; 15] = [
     "barrier",
     "history",
     "not_found",
+    "aggregated",
+    "small",
 ];
 
 impl ReadResult {
@@ -55,6 +61,7 @@ impl ReadResult {
             ReadResult::Hit => 0,
             ReadResult::Stale => 1,
             ReadResult::Rejected => 2,
+            ReadResult::Forwarded(Miss::Unreviewed) => 3 + Miss::Access as usize,
             ReadResult::Forwarded(miss) => 3 + miss as usize,
         }
     }
@@ -118,6 +125,9 @@ pub struct FeedStatus {
     /// Why it is not ready.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
+    /// The apiserver that it is watching.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub endpoint: Option<String>,
     /// The number of objects.
     pub objects: u64,
     /// Their encoded size.

@@ -359,6 +359,7 @@ components:
         encoding: { enum: [json, protobuf] }
         state: { enum: [ready, loading, reconnecting, lagging, tooLarge, unavailable] }
         error: *string
+        endpoint: *string
         objects: *integer
         objectBytes: *integer
         heldBytes: *integer

@@ -171,6 +171,7 @@ fn roles(rules: &RuleSet, cluster: &UpstreamCluster, spec: &ClusterSpec) -> Vec<
     if let Some(cache) = caches.find(|it| it.spec.cluster.as_str() == name) {
         let resources = cache.spec.resources.iter();
         roles.push(Role::cache(resources.map(|it| it.as_str())));
+        roles.push(Role::api_services());
     }
     let objects = rules.guards.iter();
     let objects = objects.filter(|it| ["*", name].contains(&it.spec.cluster.as_str()));

@@ -109,6 +109,23 @@ impl Role {
         Role::new("sluice-cache", "the watch cache", rules.collect())
     }
 
+    /// Without it the cache still serves the built-in groups.
+    pub(crate) fn api_services() -> Self {
+        let rules = vec![rule(
+            &["list", "watch"],
+            "apiregistration.k8s.io",
+            "apiservices",
+        )];
+        Role {
+            is_required: false,
+            ..Role::new(
+                "sluice-cache-apiservices",
+                "caching custom resources",
+                rules,
+            )
+        }
+    }
+
     pub(crate) fn guards(cover_all_resources: bool) -> Self {
         let rules = vec![rule(&["get", "list", "watch"], "*", "*")];
         Role {

@@ -1,7 +1,7 @@
 //! Proves that a feed has every write that was acknowledged before a request arrived.
 //!
-//! The same proof runs in the background. It finds a feed that has stalled, and keeps the revision
-//! of a quiet one recent enough to resume at an apiserver that has just restarted.
+//! The same proof runs in the background while the feed is in use. It finds a feed whose apiserver
+//! is stuck, and keeps the revision of a quiet one recent enough to resume after a restart.
 
 mod metastore;
 mod probe;
@@ -28,19 +28,47 @@ pub use metastore::{Metastore, PrefixChanges};
 /// After this long without proof, a read is forwarded. An apiserver waits as long for etcd.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The background check waits longer, because its failure sends all reads to the apiservers.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// After so many failures in a row, all apiservers are probably alike, as when none has a watch
+/// cache. Checks then keep their interval, and the feed moves only after one in sixteen.
+const PROMPT_CHECKS_MAX: u32 = 3;
+const LATER_MOVE_EVERY: u32 = 16;
+
 /// The interval of the background check, and its interval after a first failure.
 const CHECK_EVERY: Duration = Duration::from_secs(20);
 const RECHECK_AFTER: Duration = Duration::from_secs(2);
+
+/// Why the last check failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum LagCause {
+    #[error(
+        "it does not reach the cluster's current revision; the apiserver's own cache may be stuck"
+    )]
+    Behind,
+    #[error("the apiservers refuse to list it")]
+    Refused,
+    /// No apiserver knows better than the cache, so forwarding would only add to their load.
+    #[error(
+        "no apiserver reports the current revision; reads that need no fresh data are still served"
+    )]
+    Unanswered,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Lag {
+    pub(crate) since: Instant,
+    pub(crate) cause: LagCause,
+}
 
 pub(crate) struct Barrier {
     shared: Arc<Shared>,
     prober: Prober,
     location: ArcSwapOption<Location>,
     check_requested: Notify,
-    /// The last check found no proof, so requests do not wait for one.
-    is_failing: AtomicBool,
-    /// Since when the feed is known to lack events.
-    lagging_since: Mutex<Option<Instant>>,
+    /// Set while checks fail. Requests then do not wait for a proof.
+    lag: Mutex<Option<Lag>>,
     is_stalled: AtomicBool,
 }
 
@@ -51,8 +79,7 @@ impl Barrier {
             prober: Prober::default(),
             location: ArcSwapOption::empty(),
             check_requested: Notify::new(),
-            is_failing: AtomicBool::new(false),
-            lagging_since: Mutex::default(),
+            lag: Mutex::default(),
             is_stalled: AtomicBool::new(false),
         }
     }
@@ -68,11 +95,17 @@ impl Barrier {
         self.location().is_some()
     }
 
-    pub(crate) fn lagging_since(&self) -> Option<Instant> {
-        *self.lagging_since.lock()
+    pub(crate) fn lag(&self) -> Option<Lag> {
+        *self.lag.lock()
     }
 
-    /// Whether the feed should reconnect, because it made no progress while events were due.
+    /// Whether an apiserver may have newer objects than the cache.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.lag()
+            .is_some_and(|it| it.cause != LagCause::Unanswered)
+    }
+
+    /// Whether the feed should leave its apiserver, because a check failed there.
     pub(crate) fn take_stall(&self) -> bool {
         self.is_stalled.swap(false, Ordering::Relaxed)
     }
@@ -97,7 +130,7 @@ impl Barrier {
         if let Some(passed) = self.pass_locally(contents, PROOF_TIMEOUT).await {
             return passed;
         }
-        if self.is_failing.load(Ordering::Relaxed) {
+        if self.lag().is_some() {
             return false;
         }
         let Some(revision) = self.prober.current_revision().await else {
@@ -134,10 +167,13 @@ impl Barrier {
 
     async fn check_periodically(&self, feed: &Feed, contents: &Contents) -> Malformed {
         let (mut due, mut seen, mut warned) = (clock::now() + CHECK_EVERY, None, false);
-        let mut failures = 0;
+        let (mut failures, mut is_requested) = (0, false);
         loop {
             let requested = timeout(Duration::from_millis(250), self.check_requested.notified());
-            let is_requested = requested.await.is_ok();
+            is_requested |= requested.await.is_ok() && failures < PROMPT_CHECKS_MAX;
+            if !feed.usage.is_in_use(clock::now()) {
+                continue;
+            }
             // An apiserver that has just started has no history from before. And the first object of
             // a resource makes it possible to confirm its place in the metastore.
             let root = self.shared.settings.load().metastore_prefix.clone();
@@ -146,8 +182,10 @@ impl Barrier {
             if !feed.is_ready() || (!is_requested && now == seen && clock::now() < due) {
                 continue;
             }
-            seen = now;
-            let passed = self.check(feed, contents, &mut warned).await;
+            (seen, is_requested) = (now, false);
+            let passed = self
+                .check(feed, contents, may_move(failures), &mut warned)
+                .await;
             failures = if passed { 0 } else { failures + 1 };
             let pause = if passed {
                 CHECK_EVERY
@@ -158,35 +196,59 @@ impl Barrier {
         }
     }
 
-    async fn check(&self, feed: &Feed, contents: &Contents, warned: &mut bool) -> bool {
+    async fn check(
+        &self,
+        feed: &Feed,
+        contents: &Contents,
+        may_move: bool,
+        warned: &mut bool,
+    ) -> bool {
         let (began, cached) = (clock::now(), contents.revision());
         let store_before = self.shared.metastore.get().map(|it| it.revision());
-        let Some(revision) = self.prober.current_revision().await else {
+        let own = feed.endpoint();
+        let cause = match self.prober.current_revision().await {
+            Some(revision) => {
+                self.confirm_metastore(feed, contents, (store_before, revision), warned);
+                self.skip_unchanged(contents);
+                let proof = timeout(CHECK_TIMEOUT, contents.reached(revision)).await;
+                proof.err().map(|_| LagCause::Behind)
+            }
+            None if self.prober.is_refused() => Some(LagCause::Refused),
+            // What an earlier check found still holds.
+            None => Some(self.lag().map_or(LagCause::Unanswered, |it| it.cause)),
+        };
+        let Some(cause) = cause else {
+            *self.lag.lock() = None;
+            return true;
+        };
+        // A watch that broke meanwhile explains the failure, and the next one is checked again.
+        let Some(own) = own.filter(|_| feed.is_ready() && !feed.was_connected_since(began)) else {
             return false;
         };
-        self.confirm_metastore(feed, contents, (store_before, revision), warned);
-        self.skip_unchanged(contents);
-        let passed = timeout(PROOF_TIMEOUT, contents.reached(revision))
-            .await
-            .is_ok();
-        self.is_failing.store(!passed, Ordering::Relaxed);
-        // Without events to show for it, the apiserver may simply send no bookmarks.
-        let is_lagging = !passed && self.prober.newest_event() > contents.revision();
-        self.is_stalled.store(
-            is_lagging && contents.revision() == cached,
-            Ordering::Relaxed,
-        );
-        let mut since = self.lagging_since.lock();
-        if is_lagging && since.is_none() {
+        if cause == LagCause::Behind && may_move {
+            feed.set_avoided(&own);
+            let has_other = self
+                .shared
+                .cluster
+                .usable_endpoints()
+                .iter()
+                .any(|it| *it != own);
+            let moves = has_other || contents.revision() == cached;
+            self.is_stalled.store(moves, Ordering::Relaxed);
+        }
+        let mut lag = self.lag.lock();
+        if lag.is_none_or(|it| it.cause != cause) {
             let (cluster, resource) = (self.shared.cluster.name(), feed.key.name());
             tracing::warn!(
                 cluster,
                 resource,
-                "the cache is behind the apiserver; new reads are forwarded"
+                endpoint = &*own,
+                "the cache is lagging: {cause}"
             );
         }
-        *since = is_lagging.then(|| since.unwrap_or(began));
-        passed
+        let since = lag.map_or(began, |it| it.since);
+        *lag = Some(Lag { since, cause });
+        false
     }
 
     /// The store is the apiservers' if it was at the probed revision while the probe ran.
@@ -219,4 +281,9 @@ impl Barrier {
         *warned = is_refuted;
         self.location.store(location.map(Arc::new));
     }
+}
+
+/// Whether a feed leaves its apiserver if a check fails after this many earlier failures.
+fn may_move(failures: u32) -> bool {
+    failures < PROMPT_CHECKS_MAX || failures.is_multiple_of(LATER_MOVE_EVERY)
 }

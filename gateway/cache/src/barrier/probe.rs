@@ -6,7 +6,7 @@
 //! answered the probe, whose own cache the probe has just brought up to date.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
@@ -15,7 +15,7 @@ use sluice_core::runtime::clock;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
-use super::PROOF_TIMEOUT;
+use super::CHECK_TIMEOUT;
 use crate::codec::{Event, Malformed};
 use crate::contents::Contents;
 use crate::feed::{Feed, SourceError};
@@ -46,8 +46,8 @@ pub(super) struct Prober {
     requested: Notify,
     target: Mutex<Option<Target>>,
     target_set: Notify,
-    /// The newest event that a side watch has carried.
-    newest_event: AtomicU64,
+    /// The last probe was answered with 403 or 404.
+    is_refused: AtomicBool,
 }
 
 impl Prober {
@@ -58,8 +58,8 @@ impl Prober {
         *result.wait_for(Option::is_some).await.ok()?
     }
 
-    pub(super) fn newest_event(&self) -> u64 {
-        self.newest_event.load(Ordering::Relaxed)
+    pub(super) fn is_refused(&self) -> bool {
+        self.is_refused.load(Ordering::Relaxed)
     }
 
     /// Sends probes one at a time. Returns if the store has gone back, as after a restore.
@@ -73,14 +73,13 @@ impl Prober {
             let endpoints = feed.endpoints();
             for endpoint in endpoints.into_iter().take(PROBE_ATTEMPTS) {
                 let source = feed.source(&endpoint);
-                let revision = match source
+                let probed = source
                     .current_revision(contents.codec.is_namespaced, PROBE_TIMEOUT)
-                    .await
-                {
-                    Ok(revision) => revision,
-                    Err(SourceError::NotFound | SourceError::Forbidden) => break,
-                    Err(_) => continue,
-                };
+                    .await;
+                let is_refused =
+                    matches!(probed, Err(SourceError::NotFound | SourceError::Forbidden));
+                self.is_refused.store(is_refused, Ordering::Relaxed);
+                let Ok(revision) = probed else { continue };
                 if revision < cached {
                     return Malformed::new(format!(
                         "the resource version went back from {cached} to {revision}"
@@ -89,7 +88,7 @@ impl Prober {
                 *self.target.lock() = Some(Target {
                     revision,
                     endpoint,
-                    until: clock::now() + PROOF_TIMEOUT,
+                    until: clock::now() + CHECK_TIMEOUT,
                 });
                 self.target_set.notify_one();
                 waiters.send_replace(Some(revision));
@@ -121,7 +120,7 @@ impl Prober {
             tokio::select! {
                 endpoint = &mut starting => {
                     let watch = self.side_watch(feed, contents, endpoint);
-                    running.push(timeout(PROOF_TIMEOUT * 2, watch));
+                    running.push(timeout(CHECK_TIMEOUT, watch));
                     starting = Box::pin(next_start(SIDE_WATCH_INTERVAL));
                 }
                 Some(_) = running.next() => {}
@@ -132,25 +131,32 @@ impl Prober {
     /// A bookmark proves that this stream has carried every event before it. Once the feed has the
     /// last of those, it is complete up to the bookmark.
     async fn side_watch(&self, feed: &Feed, contents: &Contents, endpoint: Arc<str>) -> Option<()> {
-        let mut last = contents.revision();
+        let mut last = None;
         let source = feed.source(&endpoint);
         let mut events = source
-            .watch(&contents.codec, last, SIDE_WATCH_SECONDS)
+            .watch(
+                &contents.codec,
+                contents.resume_revision(),
+                SIDE_WATCH_SECONDS,
+            )
             .await
             .ok()?;
         loop {
             match events.next().await.ok()?? {
-                Event::Put(object) | Event::Deleted(object) => {
-                    last = object.resource_version();
-                    self.newest_event.fetch_max(last, Ordering::Relaxed);
-                    self.unmet_target(contents)?;
-                }
+                Event::Put(object) => last = Some((object, false)),
+                Event::Deleted(object) => last = Some((object, true)),
                 Event::Bookmark(revision) => {
-                    contents.reached(last).await;
+                    // The revision alone does not show that a transaction is complete.
+                    while let Some((object, is_deleted)) = &last
+                        && !contents.has_applied(object, *is_deleted)
+                    {
+                        sleep(SIDE_WATCH_DELAY).await;
+                    }
                     contents.advance(revision);
                     return Some(());
                 }
             }
+            self.unmet_target(contents)?;
         }
     }
 }

@@ -86,3 +86,8 @@ pub(super) fn bookmark(codec: &Codec, revision: u64, ends_list: bool) -> Vec<u8>
     };
     item.to_string().into_bytes()
 }
+
+pub(super) fn expired_status(message: &str) -> Vec<u8> {
+    let status = json!({"metadata": {}, "status": "Failure", "message": message, "reason": "Expired", "code": 410});
+    status.to_string().into_bytes()
+}

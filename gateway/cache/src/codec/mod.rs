@@ -189,6 +189,25 @@ impl Codec {
         self.write_event(out, "DELETED", &item);
     }
 
+    /// The `ERROR` event with code 410, after which a client lists again.
+    pub(crate) fn expired_event(&self, message: &str) -> Vec<u8> {
+        let list = List {
+            kind: String::new(),
+            is_custom: false,
+            revision: 0,
+            continue_token: String::new(),
+            items: Vec::new(),
+        };
+        let item = match self.encoding {
+            Encoding::Json => json::expired_status(message),
+            Encoding::Protobuf => protobuf::expired_status(message),
+        };
+        let mut out = Vec::new();
+        Codec::new(self.encoding, ("v1", "Status"), false, &list)
+            .write_event(&mut out, "ERROR", &item);
+        out
+    }
+
     pub(crate) fn write_bookmark(&self, out: &mut Vec<u8>, revision: u64, ends_list: bool) {
         let item = match self.encoding {
             Encoding::Json => json::bookmark(self, revision, ends_list),

@@ -134,3 +134,24 @@ pub(super) fn bookmark(revision: u64, ends_list: bool) -> Vec<u8> {
     write_field(&mut item, METADATA, &metadata.encode_to_vec());
     item
 }
+
+pub(super) fn expired_status(message: &str) -> Vec<u8> {
+    #[derive(Message)]
+    struct Status {
+        #[prost(string, tag = 2)]
+        status: String,
+        #[prost(string, tag = 3)]
+        message: String,
+        #[prost(string, tag = 4)]
+        reason: String,
+        #[prost(int32, tag = 6)]
+        code: i32,
+    }
+    let status = Status {
+        status: "Failure".to_owned(),
+        message: message.to_owned(),
+        reason: "Expired".to_owned(),
+        code: 410,
+    };
+    status.encode_to_vec()
+}

@@ -84,3 +84,17 @@ fn errors_do_not_quote_the_object() {
     let error = pod_codec(Encoding::Json).decode_item(item).unwrap_err();
     assert!(!error.to_string().contains("hunter2"), "{error}");
 }
+
+#[test]
+fn the_expired_event_is_a_status_with_code_410() {
+    for encoding in [Encoding::Json, Encoding::Protobuf] {
+        let mut framer = Framer::new(encoding, 1000);
+        framer.push(pod_codec(encoding).expired_event("why").into());
+        let frame = framer.pop().unwrap().unwrap();
+        let status = raw::event(encoding, &frame).unwrap().unwrap_err();
+        assert_eq!(
+            (status.code, &*status.reason, &*status.message),
+            (410, "Expired", "why")
+        );
+    }
+}

@@ -45,14 +45,15 @@ impl<'a> EventFrame<'a> {
         self.out.len() + self.single.map_or(0, |it| it.object.bytes.len())
     }
 
-    /// An object that enters the selection is added, and one that leaves it is deleted.
-    pub(super) fn add(&mut self, change: &'a Change, selector: &Selector) {
+    /// An object that enters the selection is added, and one that leaves it is deleted. Returns
+    /// whether the change made an event.
+    pub(super) fn add(&mut self, change: &'a Change, selector: &Selector) -> bool {
         let selected = |object: Option<&'a Object>| object.filter(|it| selector.matches(it));
         let (event_type, object) = match (
             selected(change.old.as_deref()),
             selected(change.new.as_deref()),
         ) {
-            (None, None) => return,
+            (None, None) => return false,
             (None, Some(new)) => ("ADDED", new),
             (Some(_), Some(new)) => ("MODIFIED", new),
             (Some(old), None) => ("DELETED", old),
@@ -69,6 +70,7 @@ impl<'a> EventFrame<'a> {
                 .chain([event])
                 .for_each(|it| self.write(it)),
         }
+        true
     }
 
     fn write(&mut self, event: Event<'_>) {

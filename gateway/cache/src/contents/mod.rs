@@ -2,19 +2,27 @@
 //!
 //! Invariant: the objects are the resource's exact state at `revision`, and the ring has every
 //! change from its floor up to there.
+//!
+//! The events of one etcd transaction share a revision, and nothing marks the last of them. A read
+//! can therefore fall between two. The remaining ones are then marked as late, and a watch from
+//! that revision begins with them.
 
 mod blocks;
 mod events;
 mod ring;
 mod snapshot;
 mod store;
+mod unsent;
 mod watchers;
 
+#[cfg(test)]
+mod fault_tests;
 #[cfg(test)]
 mod tests;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -36,6 +44,7 @@ pub(crate) use blocks::Block;
 pub use ring::Change;
 pub(crate) use snapshot::{Items, Snapshot};
 pub(crate) use store::{Objects, Store};
+pub(crate) use unsent::{Responses, Unsent};
 pub(crate) use watchers::Watcher;
 
 /// How long a revision is listed after it was current. Far below etcd's five minutes, so that the
@@ -51,8 +60,21 @@ const REWOUND_MAX: usize = 8;
 /// Changes that one watcher looks at while it holds the lock.
 const SCAN_MAX: usize = 1024;
 
+/// The events of one transaction arrive back to back. After this pause it is taken as complete.
+const TRANSACTION_PAUSE: Duration = Duration::from_millis(100);
+
+/// The newest revision that had an event.
+struct Transaction {
+    revision: u64,
+    last_event_at: Instant,
+    has_several_events: bool,
+    /// A reader has been given its revision.
+    is_exposed: AtomicBool,
+}
+
 struct State {
     revision: u64,
+    newest: Option<Transaction>,
     store: Store,
     ring: Ring,
     watchers: Watchers,
@@ -68,6 +90,8 @@ pub(crate) struct Contents {
     pub(crate) blocks: Blocks,
     /// Cancelled when the feed has given these contents up.
     pub(crate) retired: CancellationToken,
+    /// They differ from the apiserver's, and so may what their watchers hold.
+    is_wrong: AtomicBool,
     state: RwLock<State>,
     progress: watch::Sender<u64>,
     rewound: Mutex<VecDeque<(u64, Objects)>>,
@@ -108,8 +132,10 @@ impl Contents {
             warnings,
             blocks: Blocks::new(budget),
             retired: CancellationToken::new(),
+            is_wrong: AtomicBool::new(false),
             state: RwLock::new(State {
                 revision,
+                newest: None,
                 store: store.loaded(),
                 ring: Ring::new(budget, revision),
                 watchers: Watchers::default(),
@@ -126,6 +152,19 @@ impl Contents {
 
     pub(crate) fn revision(&self) -> u64 {
         self.state.read().revision
+    }
+
+    /// Where an upstream watch must start. It repeats a transaction that may be incomplete.
+    pub(crate) fn resume_revision(&self) -> u64 {
+        let state = self.state.read();
+        let is_open = state.open_transaction().is_some() && state.revision > 1;
+        state.revision - u64::from(is_open)
+    }
+
+    /// Whether an event that another stream has carried was applied.
+    pub(crate) fn has_applied(&self, object: &Object, is_deleted: bool) -> bool {
+        let (state, revision) = (self.state.read(), object.resource_version());
+        state.revision > revision || (state.revision == revision && state.shows(object, is_deleted))
     }
 
     /// Returns when the contents have reached `revision`.
@@ -152,9 +191,15 @@ impl Contents {
         let mut wakeups = Wakeups::default();
         {
             let state = &mut *self.state.write();
-            if revision <= state.revision {
+            let continued = state.newest.as_ref().filter(|it| it.revision == revision);
+            if state.is_retired || (continued.is_some() && state.shows(&object, is_deleted)) {
+                return Ok(());
+            }
+            if revision < state.revision || (revision == state.revision && continued.is_none()) {
                 return Err(Malformed::new("an event is older than the cache"));
             }
+            let has_several_events = continued.is_some();
+            let is_late = continued.is_some_and(|it| it.is_exposed.load(Ordering::Relaxed));
             let (old, new) = if is_deleted {
                 let old = state.store.remove(&self.codec, &object.key);
                 let old = old.ok_or_else(|| Malformed::new("an unknown object was deleted"))?;
@@ -167,7 +212,14 @@ impl Contents {
                 new,
                 revision,
                 at: now,
+                is_late,
             };
+            state.newest = Some(Transaction {
+                revision,
+                last_event_at: now,
+                has_several_events,
+                is_exposed: AtomicBool::new(is_late),
+            });
             let position = state.ring.next_position();
             state
                 .watchers
@@ -209,10 +261,11 @@ impl Contents {
             state.recent.pop_front();
         }
         let (oldest, raw_bytes) = (state.oldest_exact(), state.store.raw_bytes());
-        drop(state);
-        self.rewound
-            .lock()
-            .retain(|(revision, _)| *revision >= oldest);
+        let is_kept = |it: u64| it >= oldest && state.ring.position_above(it).is_some();
+        let mut rewound = self.rewound.lock();
+        let (kept, dropped): (VecDeque<_>, _) = rewound.drain(..).partition(|it| is_kept(it.0));
+        *rewound = kept;
+        drop((rewound, state, dropped));
         self.blocks.sweep(raw_bytes, now);
     }
 
@@ -222,10 +275,19 @@ impl Contents {
         state.is_retired = true;
         let store = std::mem::replace(&mut state.store, Store::new(&self.budget));
         drop(state);
-        drop(store);
         self.rewound.lock().clear();
+        store.retire();
         self.blocks.sweep(0, now);
         self.retired.cancel();
+    }
+
+    /// Makes every watch end with a 410, so that its client lists again instead of resuming.
+    pub(crate) fn mark_wrong(&self) {
+        self.is_wrong.store(true, Ordering::Release);
+    }
+
+    pub(crate) fn is_wrong(&self) -> bool {
+        self.is_wrong.load(Ordering::Acquire)
     }
 
     /// Ends every open watch once it has sent its pending events.
@@ -245,7 +307,22 @@ impl Contents {
     /// All objects and their revision.
     pub(crate) fn objects(&self) -> Option<(Objects, u64)> {
         let state = self.state.read();
-        (!state.is_retired).then(|| (state.store.objects().clone(), state.revision))
+        (!state.is_retired).then(|| (state.store.objects().clone(), state.expose()))
+    }
+
+    /// Whether a revision lies within their history.
+    pub(crate) fn has_revision(&self, revision: u64) -> bool {
+        let state = self.state.read();
+        revision <= state.revision && state.ring.position_above(revision).is_some()
+    }
+
+    fn next_position(&self) -> u64 {
+        self.state.read().ring.next_position()
+    }
+
+    fn has_position(&self, position: u64) -> bool {
+        let state = self.state.read();
+        !state.is_retired && state.ring.since(position).is_some()
     }
 
     /// The changes after `after` up to `through`; `None` if some are gone.
@@ -276,7 +353,8 @@ impl Contents {
             return None;
         }
         snapshot.revision = revision;
-        let newer = state.ring.since(state.ring.position_after(revision)?)?;
+        snapshot.position = state.ring.position_above(revision)?;
+        let newer = state.ring.since(snapshot.position)?;
         if newer.len() == 0 {
             return Some(snapshot);
         }
@@ -314,42 +392,73 @@ impl Contents {
             WatchStart::After(revision) => (Some(state.ring.position_after(revision)?), None),
         };
         let position = position.filter(|it| *it < state.ring.next_position());
-        Some((state.watchers.add(selector, position), snapshot))
+        state.expose();
+        let watcher = state.watchers.add(selector, position);
+        watcher.set_sent(snapshot.as_ref().map_or(0, |it| it.revision));
+        Some((watcher, snapshot))
     }
 
     pub(crate) fn unwatch(&self, watcher: &Arc<Watcher>) {
         self.state.write().watchers.remove(watcher);
     }
 
-    /// A watcher's next events after revision `after`, up to about `bytes_max`. It can be empty.
+    /// A watcher's next events from revision `after` up to `through`, and up to about `bytes_max`.
+    /// It can be empty.
     pub(crate) fn next_events(
         &self,
         watcher: &Watcher,
-        after: u64,
+        (after, through): (u64, u64),
         bytes_max: usize,
     ) -> Result<Bytes, Overtaken> {
         let state = self.state.read();
-        let Some(mut position) = watcher.position() else {
+        let Some(first) = watcher.position() else {
             return Ok(Bytes::new());
         };
-        let mut frame = EventFrame::new(&self.codec);
-        for change in state.ring.since(position).ok_or(Overtaken)?.take(SCAN_MAX) {
-            position += 1;
-            if change.revision > after {
-                frame.add(change, &watcher.selector);
-            }
-            if frame.len() >= bytes_max {
+        let (mut frame, mut next) = (EventFrame::new(&self.codec), None);
+        for (scanned, change) in state.ring.since(first).ok_or(Overtaken)?.enumerate() {
+            if scanned == SCAN_MAX || frame.len() >= bytes_max || change.revision > through {
+                next = Some((first + scanned as u64, change.revision));
                 break;
             }
+            if change.follows(after) && frame.add(change, &watcher.selector) {
+                watcher.set_sent(change.revision);
+            }
         }
-        watcher.set_position(Some(position).filter(|it| *it < state.ring.next_position()));
+        watcher.set_next(next);
         Ok(frame.finish())
     }
 
     /// The revision up to which a watcher has had every event, if it has none pending.
     pub(crate) fn bookmark_for(&self, watcher: &Watcher) -> Option<u64> {
         let state = self.state.read();
-        watcher.is_idle().then_some(state.revision)
+        let revision = watcher.is_idle().then(|| state.expose())?;
+        watcher.set_sent(revision);
+        Some(revision)
+    }
+
+    /// Until when a watch must stay open, because more events of its last revision may follow.
+    pub(crate) fn hold_until(&self, watcher: &Watcher, now: Instant) -> Option<Instant> {
+        let state = self.state.read();
+        if watcher.is_inside_transaction() {
+            return Some(now);
+        }
+        let open = state.open_transaction();
+        let until = open
+            .filter(|it| it.revision == watcher.sent())?
+            .last_event_at
+            + TRANSACTION_PAUSE;
+        if now < until {
+            return Some(until);
+        }
+        state.expose();
+        None
+    }
+
+    /// Whether a watcher's last revision has several events, and nothing shows that all have arrived.
+    pub(crate) fn may_lack_events(&self, watcher: &Watcher) -> bool {
+        let state = self.state.read();
+        let open = state.open_transaction();
+        open.is_some_and(|it| it.has_several_events && it.revision == watcher.sent())
     }
 
     pub(crate) fn sizes(&self) -> Sizes {
@@ -367,6 +476,25 @@ impl Contents {
 }
 
 impl State {
+    fn open_transaction(&self) -> Option<&Transaction> {
+        let newest = self.newest.as_ref();
+        newest.filter(|it| it.revision == self.revision)
+    }
+
+    /// The revision, for a reader that may later ask for what came after it.
+    fn expose(&self) -> u64 {
+        if let Some(open) = self.open_transaction() {
+            open.is_exposed.store(true, Ordering::Relaxed);
+        }
+        self.revision
+    }
+
+    /// Whether the objects are as this event leaves them.
+    fn shows(&self, object: &Object, is_deleted: bool) -> bool {
+        let held = self.store.objects().get(&*object.key);
+        held.map(|it| it.resource_version()) == (!is_deleted).then(|| object.resource_version())
+    }
+
     fn oldest_exact(&self) -> u64 {
         self.recent.front().map_or(self.revision, |(_, it)| *it)
     }
@@ -374,7 +502,8 @@ impl State {
     fn snapshot(&self, selector: &Selector, start: &str) -> Option<Snapshot> {
         let keys = selector.keys(start);
         (!self.is_retired).then(|| Snapshot {
-            revision: self.revision,
+            revision: self.expose(),
+            position: self.ring.next_position(),
             objects: self.store.objects().clone(),
             candidates: self.store.candidates(selector, &keys),
             keys,

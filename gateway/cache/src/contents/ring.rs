@@ -20,9 +20,16 @@ pub struct Change {
     pub new: Option<Arc<Object>>,
     pub(crate) revision: u64,
     pub(crate) at: Instant,
+    /// A reader was given this revision before the change arrived, in the middle of a transaction.
+    pub(crate) is_late: bool,
 }
 
 impl Change {
+    /// Whether a reader that was given `revision` may lack it.
+    pub(super) fn follows(&self, revision: u64) -> bool {
+        (self.revision, self.is_late) > (revision, false)
+    }
+
     /// The new version is charged to the store, and to the change that replaces it.
     fn held_bytes(&self) -> u64 {
         let old = self.old.as_deref().map_or(0, Object::held_bytes);
@@ -34,8 +41,8 @@ impl Change {
 pub(super) struct Ring {
     changes: VecDeque<Change>,
     first_position: u64,
-    /// Every change after this revision is in the ring.
-    floor: u64,
+    /// The revision of the last dropped change, and whether that was late.
+    floor: (u64, bool),
     charge: Charge,
 }
 
@@ -44,7 +51,7 @@ impl Ring {
         Ring {
             changes: VecDeque::new(),
             first_position: 0,
-            floor: revision,
+            floor: (revision, false),
             charge: budget.charge(Use::Events),
         }
     }
@@ -86,15 +93,24 @@ impl Ring {
     fn pop(&mut self) {
         if let Some(oldest) = self.changes.pop_front() {
             self.charge.release(oldest.held_bytes());
-            self.floor = oldest.revision;
+            self.floor = (oldest.revision, oldest.is_late);
             self.first_position += 1;
+            if let Some(old) = oldest.old.filter(|it| Arc::strong_count(it) > 1) {
+                old.charge_as_retained(self.charge.budget());
+            }
         }
     }
 
-    /// The position of the first change after `revision`; `None` if some are gone.
+    /// The position of the first change that a reader at `revision` may lack; `None` if some are gone.
     pub(super) fn position_after(&self, revision: u64) -> Option<u64> {
+        let before = self.changes.partition_point(|it| !it.follows(revision));
+        ((revision, false) >= self.floor).then_some(self.first_position + before as u64)
+    }
+
+    /// The position of the first change with a higher revision; `None` if some are gone.
+    pub(super) fn position_above(&self, revision: u64) -> Option<u64> {
         let before = self.changes.partition_point(|it| it.revision <= revision);
-        (revision >= self.floor).then_some(self.first_position + before as u64)
+        (revision >= self.floor.0).then_some(self.first_position + before as u64)
     }
 
     /// The changes from `position` on; `None` if some are gone.

@@ -15,6 +15,8 @@ const INLINE_SCAN_MAX: usize = 20_000;
 
 pub(crate) struct Snapshot {
     pub(crate) revision: u64,
+    /// The ring position of the first change that it lacks.
+    pub(crate) position: u64,
     pub(super) objects: Objects,
     pub(super) keys: KeyRange,
     /// From the index, if it applies.
@@ -32,6 +34,35 @@ pub(crate) struct Page {
 }
 
 impl Snapshot {
+    /// Whether the first `limit` matches are below `bytes_max`, and a short scan finds them.
+    pub(crate) fn is_small(&self, selector: &Selector, limit: usize, bytes_max: u64) -> bool {
+        let (mut count, mut bytes) = (0, 0);
+        for (scanned, object) in self.scan().enumerate() {
+            if selector.matches(object) {
+                count += 1;
+                bytes += object.bytes.len() as u64;
+            }
+            if bytes >= bytes_max || scanned >= INLINE_SCAN_MAX {
+                return false;
+            }
+            if count == limit {
+                break;
+            }
+        }
+        bytes < bytes_max
+    }
+
+    /// The objects that might match.
+    fn scan(&self) -> Box<dyn Iterator<Item = &Arc<Object>> + '_> {
+        match &self.candidates {
+            Some(candidates) => Box::new(candidates.iter()),
+            None => {
+                let in_range = self.objects.range::<_, str>(self.keys.bounds());
+                Box::new(in_range.map(|(_, it)| it))
+            }
+        }
+    }
+
     pub(crate) async fn page(
         self,
         codec: &Arc<Codec>,
@@ -62,12 +93,8 @@ impl Snapshot {
                 .range::<_, str>(keys.bounds())
                 .map(|(_, it)| it)
         };
-        let source: Box<dyn Iterator<Item = &Arc<Object>>> = match &self.candidates {
-            Some(candidates) => Box::new(candidates.iter()),
-            None => Box::new(in_range(&self.keys)),
-        };
         let (mut listed, mut count, mut bytes, mut last) = (Vec::new(), 0, 0, None);
-        let mut matches = source.filter(|it| selector.matches(it));
+        let mut matches = self.scan().filter(|it| selector.matches(it));
         for object in matches.by_ref().take(limit) {
             bytes += codec.item_len(object, count == 0);
             count += 1;
@@ -121,6 +148,14 @@ pub(crate) enum Items {
 }
 
 impl Items {
+    /// The number of entries in the tree that it holds.
+    pub(super) fn tree_len(&self) -> usize {
+        match self {
+            Items::Listed(_) => 0,
+            Items::Scanned { objects, .. } => objects.len(),
+        }
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         match self {
             Items::Listed(listed) => listed.len() == 0,

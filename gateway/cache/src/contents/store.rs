@@ -44,6 +44,15 @@ impl Store {
         self
     }
 
+    /// Drops the objects. Those that a response still holds stay charged.
+    pub(super) fn retire(self) {
+        let budget = Arc::clone(self.charge.budget());
+        drop(self.charge);
+        for object in self.objects.values() {
+            object.charge_as_retained(&budget);
+        }
+    }
+
     pub(crate) fn objects(&self) -> &Objects {
         &self.objects
     }

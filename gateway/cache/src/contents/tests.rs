@@ -12,14 +12,14 @@ use crate::codec::tests::pod_codec;
 /// Keys with their versions.
 type Model = BTreeMap<String, u64>;
 
-struct Rig {
-    contents: Arc<Contents>,
-    now: Instant,
+pub(super) struct Rig {
+    pub(super) contents: Arc<Contents>,
+    pub(super) now: Instant,
     random: u64,
 }
 
 impl Rig {
-    fn new(limit: u64, seed: u64) -> Self {
+    pub(super) fn new(limit: u64, seed: u64) -> Self {
         let (budget, now) = (Arc::new(Budget::default()), Instant::now());
         budget.set_limit(limit);
         let (codec, store) = (pod_codec(Encoding::Json), Store::new(&budget));
@@ -39,8 +39,20 @@ impl Rig {
         (self.random >> 33) % below
     }
 
-    fn write(&self, namespace: &str, name: &str, app: u64, node: u64, deletes: bool) {
-        let revision = (self.contents.revision() + 1).to_string();
+    pub(super) fn write(&self, namespace: &str, name: &str, app: u64, node: u64, deletes: bool) {
+        let revision = self.contents.revision() + 1;
+        self.write_at(revision, (namespace, name), (app, node), deletes)
+            .unwrap();
+    }
+
+    pub(super) fn write_at(
+        &self,
+        revision: u64,
+        (namespace, name): (&str, &str),
+        (app, node): (u64, u64),
+        deletes: bool,
+    ) -> Result<(), Malformed> {
+        let revision = revision.to_string();
         let labels = json!({"app": format!("a{app}")});
         let metadata = json!({"name": name, "namespace": namespace, "resourceVersion": revision, "labels": labels});
         let spec = json!({"nodeName": format!("n{node}"), "padding": "x".repeat(200)});
@@ -51,7 +63,7 @@ impl Rig {
         } else {
             Event::Put(object)
         };
-        self.contents.apply(event, self.now).unwrap();
+        self.contents.apply(event, self.now)
     }
 
     fn write_randomly(&mut self) {
@@ -62,7 +74,10 @@ impl Rig {
         self.write(namespace, &name, app, node, deletes);
     }
 
-    fn selector(&self, (namespace, labels, fields): (&str, &str, &str)) -> Arc<Selector> {
+    pub(super) fn selector(
+        &self,
+        (namespace, labels, fields): (&str, &str, &str),
+    ) -> Arc<Selector> {
         Arc::new(Selector::new(&self.contents.codec, namespace, labels, fields).unwrap())
     }
 
@@ -103,7 +118,7 @@ impl Rig {
     fn follow(&self, watcher: &Watcher, model: &mut Model) -> Result<(), Overtaken> {
         let mut out = Vec::new();
         while !watcher.is_idle() {
-            out.extend(self.contents.next_events(watcher, 0, 1000)?);
+            out.extend(self.contents.next_events(watcher, (0, u64::MAX), 1000)?);
         }
         for event in serde_json::Deserializer::from_slice(&out).into_iter::<Value>() {
             let event = event.unwrap();
@@ -283,6 +298,7 @@ fn events_that_contradict_the_contents_are_refused() {
     let rig = Rig::new(1 << 30, 0);
     rig.write("a", "p", 0, 0, false);
     let object = rig.contents.get("a/p").unwrap();
+    rig.write("a", "p", 1, 0, false);
     assert!(rig.contents.apply(Event::Put(object), rig.now).is_err());
     let unknown = br#"{"metadata":{"name":"q","namespace":"a","resourceVersion":"9"}}"#;
     let unknown = rig.contents.codec.decode_item(unknown).unwrap();

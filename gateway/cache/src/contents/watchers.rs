@@ -22,6 +22,10 @@ pub(crate) struct Watcher {
     pub(crate) waker: AtomicWaker,
     /// Set by the feed under the write lock, and moved by the watch under the read lock.
     position: AtomicU64,
+    /// The last revision that its client was sent.
+    sent: AtomicU64,
+    /// Its next change has that revision too.
+    is_inside_transaction: AtomicBool,
     must_end: AtomicBool,
     /// Where its connection runs.
     runtime: Option<Handle>,
@@ -66,9 +70,26 @@ impl Watcher {
         Some(self.position.load(Ordering::Acquire)).filter(|it| *it != IDLE)
     }
 
-    pub(super) fn set_position(&self, position: Option<u64>) {
+    /// Takes the position and revision of its next change.
+    pub(super) fn set_next(&self, next: Option<(u64, u64)>) {
+        let is_inside = next.is_some_and(|(_, revision)| revision == self.sent());
+        self.is_inside_transaction
+            .store(is_inside, Ordering::Release);
         self.position
-            .store(position.unwrap_or(IDLE), Ordering::Release);
+            .store(next.map_or(IDLE, |it| it.0), Ordering::Release);
+    }
+
+    pub(crate) fn sent(&self) -> u64 {
+        self.sent.load(Ordering::Acquire)
+    }
+
+    pub(super) fn set_sent(&self, revision: u64) {
+        self.sent.store(revision, Ordering::Release);
+    }
+
+    /// Whether its client would lose events if it resumed from the last version that it saw.
+    pub(crate) fn is_inside_transaction(&self) -> bool {
+        self.is_inside_transaction.load(Ordering::Acquire)
     }
 
     pub(crate) fn is_idle(&self) -> bool {
@@ -98,6 +119,8 @@ impl Watchers {
             selector,
             waker: AtomicWaker::new(),
             position: AtomicU64::new(position.unwrap_or(IDLE)),
+            sent: AtomicU64::new(0),
+            is_inside_transaction: AtomicBool::new(false),
             must_end: AtomicBool::new(false),
             runtime: Handle::try_current().ok(),
         });
@@ -132,7 +155,7 @@ impl Watchers {
             let groups = terms.filter_map(|term| self.by_term.get(&term));
             for watcher in groups.flat_map(HashMap::values) {
                 if watcher.is_idle() && watcher.selector.matches(object) {
-                    watcher.set_position(Some(position));
+                    watcher.set_next(Some((position, change.revision)));
                     wakeups.add(watcher);
                 }
             }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sluice_core::runtime::clock;
+use tokio::sync::Notify;
 use tokio::time::{interval, sleep, timeout};
 
 use super::source::SourceError;
@@ -19,21 +20,32 @@ const ERROR_WINDOW: Duration = Duration::from_millis(50);
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// Returns when the contents must be replaced.
-pub(super) async fn follow(feed: &Feed, contents: &Contents, barrier: &Barrier) -> Stop {
+/// Returns when the contents must be replaced. It notifies `resumed` of each watch that follows
+/// one that ended early.
+pub(super) async fn follow(
+    feed: &Feed,
+    contents: &Contents,
+    barrier: &Barrier,
+    resumed: &Notify,
+) -> Stop {
+    let mut on_start = None;
     let (mut pause, mut keep) = (PAUSE_MIN, None::<Arc<str>>);
     'rounds: loop {
         barrier.skip_unchanged(contents);
         let (mut has_response, mut refusal) = (false, None);
-        let endpoints = feed.shared.cluster.endpoints_by_preference();
-        for endpoint in keep.take().into_iter().chain(endpoints) {
+        for endpoint in keep.take().into_iter().chain(feed.ranked_endpoints()) {
+            // A new list from a healthy apiserver is better than the history of a stuck one.
+            if refusal.is_some() && feed.avoided_since(&endpoint).is_some() {
+                break;
+            }
             let began = clock::now();
-            let result = watch(feed, contents, barrier, &endpoint).await;
+            let result = watch(feed, contents, barrier, &endpoint, on_start).await;
+            on_start = Some(resumed);
             let lasted = began.elapsed();
             match result {
                 // Its timeout. The same apiserver is the surest to have the history.
                 Ok(()) if lasted.as_secs() + 5 >= WATCH_SECONDS => {
-                    keep = Some(endpoint);
+                    (keep, on_start) = (Some(endpoint), None);
                     continue 'rounds;
                 }
                 Ok(()) => {
@@ -77,18 +89,18 @@ async fn watch(
     contents: &Contents,
     barrier: &Barrier,
     endpoint: &Arc<str>,
+    on_start: Option<&Notify>,
 ) -> Result<(), Stop> {
     let source = feed.source(endpoint);
     let mut events = source
-        .watch(&contents.codec, contents.revision(), WATCH_SECONDS)
+        .watch(&contents.codec, contents.resume_revision(), WATCH_SECONDS)
         .await?;
     let apply = |event: Event| {
         contents
             .apply(event, clock::now())
             .map_err(Stop::Mismatch)?;
         feed.shared
-            .budget
-            .loaded_objects_fit()
+            .make_room(feed, None)
             .then_some(())
             .ok_or(Stop::TooLarge)
     };
@@ -97,6 +109,9 @@ async fn watch(
         apply(event)?;
     }
     feed.connected(endpoint);
+    if let Some(resumed) = on_start {
+        resumed.notify_one();
+    }
     // A watch from a revision that a restored store has not reached would stay silent.
     barrier.check_soon();
     let mut ticks = interval(Duration::from_secs(1));

@@ -7,6 +7,7 @@ use sluice_core::runtime::clock;
 use super::source::{Pages, Source, SourceError, blocking};
 use super::{Feed, Stop, WATCH_SECONDS};
 use crate::budget::{Budget, Use};
+use crate::cache::PageRoom;
 use crate::codec::{Codec, Event, List};
 use crate::contents::{Contents, Store};
 
@@ -18,7 +19,8 @@ pub(super) async fn load(feed: &Feed) -> Result<Arc<Contents>, Stop> {
     let (source, budget) = (feed.source(endpoint), &feed.shared.budget);
     let found = source.discover().await?;
     let mut pages = source.pages(None);
-    let first = pages.next().await?.ok_or(SourceError::NotFound)?;
+    let room = feed.reserve_page().await;
+    let first = pages.next(&room).await?.ok_or(SourceError::NotFound)?;
     let names = (&*feed.key.api_version(), &*found.kind);
     let codec = Arc::new(Codec::new(
         feed.key.encoding,
@@ -37,7 +39,7 @@ pub(super) async fn load(feed: &Feed) -> Result<Arc<Contents>, Stop> {
         std::future::pending().await
     };
     let store = tokio::select! {
-        store = fill(&codec, first, &mut pages, budget) => store?,
+        store = fill(feed, &codec, (first, room), &mut pages) => store?,
         never = collecting => never,
     };
     let contents = Contents::new(
@@ -55,28 +57,36 @@ pub(super) async fn load(feed: &Feed) -> Result<Arc<Contents>, Stop> {
     Ok(contents)
 }
 
-async fn fill(
+async fn fill<'a>(
+    feed: &'a Feed,
     codec: &Arc<Codec>,
-    first: List,
+    (mut page, mut room): (List, PageRoom<'a>),
     pages: &mut Pages<'_>,
-    budget: &Arc<Budget>,
 ) -> Result<Store, Stop> {
-    let (mut store, mut next) = (Store::new(budget), Some(first));
-    while let Some(page) = next {
+    let (shared, mut store) = (&feed.shared, Store::new(&feed.shared.budget));
+    loop {
+        let bytes = page.items.iter().map(|it| it.len() as u64).sum();
+        if !shared.make_room(feed, Some(bytes)) {
+            return Err(Stop::TooLarge);
+        }
         let codec = Arc::clone(codec);
         let adding = blocking(move || {
-            for item in &page.items {
-                store.put(&codec, &codec.decode_item(item)?);
+            for item in page.items {
+                store.put(&codec, &codec.decode_item(&item)?);
             }
             Ok(store)
         });
         store = adding.await.map_err(SourceError::from)?;
-        if !budget.objects_fit() {
+        drop(room);
+        if !shared.make_room(feed, Some(0)) {
             return Err(Stop::TooLarge);
         }
-        next = pages.next().await?;
+        room = feed.reserve_page().await;
+        match pages.next(&room).await? {
+            Some(next) => page = next,
+            None => return Ok(store),
+        }
     }
-    Ok(store)
 }
 
 /// Stops early on an error or when memory is short; the feed then resumes after the last event.

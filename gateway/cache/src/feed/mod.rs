@@ -1,11 +1,13 @@
 //! A feed keeps one resource current in one encoding: it lists once, then watches.
 //!
 //! It lists again only when no apiserver has the history, or when it is found to be wrong. Open
-//! watches then end, because events between the two lists are unknown.
+//! watches then end, because events between the two lists are unknown. If it was wrong, they end with
+//! a 410, because their clients hold the same wrong objects.
 
 mod follow;
 mod load;
 mod source;
+mod usage;
 mod verify;
 
 use std::sync::Arc;
@@ -14,15 +16,16 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use sluice_core::runtime::clock;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::barrier::Barrier;
-use crate::cache::Shared;
+use crate::cache::{PageRoom, Shared};
 use crate::codec::Malformed;
 use crate::contents::Contents;
 use crate::status::FeedStatus;
+use usage::{Demand, Usage};
 
 pub(crate) use source::{FeedKey, Source, SourceError};
 
@@ -42,6 +45,12 @@ const RETRY_MAX: Duration = Duration::from_secs(30);
 /// A resource that did not fit is tried again after this long, or when the limit changes.
 const TOO_LARGE_RETRY: Duration = Duration::from_secs(600);
 
+/// An apiserver at which the feed fell behind is tried last for this long.
+const AVOID_FOR: Duration = Duration::from_secs(300);
+
+/// Clients that were between two requests when wrong contents were retired are back within this time.
+const WRONG_REMEMBERED_FOR: Duration = Duration::from_secs(60);
+
 /// Why a feed gave up its contents, or could not get any.
 #[derive(Debug, thiserror::Error)]
 enum Stop {
@@ -49,6 +58,8 @@ enum Stop {
     Source(#[from] SourceError),
     #[error("the cache differs from the apiserver: {0}")]
     Mismatch(Malformed),
+    #[error("its CustomResourceDefinition has changed")]
+    Redefined,
     #[error("it does not fit in the cache; raise memoryLimit in the CachePolicy")]
     TooLarge,
 }
@@ -107,11 +118,14 @@ pub(crate) struct Feed {
     pub(crate) shared: Arc<Shared>,
     pub(crate) link: watch::Sender<Link>,
     pub(crate) counts: Counts,
-    /// When another part of the gateway last read it.
-    pub(crate) viewed: Mutex<Option<Instant>>,
+    pub(crate) usage: Usage,
     /// Stops the feed, and is cancelled when it has stopped by itself.
     pub(crate) stop: CancellationToken,
     error: Mutex<Option<String>>,
+    /// The apiservers at which it fell behind, and when.
+    avoided: Mutex<Vec<(Arc<str>, Instant)>>,
+    /// The last revision of contents that were wrong, and when that was found.
+    was_wrong: Mutex<Option<(u64, Instant)>>,
 }
 
 impl Feed {
@@ -127,17 +141,44 @@ impl Feed {
                 connection: None,
             }),
             counts: Counts::default(),
-            viewed: Mutex::default(),
+            usage: Usage::new(clock::now()),
             stop: shared.stop.child_token(),
             error: Mutex::default(),
+            avoided: Mutex::default(),
+            was_wrong: Mutex::default(),
         });
         let task = Arc::clone(&feed);
         shared.runtime.spawn(async move {
             task.stop.run_until_cancelled(Box::pin(task.run())).await;
-            task.retire(Phase::Unavailable);
-            task.stop.cancel();
+            task.shut_down();
         });
         feed
+    }
+
+    /// Stops it, and frees its objects at once.
+    pub(crate) fn shut_down(&self) {
+        self.stop.cancel();
+        self.retire(Phase::Unavailable);
+    }
+
+    pub(crate) fn contents(&self) -> Option<Arc<Contents>> {
+        let link = self.link.borrow();
+        link.data.as_ref().map(|(it, _)| Arc::clone(it))
+    }
+
+    async fn reserve_page(&self) -> PageRoom<'_> {
+        self.shared.reserve_page(&self.key.group).await
+    }
+
+    pub(crate) fn demand(&self, now: Instant) -> Demand {
+        let has_watchers = self.contents().is_some_and(|it| it.sizes().watchers > 0);
+        self.usage.demand(has_watchers, now)
+    }
+
+    /// Whether a client that resumes from `revision` may have got it from wrong contents.
+    pub(crate) fn was_wrong_at(&self, revision: u64) -> bool {
+        let wrong = *self.was_wrong.lock();
+        wrong.is_some_and(|(last, at)| revision <= last && at.elapsed() < WRONG_REMEMBERED_FOR)
     }
 
     pub(crate) fn source<'a>(&'a self, endpoint: &'a str) -> Source<'a> {
@@ -148,20 +189,45 @@ impl Feed {
         }
     }
 
+    /// The apiserver that it is watching.
+    pub(crate) fn endpoint(&self) -> Option<Arc<str>> {
+        let link = self.link.borrow();
+        let connection = link.connection.as_ref();
+        let (own, _) = connection.filter(|_| link.phase == Phase::Ready)?;
+        Some(Arc::clone(own))
+    }
+
     /// The apiservers to call. The feed's own comes first: it is known to have the history, which
     /// one that has just restarted lacks.
     pub(crate) fn endpoints(&self) -> Vec<Arc<str>> {
-        let mut endpoints = self.shared.cluster.endpoints_by_preference();
-        let link = self.link.borrow();
-        if let Some((own, _)) = link
-            .connection
-            .as_ref()
-            .filter(|_| link.phase == Phase::Ready)
-        {
-            endpoints.retain(|it| it != own);
-            endpoints.insert(0, Arc::clone(own));
+        let mut endpoints = self.ranked_endpoints();
+        if let Some(own) = self.endpoint() {
+            endpoints.retain(|it| *it != own);
+            endpoints.insert(0, own);
         }
         endpoints
+    }
+
+    /// In the balancer's order, but with the avoided ones last among those that are usable.
+    fn ranked_endpoints(&self) -> Vec<Arc<str>> {
+        let usable = self.shared.cluster.usable_endpoints();
+        let mut endpoints = self.shared.cluster.endpoints_by_preference();
+        endpoints.sort_by_cached_key(|it| (!usable.contains(it), self.avoided_since(it)));
+        endpoints
+    }
+
+    fn avoided_since(&self, endpoint: &str) -> Option<Instant> {
+        let avoided = self.avoided.lock();
+        let found = avoided.iter().find(|(it, _)| **it == *endpoint);
+        found
+            .map(|(_, at)| *at)
+            .filter(|it| it.elapsed() < AVOID_FOR)
+    }
+
+    pub(crate) fn set_avoided(&self, endpoint: &Arc<str>) {
+        let mut avoided = self.avoided.lock();
+        avoided.retain(|(it, at)| it != endpoint && at.elapsed() < AVOID_FOR);
+        avoided.push((Arc::clone(endpoint), clock::now()));
     }
 
     pub(crate) fn is_ready(&self) -> bool {
@@ -174,7 +240,7 @@ impl Feed {
         let encoding = self.key.encoding.name();
         let (mut pause, mut has_loaded, mut logged) = (Duration::ZERO, false, String::new());
         loop {
-            let stop = match load::load(self).await {
+            let stop = match Box::pin(load::load(self)).await {
                 Ok(contents) => {
                     let (objects, began) = (contents.sizes().objects, clock::now());
                     tracing::info!(cluster, resource, encoding, objects, "cache loaded");
@@ -230,18 +296,28 @@ impl Feed {
         let barrier = Arc::new(Barrier::new(Arc::clone(&self.shared)));
         let data = (Arc::clone(&contents), Arc::clone(&barrier));
         self.link.send_modify(|link| link.data = Some(data));
-        tokio::select! {
-            stop = follow::follow(self, &contents, &barrier) => stop,
+        let resumed = Notify::new();
+        let stop = tokio::select! {
+            stop = follow::follow(self, &contents, &barrier, &resumed) => stop,
             stop = self.maintain(&contents) => stop,
             why = barrier.run(self, &contents) => Stop::Mismatch(why),
-            why = verify::verify_periodically(self, &contents) => Stop::Mismatch(why),
+            stop = verify::verify_periodically(self, &contents) => stop,
+            stop = verify::verify_definition(self, &contents, &resumed) => stop,
+        };
+        if matches!(stop, Stop::Mismatch(_) | Stop::Redefined) {
+            contents.mark_wrong();
+            *self.was_wrong.lock() = Some((contents.revision(), clock::now()));
         }
+        stop
     }
 
     async fn maintain(&self, contents: &Contents) -> Stop {
         loop {
             sleep(Duration::from_secs(1)).await;
             contents.tick(clock::now());
+            if contents.sizes().watchers > 0 {
+                self.usage.note_read(clock::now());
+            }
             let link = self.link.borrow().clone();
             if link.phase == Phase::Reconnecting
                 && link.since.elapsed() > RECONNECT_GRACE
@@ -249,7 +325,7 @@ impl Feed {
             {
                 contents.end_watches();
             }
-            if !self.shared.budget.loaded_objects_fit() {
+            if !self.shared.make_room(self, None) {
                 return Stop::TooLarge;
             }
         }
@@ -312,7 +388,8 @@ impl Feed {
         let link = self.link.borrow().clone();
         let (contents, barrier) = link.data.unzip();
         let sizes = contents.as_ref().map(|it| it.sizes()).unwrap_or_default();
-        let lagging = barrier.as_ref().and_then(|it| it.lagging_since());
+        let lag = barrier.as_ref().and_then(|it| it.lag());
+        let lagging = lag.map(|it| it.since);
         let (state, behind_since) = match link.phase {
             Phase::Ready if lagging.is_some() => ("lagging", lagging),
             Phase::Ready => ("ready", None),
@@ -329,7 +406,8 @@ impl Feed {
             version: self.key.version.clone(),
             encoding: self.key.encoding.name().to_owned(),
             state: state.to_owned(),
-            error: self.error.lock().clone(),
+            error: (self.error.lock().clone()).or_else(|| Some(lag?.cause.to_string())),
+            endpoint: self.endpoint().map(|it| it.to_string()),
             objects: sizes.objects,
             object_bytes: sizes.raw_bytes,
             held_bytes: sizes.held_bytes,

@@ -9,7 +9,9 @@ use http::header::WARNING;
 use sluice_kube::{ApiResource, Client, Collection, Error, Limits, Resource, Watch};
 use sluice_proxy::upstream::Cluster;
 
+use crate::cache::PageRoom;
 use crate::codec::{Codec, Encoding, Event, List, Malformed};
+use crate::object::Object;
 use crate::settings::qualified;
 
 /// The time for a watch's response headers, and the limit of client-go for one event.
@@ -28,10 +30,11 @@ const PAGE_BYTES: RangeInclusive<usize> = (512 << 10)..=(16 << 20);
 const FIRST_PAGE_ITEMS: usize = 100;
 const PAGE_ITEMS_MAX: usize = 5000;
 
-/// Well above a page whose objects are much larger than those before.
-const PAGE_BYTES_MAX: usize = 512 << 20;
+/// Objects further on can be far larger, and an apiserver reads all of a page that is then refused.
+const PAGE_GROWTH_MAX: usize = 4;
+const PAGE_SHRINK: usize = 8;
 
-/// For discovery documents and probes.
+/// For discovery documents, probes and single objects.
 const SMALL_BYTES_MAX: usize = 4 << 20;
 
 /// Identifies a feed.
@@ -139,6 +142,33 @@ impl<'a> Source<'a> {
         Ok(List::try_from(client.list(&absent).await?.list)?.revision)
     }
 
+    /// An object's resource version at a revision. Apiservers answer this from etcd, never from
+    /// their own cache.
+    pub(super) async fn stored_version(
+        self,
+        codec: &Codec,
+        object: &Object,
+        revision: u64,
+    ) -> Result<Option<u64>, SourceError> {
+        let name = object
+            .name()
+            .replace('\\', "\\\\")
+            .replace(',', "\\,")
+            .replace('=', "\\=");
+        let one =
+            (self.key.collection(object.namespace())).fields(&format!("metadata.name={name}"));
+        let limits = Limits {
+            timeout: PAGE_TIMEOUT,
+            bytes: SMALL_BYTES_MAX,
+        };
+        let transport = self.cluster.at(self.endpoint);
+        let mut pages = sluice_kube::Pages::new(one).at_version(revision);
+        let page = Box::pin(pages.next(Client::new(&transport, limits), 1)).await?;
+        let item = page.and_then(|mut it| it.list.items.pop());
+        let stored = item.map(|it| codec.decode_item(&it)).transpose()?;
+        Ok(stored.map(|it| it.resource_version()))
+    }
+
     /// A list of all objects, now or at an `exact` revision.
     pub(super) fn pages(self, exact: Option<u64>) -> Pages<'a> {
         let pages = sluice_kube::Pages::new(self.key.collection(""));
@@ -179,22 +209,32 @@ pub(super) struct Pages<'a> {
 }
 
 impl Pages<'_> {
-    pub(super) async fn next(&mut self) -> Result<Option<List>, SourceError> {
+    /// The next page. One that exceeds `room` is requested again with fewer items.
+    pub(super) async fn next(&mut self, room: &PageRoom<'_>) -> Result<Option<List>, SourceError> {
         let limits = Limits {
             timeout: PAGE_TIMEOUT,
-            bytes: PAGE_BYTES_MAX,
+            bytes: room.bytes,
         };
         let transport = self.source.cluster.at(self.source.endpoint);
         let client = Client::new(&transport, limits);
-        let Some(page) = Box::pin(self.pages.next(client, self.limit)).await? else {
-            return Ok(None);
+        let page = loop {
+            match Box::pin(self.pages.next(client, self.limit)).await {
+                Ok(Some(page)) => break page,
+                Ok(None) => return Ok(None),
+                Err(Error::TooLarge { .. }) if self.limit > 1 => {
+                    self.limit = self.limit.div_ceil(PAGE_SHRINK);
+                }
+                Err(error) => return Err(error.into()),
+            }
         };
         self.warnings = page.headers.get_all(WARNING).iter().cloned().collect();
         self.bytes_read += page.bytes;
         let page_bytes =
             (self.bytes_read / PAGE_SHARE).clamp(*PAGE_BYTES.start(), *PAGE_BYTES.end());
-        let items = page_bytes * page.list.items.len() / page.bytes.max(1);
-        self.limit = items.clamp(10, PAGE_ITEMS_MAX);
+        let count = page.list.items.len();
+        let fitting = |bytes: usize| bytes * count / page.bytes.max(1);
+        let items = fitting(page_bytes).max(10).min(fitting(room.bytes / 2));
+        self.limit = items.clamp(1, PAGE_ITEMS_MAX.min(self.limit * PAGE_GROWTH_MAX));
         Ok(Some(page.list.try_into()?))
     }
 }

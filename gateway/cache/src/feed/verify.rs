@@ -1,15 +1,31 @@
-//! Compares the cache with its source at one revision, by a digest of every object's bytes.
+//! Compares the cache with an apiserver at one revision, by a digest of every object.
 
+use std::collections::BTreeMap;
 use std::hash::BuildHasher as _;
+use std::ops::Bound;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use sluice_core::runtime::clock;
+use tokio::sync::Notify;
+use tokio::time::sleep;
 
-use super::Feed;
 use super::source::{SourceError, blocking};
+use super::{Feed, Stop};
 use crate::codec::Malformed;
-use crate::contents::Contents;
+use crate::contents::{Contents, Objects};
+use crate::object::Object;
+
+/// After so many failures that waiting will not cure, the contents are loaded again.
+const DEFINITION_FAILURES_MAX: u32 = 5;
+
+/// An apiserver rejects lists for about a second after a definition has changed.
+const DEFINITION_PAUSE_MIN: Duration = Duration::from_secs(1);
+const DEFINITION_PAUSE_MAX: Duration = Duration::from_secs(60);
+
+/// So many disputed objects are looked up in etcd.
+const DISPUTED_MAX: usize = 16;
 
 /// Independent of order, since only the objects matter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -28,25 +44,23 @@ impl Digest {
     }
 }
 
-/// Returns the first difference.
-pub(super) async fn verify_periodically(feed: &Feed, contents: &Contents) -> Malformed {
+/// Returns at the first difference.
+pub(super) async fn verify_periodically(feed: &Feed, contents: &Contents) -> Stop {
     let mut last = clock::now();
     loop {
         // In steps, so that a reload of the interval takes effect.
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        if last.elapsed() < feed.shared.settings.load().verify_every || !feed.is_ready() {
+        sleep(Duration::from_secs(1)).await;
+        let is_due = last.elapsed() >= feed.shared.settings.load().verify_every;
+        if !is_due || !feed.is_ready() || !feed.usage.is_in_use(clock::now()) {
             continue;
         }
         // One at a time: feeds that started together must not all list together.
         let _turn = feed.shared.verifying.lock().await;
-        match digests(feed, contents).await {
-            Ok((ours, theirs)) => {
+        match Box::pin(verify(feed, contents)).await {
+            Ok(difference) => {
                 feed.counts.verifications.fetch_add(1, Ordering::Relaxed);
-                if ours != theirs {
-                    return Malformed::new(format!(
-                        "the digests differ, with {} objects in the cache and {} at the apiserver",
-                        ours.objects, theirs.objects
-                    ));
+                if let Some(difference) = difference {
+                    return Stop::Mismatch(difference);
                 }
             }
             Err(error) => {
@@ -58,16 +72,166 @@ pub(super) async fn verify_periodically(feed: &Feed, contents: &Contents) -> Mal
     }
 }
 
-async fn digests(feed: &Feed, contents: &Contents) -> Result<(Digest, Digest), SourceError> {
+/// Prefers another apiserver, because the feed's own shares any event that it has lost.
+async fn verify(feed: &Feed, contents: &Contents) -> Result<Option<Malformed>, SourceError> {
+    let own = feed.endpoint().ok_or(SourceError::Expired)?;
+    let usable = feed.shared.cluster.usable_endpoints();
+    let mut others = feed.ranked_endpoints().into_iter();
+    if let Some(other) = others.find(|it| *it != own && usable.contains(it)) {
+        match compare(feed, contents, &other, false).await {
+            Ok(None) => return Ok(None),
+            // The other one may be the wrong one, or of a release that encodes objects differently.
+            Ok(Some(_)) => {
+                if let Some(difference) = arbitrate(feed, contents, &other).await? {
+                    feed.set_avoided(&own);
+                    return Ok(Some(difference));
+                }
+            }
+            Err(error) => tracing::debug!(%other, %error, "cannot verify the cache there"),
+        }
+    }
+    compare(feed, contents, &own, false).await
+}
+
+/// Finds objects on whose version `other` disagrees. Returns one on which etcd disagrees too.
+async fn arbitrate(
+    feed: &Feed,
+    contents: &Contents,
+    other: &Arc<str>,
+) -> Result<Option<Malformed>, SourceError> {
+    let (ours, revision) = contents.objects().ok_or(SourceError::Expired)?;
+    let source = feed.source(other);
+    let (mut pages, mut disputed, mut start) =
+        (source.pages(Some(revision)), Vec::new(), Bound::Unbounded);
+    while disputed.len() < DISPUTED_MAX {
+        let room = feed.reserve_page().await;
+        let Some(page) = pages.next(&room).await? else {
+            break;
+        };
+        let (codec, is_last) = (Arc::clone(&contents.codec), page.continue_token.is_empty());
+        let theirs = blocking(move || {
+            let objects = page.items.iter().map(|it| codec.decode_item(it));
+            objects
+                .map(|it| it.map(|it| (Arc::clone(&it.key), it)))
+                .collect()
+        });
+        let theirs: BTreeMap<Arc<str>, Arc<Object>> = theirs.await?;
+        let end = match theirs.last_key_value() {
+            _ if is_last => Bound::Unbounded,
+            Some((key, _)) => Bound::Included(Arc::clone(key)),
+            None => continue,
+        };
+        let in_page = ours
+            .range::<_, Arc<str>>((start, end.clone()))
+            .map(|(_, it)| it);
+        let missing = in_page.filter(|it| !theirs.contains_key(&it.key));
+        let differing = theirs
+            .values()
+            .filter(|it| version_of(&ours, it) != Some(it.resource_version()));
+        disputed.extend(
+            missing
+                .chain(differing)
+                .take(DISPUTED_MAX - disputed.len())
+                .cloned(),
+        );
+        let Bound::Included(last) = end else { break };
+        start = Bound::Excluded(last);
+    }
+    for object in &disputed {
+        if source
+            .stored_version(&contents.codec, object, revision)
+            .await?
+            != version_of(&ours, object)
+        {
+            return difference(
+                contents,
+                revision,
+                format!("{} has another version in etcd", object.key),
+            );
+        }
+    }
+    if !disputed.is_empty() {
+        feed.set_avoided(other);
+        let (cluster, resource) = (feed.shared.cluster.name(), feed.key.name());
+        tracing::warn!(
+            cluster,
+            resource,
+            endpoint = &**other,
+            "an apiserver's own cache differs from etcd; restart it"
+        );
+    }
+    Ok(None)
+}
+
+fn version_of(objects: &Objects, object: &Object) -> Option<u64> {
+    objects.get(&*object.key).map(|it| it.resource_version())
+}
+
+/// Returns when a custom resource's definition has changed what its objects look like.
+///
+/// An apiserver then closes the watch without an error, just as it does when it shuts down. So each
+/// early end leads to a comparison, and a restart alone makes no client list again.
+pub(super) async fn verify_definition(feed: &Feed, contents: &Contents, resumed: &Notify) -> Stop {
+    if !contents.codec.is_custom {
+        return std::future::pending().await;
+    }
+    loop {
+        resumed.notified().await;
+        let (mut failures, mut pause) = (0, DEFINITION_PAUSE_MIN);
+        // Without an endpoint it has lost its watch again, and the next one notifies.
+        while let Some(own) = feed.endpoint() {
+            match Box::pin(compare(feed, contents, &own, true)).await {
+                Ok(None) => break,
+                Ok(Some(_)) => return Stop::Redefined,
+                // A struggling apiserver would not survive a reload and its relists any better.
+                Err(SourceError::Unreachable(_) | SourceError::Rejected(_)) => {}
+                Err(error) if failures == DEFINITION_FAILURES_MAX => return error.into(),
+                Err(_) => failures += 1,
+            }
+            sleep(pause).await;
+            pause = DEFINITION_PAUSE_MAX.min(pause * 2);
+        }
+    }
+}
+
+async fn compare(
+    feed: &Feed,
+    contents: &Contents,
+    endpoint: &str,
+    includes_warnings: bool,
+) -> Result<Option<Malformed>, SourceError> {
     let (objects, revision) = contents.objects().ok_or(SourceError::Expired)?;
     let ours = blocking(move || Ok(Digest::default().with(objects.values().map(|it| &*it.bytes))));
     let ours = ours.await?;
-    let endpoints = feed.endpoints();
-    let endpoint = endpoints.first().ok_or(SourceError::NotFound)?;
-    let mut pages = feed.source(endpoint).pages(Some(revision));
-    let mut theirs = Digest::default();
-    while let Some(page) = pages.next().await? {
-        theirs = theirs.with(page.items.iter().map(|it| &**it));
+    let (mut pages, mut theirs) = (
+        feed.source(endpoint).pages(Some(revision)),
+        Digest::default(),
+    );
+    loop {
+        let room = feed.reserve_page().await;
+        match pages.next(&room).await? {
+            Some(page) => theirs = theirs.with(page.items.iter().map(|it| &**it)),
+            None => break,
+        }
     }
-    Ok((ours, theirs))
+    if ours == theirs && (!includes_warnings || pages.warnings == contents.warnings) {
+        return Ok(None);
+    }
+    let why = format!(
+        "the digests differ, with {} objects in the cache and {} at {endpoint}",
+        ours.objects, theirs.objects
+    );
+    difference(contents, revision, why)
+}
+
+/// A difference proves nothing if our side was read between two events of one transaction.
+fn difference(
+    contents: &Contents,
+    revision: u64,
+    why: String,
+) -> Result<Option<Malformed>, SourceError> {
+    match contents.changes(revision, revision) {
+        Some(late) if !late.is_empty() => Err(SourceError::Expired),
+        _ => Ok(Some(Malformed::new(why))),
+    }
 }

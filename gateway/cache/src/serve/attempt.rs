@@ -1,20 +1,21 @@
 //! One attempt to serve a read: find the contents, authorize, pass the barrier, respond.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use http::header::{CACHE_CONTROL, CONTENT_ENCODING, CONTENT_TYPE, VARY, WARNING};
 use http::{HeaderValue, Response};
 use sluice_core::body::Body;
 use sluice_core::context::RequestContext;
 use sluice_core::request::RequestInfo;
+use sluice_core::runtime::clock;
 use sluice_core::status::ORIGIN_HEADER;
-use tokio::time::timeout;
+use tokio::time::{timeout, timeout_at};
 
+use super::PAGE_ITEMS;
 use super::list::ListBody;
-use super::watch::WatchBody;
-use crate::access::Question;
+use super::watch::{REBUILT, WatchBody};
+use crate::access::{Decision, Question};
 use crate::barrier::Barrier;
 use crate::cache::Cache;
 use crate::codec::Encoding;
@@ -42,6 +43,8 @@ pub(super) struct Attempt<'a> {
     pub(super) question: Arc<Question>,
     /// It reads one name or one node.
     pub(super) is_narrow: bool,
+    /// The client's `timeout`.
+    pub(super) timeout: Option<Duration>,
 }
 
 impl Attempt<'_> {
@@ -63,22 +66,61 @@ impl Attempt<'_> {
         })
     }
 
-    pub(super) async fn serve(&self) -> Result<Served, Miss> {
-        let feed = self.feed().ok_or(Miss::Cold)?;
-        let mut result = self.serve_from(&feed).await;
+    /// Whether it would wait for a probe and a bookmark although forwarding it costs little.
+    pub(super) fn is_small_and_waits(&self, feed: &Feed) -> bool {
+        if self.is_narrow || self.read.version == Version::Any {
+            return false;
+        }
+        let data = feed.link.borrow().data.clone();
+        let is_small = || {
+            let (contents, barrier) = data?;
+            let bytes_max = self.cache.shared.settings.load().forward_below;
+            if bytes_max == 0 || barrier.uses_metastore() || !self.needs_barrier(&contents) {
+                return None;
+            }
+            // A client that asks for a usual page goes on to read all pages.
+            let (start, limit) = match &self.read.operation {
+                Operation::List(it) => (&*it.start, it.limit.filter(|it| *it < PAGE_ITEMS)),
+                Operation::Watch(options) if options.sends_initial_events => ("", None),
+                Operation::Watch(_) | Operation::Get => return Some(true),
+            };
+            let limit = limit.and_then(|it| usize::try_from(it).ok());
+            let selector = self.selector(&contents)?;
+            let snapshot = contents.snapshot(&selector, start, None)?;
+            Some(snapshot.is_small(&selector, limit.unwrap_or(usize::MAX), bytes_max))
+        };
+        is_small() == Some(true)
+    }
+
+    fn needs_barrier(&self, contents: &Contents) -> bool {
+        match self.read.version {
+            Version::Any => false,
+            Version::Latest => true,
+            Version::AtLeast(revision) | Version::Exact(revision) => revision > contents.revision(),
+        }
+    }
+
+    /// Gives up after a quarter of the client's timeout, which leaves the rest for forwarding.
+    async fn in_time<T>(&self, wait: impl Future<Output = T>) -> Option<T> {
+        match self.timeout {
+            Some(timeout) => {
+                let deadline = self.context.received + timeout / 4;
+                Box::pin(timeout_at(deadline.into(), wait)).await.ok()
+            }
+            None => Some(wait.await),
+        }
+    }
+
+    pub(super) async fn serve(&self, feed: &Arc<Feed>) -> Result<Served, Miss> {
+        feed.usage.note_read(clock::now());
+        let mut result = self.serve_from(feed).await;
         let has_moved = || !feed.is_ready() || feed.was_connected_since(self.context.received);
         // The feed has relisted meanwhile, or the barrier has lost its apiserver.
         if matches!(result, Err(None))
             || (matches!(result, Err(Some(Miss::Barrier))) && !self.is_narrow && has_moved())
         {
-            result = Box::pin(self.serve_from(&feed)).await;
+            result = Box::pin(self.serve_from(feed)).await;
         }
-        let count = if result.is_ok() {
-            &feed.counts.hits
-        } else {
-            &feed.counts.misses
-        };
-        count.fetch_add(1, Ordering::Relaxed);
         result.map_err(|miss| miss.unwrap_or(Miss::Lagging))
     }
 
@@ -86,11 +128,12 @@ impl Attempt<'_> {
     async fn serve_from(&self, feed: &Arc<Feed>) -> Result<Served, Option<Miss>> {
         let mut link = feed.link.borrow().clone();
         if link.phase == Phase::Reconnecting {
-            link = Box::pin(self.wait_for_feed(feed, link)).await;
+            Box::pin(self.in_time(self.wait_for_feed(feed, link.since))).await;
+            link = feed.link.borrow().clone();
         }
         let is_stale = link.serves_stale(self.cache.shared.settings.load().stale_for);
         let (contents, barrier) = match (link.phase, &link.data) {
-            (Phase::Ready, Some(data)) if data.1.lagging_since().is_none() => data,
+            (Phase::Ready, Some(data)) if !data.1.is_behind() => data,
             (Phase::Reconnecting, Some(data)) if is_stale => data,
             (Phase::Ready | Phase::Reconnecting, _) => return Err(Some(Miss::Lagging)),
             (Phase::Loading, _) => return Err(Some(Miss::Cold)),
@@ -98,36 +141,18 @@ impl Attempt<'_> {
             (Phase::Unavailable, _) => return Err(Some(Miss::Unavailable)),
         };
         let selector = self.selector(contents).ok_or(Miss::Parameters)?;
-        let needs_barrier = match self.read.version {
-            Version::Any => false,
-            Version::Latest => true,
-            Version::AtLeast(revision) | Version::Exact(revision) => revision > contents.revision(),
-        };
+        let needs_barrier = self.needs_barrier(contents);
         if needs_barrier && is_stale {
             return Err(Some(Miss::Lagging));
         }
         if needs_barrier && self.is_narrow && !barrier.uses_metastore() {
             return Err(Some(Miss::Narrow));
         }
-        let access = &self.cache.access;
-        let is_allowed = if is_stale {
-            Box::pin(access.allowed_before_outage(&self.question, link.since)).await
-        } else {
-            access
-                .allows(&self.cache.shared.cluster, &self.question)
-                .await
-        };
-        if !is_allowed {
-            return Err(Some(Miss::Access));
-        }
+        self.authorize(is_stale.then_some(link.since)).await?;
         if needs_barrier {
-            let passing = Box::pin(self.pass(contents, barrier));
-            if !contents
-                .retired
-                .run_until_cancelled(passing)
-                .await
-                .ok_or(None)?
-            {
+            let passing = Box::pin(self.in_time(self.pass(contents, barrier)));
+            let passed = contents.retired.run_until_cancelled(passing).await;
+            if passed.ok_or(None)? != Some(true) {
                 return Err(Some(Miss::Barrier));
             }
         }
@@ -146,14 +171,27 @@ impl Attempt<'_> {
         Ok((response, true))
     }
 
+    async fn authorize(&self, outage_since: Option<Instant>) -> Result<(), Miss> {
+        let (access, cluster) = (&self.cache.access, &self.cache.shared.cluster);
+        if let Some(since) = outage_since {
+            let allowed = Box::pin(access.allowed_before_outage(&self.question, since));
+            return allowed.await.then_some(()).ok_or(Miss::Access);
+        }
+        match self.in_time(access.decide(cluster, &self.question)).await {
+            Some(Decision::Allowed) => Ok(()),
+            Some(Decision::Denied) => Err(Miss::Access),
+            Some(Decision::Failed) | None => Err(Miss::Unreviewed),
+        }
+    }
+
     /// Waits while an apiserver is reachable and the feed is likely to be back soon.
-    async fn wait_for_feed(&self, feed: &Feed, link: Link) -> Link {
+    async fn wait_for_feed(&self, feed: &Feed, since: Instant) {
         let wait = if self.is_narrow {
             NARROW_WAIT
         } else {
             RECONNECT_WAIT
         };
-        let wait = wait.min(RECONNECT_GRACE.saturating_sub(link.since.elapsed()));
+        let wait = wait.min(RECONNECT_GRACE.saturating_sub(since.elapsed()));
         let mut changes = feed.link.subscribe();
         let shared = &self.cache.shared;
         let may_be_stale =
@@ -162,7 +200,6 @@ impl Attempt<'_> {
             |it: &Link| it.is_unreachable && (may_be_stale || !shared.cluster.is_ready());
         let settled = changes.wait_for(|it| it.phase != Phase::Reconnecting || is_outage(it));
         drop(timeout(wait, settled).await);
-        feed.link.borrow().clone()
     }
 
     fn selector(&self, contents: &Contents) -> Option<Selector> {
@@ -221,15 +258,19 @@ impl Attempt<'_> {
                     .ok_or(Miss::History)?;
                 let (selector, gzip) = (Arc::new(selector), self.read.accepts_gzip);
                 let body = Box::pin(ListBody::new(
-                    contents,
+                    (&self.cache.shared.responses, contents),
                     snapshot,
                     &selector,
                     paging.limit,
                     gzip,
+                    self.timeout.map(|it| self.context.received + it),
                 ))
                 .await;
                 is_compressed = body.is_compressed();
                 Body::boxed(body)
+            }
+            Operation::Watch(options) if has_wrong_objects(feed, contents, options.after) => {
+                Body::from(codec.expired_event(REBUILT))
             }
             Operation::Watch(options) => {
                 let selector = Arc::new(selector);
@@ -259,4 +300,9 @@ impl Attempt<'_> {
         }
         Ok(response)
     }
+}
+
+/// Whether a watch resumes from contents that were wrong. An apiserver would let it go on.
+fn has_wrong_objects(feed: &Feed, contents: &Contents, after: Option<u64>) -> bool {
+    after.is_some_and(|it| feed.was_wrong_at(it) && !contents.has_revision(it))
 }

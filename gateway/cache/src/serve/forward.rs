@@ -10,9 +10,11 @@ use http::header::CONTENT_TYPE;
 use http::{Response, StatusCode};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use sluice_core::body::{Body, BodyError};
+use sluice_core::runtime::clock;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::pressure::Slot;
 use crate::cache::Cache;
 use crate::codec::{Encoding, INITIAL_EVENTS_END};
 use crate::feed::FeedKey;
@@ -26,15 +28,29 @@ const PERMIT_HELD_MAX: Duration = Duration::from_secs(5);
 pub struct Forwarding {
     pub(super) miss: Miss,
     pub(super) permit: Option<OwnedSemaphorePermit>,
+    pub(super) slot: Option<Slot>,
     pub(super) is_watch: bool,
     /// The feed that is missing.
     pub(super) start: Option<(Arc<Cache>, FeedKey)>,
 }
 
 impl Forwarding {
+    pub(super) fn new(miss: Miss, is_watch: bool) -> Self {
+        Forwarding {
+            miss,
+            permit: None,
+            slot: None,
+            is_watch,
+            start: None,
+        }
+    }
+
     /// Takes note of the apiserver's response and returns it.
     #[must_use]
     pub fn finish(self, response: Response<Body>) -> Response<Body> {
+        if let Some(slot) = self.slot {
+            slot.finish(response.status(), clock::now());
+        }
         if response.status() != StatusCode::OK {
             return response;
         }

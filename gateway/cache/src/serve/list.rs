@@ -3,6 +3,7 @@
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Instant;
 
 use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame, SizeHint};
@@ -11,7 +12,7 @@ use sluice_core::runtime::clock;
 
 use super::FRAME_BYTES;
 use crate::codec::ListMeta;
-use crate::contents::{Block, Contents, Items, Snapshot};
+use crate::contents::{Block, Contents, Items, Responses, Snapshot, Unsent};
 use crate::read::Token;
 use crate::selector::Selector;
 
@@ -25,7 +26,7 @@ pub(super) struct ListBody {
     contents: Arc<Contents>,
     /// Each is taken when it is written.
     head: Option<Vec<u8>>,
-    items: Items,
+    items: Option<Arc<Unsent>>,
     tail: Option<Vec<u8>>,
     /// Before compression.
     total_bytes: usize,
@@ -36,13 +37,14 @@ pub(super) struct ListBody {
 
 impl ListBody {
     pub(super) async fn new(
-        contents: &Arc<Contents>,
+        (responses, contents): (&Responses, &Arc<Contents>),
         snapshot: Snapshot,
         selector: &Arc<Selector>,
         limit: Option<u64>,
         accepts_gzip: bool,
+        deadline: Option<Instant>,
     ) -> Self {
-        let revision = snapshot.revision;
+        let (revision, position) = (snapshot.revision, snapshot.position);
         let page = snapshot.page(&contents.codec, selector, limit).await;
         let last_key = page
             .continues_after
@@ -57,10 +59,11 @@ impl ListBody {
         };
         let (head, tail) = contents.codec.list_frame(&meta, page.bytes);
         let total_bytes = head.len() + page.bytes + tail.len();
+        let is_one_frame = total_bytes <= FRAME_BYTES / 2;
         ListBody {
             contents: Arc::clone(contents),
             head: Some(head),
-            items: page.items,
+            items: Some(responses.add((contents, position), page.items, deadline, is_one_frame)),
             tail: Some(tail),
             total_bytes,
             sent_bytes: 0,
@@ -72,12 +75,12 @@ impl ListBody {
         self.gzip.is_some()
     }
 
-    fn next_plain(&mut self) -> Vec<u8> {
+    fn next_plain(&mut self, items: &mut Items) -> Vec<u8> {
         let left = self.total_bytes - self.sent_bytes;
         let mut out = Vec::with_capacity(left.min(FRAME_BYTES));
         let mut is_first = self.head.is_some();
         out.extend(self.head.take().unwrap_or_default());
-        self.items.take_while(|object| {
+        items.take_while(|object| {
             out.reserve_exact(self.contents.codec.item_len(object, is_first));
             self.contents
                 .codec
@@ -85,14 +88,14 @@ impl ListBody {
             // Stops before the buffer would grow, if the next object is of a similar size.
             out.len() + object.bytes.len() + 512 <= FRAME_BYTES
         });
-        if self.items.is_empty() {
+        if items.is_empty() {
             out.extend(self.tail.take().unwrap_or_default());
         }
         self.sent_bytes += out.len();
         out
     }
 
-    fn next_compressed(&mut self, checksum: &mut crc32fast::Hasher) -> Vec<u8> {
+    fn next_compressed(&mut self, items: &mut Items, checksum: &mut crc32fast::Hasher) -> Vec<u8> {
         let mut out = Vec::with_capacity(FRAME_BYTES);
         let mut append = |out: &mut Vec<u8>, block: Block| {
             out.extend_from_slice(&block.deflated);
@@ -104,16 +107,14 @@ impl ListBody {
             append(&mut out, Block::compress(&head, false));
         }
         let (contents, now) = (&self.contents, clock::now());
-        while !self.items.is_empty() && out.len() < FRAME_BYTES / 2 {
+        while !items.is_empty() && out.len() < FRAME_BYTES / 2 {
             let is_first = std::mem::take(&mut is_first);
             append(
                 &mut out,
-                contents
-                    .blocks
-                    .next(&contents.codec, &mut self.items, is_first, now),
+                contents.blocks.next(&contents.codec, items, is_first, now),
             );
         }
-        if self.items.is_empty() {
+        if items.is_empty() {
             append(
                 &mut out,
                 Block::compress(&self.tail.take().unwrap_or_default(), true),
@@ -138,14 +139,19 @@ impl HttpBody for ListBody {
         if this.is_end_stream() {
             return Poll::Ready(None);
         }
-        let out = match this.gzip.take() {
+        let unsent = this.items.take();
+        let write = |items: &mut Items| match this.gzip.take() {
             Some(mut checksum) => {
-                let out = this.next_compressed(&mut checksum);
+                let out = this.next_compressed(items, &mut checksum);
                 this.gzip = Some(checksum);
                 out
             }
-            None => this.next_plain(),
+            None => this.next_plain(items),
         };
+        let Some(out) = unsent.as_ref().and_then(|it| it.with(write)) else {
+            return Poll::Ready(Some(Err(BodyError::Cut("the list was read too slowly"))));
+        };
+        this.items = unsent.filter(|_| !this.is_end_stream());
         Poll::Ready(Some(Ok(Frame::data(out.into()))))
     }
 

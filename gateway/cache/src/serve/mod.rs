@@ -3,11 +3,13 @@
 mod attempt;
 mod forward;
 mod list;
+mod pressure;
 mod watch;
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
 
 use http::{HeaderMap, Response, StatusCode};
 use sluice_core::body::Body;
@@ -18,16 +20,18 @@ use sluice_core::status::{Refusal, Stage};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 
-use crate::access::Question;
+use crate::access::{Question, is_anonymous};
+use crate::aggregation::Origin;
 use crate::cache::Cache;
 use crate::codec::Encoding;
-use crate::feed::FeedKey;
-use crate::read::Read;
+use crate::feed::{Feed, FeedKey};
+use crate::read::{Read, client_timeout};
 use crate::selector::is_narrow;
 use crate::status::{Miss, ReadResult};
 use attempt::{Attempt, Served};
 
 pub use forward::Forwarding;
+pub(crate) use pressure::Pressure;
 
 /// The size of one piece of a body. A response in flight holds about two.
 const FRAME_BYTES: usize = 64 * 1024;
@@ -87,7 +91,7 @@ impl Cache {
     }
 
     /// How a request that it covers would probably end, as [`Outcome::name`] says it. This starts no
-    /// feed, and checks neither the caller's rights nor the resource version.
+    /// feed, and considers neither the caller's rights, the resource version nor the result's size.
     #[must_use]
     pub fn predict(&self, info: &RequestInfo) -> &'static str {
         let is_ready = |encoding| {
@@ -96,6 +100,9 @@ impl Cache {
         };
         let miss = match Read::parse(info, &HeaderMap::new()) {
             _ if !FeedKey::is_supported(info.group(), info.resource()) => Miss::Unsupported,
+            _ if self.aggregation.origin(info.group(), info.version()) == Origin::Aggregated => {
+                Miss::Aggregated
+            }
             Err(miss) => miss,
             Ok(_) if is_ready(Encoding::Json) || is_ready(Encoding::Protobuf) => {
                 return ReadResult::Hit.name();
@@ -125,40 +132,73 @@ impl Cache {
         info: &RequestInfo,
         headers: &HeaderMap,
     ) -> Outcome {
-        let served = |(response, is_stale): Served| Outcome::Served(response, is_stale);
+        let (group, version) = (info.group(), info.version());
+        if !self
+            .aggregation
+            .is_local(&self.shared, group, version)
+            .await
+        {
+            return Outcome::Forward(Forwarding::new(Miss::Aggregated, info.is_watch()));
+        }
         let attempt = self.attempt(context, info, headers);
-        let miss = match &attempt {
-            Ok(attempt) => match attempt.serve().await {
-                Ok(response) => return served(response),
-                Err(miss) => miss,
-            },
-            Err(miss) => *miss,
+        let feed = attempt.as_ref().ok().and_then(Attempt::feed);
+        let mut outcome = match (&attempt, &feed) {
+            (Ok(attempt), Some(feed)) => self.serve(attempt, feed).await,
+            (Ok(_), None) => Outcome::Forward(Forwarding::new(Miss::Cold, info.is_watch())),
+            (Err(miss), _) => Outcome::Forward(Forwarding::new(*miss, info.is_watch())),
         };
         let attempt = attempt.ok();
-        let mut permit = None;
         // A caller without rights must not occupy the queue.
-        if miss != Miss::Access && self.is_large_list(info) {
-            match Box::pin(self.queue(attempt.as_ref(), miss)).await {
-                Queued::Served(response) => return served(response),
-                Queued::Permitted(it) => permit = Some(it),
-                Queued::TimedOut => return Outcome::Rejected(queue_timeout(context, info)),
+        if let Outcome::Forward(forwarding) = &mut outcome
+            && !matches!(forwarding.miss, Miss::Access | Miss::Small)
+            && self.is_large_list(info)
+        {
+            let waiting = self.queue(
+                attempt.as_ref(),
+                forwarding.miss,
+                queue_deadline(context, info),
+            );
+            match Box::pin(waiting).await {
+                Queued::Served((response, is_stale)) => {
+                    outcome = Outcome::Served(response, is_stale)
+                }
+                Queued::Permitted(permit) => forwarding.permit = Some(permit),
+                Queued::TimedOut => outcome = Outcome::Rejected(queue_timeout(context, info)),
             }
         }
-        let start = attempt.filter(|it| it.feed().is_none()).map(|attempt| {
-            let key = FeedKey {
-                group: info.group().to_owned(),
-                version: info.version().to_owned(),
-                resource: info.resource().to_owned(),
-                encoding: attempt.read.encoding,
-            };
-            (Arc::clone(self), key)
-        });
-        Outcome::Forward(Forwarding {
-            miss,
-            permit,
-            is_watch: info.is_watch(),
-            start,
-        })
+        match (feed, &mut outcome, attempt) {
+            (Some(feed), Outcome::Served(..), _) => {
+                _ = feed.counts.hits.fetch_add(1, Ordering::Relaxed)
+            }
+            (Some(feed), ..) => _ = feed.counts.misses.fetch_add(1, Ordering::Relaxed),
+            (None, Outcome::Forward(forwarding), Some(attempt)) => {
+                let key = FeedKey {
+                    group: group.to_owned(),
+                    version: version.to_owned(),
+                    resource: info.resource().to_owned(),
+                    encoding: attempt.read.encoding,
+                };
+                forwarding.start = Some((Arc::clone(self), key));
+            }
+            (None, ..) => {}
+        }
+        outcome
+    }
+
+    async fn serve(&self, attempt: &Attempt<'_>, feed: &Arc<Feed>) -> Outcome {
+        let is_watch = attempt.info.is_watch();
+        if attempt.is_small_and_waits(feed)
+            && let Some(slot) = self.pressure.admit(is_watch, clock::now())
+        {
+            feed.usage.note_request(clock::now());
+            let mut forwarding = Forwarding::new(Miss::Small, is_watch);
+            forwarding.slot = Some(slot);
+            return Outcome::Forward(forwarding);
+        }
+        match attempt.serve(feed).await {
+            Ok((response, is_stale)) => Outcome::Served(response, is_stale),
+            Err(miss) => Outcome::Forward(Forwarding::new(miss, is_watch)),
+        }
     }
 
     fn attempt<'a>(
@@ -168,7 +208,10 @@ impl Cache {
         headers: &HeaderMap,
     ) -> Result<Attempt<'a>, Miss> {
         let mode = self.shared.cluster.identity_mode();
-        let question = Question::new(&context.user, info, headers, mode).ok_or(Miss::Access)?;
+        if is_anonymous(&context.user) {
+            return Err(Miss::Access);
+        }
+        let question = Question::new(&context.user, info, headers, mode).ok_or(Miss::Unreviewed)?;
         if !FeedKey::is_supported(info.group(), info.resource()) {
             return Err(Miss::Unsupported);
         }
@@ -179,6 +222,7 @@ impl Cache {
             read: Read::parse(info, headers)?,
             question: Arc::new(question),
             is_narrow: info.verb() == Verb::Get || is_narrow(info.field_selector()),
+            timeout: client_timeout(info),
         })
     }
 
@@ -189,8 +233,8 @@ impl Cache {
         let is_streaming = info.send_initial_events() == Some(true) && info.allow_watch_bookmarks();
         let is_small = |encoding| {
             let feed = self.feed(info.group(), info.version(), info.resource(), encoding);
-            let data = feed.and_then(|it| it.link.borrow().data.clone());
-            data.is_some_and(|(contents, _)| contents.sizes().raw_bytes < SMALL_RESOURCE_BYTES)
+            let contents = feed.and_then(|it| it.contents());
+            contents.is_some_and(|it| it.sizes().raw_bytes < SMALL_RESOURCE_BYTES)
         };
         (if info.is_watch() {
             is_streaming
@@ -202,28 +246,44 @@ impl Cache {
                 .any(is_small)
     }
 
-    /// Waits for a permit. If the feed becomes ready first, the cache serves the list after all.
-    async fn queue(&self, attempt: Option<&Attempt<'_>>, miss: Miss) -> Queued {
-        let mut attempt = attempt.filter(|_| matches!(miss, Miss::Cold | Miss::Lagging));
-        let deadline = clock::now() + QUEUE_TIMEOUT;
+    /// Waits for a permit. If the cause of the miss goes away first, the cache serves it after all.
+    async fn queue(
+        &self,
+        attempt: Option<&Attempt<'_>>,
+        mut miss: Miss,
+        deadline: Instant,
+    ) -> Queued {
         let mut acquiring = pin!(self.forwarded_lists.load_full().acquire_owned());
-        while clock::now() < deadline {
-            let permit = timeout(QUEUE_RETRY, &mut acquiring)
+        loop {
+            let wait = QUEUE_RETRY.min(deadline.saturating_duration_since(clock::now()));
+            let permit = timeout(wait, &mut acquiring)
                 .await
                 .ok()
                 .and_then(Result::ok);
-            let is_ready = |it: &mut &Attempt<'_>| it.feed().is_some_and(|feed| feed.is_ready());
-            if let Some(attempt) = attempt.take_if(is_ready)
-                && let Ok(served) = attempt.serve().await
+            // A list that has its permit does not wait for another review.
+            let is_retried = matches!(miss, Miss::Cold | Miss::Lagging)
+                || (miss == Miss::Unreviewed && permit.is_none());
+            if let Some(attempt) = attempt.filter(|_| is_retried)
+                && let Some(feed) = attempt.feed().filter(|it| it.is_ready())
             {
-                return Queued::Served(served);
+                match attempt.serve(&feed).await {
+                    Ok(served) => return Queued::Served(served),
+                    Err(again) => miss = again,
+                }
             }
-            if let Some(permit) = permit {
-                return Queued::Permitted(permit);
+            match permit {
+                Some(permit) => return Queued::Permitted(permit),
+                None if clock::now() >= deadline => return Queued::TimedOut,
+                None => {}
             }
         }
-        Queued::TimedOut
     }
+}
+
+/// A client with a timeout gets its 429 in time to retry.
+fn queue_deadline(context: &RequestContext, info: &RequestInfo) -> Instant {
+    let latest = clock::now() + QUEUE_TIMEOUT;
+    client_timeout(info).map_or(latest, |it| latest.min(context.received + it / 2))
 }
 
 fn queue_timeout(context: &RequestContext, info: &RequestInfo) -> Refusal {

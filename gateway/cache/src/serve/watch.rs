@@ -1,12 +1,13 @@
 //! The body of a watch: the initial objects, then events from the ring, with bookmarks.
 //!
-//! It ends only between two events, and after all initial ones. The client then resumes from the
-//! last version that it saw, so no event is lost.
+//! It ends cleanly only where its client can resume from the last version that it saw: after all
+//! initial events, between two revisions, and while the contents are right. Anywhere else it ends
+//! with a 410, and the client lists again.
 
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,7 +18,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use super::FRAME_BYTES;
-use crate::contents::{Contents, Items, WatchStart, Watcher};
+use crate::contents::{Contents, Unsent, WatchStart, Watcher};
 use crate::feed::Feed;
 use crate::read::WatchOptions;
 use crate::selector::Selector;
@@ -30,9 +31,24 @@ const DEFAULT_TIMEOUT_MIN_SECONDS: u64 = 1800;
 /// client-go lists again if a watch ends within its first second, or its first after a list.
 const DURATION_MIN: Duration = Duration::from_millis(1500);
 
+/// The message of the 410 for clients that may hold wrong objects.
+pub(super) const REBUILT: &str = "the gateway's watch cache was rebuilt; list again";
+const INTERRUPTED: &str = "the gateway's watch cache stopped within a transaction; list again";
+const TOO_SLOW: &str = "the watch was read too slowly; list again";
+
+type Polled = Poll<Option<Result<Frame<Bytes>, BodyError>>>;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Open,
+    /// Its time is up, and it only completes the revision that it has begun to send.
+    Closing,
+    Closed,
+}
+
 /// The first part of a streaming list.
 struct Initial {
-    items: Items,
+    items: Arc<Unsent>,
     /// The revision for the closing bookmark, if the client allows bookmarks.
     bookmark: Option<u64>,
 }
@@ -42,6 +58,7 @@ pub(super) struct WatchBody {
     contents: Arc<Contents>,
     watcher: Arc<Watcher>,
     initial: Option<Box<Initial>>,
+    stage: Stage,
     after: u64,
     deadline: Instant,
     /// `None` if no more are due.
@@ -79,6 +96,7 @@ impl WatchBody {
             contents: Arc::clone(contents),
             watcher,
             initial: None,
+            stage: Stage::Open,
             after: options.after.unwrap_or(0),
             deadline,
             next_bookmark: None,
@@ -93,7 +111,10 @@ impl WatchBody {
         body.reset_timer();
         if let Some(snapshot) = snapshot {
             let bookmark = options.sends_bookmarks.then_some(snapshot.revision);
-            let items = snapshot.page(&contents.codec, selector, None).await.items;
+            let at = (contents, snapshot.position);
+            let page = snapshot.page(&contents.codec, selector, None).await;
+            let (responses, deadline) = (&feed.shared.responses, Some(deadline.into_std()));
+            let items = responses.add(at, page.items, deadline, page.bytes <= FRAME_BYTES / 4);
             body.initial = Some(Box::new(Initial { items, bookmark }));
         }
         Some(body)
@@ -123,24 +144,35 @@ impl WatchBody {
         }
     }
 
-    fn write_initial(&mut self, mut initial: Box<Initial>, out: &mut Vec<u8>) {
+    /// `None` if the cache has taken the remaining objects away.
+    fn write_initial(&mut self, initial: Box<Initial>, out: &mut Vec<u8>) -> Option<()> {
         let codec = &self.contents.codec;
-        initial.items.take_while(|object| {
-            codec.write_event(out, "ADDED", &object.bytes);
-            out.len() + object.bytes.len() + 512 <= FRAME_BYTES
-        });
-        if !initial.items.is_empty() {
+        let is_complete = initial.items.with(|items| {
+            items.take_while(|object| {
+                codec.write_event(out, "ADDED", &object.bytes);
+                out.len() + object.bytes.len() + 512 <= FRAME_BYTES
+            });
+            items.is_empty()
+        })?;
+        if !is_complete {
             self.initial = Some(initial);
         } else if let Some(revision) = initial.bookmark {
             codec.write_bookmark(out, revision, true);
             self.end_allowed = Instant::now() + DURATION_MIN;
         }
+        Some(())
     }
 
-    fn poll_events(&self, cx: &Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+    fn expire(&mut self, message: &str) -> Polled {
+        (self.stage, self.initial) = (Stage::Closed, None);
+        let event = self.contents.codec.expired_event(message);
+        Poll::Ready(Some(Ok(Frame::data(event.into()))))
+    }
+
+    fn poll_events(&mut self, cx: &Context<'_>, through: u64) -> Polled {
         match self
             .contents
-            .next_events(&self.watcher, self.after, FRAME_BYTES / 2)
+            .next_events(&self.watcher, (self.after, through), FRAME_BYTES / 2)
         {
             Ok(events) if events.is_empty() => {
                 // Nothing matched so far. Other tasks get a turn before the scan goes on.
@@ -150,9 +182,28 @@ impl WatchBody {
             Ok(events) => Poll::Ready(Some(Ok(Frame::data(events)))),
             Err(_overtaken) => {
                 self.feed.counts.overtaken.fetch_add(1, Ordering::Relaxed);
-                Poll::Ready(None)
+                match self.watcher.is_inside_transaction() {
+                    true => self.expire(TOO_SLOW),
+                    false => Poll::Ready(None),
+                }
             }
         }
+    }
+
+    fn poll_closing(&mut self, cx: &mut Context<'_>) -> Polled {
+        while !self.watcher.is_inside_transaction() {
+            let now = Instant::now().into_std();
+            let Some(until) = self.contents.hold_until(&self.watcher, now) else {
+                let is_fed = self.feed.is_ready() && !self.contents.retired.is_cancelled();
+                if !is_fed && self.contents.may_lack_events(&self.watcher) {
+                    return self.expire(INTERRUPTED);
+                }
+                return Poll::Ready(None);
+            };
+            self.timer.as_mut().reset(until.into());
+            ready!(self.timer.as_mut().poll(cx));
+        }
+        self.poll_events(cx, self.watcher.sent())
     }
 
     /// Writes a bookmark if one is due. Returns false when the watch has reached its end.
@@ -176,18 +227,17 @@ impl HttpBody for WatchBody {
     type Data = Bytes;
     type Error = BodyError;
 
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+    fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Polled {
         let this = self.get_mut();
-        if this.tether.as_ref().is_some_and(|it| it.is_disowned()) {
+        if this.stage == Stage::Closed || this.tether.as_ref().is_some_and(|it| it.is_disowned()) {
             return Poll::Ready(None);
         }
         let mut out = Vec::new();
         while out.is_empty() {
             if let Some(initial) = this.initial.take() {
-                this.write_initial(initial, &mut out);
+                if this.write_initial(initial, &mut out).is_none() {
+                    return this.expire(TOO_SLOW);
+                }
                 continue;
             }
             this.watcher.waker.register(cx.waker());
@@ -195,19 +245,29 @@ impl HttpBody for WatchBody {
                 .ending
                 .as_mut()
                 .is_some_and(|it| it.as_mut().poll(cx).is_ready());
+            if this.contents.is_wrong() {
+                // Otherwise it waits for the new contents, from which its client will list.
+                if !is_asked && !this.watcher.must_end() {
+                    ready!(this.timer.as_mut().poll(cx));
+                }
+                return this.expire(REBUILT);
+            }
+            if this.stage == Stage::Closing {
+                return this.poll_closing(cx);
+            }
             if is_asked || (this.watcher.must_end() && this.watcher.is_idle()) {
                 this.end_early();
             }
             if this.timer.as_mut().poll(cx).is_ready() {
                 if !this.on_timer(&mut out) {
-                    return Poll::Ready(None);
+                    this.stage = Stage::Closing;
                 }
                 continue;
             }
             if this.watcher.is_idle() {
                 return Poll::Pending;
             }
-            return this.poll_events(cx);
+            return this.poll_events(cx, u64::MAX);
         }
         Poll::Ready(Some(Ok(Frame::data(out.into()))))
     }

@@ -20,6 +20,7 @@ pub(in crate::control) fn lower_cache(rules: &RuleSet, cluster: &str) -> Setting
         settings.stale_for = spec.stale_for.as_ref().map(|it| it.get());
         settings.verify_every = spec.verify_every.get();
         settings.max_forwarded_lists = spec.max_forwarded_lists.get().get() as usize;
+        settings.forward_below = spec.forward_below.bytes();
         let prefix = spec.metastore_prefix.as_ref();
         settings.metastore_prefix = prefix.map(|it| it.trim_end_matches('/').to_owned());
     }

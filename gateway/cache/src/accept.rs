@@ -1,0 +1,124 @@
+//! Predicts which encoding an apiserver chooses for an `Accept` header.
+//!
+//! The apiserver's ranking differs from RFC 9110: a concrete type can overtake a wildcard of higher
+//! quality, and `q=0` excludes nothing. A general-purpose library would therefore choose otherwise.
+
+use crate::codec::Encoding;
+
+/// Go sorts up to this many clauses by insertion. The order of more is not predictable.
+const CLAUSES_MAX: usize = 12;
+
+/// Parameters that change the response, or make an apiserver skip the clause. It ignores others.
+const TRANSFORMS: [&str; 8] = [
+    "as", "g", "v", "sv", "stream", "export", "pretty", "profile",
+];
+
+struct Clause<'a> {
+    media_type: (&'a str, &'a str),
+    quality: f32,
+    is_plain: bool,
+}
+
+impl<'a> Clause<'a> {
+    /// The outer `None` is for a quality that Go might read differently, the inner for a clause
+    /// that an apiserver skips.
+    fn parse(text: &'a str) -> Option<Option<Self>> {
+        let trim = |it: &'a str| it.trim_matches(' ');
+        let mut parts = trim(text).split(';');
+        let name = parts.next()?;
+        let media_type = match name.split_once('/').unwrap_or((name, "")) {
+            (top, "") if trim(top) == "*" => ("*", "*"),
+            (_, "") => return Some(None),
+            (_, sub) if sub.contains('/') => return None,
+            (top, sub) => (trim(top), trim(sub)),
+        };
+        let (mut quality, mut is_plain) = (1.0, true);
+        for (key, value) in parts.filter_map(|it| it.split_once('=')) {
+            match (trim(key), value) {
+                ("q", _) if value.bytes().all(|it| it.is_ascii_digit() || it == b'.') => {
+                    quality = value.parse().ok()?;
+                }
+                ("q", _) => return None,
+                ("stream", "watch") => {}
+                (key, _) => is_plain &= !TRANSFORMS.contains(&key),
+            }
+        }
+        Some(Some(Clause {
+            media_type,
+            quality,
+            is_plain,
+        }))
+    }
+
+    fn overtakes(&self, other: &Self) -> bool {
+        let (ours, theirs) = (self.media_type, other.media_type);
+        self.quality > other.quality
+            || (ours.0 != "*" && theirs.0 == "*")
+            || (ours.1 != "*" && theirs.1 == "*")
+    }
+}
+
+/// The encoding of a built-in kind, and whether a custom resource would be sent as JSON instead of
+/// protobuf. `None` for anything that the cache does not store.
+pub(crate) fn negotiate(accept: &str) -> Option<(Encoding, bool)> {
+    if accept.is_empty() || accept == "application/json" {
+        return Some((Encoding::Json, false));
+    }
+    let mut ranked: Vec<Clause<'_>> = Vec::new();
+    for text in accept.split(',') {
+        let Some(clause) = Clause::parse(text)? else {
+            continue;
+        };
+        if ranked.len() == CLAUSES_MAX {
+            return None;
+        }
+        let ahead = ranked.iter().rposition(|it| !clause.overtakes(it));
+        ranked.insert(ahead.map_or(0, |it| it + 1), clause);
+    }
+    let mut choices = ranked.iter().filter_map(|clause| {
+        let encoding = match clause.media_type {
+            ("*", "*") | ("application", "*" | "json") => Some(Encoding::Json),
+            ("application", "vnd.kubernetes.protobuf") => Some(Encoding::Protobuf),
+            ("application", "yaml" | "cbor" | "cbor-seq") => None,
+            _ => return None,
+        };
+        Some(encoding.filter(|_| clause.is_plain))
+    });
+    let first = choices.next()??;
+    let fallback = choices.find(|it| *it != Some(Encoding::Protobuf)).flatten();
+    Some((first, first == Encoding::Protobuf && fallback.is_some()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_choice_is_the_apiservers() {
+        let json = Some((Encoding::Json, false));
+        let protobuf = |falls_back| Some((Encoding::Protobuf, falls_back));
+        for (accept, expected) in [
+            ("application/json, */*;q=0.8", json),
+            ("text/html, image/gif, *; q=.2, */*; q=.2", json),
+            ("application/json; charset=utf-8", json),
+            ("application/yaml;q=0.5,application/*", json),
+            ("application/json;q=0", json),
+            ("PROTOBUF;q=0.9,application/json", json),
+            ("PROTOBUF,application/json;q=0.9", protobuf(true)),
+            ("*/*,PROTOBUF;q=0.1", protobuf(true)),
+            ("PROTOBUF;stream=watch", protobuf(false)),
+            ("PROTOBUF,application/yaml,*/*", protobuf(false)),
+            ("*/*,application/yaml", None),
+            ("application/json,application/yaml;q=2", None),
+            ("application/cbor,application/json;q=0.9", None),
+            ("application/json;as=Table;v=v1;g=meta.k8s.io,*/*", None),
+            ("application/json;pretty=1", None),
+            ("application/json;q=0x1p0", None),
+            ("text/html", None),
+            (&["application/json"; 13].join(","), None),
+        ] {
+            let accept = accept.replace("PROTOBUF", Encoding::Protobuf.media_type());
+            assert_eq!(negotiate(&accept), expected, "{accept}");
+        }
+    }
+}

@@ -1,0 +1,265 @@
+//! Which API versions the apiservers serve themselves, according to the cluster's APIServices.
+//!
+//! An extension server can filter objects by user inside its storage, so an access review does not
+//! say what a caller may see. A version is therefore cached only if it is known to be local. If the
+//! APIServices cannot be read, that holds for the built-in groups alone.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Once};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use foldhash::HashMap;
+use http::StatusCode;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use sluice_core::runtime::clock;
+use sluice_kube::{Client, Collection, Encoding, Error, Event, Limits, Resource};
+use sluice_objects::raw;
+use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
+
+use crate::cache::Shared;
+
+const API_SERVICES: Resource<'static> =
+    Resource::new("apiregistration.k8s.io", "v1", "apiservices");
+
+/// The groups that are compiled into kube-apiserver and store objects.
+const BUILT_IN: [&str; 21] = [
+    "",
+    "admissionregistration.k8s.io",
+    "apiextensions.k8s.io",
+    "apiregistration.k8s.io",
+    "apps",
+    "autoscaling",
+    "batch",
+    "certificates.k8s.io",
+    "coordination.k8s.io",
+    "discovery.k8s.io",
+    "events.k8s.io",
+    "flowcontrol.apiserver.k8s.io",
+    "internal.apiserver.k8s.io",
+    "networking.k8s.io",
+    "node.k8s.io",
+    "policy",
+    "rbac.authorization.k8s.io",
+    "resource.k8s.io",
+    "scheduling.k8s.io",
+    "storage.k8s.io",
+    "storagemigration.k8s.io",
+];
+
+/// Room for several thousand APIServices.
+const LIMITS: Limits = Limits {
+    timeout: Duration::from_secs(30),
+    bytes: 8 << 20,
+};
+
+/// The list is repeated this often, which bounds the effect of a watch that has gone silent.
+const WATCH_SECONDS: u64 = 300;
+
+/// Pauses before the next list, doubling while lists fail or watches do not last.
+const RETRY_MIN: Duration = Duration::from_millis(250);
+const RETRY_MAX: Duration = Duration::from_secs(30);
+
+/// How long after its start reads wait for the first list.
+const FIRST_LIST_WAIT: Duration = Duration::from_secs(1);
+
+pub(crate) fn is_built_in(group: &str) -> bool {
+    BUILT_IN.contains(&group)
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Origin {
+    Local,
+    Aggregated,
+    Unknown,
+}
+
+#[derive(Deserialize)]
+struct ApiService {
+    spec: Spec,
+}
+
+#[derive(Deserialize)]
+struct Spec {
+    #[serde(default)]
+    group: String,
+    version: String,
+    service: Option<IgnoredAny>,
+}
+
+/// By group, then by version.
+#[derive(Clone, Default)]
+struct Origins(HashMap<String, HashMap<String, Origin>>);
+
+impl Origins {
+    fn get(&self, group: &str, version: &str) -> Origin {
+        match self.0.get(group).and_then(|it| it.get(version)) {
+            Some(origin) => *origin,
+            None if is_built_in(group) => Origin::Local,
+            None => Origin::Unknown,
+        }
+    }
+
+    fn update(&mut self, object: &[u8], exists: bool) -> Result<(), Error> {
+        let ApiService { spec } = raw::typed(object)?;
+        let versions = self.0.entry(spec.group).or_default();
+        match (exists, spec.service) {
+            (true, Some(_)) => versions.insert(spec.version, Origin::Aggregated),
+            (true, None) => versions.insert(spec.version, Origin::Local),
+            (false, _) => versions.remove(&spec.version),
+        };
+        Ok(())
+    }
+}
+
+pub(crate) struct Aggregation {
+    /// The last known state stays through an outage.
+    origins: ArcSwap<Origins>,
+    started: Once,
+    /// Cancelled when reads no longer wait for the first list.
+    settled: CancellationToken,
+    is_forbidden: AtomicBool,
+    has_warned: AtomicBool,
+}
+
+impl Aggregation {
+    pub(crate) fn new() -> Arc<Self> {
+        Arc::new(Aggregation {
+            origins: ArcSwap::default(),
+            started: Once::new(),
+            settled: CancellationToken::new(),
+            is_forbidden: AtomicBool::new(false),
+            has_warned: AtomicBool::new(false),
+        })
+    }
+
+    pub(crate) fn origin(&self, group: &str, version: &str) -> Origin {
+        self.origins.load().get(group, version)
+    }
+
+    /// Whether reads of this version may be cached. The first call starts to follow the APIServices.
+    pub(crate) async fn is_local(
+        self: &Arc<Self>,
+        shared: &Arc<Shared>,
+        group: &str,
+        version: &str,
+    ) -> bool {
+        self.started.call_once(|| self.spawn(shared));
+        let origin = self.origin(group, version);
+        if origin != Origin::Unknown {
+            return origin == Origin::Local;
+        }
+        Box::pin(self.settled.cancelled()).await;
+        if self.is_forbidden.load(Ordering::Relaxed)
+            && !self.has_warned.swap(true, Ordering::Relaxed)
+        {
+            tracing::warn!(
+                cluster = shared.cluster.name(),
+                group,
+                "only built-in resources are cached; to cache custom ones, grant the gateway's user list and watch on apiservices.apiregistration.k8s.io"
+            );
+        }
+        self.origin(group, version) == Origin::Local
+    }
+
+    fn spawn(self: &Arc<Self>, shared: &Arc<Shared>) {
+        let (this, task) = (Arc::clone(self), Arc::clone(shared));
+        shared.runtime.spawn(async move {
+            let settling = async {
+                sleep(FIRST_LIST_WAIT).await;
+                this.settled.cancel();
+            };
+            let running = task.stop.run_until_cancelled(Box::pin(this.run(&task)));
+            tokio::join!(settling, running);
+        });
+    }
+
+    async fn run(&self, shared: &Shared) {
+        let mut pause = RETRY_MIN;
+        loop {
+            let began = clock::now();
+            if shared.settings.load().resources.is_empty() {
+                self.origins.store(Arc::default());
+                pause = RETRY_MIN;
+            } else {
+                let lasts = Duration::from_secs(WATCH_SECONDS) + LIMITS.timeout;
+                if let Ok(Err(error)) = timeout(lasts, self.follow(shared)).await {
+                    self.failed(shared, &error);
+                }
+            }
+            if began.elapsed() > RETRY_MAX {
+                pause = RETRY_MIN;
+            }
+            sleep(pause).await;
+            pause = RETRY_MAX.min(pause * 2);
+        }
+    }
+
+    fn failed(&self, shared: &Shared, error: &Error) {
+        tracing::debug!(cluster = shared.cluster.name(), %error, "cannot follow the APIServices");
+        // An apiserver that is starting has not read its roles yet.
+        if error.status() == Some(StatusCode::FORBIDDEN) && !shared.cluster.is_starting() {
+            self.is_forbidden.store(true, Ordering::Relaxed);
+            let mut origins = Origins::clone(&self.origins.load());
+            for versions in origins.0.values_mut() {
+                versions.retain(|_, it| *it == Origin::Aggregated);
+            }
+            self.origins.store(Arc::new(origins));
+            self.settled.cancel();
+        }
+    }
+
+    async fn follow(&self, shared: &Shared) -> Result<(), Error> {
+        let endpoints = shared.cluster.endpoints_by_preference();
+        let Some(endpoint) = endpoints.first() else {
+            return Ok(());
+        };
+        let transport = shared.cluster.at(endpoint);
+        let client = Client::new(&transport, LIMITS);
+        let all = Collection::new(API_SERVICES.collection(""), Encoding::Json);
+        let (page, mut origins) = (client.list(&all).await?, Origins::default());
+        for item in &page.list.items {
+            origins.update(item, true)?;
+        }
+        let version = page.list.resource_version.clone();
+        drop(page);
+        self.origins.store(Arc::new(origins.clone()));
+        self.is_forbidden.store(false, Ordering::Relaxed);
+        self.settled.cancel();
+        let mut watch = client.watch(&all, &version, WATCH_SECONDS).await?;
+        while let Some(event) = watch.next().await? {
+            match event {
+                Event::Added(object) | Event::Modified(object) => origins.update(&object, true)?,
+                Event::Deleted(object) => origins.update(&object, false)?,
+                Event::Bookmark(_) => continue,
+            }
+            self.origins.store(Arc::new(origins.clone()));
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_built_in_and_registered_local_versions_are_local() {
+        let mut origins = Origins::default();
+        let local = br#"{"spec":{"group":"example.com","version":"v1"}}"#;
+        let replaced = br#"{"spec":{"group":"apps","version":"v1","service":{"name":"x"}}}"#;
+        let all = |it: &Origins| {
+            ["", "apps", "example.com", "metrics.k8s.io"].map(|group| it.get(group, "v1"))
+        };
+        let (yes, no, unknown) = (Origin::Local, Origin::Aggregated, Origin::Unknown);
+        assert_eq!(all(&origins), [yes, yes, unknown, unknown]);
+        origins.update(local, true).unwrap();
+        origins.update(replaced, true).unwrap();
+        assert_eq!(all(&origins), [yes, no, yes, unknown]);
+        assert_eq!(origins.get("example.com", "v2"), unknown);
+        origins.update(local, false).unwrap();
+        assert_eq!(all(&origins), [yes, no, unknown, unknown]);
+    }
+}
