@@ -90,12 +90,17 @@ func main() {
 	space := flag.String("namespace", "default", "namespace to look at")
 	size := flag.Int("size", 100, "reflectors")
 	informers := flag.Bool("informers", false, "run whole informers that each list for themselves")
+	mirrors := flag.Bool("mirror", false, "run one informer of each kind, and print their stores")
 	flag.Parse()
 	config, err := clientcmd.BuildConfigFromFlags("", *kubeconfig)
 	if err != nil {
 		log.Fatal(err)
 	}
 	ctx := context.Background()
+	if *mirrors {
+		runMirror(ctx, config, *space)
+		return
+	}
 	if *informers {
 		runInformers(ctx, config, *space, *size)
 		return

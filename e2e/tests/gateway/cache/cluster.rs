@@ -14,6 +14,7 @@ use sluice_e2e::stack::{GATEWAY, Stack, StackOptions, Store};
 use tempfile::TempDir;
 
 use super::objects::Kind;
+use super::relay::Relay;
 use super::wire::{Encoding, Reply, Watch};
 
 /// Only reached when what is waited for does not happen.
@@ -142,7 +143,9 @@ pub(super) struct Cluster {
     /// May get, list and watch everything, by RBAC.
     pub(super) reader: User,
     admin: Http2,
-    _etcd: Option<Etcd>,
+    /// With several apiservers, each one's way to the ConfigMaps in etcd.
+    pub(super) relays: Vec<Relay>,
+    etcd: Option<Etcd>,
     _dir: TempDir,
 }
 
@@ -158,6 +161,17 @@ impl Cluster {
             Storage::Metastore => None,
         };
         let mut stack = prepare(&parts, &dir, etcd.as_ref(), apiservers);
+        let mut relays = Vec::new();
+        if let Some(etcd) = etcd.as_ref().filter(|_| apiservers > 1) {
+            for apiserver in &mut stack.apiservers {
+                let relay = Relay::start(&etcd.url).await;
+                apiserver.add_flag(&format!(
+                    "--etcd-servers-overrides=/configmaps#{}",
+                    relay.url
+                ));
+                relays.push(relay);
+            }
+        }
         write_policy(&stack, RESOURCES, policy);
         stack.start().await;
         let cluster = Cluster {
@@ -165,7 +179,8 @@ impl Cluster {
             admin: stack.apiservers[0].direct.http2().await.unwrap(),
             stack,
             parts,
-            _etcd: etcd,
+            relays,
+            etcd,
             _dir: dir,
         };
         cluster.grant_prescribed_rights().await;
@@ -176,16 +191,33 @@ impl Cluster {
         let rules = json!([
             {"apiGroups": [""], "resources": ["users", "groups"], "verbs": ["impersonate"]},
             {"apiGroups": ["authentication.k8s.io"], "resources": ["*"], "verbs": ["impersonate"]},
-            {"apiGroups": ["authorization.k8s.io"], "resources": ["subjectaccessreviews"], "verbs": ["create"]},
             {"apiGroups": ["", "example.com"], "verbs": ["list", "watch"],
              "resources": ["pods", "nodes", "configmaps", "secrets", "events", "widgets"]},
         ]);
         self.grant(None, "User", GATEWAY, rules).await;
+        self.grant_gateway("authorization.k8s.io", "subjectaccessreviews", &["create"])
+            .await;
         let read =
             json!([{"apiGroups": ["*"], "resources": ["*"], "verbs": ["get", "list", "watch"]}]);
         self.grant(None, "User", "reader", read).await;
         let namespaces = "/api/v1/namespaces";
         self.reader.gateway.await_status(namespaces, 200).await;
+    }
+
+    /// Without this right the cache serves no custom resource.
+    pub(super) async fn grant_api_services(&self) {
+        self.grant_gateway("apiregistration.k8s.io", "apiservices", &["list", "watch"])
+            .await;
+    }
+
+    /// Creates a role and a binding, both named after the resource.
+    pub(super) async fn grant_gateway(&self, group: &str, resource: &str, verbs: &[&str]) {
+        let rules = json!([{"apiGroups": [group], "resources": [resource], "verbs": verbs}]);
+        self.bind(None, resource, ("User", GATEWAY), rules).await;
+    }
+
+    pub(super) fn etcd_url(&self) -> &str {
+        &self.etcd.as_ref().unwrap().url
     }
 
     /// Creates a role and a binding, both named after the subject.
@@ -194,6 +226,16 @@ impl Cluster {
         namespace: Option<&str>,
         kind: &str,
         name: &str,
+        rules: Value,
+    ) {
+        self.bind(namespace, name, (kind, name), rules).await;
+    }
+
+    async fn bind(
+        &self,
+        namespace: Option<&str>,
+        name: &str,
+        (kind, subject): (&str, &str),
         rules: Value,
     ) {
         let (path, role) = match namespace {
@@ -205,7 +247,7 @@ impl Cluster {
         let binding = json!({
             "metadata": {"name": name},
             "roleRef": {"kind": role, "name": name},
-            "subjects": [{"kind": kind, "name": name}],
+            "subjects": [{"kind": kind, "name": subject}],
         });
         self.write("POST", &format!("{path}bindings"), &binding)
             .await;
@@ -217,6 +259,7 @@ impl Cluster {
 
     /// Needed after the first apiserver has restarted.
     pub(super) async fn reconnect(&mut self) {
+        self.reader = connect(&self.stack, "reader", &[]).await;
         self.admin = self.stack.apiservers[0].direct.http2().await.unwrap();
     }
 
@@ -246,6 +289,15 @@ impl Cluster {
     /// Replaces the policy, and returns once it is active.
     pub(super) async fn set_policy(&self, resources: &str, more: &str) {
         write_policy(&self.stack, resources, more);
+        self.reload().await;
+    }
+
+    pub(super) async fn set_rules(&self, file: &str, text: &str) {
+        write_rules(&self.stack, file, text);
+        self.reload().await;
+    }
+
+    async fn reload(&self) {
         let admin = &self.stack.gateway.admin;
         let response = admin.once("POST", "/admin/v1/reload", "").await.unwrap();
         assert_eq!(response.status, 200, "{response:?}");
@@ -311,15 +363,25 @@ fn prepare(parts: &Parts, dir: &TempDir, etcd: Option<&Etcd>, apiservers: usize)
     stack
 }
 
-/// Replaces the file in one step, so that a reload never sees it empty.
+/// Unless `more` says otherwise, the cache serves small consistent reads too, so that all are compared.
 pub(super) fn write_policy(stack: &Stack, resources: &str, more: &str) {
+    let small = if more.contains("forwardBelow") {
+        ""
+    } else {
+        "forwardBelow: 0B,"
+    };
     let text = format!(
         "apiVersion: sluice.io/v1alpha1\nkind: CachePolicy\nmetadata: {{ name: hot }}\n\
-         spec: {{ cluster: main, resources: [{resources}], {more} }}\n"
+         spec: {{ cluster: main, resources: [{resources}], {small} {more} }}\n"
     );
-    let draft = stack.dir.join("cache.yaml");
+    write_rules(stack, "cache.yaml", &text);
+}
+
+/// Replaces the file in one step, so that a reload never sees it empty.
+fn write_rules(stack: &Stack, file: &str, text: &str) {
+    let draft = stack.dir.join(file);
     std::fs::write(&draft, text).unwrap();
-    std::fs::rename(draft, stack.rules.join("cache.yaml")).unwrap();
+    std::fs::rename(draft, stack.rules.join(file)).unwrap();
 }
 
 async fn connect(stack: &Stack, name: &str, groups: &[&str]) -> User {

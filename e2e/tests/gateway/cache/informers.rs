@@ -10,7 +10,7 @@ use sluice_e2e::parts::Parts;
 use sluice_e2e::process::{Process, eventually};
 use sluice_e2e::stack::GATEWAY;
 
-use super::cluster::{Cluster, Storage};
+use super::cluster::Cluster;
 use super::wire::Encoding;
 
 const INFORMERS: usize = 1_000;
@@ -18,27 +18,24 @@ const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 /// Informers back off for up to a minute after errors.
 const SYNC_LIMIT: Duration = Duration::from_secs(180);
 
-#[tokio::test(flavor = "multi_thread")]
-async fn no_informer_lists_at_an_apiserver() {
-    let program = Parts::require(&["herd"]);
-    let mut cluster = Cluster::start(Storage::Etcd, 2, "").await;
-    create(&cluster, "first").await;
+pub(super) async fn restarts(cluster: &mut Cluster, program: &Parts) {
+    create(cluster, "first").await;
     // The request that starts the feed is forwarded, which shows that the audit logs can see one.
     let cold = cluster.reader.gateway.with("user-agent", "herd/cold");
     cold.with("accept", Encoding::Protobuf.accept())
         .cached(MAPS)
         .await;
-    let forwarded = informer_lists(&cluster).len();
+    let forwarded = informer_lists(cluster).len();
     assert!(forwarded > 0, "the audit logs show no forwarded list");
 
-    let mut informers = start(&cluster, &program, "informers").await;
+    let mut informers = start(cluster, program, "informers").await;
     informers.kill();
-    let informers = start(&cluster, &program, "restarted").await;
-    assert_eq!(informer_lists(&cluster)[forwarded..], [] as [String; 0]);
+    let informers = start(cluster, program, "restarted").await;
+    assert_eq!(informer_lists(cluster)[forwarded..], [] as [String; 0]);
 
     // Nothing is written in between, so the second restart may leave no apiserver with the feed's version.
     for turn in 0..2 {
-        let seen = requests(&cluster).len();
+        let seen = requests(cluster).len();
         let apiserver = &mut cluster.stack.apiservers[turn];
         match turn {
             0 => tokio::task::block_in_place(|| apiserver.terminate()),
@@ -52,15 +49,15 @@ async fn no_informer_lists_at_an_apiserver() {
                 it["state"] == "ready"
             })
             .await;
-        assert_relists_follow_410(&cluster, &requests(&cluster)[seen..]).await;
+        assert_relists_follow_410(cluster, &requests(cluster)[seen..]).await;
     }
-    create(&cluster, "last").await;
+    create(cluster, "last").await;
     await_line(&informers, "all saw last").await;
-    assert_eq!(informer_lists(&cluster)[forwarded..], [] as [String; 0]);
+    assert_eq!(informer_lists(cluster)[forwarded..], [] as [String; 0]);
     let feed = cluster
         .await_feed("configmaps", Encoding::Protobuf, |_| true)
         .await;
-    let lists = requests(&cluster)
+    let lists = requests(cluster)
         .iter()
         .filter(|it| it.is_from_feed() && it.is_full_list())
         .count();
@@ -74,17 +71,22 @@ async fn create(cluster: &Cluster, name: &str) {
         .await;
 }
 
-/// Starts the informers, and waits until all have synced and seen a later object.
-async fn start(cluster: &Cluster, program: &Parts, name: &str) -> Process {
-    let (stack, began) = (&cluster.stack, Instant::now());
+pub(super) fn herd_command(cluster: &Cluster, program: &Parts) -> Command {
+    let stack = &cluster.stack;
     let reader = stack.pki.authority.issue("reader", &[], &[]);
     let config = stack
         .kubectl(&cluster.parts, "reader", &Credential::Certificate(&reader))
         .config;
     let mut command = Command::new(program.path("herd"));
+    command.arg("-kubeconfig").arg(config);
     command
-        .args(["-informers", &format!("-size={INFORMERS}"), "-kubeconfig"])
-        .arg(config);
+}
+
+/// Starts the informers, and waits until all have synced and seen a later object.
+async fn start(cluster: &Cluster, program: &Parts, name: &str) -> Process {
+    let (stack, began) = (&cluster.stack, Instant::now());
+    let mut command = herd_command(cluster, program);
+    command.args(["-informers", &format!("-size={INFORMERS}")]);
     let informers = Process::start(name, &stack.dir, &mut command);
     await_line(&informers, "all saw first").await;
     create(cluster, name).await;

@@ -13,11 +13,14 @@ mod authorization;
 mod barrier;
 mod busy;
 mod cluster;
+mod faults;
+mod forwarding;
 mod informers;
 mod objects;
 mod operations;
 mod outage;
 mod quiet;
+mod relay;
 mod wire;
 
 use std::panic::AssertUnwindSafe;
@@ -26,6 +29,7 @@ use std::time::Instant;
 use futures_util::FutureExt as _;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
+use sluice_e2e::parts::Parts;
 
 use cluster::{Cluster, Storage};
 use objects::{KINDS, NODES, PODS, WIDGETS};
@@ -69,6 +73,7 @@ async fn cached_reads_equal_direct_reads() {
     let seed = std::env::var("SLUICE_CACHE_SEED").map_or(1, |seed| seed.parse().unwrap());
     eprintln!("seed {seed}");
     let cluster = &Cluster::start(Storage::Etcd, 1, "").await;
+    cluster.grant_api_services().await;
     objects::populate(cluster).await;
     let checks = &Checks::default();
     join_all(KINDS.map(|kind| async move {
@@ -109,6 +114,13 @@ async fn the_cache_follows_rights_policy_and_outages() {
     let mut cluster = Cluster::start(Storage::Etcd, 1, "verifyEvery: 1s").await;
     objects::populate(&cluster).await;
     let (checks, c) = (Checks::default(), &cluster);
+    checks
+        .run(
+            "no right to APIServices",
+            forwarding::without_api_services(c),
+        )
+        .await;
+    c.grant_api_services().await;
     tokio::join!(
         checks.run("namespace rights", authorization::namespaces(c)),
         checks.run("verbs, names and groups", authorization::attributes(c)),
@@ -117,9 +129,22 @@ async fn the_cache_follows_rights_policy_and_outages() {
         checks.run("verification", operations::verification(c)),
     );
     checks.run("reporting", operations::reporting(c)).await;
+    checks
+        .run("aggregated API", forwarding::aggregated(c))
+        .await;
     checks.run("deleted CRD", operations::deleted_crd(c)).await;
     checks.run("reload", operations::reload(c)).await;
+    checks.run("small reads", forwarding::small_reads(c)).await;
     checks.run("memory", operations::memory_limit(c)).await;
+    checks
+        .run("memory: eviction", operations::eviction(c))
+        .await;
+    checks
+        .run("memory: stalled reader", operations::stalled_reader(c))
+        .await;
+    checks
+        .run("memory: failed reviews", forwarding::failed_reviews(c))
+        .await;
     checks.run("other store", barrier::other_store(c)).await;
     checks.run("outage", outage::stale(&mut cluster)).await;
     checks.finish();
@@ -128,6 +153,7 @@ async fn the_cache_follows_rights_policy_and_outages() {
 #[tokio::test(flavor = "multi_thread")]
 async fn consistent_reads_use_the_metastore_barrier() {
     let cluster = &Cluster::start(Storage::Metastore, 1, "metastorePrefix: /registry").await;
+    cluster.grant_api_services().await;
     objects::populate(cluster).await;
     let checks = Checks::default();
     join_all(KINDS.map(|kind| {
@@ -137,6 +163,27 @@ async fn consistent_reads_use_the_metastore_barrier() {
     .await;
     checks
         .run("wrong prefix", barrier::wrong_prefix(cluster))
+        .await;
+    checks.finish();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn informers_stay_exact_through_restarts_and_faults() {
+    let programs = &Parts::require(&["herd", "etcdctl"]);
+    let mut cluster = Cluster::start(Storage::Etcd, 2, "").await;
+    cluster.grant_api_services().await;
+    let checks = Checks::default();
+    checks
+        .run("restarts", informers::restarts(&mut cluster, programs))
+        .await;
+    let faults = Box::pin(faults::Faults::start(&cluster, programs)).await;
+    checks.run("fault: transaction", faults.transaction()).await;
+    checks
+        .run("fault: changed CRD", faults.changed_definition())
+        .await;
+    checks.run("fault: lost event", faults.lost_event()).await;
+    checks
+        .run("fault: stuck apiserver", faults.stuck_apiserver())
         .await;
     checks.finish();
 }

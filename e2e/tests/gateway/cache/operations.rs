@@ -327,3 +327,57 @@ pub(super) async fn memory_limit(cluster: &Cluster) {
         .await;
     assert_eq!(gateway.cached(&any).await.list().items.len(), 6);
 }
+
+/// A feed with a watcher grows, and one that a single read has started gives way.
+pub(super) async fn eviction(cluster: &Cluster) {
+    let (gateway, maps) = (&cluster.reader.gateway, "/api/v1/namespaces/a/configmaps");
+    // The ConfigMaps take 6 MB, and 9 MB in the end. Objects may take 10.2 MB.
+    cluster
+        .set_policy("configmaps, secrets", "memoryLimit: 13MiB")
+        .await;
+    let large =
+        |name: String| json!({"metadata": {"name": name}, "data": {"x": "x".repeat(900_000)}});
+    for n in 0..3 {
+        cluster
+            .write("POST", SECRETS, &large(format!("large-{n}")))
+            .await;
+    }
+    let version = gateway
+        .cached(&format!("{maps}?labelSelector=absent"))
+        .await
+        .list()
+        .version;
+    let mut watch = gateway
+        .cached_watch(&format!("{maps}?watch=1&resourceVersion={version}"))
+        .await;
+    gateway
+        .cached(&format!("{SECRETS}/large-0?resourceVersion=0"))
+        .await;
+    for n in 6..9 {
+        let written = cluster
+            .write("POST", maps, &large(format!("large-{n}")))
+            .await;
+        assert_eq!(
+            watch.next().await.map(|it| it.object.version),
+            Some(written)
+        );
+    }
+    eventually("the Secrets to be dropped", LIMIT, || async {
+        let feeds = cluster.feeds().await;
+        let is_dropped = feeds.iter().all(|it| it["resource"] != "secrets");
+        is_dropped.then_some(()).ok_or(json!(feeds).to_string())
+    })
+    .await;
+    cluster
+        .await_feed("configmaps", Encoding::Json, |it| it["watchers"] == 1)
+        .await;
+}
+
+/// The large ConfigMaps exceed the client's HTTP/2 window.
+pub(super) async fn stalled_reader(cluster: &Cluster) {
+    let path = "/api/v1/namespaces/a/configmaps?resourceVersion=0&watch=1&timeoutSeconds=1";
+    let unread = cluster.reader.gateway.cached_watch(path).await;
+    // The timeout and its grace period. Reading earlier would rescue the watch.
+    tokio::time::sleep(Duration::from_secs(8)).await;
+    unread.assert_expires().await;
+}

@@ -417,6 +417,25 @@ pub(super) async fn other_formats(reads: &Reads) {
         !reply.is_cached() && reply.body.starts_with(br#"{"kind":"Table""#),
         "{reply:?}"
     );
+    // An apiserver ranks these in its own way. The first is the JavaScript client's.
+    let protobuf = "application/vnd.kubernetes.protobuf";
+    for accept in [
+        "application/json, */*;q=0.8".to_owned(),
+        "text/html, image/gif, *; q=.2, */*; q=.2".to_owned(),
+        format!("{protobuf};q=0.9,application/json;charset=utf-8"),
+        format!("*/*,{protobuf};q=0.1"),
+    ] {
+        let user = reads.user.with("accept", &accept);
+        let ours = user
+            .gateway
+            .cached(&path.replace("Exact", "NotOlderThan"))
+            .await;
+        let exact = reads
+            .kind
+            .select(None, "size=1", "")
+            .at(ours.list().version);
+        ours.assert_equals(&user.direct.get(&exact).await);
+    }
     // A custom resource has no protobuf form, whatever the client prefers.
     for accept in [
         "application/vnd.kubernetes.protobuf,application/json",

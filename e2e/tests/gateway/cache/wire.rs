@@ -409,6 +409,20 @@ impl Watch {
         events
     }
 
+    /// Asserts that the watch ends, and that its last event is an ERROR with the reason `Expired`.
+    pub(super) async fn assert_expires(self) {
+        let body = tokio::time::timeout(LIMIT, self.body.collect()).await;
+        let body = body.expect(&self.path).expect(&self.path).to_bytes();
+        let last = body
+            .trim_ascii_end()
+            .rsplit(|it| *it == b'\n')
+            .next()
+            .unwrap();
+        let event: serde_json::Value = serde_json::from_slice(last).expect(&self.path);
+        let is_expired = event["type"] == "ERROR" && event["object"]["reason"] == "Expired";
+        assert!(is_expired, "{}: {}", self.path, excerpt(last, 0));
+    }
+
     fn take_frame(&mut self) -> Option<Bytes> {
         let length = match Encoding::of(&self.headers) {
             Encoding::Json => self.buffer.iter().position(|byte| *byte == b'\n')? + 1,

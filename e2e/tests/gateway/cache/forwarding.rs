@@ -1,0 +1,128 @@
+//! Reads that the cache must leave to the apiservers, and the limits on them.
+
+use futures_util::future::join_all;
+use serde_json::json;
+use sluice_e2e::fake::{Fake, answer};
+use sluice_e2e::process::eventually;
+
+use super::authorization::ALL_PODS;
+use super::cluster::{Cluster, LIMIT, RBAC, RESOURCES};
+use super::objects::{PODS, WIDGETS};
+use super::operations::audited;
+use super::quiet::STREAMING;
+use super::wire::Encoding;
+
+const MAPS: &str = "/api/v1/namespaces/a/configmaps";
+
+/// A gateway that may not list APIServices cannot tell a custom resource from an aggregated one.
+pub(super) async fn without_api_services(cluster: &Cluster) {
+    let gateway = &cluster.reader.gateway;
+    gateway.cached(ALL_PODS).await;
+    let widgets = gateway.get(&WIDGETS.all().with("resourceVersion=0")).await;
+    assert_eq!(audited(cluster, &widgets).await, "aggregated");
+    let feeds = cluster.feeds().await;
+    assert!(feeds.iter().all(|it| it["resource"] == "pods"), "{feeds:?}");
+}
+
+/// The policy's `pods` also matches this group, as it does `pods.metrics.k8s.io`.
+pub(super) async fn aggregated(cluster: &Cluster) {
+    let (root, gateway) = ("/apis/usage.example.org/v1", &cluster.reader.gateway);
+    let extension = Fake::start(0, &cluster.stack.pki.serving, move |request| {
+        let body = match request.uri().path() == root {
+            true => json!({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": "usage.example.org/v1",
+                "resources": [{"name": "pods", "kind": "Usage", "namespaced": false, "verbs": ["list", "watch"]}]}),
+            false => json!({"kind": "UsageList", "metadata": {"resourceVersion": "5"}, "items": []}),
+        };
+        async move { answer(200, body.to_string()) }
+    })
+    .await;
+    let service = json!({"metadata": {"name": "usage"}, "spec": {"type": "ExternalName", "externalName": "localhost"}});
+    cluster
+        .write("POST", "/api/v1/namespaces/a/services", &service)
+        .await;
+    let registration = json!({"metadata": {"name": "v1.usage.example.org"}, "spec": {
+        "group": "usage.example.org", "version": "v1", "groupPriorityMinimum": 100, "versionPriority": 1,
+        "insecureSkipTLSVerify": true, "service": {"namespace": "a", "name": "usage", "port": extension.port},
+    }});
+    let services = "/apis/apiregistration.k8s.io/v1/apiservices";
+    cluster.write("POST", services, &registration).await;
+    let reply = gateway
+        .await_status(&format!("{root}/pods?resourceVersion=0"), 200)
+        .await;
+    assert_eq!(audited(cluster, &reply).await, "aggregated");
+    let feeds = cluster.feeds().await;
+    assert!(
+        feeds
+            .iter()
+            .all(|it| it["resource"] != "pods.usage.example.org"),
+        "{feeds:?}"
+    );
+    cluster
+        .delete(&format!("{services}/v1.usage.example.org"))
+        .await;
+}
+
+/// All pods together are above this policy's threshold, and those of one namespace below it.
+pub(super) async fn small_reads(cluster: &Cluster) {
+    let gateway = &cluster.reader.gateway;
+    cluster.reads(&PODS, Encoding::Json).warm().await;
+    cluster.set_policy(RESOURCES, "forwardBelow: 100Ki").await;
+    let (all, few) = (PODS.all(), PODS.select(Some("b"), "", ""));
+    let await_result = async |path: String, expected: &str| {
+        eventually(&format!("{path} to be `{expected}`"), LIMIT, || async {
+            // A write of another resource, after which only a bookmark proves that pods are current.
+            let map = json!({"metadata": {"generateName": "other-"}});
+            cluster
+                .write("POST", "/api/v1/namespaces/b/configmaps", &map)
+                .await;
+            let result = audited(cluster, &gateway.get(&path).await).await;
+            (result == expected).then_some(()).ok_or(result)
+        })
+        .await;
+    };
+    await_result(few.with(""), "small").await;
+    await_result(all.with("limit=1"), "small").await;
+    await_result(few.with("resourceVersion=0"), "hit").await;
+    await_result(all.with("limit=500"), "hit").await;
+    await_result(all.with("timeout=1s"), "barrier").await;
+
+    let path = few.with(STREAMING);
+    eventually(
+        "the cache to take over a burst of informers",
+        LIMIT,
+        || async {
+            let watches = join_all((0..24).map(|_| gateway.watch(&path))).await;
+            let cached = watches.iter().filter(|it| it.is_cached()).count();
+            (8..24)
+                .contains(&cached)
+                .then_some(())
+                .ok_or(format!("{cached} of 24"))
+        },
+    )
+    .await;
+}
+
+/// Needs the large ConfigMaps of the memory check.
+pub(super) async fn failed_reviews(cluster: &Cluster) {
+    let gateway = &cluster.reader.gateway;
+    cluster.set_policy(RESOURCES, "maxForwardedLists: 1").await;
+    for kind in ["clusterrolebindings", "clusterroles"] {
+        cluster
+            .delete(&format!("{RBAC}/{kind}/subjectaccessreviews"))
+            .await;
+    }
+    let path = format!("{MAPS}?resourceVersion=0&labelSelector=!unreviewed");
+    eventually("a second large list to be rejected", LIMIT, || async {
+        let unread = gateway.watch(&path).await;
+        let second = gateway.get(&format!("{path}&timeout=2s")).await;
+        drop(unread);
+        (second.status == 429)
+            .then_some(())
+            .ok_or(format!("{second:?}"))
+    })
+    .await;
+    cluster
+        .grant_gateway("authorization.k8s.io", "subjectaccessreviews", &["create"])
+        .await;
+    gateway.cached(&path).await;
+}
