@@ -1,10 +1,12 @@
 # The watch cache against direct reads from one real kube-apiserver. Sourced by run.sh.
 #
-#   CACHE_GROUPS="reads memory scale barrier"
+#   CACHE_GROUPS="reads memory scale barrier limits"
 #     reads     CPU of etcd, apiserver and gateway together per read, direct and cached
 #     memory    the gateway's resident memory per object byte, stalled LIST and idle watcher
 #     scale     CPU per byte of a cached LIST, with PODS and with ten times as many
 #     barrier   latency that a consistent read adds when the apiserver uses the gateway's metastore
+#     limits    latency that the gateway adds to a small consistent list, and its peak memory with stalled
+#               readers and a resource that does not fit in CACHE_LIMIT_MIB=64
 #   ROWS_ONLY=REGEX      only these reads, of: LIST json, LIST consistent, LIST protobuf, LIST gzip,
 #                        LIST label, GET, watch
 #   PODS=5000            pods of about 5 KB
@@ -14,9 +16,11 @@
 # and writes its audit log; the apiserver writes none. Nothing is pinned.
 # shellcheck shell=bash
 
-CACHE_GROUPS=${CACHE_GROUPS:-reads memory scale barrier}
+CACHE_GROUPS=${CACHE_GROUPS:-reads memory scale barrier limits}
 CACHE_PODS=${PODS:-5000}
 CACHE_WATCHES=${CACHE_WATCHES:-1000}
+CACHE_LIMIT_MIB=${CACHE_LIMIT_MIB:-64}
+CACHE_POLICY="resources: [pods], memoryLimit: 4GiB"
 CACHE_DIR=$OUT/cache
 # etcd, or the metastore, listens on the port after the apiserver's, and the admin API after the gateway's.
 CACHE_APISERVER=28170
@@ -40,7 +44,7 @@ cache_measure() {
 cache_grant() {
     local rbac=https://127.0.0.1:$CACHE_APISERVER/apis/rbac.authorization.k8s.io/v1
     as_client "$CACHE_DIR" -o /dev/null "$rbac/clusterroles" --json '{"metadata": {"name": "reader"},
-        "rules": [{"apiGroups": [""], "resources": ["pods"], "verbs": ["get", "list", "watch"]}]}'
+        "rules": [{"apiGroups": [""], "resources": ["pods", "configmaps", "secrets"], "verbs": ["get", "list", "watch"]}]}'
     as_client "$CACHE_DIR" -o /dev/null "$rbac/clusterrolebindings" --json '{"metadata": {"name": "reader"},
         "roleRef": {"kind": "ClusterRole", "name": "reader"}, "subjects": [{"kind": "User", "name": "plain-user"}]}'
 }
@@ -59,7 +63,7 @@ cache_start_gateway() {
 apiVersion: sluice.io/v1alpha1
 kind: CachePolicy
 metadata: { name: bench }
-spec: { cluster: origin, resources: [pods], memoryLimit: 4GiB$prefix }
+spec: { cluster: origin, $CACHE_POLICY$prefix }
 YAML
     "$SLUICE" run --config "$CACHE_DIR/sluice.yaml" >>"$CACHE_DIR/sluice.log" 2>&1 &
     CACHE_GATEWAY_PID=$!
@@ -170,6 +174,21 @@ cache_barrier() {
     done
 }
 
+cache_limits() {
+    local CACHE_POLICY="resources: [pods, configmaps, secrets], memoryLimit: ${CACHE_LIMIT_MIB}Mi" states
+    cache_load --pods 100 fill
+    cache_start_gateway
+    cache_warm >/dev/null
+    for _ in $(seq "$ROUNDS"); do
+        cache_load --case "small consistent LIST" --path /api/v1/namespaces/load-0/pods compare | tee -a "$ROWS"
+    done
+    say "cache memory under pressure"
+    cache_start_gateway
+    cache_measure "memory under pressure" --limit-mib "$CACHE_LIMIT_MIB" squeeze
+    states=$(as_client "$CACHE_DIR" "https://127.0.0.1:$((CACHE_FRONT + 1))/admin/v1/cache" | jq -c '[.items[].state]')
+    [ "$states" = '["ready","tooLarge"]' ] || { say "the feeds of ConfigMaps and Secrets are $states"; exit 1; }
+}
+
 # cache_stop FIRST: kills the processes from PIDS[FIRST] on. An apiserver with watches is slow to stop.
 cache_stop() {
     local pid
@@ -184,8 +203,8 @@ bench_cache() {
     need go curl jq python3 openssl gcc || return 0
     local first=${#PIDS[@]} group
     for group in $CACHE_GROUPS; do
-        [[ $group =~ ^(reads|memory|scale|barrier)$ ]] ||
-            { say "unknown group '$group' in CACHE_GROUPS: use reads, memory, scale or barrier"; exit 2; }
+        [[ $group =~ ^(reads|memory|scale|barrier|limits)$ ]] ||
+            { say "unknown group '$group' in CACHE_GROUPS: use reads, memory, scale, barrier or limits"; exit 2; }
     done
     (cd "$HERE/read-load" && go build -o "$OUT/read-load" .)
     python3 "$HERE/gateway-load/gwload.py" gen "$CACHE_DIR" >/dev/null
@@ -203,6 +222,14 @@ bench_cache() {
     fi
     if [[ $CACHE_GROUPS == *barrier* ]]; then
         cache_barrier
+        cache_stop "$first"
+    fi
+    if [[ $CACHE_GROUPS == *limits* ]]; then
+        rm -rf "$CACHE_DIR/etcd"
+        start_cluster "$CACHE_DIR" $CACHE_APISERVER
+        CACHE_CLUSTER_PIDS=("${PIDS[@]:first}")
+        cache_grant
+        cache_limits
         cache_stop "$first"
     fi
 }

@@ -76,6 +76,8 @@ CACHE_LIMITS = [
     ("memory, small pages", "rss_per_object_byte", "x the objects' bytes, by RSS", 1.5),
     ("memory at 10x the pods", "rss_per_object_byte", "x the objects' bytes, by RSS", 1.5),
     ("cache memory", "held_per_object_byte", "x the objects' bytes, as reported", 1.5),
+    ("small consistent LIST", "added_ms", "ms above direct at the median", 5),
+    ("memory under pressure", "grown_per_limit", "x memoryLimit, by peak RSS", 1.5),
     ("stalled LIST", "kib_each", "KiB each", 256),
     ("idle watcher", "kib_each", "KiB each", 8),
 ]

@@ -30,15 +30,19 @@ var (
 	seconds   = flag.Float64("seconds", 8, "length of the run")
 	pods      = flag.Int("pods", 1000, "fill: pods to create; watch: pods that exist")
 	perSecond = flag.Int("rate", 20, "watch: updates per second")
+	limitMiB  = flag.Int("limit-mib", 64, "squeeze: the cache's memoryLimit")
 	label     = flag.String("label", "", "name of the server in the output")
 	caseName  = flag.String("case", "", "name of the measurement in the output")
 )
 
 func main() {
 	flag.Parse()
-	modes := map[string]func(){"fill": fill, "get": get, "watch": watch, "barrier": barrier, "hold": hold, "warm": warm, "storm": storm}
+	modes := map[string]func(){
+		"fill": fill, "get": get, "watch": watch, "barrier": barrier, "compare": compare,
+		"hold": hold, "squeeze": squeeze, "warm": warm, "storm": storm,
+	}
 	if flag.NArg() != 1 || modes[flag.Arg(0)] == nil {
-		fail("usage: read-load [flags] fill|get|watch|barrier|hold|warm|storm")
+		fail("usage: read-load [flags] fill|get|watch|barrier|compare|hold|squeeze|warm|storm")
 	}
 	if *server == "" || *caFile == "" || *pair == "" {
 		fail("--server, --ca and --client are required")
