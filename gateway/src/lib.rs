@@ -6,6 +6,7 @@
 //! builds the process, and [`control`] publishes the configuration.
 
 pub mod admin;
+mod aggregated_apis;
 pub mod bootstrap;
 pub mod cli;
 mod compat;

@@ -159,4 +159,41 @@ async fn a_flood_is_shed_tripped_and_released_while_others_are_served() {
         .json();
     assert_eq!(status.pointer("/items/0/overloaded").unwrap(), false);
     assert_eq!(status.pointer("/items/0/lanes/0/rejected").unwrap(), 0);
+
+    let user = client("bystander", &[]);
+    aggregated_apis_take_no_seats(&mut stack, &user).await;
+}
+
+async fn aggregated_apis_take_no_seats(stack: &mut Stack, user: &Client) {
+    let service = json!({"namespace": "default", "name": "absent"});
+    let api = json!({
+        "metadata": {"name": "v1.example.com"},
+        "spec": {"group": "example.com", "version": "v1", "service": service,
+            "groupPriorityMinimum": 100, "versionPriority": 100, "insecureSkipTLSVerify": true},
+    });
+    create(user, "/apis/apiregistration.k8s.io/v1/apiservices", api).await;
+    // A start lists the APIServices at once.
+    stack.gateway.kill();
+    stack.gateway.start();
+    stack.gateway.ready().await;
+    let admin = &stack.gateway.admin;
+    let admitted = || async {
+        let status = admin.once("GET", "/admin/v1/overload", "").await.unwrap();
+        let count = status.json().pointer("/items/0/lanes/2/admitted").cloned();
+        count.unwrap().as_u64().unwrap()
+    };
+    for (path, counted) in [
+        ("/apis/example.com/v1/reports", 0),
+        ("/apis/apps/v1/deployments", 1),
+    ] {
+        eventually(path, LIMIT, || async {
+            let before = admitted().await;
+            user.once("GET", path, "").await.unwrap();
+            let added = admitted().await - before;
+            (added == counted)
+                .then_some(())
+                .ok_or(format!("{added} admitted"))
+        })
+        .await;
+    }
 }

@@ -22,6 +22,8 @@ pub(super) async fn run(
     stop: CancellationToken,
 ) {
     let mut breakers = AutomaticBreakers::new(live.breakers_handle());
+    let polling = Box::pin(crate::aggregated_apis::poll(Arc::clone(&snapshot)));
+    tokio::spawn(stop.clone().run_until_cancelled_owned(polling));
     let mut reviewed = clock::now();
     while stop
         .run_until_cancelled(tokio::time::sleep(TICK))

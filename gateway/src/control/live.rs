@@ -167,6 +167,10 @@ fn roles(rules: &RuleSet, cluster: &UpstreamCluster, spec: &ClusterSpec) -> Vec<
     if let Some(DiscoverySpec::Kubernetes { .. }) = spec.discovery {
         roles.push(Role::discovery());
     }
+    let mut overloads = rules.overloads.iter();
+    if overloads.any(|it| it.spec.cluster.as_str() == name) {
+        roles.push(Role::overload());
+    }
     let mut caches = rules.caches.iter();
     if let Some(cache) = caches.find(|it| it.spec.cluster.as_str() == name) {
         let resources = cache.spec.resources.iter();

@@ -134,6 +134,14 @@ impl Role {
         }
     }
 
+    pub(crate) fn overload() -> Self {
+        let rules = vec![rule(&["list"], "apiregistration.k8s.io", "apiservices")];
+        Role {
+            is_required: false,
+            ..Role::new("sluice-overload", "recognizing aggregated APIs", rules)
+        }
+    }
+
     pub(crate) fn discovery() -> Self {
         let verbs = &["get", "list", "watch"];
         let slice = named(verbs, "discovery.k8s.io", "endpointslices", "kubernetes");
