@@ -8,24 +8,48 @@ use std::ops::Deref;
 use std::time::Duration;
 
 use serde::Deserialize;
+use serde::de::{Error as _, IgnoredAny};
 use serde_json::value::RawValue;
 
-use super::gke;
+use super::skip::Skip;
+use super::{gke, table};
 
 /// An export of a subscription of a container log has four levels.
 const DEPTH_MAX: u8 = 6;
 
-const NO_EVENT: &str =
-    "not an audit event; expected audit.k8s.io JSON, as with --audit-log-format=json";
+/// The keys under which a wrapper has its elements, as `Document::items` reads them.
+pub(super) const WRAPPER_KEYS: [&str; 6] = [
+    "items",
+    "logEvents",
+    "events",
+    "records",
+    "results",
+    "entries",
+];
+
+const AZURE_TABLES: Skip = Skip::Unsupported {
+    name: "a response of the Log Analytics query API",
+    command: "jq -c '.tables[] | [.columns[].name] as $n | .rows[] | [$n, .] | transpose | map({(.[0]): .[1]}) | add' FILE > converted",
+};
+const LOKI_STREAMS: Skip = Skip::Unsupported {
+    name: "a response of Loki's query API",
+    command: "jq -r '.data.result[].values[][1]' FILE > converted",
+};
 
 /// A string that is borrowed unless it has escapes.
-#[derive(Deserialize)]
-pub(super) struct Text<'a>(#[serde(borrow)] Cow<'a, str>);
+#[derive(Deserialize, PartialEq, Eq, Hash)]
+pub(super) struct Text<'a>(#[serde(borrow)] pub(super) Cow<'a, str>);
 
 impl Deref for Text<'_> {
     type Target = str;
 
     fn deref(&self) -> &str {
+        &self.0
+    }
+}
+
+impl std::borrow::Borrow<str> for Text<'_> {
+    fn borrow(&self) -> &str {
         &self.0
     }
 }
@@ -62,8 +86,15 @@ struct Document<'a> {
     #[serde(borrow)]
     annotations: Option<Annotations<'a>>,
 
-    /// An `EventList`, CloudWatch's two batches (EKS), and Azure Monitor's (AKS).
-    #[serde(borrow, alias = "logEvents", alias = "events", alias = "records")]
+    /// An `EventList`, and the batches of CloudWatch (EKS), Azure Monitor (AKS) and Cloud Logging.
+    #[serde(
+        borrow,
+        alias = "logEvents",
+        alias = "events",
+        alias = "records",
+        alias = "results",
+        alias = "entries"
+    )]
     items: Option<Vec<&'a RawValue>>,
     /// An event as a string or an object: in CloudWatch, in Azure Monitor, and in container logs.
     #[serde(borrow, alias = "@message")]
@@ -72,6 +103,24 @@ struct Document<'a> {
     properties: Option<&'a RawValue>,
     #[serde(borrow, alias = "log_s")]
     log: Option<&'a RawValue>,
+    /// In Loki.
+    #[serde(borrow)]
+    line: Option<&'a RawValue>,
+
+    /// One cell of a Logs Insights result.
+    #[serde(borrow)]
+    field: Option<&'a RawValue>,
+    #[serde(borrow)]
+    value: Option<&'a RawValue>,
+
+    /// Marks a row of the AKSAudit table.
+    #[serde(rename = "RequestUri")]
+    uri_column: Option<IgnoredAny>,
+
+    /// These mark forms that are only recognized.
+    tables: Option<IgnoredAny>,
+    #[serde(borrow)]
+    data: Option<&'a RawValue>,
 
     /// Cloud Audit Logs (GKE).
     #[serde(borrow)]
@@ -83,7 +132,7 @@ struct Document<'a> {
 }
 
 #[derive(Deserialize)]
-struct User<'a> {
+pub(super) struct User<'a> {
     #[serde(borrow)]
     username: Option<Text<'a>>,
     #[serde(borrow)]
@@ -93,7 +142,7 @@ struct User<'a> {
 #[derive(Deserialize)]
 pub(super) struct Status<'a> {
     #[serde(borrow)]
-    code: Option<&'a RawValue>,
+    pub(super) code: Option<&'a RawValue>,
 }
 
 impl Status<'_> {
@@ -131,15 +180,26 @@ pub(super) struct Annotations<'a> {
     pub(super) admin_target: Option<Text<'a>>,
 }
 
+/// The numbers order the stages of a request that have the same timestamp.
 #[derive(Clone, Copy, PartialEq)]
 pub(super) enum Stage {
-    Received,
-    Started,
-    Complete,
+    Received = 0,
+    Started = 1,
+    Complete = 2,
+}
+
+impl Stage {
+    pub(super) fn named(name: &str) -> Self {
+        match name {
+            "RequestReceived" => Stage::Received,
+            "ResponseStarted" => Stage::Started,
+            _ => Stage::Complete,
+        }
+    }
 }
 
 /// A user, with the groups still as JSON.
-#[derive(Clone, Copy, Debug, Hash)]
+#[derive(Clone, Copy, Debug, Default, Hash)]
 pub(super) struct Who<'a> {
     pub(super) name: &'a str,
     pub(super) groups: &'a str,
@@ -163,56 +223,109 @@ pub(super) struct Logged<'a> {
 }
 
 /// Takes each event, or why something is not one.
-pub(super) type Found<'f> = dyn FnMut(Result<&Logged<'_>, String>) + 'f;
+pub(super) type Found<'f> = dyn FnMut(Result<&Logged<'_>, Skip>) + 'f;
 
-pub(super) fn scan(text: &str, found: &mut Found<'_>) {
-    scan_text(text, 0, found);
+/// Scans a line. Returns the offset of a value that goes on beyond it, if there is one.
+pub(super) fn scan_line(line: &str, found: &mut Found<'_>) -> Option<usize> {
+    // What remains between the elements of a wrapper.
+    let is_filler = |c: char| c.is_ascii_whitespace() || ",]}\0".contains(c);
+    if line.chars().all(is_filler) {
+        return None;
+    }
+    scan_values(line, 0, found)
 }
 
-fn scan_text(text: &str, depth: u8, found: &mut Found<'_>) {
-    let text = text.trim_ascii().trim_end_matches(',');
+/// Scans text that must be complete.
+pub(super) fn scan_text(text: &str, depth: u8, found: &mut Found<'_>) {
     if depth > DEPTH_MAX {
-        return found(Err(NO_EVENT.to_owned()));
+        found(Err(Skip::NoEvent));
+    } else if scan_values(text, depth, found).is_some() {
+        found(Err(Skip::CutOff));
     }
-    if text.starts_with('[')
-        && let Ok(items) = serde_json::from_str::<Vec<&RawValue>>(text)
-    {
-        return items.iter().for_each(|item| scan_value(item, depth, found));
-    }
-    // CloudWatch exports and container runtimes put a timestamp before the event.
-    let Some(json) = text.find('{').and_then(|start| text.get(start..)) else {
-        return found(Err(NO_EVENT.to_owned()));
-    };
-    // Firehose writes documents one after another, without newlines.
-    for document in serde_json::Deserializer::from_str(json).into_iter::<Document<'_>>() {
-        match document {
-            Ok(document) => document.scan(depth, found),
-            Err(error) if error.is_eof() => return found(Err("the JSON is cut off".to_owned())),
+}
+
+/// Firehose writes documents one after another, without newlines.
+fn scan_values(text: &str, depth: u8, found: &mut Found<'_>) -> Option<usize> {
+    let (text, mut end) = (text.trim_ascii_end(), 0);
+    while let Some(start) = value_start(text, end) {
+        match scan_first(text.get(start..)?, depth, found) {
+            Ok(length) => end = start + length,
+            Err(error) if error.is_eof() => return Some(start),
             Err(error) => {
-                // The position is relative to the document, and would read as a line of the file.
-                let error = error.to_string();
-                let what = error.rsplit_once(" at line ").map_or(&*error, |it| it.0);
-                return found(Err(format!("invalid JSON: {}", crate::profile::cut(what))));
+                found(Err(Skip::json(&error)));
+                return None;
             }
         }
     }
+    if end == 0 {
+        found(Err(Skip::NoEvent));
+    }
+    None
+}
+
+/// Skips what log tools put around an event, such as a timestamp and logcli's `{job="audit"}`.
+fn value_start(text: &str, from: usize) -> Option<usize> {
+    let rest = text
+        .get(from..)?
+        .trim_start_matches([' ', '\t', '\r', '\n', '\u{feff}']);
+    let offset = text.len() - rest.len();
+    let is_followed_by = |at: usize, allowed: &[char]| {
+        let after = rest.get(at + 1..).unwrap_or_default().trim_ascii_start();
+        after.is_empty() || after.starts_with(allowed)
+    };
+    let is_array = rest.starts_with('[') && is_followed_by(0, &['{', '[', '"', ']']);
+    if is_array || rest.starts_with("\"{") {
+        return Some(offset);
+    }
+    let mut braces = memchr::memchr_iter(b'{', rest.as_bytes());
+    Some(offset + braces.find(|at| is_followed_by(*at, &['"']))?)
+}
+
+/// Scans the value at the start of `json`, and returns its length.
+fn scan_first(json: &str, depth: u8, found: &mut Found<'_>) -> serde_json::Result<usize> {
+    if json.starts_with('{') {
+        let (document, length) = first::<Document<'_>>(json)?;
+        document.scan(json.get(..length).unwrap_or_default(), depth, found);
+        Ok(length)
+    } else if json.starts_with('[') {
+        let (items, length) = first::<Vec<&RawValue>>(json)?;
+        items.iter().for_each(|item| scan_value(item, depth, found));
+        Ok(length)
+    } else {
+        let (string, length) = first::<&RawValue>(json)?;
+        scan_value(string, depth, found);
+        Ok(length)
+    }
+}
+
+fn first<'a, T: Deserialize<'a>>(json: &'a str) -> serde_json::Result<(T, usize)> {
+    let mut values = serde_json::Deserializer::from_str(json).into_iter();
+    let value = values
+        .next()
+        .ok_or_else(|| serde_json::Error::custom("no value"))??;
+    Ok((value, values.byte_offset()))
 }
 
 /// Scans an object, or a string that contains one.
 fn scan_value(value: &RawValue, depth: u8, found: &mut Found<'_>) {
-    let json = value.get();
-    let inner = json
-        .starts_with('"')
-        .then(|| serde_json::from_str::<Text<'_>>(json).ok());
-    scan_text(inner.flatten().as_deref().unwrap_or(json), depth + 1, found);
+    scan_text(&unquoted(value), depth + 1, found);
 }
 
-pub(super) fn time(text: &str) -> Result<Duration, String> {
+/// The content of a string, or any other value as JSON.
+pub(super) fn unquoted(value: &RawValue) -> Cow<'_, str> {
+    let json = value.get();
+    let string = json
+        .starts_with('"')
+        .then(|| serde_json::from_str::<Text<'_>>(json).ok());
+    string.flatten().map_or(Cow::Borrowed(json), |it| it.0)
+}
+
+pub(super) fn time(text: &str) -> Result<Duration, Skip> {
     let time = text.parse::<jiff::Timestamp>().ok();
     let time = time.and_then(|it| Duration::try_from(it.as_duration()).ok());
     time.ok_or_else(|| match crate::profile::cut(text) {
-        "" => "the event has no timestamp".to_owned(),
-        text => format!("{text:?} is not an RFC 3339 timestamp"),
+        "" => Skip::NoTimestamp,
+        text => Skip::Timestamp(text.to_owned()),
     })
 }
 
@@ -224,7 +337,7 @@ fn first_string(value: Option<&RawValue>) -> &str {
 }
 
 impl User<'_> {
-    fn who(&self) -> Who<'_> {
+    pub(super) fn who(&self) -> Who<'_> {
         Who {
             name: text(&self.username),
             groups: self.groups.map_or("", RawValue::get),
@@ -233,7 +346,7 @@ impl User<'_> {
 }
 
 impl Document<'_> {
-    fn scan(&self, depth: u8, found: &mut Found<'_>) {
+    fn scan(&self, json: &str, depth: u8, found: &mut Found<'_>) {
         if self.request_uri.is_some() {
             let none = Annotations::default();
             match self.event(self.annotations.as_ref().unwrap_or(&none)) {
@@ -242,16 +355,29 @@ impl Document<'_> {
             }
         } else if let Some(payload) = &self.proto_payload {
             payload.scan(self.operation.as_ref(), first_string(self.timestamp), found);
+        } else if self.uri_column.is_some() {
+            table::scan_json_row(json, found);
         } else if let Some(items) = &self.items {
             items.iter().for_each(|item| scan_value(item, depth, found));
-        } else if let Some(inner) = self.log.or(self.properties).or(self.message) {
+        } else if let Some(inner) = self.log.or(self.properties).or(self.message).or(self.line) {
             scan_value(inner, depth, found);
+        } else if let (Some(field), Some(value)) = (self.field, self.value) {
+            if unquoted(field) == "@message" {
+                scan_value(value, depth, found);
+            }
+        } else if self.tables.is_some() {
+            found(Err(AZURE_TABLES));
+        } else if self
+            .data
+            .is_some_and(|it| it.get().contains("\"resultType\""))
+        {
+            found(Err(LOKI_STREAMS));
         } else {
-            found(Err(NO_EVENT.to_owned()));
+            found(Err(Skip::NoEvent));
         }
     }
 
-    fn event<'e>(&'e self, annotations: &'e Annotations<'e>) -> Result<Logged<'e>, String> {
+    fn event<'e>(&'e self, annotations: &'e Annotations<'e>) -> Result<Logged<'e>, Skip> {
         let (received, at) = (
             self.request_received_timestamp.as_deref(),
             self.stage_timestamp.as_deref(),
@@ -264,21 +390,11 @@ impl Document<'_> {
         )?;
         Ok(Logged {
             id: text(&self.audit_id),
-            stage: match text(&self.stage) {
-                "RequestReceived" => Stage::Received,
-                "ResponseStarted" => Stage::Started,
-                _ => Stage::Complete,
-            },
+            stage: Stage::named(text(&self.stage)),
             verb: text(&self.verb),
             uri: text(&self.request_uri),
             has_query: true,
-            user: self.user.as_ref().map_or(
-                Who {
-                    name: "",
-                    groups: "",
-                },
-                User::who,
-            ),
+            user: self.user.as_ref().map(User::who).unwrap_or_default(),
             impersonated: self.impersonated_user.as_ref().map(User::who),
             source: first_string(self.source_ips),
             agent: text(&self.user_agent),

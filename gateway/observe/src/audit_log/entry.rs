@@ -1,7 +1,6 @@
 //! Turns events into requests: pairs the stages of one request, and parses its URI as the gateway would.
 
 use std::collections::HashMap;
-use std::hash::BuildHasher as _;
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -9,7 +8,9 @@ use foldhash::quality::RandomState;
 use http::{HeaderMap, Method, Uri};
 use sluice_core::request::{RequestInfo, Verb};
 
-use super::document::{Logged, Stage, Text, Who};
+use super::document::{Stage, Who};
+use super::record::{Key, Record};
+use super::skip::Skip;
 use crate::profile::{Outcome, Phase, Sample};
 
 /// Requests that have started and not ended, in 30 MB. Further ones count at their end.
@@ -50,38 +51,31 @@ impl Tracker {
     /// Visits the event's request, unless there is nothing to count.
     pub(super) fn track(
         &mut self,
-        event: &Logged<'_>,
+        key: Key,
+        event: &Record,
         visit: impl FnOnce(&Entry<'_>),
-    ) -> Result<(), String> {
-        // The first stage has no impersonated user yet, and a later one always follows.
-        if event.stage == Stage::Received
-            || event.user.name.is_empty()
-            || event.annotations.admin_target.is_some()
-        {
+    ) -> Result<(), Skip> {
+        if event.user.is_empty() {
             return Ok(());
         }
         let info = self.parse(event)?;
-        let id = self.open.hasher().hash_one((event.id, event.user.name));
-        let Some(phase) = self.phase(id, event.stage) else {
+        let Some(phase) = self.phase(event.request, key.stage) else {
             return Ok(());
         };
         visit(&Entry {
             sample: Sample {
-                client: event.user.name,
-                agent: event.agent,
+                client: &event.user,
+                agent: &event.agent,
                 source: event.source.parse().ok(),
                 info: &info,
                 has_query: event.has_query,
                 phase,
-                at: event.at,
-                outcome: outcome(event, &info),
+                at: key.at,
+                outcome: outcome(event, key.at, &info),
             },
-            acting: event
-                .impersonated
-                .filter(|it| !it.name.is_empty())
-                .unwrap_or(event.user),
-            id,
-            received: event.received,
+            acting: event.acting(),
+            id: event.request,
+            received: event.received(),
         });
         Ok(())
     }
@@ -103,8 +97,8 @@ impl Tracker {
         Some(Phase::End)
     }
 
-    fn parse(&mut self, event: &Logged<'_>) -> Result<RequestInfo, String> {
-        let method = match event.verb {
+    fn parse(&mut self, event: &Record) -> Result<RequestInfo, Skip> {
+        let method = match event.verb.as_str() {
             "get" | "list" | "watch" | "proxy" => Method::GET,
             "create" | "post" => Method::POST,
             "update" | "put" => Method::PUT,
@@ -113,48 +107,43 @@ impl Tracker {
             "head" => Method::HEAD,
             _ => Method::OPTIONS,
         };
-        let info = self.parse_uri(&method, &[event.uri])?;
+        let info = self.parse_uri(&method, &[&event.uri])?;
         if event.verb != "watch" || !info.is_resource() || info.verb() == Verb::Watch {
             return Ok(info);
         }
         // The log has dropped the query. Only the path form makes a watch of a named object.
         let version = format!("/{}/", info.version());
-        let (before, after) = event.uri.split_once(&version).unwrap_or((event.uri, ""));
+        let (before, after) = event.uri.split_once(&version).unwrap_or((&event.uri, ""));
         self.parse_uri(&method, &[before, &version, "watch/", after])
     }
 
-    fn parse_uri(&mut self, method: &Method, parts: &[&str]) -> Result<RequestInfo, String> {
+    fn parse_uri(&mut self, method: &Method, parts: &[&str]) -> Result<RequestInfo, Skip> {
         parts
             .iter()
             .for_each(|part| self.buffer.extend_from_slice(part.as_bytes()));
         let uri = Uri::from_maybe_shared(self.buffer.split().freeze());
-        let uri = uri.map_err(|error| format!("requestURI: {error}"))?;
+        let uri = uri.map_err(|error| Skip::Uri(error.to_string()))?;
         RequestInfo::parse(method, &uri, &HeaderMap::new())
-            .map_err(|it| format!("requestURI: {}", it.message))
+            .map_err(|it| Skip::Uri(it.message.to_string()))
     }
 }
 
-fn outcome(event: &Logged<'_>, info: &RequestInfo) -> Outcome {
-    fn number<T: std::str::FromStr>(text: &Option<Text<'_>>) -> Option<T> {
-        text.as_deref()?.parse().ok()
-    }
-    let notes = event.annotations;
-    let (duration, bytes) = (
-        event.at.saturating_sub(event.received),
-        number(&notes.response_bytes),
-    );
+fn outcome(event: &Record, at: Duration, info: &RequestInfo) -> Outcome {
+    let (duration, bytes) = (at.saturating_sub(event.received()), event.response_bytes);
     // In an apiserver's log, a 429 is its own rejection.
-    let is_rejected = notes.refused_by.is_some() || (bytes.is_none() && event.code == 429);
-    let logged = number(&notes.latency_seconds).and_then(|it| Duration::try_from_secs_f64(it).ok());
+    let is_rejected = event.is_refused || (bytes.is_none() && event.code == 429);
+    let logged = event
+        .latency_seconds
+        .and_then(|it| Duration::try_from_secs_f64(it).ok());
     let measured = Some(duration).filter(|it| !it.is_zero() && !info.is_long_running());
     let outcome = Outcome {
         latency: logged.or(measured),
         duration,
         bytes,
         cost: 0,
-        is_error: !is_rejected && (event.code >= 500 || notes.broken_off.is_some()),
+        is_error: !is_rejected && (event.code >= 500 || event.is_broken_off),
         is_rejected,
-        would_reject: notes.would_refuse.is_some(),
+        would_reject: event.would_refuse,
     };
-    outcome.priced(number(&notes.cost), notes.cache.as_deref())
+    outcome.priced(event.counted_cost, Some(&event.cache))
 }

@@ -5,6 +5,8 @@
 use serde::Deserialize;
 
 use super::document::{Annotations, Found, Logged, Stage, Status, Text, Who, text, time};
+use super::skip::Skip;
+use super::table::Cells;
 
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -63,8 +65,7 @@ impl Payload<'_> {
             .as_deref()
             .is_some_and(|it| it != "k8s.io")
         {
-            let why = "not a Kubernetes entry; export only `resource.type=\"k8s_cluster\"`";
-            return found(Err(why.to_owned()));
+            return found(Err(Skip::OtherService));
         }
         let at = match time(timestamp) {
             Ok(at) => at,
@@ -105,6 +106,38 @@ impl Payload<'_> {
             annotations: &Annotations::default(),
         }));
     }
+}
+
+/// The column that marks a CSV download of the Logs Explorer, which names each field by its path.
+pub(super) const METHOD_COLUMN: &str = "protoPayload.methodName";
+
+pub(super) fn scan_row(cells: &Cells<'_, '_>, found: &mut Found<'_>) {
+    let cell = |name: &str| cells(name).map(Text);
+    let is_true = |name: &str| cells(name).is_some_and(|it| it.eq_ignore_ascii_case("true"));
+    let code = cells("protoPayload.status.code");
+    let payload = Payload {
+        service_name: cell("protoPayload.serviceName"),
+        method_name: cell(METHOD_COLUMN),
+        resource_name: cell("protoPayload.resourceName"),
+        authentication_info: Some(Authentication {
+            principal_email: cell("protoPayload.authenticationInfo.principalEmail"),
+        }),
+        request_metadata: Some(Caller {
+            caller_ip: cell("protoPayload.requestMetadata.callerIp"),
+            caller_supplied_user_agent: cell(
+                "protoPayload.requestMetadata.callerSuppliedUserAgent",
+            ),
+        }),
+        status: Some(Status {
+            code: code.as_deref().and_then(|it| serde_json::from_str(it).ok()),
+        }),
+    };
+    let operation = Operation {
+        id: cell("operation.id"),
+        first: is_true("operation.first"),
+        last: is_true("operation.last"),
+    };
+    payload.scan(Some(&operation), text(&cell("timestamp")), found);
 }
 
 /// The class of a gRPC status.

@@ -1,25 +1,33 @@
 //! Reads audit logs, of kube-apiservers or of Sluice, as a stream of requests.
 //!
-//! Several files are merged by time, so rotated files and the logs of several apiservers can be given
-//! in any order. A request with several stages counts once. Memory does not grow with the log.
+//! `input` unpacks files, `text` splits them, and `document` finds the events. All events are then
+//! sorted by time, so the result depends neither on their order nor on how files divide or repeat
+//! them. A request with several stages counts once. Memory does not grow with the log.
 
 mod document;
 mod entry;
 mod gke;
 mod input;
 mod ordered;
+mod record;
+mod skip;
+mod sort;
+mod table;
+mod text;
+mod window;
 
 use std::cell::Cell;
-use std::cmp::Reverse;
-use std::collections::{BTreeSet, BinaryHeap};
+use std::collections::BTreeSet;
+use std::io;
 use std::path::{Path, PathBuf};
-use std::rc::Rc;
 
 use serde::Serialize;
 
-use self::document::Logged;
 use self::entry::Tracker;
-use self::input::Input;
+use self::input::{Input, Member};
+use self::record::{Encoder, Record};
+use self::skip::Skip;
+use self::sort::Sorter;
 
 pub use entry::Entry;
 pub use ordered::{Ordered, Request};
@@ -27,24 +35,36 @@ pub use ordered::{Ordered, Request};
 #[cfg(test)]
 mod tests;
 
-/// Progress is reported after this many documents.
-const PROGRESS_EVERY: u64 = 4096;
+/// About 300,000 events. A larger log is sorted in a temporary file.
+const SORT_MEMORY: usize = 64 << 20;
 
 /// Enough to tell that a log has several clusters, and which.
 const CLUSTERS_MAX: usize = 8;
 
-/// A file that cannot be read at all.
+/// A file that cannot be read at all, or a failure of the temporary file.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot read {}: {source}", path.display())]
-pub struct LogError {
-    path: PathBuf,
-    source: std::io::Error,
+#[error(transparent)]
+pub struct LogError(Failure);
+
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error("cannot read {}: {source}", path.display())]
+    Read { path: PathBuf, source: io::Error },
+    #[error(
+        "cannot sort the log in {}: {source}; set TMPDIR to a directory with free space",
+        std::env::temp_dir().display()
+    )]
+    Sort { source: io::Error },
 }
 
 impl LogError {
-    fn at(path: &Path) -> impl FnOnce(std::io::Error) -> Self {
+    fn at(path: &Path) -> impl FnOnce(io::Error) -> Self {
         let path = path.to_owned();
-        |source| LogError { path, source }
+        |source| LogError(Failure::Read { path, source })
+    }
+
+    fn sort(source: io::Error) -> Self {
+        LogError(Failure::Sort { source })
     }
 }
 
@@ -65,8 +85,11 @@ pub struct BadLine {
 #[serde(rename_all = "camelCase")]
 #[non_exhaustive]
 pub struct LogSummary {
-    /// Audit events of all stages.
+    /// Distinct audit events of all stages.
     pub events: u64,
+    /// Further copies of those. Not serialized, so that copies do not change a report.
+    #[serde(skip)]
+    pub duplicates: u64,
     /// Requests with a user.
     pub requests: u64,
     /// When the earliest one was received, in seconds since the Unix epoch.
@@ -79,14 +102,47 @@ pub struct LogSummary {
     pub first_bad_line: Option<BadLine>,
     /// Files that broke off, such as a truncated gzip file.
     pub incomplete_files: Vec<BadLine>,
+    /// Files in a format that is not supported. The error says how to convert each.
+    pub skipped_files: Vec<BadLine>,
     /// The clusters that events of Sluice name.
     pub clusters: BTreeSet<String>,
+}
+
+impl LogSummary {
+    fn add_bad_line(&mut self, file: &str, line: u64, why: &Skip) {
+        self.bad_lines += 1;
+        self.first_bad_line
+            .get_or_insert_with(|| BadLine::new(file, line, why));
+    }
+
+    fn add_request(&mut self, record: &Record, entry: &Entry<'_>) {
+        let (received, at) = (entry.received.as_secs(), entry.sample.at.as_secs());
+        self.requests += u64::from(entry.sample.phase != crate::profile::Phase::End);
+        self.from = Some(self.from.map_or(received, |it| it.min(received)));
+        self.to = self.to.max(Some(at));
+        if !record.cluster.is_empty()
+            && self.clusters.len() < CLUSTERS_MAX
+            && !self.clusters.contains(&record.cluster)
+        {
+            self.clusters.insert(record.cluster.clone());
+        }
+    }
+}
+
+impl BadLine {
+    fn new(file: &str, line: u64, error: &dyn std::error::Error) -> Self {
+        BadLine {
+            file: file.to_owned(),
+            line,
+            error: error.to_string(),
+        }
+    }
 }
 
 /// Files to be read as one log.
 pub struct LogFiles {
     inputs: Vec<Input>,
-    bytes_read: Rc<Cell<u64>>,
+    sort_memory: usize,
 }
 
 impl LogFiles {
@@ -95,9 +151,10 @@ impl LogFiles {
     /// # Errors
     /// When one does not exist.
     pub fn open(paths: &[PathBuf]) -> Result<Self, LogError> {
-        let bytes_read = Rc::default();
-        let inputs = input::find(paths, &bytes_read)?;
-        Ok(LogFiles { inputs, bytes_read })
+        Ok(LogFiles {
+            inputs: input::find(paths)?,
+            sort_memory: SORT_MEMORY,
+        })
     }
 
     /// The size of all files, unless one is a pipe.
@@ -106,118 +163,106 @@ impl LogFiles {
         self.inputs.iter().map(|it| it.size).sum()
     }
 
-    /// Passes every request to `visit`, and now and then the bytes read to `progress`.
+    /// Reads all files, passing the bytes read so far to `progress`, and then passes every request
+    /// to `visit`, oldest first.
     ///
     /// # Errors
-    /// When a file cannot be opened. Bad lines are only counted.
+    /// When a file cannot be opened, or the temporary file cannot be written. Bad lines and files
+    /// in other formats are only reported in the summary.
     pub fn read(
-        mut self,
+        self,
         progress: &dyn Fn(u64),
         visit: &mut dyn FnMut(&Entry<'_>),
     ) -> Result<LogSummary, LogError> {
-        let mut reader = Reader {
+        let (bytes_read, has_failed) = (Cell::new(0), Cell::new(false));
+        let mut collector = Collector {
             summary: LogSummary::default(),
-            tracker: Tracker::default(),
-            documents: 0,
-            progress: &|| progress(self.bytes_read.get()),
-            visit,
+            files: Vec::new(),
+            encoder: Encoder::default(),
+            sorter: Sorter::new(self.sort_memory),
+            failure: None,
+            has_failed: &has_failed,
         };
-        // Files by the second of their next event. One is open only between its first and its last.
-        let mut queue = BinaryHeap::new();
-        let is_single = self.inputs.len() == 1;
-        for (number, input) in self.inputs.iter_mut().enumerate() {
-            let first = if is_single { 0 } else { first_second(input)? };
-            queue.push(Reverse((first, number)));
-        }
-        self.bytes_read.set(0);
-        while let Some(Reverse((_, number))) = queue.pop() {
-            let until = queue
-                .peek()
-                .map_or(u64::MAX, |Reverse((second, _))| *second);
-            if let Some(input) = self.inputs.get_mut(number)
-                && let Some(next) = reader.read_until(input, until)?
-            {
-                queue.push(Reverse((next, number)));
+        let on_read = |length: usize| {
+            bytes_read.set(bytes_read.get() + length as u64);
+            progress(bytes_read.get());
+            !has_failed.get()
+        };
+        for input in &self.inputs {
+            input.unpack(&on_read, &mut |name, member| collector.read(name, member))?;
+            if let Some(error) = collector.failure.take() {
+                return Err(LogError::sort(error));
             }
         }
-        progress(self.bytes_read.get());
-        Ok(reader.summary)
+        collector.replay(visit).map_err(LogError::sort)
     }
 }
 
-/// When a file begins. A pipe cannot be read twice, so it takes the first turn.
-fn first_second(input: &mut Input) -> Result<u64, LogError> {
-    let mut first = None;
-    if input.size.is_some() {
-        while first.is_none() && input.advance()? {
-            document::scan(&input.text(), &mut |event| {
-                first = first.or(event.ok().map(|it| it.at.as_secs()));
-            });
-        }
-        input.rewind();
-    }
-    Ok(first.unwrap_or(0))
-}
-
-struct Reader<'a, 'v> {
+/// Gathers the events of all files.
+struct Collector<'a> {
     summary: LogSummary,
-    tracker: Tracker,
-    documents: u64,
-    progress: &'a dyn Fn(),
-    visit: &'v mut dyn FnMut(&Entry<'_>),
+    /// Records name their file by its index here.
+    files: Vec<String>,
+    encoder: Encoder,
+    sorter: Sorter,
+    failure: Option<io::Error>,
+    /// Stops the reading of a large file once the sorter has failed.
+    has_failed: &'a Cell<bool>,
 }
 
-impl Reader<'_, '_> {
-    /// Reads up to the first document after the second `until`, and returns that one's second.
-    fn read_until(&mut self, input: &mut Input, until: u64) -> Result<Option<u64>, LogError> {
-        while input.advance()? {
-            let (mut later, mut error, mut is_first) = (None, None, true);
-            document::scan(&input.text(), &mut |event| match event {
-                _ if later.is_some() => {}
-                Ok(event) if std::mem::take(&mut is_first) && event.at.as_secs() > until => {
-                    later = Some(event.at.as_secs());
-                }
-                event => {
-                    if let Err(why) = event.and_then(|it| self.take(it)) {
-                        error.get_or_insert(why);
-                    }
-                }
-            });
-            if later.is_some() {
-                input.hold();
-                return Ok(later);
+impl Collector<'_> {
+    fn read(&mut self, name: &str, member: Member<'_>) {
+        let reader = match member {
+            Member::Text(reader) => reader,
+            Member::Unsupported(why) => {
+                return self.summary.skipped_files.push(BadLine::new(name, 1, &why));
             }
-            if let Some(error) = input.take_size_error().or(error) {
-                self.summary.bad_lines += 1;
-                self.summary
-                    .first_bad_line
-                    .get_or_insert_with(|| input.bad_line(error));
+            Member::Broken(why) => {
+                let broken = BadLine::new(name, 1, &why);
+                return self.summary.incomplete_files.push(broken);
             }
-            self.documents += 1;
-            if self.documents.is_multiple_of(PROGRESS_EVERY) {
-                (self.progress)();
+        };
+        let (file, mut last_bad_line) = (self.files.len() as u64, 0);
+        self.files.push(name.to_owned());
+        let result = text::read(reader, &mut |line, event| match event {
+            Ok(event) if self.failure.is_none() => {
+                let record = self.encoder.encode(event, file, line);
+                self.failure = self.sorter.push(record).err();
+                self.has_failed.set(self.failure.is_some());
             }
+            Err(why) if line != last_bad_line => {
+                last_bad_line = line;
+                self.summary.add_bad_line(name, line, &why);
+            }
+            _ => {}
+        });
+        if let Err((line, why)) = result {
+            let broken = BadLine::new(name, line, &why);
+            self.summary.incomplete_files.push(broken);
         }
-        let broken = input.take_read_error().map(|error| input.bad_line(error));
-        self.summary.incomplete_files.extend(broken);
-        Ok(None)
     }
 
-    fn take(&mut self, event: &Logged<'_>) -> Result<(), String> {
-        let summary = &mut self.summary;
-        summary.events += 1;
-        self.tracker.track(event, |entry| {
-            let (received, at) = (event.received.as_secs(), event.at.as_secs());
-            summary.requests += u64::from(entry.sample.phase != crate::profile::Phase::End);
-            summary.from = Some(summary.from.map_or(received, |it| it.min(received)));
-            summary.to = summary.to.max(Some(at));
-            if let Some(cluster) = event.annotations.cluster.as_deref()
-                && summary.clusters.len() < CLUSTERS_MAX
-                && !summary.clusters.contains(cluster)
-            {
-                summary.clusters.insert(cluster.to_owned());
+    fn replay(self, visit: &mut dyn FnMut(&Entry<'_>)) -> io::Result<LogSummary> {
+        let (mut summary, mut tracker) = (self.summary, Tracker::default());
+        let (mut record, mut previous) = (Record::default(), None);
+        self.sorter.finish(&mut |bytes| {
+            let key = record.load(bytes)?;
+            if key.is_copy_of(previous.replace(key)) {
+                summary.duplicates += 1;
+                return Ok(());
             }
-            (self.visit)(entry);
-        })
+            summary.events += 1;
+            let tracked = tracker.track(key, &record, |entry| {
+                summary.add_request(&record, entry);
+                visit(entry);
+            });
+            if let Err(why) = tracked {
+                let file = usize::try_from(record.file).ok();
+                let file = file.and_then(|it| self.files.get(it));
+                summary.add_bad_line(file.map_or("", String::as_str), record.line, &why);
+            }
+            Ok(())
+        })?;
+        Ok(summary)
     }
 }

@@ -38,9 +38,9 @@ fn lines(events: &[Value], line: impl Fn(&Value) -> String) -> String {
     events.iter().map(|it| line(it) + "\n").collect()
 }
 
-fn gzip(text: &str) -> Vec<u8> {
+fn gzip(text: &(impl AsRef<[u8]> + ?Sized)) -> Vec<u8> {
     let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
-    encoder.write_all(text.as_bytes()).unwrap();
+    encoder.write_all(text.as_ref()).unwrap();
     encoder.finish().unwrap()
 }
 
@@ -51,7 +51,10 @@ fn visit(files: &[&[u8]], visit: &mut dyn FnMut(&Entry<'_>)) -> Result<LogSummar
     }
     // A file that is named twice is read once.
     let paths = [dir.path().to_owned(), dir.path().join("0.log")];
-    LogFiles::open(&paths)?.read(&|_| {}, visit)
+    let mut files = LogFiles::open(&paths)?;
+    // A few events, so that most tests sort on disk.
+    files.sort_memory = 512;
+    files.read(&|_| {}, visit)
 }
 
 fn read(files: &[&[u8]]) -> (Vec<String>, LogSummary) {
@@ -108,23 +111,265 @@ fn every_wrapper_gives_the_same_requests() {
         ("Firehose", batches.collect()),
         ("AKS", lines(&azure, Value::to_string)),
         ("Event Hubs", json!({"records": azure}).to_string()),
+        (
+            "a wrapper by lines",
+            format!(
+                "{{\"records\": [\n{}]}}",
+                plain.trim_end().replace('\n', ",\n")
+            ),
+        ),
     ] {
-        for bytes in [gzip(&text), text.into_bytes()] {
-            let (seen, summary) = read(&[&bytes]);
-            assert_eq!(seen, EXPECTED, "{name}");
-            assert_eq!(
-                (summary.events, summary.requests, summary.bad_lines),
-                (6, 3, 0),
-                "{name}"
-            );
-        }
+        assert_all_are_read(name, &text);
+    }
+}
+
+fn assert_all_are_read(name: &str, text: &str) {
+    let utf16 = "\u{feff}"
+        .encode_utf16()
+        .chain(text.trim_start_matches('\u{feff}').encode_utf16());
+    for bytes in [
+        gzip(text),
+        utf16.flat_map(u16::to_le_bytes).collect(),
+        text.into(),
+    ] {
+        let (seen, summary) = read(&[&bytes]);
+        assert_eq!(seen, EXPECTED, "{name}: {summary:?}");
+        let counts = (
+            summary.events,
+            summary.requests,
+            summary.bad_lines,
+            summary.duplicates,
+        );
+        assert_eq!(counts, (6, 3, 0, 0), "{name}: {summary:?}");
+    }
+}
+
+fn csv<const N: usize>(
+    delimiter: u8,
+    header: [&str; N],
+    rows: impl Iterator<Item = [String; N]>,
+) -> String {
+    let mut writer = csv::WriterBuilder::new()
+        .delimiter(delimiter)
+        .from_writer(Vec::new());
+    writer.write_record(header).unwrap();
+    rows.for_each(|row| writer.write_record(row).unwrap());
+    String::from_utf8(writer.into_inner().unwrap()).unwrap()
+}
+
+#[test]
+fn query_results_give_the_same_requests() {
+    let all: Vec<_> = events().into_iter().rev().collect();
+    let texts: Vec<_> = all.iter().map(Value::to_string).collect();
+    let rows = || {
+        texts
+            .iter()
+            .map(|it| ["2026-03-02 10:00:00.000".to_owned(), it.clone()])
+    };
+    let cells = |it| json!([{"field": "@ptr", "value": "x"}, {"field": "@message", "value": it}]);
+    let results = json!({"results": Vec::from_iter(texts.iter().map(cells)), "status": "Complete"});
+    let console = all
+        .iter()
+        .map(|it| json!({"@timestamp": "t", "@message": it}));
+    for (name, text) in [
+        (
+            "Logs Insights CSV",
+            csv(b',', ["@timestamp", "@message"], rows()),
+        ),
+        (
+            "with semicolons",
+            csv(b';', ["Time", "Line"], rows()).replace('\n', "\r\n"),
+        ),
+        (
+            "Logs Insights JSON",
+            format!("{:#}", Value::from_iter(console)),
+        ),
+        ("get-query-results", format!("{results:#}")),
+        ("the same on one line", results.to_string()),
+        ("--query", format!("{:#}", json!(texts))),
+        (
+            "--output text",
+            lines(&all, |it| format!("EVENTS\t1\tstream\t{it}\t1772445600000")),
+        ),
+        (
+            "strings",
+            lines(&all, |it| json!(it.to_string()).to_string()),
+        ),
+        (
+            "logcli",
+            lines(&all, |it| {
+                format!("2026-03-02T10:00:00Z {{job=\"audit\"}} {it}")
+            }),
+        ),
+        (
+            "no labels",
+            lines(&all, |it| format!("2026-03-02T10:00:00Z {{}} {it}")),
+        ),
+        (
+            "jsonl",
+            lines(&all, |it| {
+                json!({"labels": {}, "line": it.to_string()}).to_string()
+            }),
+        ),
+    ] {
+        assert_all_are_read(name, &text);
+    }
+}
+
+#[test]
+fn the_aks_table_gives_the_same_requests() {
+    let header = [
+        "AuditId",
+        "Stage",
+        "RequestUri",
+        "Verb",
+        "User",
+        "SourceIps",
+        "StageReceivedTime",
+    ];
+    let fields = [
+        "auditID",
+        "stage",
+        "requestURI",
+        "verb",
+        "user",
+        "sourceIPs",
+        "stageTimestamp",
+    ];
+    let all = events();
+    let text = |it: &Value| it.as_str().map_or_else(|| it.to_string(), str::to_owned);
+    let rows = || all.iter().map(|it| fields.map(|name| text(&it[name])));
+    let nested = all
+        .iter()
+        .map(|it| Value::from_iter(header.into_iter().zip(fields.map(|name| it[name].clone()))));
+    let quoted = rows().map(|row| {
+        let missing = ("ResponseStatus", "None".to_owned());
+        Value::from_iter(header.into_iter().zip(row).chain([missing]))
+    });
+    assert_all_are_read("objects", &lines(&Vec::from_iter(nested), Value::to_string));
+    assert_all_are_read("az", &format!("{:#}", Value::from_iter(quoted)));
+    let table = csv(b',', header, rows());
+    assert_all_are_read("CSV", &table);
+
+    let times = |date: &str, suffix: &str| {
+        let table = table.replace("StageReceivedTime", "StageReceivedTime [UTC]");
+        table
+            .replace("2026-03-02T", date)
+            .replace(".250000Z", suffix)
+    };
+    let start = |text: String| read(&[text.as_bytes()]).1.from;
+    let ten = start(table.clone()).unwrap();
+    assert_eq!(start(times("2026-03-02 ", ".25")), Some(ten));
+    assert_eq!(
+        start(times("\"3/2/2026, ", ".250 PM\"")),
+        Some(ten + 12 * 3600)
+    );
+    // The day may come first here.
+    let unclear = times("\"02/03/2026, ", ".250\"").replace('\n', "\r\n");
+    let (_, summary) = read(&[unclear.as_bytes()]);
+    let first = summary.first_bad_line.unwrap();
+    assert_eq!((summary.bad_lines, first.line), (6, 2));
+    assert!(first.error.contains("02/03/2026"), "{first:?}");
+}
+
+#[test]
+fn values_longer_than_the_line_buffer_are_streamed() {
+    let mut all = events();
+    all[1]["responseObject"] = json!({"items": [{"data": "\u{20ac}".repeat(500_000)}]});
+    let batch = json!({"nextToken": null, "events": all});
+    for text in [
+        lines(&all, |it| format!("prefix {it}")),
+        format!("[{batch}]"),
+    ] {
+        let (seen, summary) = read(&[text.as_bytes()]);
+        assert_eq!(
+            (seen, summary.bad_lines),
+            (EXPECTED.map(str::to_owned).into(), 0)
+        );
+    }
+}
+
+#[test]
+fn a_broken_element_costs_no_others() {
+    let wrapped = events()
+        .into_iter()
+        .map(|it| json!({"message": it.to_string()}));
+    let text = format!("{:#}", json!({"events": Vec::from_iter(wrapped)}));
+    // The first event is not a request.
+    let (seen, summary) = read(&[text.replacen("\"message\":", "message", 1).as_bytes()]);
+    assert_eq!(seen, EXPECTED);
+    assert_eq!(summary.first_bad_line.unwrap().line, 3);
+    let (seen, summary) = read(&[&text.as_bytes()[..text.len() - 50]]);
+    assert_eq!(seen, EXPECTED[..3]);
+    assert_eq!(summary.first_bad_line.unwrap().error, "the JSON is cut off");
+}
+
+#[test]
+fn an_event_counts_once_but_requests_may_share_an_id() {
+    let all = events();
+    let plain = lines(&all, Value::to_string);
+    let azure = lines(&all[4..], |it| {
+        json!({"properties": {"log": it.to_string()}}).to_string()
+    });
+    let (seen, summary) = read(&[plain.as_bytes(), &gzip(&plain), azure.as_bytes()]);
+    assert_eq!(seen, EXPECTED);
+    assert_eq!((summary.events, summary.duplicates), (6, 8));
+
+    let list = |second| event(7, "ResponseComplete", "list", "/api/v1/pods", second);
+    let (mut other_user, mut unnamed) = (list(0), list(0));
+    other_user["user"]["username"] = "joe".into();
+    unnamed["auditID"] = Value::Null;
+    let distinct = [list(0), list(1), other_user, unnamed.clone(), unnamed];
+    assert_eq!(
+        read(&[lines(&distinct, Value::to_string).as_bytes()])
+            .1
+            .requests,
+        5
+    );
+}
+
+#[test]
+fn archives_are_unpacked_or_skipped() {
+    let all = events();
+    let mut archive = tar::Builder::new(Vec::new());
+    for (name, bytes) in [
+        (
+            "logs/new.log",
+            lines(&all[3..], Value::to_string).into_bytes(),
+        ),
+        ("logs/._new.log", b"metadata".to_vec()),
+        ("logs/old.log.gz", gzip(&lines(&all[..3], Value::to_string))),
+        ("logs/other.zip", b"PK\x03\x04".to_vec()),
+    ] {
+        let mut header = tar::Header::new_gnu();
+        header.set_size(bytes.len() as u64);
+        archive
+            .append_data(&mut header, name, bytes.as_slice())
+            .unwrap();
+    }
+    let archive = archive.into_inner().unwrap();
+    for bytes in [gzip(&archive), archive] {
+        let (seen, summary) = read(&[&bytes]);
+        assert_eq!(
+            (seen, summary.bad_lines),
+            (EXPECTED.map(str::to_owned).into(), 0)
+        );
+        let [zip] = &summary.skipped_files[..] else {
+            panic!("{summary:?}")
+        };
+        assert!(zip.file.ends_with("0.log/logs/other.zip") && zip.error.contains("unzip"));
     }
 }
 
 #[test]
 fn gke_entries_are_converted() {
+    let second = Cell::new(10);
     let entry = |method: &str, resource: &str, first: bool, last: bool| {
-        json!({"timestamp": "2026-03-02T10:00:00.123456789Z",
+        let time = format!(
+            "2026-03-02T10:00:{}.123456789Z",
+            second.replace(second.get() + 1)
+        );
+        json!({"timestamp": time,
             "operation": {"id": method, "first": first, "last": last},
             "protoPayload": {"serviceName": "k8s.io", "methodName": method, "resourceName": resource,
                 "authenticationInfo": {"principalEmail": "jane"}, "status": {},
@@ -164,6 +409,26 @@ fn gke_entries_are_converted() {
         seen[4..],
         ["jane create deployments Whole", "jane get  Whole"]
     );
+
+    let header = [
+        "timestamp",
+        "operation.id",
+        "operation.first",
+        "operation.last",
+        "protoPayload.methodName",
+        "protoPayload.resourceName",
+        "protoPayload.authenticationInfo.principalEmail",
+        "protoPayload.requestMetadata.callerIp",
+    ];
+    let rows = all.iter().rev().map(|entry| {
+        let cell = |path: &str| {
+            path.split('.')
+                .fold(entry, |it, name| &it[name])
+                .to_string()
+        };
+        header.map(|path| cell(path).replace('"', ""))
+    });
+    assert_eq!(read(&[csv(b',', header, rows).as_bytes()]).0, seen);
 }
 
 #[test]
@@ -205,8 +470,17 @@ fn bad_lines_are_counted_and_cost_no_others() {
     let packed = gzip(&format!("{head}{tail}"));
     let (_, summary) = read(&[&packed[..packed.len() - 6]]);
     assert_eq!(summary.incomplete_files.len(), 1);
-    let error = visit(&[b"\xff\xfe{\0"], &mut |_| {}).unwrap_err();
-    assert!(error.to_string().contains("UTF-16"), "{error}");
+    // Wherever a line is cut, the next ones are read.
+    let line = all[1].to_string();
+    for length in 1..line.len() {
+        let text = format!("{}\n{head}{tail}", &line[..length]);
+        let (seen, summary) = read(&[text.as_bytes()]);
+        assert_eq!(
+            (seen.len(), summary.events, summary.bad_lines),
+            (4, 6, 1),
+            "{text}"
+        );
+    }
     assert!(LogFiles::open(&[PathBuf::from("no/such.log")]).is_err());
 }
 
