@@ -132,6 +132,7 @@ all)
     else
         echo "skipping the dashboard's browser test: it needs chromium, node and npm on PATH" >&2
     fi
+    has jq zip unzip xz bzip2 zstd && include the_conversion_that_an_error_names_works
     has nginx && include nginx_and_the_gateway_see_the_same_requests
     has haproxy && include haproxy_and_the_gateway_see_the_same_requests
     can_mount && include a_full_disk_refuses_writes_until_there_is_room

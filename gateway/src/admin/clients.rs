@@ -32,12 +32,20 @@ pub(crate) fn routes(profiles: Option<Profiles>) -> Router<AdminHandles> {
 
 async fn clients(source: Source, uri: Uri, headers: HeaderMap) -> Response {
     #[derive(Deserialize)]
+    #[serde(rename_all = "camelCase")]
     struct Options {
         limit: Option<usize>,
+        #[serde(default)]
+        without_floods: bool,
     }
     respond(&source, &headers, |profiles| {
-        let limit = query::<Options>(&uri)?.limit.unwrap_or(LIMIT_DEFAULT);
-        Ok(profiles.clients(clock::wall(), limit.min(LIMIT_MAX)))
+        let options: Options = query(&uri)?;
+        let limit = options.limit.unwrap_or(LIMIT_DEFAULT).min(LIMIT_MAX);
+        Ok(if options.without_floods {
+            profiles.clients_without_floods(clock::wall(), limit)
+        } else {
+            profiles.clients(clock::wall(), limit)
+        })
     })
 }
 

@@ -105,7 +105,9 @@ paths:
   /admin/v1/clients:
     get:
       summary: Clients by load, heaviest first
-      parameters: [{ name: limit, in: query, schema: { type: integer, default: 100, maximum: 10000 } }]
+      parameters:
+      - { name: limit, in: query, schema: { type: integer, default: 100, maximum: 10000 } }
+      - { name: withoutFloods, in: query, description: Peaks leave out the periods in which a client was flagged, schema: { type: boolean, default: false } }
       responses:
         "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/ClientList" } } } }
         default: *error

@@ -11,7 +11,10 @@ use super::progress::Progress;
 /// A smaller log is read before a progress bar could be seen.
 const QUIET_BYTES_MAX: u64 = 16 << 20;
 
-/// Reads requests in the order of the log. Fails if there is none.
+/// Files that are named in warnings of one kind.
+const FILES_NAMED_MAX: usize = 10;
+
+/// Reads requests in the order in which they were logged. Fails if there is none.
 pub(super) fn read(
     paths: &[PathBuf],
     visit: &mut dyn FnMut(&Entry<'_>),
@@ -29,8 +32,15 @@ pub(super) fn read(
         let lines = plural(summary.bad_lines, "bad line");
         warn(&format!("skipped {lines}; the first is {}", place(first)));
     }
-    for broken in &summary.incomplete_files {
-        warn(&format!("a file ends early, at {}", place(broken)));
+    warn_of_files(&summary.incomplete_files, |it| {
+        format!("a file ends early, at {}", place(it))
+    });
+    warn_of_files(&summary.skipped_files, |it| {
+        format!("skipped {}: {}", it.file, it.error)
+    });
+    if summary.duplicates > 0 {
+        let events = plural(summary.duplicates, "duplicate event");
+        eprintln!("note: ignored {events}");
     }
     if summary.clusters.len() > 1 {
         let names: Vec<&str> = summary.clusters.iter().map(String::as_str).collect();
@@ -41,7 +51,7 @@ pub(super) fn read(
     }
     match (summary.requests, summary.events) {
         (0, 0) => Err(
-            "found no audit events; expected audit.k8s.io JSON lines, or an EKS, GKE or AKS export"
+            "found no audit events; expected audit.k8s.io JSON lines, or an export of EKS (with @message), GKE, AKS or Loki"
                 .to_owned(),
         ),
         (0, events) => Err(format!(
@@ -56,16 +66,24 @@ pub(super) fn read(
 pub(super) fn replay(paths: &[PathBuf], visit: impl FnMut(&Request)) -> Result<LogSummary, String> {
     let mut ordered = Ordered::new(visit);
     let summary = read(paths, &mut |entry| ordered.push(entry))?;
-    warn_of_late(ordered.finish());
+    let late = ordered.finish();
+    if late > 0 {
+        warn(&format!(
+            "{} took more than a minute, and count later than they arrived",
+            plural(late, "request")
+        ));
+    }
     Ok(summary)
 }
 
-pub(super) fn warn_of_late(late: u64) {
-    if late > 0 {
-        warn(&format!(
-            "{} came more than a minute out of order, so rates and peaks are wrong; export the log oldest first",
-            plural(late, "request")
-        ));
+fn warn_of_files(files: &[BadLine], describe: impl Fn(&BadLine) -> String) {
+    files
+        .iter()
+        .take(FILES_NAMED_MAX)
+        .for_each(|it| warn(&describe(it)));
+    if files.len() > FILES_NAMED_MAX {
+        let rest = plural((files.len() - FILES_NAMED_MAX) as u64, "more file");
+        warn(&format!("and {rest}; -o json lists them"));
     }
 }
 

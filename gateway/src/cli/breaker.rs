@@ -193,7 +193,7 @@ pub async fn run(args: BreakerArgs, out: &mut (dyn Write + Send)) -> Result<(), 
         return Ok(out.write_all(printed.as_bytes())?);
     }
     let message = answer.get("message").and_then(Value::as_str);
-    writeln!(out, "{}", message.unwrap_or("done"))?;
+    writeln!(out, "{}", printable(message.unwrap_or("done")))?;
     let warnings = answer.get("warnings").and_then(Value::as_array);
     for warning in warnings.into_iter().flatten().filter_map(Value::as_str) {
         eprintln!("warning: {}", printable(warning));

@@ -3,6 +3,7 @@
 mod admin_client;
 mod audit_files;
 mod cache;
+mod clusters;
 mod completion;
 mod connection;
 mod dashboard;

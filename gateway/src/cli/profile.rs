@@ -1,6 +1,7 @@
 //! `sluice profile`: one client in depth, or a report on all clients in an audit log.
 
 pub(super) mod render;
+mod sources;
 
 use std::error::Error;
 use std::io::Write as _;
@@ -8,13 +9,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde_json::{from_value, json};
-use sluice_observe::profile::{Profiles, Settings};
+use sluice_observe::profile::{ClientDetail, Phase, Profiles, Settings, SourceCounts};
 
-use super::admin_client::with_query;
+use super::admin_client::{AdminClient, with_query};
 use super::output::{OutputFormat, structured};
 use super::{ConnectionArgs, audit_files};
 
 const TABLE_ROWS: usize = 20;
+const SOURCES_SHOWN: usize = 10;
 
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct ProfileArgs {
@@ -50,15 +52,35 @@ pub(super) async fn run(args: ProfileArgs) -> Result<(), Box<dyn Error>> {
     let text = match &args.client {
         Some(name) if args.audit.is_empty() => {
             let path = with_query("/admin/v1/client", [("name", name.as_str())]);
-            let response = args.connection.open()?.get(&path).await?;
+            let admin = args.connection.open()?;
+            let response = admin.get(&path).await?;
             match structured(args.output, &response) {
                 Some(text) => text,
-                None => render::client(&from_value(response)?, args.limit()),
+                None => live(&admin, &from_value(response)?, args.limit()).await,
             }
         }
         _ => report(&args)?,
     };
     Ok(std::io::stdout().write_all(text.as_bytes())?)
+}
+
+async fn live(admin: &AdminClient, client: &ClientDetail, limit: usize) -> String {
+    let (text, it) = (render::client(client, limit), &client.summary);
+    if it.rate_per_second == 0.0 {
+        return text;
+    }
+    let title = format!(
+        "Heaviest sources, in a sample of {:?}",
+        sources::SAMPLE_TIME
+    );
+    match sources::sample(admin, &it.client).await {
+        Ok(sources) => text + &render::sources(&title, &sources, SOURCES_SHOWN),
+        // The read-only role has no tap.
+        Err(error) => {
+            audit_files::warn(&format!("source addresses are not shown: {error}"));
+            text
+        }
+    }
 }
 
 /// Profiles for the samples of a log.
@@ -77,22 +99,35 @@ pub(super) fn close(profiles: &Profiles, last_second: Option<u64>) -> Duration {
 }
 
 fn report(args: &ProfileArgs) -> Result<String, String> {
-    let profiles = for_log(1);
+    let (profiles, mut sources) = (for_log(1), SourceCounts::default());
     let log = audit_files::read(&args.audit, &mut |entry| {
-        profiles.record(&if args.impersonated {
+        let sample = if args.impersonated {
             entry.as_impersonated()
         } else {
             entry.sample
-        });
+        };
+        profiles.record(&sample);
+        let is_shown = args.client.as_deref().is_none_or(|it| it == sample.client);
+        if let Some(address) = sample
+            .source
+            .filter(|_| is_shown && sample.phase != Phase::End)
+        {
+            sources.add(address);
+        }
     })?;
-    audit_files::warn_of_late(profiles.counters().late);
     let end = close(&profiles, log.to);
+    let top_sources = sources.heaviest(SOURCES_SHOWN);
+    let sources = render::sources("Heaviest sources", &sources, SOURCES_SHOWN);
     if let Some(name) = &args.client {
         let client = profiles.client(end, name).ok_or_else(|| {
             format!("client {name:?} is not in the log; leave out the name to list the clients")
         })?;
-        let text = structured(args.output, &json!(client));
-        return Ok(text.unwrap_or_else(|| render::client(&client, args.limit())));
+        let mut report = json!(client);
+        if let Some(fields) = report.as_object_mut() {
+            fields.insert("topSources".to_owned(), json!(top_sources));
+        }
+        let text = structured(args.output, &report);
+        return Ok(text.unwrap_or_else(|| render::client(&client, args.limit()) + &sources));
     }
     let (clients, traffic) = (profiles.clients(end, args.limit()), profiles.traffic(end));
     let report = json!({
@@ -100,12 +135,11 @@ fn report(args: &ProfileArgs) -> Result<String, String> {
         "total": clients.total,
         "evicted": clients.evicted,
         "items": clients.items,
+        "topSources": top_sources,
         "anomalies": traffic.anomalies,
         "history": traffic.history,
         "forecast": traffic.forecast,
     });
-    Ok(
-        structured(args.output, &report)
-            .unwrap_or_else(|| render::report(&log, &clients, &traffic)),
-    )
+    Ok(structured(args.output, &report)
+        .unwrap_or_else(|| render::report(&log, &clients, &traffic, &sources)))
 }

@@ -6,9 +6,9 @@ use std::num::NonZeroU64;
 
 use http_body_util::BodyExt as _;
 
-use super::ConnectionArgs;
 use super::admin_client::with_query;
 use super::output::{OutputFormat, json_line, printable, structured};
+use super::{ConnectionArgs, clusters};
 use crate::admin::tap::{TapEntry, TapLine};
 
 /// Far above the longest entry.
@@ -78,7 +78,14 @@ impl TapArgs {
 }
 
 pub(super) async fn run(args: TapArgs) -> Result<(), Box<dyn Error>> {
-    let mut body = args.connection.open()?.stream(&args.path()).await?;
+    let admin = args.connection.open()?;
+    let mut body = admin.stream(&args.path()).await?;
+    if !args.cluster.is_empty() {
+        let known = clusters::of_gateway(&admin).await?;
+        for name in &args.cluster {
+            clusters::warn_if_unknown(name, &known);
+        }
+    }
     eprintln!("waiting for requests; Ctrl-C stops");
     let mut header = (args.output == OutputFormat::Table)
         .then(|| row(["TIME", "CODE", "TOOK", "USER", "VERB", "URI"]));

@@ -4,15 +4,32 @@ use std::error::Error;
 use std::io::{IsTerminal as _, Write as _};
 use std::time::Duration;
 
+use indicatif::BinaryBytes;
 use serde_json::from_value;
 use sluice_observe::profile::{ClientList, ClientSummary, Traffic};
 
-use super::output::{OutputFormat, printable, structured, table};
+use super::output::{OutputFormat, elide, printable, structured, table};
 use super::profile::render::{baseline, number};
 use super::{AdminClient, ConnectionArgs};
 
 const TABLE_ROWS: usize = 20;
 const STRUCTURED_ROWS: usize = 1000;
+
+const HEAD: [&str; 8] = [
+    "CLIENT",
+    "LOAD",
+    "BASELINE",
+    "REQ/S",
+    "SENT/S",
+    "REJECTED/S",
+    "WATCHES",
+    "TOP REQUEST",
+];
+
+/// What a narrow terminal keeps for the last column, unless names would get less than `NAME_WIDTH`.
+const REQUEST_WIDTH: usize = 16;
+const NAME_WIDTH: usize = 40;
+const NAME_WIDTH_MIN: usize = 12;
 
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct TopArgs {
@@ -43,11 +60,12 @@ pub(super) async fn run(args: TopArgs) -> Result<(), Box<dyn Error>> {
         return Ok(out.write_all(text.as_bytes())?);
     }
     let limit = args.limit.unwrap_or(TABLE_ROWS);
-    let mut text = screen(&admin, limit).await?;
     if args.once || !out.is_terminal() {
-        return Ok(out.write_all(text.as_bytes())?);
+        return Ok(out.write_all(screen(&admin, limit, None).await?.as_bytes())?);
     }
     let terminal = console::Term::stdout();
+    let columns = || Some(usize::from(terminal.size().1));
+    let mut text = screen(&admin, limit, columns()).await?;
     loop {
         let (height, width) = terminal.size();
         let lines = text.lines().take(usize::from(height).saturating_sub(1));
@@ -58,7 +76,7 @@ pub(super) async fn run(args: TopArgs) -> Result<(), Box<dyn Error>> {
         terminal.write_line(&lines.join("\n"))?;
         tokio::time::sleep(Duration::from_secs(args.interval)).await;
         // A gateway that restarts should not end the view.
-        let next = screen(&admin, limit).await;
+        let next = screen(&admin, limit, columns()).await;
         text = next.unwrap_or_else(|error| printable(&format!("retrying: {error}")));
     }
 }
@@ -67,7 +85,12 @@ fn path(limit: usize) -> String {
     format!("/admin/v1/clients?limit={limit}")
 }
 
-async fn screen(admin: &AdminClient, limit: usize) -> Result<String, Box<dyn Error>> {
+/// With a `width`, names are shortened so that the numbers stay on the screen.
+async fn screen(
+    admin: &AdminClient,
+    limit: usize,
+    width: Option<usize>,
+) -> Result<String, Box<dyn Error>> {
     let clients: ClientList = from_value(admin.get(&path(limit)).await?)?;
     let traffic: Traffic = from_value(admin.get("/admin/v1/traffic").await?)?;
     let mut text = format!(
@@ -80,31 +103,75 @@ async fn screen(admin: &AdminClient, limit: usize) -> Result<String, Box<dyn Err
     );
     // Before the table, where a small terminal still shows them.
     for it in &traffic.anomalies {
-        text += &printable(&format!("! {} {}", it.client, it.anomaly.reason));
+        let room = width.map(|all| all.saturating_sub(it.anomaly.reason.len() + 3).max(all / 2));
+        let client = elide(&it.client, room.unwrap_or(usize::MAX));
+        text += &printable(&format!("! {client} {}", it.anomaly.reason));
         text.push('\n');
     }
-    let head = [
-        "CLIENT",
-        "LOAD",
-        "BASELINE",
-        "REQ/S",
-        "REJECTED/S",
-        "WATCHES",
-        "TOP REQUEST",
-    ];
-    let rows: Vec<_> = clients.items.iter().map(cells).collect();
-    Ok(format!("{text}\n{}", table(head, &rows)))
+    let mut rows: Vec<_> = clients.items.iter().map(cells).collect();
+    if let Some(width) = width {
+        shorten_names(&mut rows, width);
+    }
+    Ok(format!("{text}\n{}", table(HEAD, &rows)))
 }
 
-fn cells(client: &ClientSummary) -> [String; 7] {
+fn shorten_names(rows: &mut [[String; 8]], width: usize) {
+    let column_width = |(column, title): (usize, &&str)| {
+        let cells = rows.iter().filter_map(|row| row.get(column));
+        cells.map(String::len).fold(title.len(), usize::max) + 2
+    };
+    let numbers = HEAD.iter().enumerate().take(HEAD.len() - 1).skip(1);
+    let free = width.saturating_sub(numbers.map(column_width).sum());
+    let room = free.saturating_sub(REQUEST_WIDTH).max(free.min(NAME_WIDTH));
+    for [name, ..] in rows {
+        *name = elide(name, room.max(NAME_WIDTH_MIN));
+    }
+}
+
+#[expect(clippy::cast_possible_truncation, reason = "a rate for display")]
+fn cells(client: &ClientSummary) -> [String; 8] {
     let flag = if client.anomaly.is_some() { " !" } else { "" };
     [
         client.client.clone(),
         number(client.load) + flag,
         baseline(client),
         number(client.rate_per_second),
+        BinaryBytes(client.bytes_per_second as u64).to_string(),
         number(client.rejected_per_second),
         client.open_watches.to_string(),
         client.top_request.clone(),
     ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_name_leaves_the_numbers_on_the_screen() {
+        let name = format!("arn:aws:sts::1:assumed-role/{}/jane", "x".repeat(200));
+        for width in [80, 100, 160] {
+            let row = [
+                &name,
+                "800 !",
+                "2.0",
+                "80.0",
+                "120.00 MiB",
+                "0",
+                "7",
+                "list pods",
+            ];
+            let mut rows = [row.map(str::to_owned)];
+            shorten_names(&mut rows, width);
+            let text = table(HEAD, &rows);
+            assert!(
+                text.find("WATCHES").unwrap() + "WATCHES".len() <= width,
+                "{text}"
+            );
+            assert!(
+                text.contains("\narn:aws") && text.contains("/jane  800 !"),
+                "{text}"
+            );
+        }
+    }
 }

@@ -112,7 +112,24 @@ async fn profiles_see_what_the_policy_omits_and_survive_a_restart() {
     assert_eq!(json(&["top"])["items"][0]["client"], user);
     assert!(text(&["top"]).contains("list configmaps"));
     assert!(text(&["profile", user]).contains("unpaged,noSelector,readThrough"));
-    assert!(text(&["rules", "suggest", "--cluster", "local"]).contains("name: lists-of-"));
+    let rules = text(&["rules", "suggest"]);
+    let is_left_out =
+        rules.contains("was flagged for a flood") && !rules.contains("name: lists-of-");
+    assert!(
+        is_left_out && rules.contains("cluster: \"local\""),
+        "{rules}"
+    );
+    let tripped = text(&[
+        "breaker",
+        "trip",
+        "client",
+        "a\u{202e}b",
+        "--reason",
+        "r",
+        "--user-agent",
+        "c\u{202e}",
+    ]);
+    assert!(tripped.is_ascii(), "{tripped:?}");
     drop(watch);
     let before = eventually("the watch to end", LIMIT, || async {
         let profile = json(&["profile", user]);

@@ -1,5 +1,8 @@
 //! `sluice profile`, `rules suggest` and `rules simulate` on written logs.
 
+use std::process::Command;
+
+use serde_json::json;
 use sluice_e2e::sluice::run;
 
 use super::{rejected, requests, sluice, sluice_json, write};
@@ -158,4 +161,70 @@ fn a_simulation_uses_source_addresses_and_response_sizes() {
     let rules_dir = dir.path().join("rules").display().to_string();
     let result = sluice_json(&["rules", "simulate", &rules_dir, "--audit", &log]);
     assert_eq!(rejected(&result), [("near", 4)]);
+}
+
+#[test]
+fn a_flood_raises_no_limit_and_its_sources_are_named() {
+    let dir = tempfile::tempdir().unwrap();
+    let usual = requests("agent", LIST, MINUTE, 0..60, 3)
+        + &requests("agent", LIST, "2026-03-02T10:01", 0..20, 3);
+    let flood = requests("agent", LIST, "2026-03-02T10:01", 20..30, 90);
+    let log = write(
+        dir.path(),
+        "audit.log",
+        &(flood.replace("192.0.2.1", "192.0.2.9") + &usual),
+    );
+    let rules = sluice(&["rules", "suggest", "--audit", &log]);
+    for text in [
+        "its peak of 900 lists is left out",
+        "perSecond: 9, burst: 90,",
+        "cluster: \"*\"",
+    ] {
+        assert!(rules.contains(text), "{text} is not in {rules}");
+    }
+    let report = sluice_json(&["profile", "agent", "--audit", &log]);
+    assert_eq!(report["peaks"]["lists"], 900);
+    let sources = json!([{"address": "192.0.2.9", "requests": 900}, {"address": "192.0.2.1", "requests": 240}]);
+    assert_eq!(report["topSources"], sources);
+}
+
+#[test]
+#[ignore = "needs jq, zip, unzip, xz, bzip2 and zstd"]
+fn the_conversion_that_an_error_names_works() {
+    let log = requests("jane", LIST, MINUTE, 0..3, 1);
+    let loki = json!({"data": {"resultType": "streams", "result": [
+        {"stream": {}, "values": Vec::from_iter(log.lines().map(|it| ["1", it]))},
+    ]}});
+    let rows = Vec::from_iter(log.lines().map(|it| ["kube-audit", it]));
+    let azure =
+        json!({"tables": [{"columns": [{"name": "Category"}, {"name": "log_s"}], "rows": rows}]});
+    for (text, pack) in [
+        (&log, "zip -q - plain"),
+        (&log, "xz -c plain"),
+        (&log, "bzip2 -c plain"),
+        (&log, "zstd -qc plain"),
+        (&format!("{loki:#}"), "cat plain"),
+        (&azure.to_string(), "cat plain"),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        let path = |name: &str| dir.path().join(name).display().to_string();
+        let shell = |line: &str| {
+            let status = Command::new("sh")
+                .args(["-c", line])
+                .current_dir(dir.path())
+                .status();
+            assert!(status.unwrap().success(), "{line}");
+        };
+        write(dir.path(), "plain", text);
+        shell(&format!("{pack} > FILE"));
+        let output = run(&["profile", "--audit", &path("FILE")]);
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(
+            !output.status.success() && stderr.contains("is not supported"),
+            "{stderr}"
+        );
+        shell(stderr.split('`').nth(1).unwrap());
+        let report = sluice_json(&["profile", "--audit", &path("converted")]);
+        assert_eq!(report["log"]["requests"], 3, "{stderr}");
+    }
 }

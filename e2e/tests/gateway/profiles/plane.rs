@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde_json::Value;
 use sluice_e2e::parts::Parts;
 use sluice_e2e::plane::{PARTS, Plane, PlaneOptions};
+use sluice_e2e::robust::dice::Dice;
 use sluice_e2e::workload::nodes_become_ready;
 
 use super::{rejected, requests, sluice, sluice_json, write};
@@ -49,6 +50,32 @@ async fn record() -> String {
     }
     drop(plane);
     std::fs::read_to_string(log).unwrap()
+}
+
+/// Shuffles, splits and duplicates the lines, and compares every report with that of the original.
+fn order_and_copies_change_no_report(lines: &[&str], rules_dir: &str) {
+    let dir = tempfile::tempdir().unwrap();
+    let reports = |log: &str| {
+        let commands: [&[&str]; 4] = [
+            &["profile"],
+            &["profile", "system:kube-scheduler"],
+            &["rules", "suggest"],
+            &["rules", "simulate", rules_dir],
+        ];
+        commands.map(|it| sluice_json(&[it, &["--audit", log]].concat()))
+    };
+    let expected = reports(&write(dir.path(), "original.log", &lines.concat()));
+    for seed in 1..=2 {
+        let mut dice = Dice::new(seed, 0);
+        let copies = lines.iter().filter(|_| dice.chance(25));
+        let mut mixed: Vec<&str> = lines.iter().chain(copies).copied().collect();
+        mixed.sort_by_cached_key(|_| dice.draw());
+        for (number, part) in mixed.chunks(mixed.len() / 7 + 1).enumerate() {
+            write(dir.path(), &format!("{seed}/{number}.log"), &part.concat());
+        }
+        let folder = dir.path().join(seed.to_string()).display().to_string();
+        assert_eq!(reports(&folder), expected, "seed {seed}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -103,6 +130,8 @@ async fn rules_from_the_first_half_of_a_log_reject_only_a_flood_in_the_second() 
     assert_eq!(rejected(&calm), [], "{rules}");
 
     let flood = requests(FLOODER, ("list", "/api/v1/pods"), minute, 0..60, 32);
+    let with_flood = lines.iter().copied().chain(flood.split_inclusive('\n'));
+    order_and_copies_change_no_report(&Vec::from_iter(with_flood), &rules_dir);
     let flood = write(dir.path(), "flood.log", &flood);
     let flooded = sluice_json(&["rules", "simulate", &rules_dir, "--audit", &second, &flood]);
     let [(client, count)] = rejected(&flooded)[..] else {

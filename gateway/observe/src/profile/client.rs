@@ -163,6 +163,9 @@ impl Client {
                 self.flag.take_if(is_over).map(Change::Cleared)
             }
         };
+        if let (Some(Change::Raised), Some(detail)) = (&change, &mut self.detail) {
+            detail.timeline.history.discard_recent_peaks(second);
+        }
         // Learning lags by a window, so that the start of a flood is not learned before it is seen.
         let learned = second.saturating_sub(WINDOW);
         let patience = baseline.map_or(NEW_ACCEPTED_AFTER, |_| ACCEPTED_AFTER);
@@ -191,7 +194,7 @@ impl Client {
         let load = |row: &Row| row.meter.sum(second).load;
         let heaviest = || {
             rows.map(|row| &**row)
-                .max_by(|a, b| load(a).total_cmp(&load(b)))
+                .max_by(|a, b| load(a).total_cmp(&load(b)).then(b.name().cmp(&a.name())))
         };
         let Some(flag) = &mut self.flag else {
             self.flag = Some(Box::new(Flag {
@@ -227,6 +230,7 @@ impl Detail {
         sample: &Sample<'_>,
         second: u64,
         (totals, step): (Counts, Step),
+        is_flagged: bool,
     ) -> bool {
         let before = self.rows.len();
         let mut key = RowKey::of(sample);
@@ -242,9 +246,8 @@ impl Detail {
         row.meter.add(second, totals, step);
         row.observe(sample, second, &mut self.sources);
         if step.requests > 0.0 && !sample.outcome.is_rejected {
-            let history = &mut self.timeline.history;
-            history.advance(second);
-            row.count_peak(sample.info, second, &mut history.current.peaks);
+            let counts = row.count_peak(sample.info, second);
+            self.timeline.history.add_peaks(second, counts, is_flagged);
         }
         if sample.phase != Phase::End {
             self.count_agent(cut(sample.agent));

@@ -179,7 +179,8 @@ impl Engine {
             }
         }
         if let Some(detail) = &mut client.detail {
-            self.rows += usize::from(detail.observe(sample, second, (totals, step)));
+            let is_flagged = client.flag.is_some();
+            self.rows += usize::from(detail.observe(sample, second, (totals, step), is_flagged));
         }
         if self.detailed > detailed_max || self.rows > rows_max {
             self.evict_details();

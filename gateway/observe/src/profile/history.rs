@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
-use super::counts::{Step, rounded};
+use super::counts::{Step, WINDOW, rounded};
 use super::report::{HourPoint, Peaks};
 
 pub(super) const HOUR: u64 = 3600;
@@ -36,6 +36,24 @@ pub(super) struct PeakCounts {
     pub(super) reads: u32,
 }
 
+impl PeakCounts {
+    fn max(self, other: Self) -> Self {
+        PeakCounts {
+            lists: self.lists.max(other.lists),
+            streaming_lists: self.streaming_lists.max(other.streaming_lists),
+            writes: self.writes.max(other.writes),
+            reads: self.reads.max(other.reads),
+        }
+    }
+}
+
+/// Which periods count toward a peak.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Periods {
+    All,
+    Unflagged,
+}
+
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Hour {
@@ -47,7 +65,11 @@ pub(super) struct Hour {
     load: f64,
     peak_load: f32,
     pub(super) baseline: Option<f32>,
-    pub(super) peaks: PeakCounts,
+    peaks: PeakCounts,
+    /// Without the periods in which the client was flagged. Where a saved state lacks them, or
+    /// nothing was counted yet, `peaks` stands in.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    unflagged_peaks: Option<PeakCounts>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -56,6 +78,10 @@ pub(super) struct History {
     past: VecDeque<Hour>,
     /// By hour of the week, in UTC. Empty until something is learned.
     week: Vec<Option<Level>>,
+    /// By period, the peaks that a flag can still discard: a flood is flagged seconds after it
+    /// begins. At most two periods are that recent.
+    #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
+    recent_peaks: VecDeque<(u64, PeakCounts)>,
     /// The second up to which time has been counted as observed.
     #[serde(skip)]
     counted: u64,
@@ -70,6 +96,7 @@ impl History {
             },
             past: VecDeque::new(),
             week: Vec::new(),
+            recent_peaks: VecDeque::new(),
             counted: now,
         }
     }
@@ -80,6 +107,39 @@ impl History {
         self.current.requests += f64::from(step.requests);
         self.current.load += f64::from(step.load);
         self.current.peak_load = self.current.peak_load.max(window_load);
+    }
+
+    /// Adds the counts that a period has reached in `second`.
+    pub(super) fn add_peaks(&mut self, second: u64, counts: PeakCounts, is_flagged: bool) {
+        self.advance(second);
+        self.keep_older_peaks(second);
+        let hour = &mut self.current;
+        hour.unflagged_peaks.get_or_insert(hour.peaks);
+        hour.peaks = hour.peaks.max(counts);
+        let period = second / Peaks::SECONDS;
+        match self.recent_peaks.back_mut() {
+            _ if is_flagged => {}
+            // A later period, if the clock was set back.
+            Some((newest, peaks)) if *newest >= period => *peaks = peaks.max(counts),
+            _ => self.recent_peaks.push_back((period, counts)),
+        }
+    }
+
+    /// Leaves out the periods that overlap the window in which the client was flagged.
+    pub(super) fn discard_recent_peaks(&mut self, second: u64) {
+        self.keep_older_peaks(second);
+        self.recent_peaks.clear();
+    }
+
+    fn keep_older_peaks(&mut self, second: u64) {
+        let first_recent = second.saturating_sub(WINDOW) / Peaks::SECONDS;
+        while let Some((_, peaks)) = self.recent_peaks.pop_front_if(|it| it.0 < first_recent) {
+            let kept = self
+                .current
+                .unflagged_peaks
+                .get_or_insert(self.current.peaks);
+            *kept = kept.max(peaks);
+        }
     }
 
     /// Counts the time until `now` as observed.
@@ -98,6 +158,7 @@ impl History {
         if number <= self.current.number {
             return;
         }
+        self.keep_older_peaks(now);
         let next = Hour {
             number,
             baseline: self.baseline(now).map(|it| it.load),
@@ -143,9 +204,13 @@ impl History {
         self.past.iter().chain([&self.current])
     }
 
-    pub(super) fn peaks(&self) -> Peaks {
+    pub(super) fn peaks(&self, periods: Periods) -> Peaks {
+        let of_hours = self.hours().map(|hour| match periods {
+            Periods::All => hour.peaks,
+            Periods::Unflagged => hour.unflagged_peaks.unwrap_or(hour.peaks),
+        });
         let mut peaks = Peaks::default();
-        for it in self.hours().map(|hour| hour.peaks) {
+        for it in of_hours.chain(self.recent_peaks.iter().map(|it| it.1)) {
             peaks.lists = peaks.lists.max(it.lists.saturating_add(it.streaming_lists));
             peaks.writes = peaks.writes.max(it.writes);
             peaks.reads = peaks.reads.max(it.reads);

@@ -13,6 +13,7 @@ mod query;
 mod report;
 mod row;
 mod sample;
+mod sources;
 mod state;
 mod table;
 mod timeline;
@@ -26,6 +27,7 @@ pub use report::{
 pub use row::TEXT_MAX;
 pub(crate) use row::cut;
 pub use sample::{Outcome, Phase, Sample};
+pub use sources::{SourceCount, SourceCounts};
 pub use table::{ProfileSink, Profiles};
 pub use view::{ClientView, RowView, ShapesView};
 

@@ -7,6 +7,7 @@ use super::anomaly::Flag;
 use super::client::Client;
 use super::counts::{Meter, Step, rounded};
 use super::engine::{Counters, Engine, PAST_MAX};
+use super::history::Periods;
 use super::report::{
     AgentCount, Baseline, ClientAnomaly, ClientDetail, ClientList, ClientSummary, Series, Traffic,
 };
@@ -40,7 +41,7 @@ impl<'a> Query<'a> {
     fn rows(&self, client: &'a Client) -> Vec<&'a Row> {
         let rows = client.detail.iter().flat_map(|it| it.rows.values());
         let mut rows: Vec<&'a Row> = rows.map(|row| &**row).collect();
-        rows.sort_by_cached_key(|&row| (self.order(&row.meter), &*row.resource, row.verb.as_str()));
+        rows.sort_by_cached_key(|&row| (self.order(&row.meter), row.name()));
         rows
     }
 
@@ -75,17 +76,20 @@ impl<'a> Query<'a> {
         }
     }
 
-    pub(super) fn clients(&self, limit: usize) -> ClientList {
+    pub(super) fn clients(&self, limit: usize, periods: Periods) -> ClientList {
         let heaviest = self.heaviest(self.engine.clients.iter(), limit);
         ClientList {
             time: self.now.as_secs(),
             total: self.engine.clients.len() as u64,
             evicted: self.engine.counters.evicted,
-            items: heaviest.into_iter().map(|it| self.summary(it)).collect(),
+            items: heaviest
+                .into_iter()
+                .map(|it| self.summary(it, periods))
+                .collect(),
         }
     }
 
-    fn summary(&self, client: &'a Client) -> ClientSummary {
+    fn summary(&self, client: &'a Client, periods: Periods) -> ClientSummary {
         let (rates, totals) = (self.rates(&client.meter), &client.meter.totals);
         let detail = client.detail.as_deref();
         let top = self
@@ -116,7 +120,7 @@ impl<'a> Query<'a> {
             first_seen: client.first_seen,
             last_seen: client.last_seen,
             peaks: detail
-                .map(|it| it.timeline.history.peaks())
+                .map(|it| it.timeline.history.peaks(periods))
                 .unwrap_or_default(),
             baseline: client
                 .baseline(self.engine.second)
@@ -147,7 +151,7 @@ impl<'a> Query<'a> {
             points: Vec::new(),
         };
         Some(ClientDetail {
-            summary: self.summary(client),
+            summary: self.summary(client, Periods::All),
             rows: rows.map(|row| row.detail(self.rates(&row.meter))).collect(),
             user_agents,
             recent: timeline.map_or_else(no_series, |it| it.series(engine.second)),

@@ -223,20 +223,28 @@ impl Row {
         }
     }
 
-    /// Counts an admitted request towards the peaks from which limits are suggested. Leaves out
-    /// what the suggested rules do not match: heartbeats, and paths that are not resources.
-    pub(super) fn count_peak(&mut self, info: &RequestInfo, second: u64, peaks: &mut PeakCounts) {
+    /// Counts an admitted request towards the peaks from which limits are suggested, and returns
+    /// the counts of its period. Leaves out what the suggested rules do not match: heartbeats, and
+    /// paths that are not resources.
+    pub(super) fn count_peak(&mut self, info: &RequestInfo, second: u64) -> PeakCounts {
+        let mut counts = PeakCounts::default();
         if info.is_watch() && info.send_initial_events() == Some(true) {
-            peaks.streaming_lists = peaks.streaming_lists.max(self.streaming_lists.add(second));
+            counts.streaming_lists = self.streaming_lists.add(second);
         }
-        let peak = match (info.verb(), info.resource(), info.subresource()) {
-            (Verb::List, ..) => &mut peaks.lists,
-            (_, "" | "leases", _) | (_, "nodes", "status") => return,
-            (Verb::Get | Verb::Watch, "nodes", "") => return,
-            (Verb::Get | Verb::Watch, ..) => &mut peaks.reads,
-            _ => &mut peaks.writes,
+        let count = match (info.verb(), info.resource(), info.subresource()) {
+            (Verb::List, ..) => &mut counts.lists,
+            (_, "" | "leases", _) | (_, "nodes", "status") => return counts,
+            (Verb::Get | Verb::Watch, "nodes", "") => return counts,
+            (Verb::Get | Verb::Watch, ..) => &mut counts.reads,
+            _ => &mut counts.writes,
         };
-        *peak = (*peak).max(self.period.add(second));
+        *count = self.period.add(second);
+        counts
+    }
+
+    /// Orders rows of equal load, whose hashes differ from run to run.
+    pub(super) fn name(&self) -> (&str, &'static str, &str) {
+        (&self.resource, self.verb.as_str(), &self.group)
     }
 
     pub(super) fn detail(&self, rates: Step) -> RowDetail {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::engine::{Counters, Engine, Settings};
+use super::history::Periods;
 use super::query::Query;
 use super::report::{ClientDetail, ClientList, Traffic};
 use super::sample::Sample;
@@ -82,7 +83,13 @@ impl Profiles {
     /// The heaviest clients.
     #[must_use]
     pub fn clients(&self, now: Duration, limit: usize) -> ClientList {
-        self.query(now, |it| it.clients(limit))
+        self.query(now, |it| it.clients(limit, Periods::All))
+    }
+
+    /// As [`Profiles::clients`], but peaks leave out the periods in which a client was flagged.
+    #[must_use]
+    pub fn clients_without_floods(&self, now: Duration, limit: usize) -> ClientList {
+        self.query(now, |it| it.clients(limit, Periods::Unflagged))
     }
 
     /// One client in depth.

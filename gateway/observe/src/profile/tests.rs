@@ -228,6 +228,29 @@ fn a_flood_is_flagged_with_its_reason_and_is_not_learned() {
     assert!(summary(&profiles, "agent", 920).anomaly.is_none());
 }
 
+fn unflagged_lists(profiles: &Profiles, second: u64) -> u32 {
+    profiles.clients_without_floods(at(second), 1).items[0]
+        .peaks
+        .lists
+}
+
+#[test]
+fn flagged_periods_are_left_out_of_peaks_wherever_a_flood_begins() {
+    // Around the end of a period, which is also that of an hour.
+    for start in HOUR - 11..HOUR + 2 {
+        let profiles = Profiles::new();
+        send(&profiles, "agent", start - 100..start, 2);
+        send(&profiles, "agent", start..start + 25, 80);
+        send(&profiles, "agent", start + 25..start + 60, 3);
+        let agent = summary(&profiles, "agent", start + 60);
+        assert_eq!((agent.anomaly.is_none(), agent.peaks.lists), (true, 800));
+        assert_eq!(unflagged_lists(&profiles, start + 60), 30, "{start}");
+        let restarted = Profiles::new();
+        restarted.restore(&profiles.save(), at(start + 90)).unwrap();
+        assert_eq!(unflagged_lists(&restarted, start + 90), 30, "{start}");
+    }
+}
+
 #[test]
 fn a_new_client_is_flagged_for_a_flood_but_not_for_a_burst() {
     let profiles = Profiles::new();
@@ -244,6 +267,7 @@ fn a_new_client_is_flagged_for_a_flood_but_not_for_a_burst() {
     let new = summary(&profiles, "new", 700);
     assert!(new.anomaly.is_none() && new.baseline.unwrap().load == 50.0);
     assert_eq!(profiles.counters().anomalies, 1);
+    assert_eq!(unflagged_lists(&profiles, 700), 500);
 }
 
 #[test]
@@ -285,6 +309,7 @@ fn state_of_version_1_is_read() {
     profiles.restore(saved.as_bytes(), at(2 * HOUR)).unwrap();
     let job = profiles.client(at(2 * HOUR), "job").unwrap();
     assert_eq!((job.summary.requests, job.summary.peaks.lists), (7200, 20));
+    assert_eq!(unflagged_lists(&profiles, 2 * HOUR), 20);
     assert_eq!(
         (job.history[0].load, job.summary.baseline.unwrap().load),
         (2.0, 1.5)

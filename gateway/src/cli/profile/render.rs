@@ -3,7 +3,8 @@
 use indicatif::BinaryBytes;
 use sluice_observe::audit_log::LogSummary;
 use sluice_observe::profile::{
-    Basis, ClientDetail, ClientList, ClientSummary, HourPoint, RowDetail, Traffic,
+    Basis, ClientDetail, ClientList, ClientSummary, HourPoint, RowDetail, SourceCount,
+    SourceCounts, Traffic,
 };
 
 use crate::cli::audit_files::{describe, plural, timestamp};
@@ -150,6 +151,25 @@ fn history(hours: &[HourPoint]) -> String {
     format!("\n{}", table(["HOUR", "LOAD", "BASELINE", "PEAK"], &rows))
 }
 
+pub(super) fn sources(title: &str, sources: &SourceCounts, limit: usize) -> String {
+    let cells = |it: &SourceCount| {
+        let share = it.requests as f64 * 100.0 / sources.total() as f64;
+        [
+            it.address.to_string(),
+            it.requests.to_string(),
+            format!("{share:.1}%"),
+        ]
+    };
+    let rows: Vec<_> = sources.heaviest(limit).iter().map(cells).collect();
+    if rows.is_empty() {
+        return String::new();
+    }
+    format!(
+        "\n{title}:\n{}",
+        table(["ADDRESS", "REQUESTS", "SHARE"], &rows)
+    )
+}
+
 fn more(total: u64, shown: usize) -> String {
     match total.saturating_sub(shown as u64) {
         0 => String::new(),
@@ -157,7 +177,12 @@ fn more(total: u64, shown: usize) -> String {
     }
 }
 
-pub(super) fn report(log: &LogSummary, clients: &ClientList, traffic: &Traffic) -> String {
+pub(super) fn report(
+    log: &LogSummary,
+    clients: &ClientList,
+    traffic: &Traffic,
+    sources: &str,
+) -> String {
     let cells = |it: &ClientSummary| {
         [
             it.client.clone(),
@@ -198,7 +223,7 @@ pub(super) fn report(log: &LogSummary, clients: &ClientList, traffic: &Traffic) 
     }));
     notes.extend([String::new(), traffic.forecast.summary.clone()]);
     format!(
-        "{}, by {}\n\n{}{}{}",
+        "{}, by {}\n\n{}{}{sources}{}",
         describe(log),
         plural(clients.total, "client"),
         table(columns, &rows),

@@ -4,11 +4,12 @@
 //! An observing rule does not end the search, so the rules exclude each other instead of relying on
 //! their order.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::error::Error;
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
+use serde_json::from_value;
 use sluice_core::identity::UserInfo;
 use sluice_core::priority::is_control_plane;
 use sluice_core::runtime::clock;
@@ -16,7 +17,7 @@ use sluice_observe::profile::{ClientList, ClientSummary, Peaks, TEXT_MAX};
 
 use crate::cli::audit_files::{self, describe, timestamp};
 use crate::cli::output::{OutputFormat, structured};
-use crate::cli::{ConnectionArgs, profile};
+use crate::cli::{ConnectionArgs, clusters, profile};
 
 /// More than the clients that have peaks.
 const CLIENTS_MAX: usize = 10_000;
@@ -82,9 +83,9 @@ const CLASSES: [Class; 3] = [
 
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct SuggestArgs {
-    /// The cluster that the rules are for, or * for all.
+    /// The cluster that the rules are for, or * for all. Needed only if there are several.
     #[arg(long, value_name = "NAME")]
-    cluster: String,
+    cluster: Option<String>,
     /// Read audit logs instead of asking a gateway: files, directories, or - for standard input.
     #[arg(long, value_name = "FILE", num_args = 1..)]
     audit: Vec<PathBuf>,
@@ -98,31 +99,68 @@ pub(super) struct SuggestArgs {
     connection: ConnectionArgs,
 }
 
+/// What was seen of the clients.
+struct Observed {
+    /// Their peaks leave out the periods in which they were flagged.
+    clients: Vec<ClientSummary>,
+    /// The peaks of all periods, by client.
+    all_peaks: HashMap<String, Peaks>,
+    clusters: BTreeSet<String>,
+    /// In words.
+    source: String,
+}
+
+fn peaks_by_client(list: ClientList) -> HashMap<String, Peaks> {
+    list.items
+        .into_iter()
+        .map(|it| (it.client, it.peaks))
+        .collect()
+}
+
+async fn observe_gateway(connection: &ConnectionArgs) -> Result<Observed, Box<dyn Error>> {
+    let (admin, path) = (
+        connection.open()?,
+        format!("/admin/v1/clients?limit={CLIENTS_MAX}"),
+    );
+    // In this order, a peak that grows between the calls does not look like a flood.
+    let all: ClientList = from_value(admin.get(&path).await?)?;
+    let unflagged: ClientList =
+        from_value(admin.get(&format!("{path}&withoutFloods=true")).await?)?;
+    let first = all.items.iter().map(|it| it.first_seen).min();
+    let first =
+        first.ok_or("the gateway has seen no client yet; try again later, or use --audit")?;
+    let week_ago = clock::wall().as_secs().saturating_sub(7 * 86_400);
+    Ok(Observed {
+        clients: unflagged.items,
+        all_peaks: peaks_by_client(all),
+        clusters: clusters::of_gateway(&admin).await?,
+        source: format!(
+            "one gateway's profiles since {}",
+            timestamp(first.max(week_ago))
+        ),
+    })
+}
+
+fn observe_log(paths: &[PathBuf]) -> Result<Observed, Box<dyn Error>> {
+    let profiles = profile::for_log(DETAIL_FACTOR);
+    let log = audit_files::replay(paths, |request| profiles.record(&request.sample()))?;
+    let end = profile::close(&profiles, log.to);
+    Ok(Observed {
+        clients: profiles.clients_without_floods(end, CLIENTS_MAX).items,
+        all_peaks: peaks_by_client(profiles.clients(end, CLIENTS_MAX)),
+        source: describe(&log),
+        clusters: log.clusters,
+    })
+}
+
 pub(super) async fn run(args: &SuggestArgs) -> Result<String, Box<dyn Error>> {
-    let (clients, source) = if args.audit.is_empty() {
-        let path = format!("/admin/v1/clients?limit={CLIENTS_MAX}");
-        let clients: ClientList =
-            serde_json::from_value(args.connection.open()?.get(&path).await?)?;
-        let first = clients.items.iter().map(|it| it.first_seen).min();
-        let first =
-            first.ok_or("the gateway has seen no client yet; try again later, or use --audit")?;
-        let week_ago = clock::wall().as_secs().saturating_sub(7 * 86_400);
-        (
-            clients,
-            format!(
-                "one gateway's profiles since {}",
-                timestamp(first.max(week_ago))
-            ),
-        )
+    let observed = if args.audit.is_empty() {
+        observe_gateway(&args.connection).await?
     } else {
-        let profiles = profile::for_log(DETAIL_FACTOR);
-        let log = audit_files::replay(&args.audit, |request| profiles.record(&request.sample()))?;
-        (
-            profiles.clients(profile::close(&profiles, log.to), CLIENTS_MAX),
-            describe(&log),
-        )
+        observe_log(&args.audit)?
     };
-    let yaml = document(&clients.items, &source, &args.cluster, args.headroom.into());
+    let cluster = clusters::choose(args.cluster.as_deref(), &observed.clusters)?;
+    let yaml = document(&observed, &cluster, args.headroom.into());
     if args.output != OutputFormat::Json {
         return Ok(yaml);
     }
@@ -130,7 +168,10 @@ pub(super) async fn run(args: &SuggestArgs) -> Result<String, Box<dyn Error>> {
     Ok(structured(args.output, &value).unwrap_or(yaml))
 }
 
-fn document(clients: &[ClientSummary], source: &str, cluster: &str, headroom: u64) -> String {
+fn document(observed: &Observed, cluster: &str, headroom: u64) -> String {
+    let Observed {
+        clients, source, ..
+    } = observed;
     let is_control = |it: &&ClientSummary| {
         is_control_plane(&UserInfo {
             name: it.client.clone(),
@@ -157,12 +198,40 @@ fn document(clients: &[ClientSummary], source: &str, cluster: &str, headroom: u6
     );
     let mut taken = BTreeSet::new();
     for class in &CLASSES {
+        class.write_floods(&mut out, &clients, &observed.all_peaks, headroom);
         class.write(&mut out, (&clients, &unlimited), headroom, &mut taken);
     }
     out
 }
 
 impl Class {
+    /// Names the clients whose limit would be higher with the periods in which they were flagged.
+    fn write_floods(
+        &self,
+        out: &mut String,
+        clients: &[&ClientSummary],
+        all_peaks: &HashMap<String, Peaks>,
+        headroom: u64,
+    ) {
+        let floods = clients.iter().filter_map(|it| {
+            let peak = (self.peak)(all_peaks.get(&it.client)?);
+            let matters =
+                peak > (self.peak)(&it.peaks) && u64::from(peak) * headroom > self.burst_min;
+            matters.then_some((peak, &it.client))
+        });
+        let mut floods: Vec<_> = floods.collect();
+        floods.sort_by_key(|(peak, client)| (std::cmp::Reverse(*peak), *client));
+        for (peak, client) in floods.iter().take(NAMED_MAX) {
+            let _ = write!(
+                out,
+                "\n  # {} was flagged for a flood, so its peak of {peak} {} is left out.\n  \
+                 # If that load is legitimate, raise its limit.\n",
+                quote(client),
+                self.name
+            );
+        }
+    }
+
     fn write(
         &self,
         out: &mut String,
@@ -202,18 +271,11 @@ impl Class {
         let rest = peaks.get(NAMED_MAX).map_or(0, |(_, (peak, _))| *peak);
         peaks.truncate(NAMED_MAX);
         for (pattern, (peak, client)) in &peaks {
-            let mut comments = vec![format!(
+            let comments = [format!(
                 "{} had a peak of {peak} {}.",
                 quote(&client.client),
                 self.name
             )];
-            let flagged = client.anomaly.iter();
-            comments.extend(flagged.map(|it| {
-                format!(
-                    "It was flagged, so that may be a flood: {}",
-                    quote(&it.reason)
-                )
-            }));
             let name = self.unique_name(pattern, taken);
             self.rule(out, &comments, &name, &[quote(pattern)], peak * headroom);
         }
