@@ -17,11 +17,23 @@ use super::{LOCAL_CLUSTER, Report, check_name, clients};
 pub(super) fn check_exists(name: &Located<String>, rules: &RuleSet, report: &mut Report<'_>) {
     let clusters = || rules.clusters.iter().map(|it| it.metadata.name.as_str());
     if !clusters().any(|it| it == name.as_str()) {
-        let help = nearest(name, clusters()).map_or_else(
-            || "write the name of an UpstreamCluster".to_owned(),
-            |near| format!("did you mean `{near}`?"),
-        );
+        let help = name_help(name, clusters(), "write the name of an UpstreamCluster");
         report.fault(name.at, format!("unknown cluster `{}`", **name), &help);
+    }
+}
+
+/// The help for an unknown cluster: the nearest name or else `advice`, and the known names.
+pub(super) fn name_help<'a>(
+    name: &str,
+    known: impl Iterator<Item = &'a str>,
+    advice: &str,
+) -> String {
+    let known: Vec<&str> = known.collect();
+    match (nearest(name, known.iter().copied()), known.len()) {
+        (None, 0) => advice.to_owned(),
+        (None, _) => format!("{advice}; known: {}", known.join(", ")),
+        (Some(near), 1) => format!("did you mean `{near}`?"),
+        (Some(near), _) => format!("did you mean `{near}`? known: {}", known.join(", ")),
     }
 }
 

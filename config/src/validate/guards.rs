@@ -37,10 +37,8 @@ pub(super) fn check_all(rules: &RuleSet, is_whole: bool, faults: &mut Vec<Diagno
             let message = "guards do not apply to the embedded API server";
             report.fault(cluster.at, message, "name an UpstreamCluster");
         } else if is_whole && **cluster != "*" && !clusters().any(|it| it == **cluster) {
-            let help = nearest(cluster, clusters()).map_or_else(
-                || "write a cluster's name, or \"*\" for all".to_owned(),
-                |near| format!("did you mean `{near}`?"),
-            );
+            let advice = "write a cluster's name, or \"*\" for all";
+            let help = super::cluster::name_help(cluster, clusters(), advice);
             report.fault(
                 cluster.at,
                 format!("unknown cluster `{}`", **cluster),

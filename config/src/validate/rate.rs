@@ -421,10 +421,8 @@ pub(super) fn check_all(rules: &RuleSet, is_whole: bool, faults: &mut Vec<Diagno
         let is_known =
             matches!(cluster.as_str(), "*" | LOCAL_CLUSTER) || clusters.contains(&cluster.as_str());
         if is_whole && !is_known {
-            let help = nearest(cluster, clusters.iter().copied()).map_or_else(
-                || "write a cluster's name, `local`, or \"*\" for all".to_owned(),
-                |near| format!("did you mean `{near}`?"),
-            );
+            let advice = "write a cluster's name, `local`, or \"*\" for all";
+            let help = super::cluster::name_help(cluster, clusters.iter().copied(), advice);
             report.fault(
                 cluster.at,
                 format!("unknown cluster `{}`", **cluster),

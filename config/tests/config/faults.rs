@@ -703,6 +703,15 @@ fn rules_that_cannot_work_are_faults() {
             &["r.yaml:16:12: unknown cluster `prd` (did you mean `prod`?)"][..],
         ),
         (
+            two(
+                CLUSTER,
+                &rates("  - { name: a, rate: { perSecond: 1 } }\n").replace("\"*\"", "main"),
+            ),
+            &[
+                "r.yaml:16:12: unknown cluster `main` (write a cluster's name, `local`, or \"*\" for all; known: prod)",
+            ][..],
+        ),
+        (
             rates("  - { name: a, match: { namespace: [x] }, rate: { perSecnd: 1 } }\n"),
             &[
                 "r.yaml:7:25: unknown field `namespace` (did you mean `namespaces`? known: users, groups, verbs, resources, namespaces, names, userAgents, nonResourcePaths, listShape, sourceNetworks)",
