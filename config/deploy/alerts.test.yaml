@@ -20,6 +20,8 @@ tests:
     values: 0+900x30
   - series: 'sluice_request_total{job="sluice",instance="a",cluster="a",verb="get",code="503"}'
     values: 0+100x30
+  - series: 'sluice_request_errors_total{job="sluice",instance="a",cluster="a"}'
+    values: 0+100x30
   - series: 'sluice_request_total{job="sluice",instance="a",cluster="a",verb="list",code="429"}'
     values: 0x30
   - series: 'sluice_request_duration_seconds_bucket{job="sluice",instance="a",verb="get",le="1"}'
@@ -119,6 +121,8 @@ tests:
   - series: 'sluice_request_total{job="sluice",instance="a",cluster="a",verb="get",code="200"}'
     values: 0+900x30
   - series: 'sluice_request_total{job="sluice",instance="a",cluster="a",verb="get",code="503"}'
+    values: 0+10x30
+  - series: 'sluice_request_errors_total{job="sluice",instance="a",cluster="a"}'
     values: 0+10x30
   - series: 'sluice_request_total{job="sluice",instance="a",cluster="a",verb="list",code="429"}'
     values: 0+900x30

@@ -29,7 +29,7 @@ groups:
 
   - alert: SluiceHighErrorRate
     expr: |
-      sum without (verb, resource, code) (rate(sluice_request_total{code=~"5.."}[5m]))
+      rate(sluice_request_errors_total[5m])
         / sum without (verb, resource, code) (rate(sluice_request_total[5m])) > 0.05
     for: 10m
     labels: { severity: critical }

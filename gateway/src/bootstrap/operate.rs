@@ -62,6 +62,7 @@ pub(super) fn handles(parts: Parts<'_>) -> AdminHandles {
         });
     let flows = Arc::clone(&snapshot);
     let endpoints = Arc::clone(&snapshot);
+    let clusters = Arc::clone(&snapshot);
     AdminHandles {
         access: Arc::new(ArcSwap::from_pointee(access)),
         live,
@@ -76,6 +77,9 @@ pub(super) fn handles(parts: Parts<'_>) -> AdminHandles {
         endpoints: Arc::new(move || show_endpoints(&endpoints.load())),
         profiles: Arc::new(move || json!(profiles.view(clock::wall()))),
         metrics: Arc::new(move || {
+            for route in clusters.load().routes() {
+                telemetry.start_cluster(&route.name);
+            }
             telemetry
                 .text()
                 .unwrap_or_else(|e| format!("# metrics cannot be read: {e}\n"))

@@ -20,6 +20,7 @@ mod requests;
 mod resources;
 mod traces;
 
+use opentelemetry::KeyValue;
 use opentelemetry::metrics::{Meter, MeterProvider as _};
 use opentelemetry_sdk::metrics::SdkMeterProvider;
 use prometheus::{Encoder as _, TextEncoder};
@@ -81,6 +82,12 @@ impl Telemetry {
     #[must_use]
     pub fn requests(&self) -> RequestMetrics {
         RequestMetrics::new(&self.meter)
+    }
+
+    /// Makes sure that a cluster has its error counter, so that its first errors are an increase.
+    pub fn start_cluster(&self, name: &str) {
+        let errors = self.meter.u64_counter(names::SERVER_ERRORS).build();
+        errors.add(0, &[KeyValue::new("cluster", name.to_owned())]);
     }
 
     /// Adds the metrics of this process, its build, and its certificates and token reviews.

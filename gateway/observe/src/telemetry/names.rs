@@ -16,6 +16,8 @@ pub(super) const INFLIGHT: &str = "apiserver_current_inflight_requests";
 pub(super) const LONG_RUNNING: &str = "apiserver_longrunning_requests";
 /// Responses, by cluster, verb, resource and code.
 pub(super) const BY_RESOURCE: &str = "sluice_request_total";
+/// Responses with a 5xx, by cluster.
+pub(super) const SERVER_ERRORS: &str = "sluice_request_errors_total";
 /// Time to the response headers, by cluster, verb and resource.
 pub(super) const DURATION_BY_RESOURCE: &str = "sluice_request_duration_seconds";
 /// Requests in progress, by kind.

@@ -9,6 +9,7 @@ use opentelemetry::KeyValue;
 use opentelemetry::metrics::{BoundCounter, BoundHistogram, Counter, Histogram, Meter};
 use opentelemetry_sdk::metrics::{Instrument, Stream};
 use sluice_core::request::{RequestInfo, Verb};
+use sluice_core::status::Stage;
 
 use super::names;
 use super::resources::{ResourceId, Resources};
@@ -18,6 +19,20 @@ use super::resources::{ResourceId, Resources};
 const BOUNDS: [f64; 17] = [
     0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5,
     5.0, 15.0, 60.0,
+];
+
+/// The rejections that come in bursts. Prometheus sees no increase in the first sample of a series,
+/// so these start at zero.
+const USUAL_REFUSALS: [(Stage, &[u16]); 9] = [
+    (Stage::Request, &[400, 429]),
+    (Stage::Authn, &[401, 403, 429, 503]),
+    (Stage::Authz, &[403]),
+    (Stage::Breaker, &[429]),
+    (Stage::Limit, &[403, 429]),
+    (Stage::Memory, &[429]),
+    (Stage::Audit, &[503]),
+    (Stage::Route, &[421, 503]),
+    (Stage::Forward, &[429, 502, 503, 504]),
 ];
 
 /// How a request is counted while it is served.
@@ -39,6 +54,8 @@ struct Bound {
     requests: BoundCounter<u64>,
     duration: BoundHistogram<f64>,
     by_resource: BoundCounter<u64>,
+    /// Only for a 5xx.
+    errors: Option<BoundCounter<u64>>,
     /// Bound on first use, so that watches get no empty buckets.
     duration_by_resource: OnceLock<BoundHistogram<f64>>,
     /// Cluster, verb and resource.
@@ -51,6 +68,7 @@ struct Inner {
     by_resource: Counter<u64>,
     duration_by_resource: Histogram<f64>,
     resources: Resources,
+    errors: Counter<u64>,
     refusals: Counter<u64>,
     sent: Counter<u64>,
     broken: Counter<u64>,
@@ -84,12 +102,14 @@ impl RequestMetrics {
                 .with_boundaries(BOUNDS.to_vec())
                 .build(),
             resources: Resources::default(),
+            errors: meter.u64_counter(names::SERVER_ERRORS).build(),
             refusals: meter.u64_counter(names::REFUSALS).build(),
             sent: meter.u64_counter(names::SENT_BYTES).build(),
             broken: meter.u64_counter(names::BROKEN).build(),
             bound: DashMap::default(),
             serving: Default::default(),
         });
+        inner.start_at_zero();
         let read = Arc::downgrade(&inner);
         meter
             .i64_observable_gauge(names::INFLIGHT)
@@ -171,11 +191,7 @@ impl RequestMetrics {
 
     /// Counts a refusal of the gateway's own.
     pub fn refused(&self, stage: &'static str, code: u16) {
-        let labels = [
-            KeyValue::new("stage", stage),
-            KeyValue::new("code", i64::from(code)),
-        ];
-        self.inner.refusals.add(1, &labels);
+        self.inner.refusals.add(1, &refusal_labels(stage, code));
     }
 
     /// Counts what was sent of an answer's body.
@@ -228,11 +244,29 @@ pub(super) fn view(instrument: &Instrument) -> Option<Stream> {
     Stream::builder().with_cardinality_limit(limit).build().ok()
 }
 
+fn refusal_labels(stage: &'static str, code: u16) -> [KeyValue; 2] {
+    [
+        KeyValue::new("stage", stage),
+        KeyValue::new("code", i64::from(code)),
+    ]
+}
+
 impl Inner {
+    fn start_at_zero(&self) {
+        self.sent.add(0, &[]);
+        self.broken.add(0, &[]);
+        for (stage, codes) in USUAL_REFUSALS {
+            for code in codes {
+                self.refusals.add(0, &refusal_labels(stage.as_str(), *code));
+            }
+        }
+    }
+
     fn bind(&self, name: &Arc<str>, verb: Verb, resource: ResourceId, code: u16) -> Bound {
         let cluster = KeyValue::new("cluster", name.to_string());
         let verb = KeyValue::new("verb", verb.as_str());
         let resource = KeyValue::new("resource", self.resources.label(resource));
+        let errors = (code >= 500).then(|| self.errors.bind(std::slice::from_ref(&cluster)));
         let code = KeyValue::new("code", i64::from(code));
         let all = [
             cluster.clone(),
@@ -245,6 +279,7 @@ impl Inner {
             requests: self.requests.bind(&[cluster.clone(), verb.clone(), code]),
             duration: self.duration.bind(&[cluster.clone(), verb.clone()]),
             by_resource: self.by_resource.bind(&all),
+            errors,
             duration_by_resource: OnceLock::new(),
             labels: [cluster, verb, resource],
         }
@@ -253,6 +288,9 @@ impl Inner {
     fn record(&self, bound: &Bound, head_took: Option<Duration>) {
         bound.requests.add(1);
         bound.by_resource.add(1);
+        if let Some(errors) = &bound.errors {
+            errors.add(1);
+        }
         if let Some(seconds) = head_took.map(|took| took.as_secs_f64()) {
             bound.duration.record(seconds);
             let bind = || self.duration_by_resource.bind(&bound.labels);

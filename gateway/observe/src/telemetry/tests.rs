@@ -101,6 +101,28 @@ fn responses_are_counted_by_resource_and_under_the_deprecated_names() {
 }
 
 #[test]
+fn error_counters_start_at_zero() {
+    let telemetry = Telemetry::new().unwrap();
+    let (requests, cluster) = (telemetry.requests(), Arc::from("a"));
+    for count in 0..3 {
+        telemetry.start_cluster("a");
+        let text = telemetry.text().unwrap();
+        for series in [
+            r#"sluice_request_errors_total{cluster="a"}"#,
+            r#"sluice_refusals_total{code="503",stage="forward"}"#,
+            "sluice_responses_broken_total",
+        ] {
+            let lines: Vec<_> = text.lines().filter(|it| it.starts_with(series)).collect();
+            assert_eq!(lines, [format!("{series} {count}")], "{text}");
+        }
+        respond(&requests, &cluster, "/api/v1/pods", 200);
+        respond(&requests, &cluster, "/api/v1/pods", 503 + count);
+        requests.refused("forward", 503);
+        requests.ended(0, true);
+    }
+}
+
+#[test]
 fn callers_cannot_create_resource_labels() {
     let telemetry = Telemetry::new().unwrap();
     let (requests, cluster) = (telemetry.requests(), Arc::from("a"));
