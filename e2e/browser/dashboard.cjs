@@ -135,8 +135,41 @@ async function handleFlood(page) {
 }
 
 /** @param {Page} page */
+async function sortAndTap(page) {
+  await visit(page, 'Clients', 'anomaly');
+  const names = () => page.locator('tbody td:first-child bdi').allInnerTexts();
+  const header = page.getByRole('button', { name: 'Client', exact: true });
+  await header.click();
+  const ascending = await names();
+  assert.deepEqual(ascending, ascending.toSorted());
+  await header.click();
+  assert.deepEqual(await names(), ascending.toReversed());
+
+  await visit(page, 'Live tap', 'rejected by breaker');
+  await screenshot(page, 'tap');
+  await page.getByLabel('User').fill('jane');
+  await page.getByRole('button', { name: 'Filter' }).click();
+  await until('the tap shows one user', async () => {
+    const users = await page.locator('tbody a').allInnerTexts();
+    return users.length > 1 && users.every((it) => it === 'jane');
+  });
+}
+
+/** @param {Page} page */
+async function resetLatch(page) {
+  await visit(page, 'Overview', 'Guard bulk/secrets of cluster prod is latched');
+  await page.getByRole('button', { name: 'Reset latch' }).click();
+  await submit(page, 'Reset', { reason: 'the cleaner is stopped' });
+  await page.getByRole('dialog').getByText('guard bulk/secrets is reset').waitFor();
+  await page.getByRole('button', { name: 'Close' }).click();
+  await page.getByText('is latched').waitFor({ state: 'detached' });
+}
+
+/** @param {Page} page */
 async function visitAllViews(page) {
   await visit(page, 'Overview', 'workload');
+  await visit(page, 'Rules and guards', '10 per second');
+  await visit(page, 'Rules and guards', 'resources: secrets');
   for (const [view, text] of /** @type {const} */ ([
     ['Overview', /^https:\/\/localhost:\d+$/],
     ['Rules and guards', 'default/roots'],
@@ -149,6 +182,8 @@ async function visitAllViews(page) {
     if (screenshots) await sleep(5000);
     await screenshot(page, view.toLowerCase().replaceAll(' ', '-'));
   }
+  await resetLatch(page);
+  await visit(page, 'Breakers', 'lists pods in a loop');
   await page.getByRole('button', { name: 'Reset' }).click();
   await submit(page, 'Reset', {});
   await page.getByText('All breakers are closed').waitFor();
@@ -193,6 +228,7 @@ async function main() {
     });
     try {
       await handleFlood(page);
+      await sortAndTap(page);
       await visitAllViews(page);
     } catch (error) {
       console.error(problems, (await page.locator('body').innerText()).replaceAll(/\s+/g, ' '));

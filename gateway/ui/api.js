@@ -15,22 +15,49 @@ const changes = new EventTarget();
 /**
  * @param {string} path
  * @param {RequestInit} [options]
- * @returns {Promise<any>}
  */
-async function call(path, options) {
+async function request(path, options) {
   let response;
   try {
-    const signal = AbortSignal.timeout(TIMEOUT_MS);
-    response = await fetch(`../admin/v1/${path}`, { ...options, signal });
+    response = await fetch(`../admin/v1/${path}`, options);
   } catch {
     throw new Error('No response. Check that the gateway and "sluice dashboard" are running.');
   }
+  if (response.ok) return response;
   const body = await response.json().catch(() => null);
-  if (!response.ok || body === null) {
-    const message = body?.message ?? `Unexpected response with status ${response.status}.`;
-    throw new Error(message, { cause: response.status });
-  }
+  const message = body?.message ?? `Unexpected response with status ${response.status}.`;
+  throw new Error(message, { cause: response.status });
+}
+
+/**
+ * @param {string} path
+ * @param {RequestInit} [options]
+ * @returns {Promise<any>}
+ */
+export async function call(path, options) {
+  const response = await request(path, { ...options, signal: AbortSignal.timeout(TIMEOUT_MS) });
+  const body = await response.json().catch(() => null);
+  if (body === null) throw new Error(`Unexpected response with status ${response.status}.`);
   return body;
+}
+
+/**
+ * Reads a stream of JSON lines. It ends only with an error.
+ * @param {string} path
+ * @param {AbortSignal} signal
+ * @param {(line: any) => void} onLine
+ */
+export async function streamLines(path, signal, onLine) {
+  const response = await request(path, { signal });
+  const reader = response.body?.pipeThrough(new TextDecoderStream()).getReader();
+  let pending = '';
+  for (;;) {
+    const chunk = await reader?.read().catch(() => null);
+    if (!chunk || chunk.done) throw new Error('The gateway closed the stream. Pause and resume to connect again.');
+    const lines = (pending + chunk.value).split('\n');
+    pending = lines.pop() ?? '';
+    for (const line of lines) onLine(JSON.parse(line));
+  }
 }
 
 /**

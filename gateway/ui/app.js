@@ -10,11 +10,13 @@ import { Clients } from './views/clients.js';
 import { Metastore } from './views/metastore.js';
 import { Overview } from './views/overview.js';
 import { Rules } from './views/rules.js';
+import { Tap } from './views/tap.js';
 
 const OVERVIEW = { id: 'overview', title: 'Overview', view: Overview };
 const PAGES = [
   OVERVIEW,
   { id: 'clients', title: 'Clients', view: Clients },
+  { id: 'tap', title: 'Live tap', view: Tap },
   { id: 'rules', title: 'Rules and guards', view: Rules },
   { id: 'breakers', title: 'Breakers', view: Breakers },
   { id: 'cache', title: 'Watch cache', view: Cache },
@@ -64,7 +66,7 @@ function App() {
       ${config.data?.lastError
         && notice('warn', `The last reload failed, so the previous configuration is active.\n${config.data.lastError}`)}
       <${Boundary} key=${fragment}>
-        <${name === null ? page.view : ClientDetail} name=${name} breakers=${breakers} />
+        <${name === null ? page.view : ClientDetail} name=${name} breakers=${breakers} generation=${config.data?.generation} />
       <//>
     </main>`;
 }

@@ -1,8 +1,9 @@
 // The buttons and the dialog that trip, ramp and reset a breaker.
 
-import { html, render, useLayoutEffect, useRef, useState } from './html.js';
+import { html, useLayoutEffect, useRef, useState } from './html.js';
 import { post } from './api.js';
 import { badge, notice } from './components.js';
+import { field, showDialog } from './dialog.js';
 
 /** @import { Breaker } from './types.js' */
 /** @typedef {'trip' | 'ramp' | 'reset'} Action */
@@ -40,18 +41,12 @@ export function breakerButtons(target, breaker) {
 }
 
 /**
- * The dialog has a root of its own, so it stays open when the row that opened it goes away.
  * @param {Action} action
  * @param {Target} [target] Without it, the dialog asks for scope and name.
  * @param {Breaker} [breaker]
  */
 export function openDialog(action, target, breaker) {
-  const root = document.body.appendChild(document.createElement('div'));
-  const onClose = () => {
-    render(null, root);
-    root.remove();
-  };
-  render(html`<${BreakerDialog} ...${{ action, target, breaker, onClose }} />`, root);
+  showDialog(BreakerDialog, { action, target, breaker });
 }
 
 /** @param {HTMLFormElement} form */
@@ -65,11 +60,6 @@ function readForm(form) {
     else body[key] = key === 'from' ? Number(value) : value;
   }
   return body;
-}
-
-/** @param {string} label @param {string} name @param {object} attributes */
-function field(label, name, attributes) {
-  return html`<label>${label}<input name=${name} autocomplete="off" ...${attributes} /></label>`;
 }
 
 /** @param {Action} action @param {string} scope @param {Breaker} [breaker] */

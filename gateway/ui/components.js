@@ -2,7 +2,6 @@
 
 import { html } from './html.js';
 
-/** @import { Column } from './types.js' */
 /** @import { Polled } from './api.js' */
 /** @typedef {'good' | 'warn' | 'bad' | 'info' | 'plain'} Tone */
 
@@ -66,22 +65,6 @@ export function alarming(value, text) {
 /** @param {string} name */
 export function clientLink(name) {
   return html`<a href=${`#client?${new URLSearchParams({ name })}`}><bdi>${name}</bdi></a>`;
-}
-
-/**
- * @template Row
- * @param {Row[]} rows
- * @param {(row: Row) => string} key Keeps a row's elements, and so its focus, when rows move.
- * @param {Column<Row>[]} columns
- */
-export function table(rows, key, columns) {
-  const align = (/** @type {Column<Row>} */ column) => (column.numeric ? 'numeric' : '');
-  return html`<div class="scroll"><table>
-    <thead><tr>${columns.map((it) => html`<th scope="col" class=${align(it)}>${it.title}</th>`)}</tr></thead>
-    <tbody>${rows.map((row) => html`<tr key=${key(row)}>
-      ${columns.map((it) => html`<td class=${align(it)}>${it.cell(row)}</td>`)}
-    </tr>`)}</tbody>
-  </table></div>`;
 }
 
 /**

@@ -37,6 +37,17 @@ export function duration(seconds) {
   return `${count(seconds / 3600)} h`;
 }
 
+/** @type {Record<string, number>} */
+const SECONDS = { ns: 1e-9, µs: 1e-6, ms: 1e-3, s: 1 };
+const precise = new Intl.NumberFormat('en', { maximumSignificantDigits: 4 });
+
+/** The admin API states a rate by the time between two requests. @param {string} text */
+export function rateText(text) {
+  const perSecond = (/** @type {string} */ _, /** @type {string} */ amount, /** @type {string} */ unit) =>
+    `${precise.format(1 / (Number(amount) * (SECONDS[unit] ?? 1)))} per second`;
+  return text.replace(/^one each ([\d.]+)(ns|µs|ms|s)/, perSecond).replaceAll(' a second', ' per second');
+}
+
 /** @param {number} part @param {number} whole */
 export function percent(part, whole) {
   return whole > 0 ? `${Math.round((100 * part) / whole)}%` : MISSING;

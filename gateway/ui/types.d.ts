@@ -140,7 +140,7 @@ export interface Guard {
   denied: number;
   wouldDeny: number;
   overridden: number;
-  latch?: { reason: string; user: string };
+  latch?: { sinceMs: number; reason: string; user: string };
 }
 
 export interface Override {
@@ -171,6 +171,22 @@ export interface Feed {
   hits: number;
   misses: number;
   relists: number;
+}
+
+export interface TapEntry {
+  time: string;
+  stage: string;
+  user: string | null;
+  impersonator: string | null;
+  source: string;
+  verb: string;
+  uri: string;
+  code: number;
+  durationSeconds: number;
+  responseBytes: number;
+  rule: string | null;
+  rejectedBy: string | null;
+  cache: string | null;
 }
 
 export interface Store {
@@ -216,4 +232,6 @@ export interface Column<Row> {
   title: string;
   cell: (row: Row) => unknown;
   numeric?: boolean;
+  /** The value by which the column sorts. */
+  sort?: (row: Row) => string | number | null | undefined;
 }

@@ -28,14 +28,19 @@ const FILES: &[(&str, &[u8])] = files![
     "breaker-controls.js",
     "chart.js",
     "components.js",
+    "dialog.js",
     "format.js",
+    "guard-controls.js",
     "html.js",
     "icon.svg",
     "index.html",
+    "rule-matches.js",
     "style.css",
+    "table.js",
     "vendor/LICENSES.txt",
     "vendor/hooks.js",
     "vendor/htm.js",
+    "vendor/js-yaml.js",
     "vendor/preact.js",
     "vendor/uplot.css",
     "vendor/uplot.js",
@@ -46,6 +51,7 @@ const FILES: &[(&str, &[u8])] = files![
     "views/metastore.js",
     "views/overview.js",
     "views/rules.js",
+    "views/tap.js",
 ];
 
 pub(super) fn routes() -> Router<AdminHandles> {

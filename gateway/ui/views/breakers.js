@@ -4,8 +4,9 @@ import { html } from '../html.js';
 import { usePoll } from '../api.js';
 import { breakerButtons, openDialog, phaseBadge } from '../breaker-controls.js';
 import { requestChart } from '../chart.js';
-import { Card, Heading, clientLink, empty, loaded, table, twoLines } from '../components.js';
+import { Card, Heading, clientLink, empty, loaded, twoLines } from '../components.js';
 import { count, duration } from '../format.js';
+import { table } from '../table.js';
 
 /** @import { Polled } from '../api.js' */
 /** @import { Breaker, Routes } from '../types.js' */
@@ -27,13 +28,13 @@ function breakerTable(breakers) {
   const isEjection = (/** @type {Breaker} */ it) => it.by === '';
   const end = (/** @type {Breaker} */ it) => (isEjection(it) ? 'on recovery' : 'at reset');
   return table(breakers, (it) => `${it.scope} ${it.name} ${isEjection(it)}`, [
-    { title: 'Scope', cell: (it) => it.scope },
-    { title: 'Name', cell: (it) => twoLines(name(it), filters(it)) },
-    { title: 'State', cell: phaseBadge },
-    { title: 'Reason', cell: (it) => twoLines(it.reason, it.by && `by ${it.by}`) },
-    { title: 'Age', numeric: true, cell: (it) => duration(it.sinceSeconds) },
-    { title: 'Ends', numeric: true, cell: (it) => (it.remainingSeconds == null ? end(it) : `in ${duration(it.remainingSeconds)}`) },
-    { title: 'Rejected', numeric: true, cell: (it) => count(it.refused) },
+    { title: 'Scope', cell: (it) => it.scope, sort: (it) => it.scope },
+    { title: 'Name', cell: (it) => twoLines(name(it), filters(it)), sort: (it) => it.name },
+    { title: 'State', cell: phaseBadge, sort: (it) => it.phase },
+    { title: 'Reason', cell: (it) => twoLines(it.reason, it.by && `by ${it.by}`), sort: (it) => it.reason },
+    { title: 'Age', numeric: true, cell: (it) => duration(it.sinceSeconds), sort: (it) => it.sinceSeconds },
+    { title: 'Ends', numeric: true, cell: (it) => (it.remainingSeconds == null ? end(it) : `in ${duration(it.remainingSeconds)}`), sort: (it) => it.remainingSeconds },
+    { title: 'Rejected', numeric: true, cell: (it) => count(it.refused), sort: (it) => it.refused },
     { title: 'Actions', numeric: true, cell: (it) => !isEjection(it) && breakerButtons(it, it) },
   ]);
 }

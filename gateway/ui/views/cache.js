@@ -2,8 +2,9 @@
 
 import { html } from '../html.js';
 import { usePoll } from '../api.js';
-import { Card, Heading, badge, bar, empty, loaded, stats, table, twoLines } from '../components.js';
+import { Card, Heading, badge, bar, empty, loaded, stats, twoLines } from '../components.js';
 import { bytes, count, duration, percent, sum } from '../format.js';
+import { table } from '../table.js';
 
 /** @import { Feed } from '../types.js' */
 
@@ -40,16 +41,16 @@ function feeds(items) {
     ])}
     <${Card} title="Feeds" note="one per resource, version and encoding">
       ${table(items, (it) => `${it.cluster} ${it.resource} ${it.version} ${it.encoding}`, [
-        { title: 'Resource', cell: (it) => twoLines(it.resource, [it.version, it.encoding, it.error].filter(Boolean).join(' · ')) },
-        { title: 'Cluster', cell: (it) => it.cluster },
-        { title: 'State', cell: state },
-        { title: 'Hit rate', cell: (it) => bar(it.hits / reads(it), percent(it.hits, reads(it)), 'good') },
-        { title: 'Reads', numeric: true, cell: (it) => count(reads(it)) },
-        { title: 'Objects', numeric: true, cell: (it) => count(it.objects) },
-        { title: 'Memory', numeric: true, cell: (it) => bytes(memory(it)) },
-        { title: 'Watches', numeric: true, cell: (it) => count(it.watchers) },
-        { title: 'Lag', numeric: true, cell: (it) => duration(it.lagSeconds) },
-        { title: 'Relists', numeric: true, cell: (it) => count(it.relists) },
+        { title: 'Resource', cell: (it) => twoLines(it.resource, [it.version, it.encoding, it.error].filter(Boolean).join(' · ')), sort: (it) => it.resource },
+        { title: 'Cluster', cell: (it) => it.cluster, sort: (it) => it.cluster },
+        { title: 'State', cell: state, sort: (it) => it.state },
+        { title: 'Hit rate', cell: (it) => bar(it.hits / reads(it), percent(it.hits, reads(it)), 'good'), sort: (it) => it.hits / reads(it) },
+        { title: 'Reads', numeric: true, cell: (it) => count(reads(it)), sort: (it) => reads(it) },
+        { title: 'Objects', numeric: true, cell: (it) => count(it.objects), sort: (it) => it.objects },
+        { title: 'Memory', numeric: true, cell: (it) => bytes(memory(it)), sort: (it) => memory(it) },
+        { title: 'Watches', numeric: true, cell: (it) => count(it.watchers), sort: (it) => it.watchers },
+        { title: 'Lag', numeric: true, cell: (it) => duration(it.lagSeconds), sort: (it) => it.lagSeconds },
+        { title: 'Relists', numeric: true, cell: (it) => count(it.relists), sort: (it) => it.relists },
       ])}
     <//>`;
 }

@@ -4,8 +4,9 @@ import { html } from '../html.js';
 import { usePoll } from '../api.js';
 import { breakerButtons, findBreaker, phaseBadge } from '../breaker-controls.js';
 import { historyChart, requestChart } from '../chart.js';
-import { Card, Heading, alarming, loaded, notice, stats, table, twoLines } from '../components.js';
+import { Card, Heading, alarming, loaded, notice, stats, twoLines } from '../components.js';
 import { bytes, count, duration, percent } from '../format.js';
+import { table } from '../table.js';
 import { againstBaseline } from './clients.js';
 
 /** @import { Polled } from '../api.js' */
@@ -19,7 +20,9 @@ export function ClientDetail({ name, breakers }) {
   return html`
     <${Heading} title=${[html`<bdi>${name}</bdi>`, phaseBadge(breaker)]}
       note=${breaker && `Breaker set by ${breaker.by}: ${breaker.reason}`}>
-      ${breakerButtons(target, breaker)}
+      <span class="buttons">
+        <a href=${`#tap?${new URLSearchParams({ user: name })}`}>Watch its requests</a>${breakerButtons(target, breaker)}
+      </span>
     <//>
     ${loaded(client, (data) => html`
       ${data.anomaly && notice('warn', [html`<b>Anomaly: </b>`, data.anomaly.reason])}
@@ -39,8 +42,8 @@ export function ClientDetail({ name, breakers }) {
         <${Card} title="Load by hour" note="cost per second">${historyChart(data.history)}<//>
         <${Card} title="User agents">
           ${table(data.userAgents, (it) => it.userAgent, [
-            { title: 'User agent', cell: (it) => twoLines(it.userAgent || '(none)', null) },
-            { title: 'Requests', numeric: true, cell: (it) => count(it.requests) },
+            { title: 'User agent', cell: (it) => twoLines(it.userAgent || '(none)', null), sort: (it) => it.userAgent },
+            { title: 'Requests', numeric: true, cell: (it) => count(it.requests), sort: (it) => it.requests },
           ])}
         <//>
       </div>`)}`;
@@ -60,13 +63,13 @@ function listShapes({ lists }) {
 function requests(rows) {
   const title = (/** @type {RequestRow} */ it) => `${it.verb} ${it.resource}${it.group && `.${it.group}`}`;
   return table(rows, title, [
-    { title: 'Request', cell: (it) => twoLines(title(it), listShapes(it)) },
-    { title: 'Per second', numeric: true, cell: (it) => count(it.ratePerSecond) },
-    { title: 'Total', numeric: true, cell: (it) => count(it.requests) },
-    { title: 'Rejected', numeric: true, cell: (it) => alarming(it.rejected, count(it.rejected)) },
-    { title: 'Errors', numeric: true, cell: (it) => alarming(it.errors, count(it.errors)) },
-    { title: 'Sent', numeric: true, cell: (it) => bytes(it.bytes) },
-    { title: 'Latency, p50', numeric: true, cell: (it) => duration(it.latencySeconds?.[0]) },
-    { title: 'Latency, p99', numeric: true, cell: (it) => duration(it.latencySeconds?.[2]) },
+    { title: 'Request', cell: (it) => twoLines(title(it), listShapes(it)), sort: (it) => title(it) },
+    { title: 'Per second', numeric: true, cell: (it) => count(it.ratePerSecond), sort: (it) => it.ratePerSecond },
+    { title: 'Total', numeric: true, cell: (it) => count(it.requests), sort: (it) => it.requests },
+    { title: 'Rejected', numeric: true, cell: (it) => alarming(it.rejected, count(it.rejected)), sort: (it) => it.rejected },
+    { title: 'Errors', numeric: true, cell: (it) => alarming(it.errors, count(it.errors)), sort: (it) => it.errors },
+    { title: 'Sent', numeric: true, cell: (it) => bytes(it.bytes), sort: (it) => it.bytes },
+    { title: 'Latency, p50', numeric: true, cell: (it) => duration(it.latencySeconds?.[0]), sort: (it) => it.latencySeconds?.[0] },
+    { title: 'Latency, p99', numeric: true, cell: (it) => duration(it.latencySeconds?.[2]), sort: (it) => it.latencySeconds?.[2] },
   ]);
 }

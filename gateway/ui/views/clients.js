@@ -3,8 +3,9 @@
 import { html, useState } from '../html.js';
 import { usePoll } from '../api.js';
 import { breakerButtons, findBreaker, phaseBadge } from '../breaker-controls.js';
-import { Card, Heading, alarming, badge, bar, clientLink, empty, loaded, table, twoLines } from '../components.js';
+import { Card, Heading, alarming, badge, bar, clientLink, empty, loaded, twoLines } from '../components.js';
 import { bytes, count } from '../format.js';
+import { table } from '../table.js';
 
 /** @import { Polled } from '../api.js' */
 /** @import { Client, Routes } from '../types.js' */
@@ -40,13 +41,14 @@ export function Clients({ breakers }) {
           [clientLink(it.client), it.anomaly && badge('warn', 'anomaly'), phaseBadge(it.breaker)],
           it.anomaly?.reason ?? [it.topRequest, it.userAgent].filter(Boolean).join(' · '),
         ),
+        sort: (it) => it.client,
       },
-      { title: 'Load', cell: (it) => bar(it.load / heaviest, count(it.load), it.anomaly ? 'warn' : 'info') },
-      { title: 'Vs. baseline', numeric: true, cell: againstBaseline },
-      { title: 'Requests/s', numeric: true, cell: (it) => count(it.ratePerSecond) },
-      { title: 'Rejected/s', numeric: true, cell: (it) => alarming(it.rejectedPerSecond, count(it.rejectedPerSecond)) },
-      { title: 'Sent/s', numeric: true, cell: (it) => bytes(it.bytesPerSecond) },
-      { title: 'Watches', numeric: true, cell: (it) => count(it.openWatches) },
+      { title: 'Load', cell: (it) => bar(it.load / heaviest, count(it.load), it.anomaly ? 'warn' : 'info'), sort: (it) => it.load },
+      { title: 'Vs. baseline', numeric: true, cell: againstBaseline, sort: (it) => it.baseline && it.load / it.baseline.load },
+      { title: 'Requests/s', numeric: true, cell: (it) => count(it.ratePerSecond), sort: (it) => it.ratePerSecond },
+      { title: 'Rejected/s', numeric: true, cell: (it) => alarming(it.rejectedPerSecond, count(it.rejectedPerSecond)), sort: (it) => it.rejectedPerSecond },
+      { title: 'Sent/s', numeric: true, cell: (it) => bytes(it.bytesPerSecond), sort: (it) => it.bytesPerSecond },
+      { title: 'Watches', numeric: true, cell: (it) => count(it.openWatches), sort: (it) => it.openWatches },
       { title: 'Breaker', numeric: true, cell: (it) => breakerButtons(it.target, it.breaker) },
     ]);
   };
@@ -55,7 +57,7 @@ export function Clients({ breakers }) {
       <input type="search" aria-label="Search clients" placeholder="Search name or user agent"
         onInput=${(/** @type {any} */ event) => setSearch(event.target.value)} />
     <//>
-    <${Card} title="Heaviest first" note=${clients.data && `${count(clients.data.total)} in total`}>
+    <${Card} title="Heaviest clients" note=${clients.data && `${count(clients.data.total)} in total`}>
       ${loaded(clients, content)}
     <//>`;
 }

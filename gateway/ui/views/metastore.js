@@ -3,8 +3,9 @@
 import { html } from '../html.js';
 import { rateBetween, usePoll } from '../api.js';
 import { Chart } from '../chart.js';
-import { Card, Heading, badge, bar, empty, loaded, notice, stats, table } from '../components.js';
+import { Card, Heading, badge, bar, empty, loaded, notice, stats } from '../components.js';
 import { bytes, count, dateTime, duration, exact } from '../format.js';
+import { table } from '../table.js';
 
 /** @import { Polled } from '../api.js' */
 /** @import { Routes, Store } from '../types.js' */
@@ -67,8 +68,8 @@ function storage({ diskBytes, quotaBytes, snapshots, snapshotsFailed, lastSnapsh
 function replicas({ replica }) {
   if (!replica) return empty('Not replicated: the store uses the embedded engine.');
   return table(replica.members, (it) => it.url, [
-    { title: 'Name', cell: (it) => [it.name, it.url === replica.url && badge('plain', 'this process')] },
-    { title: 'URL', cell: (it) => it.url },
+    { title: 'Name', cell: (it) => [it.name, it.url === replica.url && badge('plain', 'this process')], sort: (it) => it.name },
+    { title: 'URL', cell: (it) => it.url, sort: (it) => it.url },
     { title: 'Role', cell: (it) => (it.url === replica.leader ? badge('good', 'leader') : badge('plain', 'follower')) },
   ]);
 }

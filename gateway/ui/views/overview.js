@@ -4,8 +4,10 @@ import { html } from '../html.js';
 import { currentRate, usePoll } from '../api.js';
 import { breakerButtons, findBreaker, phaseBadge } from '../breaker-controls.js';
 import { Chart, historyChart, requestChart, sinceFirstRequest } from '../chart.js';
-import { Card, Heading, alarming, badge, bar, clientLink, empty, loaded, notice, stats, table, twoLines } from '../components.js';
+import { Card, Heading, alarming, badge, bar, clientLink, empty, loaded, notice, stats, twoLines } from '../components.js';
 import { count, duration, percent, sum } from '../format.js';
+import { latchNotice } from '../guard-controls.js';
+import { table } from '../table.js';
 
 /** @import { Polled } from '../api.js' */
 /** @import { Breaker, Endpoint, Overload, Point, Routes } from '../types.js' */
@@ -16,8 +18,10 @@ const ANOMALIES_SHOWN = 3;
 export function Overview({ breakers }) {
   const traffic = usePoll('traffic');
   const overload = usePoll('overload');
+  const guards = usePoll('guards');
   return html`
     <${Heading} title="Overview" note="All traffic through this gateway process." />
+    ${guards.data?.items.map(latchNotice)}
     ${loaded(traffic, (data) => html`
       ${data.anomalies.slice(0, ANOMALIES_SHOWN).map((it) => notice('warn', [clientLink(it.client), ' ', it.reason]))}
       ${stats([
@@ -82,14 +86,14 @@ function Apiservers({ breakers }) {
       return bar((row.rate ?? 0) / total, percent(row.rate ?? 0, total));
     };
     return table(rows, key, [
-      { title: 'Cluster', cell: (it) => it.cluster },
-      { title: 'Endpoint', cell: (it) => twoLines(it.endpoint, it.probeFault) },
-      { title: 'State', cell: (it) => phaseBadge(it.drain) ?? health(it) },
-      { title: 'Share of requests', cell: share },
-      { title: 'Requests/s', numeric: true, cell: (it) => count(it.rate) },
-      { title: 'In flight', numeric: true, cell: (it) => count(it.inFlight) },
-      { title: 'Long-running', numeric: true, cell: (it) => count(it.longRunning) },
-      { title: 'Failed', numeric: true, cell: (it) => alarming(it.failed, count(it.failed)) },
+      { title: 'Cluster', cell: (it) => it.cluster, sort: (it) => it.cluster },
+      { title: 'Endpoint', cell: (it) => twoLines(it.endpoint, it.probeFault), sort: (it) => it.endpoint },
+      { title: 'State', cell: (it) => phaseBadge(it.drain) ?? health(it), sort: (it) => `${it.drain?.phase ?? ''} ${it.probe} ${it.breaker}` },
+      { title: 'Share of requests', cell: share, sort: (it) => it.rate },
+      { title: 'Requests/s', numeric: true, cell: (it) => count(it.rate), sort: (it) => it.rate },
+      { title: 'In flight', numeric: true, cell: (it) => count(it.inFlight), sort: (it) => it.inFlight },
+      { title: 'Long-running', numeric: true, cell: (it) => count(it.longRunning), sort: (it) => it.longRunning },
+      { title: 'Failed', numeric: true, cell: (it) => alarming(it.failed, count(it.failed)), sort: (it) => it.failed },
       { title: 'Breaker', numeric: true, cell: (it) => breakerButtons(it.target, it.drain) },
     ]);
   };
@@ -106,10 +110,10 @@ function lanes(status) {
       ${bar(used / limit, `${count(used)} of ${count(limit)} seats`, status.overloaded ? 'bad' : 'info')}
     </p>
     ${table(status.lanes, (it) => it.lane, [
-      { title: 'Lane', cell: (it) => it.lane },
-      { title: 'Running', numeric: true, cell: (it) => count(it.running) },
-      { title: 'Waiting', numeric: true, cell: (it) => count(it.waiting) },
-      { title: 'Admitted', numeric: true, cell: (it) => count(it.admitted) },
-      { title: 'Rejected', numeric: true, cell: (it) => alarming(it.rejected, count(it.rejected)) },
+      { title: 'Lane', cell: (it) => it.lane, sort: (it) => it.lane },
+      { title: 'Running', numeric: true, cell: (it) => count(it.running), sort: (it) => it.running },
+      { title: 'Waiting', numeric: true, cell: (it) => count(it.waiting), sort: (it) => it.waiting },
+      { title: 'Admitted', numeric: true, cell: (it) => count(it.admitted), sort: (it) => it.admitted },
+      { title: 'Rejected', numeric: true, cell: (it) => alarming(it.rejected, count(it.rejected)), sort: (it) => it.rejected },
     ])}`;
 }

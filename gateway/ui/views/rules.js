@@ -3,8 +3,11 @@
 import { html } from '../html.js';
 import { currentRate, usePoll } from '../api.js';
 import { breakerButtons, findBreaker, phaseBadge } from '../breaker-controls.js';
-import { Card, Heading, alarming, badge, empty, loaded, table, twoLines } from '../components.js';
-import { count, dateTime } from '../format.js';
+import { Card, Heading, alarming, badge, empty, loaded, twoLines } from '../components.js';
+import { count, dateTime, rateText } from '../format.js';
+import { resetButton } from '../guard-controls.js';
+import { useRuleMatches } from '../rule-matches.js';
+import { table } from '../table.js';
 
 /** @import { Polled } from '../api.js' */
 /** @import { Flow, Guard, Override, Routes } from '../types.js' */
@@ -18,12 +21,18 @@ const key = (flow) => `${flow.cluster} ${flow.rule}`;
 
 /** @param {Flow} flow */
 function limits({ refuse, rate, inFlightLimit, longRunningLimit }) {
-  const parts = [refuse && `rejects all as ${refuse}`, rate, inFlightLimit, longRunningLimit && `long-running: ${longRunningLimit}`];
+  const parts = [refuse && `rejects all as ${refuse}`, rate && rateText(rate), inFlightLimit, longRunningLimit && `long-running: ${longRunningLimit}`];
   return parts.filter(Boolean).join('; ') || 'no limits';
 }
 
-/** @param {{ breakers: Polled<Routes['breakers']> }} props */
-export function Rules({ breakers }) {
+/** @param {{ breakers: Polled<Routes['breakers']>, generation?: number }} props */
+export function Rules({ breakers, generation }) {
+  const { matches, error } = useRuleMatches(generation);
+  const conditions = (/** @type {Flow} */ { rule }) => {
+    const lines = matches?.get(rule);
+    if (!lines) return '–';
+    return (lines.length > 0 ? lines : ['all requests']).map((it) => html`<div class="text muted">${it}</div>`);
+  };
   const flows = usePoll('flows', { keepSamples: true });
   const guards = usePoll('guards');
   /** @param {Flow} flow @param {(flow: Flow) => number} counter @param {boolean} [isAlarming] */
@@ -39,21 +48,24 @@ export function Rules({ breakers }) {
       return { ...it, target, breaker: findBreaker(breakers.data?.items, target) };
     });
     return table(rows, key, [
-      { title: 'Rule', cell: (it) => twoLines([it.rule, phaseBadge(it.breaker)], limits(it)) },
-      { title: 'Cluster', cell: (it) => it.cluster },
-      { title: 'Mode', cell: (it) => modeBadge(it.mode) },
-      { title: 'Admitted', numeric: true, cell: (it) => total(it, (flow) => flow.admitted) },
-      { title: 'Rejected', numeric: true, cell: (it) => total(it, rejected, true) },
-      { title: 'Would reject', numeric: true, cell: (it) => total(it, (flow) => flow.wouldRefuse) },
-      { title: 'Running', numeric: true, cell: (it) => count(it.inFlight + it.longRunning) },
-      { title: 'Queued', numeric: true, cell: (it) => count(it.waiting) },
+      { title: 'Rule', cell: (it) => twoLines([it.rule, phaseBadge(it.breaker)], limits(it)), sort: (it) => it.rule },
+      { title: 'Matches', cell: conditions },
+      { title: 'Cluster', cell: (it) => it.cluster, sort: (it) => it.cluster },
+      { title: 'Mode', cell: (it) => modeBadge(it.mode), sort: (it) => it.mode },
+      { title: 'Admitted', numeric: true, cell: (it) => total(it, (flow) => flow.admitted), sort: (it) => it.admitted },
+      { title: 'Rejected', numeric: true, cell: (it) => total(it, rejected, true), sort: (it) => rejected(it) },
+      { title: 'Would reject', numeric: true, cell: (it) => total(it, (flow) => flow.wouldRefuse), sort: (it) => it.wouldRefuse },
+      { title: 'Running', numeric: true, cell: (it) => count(it.inFlight + it.longRunning), sort: (it) => it.inFlight + it.longRunning },
+      { title: 'Queued', numeric: true, cell: (it) => count(it.waiting), sort: (it) => it.waiting },
       { title: 'Breaker', numeric: true, cell: (it) => breakerButtons(it.target, it.breaker) },
     ]);
   };
   const overrides = guards.data?.overrides ?? [];
   return html`
     <${Heading} title="Rules and guards" note="To change them, edit the files in the rules directory." />
-    <${Card} title="Rate rules" note="in evaluation order">${loaded(flows, rules)}<//>
+    <${Card} title="Rate rules" note="in evaluation order">
+      ${loaded(flows, rules)}${error && html`<p class="foot muted">Matches are not shown: ${error}</p>`}
+    <//>
     <${Card} title="Guards">${loaded(guards, ({ items }) => guardTable(items))}<//>
     ${overrides.length > 0 && html`<${Card} title="Guard overrides">${overrideTable(overrides)}<//>`}`;
 }
@@ -64,13 +76,14 @@ function guardTable(guards) {
   const title = (/** @type {Guard} */ { name, latch }) =>
     twoLines([name, latch && badge('bad', 'latched')], latch && `${latch.reason}, by ${latch.user}`);
   return table(guards, (it) => `${it.cluster} ${it.name}`, [
-    { title: 'Guard', cell: title },
-    { title: 'Cluster', cell: (it) => it.cluster },
-    { title: 'Type', cell: (it) => it.kind },
-    { title: 'Mode', cell: (it) => modeBadge(it.mode) },
-    { title: 'Denied', numeric: true, cell: (it) => alarming(it.denied, count(it.denied)) },
-    { title: 'Would deny', numeric: true, cell: (it) => count(it.wouldDeny) },
-    { title: 'Overridden', numeric: true, cell: (it) => count(it.overridden) },
+    { title: 'Guard', cell: title, sort: (it) => it.name },
+    { title: 'Cluster', cell: (it) => it.cluster, sort: (it) => it.cluster },
+    { title: 'Type', cell: (it) => it.kind, sort: (it) => it.kind },
+    { title: 'Mode', cell: (it) => modeBadge(it.mode), sort: (it) => it.mode },
+    { title: 'Denied', numeric: true, cell: (it) => alarming(it.denied, count(it.denied)), sort: (it) => it.denied },
+    { title: 'Would deny', numeric: true, cell: (it) => count(it.wouldDeny), sort: (it) => it.wouldDeny },
+    { title: 'Overridden', numeric: true, cell: (it) => count(it.overridden), sort: (it) => it.overridden },
+    { title: 'Latch', numeric: true, cell: resetButton },
   ]);
 }
 
@@ -78,10 +91,10 @@ function guardTable(guards) {
 function overrideTable(overrides) {
   const change = (/** @type {Override} */ it) => `${it.action} ${it.resource} ${it.namespace && `${it.namespace}/`}${it.name}`;
   return table(overrides, (it) => `${it.cluster} ${change(it)} ${it.expiresMs}`, [
-    { title: 'Change', cell: (it) => twoLines(change(it), it.reason) },
-    { title: 'Cluster', cell: (it) => it.cluster },
-    { title: 'Granted by', cell: (it) => it.grantedBy },
-    { title: 'State', cell: (it) => (it.used ? badge('plain', 'used') : badge('warn', 'unused')) },
-    { title: 'Expires', numeric: true, cell: (it) => dateTime(it.expiresMs / 1000) },
+    { title: 'Change', cell: (it) => twoLines(change(it), it.reason), sort: (it) => change(it) },
+    { title: 'Cluster', cell: (it) => it.cluster, sort: (it) => it.cluster },
+    { title: 'Granted by', cell: (it) => it.grantedBy, sort: (it) => it.grantedBy },
+    { title: 'State', cell: (it) => (it.used ? badge('plain', 'used') : badge('warn', 'unused')), sort: (it) => String(it.used) },
+    { title: 'Expires', numeric: true, cell: (it) => dateTime(it.expiresMs / 1000), sort: (it) => it.expiresMs },
   ]);
 }

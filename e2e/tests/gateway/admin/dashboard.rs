@@ -12,9 +12,9 @@ use hyper_util::rt::TokioIo;
 use serde_json::{Value, json};
 use sluice_e2e::client::Client;
 use sluice_e2e::dev::Dev;
-use sluice_e2e::process::Process;
+use sluice_e2e::process::{Process, eventually};
 
-use super::{Rig, printed, run, sluice};
+use super::{LIMIT, Rig, printed, run, sluice};
 
 /// A request to the proxy whose page is at `page`. `path` is relative to the secret prefix, unless
 /// it starts with a slash.
@@ -105,6 +105,25 @@ async fn the_development_server_has_sample_rules_and_a_protected_dashboard() {
     assert!(!samples.exists());
 }
 
+async fn latch_a_guard(rig: &Rig) {
+    let guards = "apiVersion: sluice.io/v1alpha1\nkind: Guards\nmetadata: { name: bulk }\n\
+        spec: { cluster: prod, guards: [{ name: secrets, deletionLimit: { resources: [secrets], max: 1, per: 1h } }] }\n";
+    rig.site.write("rules/bulk.yaml", guards);
+    let (user, secrets) = (rig.user("cleaner"), "/api/v1/namespaces/default/secrets");
+    eventually("the guard to latch", LIMIT, || async {
+        let secret = json!({"metadata": {"name": "s"}}).to_string();
+        user.once("POST", secrets, secret).await.unwrap();
+        let deleted = user
+            .once("DELETE", &format!("{secrets}/s"), "")
+            .await
+            .unwrap();
+        (deleted.status == 403)
+            .then_some(())
+            .ok_or(format!("{deleted:?}"))
+    })
+    .await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs Chromium, Node.js and npm"]
 async fn a_flood_is_found_tripped_and_ramped_in_a_browser() {
@@ -112,6 +131,7 @@ async fn a_flood_is_found_tripped_and_ramped_in_a_browser() {
     let playwright = run(Command::new(root.join(".ci/tool.sh")).arg("playwright-core")).unwrap();
     let modules = Path::new(playwright.trim()).ancestors().nth(2).unwrap();
     let rig = Rig::start().await;
+    latch_a_guard(&rig).await;
     let proxy = rig.spawn("dashboard", "dashboard");
     let clients = [
         "system:serviceaccount:ops:agent",
