@@ -331,6 +331,7 @@ fn what_is_not_served_says_so(kubectl: &Kubectl) {
         &[
             "server-side apply is not supported",
             "without --server-side",
+            "Helm 4 with --server-side=false",
         ],
     );
     // No kubelet runs anything here.

@@ -61,7 +61,7 @@ impl Patch {
             },
             "application/apply-patch+yaml" | "application/apply-patch+cbor" => {
                 Err(errors::unsupported_media_type(
-                    "server-side apply is not supported: field ownership is not tracked; use client-side apply (kubectl apply without --server-side)",
+                    "server-side apply is not supported: field ownership is not tracked; use client-side apply (kubectl apply without --server-side, or Helm 4 with --server-side=false)",
                 ))
             }
             other => Err(errors::unsupported_media_type(format!(
