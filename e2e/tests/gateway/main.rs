@@ -12,6 +12,7 @@ mod exec;
 mod front;
 mod guards;
 mod inputs;
+mod manual;
 mod overload;
 mod profiles;
 mod protobuf;
