@@ -28,7 +28,7 @@ const HEAD: [&str; 8] = [
 
 /// What a narrow terminal keeps for the last column, unless names would get less than `NAME_WIDTH`.
 const REQUEST_WIDTH: usize = 16;
-const NAME_WIDTH: usize = 40;
+const NAME_WIDTH: usize = 32;
 const NAME_WIDTH_MIN: usize = 12;
 
 #[derive(Clone, Debug, clap::Args)]

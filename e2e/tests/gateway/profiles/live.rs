@@ -119,17 +119,6 @@ async fn profiles_see_what_the_policy_omits_and_survive_a_restart() {
         is_left_out && rules.contains("cluster: \"local\""),
         "{rules}"
     );
-    let tripped = text(&[
-        "breaker",
-        "trip",
-        "client",
-        "a\u{202e}b",
-        "--reason",
-        "r",
-        "--user-agent",
-        "c\u{202e}",
-    ]);
-    assert!(tripped.is_ascii(), "{tripped:?}");
     drop(watch);
     let before = eventually("the watch to end", LIMIT, || async {
         let profile = json(&["profile", user]);
@@ -171,4 +160,15 @@ async fn profiles_see_what_the_policy_omits_and_survive_a_restart() {
     for field in ["requests", "firstSeen", "peaks"] {
         assert_eq!(after[field], before[field], "{field}");
     }
+    let tripped = text(&[
+        "breaker",
+        "trip",
+        "client",
+        "a\u{202e}b",
+        "--reason",
+        "r",
+        "--user-agent",
+        "c\u{202e}",
+    ]);
+    assert!(tripped.is_ascii(), "{tripped:?}");
 }

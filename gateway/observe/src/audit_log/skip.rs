@@ -18,6 +18,8 @@ pub(super) enum Skip {
     Timestamp(String),
     #[error("the row has no {0}; export that column too, with times in UTC")]
     NoColumn(&'static str),
+    #[error("column {0}: {1}")]
+    Cell(&'static str, Box<Skip>),
     #[error("requestURI: {0}")]
     Uri(String),
     #[error("not a Kubernetes entry; export only `resource.type=\"k8s_cluster\"`")]

@@ -119,9 +119,11 @@ fn scan_aks_row(cells: &Cells<'_, '_>, found: &mut Found<'_>) {
 }
 
 fn visit_aks_row(cells: &Cells<'_, '_>, found: &mut Found<'_>) -> Result<(), Skip> {
-    fn parse<'a, T: Deserialize<'a>>(cell: Option<&'a str>) -> Result<Option<T>, Skip> {
-        let value = cell.map(serde_json::from_str).transpose();
-        value.map_err(|it| Skip::json(&it))
+    fn parse<'a, T: Deserialize<'a>>(
+        cell: &'a (&'static str, Option<Cow<'_, str>>),
+    ) -> Result<Option<T>, Skip> {
+        let value = cell.1.as_deref().map(serde_json::from_str).transpose();
+        value.map_err(|it| Skip::Cell(cell.0, Box::new(Skip::json(&it))))
     }
     let required = |name: &'static str| cells(name).ok_or(Skip::NoColumn(name));
     let optional = |name: &str| cells(name).unwrap_or_default();
@@ -132,11 +134,11 @@ fn visit_aks_row(cells: &Cells<'_, '_>, found: &mut Found<'_>) -> Result<(), Ski
         "SourceIps",
         "Annotations",
     ]
-    .map(cells);
-    let user: Option<User<'_>> = parse(user.as_deref())?;
-    let impersonated: Option<User<'_>> = parse(impersonated.as_deref())?;
-    let status: Option<Status<'_>> = parse(status.as_deref())?;
-    let sources: Vec<Text<'_>> = parse(sources.as_deref())?.unwrap_or_default();
+    .map(|name| (name, cells(name)));
+    let user: Option<User<'_>> = parse(&user)?;
+    let impersonated: Option<User<'_>> = parse(&impersonated)?;
+    let status: Option<Status<'_>> = parse(&status)?;
+    let sources: Vec<Text<'_>> = parse(&sources)?.unwrap_or_default();
     let at = time(&required("StageReceivedTime")?)?;
     found(Ok(&Logged {
         id: &optional("AuditId"),
@@ -151,7 +153,7 @@ fn visit_aks_row(cells: &Cells<'_, '_>, found: &mut Found<'_>) -> Result<(), Ski
         code: status.as_ref().and_then(Status::code).unwrap_or(0),
         received: cells("RequestReceivedTime").map_or(Ok(at), |it| time(&it))?,
         at,
-        annotations: &parse(annotations.as_deref())?.unwrap_or_default(),
+        annotations: &parse(&annotations)?.unwrap_or_default(),
     }));
     Ok(())
 }

@@ -264,6 +264,9 @@ fn the_aks_table_gives_the_same_requests() {
         start(times("\"3/2/2026, ", ".250 PM\"")),
         Some(ten + 12 * 3600)
     );
+    let (_, summary) = read(&[table.replacen("{", "", 1).as_bytes()]);
+    let first = summary.first_bad_line.unwrap();
+    assert!(first.error.starts_with("column User: "), "{first:?}");
     // The day may come first here.
     let unclear = times("\"02/03/2026, ", ".250\"").replace('\n', "\r\n");
     let (_, summary) = read(&[unclear.as_bytes()]);
