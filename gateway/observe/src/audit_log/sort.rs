@@ -31,7 +31,8 @@ impl Sorter {
     pub(super) fn new(memory: usize) -> Self {
         Sorter {
             memory,
-            bytes: Vec::new(),
+            // Pages count only once they are used, whereas growing would leave copies behind.
+            bytes: Vec::with_capacity(memory),
             spans: Vec::new(),
             file: None,
             runs: Vec::new(),
