@@ -214,6 +214,14 @@ async fn getting_started_and_the_runbook_work_in_order() {
     assert!(headers.contains(&format!("127.0.0.1:{port}")), "{headers}");
     reader.run("--live", &["authenticates the gateway as sluice-gateway"]);
 
+    for page in ["watch-cache.md", "guards.md"] {
+        let grant = blocks(page)
+            .into_iter()
+            .find(|it| it.contains("--print-rbac"));
+        let applied = reader.output(&grant.unwrap().replace("kubernetes", "it"));
+        assert!(applied.contains("unchanged"), "{applied}");
+    }
+
     let flood = tokio::spawn(flood(agent.clone()));
     reader.run("SLUICE_KUBECONFIG", &[]);
     reader
