@@ -66,10 +66,19 @@ async fn postgres_with_tls_and_a_password() {
 #[ignore = "needs PostgreSQL"]
 async fn postgres_urls_and_certificates_work_as_in_psql() {
     let dir = tempfile::tempdir().unwrap();
-    let [ca, other, own] = ["ca", "other", "localhost"].map(|it| Authority::new(dir.path(), it));
+    let [ca, other] = ["ca", "other"].map(|it| Authority::new(dir.path(), it));
     let read = |path: &Path| std::fs::read(path).unwrap();
     let pair = |leaf: Leaf| (read(&leaf.cert), read(&leaf.key));
-    let self_signed = (read(&own.ca), own.key_pem().into_bytes());
+    // As `openssl req -x509` makes it: a CA, with the host only in its common name.
+    let (mut own, key) = (
+        rcgen::CertificateParams::default(),
+        rcgen::KeyPair::generate().unwrap(),
+    );
+    own.distinguished_name
+        .push(rcgen::DnType::CommonName, "localhost");
+    own.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
+    let own = own.self_signed(&key).unwrap().pem();
+    let self_signed = (own.into_bytes(), key.serialize_pem().into_bytes());
     let expired = ca.issue_with("old", &[], &[], |it| {
         it.not_after = rcgen::date_time_ymd(2001, 1, 1)
     });
