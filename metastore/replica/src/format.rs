@@ -16,6 +16,8 @@ pub(crate) const REMOVED: u32 = 0;
 pub(crate) const VALUE_BYTES: usize = 1 << 20;
 /// Added to the size of each log entry, for its key and the head that is written with it.
 const ENTRY_OVERHEAD: u64 = 1024;
+/// No store reaches this with any counter, and sums of smaller ones cannot overflow.
+const COUNTER_MAX: u64 = 1 << 62;
 
 /// The one record that is changed in place, always by compare-and-swap.
 #[derive(Clone, PartialEq, Message)]
@@ -159,7 +161,22 @@ impl Head {
                 head.format
             )));
         }
+        head.validate()?;
         Ok(head)
+    }
+
+    /// The head has no checksum, so its fields are checked against each other.
+    fn validate(&self) -> Result<(), ReplicaError> {
+        let (end, checkpoint) = (self.end, self.checkpoint.as_ref());
+        let (at, size) = checkpoint.map(|it| (it.at, it.bytes)).unwrap_or_default();
+        let counters = [self.version, self.epoch, end.position, end.bytes, size];
+        if counters.iter().any(|it| *it > COUNTER_MAX) {
+            return Err(damaged("a counter in the head is out of range"));
+        }
+        if at != end && (at.position >= end.position || at.bytes >= end.bytes) {
+            return Err(damaged("the head's checkpoint is not within its log"));
+        }
+        Ok(())
     }
 
     /// The same head, one version later.
@@ -232,4 +249,34 @@ pub(crate) fn only(key: String) -> Range<String> {
     // No key contains a lower character than a space.
     let end = format!("{key} ");
     key..end
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_head_that_contradicts_itself_is_refused() {
+        let first = Mark::default().after(b"one");
+        let second = first.after(b"two");
+        let head = |at: Option<Mark>, end| Head {
+            end,
+            checkpoint: at.map(|at| Checkpoint {
+                at,
+                ..Checkpoint::default()
+            }),
+            ..Head::first()
+        };
+        let is_valid = |head: Head| Head::parse(encode(&head)).is_ok();
+        assert!(is_valid(Head::first()));
+        for at in [None, Some(first), Some(second)] {
+            assert!(is_valid(head(at, second)));
+        }
+        assert!(!is_valid(head(Some(second), first)));
+        assert!(!is_valid(head(Some(first.after(b"2")), second)));
+        assert!(!is_valid(Head {
+            version: u64::MAX,
+            ..Head::first()
+        }));
+    }
 }

@@ -88,6 +88,12 @@ impl Tail {
         let (mut batches, mut mark) = (Vec::new(), from);
         for (key, value) in &self.entries {
             let entry: Entry = decode(key, value.clone())?;
+            // An entry and its head are written together, and read from one snapshot.
+            if entry.end.position > self.head.end.position {
+                return Err(damaged(format_args!(
+                    "{key} lies beyond the end of the log"
+                )));
+            }
             if entry.end.position != mark.position + 1 {
                 break;
             }

@@ -176,7 +176,9 @@ async fn check(stores: &[Recorded; 2], input: &[u8]) -> Result<Verdict, String> 
             replica.close().await;
             // Only the marker tells a store that has lost its head and log from a new one.
             if found != recorded.contents && (has_marker || !found.is_empty()) {
-                Err(format!("it opened with other contents: {found:?}"))
+                let keys = found.iter().map(|it| it.key().escape_ascii().to_string());
+                let keys: Vec<_> = keys.collect();
+                Err(format!("it opened with other contents, in {keys:?}"))
             } else {
                 let failed = |error| format!("it opened, but a write fails: {error}");
                 written.map(|()| Verdict::Accepted).map_err(failed)
