@@ -64,7 +64,7 @@ bench_guards() {
     done
 
     if [ -z "${BUDGET_BENCH:-}" ]; then
-        cargo build --locked --release -p sluice-policy --example budget
+        cargo build --locked --release -p sluice-guard --example budget
         BUDGET_BENCH=target/release/examples/budget
     fi
     for round in $(seq "$ROUNDS"); do "$BUDGET_BENCH" | tee -a "$ROWS"; done

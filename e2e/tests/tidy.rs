@@ -75,12 +75,13 @@ const CRATES: &[(&str, &str)] = &[
     ("gateway/kube", "core objects"),
     ("gateway/proxy", "core objects kube ratelimit"),
     ("gateway/cache", "core objects kube proxy"),
-    ("gateway/policy", "core objects kube ratelimit"),
+    ("gateway/guard", "core objects kube proxy cache"),
+    ("gateway/policy", "core guard kube ratelimit"),
     ("gateway/observe", "core objects"),
     ("gateway/apiserver", "core objects metastore"),
     (
         "gateway",
-        "config ratelimit metastore metastore-client migrate replica core objects kube proxy cache policy observe apiserver",
+        "config ratelimit metastore metastore-client migrate replica core objects kube proxy cache guard policy observe apiserver",
     ),
     ("e2e", "config ratelimit metastore replica"),
     (

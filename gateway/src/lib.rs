@@ -13,7 +13,6 @@ mod compat;
 pub mod control;
 mod direct_api;
 mod global_limits;
-mod guard;
 mod live;
 pub mod pipeline;
 mod publish;

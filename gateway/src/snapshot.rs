@@ -11,12 +11,11 @@ use std::sync::Arc;
 
 use sluice_apiserver::ApiServer;
 use sluice_cache::Cache;
+use sluice_guard::ClusterGuards;
 use sluice_policy::authn::Authenticator;
 use sluice_policy::overload::Overload;
 use sluice_policy::rules::FlowTable;
 use sluice_proxy::upstream::Cluster;
-
-use crate::guard::ClusterGuards;
 
 pub(crate) use certificate::Certificate;
 pub(crate) use rules::ActiveRules;

@@ -20,7 +20,6 @@ use sluice_proxy::upstream::{Cluster, GateView, ProbeState};
 
 use super::answer::{bad_request, json, refusal, refuse};
 use super::{AdminHandles, query};
-use crate::pipeline::guarded_operation;
 use crate::snapshot::{Route, RoutingSnapshot, Target};
 
 /// How the gateway would handle a request now.
@@ -214,8 +213,8 @@ fn explain(snapshot: &RoutingSnapshot, input: Input) -> Result<Explanation, Refu
     let breakers: Vec<_> = breakers.collect();
     let guards = snapshot
         .guards(&route.name)
-        .zip(guarded_operation(info, user));
-    let guards = guards.map(|(guards, op)| guards.table.status_for(&op));
+        .zip(sluice_guard::inline::operation(info, user));
+    let guards = guards.map(|(guards, op)| guards.table().status_for(&op));
     let guards = guards.into_iter().flatten().map(|it| ExplainedGuard {
         latched: it.latch.is_some(),
         name: it.name,

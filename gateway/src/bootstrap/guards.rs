@@ -1,13 +1,33 @@
-//! Connects guards to the rest of the process: `stateDir` and the metrics.
+//! Connects guards to the snapshot, the webhook listener, `stateDir` and the metrics.
 
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use sluice_config::GatewayConfig;
+use sluice_guard::Clusters;
 use sluice_observe::telemetry::{GuardMetric, Reading, Telemetry};
 
 use super::BootstrapError;
+use crate::admin::Peer;
 use crate::snapshot::RoutingSnapshot;
+
+/// The guards of whichever snapshot is active.
+pub(super) fn clusters(snapshot: &Arc<ArcSwap<RoutingSnapshot>>) -> Clusters {
+    let snapshot = Arc::clone(snapshot);
+    Arc::new(move || {
+        let snapshot = snapshot.load();
+        let all = snapshot.all_guards();
+        all.map(|(name, it)| (name.to_owned(), Arc::clone(it)))
+            .collect()
+    })
+}
+
+/// The webhook, for clients whose certificate the listener has verified.
+pub(super) fn webhook(snapshot: &Arc<ArcSwap<RoutingSnapshot>>) -> axum::Router {
+    sluice_guard::webhook::router(clusters(snapshot), |extensions| {
+        extensions.get::<Peer>().is_some_and(|it| it.user.is_some())
+    })
+}
 
 /// Creates `stateDir`, so that a wrong path stops the start and does not lose a latch later.
 pub(super) fn create_state_dir(config: &GatewayConfig) -> Result<(), BootstrapError> {
@@ -28,7 +48,9 @@ pub(super) fn register_metrics(telemetry: &Telemetry, snapshot: Arc<ArcSwap<Rout
 }
 
 fn readings(snapshot: &RoutingSnapshot, metric: GuardMetric) -> Vec<Reading> {
-    let all = snapshot.all_guards().flat_map(|(_, it)| it.table.status());
+    let all = snapshot
+        .all_guards()
+        .flat_map(|(_, it)| it.table().status());
     let readings = all.filter_map(|guard| {
         let value = match metric {
             GuardMetric::Denied => guard.denied,

@@ -31,7 +31,6 @@ use super::{BootstrapError, access, cache, gauges, guards, monitoring, operate};
 use crate::admin;
 use crate::control::{self, AssembleError, Control, ControlOptions};
 use crate::global_limits::Replicas;
-use crate::guard;
 use crate::pipeline::Gateway;
 use crate::snapshot::Target;
 
@@ -137,15 +136,12 @@ impl Process {
         let mut process = parts.serve(control, store, listeners.front, listeners.admin);
         process.publish(&config, to_hand_on.front_address(), &snapshot, serves_pods);
         guards::register_metrics(&process.telemetry, Arc::clone(&snapshot));
-        tokio::spawn(guard::tend(
-            Arc::clone(&snapshot),
+        tokio::spawn(sluice_guard::maintain(
+            guards::clusters(&snapshot),
             process.stop_rest.child_token(),
         ));
         if let Some((listener, tls)) = listeners.webhook.zip(webhook_tls) {
-            let (tls, router) = (
-                Arc::new(move || tls.current()),
-                guard::webhook::router(snapshot),
-            );
+            let (tls, router) = (Arc::new(move || tls.current()), guards::webhook(&snapshot));
             tokio::spawn(admin::serve(
                 listener,
                 tls,
@@ -271,7 +267,7 @@ impl<'a> Parts<'a> {
         );
         let drain = Drain::new();
         let front = tokio::spawn(front.serve(tls, gateway.handler(), drain.clone()));
-        let (caches, guarded) = (Arc::clone(&snapshot), Arc::clone(&snapshot));
+        let (caches, guarded) = (Arc::clone(&snapshot), guards::clusters(&snapshot));
         let routes = admin::cache::routes(Arc::new(move || cache::status(&caches.load())));
         let routes = routes
             .merge(admin::explain::routes(Arc::clone(&snapshot)))

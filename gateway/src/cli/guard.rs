@@ -10,11 +10,11 @@ use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use sluice_core::net::tls::Pem;
-use sluice_policy::guard::GuardStatus;
+use sluice_guard::GuardStatus;
+use sluice_guard::admin::{GuardList, OverrideRow};
 
 use super::ConnectionArgs;
 use super::output::{OutputFormat, printable, structured, table};
-use crate::admin::guards::{GuardList, OverrideRow};
 
 const GUARDS: &str = "/admin/v1/guards";
 

@@ -13,6 +13,7 @@ use sluice_cache::{Cache, Metastore};
 use sluice_config::{Diagnostics, GatewayConfig, LOCAL_CLUSTER, RuleSet};
 use sluice_core::net::material::Material;
 use sluice_core::net::tls::Pem;
+use sluice_guard::ClusterGuards;
 use sluice_policy::authn::Authenticator;
 use sluice_policy::overload::{self, Overload};
 use sluice_policy::rules::{FlowTable, LiveState, SpecFault};
@@ -27,7 +28,6 @@ use super::lower::{
     lower_extras, lower_guard_webhook, lower_listen, lower_overload, lower_rates, lower_replicas,
 };
 use crate::global_limits::Replicas;
-use crate::guard::ClusterGuards;
 use crate::snapshot::{Route, RoutingSnapshot, Target};
 
 /// Why valid files could not be put into force; nothing has changed then.

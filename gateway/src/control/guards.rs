@@ -4,11 +4,10 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use sluice_config::{Diagnostics, GatewayConfig, RuleSet};
-use sluice_policy::guard::{Guards, Ledger};
+use sluice_guard::{Guards, Ledger, Store};
 
 use super::AssembleError;
 use super::lower::{lower_guard, lower_guards};
-use crate::guard::Store;
 
 /// The state of each cluster that has had guards in this process.
 #[derive(Default)]
@@ -31,7 +30,7 @@ impl Stores {
                 .map_err(|(path, source)| AssembleError::File { path, source })?,
         };
         self.0.insert(cluster.to_owned(), Arc::clone(&store));
-        let guards = compile_guards(rules, cluster, Arc::clone(&store.ledger))?;
+        let guards = compile_guards(rules, cluster, store.ledger())?;
         Ok(Some((guards, store)))
     }
 }

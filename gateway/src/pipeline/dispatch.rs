@@ -12,11 +12,12 @@ use sluice_core::status::Refusal;
 use sluice_proxy::forward::forward_to;
 use tower::{Service, ServiceExt as _};
 
+use super::backend::Backend;
 use super::exchange::Exchange;
 use super::layer::ExchangeService;
 use crate::snapshot::Target;
 
-/// See the module.
+/// Calls the service of the route's target.
 #[derive(Clone)]
 pub(super) struct Dispatch<U, E> {
     upstream: U,
@@ -47,18 +48,23 @@ impl<U: ExchangeService, E: ExchangeService> Service<Box<Exchange>> for Dispatch
 }
 
 /// The backend for real clusters: forwards to one of the kube-apiservers.
-pub(super) async fn forward(exchange: &mut Exchange) -> Result<Response<Body>, Refusal> {
-    let Target::Upstream(cluster) = &exchange.route.get().target else {
-        unreachable!("dispatch picks the backend by the route's target");
-    };
-    let context = exchange.context();
-    let mut request = std::mem::take(&mut exchange.request);
-    if let Some(attempts) = exchange.trace.attempts() {
-        request.extensions_mut().insert(attempts);
+#[derive(Clone, Copy)]
+pub(super) struct Forward;
+
+impl Backend for Forward {
+    async fn call(self, exchange: &mut Exchange) -> Result<Response<Body>, Refusal> {
+        let Target::Upstream(cluster) = &exchange.route.get().target else {
+            unreachable!("dispatch picks the backend by the route's target");
+        };
+        let context = exchange.context();
+        let mut request = std::mem::take(&mut exchange.request);
+        if let Some(attempts) = exchange.trace.attempts() {
+            request.extensions_mut().insert(attempts);
+        }
+        let (info, subset) = (exchange.info.get(), exchange.admission.subset());
+        let served = exchange.trace.served_by();
+        forward_to(cluster, &context, info, subset, request, served).await
     }
-    let (info, subset) = (exchange.info.get(), exchange.admission.subset());
-    let served = exchange.trace.served_by();
-    forward_to(cluster, &context, info, subset, request, served).await
 }
 
 /// The backend for the embedded API server.

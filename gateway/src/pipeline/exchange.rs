@@ -12,12 +12,12 @@ use sluice_core::context::{Connection, RequestContext, RequestId, Tether};
 use sluice_core::request::RequestInfo;
 use sluice_core::runtime::ration::may_warn;
 use sluice_core::status::{Refusal, Stage};
+use sluice_guard::ClusterGuards;
 use sluice_policy::authn::Verdict;
 use sluice_policy::overload::Overload;
 use sluice_policy::rules::Admission;
 
 use super::trace::Trace;
-use crate::guard::ClusterGuards;
 use crate::snapshot::Route;
 
 pub(super) const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
@@ -26,6 +26,8 @@ pub(super) const AUDIT_ID: HeaderName = HeaderName::from_static("audit-id");
 pub(super) struct Exchange {
     /// Taken by the backend that serves it.
     pub(super) request: Request<Body>,
+    /// Whether `request` is a guard's dry run instead of the client's request.
+    pub(super) is_probe: bool,
     pub(super) connection: Arc<Connection>,
     /// The client's address, behind any trusted proxies.
     pub(super) client: SocketAddr,
@@ -49,7 +51,7 @@ pub(super) struct Exchange {
     pub(super) tether: Option<Arc<Tether>>,
     /// Kept for the response, since the request is gone by then.
     accept: Option<HeaderValue>,
-    chosen_audit_id: Option<HeaderValue>,
+    client_audit_id: Option<HeaderValue>,
     is_head: bool,
 }
 
@@ -75,13 +77,14 @@ impl Exchange {
     ) -> Box<Self> {
         Box::new(Exchange {
             accept: request.headers().get(ACCEPT).cloned(),
-            chosen_audit_id: request
+            client_audit_id: request
                 .headers()
                 .get(AUDIT_ID)
                 .filter(|it| !it.is_empty())
                 .cloned(),
             is_head: request.method() == Method::HEAD,
             request,
+            is_probe: false,
             connection,
             client,
             trace,
@@ -96,7 +99,7 @@ impl Exchange {
         })
     }
 
-    /// What a backend needs to know of an authenticated request.
+    /// What a backend needs to know about an authenticated request.
     pub(super) fn context(&self) -> RequestContext {
         let caller = self.caller.get();
         RequestContext {
@@ -112,8 +115,8 @@ impl Exchange {
     }
 
     fn audit_id(&self) -> HeaderValue {
-        let chosen = self.chosen_audit_id.clone();
-        chosen.unwrap_or_else(|| header_value(self.trace.id()))
+        let from_client = self.client_audit_id.clone();
+        from_client.unwrap_or_else(|| header_value(self.trace.id()))
     }
 
     /// Finishes with a backend's response, whose body then holds the permits and the audit event.
@@ -133,7 +136,7 @@ impl Exchange {
         refusal.shorten();
         self.trace.record_refusal(&refusal);
         let (id, audit_id) = (self.trace.id(), self.audit_id());
-        // The others name their rule, or use the apiserver's own words, which clients match on.
+        // Other errors name their rule, or repeat an apiserver message that clients match on.
         if refusal.code.is_server_error() || matches!(refusal.stage, Stage::Route | Stage::Forward)
         {
             let endpoint = self.trace.served_by().as_ref().map(|it| &*it.endpoint);

@@ -1,13 +1,15 @@
 //! The request path, as a stack of tower layers over one `Exchange`.
 //!
 //! ```text
-//! parse -> route -> authenticate -> limit -> dispatch -> guards -> cache -> overload -> forward | embedded API server
+//! parse -> route -> authenticate -> limit -> dispatch -> cache -> guards -> overload -> forward | embedded API server
 //! ```
 //! `Gateway::stack` is the only place that knows this order. A stage fills in its part of the
 //! exchange or rejects the request. A layer that responds by itself, such as the cache, calls
 //! `Exchange::respond` instead of its inner service. Either way the response body carries the audit
-//! event and the permits until its last byte. Nothing here names a configuration type.
+//! event and the permits until its last byte. The layers below the cache are `Backend`s,
+//! which a guard calls several times for one request. Nothing here names a configuration type.
 
+mod backend;
 mod cache;
 mod dispatch;
 mod exchange;
@@ -37,15 +39,15 @@ use sluice_proxy::listener::Handler;
 use tower::{ServiceBuilder, ServiceExt as _, service_fn};
 
 use crate::snapshot::RoutingSnapshot;
-use dispatch::Dispatch;
+use dispatch::{Dispatch, Forward};
 use exchange::Exchange;
+use guard::Guarded;
 use layer::{ExchangeService, stage};
+use overload::Queued;
 use stages::{Authenticate, Limit, Parse, Reauthenticate, Route};
 use trace::{Ids, Trace};
 
-pub(crate) use guard::operation as guarded_operation;
-
-/// What serves every request of a process.
+/// Serves every request of a process.
 pub struct Gateway {
     snapshot: Arc<ArcSwap<RoutingSnapshot>>,
     recorder: Recorder,
@@ -57,7 +59,7 @@ pub struct Gateway {
 }
 
 impl Gateway {
-    /// Puts it together around the published snapshot.
+    /// A gateway that routes by the published snapshot.
     #[must_use]
     pub fn new(
         snapshot: Arc<ArcSwap<RoutingSnapshot>>,
@@ -92,7 +94,7 @@ impl Gateway {
         })
     }
 
-    /// As [`Gateway::new`], with traces of requests, and a memory that has an end.
+    /// As [`Gateway::new`], with request traces and a memory limit.
     #[must_use]
     pub fn tracing(
         snapshot: Arc<ArcSwap<RoutingSnapshot>>,
@@ -112,7 +114,7 @@ impl Gateway {
         })
     }
 
-    /// The handler a listener serves.
+    /// The handler for a listener.
     #[must_use]
     pub fn handler(self: Arc<Self>) -> Handler {
         let stack = self.stack();
@@ -141,7 +143,7 @@ impl Gateway {
                 self.reauthentication_interval,
             )))
             .service(Dispatch::new(
-                guard::guarded(cache::cached(service_fn(overload::forward))),
+                cache::cached(backend::service(Guarded(Queued(Forward)))),
                 service_fn(dispatch::embedded),
             ))
     }
@@ -149,11 +151,11 @@ impl Gateway {
     /// Starts the request's audit event and trace.
     fn begin(&self, mut request: Request<Body>, connection: Arc<Connection>) -> Box<Exchange> {
         let client = forwarded::client(&connection, request.headers());
-        // A client's UUID names the request here too, so that both audit logs agree.
-        let chosen = request.headers().get(exchange::AUDIT_ID);
-        let chosen = chosen.and_then(|it| uuid::Uuid::try_parse_ascii(it.as_bytes()).ok());
+        // A client's Audit-ID becomes the request ID, so that both audit logs agree.
+        let audit_id = request.headers().get(exchange::AUDIT_ID);
+        let audit_id = audit_id.and_then(|it| uuid::Uuid::try_parse_ascii(it.as_bytes()).ok());
         let mut trace = Trace::new(
-            chosen.map_or_else(|| self.ids.next(), |it| RequestId(it.as_u128())),
+            audit_id.map_or_else(|| self.ids.next(), |it| RequestId(it.as_u128())),
             client,
             request.headers().get(USER_AGENT).cloned(),
             self.recorder.clone(),

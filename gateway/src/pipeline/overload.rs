@@ -1,51 +1,110 @@
-//! Overload protection around the forwarder. Cache hits and denied writes never get here.
+//! Overload protection as a layer. Cache hits never get here.
+//!
+//! Seats are held for one request to an apiserver. A guard that sends several queues for each, and
+//! holds none in between, so it cannot wait for itself.
 
-use std::convert::Infallible;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
 
-use http::Response;
+use futures_util::future::BoxFuture;
+use http::{HeaderMap, Method, Response, Uri};
 use sluice_core::body::Body;
+use sluice_core::identity::UserInfo;
+use sluice_core::request::RequestInfo;
 use sluice_core::runtime::clock;
+use sluice_core::status::Refusal;
+use sluice_guard::ReadQueue;
+use sluice_kube::ResponseFuture;
 use sluice_policy::overload::{Caller, Overload};
 use sluice_proxy::forward::PreferredEndpoint;
 
-use super::dispatch;
+use super::backend::Backend;
 use super::exchange::Exchange;
 
-/// Forwards a request once the apiservers have room for it.
-pub(super) async fn forward(mut exchange: Box<Exchange>) -> Result<Response<Body>, Infallible> {
-    let overload = exchange.overload.take();
-    let mut permit = None;
-    if let Some(overload) = overload.filter(|_| Overload::covers(exchange.info.get())) {
-        let (verdict, arrived) = (exchange.caller.get(), clock::now());
-        let mut caller = Caller::new(&verdict.user, exchange.client.ip());
-        caller.impersonator = verdict.impersonator.as_ref();
-        caller.subset = exchange.admission.subset();
-        caller.is_exempt = exchange.admission.is_exempt();
-        let entry = overload.enter(exchange.info.get(), caller, arrived);
-        let waits = entry.is_queued();
-        let admitted = overload.wait(entry).await;
-        if waits {
-            exchange.trace.record_wait(arrived);
+/// Calls the inner backend once the apiservers have capacity for the request.
+#[derive(Clone, Copy)]
+pub(super) struct Queued<B>(pub(super) B);
+
+impl<B: Backend> Backend for Queued<B> {
+    async fn call(self, exchange: &mut Exchange) -> Result<Response<Body>, Refusal> {
+        let (overload, mut permit) = (exchange.overload.as_deref(), None);
+        if let Some(overload) = overload.filter(|_| Overload::covers(exchange.info.get())) {
+            let (verdict, arrived) = (exchange.caller.get(), clock::now());
+            let mut caller = Caller::new(&verdict.user, exchange.client.ip());
+            caller.impersonator = verdict.impersonator.as_ref();
+            caller.subset = exchange.admission.subset();
+            caller.is_exempt = exchange.admission.is_exempt();
+            let entry = overload.enter(exchange.info.get(), caller, arrived);
+            let waits = entry.is_queued();
+            let admitted = overload.wait(entry).await;
+            if waits {
+                exchange.trace.record_wait(arrived);
+            }
+            let admitted = admitted?;
+            if let Some(url) = admitted.preferred_endpoint() {
+                let preferred = PreferredEndpoint::new(url.clone());
+                exchange.request.extensions_mut().insert(preferred);
+            }
+            permit = Some(admitted);
         }
-        let admitted = match admitted {
-            Ok(admitted) => admitted,
-            Err(refusal) => return Ok(exchange.reject(refusal)),
-        };
-        if let Some(url) = admitted.preferred_endpoint() {
-            let preferred = PreferredEndpoint::new(url.clone());
-            exchange.request.extensions_mut().insert(preferred);
+        let mut response = self.0.call(exchange).await?;
+        // A dry run stores nothing, so its latency would make real writes look slow.
+        if let Some(permit) = permit.filter(|_| !exchange.is_probe) {
+            let endpoint = exchange.trace.served_by().as_ref().map(|it| &*it.endpoint);
+            let (held, price) =
+                permit.respond(exchange.info.get(), endpoint, response, clock::now());
+            exchange.trace.set_price(price);
+            response = held;
         }
-        permit = Some(admitted);
+        Ok(response)
     }
-    let mut response = match dispatch::forward(&mut exchange).await {
-        Ok(response) => response,
-        Err(refusal) => return Ok(exchange.reject(refusal)),
-    };
-    if let Some(permit) = permit {
-        let endpoint = exchange.trace.served_by().as_ref().map(|it| &*it.endpoint);
-        let (held, price) = permit.respond(exchange.info.get(), endpoint, response, clock::now());
-        exchange.trace.set_price(price);
-        response = held;
+}
+
+/// Charges the live reads of guards to the caller whose request needs them. The reads use the
+/// gateway's own credential and can go to any endpoint, so they belong to no subset.
+pub(super) struct QueuedReads {
+    overload: Arc<Overload>,
+    user: Arc<UserInfo>,
+    impersonator: Option<Arc<UserInfo>>,
+    source: IpAddr,
+    is_exempt: bool,
+}
+
+impl QueuedReads {
+    /// `None` if the cluster has no overload policy.
+    pub(super) fn of(exchange: &Exchange) -> Option<Self> {
+        let verdict = exchange.caller.get();
+        Some(QueuedReads {
+            overload: exchange.overload.clone()?,
+            user: Arc::clone(&verdict.user),
+            impersonator: verdict.impersonator.clone(),
+            source: exchange.client.ip(),
+            is_exempt: exchange.admission.is_exempt(),
+        })
     }
-    Ok(exchange.respond(response))
+}
+
+impl ReadQueue for QueuedReads {
+    fn max_wait(&self) -> Duration {
+        self.overload.settings().max_wait
+    }
+
+    fn run<'a>(
+        &'a self,
+        uri: Uri,
+        read: ResponseFuture<'a>,
+    ) -> BoxFuture<'a, Result<Result<Response<Body>, sluice_kube::Error>, Refusal>> {
+        Box::pin(async move {
+            let info = RequestInfo::parse(&Method::GET, &uri, &HeaderMap::new())?;
+            let mut caller = Caller::new(&self.user, self.source);
+            caller.impersonator = self.impersonator.as_ref();
+            caller.is_exempt = self.is_exempt;
+            let entry = self.overload.enter(&info, caller, clock::now());
+            let permit = self.overload.wait(entry).await?;
+            // The response teaches the cost model the size of a list.
+            let respond = |response| permit.respond(&info, None, response, clock::now()).0;
+            Ok(read.await.map(respond))
+        })
+    }
 }

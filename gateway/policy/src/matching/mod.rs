@@ -3,8 +3,9 @@
 
 mod matcher;
 mod spec;
-pub(crate) mod terms;
 mod verbs;
+
+pub(crate) use sluice_core::terms;
 
 pub(crate) use matcher::{Matcher, Subject};
 pub use spec::{MatchSpec, ShapeMatch, SourceMatch, SpecFault};

@@ -7,6 +7,8 @@ use sluice_ratelimit::Quota;
 
 use crate::matching::MatchSpec;
 
+pub use sluice_core::mode::Mode;
+
 /// All rules, in the order in which they are tried.
 #[derive(Clone, Debug, Default)]
 pub struct FlowSpec {
@@ -86,31 +88,6 @@ impl Refuse {
         match self {
             Refuse::Busy => "busy",
             Refuse::Forbidden => "forbidden",
-        }
-    }
-}
-
-/// Whether a rule acts.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Mode {
-    /// It refuses.
-    #[default]
-    Enforce,
-    /// It counts what it would have refused and is otherwise as if it were not there: rules
-    /// after it are tried too.
-    Observe,
-    /// It is as if it were not there.
-    Off,
-}
-
-impl Mode {
-    /// The mode's word.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Mode::Enforce => "enforce",
-            Mode::Observe => "observe",
-            Mode::Off => "off",
         }
     }
 }

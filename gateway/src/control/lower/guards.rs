@@ -1,9 +1,7 @@
 //! `kind: Guards`, and `guardWebhook` of the configuration file.
 
 use sluice_config as config;
-use sluice_policy::guard::{
-    Action, GuardSpec, LimitSpec, Protects, RuleSpec, ScopeSpec, WindowSpec,
-};
+use sluice_guard::{Action, GuardSpec, LimitSpec, Protects, RuleSpec, ScopeSpec, WindowSpec};
 
 use super::TlsPlan;
 use super::cluster::material;

@@ -1,0 +1,124 @@
+//! Connects the rules to a cluster, its cache and `stateDir`.
+
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::RwLock;
+use sluice_cache::{Cache, View};
+use sluice_core::runtime::clock;
+use sluice_core::runtime::ration::may_warn;
+use sluice_proxy::upstream::Cluster;
+use tokio_util::sync::CancellationToken;
+
+use crate::live::{LiveReader, ReadQueue};
+use crate::rules::{Decision, Guards, Operation, Resource};
+use crate::store::Store;
+
+/// Returns the active guards, by cluster name.
+pub type Clusters = Arc<dyn Fn() -> BTreeMap<String, Arc<ClusterGuards>> + Send + Sync>;
+
+/// How often peaks are sampled and changed ledgers are saved. Latches are saved at once.
+const MAINTAIN_EVERY: Duration = Duration::from_secs(2);
+
+/// Resource versions that updates are checked against the cache for. A large cluster has hundreds.
+const FEEDS_MAX: usize = 2048;
+
+/// The guards of one cluster in one generation.
+pub struct ClusterGuards {
+    pub(crate) table: Guards,
+    cluster: Arc<Cluster>,
+    cache: Arc<Cache>,
+    pub(crate) store: Arc<Store>,
+    /// The collection paths whose feeds updates may use.
+    feeds: RwLock<HashSet<String>>,
+}
+
+impl ClusterGuards {
+    /// `table` must have been compiled over the ledger of `store`.
+    #[must_use]
+    pub fn new(
+        table: Guards,
+        store: Arc<Store>,
+        cluster: Arc<Cluster>,
+        cache: Arc<Cache>,
+    ) -> Arc<Self> {
+        Arc::new(ClusterGuards {
+            table,
+            cluster,
+            cache,
+            store,
+            feeds: RwLock::default(),
+        })
+    }
+
+    /// The compiled rules.
+    #[must_use]
+    pub fn table(&self) -> &Guards {
+        &self.table
+    }
+
+    pub(crate) fn reader<'a>(&'a self, queue: Option<&'a dyn ReadQueue>) -> LiveReader<'a> {
+        LiveReader {
+            cluster: &self.cluster,
+            cache: &self.cache,
+            queue,
+        }
+    }
+
+    /// Starts the feed, if it is not running.
+    fn cached(&self, resource: Resource<'_>) -> Option<View> {
+        (self.cache).view(resource.group, resource.version, resource.plural)
+    }
+
+    /// The cached objects of a resource, once [`ClusterGuards::follow`] has started its feed.
+    pub(crate) fn view(&self, resource: Resource<'_>) -> Option<View> {
+        let is_followed = self.feeds.read().contains(&resource.path("", ""));
+        is_followed.then(|| self.cached(resource)).flatten()
+    }
+
+    /// Starts a feed. Call it only after a successful request, so that callers without rights
+    /// cannot make the gateway cache anything.
+    pub(crate) fn follow(&self, resource: Resource<'_>) {
+        let mut feeds = self.feeds.write();
+        if feeds.len() < FEEDS_MAX && feeds.insert(resource.path("", "")) {
+            drop(feeds);
+            self.cached(resource);
+        }
+    }
+
+    /// Logs a decision, and makes a new latch durable before anyone is told of it.
+    pub(crate) async fn record(&self, op: &Operation<'_>, decision: &Decision) {
+        if op.is_dry_run {
+            return;
+        }
+        let (user, action) = (op.user.name.as_str(), op.action.as_str());
+        for guard in &decision.overridden {
+            tracing::warn!(user, action, path = op.path(), %guard, "a guard override was used");
+        }
+        for denial in decision.denial.iter().chain(&decision.observed) {
+            if decision.has_latched || may_warn() {
+                tracing::warn!(user, action, path = op.path(), "{}", denial.message);
+            }
+        }
+        if decision.has_latched {
+            // The store logs a failure, and the latch holds in memory.
+            let _ = self.store.save().await;
+        }
+    }
+}
+
+/// Keeps the active guards up to date and saved, until `stop`.
+pub async fn maintain(clusters: Clusters, stop: CancellationToken) {
+    let forever = async {
+        loop {
+            for guards in clusters().into_values() {
+                guards.table.maintain(&guards.reader(None), clock::wall());
+                // Tried again next time.
+                let _ = guards.store.save().await;
+            }
+            tokio::time::sleep(MAINTAIN_EVERY).await;
+        }
+    };
+    stop.run_until_cancelled(forever).await;
+}

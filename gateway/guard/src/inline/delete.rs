@@ -1,0 +1,204 @@
+//! Deletions, evictions and collection deletes.
+
+use http::{Response, StatusCode};
+use serde_json::Value;
+use sluice_core::body::Body;
+use sluice_core::request::RequestInfo;
+use sluice_core::runtime::clock;
+use sluice_core::status::Refusal;
+
+use super::call::{Call, Variant};
+use super::options::{NO_UID, Options};
+use super::query::Query;
+use super::{ATTEMPTS_MAX, body};
+use crate::ClusterGuards;
+use crate::live::LiveReader;
+use crate::rules::{Deletion, List, Operation, ReadError, Reader as _, text};
+
+/// The objects of one collection that are held for a decision.
+const COLLECTION_MAX: usize = 20_000;
+
+fn variant(options: Options, query: Query) -> Variant {
+    Variant {
+        query: Some(query),
+        body: options.into_json(),
+        is_json: true,
+    }
+}
+
+/// What a deletion would remove.
+struct Targets {
+    objects: Vec<Value>,
+    /// Of the object, or of the list.
+    resource_version: String,
+}
+
+async fn read(
+    guards: &ClusterGuards,
+    reader: LiveReader<'_>,
+    info: &RequestInfo,
+    op: &Operation<'_>,
+) -> Result<Targets, ReadError> {
+    if !op.is_collection() {
+        let object = reader.get(op.object()).await?;
+        let version = object
+            .as_ref()
+            .map(|it| text(it, "/metadata/resourceVersion"));
+        return Ok(Targets {
+            resource_version: version.unwrap_or_default().to_owned(),
+            objects: object.into_iter().collect(),
+        });
+    }
+    let selector = |key| info.query_value(key).unwrap_or_default();
+    let (labels, fields) = (selector("labelSelector"), selector("fieldSelector"));
+    // With a limit, the apiserver deletes one page. A shard's page is another than ours, so then
+    // all pages are checked.
+    let limit = info
+        .limit()
+        .filter(|_| selector("shardSelector").is_empty());
+    let mut pages = List::new(op.resource, op.namespace, &labels, &fields)
+        .starting_at(info.continue_token(), limit.map(u64::from));
+    let mut objects = Vec::new();
+    while let Some(page) = pages.next(&reader).await? {
+        objects.extend(page.into_iter().map(|it| slim(guards, op, it)));
+        if objects.len() > COLLECTION_MAX {
+            return Err(ReadError::TooMany(COLLECTION_MAX));
+        }
+        if limit.is_some() {
+            break;
+        }
+    }
+    let resource_version = pages.resource_version;
+    Ok(Targets {
+        objects,
+        resource_version,
+    })
+}
+
+/// Drops what no decision reads, since a collection can be large.
+fn slim(guards: &ClusterGuards, op: &Operation<'_>, mut object: Value) -> Value {
+    let is_concerned = guards.table.concerns(op, &object);
+    if let Some(fields) = object.as_object_mut() {
+        fields.retain(|key, _| is_concerned || key == "metadata");
+        if let Ok(metadata) = body::child(fields, "metadata") {
+            metadata.remove("managedFields");
+        }
+    }
+    object
+}
+
+/// The request, restricted to what was read.
+fn pin(call: &Call<'_>, op: &Operation<'_>, mut options: Options, targets: &Targets) -> Variant {
+    let mut query = call.query.clone();
+    if !op.is_collection() {
+        let uid = targets
+            .objects
+            .first()
+            .map_or(NO_UID, |it| text(it, "/metadata/uid"));
+        options.require_uid(uid);
+        // The apiserver charges an eviction to the budget even if it then conflicts.
+        if !op.is_eviction() {
+            options.require_version(&targets.resource_version);
+        }
+    } else if call.info.continue_token().is_empty() && !targets.resource_version.is_empty() {
+        query.set("resourceVersion", &targets.resource_version);
+        query.set("resourceVersionMatch", "Exact");
+    }
+    variant(options, query)
+}
+
+/// The apiserver's response, if it would reject the caller's request before it looks at the object.
+async fn rejection(
+    call: &mut Call<'_>,
+    op: &Operation<'_>,
+) -> Result<Option<Response<Body>>, Refusal> {
+    // An authorizer can depend on the selectors. One object is enough for the probe to fail on.
+    let mut query = call
+        .query
+        .only(&["labelSelector", "fieldSelector", "timeout"]);
+    if op.is_collection() {
+        query.set("limit", "1");
+    }
+    let probe = variant(Options::harmless(op), query);
+    let response = call.dry_run(&probe).await?;
+    let is_authorized = response.status().is_success() || response.status() == StatusCode::CONFLICT;
+    Ok((!is_authorized).then_some(response))
+}
+
+async fn unverified(
+    call: &mut Call<'_>,
+    op: &Operation<'_>,
+    why: &str,
+) -> Result<Response<Body>, Refusal> {
+    match rejection(call, op).await? {
+        None => call.unverified(op, why).await,
+        Some(_) if !call.guards.table.enforces(op) => call.send_original().await,
+        Some(response) => Ok(response),
+    }
+}
+
+pub(super) async fn run(
+    call: &mut Call<'_>,
+    mut op: Operation<'_>,
+) -> Result<Response<Body>, Refusal> {
+    let (table, reader) = (&call.guards.table, call.reader);
+    let options = Options::read(&op, &call.query, &call.media_type(), &call.body);
+    op.is_dry_run = options.as_ref().is_ok_and(|it| it.is_dry_run(&call.query));
+    let (op, is_enforced) = (&op, table.enforces(&op));
+    if op.is_collection() {
+        if table.is_cleanup(op, &reader, clock::wall()).await? {
+            return call.send_original().await;
+        }
+        // Before the list, which is too expensive to make for a caller without rights.
+        match rejection(call, op).await? {
+            Some(response) if is_enforced => return Ok(response),
+            Some(_) => return call.send_original().await,
+            None => {}
+        }
+    }
+    let mut conflict: Option<(String, Response<Body>)> = None;
+    for _ in 0..ATTEMPTS_MAX {
+        let targets = match read(call.guards, reader, call.info, op).await {
+            Ok(targets) => targets,
+            Err(ReadError::Shed(refusal)) => return Err(*refusal),
+            Err(why) => return unverified(call, op, &why.to_string()).await,
+        };
+        if conflict
+            .as_ref()
+            .is_some_and(|(version, _)| *version == targets.resource_version)
+        {
+            break;
+        }
+        // A request for an earlier object of this name can only fail.
+        if let (Ok(options), [object]) = (&options, targets.objects.as_slice())
+            && !op.is_collection()
+            && options
+                .uid()
+                .is_some_and(|it| it != text(object, "/metadata/uid"))
+        {
+            let request = variant(options.clone(), call.query.clone());
+            return call.send(&request).await;
+        }
+        let is_concerned = targets.objects.iter().any(|it| table.concerns(op, it));
+        let variant = match &options {
+            Ok(options) if is_enforced => pin(call, op, options.clone(), &targets),
+            Err(why) if is_concerned => return unverified(call, op, &why.to_string()).await,
+            _ => call.original(),
+        };
+        if is_concerned && !op.is_collection() && conflict.is_none() {
+            match rejection(call, op).await? {
+                Some(response) if is_enforced => return Ok(response),
+                Some(_) => return call.send_original().await,
+                None => {}
+            }
+        }
+        let deletion = Deletion::new(op, &targets.objects);
+        let decision = table.decide(deletion, &reader, clock::wall()).await?;
+        let response = call.execute(op, decision, &variant).await?;
+        if response.status() != StatusCode::CONFLICT || !is_enforced || op.is_collection() {
+            return Ok(response);
+        }
+        conflict = Some((targets.resource_version, response));
+    }
+    Ok(conflict.expect("only a conflict repeats the loop").1)
+}

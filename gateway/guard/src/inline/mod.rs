@@ -1,0 +1,113 @@
+//! Checks the writes that pass through the gateway.
+//!
+//! ```text
+//!   not a guarded write, or the cache shows an unprotected object ... no check
+//!   else: read the object live -> dry run as the caller -> decide -> send, pinned to what was read
+//! ```
+//! The dry run comes before any denial and any charge, so a caller without the right to the request
+//! gets the apiserver's own response and learns nothing. A conflict caused by the pin starts over.
+
+mod body;
+mod call;
+mod delete;
+mod options;
+mod query;
+mod update;
+
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use http::{Request, Response};
+use sluice_core::body::Body;
+use sluice_core::identity::UserInfo;
+use sluice_core::request::{RequestInfo, Verb};
+use sluice_core::status::Refusal;
+
+use crate::ClusterGuards;
+use crate::live::{Cached, ReadQueue};
+use crate::rules::{Action, Operation, Resource};
+use call::Call;
+
+/// How often a request is decided anew because its object changed meanwhile. After that the caller
+/// gets the conflict.
+const ATTEMPTS_MAX: usize = 8;
+
+/// The rest of the request path. A check sends one request at a time through it, as the caller.
+pub trait Upstream: Send {
+    /// Sends the client's request, or one derived from it.
+    fn send(&mut self, request: Request<Body>) -> BoxFuture<'_, Result<Response<Body>, Refusal>>;
+
+    /// Sends a dry run of the guards' own.
+    fn dry_run(&mut self, request: Request<Body>)
+    -> BoxFuture<'_, Result<Response<Body>, Refusal>>;
+
+    /// Records for the audit log which guards would have denied, and which were overridden.
+    fn record(&mut self, observed: &[Arc<str>], overridden: &[Arc<str>]);
+}
+
+/// False if the request line and the cache show that no guard applies to it.
+#[must_use]
+pub fn needs_check(guards: &ClusterGuards, info: &RequestInfo, user: &UserInfo) -> bool {
+    let Some(op) = operation(info, user).filter(|it| guards.table.watches(it)) else {
+        return false;
+    };
+    // An object that the cache does not have yet may have been created with a label just now.
+    if op.action == Action::Update
+        && let Some(view) = guards.view(op.resource)
+        && let Some(object) = view.get(op.namespace, op.name)
+        && !guards.table.concerns(&op, &Cached(object))
+    {
+        return false;
+    }
+    true
+}
+
+/// The request as guards see it; `None` unless it updates or deletes.
+#[must_use]
+pub fn operation<'a>(info: &'a RequestInfo, user: &'a UserInfo) -> Option<Operation<'a>> {
+    let action = match (info.verb(), info.subresource()) {
+        (Verb::Delete | Verb::DeleteCollection, "") | (Verb::Create, "eviction") => Action::Delete,
+        (
+            Verb::Update | Verb::Patch,
+            "" | "scale" | "status" | "finalize" | "resize" | "ephemeralcontainers",
+        ) if !info.name().is_empty() => Action::Update,
+        _ => return None,
+    };
+    let resource = Resource {
+        group: info.group(),
+        version: info.version(),
+        plural: info.resource(),
+    };
+    let is_namespace = resource.is("", "namespaces");
+    info.is_resource().then(|| Operation {
+        action,
+        resource,
+        subresource: info.subresource(),
+        namespace: if is_namespace { "" } else { info.namespace() },
+        name: info.name(),
+        user,
+        is_dry_run: false,
+    })
+}
+
+/// Checks a request and sends it, unless a guard denies it.
+///
+/// # Errors
+/// A denial, an invalid request, or the error of `upstream` or `queue`.
+pub async fn check_and_send(
+    guards: &ClusterGuards,
+    info: &RequestInfo,
+    user: &UserInfo,
+    request: Request<Body>,
+    upstream: &mut dyn Upstream,
+    queue: Option<&dyn ReadQueue>,
+) -> Result<Response<Body>, Refusal> {
+    let Some(op) = operation(info, user) else {
+        return upstream.send(request).await;
+    };
+    let mut call = Call::new(guards, guards.reader(queue), info, request, upstream).await?;
+    match op.action {
+        Action::Delete => delete::run(&mut call, op).await,
+        Action::Update => update::run(&mut call, op).await,
+    }
+}

@@ -1,0 +1,32 @@
+//! Guards stop catastrophic deletions and updates, whoever makes them.
+//!
+//! ```text
+//!   inline (requests through the gateway) --+
+//!   webhook (requests that bypass it) ------+--> rules --> ledger --> store (stateDir)
+//!   admin (overrides and resets) -----------+      |
+//!                                                  +--> live reads and the watch cache
+//! ```
+//! [`ClusterGuards`] holds these parts for one cluster. The crate knows nothing of the request
+//! pipeline, the overload policy or configuration types; the binary connects them.
+//!
+//! This crate is internal.
+
+pub mod admin;
+mod cluster;
+mod compat;
+pub mod inline;
+mod live;
+mod rules;
+mod store;
+pub mod webhook;
+
+pub use cluster::{ClusterGuards, Clusters, maintain};
+#[expect(deprecated, reason = "released items keep their paths")]
+pub use compat::{Pages, escape};
+pub use live::ReadQueue;
+pub use rules::{
+    Action, ClusterState, Decision, Denial, GuardSpec, GuardStatus, Guards, Labelled, Latch,
+    Ledger, LimitSpec, Operation, Override, Protects, Receipt, Resource, RuleSpec, ScopeSpec,
+    Snapshot, SpecError, WindowSpec, text,
+};
+pub use store::Store;

@@ -1,0 +1,204 @@
+//! The cluster as guards read it: live with the gateway's own credential, or from the watch cache.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use http::{Request, Response, StatusCode, Uri};
+use parking_lot::Mutex;
+use serde_json::Value;
+use sluice_cache::{Cache, Object, View};
+use sluice_core::body::Body;
+use sluice_core::json;
+use sluice_core::status::Refusal;
+use sluice_kube::{
+    Client, Collection, Encoding, Error, Limits, Malformed, Pages, Path, ResponseFuture,
+    SendOptions, Transport,
+};
+use sluice_proxy::upstream::Cluster;
+
+use crate::rules::{Labelled, List, Page, ReadError, Reader, Resource, Snapshot};
+
+/// Not counting the wait in a [`ReadQueue`].
+const READ_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// A page of 500 large objects fits.
+const READ_BYTES_MAX: usize = 128 << 20;
+
+/// Pauses before a read is repeated after 429, which an apiserver returns for about a second while
+/// it starts the cache of a custom resource.
+const BUSY_PAUSES_MS: [u64; 5] = [50, 150, 400, 1000, 2000];
+
+/// Where the live reads for one client request wait until an apiserver has capacity.
+pub trait ReadQueue: Sync {
+    /// The longest that a read waits.
+    fn max_wait(&self) -> Duration;
+
+    /// Runs `read`, which is a GET of `uri`, or sheds it.
+    fn run<'a>(
+        &'a self,
+        uri: Uri,
+        read: ResponseFuture<'a>,
+    ) -> BoxFuture<'a, Result<Result<Response<Body>, Error>, Refusal>>;
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct LiveReader<'a> {
+    pub(crate) cluster: &'a Cluster,
+    pub(crate) cache: &'a Cache,
+    pub(crate) queue: Option<&'a dyn ReadQueue>,
+}
+
+impl Reader for LiveReader<'_> {
+    async fn get(&self, path: Path) -> Result<Option<Value>, ReadError> {
+        let read = Read::new(*self);
+        let result = read.client().get(path.clone()).await;
+        read.finish(path, result)
+    }
+
+    async fn page(&self, list: &List, token: &str) -> Result<Page, ReadError> {
+        let collection = Collection::new(list.path.clone(), Encoding::Json)
+            .labels(&list.labels)
+            .fields(&list.fields);
+        let mut pages = Pages::new(collection).starting_at(token);
+        let (read, limit) = (
+            Read::new(*self),
+            list.limit.try_into().unwrap_or(usize::MAX),
+        );
+        let result = pages.next(read.client(), limit).await;
+        let page = read.finish(list.path.clone(), result.and_then(decode))?;
+        Ok(page.unwrap_or_default())
+    }
+
+    fn snapshot(&self, resource: Resource<'_>) -> Option<Box<dyn Snapshot>> {
+        let view = (self.cache).view(resource.group, resource.version, resource.plural)?;
+        Some(Box::new(CachedResource(view)))
+    }
+}
+
+/// Decodes item by item, because the reader's budget is made for one object.
+fn decode(page: Option<sluice_kube::Page>) -> Result<Page, Error> {
+    let Some(sluice_kube::Page { list, .. }) = page else {
+        return Ok(Page::default());
+    };
+    let items = list.items.iter().map(|it| json::read(it));
+    Ok(Page {
+        items: items.collect::<Result<_, _>>().map_err(Malformed::from)?,
+        resource_version: list.resource_version,
+        continue_token: list.continue_token,
+    })
+}
+
+/// The transport of one read.
+struct Read<'a> {
+    reader: LiveReader<'a>,
+    /// Set if the queue shed it.
+    shed: Mutex<Option<Refusal>>,
+}
+
+impl<'a> Read<'a> {
+    fn new(reader: LiveReader<'a>) -> Self {
+        let shed = Mutex::default();
+        Read { reader, shed }
+    }
+
+    fn client(&self) -> Client<'_> {
+        let wait = self.reader.queue.map(|it| it.max_wait());
+        let limits = Limits {
+            timeout: READ_TIMEOUT + wait.unwrap_or_default(),
+            bytes: READ_BYTES_MAX,
+        };
+        Client::new(self, limits)
+    }
+
+    async fn send(
+        &self,
+        request: Request<Bytes>,
+        options: SendOptions,
+    ) -> Result<Response<Body>, Error> {
+        let (cluster, uri) = (self.reader.cluster, request.uri().clone());
+        let read = async move { Transport::request(cluster, request, options).await };
+        let Some(queue) = self.reader.queue else {
+            return read.await;
+        };
+        queue.run(uri, Box::pin(read)).await.map_err(|refusal| {
+            let error = Error::Unreachable(refusal.message.clone());
+            *self.shed.lock() = Some(refusal);
+            error
+        })?
+    }
+
+    fn finish<T>(&self, path: Path, result: Result<T, Error>) -> Result<Option<T>, ReadError> {
+        if let Some(refusal) = self.shed.lock().take() {
+            return Err(ReadError::Shed(Box::new(refusal)));
+        }
+        result.map(Some).or_else(|error| match error.status() {
+            // A resource that cannot be read stores nothing to protect.
+            Some(StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED) => Ok(None),
+            Some(StatusCode::FORBIDDEN) => Err(ReadError::Forbidden(path)),
+            Some(status) => Err(ReadError::Status(path, status)),
+            None => Err(ReadError::Failed(path, Box::new(error))),
+        })
+    }
+}
+
+impl Transport for Read<'_> {
+    fn request(&self, request: Request<Bytes>, options: SendOptions) -> ResponseFuture<'_> {
+        Box::pin(async move {
+            for pause in BUSY_PAUSES_MS {
+                let response = self.send(request.clone(), options).await?;
+                if response.status() != StatusCode::TOO_MANY_REQUESTS {
+                    return Ok(response);
+                }
+                drop(response);
+                tokio::time::sleep(Duration::from_millis(pause)).await;
+            }
+            self.send(request, options).await
+        })
+    }
+}
+
+/// An object in the watch cache.
+pub(crate) struct Cached<'a>(pub(crate) &'a Object);
+
+impl Labelled for Cached<'_> {
+    fn namespace(&self) -> &str {
+        self.0.namespace()
+    }
+
+    fn name(&self) -> &str {
+        self.0.name()
+    }
+
+    fn label(&self, key: &str) -> Option<&str> {
+        self.0.label(key)
+    }
+}
+
+struct CachedResource(View);
+
+impl Snapshot for CachedResource {
+    fn revision(&self) -> u64 {
+        self.0.revision()
+    }
+
+    fn json(&self, namespace: &str, name: &str) -> Option<&[u8]> {
+        self.0.get(namespace, name).map(Object::json)
+    }
+
+    fn each(&self, visit: &mut dyn FnMut(&dyn Labelled)) {
+        for object in self.0.objects(None) {
+            visit(&Cached(object));
+        }
+    }
+
+    fn changed_since(&self, revision: u64) -> Option<Vec<(String, String)>> {
+        let changes = self.0.changes_since(revision)?.into_iter();
+        let objects = changes.filter_map(|it| it.new.or(it.old));
+        Some(
+            objects
+                .map(|it| (it.namespace().to_owned(), it.name().to_owned()))
+                .collect(),
+        )
+    }
+}

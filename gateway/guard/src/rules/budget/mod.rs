@@ -1,0 +1,210 @@
+//! `disruptionBudget`: plain pod deletions honour PodDisruptionBudgets.
+//!
+//! A budget's status lags behind deletions, so each allowed deletion reserves its pod. While the
+//! status allows more disruptions than there are reservations, that is enough. Otherwise it is
+//! unknown which reservations the status already reflects, and the healthy pods are counted live.
+
+mod index;
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use serde_json::Value;
+
+use super::ledger::Receipt;
+use super::object::{Labelled as _, is_terminating, items, text, uid};
+use super::operation::Resource;
+use super::reader::{List, ReadError, Reader};
+use super::table::Guards;
+use index::Budget;
+pub(super) use index::BudgetIndex;
+
+const BUDGETS: Resource<'static> = Resource {
+    group: "policy",
+    version: "v1",
+    plural: "poddisruptionbudgets",
+};
+
+/// How long a reservation lasts. The disruption controller waits two minutes for an eviction to
+/// show; a longer time only costs live counts, and covers a controller that is down.
+const RESERVATION_MS: u64 = 10 * 60 * 1000;
+
+/// The pods of one request that one budget covers.
+pub(super) struct Claim<'a> {
+    budget: Arc<Budget>,
+    ready: Vec<&'a str>,
+    has_unready: bool,
+    /// The UIDs of the budget's healthy pods, if they were counted.
+    healthy: Option<HashSet<String>>,
+}
+
+/// Per budget UID, the pods whose deletion was allowed, and when. Bounded by what budgets allow.
+#[derive(Default)]
+pub(super) struct Reservations(HashMap<String, HashMap<String, u64>>);
+
+impl Reservations {
+    /// The claim's ready pods that have no reservation yet, and the number of reservations.
+    fn demand(&self, claim: &Claim<'_>) -> (i64, i64) {
+        let reserved = self.0.get(&claim.budget.uid);
+        let is_new = |uid: &&&str| !reserved.is_some_and(|it| it.contains_key(**uid));
+        let new = claim.ready.iter().filter(is_new).count();
+        (signed(new), signed(reserved.map_or(0, HashMap::len)))
+    }
+
+    /// Why the budget does not allow the claim.
+    pub(super) fn check(&self, claim: &Claim<'_>) -> Option<String> {
+        let budget = &claim.budget;
+        let (new, reserved) = self.demand(claim);
+        let (name, desired) = (&budget.name, budget.desired_healthy);
+        let is_unready_blocked =
+            claim.has_unready && !budget.always_allows_unready && budget.current_healthy < desired;
+        if new == 0 && !is_unready_blocked {
+            return None;
+        }
+        if !budget.is_observed {
+            return Some(format!(
+                "PodDisruptionBudget {name:?} has not been processed yet"
+            ));
+        }
+        if is_unready_blocked || new > budget.allowed {
+            let healthy = budget.current_healthy;
+            return Some(format!(
+                "PodDisruptionBudget {name:?} needs {desired} healthy pods and has {healthy}"
+            ));
+        }
+        let available = match (&claim.healthy, self.0.get(&budget.uid)) {
+            (Some(healthy), Some(gone)) => {
+                signed(healthy.iter().filter(|it| !gone.contains_key(*it)).count()) - desired
+            }
+            _ => budget.allowed - reserved,
+        };
+        (new > available).then(|| {
+            format!("other deletions have reserved what PodDisruptionBudget {name:?} allows")
+        })
+    }
+
+    pub(super) fn reserve(&mut self, claim: &Claim<'_>, now: u64, receipt: &mut Receipt) {
+        let budget = &claim.budget.uid;
+        for pod in &claim.ready {
+            let reserved = self.0.entry(budget.clone()).or_default();
+            if reserved.insert((*pod).to_owned(), now).is_none() {
+                receipt
+                    .reservations
+                    .push((budget.clone(), (*pod).to_owned()));
+            }
+        }
+    }
+
+    pub(super) fn release(&mut self, reservations: &[(String, String)]) {
+        for (budget, pod) in reservations {
+            if let Some(reserved) = self.0.get_mut(budget) {
+                reserved.remove(pod);
+            }
+        }
+    }
+
+    pub(super) fn expire(&mut self, now: u64) {
+        self.0.retain(|_, reserved| {
+            reserved.retain(|_, at| now.saturating_sub(*at) < RESERVATION_MS);
+            !reserved.is_empty()
+        });
+    }
+}
+
+fn signed(count: usize) -> i64 {
+    i64::try_from(count).unwrap_or(i64::MAX)
+}
+
+fn is_ready(pod: &Value) -> bool {
+    let is_true = |it: &Value| text(it, "/type") == "Ready" && text(it, "/status") == "True";
+    items(pod, "/status/conditions").iter().any(is_true)
+}
+
+/// Brings the index up to date with the feed, so that no decision has to build it.
+pub(super) fn refresh(index: &Mutex<BudgetIndex>, reader: &impl Reader) {
+    let mut index = index.lock();
+    if let Some(snapshot) = reader.snapshot(BUDGETS) {
+        index.follow(&*snapshot);
+    }
+}
+
+/// What deleting these pods of one namespace would take from each budget.
+pub(super) async fn claims<'a>(
+    guards: &Guards,
+    namespace: &str,
+    pods: &[&'a Value],
+    reader: &impl Reader,
+) -> Result<Vec<Claim<'a>>, ReadError> {
+    let cached = {
+        // The snapshot is taken under the lock, so that the index never moves backwards.
+        let mut index = guards.budgets.lock();
+        reader.snapshot(BUDGETS).map(|snapshot| {
+            index.follow(&*snapshot);
+            group(&index, pods)
+        })
+    };
+    let mut claims = match cached {
+        Some(claims) => claims,
+        None => {
+            let mut index = BudgetIndex::default();
+            let mut pages = List::new(BUDGETS, namespace, "", "");
+            while let Some(page) = pages.next(reader).await? {
+                page.iter().for_each(|it| index.insert(it));
+            }
+            group(&index, pods)
+        }
+    };
+    for claim in &mut claims {
+        let (new, reserved) = guards.ledger.lock().reservations.demand(claim);
+        if (1..=claim.budget.allowed).contains(&new) && new + reserved > claim.budget.allowed {
+            claim.healthy = Some(healthy(&claim.budget, namespace, reader).await?);
+        }
+    }
+    Ok(claims)
+}
+
+fn group<'a>(index: &BudgetIndex, pods: &[&'a Value]) -> Vec<Claim<'a>> {
+    let mut claims: HashMap<String, Claim<'a>> = HashMap::new();
+    for pod in pods {
+        // As for evictions, a pod that is not running disrupts nothing.
+        if matches!(
+            text(pod, "/status/phase"),
+            "Pending" | "Succeeded" | "Failed"
+        ) {
+            continue;
+        }
+        for budget in index.covering(pod) {
+            let claim = claims.entry(budget.name.clone()).or_insert_with(|| Claim {
+                budget,
+                ready: Vec::new(),
+                has_unready: false,
+                healthy: None,
+            });
+            if is_ready(pod) {
+                claim.ready.push(uid(pod));
+            } else {
+                claim.has_unready = true;
+            }
+        }
+    }
+    claims.into_values().collect()
+}
+
+async fn healthy(
+    budget: &Budget,
+    namespace: &str,
+    reader: &impl Reader,
+) -> Result<HashSet<String>, ReadError> {
+    let mut pages = List::new(Resource::core("pods"), namespace, &budget.selector_text, "");
+    let mut uids = HashSet::new();
+    while let Some(page) = pages.next(reader).await? {
+        let is_healthy = |pod: &&Value| {
+            is_ready(pod)
+                && !is_terminating(pod)
+                && !budget.evicted.iter().any(|it| it == pod.name())
+        };
+        uids.extend(page.iter().filter(is_healthy).map(|it| uid(it).to_owned()));
+    }
+    Ok(uids)
+}

@@ -1,0 +1,40 @@
+//! The rules, and what they remember.
+//!
+//! [`Guards`] is the compiled table of one cluster. It decides on an [`Operation`] and the objects
+//! that it affects, and takes the time and the cluster's state as arguments, so that the inline
+//! stage and the admission webhook share it. What must survive reloads and restarts is in the
+//! [`Ledger`]. The caller must be authorized before a decision is asked for: a decision can reveal
+//! objects and use up limits.
+
+mod budget;
+mod condition;
+mod contents;
+mod delete;
+mod ledger;
+mod limit;
+mod object;
+mod operation;
+mod overrides;
+mod reader;
+mod registration;
+mod scope;
+mod spec;
+mod state;
+mod table;
+mod update;
+mod window;
+
+#[cfg(test)]
+mod tests;
+
+pub(crate) use delete::Deletion;
+pub(crate) use reader::{List, Page, ReadError, Reader};
+
+pub use ledger::{Ledger, Receipt};
+pub use limit::Latch;
+pub use object::{Labelled, text};
+pub use operation::{Action, Operation, Resource};
+pub use overrides::Override;
+pub use spec::{GuardSpec, LimitSpec, Protects, RuleSpec, ScopeSpec, SpecError, WindowSpec};
+pub use state::{ClusterState, Snapshot};
+pub use table::{Decision, Denial, GuardStatus, Guards};

@@ -1,0 +1,136 @@
+//! Exceptions that an operator grants for one change of one object.
+//!
+//! The first request that needs an override ties it to the versions of the objects it changes. That
+//! same request then also passes the webhook, while any later change is denied again.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::object::{text, uid};
+use super::operation::{Action, Operation};
+use super::scope::ResourceTerm;
+
+/// Overrides are granted by hand, and expire within a day.
+const OVERRIDES_MAX: usize = 1000;
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "{OVERRIDES_MAX} overrides are active; wait until some expire, or set the guard's mode to observe"
+)]
+pub(crate) struct TooManyOverrides;
+
+/// One exception.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Override {
+    /// What it allows.
+    pub action: Action,
+    /// `resource[.group]`.
+    pub resource: String,
+    /// Empty for a cluster-scoped object.
+    pub namespace: String,
+    /// The object, or `*` for one deletion of the collection.
+    pub name: String,
+    /// Who may use it; anyone whom RBAC allows, if absent.
+    pub user: Option<String>,
+    /// The operator.
+    pub granted_by: String,
+    /// The operator's reason.
+    pub reason: String,
+    /// In milliseconds since the Unix epoch.
+    pub expires_ms: u64,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Entry {
+    id: u64,
+    grant: Override,
+    /// `UID/resourceVersion` of each object that it was used for.
+    used_for: BTreeSet<String>,
+}
+
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(transparent)]
+pub(super) struct Overrides(Vec<Entry>);
+
+impl Overrides {
+    pub(super) fn add(&mut self, grant: Override) -> Result<(), TooManyOverrides> {
+        if self.0.len() >= OVERRIDES_MAX {
+            return Err(TooManyOverrides);
+        }
+        self.0.push(Entry {
+            id: self.0.last().map_or(0, |it| it.id + 1),
+            grant,
+            used_for: BTreeSet::new(),
+        });
+        Ok(())
+    }
+
+    /// `None` if no override applies. Otherwise the ID of the one that this request used up, if any.
+    pub(super) fn take(
+        &mut self,
+        op: &Operation<'_>,
+        objects: &[&Value],
+        now: u64,
+    ) -> Option<Option<u64>> {
+        let version =
+            |it: &&Value| format!("{}/{}", uid(it), text(it, "/metadata/resourceVersion"));
+        let mut versions: BTreeSet<String> = objects.iter().map(version).collect();
+        let applies = |grant: &Override| {
+            grant.expires_ms > now
+                && grant.action == op.action
+                && grant.namespace == op.namespace
+                && grant.user.as_ref().is_none_or(|it| *it == op.user.name)
+                && ResourceTerm::parse(&grant.resource).matches(op.resource)
+        };
+        let is_repeat = |it: &Entry| applies(&it.grant) && versions.is_subset(&it.used_for);
+        if !versions.is_empty() && self.0.iter().any(is_repeat) {
+            return Some(None);
+        }
+        let name = if op.is_collection() { "*" } else { op.name };
+        let mut unused = self.0.iter_mut().filter(|it| it.used_for.is_empty());
+        let entry = unused.find(|it| it.grant.name == name && applies(&it.grant))?;
+        if op.is_dry_run {
+            return Some(None);
+        }
+        if versions.is_empty() {
+            versions.insert("unknown".to_owned());
+        }
+        entry.used_for = versions;
+        Some(Some(entry.id))
+    }
+
+    pub(super) fn release(&mut self, id: u64) {
+        if let Some(entry) = self.0.iter_mut().find(|it| it.id == id) {
+            entry.used_for.clear();
+        }
+    }
+
+    pub(super) fn deletes_namespace(&self, name: &str, now: u64) -> bool {
+        self.0.iter().any(
+            |Entry {
+                 grant, used_for, ..
+             }| {
+                used_for.is_empty()
+                    && grant.expires_ms > now
+                    && grant.action == Action::Delete
+                    && grant.resource == "namespaces"
+                    && grant.name == name
+            },
+        )
+    }
+
+    pub(super) fn list(&self, now: u64) -> Vec<(Override, bool)> {
+        let active = self.0.iter().filter(|it| it.grant.expires_ms > now);
+        active
+            .map(|it| (it.grant.clone(), !it.used_for.is_empty()))
+            .collect()
+    }
+
+    pub(super) fn expire(&mut self, now: u64) {
+        self.0.retain(|it| it.grant.expires_ms > now);
+    }
+}

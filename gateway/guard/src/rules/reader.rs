@@ -1,0 +1,118 @@
+//! How the rules read a cluster: live, or from the watch cache.
+
+use http::StatusCode;
+use serde_json::Value;
+use sluice_core::status::Refusal;
+use sluice_kube::Path;
+
+use super::operation::Resource;
+use super::state::Snapshot;
+
+/// Objects per page of a live list, as kubectl and client-go ask for.
+const PAGE: u64 = 500;
+
+/// A cluster, read with the gateway's own credential.
+pub(crate) trait Reader: Sync {
+    /// A consistent read; `None` if nothing exists at `path`.
+    fn get(&self, path: Path) -> impl Future<Output = Result<Option<Value>, ReadError>> + Send;
+
+    /// The page that starts at `token`. A resource that does not exist has one empty page.
+    fn page(
+        &self,
+        list: &List,
+        token: &str,
+    ) -> impl Future<Output = Result<Page, ReadError>> + Send;
+
+    /// The cached objects of a resource; `None` while its feed is cold. Starts the feed.
+    fn snapshot(&self, resource: Resource<'_>) -> Option<Box<dyn Snapshot>>;
+}
+
+/// Why guards cannot see what a request would change. The caller is shown the text.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReadError {
+    /// The overload policy shed the read. That is no denial: the caller gets its 429 and retries.
+    #[error("{}", .0.message)]
+    Shed(Box<Refusal>),
+    #[error("the gateway cannot read {0} (403 Forbidden; grant its user get, list and watch)")]
+    Forbidden(Path),
+    /// Without the apiserver's message, which the caller may not be allowed to see.
+    #[error("the gateway cannot read {0} ({1})")]
+    Status(Path, StatusCode),
+    #[error("the gateway cannot read {0} ({1})")]
+    Failed(Path, Box<sluice_kube::Error>),
+    #[error("the collection has more than {0} objects; narrow it with a selector")]
+    TooMany(usize),
+    /// The error of a [`ClusterState`](super::ClusterState).
+    #[error("{0}")]
+    External(String),
+}
+
+/// One response to a list request.
+#[derive(Default)]
+pub(crate) struct Page {
+    pub(crate) items: Vec<Value>,
+    pub(crate) resource_version: String,
+    /// Empty on the last page.
+    pub(crate) continue_token: String,
+}
+
+/// A live list, read page by page.
+pub(crate) struct List {
+    pub(crate) path: Path,
+    pub(crate) labels: String,
+    pub(crate) fields: String,
+    pub(crate) limit: u64,
+    /// `None` after the last page.
+    token: Option<String>,
+    /// Empty before the first page.
+    pub(crate) resource_version: String,
+}
+
+impl List {
+    /// The namespace and the selectors may be empty.
+    pub(crate) fn new(resource: Resource<'_>, namespace: &str, labels: &str, fields: &str) -> Self {
+        List {
+            path: resource.api().collection(namespace),
+            labels: labels.to_owned(),
+            fields: fields.to_owned(),
+            limit: PAGE,
+            token: Some(String::new()),
+            resource_version: String::new(),
+        }
+    }
+
+    /// Starts at a client's continue token, with its page size if it has one.
+    pub(crate) fn starting_at(mut self, token: &str, limit: Option<u64>) -> Self {
+        self.token = Some(token.to_owned());
+        self.limit = limit.unwrap_or(PAGE);
+        self
+    }
+
+    /// The objects of the next page; `None` after the last.
+    pub(crate) async fn next(
+        &mut self,
+        reader: &impl Reader,
+    ) -> Result<Option<Vec<Value>>, ReadError> {
+        let Some(token) = self.token.take() else {
+            return Ok(None);
+        };
+        let page = reader.page(self, &token).await?;
+        self.token = Some(page.continue_token).filter(|it| !it.is_empty());
+        self.resource_version = page.resource_version;
+        Ok(Some(page.items))
+    }
+
+    /// Whether `is_wanted` is true for any object.
+    pub(super) async fn any(
+        mut self,
+        reader: &impl Reader,
+        is_wanted: impl Fn(&Value) -> bool,
+    ) -> Result<bool, ReadError> {
+        while let Some(page) = self.next(reader).await? {
+            if page.iter().any(&is_wanted) {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+}

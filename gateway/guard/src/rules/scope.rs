@@ -1,0 +1,231 @@
+//! Which callers and objects a guard applies to.
+
+use sluice_core::terms::{Terms, excluding};
+
+use super::object::Labelled;
+use super::operation::{Operation, Resource};
+use super::spec::{Invalid, Protects, RuleSpec, ScopeSpec};
+
+pub(super) const CRITICAL: &str = "sluice.io/critical";
+pub(super) const KRUISE: &str = "policy.kruise.io/delete-protection";
+
+/// Resources with `spec.replicas`. Those without a group include OpenKruise's.
+pub(super) const WORKLOADS: &[&str] = &[
+    "deployments.apps",
+    "replicasets.apps",
+    "statefulsets",
+    "replicationcontrollers.",
+    "clonesets",
+];
+
+/// Controllers copy labels to these from a template or a Service, and must be able to delete them.
+pub(super) const DERIVED: &[&str] = &[
+    "pods.",
+    "replicasets.apps",
+    "controllerrevisions.apps",
+    "endpoints.",
+    "endpointslices.discovery.k8s.io",
+];
+
+/// Leader election and heartbeats must never depend on a guard, and events are not worth a read.
+pub(super) fn is_never_guarded(resource: Resource<'_>) -> bool {
+    resource.is("coordination.k8s.io", "leases")
+        || resource.is("", "events")
+        || resource.is("events.k8s.io", "events")
+}
+
+/// `resource[.group]`, where `None` matches anything.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct ResourceTerm {
+    pub(super) plural: Option<String>,
+    pub(super) group: Option<String>,
+}
+
+impl ResourceTerm {
+    pub(super) fn parse(entry: &str) -> Self {
+        let (plural, group) = match entry.split_once('.') {
+            Some((plural, group)) => (plural, Some(group.to_owned())),
+            None => (entry, None),
+        };
+        let plural = (plural != "*").then(|| plural.to_owned());
+        ResourceTerm { plural, group }
+    }
+
+    pub(super) fn matches(&self, resource: Resource<'_>) -> bool {
+        self.plural.as_ref().is_none_or(|it| it == resource.plural)
+            && self.group.as_ref().is_none_or(|it| it == resource.group)
+    }
+}
+
+pub(super) fn terms(entries: &[&str]) -> Vec<ResourceTerm> {
+    entries.iter().copied().map(ResourceTerm::parse).collect()
+}
+
+/// The values of OpenKruise's label, weakest first.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Kruise {
+    #[default]
+    None,
+    /// Protected while it has dependents.
+    Cascading,
+    Always,
+}
+
+/// Why an object is protected.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Protection {
+    /// By the guard's own labels.
+    pub(super) is_marked: bool,
+    pub(super) kruise: Kruise,
+}
+
+impl Protection {
+    pub(super) fn is_some(self) -> bool {
+        self != Protection::default()
+    }
+
+    pub(super) fn is_unconditional(self) -> bool {
+        self.is_marked || self.kruise == Kruise::Always
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Scope {
+    users: Option<Terms>,
+    groups: Option<Terms>,
+    namespaces: Option<Terms>,
+    names: Option<Terms>,
+    pub(super) resources: Vec<ResourceTerm>,
+    /// Whether the operator listed `resources`, which then have no built-in exceptions.
+    pub(super) lists_resources: bool,
+    excluded: Vec<ResourceTerm>,
+    excluded_by_default: Vec<ResourceTerm>,
+    pub(super) protects: Protects,
+    /// OpenKruise's label is about deletion, so guards of updates ignore it.
+    pub(super) honours_kruise: bool,
+}
+
+impl Scope {
+    pub(super) fn compile(spec: &ScopeSpec, rule: &RuleSpec) -> Result<Self, Invalid> {
+        let list = |field: &'static str, entries: &[String]| {
+            Terms::compile(entries).map_err(|(index, problem)| Invalid::Match {
+                field,
+                index,
+                problem,
+            })
+        };
+        let (mut resources, mut excluded) = (Vec::new(), Vec::new());
+        for entry in &spec.resources {
+            match excluding(entry) {
+                Some(entry) => excluded.push(ResourceTerm::parse(entry)),
+                None => resources.push(ResourceTerm::parse(entry)),
+            }
+        }
+        let lists_resources = !resources.is_empty();
+        let mut excluded_by_default = Vec::new();
+        if !lists_resources {
+            resources = default_resources(rule);
+            if matches!(rule, RuleSpec::CascadingDelete) {
+                excluded_by_default = terms(DERIVED);
+            }
+        }
+        let is_about_deletion = matches!(
+            rule,
+            RuleSpec::CascadingDelete | RuleSpec::ScaleBeforeDelete | RuleSpec::ExplicitPodDeletion
+        );
+        Ok(Scope {
+            users: list("users", &spec.users)?,
+            groups: list("groups", &spec.groups)?,
+            namespaces: list("namespaces", &spec.namespaces)?,
+            names: list("names", &spec.names)?,
+            resources,
+            lists_resources,
+            excluded,
+            excluded_by_default,
+            protects: spec.protects.clone(),
+            honours_kruise: is_about_deletion && spec.protects == Protects::Critical,
+        })
+    }
+
+    /// Whether it can apply to the operation, judging by the request alone.
+    pub(super) fn covers(&self, op: &Operation<'_>) -> bool {
+        self.has_resource(op.resource)
+            && (op.is_collection() || self.has_object(op.resource, op.namespace, op.name))
+            && self
+                .users
+                .as_ref()
+                .is_none_or(|it| it.admits(&op.user.name))
+            && (self.groups.as_ref()).is_none_or(|it| it.admits_all(&op.user.groups))
+    }
+
+    pub(super) fn has_resource(&self, resource: Resource<'_>) -> bool {
+        let any = |terms: &[ResourceTerm]| terms.iter().any(|it| it.matches(resource));
+        any(&self.resources) && !any(&self.excluded_by_default) && !self.excludes(resource)
+    }
+
+    pub(super) fn excludes(&self, resource: Resource<'_>) -> bool {
+        is_never_guarded(resource) || self.excluded.iter().any(|it| it.matches(resource))
+    }
+
+    fn has_object(&self, resource: Resource<'_>, namespace: &str, name: &str) -> bool {
+        let is_namespace = resource.is("", "namespaces");
+        let namespace = if is_namespace { name } else { namespace };
+        self.namespaces
+            .as_ref()
+            .is_none_or(|it| it.admits(namespace))
+            && self.names.as_ref().is_none_or(|it| it.admits(name))
+    }
+
+    /// Whether the object is in the guard's namespaces and names, whatever its labels.
+    pub(super) fn includes(&self, resource: Resource<'_>, object: &dyn Labelled) -> bool {
+        self.has_object(resource, object.namespace(), object.name())
+    }
+
+    pub(super) fn protects(&self, resource: Resource<'_>, object: &dyn Labelled) -> bool {
+        self.protection(object).is_some() && self.includes(resource, object)
+    }
+
+    /// What the object's labels say.
+    pub(super) fn protection(&self, object: &dyn Labelled) -> Protection {
+        let has = |key: &str, value: &str| object.label(key) == Some(value);
+        Protection {
+            is_marked: match &self.protects {
+                Protects::Critical => has(CRITICAL, "true"),
+                Protects::Labels(labels) => labels.iter().all(|(key, value)| has(key, value)),
+                Protects::All => true,
+            },
+            kruise: match self.honours_kruise.then(|| object.label(KRUISE)).flatten() {
+                Some("Always") => Kruise::Always,
+                Some("Cascading") => Kruise::Cascading,
+                _ => Kruise::None,
+            },
+        }
+    }
+
+    /// Label selectors that together find every protected object.
+    pub(super) fn selectors(&self) -> Vec<String> {
+        let own = match &self.protects {
+            Protects::Critical => format!("{CRITICAL}=true"),
+            Protects::Labels(labels) => {
+                let pairs = labels.iter().map(|(key, value)| format!("{key}={value}"));
+                pairs.collect::<Vec<_>>().join(",")
+            }
+            Protects::All => String::new(),
+        };
+        let kruise = self.honours_kruise.then(|| KRUISE.to_owned());
+        std::iter::once(own).chain(kruise).collect()
+    }
+}
+
+fn default_resources(rule: &RuleSpec) -> Vec<ResourceTerm> {
+    match rule {
+        RuleSpec::ExplicitReplicas { .. } | RuleSpec::ScaleBeforeDelete => terms(WORKLOADS),
+        RuleSpec::ExplicitPodDeletion | RuleSpec::DisruptionBudget => terms(&["pods."]),
+        RuleSpec::ChangeWindow { .. } => {
+            terms(&[WORKLOADS, &["daemonsets", "cronjobs.batch", "pods."]].concat())
+        }
+        RuleSpec::CascadingDelete | RuleSpec::DeletionLimit(_) | RuleSpec::Cel { .. } => {
+            terms(&["*"])
+        }
+    }
+}

@@ -1,0 +1,402 @@
+//! The compiled guards of one cluster, and what their decisions have in common.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use sluice_core::mode::Mode;
+
+use super::budget::{self, BudgetIndex};
+use super::condition::Condition;
+use super::ledger::{Book, Ledger, Receipt, millis};
+use super::limit::{self, Latch};
+use super::object::Labelled;
+use super::operation::{Action, Operation, Resource};
+use super::reader::Reader;
+use super::scope::{Scope, is_never_guarded};
+use super::spec::{GuardSpec, Invalid, LimitSpec, Protects, RuleSpec, SpecError};
+use super::window::Schedule;
+
+/// Core resources whose feeds a limit starts before the first deletion reveals group and version.
+const COUNTED_EARLY: [&str; 6] = [
+    "nodes",
+    "pods",
+    "namespaces",
+    "services",
+    "persistentvolumes",
+    "persistentvolumeclaims",
+];
+
+pub(super) enum Rule {
+    CascadingDelete,
+    ExplicitReplicas { exempt_autoscalers: bool },
+    ScaleBeforeDelete,
+    ExplicitPodDeletion,
+    DeletionLimit(LimitSpec),
+    DisruptionBudget,
+    ChangeWindow(Schedule),
+    Cel(Condition),
+}
+
+impl Rule {
+    fn compile(spec: &RuleSpec) -> Result<Self, Invalid> {
+        Ok(match spec {
+            RuleSpec::CascadingDelete => Rule::CascadingDelete,
+            &RuleSpec::ExplicitReplicas { exempt_autoscalers } => {
+                Rule::ExplicitReplicas { exempt_autoscalers }
+            }
+            RuleSpec::ScaleBeforeDelete => Rule::ScaleBeforeDelete,
+            RuleSpec::ExplicitPodDeletion => Rule::ExplicitPodDeletion,
+            RuleSpec::DeletionLimit(limit) => Rule::DeletionLimit(*limit),
+            RuleSpec::DisruptionBudget => Rule::DisruptionBudget,
+            RuleSpec::ChangeWindow {
+                fields,
+                time_zone,
+                windows,
+            } => Rule::ChangeWindow(Schedule::compile(fields, time_zone, windows)?),
+            RuleSpec::Cel {
+                expression,
+                message,
+                actions,
+            } => Rule::Cel(Condition::compile(expression, message.clone(), actions)?),
+        })
+    }
+
+    fn name(&self) -> &'static str {
+        match self {
+            Rule::CascadingDelete => "cascadingDelete",
+            Rule::ExplicitReplicas { .. } => "explicitReplicas",
+            Rule::ScaleBeforeDelete => "scaleBeforeDelete",
+            Rule::ExplicitPodDeletion => "explicitPodDeletion",
+            Rule::DeletionLimit(_) => "deletionLimit",
+            Rule::DisruptionBudget => "disruptionBudget",
+            Rule::ChangeWindow(_) => "changeWindow",
+            Rule::Cel(_) => "cel",
+        }
+    }
+
+    /// Whether it restricts the action, apart from the removal of protecting labels.
+    pub(super) fn restricts(&self, action: Action) -> bool {
+        match self {
+            Rule::ExplicitReplicas { .. } | Rule::ChangeWindow(_) => action == Action::Update,
+            Rule::Cel(condition) => condition.actions.contains(&action),
+            _ => action == Action::Delete,
+        }
+    }
+}
+
+pub(super) struct Guard {
+    pub(super) id: Arc<str>,
+    pub(super) mode: Mode,
+    pub(super) scope: Scope,
+    pub(super) rule: Rule,
+}
+
+impl Guard {
+    /// Whether an update through this subresource can break the rule itself.
+    pub(super) fn restricts_update(&self, op: &Operation<'_>) -> bool {
+        self.rule.restricts(Action::Update) && !op.is_status()
+    }
+
+    fn covers(&self, op: &Operation<'_>) -> bool {
+        let is_relevant = match op.action {
+            Action::Delete => self.rule.restricts(Action::Delete),
+            Action::Update => {
+                let has_label = self.scope.protects != Protects::All && op.subresource != "scale";
+                has_label || self.restricts_update(op)
+            }
+        };
+        self.mode != Mode::Off && is_relevant && self.scope.covers(op)
+    }
+}
+
+/// One guard's objection to an operation.
+pub(super) struct Finding<'g> {
+    pub(super) guard: &'g Guard,
+    pub(super) problem: String,
+    /// How to do it deliberately; `None` if only an override helps.
+    pub(super) remedy: Option<String>,
+}
+
+impl<'g> Finding<'g> {
+    pub(super) fn new(guard: &'g Guard, problem: String) -> Self {
+        Finding {
+            guard,
+            problem,
+            remedy: None,
+        }
+    }
+
+    pub(super) fn unverified(guard: &'g Guard, why: &str) -> Self {
+        Finding::new(guard, format!("the request cannot be checked: {why}"))
+    }
+
+    pub(super) fn remedy(mut self, remedy: String) -> Self {
+        self.remedy = Some(remedy);
+        self
+    }
+
+    pub(super) fn is_enforced(&self) -> bool {
+        self.guard.mode == Mode::Enforce
+    }
+}
+
+/// Why a guard denies a request.
+#[derive(Clone, Debug)]
+pub struct Denial {
+    /// The guard's ID.
+    pub guard: Arc<str>,
+    /// For the caller: the guard, the reason, and the command that does it deliberately.
+    pub message: String,
+    /// An eviction that a budget does not allow yet. Its clients expect 429, and retry.
+    pub is_temporary: bool,
+}
+
+/// The outcome for one request.
+#[derive(Debug, Default)]
+pub struct Decision {
+    /// Set if the request must not be executed.
+    pub denial: Option<Denial>,
+    /// What guards in observe mode would have denied.
+    pub observed: Vec<Denial>,
+    /// The guards that an override set aside.
+    pub overridden: Vec<Arc<str>>,
+    /// A limit has just latched; the ledger should be saved before the response.
+    pub has_latched: bool,
+    /// For [`Ledger::release`], if the request then fails.
+    pub receipt: Receipt,
+}
+
+/// A guard as the admin API shows it.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct GuardStatus {
+    /// Its cluster.
+    pub cluster: String,
+    /// Its ID.
+    pub name: String,
+    /// `cascadingDelete`, `deletionLimit` and so on.
+    pub kind: String,
+    /// `enforce`, `observe` or `off`.
+    pub mode: String,
+    /// Requests denied since the process started.
+    pub denied: u64,
+    /// Requests that it would have denied, in observe mode.
+    pub would_deny: u64,
+    /// Requests that passed because of an override.
+    pub overridden: u64,
+    /// Set while a deletion limit is latched.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub latch: Option<Latch>,
+}
+
+/// The guards of one cluster.
+pub struct Guards {
+    pub(super) cluster: String,
+    pub(super) guards: Vec<Guard>,
+    pub(super) ledger: Arc<Ledger>,
+    pub(super) budgets: Mutex<BudgetIndex>,
+}
+
+impl Guards {
+    /// Compiles the guards of `cluster` over its ledger.
+    ///
+    /// # Errors
+    /// A match, time zone or expression is invalid.
+    pub fn compile(
+        cluster: &str,
+        specs: &[GuardSpec],
+        ledger: Arc<Ledger>,
+    ) -> Result<Self, SpecError> {
+        let compile = |spec: &GuardSpec| {
+            let error = |problem: Invalid| SpecError {
+                guard: spec.id.clone(),
+                problem: problem.to_string(),
+            };
+            Ok(Guard {
+                id: spec.id.as_str().into(),
+                mode: spec.mode,
+                scope: Scope::compile(&spec.scope, &spec.rule).map_err(error)?,
+                rule: Rule::compile(&spec.rule).map_err(error)?,
+            })
+        };
+        Ok(Guards {
+            cluster: cluster.to_owned(),
+            guards: specs.iter().map(compile).collect::<Result<_, _>>()?,
+            ledger,
+            budgets: Mutex::default(),
+        })
+    }
+
+    /// The state behind the guards.
+    #[must_use]
+    pub fn ledger(&self) -> &Arc<Ledger> {
+        &self.ledger
+    }
+
+    pub(super) fn active(&self) -> impl Iterator<Item = &Guard> {
+        self.guards.iter().filter(|it| it.mode != Mode::Off)
+    }
+
+    pub(super) fn covering(&self, op: &Operation<'_>) -> Vec<&Guard> {
+        self.guards.iter().filter(|it| it.covers(op)).collect()
+    }
+
+    /// Whether guards need to see the operation at all. That includes the deletion of any possible
+    /// owner, so that its dependents can follow.
+    #[must_use]
+    pub fn watches(&self, op: &Operation<'_>) -> bool {
+        let is_owner_deletion = op.action == Action::Delete
+            && can_own(op.resource)
+            && self.active().any(|it| it.rule.restricts(Action::Delete));
+        is_owner_deletion || self.guards.iter().any(|it| it.covers(op))
+    }
+
+    /// The guards that would check the operation. Their decision depends on the object.
+    #[must_use]
+    pub fn status_for(&self, op: &Operation<'_>) -> Vec<GuardStatus> {
+        let covering = self.covering(op);
+        let mut all = self.status();
+        all.retain(|status| covering.iter().any(|it| *it.id == *status.name));
+        all
+    }
+
+    /// Whether a guard could deny the operation. If not, the request must pass unchanged.
+    #[must_use]
+    pub fn enforces(&self, op: &Operation<'_>) -> bool {
+        let mut enforcing = self.guards.iter().filter(|it| it.mode == Mode::Enforce);
+        enforcing.any(|it| it.covers(op))
+    }
+
+    /// Whether a decision on this object can be anything but a plain pass.
+    #[must_use]
+    pub fn concerns(&self, op: &Operation<'_>, object: &dyn Labelled) -> bool {
+        let is_container = op.action == Action::Delete && super::contents::holds(op.resource);
+        self.guards.iter().any(|guard| {
+            guard.covers(op)
+                && (guard.scope.protects(op.resource, object)
+                    || (is_container && matches!(guard.rule, Rule::CascadingDelete)))
+        })
+    }
+
+    /// Whether an update can matter only by removing a label.
+    #[must_use]
+    pub fn checks_only_labels(&self, op: &Operation<'_>) -> bool {
+        !(self.guards.iter()).any(|it| it.restricts_update(op) && it.covers(op))
+    }
+
+    /// The decision when the object or the request body cannot be read.
+    #[must_use]
+    pub fn unverified(&self, op: &Operation<'_>, why: &str, now: Duration) -> Decision {
+        let guards = self.covering(op).into_iter();
+        let findings: Vec<_> = guards.map(|it| Finding::unverified(it, why)).collect();
+        self.conclude(&mut self.ledger.lock(), op, &[], &findings, millis(now))
+    }
+
+    /// Turns findings into a decision, and uses an override if one is needed and there.
+    pub(super) fn conclude(
+        &self,
+        book: &mut Book,
+        op: &Operation<'_>,
+        objects: &[&Value],
+        findings: &[Finding<'_>],
+        now: u64,
+    ) -> Decision {
+        let mut decision = Decision::default();
+        let (enforced, observed): (Vec<_>, Vec<_>) =
+            findings.iter().partition(|it| it.is_enforced());
+        decision.observed = observed.iter().map(|it| self.denial(op, it)).collect();
+        if let Some(first) = enforced.first() {
+            if book.use_override(op, objects, now, &mut decision.receipt) {
+                decision.overridden = enforced.iter().map(|it| Arc::clone(&it.guard.id)).collect();
+            } else {
+                decision.denial = Some(self.denial(op, first));
+            }
+        }
+        if !op.is_dry_run {
+            book.count(&decision);
+        }
+        decision
+    }
+
+    fn denial(&self, op: &Operation<'_>, finding: &Finding<'_>) -> Denial {
+        let Finding { guard, problem, .. } = finding;
+        let remedy = finding
+            .remedy
+            .clone()
+            .unwrap_or_else(|| format!("To allow it once, run: {}", self.override_command(op)));
+        let verdict = if finding.is_enforced() {
+            "denied"
+        } else {
+            "would deny"
+        };
+        let (id, kind) = (&guard.id, guard.rule.name());
+        Denial {
+            guard: Arc::clone(id),
+            message: format!("guard {id} ({kind}) {verdict} this request: {problem}. {remedy}"),
+            is_temporary: op.is_eviction() && matches!(guard.rule, Rule::DisruptionBudget),
+        }
+    }
+
+    pub(super) fn override_command(&self, op: &Operation<'_>) -> String {
+        let name = if op.is_collection() { "*" } else { op.name };
+        let (cluster, action) = (&self.cluster, op.action.as_str());
+        let object = op.arguments(name);
+        format!("sluice guard override {cluster} {action} {object} --reason REASON")
+    }
+
+    /// Keeps the feeds of limits and budgets running, samples peaks, and drops expired state.
+    pub(crate) fn maintain(&self, reader: &impl Reader, now: Duration) {
+        let now = millis(now);
+        for guard in self.active() {
+            match &guard.rule {
+                Rule::DisruptionBudget => budget::refresh(&self.budgets, reader),
+                Rule::DeletionLimit(spec) if spec.keep_percent.is_some() => {
+                    let resources = COUNTED_EARLY.into_iter().map(Resource::core);
+                    for resource in resources.filter(|it| guard.scope.has_resource(*it)) {
+                        if let Some(population) = limit::cached(guard, resource, reader) {
+                            let mut book = self.ledger.lock();
+                            book.limit(&guard.id)
+                                .sample(spec, resource, &population, now);
+                        }
+                    }
+                }
+                _ => {}
+            }
+        }
+        self.ledger.lock().expire(now);
+    }
+
+    /// The IDs of the deletion limits.
+    pub(crate) fn limits(&self) -> Vec<String> {
+        let limits = (self.guards.iter()).filter(|it| matches!(it.rule, Rule::DeletionLimit(_)));
+        limits.map(|it| it.id.to_string()).collect()
+    }
+
+    /// Every guard with its counters and latch.
+    #[must_use]
+    pub fn status(&self) -> Vec<GuardStatus> {
+        let book = self.ledger.lock();
+        let status = |guard: &Guard| {
+            let counts = book.counts(&guard.id);
+            GuardStatus {
+                cluster: self.cluster.clone(),
+                name: guard.id.to_string(),
+                kind: guard.rule.name().to_owned(),
+                mode: guard.mode.as_str().to_owned(),
+                denied: counts.denied,
+                would_deny: counts.would_deny,
+                overridden: counts.overridden,
+                latch: book.latch(&guard.id).cloned(),
+            }
+        };
+        self.guards.iter().map(status).collect()
+    }
+}
+
+/// Pods rarely own anything, and are deleted too often to remember.
+pub(super) fn can_own(resource: Resource<'_>) -> bool {
+    !resource.is("", "pods") && !is_never_guarded(resource)
+}

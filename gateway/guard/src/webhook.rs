@@ -1,0 +1,154 @@
+//! The guards as a validating admission webhook, for requests that bypass the gateway.
+//!
+//! The apiserver has authorized the caller and supplies the objects, so there is no dry run and no
+//! pinning. It reviews a collection item by item, with an empty name.
+//!
+//! Its reads do not queue in the overload policy: the request under review may hold a seat, and
+//! would wait for itself.
+
+use axum::body::to_bytes;
+use axum::extract::{Path, Request, State};
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::post;
+use axum::{Json, Router};
+use http::{Extensions, StatusCode};
+use serde_json::{Value, json};
+use sluice_core::identity::UserInfo;
+use sluice_core::runtime::clock;
+
+use crate::rules::{Action, Decision, Deletion, Operation, Reader as _, Resource, text};
+use crate::{ClusterGuards, Clusters};
+
+/// Two objects of the 3 MiB that an apiserver accepts, and room for the rest.
+const BODY_BYTES_MAX: usize = 8 << 20;
+
+/// Tells from a request's extensions whether its client has presented a valid certificate.
+type IsAuthenticated = fn(&Extensions) -> bool;
+
+/// Serves `POST /clusters/NAME` to authenticated clients.
+pub fn router(clusters: Clusters, is_authenticated: IsAuthenticated) -> Router {
+    Router::new()
+        .route("/clusters/{cluster}", post(review))
+        .with_state((clusters, is_authenticated))
+}
+
+async fn review(
+    State((clusters, is_authenticated)): State<(Clusters, IsAuthenticated)>,
+    Path(cluster): Path<String>,
+    request: Request,
+) -> Response {
+    if !is_authenticated(request.extensions()) {
+        let message = "the webhook requires a client certificate signed by its client CA";
+        return (StatusCode::UNAUTHORIZED, message).into_response();
+    }
+    let Some(guards) = clusters().remove(&cluster) else {
+        return (StatusCode::NOT_FOUND, "this cluster has no guards").into_response();
+    };
+    let bytes = to_bytes(request.into_body(), BODY_BYTES_MAX).await.ok();
+    let review = bytes.and_then(|it| sluice_core::json::read(&it).ok());
+    let Some(request) = review.as_ref().and_then(|it| it.get("request")) else {
+        let message = "the body is not an AdmissionReview of at most 8 MiB";
+        return (StatusCode::BAD_REQUEST, message).into_response();
+    };
+    let decision = decide(&guards, request).await;
+    let status = decision.denial.as_ref().map(|denial| {
+        let (code, reason) = match denial.is_temporary {
+            true => (429, "TooManyRequests"),
+            false => (403, "Forbidden"),
+        };
+        json!({"code": code, "reason": reason, "message": denial.message})
+    });
+    let warnings: Vec<&str> = decision
+        .observed
+        .iter()
+        .map(|it| it.message.as_str())
+        .collect();
+    Json(json!({
+        "apiVersion": "admission.k8s.io/v1",
+        "kind": "AdmissionReview",
+        "response": {
+            "uid": text(request, "/uid"),
+            "allowed": status.is_none(),
+            "status": status,
+            "warnings": warnings,
+        },
+    }))
+    .into_response()
+}
+
+async fn decide(guards: &ClusterGuards, request: &Value) -> Decision {
+    let user = user(request);
+    let Some(op) = operation(request, &user).filter(|it| guards.table.watches(it)) else {
+        return Decision::default();
+    };
+    let (table, reader, now) = (&guards.table, guards.reader(None), clock::wall());
+    let field = |name: &str| request.get(name).unwrap_or(&Value::Null);
+    let old = match op.subresource {
+        // A Scale and an Eviction do not carry the labels of their object.
+        "scale" | "eviction" => reader.get(op.object()).await,
+        _ => Ok(Some(field("oldObject").clone()).filter(Value::is_object)),
+    };
+    let evicted_uid = text(request, "/object/deleteOptions/preconditions/uid");
+    let decision = match old {
+        Err(why) => table.unverified(&op, &why.to_string(), now),
+        Ok(None) => Decision::default(),
+        Ok(Some(old)) if op.action == Action::Update => {
+            table.decide_update(&op, &old, field("object"), now)
+        }
+        // The apiserver will reject this eviction.
+        Ok(Some(old)) if !evicted_uid.is_empty() && evicted_uid != text(&old, "/metadata/uid") => {
+            Decision::default()
+        }
+        Ok(Some(old)) => {
+            let objects = [old];
+            let deletion = Deletion::new(&op, &objects);
+            let decision = table.decide(deletion, &reader, now).await;
+            decision.unwrap_or_else(|shed| table.unverified(&op, &shed.message, now))
+        }
+    };
+    guards.record(&op, &decision).await;
+    decision
+}
+
+fn user(request: &Value) -> UserInfo {
+    let groups = request
+        .pointer("/userInfo/groups")
+        .and_then(Value::as_array);
+    let groups = groups.into_iter().flatten().filter_map(Value::as_str);
+    UserInfo {
+        name: text(request, "/userInfo/username").to_owned(),
+        uid: text(request, "/userInfo/uid").to_owned(),
+        groups: groups.map(str::to_owned).collect(),
+        extra: Vec::new(),
+    }
+}
+
+fn operation<'a>(request: &'a Value, user: &'a UserInfo) -> Option<Operation<'a>> {
+    let resource = Resource {
+        group: text(request, "/resource/group"),
+        version: text(request, "/resource/version"),
+        plural: text(request, "/resource/resource"),
+    };
+    let subresource = text(request, "/subResource");
+    let action = match (text(request, "/operation"), subresource) {
+        ("DELETE", "") | ("CREATE", "eviction") => Action::Delete,
+        ("UPDATE", _) => Action::Update,
+        _ => return None,
+    };
+    let is_namespace = resource.is("", "namespaces");
+    Some(Operation {
+        action,
+        resource,
+        subresource,
+        namespace: if is_namespace {
+            ""
+        } else {
+            text(request, "/namespace")
+        },
+        name: text(request, "/name"),
+        user,
+        is_dry_run: request.get("dryRun") == Some(&Value::Bool(true))
+            || (subresource == "eviction"
+                && text(request, "/object/deleteOptions/dryRun/0") == "All"),
+    })
+}

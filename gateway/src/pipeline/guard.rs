@@ -1,0 +1,80 @@
+//! Guards as a layer. Each request that they derive is one call of the inner backend.
+
+use std::sync::Arc;
+
+use futures_util::future::{BoxFuture, Either};
+use http::{Request, Response};
+use sluice_core::body::Body;
+use sluice_core::status::Refusal;
+use sluice_guard::inline::{self, Upstream};
+use sluice_guard::{ClusterGuards, ReadQueue};
+
+use super::backend::Backend;
+use super::exchange::Exchange;
+use super::overload::QueuedReads;
+
+/// Checks guarded writes, and passes everything else on.
+#[derive(Clone, Copy)]
+pub(super) struct Guarded<B>(pub(super) B);
+
+impl<B: Backend> Backend for Guarded<B> {
+    fn call(
+        self,
+        exchange: &mut Exchange,
+    ) -> impl Future<Output = Result<Response<Body>, Refusal>> + Send {
+        let (info, user) = (exchange.info.get(), &exchange.caller.get().user);
+        let guards = exchange.guards.as_ref();
+        match guards
+            .filter(|it| inline::needs_check(it, info, user))
+            .cloned()
+        {
+            None => Either::Left(self.0.call(exchange)),
+            Some(guards) => Either::Right(check(guards, exchange, self.0)),
+        }
+    }
+}
+
+/// Boxed, so that other requests do not carry this future.
+fn check<B: Backend>(
+    guards: Arc<ClusterGuards>,
+    exchange: &mut Exchange,
+    inner: B,
+) -> BoxFuture<'_, Result<Response<Body>, Refusal>> {
+    Box::pin(async move {
+        let (info, user) = (
+            exchange.info.get().clone(),
+            Arc::clone(&exchange.caller.get().user),
+        );
+        let (request, reads) = (
+            std::mem::take(&mut exchange.request),
+            QueuedReads::of(exchange),
+        );
+        let queue = reads.as_ref().map(|it| it as &dyn ReadQueue);
+        let mut upstream = Inner { exchange, inner };
+        inline::check_and_send(&guards, &info, &user, request, &mut upstream, queue).await
+    })
+}
+
+struct Inner<'a, B> {
+    exchange: &'a mut Exchange,
+    inner: B,
+}
+
+impl<B: Backend> Upstream for Inner<'_, B> {
+    fn send(&mut self, request: Request<Body>) -> BoxFuture<'_, Result<Response<Body>, Refusal>> {
+        (self.exchange.request, self.exchange.is_probe) = (request, false);
+        Box::pin(self.inner.call(self.exchange))
+    }
+
+    fn dry_run(
+        &mut self,
+        request: Request<Body>,
+    ) -> BoxFuture<'_, Result<Response<Body>, Refusal>> {
+        (self.exchange.request, self.exchange.is_probe) = (request, true);
+        Box::pin(self.inner.call(self.exchange))
+    }
+
+    fn record(&mut self, observed: &[Arc<str>], overridden: &[Arc<str>]) {
+        (self.exchange.trace).set_guard_results(observed.iter(), overridden);
+    }
+}
