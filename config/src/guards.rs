@@ -105,6 +105,9 @@ pub struct ExplicitReplicas {
     /// The HorizontalPodAutoscaler controller needs no confirmation.
     #[serde(default)]
     pub exempt_autoscalers: bool,
+    /// Only decreases need a confirmation.
+    #[serde(default)]
+    pub allow_increase: bool,
 }
 
 /// Settings of `deletionLimit`.

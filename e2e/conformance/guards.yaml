@@ -7,7 +7,7 @@ spec:
   cluster: "*"
   guards:
   - { name: roots, cascadingDelete: {} }
-  - { name: replicas, explicitReplicas: {} }
+  - { name: replicas, explicitReplicas: { allowIncrease: true, exemptAutoscalers: true } }
   - { name: workloads, scaleBeforeDelete: {} }
   - { name: pods, explicitPodDeletion: {} }
   - { name: nodes, deletionLimit: { resources: [nodes], max: 5, per: 10m, keepPercent: 80 } }

@@ -8,12 +8,18 @@ use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use sluice_core::runtime::clock;
 use sluice_core::status::{Refusal, Stage};
+use tokio::time::{Instant, timeout_at};
 
-use crate::rules::{Action, GuardStatus, Override};
+use crate::rules::{
+    Abandoned, Action, GuardStatus, Override, Reader as _, Resource, is_terminating, uid,
+};
 use crate::{ClusterGuards, Clusters};
 
 /// An override is for a change that someone is about to make.
 const TTL_MAX: Duration = Duration::from_secs(24 * 3600);
+
+/// A reset must return even if the apiservers do not respond.
+const POD_READS_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The response of `GET /admin/v1/guards`.
 #[derive(Default, Serialize, Deserialize)]
@@ -173,13 +179,46 @@ pub async fn reset(clusters: &Clusters, body: ResetBody) -> Change {
             Some(_) => format!("guard {name} is reset"),
             None => format!("guard {name} was not latched; its count is reset"),
         };
-        Ok(save(&guards, message).await)
+        let abandoned = guards.table.ledger().take_abandoned(name);
+        let message = save(&guards, message).await;
+        let pods = remaining(&guards, abandoned).await;
+        if pods.is_empty() {
+            return Ok(message);
+        }
+        Ok(format!(
+            "{message}. Nobody will retry the deletion of these pods; delete those whose node is still down: {}",
+            pods.join(", ")
+        ))
     };
     Change {
         outcome: outcome.await,
         target: format!("{}/{name}", body.cluster),
         reason: body.reason,
     }
+}
+
+/// The pods that still exist, as `namespace/name`. A StatefulSet reuses names, so UIDs are compared.
+/// A pod that cannot be read in time is named.
+async fn remaining(guards: &ClusterGuards, pods: Vec<Abandoned>) -> Vec<String> {
+    let (reader, deadline) = (guards.reader(None), Instant::now() + POD_READS_TIMEOUT);
+    let mut names = Vec::new();
+    for pod in pods {
+        let path = Resource::core("pods")
+            .api()
+            .object(&pod.namespace, &pod.name);
+        let read = match Instant::now() < deadline {
+            true => timeout_at(deadline, reader.get(path)).await.ok(),
+            false => None,
+        };
+        let remains = match read {
+            Some(Ok(live)) => live.is_some_and(|it| uid(&it) == pod.uid && !is_terminating(&it)),
+            Some(Err(_)) | None => true,
+        };
+        if remains {
+            names.push(format!("{}/{}", pod.namespace, pod.name));
+        }
+    }
+    names
 }
 
 fn find(clusters: &Clusters, name: &str) -> Result<Arc<ClusterGuards>, Refusal> {

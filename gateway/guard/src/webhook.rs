@@ -22,6 +22,16 @@ use crate::{ClusterGuards, Clusters};
 /// Two objects of the 3 MiB that an apiserver accepts, and room for the rest.
 const BODY_BYTES_MAX: usize = 8 << 20;
 
+/// Marks a denial among the causes of a `Status`, which the apiserver passes on to its client.
+const CAUSE: &str = "SluiceGuard";
+
+/// The guard and its message, if this `Status` is a denial by the webhook of any replica.
+pub(crate) fn denial_in(status: &Value) -> Option<(&str, &str)> {
+    let causes = status.pointer("/details/causes")?.as_array()?;
+    let cause = causes.iter().find(|it| text(it, "/reason") == CAUSE)?;
+    Some((text(cause, "/field"), text(cause, "/message")))
+}
+
 /// Tells from a request's extensions whether its client has presented a valid certificate.
 type IsAuthenticated = fn(&Extensions) -> bool;
 
@@ -56,8 +66,11 @@ async fn review(
             true => (429, "TooManyRequests"),
             false => (403, "Forbidden"),
         };
-        json!({"code": code, "reason": reason, "message": denial.message})
+        let cause = json!({"reason": CAUSE, "field": denial.guard, "message": denial.message});
+        json!({"code": code, "reason": reason, "message": denial.message, "details": {"causes": [cause]}})
     });
+    // For the apiserver's audit log, since the gateway's may never see this request.
+    let annotations = decision.denial.as_ref().map(|it| json!({"rule": it.guard}));
     let warnings: Vec<&str> = decision
         .observed
         .iter()
@@ -71,6 +84,7 @@ async fn review(
             "allowed": status.is_none(),
             "status": status,
             "warnings": warnings,
+            "auditAnnotations": annotations,
         },
     }))
     .into_response()
@@ -101,7 +115,12 @@ async fn decide(guards: &ClusterGuards, request: &Value) -> Decision {
         }
         Ok(Some(old)) => {
             let objects = [old];
-            let deletion = Deletion::new(&op, &objects);
+            let by_field = request
+                .pointer("/options/orphanDependents")
+                .and_then(Value::as_bool);
+            let orphans =
+                by_field.unwrap_or(text(request, "/options/propagationPolicy") == "Orphan");
+            let deletion = Deletion::new(&op, &objects).orphaning(orphans);
             let decision = table.decide(deletion, &reader, now).await;
             decision.unwrap_or_else(|shed| table.unverified(&op, &shed.message, now))
         }

@@ -7,7 +7,7 @@ use sluice_config::{Diagnostics, GatewayConfig, RuleSet};
 use sluice_guard::{Guards, Ledger, Store};
 
 use super::AssembleError;
-use super::lower::{lower_guard, lower_guards};
+use super::lower::{allowing_increases, lower_guard, lower_guards};
 
 /// The state of each cluster that has had guards in this process.
 #[derive(Default)]
@@ -43,7 +43,11 @@ pub(crate) fn compile_guards(
 ) -> Result<Guards, Diagnostics> {
     check_guards(rules)?;
     let guards = Guards::compile(cluster, &lower_guards(rules, cluster), ledger);
-    Ok(guards.expect("each guard has just compiled"))
+    let guards = guards.expect("each guard has just compiled");
+    let ids = allowing_increases(rules, cluster);
+    Ok(ids
+        .iter()
+        .fold(guards, |guards, id| guards.allow_increase(id)))
 }
 
 /// Checks what the loader cannot: expressions and time zones.

@@ -182,8 +182,10 @@ fn roles(rules: &RuleSet, cluster: &UpstreamCluster, spec: &ClusterSpec) -> Vec<
     let guards: Vec<_> = objects.flat_map(|it| it.spec.guards.iter()).collect();
     if !guards.is_empty() {
         let mut guards = guards.iter();
-        let is_wide =
-            guards.any(|it| it.deletion_limit.is_none() && it.matches.resources.is_none());
+        let is_wide = guards.any(|it| {
+            it.cascading_delete.is_some()
+                || (it.deletion_limit.is_none() && it.matches.resources.is_none())
+        });
         roles.push(Role::guards(is_wide));
     }
     roles

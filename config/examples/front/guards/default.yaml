@@ -6,7 +6,7 @@ spec:
   cluster: prod
   guards:
   - { name: roots, cascadingDelete: {} }
-  - { name: replicas, explicitReplicas: { exemptAutoscalers: true } }
+  - { name: replicas, explicitReplicas: { allowIncrease: true, exemptAutoscalers: true } }
   - { name: workloads, scaleBeforeDelete: {} }
   - { name: pods, explicitPodDeletion: {} }
   - name: nodes

@@ -56,7 +56,9 @@ async fn replay(entrance: Entrance) {
     far.kill();
     kubelets_delete_running_pods(&rig).await;
     concurrent_deletions_keep_a_budget(&rig).await;
+    harmless::a_rollback_restores_no_confirmation(&rig).await;
     allowed_deletions_cascade(&rig).await;
+    harmless::an_unprotected_owner_leaves_a_protected_dependent(&rig).await;
     many_nodes_are_silent(&rig).await;
     a_crd_is_deleted(&rig).await;
 }
@@ -240,17 +242,24 @@ async fn allowed_deletions_cascade(rig: &Rig) {
 }
 
 async fn many_nodes_are_silent(rig: &Rig) {
-    rig.until_denied("stateful/silent-nodes", 3).await;
+    // The taint controller tries each of the other three pods five times.
+    rig.until_denied("stateful/silent-nodes", 15).await;
     rig.until_count(&pods_of("shard"), 3, is_alive).await;
     assert!(
         rig.ok("sluice guard list")
             .contains("by system:serviceaccount:kube-system:node-controller")
     );
-    rig.ok("sluice guard reset main stateful/silent-nodes --reason 'the nodes are powered off'");
-    // The controller tries again when a pod changes.
-    rig.ok(r#"for pod in $(kubectl get pods -l app=shard -o name); do
-        kubectl patch "$pod" --type=json -p '[{"op": "add", "path": "/spec/tolerations/-", "value": {"key": "again", "operator": "Exists"}}]'
-    done"#);
+    let reset = rig
+        .ok("sluice guard reset main stateful/silent-nodes --reason 'the nodes are powered off'");
+    let pods = reset
+        .trim()
+        .rsplit_once(": ")
+        .unwrap()
+        .1
+        .replace("default/", "")
+        .replace(',', "");
+    assert_eq!(pods.split(' ').count(), 3, "{reset}");
+    rig.ok(&format!("kubectl delete pods {pods} --wait=false"));
     rig.until_count(&pods_of("shard"), 0, is_alive).await;
 }
 

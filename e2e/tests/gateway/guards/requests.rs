@@ -23,6 +23,11 @@ spec:
     cascadingDelete: {}
   - name: accounts
     deletionLimit: {resources: [serviceaccounts], max: 2, per: 1h}
+---
+apiVersion: sluice.io/v1alpha1
+kind: OverloadPolicy
+metadata: {name: default}
+spec: {cluster: main}
 "#;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -43,9 +48,16 @@ async fn guards_check_every_form_of_request() {
     callers_without_rights_learn_nothing(&rig).await;
     unprotected_updates_make_no_other_call(&rig).await;
     concurrent_writes_see_no_conflict_from_the_pin(&rig).await;
+    harmless::busy_objects_can_be_changed_and_deleted(&rig).await;
+    harmless::increases_pass_and_use_up_a_confirmation(&rig);
+    harmless::routine_deletions_pass(&rig, "inline");
+    harmless::a_volume_keeps_its_claim_and_namespace(&rig);
+    harmless::every_request_of_a_guard_takes_a_seat(&rig).await;
     restore::a_deleted_crd_comes_back_alone(&rig).await;
     a_failed_read_denies_until_overridden(&rig).await;
     a_deletion_through_both_entrances_counts_once(&rig).await;
+    harmless::routine_deletions_pass(&rig, "both");
+    a_denied_update_counts_once_with_the_webhook_on(&rig).await;
     latches_survive_a_restart(&mut rig).await;
 }
 
@@ -158,6 +170,7 @@ async fn replicas_change_only_when_confirmed(rig: &Rig) {
         200
     );
     assert_eq!(replicas().await, 0);
+    rig.ok("kubectl scale deployment web --replicas=2");
     rig.deliberately(ways.last().unwrap(), "default/replicas");
     assert_eq!(replicas().await, 1);
     let stale = r#"[{"op": "replace", "path": "/metadata/resourceVersion", "value": "1"}]"#;
@@ -404,7 +417,7 @@ async fn unprotected_updates_make_no_other_call(rig: &Rig) {
     rig.ok("kubectl label --overwrite deployment free sluice.io/critical=true");
     rig.until(
         "the cache to show the label",
-        "! kubectl scale deployment free --replicas=9 --dry-run=server",
+        "! kubectl scale deployment free --replicas=1 --dry-run=server",
     )
     .await;
 }
@@ -482,6 +495,26 @@ async fn a_deletion_through_both_entrances_counts_once(rig: &Rig) {
         "kubectl label deployment web sluice.io/critical-",
         "default/roots",
     );
+}
+
+async fn a_denied_update_counts_once_with_the_webhook_on(rig: &Rig) {
+    rig.create(&[workload("Deployment", "counted", true)]);
+    let denials = async || {
+        at(&rig.status("default/replicas").await, "/denied")
+            .as_u64()
+            .unwrap()
+    };
+    let before = denials().await;
+    let (path, patch) = (
+        WEB.replace("web", "counted"),
+        r#"{"spec": {"replicas": 1}}"#,
+    );
+    let response = rig.admin().once("PATCH", &path, patch).await.unwrap();
+    assert_denied(&response, "from 3 to 1");
+    assert!(response.headers.contains_key("x-sluice-origin"));
+    assert_eq!(denials().await, before + 1);
+    let is_attributed = "grep deployments/counted audit.log | grep default/replicas";
+    rig.until("the audit event", is_attributed).await;
 }
 
 async fn latches_survive_a_restart(rig: &mut Rig) {

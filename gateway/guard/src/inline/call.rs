@@ -10,6 +10,7 @@ use http::header::{
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use sluice_core::body::{Body, BodyError};
+use sluice_core::json;
 use sluice_core::request::RequestInfo;
 use sluice_core::runtime::clock;
 use sluice_core::status::{Refusal, Stage};
@@ -17,9 +18,9 @@ use sluice_core::status::{Refusal, Stage};
 use super::Upstream;
 use super::body::{JSON, SMALL_BYTES_MAX};
 use super::query::Query;
-use crate::ClusterGuards;
 use crate::live::LiveReader;
 use crate::rules::{Decision, Denial, Operation};
+use crate::{ClusterGuards, webhook};
 
 /// A kube-apiserver's own limits.
 const BODY_BYTES_MAX: usize = 3 << 20;
@@ -208,6 +209,40 @@ impl<'a> Call<'a> {
             }
         }
         Ok(response)
+    }
+
+    /// Passes on the response to a dry run that failed. If the guards' own webhook denied it, that
+    /// is the denial of this request, and is counted and logged as such.
+    pub(super) async fn rejected(
+        &mut self,
+        op: &Operation<'_>,
+        response: Response<Body>,
+    ) -> Result<Response<Body>, Refusal> {
+        if response.status() != StatusCode::FORBIDDEN {
+            return Ok(response);
+        }
+        let (head, body) = response.into_parts();
+        let Ok(body) = body.collect_up_to(BODY_BYTES_MAX).await else {
+            let message =
+                "the apiserver rejected a dry run of this request, and its response broke off";
+            return Err(Refusal::new(
+                Stage::Forward,
+                head.status,
+                "Forbidden",
+                message,
+            ));
+        };
+        let status = json::read(&body).unwrap_or_default();
+        let denial = webhook::denial_in(&status);
+        match denial
+            .and_then(|(guard, message)| self.guards.table.denied_by_webhook(op, guard, message))
+        {
+            Some(decision) => {
+                let original = self.original();
+                self.execute(op, decision, &original).await
+            }
+            None => Ok(Response::from_parts(head, body.into())),
+        }
     }
 
     /// Handles a request that cannot be checked. The caller must be known to be authorized.

@@ -10,10 +10,10 @@ use sluice_core::status::Refusal;
 use super::call::{Call, Variant};
 use super::options::{NO_UID, Options};
 use super::query::Query;
-use super::{ATTEMPTS_MAX, body};
+use super::{PINNED_ATTEMPTS, body};
 use crate::ClusterGuards;
 use crate::live::LiveReader;
-use crate::rules::{Deletion, List, Operation, ReadError, Reader as _, text};
+use crate::rules::{Deletion, List, Operation, ReadError, Reader as _, text, uid};
 
 /// The objects of one collection that are held for a decision.
 const COLLECTION_MAX: usize = 20_000;
@@ -31,6 +31,30 @@ struct Targets {
     objects: Vec<Value>,
     /// Of the object, or of the list.
     resource_version: String,
+}
+
+/// The preconditions of one attempt.
+#[derive(PartialEq, Eq)]
+struct Pin {
+    uid: String,
+    /// Empty to delete whichever version there is.
+    version: String,
+}
+
+impl Targets {
+    /// Only a protected object is pinned to its version: for any other the decision does not depend
+    /// on it. The apiserver charges an eviction to its budget even if it then conflicts.
+    fn pin(&self, op: &Operation<'_>, is_protected: bool) -> Pin {
+        let has_version = op.is_collection() || (is_protected && !op.is_eviction());
+        Pin {
+            uid: self.objects.first().map_or(NO_UID, uid).to_owned(),
+            version: if has_version {
+                self.resource_version.clone()
+            } else {
+                String::new()
+            },
+        }
+    }
 }
 
 async fn read(
@@ -88,20 +112,13 @@ fn slim(guards: &ClusterGuards, op: &Operation<'_>, mut object: Value) -> Value 
 }
 
 /// The request, restricted to what was read.
-fn pin(call: &Call<'_>, op: &Operation<'_>, mut options: Options, targets: &Targets) -> Variant {
+fn pinned(call: &Call<'_>, op: &Operation<'_>, mut options: Options, pin: &Pin) -> Variant {
     let mut query = call.query.clone();
     if !op.is_collection() {
-        let uid = targets
-            .objects
-            .first()
-            .map_or(NO_UID, |it| text(it, "/metadata/uid"));
-        options.require_uid(uid);
-        // The apiserver charges an eviction to the budget even if it then conflicts.
-        if !op.is_eviction() {
-            options.require_version(&targets.resource_version);
-        }
-    } else if call.info.continue_token().is_empty() && !targets.resource_version.is_empty() {
-        query.set("resourceVersion", &targets.resource_version);
+        options.require_uid(&pin.uid);
+        options.require_version(&pin.version);
+    } else if call.info.continue_token().is_empty() && !pin.version.is_empty() {
+        query.set("resourceVersion", &pin.version);
         query.set("resourceVersionMatch", "Exact");
     }
     variant(options, query)
@@ -156,49 +173,55 @@ pub(super) async fn run(
             None => {}
         }
     }
-    let mut conflict: Option<(String, Response<Body>)> = None;
-    for _ in 0..ATTEMPTS_MAX {
+    let orphans = options.as_ref().is_ok_and(Options::orphans);
+    let mut is_authorized = op.is_collection();
+    let mut conflict: Option<(Pin, Response<Body>)> = None;
+    for attempt in 0..=PINNED_ATTEMPTS {
         let targets = match read(call.guards, reader, call.info, op).await {
             Ok(targets) => targets,
             Err(ReadError::Shed(refusal)) => return Err(*refusal),
             Err(why) => return unverified(call, op, &why.to_string()).await,
         };
+        let is_concerned = targets.objects.iter().any(|it| table.concerns(op, it));
+        let is_last = attempt == PINNED_ATTEMPTS;
+        let pin = targets.pin(op, is_concerned && !is_last);
+        // The object is as it was, so the conflict is the caller's own.
         if conflict
             .as_ref()
-            .is_some_and(|(version, _)| *version == targets.resource_version)
+            .is_some_and(|(earlier, _)| *earlier == pin)
         {
             break;
         }
         // A request for an earlier object of this name can only fail.
-        if let (Ok(options), [object]) = (&options, targets.objects.as_slice())
+        if let Ok(options) = &options
             && !op.is_collection()
-            && options
-                .uid()
-                .is_some_and(|it| it != text(object, "/metadata/uid"))
+            && options.uid().is_some_and(|it| it != pin.uid)
+            && !targets.objects.is_empty()
         {
             let request = variant(options.clone(), call.query.clone());
             return call.send(&request).await;
         }
-        let is_concerned = targets.objects.iter().any(|it| table.concerns(op, it));
-        let variant = match &options {
-            Ok(options) if is_enforced => pin(call, op, options.clone(), &targets),
+        let request = match &options {
+            Ok(options) if is_enforced && (is_concerned || !is_last) => {
+                pinned(call, op, options.clone(), &pin)
+            }
             Err(why) if is_concerned => return unverified(call, op, &why.to_string()).await,
             _ => call.original(),
         };
-        if is_concerned && !op.is_collection() && conflict.is_none() {
+        if !is_authorized && (is_concerned || table.has_override(op, clock::wall())) {
             match rejection(call, op).await? {
                 Some(response) if is_enforced => return Ok(response),
                 Some(_) => return call.send_original().await,
-                None => {}
+                None => is_authorized = true,
             }
         }
-        let deletion = Deletion::new(op, &targets.objects);
+        let deletion = Deletion::new(op, &targets.objects).orphaning(orphans);
         let decision = table.decide(deletion, &reader, clock::wall()).await?;
-        let response = call.execute(op, decision, &variant).await?;
+        let response = call.execute(op, decision, &request).await?;
         if response.status() != StatusCode::CONFLICT || !is_enforced || op.is_collection() {
             return Ok(response);
         }
-        conflict = Some((targets.resource_version, response));
+        conflict = Some((pin, response));
     }
     Ok(conflict.expect("only a conflict repeats the loop").1)
 }

@@ -5,7 +5,8 @@
 //!   else: read the object live -> dry run as the caller -> decide -> send, pinned to what was read
 //! ```
 //! The dry run comes before any denial and any charge, so a caller without the right to the request
-//! gets the apiserver's own response and learns nothing. A conflict caused by the pin starts over.
+//! gets the apiserver's own response and learns nothing. A conflict caused by the pin starts over,
+//! and in the end the pin is given up: a guard must not make an allowed request fail.
 
 mod body;
 mod call;
@@ -28,9 +29,9 @@ use crate::live::{Cached, ReadQueue};
 use crate::rules::{Action, Operation, Resource};
 use call::Call;
 
-/// How often a request is decided anew because its object changed meanwhile. After that the caller
-/// gets the conflict.
-const ATTEMPTS_MAX: usize = 8;
+/// How often a request is pinned to the version that was checked. An object that has changed each
+/// time is too busy for that, and one more attempt follows without the version.
+const PINNED_ATTEMPTS: usize = 4;
 
 /// The rest of the request path. A check sends one request at a time through it, as the caller.
 pub trait Upstream: Send {

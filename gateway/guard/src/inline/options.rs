@@ -121,6 +121,12 @@ impl Options {
         first.is_some_and(|it| it == "All") || (self.eviction.is_some() && query.is_dry_run())
     }
 
+    /// Whether the dependents stay. The deprecated field wins, as in kube-apiserver.
+    pub(super) fn orphans(&self) -> bool {
+        let by_policy = self.delete.propagation_policy.as_deref() == Some("Orphan");
+        self.delete.orphan_dependents.unwrap_or(by_policy)
+    }
+
     /// The UID that the deletion requires.
     pub(super) fn uid(&self) -> Option<&str> {
         self.delete.preconditions.as_ref()?.uid.as_deref()

@@ -11,7 +11,7 @@ use sluice_objects::protobuf::TypeMeta;
 
 use super::body::Unreadable;
 use super::call::{Call, Variant};
-use super::{ATTEMPTS_MAX, body};
+use super::{PINNED_ATTEMPTS, body};
 use crate::rules::{Operation, ReadError, Reader as _, text};
 
 const VERSION: &str = "/metadata/resourceVersion";
@@ -32,7 +32,7 @@ pub(super) async fn run(
     }
     let mut may_decode = call.is_small();
     let mut conflict: Option<(String, Response<Body>)> = None;
-    for _ in 0..ATTEMPTS_MAX {
+    for number in 0..=PINNED_ATTEMPTS {
         let old = match reader.get(op.object()).await {
             Ok(Some(old)) if guards.table.concerns(op, &old) => old,
             Ok(_) => return send_unprotected(call, op).await,
@@ -50,21 +50,20 @@ pub(super) async fn run(
                 status if status.is_success() || status == StatusCode::CONFLICT => {
                     may_decode = true
                 }
-                _ if guards.table.enforces(op) => return Ok(response),
+                _ if guards.table.enforces(op) => return call.rejected(op, response).await,
                 _ => return call.send_original().await,
             }
         }
-        match attempt(call, op, &old).await? {
+        match attempt(call, op, &old, number < PINNED_ATTEMPTS).await? {
             Attempt::Done(response) => return Ok(response),
             Attempt::Conflict(response) => conflict = Some((version.to_owned(), response)),
             Attempt::Stale => {}
             Attempt::Unreadable(why) => return unverified(call, op, &why.to_string()).await,
         }
     }
-    match conflict {
-        Some((_, response)) => Ok(response),
-        None => unverified(call, op, "the object keeps changing; try again").await,
-    }
+    Ok(conflict
+        .expect("the last attempt ends the loop, and only a conflict breaks it")
+        .1)
 }
 
 async fn send_unprotected(
@@ -88,7 +87,7 @@ async fn unverified(
     if response.status().is_success() {
         call.unverified(op, why).await
     } else if call.guards.table.enforces(op) {
-        Ok(response)
+        call.rejected(op, response).await
     } else {
         call.send(&original).await
     }
@@ -103,12 +102,17 @@ enum Attempt {
     Unreadable(Unreadable),
 }
 
-async fn attempt(call: &mut Call<'_>, op: &Operation<'_>, old: &Value) -> Result<Attempt, Refusal> {
+async fn attempt(
+    call: &mut Call<'_>,
+    op: &Operation<'_>,
+    old: &Value,
+    pins: bool,
+) -> Result<Attempt, Refusal> {
     let is_enforced = call.guards.table.enforces(op);
-    let pinned = match pin(call, old) {
-        Ok(pinned) if is_enforced => pinned,
-        Err(why) if is_enforced => return Ok(Attempt::Unreadable(why)),
-        _ => Pinned::ByClient,
+    let pinned = match (is_enforced && pins).then(|| pin(call, old)) {
+        Some(Ok(pinned)) => pinned,
+        Some(Err(why)) => return Ok(Attempt::Unreadable(why)),
+        None => Pinned::ByClient,
     };
     let mut variant = match &pinned {
         Pinned::Rewritten(variant) => variant.clone(),
@@ -122,7 +126,7 @@ async fn attempt(call: &mut Call<'_>, op: &Operation<'_>, old: &Value) -> Result
     let response = call.dry_run(&variant).await?;
     if !response.status().is_success() {
         return Ok(match is_enforced {
-            true => outcome(response),
+            true => outcome(call.rejected(op, response).await?),
             false => Attempt::Done(call.send_original().await?),
         });
     }
@@ -134,7 +138,7 @@ async fn attempt(call: &mut Call<'_>, op: &Operation<'_>, old: &Value) -> Result
     let Some((Ok(new), result)) = result.map(|it| (json::read(&it), it)) else {
         return Ok(Attempt::Unreadable(Unreadable::DryRunResult));
     };
-    if text(&new, VERSION) != text(old, VERSION) {
+    if pins && text(&new, VERSION) != text(old, VERSION) {
         return Ok(Attempt::Stale);
     }
     if matches!(pinned, Pinned::ByResult) {
@@ -149,7 +153,7 @@ async fn attempt(call: &mut Call<'_>, op: &Operation<'_>, old: &Value) -> Result
 
 /// How a request is made to fail if the object has changed since it was read.
 enum Pinned {
-    /// It names a resource version itself.
+    /// It names a resource version itself, or is not to be pinned.
     ByClient,
     Rewritten(Variant),
     /// Rewriting it could lose fields, so the result of the dry run is sent in its place.

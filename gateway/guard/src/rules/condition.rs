@@ -7,7 +7,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use cel::common::ast::{CallExpr, EntryExpr, Expr, IdedExpr, operators};
+use cel::common::ast::{CallExpr, EntryExpr, Expr, IdedExpr, LiteralValue, operators};
 use cel::parser::Parser;
 use cel::{Context, Value as Cel};
 use serde_json::{Value, json};
@@ -168,7 +168,7 @@ fn convert(value: &Value, size: &mut i64) -> Cel {
     }
 }
 
-/// Makes every loop spend from the budget, and rejects unknown variables.
+/// Makes every loop spend from the budget, and rejects unknown variables and functions.
 fn meter(node: &mut IdedExpr, names: &mut HashSet<String>) -> Result<(), Invalid> {
     let id = node.id;
     let mut children: Vec<&mut IdedExpr> = Vec::new();
@@ -178,6 +178,7 @@ fn meter(node: &mut IdedExpr, names: &mut HashSet<String>) -> Result<(), Invalid
         }
         Expr::Struct(_) => return Err(Invalid::Message),
         Expr::Call(call) => {
+            check_function(call)?;
             children.extend(call.target.as_deref_mut().into_iter().chain(&mut call.args))
         }
         Expr::Select(select) => children.push(&mut select.operand),
@@ -216,4 +217,29 @@ fn meter(node: &mut IdedExpr, names: &mut HashSet<String>) -> Result<(), Invalid
         Expr::Ident(_) | Expr::Literal(_) | Expr::Unspecified => {}
     }
     children.into_iter().try_for_each(|it| meter(it, names))
+}
+
+/// The interpreter finds a function only when it calls it, so this calls it without arguments. A
+/// function that exists then fails in another way than one that does not.
+fn check_function(call: &CallExpr) -> Result<(), Invalid> {
+    let name = &call.func_name;
+    let is_operator = !(name.chars()).all(|it| it.is_ascii_alphanumeric() || "_.".contains(it));
+    if is_operator {
+        return Ok(());
+    }
+    let node = |expr| IdedExpr { id: 0, expr };
+    let target = call.target.as_deref().map(|target| match &target.expr {
+        // A namespace, as in `optional.of(1)`.
+        Expr::Ident(it) if it == "optional" => target.clone(),
+        _ => node(Expr::Literal(LiteralValue::Null)),
+    });
+    let probe = node(Expr::Call(CallExpr {
+        func_name: name.clone(),
+        target: target.map(Box::new),
+        args: Vec::new(),
+    }));
+    match Context::default().resolve(&probe) {
+        Err(cel::ExecutionError::UndeclaredReference(_)) => Err(Invalid::Function(name.clone())),
+        _ => Ok(()),
+    }
 }

@@ -1,11 +1,11 @@
-//! What the deletion of a namespace or a CRD would take with it, found by live reads.
+//! What the deletion of a namespace, a CRD or a claim would take with it, found by live reads.
 
 use futures_util::future::try_join_all;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use sluice_kube::{ApiGroup, ApiResource, Malformed, Path};
 
-use super::object::{Labelled as _, is_terminating, items, replicas, text};
+use super::object::{Labelled as _, condition, is_terminating, items, replicas, text, uid};
 use super::operation::Resource;
 use super::reader::{List, ReadError, Reader};
 use super::scope::{Kruise, Scope};
@@ -13,16 +13,46 @@ use super::scope::{Kruise, Scope};
 /// Concurrent reads of one search: a namespace has dozens of resources to list.
 const READS_MAX: usize = 8;
 
-/// Whether deleting an object of this resource deletes others without an owner reference.
-pub(super) fn holds(resource: Resource<'_>) -> bool {
-    resource.is("", "namespaces")
-        || resource.is("apiextensions.k8s.io", "customresourcedefinitions")
+pub(super) const VOLUMES: Resource<'static> = Resource::core("persistentvolumes");
+
+/// An object whose deletion destroys others without an owner reference.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Container {
+    Namespace,
+    Definition,
+    /// A PersistentVolumeClaim, whose volume is reclaimed.
+    Claim,
 }
 
-/// Whether the object's own labels and fields forbid its deletion.
-pub(super) fn is_protected(scope: &Scope, object: &Value) -> bool {
+impl Container {
+    pub(super) fn of(resource: Resource<'_>) -> Option<Self> {
+        match (resource.group, resource.plural) {
+            ("", "namespaces") => Some(Container::Namespace),
+            ("", "persistentvolumeclaims") => Some(Container::Claim),
+            ("apiextensions.k8s.io", "customresourcedefinitions") => Some(Container::Definition),
+            _ => None,
+        }
+    }
+}
+
+/// Whether `cascadingDelete` forbids the deletion of the object for its own sake.
+pub(super) fn is_protected(scope: &Scope, resource: Resource<'_>, object: &Value) -> bool {
     let protection = scope.protection(object);
-    protection.is_unconditional() || (protection.is_some() && replicas(object) > Some(0))
+    (protection.is_unconditional() || (protection.is_some() && replicas(object) > Some(0)))
+        && scope.includes(resource, object)
+        && !is_terminating(object)
+        && (scope.lists_resources || !is_finished(resource, object))
+}
+
+/// Jobs and their pods inherit the label of a template, and have nothing to lose once they end.
+pub(super) fn is_finished(resource: Resource<'_>, object: &Value) -> bool {
+    match (resource.group, resource.plural) {
+        ("batch", "jobs") => ["Complete", "Failed"]
+            .iter()
+            .any(|it| condition(object, it).is_some()),
+        ("", "pods") => matches!(text(object, "/status/phase"), "Succeeded" | "Failed"),
+        _ => false,
+    }
 }
 
 /// Describes what keeps `object` from being deleted. It names no object, since the caller may not
@@ -33,16 +63,58 @@ pub(super) async fn find(
     object: &Value,
     reader: &impl Reader,
 ) -> Result<Option<String>, ReadError> {
-    if !holds(resource) {
+    let must_be_empty = scope.protection(object).kruise == Kruise::Cascading
+        && scope.has_resource(resource)
+        && scope.includes(resource, object);
+    match Container::of(resource) {
+        None => Ok(None),
+        Some(Container::Claim) => bound_volume(scope, object, reader).await,
+        Some(Container::Definition) => in_definition(scope, object, must_be_empty, reader).await,
+        Some(Container::Namespace) => {
+            let name = object.name();
+            if must_be_empty && let Some(found) = in_use(name, reader).await? {
+                return Ok(Some(found.to_owned()));
+            }
+            if scope.has_namespace(name)
+                && let Some(found) = in_namespace(scope, name, reader).await?
+            {
+                return Ok(Some(found));
+            }
+            let is_claimed =
+                |it: &Value| is_bound(it) && text(it, "/spec/claimRef/namespace") == name;
+            let has_volume = scope.has_volumes()
+                && any_protected(scope, VOLUMES, "", is_claimed, reader).await?;
+            Ok(has_volume.then(|| "the claim of a protected PersistentVolume".to_owned()))
+        }
+    }
+}
+
+fn is_bound(object: &Value) -> bool {
+    text(object, "/status/phase") == "Bound"
+}
+
+async fn bound_volume(
+    scope: &Scope,
+    claim: &Value,
+    reader: &impl Reader,
+) -> Result<Option<String>, ReadError> {
+    let name = text(claim, "/spec/volumeName");
+    if name.is_empty() || !scope.has_volumes() {
         return Ok(None);
     }
-    let must_be_empty = scope.protection(object).kruise == Kruise::Cascading;
-    if resource.plural == "namespaces" {
-        if must_be_empty && let Some(found) = in_use(object.name(), reader).await? {
-            return Ok(Some(found.to_owned()));
-        }
-        return in_namespace(scope, object.name(), reader).await;
-    }
+    let volume = reader.get(VOLUMES.api().object("", name)).await?;
+    let is_held = volume.is_some_and(|it| {
+        text(&it, "/spec/claimRef/uid") == uid(claim) && is_protected(scope, VOLUMES, &it)
+    });
+    Ok(is_held.then(|| "a protected PersistentVolume".to_owned()))
+}
+
+async fn in_definition(
+    scope: &Scope,
+    object: &Value,
+    must_be_empty: bool,
+    reader: &impl Reader,
+) -> Result<Option<String>, ReadError> {
     let is_served = |it: &&Value| it.get("served") == Some(&Value::Bool(true));
     // The storage version needs no conversion webhook, which may be gone already.
     let served = items(object, "/spec/versions").iter().filter(is_served);
@@ -70,8 +142,9 @@ async fn in_use(namespace: &str, reader: &impl Reader) -> Result<Option<&'static
         return Ok(Some("active pods"));
     }
     let claims = List::new(Resource::core("persistentvolumeclaims"), namespace, "", "");
-    let is_bound = |it: &Value| text(it, "/status/phase") == "Bound" && !is_terminating(it);
-    let has_bound = claims.any(reader, is_bound).await?;
+    let has_bound = claims
+        .any(reader, |it| is_bound(it) && !is_terminating(it))
+        .await?;
     Ok(has_bound.then_some("bound volume claims"))
 }
 
@@ -81,17 +154,30 @@ async fn protected_in(
     namespace: &str,
     reader: &impl Reader,
 ) -> Result<Option<String>, ReadError> {
-    if scope.excludes(resource) {
-        return Ok(None);
-    }
+    let is_found = scope.has_contents(resource)
+        && any_protected(scope, resource, namespace, |_| true, reader).await?;
+    Ok(is_found.then(|| format!("protected {}", resource.qualified())))
+}
+
+async fn any_protected(
+    scope: &Scope,
+    resource: Resource<'_>,
+    namespace: &str,
+    is_wanted: impl Fn(&Value) -> bool,
+    reader: &impl Reader,
+) -> Result<bool, ReadError> {
     for selector in scope.selectors() {
-        let pages = List::new(resource, namespace, &selector, "");
-        let is_held = |it: &Value| is_protected(scope, it) && !is_terminating(it);
-        if pages.any(reader, is_held).await? {
-            return Ok(Some(format!("protected {}", resource.qualified())));
+        let list = List::new(resource, namespace, &selector, "");
+        if list
+            .any(reader, |it| {
+                is_wanted(it) && is_protected(scope, resource, it)
+            })
+            .await?
+        {
+            return Ok(true);
         }
     }
-    Ok(None)
+    Ok(false)
 }
 
 async fn in_namespace(
@@ -140,13 +226,8 @@ async fn discover(
     let mut versions = vec![("", "v1", Path::fixed("/api/v1"))];
     for group in &groups {
         let name = group.name.as_str();
-        let whole_group = Resource {
-            group: name,
-            version: "",
-            plural: "",
-        };
         // Metrics APIs store nothing, and are often unavailable.
-        if name.ends_with("metrics.k8s.io") || scope.excludes(whole_group) {
+        if name.ends_with("metrics.k8s.io") || !scope.has_group(name) {
             continue;
         }
         for version in &group.versions {

@@ -10,29 +10,42 @@ use sluice_core::mode::Mode;
 use sluice_core::status::Refusal;
 
 use super::budget::{self, Claim};
+use super::cascade::Cause;
 use super::contents;
 use super::ledger::{Book, millis};
 use super::limit::{self, Population, Verdict};
-use super::object::{Labelled as _, annotation, is_terminating, owners, replicas, text, uid};
-use super::operation::{Action, Operation, Resource};
+use super::object::{
+    Labelled as _, annotation, condition, controller, is_terminating, replicas,
+    scaling_deletes_claims, text,
+};
+use super::operation::{Action, Operation};
 use super::reader::{ReadError, Reader};
+use super::replicas::confirm_command;
 use super::scope::Kruise;
 use super::spec::LimitSpec;
-use super::table::{Decision, Finding, Guard, Guards, Rule, can_own};
-use super::update::confirm_command;
-
-const COLLECTORS: &[&str] = &["generic-garbage-collector", "namespace-controller"];
+use super::table::{Decision, Finding, Guard, Guards, Rule};
 
 /// A request to delete objects.
+#[derive(Clone, Copy)]
 pub(crate) struct Deletion<'a> {
     op: &'a Operation<'a>,
     /// As they were read live.
     objects: &'a [Value],
+    /// The request keeps the dependents, as `--cascade=orphan` does.
+    orphans: bool,
 }
 
 impl<'a> Deletion<'a> {
     pub(crate) fn new(op: &'a Operation<'a>, objects: &'a [Value]) -> Self {
-        Deletion { op, objects }
+        Deletion {
+            op,
+            objects,
+            orphans: false,
+        }
+    }
+
+    pub(crate) fn orphaning(self, orphans: bool) -> Self {
+        Deletion { orphans, ..self }
     }
 }
 
@@ -60,18 +73,21 @@ impl Guards {
         reader: &impl Reader,
         now: Duration,
     ) -> Result<Decision, Refusal> {
-        let Deletion { op, objects } = deletion;
+        let Deletion { op, objects, .. } = deletion;
         let now = millis(now);
         // The deletion of a terminating object has already been decided.
         let objects: Vec<&Value> = objects.iter().filter(|it| !is_terminating(it)).collect();
+        let causes = self.causes(op, &objects, reader, now).await?;
         let mut evidence = Evidence::default();
         if objects.iter().any(|it| self.concerns(op, *it)) {
-            let direct = self.without_cascades(op, &objects, reader, now).await?;
             for guard in self.covering(op) {
-                let is_counted =
-                    matches!(&guard.rule, Rule::DeletionLimit(spec) if spec.count_cascades);
-                let objects = if is_counted { &objects } else { &direct };
-                let gathered = self.gather(guard, op, objects, reader, &mut evidence).await;
+                let checked: Vec<&Value> = (causes.iter())
+                    .filter(|(_, cause)| !cause.passes(guard, op.resource))
+                    .map(|(object, _)| *object)
+                    .collect();
+                let gathered = self
+                    .gather(guard, deletion, &checked, reader, &mut evidence)
+                    .await;
                 match gathered {
                     Ok(()) => {}
                     Err(ReadError::Shed(refusal)) => return Err(*refusal),
@@ -81,72 +97,18 @@ impl Guards {
                 }
             }
         }
-        Ok(self.settle(op, &objects, evidence, now))
-    }
-
-    /// Whether this is the cleanup of a namespace whose deletion was allowed, and no limit counts it.
-    pub(crate) async fn is_cleanup(
-        &self,
-        op: &Operation<'_>,
-        reader: &impl Reader,
-        now: Duration,
-    ) -> Result<bool, Refusal> {
-        let counts = |it: &&Guard| matches!(&it.rule, Rule::DeletionLimit(it) if it.count_cascades);
-        Ok(op.is_by_controller(COLLECTORS)
-            && !self.covering(op).iter().any(counts)
-            && self
-                .is_in_deleted_namespace(op, reader, millis(now))
-                .await?)
-    }
-
-    async fn is_in_deleted_namespace(
-        &self,
-        op: &Operation<'_>,
-        reader: &impl Reader,
-        now: u64,
-    ) -> Result<bool, Refusal> {
-        if op.namespace.is_empty() {
-            return Ok(false);
-        }
-        let path = Resource::core("namespaces").api().object("", op.namespace);
-        match reader.get(path).await {
-            Ok(Some(it)) => Ok(is_terminating(&it) && self.ledger.lock().allows_cleanup(&it, now)),
-            Err(ReadError::Shed(refusal)) => Err(*refusal),
-            Ok(None) | Err(_) => Ok(false),
-        }
-    }
-
-    /// Leaves out what a collector deletes because the deletion of its owner was allowed. An owner
-    /// that merely vanished does not count: that is what a disaster looks like.
-    async fn without_cascades<'a>(
-        &self,
-        op: &Operation<'_>,
-        objects: &[&'a Value],
-        reader: &impl Reader,
-        now: u64,
-    ) -> Result<Vec<&'a Value>, Refusal> {
-        let mut direct = objects.to_vec();
-        if op.is_by_controller(COLLECTORS) {
-            {
-                let mut book = self.ledger.lock();
-                let mut is_allowed = |owner: &Value| book.allows_cascade(text(owner, "/uid"), now);
-                direct.retain(|object| !owners(object).iter().any(&mut is_allowed));
-            }
-            if !direct.is_empty() && self.is_in_deleted_namespace(op, reader, now).await? {
-                direct.clear();
-            }
-        }
-        Ok(direct)
+        Ok(self.settle(deletion, &causes, evidence, now))
     }
 
     async fn gather<'a>(
         &'a self,
         guard: &'a Guard,
-        op: &Operation<'_>,
+        deletion: Deletion<'_>,
         objects: &[&'a Value],
         reader: &impl Reader,
         evidence: &mut Evidence<'a>,
     ) -> Result<(), ReadError> {
+        let op = deletion.op;
         let mut protected = objects.to_vec();
         protected.retain(|it| guard.scope.protects(op.resource, *it));
         match &guard.rule {
@@ -173,13 +135,13 @@ impl Guards {
                 });
             }
             Rule::DisruptionBudget => {
-                let claims = budget::claims(self, op.namespace, &protected, reader).await?;
+                let claims = budget::claims(self, op, &protected, reader).await?;
                 evidence
                     .claims
                     .extend(claims.into_iter().map(|it| (guard, it)));
             }
             _ => {
-                let finding = protected.iter().find_map(|it| check(guard, op, it));
+                let finding = protected.iter().find_map(|it| check(guard, deletion, it));
                 evidence.findings.extend(finding);
             }
         }
@@ -193,20 +155,25 @@ impl Guards {
         object: &Value,
         reader: &impl Reader,
     ) -> Result<Option<String>, ReadError> {
-        if !guard.scope.includes(op.resource, object) {
-            return Ok(None);
-        }
         // Scaling to zero is the deliberate way to delete a workload, where that guard applies.
         let is_scaled_first = |other: &&Guard| {
             matches!(other.rule, Rule::ScaleBeforeDelete)
                 && (other.mode == Mode::Enforce || guard.mode == Mode::Observe)
                 && other.scope.protects(op.resource, object)
         };
-        if !guard.scope.lists_resources && self.covering(op).iter().any(is_scaled_first) {
+        // A CronJob with `concurrencyPolicy: Replace` deletes its running Job.
+        let is_replaced = op.resource.is("batch", "jobs")
+            && op.is_by_controller(&["cronjob-controller"])
+            && controller(object).is_some_and(|it| text(it, "/kind") == "CronJob");
+        if !guard.scope.lists_resources
+            && (is_replaced || self.covering(op).iter().any(is_scaled_first))
+        {
             return Ok(None);
         }
         let what = describe(op, object);
-        if contents::is_protected(&guard.scope, object) {
+        if guard.scope.has_resource(op.resource)
+            && contents::is_protected(&guard.scope, op.resource, object)
+        {
             return Ok(Some(format!("{what} is protected")));
         }
         let held = contents::find(&guard.scope, op.resource, object, reader).await?;
@@ -216,11 +183,13 @@ impl Guards {
     /// Checks limits and budgets, and charges them if the deletion is allowed.
     fn settle(
         &self,
-        op: &Operation<'_>,
-        objects: &[&Value],
+        deletion: Deletion<'_>,
+        causes: &[(&Value, Cause)],
         mut evidence: Evidence<'_>,
         now: u64,
     ) -> Decision {
+        let op = deletion.op;
+        let objects: Vec<&Value> = causes.iter().map(|(it, _)| *it).collect();
         let mut book = self.ledger.lock();
         for (guard, claim) in &evidence.claims {
             if let Some(problem) = book.reservations.check(claim) {
@@ -230,11 +199,16 @@ impl Guards {
         // A deletion that is denied anyway must not latch a limit.
         let can_latch = !op.is_dry_run && !evidence.findings.iter().any(Finding::is_enforced);
         let exceeded = self.check_limits(&mut book, op, &mut evidence, can_latch, now);
-        let mut decision = self.conclude(&mut book, op, objects, &evidence.findings, now);
+        let mut decision = self.conclude(&mut book, op, &objects, &evidence.findings, now);
         if decision.denial.is_some() {
             for (guard, reason) in exceeded {
                 book.set_latch(&guard.id, reason, &op.user.name, now);
                 decision.has_latched = true;
+            }
+            for charge in evidence.charges.iter().filter(|_| !op.is_dry_run) {
+                for pod in charge.objects.iter().filter(|it| is_taint_eviction(op, it)) {
+                    book.abandon(&charge.guard.id, pod);
+                }
             }
         } else if !op.is_dry_run {
             let receipt = &mut decision.receipt;
@@ -244,14 +218,8 @@ impl Guards {
             for (_, claim) in &evidence.claims {
                 book.reservations.reserve(claim, now, receipt);
             }
-            // Too much can hang on a CRD to let it all go without an operator's override.
-            let is_definition = op
-                .resource
-                .is("apiextensions.k8s.io", "customresourcedefinitions");
-            let cascades =
-                can_own(op.resource) && !(is_definition && decision.overridden.is_empty());
-            for object in objects.iter().filter(|_| cascades) {
-                book.allow_owner(uid(object), now, receipt);
+            if !deletion.orphans {
+                self.remember_owners(&mut book, op, causes, &mut decision, now);
             }
         }
         decision
@@ -283,7 +251,7 @@ impl Guards {
             evidence.findings.push(if is_latched {
                 let (once, cluster, id) = (self.override_command(op), &self.cluster, &guard.id);
                 Finding::new(guard, format!("the limit is latched: {reason}")).remedy(format!(
-                    "To allow this deletion only, run: {once}. To resume deletions, run: sluice guard reset {cluster} {id}"
+                    "To allow this deletion only, run: {once}. To resume deletions once the cause is fixed, run: sluice guard reset {cluster} {id}"
                 ))
             } else {
                 Finding::new(guard, reason)
@@ -297,27 +265,47 @@ fn describe(op: &Operation<'_>, object: &Value) -> String {
     format!("{} {:?}", op.resource.qualified(), object.name())
 }
 
+/// Whether the taint controller is deleting this pod. It gives up after five tries in 50 ms.
+fn is_taint_eviction(op: &Operation<'_>, pod: &Value) -> bool {
+    let target = condition(pod, "DisruptionTarget");
+    op.is_by_controller(budget::TAINT_CONTROLLERS)
+        && target.is_some_and(|it| text(it, "/reason") == "DeletionByTaintManager")
+}
+
+fn scale_before_delete<'g>(
+    guard: &'g Guard,
+    deletion: Deletion<'_>,
+    object: &Value,
+) -> Option<Finding<'g>> {
+    let (op, name) = (deletion.op, object.name());
+    let finding = |problem| Finding::new(guard, format!("{} {problem}", describe(op, object)));
+    match replicas(object) {
+        _ if guard.scope.protection(object).kruise == Kruise::Always => {
+            Some(finding("is protected".to_owned()))
+        }
+        _ if deletion.orphans => None,
+        Some(0) => None,
+        // Scaling would destroy more than the deletion, so the advice is an override.
+        Some(count) if scaling_deletes_claims(object) => Some(finding(format!(
+            "has spec.replicas {count}, not 0, and scaling it down would delete its claims"
+        ))),
+        Some(count) => {
+            let (confirm, object) = (confirm_command(op, object, 0), op.arguments(name));
+            let remedy = format!(
+                "To stop its pods first, run: {confirm} && kubectl scale {object} --replicas=0"
+            );
+            Some(finding(format!("has spec.replicas {count}, not 0")).remedy(remedy))
+        }
+        None => Some(finding("has no spec.replicas".to_owned())),
+    }
+}
+
 /// The rules that need nothing but the protected object.
-fn check<'g>(guard: &'g Guard, op: &Operation<'_>, object: &Value) -> Option<Finding<'g>> {
+fn check<'g>(guard: &'g Guard, deletion: Deletion<'_>, object: &Value) -> Option<Finding<'g>> {
+    let op = deletion.op;
     let (what, name) = (describe(op, object), object.name());
     match &guard.rule {
-        Rule::ScaleBeforeDelete => match replicas(object) {
-            _ if guard.scope.protection(object).kruise == Kruise::Always => {
-                Some(Finding::new(guard, format!("{what} is protected")))
-            }
-            Some(0) => None,
-            Some(count) => {
-                let (confirm, object) = (confirm_command(op, name, 0), op.arguments(name));
-                let remedy = format!(
-                    "To scale it to zero first, run: {confirm} && kubectl scale {object} --replicas=0"
-                );
-                Some(
-                    Finding::new(guard, format!("{what} has spec.replicas {count}, not 0"))
-                        .remedy(remedy),
-                )
-            }
-            None => Some(Finding::new(guard, format!("{what} has no spec.replicas"))),
-        },
+        Rule::ScaleBeforeDelete => scale_before_delete(guard, deletion, object),
         Rule::ExplicitPodDeletion => {
             let is_kubelet =
                 op.user.is_member("system:nodes") || op.user.name.starts_with("system:node:");
@@ -330,7 +318,10 @@ fn check<'g>(guard: &'g Guard, op: &Operation<'_>, object: &Value) -> Option<Fin
             } else {
                 return None;
             };
-            let remedy = format!("To delete it, run: kubectl delete {}", op.arguments(name));
+            let remedy = format!(
+                "If this pod is meant to stop, run: kubectl delete {}",
+                op.arguments(name)
+            );
             Some(Finding::new(guard, problem).remedy(remedy))
         }
         Rule::Cel(condition) if guard.rule.restricts(Action::Delete) => {

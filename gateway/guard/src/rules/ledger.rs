@@ -3,7 +3,7 @@
 //! It outlives reloads, and [`Ledger::save`] gives what must outlive the process. Times are
 //! milliseconds since the Unix epoch for that reason.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::budget::Reservations;
-use super::limit::{Latch, Limit};
+use super::cascade::Cause;
+use super::limit::{Abandoned, Latch, Limit};
 use super::object::{Labelled as _, uid};
 use super::operation::{Operation, Resource};
 use super::overrides::{Override, Overrides, TooManyOverrides};
@@ -22,6 +23,9 @@ const FORMAT_VERSION: u32 = 1;
 
 /// Allowed deletions that are remembered for their dependents: about 1 MiB when saved.
 const OWNERS_MAX: usize = 20_000;
+
+/// Workloads whose stale confirmation is remembered: about 1 MiB when saved.
+const STALE_MAX: usize = 20_000;
 
 /// How long an allowed deletion is remembered after its last dependent went.
 const OWNER_TTL: Duration = Duration::from_secs(6 * 3600);
@@ -37,6 +41,12 @@ struct Saved {
     overrides: Overrides,
     /// By UID, when the deletion was allowed or last cascaded.
     owners: HashMap<String, u64>,
+    /// The owners whose deletion was deliberate.
+    #[serde(default)]
+    deliberate: HashSet<String>,
+    /// By UID, a confirmation of replicas that no longer counts, and since when.
+    #[serde(default)]
+    stale: HashMap<String, (i64, u64)>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -61,6 +71,7 @@ pub(super) struct Book {
 pub struct Receipt {
     deletions: Vec<(Arc<str>, Vec<String>)>,
     owners: Vec<String>,
+    deliberate: Vec<String>,
     /// Budget UID and pod UID.
     pub(super) reservations: Vec<(String, String)>,
     used_override: Option<u64>,
@@ -121,11 +132,16 @@ impl Ledger {
         for owner in &receipt.owners {
             book.saved.owners.remove(owner);
         }
+        for owner in &receipt.deliberate {
+            book.saved.deliberate.remove(owner);
+        }
         book.reservations.release(&receipt.reservations);
         if let Some(id) = receipt.used_override {
             book.saved.overrides.release(id);
         }
-        let is_saved = !receipt.deletions.is_empty() || !receipt.owners.is_empty();
+        let is_saved = !receipt.deletions.is_empty()
+            || !receipt.owners.is_empty()
+            || !receipt.deliberate.is_empty();
         book.revision += u64::from(is_saved || receipt.used_override.is_some());
     }
 
@@ -134,6 +150,13 @@ impl Ledger {
         let mut book = self.lock();
         book.revision += 1;
         book.saved.limits.get_mut(guard)?.reset()
+    }
+
+    /// Returns and forgets the pods that the taint controller gave up on because of a limit.
+    pub(crate) fn take_abandoned(&self, guard: &str) -> Vec<Abandoned> {
+        let mut book = self.lock();
+        book.revision += 1;
+        std::mem::take(&mut book.limit(guard).abandoned)
     }
 
     pub(crate) fn add_override(
@@ -185,28 +208,71 @@ impl Book {
         receipt.deletions.push((Arc::clone(guard), uids));
     }
 
-    pub(super) fn allow_owner(&mut self, uid: &str, now: u64, receipt: &mut Receipt) {
-        self.revision += 1;
-        let owners = &mut self.saved.owners;
-        if owners.len() >= OWNERS_MAX {
-            let mut by_age: Vec<_> = owners.drain().collect();
-            by_age.sort_unstable_by_key(|&(_, at)| at);
-            owners.extend(by_age.into_iter().skip(OWNERS_MAX / 4));
-        }
-        if !uid.is_empty() && owners.insert(uid.to_owned(), now).is_none() {
-            receipt.owners.push(uid.to_owned());
+    /// Notes a pod whose deletion will not be retried, if this limit is latched.
+    pub(super) fn abandon(&mut self, guard: &str, pod: &Value) {
+        if self.latch(guard).is_some() {
+            self.revision += 1;
+            self.limit(guard).abandon(pod);
         }
     }
 
-    /// Whether the deletion of this owner was allowed.
-    pub(super) fn allows_cascade(&mut self, uid: &str, now: u64) -> bool {
-        self.saved.owners.get_mut(uid).map(|at| *at = now).is_some()
+    pub(super) fn allow_owner(
+        &mut self,
+        uid: &str,
+        is_deliberate: bool,
+        now: u64,
+        receipt: &mut Receipt,
+    ) {
+        if uid.is_empty() {
+            return;
+        }
+        self.revision += 1;
+        make_room(&mut self.saved.owners, OWNERS_MAX, |at| *at);
+        if self.saved.owners.insert(uid.to_owned(), now).is_none() {
+            receipt.owners.push(uid.to_owned());
+        }
+        if is_deliberate && self.saved.deliberate.insert(uid.to_owned()) {
+            receipt.deliberate.push(uid.to_owned());
+        }
+    }
+
+    /// What the deletion of this owner means for its dependents.
+    pub(super) fn cause(&mut self, owner: &str, now: u64) -> Cause {
+        let Some(at) = self.saved.owners.get_mut(owner) else {
+            return Cause::Direct;
+        };
+        *at = now;
+        match self.saved.deliberate.contains(owner) {
+            true => Cause::Deliberate,
+            false => Cause::Unchecked,
+        }
+    }
+
+    /// The confirmed number of replicas that no longer counts for this workload.
+    pub(super) fn stale_confirmation(&self, uid: &str) -> Option<i64> {
+        self.saved.stale.get(uid).map(|(replicas, _)| *replicas)
+    }
+
+    pub(super) fn set_stale_confirmation(&mut self, uid: &str, replicas: Option<i64>, now: u64) {
+        if self.stale_confirmation(uid) == replicas {
+            return;
+        }
+        self.revision += 1;
+        self.saved.stale.remove(uid);
+        if let Some(replicas) = replicas {
+            make_room(&mut self.saved.stale, STALE_MAX, |(_, at)| *at);
+            self.saved.stale.insert(uid.to_owned(), (replicas, now));
+        }
+    }
+
+    pub(super) fn has_override(&self, op: &Operation<'_>, now: u64) -> bool {
+        self.saved.overrides.has_unused(op, now)
     }
 
     /// Whether a terminating namespace may be emptied. An override also counts, for a deletion
     /// that this replica did not see.
     pub(super) fn allows_cleanup(&mut self, namespace: &Value, now: u64) -> bool {
-        self.allows_cascade(uid(namespace), now)
+        self.cause(uid(namespace), now) != Cause::Direct
             || self
                 .saved
                 .overrides
@@ -251,7 +317,18 @@ impl Book {
     pub(super) fn expire(&mut self, now: u64) {
         let since = now.saturating_sub(millis(OWNER_TTL));
         self.saved.owners.retain(|_, at| *at > since);
+        let owners = &self.saved.owners;
+        self.saved.deliberate.retain(|it| owners.contains_key(it));
         self.saved.overrides.expire(now);
         self.reservations.expire(now);
+    }
+}
+
+/// Drops the oldest quarter of a map that is full.
+fn make_room<T>(map: &mut HashMap<String, T>, max: usize, time: impl Fn(&T) -> u64) {
+    if map.len() >= max {
+        let mut by_age: Vec<_> = map.drain().collect();
+        by_age.sort_unstable_by_key(|(_, it)| time(it));
+        map.extend(by_age.into_iter().skip(max / 4));
     }
 }

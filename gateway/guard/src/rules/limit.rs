@@ -18,6 +18,9 @@ use super::table::Guard;
 /// Deletions remembered per limit. The configuration allows no higher `max`.
 const DELETIONS_MAX: usize = 100_000;
 
+/// Abandoned pods remembered per limit: those of about ten full nodes.
+const ABANDONED_MAX: usize = 1000;
+
 /// Why a limit denies all deletions until it is reset.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -42,6 +45,14 @@ struct Deletion {
     counts: bool,
 }
 
+/// A pod that the taint controller could not delete while the limit was latched.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Abandoned {
+    pub(crate) namespace: String,
+    pub(crate) name: String,
+    pub(crate) uid: String,
+}
+
 /// The state of one limit.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Limit {
@@ -49,6 +60,8 @@ pub(super) struct Limit {
     deletions: VecDeque<Deletion>,
     /// Per resource, times and populations in falling order: the first is the peak.
     peaks: BTreeMap<String, VecDeque<(u64, usize)>>,
+    #[serde(default)]
+    pub(super) abandoned: Vec<Abandoned>,
 }
 
 pub(super) enum Verdict {
@@ -206,6 +219,17 @@ impl Limit {
         let excess = self.deletions.len().saturating_sub(DELETIONS_MAX);
         self.deletions.drain(..excess);
         uids
+    }
+
+    pub(super) fn abandon(&mut self, pod: &Value) {
+        let is_known = self.abandoned.iter().any(|it| it.uid == uid(pod));
+        if !is_known && self.abandoned.len() < ABANDONED_MAX {
+            self.abandoned.push(Abandoned {
+                namespace: pod.namespace().to_owned(),
+                name: pod.name().to_owned(),
+                uid: uid(pod).to_owned(),
+            });
+        }
     }
 
     pub(super) fn refund(&mut self, uids: &[String]) {

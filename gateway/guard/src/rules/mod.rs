@@ -7,6 +7,7 @@
 //! objects and use up limits.
 
 mod budget;
+mod cascade;
 mod condition;
 mod contents;
 mod delete;
@@ -17,6 +18,7 @@ mod operation;
 mod overrides;
 mod reader;
 mod registration;
+mod replicas;
 mod scope;
 mod spec;
 mod state;
@@ -28,6 +30,8 @@ mod window;
 mod tests;
 
 pub(crate) use delete::Deletion;
+pub(crate) use limit::Abandoned;
+pub(crate) use object::{is_terminating, uid};
 pub(crate) use reader::{List, Page, ReadError, Reader};
 
 pub use ledger::{Ledger, Receipt};

@@ -46,7 +46,7 @@ pub(super) fn annotation<'a>(object: &'a Value, key: &str) -> Option<&'a str> {
     object.pointer("/metadata/annotations")?.get(key)?.as_str()
 }
 
-pub(super) fn uid(object: &Value) -> &str {
+pub(crate) fn uid(object: &Value) -> &str {
     text(object, "/metadata/uid")
 }
 
@@ -54,10 +54,30 @@ pub(super) fn replicas(object: &Value) -> Option<i64> {
     number(object, "/spec/replicas")
 }
 
-pub(super) fn is_terminating(object: &Value) -> bool {
+pub(crate) fn is_terminating(object: &Value) -> bool {
     !text(object, "/metadata/deletionTimestamp").is_empty()
 }
 
 pub(super) fn owners(object: &Value) -> &[Value] {
     items(object, "/metadata/ownerReferences")
+}
+
+/// The reference to the controller that manages the object.
+pub(super) fn controller(object: &Value) -> Option<&Value> {
+    let is_controller = |it: &&Value| it.get("controller") == Some(&Value::Bool(true));
+    owners(object).iter().find(is_controller)
+}
+
+/// The status condition of this type, if it is true.
+pub(super) fn condition<'a>(object: &'a Value, name: &str) -> Option<&'a Value> {
+    let is_true = |it: &&Value| text(it, "/type") == name && text(it, "/status") == "True";
+    items(object, "/status/conditions").iter().find(is_true)
+}
+
+/// Whether scaling this StatefulSet down deletes the claims of the removed pods.
+pub(super) fn scaling_deletes_claims(object: &Value) -> bool {
+    text(
+        object,
+        "/spec/persistentVolumeClaimRetentionPolicy/whenScaled",
+    ) == "Delete"
 }

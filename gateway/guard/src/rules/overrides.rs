@@ -1,7 +1,8 @@
 //! Exceptions that an operator grants for one change of one object.
 //!
 //! The first request that needs an override ties it to the versions of the objects it changes. That
-//! same request then also passes the webhook, while any later change is denied again.
+//! same request then also passes the webhook, while any later change is denied again. A deletion is
+//! tied to the UID alone, because a busy object has another version by the time the webhook sees it.
 
 use std::collections::BTreeSet;
 
@@ -48,8 +49,25 @@ pub struct Override {
 struct Entry {
     id: u64,
     grant: Override,
-    /// `UID/resourceVersion` of each object that it was used for.
+    /// `UID/resourceVersion` of each object that it was used for; `UID/` for a deletion.
     used_for: BTreeSet<String>,
+}
+
+impl Entry {
+    /// Whatever the name: the webhook sees a collection item by item.
+    fn applies(&self, op: &Operation<'_>, now: u64) -> bool {
+        let grant = &self.grant;
+        grant.expires_ms > now
+            && grant.action == op.action
+            && grant.namespace == op.namespace
+            && grant.user.as_ref().is_none_or(|it| *it == op.user.name)
+            && ResourceTerm::parse(&grant.resource).matches(op.resource)
+    }
+
+    fn is_unused_for(&self, op: &Operation<'_>, now: u64) -> bool {
+        let name = if op.is_collection() { "*" } else { op.name };
+        self.used_for.is_empty() && self.grant.name == name && self.applies(op, now)
+    }
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -76,23 +94,16 @@ impl Overrides {
         objects: &[&Value],
         now: u64,
     ) -> Option<Option<u64>> {
-        let version =
-            |it: &&Value| format!("{}/{}", uid(it), text(it, "/metadata/resourceVersion"));
-        let mut versions: BTreeSet<String> = objects.iter().map(version).collect();
-        let applies = |grant: &Override| {
-            grant.expires_ms > now
-                && grant.action == op.action
-                && grant.namespace == op.namespace
-                && grant.user.as_ref().is_none_or(|it| *it == op.user.name)
-                && ResourceTerm::parse(&grant.resource).matches(op.resource)
+        let version = |it: &&Value| match op.action {
+            Action::Update => format!("{}/{}", uid(it), text(it, "/metadata/resourceVersion")),
+            Action::Delete => format!("{}/", uid(it)),
         };
-        let is_repeat = |it: &Entry| applies(&it.grant) && versions.is_subset(&it.used_for);
+        let mut versions: BTreeSet<String> = objects.iter().map(version).collect();
+        let is_repeat = |it: &Entry| it.applies(op, now) && versions.is_subset(&it.used_for);
         if !versions.is_empty() && self.0.iter().any(is_repeat) {
             return Some(None);
         }
-        let name = if op.is_collection() { "*" } else { op.name };
-        let mut unused = self.0.iter_mut().filter(|it| it.used_for.is_empty());
-        let entry = unused.find(|it| it.grant.name == name && applies(&it.grant))?;
+        let entry = self.0.iter_mut().find(|it| it.is_unused_for(op, now))?;
         if op.is_dry_run {
             return Some(None);
         }
@@ -101,6 +112,10 @@ impl Overrides {
         }
         entry.used_for = versions;
         Some(Some(entry.id))
+    }
+
+    pub(super) fn has_unused(&self, op: &Operation<'_>, now: u64) -> bool {
+        self.0.iter().any(|it| it.is_unused_for(op, now))
     }
 
     pub(super) fn release(&mut self, id: u64) {

@@ -55,7 +55,7 @@ impl Groups {
             }
         }
         // A Scale or an Eviction does not carry the labels of its object.
-        if matches!(guard.rule, Rule::ExplicitReplicas { .. } | Rule::Cel(_)) && updates {
+        if matches!(guard.rule, Rule::ExplicitReplicas(_) | Rule::Cel(_)) && updates {
             self.add(&all, "UPDATE", resources, "/scale");
         }
         if deletes && guard.scope.has_resource(Resource::core("pods")) {
@@ -72,6 +72,9 @@ impl Groups {
         if matches!(guard.rule, Rule::CascadingDelete) {
             let definitions = terms(&["customresourcedefinitions.apiextensions.k8s.io"]);
             self.add(&all, "DELETE", &definitions, "");
+            if guard.scope.has_volumes() {
+                self.add(&all, "DELETE", &terms(&["persistentvolumeclaims."]), "");
+            }
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use sluice_core::terms::{Terms, excluding};
 
+use super::contents::{Container, VOLUMES};
 use super::object::Labelled;
 use super::operation::{Operation, Resource};
 use super::spec::{Invalid, Protects, RuleSpec, ScopeSpec};
@@ -26,6 +27,11 @@ pub(super) const DERIVED: &[&str] = &[
     "endpoints.",
     "endpointslices.discovery.k8s.io",
 ];
+
+pub(super) fn is_derived(resource: Resource<'_>) -> bool {
+    let mut entries = DERIVED.iter().filter_map(|it| it.split_once('.'));
+    entries.any(|(plural, group)| resource.is(group, plural))
+}
 
 /// Leader election and heartbeats must never depend on a guard, and events are not worth a read.
 pub(super) fn is_never_guarded(resource: Resource<'_>) -> bool {
@@ -151,11 +157,57 @@ impl Scope {
     pub(super) fn covers(&self, op: &Operation<'_>) -> bool {
         self.has_resource(op.resource)
             && (op.is_collection() || self.has_object(op.resource, op.namespace, op.name))
-            && self
-                .users
-                .as_ref()
-                .is_none_or(|it| it.admits(&op.user.name))
+            && self.has_caller(op)
+    }
+
+    fn has_caller(&self, op: &Operation<'_>) -> bool {
+        (self.users.as_ref()).is_none_or(|it| it.admits(&op.user.name))
             && (self.groups.as_ref()).is_none_or(|it| it.admits_all(&op.user.groups))
+    }
+
+    /// Whether the operation deletes a container that can hold objects of this scope. The match
+    /// selects those objects, so it need not include the container.
+    pub(super) fn covers_contents(&self, op: &Operation<'_>) -> bool {
+        let has_custom_resource = |(plural, group)| {
+            self.has_resource(Resource {
+                group,
+                version: "",
+                plural,
+            })
+        };
+        let can_hold = match Container::of(op.resource) {
+            None => false,
+            Some(Container::Claim) => self.has_volumes(),
+            Some(_) if op.is_collection() => true,
+            Some(Container::Namespace) => self.has_volumes() || self.has_namespace(op.name),
+            Some(Container::Definition) => op.name.split_once('.').is_some_and(has_custom_resource),
+        };
+        can_hold && self.has_caller(op)
+    }
+
+    pub(super) fn has_volumes(&self) -> bool {
+        self.has_resource(VOLUMES) && self.has_namespace("")
+    }
+
+    pub(super) fn has_namespace(&self, namespace: &str) -> bool {
+        (self.namespaces.as_ref()).is_none_or(|it| it.admits(namespace))
+    }
+
+    /// Whether any resource of an API group can be in the scope.
+    pub(super) fn has_group(&self, group: &str) -> bool {
+        let whole_group = Resource {
+            group,
+            version: "",
+            plural: "",
+        };
+        let is_in_group = |it: &ResourceTerm| it.group.as_ref().is_none_or(|it| it == group);
+        self.resources.iter().any(is_in_group) && !self.excludes(whole_group)
+    }
+
+    /// Like [`Scope::has_resource`], with the derived resources: controllers must be able to delete
+    /// a protected pod, but it still keeps its namespace.
+    pub(super) fn has_contents(&self, resource: Resource<'_>) -> bool {
+        self.resources.iter().any(|it| it.matches(resource)) && !self.excludes(resource)
     }
 
     pub(super) fn has_resource(&self, resource: Resource<'_>) -> bool {
@@ -163,17 +215,14 @@ impl Scope {
         any(&self.resources) && !any(&self.excluded_by_default) && !self.excludes(resource)
     }
 
-    pub(super) fn excludes(&self, resource: Resource<'_>) -> bool {
+    fn excludes(&self, resource: Resource<'_>) -> bool {
         is_never_guarded(resource) || self.excluded.iter().any(|it| it.matches(resource))
     }
 
     fn has_object(&self, resource: Resource<'_>, namespace: &str, name: &str) -> bool {
         let is_namespace = resource.is("", "namespaces");
         let namespace = if is_namespace { name } else { namespace };
-        self.namespaces
-            .as_ref()
-            .is_none_or(|it| it.admits(namespace))
-            && self.names.as_ref().is_none_or(|it| it.admits(name))
+        self.has_namespace(namespace) && self.names.as_ref().is_none_or(|it| it.admits(name))
     }
 
     /// Whether the object is in the guard's namespaces and names, whatever its labels.

@@ -141,6 +141,10 @@ pub(super) enum Invalid {
     Syntax(String),
     #[error("the expression uses the unknown variable {0:?}; use object, oldObject or request")]
     Variable(String),
+    #[error(
+        "the expression calls the unknown function {0:?}; only core CEL is available, without Kubernetes' libraries"
+    )]
+    Function(String),
     #[error("the expression cannot construct messages")]
     Message,
 }

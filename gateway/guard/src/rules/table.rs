@@ -10,11 +10,13 @@ use sluice_core::mode::Mode;
 
 use super::budget::{self, BudgetIndex};
 use super::condition::Condition;
+use super::contents::Container;
 use super::ledger::{Book, Ledger, Receipt, millis};
 use super::limit::{self, Latch};
 use super::object::Labelled;
 use super::operation::{Action, Operation, Resource};
 use super::reader::Reader;
+use super::replicas::ReplicasRule;
 use super::scope::{Scope, is_never_guarded};
 use super::spec::{GuardSpec, Invalid, LimitSpec, Protects, RuleSpec, SpecError};
 use super::window::Schedule;
@@ -31,7 +33,7 @@ const COUNTED_EARLY: [&str; 6] = [
 
 pub(super) enum Rule {
     CascadingDelete,
-    ExplicitReplicas { exempt_autoscalers: bool },
+    ExplicitReplicas(ReplicasRule),
     ScaleBeforeDelete,
     ExplicitPodDeletion,
     DeletionLimit(LimitSpec),
@@ -45,7 +47,10 @@ impl Rule {
         Ok(match spec {
             RuleSpec::CascadingDelete => Rule::CascadingDelete,
             &RuleSpec::ExplicitReplicas { exempt_autoscalers } => {
-                Rule::ExplicitReplicas { exempt_autoscalers }
+                Rule::ExplicitReplicas(ReplicasRule {
+                    exempt_autoscalers,
+                    allow_increase: false,
+                })
             }
             RuleSpec::ScaleBeforeDelete => Rule::ScaleBeforeDelete,
             RuleSpec::ExplicitPodDeletion => Rule::ExplicitPodDeletion,
@@ -67,7 +72,7 @@ impl Rule {
     fn name(&self) -> &'static str {
         match self {
             Rule::CascadingDelete => "cascadingDelete",
-            Rule::ExplicitReplicas { .. } => "explicitReplicas",
+            Rule::ExplicitReplicas(_) => "explicitReplicas",
             Rule::ScaleBeforeDelete => "scaleBeforeDelete",
             Rule::ExplicitPodDeletion => "explicitPodDeletion",
             Rule::DeletionLimit(_) => "deletionLimit",
@@ -80,7 +85,7 @@ impl Rule {
     /// Whether it restricts the action, apart from the removal of protecting labels.
     pub(super) fn restricts(&self, action: Action) -> bool {
         match self {
-            Rule::ExplicitReplicas { .. } | Rule::ChangeWindow(_) => action == Action::Update,
+            Rule::ExplicitReplicas(_) | Rule::ChangeWindow(_) => action == Action::Update,
             Rule::Cel(condition) => condition.actions.contains(&action),
             _ => action == Action::Delete,
         }
@@ -108,7 +113,14 @@ impl Guard {
                 has_label || self.restricts_update(op)
             }
         };
-        self.mode != Mode::Off && is_relevant && self.scope.covers(op)
+        self.mode != Mode::Off && is_relevant && (self.scope.covers(op) || self.covers_contents(op))
+    }
+
+    /// Whether the operation deletes a container in which this guard may protect something.
+    fn covers_contents(&self, op: &Operation<'_>) -> bool {
+        matches!(self.rule, Rule::CascadingDelete)
+            && op.action == Action::Delete
+            && self.scope.covers_contents(op)
     }
 }
 
@@ -230,6 +242,17 @@ impl Guards {
         })
     }
 
+    /// Lets increases pass the `explicitReplicas` guard with this ID without a confirmation.
+    #[must_use]
+    pub fn allow_increase(mut self, id: &str) -> Self {
+        for guard in self.guards.iter_mut().filter(|it| *it.id == *id) {
+            if let Rule::ExplicitReplicas(rule) = &mut guard.rule {
+                rule.allow_increase = true;
+            }
+        }
+        self
+    }
+
     /// The state behind the guards.
     #[must_use]
     pub fn ledger(&self) -> &Arc<Ledger> {
@@ -273,12 +296,40 @@ impl Guards {
     /// Whether a decision on this object can be anything but a plain pass.
     #[must_use]
     pub fn concerns(&self, op: &Operation<'_>, object: &dyn Labelled) -> bool {
-        let is_container = op.action == Action::Delete && super::contents::holds(op.resource);
+        let is_container = op.action == Action::Delete && Container::of(op.resource).is_some();
         self.guards.iter().any(|guard| {
             guard.covers(op)
                 && (guard.scope.protects(op.resource, object)
                     || (is_container && matches!(guard.rule, Rule::CascadingDelete)))
         })
+    }
+
+    /// Whether an override is waiting for this operation, which a decision may then use up.
+    pub(crate) fn has_override(&self, op: &Operation<'_>, now: Duration) -> bool {
+        self.ledger.lock().has_override(op, millis(now))
+    }
+
+    /// A denial that the webhook made for a dry run, which it does not count. `None` if the guard
+    /// is unknown here.
+    pub(crate) fn denied_by_webhook(
+        &self,
+        op: &Operation<'_>,
+        id: &str,
+        message: &str,
+    ) -> Option<Decision> {
+        let guard = self.guards.iter().find(|it| *it.id == *id)?;
+        let decision = Decision {
+            denial: Some(Denial {
+                guard: Arc::clone(&guard.id),
+                message: message.to_owned(),
+                is_temporary: false,
+            }),
+            ..Decision::default()
+        };
+        if !op.is_dry_run {
+            self.ledger.lock().count(&decision);
+        }
+        Some(decision)
     }
 
     /// Whether an update can matter only by removing a label.

@@ -177,7 +177,7 @@ spec:
   guards:
   # These protect only objects with the label sluice.io/critical=true.
   - {name: roots, cascadingDelete: {}}
-  - {name: replicas, explicitReplicas: {}}
+  - {name: replicas, explicitReplicas: {allowIncrease: true, exemptAutoscalers: true}}
   - {name: workloads, scaleBeforeDelete: {}}
   - {name: pods, explicitPodDeletion: {}}
   # Only warns, because autoscalers delete nodes. Remove `mode` once the numbers fit your cluster.

@@ -8,25 +8,39 @@ use super::cluster::material;
 use super::rate::{entries, lower_mode};
 
 /// The guards of one cluster, in the order of their files.
+fn of_cluster<'a>(
+    rules: &'a config::RuleSet,
+    cluster: &'a str,
+) -> impl Iterator<Item = (&'a config::Guards, &'a config::Guard)> {
+    let objects =
+        (rules.guards.iter()).filter(move |it| ["*", cluster].contains(&it.spec.cluster.as_str()));
+    objects.flat_map(|object| object.spec.guards.iter().map(move |it| (&**object, it)))
+}
+
 pub(in crate::control) fn lower_guards(rules: &config::RuleSet, cluster: &str) -> Vec<GuardSpec> {
-    let objects = rules
-        .guards
-        .iter()
-        .filter(|it| ["*", cluster].contains(&it.spec.cluster.as_str()));
-    objects
-        .flat_map(|object| {
-            object
-                .spec
-                .guards
-                .iter()
-                .map(move |it| lower_guard(object, it))
-        })
-        .collect()
+    let guards = of_cluster(rules, cluster);
+    guards.map(|(object, it)| lower_guard(object, it)).collect()
+}
+
+/// The IDs of the cluster's guards that set `allowIncrease`.
+pub(in crate::control) fn allowing_increases(
+    rules: &config::RuleSet,
+    cluster: &str,
+) -> Vec<String> {
+    let allows = |guard: &config::Guard| {
+        (guard.explicit_replicas.as_ref()).is_some_and(|it| it.allow_increase)
+    };
+    let guards = of_cluster(rules, cluster).filter(|(_, it)| allows(it));
+    guards.map(|(object, it)| id(object, it)).collect()
+}
+
+fn id(object: &config::Guards, guard: &config::Guard) -> String {
+    format!("{}/{}", *object.metadata.name, *guard.name)
 }
 
 pub(in crate::control) fn lower_guard(object: &config::Guards, guard: &config::Guard) -> GuardSpec {
     GuardSpec {
-        id: format!("{}/{}", *object.metadata.name, *guard.name),
+        id: id(object, guard),
         mode: lower_mode(guard.mode),
         scope: scope(guard),
         rule: rule(guard),

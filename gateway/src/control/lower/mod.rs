@@ -14,7 +14,7 @@ mod rate;
 pub(super) use cache::lower_cache;
 pub(super) use clients::{AuthnPlan, FrontProxiesPlan, IssuerPlan, KeysPlan, TokensPlan};
 pub(super) use cluster::{ClusterPlan, lower_cluster, material};
-pub(super) use guards::{lower_guard, lower_guard_webhook, lower_guards};
+pub(super) use guards::{allowing_increases, lower_guard, lower_guard_webhook, lower_guards};
 pub(super) use overload::lower_overload;
 pub(crate) use process::lower_replicas;
 pub(super) use process::{TlsPlan, lower_admin, lower_api, lower_listen};

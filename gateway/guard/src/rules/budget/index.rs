@@ -27,7 +27,6 @@ pub(super) struct Budget {
     pub(super) allowed: i64,
     pub(super) current_healthy: i64,
     pub(super) desired_healthy: i64,
-    pub(super) always_allows_unready: bool,
     /// Pods whose eviction the apiserver has granted.
     pub(super) evicted: Vec<String>,
 }
@@ -96,8 +95,6 @@ impl BudgetIndex {
             allowed: status("/status/disruptionsAllowed"),
             current_healthy: status("/status/currentHealthy"),
             desired_healthy: status("/status/desiredHealthy"),
-            always_allows_unready: text(object, "/spec/unhealthyPodEvictionPolicy")
-                == "AlwaysAllow",
             evicted: evicted
                 .into_iter()
                 .flat_map(|it| it.keys().cloned())

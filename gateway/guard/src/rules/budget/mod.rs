@@ -3,7 +3,11 @@
 //! A budget's status lags behind deletions, so each allowed deletion reserves its pod. While the
 //! status allows more disruptions than there are reservations, that is enough. Otherwise it is
 //! unknown which reservations the status already reflects, and the healthy pods are counted live.
+//!
+//! A budget never holds back a repair. Pods that are not ready, pods on a dead node and pods that
+//! a rollout replaces can always go, because waiting would not free the budget for them.
 
+mod exempt;
 mod index;
 
 use std::collections::{HashMap, HashSet};
@@ -13,11 +17,13 @@ use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::ledger::Receipt;
-use super::object::{Labelled as _, is_terminating, items, text, uid};
-use super::operation::Resource;
+use super::object::{Labelled as _, condition, is_terminating, text, uid};
+use super::operation::{Operation, Resource};
 use super::reader::{List, ReadError, Reader};
 use super::table::Guards;
 use index::Budget;
+
+pub(super) use exempt::TAINT_CONTROLLERS;
 pub(super) use index::BudgetIndex;
 
 const BUDGETS: Resource<'static> = Resource {
@@ -34,7 +40,8 @@ const RESERVATION_MS: u64 = 10 * 60 * 1000;
 pub(super) struct Claim<'a> {
     budget: Arc<Budget>,
     ready: Vec<&'a str>,
-    has_unready: bool,
+    /// It passes whatever the budget allows, and still reserves its pod.
+    is_exempt: bool,
     /// The UIDs of the budget's healthy pods, if they were counted.
     healthy: Option<HashSet<String>>,
 }
@@ -57,9 +64,7 @@ impl Reservations {
         let budget = &claim.budget;
         let (new, reserved) = self.demand(claim);
         let (name, desired) = (&budget.name, budget.desired_healthy);
-        let is_unready_blocked =
-            claim.has_unready && !budget.always_allows_unready && budget.current_healthy < desired;
-        if new == 0 && !is_unready_blocked {
+        if new == 0 || claim.is_exempt {
             return None;
         }
         if !budget.is_observed {
@@ -67,7 +72,7 @@ impl Reservations {
                 "PodDisruptionBudget {name:?} has not been processed yet"
             ));
         }
-        if is_unready_blocked || new > budget.allowed {
+        if new > budget.allowed {
             let healthy = budget.current_healthy;
             return Some(format!(
                 "PodDisruptionBudget {name:?} needs {desired} healthy pods and has {healthy}"
@@ -117,8 +122,7 @@ fn signed(count: usize) -> i64 {
 }
 
 fn is_ready(pod: &Value) -> bool {
-    let is_true = |it: &Value| text(it, "/type") == "Ready" && text(it, "/status") == "True";
-    items(pod, "/status/conditions").iter().any(is_true)
+    condition(pod, "Ready").is_some()
 }
 
 /// Brings the index up to date with the feed, so that no decision has to build it.
@@ -132,10 +136,11 @@ pub(super) fn refresh(index: &Mutex<BudgetIndex>, reader: &impl Reader) {
 /// What deleting these pods of one namespace would take from each budget.
 pub(super) async fn claims<'a>(
     guards: &Guards,
-    namespace: &str,
+    op: &Operation<'_>,
     pods: &[&'a Value],
     reader: &impl Reader,
 ) -> Result<Vec<Claim<'a>>, ReadError> {
+    let namespace = op.namespace;
     let cached = {
         // The snapshot is taken under the lock, so that the index never moves backwards.
         let mut index = guards.budgets.lock();
@@ -155,6 +160,13 @@ pub(super) async fn claims<'a>(
             group(&index, pods)
         }
     };
+    if let [pod] = pods
+        && !claims.is_empty()
+        && exempt::is_exempt(op, pod, reader).await?
+    {
+        claims.iter_mut().for_each(|it| it.is_exempt = true);
+        return Ok(claims);
+    }
     for claim in &mut claims {
         let (new, reserved) = guards.ledger.lock().reservations.demand(claim);
         if (1..=claim.budget.allowed).contains(&new) && new + reserved > claim.budget.allowed {
@@ -167,25 +179,21 @@ pub(super) async fn claims<'a>(
 fn group<'a>(index: &BudgetIndex, pods: &[&'a Value]) -> Vec<Claim<'a>> {
     let mut claims: HashMap<String, Claim<'a>> = HashMap::new();
     for pod in pods {
-        // As for evictions, a pod that is not running disrupts nothing.
-        if matches!(
+        let is_over = matches!(
             text(pod, "/status/phase"),
             "Pending" | "Succeeded" | "Failed"
-        ) {
+        );
+        if is_over || !is_ready(pod) {
             continue;
         }
         for budget in index.covering(pod) {
             let claim = claims.entry(budget.name.clone()).or_insert_with(|| Claim {
                 budget,
                 ready: Vec::new(),
-                has_unready: false,
+                is_exempt: false,
                 healthy: None,
             });
-            if is_ready(pod) {
-                claim.ready.push(uid(pod));
-            } else {
-                claim.has_unready = true;
-            }
+            claim.ready.push(uid(pod));
         }
     }
     claims.into_values().collect()

@@ -87,9 +87,75 @@ fn the_index_follows_the_feed_and_a_cold_feed_is_read_live() {
 }
 
 #[test]
-fn pods_that_are_not_ready_follow_the_eviction_rules() {
+fn a_pod_that_is_not_ready_can_always_be_deleted() {
     let unready = with(pod(0), "status/conditions", json!([]));
-    allowed(rig(db(), 3, 3).delete(PODS, &unready));
-    denied(rig(db(), 2, 3).delete(PODS, &unready), "has 2");
-    allowed(rig(db(), 2, 3).delete(PODS, &with(unready, "status/phase", json!("Pending"))));
+    for healthy in [0, 2, 3] {
+        allowed(rig(db(), healthy, 3).delete(PODS, &unready));
+    }
+}
+
+#[test]
+fn the_taint_controller_deletes_a_ready_pod_only_from_a_dead_node() {
+    let pod = with(pod(0), "spec/nodeName", json!("n1"));
+    for (ready, is_allowed) in [("True", false), ("Unknown", true), ("False", true)] {
+        let mut rig = rig(db(), 1, 1);
+        let node = json!({"status": {"conditions": [{"type": "Ready", "status": ready}]}});
+        rig.cluster.live.insert("/api/v1/nodes/n1".to_owned(), node);
+        denied(rig.delete(PODS, &pod), "needs 1 healthy");
+        rig.user = controller("node-controller");
+        assert_eq!(
+            rig.delete(PODS, &pod).denial.is_none(),
+            is_allowed,
+            "{ready}"
+        );
+    }
+}
+
+#[test]
+fn a_rollout_passes_an_exhausted_budget_and_a_scale_down_does_not() {
+    let sized = |replicas: i64| with(object("shop", "db"), "spec/replicas", json!(replicas));
+    let annotated = |key: &str, value: &str| {
+        with(
+            sized(0),
+            &format!("metadata/annotations/{key}"),
+            json!(value),
+        )
+    };
+    let (desired, generation) = (
+        "deployment.kubernetes.io~desired-replicas",
+        "deprecated.daemonset.template.generation",
+    );
+    for (kind, account, rolling, shrinking) in [
+        ("StatefulSet", "statefulset-controller", sized(1), sized(0)),
+        (
+            "ReplicaSet",
+            "replicaset-controller",
+            annotated(desired, "1"),
+            annotated(desired, "0"),
+        ),
+        (
+            "DaemonSet",
+            "daemon-set-controller",
+            annotated(generation, "2"),
+            annotated(generation, "1"),
+        ),
+    ] {
+        let pod = with(
+            owned(pod(0), kind, "db"),
+            "metadata/labels/pod-template-generation",
+            json!("1"),
+        );
+        let path = format!("/apis/apps/v1/namespaces/shop/{}s/db", kind.to_lowercase());
+        for (owner, is_allowed) in [(rolling, true), (shrinking, false)] {
+            let mut rig = rig(db(), 1, 1);
+            rig.cluster.live.insert(path.clone(), owner);
+            denied(rig.delete(PODS, &pod), "needs 1 healthy");
+            rig.user = controller(account);
+            assert_eq!(
+                rig.delete(PODS, &pod).denial.is_none(),
+                is_allowed,
+                "{kind}"
+            );
+        }
+    }
 }

@@ -2,7 +2,7 @@
 
 use super::*;
 
-fn limit(max: u32, keep_percent: Option<u8>) -> GuardSpec {
+pub(super) fn limit(max: u32, keep_percent: Option<u8>) -> GuardSpec {
     let mut spec = spec(RuleSpec::DeletionLimit(LimitSpec {
         max,
         per: Duration::from_mins(10),
@@ -140,6 +140,26 @@ fn cascades_pass_a_limit_unless_it_counts_them() {
             count_cascades
         );
     }
+}
+
+#[test]
+fn a_latch_remembers_the_pods_that_the_taint_controller_gives_up_on() {
+    let mut spec = limit(1, None);
+    spec.scope.resources = vec!["pods".to_owned()];
+    let mut rig = Rig::new(&[spec]);
+    let target =
+        json!([{"type": "DisruptionTarget", "status": "True", "reason": "DeletionByTaintManager"}]);
+    let pod = |name| with(object("shop", name), "status/conditions", target.clone());
+    rig.user = controller("node-controller");
+    allowed(rig.delete(PODS, &pod("a")));
+    for name in ["b", "b", "c"] {
+        denied(rig.delete(PODS, &pod(name)), "latched");
+    }
+    rig.user = controller("replicaset-controller");
+    denied(rig.delete(PODS, &pod("retried")), "latched");
+    let take = || rig.guards.ledger().take_abandoned("all/it").into_iter();
+    assert_eq!(take().map(|it| it.name).collect::<Vec<_>>(), ["b", "c"]);
+    assert_eq!(take().count(), 0);
 }
 
 #[test]

@@ -1,7 +1,10 @@
 //! The rules against a cluster that is a map of paths.
 
 mod budgets;
+mod cascades;
+mod containers;
 mod limits;
+mod replicas;
 mod rules;
 
 use std::collections::{BTreeMap, HashMap};
@@ -23,6 +26,8 @@ const DEPLOYMENTS: Resource<'static> = Resource {
     version: "v1",
     plural: "deployments",
 };
+const CLAIMS: Resource<'static> = Resource::core("persistentvolumeclaims");
+const MAPS: Resource<'static> = Resource::core("configmaps");
 const COLLECTOR: &str = "system:serviceaccount:kube-system:generic-garbage-collector";
 
 /// Monday, 5 January 2026, 00:00 UTC.
@@ -125,6 +130,25 @@ fn with(mut object: Value, path: &str, value: Value) -> Value {
 
 fn critical(object: Value) -> Value {
     with(object, "metadata/labels/sluice.io~critical", json!("true"))
+}
+
+fn workload(replicas: i64) -> Value {
+    with(
+        critical(object("shop", "web")),
+        "spec/replicas",
+        json!(replicas),
+    )
+}
+
+/// The object, managed by `object(_, owner)` of this kind.
+fn owned(object: Value, kind: &str, owner: &str) -> Value {
+    let reference =
+        json!({"kind": kind, "name": owner, "uid": format!("uid-{owner}"), "controller": true});
+    with(object, "metadata/ownerReferences", json!([reference]))
+}
+
+fn controller(account: &str) -> UserInfo {
+    user(&format!("system:serviceaccount:kube-system:{account}"))
 }
 
 fn user(name: &str) -> UserInfo {

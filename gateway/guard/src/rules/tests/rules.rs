@@ -2,14 +2,6 @@
 
 use super::*;
 
-fn workload(replicas: i64) -> Value {
-    with(
-        critical(object("shop", "web")),
-        "spec/replicas",
-        json!(replicas),
-    )
-}
-
 fn kruise(object: Value, value: &str) -> Value {
     with(
         object,
@@ -96,7 +88,7 @@ fn autoscalers_are_exempt_only_on_request() {
 }
 
 #[test]
-fn an_override_covers_one_version_of_one_object_until_it_expires() {
+fn an_override_covers_one_object_until_it_expires() {
     let mut rig = Rig::new(&[spec(RuleSpec::CascadingDelete)]);
     let (a, b) = (critical(object("", "a")), critical(object("", "b")));
     rig.grant("nodes", "a");
@@ -110,31 +102,17 @@ fn an_override_covers_one_version_of_one_object_until_it_expires() {
     );
     let first = rig.delete(NODES, &a);
     assert_eq!(first.overridden.len(), 1);
-    // The webhook's review of the same request.
-    allowed(rig.delete(NODES, &a));
-    let changed = with(a, "metadata/resourceVersion", json!("2"));
+    // The webhook's review of the same request, by when a busy object has changed.
+    allowed(rig.delete(
+        NODES,
+        &with(a.clone(), "metadata/resourceVersion", json!("2")),
+    ));
+    let changed = with(a, "metadata/uid", json!("created-again"));
     denied(rig.delete(NODES, &changed), "is protected");
     rig.guards.ledger().release(&first.receipt);
     allowed(rig.delete(NODES, &changed));
     rig.now += Duration::from_secs(61);
     denied(rig.delete(NODES, &changed), "is protected");
-}
-
-#[test]
-fn the_garbage_collector_passes_only_after_an_allowed_deletion_of_the_owner() {
-    let mut rig = Rig::new(&[spec(RuleSpec::ScaleBeforeDelete)]);
-    let owned = with(
-        workload(2),
-        "metadata/ownerReferences",
-        json!([{"uid": "uid-owner"}]),
-    );
-    rig.user = user(COLLECTOR);
-    denied(rig.delete(DEPLOYMENTS, &owned), "has spec.replicas 2");
-    rig.user = user("admin");
-    allowed(rig.delete(DEPLOYMENTS, &object("shop", "owner")));
-    denied(rig.delete(DEPLOYMENTS, &owned), "has spec.replicas 2");
-    rig.user = user(COLLECTOR);
-    allowed(rig.delete(DEPLOYMENTS, &owned));
 }
 
 #[test]
@@ -231,6 +209,15 @@ fn a_condition_sees_both_objects_and_the_request_and_fails_closed() {
     allowed(check(
         "[1, 2, 3].filter(n, n > object.spec.replicas).map(n, n * 2) == [4, 6]",
     ));
+    for expression in [
+        "object.metadata.name.startsWith('w') && object.metadata.name.matches('^w.b$')",
+        "size(object.metadata.name) == 3 && 'web'.size() == 3 && has(object.spec)",
+        "optional.of(1).hasValue() && !optional.none().hasValue()",
+        "string(int('1')) == '1' && type(dyn(1)) == int && 1 in [1]",
+        "[1].exists_one(n, n == 1) && [1].exists(n, double(n) > 0.5)",
+    ] {
+        allowed(check(expression));
+    }
     allowed(check("object.spec.?absent.orValue(7) == 7"));
     denied(
         check("object.spec.replicas > 1"),
@@ -260,6 +247,16 @@ fn invalid_conditions_and_time_zones_do_not_compile() {
     };
     assert!(error(cel("object.spec >")).contains("invalid at 1:"));
     assert!(error(cel("newObject.spec == 1")).contains("unknown variable \"newObject\""));
+    for (expression, name) in [
+        ("object.metadata.name.startswith('a')", "startswith"),
+        ("true || quantity('1') > 0", "quantity"),
+        ("[1].all(n, n.isSorted())", "isSorted"),
+        ("optional.from(1).hasValue()", "from"),
+        ("startsWith('a', 'b')", "startsWith"),
+    ] {
+        let expected = format!("unknown function {name:?}");
+        assert!(error(cel(expression)).contains(&expected), "{expression}");
+    }
     let deep = format!("{}true{}", "(".repeat(500), ")".repeat(500));
     assert!(error(cel(&deep)).contains("invalid"));
     let zone = spec(RuleSpec::ChangeWindow {
@@ -268,4 +265,65 @@ fn invalid_conditions_and_time_zones_do_not_compile() {
         windows: Vec::new(),
     });
     assert!(error(zone).contains("Europe/Atlantis"));
+}
+
+#[test]
+fn orphaning_needs_no_scaling_and_no_advice_destroys_claims() {
+    let rig = Rig::new(&[
+        spec(RuleSpec::CascadingDelete),
+        spec(RuleSpec::ScaleBeforeDelete),
+    ]);
+    let orphan = |object: Value| {
+        let objects = [object];
+        let op = operation(
+            Action::Delete,
+            DEPLOYMENTS,
+            objects.first().unwrap(),
+            &rig.user,
+        );
+        let deletion = Deletion::new(&op, &objects).orphaning(true);
+        let decision = rig.guards.decide(deletion, &rig.cluster, rig.now);
+        decision.now_or_never().unwrap().unwrap()
+    };
+    allowed(orphan(workload(3)));
+    denied(orphan(kruise(workload(3), "Always")), "is protected");
+
+    let policy = "spec/persistentVolumeClaimRetentionPolicy/whenScaled";
+    let fragile = |replicas| with(workload(replicas), policy, json!("Delete"));
+    let message = rig.delete(DEPLOYMENTS, &fragile(3)).denial.unwrap().message;
+    assert!(
+        message.contains("guard override") && !message.contains("kubectl"),
+        "{message}"
+    );
+    let rig = Rig::new(&[spec(RuleSpec::ExplicitReplicas {
+        exempt_autoscalers: false,
+    })]);
+    denied(
+        rig.update(&fragile(3), &fragile(2)),
+        "would also delete the claims",
+    );
+}
+
+#[test]
+fn a_job_is_protected_until_it_finishes() {
+    let jobs = Resource {
+        group: "batch",
+        version: "v1",
+        plural: "jobs",
+    };
+    let mut rig = Rig::new(&[spec(RuleSpec::CascadingDelete)]);
+    let job = |kind: &str, status: &str| {
+        let job = owned(critical(object("shop", "migrate")), "CronJob", "nightly");
+        with(
+            job,
+            "status/conditions",
+            json!([{"type": kind, "status": status}]),
+        )
+    };
+    allowed(rig.delete(jobs, &job("Complete", "True")));
+    allowed(rig.delete(jobs, &job("Failed", "True")));
+    denied(rig.delete(jobs, &job("Complete", "False")), "is protected");
+    denied(rig.delete(jobs, &job("Suspended", "True")), "is protected");
+    rig.user = controller("cronjob-controller");
+    allowed(rig.delete(jobs, &job("Complete", "False")));
 }

@@ -1,0 +1,150 @@
+//! Which deletions follow from an earlier one, and so pass the guards.
+//!
+//! The garbage collector is not exempt by name. An owner that merely vanished is what a disaster
+//! looks like, and an unprotected owner can be deleted by accident like any other object.
+
+use std::time::Duration;
+
+use serde_json::Value;
+use sluice_core::mode::Mode;
+use sluice_core::status::Refusal;
+
+use super::contents::is_finished;
+use super::ledger::{Book, millis};
+use super::object::{is_terminating, owners, text, uid};
+use super::operation::{Action, Operation, Resource};
+use super::reader::{ReadError, Reader};
+use super::scope::is_derived;
+use super::table::{Decision, Guard, Guards, Rule, can_own};
+
+const COLLECTORS: &[&str] = &["generic-garbage-collector", "namespace-controller"];
+
+/// Why an object is being deleted, weakest reason first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Cause {
+    /// It follows from no deletion that this replica has allowed.
+    Direct,
+    /// Its owner was deleted, which no guard had to check.
+    Unchecked,
+    /// Its owner was protected or overridden, or its namespace was allowed to go.
+    Deliberate,
+}
+
+impl Cause {
+    /// Whether a deletion with this cause skips the guard.
+    pub(super) fn passes(self, guard: &Guard, resource: Resource<'_>) -> bool {
+        match &guard.rule {
+            Rule::DeletionLimit(spec) => self != Cause::Direct && !spec.count_cascades,
+            // These only inherit their label, and would be left running without an owner.
+            _ if is_derived(resource) => self != Cause::Direct,
+            _ => self == Cause::Deliberate,
+        }
+    }
+}
+
+impl Guards {
+    /// Whether this is the cleanup of a namespace whose deletion was allowed, and no limit counts it.
+    pub(crate) async fn is_cleanup(
+        &self,
+        op: &Operation<'_>,
+        reader: &impl Reader,
+        now: Duration,
+    ) -> Result<bool, Refusal> {
+        let counts = |it: &&Guard| matches!(&it.rule, Rule::DeletionLimit(it) if it.count_cascades);
+        Ok(op.is_by_controller(COLLECTORS)
+            && !self.covering(op).iter().any(counts)
+            && self
+                .is_in_deleted_namespace(op, reader, millis(now))
+                .await?)
+    }
+
+    async fn is_in_deleted_namespace(
+        &self,
+        op: &Operation<'_>,
+        reader: &impl Reader,
+        now: u64,
+    ) -> Result<bool, Refusal> {
+        if op.namespace.is_empty() {
+            return Ok(false);
+        }
+        let path = Resource::core("namespaces").api().object("", op.namespace);
+        match reader.get(path).await {
+            Ok(Some(it)) => Ok(is_terminating(&it) && self.ledger.lock().allows_cleanup(&it, now)),
+            Err(ReadError::Shed(refusal)) => Err(*refusal),
+            Ok(None) | Err(_) => Ok(false),
+        }
+    }
+
+    /// Each object with the cause of its deletion.
+    pub(super) async fn causes<'a>(
+        &self,
+        op: &Operation<'_>,
+        objects: &[&'a Value],
+        reader: &impl Reader,
+        now: u64,
+    ) -> Result<Vec<(&'a Value, Cause)>, Refusal> {
+        let mut causes: Vec<_> = objects.iter().map(|it| (*it, Cause::Direct)).collect();
+        if !op.is_by_controller(COLLECTORS) {
+            return Ok(causes);
+        }
+        {
+            let mut book = self.ledger.lock();
+            for (object, cause) in &mut causes {
+                for owner in owners(object) {
+                    *cause = book.cause(text(owner, "/uid"), now).max(*cause);
+                }
+            }
+        }
+        // The namespace is read only if that can change a decision.
+        let is_open = causes
+            .iter()
+            .any(|(object, cause)| *cause != Cause::Deliberate && self.concerns(op, *object));
+        if is_open && self.is_in_deleted_namespace(op, reader, now).await? {
+            for (_, cause) in &mut causes {
+                *cause = Cause::Deliberate;
+            }
+        }
+        Ok(causes)
+    }
+
+    /// Remembers an allowed deletion, so that the dependents of its objects can follow.
+    pub(super) fn remember_owners(
+        &self,
+        book: &mut Book,
+        op: &Operation<'_>,
+        causes: &[(&Value, Cause)],
+        decision: &mut Decision,
+        now: u64,
+    ) {
+        if causes.is_empty() || !can_own(op.resource) {
+            return;
+        }
+        // An override also counts for an owner that did not need it.
+        let objects: Vec<&Value> = causes.iter().map(|(it, _)| *it).collect();
+        let is_overridden = !decision.overridden.is_empty()
+            || book.use_override(op, &objects, now, &mut decision.receipt);
+        // Too much can hang on a CRD to let it all go without an operator's override.
+        if (op.resource).is("apiextensions.k8s.io", "customresourcedefinitions") && !is_overridden {
+            return;
+        }
+        for &(object, cause) in causes {
+            // A collector adds no intent of its own, and hands on what it was given.
+            let is_deliberate = is_overridden
+                || cause == Cause::Deliberate
+                || (!op.is_by_controller(COLLECTORS) && self.has_checked(op, object));
+            book.allow_owner(uid(object), is_deliberate, now, &mut decision.receipt);
+        }
+    }
+
+    /// Whether the deletion had to satisfy a guard that protects the object. A limit only counts.
+    fn has_checked(&self, op: &Operation<'_>, object: &Value) -> bool {
+        !is_finished(op.resource, object)
+            && self.guards.iter().any(|guard| {
+                guard.mode == Mode::Enforce
+                    && guard.rule.restricts(Action::Delete)
+                    && !matches!(guard.rule, Rule::DeletionLimit(_))
+                    && guard.scope.covers(op)
+                    && guard.scope.protects(op.resource, object)
+            })
+    }
+}
