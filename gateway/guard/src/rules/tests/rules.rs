@@ -212,6 +212,8 @@ fn a_condition_sees_both_objects_and_the_request_and_fails_closed() {
     for expression in [
         "object.metadata.name.startsWith('w') && object.metadata.name.matches('^w.b$')",
         "size(object.metadata.name) == 3 && 'web'.size() == 3 && has(object.spec)",
+        "timestamp('2026-01-05T00:00:00Z') + duration('90m') == timestamp('2026-01-05T01:30:00Z')",
+        "timestamp('2026-01-05T00:00:00Z').getHours('Asia/Tokyo') == 9",
         "optional.of(1).hasValue() && !optional.none().hasValue()",
         "string(int('1')) == '1' && type(dyn(1)) == int && 1 in [1]",
         "[1].exists_one(n, n == 1) && [1].exists(n, double(n) > 0.5)",
