@@ -129,6 +129,11 @@ impl Operation<'_> {
         name == "system:kube-controller-manager" || account.is_some_and(|it| accounts.contains(&it))
     }
 
+    /// Whether the caller is a service account or the controller manager, and so not a person.
+    pub(super) fn is_by_program(&self) -> bool {
+        self.user.name.starts_with("system:serviceaccount:") || self.is_by_controller(&[])
+    }
+
     /// An object of this resource as command arguments: `deployments.apps web -n shop`.
     pub(super) fn arguments(&self, name: &str) -> String {
         let mut words = format!("{} {}", quote(&self.resource.qualified()), quote(name));

@@ -70,8 +70,9 @@ fn confirmed(object: &Value) -> Option<i64> {
 fn is_by_owner(op: &Operation<'_>, object: &Value) -> bool {
     let is_set =
         op.resource.is("apps", "replicasets") || op.resource.is("", "replicationcontrollers");
-    let is_program = op.user.name.starts_with("system:serviceaccount:") || op.is_by_controller(&[]);
-    is_set && controller(object).is_some_and(|it| is_program || text(it, "/kind") != "Deployment")
+    is_set
+        && controller(object)
+            .is_some_and(|it| op.is_by_program() || text(it, "/kind") != "Deployment")
 }
 
 /// Whether `kubectl rollout undo` wrote the annotation. It is the one kubectl command that writes

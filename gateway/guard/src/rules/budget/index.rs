@@ -24,6 +24,8 @@ pub(super) struct Budget {
     /// `key=value` of each bucket that holds it.
     buckets: Vec<String>,
     pub(super) is_observed: bool,
+    /// The disruption controller cannot compute its status, as for pods without a scalable owner.
+    pub(super) has_failed: bool,
     pub(super) allowed: i64,
     pub(super) current_healthy: i64,
     pub(super) desired_healthy: i64,
@@ -92,6 +94,8 @@ impl BudgetIndex {
             selector,
             buckets: rarest.unwrap_or_else(|| vec![UNINDEXED.to_owned()]),
             is_observed: status("/status/observedGeneration") >= status("/metadata/generation"),
+            has_failed: (items(object, "/status/conditions").iter())
+                .any(|it| text(it, "/reason") == "SyncFailed"),
             allowed: status("/status/disruptionsAllowed"),
             current_healthy: status("/status/currentHealthy"),
             desired_healthy: status("/status/desiredHealthy"),

@@ -64,8 +64,15 @@ impl Reservations {
         let budget = &claim.budget;
         let (new, reserved) = self.demand(claim);
         let (name, desired) = (&budget.name, budget.desired_healthy);
-        if new == 0 || claim.is_exempt {
+        // For a workload that is scaled to zero, the status allows no disruption and needs no pod.
+        let needs_none = budget.is_observed && !budget.has_failed && desired == 0;
+        if new == 0 || claim.is_exempt || needs_none {
             return None;
+        }
+        if budget.has_failed {
+            return Some(format!(
+                "Kubernetes cannot evaluate PodDisruptionBudget {name:?}; see its conditions"
+            ));
         }
         if !budget.is_observed {
             return Some(format!(
@@ -168,6 +175,8 @@ pub(super) async fn claims<'a>(
         return Ok(claims);
     }
     for claim in &mut claims {
+        // Such a budget may never allow anything, and a controller has no other way.
+        claim.is_exempt = claim.budget.has_failed && op.is_by_program();
         let (new, reserved) = guards.ledger.lock().reservations.demand(claim);
         if (1..=claim.budget.allowed).contains(&new) && new + reserved > claim.budget.allowed {
             claim.healthy = Some(healthy(&claim.budget, namespace, reader).await?);

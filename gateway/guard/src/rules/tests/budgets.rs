@@ -159,3 +159,25 @@ fn a_rollout_passes_an_exhausted_budget_and_a_scale_down_does_not() {
         }
     }
 }
+
+#[test]
+fn a_budget_that_needs_no_pod_or_cannot_be_evaluated_holds_no_controller_back() {
+    let scaled_to_zero = with(budget(db(), 3, 0), "status/disruptionsAllowed", json!(0));
+    let mut rig = rig(db(), 0, 0);
+    rig.cluster.feed("poddisruptionbudgets", &scaled_to_zero);
+    for number in 0..3 {
+        allowed(rig.delete(PODS, &pod(number)));
+    }
+    let unprocessed = with(scaled_to_zero.clone(), "metadata/generation", json!(1));
+    rig.cluster.feed("poddisruptionbudgets", &unprocessed);
+    denied(rig.delete(PODS, &pod(3)), "not been processed");
+    let failed = with(
+        scaled_to_zero,
+        "status/conditions",
+        json!([{"reason": "SyncFailed"}]),
+    );
+    rig.cluster.feed("poddisruptionbudgets", &failed);
+    denied(rig.delete(PODS, &pod(3)), "cannot evaluate");
+    rig.user = controller("job-controller");
+    allowed(rig.delete(PODS, &pod(3)));
+}
