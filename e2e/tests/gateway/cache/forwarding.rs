@@ -68,13 +68,21 @@ pub(super) async fn small_reads(cluster: &Cluster) {
     cluster.reads(&PODS, Encoding::Json).warm().await;
     cluster.set_policy(RESOURCES, "forwardBelow: 100Ki").await;
     let (all, few) = (PODS.all(), PODS.select(Some("b"), "", ""));
+    // While nothing is written, the probe is all that a read waits for.
+    for _ in 0..2 {
+        gateway.cached(&all.with("")).await;
+    }
+    gateway.cached(&few.with("")).await;
+    // After this, only a bookmark proves that the pods are current.
+    let write_other = async || {
+        let map = json!({"metadata": {"generateName": "other-"}});
+        cluster
+            .write("POST", "/api/v1/namespaces/b/configmaps", &map)
+            .await;
+    };
     let await_result = async |path: String, expected: &str| {
         eventually(&format!("{path} to be `{expected}`"), LIMIT, || async {
-            // A write of another resource, after which only a bookmark proves that pods are current.
-            let map = json!({"metadata": {"generateName": "other-"}});
-            cluster
-                .write("POST", "/api/v1/namespaces/b/configmaps", &map)
-                .await;
+            write_other().await;
             let result = audited(cluster, &gateway.get(&path).await).await;
             (result == expected).then_some(()).ok_or(result)
         })
@@ -91,6 +99,7 @@ pub(super) async fn small_reads(cluster: &Cluster) {
         "the cache to take over a burst of informers",
         LIMIT,
         || async {
+            write_other().await;
             let watches = join_all((0..24).map(|_| gateway.watch(&path))).await;
             let cached = watches.iter().filter(|it| it.is_cached()).count();
             (8..24)

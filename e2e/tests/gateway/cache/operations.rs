@@ -331,6 +331,8 @@ pub(super) async fn memory_limit(cluster: &Cluster) {
 /// A feed with a watcher grows, and one that a single read has started gives way.
 pub(super) async fn eviction(cluster: &Cluster) {
     let (gateway, maps) = (&cluster.reader.gateway, "/api/v1/namespaces/a/configmaps");
+    // This stops their protobuf feed.
+    cluster.set_policy("secrets", "").await;
     // The ConfigMaps take 6 MB, and 9 MB in the end. Objects may take 10.2 MB.
     cluster
         .set_policy("configmaps, secrets", "memoryLimit: 13MiB")

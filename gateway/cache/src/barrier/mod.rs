@@ -145,6 +145,21 @@ impl Barrier {
         passed
     }
 
+    /// Whether a probe alone will probably prove that the contents are current.
+    pub(crate) fn is_quiet(&self) -> bool {
+        self.prober.is_quiet()
+    }
+
+    /// As [`Barrier::pass`], without waiting for an event or a bookmark.
+    pub(crate) async fn pass_at_once(&self, contents: &Contents) -> bool {
+        let probed = self.prober.current_revision().await;
+        let passed = probed.is_some_and(|it| it <= contents.revision());
+        if !passed {
+            self.check_soon();
+        }
+        passed
+    }
+
     /// Moves the revision past writes of other resources, if the metastore shows that there were no
     /// others. Returns whether it moved.
     pub(crate) fn skip_unchanged(&self, contents: &Contents) -> bool {
@@ -186,6 +201,11 @@ impl Barrier {
             let passed = self
                 .check(feed, contents, may_move(failures), &mut warned)
                 .await;
+            // Only a probe that follows a proof can show that the cluster is quiet.
+            let forwards_small = self.shared.settings.load().forward_below > 0;
+            if passed && forwards_small && !self.is_quiet() && !self.uses_metastore() {
+                self.prober.current_revision().await;
+            }
             failures = if passed { 0 } else { failures + 1 };
             let pause = if passed {
                 CHECK_EVERY

@@ -31,6 +31,9 @@ const SIDE_WATCH_INTERVAL: Duration = Duration::from_millis(500);
 /// On a busy resource the next event arrives first, and no side watch is needed.
 const SIDE_WATCH_DELAY: Duration = Duration::from_millis(20);
 
+/// A cluster without writes since the last proof is expected to have none for this long.
+const QUIET_FOR: Duration = Duration::from_secs(5);
+
 /// The newest revision that somebody waits for.
 #[derive(Clone)]
 struct Target {
@@ -48,6 +51,8 @@ pub(super) struct Prober {
     target_set: Notify,
     /// The last probe was answered with 403 or 404.
     is_refused: AtomicBool,
+    /// When the last probe returned, if it found no write since the cache's revision.
+    quiet_at: Mutex<Option<Instant>>,
 }
 
 impl Prober {
@@ -60,6 +65,12 @@ impl Prober {
 
     pub(super) fn is_refused(&self) -> bool {
         self.is_refused.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn is_quiet(&self) -> bool {
+        self.quiet_at
+            .lock()
+            .is_some_and(|it| it.elapsed() < QUIET_FOR)
     }
 
     /// Sends probes one at a time. Returns if the store has gone back, as after a restore.
@@ -79,6 +90,7 @@ impl Prober {
                 let is_refused =
                     matches!(probed, Err(SourceError::NotFound | SourceError::Forbidden));
                 self.is_refused.store(is_refused, Ordering::Relaxed);
+                *self.quiet_at.lock() = matches!(probed, Ok(it) if it == cached).then(clock::now);
                 let Ok(revision) = probed else { continue };
                 if revision < cached {
                     return Malformed::new(format!(

@@ -111,6 +111,26 @@ impl Attempt<'_> {
         }
     }
 
+    /// Serves a small consistent read if nothing at all has been written, which one probe shows.
+    pub(super) async fn serve_if_quiet(&self, feed: &Arc<Feed>) -> Option<Served> {
+        let (contents, barrier) = feed.link.borrow().data.clone()?;
+        if !feed.is_ready() || !barrier.is_quiet() {
+            return None;
+        }
+        feed.usage.note_read(clock::now());
+        let serving = async {
+            let selector = self.selector(&contents)?;
+            self.authorize(None).await.ok()?;
+            barrier.pass_at_once(&contents).await.then_some(())?;
+            // A version in the future is the apiserver's error to report.
+            let is_current = self.read.version == Version::Latest || !self.needs_barrier(&contents);
+            is_current.then_some(())?;
+            self.respond(feed, &contents, selector).await.ok()
+        };
+        let response = Box::pin(self.in_time(timeout(NARROW_WAIT, serving))).await;
+        Some((response?.ok()??, false))
+    }
+
     pub(super) async fn serve(&self, feed: &Arc<Feed>) -> Result<Served, Miss> {
         feed.usage.note_read(clock::now());
         let mut result = self.serve_from(feed).await;

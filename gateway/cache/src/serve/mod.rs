@@ -190,6 +190,9 @@ impl Cache {
         if attempt.is_small_and_waits(feed)
             && let Some(slot) = self.pressure.admit(is_watch, clock::now())
         {
+            if let Some((response, is_stale)) = attempt.serve_if_quiet(feed).await {
+                return Outcome::Served(response, is_stale);
+            }
             feed.usage.note_request(clock::now());
             let mut forwarding = Forwarding::new(Miss::Small, is_watch);
             forwarding.slot = Some(slot);
