@@ -33,6 +33,30 @@ const SHOWN_BEFORE: usize = 60;
 /// Stands for what is left out.
 const LEFT_OUT: &str = "...";
 
+/// How far beyond an excerpt to look for the ends of a URL that it cuts.
+const URL_MAX: usize = 512;
+
+/// Replaces each character of the passwords in URLs with `*`, so that columns stay as they are.
+fn without_passwords(text: &str) -> String {
+    let stars = |secret: &str| "*".repeat(secret.chars().count());
+    let mask = |word: &str| {
+        let Some((scheme, rest)) = word.split_once("://") else {
+            return word.to_owned();
+        };
+        let parameters = rest.split('&').map(|it| match it.split_once("password=") {
+            Some((start, secret)) => format!("{start}password={}", stars(secret)),
+            None => it.to_owned(),
+        });
+        let rest = parameters.collect::<Vec<_>>().join("&");
+        let credentials = rest.rsplit_once('@');
+        match credentials.and_then(|(start, host)| Some((start.split_once(':')?, host))) {
+            Some(((user, secret), host)) => format!("{scheme}://{user}:{}@{host}", stars(secret)),
+            None => format!("{scheme}://{rest}"),
+        }
+    };
+    text.split(' ').map(mask).collect::<Vec<_>>().join(" ")
+}
+
 impl Diagnostic {
     /// A fault of a whole file.
     pub(crate) fn of_file(file: &Path, message: impl Into<String>) -> Self {
@@ -50,13 +74,18 @@ impl Diagnostic {
     pub(crate) fn shown(mut self, line: &str) -> Self {
         let column = usize::try_from(self.at.column).unwrap_or(1);
         let before = column.saturating_sub(1);
+        self.message = without_passwords(&self.message);
         if line.chars().nth(SHOWN_MAX).is_none() {
-            self.line = line.to_owned();
+            self.line = without_passwords(line);
             self.before = before;
             return self;
         }
         let skipped = before.saturating_sub(SHOWN_BEFORE);
-        let mut rest = line.chars().skip(skipped);
+        let margin = skipped.min(URL_MAX);
+        let around = line.chars().skip(skipped - margin);
+        let around: String = around.take(margin + SHOWN_MAX + URL_MAX).collect();
+        let around = without_passwords(&around);
+        let mut rest = around.chars().skip(margin);
         let part: String = rest.by_ref().take(SHOWN_MAX).collect();
         let opening = if skipped > 0 { LEFT_OUT } else { "" };
         let ending = if rest.next().is_some() { LEFT_OUT } else { "" };
@@ -161,6 +190,21 @@ mod tests {
         let mut fault = Diagnostic::of_file(Path::new("f"), "bad");
         fault.at = Position { line: 7, column };
         fault.shown(line).excerpt()
+    }
+
+    #[test]
+    fn passwords_in_urls_are_hidden() {
+        for (line, expected) in [
+            ("[x://u:a@b@h:1/d] y", "[x://u:***@h:1/d] y"),
+            ("x://u@h:1?password=ab&c=d", "x://u@h:1?password=**&c=d"),
+            ("a: https://h:1/b c@d", "a: https://h:1/b c@d"),
+        ] {
+            assert_eq!(without_passwords(line), expected);
+        }
+        let long = format!("x://u:{}@h", "s".repeat(300));
+        for column in [1, 200] {
+            assert!(!excerpt(&long, column).contains('s'));
+        }
     }
 
     #[test]

@@ -150,6 +150,11 @@ fn settings_that_do_not_fit_a_replica_are_rejected() {
         ("replica: {}".to_owned(), "", "needs an external engine"),
         (engine.to_owned(), "", "needs the etcd listener"),
         (
+            "engine: { type: postgres, endpoints: 'postgres://u:hunter2@a/db' }".to_owned(),
+            "",
+            "postgres://u:*******@a/db",
+        ),
+        (
             format!("{engine}, {etcd}, memoryLimit: 1GiB"),
             "",
             "all values in memory",
