@@ -86,7 +86,7 @@ const CRATES: &[(&str, &str)] = &[
     ("e2e", "config ratelimit metastore replica"),
     (
         "e2e/fuzz",
-        "config ratelimit metastore replica objects kube cache gateway",
+        "config ratelimit metastore replica objects kube cache guard gateway",
     ),
 ];
 
@@ -228,7 +228,9 @@ fn only_bootstrap_and_control_name_config_types() {
 #[test]
 fn gateway_modules_keep_their_ranks() {
     let above = ["pipeline", "control", "bootstrap", "cli", "admin"];
-    let never: [(&str, &[&str]); 10] = [
+    let never: [(&str, &[&str]); 12] = [
+        ("src/live", &["publish"]),
+        ("src/publish", &["live"]),
         ("src/snapshot.rs", &above),
         ("src/snapshot", &above),
         ("src/global_limits", &above),

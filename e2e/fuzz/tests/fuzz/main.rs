@@ -21,6 +21,7 @@ mod dice;
 mod etcd;
 mod feed;
 mod fields;
+mod guard_bodies;
 mod harness;
 mod keys;
 mod labels;
@@ -36,7 +37,7 @@ mod rules;
 mod snapshot;
 
 /// How many tests share the seconds.
-const TARGETS: u32 = 16;
+const TARGETS: u32 = 17;
 
 #[test]
 fn request() {
@@ -116,4 +117,9 @@ fn cache_codecs() {
 #[test]
 fn replica_format() {
     harness::run(replica_format::target);
+}
+
+#[test]
+fn guard_bodies() {
+    harness::run(guard_bodies::target);
 }

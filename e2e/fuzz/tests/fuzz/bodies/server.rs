@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Instant;
 
-use http::{HeaderValue, Method, Request, StatusCode};
+use http::{HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 use sluice_gateway::api::{ApiOptions, ApiServer};
@@ -12,8 +12,9 @@ use sluice_gateway::body::Body;
 use sluice_gateway::context::{Connection, RequestContext, RequestId};
 use sluice_gateway::identity::{MASTERS, UserInfo};
 use sluice_gateway::request::RequestInfo;
+use sluice_gateway::status::Refusal;
 use sluice_metastore::engine::memory::Memory;
-use sluice_metastore::{Store, StoreOptions};
+use sluice_metastore::{Revision, Store, StoreOptions};
 use tokio::runtime::{Builder, Runtime};
 
 use super::check_answer;
@@ -94,6 +95,20 @@ impl Server {
         }
     }
 
+    pub(crate) fn block_on<T>(&self, work: impl Future<Output = T>) -> T {
+        self.runtime.block_on(work)
+    }
+
+    pub(crate) fn revision(&self) -> Revision {
+        self.api.storage().store().revision()
+    }
+
+    /// Serves any request; `Err` if the gateway would refuse its URI.
+    pub(crate) async fn serve(&self, request: Request<Body>) -> Result<Response<Body>, Refusal> {
+        let info = RequestInfo::parse(request.method(), request.uri(), request.headers())?;
+        Ok(Box::pin(self.api.serve(&self.context, &info, request)).await)
+    }
+
     /// Asks without wanting anything written; `None` when it cannot be asked so.
     pub(crate) fn ask(
         &self,
@@ -102,9 +117,9 @@ impl Server {
         media: &str,
         body: &[u8],
     ) -> Result<Option<Answer>, String> {
-        let before = self.api.storage().store().revision();
+        let before = self.revision();
         let answer = self.send(method, uri, media, body)?;
-        let after = self.api.storage().store().revision();
+        let after = self.revision();
         if before != after {
             return Err(format!("a dry run has written revision {after}"));
         }
