@@ -9,17 +9,17 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use sluice_kube::{Encoding, EventBoundaries};
 
-/// Bytes of an unfinished event that wait for its end: the largest object etcd takes, in JSON.
+/// The most that is buffered of one event: the largest object that etcd accepts, in JSON.
 const HELD_MAX: usize = 3 * 1024 * 1024;
 
-/// How events are told apart.
+/// How events are delimited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Framing {
     /// A newline after each.
     Lines,
-    /// Four bytes of length, most significant first, before each.
+    /// A big-endian length of four bytes before each.
     Lengths,
-    /// Not to be seen from outside: compressed, or of an unknown type.
+    /// Boundaries are not visible: the stream is compressed, or of an unknown type.
     Opaque,
 }
 
@@ -31,7 +31,7 @@ pub(super) struct Framer {
     ready: VecDeque<Bytes>,
     held: VecDeque<Bytes>,
     held_bytes: usize,
-    /// Part of the current event has been handed on.
+    /// Part of the current event has been passed on.
     is_torn: bool,
 }
 
@@ -51,17 +51,17 @@ impl Framer {
         }
     }
 
-    /// What can be handed on.
+    /// The next bytes that can be passed on.
     pub(super) fn pop(&mut self) -> Option<Bytes> {
         self.ready.pop_front()
     }
 
-    /// Whether what has been handed on so far ends in the middle of an event.
+    /// Whether what has been passed on so far ends in the middle of an event.
     pub(super) fn is_torn(&self) -> bool {
         self.is_torn
     }
 
-    /// Takes in a chunk.
+    /// Adds a chunk from the upstream.
     pub(super) fn push(&mut self, mut chunk: Bytes) {
         if chunk.is_empty() {
             return;
@@ -91,7 +91,7 @@ impl Framer {
         }
     }
 
-    /// Hands on the unfinished event: the upstream has ended by itself, and its bytes pass.
+    /// Passes on the unfinished event too, as after a clean end of the upstream body.
     pub(super) fn release(&mut self) {
         self.held_bytes = 0;
         self.ready.append(&mut self.held);

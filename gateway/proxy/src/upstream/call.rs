@@ -83,7 +83,7 @@ impl Cluster {
         json: Bytes,
         options: CallOptions,
     ) -> Result<(StatusCode, Bytes), CallError> {
-        self.ask(path, Some(json), options).await
+        self.call_buffered(path, Some(json), options).await
     }
 
     /// Reads `path` with the gateway's own credential.
@@ -98,10 +98,10 @@ impl Cluster {
         path: &str,
         options: CallOptions,
     ) -> Result<(StatusCode, Bytes), CallError> {
-        self.ask(path, None, options).await
+        self.call_buffered(path, None, options).await
     }
 
-    async fn ask(
+    async fn call_buffered(
         &self,
         path: &str,
         json: Option<Bytes>,
