@@ -39,6 +39,11 @@ impl Component {
         self.process = Some(Process::start(&self.name, &self.dir, &mut command));
     }
 
+    /// Adds a flag for its next start.
+    pub fn add_flag(&mut self, flag: &str) {
+        self.args.push(flag.to_owned());
+    }
+
     /// Ends it with SIGKILL.
     pub fn kill(&mut self) {
         if let Some(mut process) = self.process.take() {
@@ -149,6 +154,22 @@ impl Kit<'_> {
             "--node-ip=127.0.0.1".to_owned(),
         ];
         self.component("kwok", "kwok", args)
+    }
+
+    /// A kwok that runs the pods of one node as `user`. It does not renew the node's lease.
+    #[must_use]
+    pub fn kwok_of_node(&self, node: &str, user: &Leaf, server: Server<'_>) -> Component {
+        let name = format!("kwok-{node}");
+        let config = self.kubeconfig(&name, user, server).config;
+        let stages = Path::new(env!("CARGO_MANIFEST_DIR")).join("parts/stages.yaml");
+        let args = vec![
+            format!("--kubeconfig={}", config.display()),
+            format!("--config={}", stages.display()),
+            format!("--manage-single-node={node}"),
+            "--node-lease-duration-seconds=0".to_owned(),
+            "--node-ip=127.0.0.1".to_owned(),
+        ];
+        self.component(&name, "kwok", args)
     }
 
     fn kubeconfig(&self, name: &str, user: &Leaf, server: Server<'_>) -> Kubectl {

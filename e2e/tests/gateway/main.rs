@@ -13,6 +13,7 @@ mod front;
 mod guards;
 mod inputs;
 mod manual;
+mod ordinary_day;
 mod overload;
 mod profiles;
 mod protobuf;

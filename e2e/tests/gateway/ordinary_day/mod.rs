@@ -1,0 +1,67 @@
+//! An ordinary day of a cluster whose workloads are all protected. The guards, breakers and overload
+//! policy that `sluice init` sets up must not change how anything ends.
+
+#![expect(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    reason = "tests fail loudly"
+)]
+
+mod cluster;
+mod objects;
+mod scenarios;
+
+use std::panic::AssertUnwindSafe;
+use std::time::Instant;
+
+use futures_util::FutureExt as _;
+use futures_util::future::{LocalBoxFuture, join_all};
+
+use self::cluster::{Cluster, DYING};
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs helm"]
+async fn an_ordinary_day_ends_as_without_the_gateway() {
+    ordinary_day(Cluster::start(true).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "the control run, which checks the expectations; run it after changing a scenario"]
+async fn control_run_without_the_gateway() {
+    ordinary_day(Cluster::start(false).await).await;
+}
+
+async fn ordinary_day(mut cluster: Cluster) {
+    let leaders = cluster.leaders().await;
+    let c = &cluster;
+    let mut failed = run(vec![
+        ("autoscaler", scenarios::autoscale(c).boxed_local()),
+        ("Deployment", scenarios::roll_deployment(c).boxed_local()),
+        ("StatefulSet", scenarios::roll_stateful_set(c).boxed_local()),
+        ("dead node", scenarios::lose_node(c).boxed_local()),
+        ("drain", scenarios::drain_node(c).boxed_local()),
+        ("Job", scenarios::finish_job(c).boxed_local()),
+        ("Helm", scenarios::upgrade_release(c).boxed_local()),
+    ])
+    .await;
+    let trip = scenarios::trip_and_recover(&mut cluster).boxed_local();
+    failed.extend(run(vec![("trip", trip)]).await);
+
+    assert_eq!(cluster.nodes_that_turned_not_ready().await, [DYING]);
+    assert_eq!(cluster.leaders().await, leaders);
+    cluster.assert_nothing_crashed();
+    assert!(failed.is_empty(), "failed scenarios: {failed:?}");
+}
+
+/// Runs scenarios concurrently and to their ends, so that one failure does not hide another.
+/// Returns the names of those that failed.
+async fn run(scenarios: Vec<(&'static str, LocalBoxFuture<'_, ()>)>) -> Vec<&'static str> {
+    let started = Instant::now();
+    let results = scenarios.into_iter().map(|(name, scenario)| async move {
+        let result = AssertUnwindSafe(scenario).catch_unwind().await;
+        let outcome = if result.is_ok() { "passed" } else { "FAILED" };
+        println!("{name}: {outcome} after {:.1?}", started.elapsed());
+        result.is_err().then_some(name)
+    });
+    join_all(results).await.into_iter().flatten().collect()
+}
