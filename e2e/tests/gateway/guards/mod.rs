@@ -132,7 +132,12 @@ impl Rig {
         for role in ["impersonator", "system:auth-delegator"] {
             self.ok(&format!("kubectl create clusterrolebinding sluice-{role} --clusterrole={role} --user={GATEWAY}"));
         }
-        self.ok(documented("clusterrole sluice-guards"));
+        self.grant_as_documented();
+    }
+
+    fn grant_as_documented(&self) {
+        let command = documented("--print-rbac").replace("site/", "");
+        self.ok(&command.replace("kubernetes", "main"));
     }
 
     async fn register_webhook(&self) {

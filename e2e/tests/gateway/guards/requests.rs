@@ -462,10 +462,7 @@ async fn a_failed_read_denies_until_overridden(rig: &Rig) {
             .contains("grant its user get")
     );
     rig.deliberately("kubectl delete configmap a", "default/roots");
-    rig.ok(documented("clusterrole sluice-guards")
-        .lines()
-        .last()
-        .unwrap());
+    rig.grant_as_documented();
     rig.until(
         "the permission to return",
         "kubectl delete serviceaccount one --dry-run=server",
