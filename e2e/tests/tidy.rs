@@ -62,51 +62,43 @@ fn code_lines(text: &str) -> impl Iterator<Item = &str> {
         .map(|line| line.split("//").next().unwrap_or_default())
 }
 
-/// Each crate's folder, and the crates of the workspace that it may depend on.
-const CRATES: &[(&str, &str)] = &[
-    ("config", ""),
-    ("ratelimit", ""),
-    ("metastore", ""),
-    ("metastore/client", "metastore"),
-    ("metastore/migrate", "metastore metastore-client"),
-    ("metastore/replica", "metastore metastore-client"),
-    ("gateway/core", "ratelimit"),
-    ("gateway/objects", "core"),
-    ("gateway/kube", "core objects"),
-    ("gateway/proxy", "core objects kube ratelimit"),
-    ("gateway/cache", "core objects kube proxy"),
-    ("gateway/guard", "core objects kube proxy cache"),
-    ("gateway/policy", "core guard kube ratelimit"),
-    ("gateway/observe", "core objects"),
-    ("gateway/apiserver", "core objects metastore"),
-    (
-        "gateway",
-        "config ratelimit metastore metastore-client migrate replica core objects kube proxy cache guard policy observe apiserver",
-    ),
-    ("e2e", "config ratelimit metastore replica"),
-    (
-        "e2e/fuzz",
-        "config ratelimit metastore replica objects kube cache guard gateway",
-    ),
-];
+/// The rows of the table of crates in ARCHITECTURE.md: a folder, and the crates that it depends on.
+fn crates() -> Vec<(String, BTreeSet<String>)> {
+    let text = fs::read_to_string(root().join("ARCHITECTURE.md")).unwrap();
+    let section = text.split("\n## ").find(|it| it.starts_with("Crates"));
+    let rows = section.unwrap().lines().filter_map(|line| {
+        let (folder, rest) = line.strip_prefix("| `")?.split_once("/` |")?;
+        let used = rest.rsplit('|').nth(1)?.split([',', ' ']);
+        let used = used.filter(|it| !it.is_empty()).map(str::to_owned);
+        Some((folder.to_owned(), used.collect()))
+    });
+    rows.collect()
+}
 
 #[test]
-fn crates_import_in_one_direction() {
-    let mut faults = Vec::new();
-    for (name, may) in CRATES {
-        let manifest = fs::read_to_string(root().join(name).join("Cargo.toml")).unwrap();
-        for line in manifest.lines() {
-            let Some(other) = line
-                .strip_prefix("sluice-")
-                .and_then(|l| l.split([' ', '.']).next())
-            else {
-                continue;
-            };
-            if !may.split(' ').any(|it| it == other) {
-                faults.push(format!("{name} depends on {other}"));
-            }
+fn crates_import_in_one_direction_as_the_architecture_says() {
+    let (mut faults, mut below) = (Vec::new(), BTreeSet::new());
+    let mut unlisted: BTreeSet<PathBuf> = files(&root(), "toml").into_iter().collect();
+    unlisted.retain(|it| it.ends_with("Cargo.toml") && it.parent() != Some(&root()));
+    for (folder, listed) in crates() {
+        let path = root().join(&folder).join("Cargo.toml");
+        let manifest = fs::read_to_string(&path).unwrap();
+        unlisted.remove(&path);
+        let name_after = |line: &str, prefix: &str| {
+            let name = line.strip_prefix(prefix)?.split([' ', '.', '"']).next();
+            name.map(str::to_owned)
+        };
+        let lines = || manifest.lines();
+        let used: BTreeSet<String> = lines().filter_map(|it| name_after(it, "sluice-")).collect();
+        if used != listed {
+            faults.push(format!("{folder} depends on {used:?}, not on {listed:?}"));
         }
+        let above = used.difference(&below);
+        faults.extend(above.map(|it| format!("{folder} depends on {it}, which is above it")));
+        below.extend(lines().find_map(|it| name_after(it, "name = \"sluice-")));
     }
+    let unlisted = unlisted.iter().map(|it| shown(it));
+    faults.extend(unlisted.map(|it| format!("{it} is not in the table")));
     report("a crate imports only what lies below it", &faults);
 }
 
@@ -224,53 +216,67 @@ fn only_bootstrap_and_control_name_config_types() {
     );
 }
 
-/// Inside a crate: a module, and the modules it must not know.
+/// The top-level modules of a crate, lowest first. `compat` only keeps old paths, and has no rank.
+const MODULES: [(&str, &str); 5] = [
+    (
+        "gateway",
+        "direct_api snapshot aggregated_apis global_limits live publish pipeline admin control bootstrap cli",
+    ),
+    (
+        "gateway/guard",
+        "rules live store cluster webhook inline admin",
+    ),
+    ("gateway/observe", "audit profile audit_log telemetry"),
+    (
+        "gateway/policy",
+        "matching rejection authn overload breakers rules",
+    ),
+    (
+        "gateway/proxy",
+        "batch header_size upstream forward listener",
+    ),
+];
+
+/// The names that follow `crate::` in some code, also those in braces.
+fn imported_modules(code: &str) -> Vec<&str> {
+    let paths = code.split("crate::").skip(1).flat_map(|rest| {
+        match rest.strip_prefix('{').and_then(|it| it.split_once(';')) {
+            Some((group, _)) => group.split(',').collect(),
+            None => vec![rest],
+        }
+    });
+    let is_separator = |c: char| !c.is_alphanumeric() && c != '_';
+    paths
+        .filter_map(|path| path.trim_start().split(is_separator).next())
+        .collect()
+}
+
 #[test]
-fn gateway_modules_keep_their_ranks() {
-    let above = ["pipeline", "control", "bootstrap", "cli", "admin"];
-    let never: [(&str, &[&str]); 12] = [
-        ("src/live", &["publish"]),
-        ("src/publish", &["live"]),
-        ("src/snapshot.rs", &above),
-        ("src/snapshot", &above),
-        ("src/global_limits", &above),
-        ("proxy/src/upstream", &["forward", "listener"]),
-        ("proxy/src/forward", &["listener"]),
-        ("policy/src/authn", &["rules", "breakers", "overload"]),
-        ("policy/src/matching", &["rules", "breakers", "overload"]),
-        ("policy/src/overload", &["rules", "breakers"]),
-        ("policy/src/breakers", &["rules"]),
-        ("observe/src/audit", &["profile"]),
-    ];
-    let src = root().join("gateway");
+fn no_module_imports_upward() {
+    let example = "use crate::{a::B,\n c}; crate::d::e();";
+    assert_eq!(imported_modules(example), ["a", "c", "d"]);
     let mut faults = Vec::new();
-    for (module, banned) in never {
-        let place = src.join(module);
-        let sources = if place.is_dir() {
-            files(&place, "rs")
-        } else {
-            vec![place]
-        };
-        assert!(
-            !sources.is_empty(),
-            "gateway/{module} is gone: fix this table"
-        );
-        for path in sources.iter().filter(|path| !is_test(path)) {
-            let text = fs::read_to_string(path).unwrap();
-            let text = text.split("#[cfg(test)]").next().unwrap();
-            for line in code_lines(text) {
-                for name in banned {
-                    if line.contains(&format!("crate::{name}::"))
-                        || line.contains(&format!("use crate::{name};"))
-                        || line.contains(&format!("crate::{{{name}"))
-                    {
-                        faults.push(format!("{}: {}", shown(path), line.trim()));
-                    }
+    for (folder, order) in MODULES {
+        let src = root().join(folder).join("src");
+        let rank = |name: &str| order.split(' ').position(|it| it == name);
+        for path in files(&src, "rs").iter().filter(|path| !is_test(path)) {
+            let inside = path.strip_prefix(&src).unwrap().to_string_lossy();
+            let module = inside.split(['/', '.']).next().unwrap();
+            let Some(own) = rank(module) else {
+                if !["lib", "main", "compat"].contains(&module) {
+                    faults.push(format!("{} has no rank in MODULES", shown(path)));
                 }
-            }
+                continue;
+            };
+            let text = fs::read_to_string(path).unwrap();
+            let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
+            let code = code_lines(text).collect::<Vec<_>>().join("\n");
+            let upward = imported_modules(&code).into_iter();
+            let upward = upward.filter(|it| rank(it) > Some(own));
+            faults.extend(upward.map(|it| format!("{} imports {it}", shown(path))));
         }
     }
-    report("a gateway module imports only what lies below it", &faults);
+    report("a module imports only what lies below it", &faults);
 }
 
 #[test]
@@ -348,8 +354,8 @@ fn nothing_of_one_machine_is_in_the_tree() {
 #[test]
 fn manifests_take_dependencies_and_lints_from_the_workspace() {
     let mut faults = Vec::new();
-    for (name, _) in CRATES {
-        let text = fs::read_to_string(root().join(name).join("Cargo.toml")).unwrap();
+    for (name, _) in crates() {
+        let text = fs::read_to_string(root().join(&name).join("Cargo.toml")).unwrap();
         if !text.contains("[lints]\nworkspace = true") {
             faults.push(format!("{name} does not take the workspace's lints"));
         }
