@@ -1,7 +1,7 @@
 //! Divides one cluster's memory limit among its feeds.
 //!
-//! Objects may take three quarters of the limit, and pages being read an eighth. Events take up to
-//! a fifth from the rest, and what slow responses keep alive comes after them; each of these two is
+//! Objects may take three quarters of the limit, and pages being read an eighth. Of the rest, events
+//! take up to a fifth of the limit, and then what slow responses keep alive up to a tenth; each is
 //! sure of a twentieth. Compressed lists use whatever is free, and are dropped first.
 
 use std::ops::RangeInclusive;
@@ -75,7 +75,8 @@ impl Budget {
 
     pub(crate) fn retains_too_much(&self) -> bool {
         let left = self.left_after(&[&self.objects, &self.loading, &self.pages, &self.events]);
-        self.retained.load(Relaxed) > left.max(self.reserve())
+        let reserve = self.reserve();
+        self.retained.load(Relaxed) > left.clamp(reserve, 2 * reserve)
     }
 
     pub(crate) fn has_free(&self, bytes: u64) -> bool {
