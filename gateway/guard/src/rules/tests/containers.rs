@@ -1,5 +1,7 @@
 //! Namespaces, CRDs and claims are protected by what they hold.
 
+use sluice_core::status::{Refusal, Stage};
+
 use super::*;
 
 const DEFINITIONS: Resource<'static> = Resource {
@@ -107,4 +109,39 @@ fn a_protected_volume_keeps_its_claim_and_the_claims_namespace() {
     }
     let registration = rig.guards.registration("https://sluice", "").to_string();
     assert!(registration.contains("persistentvolumeclaims"));
+}
+
+#[test]
+fn a_read_that_is_shed_is_no_denial_and_uses_no_override() {
+    struct Overloaded;
+
+    fn shed<T>() -> Result<T, ReadError> {
+        let code = http::StatusCode::TOO_MANY_REQUESTS;
+        let refusal = Refusal::new(Stage::Limit, code, "TooManyRequests", "shed");
+        Err(ReadError::Shed(Box::new(refusal)))
+    }
+
+    impl Reader for Overloaded {
+        async fn get(&self, _: sluice_kube::Path) -> Result<Option<Value>, ReadError> {
+            shed()
+        }
+
+        async fn page(&self, _: &List, _: &str) -> Result<Page, ReadError> {
+            shed()
+        }
+
+        fn snapshot(&self, _: Resource<'_>) -> Option<Box<dyn Snapshot>> {
+            None
+        }
+    }
+
+    let rig = Rig::new(&[spec(RuleSpec::CascadingDelete)]);
+    rig.grant("namespaces", "shop");
+    let shop = object("", "shop");
+    let op = operation(Action::Delete, NAMESPACES, &shop, &rig.user);
+    let deletion = Deletion::new(&op, std::slice::from_ref(&shop));
+    let outcome = rig.guards.decide(deletion, &Overloaded, rig.now);
+    assert_eq!(outcome.now_or_never().unwrap().unwrap_err().code, 429);
+    assert!(rig.guards.has_override(&op, rig.now));
+    assert_eq!(rig.guards.status().remove(0).denied, 0);
 }
