@@ -66,10 +66,14 @@ const WORDS: &[&str] = &[
 ];
 
 pub(crate) fn target() -> Target {
+    target_in(Mode::Enforce)
+}
+
+fn target_in(mode: Mode) -> Target {
     let server = Server::start();
     // Guards need a cluster, but `Local` serves all their reads. Only health checks come here.
     let endpoint = TcpListener::bind("127.0.0.1:0").unwrap();
-    let guards = server.block_on(async { guards(&endpoint) });
+    let guards = server.block_on(async { guards(&endpoint, mode) });
     for path in [PROTECTED, UNPROTECTED, WORKLOAD] {
         server.block_on(Local(&server).reset(path));
     }
@@ -88,7 +92,7 @@ pub(crate) fn target() -> Target {
     }
 }
 
-fn guards(endpoint: &TcpListener) -> Arc<ClusterGuards> {
+fn guards(endpoint: &TcpListener, mode: Mode) -> Arc<ClusterGuards> {
     let url = format!("http://{}", endpoint.local_addr().unwrap());
     let cluster = Cluster::spawn(ClusterSpec::new("fuzz", [url])).unwrap();
     let replicas = RuleSpec::ExplicitReplicas {
@@ -97,7 +101,7 @@ fn guards(endpoint: &TcpListener) -> Arc<ClusterGuards> {
     let rules = [("roots", RuleSpec::CascadingDelete), ("replicas", replicas)];
     let specs = rules.map(|(name, rule)| GuardSpec {
         id: format!("fuzz/{name}"),
-        mode: Mode::Enforce,
+        mode,
         scope: ScopeSpec::default(),
         rule,
     });
@@ -272,5 +276,18 @@ async fn compare_deletions(
         false => Err(format!(
             "deleted without guards: {expected}; with them: {found}, and the result is {status:?}"
         )),
+    }
+}
+
+#[test]
+fn the_oracle_notices_guards_that_deny_nothing() {
+    let mut check = target_in(Mode::Observe).check;
+    for (input, harm) in [
+        ("delete\n", "was deleted"),
+        ("delete-all\n{}", "was deleted"),
+        ("merge\n{\"spec\":{\"replicas\":0}}", "replicas changed"),
+    ] {
+        let error = check(input.as_bytes()).unwrap_err();
+        assert!(error.contains(harm), "{input}: {error}");
     }
 }
