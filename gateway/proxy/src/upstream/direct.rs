@@ -11,7 +11,7 @@ use sluice_core::body::Body;
 use sluice_kube::{Error, ResponseFuture, SendOptions, Transport};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::call::{CallError, CallOptions};
+use super::call::CallError;
 use super::cluster::Cluster;
 use super::endpoint::Endpoint;
 use super::pool::http2::Http2;
@@ -49,28 +49,11 @@ impl Cluster {
 }
 
 impl Direct {
-    /// Sends a request, whose headers override the gateway's own, and reads the whole response.
-    ///
-    /// # Errors
-    /// No complete response arrived within `options`. No HTTP status is an error.
-    pub async fn send(
+    /// The request's headers override the gateway's own.
+    pub(super) async fn open(
         &self,
         request: Request<Bytes>,
-        options: CallOptions,
-    ) -> Result<Response<Bytes>, CallError> {
-        let exchange = async {
-            let response = self.open(request).await;
-            let (parts, body) = response.map_err(|it| it.to_string())?.into_parts();
-            let body = body.collect_up_to(options.answer_max).await;
-            let body = body.map_err(|it| it.to_string())?;
-            Ok(Response::from_parts(parts, body))
-        };
-        let timed = tokio::time::timeout(options.timeout, exchange).await;
-        let result = timed.map_err(|_| CallError::Timeout(options.timeout))?;
-        result.map_err(CallError::Unavailable)
-    }
-
-    async fn open(&self, request: Request<Bytes>) -> Result<Response<Body>, SendFailure> {
+    ) -> Result<Response<Body>, SendFailure> {
         let (parts, body) = request.into_parts();
         let mut headers = self.view.own_headers();
         headers.extend(parts.headers);

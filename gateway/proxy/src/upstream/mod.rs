@@ -8,6 +8,7 @@
 mod balance;
 mod call;
 mod cluster;
+mod compat;
 mod direct;
 mod discover;
 mod endpoint;
@@ -22,13 +23,14 @@ mod view;
 pub use balance::drain::EndpointUse;
 pub use call::{CallError, CallOptions};
 pub use cluster::{Cluster, ClusterCounters};
+#[expect(deprecated, reason = "released items keep their paths")]
+pub use compat::OwnResponse;
 pub use direct::Direct;
 pub use discover::PUBLISHED_BY;
 pub use endpoint::{EndpointView, GateView};
 pub use health::failure::ProbeFailure;
 pub use health::peer::{APISERVERS_ONLY, Access};
 pub use health::probe::ProbeState;
-pub use own::OwnResponse;
 pub use pool::connect::ConnectError;
 pub use spec::{
     BreakerSpec, ClusterSpec, CredentialsSpec, DiscoverySpec, EjectionSpec, EndpointSpec,

@@ -3,8 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::{HeaderMap, StatusCode};
-use sluice_core::body::Body;
 use sluice_core::runtime::clock;
 
 use super::balance::criteria::PickCriteria;
@@ -12,22 +10,9 @@ use super::balance::pick::Tried;
 use super::call::{Call, CallError, Opened};
 use super::cluster::Cluster;
 use super::endpoint::{LoadClass, Ticket};
-use super::pool::Lease;
 
 /// Enough to find one that works, in a cluster of any size.
 const CHOICES_MAX: usize = 8;
-
-/// A response whose body is read as it arrives. It counts as load of its endpoint until dropped.
-#[non_exhaustive]
-pub struct OwnResponse {
-    /// The status code.
-    pub status: StatusCode,
-    /// The response headers.
-    pub headers: HeaderMap,
-    /// The body.
-    pub body: Body,
-    _held: (Ticket, Lease),
-}
 
 impl Cluster {
     /// The endpoints that are ready, and neither ejected nor drained.
@@ -52,28 +37,6 @@ impl Cluster {
         let picks = (0..view.len().min(CHOICES_MAX))
             .map_while(|_| view.peek(&criteria, &mut tried, self.random(), clock::now()));
         picks.collect()
-    }
-
-    /// Gets `path` from one endpoint with the gateway's own credential. `timeout` is for the
-    /// response headers.
-    ///
-    /// # Errors
-    /// [`CallError`]; any HTTP status is a response and no error.
-    pub async fn open_at(
-        &self,
-        endpoint: &str,
-        path: &str,
-        accept: &'static str,
-        timeout: Duration,
-    ) -> Result<OwnResponse, CallError> {
-        let call = Call::streaming(path, accept)?;
-        let opened = self.call_at(endpoint, &call, timeout).await?;
-        Ok(OwnResponse {
-            status: opened.status,
-            headers: opened.headers,
-            body: opened.body,
-            _held: (opened.ticket, opened.lease),
-        })
     }
 
     pub(super) async fn call_at(
