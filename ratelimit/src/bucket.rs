@@ -12,8 +12,8 @@
 //! once, and switching it to and fro grants nothing at all. A bucket learns of a new quota when it
 //! is next asked; the time until then still counts at the old rate, up to the new burst.
 //!
-//! A decision under way while the quota changes may be judged by the old rate over the new word;
-//! that is at most one admission for each such caller.
+//! A decision that races with a change of quota may read the new word by the old rate. That can
+//! admit one request too many for each such caller. A rejection is confirmed under the lock.
 
 use std::cell::Cell;
 use std::num::NonZeroU32;
@@ -45,7 +45,7 @@ pub struct Bucket {
     /// and so takes the lock.
     interval_nanos: AtomicU64,
     burst: AtomicU32,
-    /// Held while the quota is exchanged, and then only.
+    /// Held while the quota is exchanged, and while a rejection is confirmed.
     exchange: Mutex<()>,
     spread: Spread,
 }
@@ -68,12 +68,9 @@ impl Bucket {
     /// # Errors
     /// A [`Rejection`] when the bucket is empty; `noise` spreads its hint.
     pub fn check(&self, quota: &Quota, now: Moment, noise: u64) -> Result<(), Rejection> {
-        self.adopt(quota, now);
-        let limiter = self.limiter(quota, now);
-        match limiter.check() {
-            Ok(()) => Ok(()),
-            Err(until) => Err(self.reject(quota, until.wait_time_from(word(now)), now, noise)),
-        }
+        self.decide(quota, now, noise, |limiter| {
+            limiter.check().map_err(|it| it.wait_time_from(word(now)))
+        })
     }
 
     /// Takes several admissions out at once. A cost above the burst counts as the burst: it
@@ -88,12 +85,34 @@ impl Bucket {
         now: Moment,
         noise: u64,
     ) -> Result<(), Rejection> {
-        self.adopt(quota, now);
+        self.decide(quota, now, noise, |limiter| {
+            match limiter.check_n(cost.min(quota.burst())) {
+                Ok(Ok(())) | Err(_) => Ok(()),
+                Ok(Err(until)) => Err(until.wait_time_from(word(now))),
+            }
+        })
+    }
+
+    /// `take` fails with the time to wait.
+    fn decide(
+        &self,
+        quota: &Quota,
+        now: Moment,
+        noise: u64,
+        take: impl Fn(&Limiter<'_>) -> Result<(), Duration>,
+    ) -> Result<(), Rejection> {
         let limiter = self.limiter(quota, now);
-        match limiter.check_n(cost.min(quota.burst())) {
-            Ok(Ok(())) | Err(_) => Ok(()),
-            Ok(Err(until)) => Err(self.reject(quota, until.wait_time_from(word(now)), now, noise)),
+        if self.holds(quota) && take(&limiter).is_ok() {
+            return Ok(());
         }
+        // By a smaller burst, a bucket that a reload has just enlarged would look empty.
+        let held = self.exchange.lock();
+        if !self.holds(quota) {
+            self.adopt(quota, now);
+        }
+        let taken = take(&limiter);
+        drop(held);
+        taken.map_err(|wait| self.reject(quota, wait, now, noise))
     }
 
     /// Takes out what was admitted elsewhere, as the nanoseconds in which it comes back, whether or
@@ -157,18 +176,9 @@ impl Bucket {
             && self.burst.load(Ordering::Acquire) == quota.burst().get()
     }
 
-    fn adopt(&self, quota: &Quota, now: Moment) {
-        if !self.holds(quota) {
-            self.exchange(quota, now);
-        }
-    }
-
+    /// The caller holds the lock.
     #[cold]
-    fn exchange(&self, quota: &Quota, now: Moment) {
-        let _held = self.exchange.lock();
-        if self.holds(quota) {
-            return;
-        }
+    fn adopt(&self, quota: &Quota, now: Moment) {
         let old = self.filling();
         let new = Filling {
             interval: quota.interval_nanos(),

@@ -82,6 +82,19 @@ fn threads_share_one_burst_exactly() {
     assert_eq!(passed, 1000);
 }
 
+/// During a reload, requests of the old and of the new rules use the bucket at the same time.
+#[test]
+fn a_changing_burst_rejects_nobody_while_admissions_are_left() {
+    const TRIES: u32 = 100_000;
+    let quotas = [1, 8, 1, 8].map(|it| per_second(1_000_000, it * 1_000_000));
+    let bucket = Bucket::new(&quotas[0]);
+    let passed = std::thread::scope(|scope| {
+        let spawn = |quota| scope.spawn(|| passing(&bucket, quota, at_ms(7), TRIES));
+        quotas.each_ref().map(spawn).map(|it| it.join().unwrap())
+    });
+    assert_eq!(passed, [TRIES; 4]);
+}
+
 #[test]
 fn a_quota_moved_to_and_fro_grants_nothing() {
     let quotas = [per_second(10, 1000), per_second(700, 1000)];
