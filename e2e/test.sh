@@ -149,6 +149,9 @@ esac
 left_out=$("$tool" nextest list "${build[@]}" --run-ignored only --message-format oneline -E "not ($optional)" |
     awk '{ printf " | (binary_id(=%s) & test(=%s))", $1, $2 }')
 
+# The Go programs under test spend less CPU on garbage collection, and more memory.
+export GOGC=${GOGC:-300}
+
 status=0
 rm -f "$report"
 "${nextest[@]}" --run-ignored all -E "($filter | $optional) - (none()$left_out)" "$@" || status=$?
