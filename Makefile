@@ -62,7 +62,7 @@ verify-deps:
 	"$$(.ci/tool.sh cargo-deny)" --locked check --config .ci/deny-all-features.toml bans sources
 
 verify-lint:
-	$(CARGO) clippy $(TEST_BUILD) --all-targets -- -D warnings
+	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
 
 verify-docs:
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace --no-deps --document-private-items --keep-going

@@ -216,7 +216,8 @@ fn only_bootstrap_and_control_name_config_types() {
     );
 }
 
-/// The top-level modules of a crate, lowest first. `compat` only keeps old paths, and has no rank.
+/// The top-level modules of the crates that have layers, lowest first. `compat` only keeps old paths,
+/// and has no rank.
 const MODULES: [(&str, &str); 5] = [
     (
         "gateway",

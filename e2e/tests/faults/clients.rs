@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use sluice_e2e::client::{Answer, Client};
 use sluice_e2e::process::eventually;
-use sluice_e2e::threshold::{at_least, at_most};
+use sluice_e2e::threshold::at_most;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -102,8 +102,8 @@ async fn fault_13_handshake_flood() {
     for (who, asked) in [("reads", reads), ("newcomers", newcomers)] {
         let asked = asked.join_all().await;
         let good = asked.iter().filter(|is_good| **is_good).count();
-        assert!(good > 0, "no {who} were served");
-        at_least(&format!("{who} served in time"), good, asked.len() * 9 / 10);
+        println!("{good} of {} {who} were served in time", asked.len());
+        assert!(good * 10 >= asked.len() * 9);
     }
     let grown = (front.gateway.process().unwrap().usage().resident_max - before) >> 20;
     at_most("peak growth in MiB", grown, 64);

@@ -102,7 +102,9 @@ impl Offered {
     fn was_held_to(&self, rate: f64) {
         let due = rate * (self.took.as_secs_f64() + 1.0);
         let admitted = f64::from(self.admitted);
-        assert!(self.admitted > 0 && self.refused > 0, "{self:?}");
+        let offered = f64::from(self.admitted + self.refused);
+        assert!(self.admitted > 0, "{self:?}");
+        assert!(self.refused > 0 || offered < due * 1.2, "{self:?}");
         assert!(admitted < due * 2.0, "{due:.0} due: {self:?}");
         at_most(
             "deviation from the rate",

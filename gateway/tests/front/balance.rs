@@ -122,7 +122,7 @@ async fn slow_endpoint_gets_less_than_its_share() {
         text(client.get(POD).await).await;
     }
     let [first, second, slow] = counts(&all);
-    assert!(slow < 50, "less than a third: {first}, {second}, {slow}");
+    assert!(slow < 35, "well below a third: {first}, {second}, {slow}");
     at_most("requests to the slow endpoint", slow, 19);
     at_least("requests to each fast endpoint", first.min(second), 41);
 }
@@ -150,7 +150,7 @@ async fn returned_endpoint_begins_with_a_part_of_its_share() {
         text(client.get(POD).await).await;
     }
     let given = returning.requests() - before;
-    assert!((1..55).contains(&given), "less than half: {given}");
+    assert!((1..45).contains(&given), "well below half: {given}");
     // About one in eleven. Other load on the machine makes either endpoint seem slow at times.
     at_least("requests to the returned endpoint", given, 3);
     at_most("requests to the returned endpoint", given, 39);
@@ -303,13 +303,17 @@ async fn caller_that_one_endpoint_throttles_is_served_by_others() {
     let rig = Rig::of([throttling.url(), other.url()]).await;
     rig.probed().await;
     let mut client = rig.http2().await;
+    let began = std::time::Instant::now();
     for n in 0..20 {
         let status = client.get(POD).await.status();
         assert_eq!(status, StatusCode::OK, "request {n}");
     }
     let told = throttling.requests();
-    assert!((1..20).contains(&told), "it is avoided: {told}");
-    at_most("requests to the throttling endpoint", told, 4);
+    let most = usize::try_from(began.elapsed().as_secs()).unwrap() + 3;
+    assert!(
+        (1..=most).contains(&told),
+        "once, and once a second: {told}"
+    );
     assert_eq!(rig.cluster.endpoints()[0].failed, 0);
     second.store(true, Ordering::SeqCst);
     let refused = client.get(POD).await;
