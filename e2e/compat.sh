@@ -3,7 +3,7 @@
 #
 # usage: compat.sh COMMIT...
 #
-# Each commit is unpacked as a workspace of its own. Each package loses its library and depends on
+# Each commit is unpacked as a workspace of its own. Each package gets an empty library and depends on
 # today's crate of that name instead.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -28,7 +28,9 @@ check() (
     while read -r manifest; do
         dir=$(dirname "${manifest#./}")
         name=$(sed -n '0,/^name = /s/^name = "\(.*\)"/\1/p' "$manifest")
-        rm -f "$dir/src/lib.rs" "$dir/build.rs"
+        # Cargo rejects a package without any target.
+        [ ! -f "$dir/src/lib.rs" ] || echo '//! Empty.' >"$dir/src/lib.rs"
+        rm -f "$dir/build.rs"
         sed -i "/^\[workspace.dependencies\]/a $name = { path = \"$root/$dir\" }" Cargo.toml
         sed -i -e "0,/^name = \"/s//name = \"released-/" \
             -e "/^\[dependencies\]/a $name = { workspace = true }" \
