@@ -87,9 +87,9 @@ fn threads_share_one_burst_exactly() {
 fn a_changing_burst_rejects_nobody_while_admissions_are_left() {
     const TRIES: u32 = 100_000;
     let quotas = [1, 8, 1, 8].map(|it| per_second(1_000_000, it * 1_000_000));
-    let bucket = Bucket::new(&quotas[0]);
+    let bucket = &Bucket::new(&quotas[0]);
     let passed = std::thread::scope(|scope| {
-        let spawn = |quota| scope.spawn(|| passing(&bucket, quota, at_ms(7), TRIES));
+        let spawn = |quota| scope.spawn(move || passing(bucket, quota, at_ms(7), TRIES));
         quotas.each_ref().map(spawn).map(|it| it.join().unwrap())
     });
     assert_eq!(passed, [TRIES; 4]);
