@@ -48,6 +48,20 @@ pub struct CachePolicySpec {
     pub forward_below: ByteSize,
     /// The apiservers' `--etcd-prefix`, if they store in this process's metastore.
     pub metastore_prefix: Option<Located<String>>,
+    /// How cached reads are authorized.
+    #[serde(default)]
+    pub authorization: CacheAuthorization,
+}
+
+/// How cached reads are authorized. By default, each needs a `SubjectAccessReview`.
+#[derive(Clone, Debug, Default, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct CacheAuthorization {
+    /// Declares that the apiservers authorize with Node and RBAC alone, so that the gateway may
+    /// allow reads by itself.
+    #[serde(default)]
+    pub local: bool,
 }
 
 fn default_memory_limit() -> Located<ByteSize> {

@@ -41,7 +41,7 @@ mod validate;
 pub use address::{EndpointUrl, HostPattern, ListenAddress, Network, Scheme, SourceNetwork};
 pub use balance::{Balance, Subset};
 pub use builtin::correction;
-pub use cache::{CachePolicy, CachePolicySpec};
+pub use cache::{CacheAuthorization, CachePolicy, CachePolicySpec};
 pub use clients::{
     ClaimName, Clients, FrontProxy, Oidc, Reauthorize, RequiredClaim, ServiceAccounts, TokenReview,
 };

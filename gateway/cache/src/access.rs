@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures_util::StreamExt as _;
+use futures_util::{FutureExt as _, StreamExt as _};
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use moka::policy::EvictionPolicy;
@@ -152,6 +152,13 @@ impl Access {
             entries,
             last_answered: Mutex::default(),
         }
+    }
+
+    /// Whether [`Access::decide`] would say yes without a review. It never waits.
+    #[allow(dead_code, reason = "the serving code does not call it yet")]
+    pub(crate) fn is_allowed_now(&self, question: &Arc<Question>) -> bool {
+        let entry = self.entries.get(question).now_or_never().flatten();
+        entry.is_some_and(|it| it.current(clock::now()) == Some(Decision::Allowed))
     }
 
     pub(crate) async fn decide(&self, cluster: &Cluster, question: &Arc<Question>) -> Decision {

@@ -20,6 +20,8 @@ pub struct Settings {
     pub forward_below: u64,
     /// The apiservers' key prefix, if they store in this process's metastore.
     pub metastore_prefix: Option<String>,
+    /// The apiservers authorize with Node and RBAC alone, so reads may be allowed without a review.
+    pub authorizes_locally: bool,
 }
 
 impl Default for Settings {
@@ -32,6 +34,7 @@ impl Default for Settings {
             max_forwarded_lists: 8,
             forward_below: 1 << 20,
             metastore_prefix: None,
+            authorizes_locally: false,
         }
     }
 }

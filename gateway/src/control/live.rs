@@ -176,6 +176,9 @@ fn roles(rules: &RuleSet, cluster: &UpstreamCluster, spec: &ClusterSpec) -> Vec<
         let resources = cache.spec.resources.iter();
         roles.push(Role::cache(resources.map(|it| it.as_str())));
         roles.push(Role::api_services());
+        if cache.spec.authorization.local {
+            roles.push(Role::local_authorization());
+        }
     }
     let objects = rules.guards.iter();
     let objects = objects.filter(|it| ["*", name].contains(&it.spec.cluster.as_str()));

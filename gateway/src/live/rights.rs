@@ -126,6 +126,19 @@ impl Role {
         }
     }
 
+    /// Without it the cache authorizes every read with a review.
+    pub(crate) fn local_authorization() -> Self {
+        let kinds = [
+            "roles",
+            "rolebindings",
+            "clusterroles",
+            "clusterrolebindings",
+        ];
+        let rules = kinds.map(|it| rule(&["list", "watch"], RBAC, it));
+        let purpose = "authorizing cached reads locally";
+        Role::new("sluice-cache-authorization", purpose, rules.into())
+    }
+
     pub(crate) fn guards(cover_all_resources: bool) -> Self {
         let rules = vec![rule(&["get", "list", "watch"], "*", "*")];
         Role {
