@@ -22,6 +22,7 @@ use crate::located::{Located, Position};
 use crate::overload::OverloadPolicy;
 use crate::process::GatewayConfig;
 use crate::rate::RateRules;
+use crate::recycle_bin::RecycleBin;
 use crate::suggest::nearest;
 
 /// The only version so far.
@@ -46,6 +47,7 @@ impl Place {
                 "CachePolicy",
                 "Guards",
                 "OverloadPolicy",
+                "RecycleBin",
             ],
         }
     }
@@ -62,6 +64,7 @@ pub(crate) enum Object {
     Cache(Box<CachePolicy>),
     Guards(Box<Guards>),
     Overload(Box<OverloadPolicy>),
+    Bin(Box<RecycleBin>),
 }
 
 /// A file's text, for excerpts.
@@ -149,6 +152,7 @@ enum Kind {
     Cache,
     Guards,
     Overload,
+    Bin,
     Peer,
 }
 
@@ -168,6 +172,7 @@ impl<'de> DeserializeSeed<'de> for Kind {
             Kind::Cache => Decoded::Own(Object::Cache(ignored::object(from)?)),
             Kind::Guards => Decoded::Own(Object::Guards(ignored::object(from)?)),
             Kind::Overload => Decoded::Own(Object::Overload(ignored::object(from)?)),
+            Kind::Bin => Decoded::Own(Object::Bin(ignored::object(from)?)),
             Kind::Peer => Decoded::Peer(ignored::object(from)?),
         })
     }
@@ -278,6 +283,7 @@ fn kind_of(
         ("CachePolicy", Place::Rules) => Ok(Kind::Cache),
         ("Guards", Place::Rules) => Ok(Kind::Guards),
         ("OverloadPolicy", Place::Rules) => Ok(Kind::Overload),
+        ("RecycleBin", Place::Rules) => Ok(Kind::Bin),
         _ => Err(Box::new(misplaced(source, kind, place))),
     }
 }

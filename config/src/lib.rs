@@ -1,7 +1,7 @@
 //! What operators write: types, parsing, validation with line and column, defaults.
 //!
 //! One process file (`kind: GatewayConfig`) and a folder of rule files (`kind: UpstreamCluster`,
-//! `kind: RateRules`, `kind: CachePolicy`, `kind: Guards`, `kind: OverloadPolicy`), all `apiVersion: sluice.io/v1alpha1`. Decoding is strict and validation
+//! `kind: RateRules`, `kind: CachePolicy`, `kind: Guards`, `kind: OverloadPolicy`, `kind: RecycleBin`), all `apiVersion: sluice.io/v1alpha1`. Decoding is strict and validation
 //! lists every fault it finds, each with its place. `REFERENCE.md` beside the manifest lists every
 //! key. Beside its own the rules folder may hold KubeGateway's `UpstreamCluster`s. Inert: it reads the files it is told to, opens no socket, spawns nothing and reads no
 //! clock. Nothing of a request's path may name these types; they are lowered first.
@@ -30,6 +30,7 @@ mod path;
 mod process;
 mod profiles;
 mod rate;
+mod recycle_bin;
 mod replica;
 mod schema;
 mod selector;
@@ -77,6 +78,7 @@ pub use rate::{
     ByteRate, CostRate, InFlight, KeyField, ListShape, LongRunning, Match, Mode, Queue, Rate,
     RateRule, RateRules, RateRulesSpec, Refuse, SendTo,
 };
+pub use recycle_bin::{RecycleBin, RecycleBinMatch, RecycleBinSpec};
 pub use replica::{ClusterState, Engine, EngineTls, EngineType, Replica};
 pub use schema::{schema, schema_kinds, schema_of_any_kind};
 pub use selector::{Glob, Part, ResourceName, Term, Terms, VerbName};

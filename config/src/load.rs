@@ -19,6 +19,7 @@ use crate::overload::OverloadPolicy;
 use crate::path::FilePath;
 use crate::process::GatewayConfig;
 use crate::rate::RateRules;
+use crate::recycle_bin::RecycleBin;
 use crate::validate;
 
 /// The largest file read: a thousand times an ordinary one, and still decoded in a second.
@@ -71,6 +72,8 @@ pub struct RuleSet {
     pub guards: Vec<Sourced<Guards>>,
     /// The overload policies.
     pub overloads: Vec<Sourced<OverloadPolicy>>,
+    /// The recycle bins.
+    pub bins: Vec<Sourced<RecycleBin>>,
     /// What objects of a peer's form mean otherwise here.
     pub differences: Vec<Diagnostic>,
     /// Entries that are valid but probably mistakes.
@@ -281,6 +284,16 @@ pub(crate) fn rules_of(
                 Object::Overload(policy) => {
                     let value = *policy;
                     rules.overloads.push(Sourced { value, source });
+                }
+                Object::Bin(mut bin) => {
+                    let mut paths = Paths::new(&source);
+                    if let Some(key) = &mut bin.spec.secrets_key_file {
+                        paths.settle("secretsKeyFile", key, true);
+                    }
+                    faults.append(&mut paths.faults);
+                    named.append(&mut paths.seen);
+                    let value = *bin;
+                    rules.bins.push(Sourced { value, source });
                 }
                 Object::Guards(guards) => {
                     let value = *guards;

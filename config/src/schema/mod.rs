@@ -28,6 +28,7 @@ const KINDS: &[(&str, Derive)] = &[
     ("CachePolicy", derived::<crate::CachePolicy>),
     ("Guards", derived::<crate::Guards>),
     ("OverloadPolicy", derived::<crate::OverloadPolicy>),
+    ("RecycleBin", derived::<crate::RecycleBin>),
 ];
 
 /// The names of all configuration kinds.

@@ -12,6 +12,7 @@ mod kubernetes_service;
 mod overload;
 mod process;
 mod rate;
+mod recycle_bin;
 mod shadow;
 
 pub(crate) use cache::warnings as cache_warnings;
@@ -77,6 +78,7 @@ pub(crate) fn rules(rules: &RuleSet, is_whole: bool, faults: &mut Vec<Diagnostic
     cache::check_all(rules, is_whole, faults);
     guards::check_all(rules, is_whole, faults);
     overload::check_all(rules, is_whole, faults);
+    recycle_bin::check_all(rules, is_whole, faults);
 }
 
 /// Checks what only shows with both at hand.
@@ -123,6 +125,7 @@ pub(crate) fn together(
     }
     admin::check_token_review(process, rules, faults);
     cache::check_metastore(process, rules, faults);
+    recycle_bin::check_state_dir(process, rules, faults);
     kubernetes_service::check(process, rules, &mut Report::new(&process.source, faults));
     if process.api.is_none() && rules.clusters.is_empty() {
         let message = "neither an api nor any UpstreamCluster: there is nothing to serve";

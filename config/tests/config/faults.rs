@@ -250,7 +250,7 @@ fn decoding_faults_have_place_value_and_advice() {
         (
             cluster("kind: UpstreamCluster", "kind: Widgets"),
             &[
-                "r.yaml:2:7: unknown kind `Widgets` (known kinds here: UpstreamCluster, RateRules, CachePolicy, Guards, OverloadPolicy)",
+                "r.yaml:2:7: unknown kind `Widgets` (known kinds here: UpstreamCluster, RateRules, CachePolicy, Guards, OverloadPolicy, RecycleBin)",
             ][..],
         ),
         (
@@ -262,7 +262,7 @@ fn decoding_faults_have_place_value_and_advice() {
         (
             cluster("kind: UpstreamCluster\n", ""),
             &[
-                "r.yaml:1:1: kind is missing (add `kind: UpstreamCluster` or `kind: RateRules` or `kind: CachePolicy` or `kind: Guards` or `kind: OverloadPolicy`)",
+                "r.yaml:1:1: kind is missing (add `kind: UpstreamCluster` or `kind: RateRules` or `kind: CachePolicy` or `kind: Guards` or `kind: OverloadPolicy` or `kind: RecycleBin`)",
             ][..],
         ),
         (

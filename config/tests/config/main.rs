@@ -8,4 +8,5 @@ mod guards;
 mod kubegateway;
 mod kubernetes_forms;
 mod overload;
+mod recycle_bin;
 mod reference;

@@ -15,7 +15,7 @@ use serde::de::{
 };
 use serde::forward_to_deserialize_any;
 use sluice_config::{
-    CachePolicy, GatewayConfig, Guards, OverloadPolicy, RateRules, UpstreamCluster,
+    CachePolicy, GatewayConfig, Guards, OverloadPolicy, RateRules, RecycleBin, UpstreamCluster,
 };
 
 type Seen = RefCell<BTreeSet<String>>;
@@ -250,6 +250,7 @@ fn reference_lists_every_key_and_no_other() {
         ("CachePolicy", keys::<CachePolicy>()),
         ("Guards", keys::<Guards>()),
         ("OverloadPolicy", keys::<OverloadPolicy>()),
+        ("RecycleBin", keys::<RecycleBin>()),
     ] {
         let listed = listed(section);
         let missing: Vec<_> = keys.difference(&listed).collect();

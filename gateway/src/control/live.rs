@@ -180,6 +180,10 @@ fn roles(rules: &RuleSet, cluster: &UpstreamCluster, spec: &ClusterSpec) -> Vec<
             roles.push(Role::local_authorization());
         }
     }
+    let mut bins = rules.bins.iter();
+    if bins.any(|it| ["*", name].contains(&it.spec.cluster.as_str())) {
+        roles.push(Role::recycle_bin());
+    }
     let objects = rules.guards.iter();
     let objects = objects.filter(|it| ["*", name].contains(&it.spec.cluster.as_str()));
     let guards: Vec<_> = objects.flat_map(|it| it.spec.guards.iter()).collect();

@@ -147,6 +147,11 @@ impl Role {
         }
     }
 
+    pub(crate) fn recycle_bin() -> Self {
+        let rules = vec![rule(&["get", "list"], "*", "*")];
+        Role::new("sluice-recycle-bin", "the recycle bin", rules)
+    }
+
     pub(crate) fn overload() -> Self {
         let rules = vec![rule(&["list"], "apiregistration.k8s.io", "apiservices")];
         Role {
