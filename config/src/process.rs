@@ -14,6 +14,7 @@ use crate::moment::Moment;
 use crate::path::FilePath;
 use crate::profiles::Profiles;
 use crate::replica::{Engine, Replica};
+use crate::shared_guard_state::SharedGuardState;
 use crate::units::{ByteSize, Count, TimeSpan};
 
 /// The process file.
@@ -69,6 +70,8 @@ pub struct GatewayConfig {
     pub guard_webhook: Option<GuardWebhook>,
     /// Publishes this replica as an endpoint of the `kubernetes` Service.
     pub kubernetes_service: Option<KubernetesService>,
+    /// Shares the guards' deletion counts, latches and overrides with other replicas.
+    pub shared_guard_state: Option<SharedGuardState>,
 }
 
 /// The listener of the Kubernetes side.

@@ -1,9 +1,12 @@
 //! The process file by itself.
 
+use std::time::Duration;
+
 use crate::address::{Network, Scheme};
 use crate::global::GlobalLimits;
 use crate::located::Located;
 use crate::process::{Api, Etcd, EtcdAccess, GatewayConfig, Metastore, Tracing};
+use crate::shared_guard_state::SharedGuardState;
 
 use super::Report;
 
@@ -77,6 +80,9 @@ pub(super) fn check(config: &GatewayConfig, report: &mut Report<'_>) {
     if let Some(limits) = &config.global_limits {
         check_global_limits(limits, report);
     }
+    if let Some(shared) = &config.shared_guard_state {
+        check_shared_guard_state(shared, report);
+    }
     let listen = &config.listen;
     report.not_zero("listen.http2.pingInterval", &listen.http2.ping_interval);
     report.not_zero("listen.http2.pingTimeout", &listen.http2.ping_timeout);
@@ -95,6 +101,26 @@ pub(super) fn check(config: &GatewayConfig, report: &mut Report<'_>) {
         report,
     );
     check_addresses(config, report);
+}
+
+fn check_shared_guard_state(shared: &SharedGuardState, report: &mut Report<'_>) {
+    for (key, name) in [("namespace", &shared.namespace), ("name", &shared.name)] {
+        let is_allowed = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-';
+        let is_label = (1..=63).contains(&name.len())
+            && name.chars().all(is_allowed)
+            && name.trim_matches('-') == name.as_str();
+        if !is_label {
+            let message = format!("sharedGuardState.{key} `{}` is not a DNS label", **name);
+            let help = "use up to 63 lower-case letters, digits and inner hyphens";
+            report.fault(name.at, message, help);
+        }
+    }
+    // An apiserver waits 10 seconds for the webhook, and then admits the request unchecked.
+    let allowed = Duration::from_millis(100)..=Duration::from_secs(8);
+    if !allowed.contains(&shared.timeout.get()) {
+        let message = "sharedGuardState.timeout is out of range";
+        report.fault(shared.timeout.at, message, "write 100ms to 8s");
+    }
 }
 
 fn check_tracing(tracing: &Tracing, report: &mut Report<'_>) {

@@ -10,7 +10,7 @@ use sluice_core::runtime::clock;
 use sluice_proxy::upstream::{Cluster, ClusterSpec, DiscoverySpec, IdentityMode};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::lower::{lower_cluster, material};
+use super::lower::{lower_cluster, lower_guards, material};
 use crate::direct_api::{Api, text};
 use crate::live::certificates::{self, CertificateFile, Usage};
 use crate::live::rights::{self, Role};
@@ -138,6 +138,11 @@ fn needs(process: &Sourced<GatewayConfig>, rules: &RuleSet, cluster: &UpstreamCl
     let is_published = service.is_some_and(|it| *it.cluster == plan.name);
     let mut roles = roles(rules, cluster, &plan.upstream);
     roles.extend(is_published.then(|| Role::service(LEASE)));
+    if let Some(shared) = &process.shared_guard_state
+        && !lower_guards(rules, &plan.name).is_empty()
+    {
+        roles.push(Role::shared_guard_state(&shared.namespace, &shared.name));
+    }
     let file = shell_word(process.file());
     Needs {
         roles,

@@ -23,7 +23,7 @@ pub(crate) struct Role {
     name: &'static str,
     purpose: &'static str,
     /// Empty for a ClusterRole.
-    namespace: &'static str,
+    namespace: String,
     rules: Vec<Rule>,
     /// False if a narrower grant may be enough.
     is_required: bool,
@@ -35,19 +35,19 @@ struct Rule {
     /// A resource, or a path that starts with a slash.
     resource: String,
     /// Empty for all objects.
-    name: &'static str,
+    name: String,
 }
 
 fn rule(verbs: &'static [&'static str], group: &str, resource: &str) -> Rule {
     named(verbs, group, resource, "")
 }
 
-fn named(verbs: &'static [&'static str], group: &str, resource: &str, name: &'static str) -> Rule {
+fn named(verbs: &'static [&'static str], group: &str, resource: &str, name: &str) -> Rule {
     Rule {
         verbs,
         group: group.to_owned(),
         resource: resource.to_owned(),
-        name,
+        name: name.to_owned(),
     }
 }
 
@@ -56,13 +56,14 @@ impl Role {
         Role {
             name,
             purpose,
-            namespace: "",
+            namespace: String::new(),
             rules,
             is_required: true,
         }
     }
 
-    fn within(self, namespace: &'static str) -> Self {
+    fn within(self, namespace: &str) -> Self {
+        let namespace = namespace.to_owned();
         Role { namespace, ..self }
     }
 
@@ -152,6 +153,13 @@ impl Role {
         Role::new("sluice-recycle-bin", "the recycle bin", rules)
     }
 
+    /// The Lease is created by an update, for which RBAC can limit `create` to one name.
+    pub(crate) fn shared_guard_state(namespace: &str, lease: &str) -> Self {
+        let verbs = &["get", "create", "update"];
+        let rules = vec![named(verbs, "coordination.k8s.io", "leases", lease)];
+        Role::new("sluice-guard-state", "sharedGuardState", rules).within(namespace)
+    }
+
     pub(crate) fn overload() -> Self {
         let rules = vec![rule(&["list"], "apiregistration.k8s.io", "apiservices")];
         Role {
@@ -187,18 +195,18 @@ impl Role {
             };
             for resource in resources {
                 let each = rule.verbs.iter();
-                reviews.extend(each.map(|verb| review(verb, resource, rule, self.namespace)));
+                reviews.extend(each.map(|verb| review(verb, resource, rule, &self.namespace)));
             }
         }
         reviews
     }
 
     fn objects(&self, user: &str) -> [Value; 2] {
-        let (kind, metadata) = match self.namespace {
+        let (kind, metadata) = match self.namespace.as_str() {
             "" => ("ClusterRole", json!({"name": self.name})),
             namespace => ("Role", json!({"name": self.name, "namespace": namespace})),
         };
-        let rules = self.rules.iter().map(|it| match it.name {
+        let rules = self.rules.iter().map(|it| match it.name.as_str() {
             _ if it.resource.starts_with('/') => {
                 json!({"nonResourceURLs": [it.resource], "verbs": it.verbs})
             }
@@ -235,7 +243,7 @@ fn review<'a>(
     let parts = [
         (".", &*rule.group),
         ("/", subresource),
-        (" ", rule.name),
+        (" ", &*rule.name),
         (" in ", namespace),
     ];
     for (separator, part) in parts {
@@ -248,7 +256,7 @@ fn review<'a>(
         group: &rule.group,
         resource,
         subresource,
-        name: rule.name,
+        name: &rule.name,
         namespace,
         ..Attributes::default()
     };

@@ -1,0 +1,31 @@
+//! `sharedGuardState` of the configuration file.
+
+use schemars::JsonSchema;
+use serde::Deserialize;
+
+use crate::located::Located;
+use crate::units::TimeSpan;
+
+/// The Lease, in each guarded cluster, through which replicas share deletion counts, latches and
+/// overrides.
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct SharedGuardState {
+    /// The Lease's namespace, which must exist.
+    pub namespace: Located<String>,
+    /// The Lease's name.
+    pub name: Located<String>,
+    /// How long a request waits for the Lease.
+    pub timeout: Located<TimeSpan>,
+}
+
+impl Default for SharedGuardState {
+    fn default() -> Self {
+        SharedGuardState {
+            namespace: Located::unwritten("kube-system".to_owned()),
+            name: Located::unwritten("sluice-guards".to_owned()),
+            timeout: Located::unwritten(TimeSpan::from_secs(3)),
+        }
+    }
+}
