@@ -6,10 +6,11 @@
 #
 # usage: build.sh PART...
 # parts: kube-apiserver kubectl kube-controller-manager kube-scheduler kwok etcd etcdctl etcdutl
-#        benchmark kubectl-convert
+#        benchmark kubectl-convert kubemark
 #        e2e.test (Kubernetes' e2e tests, one program)
 #        loop protobuf informer herd (the suites' own clients, from e2e/clients)
 #        nodelet (a kubelet's streams, from e2e/nodelet)
+#        fleet (the API traffic of many nodes, from e2e/bench/fleet)
 #        robustness (etcd's robustness traffic, from e2e/conformance/etcd-robustness)
 #        tikv-standin (a test double of TiKV and PD, from e2e/tikv-standin)
 # Another Kubernetes: SLUICE_K8S_VERSION=1.37.2 build.sh kube-apiserver
@@ -148,7 +149,7 @@ k8s_ldflags() {
 
 for part in "$@"; do
     case $part in
-    kube-apiserver | kubectl | kubectl-convert | kube-controller-manager | kube-scheduler)
+    kube-apiserver | kubectl | kubectl-convert | kube-controller-manager | kube-scheduler | kubemark)
         build_part "$part" "$K8S_VERSION" kubernetes_module "k8s.io/kubernetes/cmd/$part" "$(k8s_ldflags)" ;;
     e2e.test) build_part "$part" "$K8S_VERSION" kubernetes_module k8s.io/kubernetes/test/e2e "$(k8s_ldflags)" ;;
     etcd) build_part etcd "$ETCD_VERSION" etcd_module go.etcd.io/etcd/server/v3 "" ;;
@@ -158,6 +159,7 @@ for part in "$@"; do
     kwok) build_part kwok "$KWOK_VERSION" kwok_module sigs.k8s.io/kwok/cmd/kwok "" ;;
     loop | protobuf | informer | herd) build_part "$part" "$(clients_version)" clients_module "./$part" "" ;;
     nodelet) local_part "$part" nodelet ;;
+    fleet) local_part "$part" bench/fleet ;;
     robustness) local_part "$part" conformance/etcd-robustness ;;
     tikv-standin) local_part "$part" tikv-standin ;;
     *) say "unknown part: $part"; exit 2 ;;

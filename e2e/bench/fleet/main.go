@@ -1,0 +1,134 @@
+// Command fleet simulates the API traffic of many nodes: a kubelet and a kube-proxy each, with
+// their own certificates and connections. On standard input, an empty line prints the statistics
+// since the previous one, "agents" starts a DaemonSet, "verify" compares every watch with the
+// apiserver, and the end of the input stops it.
+package main
+
+import (
+	"bufio"
+	"context"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/json"
+	"encoding/pem"
+	"flag"
+	"fmt"
+	"math/big"
+	mathrand "math/rand/v2"
+	"net"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"k8s.io/client-go/rest"
+)
+
+var (
+	server = flag.String("server", "", "URL of the apiserver or gateway")
+	others = flag.String("others", "", "further addresses of --server, as host:port separated by commas")
+	direct = flag.String("direct", "", "URL of an apiserver, with which the watches are compared")
+	caCert = flag.String("ca", "ca.crt", "the cluster's CA certificate")
+	caKey  = flag.String("ca-key", "ca.key", "its key, which signs each node's certificate")
+	nodes  = flag.Int("nodes", 500, "number of nodes")
+	spread = flag.Duration("spread", 20*time.Second, "time over which the nodes start")
+)
+
+var stats struct {
+	sync.Mutex
+	leaseMillis []float64
+	errors      map[string]int
+	// Watches that are wanted, those of them that are open and current, and full lists so far.
+	wanted, synced, lists atomic.Int64
+}
+
+func must[T any](value T, err error) T {
+	if err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
+	}
+	return value
+}
+
+func failed(what string) {
+	stats.Lock()
+	defer stats.Unlock()
+	stats.errors[what]++
+}
+
+// dial connects to a random address of --server that accepts, as a TCP load balancer does.
+func dial(ctx context.Context, network, address string) (connection net.Conn, err error) {
+	addresses := []string{address}
+	if *others != "" {
+		addresses = append(addresses, strings.Split(*others, ",")...)
+	}
+	for _, i := range mathrand.Perm(len(addresses)) {
+		if connection, err = (&net.Dialer{}).DialContext(ctx, network, addresses[i]); err == nil {
+			break
+		}
+	}
+	return connection, err
+}
+
+// config issues a certificate. client-go opens one connection for each configuration.
+func config(ca tls.Certificate, agent, user string, groups ...string) *rest.Config {
+	key := must(ecdsa.GenerateKey(elliptic.P256(), rand.Reader))
+	template := &x509.Certificate{
+		SerialNumber: big.NewInt(time.Now().UnixNano()),
+		Subject:      pkix.Name{CommonName: user, Organization: groups},
+		NotBefore:    time.Now().Add(-time.Hour),
+		NotAfter:     time.Now().Add(24 * time.Hour),
+		ExtKeyUsage:  []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
+	}
+	cert := must(x509.CreateCertificate(rand.Reader, template, ca.Leaf, key.Public(), ca.PrivateKey))
+	return &rest.Config{
+		Host: *server, UserAgent: agent, QPS: 50, Burst: 100, Dial: dial,
+		ContentConfig: rest.ContentConfig{ContentType: protobuf, AcceptContentTypes: accept},
+		TLSClientConfig: rest.TLSClientConfig{
+			CAFile:   *caCert,
+			CertData: pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert}),
+			KeyData:  pem.EncodeToMemory(&pem.Block{Type: "EC PRIVATE KEY", Bytes: must(x509.MarshalECPrivateKey(key))}),
+		},
+	}
+}
+
+func report() {
+	stats.Lock()
+	defer stats.Unlock()
+	line := map[string]any{
+		"watches": stats.wanted.Load(), "synced": stats.synced.Load(), "lists": stats.lists.Swap(0),
+		"leases": len(stats.leaseMillis), "errors": stats.errors,
+	}
+	if times := stats.leaseMillis; len(times) > 0 {
+		slices.Sort(times)
+		line["lease_p50_ms"], line["lease_p99_ms"] = times[len(times)/2], times[len(times)*99/100]
+	}
+	fmt.Println(string(must(json.Marshal(line))))
+	stats.leaseMillis, stats.errors = nil, map[string]int{}
+}
+
+func main() {
+	flag.Parse()
+	stats.errors = map[string]int{}
+	ca := must(tls.LoadX509KeyPair(*caCert, *caKey))
+	reference := followDirectly(ca)
+	for i := range *nodes {
+		time.AfterFunc(*spread*time.Duration(i)/time.Duration(*nodes), func() { runNode(ca, i) })
+	}
+	for input := bufio.NewScanner(os.Stdin); input.Scan(); {
+		switch input.Text() {
+		case "agents":
+			startAgents(ca)
+		case "verify":
+			verify(reference)
+		default:
+			report()
+		}
+	}
+}

@@ -1,0 +1,227 @@
+"""A real control plane on loopback, in a temporary directory, and the gateway that `sluice init` sets up for it."""
+
+import http.client
+import json
+import os
+import shutil
+import socket
+import ssl
+import subprocess
+import tempfile
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any, Self
+
+PARTS = Path(__file__).resolve().parents[2] / "parts/build.sh"
+NEW_KEY = "-newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes"
+RBAC = "/apis/rbac.authorization.k8s.io/v1/"
+USERS = {
+    "server": "/CN=server",
+    "admin": "/O=system:masters/CN=admin",
+    "manager": "/CN=system:kube-controller-manager",
+    "scheduler": "/CN=system:kube-scheduler",
+}
+APISERVER_FLAGS = [
+    "--bind-address=127.0.0.1", "--advertise-address=192.0.2.10", "--endpoint-reconciler-type=none",
+    "--service-cluster-ip-range=10.96.0.0/16", "--authorization-mode=Node,RBAC", "--enable-admission-plugins=NodeRestriction",
+    "--client-ca-file=ca.crt", "--tls-cert-file=server.crt", "--tls-private-key-file=server.key",
+    "--service-account-issuer=https://kubernetes.default.svc", "--service-account-key-file=sa.key",
+    "--service-account-signing-key-file=sa.key",
+    # As kubeadm sets them.
+    "--requestheader-client-ca-file=front-proxy-ca.crt", "--requestheader-allowed-names=front-proxy-client",
+    "--requestheader-username-headers=X-Remote-User", "--requestheader-group-headers=X-Remote-Group",
+    "--requestheader-extra-headers-prefix=X-Remote-Extra-",
+    # Without this, open watches delay a graceful stop by a minute.
+    "--shutdown-watch-termination-grace-period=5s",
+]
+
+
+class PlaneError(Exception):
+    """A part of the control plane does not do what the benchmark needs."""
+
+
+def free_port() -> int:
+    with socket.socket() as probe:
+        probe.bind(("127.0.0.1", 0))
+        return int(probe.getsockname()[1])
+
+
+def part(name: str) -> str:
+    row = subprocess.check_output([PARTS, name], text=True).strip().split("\t")
+    if row[1] == "SKIPPED":
+        raise PlaneError(f"{name} is not available: {row[2]}")
+    return row[1]
+
+
+def until(what: str, check: Callable[[], object], seconds: float, every: float = 0.1) -> None:
+    deadline = time.monotonic() + seconds
+    while time.monotonic() < deadline:
+        try:
+            if check():
+                return
+        except (OSError, http.client.HTTPException):
+            pass
+        time.sleep(every)
+    raise PlaneError(f"timed out after {seconds} s: {what}")
+
+
+class Plane:
+    """Use it in a `with` statement, which stops its processes. KEEP=1 keeps its files and logs."""
+
+    def __init__(self, sluice: str) -> None:
+        self.sluice = sluice
+        self.dir = Path(tempfile.mkdtemp(prefix="sluice-fleet-"))
+        self.processes: dict[str, subprocess.Popen[str]] = {}
+        self.commands: dict[str, list[str]] = {}
+        self.cpu_of_stopped: dict[str, float] = {}
+        for name in ("ca", "front-proxy-ca"):
+            self.shell(f"openssl req -x509 {NEW_KEY} -days 30 -subj /CN={name} -keyout {name}.key -out {name}.crt")
+        self.shell("openssl genrsa -traditional -out sa.key 2048")
+        (self.dir / "leaf.ext").write_text("subjectAltName=IP:127.0.0.1,DNS:localhost\nextendedKeyUsage=serverAuth,clientAuth\n")
+        for name, subject in USERS.items():
+            self.issue(name, subject)
+        self.issue("front-proxy-client", "/CN=front-proxy-client", "front-proxy-ca")
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        for process in self.processes.values():
+            process.kill()
+            process.wait()
+        if not os.environ.get("KEEP"):
+            shutil.rmtree(self.dir)
+
+    def shell(self, command: str) -> None:
+        subprocess.run(command, shell=True, cwd=self.dir, check=True, capture_output=True)
+
+    def run(self, *command: str, stdin: str | None = None) -> str:
+        done = subprocess.run(command, cwd=self.dir, input=stdin, text=True, capture_output=True, timeout=120, check=False)
+        if done.returncode:
+            raise PlaneError(f"{' '.join(command[:2])} failed: {done.stderr[-1000:]}")
+        return done.stdout
+
+    def issue(self, name: str, subject: str, ca: str = "ca") -> None:
+        self.shell(f"openssl req -new {NEW_KEY} -subj '{subject}' -keyout {name}.key | openssl x509 -req -days 30"
+                   f" -CA {ca}.crt -CAkey {ca}.key -CAcreateserial -extfile leaf.ext -out {name}.crt")
+
+    def kubeconfig(self, port: int, user: str = "admin") -> str:
+        path = self.dir / f"{user}-{port}.kubeconfig"
+        path.write_text(json.dumps({
+            "apiVersion": "v1", "kind": "Config", "current-context": "c",
+            "contexts": [{"name": "c", "context": {"cluster": "c", "user": "u"}}],
+            "clusters": [{"name": "c", "cluster": {"server": f"https://127.0.0.1:{port}", "certificate-authority": "ca.crt"}}],
+            "users": [{"name": "u", "user": {"client-certificate": f"{user}.crt", "client-key": f"{user}.key"}}]}))
+        return str(path)
+
+    def call(self, port: int, method: str, path: str, body: object = None) -> bytes:
+        """One request of the administrator. Raises HTTPException unless it succeeds."""
+        tls = ssl.create_default_context(cafile=self.dir / "ca.crt")
+        tls.load_cert_chain(self.dir / "admin.crt", self.dir / "admin.key")
+        connection = http.client.HTTPSConnection("127.0.0.1", port, context=tls, timeout=60)
+        content_type = "application/merge-patch+json" if method == "PATCH" else "application/json"
+        connection.request(method, path, None if body is None else json.dumps(body), {"Content-Type": content_type})
+        response = connection.getresponse()
+        content = response.read()
+        connection.close()
+        if response.status >= 300:
+            raise http.client.HTTPException(f"{method} {path} returned {response.status}: {content[:300]!r}")
+        return content
+
+    def items(self, port: int, path: str) -> list[dict[str, Any]]:
+        return list(json.loads(self.call(port, "GET", path))["items"])
+
+    def start(self, name: str, *command: str) -> None:
+        """Without a command, starts the one that the name had before."""
+        self.commands[name] = list(command) or self.commands[name]
+        with open(self.dir / f"{name}.log", "a") as log:
+            self.processes[name] = subprocess.Popen(self.commands[name], cwd=self.dir, text=True, stdout=log, stderr=log, stdin=subprocess.DEVNULL)
+
+    def stop(self, name: str, signal: int) -> None:
+        process = self.processes[name]
+        process.send_signal(signal)
+        # Its CPU time can be read until it is reaped.
+        os.waitid(os.P_PID, process.pid, os.WEXITED | os.WNOWAIT)
+        self.cpu_of_stopped[name] = self.cpu_seconds(name)
+        self.processes.pop(name).wait()
+
+    def cpu_seconds(self, name: str) -> float:
+        fields = Path(f"/proc/{self.processes[name].pid}/stat").read_text().rsplit(")", 1)[1].split()
+        return self.cpu_of_stopped.get(name, 0) + (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+    def resident_mib(self, name: str) -> int:
+        pages = int(Path(f"/proc/{self.processes[name].pid}/statm").read_text().split()[1])
+        return pages * os.sysconf("SC_PAGE_SIZE") >> 20
+
+    def wait_ready(self, name: str, port: int) -> None:
+        until(f"{name} becomes ready", lambda: self.processes[name].poll() is not None or self.call(port, "GET", "/readyz"), 180, 0.25)
+        if self.processes[name].poll() is not None:
+            raise PlaneError(f"{name} has exited: {(self.dir / f'{name}.log').read_text()[-1000:]}")
+
+    def start_store(self, is_metastore: bool) -> int:
+        port, peer = free_port(), f"http://127.0.0.1:{free_port()}"
+        flags = ["--data-dir=store.data", f"--listen-client-urls=http://127.0.0.1:{port}"]
+        if is_metastore:
+            self.start("etcd", self.sluice, "metastore", "serve", *flags)
+        else:
+            self.start("etcd", part("etcd"), *flags, f"--advertise-client-urls=http://127.0.0.1:{port}", f"--listen-peer-urls={peer}",
+                       f"--initial-advertise-peer-urls={peer}", f"--initial-cluster=default={peer}", "--log-level=error",
+                       "--watch-progress-notify-interval=5s", "--quota-backend-bytes=8589934592")
+        return port
+
+    def start_apiserver(self, name: str, store: int) -> int:
+        port = free_port()
+        self.start(name, part("kube-apiserver"), f"--etcd-servers=http://127.0.0.1:{store}", f"--secure-port={port}", *APISERVER_FLAGS)
+        self.wait_ready(name, port)
+        return port
+
+    def start_gateway(self, apiservers: list[int], metastore: int | None = None) -> int:
+        """With the port of a running metastore, the gateway takes its place."""
+        port = free_port()
+        self.run(self.sluice, "init", "--kubeconfig", self.kubeconfig(apiservers[0]), "--ca-cert=ca.crt", "--ca-key=ca.key", "--out=site",
+                 "--name=prod", f"--listen=127.0.0.1:{port}", f"--admin-listen=127.0.0.1:{free_port()}",
+                 *(f"--apiserver=https://127.0.0.1:{it}" for it in apiservers), *os.environ.get("INIT_FLAGS", "").split())
+        self.run(part("kubectl"), "--kubeconfig", self.kubeconfig(apiservers[0]), "--cache-dir=kubectl", "apply", "-f", "site/rbac.yaml")
+        if metastore:
+            with open(self.dir / "site/sluice.yaml", "a") as config:
+                config.write(f'metastore:\n  dataDir: ../store.data\n  etcd: {{address: "127.0.0.1:{metastore}", insecureLoopback: true}}\n')
+            with open(self.dir / "site/rules/cache.yaml", "a") as policy:
+                policy.write("  metastorePrefix: /registry\n")
+            self.processes["etcd"].kill()
+            self.processes.pop("etcd").wait()
+        if tune := os.environ.get("TUNE"):
+            self.shell(f"cd site && {tune}")
+        self.start("gateway", self.sluice, "run", "--config=site/sluice.yaml")
+        self.wait_ready("gateway", port)
+        return port
+
+    def start_controllers(self, port: int) -> None:
+        common = ["--secure-port=0", "--leader-elect=false"]
+        self.start("manager", part("kube-controller-manager"), f"--kubeconfig={self.kubeconfig(port, 'manager')}", *common,
+                   "--use-service-account-credentials", "--root-ca-file=ca.crt", "--kube-api-qps=100", "--node-monitor-grace-period=120s")
+        self.start("scheduler", part("kube-scheduler"), f"--kubeconfig={self.kubeconfig(port, 'scheduler')}", *common)
+        for path in ("configmaps/kube-root-ca.crt", "serviceaccounts/default"):
+            self.wait_exists(port, f"/api/v1/namespaces/default/{path}")
+
+    def wait_exists(self, port: int, path: str) -> None:
+        until(f"{path} exists", lambda: self.call(port, "GET", path), 180, 0.5)
+
+    def create_application(self, port: int, name: str, replicas: int) -> None:
+        """A Deployment with a Service, whose pods mount a ConfigMap and a Secret."""
+        labels = {"app": name}
+        container = {"name": "main", "image": "app:1", "env": [{"name": f"SETTING_{i}", "value": "x" * 40} for i in range(20)],
+                     "volumeMounts": [{"name": it, "mountPath": f"/etc/{it}"} for it in ("config", "secret")]}
+        volumes = [{"name": "config", "configMap": {"name": name}}, {"name": "secret", "secret": {"secretName": name}}]
+        template = {"metadata": {"labels": labels}, "spec": {"containers": [container], "volumes": volumes}}
+        objects: dict[str, dict[str, object]] = {
+            "/api/v1/namespaces/default/configmaps": {"data": {"settings": "x" * 1000}},
+            "/api/v1/namespaces/default/secrets": {"stringData": {"key": "x" * 100}},
+            "/api/v1/namespaces/default/services": {"spec": {"selector": labels, "ports": [{"port": 80}]}},
+            "/apis/apps/v1/namespaces/default/deployments": {"spec": {"replicas": replicas, "selector": {"matchLabels": labels}, "template": template}},
+        }
+        for path, body in objects.items():
+            self.call(port, "POST", path, {"metadata": {"name": name}, **body})
+
+    def ready_pods(self, port: int) -> int:
+        return sum(it["status"].get("readyReplicas", 0) for it in self.items(port, "/apis/apps/v1/deployments?resourceVersion=0"))
