@@ -16,6 +16,9 @@ pub struct Clients {
     pub client_ca_file: Option<FilePath>,
     /// Revocation lists of those CAs, PEM.
     pub crl_file: Option<FilePath>,
+    /// CAs with which clients verify the gateway, PEM; for `check --live`.
+    #[serde(rename = "servingCAFile")]
+    pub serving_ca_file: Option<FilePath>,
     /// Front proxies that say who calls, in the headers of `identity.requestHeaders`.
     pub front_proxy: Option<FrontProxy>,
     /// Bearer tokens, judged by the cluster's TokenReview, unless one of the issuers below has
@@ -221,6 +224,9 @@ impl Clients {
         }
         if let Some(path) = &mut self.crl_file {
             visit("spec.clients.crlFile", path, true);
+        }
+        if let Some(path) = &mut self.serving_ca_file {
+            visit("spec.clients.servingCAFile", path, true);
         }
         if let Some(proxy) = &mut self.front_proxy {
             visit("spec.clients.frontProxy.caFile", &mut proxy.ca_file, true);

@@ -145,6 +145,9 @@ pub struct Identity {
     /// The way.
     #[serde(default)]
     pub mode: Located<IdentityMode>,
+    /// Whether a client's bearer token is forwarded, so that `mode` applies only to other clients.
+    #[serde(default)]
+    pub pass_tokens: bool,
     /// The headers of front proxies: what this one says, and what it hears from others. A client's
     /// own copies of all of them are taken out in every mode.
     #[serde(default)]

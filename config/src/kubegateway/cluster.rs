@@ -212,6 +212,7 @@ fn clients(shown: &SecureServing, at: Position, said: &mut Said<'_>) -> Located<
         oidc: Vec::new(),
         anonymous: true,
         crl_file: None,
+        serving_ca_file: None,
         constrained_impersonation: false,
         reauthenticate: true,
         reauthorize: None,

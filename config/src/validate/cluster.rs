@@ -166,6 +166,11 @@ fn check_identity(spec: &ClusterSpec, report: &mut Report<'_>) {
     }
     clients::check(clients, spec.credentials.is_some(), report);
     clients::check_headers(&spec.identity.request_headers, clients.at, report);
+    if let Some(issuer) = clients.oidc.first().filter(|_| spec.identity.pass_tokens) {
+        let message = "passTokens would forward tokens that the apiservers may not know";
+        let help = "remove `identity.passTokens`, or use `tokenReview` instead of `oidc`";
+        report.fault(issuer.at, message, help);
+    }
     let has_certificate = spec
         .credentials
         .as_ref()

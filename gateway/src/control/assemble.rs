@@ -169,6 +169,9 @@ impl Assembler {
                 .apply_with_ping(ready.plan.upstream.clone(), ready.plan.ping);
             applied.map_err(|source| in_cluster(&ready.plan, source))?;
         }
+        for ready in &prepared {
+            ready.cluster.pass_tokens(ready.plan.passes_tokens);
+        }
         self.caches = prepared
             .iter()
             .map(|ready| (ready.plan.name.clone(), self.cache(ready, rules)))

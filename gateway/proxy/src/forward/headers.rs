@@ -28,16 +28,16 @@ const BATCH: usize = 8;
 pub(super) fn prepare(
     headers: &mut HeaderMap,
     view: &View,
+    mode: IdentityMode,
     ctx: &RequestContext,
 ) -> Result<(), Refusal> {
-    let mode = view.spec.identity;
     check(headers)?;
     let takes_trailers = headers.get(TE).is_some_and(|te| te == "trailers");
     strip(headers, mode, &view.spec.request_headers);
     if takes_trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));
     }
-    add_gateway_headers(headers, view, ctx)
+    add_gateway_headers(headers, view, mode, ctx)
 }
 
 /// Rejects headers that two parsers could read differently.
@@ -131,9 +131,9 @@ fn is_forwarded(name: &HeaderName, mode: IdentityMode) -> bool {
 fn add_gateway_headers(
     headers: &mut HeaderMap,
     view: &View,
+    mode: IdentityMode,
     ctx: &RequestContext,
 ) -> Result<(), Refusal> {
-    let mode = view.spec.identity;
     match mode {
         IdentityMode::Impersonate => {
             if let Some(bearer) = &view.bearer {

@@ -7,13 +7,32 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use http::header::VIA;
-use http::{HeaderName, HeaderValue, StatusCode};
-use sluice_core::context::HeaderLines;
-use sluice_core::identity::{RequestHeaders, UserInfo};
+use http::header::{AUTHORIZATION, VIA};
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use sluice_core::context::{HeaderLines, RequestContext};
+use sluice_core::identity::{ANONYMOUS, RequestHeaders, UserInfo};
 use sluice_core::status::{Refusal, Stage};
 
-use crate::upstream::IdentityMode;
+use crate::upstream::{Cluster, IdentityMode, View};
+
+/// The mode for one request. A token is passed on only if it alone identifies the caller: a
+/// certificate takes precedence over it, and `--as` has been resolved by the gateway.
+pub(super) fn mode(
+    cluster: &Cluster,
+    view: &View,
+    ctx: &RequestContext,
+    headers: &HeaderMap,
+) -> IdentityMode {
+    let is_passed = cluster.passes_tokens()
+        && ctx.connection.client_chain.is_empty()
+        && ctx.impersonator.is_none()
+        && ctx.user.name != ANONYMOUS
+        && headers.contains_key(AUTHORIZATION);
+    match is_passed {
+        true => IdentityMode::PassThrough,
+        false => view.spec.identity,
+    }
+}
 
 /// The header names of one identity mode. A part without a name is not sent.
 struct Names<'a> {

@@ -202,9 +202,10 @@ async fn run(
         ))
         .await;
     }
-    headers::prepare(request.headers_mut(), &view, ctx)?;
+    let mode = identity::mode(cluster, &view, ctx, request.headers());
+    headers::prepare(request.headers_mut(), &view, mode, ctx)?;
     // With impersonation, even an anonymous request carries the gateway's credential.
-    shape.is_anonymous = view.spec.identity != IdentityMode::Impersonate
+    shape.is_anonymous = mode != IdentityMode::Impersonate
         && (ctx.user.name == ANONYMOUS || ctx.user.groups.iter().any(|it| it == UNAUTHENTICATED));
     if shape.is_watch {
         // A compressed stream hides its event boundaries, so it could not be closed cleanly. Since
@@ -214,7 +215,7 @@ async fn run(
     let recorder = AttemptRecorder::of(request.extensions_mut());
     let preferred = request.extensions_mut().remove::<PreferredEndpoint>();
     let (parts, body) = request.into_parts();
-    let mut outgoing = Outgoing::new(cluster, parts, body, shape)?;
+    let mut outgoing = Outgoing::new(cluster, parts, body, shape, mode)?;
     outgoing.recorder = recorder;
     cluster.retry_budget.deposit();
     cluster.speculative_budget.deposit();
@@ -262,6 +263,7 @@ fn criteria<'a>(
 /// A request in progress, with everything that a retry needs.
 struct Outgoing {
     shape: Shape,
+    mode: IdentityMode,
     method: Method,
     path: PathAndQuery,
     headers: HeaderMap,
@@ -281,6 +283,7 @@ impl Outgoing {
         parts: Parts,
         body: Body,
         shape: Shape,
+        mode: IdentityMode,
     ) -> Result<Self, Refusal> {
         let path = parts.uri.into_parts().path_and_query;
         let path = path.ok_or_else(failure::no_path)?;
@@ -292,6 +295,7 @@ impl Outgoing {
             .then(|| ReplayBuffer::new(body, Arc::clone(&cluster.replay_memory)));
         Ok(Outgoing {
             shape,
+            mode,
             method: parts.method,
             path,
             headers: parts.headers,
@@ -334,7 +338,7 @@ impl Outgoing {
             endpoint.observe_access(criteria.access, status, &view.spec, clock::now());
             match attempted {
                 Ok((response, lease)) => {
-                    let denial = Denial::of(&response, &self.shape, view.spec.identity, endpoint);
+                    let denial = Denial::of(&response, &self.shape, self.mode, endpoint);
                     let will_retry = match denial {
                         Some(_) => self.should_retry_denial(cluster, view, &ticket, criteria),
                         None => {
@@ -391,9 +395,9 @@ impl Outgoing {
     ) -> Result<(Response<UpstreamBody>, Lease), Failure> {
         let endpoint = &ticket.endpoint;
         self.recorder.begin();
-        let lease = endpoint
-            .pool(self.shape.pool_kind())
-            .lease(&endpoint.address, &view.connector)
+        let lease = view
+            .pool_for(self.mode, endpoint, self.shape.pool_kind())
+            .lease(&endpoint.address, view.connector_for(self.mode))
             .await
             .map_err(Failure::Connect)?;
         self.recorder.record_connected();

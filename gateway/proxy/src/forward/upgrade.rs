@@ -59,8 +59,9 @@ pub(super) async fn forward(
         .map_err(failure::too_many_tunnels)?;
     let client = hyper::upgrade::on(&mut request);
     let mut recorder = AttemptRecorder::of(request.extensions_mut());
-    let subprotocols = subprotocols(request.headers(), view.spec.identity);
-    headers::prepare(request.headers_mut(), view, ctx)?;
+    let mode = super::identity::mode(cluster, view, ctx, request.headers());
+    let subprotocols = subprotocols(request.headers(), mode);
+    headers::prepare(request.headers_mut(), view, mode, ctx)?;
     let (mut parts, _) = request.into_parts();
     parts.headers.remove(SEC_WEBSOCKET_PROTOCOL);
     for subprotocol in subprotocols {
@@ -71,7 +72,7 @@ pub(super) async fn forward(
         .insert(CONNECTION, HeaderValue::from_static("Upgrade"));
     parts.headers.insert(UPGRADE, protocol.clone());
 
-    let (ticket, sender) = connect(cluster, view, subset, ctx, &mut recorder, served).await?;
+    let (ticket, sender) = connect(cluster, view, mode, subset, ctx, &mut recorder, served).await?;
     let endpoint = Arc::clone(&ticket.endpoint.id);
     let request = outgoing(&ticket, &parts)?;
     let response = match send(sender, request).await {
@@ -94,7 +95,7 @@ pub(super) async fn forward(
     );
     recorder.record_headers();
     recorder.record_response(&endpoint, response.status(), false);
-    if let Some(denial) = Denial::of(&response, &shape, view.spec.identity, &ticket.endpoint) {
+    if let Some(denial) = Denial::of(&response, &shape, mode, &ticket.endpoint) {
         ticket.endpoint.request_probe();
         return Err(denial.into_refusal(&shape, &endpoint, false));
     }
@@ -173,6 +174,7 @@ fn subprotocols(headers: &HeaderMap, mode: IdentityMode) -> Vec<HeaderValue> {
 async fn connect(
     cluster: &Cluster,
     view: &Arc<View>,
+    mode: IdentityMode,
     subset: Option<&str>,
     ctx: &RequestContext,
     recorder: &mut AttemptRecorder,
@@ -194,7 +196,11 @@ async fn connect(
         let endpoint = Arc::clone(&ticket.endpoint.id);
         *served = Some(Served { endpoint, attempts });
         recorder.begin();
-        match view.connector.http1(&ticket.endpoint.address).await {
+        match view
+            .connector_for(mode)
+            .http1(&ticket.endpoint.address)
+            .await
+        {
             Ok((sender, driver)) => {
                 recorder.record_connected();
                 tokio::spawn(async move {

@@ -60,6 +60,7 @@ pub struct Cluster {
     pub(super) discovery_changed: Arc<Notify>,
     /// The last DNS lookup failed.
     pub(super) is_unresolved: AtomicBool,
+    passes_tokens: AtomicBool,
     draws: AtomicU64,
     pub(crate) counters: Arc<ClusterCounters>,
     pub(crate) replay_memory: Arc<ReplayMemory>,
@@ -113,6 +114,7 @@ impl Cluster {
             allowed: Mutex::default(),
             discovery_changed: Arc::default(),
             is_unresolved: AtomicBool::new(false),
+            passes_tokens: AtomicBool::new(false),
             draws: AtomicU64::new(sluice_core::runtime::clock::wall().subsec_nanos().into()),
             counters: Arc::default(),
             replay_memory: Arc::default(),
@@ -262,6 +264,16 @@ impl Cluster {
     #[must_use]
     pub fn identity_mode(&self) -> IdentityMode {
         self.view.load().spec.identity
+    }
+
+    /// Sets whether callers with a bearer token are forwarded with that token, whatever the identity
+    /// mode. Off by default.
+    pub fn pass_tokens(&self, is_on: bool) {
+        self.passes_tokens.store(is_on, Ordering::Relaxed);
+    }
+
+    pub(crate) fn passes_tokens(&self) -> bool {
+        self.passes_tokens.load(Ordering::Relaxed)
     }
 
     /// Its endpoints, in the order of the spec.

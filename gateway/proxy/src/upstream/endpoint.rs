@@ -41,6 +41,16 @@ pub(crate) enum PoolKind {
     Anonymous,
 }
 
+impl PoolKind {
+    fn among(self, [ordinary, proxied, anonymous]: &[Pool; 3]) -> &Pool {
+        match self {
+            PoolKind::Ordinary => ordinary,
+            PoolKind::Proxied => proxied,
+            PoolKind::Anonymous => anonymous,
+        }
+    }
+}
+
 /// One apiserver of a cluster.
 pub(crate) struct Endpoint {
     /// `scheme://host:port`, which identifies the endpoint across reloads.
@@ -48,6 +58,8 @@ pub(crate) struct Endpoint {
     pub(crate) address: Arc<Address>,
     /// Connections for clients' requests, by [`PoolKind`].
     pub(super) pools: [Pool; 3],
+    /// The same without the gateway's certificate, for passed tokens in another identity mode.
+    pub(super) token_pools: [Pool; 3],
     /// Connections for the gateway's own calls, if those need another credential.
     pub(super) own: Pool,
     pub(super) outlier: OutlierDetector,
@@ -137,6 +149,7 @@ impl Endpoint {
             id: url.into(),
             address,
             pools: Default::default(),
+            token_pools: Default::default(),
             own: Pool::default(),
             outlier: OutlierDetector::new(now),
             reads: Outcomes::new(now),
@@ -158,12 +171,15 @@ impl Endpoint {
     }
 
     pub(crate) fn pool(&self, pool_kind: PoolKind) -> &Pool {
-        let [ordinary, proxied, anonymous] = &self.pools;
-        match pool_kind {
-            PoolKind::Ordinary => ordinary,
-            PoolKind::Proxied => proxied,
-            PoolKind::Anonymous => anonymous,
-        }
+        pool_kind.among(&self.pools)
+    }
+
+    pub(super) fn token_pool(&self, pool_kind: PoolKind) -> &Pool {
+        pool_kind.among(&self.token_pools)
+    }
+
+    fn client_pools(&self) -> impl Iterator<Item = &Pool> {
+        self.pools.iter().chain(&self.token_pools)
     }
 
     pub(super) fn load(&self, class: LoadClass) -> u64 {
@@ -253,8 +269,8 @@ impl Endpoint {
             long_running: self.long.load(Ordering::Relaxed),
             served: self.served(),
             failed: self.failed.load(Ordering::Relaxed),
-            connections: self.pools.iter().map(Pool::len).sum(),
-            connections_opened: self.pools.iter().map(Pool::opened).sum(),
+            connections: self.client_pools().map(Pool::len).sum(),
+            connections_opened: self.client_pools().map(Pool::opened).sum(),
         }
     }
 }

@@ -13,9 +13,10 @@ use super::balance::criteria::PickCriteria;
 use super::balance::group::Groups;
 use super::balance::pick::{self, Candidate, Tier, Tried};
 use super::balance::schedule::SHARE_FULL;
-use super::endpoint::{Endpoint, LoadClass, Ticket};
+use super::endpoint::{Endpoint, LoadClass, PoolKind, Ticket};
 use super::health::divert::Access;
 use super::health::probe::ProbeState;
+use super::pool::Pool;
 use super::pool::connect::Connector;
 use super::pool::credentials::Files;
 use super::spec::{ClusterSpec, IdentityMode, PingSpec, UpstreamError};
@@ -32,6 +33,8 @@ pub(crate) struct View {
     pub(crate) connector: Arc<Connector>,
     /// For the gateway's own calls. It differs only if callers' tokens must be the sole credential.
     pub(crate) own_connector: Arc<Connector>,
+    /// Presents no certificate, because kube-apiserver would prefer it to the caller's token.
+    token_connector: Arc<Connector>,
     members: Vec<Member>,
     groups: Groups,
     /// The virtual time of the newest turn of any endpoint.
@@ -66,8 +69,8 @@ impl View {
                 && old.spec.timeouts.connect == spec.timeouts.connect
                 && old.connector.ping == ping
         });
-        let (connector, own_connector) = match reusable {
-            Some(old) => (Arc::clone(&old.connector), Arc::clone(&old.own_connector)),
+        let [connector, own_connector, token_connector] = match reusable {
+            Some(old) => [&old.connector, &old.own_connector, &old.token_connector].map(Arc::clone),
             None => connectors(&spec, ping, &files, needs_tls)?,
         };
         Ok(View {
@@ -77,9 +80,31 @@ impl View {
             bearer,
             connector,
             own_connector,
+            token_connector,
             members,
             files,
         })
+    }
+
+    /// The connector for a client's request whose identity is sent in this mode.
+    pub(crate) fn connector_for(&self, mode: IdentityMode) -> &Arc<Connector> {
+        match mode == self.spec.identity {
+            true => &self.connector,
+            false => &self.token_connector,
+        }
+    }
+
+    /// The pool that belongs to [`View::connector_for`].
+    pub(crate) fn pool_for<'a>(
+        &self,
+        mode: IdentityMode,
+        endpoint: &'a Endpoint,
+        kind: PoolKind,
+    ) -> &'a Pool {
+        match mode == self.spec.identity {
+            true => endpoint.pool(kind),
+            false => endpoint.token_pool(kind),
+        }
     }
 
     pub(super) fn endpoints(&self) -> impl Iterator<Item = &Arc<Endpoint>> {
@@ -243,6 +268,9 @@ impl View {
             for pool in &endpoint.pools {
                 pool.sweep(self.connector.generation);
             }
+            for pool in &endpoint.token_pools {
+                pool.sweep(self.token_connector.generation);
+            }
             endpoint.own.sweep(self.own_connector.generation);
         }
     }
@@ -283,12 +311,13 @@ fn added(url: &str, tls_name: Option<String>, joins: bool) -> Result<Endpoint, U
     Ok(endpoint)
 }
 
+/// The connectors for clients, for the gateway's own calls, and for passed tokens.
 fn connectors(
     spec: &ClusterSpec,
     ping: PingSpec,
     files: &Files,
     needs_tls: bool,
-) -> Result<(Arc<Connector>, Arc<Connector>), UpstreamError> {
+) -> Result<[Arc<Connector>; 3], UpstreamError> {
     let server_name = match &spec.tls.server_name {
         Some(name) => Some(
             ServerName::try_from(name.clone())
@@ -312,10 +341,7 @@ fn connectors(
     };
     let own = connector(true)?;
     let is_hidden = spec.identity == IdentityMode::PassThrough && files.has_client();
-    let clients = if is_hidden {
-        connector(false)?
-    } else {
-        Arc::clone(&own)
-    };
-    Ok((clients, own))
+    let tokens = connector(false)?;
+    let clients = Arc::clone(if is_hidden { &tokens } else { &own });
+    Ok([clients, own, tokens])
 }

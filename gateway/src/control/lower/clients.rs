@@ -126,6 +126,7 @@ pub(super) fn authn(
     let config::Clients {
         client_ca_file,
         crl_file,
+        serving_ca_file: _,
         front_proxy,
         token_review,
         service_accounts,

@@ -22,6 +22,7 @@ pub(in crate::control) struct ClusterPlan {
     pub(in crate::control) serving: Option<(Material, Material)>,
     pub(in crate::control) upstream: ClusterSpec,
     pub(in crate::control) ping: PingSpec,
+    pub(in crate::control) passes_tokens: bool,
     pub(in crate::control) authn: AuthnPlan,
 }
 
@@ -46,10 +47,12 @@ pub(in crate::control) fn lower_cluster(
         balance: config::Balance { slow_start },
         tls,
         credentials,
-        identity: config::Identity {
-            mode,
-            request_headers: names,
-        },
+        identity:
+            config::Identity {
+                mode,
+                pass_tokens,
+                request_headers: names,
+            },
         clients,
         health,
         ejection,
@@ -88,6 +91,7 @@ pub(in crate::control) fn lower_cluster(
             tunnel_idle_max: idle_timeout.as_ref().map(|idle| idle.get()),
         },
         ping: PingSpec::new(timeouts.ping_interval.get(), timeouts.ping_timeout.get()),
+        passes_tokens: *pass_tokens,
         authn: authn(clients, identity, &names),
     }
 }
