@@ -7,9 +7,12 @@ use arc_swap::ArcSwap;
 use axum::Extension;
 use sluice_config::GatewayConfig;
 use sluice_observe::telemetry::{CredentialMetric, Reading, Telemetry};
+use sluice_proxy::upstream;
 
 use crate::admin::{Access, Roles};
-use crate::snapshot::RoutingSnapshot;
+use crate::live::status::Statuses;
+use crate::live::token::Lifetime;
+use crate::snapshot::{Certificate, RoutingSnapshot};
 
 type Snapshot = Arc<ArcSwap<RoutingSnapshot>>;
 
@@ -33,9 +36,13 @@ pub(super) fn roles(config: &GatewayConfig, snapshot: &Snapshot) -> Extension<Ar
     Extension(Arc::new(roles))
 }
 
-pub(super) fn register_metrics(telemetry: &Telemetry, snapshot: Snapshot) {
+pub(super) fn register_metrics(telemetry: &Telemetry, snapshot: Snapshot, statuses: Arc<Statuses>) {
     telemetry.observe_process(Arc::new(move |metric| match metric {
         CredentialMetric::CertificateExpiry => expiries(&snapshot.load()),
+        CredentialMetric::TokenExpiry => token_times(&snapshot.load(), |it| it.expires),
+        CredentialMetric::TokenIssued => token_times(&snapshot.load(), |it| it.issued),
+        CredentialMetric::LockedOut => lockouts(&snapshot.load(), &statuses),
+        CredentialMetric::CheckErrors => check_errors(&statuses),
         _ => reviews(&snapshot.load(), metric),
     }));
 }
@@ -44,6 +51,45 @@ fn expiries(snapshot: &RoutingSnapshot) -> Vec<Reading> {
     let readings = snapshot.certificates().iter().filter_map(|it| {
         let labels = vec![("cluster", it.cluster.clone()), ("key", it.key.to_owned())];
         it.expires().map(|value| Reading { value, labels })
+    });
+    readings.collect()
+}
+
+fn token_times(snapshot: &RoutingSnapshot, time: fn(Lifetime) -> i64) -> Vec<Reading> {
+    let files = snapshot.certificates().iter();
+    let tokens = files.filter(|it| it.key == Certificate::TOKEN);
+    let readings = tokens.filter_map(|it| {
+        let value = u64::try_from(time(Lifetime::of(&it.pem)?)).ok()?;
+        let labels = vec![("cluster", it.cluster.clone())];
+        Some(Reading { value, labels })
+    });
+    readings.collect()
+}
+
+fn lockouts(snapshot: &RoutingSnapshot, statuses: &Statuses) -> Vec<Reading> {
+    let reading = |cluster: String, reason: &str, is_locked_out: bool| Reading {
+        value: is_locked_out.into(),
+        labels: vec![("cluster", cluster), ("reason", reason.to_owned())],
+    };
+    let mut readings = Vec::new();
+    for cluster in super::gauges::clusters(snapshot) {
+        let is_rejected = matches!(cluster.access(), Some(upstream::Access::Rejected(_)));
+        readings.push(reading(cluster.name(), "rejected", is_rejected));
+    }
+    for (name, status) in statuses.lock().iter() {
+        let mut routes = snapshot.routes().filter(|it| *it.name == **name);
+        let is_needed = routes.any(|it| it.authenticator.token_review_counts().is_some());
+        let is_denied = is_needed && status.cannot_review_tokens.load(Ordering::Relaxed);
+        readings.push(reading(name.clone(), "token_reviews", is_denied));
+    }
+    readings
+}
+
+fn check_errors(statuses: &Statuses) -> Vec<Reading> {
+    let statuses = statuses.lock();
+    let readings = statuses.iter().map(|(name, status)| Reading {
+        value: status.errors.load(Ordering::Relaxed) as u64,
+        labels: vec![("cluster", name.clone())],
     });
     readings.collect()
 }

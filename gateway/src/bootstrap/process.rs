@@ -236,6 +236,7 @@ impl<'a> Parts<'a> {
         }
         cache::register_metrics(&telemetry, Arc::clone(&snapshot));
         super::overload::register_metrics(&telemetry, Arc::clone(&snapshot));
+        monitoring::register_metrics(&telemetry, Arc::clone(&snapshot), control.check_statuses());
         let control = control.spawn(stop_rest.child_token());
         let breakers = Breakers::start(&manual, &snapshot, control.state(), &stop_rest);
         breakers.register_metrics(&telemetry);
@@ -255,7 +256,6 @@ impl<'a> Parts<'a> {
             memory: Arc::clone(&memory),
             replicas: replicas.clone(),
         }));
-        monitoring::register_metrics(&telemetry, Arc::clone(&snapshot));
         let roles = monitoring::roles(config, &snapshot);
         let requests = telemetry.requests();
         let gateway = Gateway::tracing(

@@ -79,12 +79,15 @@ fn of_process(process: &GatewayConfig) -> Vec<Named<'_>> {
 fn of_cluster(spec: &ClusterSpec) -> Vec<Named<'_>> {
     use Read::{AtReload, Live};
     let own = spec.credentials.as_ref().and_then(|it| it.client_cert_file.as_ref());
+    let token = spec.credentials.as_ref().and_then(|it| it.token_file.as_ref());
     let front_proxy = spec.clients.front_proxy.as_ref();
     vec![
         ("spec.serving.certFile", spec.serving.as_ref().map(|it| &it.cert_file), AtReload),
         ("spec.clients.clientCAFile", spec.clients.client_ca_file.as_ref(), AtReload),
         ("spec.clients.frontProxy.caFile", front_proxy.map(|it| &it.ca_file), AtReload),
         ("spec.credentials.clientCertFile", own, Live),
+        (Certificate::TOKEN, token, Live),
+        ("spec.clients.servingCAFile", spec.clients.serving_ca_file.as_ref(), Live),
         ("spec.tls.caFile", spec.tls.as_ref().map(|it| &it.ca_file), Live),
     ]
 }

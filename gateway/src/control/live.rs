@@ -14,7 +14,8 @@ use super::lower::{lower_cluster, lower_guards, material};
 use crate::direct_api::{Api, text};
 use crate::live::certificates::{self, CertificateFile, Usage};
 use crate::live::rights::{self, Role};
-use crate::live::{self, Needs, PodEntry, Report, identity};
+use crate::live::status::{Status, Statuses};
+use crate::live::{self, Finding, Needs, PodEntry, Report, identity};
 use crate::publish::LEASE;
 
 /// The checks of a running gateway. Dropping it stops them.
@@ -22,6 +23,7 @@ use crate::publish::LEASE;
 pub(super) struct Checks {
     tasks: Vec<AbortOnDropHandle<()>>,
     pub(super) serves_pods: Arc<AtomicBool>,
+    pub(super) statuses: Arc<Statuses>,
 }
 
 impl Checks {
@@ -38,12 +40,16 @@ impl Checks {
                 finding.log();
             }
         }
+        let mut statuses = Vec::new();
         let tasks = rules.clusters.iter().filter_map(|it| {
             let (needs, serves_pods) = (needs(process, rules, it), Arc::clone(&self.serves_pods));
-            let task = live::monitor(cluster(&needs.spec.name)?, needs, serves_pods);
+            let status = Arc::<Status>::default();
+            statuses.push((needs.spec.name.clone(), Arc::clone(&status)));
+            let task = live::monitor(cluster(&needs.spec.name)?, needs, serves_pods, status);
             Some(AbortOnDropHandle::new(tokio::spawn(task)))
         });
         self.tasks = tasks.collect();
+        *self.statuses.lock() = statuses;
     }
 }
 
@@ -53,6 +59,7 @@ pub(crate) async fn check(process: &Sourced<GatewayConfig>, rules: &RuleSet) -> 
         findings: certificates::check_all(&listener_files(process), clock::wall()),
         ..Report::default()
     };
+    report.findings.extend(distrust(process, rules));
     let checks = rules.clusters.iter().map(|it| async move {
         let needs = needs(process, rules, it);
         let cluster = Cluster::spawn(needs.spec.clone()).ok()?;
@@ -63,6 +70,22 @@ pub(crate) async fn check(process: &Sourced<GatewayConfig>, rules: &RuleSet) -> 
         report.findings.extend(part.findings);
     }
     report
+}
+
+/// A finding for each cluster whose clients would reject the gateway's certificate.
+pub(crate) fn distrust(process: &GatewayConfig, rules: &RuleSet) -> Vec<Finding> {
+    let findings = rules.clusters.iter().filter_map(|cluster| {
+        let spec = &cluster.spec;
+        let own = spec.serving.as_ref().map(|it| &it.cert_file);
+        certificates::check_trust(
+            cluster.metadata.name.as_str(),
+            &material(own.unwrap_or(&process.listen.tls.cert_file)),
+            spec.clients.serving_ca_file.as_ref().map(material).as_ref(),
+            spec.tls.as_ref().map(|it| material(&it.ca_file)).as_ref(),
+            clock::wall(),
+        )
+    });
+    findings.collect()
 }
 
 /// What the configuration relies on in the cluster of this name.
@@ -224,11 +247,27 @@ fn listener_files(process: &GatewayConfig) -> Vec<CertificateFile> {
     let etcd = process.metastore.as_ref().and_then(|it| it.etcd.as_ref());
     let etcd = etcd.and_then(|it| Some(&it.tls.as_ref()?.cert_file));
     let listen = Some(&process.listen.tls.cert_file);
+    let listen_ca = process.listen.tls.client_ca_file.as_ref();
+    let webhook_ca = process.guard_webhook.as_ref();
+    let webhook_ca = webhook_ca.map(|it| &it.tls.client_ca_file);
+    let etcd_ca = process.metastore.as_ref().and_then(|it| it.etcd.as_ref());
+    let etcd_ca = etcd_ca.and_then(|it| Some(&it.tls.as_ref()?.client_ca_file));
     let named = [
         ("listen.tls.certFile", listen, Usage::Server),
+        ("listen.tls.clientCAFile", listen_ca, Usage::Authorities),
         ("admin.tls.certFile", admin, Usage::Server),
         ("admin.tls.clientCAFile", admin_ca, Usage::Authorities),
         ("guardWebhook.tls.certFile", webhook, Usage::Server),
+        (
+            "guardWebhook.tls.clientCAFile",
+            webhook_ca,
+            Usage::Authorities,
+        ),
+        (
+            "metastore.etcd.tls.clientCAFile",
+            etcd_ca,
+            Usage::Authorities,
+        ),
         ("metastore.etcd.tls.certFile", etcd, Usage::Server),
     ];
     files("", &named)
@@ -238,12 +277,18 @@ fn cluster_files(cluster: &UpstreamCluster) -> Vec<CertificateFile> {
     let spec = &cluster.spec;
     let serving = spec.serving.as_ref().map(|it| &it.cert_file);
     let own = spec.credentials.as_ref();
+    let token = own.and_then(|it| it.token_file.as_ref());
+    let proxy_ca = spec.clients.front_proxy.as_ref().map(|it| &it.ca_file);
+    let serving_ca = spec.clients.serving_ca_file.as_ref();
     let own = own.and_then(|it| it.client_cert_file.as_ref());
     let upstream_ca = spec.tls.as_ref().map(|it| &it.ca_file);
     let client_ca = spec.clients.client_ca_file.as_ref();
     let named = [
         ("serving.certFile", serving, Usage::Server),
         ("credentials.clientCertFile", own, Usage::Client),
+        ("credentials.tokenFile", token, Usage::Token),
+        ("clients.frontProxy.caFile", proxy_ca, Usage::Authorities),
+        ("clients.servingCAFile", serving_ca, Usage::Authorities),
         ("tls.caFile", upstream_ca, Usage::Authorities),
         ("clients.clientCAFile", client_ca, Usage::Authorities),
     ];

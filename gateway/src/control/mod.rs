@@ -251,6 +251,10 @@ impl Control {
         self.assembler.metastore.get_or_init(|| store);
     }
 
+    pub(crate) fn check_statuses(&self) -> Arc<crate::live::status::Statuses> {
+        Arc::clone(&self.live_checks.statuses)
+    }
+
     /// True while the live checks show that pods could use this gateway.
     pub(crate) fn serves_pods(&self) -> Arc<std::sync::atomic::AtomicBool> {
         Arc::clone(&self.live_checks.serves_pods)

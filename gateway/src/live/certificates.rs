@@ -2,16 +2,19 @@
 
 use std::time::Duration;
 
-use rustls_pki_types::CertificateDer;
+use rustls::client::verify_server_cert_signed_by_trust_anchor;
+use rustls::server::ParsedCertificate;
 use rustls_pki_types::pem::PemObject as _;
+use rustls_pki_types::{CertificateDer, UnixTime};
 use sluice_core::net::material::Material;
+use sluice_core::net::tls::Pem;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::parse_x509_certificate;
 
-use super::Finding;
+use super::{Finding, token};
 
 /// Enough notice to renew a certificate by hand. Short-lived ones get a tenth of their lifetime.
-const NOTICE_SECONDS: i64 = 30 * 86_400;
+pub(super) const NOTICE_SECONDS: i64 = 30 * 86_400;
 
 /// What a certificate file is used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,6 +23,8 @@ pub(crate) enum Usage {
     Client,
     /// A bundle, in which one valid certificate is enough.
     Authorities,
+    /// Not a certificate, but the gateway's bearer token.
+    Token,
 }
 
 /// A configured certificate file.
@@ -44,6 +49,47 @@ pub(crate) fn common_name(file: &Material) -> Option<String> {
     name.as_str().ok().map(str::to_owned)
 }
 
+/// Why a client with these CAs rejects a serving certificate. Unreadable files give `None`.
+pub(crate) fn distrust(
+    certificate: &Material,
+    authorities: &Material,
+    wall: Duration,
+) -> Option<rustls::Error> {
+    let chain = parse(&certificate.read().ok()?);
+    let (leaf, intermediates) = chain.split_first()?;
+    let (file, text) = (authorities.place(), &authorities.read().ok()?);
+    // Go trusts a certificate that is itself among the CAs.
+    if parse(text).contains(leaf) {
+        return None;
+    }
+    let roots = Pem { file, text }.roots().ok()?;
+    let leaf = ParsedCertificate::try_from(leaf).ok()?;
+    let provider = rustls::crypto::aws_lc_rs::default_provider();
+    let algorithms = provider.signature_verification_algorithms.all;
+    let now = UnixTime::since_unix_epoch(wall);
+    verify_server_cert_signed_by_trust_anchor(&leaf, &roots, intermediates, now, algorithms).err()
+}
+
+/// Verifies the gateway's certificate as a cluster's clients do. Unless their CAs are `declared`,
+/// they are assumed to be the apiservers', and a failure is only a warning.
+pub(crate) fn check_trust(
+    cluster: &str,
+    certificate: &Material,
+    declared: Option<&Material>,
+    of_apiservers: Option<&Material>,
+    wall: Duration,
+) -> Option<Finding> {
+    let authorities = declared.or(of_apiservers)?;
+    let error = distrust(certificate, authorities, wall)?;
+    let (file, ca) = (certificate.place().display(), authorities.place().display());
+    Some(Finding {
+        is_error: declared.is_some(),
+        subject: format!("cluster {cluster}"),
+        problem: format!("clients that use {ca} would not trust {file}: {error}"),
+        fix: "issue it from the CA in the clients' kubeconfigs, and name that CA in spec.clients.servingCAFile".to_owned(),
+    })
+}
+
 /// `wall` is the time since the Unix epoch. Unreadable files are reported by whatever uses them.
 pub(crate) fn check_all(files: &[CertificateFile], wall: Duration) -> Vec<Finding> {
     let now = i64::try_from(wall.as_secs()).unwrap_or(i64::MAX);
@@ -51,12 +97,15 @@ pub(crate) fn check_all(files: &[CertificateFile], wall: Duration) -> Vec<Findin
 }
 
 fn check(file: &CertificateFile, now: i64) -> Vec<Finding> {
+    if file.usage == Usage::Token {
+        return Vec::from_iter(token::check(&file.key, &file.file, now));
+    }
     let all = parse(&file.file.read().unwrap_or_default());
     let parsed = all.iter().filter_map(|it| parse_x509_certificate(it).ok());
     let mut parsed = parsed.map(|(_, it)| it);
     let certificate = match file.usage {
         Usage::Authorities => parsed.max_by_key(|it| it.validity().not_after.timestamp()),
-        Usage::Server | Usage::Client => parsed.next(),
+        _ => parsed.next(),
     };
     let Some(certificate) = certificate else {
         return Vec::new();

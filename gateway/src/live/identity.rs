@@ -112,6 +112,13 @@ pub(super) async fn check(
     })
 }
 
+/// Whether the apiserver has shown that it takes user, groups and extras from the gateway's headers.
+pub(crate) async fn reads_identity_headers(api: &Api, spec: &ClusterSpec) -> Result<bool, Error> {
+    let info = who_am_i(api, spec).await?.unwrap_or_default();
+    let ignored = ignored_headers(&info, spec, "");
+    Ok(text(&info, "/username") == FRONT_PROXY_USER && ignored.is_empty())
+}
+
 /// The finding for a 401 to the gateway's credential.
 pub(crate) fn unauthenticated(spec: &ClusterSpec, endpoint: &str) -> Finding {
     let credentials = &spec.credentials;

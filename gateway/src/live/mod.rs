@@ -9,6 +9,8 @@ pub(crate) mod identity;
 mod monitor;
 pub(crate) mod rights;
 pub(crate) mod service;
+pub(crate) mod status;
+pub(crate) mod token;
 
 use std::fmt;
 use std::sync::Arc;

@@ -12,13 +12,15 @@ use http::StatusCode;
 use sluice_core::runtime::clock;
 use sluice_proxy::upstream::{Access, Cluster, ProbeFailure, ProbeState};
 
-use super::{Finding, Needs, certificates, identity, settings, unusable, visit_all};
+use super::status::Status;
+use super::{Finding, Needs, certificates, identity, rights, settings, unusable, visit_all};
+use crate::direct_api::Api;
 use crate::snapshot::{RoutingSnapshot, Target};
 
 /// How soon a new endpoint is noticed. Readiness waits for the first check.
 const TICK: Duration = Duration::from_millis(200);
 
-/// Two small requests per endpoint, which notice a revoked credential.
+/// A few small requests per endpoint, which notice a revoked credential.
 const IDENTITY_EVERY: Duration = Duration::from_secs(15);
 
 /// While the gateway is rejected, an operator is waiting for the fix to take effect.
@@ -49,6 +51,7 @@ struct Monitor {
     cluster: Arc<Cluster>,
     needs: Needs,
     serves_pods: Arc<AtomicBool>,
+    status: Arc<Status>,
     /// The last conclusive result of each endpoint that is up.
     access: HashMap<Arc<str>, Access>,
     settings_due: Instant,
@@ -59,11 +62,17 @@ struct Monitor {
 }
 
 /// Runs until it is dropped. If the cluster has [`Needs::pods`], it keeps `serves_pods` current.
-pub(crate) async fn monitor(cluster: Arc<Cluster>, needs: Needs, serves_pods: Arc<AtomicBool>) {
+pub(crate) async fn monitor(
+    cluster: Arc<Cluster>,
+    needs: Needs,
+    serves_pods: Arc<AtomicBool>,
+    status: Arc<Status>,
+) {
     let mut monitor = Monitor {
         cluster: Arc::clone(&cluster),
         needs,
         serves_pods,
+        status,
         access: HashMap::new(),
         settings_due: clock::now(),
         settings_retry: REJECTED_EVERY,
@@ -78,6 +87,7 @@ pub(crate) async fn monitor(cluster: Arc<Cluster>, needs: Needs, serves_pods: Ar
         if clock::now() >= due || states != known {
             known = states;
             monitor.round().await;
+            monitor.count_errors();
             due = clock::now() + monitor.interval();
         }
         tokio::time::sleep(TICK).await;
@@ -93,6 +103,22 @@ impl Monitor {
                 None => IDENTITY_EVERY,
             },
         }
+    }
+
+    fn count_errors(&self) {
+        let all = [&self.of_certificates, &self.of_endpoints, &self.of_settings];
+        let errors = all.iter().flat_map(|it| &it.0).filter(|it| it.is_error);
+        self.status.errors.store(errors.count(), Ordering::Relaxed);
+    }
+
+    /// Losing this permission locks out every client with a token, so it is checked in each round.
+    /// Returns whether the result has changed.
+    async fn check_token_reviews(&self, api: &Api) -> bool {
+        let Ok(is_allowed) = rights::may_review_tokens(api).await else {
+            return false;
+        };
+        let was_denied = &self.status.cannot_review_tokens;
+        was_denied.swap(!is_allowed, Ordering::Relaxed) == is_allowed
     }
 
     async fn round(&mut self) {
@@ -130,9 +156,13 @@ impl Monitor {
             findings.extend(visit.findings.iter().cloned());
         }
         self.of_endpoints.update(findings);
-        if clock::now() >= self.settings_due
-            && let Some((api, user)) = visits.iter().find_map(|it| it.session.as_ref())
-        {
+        let Some((api, user)) = visits.iter().find_map(|it| it.session.as_ref()) else {
+            return;
+        };
+        if self.check_token_reviews(api).await {
+            (self.settings_due, self.settings_retry) = (clock::now(), REJECTED_EVERY);
+        }
+        if clock::now() >= self.settings_due {
             let (findings, serves_pods) = settings(api, user, needs).await;
             let mut is_well = !findings.iter().any(|it| it.is_error);
             if needs.pods.is_some() {

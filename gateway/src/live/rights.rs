@@ -3,6 +3,7 @@
 
 use futures_util::future::join_all;
 use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
 use sluice_kube::{Attributes, Error};
 use sluice_proxy::upstream::{ClusterSpec, IdentityMode};
 
@@ -17,6 +18,45 @@ const IMPERSONATED: [&str; 2] = [
     "uids",
     "userextras/authentication.kubernetes.io/credential-id",
 ];
+
+/// The user whose bindings have no suffix.
+const USUAL_USER: &str = "sluice-gateway";
+
+/// Whether the rules of a role depend on the configuration.
+fn has_own_rules(role: &Role) -> bool {
+    let mut rules = role.rules.iter();
+    match role.name {
+        "sluice-cache" => true,
+        "sluice-gateway" => {
+            rules.any(|it| it.resource.starts_with('/') && it.resource != "/readyz")
+        }
+        "sluice-guard-state" => rules.any(|it| it.name != "sluice-guards"),
+        _ => false,
+    }
+}
+
+/// Objects that can differ between two sites of one cluster are named after what differs, so that
+/// applying those of one site never takes a permission from another.
+fn with_digest(name: &str, content: &str) -> String {
+    let digest = Sha256::digest(content);
+    let suffix = digest.iter().take(4).map(|it| format!("{it:02x}"));
+    format!("{name}-{}", suffix.collect::<String>())
+}
+
+fn for_user(name: &str, user: &str) -> String {
+    match user {
+        USUAL_USER => name.to_owned(),
+        _ => with_digest(name, user),
+    }
+}
+
+fn metadata(name: &str, namespace: &str) -> Value {
+    let labels = json!({"app.kubernetes.io/part-of": "sluice"});
+    match namespace {
+        "" => json!({"name": name, "labels": labels}),
+        _ => json!({"name": name, "namespace": namespace, "labels": labels}),
+    }
+}
 
 /// The permissions of one feature.
 pub(crate) struct Role {
@@ -202,9 +242,9 @@ impl Role {
     }
 
     fn objects(&self, user: &str) -> [Value; 2] {
-        let (kind, metadata) = match self.namespace.as_str() {
-            "" => ("ClusterRole", json!({"name": self.name})),
-            namespace => ("Role", json!({"name": self.name, "namespace": namespace})),
+        let kind = match self.namespace.as_str() {
+            "" => "ClusterRole",
+            _ => "Role",
         };
         let rules = self.rules.iter().map(|it| match it.name.as_str() {
             _ if it.resource.starts_with('/') => {
@@ -214,11 +254,17 @@ impl Role {
             name => json!({"apiGroups": [it.group], "resources": [it.resource],
                 "resourceNames": [name], "verbs": it.verbs}),
         });
-        let (version, rules) = (format!("{RBAC}/v1"), rules.collect::<Vec<_>>());
+        let (version, rules) = (format!("{RBAC}/v1"), rules.collect::<Value>());
+        let name = match has_own_rules(self) {
+            true => with_digest(self.name, &rules.to_string()),
+            false => self.name.to_owned(),
+        };
+        let role = metadata(&name, &self.namespace);
+        let binding = metadata(&for_user(&name, user), &self.namespace);
         [
-            json!({"apiVersion": version, "kind": kind, "metadata": metadata, "rules": rules}),
-            json!({"apiVersion": version, "kind": format!("{kind}Binding"), "metadata": metadata,
-                "roleRef": {"apiGroup": RBAC, "kind": kind, "name": self.name},
+            json!({"apiVersion": version, "kind": kind, "metadata": role, "rules": rules}),
+            json!({"apiVersion": version, "kind": format!("{kind}Binding"), "metadata": binding,
+                "roleRef": {"apiGroup": RBAC, "kind": kind, "name": name},
                 "subjects": [{"apiGroup": RBAC, "kind": "User", "name": user}]}),
         ]
     }
@@ -299,6 +345,12 @@ pub(super) async fn check(api: &Api, user: &str, needs: &Needs, subject: &str) -
     findings
 }
 
+pub(super) async fn may_review_tokens(api: &Api) -> Result<bool, Error> {
+    let rule = rule(&["create"], AUTHENTICATION, "tokenreviews");
+    let (_, action) = review("create", &rule.resource, &rule, "");
+    api.client().allows_self(&action).await
+}
+
 /// Whether the gateway may authenticate the requests of pods, and forward them.
 pub(super) async fn serves_pods(api: &Api, spec: &ClusterSpec) -> Result<bool, Error> {
     let mut roles = vec![Role::gateway(&spec.health.path)];
@@ -316,7 +368,7 @@ fn flow_schema(name: &str, level: &str, precedence: u32, user: &str, verbs: &[&s
     json!({
         "apiVersion": "flowcontrol.apiserver.k8s.io/v1",
         "kind": "FlowSchema",
-        "metadata": {"name": name},
+        "metadata": metadata(&for_user(name, user), ""),
         "spec": {
             "priorityLevelConfiguration": {"name": level},
             "matchingPrecedence": precedence,

@@ -1,9 +1,8 @@
 //! Whether pods could use the gateway through the `kubernetes` Service.
 
-use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::client::verify_server_name;
 use rustls::server::ParsedCertificate;
-use rustls_pki_types::{ServerName, UnixTime};
-use sluice_core::net::tls::Pem;
+use rustls_pki_types::ServerName;
 use sluice_core::runtime::clock;
 use sluice_kube::{Error, Path};
 use sluice_proxy::upstream::ClusterSpec;
@@ -18,6 +17,16 @@ pub(crate) const SERVICE: &str = "/api/v1/namespaces/default/services/kubernetes
 /// Clients that do not use the Service's address use this name.
 pub(crate) const SERVICE_NAME: &str = "kubernetes.default.svc";
 
+/// Why the Service must stay with the apiservers in some distributions.
+pub(crate) const AGENTS_NEED_IT: &str = "k3s and RKE2 agents find their servers through the kubernetes Service, so it must not be moved";
+
+/// Whether the cluster runs k3s or RKE2.
+pub(crate) async fn has_agents(api: &Api) -> Result<bool, Error> {
+    let version = api.client().get(Path::fixed("/version")).await?;
+    let version = text(&version, "/gitVersion");
+    Ok(version.contains("+k3s") || version.contains("+rke2"))
+}
+
 pub(super) async fn check(
     api: &Api,
     entry: &PodEntry,
@@ -26,6 +35,10 @@ pub(super) async fn check(
     let service = api.client().get(Path::fixed(SERVICE)).await?;
     let names = [text(&service, "/spec/clusterIP"), SERVICE_NAME];
     let mut findings = check_certificate(entry, spec, &names);
+    if has_agents(api).await? {
+        let fix = "remove kubernetesService from the configuration file";
+        findings.push(Finding::error(SUBJECT, AGENTS_NEED_IT, fix));
+    }
     for name in names {
         if !entry.is_default && !entry.hosts.iter().any(|it| it == name) {
             let problem = format!("requests for {name} do not reach cluster {}", spec.name);
@@ -45,10 +58,7 @@ fn check_certificate(entry: &PodEntry, spec: &ClusterSpec, names: &[&str]) -> Ve
     );
     let finding = |problem: String| Finding::error(SUBJECT, problem, &fix);
     let chain = certificates::parse(&entry.certificate.read().unwrap_or_default());
-    let parsed = chain
-        .split_first()
-        .map(|(leaf, rest)| (ParsedCertificate::try_from(leaf), rest));
-    let Some((Ok(leaf), intermediates)) = parsed else {
+    let Some(Ok(leaf)) = chain.first().map(ParsedCertificate::try_from) else {
         return vec![finding(format!("{file} contains no valid certificate"))];
     };
     let mut findings = Vec::new();
@@ -59,24 +69,9 @@ fn check_certificate(entry: &PodEntry, spec: &ClusterSpec, names: &[&str]) -> Ve
         }
     }
     if let Some(ca) = &spec.tls.ca_file
-        && let Ok(text) = &ca.read()
-        && let file = ca.place()
-        && let Ok(roots) = (Pem { file, text }).roots()
+        && let Some(error) = certificates::distrust(&entry.certificate, ca, clock::wall())
     {
-        let provider = rustls::crypto::aws_lc_rs::default_provider();
-        let algorithms = provider.signature_verification_algorithms.all;
-        let now = UnixTime::since_unix_epoch(clock::wall());
-        let verified = verify_server_cert_signed_by_trust_anchor(
-            &leaf,
-            &roots,
-            intermediates,
-            now,
-            algorithms,
-        );
-        if let Err(error) = verified {
-            let file = entry.certificate.place().display();
-            findings.push(finding(format!("pods would not trust {file}: {error}")));
-        }
+        findings.push(finding(format!("pods would not trust {file}: {error}")));
     }
     findings
 }

@@ -16,6 +16,9 @@ pub(crate) struct Certificate {
 }
 
 impl Certificate {
+    /// The key of the one entry that is a bearer token instead.
+    pub(crate) const TOKEN: &'static str = "spec.credentials.tokenFile";
+
     /// When it stops working, in Unix seconds: a chain with its first certificate to expire, a
     /// bundle with its last. Blocking.
     pub(crate) fn expires(&self) -> Option<u64> {

@@ -18,6 +18,14 @@ pub enum CredentialMetric {
     TokenReviews,
     /// The time spent in token reviews, in microseconds.
     TokenReviewMicros,
+    /// When the gateway's own token expires, in Unix seconds.
+    TokenExpiry,
+    /// When it was issued, in Unix seconds.
+    TokenIssued,
+    /// 1 while a cluster's clients cannot get through, by reason.
+    LockedOut,
+    /// The errors that the live checks find.
+    CheckErrors,
 }
 
 /// Returns the current values of a metric.
@@ -30,6 +38,10 @@ pub(super) fn register(meter: &Meter, source: CredentialSource) {
             names::CERTIFICATE_EXPIRY,
         ),
         (CredentialMetric::TokenReviews, names::TOKEN_REVIEWS),
+        (CredentialMetric::TokenExpiry, names::TOKEN_EXPIRY),
+        (CredentialMetric::TokenIssued, names::TOKEN_ISSUED),
+        (CredentialMetric::LockedOut, names::LOCKED_OUT),
+        (CredentialMetric::CheckErrors, names::CHECK_ERRORS),
     ] {
         let source = Arc::clone(&source);
         register_one(meter, name, name.ends_with("_total"), move || {

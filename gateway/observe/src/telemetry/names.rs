@@ -26,6 +26,14 @@ pub(super) const IN_PROGRESS: &str = "sluice_request_inflight";
 pub(super) const BUILD_INFO: &str = "sluice_build_info";
 /// When each configured certificate expires.
 pub(super) const CERTIFICATE_EXPIRY: &str = "sluice_certificate_expiration_timestamp_seconds";
+/// When the gateway's own token expires.
+pub(super) const TOKEN_EXPIRY: &str = "sluice_token_expiration_timestamp_seconds";
+/// When the gateway's own token was issued.
+pub(super) const TOKEN_ISSUED: &str = "sluice_token_issued_timestamp_seconds";
+/// Whether a cluster's clients cannot get through, by reason.
+pub(super) const LOCKED_OUT: &str = "sluice_locked_out";
+/// The errors that the live checks find in a cluster.
+pub(super) const CHECK_ERRORS: &str = "sluice_check_errors";
 /// Token reviews, by cluster and result.
 pub(super) const TOKEN_REVIEWS: &str = "sluice_token_reviews_total";
 /// Time spent in token reviews.
