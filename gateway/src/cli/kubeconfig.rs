@@ -2,13 +2,19 @@
 //!
 //! As in kubectl, the first file that defines a name wins, and paths are relative to their file.
 
+mod exec;
+mod target;
+
 use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 
+use self::exec::Plugin;
 use super::admin_client::{AdminClientError, Source};
+
+pub(super) use self::target::Target;
 
 /// The context that admin commands use unless another is named.
 pub(super) const ADMIN_CONTEXT: &str = "sluice-admin";
@@ -46,6 +52,13 @@ struct Cluster {
     certificate_authority: Option<String>,
     certificate_authority_data: Option<String>,
     insecure_skip_tls_verify: bool,
+    extensions: Option<Vec<Extension>>,
+}
+
+#[derive(Deserialize)]
+struct Extension {
+    name: String,
+    extension: Option<serde_json::Value>,
 }
 
 #[derive(Default, Deserialize)]
@@ -58,7 +71,9 @@ struct User {
     token: Option<String>,
     #[serde(rename = "tokenFile")]
     token_file: Option<String>,
-    exec: Option<serde::de::IgnoredAny>,
+    exec: Option<Plugin>,
+    #[serde(rename = "as")]
+    impersonates: Option<String>,
     auth_provider: Option<serde::de::IgnoredAny>,
 }
 
@@ -75,6 +90,11 @@ pub(super) struct Context {
     pub(super) token: Option<Source>,
     /// The error to report unless flags give other credentials.
     pub(super) unsupported_login: Option<AdminClientError>,
+    /// The user's exec plugin and the file that names it. Only [`Target`] runs it.
+    plugin: Option<(PathBuf, Plugin)>,
+    plugin_config: Option<serde_json::Value>,
+    /// A setting of the user that [`Target`] cannot follow.
+    unsupported_key: Option<&'static str>,
 }
 
 pub(super) struct Files(Vec<(PathBuf, Kubeconfig)>);
@@ -106,11 +126,8 @@ impl Files {
 
     /// Empty if no file has one.
     pub(super) fn current_context(&self) -> &str {
-        let current = self
-            .0
-            .iter()
-            .find_map(|(_, it)| it.current_context.as_deref());
-        current.unwrap_or_default()
+        let all = self.0.iter().map(|(_, it)| it.current_context.as_deref());
+        all.flatten().find(|it| !it.is_empty()).unwrap_or_default()
     }
 
     fn find<T>(&self, list: List<T>, name: &str) -> Option<(&Path, &T)> {
@@ -172,6 +189,13 @@ impl Files {
         let inline = |token: &String| Source::Inline(FLAG, file.to_owned(), token.clone().into());
         context.token = source((file, "tokenFile"), &user.token_file, &None)?
             .or_else(|| user.token.as_ref().map(inline));
+        context.plugin = user.exec.clone().map(|it| (file.to_owned(), it));
+        let mut extensions = cluster.extensions.iter().flatten();
+        let config = extensions.find(|it| it.name == "client.authentication.k8s.io/exec");
+        context.plugin_config = config.and_then(|it| it.extension.clone());
+        let impersonates = user.impersonates.as_ref().is_some_and(|it| !it.is_empty());
+        let provider = user.auth_provider.map(|_| "auth-provider");
+        context.unsupported_key = provider.or(impersonates.then_some("as"));
         if user.exec.is_some() || user.auth_provider.is_some() {
             let problem = format!(
                 "user {:?} logs in with a plugin, which is not supported; use a client certificate \

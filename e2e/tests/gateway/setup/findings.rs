@@ -82,8 +82,6 @@ pub(super) async fn check_names_each_mistake(nodes: &Nodes) {
     );
     nodes.sluice(&init, 0);
     let rbac = nodes.read("proxy/rbac.yaml");
-    // Under other names, because the running gateways need their bindings.
-    let rbac = rbac.replace("sluice-", "proxy-");
     nodes.kubectl.ok_with(&["apply", "-f", "-"], &rbac);
     eventually("a clean check", LIMIT, || async {
         let output = nodes.command(0, &CHECK.replace("site", "proxy")).output();

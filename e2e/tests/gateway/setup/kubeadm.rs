@@ -14,7 +14,7 @@ use super::nodes::{CLUSTER_IP, LIMIT, NODES, Nodes, SLICES, contains, until_stat
 
 const NO_RECONCILER: &str = "--endpoint-reconciler-type=none";
 const INIT: &str = "init --kubeconfig admin.conf --ca-cert ca.crt --ca-key ca.key --listen :8443 \
-                    --admin-listen :9443 --publish-service --out site";
+                    --admin-listen :9443 --identity impersonate --publish-service --out site";
 
 const RULE: &str = "\
 apiVersion: sluice.io/v1alpha1

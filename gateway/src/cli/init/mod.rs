@@ -3,8 +3,11 @@
 //! It only reads from the cluster. The files are validated, and the gateway's credential is tried,
 //! before any of them gets its final name.
 
+mod authorizers;
+mod identity;
 mod pki;
 mod render;
+mod renew;
 mod site;
 mod survey;
 
@@ -13,20 +16,20 @@ use std::process::ExitCode;
 
 use sluice_config::{EndpointUrl, LOCAL_CLUSTER, ListenAddress, Loaded};
 
+use self::identity::Mode;
 use self::site::{File, Staged};
 use self::survey::Survey;
-use super::admin_client::AdminClientError;
 use super::check::{block_on, complaints, finish};
-use super::kubeconfig::{Context, Files};
+use super::kubeconfig::Target;
 use crate::control;
 
 const EXISTING: &str = "Existing credentials, instead of issued ones";
 
 #[derive(Debug, clap::Args)]
 pub(super) struct InitArgs {
-    /// Kubeconfig of a cluster administrator
+    /// Kubeconfig of a cluster administrator, or a list of files. Default: kubectl's
     #[arg(long, value_name = "FILE")]
-    kubeconfig: PathBuf,
+    kubeconfig: Option<PathBuf>,
     /// Context in the kubeconfig. Default: the current one
     #[arg(long, value_name = "NAME")]
     context: Option<String>,
@@ -36,6 +39,12 @@ pub(super) struct InitArgs {
     /// The key of that CA; it is not copied
     #[arg(long, value_name = "FILE", requires = "ca_cert")]
     ca_key: Option<PathBuf>,
+    /// The CA of client certificates, if it is a separate one, as in k3s and RKE2
+    #[arg(long, value_name = "FILE", requires_all = ["client_ca_key", "ca_cert"])]
+    client_ca_cert: Option<PathBuf>,
+    /// The key of that CA; it is not copied
+    #[arg(long, value_name = "FILE", requires = "client_ca_cert")]
+    client_ca_key: Option<PathBuf>,
     /// Where the gateway listens for Kubernetes clients
     #[arg(long, value_name = "IP:PORT", default_value = ":8443")]
     listen: ListenAddress,
@@ -48,6 +57,12 @@ pub(super) struct InitArgs {
     /// Replace files that exist
     #[arg(long)]
     force: bool,
+    /// Only renew the certificates in --out, with the same names, keys and CAs
+    #[arg(long, conflicts_with_all = ["force", "identity", "server_cert", "client_cert", "token_file"])]
+    renew: bool,
+    /// Keep Secrets out of the watch cache, and so out of the gateway's memory
+    #[arg(long, conflicts_with = "renew")]
+    no_cache_secrets: bool,
     /// Publish the gateways as the endpoints of the kubernetes Service, so that pods use them
     #[arg(long)]
     publish_service: bool,
@@ -60,10 +75,9 @@ pub(super) struct InitArgs {
     /// Name of the cluster in rules and metrics. Default: as in the kubeconfig
     #[arg(long)]
     name: Option<String>,
-    /// How the apiservers learn who the client is; frontProxy needs --client-cert
-    #[arg(long, value_name = "MODE", default_value = "impersonate")]
-    #[arg(value_parser = ["impersonate", FRONT_PROXY], requires_if(FRONT_PROXY, "client_cert"))]
-    identity: String,
+    /// How the apiservers learn who the client is. Default: the cheapest way that works
+    #[arg(long, value_name = "MODE")]
+    identity: Option<Mode>,
     /// Validity of issued certificates
     #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u16).range(1..))]
     days: u16,
@@ -84,49 +98,39 @@ pub(super) struct InitArgs {
     token_file: Option<PathBuf>,
 }
 
-const FRONT_PROXY: &str = "frontProxy";
-
 pub(super) fn run(args: &InitArgs) -> ExitCode {
     let done = block_on(Box::pin(init(args)));
     finish(done.and_then(|it| it.map_err(|error| format!("sluice: {}\n", error.trim_end()))))
 }
 
 async fn init(args: &InitArgs) -> Result<String, String> {
-    let context = read_context(args)?;
+    pki::check_names(args)?;
+    if args.renew {
+        return renew::renew(args);
+    }
+    let authorities = pki::Authorities::read(args)?;
+    if args.ca_cert.is_none() && args.client_cert.is_none() && args.token_file.is_none() {
+        return Err(
+            "give the cluster's CA with --ca-cert and --ca-key, or a credential for the gateway with --token-file or --client-cert".to_owned(),
+        );
+    }
+    let (files, context) = (args.kubeconfig.as_deref(), args.context.as_deref());
+    let target = Target::load(files, context, args.ca_cert.as_deref());
+    let target = target.map_err(|error| error.to_string())?;
     let name = args.name.clone();
-    let name = name.unwrap_or_else(|| cluster_name(&context.cluster));
-    let authority = pki::Authority::read(args)?;
-    let survey = Survey::take(args, context).await;
-    let survey = survey.map_err(|error| error.to_string())?;
-    let mut files = pki::files(args, authority.as_ref(), &survey)?;
-    files.extend(render::files(args, &name, &survey));
+    let name = name.unwrap_or_else(|| cluster_name(&target.cluster));
+    let survey = Survey::take(args, target).await;
+    let mut survey = survey.map_err(|error| error.to_string())?;
+    let identity = identity::choose(args, &mut survey).await;
+    let identity = identity.map_err(|error| error.to_string())?;
+    let mut files = pki::files(args, authorities, &survey, identity.certificate.as_ref())?;
+    files.extend(render::files(args, &name, &survey, &identity));
     let mut staged = Staged::new(&args.out, args.force)?;
     staged.write(files)?;
-    let rbac = validate(args, staged.dir(), &name).await?;
+    let rbac = validate(args, staged.dir(), &name, identity.mode).await?;
     staged.write(vec![File::public("rbac.yaml", rbac)])?;
     staged.commit()?;
     Ok(summary(args, &name, &survey))
-}
-
-fn read_context(args: &InitArgs) -> Result<Context, String> {
-    // Without the advice about connection options, which this command does not have.
-    let describe = |error| match error {
-        AdminClientError::File { flag, path, fault } => format!("{flag} {path}: {fault}"),
-        other => other.to_string(),
-    };
-    let files = Files::read(std::slice::from_ref(&args.kubeconfig)).map_err(describe)?;
-    let name = args.context.as_deref().unwrap_or(files.current_context());
-    if name.is_empty() {
-        let file = args.kubeconfig.display();
-        return Err(format!(
-            "{file} has no current-context; choose one with --context"
-        ));
-    }
-    let mut context = files.context(name).map_err(describe)?;
-    match context.unsupported_login.take() {
-        Some(error) => Err(describe(error)),
-        None => Ok(context),
-    }
 }
 
 /// Kubeconfigs allow any text as a name, such as an ARN. Its last part is the most specific.
@@ -141,7 +145,7 @@ fn cluster_name(written: &str) -> String {
 }
 
 /// Loads the staged files as a start would, tries the credential, and returns the RBAC objects.
-async fn validate(args: &InitArgs, dir: &Path, name: &str) -> Result<String, String> {
+async fn validate(args: &InitArgs, dir: &Path, name: &str, mode: Mode) -> Result<String, String> {
     let invalid = |errors: String| {
         let (staged, out) = (dir.display().to_string(), args.out.display().to_string());
         let errors = errors.replace(&staged, &out);
@@ -157,19 +161,27 @@ async fn validate(args: &InitArgs, dir: &Path, name: &str) -> Result<String, Str
     }
     let needs = control::live::needs_of(&process, &rules, name)?;
     let Some(user) = control::live::ask_for_user(&needs.spec).await? else {
-        let cause = if args.identity == FRONT_PROXY {
+        let cause = if mode == Mode::FrontProxy {
             "--client-cert must be signed by their --requestheader-client-ca-file, for one of their --requestheader-allowed-names"
         } else if args.token_file.is_some() {
             "--token-file must contain a valid token"
         } else if args.client_cert.is_some() {
             "--client-cert must be valid for clientAuth, and signed by their --client-ca-file"
+        } else if args.client_ca_cert.is_some() {
+            "--client-ca-cert must be in their --client-ca-file"
         } else {
-            "--ca-cert must be in their --client-ca-file"
+            "--ca-cert must be in their --client-ca-file; if clients have a separate CA, add --client-ca-cert and --client-ca-key"
         };
         return Err(format!(
             "nothing was written, because the apiservers do not accept the gateway's credential: {cause}"
         ));
     };
+    let distrust = control::live::distrust(&process, &rules);
+    if distrust.iter().any(|it| it.is_error) {
+        return Err(
+            "nothing was written, because the kubeconfig does not trust certificates from --ca-cert; give the CA of the apiservers' serving certificates, and a separate client CA with --client-ca-cert and --client-ca-key".to_owned(),
+        );
+    }
     crate::live::rights::manifest(&needs.roles, &user)
 }
 
@@ -178,6 +190,19 @@ fn summary(args: &InitArgs, name: &str, survey: &Survey) -> String {
     let (rbac, config) = (path("rbac.yaml"), path("sluice.yaml"));
     let (out, endpoints) = (args.out.display(), survey.endpoints.join(", "));
     let mut notes = survey.notes.clone();
+    if !args.no_cache_secrets {
+        notes.push(
+            "the watch cache holds every Secret in the gateway's memory; leave them out with --no-cache-secrets".to_owned(),
+        );
+    }
+    notes.push(format!(
+        "the recycle bin encrypts deleted Secrets with {}; keep a copy of that key",
+        path(pki::BIN_KEY)
+    ));
+    if pki::has_own_ca(args) {
+        let ca = path("tls/server-ca.crt");
+        notes.push(format!("clients must verify the gateway with {ca}"));
+    }
     if args.publish_service {
         notes.push(
             "pods will use the gateway once it runs; restart the apiservers with --endpoint-reconciler-type=none after that".to_owned(),

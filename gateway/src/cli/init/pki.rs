@@ -5,14 +5,18 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, date_time_ymd,
 };
 use rustls_pki_types::pem::PemObject as _;
-use rustls_pki_types::{PrivateKeyDer, ServerName};
+use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use sluice_core::runtime::clock;
+use x509_parser::certificate::X509Certificate;
+use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
 
 use super::InitArgs;
@@ -28,67 +32,173 @@ const BACKDATE: Duration = Duration::from_secs(300);
 
 const DAY: Duration = Duration::from_secs(86_400);
 
+/// The common names of the gateway's certificates for clients, and for the apiservers.
+pub(super) const SERVER: &str = "sluice";
+pub(super) const GATEWAY: &str = "sluice-gateway";
+
+pub(super) const BIN_KEY: &str = "tls/bin.key";
+
 /// A CA that can sign.
-pub(super) struct Authority(Issuer<'static, KeyPair>);
+pub(super) struct Authority {
+    pub(super) file: PathBuf,
+    certificate: CertificateDer<'static>,
+    issuer: Issuer<'static, KeyPair>,
+}
+
+/// The cluster's CAs, as far as they were given.
+pub(super) struct Authorities {
+    pub(super) server: Option<Authority>,
+    /// Set if it differs from `server`.
+    pub(super) client: Option<Authority>,
+}
+
+/// A certificate and its key, as PEM.
+#[derive(Clone)]
+pub(super) struct Pair {
+    pub(super) certificate: Vec<u8>,
+    pub(super) key: Vec<u8>,
+}
 
 fn read(flag: &str, path: &Path) -> Result<Vec<u8>, String> {
     std::fs::read(path).map_err(|error| format!("{flag} {}: {error}", path.display()))
 }
 
-impl Authority {
-    /// The cluster's CA; `None` if existing credentials make it unnecessary.
-    pub(super) fn read(args: &InitArgs) -> Result<Option<Self>, String> {
-        let (Some(cert_file), Some(key_file)) = (&args.ca_cert, &args.ca_key) else {
-            let has_credential = args.client_cert.is_some() || args.token_file.is_some();
-            if args.server_cert.is_some() && has_credential {
-                return Ok(None);
-            }
-            return Err(
-                "give the cluster's CA with --ca-cert and --ca-key, or existing credentials with --server-cert and either --client-cert or --token-file".to_owned(),
-            );
+pub(super) fn parse_key(pem: &[u8]) -> Option<KeyPair> {
+    KeyPair::try_from(&PrivateKeyDer::from_pem_slice(pem).ok()?).ok()
+}
+
+pub(super) fn is_key_of(key: &KeyPair, certificate: &X509Certificate<'_>) -> bool {
+    let public: &[u8] = certificate.public_key().subject_public_key.data.as_ref();
+    public == key.public_key_raw()
+}
+
+/// The host names and addresses in a certificate.
+pub(super) fn names_in(certificate: &X509Certificate<'_>) -> Vec<String> {
+    let extension = certificate.subject_alternative_name().ok().flatten();
+    let names = extension.iter().flat_map(|it| &it.value.general_names);
+    let names = names.filter_map(|name| match *name {
+        GeneralName::DNSName(name) => Some(name.to_owned()),
+        GeneralName::IPAddress(bytes) => {
+            let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+            let ip = v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from));
+            ip.ok().map(|it| it.to_string())
+        }
+        _ => None,
+    });
+    names.collect()
+}
+
+impl Authorities {
+    pub(super) fn read(args: &InitArgs) -> Result<Self, String> {
+        let read = |flag, cert: &Option<PathBuf>, key: &Option<PathBuf>| {
+            let files = cert.as_ref().zip(key.as_ref());
+            let read = files.map(|(cert, key)| Authority::read(flag, cert, key));
+            read.transpose()
         };
-        let all = certificates::parse(&read("--ca-cert", cert_file)?);
-        let key = read("--ca-key", key_file)?;
+        Ok(Authorities {
+            server: read("--ca", &args.ca_cert, &args.ca_key)?,
+            client: read("--client-ca", &args.client_ca_cert, &args.client_ca_key)?,
+        })
+    }
+}
+
+impl Authority {
+    /// `flag` is the start of the two options that name the files.
+    pub(super) fn read(flag: &str, cert_file: &Path, key_file: &Path) -> Result<Self, String> {
+        let all = certificates::parse(&read(&format!("{flag}-cert"), cert_file)?);
+        let key = read(&format!("{flag}-key"), key_file)?;
+        let file = cert_file.to_owned();
         let (cert_file, key_file) = (cert_file.display(), key_file.display());
         if all.is_empty() {
-            return Err(format!("--ca-cert {cert_file} contains no PEM certificate"));
+            return Err(format!(
+                "{flag}-cert {cert_file} contains no PEM certificate"
+            ));
         }
-        let key = PrivateKeyDer::from_pem_slice(&key);
-        let key = key.ok().and_then(|it| KeyPair::try_from(&it).ok());
-        let key = key.ok_or_else(|| {
+        let key = parse_key(&key).ok_or_else(|| {
             format!(
-                "--ca-key {key_file} contains no unencrypted PEM private key of a supported type"
+                "{flag}-key {key_file} contains no unencrypted PEM private key of a supported type"
             )
         })?;
         // During a CA rotation the file is a bundle.
         let found = all.iter().find_map(|der| {
             let (_, parsed) = parse_x509_certificate(der).ok()?;
-            let public: &[u8] = parsed.public_key().subject_public_key.data.as_ref();
-            (public == key.public_key_raw())
-                .then(|| (der, parsed.is_ca() || parsed.version().0 == 0))
+            is_key_of(&key, &parsed).then(|| (der, parsed.is_ca() || parsed.version().0 == 0))
         });
         match found {
-            None => Err(format!("--ca-key {key_file} is not the key of {cert_file}")),
-            Some((_, false)) => Err(format!("--ca-cert {cert_file} is not a CA certificate")),
+            None => Err(format!(
+                "{flag}-key {key_file} is not the key of {cert_file}"
+            )),
+            Some((_, false)) => Err(format!("{flag}-cert {cert_file} is not a CA certificate")),
             Some((der, true)) => match Issuer::from_ca_cert_der(der, key) {
-                Ok(issuer) => Ok(Some(Authority(issuer))),
-                Err(error) => Err(format!("--ca-cert {cert_file}: {error}")),
+                Ok(issuer) => Ok(Authority {
+                    file,
+                    certificate: der.clone(),
+                    issuer,
+                }),
+                Err(error) => Err(format!("{flag}-cert {cert_file}: {error}")),
             },
         }
     }
 
-    fn issue(&self, stem: &str, params: &CertificateParams) -> Result<[File; 2], rcgen::Error> {
+    /// A new CA, and its files.
+    fn generate(stem: &str, days: u16) -> Result<(Self, [File; 2]), rcgen::Error> {
+        let mut ca = params(&format!("sluice-{stem}"), days.max(3650), Vec::new())?;
+        ca.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        ca.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let key = KeyPair::generate()?;
-        let certificate = params.signed_by(&key, &self.0)?;
-        Ok(pair(stem, certificate.pem(), key.serialize_pem()))
+        let certificate = ca.self_signed(&key)?;
+        let pair = Pair {
+            certificate: certificate.pem().into(),
+            key: key.serialize_pem().into(),
+        };
+        let authority = Authority {
+            file: format!("tls/{stem}.crt").into(),
+            certificate: certificate.der().clone(),
+            issuer: Issuer::new(ca, key),
+        };
+        Ok((authority, pair.files(stem)))
+    }
+
+    /// By signature, because the CAs of all kubeadm clusters have the same name.
+    pub(super) fn has_signed(&self, certificate: &X509Certificate<'_>) -> bool {
+        parse_x509_certificate(&self.certificate)
+            .is_ok_and(|(_, ca)| certificate.verify_signature(Some(ca.public_key())).is_ok())
+    }
+
+    pub(super) fn sign(
+        &self,
+        params: &CertificateParams,
+        key: &KeyPair,
+    ) -> Result<String, rcgen::Error> {
+        Ok(params.signed_by(key, &self.issuer)?.pem())
+    }
+
+    fn issue(&self, params: &CertificateParams) -> Result<Pair, rcgen::Error> {
+        let key = KeyPair::generate()?;
+        Ok(Pair {
+            certificate: self.sign(params, &key)?.into(),
+            key: key.serialize_pem().into(),
+        })
+    }
+
+    pub(super) fn issue_client(&self, name: &str, days: u16) -> Result<Pair, rcgen::Error> {
+        self.issue(&leaf(name, ClientAuth, days, Vec::new())?)
     }
 }
 
-fn pair(stem: &str, certificate: impl Into<Vec<u8>>, key: impl Into<Vec<u8>>) -> [File; 2] {
-    [
-        File::public(&format!("tls/{stem}.crt"), certificate),
-        File::secret(&format!("tls/{stem}.key"), key),
-    ]
+impl Pair {
+    fn files(self, stem: &str) -> [File; 2] {
+        let is_secret = self.certificate.windows(11).any(|it| it == b"PRIVATE KEY");
+        let name = format!("tls/{stem}.crt");
+        let certificate = match is_secret {
+            true => File::secret(&name, self.certificate),
+            false => File::public(&name, self.certificate),
+        };
+        [
+            certificate,
+            File::secret(&format!("tls/{stem}.key"), self.key),
+        ]
+    }
 }
 
 fn params(
@@ -106,7 +216,7 @@ fn params(
     Ok(params)
 }
 
-fn leaf(
+pub(super) fn leaf(
     common_name: &str,
     usage: ExtendedKeyUsagePurpose,
     days: u16,
@@ -132,78 +242,107 @@ fn names(args: &InitArgs, survey: &Survey, listen: IpAddr) -> Vec<String> {
 
 /// The admin API has its own CA, so that nobody who can get a cluster certificate signed can use it.
 fn admin_files(args: &InitArgs, survey: &Survey) -> Result<Vec<File>, rcgen::Error> {
-    let mut ca = params("sluice-admin-ca", args.days.max(3650), Vec::new())?;
-    ca.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-    ca.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    let key = KeyPair::generate()?;
-    let own = pair("admin-ca", ca.self_signed(&key)?.pem(), key.serialize_pem());
-    let (mut files, authority) = (Vec::from(own), Authority(Issuer::new(ca, key)));
+    let (authority, own) = Authority::generate("admin-ca", args.days)?;
+    let mut files = Vec::from(own);
     let names = names(args, survey, args.admin_listen.get().ip());
     let server = leaf("sluice-admin", ServerAuth, args.days, names)?;
-    files.extend(authority.issue("admin-server", &server)?);
+    files.extend(authority.issue(&server)?.files("admin-server"));
     let mut operator = leaf("operator", ClientAuth, args.days, Vec::new())?;
     let subject = &mut operator.distinguished_name;
     subject.push(DnType::OrganizationName, ADMINS);
-    files.extend(authority.issue("operator", &operator)?);
+    files.extend(authority.issue(&operator)?.files("operator"));
+    Ok(files)
+}
+
+/// Whether the serving certificate comes from a new CA, because there is no other source.
+pub(super) fn has_own_ca(args: &InitArgs) -> bool {
+    args.ca_cert.is_none() && args.server_cert.is_none()
+}
+
+fn server_files(
+    args: &InitArgs,
+    survey: &Survey,
+    authority: Option<Authority>,
+) -> Result<Vec<File>, rcgen::Error> {
+    let (authority, mut files) = match authority {
+        Some(authority) => (authority, Vec::new()),
+        None => Authority::generate("server-ca", args.days).map(|(it, own)| (it, own.into()))?,
+    };
+    let names = names(args, survey, args.listen.get().ip());
+    let server = leaf(SERVER, ServerAuth, args.days, names)?;
+    files.extend(authority.issue(&server)?.files("server"));
     Ok(files)
 }
 
 fn existing(
-    (stem, flag): (&str, &str),
+    flag: &str,
     certificate: Option<&PathBuf>,
     key: Option<&PathBuf>,
-) -> Result<Option<[File; 2]>, String> {
+) -> Result<Option<Pair>, String> {
     let Some((certificate, key)) = certificate.zip(key) else {
         return Ok(None);
     };
-    let certificate = read(&format!("{flag}-cert"), certificate)?;
-    let key = read(&format!("{flag}-key"), key)?;
-    let is_secret = certificate.windows(11).any(|it| it == b"PRIVATE KEY");
-    let [public, key] = pair(stem, certificate.clone(), key);
-    Ok(Some(match is_secret {
-        true => [File::secret(&format!("tls/{stem}.crt"), certificate), key],
-        false => [public, key],
+    Ok(Some(Pair {
+        certificate: read(&format!("{flag}-cert"), certificate)?,
+        key: read(&format!("{flag}-key"), key)?,
     }))
+}
+
+/// A key that exists stays even with `--force`, because saved Secrets would be lost with it.
+fn bin_key(args: &InitArgs) -> Result<File, String> {
+    let path = args.out.join(BIN_KEY);
+    if path.exists() {
+        return Ok(File::secret(BIN_KEY, read("--out", &path)?));
+    }
+    let mut key = [0; 32];
+    let random = rustls::crypto::aws_lc_rs::default_provider().secure_random;
+    let filled = random.fill(&mut key);
+    filled.map_err(|_| "cannot get random bytes for a key")?;
+    Ok(File::secret(BIN_KEY, STANDARD.encode(key) + "\n"))
+}
+
+pub(super) fn check_names(args: &InitArgs) -> Result<(), String> {
+    let is_valid = |it: &&String| ServerName::try_from(it.trim_start_matches("*.")).is_ok();
+    match args.san.iter().find(|it| !is_valid(it)) {
+        Some(name) => Err(format!(
+            "--san {name:?} is not a host name or an IP address"
+        )),
+        None => Ok(()),
+    }
 }
 
 /// Everything below `tls/`.
 pub(super) fn files(
     args: &InitArgs,
-    authority: Option<&Authority>,
+    authorities: Authorities,
     survey: &Survey,
+    front_proxy: Option<&Pair>,
 ) -> Result<Vec<File>, String> {
-    let is_valid = |it: &&String| ServerName::try_from(it.trim_start_matches("*.")).is_ok();
-    if let Some(name) = args.san.iter().find(|it| !is_valid(it)) {
-        return Err(format!(
-            "--san {name:?} is not a host name or an IP address"
-        ));
-    }
     let failed = |error: rcgen::Error| format!("cannot issue a certificate: {error}");
-    let issue = |stem: &str, common_name: &str, usage, names| {
-        let authority = authority.ok_or("--ca-cert and --ca-key are required")?;
-        let params = leaf(common_name, usage, args.days, names).map_err(failed)?;
-        authority.issue(stem, &params).map_err(failed)
-    };
     let mut files = vec![File::public("tls/cluster-ca.crt", survey.ca.clone())];
-    let client_ca = survey.client_ca.as_ref().unwrap_or(&survey.ca);
+    let given = args.client_ca_cert.as_ref();
+    let given = given.map(|it| read("--client-ca-cert", it)).transpose()?;
+    let client_ca = survey.client_ca.as_ref().or(given.as_ref());
+    let client_ca = client_ca.unwrap_or(&survey.ca);
     files.push(File::public("tls/client-ca.crt", client_ca.clone()));
-    let (cert, key) = (args.server_cert.as_ref(), args.server_key.as_ref());
-    files.extend(match existing(("server", "--server"), cert, key)? {
-        Some(pair) => pair,
-        None => {
-            let names = names(args, survey, args.listen.get().ip());
-            issue("server", "sluice", ServerAuth, names)?
-        }
-    });
     let (cert, key) = (args.client_cert.as_ref(), args.client_key.as_ref());
     if let Some(token) = &args.token_file {
         let token = read("--token-file", token)?;
         files.push(File::secret("tls/gateway.token", token));
-    } else if let Some(pair) = existing(("gateway", "--client"), cert, key)? {
-        files.extend(pair);
+    } else if let Some(pair) = existing("--client", cert, key)?.or(front_proxy.cloned()) {
+        files.extend(pair.files("gateway"));
     } else {
-        files.extend(issue("gateway", "sluice-gateway", ClientAuth, Vec::new())?);
+        let authority = authorities.client.as_ref().or(authorities.server.as_ref());
+        let authority = authority.ok_or("--ca-cert and --ca-key are required")?;
+        let pair = authority.issue_client(GATEWAY, args.days).map_err(failed)?;
+        files.extend(pair.files("gateway"));
+    }
+    let (cert, key) = (args.server_cert.as_ref(), args.server_key.as_ref());
+    match existing("--server", cert, key)? {
+        Some(pair) => files.extend(pair.files("server")),
+        None => files.extend(server_files(args, survey, authorities.server).map_err(failed)?),
     }
     files.extend(admin_files(args, survey).map_err(failed)?);
+    files.push(bin_key(args)?);
     Ok(files)
 }

@@ -5,18 +5,25 @@ use std::net::{Ipv4Addr, SocketAddr};
 use serde_json::json;
 use sluice_config::ListenAddress;
 
-use super::pki::ADMINS;
+use super::InitArgs;
+use super::identity::{Identity, Mode};
+use super::pki::{ADMINS, has_own_ca};
 use super::site::File;
 use super::survey::Survey;
-use super::{FRONT_PROXY, InitArgs};
 
-pub(super) fn files(args: &InitArgs, name: &str, survey: &Survey) -> Vec<File> {
+pub(super) fn files(
+    args: &InitArgs,
+    name: &str,
+    survey: &Survey,
+    identity: &Identity,
+) -> Vec<File> {
     let name = json!(name).to_string();
     let of_cluster = |template: &str| template.replace("CLUSTER", &name);
     vec![
         File::public("sluice.yaml", process(args, &name)),
-        File::public("rules/cluster.yaml", cluster(args, &name, survey)),
-        File::public("rules/cache.yaml", of_cluster(CACHE)),
+        File::public("rules/cluster.yaml", cluster(args, &name, survey, identity)),
+        File::public("rules/cache.yaml", cache(args, &name, survey)),
+        File::public("rules/bin.yaml", of_cluster(BIN)),
         File::public("rules/overload.yaml", of_cluster(OVERLOAD)),
         File::public("rules/guards.yaml", of_cluster(GUARDS)),
         File::public("admin.kubeconfig", admin_kubeconfig(args)),
@@ -56,6 +63,9 @@ stateDir: state
 lastGoodFile: state/last-good.json    # used if the rules are invalid at a start
 audit: {{path: state/audit.log}}
 
+# Replicas share deletion counts, latches and overrides through a Lease in kube-system.
+sharedGuardState: {{}}
+
 # Sends pods through the gateway. The apiservers need --endpoint-reconciler-type=none.
 {off}kubernetesService: {{cluster: {name}}}
 {off}shutdownDelay: 5s    # for kube-proxy to notice that a replica has withdrawn
@@ -63,7 +73,7 @@ audit: {{path: state/audit.log}}
     )
 }
 
-fn cluster(args: &InitArgs, name: &str, survey: &Survey) -> String {
+fn cluster(args: &InitArgs, name: &str, survey: &Survey, identity: &Identity) -> String {
     let endpoint = |url: &String| format!("  - url: {}\n", json!(url));
     let endpoints: String = survey.endpoints.iter().map(endpoint).collect();
     let discovery = match survey.are_published && !args.publish_service {
@@ -79,7 +89,22 @@ fn cluster(args: &InitArgs, name: &str, survey: &Survey) -> String {
         Some(_) => "{tokenFile: ../tls/gateway.token}",
         None => "{clientCertFile: ../tls/gateway.crt, clientKeyFile: ../tls/gateway.key}",
     };
-    let (mode, headers) = (&args.identity, request_headers(args, survey));
+    let (mode, headers) = (
+        identity.mode.as_str(),
+        request_headers(identity.mode, survey),
+    );
+    let tokens = match identity.passes_tokens {
+        true => "    passTokens: true    # clients with a bearer token are forwarded with it\n",
+        false => "",
+    };
+    let (warning, client_ca) = match identity.mode {
+        Mode::PassThrough => ("", ""),
+        _ => (
+            "  # This credential can act as any user. Protect it like that of a cluster administrator.\n",
+            "    clientCAFile: ../tls/client-ca.crt\n",
+        ),
+    };
+    let serving_ca = serving_ca(args);
     let anonymous = survey.is_anonymous_allowed;
     let constrained = survey.has_constrained_impersonation;
     format!(
@@ -92,26 +117,34 @@ spec:
   endpoints:
 {endpoints}{discovery}  tls:
     caFile: ../tls/cluster-ca.crt
-{server_name}  # This credential can act as any user. Protect it like that of a cluster administrator.
-  credentials: {credentials}
+{server_name}{warning}  credentials: {credentials}
   identity:
     mode: {mode}
-{headers}  # Who may connect, as the apiservers have it.
+{tokens}{headers}  # Who may connect, as the apiservers have it.
   clients:
-    clientCAFile: ../tls/client-ca.crt
-    tokenReview: {{}}    # any token that the cluster accepts
+{client_ca}{serving_ca}    tokenReview: {{}}    # any token that the cluster accepts
     anonymous: {anonymous}    # /healthz and `kubeadm join` need this
     constrainedImpersonation: {constrained}    # the apiservers' feature gate
 "
     )
 }
 
+/// Empty if the certificate was given, since its CA is unknown.
+fn serving_ca(args: &InitArgs) -> String {
+    let file = match has_own_ca(args) {
+        true => "server-ca",
+        false if args.server_cert.is_some() => return String::new(),
+        false => "cluster-ca",
+    };
+    format!("    servingCAFile: ../tls/{file}.crt    # clients verify the gateway with this\n")
+}
+
 /// Needed to send the headers in `frontProxy` mode, and in every mode to remove unusual ones.
-fn request_headers(args: &InitArgs, survey: &Survey) -> String {
+fn request_headers(mode: Mode, survey: &Survey) -> String {
     let flags = &survey.request_headers;
     let mut names = flags.iter().flat_map(|(_, names)| names);
     let is_unusual = names.any(|it| !it.to_ascii_lowercase().starts_with("x-remote-"));
-    if args.identity != FRONT_PROXY && !is_unusual {
+    if mode != Mode::FrontProxy && !is_unusual {
         return String::new();
     }
     let mut text = "    requestHeaders:    # the apiservers' --requestheader-* flags\n".to_owned();
@@ -147,16 +180,50 @@ users:
     )
 }
 
-const CACHE: &str = "\
+fn cache(args: &InitArgs, name: &str, survey: &Survey) -> String {
+    let secrets = match args.no_cache_secrets {
+        true => "",
+        false => "  - secrets    # held unencrypted in the gateway's memory\n",
+    };
+    let cidrs = match survey.has_service_cidrs {
+        true => "  - servicecidrs.networking.k8s.io\n",
+        false => "",
+    };
+    let is_local = survey.has_only_node_and_rbac;
+    format!(
+        "\
 # Serves lists and watches of these resources from memory. After adding one, grant the gateway
-# access to it: sluice check --config sluice.yaml --print-rbac CLUSTER | kubectl apply -f -
+# access to it: sluice check --config sluice.yaml --print-rbac {name} | kubectl apply -f -
 apiVersion: sluice.io/v1alpha1
 kind: CachePolicy
+metadata: {{name: default}}
+spec:
+  cluster: {name}
+  resources:    # what kubelets and kube-proxy watch, and namespaces
+  - pods
+  - nodes
+  - namespaces
+  - configmaps
+{secrets}  - services
+  - endpointslices.discovery.k8s.io
+  - csidrivers.storage.k8s.io
+  - runtimeclasses.node.k8s.io
+{cidrs}  memoryLimit: 1Gi    # a resource that does not fit is forwarded
+  # True only if every apiserver has --authorization-mode=Node,RBAC. It saves an access review for
+  # each read. Set it to false before you add another authorizer.
+  authorization: {{local: {is_local}}}
+"
+    )
+}
+
+const BIN: &str = "\
+# Saves objects before they are deleted. See `sluice bin list` and `sluice bin restore`.
+apiVersion: sluice.io/v1alpha1
+kind: RecycleBin
 metadata: {name: default}
 spec:
   cluster: CLUSTER
-  resources: [pods, configmaps, nodes, endpointslices.discovery.k8s.io]
-  memoryLimit: 1Gi    # a resource that does not fit is forwarded
+  secretsKeyFile: ../tls/bin.key    # without it, Secrets are not saved
 ";
 
 const OVERLOAD: &str = "\

@@ -1,7 +1,6 @@
 //! Reads from a cluster what the gateway's configuration must match.
 
 use std::net::IpAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +8,6 @@ use http::StatusCode;
 use rustls_pki_types::ServerName;
 use serde_json::Value;
 use sluice_config::EndpointUrl;
-use sluice_core::net::material::Material;
 use sluice_core::net::tls::{Pem, client_config};
 use sluice_kube::{Limits, Path, Request};
 use sluice_proxy::upstream::{
@@ -18,14 +16,14 @@ use sluice_proxy::upstream::{
 };
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
-use x509_parser::extensions::GeneralName;
 
 use super::InitArgs;
-use crate::cli::admin_client::Source;
-use crate::cli::kubeconfig::Context;
-use crate::direct_api::{Api, strings, text};
+use super::authorizers::are_node_and_rbac;
+use super::pki::names_in;
+use crate::cli::kubeconfig::Target;
+use crate::direct_api::{Api, items, strings, text};
 use crate::live::identity::{AUTHENTICATION_CONFIG, flag_values};
-use crate::live::service::{SERVICE, SERVICE_NAME};
+use crate::live::service::{AGENTS_NEED_IT, SERVICE, SERVICE_NAME, has_agents};
 use crate::live::until_probed;
 use crate::publish::{Slice, local_address};
 
@@ -37,18 +35,14 @@ const METRICS: Limits = Limits {
 
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SurveyError {
-    #[error("{}: invalid server: {reason}", file.display())]
-    InvalidServer { file: PathBuf, reason: String },
-    #[error("{}: the server must be an https URL", .0.display())]
-    NotHttps(PathBuf),
-    #[error("{} has no certificate-authority; add one", .0.display())]
-    NoAuthority(PathBuf),
+    #[error("{AGENTS_NEED_IT}; leave out --publish-service")]
+    ServiceIsNeeded,
     #[error("there is no server")]
     NoServer,
-    #[error("cannot use {server}, the server in {}: {problem}", file.display())]
+    #[error("cannot use {server}, the server in {file}: {problem}")]
     UnusableServer {
         server: Arc<str>,
-        file: PathBuf,
+        file: String,
         problem: String,
     },
     #[error("found no usable apiserver; name them with --apiserver\n  {}", notes.join("\n  "))]
@@ -82,38 +76,19 @@ pub(super) struct Survey {
     pub(super) has_constrained_impersonation: bool,
     /// The `--requestheader-*` flags, under their keys in `identity.requestHeaders`.
     pub(super) request_headers: Vec<(&'static str, Vec<String>)>,
+    /// Their `--requestheader-allowed-names`; empty for any.
+    pub(super) allowed_proxies: Vec<String>,
+    pub(super) has_only_node_and_rbac: bool,
+    pub(super) has_service_cidrs: bool,
+    /// The apiservers that respond, with the administrator's credential.
+    pub(super) reached: Option<ClusterSpec>,
     pub(super) notes: Vec<String>,
 }
 
-/// The kubeconfig's way to the cluster.
-fn seed(args: &InitArgs, context: Context) -> Result<ClusterSpec, SurveyError> {
-    let file = || args.kubeconfig.clone();
-    let material = |source: Source| match source {
-        Source::File(_, path) => Material::from(path),
-        Source::Inline(_, path, bytes) => Material::inline(path, bytes.into()),
-    };
-    let server = context.server.unwrap_or_default().parse::<EndpointUrl>();
-    let server = server.map_err(|error| SurveyError::InvalidServer {
-        file: file(),
-        reason: error.to_string(),
-    })?;
-    let server = server.to_string();
-    if !server.starts_with("https:") {
-        return Err(SurveyError::NotHttps(file()));
-    }
-    let ca = context.authority.map(material);
-    let ca = ca.or_else(|| args.ca_cert.clone().map(Material::from));
-    let ca = ca.ok_or_else(|| SurveyError::NoAuthority(file()))?;
-    let mut spec = ClusterSpec::new("kubeconfig", [server]);
-    spec.tls.ca_file = Some(ca);
-    spec.tls.server_name = context.server_name.filter(|it| !it.is_empty());
-    spec.credentials = CredentialsSpec {
-        client_cert_file: context.certificate.map(material),
-        client_key_file: context.key.map(material),
-        token_file: context.token.map(material),
-    };
-    spec.health.timeout = Duration::from_secs(5);
-    Ok(spec)
+/// The kubeconfig's server, if it has a DNS name.
+fn named_server(url: &str) -> Option<EndpointUrl> {
+    let url: EndpointUrl = url.parse().ok()?;
+    url.host().parse::<IpAddr>().is_err().then_some(url)
 }
 
 async fn probe(spec: ClusterSpec) -> Result<Arc<Cluster>, SurveyError> {
@@ -143,14 +118,14 @@ async fn read(api: &Api, path: &'static str) -> Result<Value, SurveyError> {
 }
 
 impl Survey {
-    pub(super) async fn take(args: &InitArgs, context: Context) -> Result<Survey, SurveyError> {
-        let seed = seed(args, context)?;
+    pub(super) async fn take(args: &InitArgs, target: Target) -> Result<Survey, SurveyError> {
+        let seed = target.spec;
         let cluster = probe(seed.clone()).await?;
         let server = cluster.endpoints().pop().ok_or(SurveyError::NoServer)?;
         if let Some(problem) = problem(&server) {
             return Err(SurveyError::UnusableServer {
                 server: Arc::clone(&server.id),
-                file: args.kubeconfig.clone(),
+                file: target.origin,
                 problem: problem.to_owned(),
             });
         }
@@ -160,35 +135,88 @@ impl Survey {
             survey.ca = ca.read().map_err(SurveyError::Authority)?;
         }
         survey.read_settings(&api).await?;
-        let given = args.apiserver.iter().map(ToString::to_string);
-        let mut urls: Vec<String> = given.collect();
-        let mut found = None;
-        if urls.is_empty() {
-            let slice = Slice::read(&api).await;
-            let slice = slice.map_err(|error| SurveyError::Read("the EndpointSlice", error))?;
-            let listed = slice.listed.iter().filter(|_| !slice.is_of_gateways);
-            urls = listed.map(|it| format!("https://{it}")).collect();
-            found = survey.choose(&seed, &urls).await?;
-            survey.are_published = found.is_some();
-            if found.is_none() {
-                urls = vec![server.id.to_string()];
-                survey.notes.push(
-                    "the cluster publishes no apiserver that this host can reach, so the kubeconfig's server is the only endpoint; list the apiservers with --apiserver".to_owned(),
-                );
-            }
+        if args.publish_service && has_agents(&api).await? {
+            return Err(SurveyError::ServiceIsNeeded);
         }
-        if found.is_none() {
-            found = survey.choose(&seed, &urls).await?;
-        }
-        let Some(mut reached) = found else {
-            return Err(SurveyError::NoApiserver {
-                notes: survey.notes,
-            });
-        };
+        let mut reached = survey.find(args, &api, &seed, &server.id).await?;
+        survey
+            .names
+            .extend(named_server(&server.id).map(|it| it.host().to_owned()));
         survey.read_names(&reached).await;
+        survey.reached = Some(reached.clone());
         reached.credentials = CredentialsSpec::default();
         survey.read_anonymous(reached).await?;
         Ok(survey)
+    }
+
+    /// The names that the apiservers have under a key of `identity.requestHeaders`.
+    pub(super) fn headers(&self, key: &str) -> &[String] {
+        let found = self.request_headers.iter().find(|(it, _)| *it == key);
+        found.map_or(&[], |(_, names)| names)
+    }
+
+    /// Finds the endpoints, and returns a spec of those that respond.
+    async fn find(
+        &mut self,
+        args: &InitArgs,
+        api: &Api,
+        seed: &ClusterSpec,
+        server: &str,
+    ) -> Result<ClusterSpec, SurveyError> {
+        let mut urls: Vec<String> = args.apiserver.iter().map(ToString::to_string).collect();
+        let named = named_server(server);
+        // Without the CA, somebody else runs the control plane and replaces its addresses.
+        let is_managed = args.ca_cert.is_none() && named.is_some() && !args.publish_service;
+        let reads_slice = urls.is_empty() && !is_managed;
+        if reads_slice {
+            let slice = Slice::read(api).await;
+            let slice = slice.map_err(|error| SurveyError::Read("the EndpointSlice", error))?;
+            let listed = slice.listed.iter().filter(|_| !slice.is_of_gateways);
+            urls = listed.map(|it| format!("https://{it}")).collect();
+        }
+        if let Some(found) = self.choose(seed, &urls).await? {
+            self.are_published = reads_slice;
+            self.read_authorizers(&found).await;
+            if reads_slice && !args.publish_service && named.is_some() {
+                self.add_reserve(&found, server).await?;
+            }
+            return Ok(found);
+        }
+        if reads_slice {
+            self.notes.push(
+                "the cluster publishes no apiserver that this host can reach, so the kubeconfig's server is the only endpoint; list the apiservers with --apiserver".to_owned(),
+            );
+        }
+        // This may be a load balancer, so its flags say nothing about every apiserver.
+        let found = match args.apiserver.is_empty() {
+            true => self.choose(seed, &[server.to_owned()]).await?,
+            false => None,
+        };
+        found.ok_or_else(|| SurveyError::NoApiserver {
+            notes: std::mem::take(&mut self.notes),
+        })
+    }
+
+    /// Keeps the kubeconfig's DNS name, through which discovery goes on if all addresses change.
+    async fn add_reserve(&mut self, found: &ClusterSpec, server: &str) -> Result<(), SurveyError> {
+        let mut spec = found.clone();
+        spec.endpoints = vec![EndpointSpec::new(server.to_owned())];
+        let cluster = probe(spec).await?;
+        let responds = cluster.endpoints().iter().all(|it| problem(it).is_none());
+        if responds && !cluster.is_gateway(server) {
+            self.endpoints.push(server.to_owned());
+        }
+        Ok(())
+    }
+
+    async fn read_authorizers(&mut self, reached: &ClusterSpec) {
+        self.has_only_node_and_rbac =
+            reached.endpoints.len() == self.endpoints.len() && are_node_and_rbac(reached).await;
+        if !self.has_only_node_and_rbac {
+            self.notes.push(
+                "not every apiserver's /flagz shows that only Node and RBAC authorize, so the cache sends access reviews; see `authorization` in rules/cache.yaml".to_owned(),
+            );
+        }
     }
 
     /// Takes `urls` as the endpoints if one of them is an apiserver that responds, and returns a spec
@@ -244,7 +272,7 @@ impl Survey {
         self.client_ca = client_ca.filter(|it| !it.is_empty()).map(Vec::from);
         if self.client_ca.is_none() {
             self.notes.push(
-                "the cluster does not publish its client CA, so tls/client-ca.crt is the kubeconfig's CA".to_owned(),
+                "the cluster does not publish its client CA, so tls/client-ca.crt is --client-ca-cert, or else the kubeconfig's CA".to_owned(),
             );
         }
         let flags = [
@@ -255,6 +283,10 @@ impl Survey {
         ];
         self.request_headers =
             Vec::from(flags.map(|(key, flag)| (key, flag_values(&config, flag))));
+        self.allowed_proxies = flag_values(&config, "allowed-names");
+        let networking = read(api, "/apis/networking.k8s.io/v1").await?;
+        let mut resources = items(&networking, "/resources").iter();
+        self.has_service_cidrs = resources.any(|it| text(it, "/name") == "servicecidrs");
         let request = Request::get(Path::fixed("/metrics")).accept("text/plain");
         match api.client_with(METRICS).send(request).await {
             Ok(metrics) if metrics.status.is_success() => {
@@ -299,17 +331,7 @@ impl Survey {
         let stream = connector.connect(name, tcp).await.ok()?;
         let leaf = stream.get_ref().1.peer_certificates()?.first()?;
         let (_, leaf) = x509_parser::parse_x509_certificate(leaf).ok()?;
-        let names = &leaf.subject_alternative_name().ok()??.value.general_names;
-        let names = names.iter().filter_map(|name| match *name {
-            GeneralName::DNSName(name) => Some(name.to_owned()),
-            GeneralName::IPAddress(bytes) => {
-                let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-                let ip = v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from));
-                ip.ok().map(|it| it.to_string())
-            }
-            _ => None,
-        });
-        Some(names.collect())
+        Some(names_in(&leaf))
     }
 
     /// `spec` has no credential.
