@@ -3,20 +3,20 @@
 //! The apiserver's ranking differs from RFC 9110: a concrete type can overtake a wildcard of higher
 //! quality, and `q=0` excludes nothing. A general-purpose library would therefore choose otherwise.
 
-use crate::codec::Encoding;
+use crate::codec::{Encoding, Form};
 
 /// Go sorts up to this many clauses by insertion. The order of more is not predictable.
 const CLAUSES_MAX: usize = 12;
 
 /// Parameters that change the response, or make an apiserver skip the clause. It ignores others.
-const TRANSFORMS: [&str; 8] = [
-    "as", "g", "v", "sv", "stream", "export", "pretty", "profile",
-];
+const TRANSFORMS: [&str; 5] = ["sv", "stream", "export", "pretty", "profile"];
 
 struct Clause<'a> {
     media_type: (&'a str, &'a str),
     quality: f32,
     is_plain: bool,
+    /// The group, version and kind that it asks to convert to.
+    target: [Option<&'a str>; 3],
 }
 
 impl<'a> Clause<'a> {
@@ -33,6 +33,7 @@ impl<'a> Clause<'a> {
             (top, sub) => (trim(top), trim(sub)),
         };
         let (mut quality, mut is_plain) = (1.0, true);
+        let (mut group, mut version, mut kind) = (None, None, None);
         for (key, value) in parts.filter_map(|it| it.split_once('=')) {
             match (trim(key), value) {
                 ("q", _) if value.bytes().all(|it| it.is_ascii_digit() || it == b'.') => {
@@ -40,6 +41,9 @@ impl<'a> Clause<'a> {
                 }
                 ("q", _) => return None,
                 ("stream", "watch") => {}
+                ("g", _) => group = Some(value),
+                ("v", _) => version = Some(value),
+                ("as", _) => kind = Some(value),
                 (key, _) => is_plain &= !TRANSFORMS.contains(&key),
             }
         }
@@ -47,7 +51,20 @@ impl<'a> Clause<'a> {
             media_type,
             quality,
             is_plain,
+            target: [group, version, kind],
         }))
+    }
+
+    fn form(&self, is_list: bool) -> Option<Form> {
+        let kind = match is_list {
+            true => "PartialObjectMetadataList",
+            false => "PartialObjectMetadata",
+        };
+        match self.target {
+            _ if !self.is_plain => None,
+            [None, None, None] => Some(Form::Whole),
+            target => (target == ["meta.k8s.io", "v1", kind].map(Some)).then_some(Form::Metadata),
+        }
     }
 
     fn overtakes(&self, other: &Self) -> bool {
@@ -58,11 +75,11 @@ impl<'a> Clause<'a> {
     }
 }
 
-/// The encoding of a built-in kind, and whether a custom resource would be sent as JSON instead of
-/// protobuf. `None` for anything that the cache does not store.
-pub(crate) fn negotiate(accept: &str) -> Option<(Encoding, bool)> {
+/// The encoding and form of a built-in kind, and whether a custom resource would be sent as JSON
+/// instead of protobuf. `None` for anything that the cache does not store.
+pub(crate) fn negotiate(accept: &str, is_list: bool) -> Option<(Encoding, Form, bool)> {
     if accept.is_empty() || accept == "application/json" {
-        return Some((Encoding::Json, false));
+        return Some((Encoding::Json, Form::Whole, false));
     }
     let mut ranked: Vec<Clause<'_>> = Vec::new();
     for text in accept.split(',') {
@@ -82,11 +99,13 @@ pub(crate) fn negotiate(accept: &str) -> Option<(Encoding, bool)> {
             ("application", "yaml" | "cbor" | "cbor-seq") => None,
             _ => return None,
         };
-        Some(encoding.filter(|_| clause.is_plain))
+        Some(encoding.zip(clause.form(is_list)))
     });
     let first = choices.next()??;
-    let fallback = choices.find(|it| *it != Some(Encoding::Protobuf)).flatten();
-    Some((first, first == Encoding::Protobuf && fallback.is_some()))
+    let protobuf = (Encoding::Protobuf, Form::Whole);
+    let fallback = choices.find(|it| *it != Some(protobuf)).flatten();
+    let falls_back = first == protobuf && fallback == Some((Encoding::Json, Form::Whole));
+    Some((first.0, first.1, falls_back))
 }
 
 #[cfg(test)]
@@ -95,8 +114,8 @@ mod tests {
 
     #[test]
     fn the_choice_is_the_apiservers() {
-        let json = Some((Encoding::Json, false));
-        let protobuf = |falls_back| Some((Encoding::Protobuf, falls_back));
+        let json = Some((Encoding::Json, Form::Whole, false));
+        let protobuf = |falls_back| Some((Encoding::Protobuf, Form::Whole, falls_back));
         for (accept, expected) in [
             ("application/json, */*;q=0.8", json),
             ("text/html, image/gif, *; q=.2, */*; q=.2", json),
@@ -112,13 +131,22 @@ mod tests {
             ("application/json,application/yaml;q=2", None),
             ("application/cbor,application/json;q=0.9", None),
             ("application/json;as=Table;v=v1;g=meta.k8s.io,*/*", None),
+            (
+                "PROTOBUF;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,*/*",
+                Some((Encoding::Protobuf, Form::Metadata, false)),
+            ),
+            ("PROTOBUF;as=PartialObjectMetadata;g=meta.k8s.io;v=v1", None),
+            (
+                "*/*;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1beta1",
+                None,
+            ),
             ("application/json;pretty=1", None),
             ("application/json;q=0x1p0", None),
             ("text/html", None),
             (&["application/json"; 13].join(","), None),
         ] {
             let accept = accept.replace("PROTOBUF", Encoding::Protobuf.media_type());
-            assert_eq!(negotiate(&accept), expected, "{accept}");
+            assert_eq!(negotiate(&accept, true), expected, "{accept}");
         }
     }
 }

@@ -155,7 +155,6 @@ impl Access {
     }
 
     /// Whether [`Access::decide`] would say yes without a review. It never waits.
-    #[allow(dead_code, reason = "the serving code does not call it yet")]
     pub(crate) fn is_allowed_now(&self, question: &Arc<Question>) -> bool {
         let entry = self.entries.get(question).now_or_never().flatten();
         entry.is_some_and(|it| it.current(clock::now()) == Some(Decision::Allowed))

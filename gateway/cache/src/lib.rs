@@ -7,7 +7,7 @@
 //! ```
 //! There is one feed per resource, version and encoding. Objects are kept as the apiserver sent
 //! them and are never converted. Whatever the cache cannot answer exactly, the caller
-//! forwards. The only API error that it creates is the 410 that makes a watch's client list again.
+//! forwards, and the cache takes a forwarded watch over as soon as it can. The only API error that it creates is the 410 that makes a watch's client list again.
 
 mod accept;
 mod access;
@@ -32,7 +32,7 @@ pub use cache::Cache;
 pub use codec::fuzzing;
 pub use contents::Change;
 pub use object::Object;
-pub use serve::{Forwarding, Outcome};
+pub use serve::{Forwarding, Outcome, Relay};
 pub use settings::{CachedResource, Settings};
 pub use status::{FeedStatus, RequestCount};
 pub use view::View;

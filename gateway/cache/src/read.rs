@@ -14,7 +14,8 @@ use serde::{Deserialize, Serialize};
 use sluice_core::request::{RequestInfo, Verb};
 
 use crate::accept::negotiate;
-use crate::codec::Encoding;
+use crate::aggregation::is_built_in;
+use crate::codec::{Encoding, Form};
 use crate::object::parse_revision;
 use crate::status::Miss;
 
@@ -63,6 +64,7 @@ pub(crate) struct Read<'a> {
     pub(crate) version: Version,
     pub(crate) namespace: &'a str,
     pub(crate) encoding: Encoding,
+    pub(crate) form: Form,
     /// Whether JSON is the client's second choice, which custom resources then use.
     pub(crate) falls_back_to_json: bool,
     pub(crate) accepts_gzip: bool,
@@ -71,7 +73,10 @@ pub(crate) struct Read<'a> {
 impl<'a> Read<'a> {
     pub(crate) fn parse(info: &'a RequestInfo, headers: &HeaderMap) -> Result<Self, Miss> {
         let accept = headers.get(ACCEPT).map_or(Some(""), |it| it.to_str().ok());
-        let (encoding, falls_back_to_json) = accept.and_then(negotiate).ok_or(Miss::Format)?;
+        let (encoding, form, falls_back_to_json) = accept
+            .and_then(|it| negotiate(it, info.verb() == Verb::List))
+            .filter(|(_, form, _)| *form == Form::Whole || is_built_in(info.group()))
+            .ok_or(Miss::Format)?;
         let namespace = match (info.group(), info.resource()) {
             ("", "namespaces") => "",
             _ => info.namespace(),
@@ -86,6 +91,7 @@ impl<'a> Read<'a> {
             version,
             namespace,
             encoding,
+            form,
             falls_back_to_json,
             accepts_gzip: encodings.is_some_and(|it| it.split(',').any(|it| it.trim() == "gzip")),
         })

@@ -2,12 +2,13 @@
 
 use std::hash::BuildHasher as _;
 use std::ops::Bound;
+use std::sync::Arc;
 
 use sluice_core::net::dns_names::is_label;
 use sluice_objects::names::{is_path_segment, is_qualified};
 use sluice_objects::selectors::{FieldSelector, LabelSelector};
 
-use crate::codec::{Codec, NODE_NAME};
+use crate::codec::{Codec, Form, NODE_NAME};
 use crate::object::{self, Object};
 
 /// The hash of one attribute with its value. A collision only adds candidates.
@@ -39,6 +40,7 @@ impl Term {
     ) -> impl Iterator<Item = Term> + use<'a> {
         let identity = [
             Term::new(":key", &object.key),
+            Term::new(":name", object.name()),
             Term::new(":namespace", object.namespace()),
         ];
         Term::indexed(codec, object).chain(identity)
@@ -59,7 +61,7 @@ struct FieldTest {
     is_negated: bool,
 }
 
-/// The namespace, label selector and field selector of one read.
+/// The namespace, label selector and field selector of one read, and the form of its objects.
 #[derive(Debug, Default)]
 pub(crate) struct Selector {
     /// `namespace/` from the path or the field selector, or empty.
@@ -68,7 +70,10 @@ pub(crate) struct Selector {
     token_prefix: String,
     /// The only key that can match.
     key: Option<String>,
+    /// The required name, in any namespace.
+    name: Option<Term>,
     node: Option<Term>,
+    form: Form,
     labels: LabelSelector,
     fields: Vec<FieldTest>,
 }
@@ -98,6 +103,8 @@ impl Selector {
             prefix: object::key(namespace, ""),
             token_prefix,
             key: name.map(|name| object::key(namespace, name)),
+            name: required(Subject::Name).map(|name| Term::new(":name", name)),
+            form: Form::Whole,
             node: node.map(|node| Term::new(":node", node)),
             labels: label_selector(labels)?,
             fields,
@@ -110,6 +117,19 @@ impl Selector {
             prefix: object::key(namespace, ""),
             ..Selector::default()
         }
+    }
+
+    /// `None` if the cache cannot write this kind in that form.
+    pub(crate) fn in_form(self, codec: &Arc<Codec>, form: Form) -> Option<Self> {
+        codec.in_form(form).map(|_| Selector { form, ..self })
+    }
+
+    pub(crate) fn form(&self) -> Form {
+        self.form
+    }
+
+    pub(crate) fn single_key(&self) -> Option<&str> {
+        self.key.as_deref()
     }
 
     pub(crate) fn token_prefix(&self) -> &str {
@@ -171,7 +191,8 @@ impl Selector {
     pub(crate) fn watch_term(&self) -> Term {
         let key = self.key.as_ref().map(|it| Term::new(":key", it));
         let namespace = self.prefix.strip_suffix('/');
-        key.or_else(|| self.index_terms().next())
+        key.or(self.name)
+            .or_else(|| self.index_terms().next())
             .or_else(|| namespace.map(|it| Term::new(":namespace", it)))
             .unwrap_or(Term::ALL)
     }

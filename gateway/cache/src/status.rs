@@ -146,6 +146,9 @@ pub struct FeedStatus {
     pub watchers: u64,
     /// Watches that were closed because their next event had left the history.
     pub slow_watches_closed: u64,
+    /// Forwarded watches that it took over from an apiserver.
+    #[serde(default)]
+    pub handovers: u64,
     /// Reads that it served.
     pub hits: u64,
     /// Reads in its encoding that were forwarded.

@@ -371,6 +371,7 @@ components:
         lagSeconds: *integer
         watchers: *integer
         slowWatchesClosed: *integer
+        handovers: *integer
         hits: *integer
         misses: *integer
         relists: *integer

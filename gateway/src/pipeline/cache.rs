@@ -42,7 +42,8 @@ async fn read(
     match outcome {
         Outcome::Served(response, _) => Ok(exchange.respond(response)),
         Outcome::Rejected(refusal) => Ok(exchange.reject(refusal)),
-        Outcome::Forward(forwarding) => {
+        Outcome::Forward(mut forwarding) => {
+            exchange.relay = forwarding.take_relay();
             Ok(forwarding.finish(Box::pin(upstream.oneshot(exchange)).await?))
         }
         _ => Box::pin(upstream.oneshot(exchange)).await,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use http::header::{ACCEPT, CONTENT_LENGTH, HeaderName};
 use http::{HeaderMap, HeaderValue, Method, Request, Response};
 use http_body::Body as _;
-use sluice_cache::Cache;
+use sluice_cache::{Cache, Relay};
 use sluice_core::body::Body;
 use sluice_core::context::{Connection, RequestContext, RequestId, Tether};
 use sluice_core::request::RequestInfo;
@@ -39,6 +39,8 @@ pub(super) struct Exchange {
     pub(super) route: Filled<Arc<Route>>,
     /// Set by the route stage for an upstream cluster.
     pub(super) cache: Option<Arc<Cache>>,
+    /// Set by the cache for a forwarded watch that it may take over.
+    pub(super) relay: Option<Box<Relay>>,
     /// Set by the route stage for a write to a cluster that has guards.
     pub(super) guards: Option<Arc<ClusterGuards>>,
     /// Set by the route stage for a cluster that has an `OverloadPolicy`.
@@ -91,6 +93,7 @@ impl Exchange {
             info: Filled(None),
             route: Filled(None),
             cache: None,
+            relay: None,
             guards: None,
             overload: None,
             caller: Filled(None),
@@ -121,6 +124,9 @@ impl Exchange {
 
     /// Finishes with a backend's response, whose body then holds the permits and the audit event.
     pub(super) fn respond(mut self, mut response: Response<Body>) -> Response<Body> {
+        if let Some(relay) = self.relay.take() {
+            response = relay.attach(response);
+        }
         response
             .headers_mut()
             .entry(AUDIT_ID)

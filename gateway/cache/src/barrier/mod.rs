@@ -126,14 +126,15 @@ impl Barrier {
     }
 
     /// Whether the contents now include every write that was acknowledged before this call.
-    pub(crate) async fn pass(&self, contents: &Contents) -> bool {
+    /// With `patience`, more reads share one probe.
+    pub(crate) async fn pass(&self, contents: &Contents, patience: Duration) -> bool {
         if let Some(passed) = self.pass_locally(contents, PROOF_TIMEOUT).await {
             return passed;
         }
         if self.lag().is_some() {
             return false;
         }
-        let Some(revision) = self.prober.current_revision().await else {
+        let Some(revision) = self.prober.current_revision_within(patience).await else {
             return false;
         };
         let passed = timeout(PROOF_TIMEOUT, contents.reached(revision))

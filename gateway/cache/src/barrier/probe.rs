@@ -63,6 +63,21 @@ impl Prober {
         *result.wait_for(Option::is_some).await.ok()?
     }
 
+    /// As [`Prober::current_revision`], but it lets others gather for the probe for up to `patience`.
+    pub(super) async fn current_revision_within(&self, patience: Duration) -> Option<u64> {
+        if patience.is_zero() {
+            return self.current_revision().await;
+        }
+        let mut result = self.next.lock().get_or_insert_default().subscribe();
+        if timeout(patience, result.changed()).await.is_err() {
+            let next = self.next.lock().as_ref().map(watch::Sender::subscribe);
+            if next.is_some_and(|it| it.same_channel(&result)) {
+                self.requested.notify_one();
+            }
+        }
+        *result.wait_for(Option::is_some).await.ok()?
+    }
+
     pub(super) fn is_refused(&self) -> bool {
         self.is_refused.load(Ordering::Relaxed)
     }

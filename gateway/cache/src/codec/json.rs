@@ -3,9 +3,12 @@
 //! Items of built-in lists have no `kind` and `apiVersion`, while whole objects begin with both.
 //! Custom resources always have them, and all their keys are sorted.
 
+use serde::Deserialize;
+use serde_json::value::RawValue;
 use serde_json::{Value, json};
+use sluice_objects::raw;
 
-use super::{Codec, INITIAL_EVENTS_END, ListMeta, Malformed};
+use super::{Codec, Form, INITIAL_EVENTS_END, ListMeta, Malformed};
 use crate::object::Object;
 
 /// An event's object in the form of a list item.
@@ -24,7 +27,24 @@ pub(super) fn type_prefix(api_version: &str, kind: &str, is_custom: bool) -> Vec
     format!(r#"{{"kind":{kind},"apiVersion":{api_version},"#).into_bytes()
 }
 
-pub(super) fn list_frame(codec: &Codec, meta: &ListMeta) -> (Vec<u8>, Vec<u8>) {
+/// An item without its other members.
+pub(super) fn only_metadata(item: &[u8]) -> Vec<u8> {
+    #[derive(Deserialize)]
+    struct Partial<'a> {
+        #[serde(borrow)]
+        metadata: &'a RawValue,
+    }
+    const START: &[u8] = br#"{"metadata":"#;
+    // It comes first in nearly every kind, and then the rest need not be read.
+    let first = item.strip_prefix(START).and_then(|rest| {
+        <&RawValue>::deserialize(&mut serde_json::Deserializer::from_slice(rest)).ok()
+    });
+    let metadata = first.or_else(|| Some(raw::typed::<Partial<'_>>(item).ok()?.metadata));
+    // The item was decoded with its metadata, so that exists.
+    [START, metadata.map_or("{}", RawValue::get).as_bytes(), b"}"].concat()
+}
+
+pub(super) fn list_frame(codec: &Codec, meta: &ListMeta, is_empty: bool) -> (Vec<u8>, Vec<u8>) {
     let (version, kind) = (json!(codec.api_version), json!(codec.list_kind));
     let revision = format!(r#""resourceVersion":"{}""#, meta.revision);
     let token = format!(r#""continue":"{}""#, meta.continue_token);
@@ -42,11 +62,15 @@ pub(super) fn list_frame(codec: &Codec, meta: &ListMeta) -> (Vec<u8>, Vec<u8>) {
             "" => revision,
             _ => format!("{revision},{token}{remaining}"),
         };
+        let (open, close) = match codec.form {
+            Form::Metadata if is_empty => ("null", "}"),
+            _ => ("[", "]}"),
+        };
         (
             format!(
-                r#"{{"kind":{kind},"apiVersion":{version},"metadata":{{{metadata}}},"items":["#
+                r#"{{"kind":{kind},"apiVersion":{version},"metadata":{{{metadata}}},"items":{open}"#
             ),
-            "]}".to_owned(),
+            close.to_owned(),
         )
     };
     (head.into_bytes(), (tail + "\n").into_bytes())

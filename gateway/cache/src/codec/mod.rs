@@ -9,6 +9,7 @@ mod protobuf;
 #[cfg(test)]
 pub(crate) mod tests;
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -21,6 +22,15 @@ pub(crate) use raw::Encoding;
 
 /// The annotation of the bookmark that ends a streaming list.
 pub(crate) const INITIAL_EVENTS_END: &str = "k8s.io/initial-events-end";
+
+/// What a client gets of each object.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) enum Form {
+    #[default]
+    Whole,
+    /// A `PartialObjectMetadata`, whose only field has the same bytes as in the whole object.
+    Metadata,
+}
 
 /// A response that the cache cannot use.
 #[derive(Debug, thiserror::Error)]
@@ -82,6 +92,7 @@ pub(crate) enum Event {
 #[derive(Debug)]
 pub(crate) struct Codec {
     pub(crate) encoding: Encoding,
+    pub(crate) form: Form,
     pub(crate) is_namespaced: bool,
     pub(crate) is_custom: bool,
     pub(crate) fields: &'static [Field],
@@ -90,6 +101,8 @@ pub(crate) struct Codec {
     list_kind: String,
     /// What precedes a list item to make it a whole object.
     type_prefix: Vec<u8>,
+    /// For built-in kinds. Clients want the metadata of custom resources in another encoding.
+    metadata: Option<Arc<Codec>>,
 }
 
 impl Codec {
@@ -99,18 +112,52 @@ impl Codec {
         is_namespaced: bool,
         list: &List,
     ) -> Self {
+        let names = ("meta.k8s.io/v1", "PartialObjectMetadata");
+        let metadata = Codec {
+            form: Form::Metadata,
+            list_kind: "PartialObjectMetadataList".to_owned(),
+            ..Codec::of_kind(encoding, names, false)
+        };
+        Codec {
+            is_namespaced,
+            list_kind: list.kind.clone(),
+            metadata: (!list.is_custom).then(|| Arc::new(metadata)),
+            ..Codec::of_kind(encoding, (api_version, kind), list.is_custom)
+        }
+    }
+
+    fn of_kind(encoding: Encoding, (api_version, kind): (&str, &str), is_custom: bool) -> Self {
         Codec {
             encoding,
-            is_namespaced,
-            is_custom: list.is_custom,
+            form: Form::Whole,
+            is_namespaced: false,
+            is_custom,
             fields: fields::of(api_version, kind),
             api_version: api_version.to_owned(),
             kind: kind.to_owned(),
-            list_kind: list.kind.clone(),
+            list_kind: String::new(),
             type_prefix: match encoding {
-                Encoding::Json => json::type_prefix(api_version, kind, list.is_custom),
+                Encoding::Json => json::type_prefix(api_version, kind, is_custom),
                 Encoding::Protobuf => protobuf::type_prefix(api_version, kind),
             },
+            metadata: None,
+        }
+    }
+
+    /// The codec that writes this kind's cached objects in `form`.
+    pub(crate) fn in_form(self: &Arc<Self>, form: Form) -> Option<&Arc<Self>> {
+        match form {
+            Form::Whole => Some(self),
+            Form::Metadata => self.metadata.as_ref(),
+        }
+    }
+
+    /// The part of a cached item that it writes.
+    fn part<'a>(&self, item: &'a [u8]) -> Cow<'a, [u8]> {
+        match (self.form, self.encoding) {
+            (Form::Whole, _) => item.into(),
+            (Form::Metadata, Encoding::Json) => json::only_metadata(item).into(),
+            (Form::Metadata, Encoding::Protobuf) => protobuf::only_metadata(item).into(),
         }
     }
 
@@ -137,46 +184,56 @@ impl Codec {
     /// The bytes before and after the items of a list. `item_bytes` sums [`Codec::item_len`].
     pub(crate) fn list_frame(&self, meta: &ListMeta, item_bytes: usize) -> (Vec<u8>, Vec<u8>) {
         match self.encoding {
-            Encoding::Json => json::list_frame(self, meta),
+            Encoding::Json => json::list_frame(self, meta, item_bytes == 0),
             Encoding::Protobuf => protobuf::list_frame(self, meta, item_bytes),
         }
     }
 
     /// How many bytes [`Codec::write_item`] writes.
     pub(crate) fn item_len(&self, object: &Object, is_first: bool) -> usize {
-        match self.encoding {
-            Encoding::Json => object.bytes.len() + usize::from(!is_first),
-            Encoding::Protobuf => protobuf::field_len(object.bytes.len()),
+        let length = self.part(&object.bytes).len();
+        let separator = usize::from(!is_first);
+        match (self.encoding, self.form) {
+            (Encoding::Json, Form::Whole) => separator + length,
+            (Encoding::Json, Form::Metadata) => separator + self.type_prefix.len() + length - 1,
+            (Encoding::Protobuf, _) => protobuf::field_len(length),
         }
     }
 
     pub(crate) fn write_item(&self, out: &mut Vec<u8>, object: &Object, is_first: bool) {
+        let item = self.part(&object.bytes);
         match self.encoding {
             Encoding::Json if is_first => {}
             Encoding::Json => out.push(b','),
-            Encoding::Protobuf => protobuf::write_item_header(out, object.bytes.len()),
+            Encoding::Protobuf => protobuf::write_item_header(out, item.len()),
         }
-        out.extend_from_slice(&object.bytes);
+        match (self.encoding, self.form) {
+            // These items name their type.
+            (Encoding::Json, Form::Metadata) => json::write_object(self, out, &item),
+            _ => out.extend_from_slice(&item),
+        }
     }
 
     /// The body of a GET.
     pub(crate) fn whole_object(&self, object: &Object) -> Vec<u8> {
-        let mut out = Vec::with_capacity(self.type_prefix.len() + object.bytes.len() + 16);
+        let item = self.part(&object.bytes);
+        let mut out = Vec::with_capacity(self.type_prefix.len() + item.len() + 16);
         match self.encoding {
             Encoding::Json => {
-                json::write_object(self, &mut out, &object.bytes);
+                json::write_object(self, &mut out, &item);
                 out.push(b'\n');
             }
-            Encoding::Protobuf => protobuf::write_object(self, &mut out, &object.bytes),
+            Encoding::Protobuf => protobuf::write_object(self, &mut out, &item),
         }
         out
     }
 
     pub(crate) fn write_event(&self, out: &mut Vec<u8>, event_type: &str, item: &[u8]) {
+        let item = self.part(item);
         out.reserve(self.type_prefix.len() + item.len() + 48);
         match self.encoding {
-            Encoding::Json => json::write_event(self, out, event_type, item),
-            Encoding::Protobuf => protobuf::write_event(self, out, event_type, item),
+            Encoding::Json => json::write_event(self, out, event_type, &item),
+            Encoding::Protobuf => protobuf::write_event(self, out, event_type, &item),
         }
     }
 
@@ -191,19 +248,12 @@ impl Codec {
 
     /// The `ERROR` event with code 410, after which a client lists again.
     pub(crate) fn expired_event(&self, message: &str) -> Vec<u8> {
-        let list = List {
-            kind: String::new(),
-            is_custom: false,
-            revision: 0,
-            continue_token: String::new(),
-            items: Vec::new(),
-        };
         let item = match self.encoding {
             Encoding::Json => json::expired_status(message),
             Encoding::Protobuf => protobuf::expired_status(message),
         };
         let mut out = Vec::new();
-        Codec::new(self.encoding, ("v1", "Status"), false, &list)
+        Codec::of_kind(self.encoding, ("v1", "Status"), false)
             .write_event(&mut out, "ERROR", &item);
         out
     }

@@ -66,6 +66,12 @@ pub(super) fn write_item_header(out: &mut Vec<u8>, length: usize) {
     write_header(out, 2, length);
 }
 
+/// An item without its other fields.
+pub(super) fn only_metadata(item: &[u8]) -> &[u8] {
+    let metadata = find(item, METADATA).and_then(|(span, _)| item.get(span));
+    metadata.unwrap_or_default()
+}
+
 pub(super) fn type_prefix(api_version: &str, kind: &str) -> Vec<u8> {
     let type_meta = TypeMeta {
         api_version: api_version.to_owned(),

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 
 use super::snapshot::Items;
 use crate::budget::{Budget, Charge, Use};
-use crate::codec::Codec;
+use crate::codec::{Codec, Form};
 
 /// Smaller blocks compress worse; larger ones cost more to redo after a change.
 const BLOCK_BYTES_MIN: usize = 32 * 1024;
@@ -68,6 +68,7 @@ impl Block {
 struct Entry {
     serials: Box<[u64]>,
     is_first: bool,
+    form: Form,
     block: Block,
     used: Instant,
 }
@@ -108,7 +109,8 @@ impl Blocks {
         is_first: bool,
         now: Instant,
     ) -> Block {
-        let (mut objects, mut bytes, mut id) = (Vec::new(), 0, u64::from(is_first));
+        let mut id = foldhash::fast::FixedState::default().hash_one((is_first, codec.form));
+        let (mut objects, mut bytes) = (Vec::new(), 0);
         items.take_while(|object| {
             objects.push(Arc::clone(object));
             bytes += object.bytes.len();
@@ -119,7 +121,7 @@ impl Blocks {
         });
         let serials = || objects.iter().map(|it| it.serial);
         if let Some(entry) = self.0.lock().entries.get_mut(&id)
-            && entry.is_first == is_first
+            && (entry.is_first, entry.form) == (is_first, codec.form)
             && entry.serials.iter().copied().eq(serials())
         {
             entry.used = now;
@@ -134,6 +136,7 @@ impl Blocks {
         let entry = Entry {
             serials: serials().collect(),
             is_first,
+            form: codec.form,
             block: block.clone(),
             used: now,
         };

@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use bytes::Bytes;
 
 use super::ring::Change;
-use crate::codec::Codec;
+use crate::codec::{Codec, Form};
 use crate::object::Object;
 use crate::selector::Selector;
 
@@ -14,8 +14,8 @@ thread_local! {
     static LAST_EVENT: RefCell<Option<(EventId, Bytes)>> = const { RefCell::new(None) };
 }
 
-/// The type, the object's serial and the revision.
-type EventId = (&'static str, u64, u64);
+/// The type, the object's serial, the revision and the form.
+type EventId = (&'static str, u64, u64, Form);
 
 #[derive(Clone, Copy)]
 struct Event<'a> {
@@ -88,7 +88,12 @@ impl<'a> EventFrame<'a> {
         let Some(event) = self.single else {
             return self.out.into();
         };
-        let id = (event.event_type, event.object.serial, event.revision);
+        let id = (
+            event.event_type,
+            event.object.serial,
+            event.revision,
+            self.codec.form,
+        );
         LAST_EVENT.with_borrow_mut(|last| match last {
             Some((last_id, bytes)) if *last_id == id => bytes.clone(),
             _ => {

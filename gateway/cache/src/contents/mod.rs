@@ -103,7 +103,10 @@ pub(crate) struct Contents {
 pub(crate) enum WatchStart {
     Now,
     WithSnapshot,
+    /// Its client may have got the revision from the cache, in the middle of a transaction.
     After(u64),
+    /// Its client has had every event of the revision.
+    Above(u64),
 }
 
 #[derive(Debug, Default)]
@@ -316,6 +319,22 @@ impl Contents {
         revision <= state.revision && state.ring.position_above(revision).is_some()
     }
 
+    /// The oldest revision that a watch can start from.
+    pub(crate) fn oldest_revision(&self) -> u64 {
+        self.state.read().ring.floor()
+    }
+
+    /// Whether they have had an event since `time`.
+    pub(crate) fn has_changed_since(&self, time: Instant) -> bool {
+        let state = self.state.read();
+        (state.newest.as_ref()).is_some_and(|it| it.last_event_at >= time)
+    }
+
+    /// What writes the objects that `selector` selects.
+    pub(crate) fn codec_for(&self, selector: &Selector) -> &Arc<Codec> {
+        self.codec.in_form(selector.form()).unwrap_or(&self.codec)
+    }
+
     fn next_position(&self) -> u64 {
         self.state.read().ring.next_position()
     }
@@ -390,10 +409,15 @@ impl Contents {
             WatchStart::Now => (None, None),
             WatchStart::WithSnapshot => (None, state.snapshot(&selector, "")),
             WatchStart::After(revision) => (Some(state.ring.position_after(revision)?), None),
+            WatchStart::Above(revision) => (Some(state.ring.position_above(revision)?), None),
+        };
+        let seen = match start {
+            WatchStart::Above(revision) => revision,
+            _ => 0,
         };
         let position = position.filter(|it| *it < state.ring.next_position());
         state.expose();
-        let watcher = state.watchers.add(selector, position);
+        let watcher = state.watchers.add(selector, position, seen);
         watcher.set_sent(snapshot.as_ref().map_or(0, |it| it.revision));
         Some((watcher, snapshot))
     }
@@ -414,13 +438,14 @@ impl Contents {
         let Some(first) = watcher.position() else {
             return Ok(Bytes::new());
         };
-        let (mut frame, mut next) = (EventFrame::new(&self.codec), None);
+        let (mut frame, mut next) = (EventFrame::new(self.codec_for(&watcher.selector)), None);
         for (scanned, change) in state.ring.since(first).ok_or(Overtaken)?.enumerate() {
             if scanned == SCAN_MAX || frame.len() >= bytes_max || change.revision > through {
                 next = Some((first + scanned as u64, change.revision));
                 break;
             }
-            if change.follows(after) && frame.add(change, &watcher.selector) {
+            let is_new = change.revision > watcher.seen && change.follows(after);
+            if is_new && frame.add(change, &watcher.selector) {
                 watcher.set_sent(change.revision);
             }
         }

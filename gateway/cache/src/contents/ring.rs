@@ -60,6 +60,10 @@ impl Ring {
         self.charge.bytes()
     }
 
+    pub(super) fn floor(&self) -> u64 {
+        self.floor.0
+    }
+
     pub(super) fn next_position(&self) -> u64 {
         self.first_position + self.changes.len() as u64
     }

@@ -20,6 +20,8 @@ const IDLE: u64 = u64::MAX;
 pub(crate) struct Watcher {
     pub(crate) selector: Arc<Selector>,
     pub(crate) waker: AtomicWaker,
+    /// Its client has had the events up to this revision from elsewhere. The feed may not have yet.
+    pub(crate) seen: u64,
     /// Set by the feed under the write lock, and moved by the watch under the read lock.
     position: AtomicU64,
     /// The last revision that its client was sent.
@@ -113,10 +115,16 @@ impl Watchers {
         self.count
     }
 
-    pub(super) fn add(&mut self, selector: Arc<Selector>, position: Option<u64>) -> Arc<Watcher> {
+    pub(super) fn add(
+        &mut self,
+        selector: Arc<Selector>,
+        position: Option<u64>,
+        seen: u64,
+    ) -> Arc<Watcher> {
         let group = self.by_term.entry(selector.watch_term()).or_default();
         let watcher = Arc::new(Watcher {
             selector,
+            seen,
             waker: AtomicWaker::new(),
             position: AtomicU64::new(position.unwrap_or(IDLE)),
             sent: AtomicU64::new(0),

@@ -1,10 +1,11 @@
 //! A feed keeps one resource current in one encoding: it lists once, then watches.
 //!
 //! It lists again only when no apiserver has the history, or when it is found to be wrong. Open
-//! watches then end, because events between the two lists are unknown. If it was wrong, they end with
-//! a 410, because their clients hold the same wrong objects.
+//! watches then end with a 410: events between the two lists are unknown, or their clients hold the
+//! same wrong objects. Only those that provably miss nothing go on; see `gap`.
 
 mod follow;
+mod gap;
 mod load;
 mod source;
 mod usage;
@@ -25,6 +26,7 @@ use crate::cache::{PageRoom, Shared};
 use crate::codec::Malformed;
 use crate::contents::Contents;
 use crate::status::FeedStatus;
+use gap::Gap;
 use usage::{Demand, Usage};
 
 pub(crate) use source::{FeedKey, Source, SourceError};
@@ -32,8 +34,12 @@ pub(crate) use source::{FeedKey, Source, SourceError};
 /// The timeout of the upstream watch.
 const WATCH_SECONDS: u64 = 1800;
 
-/// How long clients wait for a feed that has lost its watch. Then their watches end.
+/// How long clients wait for a feed that can reach an apiserver, but has not resumed or listed yet.
 pub(crate) const RECONNECT_GRACE: Duration = Duration::from_secs(15);
+
+/// How long watches stay open without an upstream watch. It covers an apiserver's restart, and
+/// client-go takes as long to give up a silent connection.
+const WATCH_GRACE: Duration = Duration::from_secs(45);
 
 /// For watchers of retired contents to read their last events.
 const DRAIN_GRACE: Duration = Duration::from_secs(5);
@@ -82,6 +88,8 @@ pub(crate) struct Link {
     pub(crate) since: Instant,
     /// No apiserver responded to the last attempts.
     pub(crate) is_unreachable: bool,
+    /// When the phase began, or when it last found no apiserver.
+    pub(crate) hopeful_since: Instant,
     pub(crate) data: Option<(Arc<Contents>, Arc<Barrier>)>,
     /// The apiserver of the last watch, and when that began.
     connection: Option<(Arc<str>, Instant)>,
@@ -91,6 +99,7 @@ impl Link {
     fn enter(&mut self, phase: Phase) {
         if self.phase != phase {
             (self.phase, self.since) = (phase, clock::now());
+            self.hopeful_since = self.since;
         }
     }
 
@@ -108,6 +117,7 @@ pub(crate) struct Counts {
     pub(crate) hits: AtomicU64,
     pub(crate) misses: AtomicU64,
     pub(crate) overtaken: AtomicU64,
+    pub(crate) handovers: AtomicU64,
     relists: AtomicU64,
     verifications: AtomicU64,
     mismatches: AtomicU64,
@@ -126,6 +136,8 @@ pub(crate) struct Feed {
     avoided: Mutex<Vec<(Arc<str>, Instant)>>,
     /// The last revision of contents that were wrong, and when that was found.
     was_wrong: Mutex<Option<(u64, Instant)>>,
+    /// Set if the previous contents were right, but could not be resumed.
+    gap: Mutex<Option<Arc<Gap>>>,
 }
 
 impl Feed {
@@ -137,6 +149,7 @@ impl Feed {
                 phase: Phase::Loading,
                 since: clock::now(),
                 is_unreachable: false,
+                hopeful_since: clock::now(),
                 data: None,
                 connection: None,
             }),
@@ -146,6 +159,7 @@ impl Feed {
             error: Mutex::default(),
             avoided: Mutex::default(),
             was_wrong: Mutex::default(),
+            gap: Mutex::default(),
         });
         let task = Arc::clone(&feed);
         shared.runtime.spawn(async move {
@@ -166,6 +180,18 @@ impl Feed {
         link.data.as_ref().map(|(it, _)| Arc::clone(it))
     }
 
+    /// The contents, if they are connected and not known to be behind.
+    pub(crate) fn current(&self) -> Option<Arc<Contents>> {
+        let link = self.link.borrow();
+        let (contents, barrier) = link.data.as_ref()?;
+        (link.phase == Phase::Ready && !barrier.is_behind()).then(|| Arc::clone(contents))
+    }
+
+    /// The gap that a watch from `revision` would have to cross. Apiservers answer it with a 410.
+    pub(crate) fn gap_after(&self, revision: u64) -> Option<Arc<Gap>> {
+        self.gap.lock().clone().filter(|it| revision <= it.start())
+    }
+
     async fn reserve_page(&self) -> PageRoom<'_> {
         self.shared.reserve_page(&self.key.group).await
     }
@@ -175,10 +201,12 @@ impl Feed {
         self.usage.demand(has_watchers, now)
     }
 
-    /// Whether a client that resumes from `revision` may have got it from wrong contents.
-    pub(crate) fn was_wrong_at(&self, revision: u64) -> bool {
+    /// Whether a client that resumes from `revision` may have got it from wrong contents. An
+    /// apiserver would let it go on.
+    pub(crate) fn is_wrong_at(&self, contents: &Contents, revision: u64) -> bool {
         let wrong = *self.was_wrong.lock();
         wrong.is_some_and(|(last, at)| revision <= last && at.elapsed() < WRONG_REMEMBERED_FOR)
+            && !contents.has_revision(revision)
     }
 
     pub(crate) fn source<'a>(&'a self, endpoint: &'a str) -> Source<'a> {
@@ -308,6 +336,11 @@ impl Feed {
             contents.mark_wrong();
             *self.was_wrong.lock() = Some((contents.revision(), clock::now()));
         }
+        let gap = match stop {
+            Stop::Source(SourceError::Expired) => Gap::after(&contents, &self.shared.budget).await,
+            _ => None,
+        };
+        *self.gap.lock() = gap;
         stop
     }
 
@@ -315,12 +348,13 @@ impl Feed {
         loop {
             sleep(Duration::from_secs(1)).await;
             contents.tick(clock::now());
+            self.gap.lock().take_if(|it| it.is_old(clock::now()));
             if contents.sizes().watchers > 0 {
                 self.usage.note_read(clock::now());
             }
             let link = self.link.borrow().clone();
             if link.phase == Phase::Reconnecting
-                && link.since.elapsed() > RECONNECT_GRACE
+                && link.since.elapsed() > WATCH_GRACE
                 && !link.serves_stale(self.shared.settings.load().stale_for)
             {
                 contents.end_watches();
@@ -380,8 +414,12 @@ impl Feed {
     }
 
     fn set_unreachable(&self, is_unreachable: bool) {
-        self.link
-            .send_modify(|link| link.is_unreachable = is_unreachable);
+        self.link.send_modify(|link| {
+            link.is_unreachable = is_unreachable;
+            if is_unreachable {
+                link.hopeful_since = clock::now();
+            }
+        });
     }
 
     pub(crate) fn status(&self) -> FeedStatus {
@@ -419,6 +457,7 @@ impl Feed {
             lag_seconds: behind_since.map_or(0, |it| it.elapsed().as_secs()),
             watchers: sizes.watchers,
             slow_watches_closed: count(&self.counts.overtaken),
+            handovers: count(&self.counts.handovers),
             hits: count(&self.counts.hits),
             misses: count(&self.counts.misses),
             relists: count(&self.counts.relists),

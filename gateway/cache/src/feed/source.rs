@@ -90,7 +90,8 @@ impl From<Error> for SourceError {
         match error {
             Error::Status { code, .. } => match code.as_u16() {
                 403 => SourceError::Forbidden,
-                404 => SourceError::NotFound,
+                // 406 is for a custom resource in protobuf.
+                404 | 406 => SourceError::NotFound,
                 410 => SourceError::Expired,
                 code @ 502..=504 => {
                     SourceError::Unreachable(format!("the apiserver returned {code}"))

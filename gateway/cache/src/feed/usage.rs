@@ -1,7 +1,14 @@
 //! How much a feed is needed. That decides whether it is checked, stopped or evicted.
 
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+/// A shared proof costs an apiserver about four requests a second, so it pays above this rate.
+const CROWD_SIZE: usize = 16;
+const CROWD_WINDOW: Duration = Duration::from_secs(5);
 
 /// A feed is in use for this long after a read.
 const IN_USE_FOR: Duration = Duration::from_secs(60);
@@ -32,6 +39,8 @@ pub(crate) struct Usage {
     requested: Stamp,
     read: Stamp,
     viewed: Stamp,
+    /// When the last watches arrived that need proof of freshness, oldest first.
+    arrivals: Mutex<VecDeque<Instant>>,
 }
 
 impl Usage {
@@ -41,6 +50,7 @@ impl Usage {
             requested: Stamp::default(),
             read: Stamp::default(),
             viewed: Stamp::default(),
+            arrivals: Mutex::default(),
         };
         usage.note_read(now);
         usage
@@ -77,6 +87,14 @@ impl Usage {
         self.note(&self.viewed, now);
     }
 
+    /// Counts a watch that needs proof of freshness. Returns whether enough others share that.
+    pub(crate) fn join_crowd(&self, now: Instant) -> bool {
+        let mut arrivals = self.arrivals.lock();
+        let oldest = (arrivals.len() == CROWD_SIZE).then(|| arrivals.pop_front());
+        arrivals.push_back(now);
+        oldest.flatten().is_some_and(|it| now < it + CROWD_WINDOW)
+    }
+
     pub(crate) fn is_in_use(&self, now: Instant) -> bool {
         self.is_within(&self.read, IN_USE_FOR, now)
     }
@@ -107,6 +125,17 @@ impl Usage {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_crowd_lasts_while_watches_keep_arriving() {
+        let began = Instant::now();
+        let usage = Usage::new(began);
+        let joined = |second| {
+            let now = began + Duration::from_secs(second);
+            (0..20).filter(|_| usage.join_crowd(now)).count()
+        };
+        assert_eq!([0, 4, 8, 13].map(joined), [4, 20, 20, 4]);
+    }
 
     #[test]
     fn a_feed_goes_idle_after_a_minute_and_stops_after_ten() {

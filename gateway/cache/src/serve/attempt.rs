@@ -14,20 +14,27 @@ use tokio::time::{timeout, timeout_at};
 
 use super::PAGE_ITEMS;
 use super::list::ListBody;
-use super::watch::{REBUILT, WatchBody};
+use super::watch::{EXPIRED, REBUILT, WatchBody};
 use crate::access::{Decision, Question};
 use crate::barrier::Barrier;
 use crate::cache::Cache;
 use crate::codec::Encoding;
-use crate::contents::Contents;
-use crate::feed::{Feed, Link, Phase, RECONNECT_GRACE};
+use crate::contents::{Contents, WatchStart};
+use crate::feed::{Feed, FeedKey, Link, Phase, RECONNECT_GRACE};
 use crate::object;
-use crate::read::{Operation, Read, Version};
+use crate::read::{Operation, Read, Version, WatchOptions};
 use crate::selector::Selector;
 use crate::status::Miss;
 
 /// The kubelet gives the watch of a secret one second to sync, and forwarding it costs little.
 const NARROW_WAIT: Duration = Duration::from_millis(250);
+
+/// How long a watch in a crowd lets others gather for a probe.
+const CROWD_PATIENCE: Duration = Duration::from_millis(500);
+
+/// The same for the watch of one name, and its whole wait, which leaves time to forward it.
+const NAMED_PATIENCE: Duration = Duration::from_millis(150);
+const NAMED_WAIT: Duration = Duration::from_millis(400);
 
 /// How long any other read waits for a feed that is reconnecting.
 const RECONNECT_WAIT: Duration = Duration::from_secs(10);
@@ -43,6 +50,8 @@ pub(super) struct Attempt<'a> {
     pub(super) question: Arc<Question>,
     /// It reads one name or one node.
     pub(super) is_narrow: bool,
+    /// It is one of so many watches that waiting for a shared proof costs less than forwarding them.
+    pub(super) is_in_crowd: bool,
     /// The client's `timeout`.
     pub(super) timeout: Option<Duration>,
 }
@@ -66,9 +75,40 @@ impl Attempt<'_> {
         })
     }
 
+    pub(super) fn feed_key(&self) -> FeedKey {
+        FeedKey {
+            group: self.info.group().to_owned(),
+            version: self.info.version().to_owned(),
+            resource: self.info.resource().to_owned(),
+            encoding: self.read.encoding,
+        }
+    }
+
+    fn is_named(&self) -> bool {
+        !self.info.name().is_empty()
+    }
+
+    /// Counts a watch among those that could share a probe. Returns whether they are many.
+    pub(super) fn joins_crowd(&self, feed: &Feed) -> bool {
+        let Some((contents, barrier)) = feed.link.borrow().data.clone() else {
+            return false;
+        };
+        if barrier.uses_metastore() || !self.needs_barrier(&contents) {
+            return false;
+        }
+        // Only a resource that changes often gives proof in time; a bookmark takes a second.
+        let recently = clock::now().checked_sub(NAMED_WAIT);
+        if self.is_named() && !recently.is_some_and(|it| contents.has_changed_since(it)) {
+            return false;
+        }
+        // Nobody shares the review of a narrow watch, which costs as much as relaying it.
+        (!self.is_narrow || self.cache.access.is_allowed_now(&self.question))
+            && feed.usage.join_crowd(clock::now())
+    }
+
     /// Whether it would wait for a probe and a bookmark although forwarding it costs little.
     pub(super) fn is_small_and_waits(&self, feed: &Feed) -> bool {
-        if self.is_narrow || self.read.version == Version::Any {
+        if self.is_narrow || self.is_in_crowd || self.read.version == Version::Any {
             return false;
         }
         let data = feed.link.borrow().data.clone();
@@ -148,7 +188,7 @@ impl Attempt<'_> {
     async fn serve_from(&self, feed: &Arc<Feed>) -> Result<Served, Option<Miss>> {
         let mut link = feed.link.borrow().clone();
         if link.phase == Phase::Reconnecting {
-            Box::pin(self.in_time(self.wait_for_feed(feed, link.since))).await;
+            Box::pin(self.in_time(self.wait_for_feed(feed, link.hopeful_since))).await;
             link = feed.link.borrow().clone();
         }
         let is_stale = link.serves_stale(self.cache.shared.settings.load().stale_for);
@@ -165,8 +205,16 @@ impl Attempt<'_> {
         if needs_barrier && is_stale {
             return Err(Some(Miss::Lagging));
         }
-        if needs_barrier && self.is_narrow && !barrier.uses_metastore() {
+        if needs_barrier && self.is_narrow && !self.is_in_crowd && !barrier.uses_metastore() {
             return Err(Some(Miss::Narrow));
+        }
+        // Before the review, which would be in vain.
+        if self.resumes_from().is_some_and(|it| {
+            it < contents.oldest_revision()
+                && feed.gap_after(it).is_none()
+                && !feed.is_wrong_at(contents, it)
+        }) {
+            return Err(Some(Miss::History));
         }
         self.authorize(is_stale.then_some(link.since)).await?;
         if needs_barrier {
@@ -191,6 +239,13 @@ impl Attempt<'_> {
         Ok((response, true))
     }
 
+    fn resumes_from(&self) -> Option<u64> {
+        match &self.read.operation {
+            Operation::Watch(options) => options.after,
+            _ => None,
+        }
+    }
+
     async fn authorize(&self, outage_since: Option<Instant>) -> Result<(), Miss> {
         let (access, cluster) = (&self.cache.access, &self.cache.shared.cluster);
         if let Some(since) = outage_since {
@@ -206,7 +261,8 @@ impl Attempt<'_> {
 
     /// Waits while an apiserver is reachable and the feed is likely to be back soon.
     async fn wait_for_feed(&self, feed: &Feed, since: Instant) {
-        let wait = if self.is_narrow {
+        // Nothing waits for a watch that resumes, and it would only get a 410 from an apiserver.
+        let wait = if self.is_narrow && self.resumes_from().is_none() {
             NARROW_WAIT
         } else {
             RECONNECT_WAIT
@@ -235,15 +291,18 @@ impl Attempt<'_> {
             Operation::List(paging) => paging.start.is_empty() || !selector.is_single_key(),
             Operation::Watch(_) => true,
         };
-        is_valid.then_some(selector)
+        is_valid.then(|| selector.in_form(codec, self.read.form))?
     }
 
     async fn pass(&self, contents: &Contents, barrier: &Barrier) -> bool {
         let passing = async {
-            if self.is_narrow {
-                barrier.pass_locally(contents, NARROW_WAIT).await == Some(true)
-            } else {
-                barrier.pass(contents).await
+            match (self.is_in_crowd, self.is_narrow) {
+                (true, _) if self.is_named() => {
+                    timeout(NAMED_WAIT, barrier.pass(contents, NAMED_PATIENCE)).await == Ok(true)
+                }
+                (true, _) => barrier.pass(contents, CROWD_PATIENCE).await,
+                (false, true) => barrier.pass_locally(contents, NARROW_WAIT).await == Some(true),
+                (false, false) => barrier.pass(contents, Duration::ZERO).await,
             }
         };
         match self.read.version {
@@ -262,7 +321,7 @@ impl Attempt<'_> {
         contents: &Arc<Contents>,
         selector: Selector,
     ) -> Result<Response<Body>, Miss> {
-        let (codec, mut is_compressed) = (&contents.codec, false);
+        let (codec, mut is_compressed) = (contents.codec_for(&selector), false);
         let body = match &self.read.operation {
             Operation::Get => {
                 let object = contents.get(&object::key(self.read.namespace, self.info.name()));
@@ -289,19 +348,19 @@ impl Attempt<'_> {
                 is_compressed = body.is_compressed();
                 Body::boxed(body)
             }
-            Operation::Watch(options) if has_wrong_objects(feed, contents, options.after) => {
-                Body::from(codec.expired_event(REBUILT))
-            }
-            Operation::Watch(options) => {
-                let selector = Arc::new(selector);
-                let body = Box::pin(WatchBody::new(
-                    (feed, contents),
-                    &selector,
-                    *options,
-                    self.context,
-                ));
-                Body::boxed(body.await.ok_or(Miss::History)?)
-            }
+            Operation::Watch(options) => match watch_start(feed, contents, &selector, options) {
+                Ok(start) => {
+                    let selector = Arc::new(selector);
+                    let body = Box::pin(WatchBody::new(
+                        (feed, contents),
+                        &selector,
+                        (*options, start),
+                        self.context,
+                    ));
+                    Body::boxed(body.await.ok_or(Miss::History)?)
+                }
+                Err(why) => Body::from(codec.expired_event(why)),
+            },
         };
         let mut response = Response::new(body);
         let headers = response.headers_mut();
@@ -322,7 +381,24 @@ impl Attempt<'_> {
     }
 }
 
-/// Whether a watch resumes from contents that were wrong. An apiserver would let it go on.
-fn has_wrong_objects(feed: &Feed, contents: &Contents, after: Option<u64>) -> bool {
-    after.is_some_and(|it| feed.was_wrong_at(it) && !contents.has_revision(it))
+/// The error is the message of the 410 that the watch gets instead.
+fn watch_start(
+    feed: &Feed,
+    contents: &Contents,
+    selector: &Selector,
+    options: &WatchOptions,
+) -> Result<WatchStart, &'static str> {
+    let after = match options.after {
+        Some(after) if feed.is_wrong_at(contents, after) => return Err(REBUILT),
+        Some(after) => after,
+        None if options.sends_initial_events => return Ok(WatchStart::WithSnapshot),
+        None => return Ok(WatchStart::Now),
+    };
+    match feed.gap_after(after) {
+        Some(gap) if after < contents.oldest_revision() => {
+            let revision = gap.cross(contents, selector, after);
+            revision.map(WatchStart::Above).ok_or(EXPIRED)
+        }
+        _ => Ok(WatchStart::After(after)),
+    }
 }

@@ -15,6 +15,7 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::pressure::Slot;
+use super::relay::Relay;
 use crate::cache::Cache;
 use crate::codec::{Encoding, INITIAL_EVENTS_END};
 use crate::feed::FeedKey;
@@ -32,6 +33,7 @@ pub struct Forwarding {
     pub(super) is_watch: bool,
     /// The feed that is missing.
     pub(super) start: Option<(Arc<Cache>, FeedKey)>,
+    pub(super) relay: Option<Box<Relay>>,
 }
 
 impl Forwarding {
@@ -42,7 +44,13 @@ impl Forwarding {
             slot: None,
             is_watch,
             start: None,
+            relay: None,
         }
+    }
+
+    /// For a watch, what lets the cache take it over later. Without it, it stays on the apiserver.
+    pub fn take_relay(&mut self) -> Option<Box<Relay>> {
+        self.relay.take()
     }
 
     /// Takes note of the apiserver's response and returns it.

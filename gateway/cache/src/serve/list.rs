@@ -11,7 +11,7 @@ use sluice_core::body::BodyError;
 use sluice_core::runtime::clock;
 
 use super::FRAME_BYTES;
-use crate::codec::ListMeta;
+use crate::codec::{Codec, ListMeta};
 use crate::contents::{Block, Contents, Items, Responses, Snapshot, Unsent};
 use crate::read::Token;
 use crate::selector::Selector;
@@ -24,6 +24,7 @@ const GZIP_HEADER: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff];
 
 pub(super) struct ListBody {
     contents: Arc<Contents>,
+    codec: Arc<Codec>,
     /// Each is taken when it is written.
     head: Option<Vec<u8>>,
     items: Option<Arc<Unsent>>,
@@ -45,7 +46,8 @@ impl ListBody {
         deadline: Option<Instant>,
     ) -> Self {
         let (revision, position) = (snapshot.revision, snapshot.position);
-        let page = snapshot.page(&contents.codec, selector, limit).await;
+        let codec = contents.codec_for(selector);
+        let page = snapshot.page(codec, selector, limit).await;
         let last_key = page
             .continues_after
             .as_ref()
@@ -57,11 +59,12 @@ impl ListBody {
                 .unwrap_or_default(),
             remaining: page.remaining,
         };
-        let (head, tail) = contents.codec.list_frame(&meta, page.bytes);
+        let (head, tail) = codec.list_frame(&meta, page.bytes);
         let total_bytes = head.len() + page.bytes + tail.len();
         let is_one_frame = total_bytes <= FRAME_BYTES / 2;
         ListBody {
             contents: Arc::clone(contents),
+            codec: Arc::clone(codec),
             head: Some(head),
             items: Some(responses.add((contents, position), page.items, deadline, is_one_frame)),
             tail: Some(tail),
@@ -81,9 +84,8 @@ impl ListBody {
         let mut is_first = self.head.is_some();
         out.extend(self.head.take().unwrap_or_default());
         items.take_while(|object| {
-            out.reserve_exact(self.contents.codec.item_len(object, is_first));
-            self.contents
-                .codec
+            out.reserve_exact(self.codec.item_len(object, is_first));
+            self.codec
                 .write_item(&mut out, object, std::mem::take(&mut is_first));
             // Stops before the buffer would grow, if the next object is of a similar size.
             out.len() + object.bytes.len() + 512 <= FRAME_BYTES
@@ -111,7 +113,7 @@ impl ListBody {
             let is_first = std::mem::take(&mut is_first);
             append(
                 &mut out,
-                contents.blocks.next(&contents.codec, items, is_first, now),
+                contents.blocks.next(&self.codec, items, is_first, now),
             );
         }
         if items.is_empty() {

@@ -4,6 +4,7 @@ mod attempt;
 mod forward;
 mod list;
 mod pressure;
+mod relay;
 mod watch;
 
 use std::pin::pin;
@@ -32,6 +33,7 @@ use attempt::{Attempt, Served};
 
 pub use forward::Forwarding;
 pub(crate) use pressure::Pressure;
+pub use relay::Relay;
 
 /// The size of one piece of a body. A response in flight holds about two.
 const FRAME_BYTES: usize = 64 * 1024;
@@ -140,8 +142,11 @@ impl Cache {
         {
             return Outcome::Forward(Forwarding::new(Miss::Aggregated, info.is_watch()));
         }
-        let attempt = self.attempt(context, info, headers);
+        let mut attempt = self.attempt(context, info, headers);
         let feed = attempt.as_ref().ok().and_then(Attempt::feed);
+        if let (Ok(attempt), Some(feed)) = (&mut attempt, &feed) {
+            attempt.is_in_crowd = info.is_watch() && attempt.joins_crowd(feed);
+        }
         let mut outcome = match (&attempt, &feed) {
             (Ok(attempt), Some(feed)) => self.serve(attempt, feed).await,
             (Ok(_), None) => Outcome::Forward(Forwarding::new(Miss::Cold, info.is_watch())),
@@ -166,19 +171,21 @@ impl Cache {
                 Queued::TimedOut => outcome = Outcome::Rejected(queue_timeout(context, info)),
             }
         }
+        if let (Outcome::Forward(forwarding), Some(attempt)) = (&mut outcome, &attempt)
+            && !matches!(
+                forwarding.miss,
+                Miss::Parameters | Miss::TooLarge | Miss::Unavailable
+            )
+        {
+            forwarding.relay = Relay::new(self, attempt);
+        }
         match (feed, &mut outcome, attempt) {
             (Some(feed), Outcome::Served(..), _) => {
                 _ = feed.counts.hits.fetch_add(1, Ordering::Relaxed)
             }
             (Some(feed), ..) => _ = feed.counts.misses.fetch_add(1, Ordering::Relaxed),
             (None, Outcome::Forward(forwarding), Some(attempt)) => {
-                let key = FeedKey {
-                    group: group.to_owned(),
-                    version: version.to_owned(),
-                    resource: info.resource().to_owned(),
-                    encoding: attempt.read.encoding,
-                };
-                forwarding.start = Some((Arc::clone(self), key));
+                forwarding.start = Some((Arc::clone(self), attempt.feed_key()));
             }
             (None, ..) => {}
         }
@@ -225,6 +232,7 @@ impl Cache {
             read: Read::parse(info, headers)?,
             question: Arc::new(question),
             is_narrow: info.verb() == Verb::Get || is_narrow(info.field_selector()),
+            is_in_crowd: false,
             timeout: client_timeout(info),
         })
     }
@@ -263,9 +271,9 @@ impl Cache {
                 .await
                 .ok()
                 .and_then(Result::ok);
-            // A list that has its permit does not wait for another review.
+            // A list that has its permit does not wait for another review or proof.
             let is_retried = matches!(miss, Miss::Cold | Miss::Lagging)
-                || (miss == Miss::Unreviewed && permit.is_none());
+                || (matches!(miss, Miss::Unreviewed | Miss::Barrier) && permit.is_none());
             if let Some(attempt) = attempt.filter(|_| is_retried)
                 && let Some(feed) = attempt.feed().filter(|it| it.is_ready())
             {

@@ -3,18 +3,14 @@
 //! Forwarding such a read is quicker than waiting for proof that the cache is current, unless many
 //! arrive together or the apiservers struggle. The forwarded reads themselves show both.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use http::StatusCode;
 use parking_lot::Mutex;
 
-/// Lists in flight, and watches per window. Enough for several tools that start at the same time.
-const READS_MAX: usize = 16;
-
-/// A forwarded watch goes on costing an apiserver, so watches are limited by rate.
-const WATCH_WINDOW: Duration = Duration::from_secs(5);
+/// Lists in flight. Enough for several tools that start at the same time. Each feed limits watches.
+const LISTS_MAX: usize = 16;
 
 /// Waiting for the cache takes no longer than this.
 const SLOW: Duration = Duration::from_secs(2);
@@ -25,8 +21,6 @@ const BACK_OFF_FOR: Duration = Duration::from_secs(10);
 #[derive(Default)]
 struct State {
     lists: usize,
-    /// When recent watches began, oldest first.
-    watches: VecDeque<Instant>,
     backs_off_until: Option<Instant>,
 }
 
@@ -44,19 +38,11 @@ impl Pressure {
     /// `None` if the read should wait for the cache.
     pub(super) fn admit(self: &Arc<Self>, is_watch: bool, now: Instant) -> Option<Slot> {
         let state = &mut *self.0.lock();
-        state.watches.retain(|began| now < *began + WATCH_WINDOW);
-        let count = if is_watch {
-            state.watches.len()
-        } else {
-            state.lists
-        };
-        if count >= READS_MAX || state.backs_off_until.is_some_and(|it| now < it) {
+        let is_full = !is_watch && state.lists >= LISTS_MAX;
+        if is_full || state.backs_off_until.is_some_and(|it| now < it) {
             return None;
         }
-        match is_watch {
-            true => state.watches.push_back(now),
-            false => state.lists += 1,
-        }
+        state.lists += usize::from(!is_watch);
         Some(Slot {
             pressure: Arc::clone(self),
             is_watch,
@@ -92,9 +78,7 @@ mod tests {
             slots.collect::<Vec<_>>()
         };
         let counts = |now| [false, true].map(|is_watch| admit_all(is_watch, now).len());
-        assert_eq!(counts(at(0)), [16, 16]);
-        assert_eq!(counts(at(4)), [16, 0]);
-        assert_eq!(counts(at(5)), [16, 16]);
+        assert_eq!(counts(at(0)), [16, 100]);
 
         let finish = |status, from, to| {
             pressure
@@ -107,6 +91,6 @@ mod tests {
         assert_eq!(counts(at(20)), [0, 0]);
         finish(StatusCode::OK, 21, 24);
         assert_eq!(counts(at(33)), [0, 0]);
-        assert_eq!(counts(at(34)), [16, 16]);
+        assert_eq!(counts(at(34)), [16, 100]);
     }
 }

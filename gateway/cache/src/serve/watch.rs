@@ -18,7 +18,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use super::FRAME_BYTES;
-use crate::contents::{Contents, Unsent, WatchStart, Watcher};
+use crate::contents::{Contents, Snapshot, Unsent, WatchStart, Watcher};
 use crate::feed::Feed;
 use crate::read::WatchOptions;
 use crate::selector::Selector;
@@ -33,6 +33,8 @@ const DURATION_MIN: Duration = Duration::from_millis(1500);
 
 /// The message of the 410 for clients that may hold wrong objects.
 pub(super) const REBUILT: &str = "the gateway's watch cache was rebuilt; list again";
+/// The message of the 410 for clients that may have missed events.
+pub(super) const EXPIRED: &str = "too old resource version: no apiserver has the events after it";
 const INTERRUPTED: &str = "the gateway's watch cache stopped within a transaction; list again";
 const TOO_SLOW: &str = "the watch was read too slowly; list again";
 
@@ -60,6 +62,8 @@ pub(super) struct WatchBody {
     initial: Option<Box<Initial>>,
     stage: Stage,
     after: u64,
+    /// No bookmark may be older than this.
+    newest_sent: u64,
     deadline: Instant,
     /// `None` if no more are due.
     next_bookmark: Option<Instant>,
@@ -76,28 +80,47 @@ impl WatchBody {
     pub(super) async fn new(
         (feed, contents): (&Arc<Feed>, &Arc<Contents>),
         selector: &Arc<Selector>,
-        options: WatchOptions,
+        (options, start): (WatchOptions, WatchStart),
         context: &RequestContext,
     ) -> Option<Self> {
-        let start = match options.after {
-            Some(revision) => WatchStart::After(revision),
-            None if options.sends_initial_events => WatchStart::WithSnapshot,
-            None => WatchStart::Now,
-        };
+        let began = (context, Instant::now());
+        let (mut body, snapshot) = Self::open((feed, contents), selector, (options, start), began)?;
+        if let Some(snapshot) = snapshot {
+            let bookmark = options.sends_bookmarks.then_some(snapshot.revision);
+            let at = (contents, snapshot.position);
+            let page = snapshot
+                .page(contents.codec_for(selector), selector, None)
+                .await;
+            let (responses, deadline) = (&feed.shared.responses, Some(body.deadline.into_std()));
+            let items = responses.add(at, page.items, deadline, page.bytes <= FRAME_BYTES / 4);
+            body.initial = Some(Box::new(Initial { items, bookmark }));
+        }
+        Some(body)
+    }
+
+    /// A watch without its initial events. Its timeout counts from `began`.
+    pub(super) fn open(
+        (feed, contents): (&Arc<Feed>, &Arc<Contents>),
+        selector: &Arc<Selector>,
+        (options, start): (WatchOptions, WatchStart),
+        (context, began): (&RequestContext, Instant),
+    ) -> Option<(Self, Option<Snapshot>)> {
         let (watcher, snapshot) = contents.watch(Arc::clone(selector), start)?;
+        let after = options.after.unwrap_or(0);
         let now = Instant::now();
         // Request ids are consecutive, which spreads the ends of watches that start together.
         let spread =
             u64::try_from(context.id.0 % u128::from(DEFAULT_TIMEOUT_MIN_SECONDS)).unwrap_or(0);
         let default_timeout = Duration::from_secs(DEFAULT_TIMEOUT_MIN_SECONDS + spread);
-        let deadline = now + options.timeout.unwrap_or(default_timeout);
+        let deadline = began + options.timeout.unwrap_or(default_timeout);
         let mut body = WatchBody {
             feed: Arc::clone(feed),
             contents: Arc::clone(contents),
             watcher,
             initial: None,
             stage: Stage::Open,
-            after: options.after.unwrap_or(0),
+            after,
+            newest_sent: after,
             deadline,
             next_bookmark: None,
             end_allowed: now + DURATION_MIN,
@@ -109,15 +132,32 @@ impl WatchBody {
             body.schedule_bookmark(now);
         }
         body.reset_timer();
-        if let Some(snapshot) = snapshot {
-            let bookmark = options.sends_bookmarks.then_some(snapshot.revision);
-            let at = (contents, snapshot.position);
-            let page = snapshot.page(&contents.codec, selector, None).await;
-            let (responses, deadline) = (&feed.shared.responses, Some(deadline.into_std()));
-            let items = responses.add(at, page.items, deadline, page.bytes <= FRAME_BYTES / 4);
-            body.initial = Some(Box::new(Initial { items, bookmark }));
+        Some((body, snapshot))
+    }
+
+    /// Records a revision that its client got from an apiserver.
+    pub(super) fn note_sent(&mut self, revision: u64) {
+        self.newest_sent = self.newest_sent.max(revision);
+    }
+
+    /// Moves to the contents that the feed has listed after a gap. Returns whether it missed
+    /// nothing, or `None` if that is for the client's next request to find out.
+    fn cross_gap(&mut self) -> Option<bool> {
+        let (old, selector) = (&self.contents, &self.watcher.selector);
+        let (seen, new) = (old.revision(), self.feed.current()?);
+        let gap = self
+            .feed
+            .gap_after(self.newest_sent.max(self.watcher.seen))?;
+        if gap.start() != seen || Arc::ptr_eq(old, &new) || old.may_lack_events(&self.watcher) {
+            return None;
         }
-        Some(body)
+        let Some(revision) = gap.cross(&new, selector, seen) else {
+            return Some(false);
+        };
+        let (watcher, _) = new.watch(Arc::clone(selector), WatchStart::Above(revision))?;
+        old.unwatch(&self.watcher);
+        (self.contents, self.watcher) = (new, watcher);
+        Some(true)
     }
 
     fn schedule_bookmark(&mut self, now: Instant) {
@@ -146,7 +186,7 @@ impl WatchBody {
 
     /// `None` if the cache has taken the remaining objects away.
     fn write_initial(&mut self, initial: Box<Initial>, out: &mut Vec<u8>) -> Option<()> {
-        let codec = &self.contents.codec;
+        let codec = self.contents.codec_for(&self.watcher.selector);
         let is_complete = initial.items.with(|items| {
             items.take_while(|object| {
                 codec.write_event(out, "ADDED", &object.bytes);
@@ -214,8 +254,11 @@ impl WatchBody {
         }
         // A bookmark would suggest that a disconnected cache is current.
         let revision = self.contents.bookmark_for(&self.watcher);
-        if let Some(revision) = revision.filter(|it| *it >= self.after && self.feed.is_ready()) {
-            self.contents.codec.write_bookmark(out, revision, false);
+        if let Some(revision) =
+            revision.filter(|it| *it >= self.newest_sent && self.feed.is_ready())
+        {
+            let codec = self.contents.codec_for(&self.watcher.selector);
+            codec.write_bookmark(out, revision, false);
         }
         self.schedule_bookmark(now);
         self.reset_timer();
@@ -255,8 +298,14 @@ impl HttpBody for WatchBody {
             if this.stage == Stage::Closing {
                 return this.poll_closing(cx);
             }
-            if is_asked || (this.watcher.must_end() && this.watcher.is_idle()) {
+            if is_asked {
                 this.end_early();
+            } else if this.ending.is_some() && this.watcher.must_end() && this.watcher.is_idle() {
+                match this.cross_gap() {
+                    Some(true) => continue,
+                    Some(false) => return this.expire(EXPIRED),
+                    None => this.end_early(),
+                }
             }
             if this.timer.as_mut().poll(cx).is_ready() {
                 if !this.on_timer(&mut out) {

@@ -1,0 +1,320 @@
+//! Relays a forwarded watch until the cache can continue it, and then closes it upstream.
+//!
+//! The apiserver's response authorizes the caller and provides the initial objects, so this needs
+//! neither a review nor a barrier. The stream itself shows up to which revision its client has had
+//! every event. Once the history reaches back that far, the cache sends everything above it,
+//! whether the feed is ahead or still behind.
+
+use std::pin::Pin;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use http::header::{CONTENT_ENCODING, CONTENT_TYPE};
+use http::{Response, StatusCode};
+use http_body::{Body as HttpBody, Frame};
+use sluice_core::body::{Body, BodyError};
+use sluice_core::context::RequestContext;
+use sluice_core::runtime::clock;
+use sluice_kube::Framer;
+use sluice_objects::raw::{self, Event};
+use tokio::time::Instant;
+
+use super::attempt::Attempt;
+use super::watch::WatchBody;
+use crate::aggregation::Origin;
+use crate::cache::Cache;
+use crate::codec::{Encoding, Form, INITIAL_EVENTS_END};
+use crate::contents::WatchStart;
+use crate::feed::FeedKey;
+use crate::object::parse_revision;
+use crate::read::{Operation, WatchOptions};
+use crate::selector::Selector;
+
+/// The limit of client-go, and ten times what etcd stores by default.
+const EVENT_BYTES_MAX: usize = 16 << 20;
+
+/// In both encodings, an event's type is within its first so many bytes.
+const TYPE_WITHIN: usize = 24;
+
+/// A watch that is being forwarded, and that the cache may take over.
+pub struct Relay {
+    cache: Weak<Cache>,
+    key: FeedKey,
+    /// The namespace, the label selector and the field selector.
+    selection: [Box<str>; 3],
+    form: Form,
+    options: WatchOptions,
+    is_streaming_list: bool,
+    context: RequestContext,
+}
+
+/// How far the client has got.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Progress {
+    /// In the initial events, which are not in the order of their revisions.
+    Listing,
+    /// The last revision that it was sent. More events of that revision may follow.
+    At(u64),
+    /// It was sent an error, or something that the cache cannot read.
+    Unknown,
+}
+
+/// Where the cache could take over, relative to one event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Cut {
+    /// The client has had everything up to this revision, and the cache sends the event instead.
+    Before(u64),
+    /// It has had everything up to this revision once it has the event, which is a bookmark.
+    After(u64),
+}
+
+impl Progress {
+    fn advance(
+        &mut self,
+        encoding: Encoding,
+        frame: &Bytes,
+        is_streaming_list: bool,
+    ) -> Option<Cut> {
+        let contains = |within: usize, text: &str| {
+            let start = frame.get(..within).unwrap_or(frame);
+            memchr::memmem::find(start, text.as_bytes()).is_some()
+        };
+        if *self == Progress::Unknown
+            || (*self == Progress::Listing && contains(TYPE_WITHIN, "ADDED"))
+        {
+            return None;
+        }
+        let Some((revision, is_bookmark)) = read_revision(encoding, frame) else {
+            *self = Progress::Unknown;
+            return None;
+        };
+        let cut = match *self {
+            Progress::Listing if is_bookmark && contains(frame.len(), INITIAL_EVENTS_END) => {
+                Some(Cut::After(revision))
+            }
+            Progress::Listing if is_bookmark && !is_streaming_list => None,
+            // Nothing marks the last event of a transaction, and a bookmark can precede it. Only
+            // the revisions below this one are known to be complete.
+            Progress::At(last) if revision > last && is_bookmark => Some(Cut::After(revision - 1)),
+            Progress::At(last) if revision > last => Some(Cut::Before(revision - 1)),
+            _ => return None,
+        };
+        *self = Progress::At(revision);
+        cut
+    }
+}
+
+/// An event's revision, and whether it is a bookmark.
+fn read_revision(encoding: Encoding, frame: &Bytes) -> Option<(u64, bool)> {
+    match raw::event(encoding, frame).ok()?.ok()? {
+        Event::Bookmark(version) => Some((parse_revision(&version).ok()?, true)),
+        Event::Added(object) | Event::Modified(object) | Event::Deleted(object) => {
+            let item = raw::item(encoding, &object, &[]).ok()?;
+            Some((parse_revision(item.resource_version).ok()?, false))
+        }
+    }
+}
+
+impl Relay {
+    /// `None` unless it is a watch whose progress can be followed.
+    pub(super) fn new(cache: &Arc<Cache>, attempt: &Attempt<'_>) -> Option<Box<Self>> {
+        let (info, read) = (attempt.info, &attempt.read);
+        let Operation::Watch(options) = read.operation else {
+            return None;
+        };
+        (options.sends_bookmarks || options.after.is_some()).then(|| {
+            Box::new(Relay {
+                cache: Arc::downgrade(cache),
+                key: attempt.feed_key(),
+                selection: [read.namespace, info.label_selector(), info.field_selector()]
+                    .map(Box::from),
+                form: read.form,
+                options,
+                is_streaming_list: info.send_initial_events() == Some(true),
+                context: attempt.context.clone(),
+            })
+        })
+    }
+
+    /// Wraps the apiserver's response. Its body is dropped when the cache takes over, so whatever
+    /// must last as long as the client's watch belongs around the result.
+    #[must_use]
+    pub fn attach(mut self: Box<Self>, response: Response<Body>) -> Response<Body> {
+        let headers = response.headers();
+        let is_readable =
+            response.status() == StatusCode::OK && !headers.contains_key(CONTENT_ENCODING);
+        let encoding = headers.get(CONTENT_TYPE).and_then(Encoding::of);
+        let Some(encoding) = encoding.filter(|_| is_readable) else {
+            return response;
+        };
+        self.key.encoding = encoding;
+        let follower = Box::new(Follower {
+            progress: self.options.after.map_or(Progress::Listing, Progress::At),
+            framer: Framer::new(encoding, EVENT_BYTES_MAX),
+            began: Instant::now(),
+            relay: self,
+        });
+        let resumed = follower.relay.options.after;
+        response.map(
+            |source| match resumed.and_then(|it| follower.take_over(it)) {
+                Some(cached) => cached,
+                None => Body::boxed(Relayed {
+                    source,
+                    follower: Some(follower),
+                }),
+            },
+        )
+    }
+}
+
+struct Follower {
+    relay: Box<Relay>,
+    progress: Progress,
+    framer: Framer,
+    began: Instant,
+}
+
+impl Follower {
+    /// Moves the complete events to `out`, up to where the cache takes over. Returns its body then.
+    fn pass(&mut self, out: &mut Vec<u8>) -> Result<Option<Body>, sluice_kube::Error> {
+        let (encoding, is_streaming_list) = (self.relay.key.encoding, self.relay.is_streaming_list);
+        while let Some(frame) = self.framer.pop()? {
+            let mut next = self.progress;
+            let cut = next.advance(encoding, &frame, is_streaming_list);
+            if let Some(Cut::Before(revision)) = cut
+                && let Some(cached) = self.take_over(revision)
+            {
+                return Ok(Some(cached));
+            }
+            if encoding == Encoding::Protobuf {
+                let length = u32::try_from(frame.len()).expect("the framer limits events");
+                out.extend_from_slice(&length.to_be_bytes());
+            }
+            out.extend_from_slice(&frame);
+            self.progress = next;
+            if let Some(Cut::After(revision)) = cut
+                && let Some(cached) = self.take_over(revision)
+            {
+                return Ok(Some(cached));
+            }
+        }
+        Ok(None)
+    }
+
+    /// The rest of the watch, if the cache has all events above `revision`.
+    fn take_over(&self, revision: u64) -> Option<Body> {
+        let (relay, key) = (&self.relay, &self.relay.key);
+        let cache = relay.cache.upgrade()?;
+        cache.counts(&key.group, &key.resource)?;
+        let feed = cache.feed(&key.group, &key.version, &key.resource, key.encoding)?;
+        feed.usage.note_read(clock::now());
+        let contents = feed.current()?;
+        if cache.aggregation.origin(&key.group, &key.version) != Origin::Local
+            || (relay.options.after).is_some_and(|it| feed.is_wrong_at(&contents, it))
+        {
+            return None;
+        }
+        let [namespace, labels, fields] = &relay.selection;
+        let selector = Selector::new(&contents.codec, namespace, labels, fields)?;
+        let selector = Arc::new(selector.in_form(&contents.codec, relay.form)?);
+        let (mut body, _) = WatchBody::open(
+            (&feed, &contents),
+            &selector,
+            (relay.options, WatchStart::Above(revision)),
+            (&relay.context, self.began),
+        )?;
+        if let Progress::At(last) = self.progress {
+            body.note_sent(last);
+        }
+        feed.counts.handovers.fetch_add(1, Ordering::Relaxed);
+        Some(Body::boxed(body))
+    }
+}
+
+struct Relayed {
+    source: Body,
+    /// `None` once the source is the cache.
+    follower: Option<Box<Follower>>,
+}
+
+impl HttpBody for Relayed {
+    type Data = Bytes;
+    type Error = BodyError;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+        let this = self.get_mut();
+        loop {
+            let polled = ready!(Pin::new(&mut this.source).poll_frame(cx));
+            let data = polled.as_ref().and_then(|it| it.as_ref().ok()?.data_ref());
+            let (Some(follower), Some(data)) = (&mut this.follower, data) else {
+                return Poll::Ready(polled);
+            };
+            let mut out = Vec::with_capacity(data.len());
+            follower.framer.push(data.clone());
+            match follower.pass(&mut out) {
+                Ok(Some(cached)) => (this.source, this.follower) = (cached, None),
+                Ok(None) => {}
+                Err(_) => return Poll::Ready(Some(Err(BodyError::Cut("an event is too large")))),
+            }
+            if !out.is_empty() {
+                return Poll::Ready(Some(Ok(Frame::data(out.into()))));
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// `END` stands for the bookmark that ends the initial events.
+    fn cuts(mut progress: Progress, is_list: bool, events: &[(&str, u64)]) -> Vec<Option<Cut>> {
+        let cut = |&(name, revision): &(&str, u64)| {
+            let mut metadata = json!({"name": "a", "resourceVersion": revision.to_string()});
+            if matches!(name, "END" | "ADDED") {
+                metadata["annotations"] = json!({INITIAL_EVENTS_END: "true"});
+            }
+            let name = name.replace("END", "BOOKMARK");
+            let line = format!(r#"{{"type":"{name}","object":{{"metadata":{metadata}}}}}"#);
+            progress.advance(Encoding::Json, &line.into(), is_list)
+        };
+        events.iter().map(cut).collect()
+    }
+
+    #[test]
+    fn initial_events_are_relayed_up_to_their_end() {
+        let events = [("ADDED", 3), ("BOOKMARK", 4), ("ADDED", 7), ("END", 9)];
+        let expected = [None, None, None, Some(Cut::After(9))];
+        assert_eq!(cuts(Progress::Listing, true, &events), expected);
+        let events = [("ADDED", 3), ("ADDED", 4), ("BOOKMARK", 4), ("ADDED", 7)];
+        let expected = [None, None, None, Some(Cut::Before(6))];
+        assert_eq!(cuts(Progress::Listing, false, &events), expected);
+    }
+
+    #[test]
+    fn a_transaction_is_never_cut() {
+        let events = [
+            ("DELETED", 8),
+            ("BOOKMARK", 8),
+            ("DELETED", 8),
+            ("BOOKMARK", 12),
+        ];
+        let expected = [Some(Cut::Before(7)), None, None, Some(Cut::After(11))];
+        assert_eq!(cuts(Progress::At(5), false, &events), expected);
+    }
+
+    #[test]
+    fn nothing_is_taken_over_after_an_error() {
+        let events = [("ERROR", 6), ("END", 7), ("MODIFIED", 8)];
+        for progress in [Progress::Listing, Progress::At(5)] {
+            assert_eq!(cuts(progress, true, &events), [None; 3]);
+        }
+    }
+}
