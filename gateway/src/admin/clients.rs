@@ -14,10 +14,10 @@ use sluice_observe::profile::Profiles;
 use super::AdminHandles;
 use super::answer::{bad_request, json, refusal, refuse};
 
-const LIMIT_DEFAULT: usize = 100;
+pub(crate) const LIMIT_DEFAULT: usize = 100;
 
 /// Requests wait to be recorded while a list is built, and this many take milliseconds.
-const LIMIT_MAX: usize = 10_000;
+pub(crate) const LIMIT_MAX: usize = 10_000;
 
 /// `None` if profiles are disabled.
 type Source = State<Option<Profiles>>;

@@ -33,7 +33,7 @@ mod roles;
 pub(crate) mod rules;
 mod serve;
 pub(crate) mod tap;
-mod ui;
+pub(crate) mod ui;
 mod views;
 
 pub use access::{Access, Peer};

@@ -61,7 +61,7 @@ pub(super) fn routes() -> Router<AdminHandles> {
         .route("/ui/{*file}", get(file))
 }
 
-async fn file(request: Request) -> Response {
+pub(crate) async fn file(request: Request) -> Response {
     let name = request.uri().path().strip_prefix("/ui/");
     let name = name.filter(|it| !it.is_empty()).unwrap_or("index.html");
     let Some(&(name, bytes)) = FILES.iter().find(|(it, _)| *it == name) else {

@@ -14,6 +14,7 @@ use sluice_core::net::tls::{self, Pem};
 use sluice_core::status::{ORIGIN_HEADER, Stage};
 
 use super::output::printable;
+use super::usage::without_passwords;
 
 /// The largest response is the profiles of tens of thousands of clients.
 const LIMITS: Limits = Limits {
@@ -212,16 +213,26 @@ impl AdminClient {
         address: &str,
         credentials: &Credentials,
     ) -> Result<Self, AdminClientError> {
-        let no_address = || AdminClientError::Address(address.to_owned());
-        let server: Uri = address.parse().map_err(|_| no_address())?;
-        if server.scheme_str() != Some("https") || !matches!(server.path(), "" | "/") {
-            return Err(no_address());
-        }
         Ok(AdminClient {
-            server,
+            server: parse_address(address)?,
             client: credentials.client()?,
             bearer: credentials.token.as_ref().map(Source::bearer).transpose()?,
         })
+    }
+
+    /// A client of another address, with the same credentials.
+    pub(super) fn at(&self, address: &str) -> Result<Self, AdminClientError> {
+        Ok(AdminClient {
+            server: parse_address(address)?,
+            client: self.client.clone(),
+            bearer: self.bearer.clone(),
+        })
+    }
+
+    /// `HOST:PORT`.
+    pub(super) fn name(&self) -> String {
+        let host = self.server.host().unwrap_or_default().to_ascii_lowercase();
+        format!("{host}:{}", self.server.port_u16().unwrap_or(443))
     }
 
     /// Asks for a path, and answers its JSON.
@@ -242,10 +253,25 @@ impl AdminClient {
 
     /// The body of a successful response, as it arrives.
     pub(super) async fn stream(&self, path: &str) -> Result<Incoming, AdminClientError> {
+        Ok(self.begin(path).await?.into_body())
+    }
+
+    /// Reads the body of a response that must be a JSON object.
+    pub(super) async fn object(&self, body: Incoming) -> Result<Value, AdminClientError> {
+        let body = Limited::new(body, LIMITS.body_bytes).collect();
+        let body = tokio::time::timeout(LIMITS.timeout, body).await;
+        let body = body.map_err(|_| self.unreachable(&"the response stalled"))?;
+        let body = body.map_err(|error| self.unreachable(&error))?;
+        let value = Some(parse(&body.to_bytes())).filter(Value::is_object);
+        value.ok_or_else(|| self.unreachable(&"the response is not a JSON object"))
+    }
+
+    /// A successful response, as it arrives.
+    pub(super) async fn begin(&self, path: &str) -> Result<Response<Incoming>, AdminClientError> {
         let response = self.forward(Method::GET, path, Bytes::new()).await?;
         let (parts, body) = response.into_parts();
         if parts.status.is_success() {
-            return Ok(body);
+            return Ok(Response::from_parts(parts, body));
         }
         let body = Limited::new(body, LIMITS.body_bytes).collect();
         let body = tokio::time::timeout(LIMITS.timeout, body).await;
@@ -286,7 +312,7 @@ impl AdminClient {
         let mut lines: Vec<_> = message.lines().map(printable).collect();
         let origin = response.headers().get(ORIGIN_HEADER);
         if origin.is_none_or(|it| it != Stage::Admin.as_str()) {
-            let server = &self.server;
+            let server = without_passwords(&self.server.to_string());
             lines.push(format!(
                 "{server} is not a Sluice admin listener; set --server or --context"
             ));
@@ -317,10 +343,16 @@ impl AdminClient {
 
     fn unreachable(&self, error: &impl ToString) -> AdminClientError {
         AdminClientError::Reach {
-            server: self.server.to_string(),
+            server: without_passwords(&self.server.to_string()),
             fault: error.to_string(),
         }
     }
+}
+
+fn parse_address(address: &str) -> Result<Uri, AdminClientError> {
+    let is_origin = |it: &Uri| it.scheme_str() == Some("https") && matches!(it.path(), "" | "/");
+    let server = address.parse().ok().filter(is_origin);
+    server.ok_or_else(|| AdminClientError::Address(without_passwords(address)))
 }
 
 /// A path with a query of percent-encoded values.

@@ -6,8 +6,9 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::ConnectionArgs;
-use super::admin_client::{AdminClient, AdminClientError};
-use super::output::{OutputFormat, printable, structured, table};
+use super::admin_client::AdminClientError;
+use super::fleet::{self, Fleet};
+use super::output::{OutputFormat, structured, table_with_replicas};
 use crate::admin::BreakerItem;
 
 const BREAKERS: &str = "/admin/v1/breakers";
@@ -161,7 +162,7 @@ pub enum BreakerError {
 /// # Errors
 /// When the admin API is not reached, or refuses.
 pub async fn run(args: BreakerArgs, out: &mut (dyn Write + Send)) -> Result<(), BreakerError> {
-    let client = args.connection.open()?;
+    let client = args.connection.open_all()?;
     let (verb, body) = match args.command {
         BreakerCommand::List => return list(&client, args.output, out).await,
         BreakerCommand::Trip {
@@ -189,20 +190,12 @@ pub async fn run(args: BreakerArgs, out: &mut (dyn Write + Send)) -> Result<(), 
         }
     };
     let answer = client.post(&format!("{BREAKERS}/{verb}"), &body).await?;
-    if let Some(printed) = structured(args.output, &answer) {
-        return Ok(out.write_all(printed.as_bytes())?);
-    }
-    let message = answer.get("message").and_then(Value::as_str);
-    writeln!(out, "{}", printable(message.unwrap_or("done")))?;
-    let warnings = answer.get("warnings").and_then(Value::as_array);
-    for warning in warnings.into_iter().flatten().filter_map(Value::as_str) {
-        eprintln!("warning: {}", printable(warning));
-    }
-    Ok(())
+    fleet::print_change(&answer, args.output, out)?;
+    Ok(fleet::ensure_complete(&answer)?)
 }
 
 async fn list(
-    client: &AdminClient,
+    client: &Fleet,
     format: OutputFormat,
     out: &mut (dyn Write + Send),
 ) -> Result<(), BreakerError> {
@@ -219,7 +212,8 @@ async fn list(
         "SCOPE", "NAME", "PHASE", "ADMITS", "SINCE", "ENDS IN", "REFUSED", "FILTER", "BY", "REASON",
     ];
     let rows: Vec<_> = rows.into_iter().map(cells).collect();
-    Ok(out.write_all(table(head, &rows).as_bytes())?)
+    let text = table_with_replicas(head, &rows, &fleet::origins(&answer, "items"));
+    Ok(out.write_all(text.as_bytes())?)
 }
 
 fn cells(item: BreakerItem) -> [String; 10] {

@@ -27,7 +27,7 @@ enum CacheCommand {
 
 pub(super) async fn run(args: CacheArgs) -> Result<(), Box<dyn std::error::Error>> {
     let CacheCommand::Status = args.command;
-    let response = args.connection.open()?.get("/admin/v1/cache").await?;
+    let response = args.connection.open_all()?.get("/admin/v1/cache").await?;
     let text = match structured(args.output, &response) {
         Some(text) => text,
         None => {

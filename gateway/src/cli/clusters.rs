@@ -5,12 +5,13 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 use sluice_config::LOCAL_CLUSTER;
 
-use super::admin_client::{AdminClient, AdminClientError};
+use super::admin_client::AdminClientError;
 use super::audit_files::warn;
+use super::fleet::Fleet;
 
 /// The upstream clusters of a running gateway, or else its embedded API server.
-pub(super) async fn of_gateway(admin: &AdminClient) -> Result<BTreeSet<String>, AdminClientError> {
-    let endpoints = admin.get("/admin/v1/endpoints").await?;
+pub(super) async fn of_gateway(admin: &Fleet) -> Result<BTreeSet<String>, AdminClientError> {
+    let endpoints = admin.read("/admin/v1/endpoints").await?;
     let items = endpoints.get("items").and_then(Value::as_array);
     let names = items
         .into_iter()

@@ -6,6 +6,7 @@
 use std::path::{Path, PathBuf};
 
 use super::admin_client::{AdminClient, AdminClientError, Credentials, Source};
+use super::fleet::{Fleet, REPLICAS_MAX, Service, ServiceName};
 use super::kubeconfig::{self, ADMIN_CONTEXT};
 
 const DEV_SERVER: &str = "https://127.0.0.1:9443";
@@ -16,9 +17,22 @@ const DEV_KUBECONFIG: &str = ".sluice/kubeconfig";
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(about = None, long_about = None)]
 pub(super) struct ConnectionArgs {
-    /// Address of the admin API. Default: from the kubeconfig, or port 9443 on this machine.
+    /// Address of the admin API. Repeat it, or use commas, for several replicas. Default: from the
+    /// kubeconfig, or port 9443 on this machine.
     #[arg(long, global = true, help_heading = HEADING, env = "SLUICE_ADMIN", value_name = "URL")]
-    pub(super) server: Option<String>,
+    #[arg(value_delimiter = ',')]
+    server: Vec<String>,
+    /// Use all pods of this admin Service, through `kubectl port-forward`.
+    #[arg(long, global = true, help_heading = HEADING, value_name = "NAMESPACE/NAME")]
+    #[arg(env = "SLUICE_SERVICE")]
+    service: Option<ServiceName>,
+    /// With --service: use only this pod.
+    #[arg(long, global = true, help_heading = HEADING, value_name = "NAME")]
+    pod: Option<String>,
+    /// With --service: kubectl's context. Default: its current context.
+    #[arg(long, global = true, help_heading = HEADING, value_name = "NAME")]
+    #[arg(env = "SLUICE_KUBE_CONTEXT")]
+    kube_context: Option<String>,
     /// CA certificates for verifying the admin API, as PEM.
     #[arg(long, global = true, help_heading = HEADING, value_name = "FILE")]
     #[arg(env = "SLUICE_CERTIFICATE_AUTHORITY")]
@@ -60,7 +74,36 @@ impl ConnectionArgs {
         }
     }
 
-    pub(super) fn open(&self) -> Result<AdminClient, AdminClientError> {
+    /// All replicas that the options name. Nothing is contacted yet.
+    pub(super) fn open_all(&self) -> Result<Fleet, AdminClientError> {
+        let invalid = |message: &str| AdminClientError::Refused {
+            code: http::StatusCode::BAD_REQUEST,
+            reason: "invalid connection options".to_owned(),
+            message: message.to_owned(),
+        };
+        if let Some(name) = self.service.clone() {
+            if !self.server.is_empty() {
+                return Err(invalid(
+                    "set --server (SLUICE_ADMIN) or --service (SLUICE_SERVICE), not both",
+                ));
+            }
+            let (context, pod) = (self.kube_context.clone(), self.pod.clone());
+            let service = Service::new(name, context, pod, self.open_first()?);
+            return Ok(Fleet::of_service(service));
+        }
+        if self.pod.is_some() {
+            return Err(invalid("--pod needs --service"));
+        }
+        if self.server.len() > REPLICAS_MAX {
+            return Err(invalid(&format!("more than {REPLICAS_MAX} addresses")));
+        }
+        let first = self.open_first()?;
+        let others = self.server.iter().skip(1).map(|it| first.at(it.trim()));
+        let others = others.collect::<Result<Vec<_>, _>>()?;
+        Ok(Fleet::of_clients(std::iter::once(first).chain(others)))
+    }
+
+    fn open_first(&self) -> Result<AdminClient, AdminClientError> {
         let flag = |flag, file: &Option<PathBuf>| Some(Source::File(flag, file.clone()?));
         let dev = |flag, name| Source::File(flag, Path::new(DEV_PKI).join(name));
         let context = self.kubeconfig_context()?;
@@ -81,7 +124,7 @@ impl ConnectionArgs {
         let key = flag("--client-key", &self.client_key).or(context.key);
         let needs_certificate = certificate.is_some() || (token.is_none() && !has_context);
         let authority = flag("--certificate-authority", &self.certificate_authority);
-        let server = self.server.clone().or(context.server);
+        let server = self.server.first().cloned().or(context.server);
         AdminClient::connect(
             server.as_deref().unwrap_or(DEV_SERVER),
             &Credentials {

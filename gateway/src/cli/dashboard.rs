@@ -4,6 +4,8 @@
 //! other users of the machine; `Host` must be a loopback name, which defeats DNS rebinding; and
 //! requests from other sites are rejected.
 
+mod replicas;
+
 use std::error::Error;
 use std::io::{self, IsTerminal as _};
 use std::net::{Ipv4Addr, TcpListener};
@@ -19,7 +21,8 @@ use axum::{Router, middleware};
 use sha2::{Digest as _, Sha256};
 use sluice_core::status::{Refusal, Stage};
 
-use super::{AdminClient, ConnectionArgs};
+use super::ConnectionArgs;
+use super::fleet::Fleet;
 use crate::admin::cross_site;
 
 /// The admin API's own limit.
@@ -38,7 +41,7 @@ pub(super) struct DashboardArgs {
 }
 
 pub(super) async fn run(args: DashboardArgs) -> Result<(), Box<dyn Error>> {
-    let client = args.connection.open()?;
+    let client = args.connection.open_all()?;
     // Wrong settings are easier to fix here than from an error page.
     client.get("/admin/v1/config").await?;
     let (proxy, listener) = Proxy::bind(client, args.port)?;
@@ -51,7 +54,7 @@ pub(super) async fn run(args: DashboardArgs) -> Result<(), Box<dyn Error>> {
 }
 
 /// Runs the proxy on a thread of its own until the process exits, and returns its address.
-pub(super) fn spawn(client: AdminClient, port: u16) -> io::Result<String> {
+pub(super) fn spawn(client: Fleet, port: u16) -> io::Result<String> {
     let (proxy, listener) = Proxy::bind(client, port)?;
     let url = proxy.url.clone();
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -78,13 +81,13 @@ fn open_browser(url: &str) {
 }
 
 struct Proxy {
-    client: AdminClient,
+    client: Fleet,
     secret: String,
     url: String,
 }
 
 impl Proxy {
-    fn bind(client: AdminClient, port: u16) -> io::Result<(Self, TcpListener)> {
+    fn bind(client: Fleet, port: u16) -> io::Result<(Self, TcpListener)> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).map_err(|error| {
             let message = format!("cannot serve the dashboard on 127.0.0.1:{port}: {error}");
             io::Error::new(error.kind(), message)
@@ -138,12 +141,17 @@ impl Proxy {
         let body = to_bytes(body, BODY_BYTES_MAX).await.map_err(|_| {
             Refusal::bad_request(Stage::Admin, "the request body is truncated or too long")
         })?;
-        let response = self.client.forward(parts.method, &target, body).await;
-        let response = response.map_err(|error| {
+        let response = match self.client.single() {
+            Some(client) => {
+                let response = client.forward(parts.method, &target, body).await;
+                response.map(|it| it.map(Body::new))
+            }
+            None => replicas::respond(&self.client, &parts.method, &target, &body).await,
+        };
+        let mut response = response.map_err(|error| {
             let code = StatusCode::BAD_GATEWAY;
             Refusal::new(Stage::Admin, code, "ServiceUnavailable", error.to_string())
         })?;
-        let mut response = response.map(Body::new);
         let headers = response.headers_mut();
         headers.remove(header::CONNECTION);
         headers.remove(header::TRANSFER_ENCODING);

@@ -50,7 +50,10 @@ pub(super) async fn run(args: ExplainArgs) -> Result<(), Box<dyn Error>> {
     query.extend(args.cluster.iter().map(|it| ("cluster", it)));
     let query = query.into_iter().map(|(key, value)| (key, value.as_str()));
     let path = with_query("/admin/v1/explain", query);
-    let response = args.connection.open()?.get(&path).await?;
+    let response = args.connection.open_all()?.get(&path).await?;
+    if let Some(replica) = response.get("replica").and_then(|it| it.as_str()) {
+        eprintln!("as replica {replica} would handle it:");
+    }
     let text = match structured(args.output, &response) {
         Some(text) => text,
         None => render(&serde_json::from_value(response)?),

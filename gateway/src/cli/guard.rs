@@ -8,13 +8,15 @@ use std::process::ExitCode;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 use sluice_core::net::tls::Pem;
 use sluice_guard::GuardStatus;
 use sluice_guard::admin::{GuardList, OverrideRow};
 
-use super::ConnectionArgs;
-use super::output::{OutputFormat, printable, structured, table};
+use super::audit_files::warn;
+use super::output::{OutputFormat, printable, structured, table_with_replicas};
+use super::{ConnectionArgs, fleet};
 
 const GUARDS: &str = "/admin/v1/guards";
 
@@ -56,6 +58,9 @@ enum GuardCommand {
         /// The only user who can use it. Default: anyone who is authorized.
         #[arg(long)]
         user: Option<String>,
+        /// Grant it at each replica separately, for when the shared state is unavailable.
+        #[arg(long)]
+        local: bool,
     },
     /// Clear the latch, the count and the peak of a deletion limit.
     Reset {
@@ -106,13 +111,18 @@ fn output(args: GuardArgs) -> Result<String, Box<dyn Error>> {
             reason,
             ttl,
             user,
-        } => Some((
-            "override",
-            json!({
+            local,
+        } => {
+            let mut body = json!({
                 "cluster": cluster, "action": action, "resource": resource, "name": name,
                 "namespace": namespace.unwrap_or_default(), "reason": reason, "ttl": ttl, "user": user,
-            }),
-        )),
+            });
+            // Only when set, because earlier releases reject the field.
+            if local && let Some(fields) = body.as_object_mut() {
+                fields.insert("local".to_owned(), true.into());
+            }
+            Some(("override", body))
+        }
         GuardCommand::Reset {
             cluster,
             name,
@@ -138,20 +148,28 @@ fn output(args: GuardArgs) -> Result<String, Box<dyn Error>> {
         .enable_all()
         .build()?;
     let response = runtime.block_on(async {
-        let client = args.connection.open()?;
+        let client = args.connection.open_all()?;
         match &change {
             Some((verb, body)) => client.post(&format!("{GUARDS}/{verb}"), body).await,
             None => client.get(GUARDS).await,
         }
     })?;
-    if let Some(text) = structured(args.output, &response) {
-        return Ok(text);
-    }
     if change.is_some() {
-        let message = response.get("message").and_then(Value::as_str);
-        return Ok(format!("{}\n", printable(message.unwrap_or("done"))));
+        fleet::print_change(&response, args.output, &mut std::io::stdout())?;
+        fleet::ensure_complete(&response)?;
+        return Ok(String::new());
     }
-    Ok(list(&serde_json::from_value(response)?))
+    let errors = response.get("sharedErrors").and_then(Value::as_object);
+    for (cluster, error) in errors.into_iter().flatten() {
+        let error = error.as_str().unwrap_or_default();
+        warn(&format!(
+            "the shared guard state of {cluster} may be out of date: {error}"
+        ));
+    }
+    match structured(args.output, &response) {
+        Some(text) => Ok(text),
+        None => Ok(list(&GuardList::deserialize(&response)?, &response)),
+    }
 }
 
 fn registration(
@@ -196,7 +214,7 @@ fn registration(
     Ok(guards.registration(&url, &STANDARD.encode(&text)))
 }
 
-fn list(list: &GuardList) -> String {
+fn list(list: &GuardList, response: &Value) -> String {
     if list.items.is_empty() {
         return "no guards are configured\n".to_owned();
     }
@@ -209,31 +227,28 @@ fn list(list: &GuardList) -> String {
         "WOULD DENY",
         "LATCH",
     ];
-    let mut text = table(
-        head,
-        &list.items.iter().map(guard_cells).collect::<Vec<_>>(),
-    );
+    let cells = |(index, guard)| {
+        let latch = response.pointer(&format!("/items/{index}/latch"));
+        guard_cells(guard, latch.and_then(|it| fleet::origin(response, it)))
+    };
+    let rows: Vec<_> = list.items.iter().enumerate().map(cells).collect();
+    let mut text = table_with_replicas(head, &rows, &fleet::origins(response, "items"));
     if !list.overrides.is_empty() {
         let head = [
             "CLUSTER", "OVERRIDE", "USER", "USED", "EXPIRES", "BY", "REASON",
         ];
         text.push('\n');
-        text += &table(
-            head,
-            &list
-                .overrides
-                .iter()
-                .map(override_cells)
-                .collect::<Vec<_>>(),
-        );
+        let rows: Vec<_> = list.overrides.iter().map(override_cells).collect();
+        text += &table_with_replicas(head, &rows, &fleet::origins(response, "overrides"));
     }
     text
 }
 
-fn guard_cells(guard: &GuardStatus) -> [String; 7] {
+fn guard_cells(guard: &GuardStatus, latched_on: Option<String>) -> [String; 7] {
+    let on = latched_on.map(|it| format!(" on {it}")).unwrap_or_default();
     let latch = guard.latch.as_ref().map_or("-".to_owned(), |latch| {
         format!(
-            "latched at {} by {}: {}",
+            "latched{on} at {} by {}: {}",
             time(latch.since_ms),
             latch.user,
             latch.reason

@@ -8,6 +8,7 @@ mod completion;
 mod connection;
 mod dashboard;
 mod explain;
+mod fleet;
 mod guard;
 mod init;
 mod kubeconfig;
@@ -20,6 +21,7 @@ mod run;
 mod schema;
 mod tap;
 mod top;
+mod usage;
 mod version;
 
 pub mod breaker;
@@ -96,7 +98,7 @@ enum Command {
 pub fn main() -> ExitCode {
     forgo_core_dumps();
     let serve = metastore::parse_serve().map(Command::Metastore);
-    match serve.unwrap_or_else(|| Cli::parse().command) {
+    match serve.unwrap_or_else(parse) {
         Command::Init(args) => init::run(&args),
         Command::Run(args) => run::run(args),
         Command::Check(args) => check::run(&args),
@@ -116,6 +118,11 @@ pub fn main() -> ExitCode {
         Command::Version => version::run(),
         Command::Completion(args) => completion::run(&args),
     }
+}
+
+fn parse() -> Command {
+    let cli = Cli::try_parse().unwrap_or_else(|error| usage::exit(&error));
+    cli.command
 }
 
 /// A dump would hold keys, tokens and Secrets. The soft limit only, so that `prlimit` can raise it

@@ -97,18 +97,40 @@ pub(super) fn elide(text: &str, width: usize) -> String {
 
 /// Columns as wide as their widest cell, two blanks between them.
 pub(super) fn table<const N: usize>(head: [&str; N], rows: &[[String; N]]) -> String {
-    let widths: [usize; N] = std::array::from_fn(|column| {
-        let cells = rows.iter().filter_map(|row| row.get(column));
+    columns(&head, rows)
+}
+
+/// As [`table`], with a last column for the rows' replicas if they name any.
+pub(super) fn table_with_replicas<const N: usize>(
+    head: [&str; N],
+    rows: &[[String; N]],
+    replicas: &[String],
+) -> String {
+    if replicas.is_empty() {
+        return table(head, rows);
+    }
+    let rows = rows.iter().zip(replicas);
+    let rows = rows.map(|(row, last)| [row.as_slice(), std::slice::from_ref(last)].concat());
+    columns(
+        &[head.as_slice(), &["REPLICAS"]].concat(),
+        &Vec::from_iter(rows),
+    )
+}
+
+fn columns(head: &[&str], rows: &[impl AsRef<[String]>]) -> String {
+    let width = |column: usize| {
+        let cells = rows.iter().filter_map(|row| row.as_ref().get(column));
         let widest = cells.map(|cell| cell.chars().count()).max().unwrap_or(0);
         widest
             .min(CELL_MAX)
             .max(head.get(column).map_or(0, |it| it.len()))
-    });
+    };
+    let widths: Vec<usize> = (0..head.len()).map(width).collect();
     let mut out = String::new();
-    let heads = head.map(str::to_owned);
-    for row in std::iter::once(&heads).chain(rows) {
+    let heads: Vec<String> = head.iter().map(|it| (*it).to_owned()).collect();
+    for row in std::iter::once(heads.as_slice()).chain(rows.iter().map(AsRef::as_ref)) {
         let mut line = String::new();
-        for (cell, width) in row.iter().zip(widths) {
+        for (cell, width) in row.iter().zip(widths.iter().copied()) {
             // Writing into a String cannot fail.
             let _ = write!(line, "{:<width$}  ", printable(&elide(cell, CELL_MAX)));
         }

@@ -17,7 +17,11 @@ pub(super) struct OverloadArgs {
 }
 
 pub(super) async fn run(args: OverloadArgs) -> Result<(), Box<dyn std::error::Error>> {
-    let response = args.connection.open()?.get("/admin/v1/overload").await?;
+    let response = args
+        .connection
+        .open_all()?
+        .get("/admin/v1/overload")
+        .await?;
     let text = match structured(args.output, &response) {
         Some(text) => text,
         None => {

@@ -11,7 +11,8 @@ use std::time::Duration;
 use serde_json::{from_value, json};
 use sluice_observe::profile::{ClientDetail, Phase, Profiles, Settings, SourceCounts};
 
-use super::admin_client::{AdminClient, with_query};
+use super::admin_client::with_query;
+use super::fleet::{self, Fleet};
 use super::output::{OutputFormat, structured};
 use super::{ConnectionArgs, audit_files};
 
@@ -52,11 +53,17 @@ pub(super) async fn run(args: ProfileArgs) -> Result<(), Box<dyn Error>> {
     let text = match &args.client {
         Some(name) if args.audit.is_empty() => {
             let path = with_query("/admin/v1/client", [("name", name.as_str())]);
-            let admin = args.connection.open()?;
+            let admin = args.connection.open_all()?;
             let response = admin.get(&path).await?;
             match structured(args.output, &response) {
                 Some(text) => text,
-                None => live(&admin, &from_value(response)?, args.limit()).await,
+                None => {
+                    let replicas = fleet::coverage(&response).map(|it| {
+                        format!("Replicas:  {it}; sources, PEAK/S, P99 and SIZE are the highest of any replica\n")
+                    });
+                    let text = live(&admin, &from_value(response)?, args.limit()).await;
+                    replicas.unwrap_or_default() + &text
+                }
             }
         }
         _ => report(&args)?,
@@ -64,7 +71,7 @@ pub(super) async fn run(args: ProfileArgs) -> Result<(), Box<dyn Error>> {
     Ok(std::io::stdout().write_all(text.as_bytes())?)
 }
 
-async fn live(admin: &AdminClient, client: &ClientDetail, limit: usize) -> String {
+async fn live(admin: &Fleet, client: &ClientDetail, limit: usize) -> String {
     let (text, it) = (render::client(client, limit), &client.summary);
     if it.rate_per_second == 0.0 {
         return text;

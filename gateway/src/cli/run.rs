@@ -71,7 +71,7 @@ pub(super) fn run(args: RunArgs) -> ExitCode {
 fn run_dev(options: &DevOptions, dashboard_port: u16) -> Result<ExitCode, Box<dyn Error>> {
     // The files, and with them the directory, are held until the end.
     let files = dev::prepare(options)?;
-    let admin = ConnectionArgs::of_kubeconfig(&files.kubeconfig).open()?;
+    let admin = ConnectionArgs::of_kubeconfig(&files.kubeconfig).open_all()?;
     let greeting = dev::greeting_with(&files, options, &dashboard::spawn(admin, dashboard_port)?);
     let served = bootstrap::run(&files.config, false, Some(greeting));
     Ok(super::ended(served))

@@ -4,15 +4,14 @@ use std::error::Error;
 use std::io::{ErrorKind, Write as _};
 use std::num::NonZeroU64;
 
-use http_body_util::BodyExt as _;
+use serde::Deserialize as _;
+use serde_json::Value;
 
 use super::admin_client::with_query;
+use super::audit_files::warn;
 use super::output::{OutputFormat, json_line, printable, structured};
 use super::{ConnectionArgs, clusters};
 use crate::admin::tap::{TapEntry, TapLine};
-
-/// Far above the longest entry.
-const LINE_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct TapArgs {
@@ -78,8 +77,8 @@ impl TapArgs {
 }
 
 pub(super) async fn run(args: TapArgs) -> Result<(), Box<dyn Error>> {
-    let admin = args.connection.open()?;
-    let mut body = admin.stream(&args.path()).await?;
+    let admin = args.connection.open_all()?;
+    let mut lines = admin.tap(&args.path()).await?;
     if !args.cluster.is_empty() {
         let known = clusters::of_gateway(&admin).await?;
         for name in &args.cluster {
@@ -89,47 +88,52 @@ pub(super) async fn run(args: TapArgs) -> Result<(), Box<dyn Error>> {
     eprintln!("waiting for requests; Ctrl-C stops");
     let mut header = (args.output == OutputFormat::Table)
         .then(|| row(["TIME", "CODE", "TOOK", "USER", "VERB", "URI"]));
-    let (mut pending, mut printed) = (Vec::new(), 0);
-    while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|error| format!("the connection was lost: {error}"))?;
-        pending.extend(frame.into_data().unwrap_or_default());
-        while let Some(end) = pending.iter().position(|byte| *byte == b'\n') {
-            let line: Vec<u8> = pending.drain(..=end).collect();
-            let entry = match serde_json::from_slice(&line)? {
-                TapLine::Request(entry) => entry,
-                TapLine::Dropped { dropped } => {
-                    eprintln!("{dropped} requests were not shown; use a narrower filter");
-                    continue;
-                }
-            };
-            let text = header.take().unwrap_or_default() + &render(args.output, &entry)?;
-            match std::io::stdout().write_all(text.as_bytes()) {
-                // As in `sluice tap | head`.
-                Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(()),
-                result => result?,
-            }
-            printed += 1;
-            if args.count.is_some_and(|count| printed >= count.get()) {
-                return Ok(());
-            }
+    let mut printed = 0;
+    while args.count.is_none_or(|count| printed < count.get()) {
+        let line = lines.next().await?;
+        let text = |field| line.get(field).and_then(Value::as_str);
+        if let Some(notice) = text("notice") {
+            warn(notice);
+            continue;
         }
-        if pending.len() > LINE_BYTES_MAX {
-            return Err("the response is not a tap stream; check the address".into());
+        let entry = match TapLine::deserialize(&line)? {
+            TapLine::Request(entry) => entry,
+            TapLine::Dropped { dropped } => {
+                let of = text("replica").map(|it| format!(" of {it}"));
+                let of = of.unwrap_or_default();
+                eprintln!("{dropped} requests{of} were not shown; use a narrower filter");
+                continue;
+            }
+        };
+        let row = render(args.output, &entry, text("replica"))?;
+        let row = header.take().unwrap_or_default() + &row;
+        match std::io::stdout().write_all(row.as_bytes()) {
+            // As in `sluice tap | head`.
+            Err(error) if error.kind() == ErrorKind::BrokenPipe => break,
+            result => result?,
         }
+        printed += 1;
     }
-    Err("the gateway closed the stream; it is shutting down".into())
+    Ok(())
 }
 
-fn render(format: OutputFormat, entry: &TapEntry) -> serde_json::Result<String> {
-    let value = serde_json::to_value(entry)?;
+fn render(
+    format: OutputFormat,
+    entry: &TapEntry,
+    replica: Option<&str>,
+) -> serde_json::Result<String> {
+    let mut value = serde_json::to_value(entry)?;
+    if let Some((fields, replica)) = value.as_object_mut().zip(replica) {
+        fields.insert("replica".to_owned(), replica.into());
+    }
     Ok(match format {
         OutputFormat::Json => json_line(&value),
         OutputFormat::Yaml => format!("---\n{}", structured(format, &value).unwrap_or_default()),
-        OutputFormat::Table => table_row(entry),
+        OutputFormat::Table => table_row(entry, replica),
     })
 }
 
-fn table_row(entry: &TapEntry) -> String {
+fn table_row(entry: &TapEntry, replica: Option<&str>) -> String {
     let took = match entry.duration_seconds {
         _ if entry.stage == "started" => "open".to_owned(),
         seconds if seconds < 1.0 => format!("{:.1}ms", seconds * 1000.0),
@@ -140,6 +144,7 @@ fn table_row(entry: &TapEntry) -> String {
         ("rule", &entry.rule),
         ("cache", &entry.cache),
         ("impersonator", &entry.impersonator),
+        ("replica", &replica.map(str::to_owned)),
     ];
     let notes = notes.map(|(key, value)| value.as_ref().map(|it| format!("  {key}={it}")));
     let uri: String = std::iter::once(entry.uri.clone())

@@ -8,9 +8,10 @@ use indicatif::BinaryBytes;
 use serde_json::from_value;
 use sluice_observe::profile::{ClientList, ClientSummary, Traffic};
 
+use super::ConnectionArgs;
+use super::fleet::{self, Fleet};
 use super::output::{OutputFormat, elide, printable, structured, table};
 use super::profile::render::{baseline, number};
-use super::{AdminClient, ConnectionArgs};
 
 const TABLE_ROWS: usize = 20;
 const STRUCTURED_ROWS: usize = 1000;
@@ -50,7 +51,7 @@ pub(super) struct TopArgs {
 }
 
 pub(super) async fn run(args: TopArgs) -> Result<(), Box<dyn Error>> {
-    let admin = args.connection.open()?;
+    let admin = args.connection.open_all()?;
     let mut out = std::io::stdout();
     if args.output != OutputFormat::Table {
         let clients = admin
@@ -87,14 +88,27 @@ fn path(limit: usize) -> String {
 
 /// With a `width`, names are shortened so that the numbers stay on the screen.
 async fn screen(
-    admin: &AdminClient,
+    admin: &Fleet,
     limit: usize,
     width: Option<usize>,
 ) -> Result<String, Box<dyn Error>> {
-    let clients: ClientList = from_value(admin.get(&path(limit)).await?)?;
-    let traffic: Traffic = from_value(admin.get("/admin/v1/traffic").await?)?;
+    let path = path(limit);
+    let (clients, traffic) = tokio::join!(admin.read(&path), admin.read("/admin/v1/traffic"));
+    let (clients, traffic) = (clients?, traffic?);
+    let mut missing = fleet::missing(&clients);
+    if missing.is_empty() {
+        missing = fleet::missing(&traffic);
+    }
+    let replicas = fleet::coverage(&clients).map(|it| format!("replicas: {it}   "));
+    let (clients, mut traffic): (ClientList, Traffic) =
+        (from_value(clients)?, from_value(traffic)?);
+    if replicas.is_some() {
+        // Only the list can tell which clients use several replicas.
+        traffic.clients = clients.total;
+    }
     let mut text = format!(
-        "clients: {}   requests/s: {}   rejected/s: {}   errors/s: {}   open watches: {}\n",
+        "{}clients: {}   requests/s: {}   rejected/s: {}   errors/s: {}   open watches: {}\n",
+        replicas.unwrap_or_default(),
         traffic.clients,
         number(traffic.rate_per_second),
         number(traffic.rejected_per_second),
@@ -102,6 +116,9 @@ async fn screen(
         traffic.open_watches,
     );
     // Before the table, where a small terminal still shows them.
+    for it in &missing {
+        text += &format!("! {}\n", printable(it));
+    }
     for it in &traffic.anomalies {
         let room = width.map(|all| all.saturating_sub(it.anomaly.reason.len() + 3).max(all / 2));
         let client = elide(&it.client, room.unwrap_or(usize::MAX));

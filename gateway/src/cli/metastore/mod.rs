@@ -36,7 +36,7 @@ pub(super) fn parse_serve() -> Option<MetastoreCommand> {
     let command = command.bin_name("sluice metastore serve");
     let args = serve::parse_as_etcd(command, args, std::env::vars_os());
     Some(MetastoreCommand::Serve(Box::new(
-        args.unwrap_or_else(|error| error.exit()),
+        args.unwrap_or_else(|error| super::usage::exit(&error)),
     )))
 }
 

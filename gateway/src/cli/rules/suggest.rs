@@ -119,7 +119,7 @@ fn peaks_by_client(list: ClientList) -> HashMap<String, Peaks> {
 
 async fn observe_gateway(connection: &ConnectionArgs) -> Result<Observed, Box<dyn Error>> {
     let (admin, path) = (
-        connection.open()?,
+        connection.open_all()?,
         format!("/admin/v1/clients?limit={CLIENTS_MAX}"),
     );
     // In this order, a peak that grows between the calls does not look like a flood.
@@ -135,7 +135,11 @@ async fn observe_gateway(connection: &ConnectionArgs) -> Result<Observed, Box<dy
         all_peaks: peaks_by_client(all),
         clusters: clusters::of_gateway(&admin).await?,
         source: format!(
-            "one gateway's profiles since {}",
+            "{} since {}",
+            match admin.single() {
+                Some(_) => "one gateway's profiles",
+                None => "each client's highest peaks on any replica",
+            },
             timestamp(first.max(week_ago))
         ),
     })
