@@ -11,7 +11,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use crate::access::Access;
+use crate::access::{Access, AuthorizationStatus};
 use crate::aggregation::{Aggregation, Origin, is_built_in};
 use crate::barrier::Metastore;
 use crate::budget::{Budget, Charge, Use};
@@ -153,6 +153,7 @@ impl Cache {
                 .store(Arc::new(Semaphore::new(settings.max_forwarded_lists)));
         }
         self.shared.settings.store(Arc::new(settings));
+        self.access.apply(&self.shared);
         self.remove_unused_feeds();
     }
 
@@ -195,6 +196,12 @@ impl Cache {
         let mut all: Vec<_> = self.feeds.load().iter().map(|it| it.status()).collect();
         all.sort_by_cached_key(|it| (it.resource.clone(), it.version.clone(), it.encoding.clone()));
         all
+    }
+
+    /// How reads are being authorized.
+    #[must_use]
+    pub fn authorization(&self) -> AuthorizationStatus {
+        self.access.status(&self.shared.cluster.name())
     }
 
     /// The reads of each resource of the policy, by result.

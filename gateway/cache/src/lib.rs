@@ -26,6 +26,7 @@ mod settings;
 mod status;
 mod view;
 
+pub use access::AuthorizationStatus;
 pub use barrier::{Metastore, PrefixChanges};
 pub use cache::Cache;
 #[doc(hidden)]

@@ -26,7 +26,7 @@ pub use error::Error;
 pub use framer::{EventBoundaries, Framer};
 pub use list::{Collection, Page, Pages};
 pub use request::{Path, Request, Resource};
-pub use review::{Attributes, SUBJECT_ACCESS_REVIEWS, subject_access_review};
+pub use review::{Attributes, SUBJECT_ACCESS_REVIEWS, Verdict, subject_access_review};
 pub use sluice_objects::raw::{Encoding, Event, Malformed};
 pub use transport::{ResponseFuture, SendOptions, Transport};
 pub use watch::Watch;

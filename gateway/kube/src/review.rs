@@ -51,6 +51,18 @@ impl Attributes<'_> {
     }
 }
 
+/// The result of an access review.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Verdict {
+    /// An authorizer allowed the action.
+    Allowed,
+    /// No authorizer allowed it, so it is forbidden.
+    NoOpinion,
+    /// An authorizer denied it, which Node and RBAC never do.
+    Denied,
+}
+
 /// The `SubjectAccessReview` for an action of `user`.
 #[must_use]
 pub fn subject_access_review(user: &UserInfo, action: &Attributes<'_>) -> Value {
@@ -76,6 +88,14 @@ impl Client<'_> {
     /// # Errors
     /// There is no decision. A status of 403 means that the transport's user may not create reviews.
     pub async fn allows(self, user: &UserInfo, action: &Attributes<'_>) -> Result<bool, Error> {
+        Ok(self.review(user, action).await? == Verdict::Allowed)
+    }
+
+    /// As [`Client::allows`], but tells a denial from a missing permission.
+    ///
+    /// # Errors
+    /// As [`Client::allows`].
+    pub async fn review(self, user: &UserInfo, action: &Attributes<'_>) -> Result<Verdict, Error> {
         let review = subject_access_review(user, action);
         let request = Request::review(Path::fixed(SUBJECT_ACCESS_REVIEWS), &review);
         self.decision(request, "SubjectAccessReview").await
@@ -89,10 +109,10 @@ impl Client<'_> {
         let (kind, (member, action)) = ("SelfSubjectAccessReview", action.member());
         let review = json!({"apiVersion": "authorization.k8s.io/v1", "kind": kind, "spec": {member: action}});
         let request = Request::review(Path::fixed(SELF_ACCESS_REVIEWS), &review);
-        self.decision(request, kind).await
+        Ok(self.decision(request, kind).await? == Verdict::Allowed)
     }
 
-    async fn decision(self, request: Request, kind: &'static str) -> Result<bool, Error> {
+    async fn decision(self, request: Request, kind: &'static str) -> Result<Verdict, Error> {
         #[derive(Deserialize)]
         struct Review {
             status: Decision,
@@ -105,6 +125,10 @@ impl Client<'_> {
         }
         let body = self.send(request).await?.success()?.body;
         let Review { status } = raw::typed(&body).map_err(|_| Malformed::Kind(kind))?;
-        Ok(status.allowed && !status.denied)
+        Ok(match (status.denied, status.allowed) {
+            (true, _) => Verdict::Denied,
+            (false, true) => Verdict::Allowed,
+            (false, false) => Verdict::NoOpinion,
+        })
     }
 }

@@ -11,6 +11,7 @@ pub mod names;
 pub mod object;
 pub mod protobuf;
 pub mod raw;
+pub mod rbac;
 pub mod resource;
 pub mod seek;
 pub mod selectors;

@@ -350,7 +350,18 @@ components:
     FeedList:
       type: object
       required: [items]
-      properties: { items: { type: array, items: { $ref: "#/components/schemas/Feed" } } }
+      properties:
+        items: { type: array, items: { $ref: "#/components/schemas/Feed" } }
+        authorization: { type: array, items: { $ref: "#/components/schemas/CacheAuthorization" } }
+    CacheAuthorization:
+      type: object
+      required: [cluster, state, allowedLocally, reviews]
+      properties:
+        cluster: *string
+        state: { enum: [ready, loading, unavailable, fallback] }
+        error: *string
+        allowedLocally: *integer
+        reviews: *integer
     Feed:
       type: object
       required: [cluster, resource, version, encoding, state]

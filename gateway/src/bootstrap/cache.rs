@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use sluice_cache::{FeedStatus, Metastore, PrefixChanges};
+use sluice_cache::{AuthorizationStatus, FeedStatus, Metastore, PrefixChanges};
 use sluice_metastore::events::Watch;
 use sluice_metastore::read::{Projection, Range};
 use sluice_metastore::{KeyRange, Revision, Store};
@@ -57,6 +57,12 @@ pub(super) fn status(snapshot: &RoutingSnapshot) -> Vec<FeedStatus> {
         .collect()
 }
 
+/// How each cluster's cache authorizes reads.
+pub(super) fn authorization(snapshot: &RoutingSnapshot) -> Vec<AuthorizationStatus> {
+    let caches = snapshot.caches();
+    caches.map(|(_, cache)| cache.authorization()).collect()
+}
+
 pub(super) fn register_metrics(telemetry: &Telemetry, snapshot: Arc<ArcSwap<RoutingSnapshot>>) {
     telemetry.observe_cache(Arc::new(move |metric| readings(&snapshot.load(), metric)));
 }
@@ -64,6 +70,11 @@ pub(super) fn register_metrics(telemetry: &Telemetry, snapshot: Arc<ArcSwap<Rout
 fn readings(snapshot: &RoutingSnapshot, metric: CacheMetric) -> Vec<Reading> {
     let value: fn(&FeedStatus) -> u64 = match metric {
         CacheMetric::Requests => return requests(snapshot),
+        CacheMetric::AllowedLocally => return by_cluster(snapshot, |it| it.allowed_locally),
+        CacheMetric::Reviews => return by_cluster(snapshot, |it| it.reviews),
+        CacheMetric::AuthorizationFallback => {
+            return by_cluster(snapshot, |it| u64::from(it.state == "fallback"));
+        }
         CacheMetric::Ready => |it| u64::from(it.state == "ready"),
         CacheMetric::Objects => |it| it.objects,
         CacheMetric::Bytes => |it| it.held_bytes + it.history_bytes + it.compressed_bytes,
@@ -84,6 +95,14 @@ fn readings(snapshot: &RoutingSnapshot, metric: CacheMetric) -> Vec<Reading> {
         ],
     };
     status(snapshot).into_iter().map(reading).collect()
+}
+
+fn by_cluster(snapshot: &RoutingSnapshot, value: fn(&AuthorizationStatus) -> u64) -> Vec<Reading> {
+    let reading = |status: AuthorizationStatus| Reading {
+        value: value(&status),
+        labels: vec![("cluster", status.cluster)],
+    };
+    authorization(snapshot).into_iter().map(reading).collect()
 }
 
 fn requests(snapshot: &RoutingSnapshot) -> Vec<Reading> {

@@ -268,7 +268,10 @@ impl<'a> Parts<'a> {
         let drain = Drain::new();
         let front = tokio::spawn(front.serve(tls, gateway.handler(), drain.clone()));
         let (caches, guarded) = (Arc::clone(&snapshot), guards::clusters(&snapshot));
-        let routes = admin::cache::routes(Arc::new(move || cache::status(&caches.load())));
+        let routes = admin::cache::routes(Arc::new(move || {
+            let snapshot = caches.load();
+            (cache::status(&snapshot), cache::authorization(&snapshot))
+        }));
         let routes = routes
             .merge(admin::explain::routes(Arc::clone(&snapshot)))
             .merge(admin::rules::routes(Arc::clone(&snapshot)))

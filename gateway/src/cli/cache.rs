@@ -3,7 +3,7 @@
 use std::io::Write as _;
 
 use indicatif::BinaryBytes;
-use sluice_cache::FeedStatus;
+use sluice_cache::{AuthorizationStatus, FeedStatus};
 
 use super::ConnectionArgs;
 use super::output::{OutputFormat, structured, table};
@@ -32,7 +32,11 @@ pub(super) async fn run(args: CacheArgs) -> Result<(), Box<dyn std::error::Error
         Some(text) => text,
         None => {
             let feeds = response.get("items").cloned().unwrap_or_default();
-            render(&serde_json::from_value::<Vec<FeedStatus>>(feeds)?)
+            let clusters = response.get("authorization").cloned().unwrap_or_default();
+            let clusters: Option<Vec<AuthorizationStatus>> = serde_json::from_value(clusters)?;
+            let mut text = render(&serde_json::from_value::<Vec<FeedStatus>>(feeds)?);
+            text.extend(clusters.iter().flatten().map(authorization_line));
+            text
         }
     };
     Ok(std::io::stdout().write_all(text.as_bytes())?)
@@ -56,6 +60,15 @@ fn render(feeds: &[FeedStatus]) -> String {
         ))
     });
     std::iter::once(table(head, &rows)).chain(errors).collect()
+}
+
+fn authorization_line(status: &AuthorizationStatus) -> String {
+    let error = status.error.as_ref().map(|it| format!(": {it}"));
+    let error = error.unwrap_or_default().replace(char::is_control, " ");
+    format!(
+        "{}: local authorization: {} ({} reads allowed locally, {} reviews){error}\n",
+        status.cluster, status.state, status.allowed_locally, status.reviews
+    )
 }
 
 fn cells(feed: &FeedStatus) -> [String; 10] {

@@ -8,9 +8,9 @@ use http::StatusCode;
 use serde_json::Value;
 use sluice_core::identity::{MASTERS, UserInfo};
 use sluice_core::status::{Refusal, Stage};
+use sluice_objects::rbac::{Binding, GROUP, Role, RoleRef};
 
 use super::index::Index;
-use super::objects::{Binding, GROUP, Role, RoleRef};
 use super::rule::Rule;
 use super::{Attributes, Authorizer};
 
@@ -60,7 +60,7 @@ impl Authorizer {
     }
 
     fn check_binding(&self, user: &UserInfo, binding: &Binding) -> Result<(), Refusal> {
-        let RoleRef { kind, name } = &binding.role_ref;
+        let RoleRef { kind, name, .. } = &binding.role_ref;
         let namespace = &binding.metadata.namespace;
         let (resource, home) = match kind.as_str() {
             "Role" => ("roles", namespace.as_str()),
@@ -131,6 +131,28 @@ fn all_rules() -> Vec<Rule> {
     vec![resources, paths]
 }
 
+/// A rule's verbs, groups, resources, names and paths.
+fn words_of(rule: &Rule) -> impl Iterator<Item = &String> {
+    let lists = [
+        &rule.verbs,
+        &rule.api_groups,
+        &rule.resources,
+        &rule.resource_names,
+        &rule.non_resource_urls,
+    ];
+    lists.into_iter().flatten()
+}
+
+/// How many steps [`Rule::broken_down`] takes at most.
+fn part_count(rule: &Rule) -> usize {
+    let targets =
+        [&rule.api_groups, &rule.resources, &rule.resource_names].map(|list| list.len().max(1));
+    let targets = targets.into_iter().fold(1, usize::saturating_mul);
+    targets
+        .saturating_add(rule.non_resource_urls.len())
+        .saturating_mul(rule.verbs.len())
+}
+
 /// The first single permissions among `wanted` that none of the user's rules gives.
 fn missing(
     index: &Index,
@@ -139,17 +161,14 @@ fn missing(
     wanted: &[Rule],
 ) -> Result<Vec<Rule>, Refusal> {
     let held = index.rules_for(user, namespace);
-    let count = wanted
-        .iter()
-        .map(Rule::parts)
-        .fold(0, usize::saturating_add);
+    let count = wanted.iter().map(part_count).fold(0, usize::saturating_add);
     let longest = wanted
         .iter()
-        .flat_map(Rule::words)
+        .flat_map(words_of)
         .map(String::len)
         .max()
         .unwrap_or(0);
-    let words = held.len() + held.iter().flat_map(Rule::words).count();
+    let words = held.len() + held.iter().flat_map(words_of).count();
     if count.saturating_mul(PART_BYTES + 4 * longest) > PARTS_BYTES_MAX
         || count.saturating_mul(words) > COMPARISONS_MAX
     {

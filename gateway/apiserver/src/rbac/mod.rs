@@ -12,45 +12,20 @@ pub mod escalation;
 pub mod impersonate;
 mod index;
 pub mod message;
-mod objects;
-pub mod rule;
 pub mod view;
+
+/// One clause of a role.
+pub mod rule {
+    pub use sluice_objects::rbac::Rule;
+}
 
 #[cfg(test)]
 mod tests;
 
-pub use objects::GROUP;
+pub use sluice_objects::rbac::{Attributes, GROUP};
 pub use view::Authorizer;
 
 use sluice_core::identity::{MASTERS, UserInfo};
-
-/// What is asked for, in the words rules are written in. Absent parts are empty.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Attributes<'a> {
-    /// `get`, `list`, `watch`, `create`, `update`, `patch`, `delete`, `deletecollection`, or any
-    /// other word; for a path the HTTP method in lower case.
-    pub verb: &'a str,
-    /// The API group; the core group is empty.
-    pub group: &'a str,
-    /// The plural resource; empty when the request is for a path.
-    pub resource: &'a str,
-    /// The part of the resource, as `status` or `log`.
-    pub subresource: &'a str,
-    /// Empty for cluster-wide requests.
-    pub namespace: &'a str,
-    /// The object's name; empty for create, list, watch and collections.
-    pub name: &'a str,
-    /// The URL path; looked at only when `resource` is empty.
-    pub path: &'a str,
-}
-
-impl Attributes<'_> {
-    /// Whether it is for a resource, and not for a bare path.
-    #[must_use]
-    pub fn is_resource(&self) -> bool {
-        !self.resource.is_empty()
-    }
-}
 
 /// What the evaluator answers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -11,9 +11,8 @@ use sluice_metastore::store::Store;
 use sluice_metastore::{Error, Record, Revision};
 
 use super::index::{Index, Objects};
-use super::objects::GROUP;
 use super::rule::Rule;
-use super::{Attributes, Decision};
+use super::{Attributes, Decision, GROUP};
 use crate::follow::{Follower, View};
 use crate::keys;
 

@@ -29,6 +29,12 @@ pub enum CacheMetric {
     Relists,
     /// Times that a feed differed from its source.
     Mismatches,
+    /// Reads that were allowed without a review.
+    AllowedLocally,
+    /// Access reviews for reads.
+    Reviews,
+    /// Whether local authorization is suspended because an apiserver decided differently.
+    AuthorizationFallback,
 }
 
 /// Returns the current values of a metric.
@@ -45,6 +51,12 @@ pub(super) fn register(meter: &Meter, source: &CacheSource) {
         (CacheMetric::SlowWatches, names::CACHE_SLOW_WATCHES),
         (CacheMetric::Relists, names::CACHE_RELISTS),
         (CacheMetric::Mismatches, names::CACHE_MISMATCHES),
+        (CacheMetric::AllowedLocally, names::CACHE_ALLOWED_LOCALLY),
+        (CacheMetric::Reviews, names::CACHE_REVIEWS),
+        (
+            CacheMetric::AuthorizationFallback,
+            names::CACHE_AUTHORIZATION_FALLBACK,
+        ),
     ] {
         let source = Arc::clone(source);
         register_one(meter, name, name.ends_with("_total"), move || {

@@ -150,6 +150,12 @@ pub(super) const CACHE_SLOW_WATCHES: &str = "sluice_cache_slow_watches_closed_to
 pub(super) const CACHE_RELISTS: &str = "sluice_cache_relists_total";
 /// Times that a feed differed from its source.
 pub(super) const CACHE_MISMATCHES: &str = "sluice_cache_mismatches_total";
+/// Cached reads that were allowed without a review.
+pub(super) const CACHE_ALLOWED_LOCALLY: &str = "sluice_cache_allowed_locally_total";
+/// Access reviews that the cache sent for reads.
+pub(super) const CACHE_REVIEWS: &str = "sluice_cache_reviews_total";
+/// 1 while local authorization is suspended because an apiserver decided differently.
+pub(super) const CACHE_AUTHORIZATION_FALLBACK: &str = "sluice_cache_authorization_fallback";
 /// 1 while a cluster is overloaded.
 pub(super) const OVERLOAD_ACTIVE: &str = "sluice_overload_active";
 /// The adaptive concurrency limit of an endpoint.

@@ -1,4 +1,5 @@
-//! Roles and bindings as they lie in the store, read only as far as decisions need them.
+//! The fields of roles and bindings that decisions need.
+#![expect(missing_docs, reason = "the fields of Kubernetes' RBAC types")]
 
 use std::collections::BTreeMap;
 
@@ -11,48 +12,54 @@ pub const GROUP: &str = "rbac.authorization.k8s.io";
 
 /// What of an object's metadata counts here.
 #[derive(Clone, Debug, Default, Deserialize)]
-#[serde(default)]
-pub(crate) struct Meta {
-    pub(crate) name: String,
+#[serde(rename_all = "camelCase", default)]
+#[non_exhaustive]
+pub struct Meta {
+    pub name: String,
     #[serde(deserialize_with = "null_is_empty")]
-    pub(crate) namespace: String,
+    pub namespace: String,
     #[serde(deserialize_with = "null_is_empty")]
-    pub(crate) labels: BTreeMap<String, String>,
+    pub resource_version: String,
+    #[serde(deserialize_with = "null_is_empty")]
+    pub labels: BTreeMap<String, String>,
 }
 
 /// A `Role` or a `ClusterRole`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Role {
-    pub(crate) metadata: Meta,
+#[non_exhaustive]
+pub struct Role {
+    pub metadata: Meta,
     #[serde(deserialize_with = "null_is_empty")]
-    pub(crate) rules: Vec<Rule>,
+    pub rules: Vec<Rule>,
     /// Only on a `ClusterRole`: its rules are those of the cluster roles it selects.
-    pub(crate) aggregation_rule: Option<Aggregation>,
+    pub aggregation_rule: Option<Aggregation>,
 }
 
 /// Which cluster roles an aggregated one takes its rules from: any of the selectors.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Aggregation {
+#[non_exhaustive]
+pub struct Aggregation {
     #[serde(deserialize_with = "null_is_empty")]
-    pub(crate) cluster_role_selectors: Vec<Selector>,
+    pub cluster_role_selectors: Vec<Selector>,
 }
 
 /// A label selector; an empty one selects everything.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Selector {
+#[non_exhaustive]
+pub struct Selector {
     #[serde(deserialize_with = "null_is_empty")]
-    pub(crate) match_labels: BTreeMap<String, String>,
+    match_labels: BTreeMap<String, String>,
     #[serde(deserialize_with = "null_is_empty")]
-    pub(crate) match_expressions: Vec<Requirement>,
+    match_expressions: Vec<Requirement>,
 }
 
 /// One condition on a label.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Requirement {
+struct Requirement {
     key: String,
     operator: String,
     #[serde(deserialize_with = "null_is_empty")]
@@ -61,7 +68,8 @@ pub(crate) struct Requirement {
 
 impl Selector {
     /// Whether the labels satisfy every condition; an unknown operator satisfies nothing.
-    pub(crate) fn matches(&self, labels: &BTreeMap<String, String>) -> bool {
+    #[must_use]
+    pub fn matches(&self, labels: &BTreeMap<String, String>) -> bool {
         let equal = self
             .match_labels
             .iter()
@@ -84,30 +92,33 @@ impl Selector {
 /// A `RoleBinding` or a `ClusterRoleBinding`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub(crate) struct Binding {
-    pub(crate) metadata: Meta,
+#[non_exhaustive]
+pub struct Binding {
+    pub metadata: Meta,
     #[serde(deserialize_with = "null_is_empty")]
-    pub(crate) subjects: Vec<Subject>,
+    pub subjects: Vec<Subject>,
     #[serde(deserialize_with = "null_is_empty")]
-    pub(crate) role_ref: RoleRef,
+    pub role_ref: RoleRef,
 }
 
 /// Whom a binding names.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-pub(crate) struct Subject {
-    pub(crate) kind: String,
-    pub(crate) name: String,
+#[non_exhaustive]
+pub struct Subject {
+    pub kind: String,
+    pub name: String,
     #[serde(deserialize_with = "null_is_empty")]
-    pub(crate) namespace: String,
+    pub namespace: String,
 }
 
 /// The role a binding gives.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
-pub(crate) struct RoleRef {
-    pub(crate) kind: String,
-    pub(crate) name: String,
+#[non_exhaustive]
+pub struct RoleRef {
+    pub kind: String,
+    pub name: String,
 }
 
 /// A null is an absent field: Go writes them at times, and so do manifests with nothing behind a

@@ -81,7 +81,7 @@ impl Rule {
     }
 
     /// Whether everything the clause `other` grants is granted by this one alone; used to judge who
-    /// may write a role (`super::escalation`). `other` must be a clause of one verb and one target,
+    /// may write a role. `other` must be a clause of one verb and one target,
     /// as [`Rule::broken_down`] makes them.
     #[must_use]
     pub fn grants_all_of(&self, other: &Rule) -> bool {
@@ -110,29 +110,6 @@ impl Rule {
                 let (res, sub) = resource.split_once('/').unwrap_or((resource, ""));
                 self.resources.iter().any(|own| own == resource) || self.covers_resource(res, sub)
             })
-    }
-
-    /// Its verbs, groups, resources, names and paths.
-    pub(super) fn words(&self) -> impl Iterator<Item = &String> {
-        [
-            &self.verbs,
-            &self.api_groups,
-            &self.resources,
-            &self.resource_names,
-            &self.non_resource_urls,
-        ]
-        .into_iter()
-        .flatten()
-    }
-
-    /// How many steps [`Rule::broken_down`] takes at most.
-    pub(super) fn parts(&self) -> usize {
-        let targets =
-            [&self.api_groups, &self.resources, &self.resource_names].map(|list| list.len().max(1));
-        let targets = targets.into_iter().fold(1, usize::saturating_mul);
-        targets
-            .saturating_add(self.non_resource_urls.len())
-            .saturating_mul(self.verbs.len())
     }
 
     /// The clause as clauses of one verb and one target each; their union grants the same.

@@ -1,10 +1,19 @@
-//! Authorizes cached reads with `SubjectAccessReview`s, and remembers the results briefly.
+//! Authorizes cached reads: locally where the policy permits that, and otherwise with
+//! `SubjectAccessReview`s, whose results it remembers briefly.
 //!
 //! Only a yes has an effect. Every other read is forwarded, so a denial is the apiserver's own.
 
+mod follow;
+mod local;
+mod node;
+mod rbac;
+mod trust;
+
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use arc_swap::ArcSwapOption;
 use futures_util::{FutureExt as _, StreamExt as _};
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
@@ -13,8 +22,13 @@ use parking_lot::Mutex;
 use sluice_core::identity::{ANONYMOUS, UNAUTHENTICATED, UserInfo, begins};
 use sluice_core::request::{RequestInfo, Verb};
 use sluice_core::runtime::{clock, ration::may_warn};
-use sluice_kube::{Attributes, Client, Error, Limits};
+use sluice_kube::{Attributes, Client, Error, Limits, Verdict};
 use sluice_proxy::upstream::{Cluster, IdentityMode};
+
+use crate::cache::Shared;
+use local::Local;
+
+pub use local::AuthorizationStatus;
 
 /// From the start of a review. It leaves the apiserver two seconds to learn of a revocation.
 const ALLOWED_FOR: Duration = Duration::from_secs(8);
@@ -138,6 +152,9 @@ pub(crate) struct Access {
     entries: moka::future::Cache<Arc<Question>, Arc<Entry>, foldhash::quality::RandomState>,
     /// When the newest review began that an apiserver answered.
     last_answered: Mutex<Option<Instant>>,
+    local: ArcSwapOption<Local>,
+    allowed_locally: AtomicU64,
+    reviews: AtomicU64,
 }
 
 impl Access {
@@ -151,16 +168,58 @@ impl Access {
         Access {
             entries,
             last_answered: Mutex::default(),
+            local: ArcSwapOption::empty(),
+            allowed_locally: AtomicU64::new(0),
+            reviews: AtomicU64::new(0),
         }
+    }
+
+    /// Starts or stops local authorization, as the current settings require.
+    pub(crate) fn apply(&self, shared: &Shared) {
+        let settings = shared.settings.load();
+        let running = self.local.load_full();
+        if !settings.authorizes_locally {
+            self.local.store(None);
+            running.inspect(|it| it.stop());
+            return;
+        }
+        let local = running.unwrap_or_else(|| Local::start(shared));
+        // An outage can begin at any time, and only what is current then is used during it.
+        local.keep_current(settings.stale_for.is_some());
+        self.local.store(Some(local));
+    }
+
+    pub(crate) fn status(&self, cluster: &str) -> AuthorizationStatus {
+        let local = self.local.load();
+        let (state, error) = local.as_ref().map_or(("off", None), |it| it.state());
+        AuthorizationStatus {
+            cluster: cluster.to_owned(),
+            state: state.to_owned(),
+            error,
+            allowed_locally: self.allowed_locally.load(Ordering::Relaxed),
+            reviews: self.reviews.load(Ordering::Relaxed),
+        }
+    }
+
+    fn allows_locally(&self, question: &Arc<Question>) -> bool {
+        let local = self.local.load();
+        local.as_ref().is_some_and(|it| it.allows(question))
     }
 
     /// Whether [`Access::decide`] would say yes without a review. It never waits.
     pub(crate) fn is_allowed_now(&self, question: &Arc<Question>) -> bool {
+        if self.allows_locally(question) {
+            return true;
+        }
         let entry = self.entries.get(question).now_or_never().flatten();
         entry.is_some_and(|it| it.current(clock::now()) == Some(Decision::Allowed))
     }
 
     pub(crate) async fn decide(&self, cluster: &Cluster, question: &Arc<Question>) -> Decision {
+        if self.allows_locally(question) {
+            self.allowed_locally.fetch_add(1, Ordering::Relaxed);
+            return Decision::Allowed;
+        }
         let entry = match self.entries.get(question).await {
             Some(entry) => entry,
             None => {
@@ -187,23 +246,31 @@ impl Access {
         question: &Arc<Question>,
         noticed: Instant,
     ) -> bool {
+        let was_valid = |until: Instant| {
+            Some(until) >= *self.last_answered.lock() && until + OUTAGE_NOTICED_WITHIN >= noticed
+        };
+        let local = self.local.load_full();
+        if local.is_some_and(|it| it.allowed_while(question, was_valid)) {
+            self.allowed_locally.fetch_add(1, Ordering::Relaxed);
+            return true;
+        }
         let Some(entry) = self.entries.get(question).await else {
             return false;
         };
         let allowed = entry.results.lock().allowed;
-        allowed.is_some_and(|at| {
-            let until = at + ALLOWED_FOR;
-            Some(until) >= *self.last_answered.lock() && until + OUTAGE_NOTICED_WITHIN >= noticed
-        })
+        allowed.is_some_and(|at| was_valid(at + ALLOWED_FOR))
     }
 
     /// Reviews recently used permissions again, so that they are current when an outage begins.
     /// Called once a second.
     pub(crate) async fn renew(&self, cluster: &Cluster) {
-        let now = clock::now();
+        let (now, local) = (clock::now(), self.local.load_full());
+        let is_local = |question: &Question| {
+            (local.as_ref()).is_some_and(|it| it.allowed_while(question, |until| now < until))
+        };
         let due = self.entries.iter().filter_map(|(question, entry)| {
             let age = now.saturating_duration_since(entry.results.lock().allowed?);
-            (age >= RENEW_AFTER).then_some((age, question, entry))
+            (age >= RENEW_AFTER && !is_local(&question)).then_some((age, question, entry))
         });
         let mut due: Vec<_> = due.collect();
         // Beyond the budget, the same ones stay current instead of none.
@@ -218,11 +285,17 @@ impl Access {
         renewals.await;
     }
 
-    async fn review(&self, cluster: &Cluster, question: &Question, entry: &Entry) {
+    async fn review(&self, cluster: &Cluster, question: &Arc<Question>, entry: &Entry) {
         let began = clock::now();
         let client = Client::new(cluster, Limits::SMALL);
-        let allowed = match client.allows(&question.user, &question.action()).await {
-            Ok(is_allowed) => Some(is_allowed),
+        self.reviews.fetch_add(1, Ordering::Relaxed);
+        let allowed = match client.review(&question.user, &question.action()).await {
+            Ok(verdict) => {
+                if let Some(local) = &*self.local.load() {
+                    local.compare(question, verdict);
+                }
+                Some(verdict == Verdict::Allowed)
+            }
             Err(Error::Malformed(_)) => Some(false),
             Err(error) => {
                 if error.status() == Some(http::StatusCode::FORBIDDEN) && may_warn() {

@@ -1,0 +1,324 @@
+//! Allows reads without a review, as the apiservers' Node and RBAC authorizers would, and checks
+//! against reviews that they do.
+
+use std::hash::BuildHasher as _;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use sluice_core::identity::MASTERS;
+use sluice_core::runtime::clock;
+use sluice_kube::{Client, Limits, Verdict};
+use sluice_proxy::upstream::Cluster;
+use tokio::sync::Notify;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use super::follow::Follower;
+use super::rbac::{Permission, Rbac};
+use super::trust::{Class, Fallback, Trust};
+use super::{Question, node};
+use crate::cache::Shared;
+use crate::settings::qualified;
+
+/// One local decision is reviewed this often, if there was any.
+const SAMPLE_EVERY: Duration = Duration::from_secs(2);
+
+/// A contradiction is reviewed so many more times, which gives the apiservers six seconds to learn
+/// of a new grant. As many reviews must agree before a fallback ends.
+const REPEATS: usize = 3;
+const REPEAT_EVERY: Duration = Duration::from_secs(2);
+const RECOVERY_CHECK_EVERY: Duration = Duration::from_secs(5);
+
+/// Longer than the interval of proofs plus the time that one takes.
+const PROOF_WAIT: Duration = Duration::from_secs(12);
+const PROOF_POLL: Duration = Duration::from_millis(250);
+
+/// How one cluster's cached reads are authorized, as the admin API shows it.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct AuthorizationStatus {
+    /// The cluster's name.
+    pub cluster: String,
+    /// Of local authorization: `off`, `ready`, `loading`, `unavailable` or `fallback`.
+    pub state: String,
+    /// Why it is `unavailable` or in `fallback`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+    /// Reads that were allowed without a review.
+    pub allowed_locally: u64,
+    /// Reviews that were sent for reads.
+    pub reviews: u64,
+}
+
+/// What allows a read.
+#[derive(Clone, Copy)]
+enum Basis<'a> {
+    Masters,
+    Node,
+    Rbac(Permission<'a>),
+}
+
+impl Basis<'_> {
+    fn permission(&self) -> Option<&Permission<'_>> {
+        match self {
+            Basis::Rbac(permission) => Some(permission),
+            Basis::Masters | Basis::Node => None,
+        }
+    }
+
+    /// Only RBAC's decisions expire; `accepts` gets the time at which this one does.
+    fn is_valid(&self, accepts: impl FnOnce(Instant) -> bool) -> bool {
+        self.permission()
+            .is_none_or(|it| it.valid_until().is_some_and(accepts))
+    }
+}
+
+pub(super) struct Local {
+    cluster: Arc<Cluster>,
+    rbac: Rbac,
+    trust: Mutex<Trust>,
+    proposed: Notify,
+    hasher: foldhash::quality::RandomState,
+    stop: CancellationToken,
+}
+
+impl Local {
+    pub(super) fn start(shared: &Shared) -> Arc<Self> {
+        let local = Arc::new(Local {
+            cluster: Arc::clone(&shared.cluster),
+            rbac: Rbac::new(),
+            trust: Mutex::default(),
+            proposed: Notify::new(),
+            hasher: foldhash::quality::RandomState::default(),
+            stop: shared.stop.child_token(),
+        });
+        let this = Arc::clone(&local);
+        shared.runtime.spawn(async move {
+            let follow = |kind| Follower::new(&this.cluster, &this.rbac, kind).run();
+            let following = join_all(this.rbac.kinds.iter().map(follow));
+            let running = async { tokio::join!(following, Box::pin(this.verify())) };
+            this.stop.run_until_cancelled(running).await;
+        });
+        local
+    }
+
+    pub(super) fn stop(&self) {
+        self.stop.cancel();
+    }
+
+    pub(super) fn keep_current(&self, is_kept: bool) {
+        self.rbac.is_kept_current.store(is_kept, Ordering::Relaxed);
+    }
+
+    /// [`AuthorizationStatus::state`] and its error.
+    pub(super) fn state(&self) -> (&'static str, Option<String>) {
+        let kinds = &self.rbac.kinds;
+        let fallback = self.trust.lock().fallback().map(ToString::to_string);
+        let error = kinds.iter().find_map(|it| it.error.lock().clone());
+        let is_loaded = kinds
+            .iter()
+            .all(|it| it.progress.lock().proven_at.is_some());
+        match (fallback, error) {
+            (Some(why), _) => ("fallback", Some(why)),
+            (None, Some(error)) => ("unavailable", Some(error)),
+            (None, None) if is_loaded => ("ready", None),
+            (None, None) => ("loading", None),
+        }
+    }
+
+    fn basis(&self, question: &Question, now: Instant) -> Option<Basis<'_>> {
+        if question.user.is_member(MASTERS) {
+            Some(Basis::Masters)
+        } else if node::allows(&question.user, &question.action()) {
+            Some(Basis::Node)
+        } else {
+            self.rbac.permission(question, now).map(Basis::Rbac)
+        }
+    }
+
+    fn class(&self, basis: &Basis<'_>, question: &Question) -> Class {
+        let action = question.action();
+        let key = (std::mem::discriminant(basis), action.group, action.resource);
+        Class(self.hasher.hash_one(key))
+    }
+
+    /// Decides a read. False means that it needs a review.
+    pub(super) fn allows(&self, question: &Arc<Question>) -> bool {
+        let now = clock::now();
+        let Some(basis) = self.basis(question, now) else {
+            return false;
+        };
+        let class = self.class(&basis, question);
+        let mut trust = self.trust.lock();
+        if !trust.is_confirmed(class) {
+            // The caller may forward the read instead of having it reviewed.
+            if trust.propose(class, question) {
+                self.proposed.notify_one();
+            }
+            return false;
+        }
+        let is_valid = basis.is_valid(|until| now < until);
+        if is_valid {
+            trust.note_decision(question);
+        }
+        drop(trust);
+        if let Some(permission) = basis.permission() {
+            permission.note_use();
+        }
+        is_valid
+    }
+
+    /// Whether the read is allowed until a time that `accepts`. It causes no proof and no sample.
+    pub(super) fn allowed_while(
+        &self,
+        question: &Question,
+        accepts: impl FnOnce(Instant) -> bool,
+    ) -> bool {
+        // A permission that expired while probes were still answered is not usable in an outage.
+        let accepts = |until| Some(until) >= *self.rbac.last_answered.lock() && accepts(until);
+        self.basis(question, clock::now()).is_some_and(|basis| {
+            basis.is_valid(accepts) && self.trust.lock().is_confirmed(self.class(&basis, question))
+        })
+    }
+
+    /// Compares the result of any review with the local decision.
+    pub(super) fn compare(&self, question: &Arc<Question>, verdict: Verdict) {
+        // No lag explains this, because Node and RBAC never deny.
+        if verdict == Verdict::Denied {
+            self.fall_back(Fallback::Denied(describe(question)));
+            return self.stop();
+        }
+        let now = clock::now();
+        let Some(basis) = self.basis(question, now) else {
+            return;
+        };
+        let class = self.class(&basis, question);
+        if verdict == Verdict::Allowed {
+            self.trust.lock().confirm(class);
+        } else if basis.is_valid(|until| now < until) && !self.cluster.is_starting() {
+            self.trust.lock().contradict(class, question);
+        }
+    }
+
+    fn fall_back(&self, why: Fallback) {
+        if self.trust.lock().fall_back(why.clone()) {
+            let cluster = self.cluster.name();
+            tracing::error!(cluster, "every cached read now needs a review: {why}");
+        }
+    }
+
+    /// `None` if there is no result, or it may be from an apiserver that has not loaded its roles.
+    async fn review(&self, question: &Arc<Question>) -> Option<Verdict> {
+        let (client, action) = (
+            Client::new(&*self.cluster, Limits::SMALL),
+            question.action(),
+        );
+        let verdict = Box::pin(client.review(&question.user, &action))
+            .await
+            .ok()?;
+        self.compare(question, verdict);
+        (!self.cluster.is_starting()).then_some(verdict)
+    }
+
+    async fn verify(&self) {
+        let confirming = async {
+            loop {
+                self.proposed.notified().await;
+                let (candidates, mut has_failed) = (self.trust.lock().take_candidates(), false);
+                for question in candidates {
+                    has_failed |= self.review(&question).await != Some(Verdict::Allowed);
+                }
+                if has_failed {
+                    sleep(REPEAT_EVERY).await;
+                }
+            }
+        };
+        let sampling = async {
+            loop {
+                sleep(SAMPLE_EVERY).await;
+                let sample = self.trust.lock().take_sample();
+                if let Some(question) = sample {
+                    self.review(&question).await;
+                }
+            }
+        };
+        let examining = async {
+            loop {
+                sleep(REPEAT_EVERY).await;
+                let suspect = self.trust.lock().suspect();
+                let Some(question) = suspect else { continue };
+                if self.is_real_difference(&question).await {
+                    self.fall_back(Fallback::Differs(describe(&question)));
+                    self.await_agreement(&question).await;
+                }
+                self.trust.lock().dismiss();
+            }
+        };
+        tokio::join!(confirming, sampling, examining);
+    }
+
+    /// Whether the apiservers keep refusing a read while the same binding and role allow it.
+    async fn is_real_difference(&self, question: &Arc<Question>) -> bool {
+        let versions = |basis: &Basis<'_>| basis.permission().map(|it| it.versions);
+        let Some(before) = self.basis(question, clock::now()).as_ref().map(versions) else {
+            return false;
+        };
+        for _ in 0..REPEATS {
+            sleep(REPEAT_EVERY).await;
+            if self.review(question).await != Some(Verdict::NoOpinion) {
+                return false;
+            }
+        }
+        // Only a later proof rules out a revocation that the copy has not seen yet.
+        let refused = clock::now();
+        while refused.elapsed() < PROOF_WAIT {
+            let basis = self.basis(question, clock::now());
+            let Some(basis) = basis.filter(|it| versions(it) == before) else {
+                return false;
+            };
+            match basis.permission() {
+                Some(it) if it.proven_at < Some(refused) => it.note_use(),
+                _ => return true,
+            }
+            sleep(PROOF_POLL).await;
+        }
+        false
+    }
+
+    /// Returns when the difference has gone, as when a stuck apiserver has caught up.
+    async fn await_agreement(&self, question: &Arc<Question>) {
+        // The copy may have missed an event.
+        for kind in &self.rbac.kinds {
+            kind.list_wanted.notify_one();
+        }
+        let mut agreements = 0;
+        while agreements < REPEATS {
+            sleep(RECOVERY_CHECK_EVERY).await;
+            let is_loaded =
+                (self.rbac.kinds.iter()).all(|it| it.progress.lock().proven_at.is_some());
+            let agrees = (is_loaded && self.basis(question, clock::now()).is_none())
+                || self.review(question).await == Some(Verdict::Allowed);
+            agreements = if agrees { agreements + 1 } else { 0 };
+        }
+        tracing::info!(cluster = self.cluster.name(), "local authorization resumes");
+    }
+}
+
+/// `list of pods in "shop" by "jane"`.
+fn describe(question: &Question) -> String {
+    let action = question.action();
+    let resource = qualified(action.resource, action.group);
+    let scope = match action.namespace {
+        "" => String::new(),
+        namespace => format!(" in {namespace:?}"),
+    };
+    format!(
+        "{} of {resource}{scope} by {:?}",
+        action.verb, question.user.name
+    )
+}
