@@ -1,3 +1,8 @@
+# controlPlane: on the control-plane nodes of your own cluster, with the files of `sluice init`.
+# inCluster: an ordinary Deployment with its own CA and service account, for pods that are labelled
+# sluice.io/gateway=on. It works on managed clusters, and needs Kubernetes 1.36.
+mode: controlPlane
+
 image:
   # No image is published. Build config/deploy/Containerfile and name yours here.
   repository: sluice
@@ -6,18 +11,21 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-replicas: 2
+# If unset, a DaemonSet runs one pod on each control-plane node. Off those nodes or off the host
+# network, the default is a Deployment of two. A number always selects a Deployment.
+# replicas: 2
 
 # An existing Secret with these files, as `sluice init` writes them: server.crt, server.key,
 # gateway.crt, gateway.key, cluster-ca.crt, client-ca.crt, admin-server.crt, admin-server.key
-# and admin-ca.crt. Rules refer to them as ../tls/NAME.
+# and admin-ca.crt. Rules refer to them as ../tls/NAME. In mode inCluster, the chart creates it.
 tlsSecret: sluice-tls
 
 cluster:
   # The UpstreamCluster's name.
   name: kubernetes
   # The apiservers' own URLs, never the kubernetes Service. If this is empty, each replica uses
-  # only the apiserver of its own node, https://127.0.0.1:6443.
+  # only the apiserver of its own node, https://127.0.0.1:6443; in mode inCluster, those that the
+  # kubernetes Service lists.
   endpoints: []
   # Merged over the generated spec.
   spec: {}
@@ -26,6 +34,21 @@ cluster:
 # the generated UpstreamCluster.
 #   --set-file rules.cache=site/rules/cache.yaml
 rules: {}
+
+# Only for mode inCluster.
+inCluster:
+  # Which files of the chart's rules directory to use. Your own file of the same name replaces one,
+  # and so does your own CachePolicy or OverloadPolicy. Guards can read every object, Secrets too.
+  defaultRules: [cache, overload, guards]
+  # The admission policy that sends labelled pods to the gateway. Without it, Kubernetes 1.29 is enough.
+  admission: true
+  # Your own CA certificates, as PEM. The chart then creates no certificates, and tlsSecret must have
+  # server.crt, server.key, admin-server.crt, admin-server.key and admin-ca.crt. Set this if the chart
+  # is rendered without access to the cluster, as by Argo CD, or each rendering makes a new CA.
+  gatewayCA: ""
+  # The cluster's CA certificates, which pods go on trusting. The default is the ConfigMap
+  # kube-root-ca.crt, read by Helm or, failing that, by the admission policy.
+  clusterCA: ""
 
 admin:
   allowedGroups: [sluice-admins]
@@ -36,9 +59,15 @@ admin:
   # Accept the cluster's bearer tokens besides certificates.
   tokenReview: true
 
+# The replicas share the counts, latches and overrides of guards in a Lease.
+sharedGuardState:
+  enabled: true
+  # Who may write it in mode controlPlane: the gateway's user. These are the two of `sluice init`.
+  users: [sluice-gateway, "system:sluice"]
+
 # Makes the replicas the endpoints of the kubernetes Service. Needs hostNetwork.
 publishService: false
-# Replicas on the host network need a node each.
+# Replicas on the host network need a node each. Mode inCluster always uses the pod network.
 hostNetwork: true
 
 # Merged over the generated GatewayConfig. Changes restart the pods.
@@ -51,6 +80,8 @@ ports:
 service:
   type: ClusterIP
   port: 443
+  # A fixed address. In mode inCluster, pods then use it instead of the Service's DNS name.
+  clusterIP: ""
   annotations: {}
 
 # Needs the Prometheus Operator. It scrapes with Prometheus' own token, so list that service
@@ -62,8 +93,8 @@ serviceMonitor:
   # A name in admin-server.crt.
   serverName: localhost
 
-# A volume source for the audit log, latches, breakers and profiles. The default is an emptyDir,
-# which is lost when the pod is replaced.
+# A volume source for the audit log, breakers, profiles and the recycle bin. The default is an
+# emptyDir, which is lost when the pod is replaced.
 stateVolume: {}
 
 # Sluice sheds load before it reaches the memory limit. The watch cache takes up to 1Gi by default.
@@ -73,9 +104,12 @@ resources:
 
 # Longer than shutdownDelay plus drainTimeout.
 terminationGracePeriodSeconds: 60
-priorityClassName: system-cluster-critical
+# The default is system-cluster-critical, and none in mode inCluster.
+# priorityClassName: ""
 podAnnotations: {}
+# This entry matches the label with any value, and is ignored in mode inCluster.
 nodeSelector:
   node-role.kubernetes.io/control-plane: ""
-tolerations:
-- { key: node-role.kubernetes.io/control-plane, operator: Exists, effect: NoSchedule }
+# By default the DaemonSet tolerates every taint, as kube-proxy does. A Deployment tolerates that of
+# control-plane nodes, and none in mode inCluster. publishService adds those of a node without a network.
+# tolerations: []

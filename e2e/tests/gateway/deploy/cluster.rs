@@ -1,7 +1,7 @@
 //! The chart and the static pod against a real apiserver, and then the metrics of its gateway.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
 use serde_json::{Value, json};
@@ -12,7 +12,8 @@ use sluice_e2e::ports;
 use sluice_e2e::sluice::{Gateway, binary};
 use sluice_e2e::stack::Stack;
 
-use super::{deploy, metrics, repository, stack, succeeds, tool};
+use super::kubelet::Mounted;
+use super::{deploy, json_of, metrics, repository, stack, succeeds, tool};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs helm and promtool"]
@@ -34,7 +35,8 @@ async fn the_chart_installs_and_monitoring_finds_its_metrics() {
 }
 
 async fn chart_runs(stack: &Stack, kubectl: &Kubectl) {
-    let install = |values: Value| {
+    create_secret(stack, kubectl);
+    let install = |kind: &str, values: Value| {
         fs::write(stack.dir.join("values.json"), values.to_string()).unwrap();
         let mut helm = tool("helm", &stack.dir);
         helm.args(["upgrade", "--install", "sluice"])
@@ -42,7 +44,7 @@ async fn chart_runs(stack: &Stack, kubectl: &Kubectl) {
         helm.args(["-f", "values.json", "--kubeconfig"])
             .arg(&kubectl.config);
         succeeds(&mut helm);
-        let config = mount(stack, kubectl);
+        let config = mount(stack, kubectl, kind);
         succeeds(
             Command::new(binary())
                 .args(["check", "--config"])
@@ -50,21 +52,24 @@ async fn chart_runs(stack: &Stack, kubectl: &Kubectl) {
         );
         config
     };
-    install(json!({ "publishService": true }));
+    install("daemonset", json!({ "publishService": true }));
 
     let (front, admin) = (ports::free(), ports::free());
     let apiserver = stack.apiservers.first().unwrap().port;
     let limits = super::read(repository("config/examples/front/rules/limits.yaml"));
-    let config = install(json!({
-        "hostNetwork": false,
-        "cluster": { "name": "prod", "endpoints": [format!("https://127.0.0.1:{apiserver}")] },
-        "rules": { "limits": limits },
-        "admin": { "readOnlyUsers": ["system:serviceaccount:default:prometheus"] },
-        "config": {
-            "listen": { "address": format!("127.0.0.1:{front}") },
-            "admin": { "address": format!("127.0.0.1:{admin}") },
-        },
-    }));
+    let config = install(
+        "deployment",
+        json!({
+            "hostNetwork": false,
+            "cluster": { "name": "prod", "endpoints": [format!("https://127.0.0.1:{apiserver}")] },
+            "rules": { "limits": limits },
+            "admin": { "readOnlyUsers": ["system:serviceaccount:default:prometheus"] },
+            "config": {
+                "listen": { "address": format!("127.0.0.1:{front}") },
+                "admin": { "address": format!("127.0.0.1:{admin}") },
+            },
+        }),
+    );
     kubectl.ok(&["create", "serviceaccount", "prometheus"]);
     let token = kubectl.ok(&["create", "token", "prometheus"]);
     let ca = &stack.pki.authority.ca;
@@ -79,38 +84,17 @@ async fn chart_runs(stack: &Stack, kubectl: &Kubectl) {
     assert_eq!(gateway.metric(series).await, 1.0);
 }
 
-/// Lays out the Deployment's volumes as a kubelet would, and returns its `--config`.
-fn mount(stack: &Stack, kubectl: &Kubectl) -> PathBuf {
-    let get = |kind: &str, name: &str| -> Value {
-        serde_json::from_str(&kubectl.ok(&["get", kind, name, "-o", "json"])).unwrap()
-    };
-    let text = |value: &Value, at: &str| Some(value.pointer(at)?.as_str()?.to_owned());
-    let root = stack.dir.join("pod");
-    let _ = fs::remove_dir_all(&root);
-    let inside = |path: Option<String>| root.join(path.unwrap().trim_start_matches('/'));
-    let deployment = get("deployment", "sluice");
-    let pod = deployment.pointer("/spec/template/spec").unwrap();
-    let list = |at: &str| pod.pointer(at).unwrap().as_array().unwrap();
-    for mount in list("/containers/0/volumeMounts") {
-        let dir = inside(text(mount, "/mountPath"));
-        fs::create_dir_all(&dir).unwrap();
-        let mut volumes = list("/volumes").iter();
-        let volume = volumes
-            .find(|it| it.get("name") == mount.get("name"))
-            .unwrap();
-        if let Some(name) = text(volume, "/configMap/name") {
-            let map = get("configmap", &name);
-            for (file, content) in map.get("data").unwrap().as_object().unwrap() {
-                fs::write(dir.join(file), content.as_str().unwrap()).unwrap();
-            }
-        } else if volume.get("secret").is_some() {
-            write_secret(stack, &dir);
-        }
-    }
-    inside(text(pod, "/containers/0/args/2"))
+/// Lays out the volumes of the chart's pod, and returns its `--config`.
+fn mount(stack: &Stack, kubectl: &Kubectl, kind: &str) -> PathBuf {
+    let workload = json_of(kubectl, &["get", kind, "sluice"]);
+    let spec = workload.pointer("/spec/template/spec");
+    let pod = json!({"metadata": workload.get("metadata"), "spec": spec});
+    Mounted::new(kubectl, pod, &stack.dir.join("pod")).config()
 }
 
-fn write_secret(stack: &Stack, dir: &Path) {
+fn create_secret(stack: &Stack, kubectl: &Kubectl) {
+    let dir = stack.dir.join("secret");
+    fs::create_dir(&dir).unwrap();
     let authority = &stack.pki.authority;
     for name in ["cluster-ca.crt", "client-ca.crt", "admin-ca.crt"] {
         fs::copy(&authority.ca, dir.join(name)).unwrap();
@@ -120,4 +104,6 @@ fn write_secret(stack: &Stack, dir: &Path) {
         fs::copy(leaf.cert, dir.join(format!("{name}.crt"))).unwrap();
         fs::copy(leaf.key, dir.join(format!("{name}.key"))).unwrap();
     }
+    let files = format!("--from-file={}", dir.display());
+    kubectl.ok(&["create", "secret", "generic", "sluice-tls", &files]);
 }

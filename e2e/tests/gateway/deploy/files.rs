@@ -64,6 +64,7 @@ fn helm_lints_the_chart_and_rejects_wrong_values() {
         helm
     };
     succeeds(helm("lint", "replicas=2").arg("--strict"));
+    succeeds(helm("lint", "mode=inCluster").arg("--strict"));
     let monitored = "serviceMonitor.enabled=true,admin.readOnlyUsers={prometheus}";
     assert!(succeeds(&mut helm("template", monitored)).contains("kind: ServiceMonitor"));
     for (values, expected) in [
@@ -73,8 +74,71 @@ fn helm_lints_the_chart_and_rejects_wrong_values() {
         ("hostNetwork=false", "set cluster.endpoints"),
         ("hostNetwork=false,publishService=true", "needs hostNetwork"),
         ("serviceMonitor.enabled=true", "admin.readOnlyUsers"),
+        ("mode=managed", "inCluster"),
+        ("mode=inCluster,publishService=true", "mode=controlPlane"),
+        ("mode=inCluster,inCluster.gatewayCA=ca.crt", "gatewayCA"),
+        ("service.clusterIP=None", "clusterIP"),
     ] {
         fails_with(&mut helm("template", values), expected);
+    }
+}
+
+#[test]
+#[ignore = "needs helm"]
+fn helm_chooses_the_workload_and_its_rights_from_the_values() {
+    let dir = tempfile::tempdir().unwrap();
+    let cache = "---\nkind: CachePolicy\nspec: {resources: [widgets.example.com]}\n";
+    fs::write(dir.path().join("own.yaml"), cache).unwrap();
+    let (every_taint, not_ready) = (r#"[{"operator":"Exists"}]"#, "node.kubernetes.io/not-ready");
+    let cases: [(&str, &[&str], &[&str]); 7] = [
+        (
+            "--set=publishService=true",
+            &["DaemonSet", every_taint, "sharedGuardState"],
+            &["PodDisruptionBudget"],
+        ),
+        (
+            "--set=publishService=true,replicas=3",
+            &["replicas: 3", not_ready],
+            &["DaemonSet", every_taint],
+        ),
+        (
+            "--set=tolerations[0].key=own",
+            &[r#"[{"key":"own"}]"#],
+            &[every_taint],
+        ),
+        // Never one pod on every node of the cluster.
+        (
+            "--set=nodeSelector=null",
+            &["replicas: 2"],
+            &["DaemonSet", "nodeAffinity"],
+        ),
+        // As with --reuse-values from a chart that lacked these.
+        (
+            "--set=mode=null,inCluster=null,sharedGuardState=null",
+            &["DaemonSet"],
+            &["sharedGuardState"],
+        ),
+        (
+            "--set=mode=inCluster",
+            &["hostNetwork: false", "kind: Guards"],
+            &["control-plane", "impersonate"],
+        ),
+        (
+            "--set=mode=inCluster,inCluster.defaultRules={cache} --set-file=rules.own=own.yaml",
+            &[r#"apiGroups: ["example.com"], resources: ["widgets"]"#],
+            &["cache.yaml", r#"resources: ["*"], verbs"#],
+        ),
+    ];
+    for (flags, present, absent) in cases {
+        let mut helm = tool("helm", dir.path());
+        helm.arg("template").arg(deploy("helm/sluice"));
+        let objects = succeeds(helm.args(flags.split(' ')));
+        for it in present {
+            assert!(objects.contains(it), "{flags}: no {it}");
+        }
+        for it in absent {
+            assert!(!objects.contains(it), "{flags}: {it}");
+        }
     }
 }
 

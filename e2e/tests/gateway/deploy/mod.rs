@@ -5,12 +5,16 @@
 
 mod cluster;
 mod files;
+mod in_cluster;
+mod kubelet;
 mod metrics;
 mod roles;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use serde_json::Value;
+use sluice_e2e::kubectl::Kubectl;
 use sluice_e2e::parts::Parts;
 use sluice_e2e::stack::{Stack, StackOptions};
 
@@ -24,6 +28,21 @@ fn deploy(path: &str) -> PathBuf {
 
 fn read(path: impl AsRef<Path>) -> String {
     std::fs::read_to_string(path).unwrap()
+}
+
+fn json_of(kubectl: &Kubectl, args: &[&str]) -> Value {
+    serde_json::from_str(&kubectl.ok(&[args, &["-o", "json"]].concat())).unwrap()
+}
+
+#[track_caller]
+fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
+    value.pointer(pointer).unwrap().as_str().unwrap()
+}
+
+/// Empty if the list is absent.
+fn items<'a>(value: &'a Value, pointer: &str) -> &'a [Value] {
+    let list = value.pointer(pointer).and_then(Value::as_array);
+    list.map_or(&[], Vec::as_slice)
 }
 
 /// A pinned tool, with `dir` as its home and working directory.

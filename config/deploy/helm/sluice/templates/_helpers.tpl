@@ -14,6 +14,16 @@ app.kubernetes.io/version: {{ .Chart.AppVersion | quote }}
 app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end }}
 
+{{/* Empty for false. */}}
+{{- define "sluice.inCluster" -}}
+{{- if eq (.Values.mode | default "") "inCluster" }}true{{ end }}
+{{- end }}
+
+{{/* For objects that have no namespace. */}}
+{{- define "sluice.globalName" -}}
+{{ include "sluice.name" . }}.{{ .Release.Namespace }}
+{{- end }}
+
 {{/* Paths are relative to /etc/sluice/config. */}}
 {{- define "sluice.generatedConfig" -}}
 apiVersion: sluice.io/v1alpha1
@@ -24,12 +34,20 @@ listen:
 admin:
   address: ":{{ .Values.ports.admin }}"
   tls: { certFile: ../tls/admin-server.crt, keyFile: ../tls/admin-server.key, clientCAFile: ../tls/admin-ca.crt }
-  {{- omit .Values.admin "tokenReview" | toYaml | nindent 2 }}
+  {{- $admin := omit .Values.admin "tokenReview" }}
+  {{- if and (include "sluice.inCluster" .) (not (dig "inCluster" "gatewayCA" "" .Values.AsMap)) }}
+  {{- $_ := set $admin "allowedUsers" (append $admin.allowedUsers "sluice-operator") }}
+  {{- end }}
+  {{- toYaml $admin | nindent 2 }}
   {{- if .Values.admin.tokenReview }}
   tokenReview: { cluster: {{ .Values.cluster.name | quote }} }
   {{- end }}
 {{- if .Values.publishService }}
 kubernetesService: { cluster: {{ .Values.cluster.name | quote }} }
+{{- end }}
+{{- if (.Values.sharedGuardState).enabled }}
+# On the control plane, the Lease is the one that gateways outside the chart use too.
+sharedGuardState: { namespace: {{ empty (include "sluice.inCluster" .) | ternary "kube-system" .Release.Namespace | quote }} }
 {{- end }}
 rulesDir: ../rules
 stateDir: ../state
@@ -44,6 +62,22 @@ shutdownDelay: 5s
 
 {{- define "sluice.generatedSpec" -}}
 default: true
+{{- if include "sluice.inCluster" . }}
+endpoints:
+{{- range .Values.cluster.endpoints | default (list "https://kubernetes.default.svc:443") }}
+- url: {{ quote . }}
+{{- end }}
+{{- if .Values.cluster.endpoints }}
+tls: { caFile: ../account/ca.crt }
+{{- else }}
+discovery: { kubernetes: {} }
+tls: { caFile: ../account/ca.crt, serverName: kubernetes.default.svc }
+{{- end }}
+credentials: { tokenFile: ../account/token }
+identity: { mode: passThrough }
+# A request without a token is forwarded without one, so the apiserver decides.
+clients: { tokenReview: {}, anonymous: true }
+{{- else }}
 endpoints:
 {{- range .Values.cluster.endpoints | default (list "https://127.0.0.1:6443") }}
 - url: {{ quote . }}
@@ -51,6 +85,7 @@ endpoints:
 tls: { caFile: ../tls/cluster-ca.crt, serverName: kubernetes }
 credentials: { clientCertFile: ../tls/gateway.crt, clientKeyFile: ../tls/gateway.key }
 clients: { clientCAFile: ../tls/client-ca.crt, tokenReview: {} }
+{{- end }}
 {{- end }}
 
 {{- define "sluice.cluster" -}}
@@ -60,4 +95,36 @@ metadata:
   name: {{ .Values.cluster.name | quote }}
 spec:
   {{- mergeOverwrite (include "sluice.generatedSpec" . | fromYaml) (deepCopy .Values.cluster.spec) | toYaml | nindent 2 }}
+{{- end }}
+
+{{/* The objects in a map of rule files, as {"items": [...]}. */}}
+{{- define "sluice.objects" -}}
+{{- $objects := list }}
+{{- range $text := . }}
+{{- range regexSplit "(?m)^---" $text -1 }}
+{{- $object := fromYaml . }}
+{{- $objects = concat $objects (get $object "items" | default (list $object)) }}
+{{- end }}
+{{- end }}
+{{- toJson (dict "items" $objects) }}
+{{- end }}
+
+{{/* The rules directory, by file name. */}}
+{{- define "sluice.rules" -}}
+{{- $files := dict "cluster.yaml" (include "sluice.cluster" .) }}
+{{- if include "sluice.inCluster" . }}
+{{- /* A cluster can have only one of these. */}}
+{{- $single := dict "CachePolicy" "cache" "OverloadPolicy" "overload" }}
+{{- $defaults := dig "inCluster" "defaultRules" list .Values.AsMap }}
+{{- range (include "sluice.objects" .Values.rules | fromJson).items }}
+{{- $defaults = without $defaults (get $single (toString .kind)) }}
+{{- end }}
+{{- range $defaults }}
+{{- $_ := set $files (printf "%s.yaml" .) (tpl ($.Files.Get (printf "rules/%s.yaml" .)) $) }}
+{{- end }}
+{{- end }}
+{{- range $name, $text := .Values.rules }}
+{{- $_ := set $files (printf "%s.yaml" $name) $text }}
+{{- end }}
+{{- toYaml $files }}
 {{- end }}

@@ -1,7 +1,14 @@
+{{- $inCluster := include "sluice.inCluster" . }}
+{{- if and $inCluster (not .Values.inCluster) }}
+{{- fail "mode=inCluster needs the chart's inCluster values; use --reset-then-reuse-values instead of --reuse-values" }}
+{{- end }}
+{{- if and $inCluster .Values.publishService }}
+{{- fail "publishService needs mode=controlPlane; in mode inCluster, label namespaces with sluice.io/gateway=on" }}
+{{- end }}
 {{- if and .Values.publishService (not .Values.hostNetwork) }}
 {{- fail "publishService needs hostNetwork=true, because the pod network itself uses the kubernetes Service" }}
 {{- end }}
-{{- if not (or .Values.hostNetwork .Values.cluster.endpoints (hasKey .Values.rules "cluster")) }}
+{{- if not (or $inCluster .Values.hostNetwork .Values.cluster.endpoints (hasKey .Values.rules "cluster")) }}
 {{- fail "without hostNetwork, set cluster.endpoints to the apiservers' URLs, or pass an UpstreamCluster with --set-file rules.cluster=FILE" }}
 {{- end }}
 {{- if and (or .Values.cluster.endpoints .Values.cluster.spec) (hasKey .Values.rules "cluster") }}
@@ -23,11 +30,4 @@ metadata:
   name: {{ include "sluice.name" . }}-rules
   namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "sluice.labels" . | nindent 4 }}
-{{- $files := dict }}
-{{- range $name, $text := .Values.rules }}
-{{- $_ := set $files (printf "%s.yaml" $name) $text }}
-{{- end }}
-{{- if not (hasKey .Values.rules "cluster") }}
-{{- $_ := set $files "cluster.yaml" (include "sluice.cluster" .) }}
-{{- end }}
-data: {{- toYaml $files | nindent 2 }}
+data: {{- include "sluice.rules" . | nindent 2 }}

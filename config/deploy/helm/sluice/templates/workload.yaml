@@ -1,15 +1,48 @@
+{{- $inCluster := include "sluice.inCluster" . }}
+{{- $hostNetwork := and .Values.hostNetwork (not $inCluster) }}
+{{- $role := "node-role.kubernetes.io/control-plane" }}
+{{- $nodeSelector := deepCopy (.Values.nodeSelector | default dict) }}
+{{- $onControlPlane := and (hasKey $nodeSelector $role) (not $inCluster) }}
+{{- /* kubeadm leaves the label empty, and k3s and RKE2 set it to "true", so an affinity selects it. */}}
+{{- if not (get $nodeSelector $role) }}
+{{- $_ := unset $nodeSelector $role }}
+{{- end }}
+{{- $perNode := and $hostNetwork $onControlPlane (not (hasKey .Values "replicas")) }}
+{{- $replicas := hasKey .Values "replicas" | ternary .Values.replicas 2 | int }}
+
+{{- $tolerations := list }}
+{{- if hasKey .Values "tolerations" }}
+{{- $tolerations = .Values.tolerations }}
+{{- else if $perNode }}
+{{- $tolerations = list (dict "operator" "Exists") }}
+{{- else if not $inCluster }}
+{{- $tolerations = list (dict "key" $role "operator" "Exists" "effect" "NoSchedule") }}
+{{- end }}
+{{- /* A node is not ready until its network plugin has reached the kubernetes Service. */}}
+{{- if and .Values.publishService (not (has (dict "operator" "Exists") $tolerations)) }}
+{{- range list "not-ready" "network-unavailable" }}
+{{- $tolerations = append $tolerations (dict "key" (print "node.kubernetes.io/" .) "operator" "Exists") }}
+{{- end }}
+{{- end -}}
+
 apiVersion: apps/v1
-kind: Deployment
+kind: {{ $perNode | ternary "DaemonSet" "Deployment" }}
 metadata:
   name: {{ include "sluice.name" . }}
   namespace: {{ .Release.Namespace | quote }}
   labels: {{- include "sluice.labels" . | nindent 4 }}
 spec:
-  replicas: {{ .Values.replicas }}
   selector:
     matchLabels: {{- include "sluice.selector" . | nindent 6 }}
+  # For kube-proxy and load balancers to notice a new pod before the next one stops.
+  minReadySeconds: 5
+  {{- if $perNode }}
+  updateStrategy:
+  {{- else }}
+  replicas: {{ $replicas }}
   strategy:
-    {{- if .Values.hostNetwork }}
+  {{- end }}
+    {{- if $hostNetwork }}
     # A new pod needs the ports of an old one.
     rollingUpdate: { maxSurge: 0, maxUnavailable: 1 }
     {{- else }}
@@ -26,18 +59,34 @@ spec:
         {{- end }}
     spec:
       automountServiceAccountToken: false
-      hostNetwork: {{ .Values.hostNetwork }}
+      hostNetwork: {{ $hostNetwork }}
+      {{- if $inCluster }}
+      serviceAccountName: {{ include "sluice.name" . }}
+      {{- end }}
+      {{- if hasKey .Values "priorityClassName" }}
       priorityClassName: {{ .Values.priorityClassName | quote }}
+      {{- else if not $inCluster }}
+      priorityClassName: system-cluster-critical
+      {{- end }}
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
       imagePullSecrets: {{ toJson .Values.imagePullSecrets }}
-      nodeSelector: {{ toJson .Values.nodeSelector }}
-      tolerations: {{ toJson .Values.tolerations }}
+      nodeSelector: {{ toJson $nodeSelector }}
+      tolerations: {{ toJson $tolerations }}
+      {{- if $onControlPlane }}
+      affinity:
+        nodeAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            nodeSelectorTerms:
+            - matchExpressions: [{ key: {{ $role }}, operator: Exists }]
+      {{- end }}
+      {{- if not $perNode }}
       topologySpreadConstraints:
       - maxSkew: 1
         topologyKey: kubernetes.io/hostname
         whenUnsatisfiable: ScheduleAnyway
         labelSelector:
           matchLabels: {{- include "sluice.selector" . | nindent 12 }}
+      {{- end }}
       securityContext:
         runAsNonRoot: true
         runAsUser: 65532
@@ -74,7 +123,18 @@ spec:
         - { name: rules, mountPath: /etc/sluice/rules, readOnly: true }
         - { name: tls, mountPath: /etc/sluice/tls, readOnly: true }
         - { name: state, mountPath: /etc/sluice/state }
+        {{- if $inCluster }}
+        - { name: account, mountPath: /etc/sluice/account, readOnly: true }
+        {{- end }}
       volumes:
+      {{- if $inCluster }}
+      - name: account
+        projected:
+          sources:
+          # The lifetime of every pod's token. Apiservers extend it, so it outlasts a failed renewal.
+          - serviceAccountToken: { path: token, expirationSeconds: 3607 }
+          - configMap: { name: kube-root-ca.crt, items: [{ key: ca.crt, path: ca.crt }] }
+      {{- end }}
       - name: config
         configMap: { name: {{ include "sluice.name" . }}-config }
       - name: rules
@@ -83,7 +143,7 @@ spec:
         secret: { secretName: {{ .Values.tlsSecret | quote }}, defaultMode: 288 } # 0440
       - name: state
         {{- .Values.stateVolume | default (dict "emptyDir" dict) | toYaml | nindent 8 }}
-{{- if gt (int .Values.replicas) 1 }}
+{{- if and (not $perNode) (gt $replicas 1) }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -93,6 +153,8 @@ metadata:
   labels: {{- include "sluice.labels" . | nindent 4 }}
 spec:
   maxUnavailable: 1
+  # A pod that does not work must not block a drain.
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels: {{- include "sluice.selector" . | nindent 6 }}
 {{- end }}

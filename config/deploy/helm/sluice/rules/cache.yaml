@@ -1,0 +1,7 @@
+apiVersion: sluice.io/v1alpha1
+kind: CachePolicy
+metadata: {name: default}
+spec:
+  cluster: {{ .Values.cluster.name | quote }}
+  resources: [pods, configmaps, nodes, endpointslices.discovery.k8s.io]
+  memoryLimit: 1Gi    # a resource that does not fit is forwarded
