@@ -3,6 +3,7 @@
 import { html, render, useEffect, useErrorBoundary, useState } from './html.js';
 import { usePoll } from './api.js';
 import { badge, notice } from './components.js';
+import { Bin } from './views/bin.js';
 import { Breakers } from './views/breakers.js';
 import { Cache } from './views/cache.js';
 import { ClientDetail } from './views/client.js';
@@ -19,6 +20,7 @@ const PAGES = [
   { id: 'tap', title: 'Live tap', view: Tap },
   { id: 'rules', title: 'Rules and guards', view: Rules },
   { id: 'breakers', title: 'Breakers', view: Breakers },
+  { id: 'bin', title: 'Recycle bin', view: Bin },
   { id: 'cache', title: 'Watch cache', view: Cache },
   { id: 'metastore', title: 'Metastore', view: Metastore },
 ];

@@ -214,7 +214,22 @@ export interface Store {
 }
 
 /** The response of each GET route below /admin/v1/. */
+export interface Batch {
+  id: string;
+  cluster: string;
+  user: string;
+  userAgent: string;
+  source: string;
+  time: string;
+  objects: number;
+  kinds: Record<string, number>;
+  notSaved: number;
+  bytes: number;
+  replica?: string;
+}
+
 export interface Routes {
+  bin: { items: Batch[] };
   breakers: { items: Breaker[] };
   cache: { items: Feed[] };
   client: ClientDetail;

@@ -44,6 +44,7 @@ const FILES: &[(&str, &[u8])] = files![
     "vendor/preact.js",
     "vendor/uplot.css",
     "vendor/uplot.js",
+    "views/bin.js",
     "views/breakers.js",
     "views/cache.js",
     "views/client.js",

@@ -2,6 +2,7 @@
 
 mod admin_client;
 mod audit_files;
+mod bin;
 mod cache;
 mod clusters;
 mod completion;
@@ -68,6 +69,8 @@ enum Command {
     Overload(overload::OverloadArgs),
     /// List guards, grant overrides, reset latches and print the webhook registration
     Guard(guard::GuardArgs),
+    /// List, show and restore deleted objects from the recycle bin
+    Bin(bin::BinArgs),
     /// Open the dashboard of a running gateway in a browser
     Dashboard(dashboard::DashboardArgs),
     /// Print the requests of a running gateway as they happen
@@ -106,6 +109,7 @@ pub fn main() -> ExitCode {
         Command::Cache(args) => call_admin(cache::run(args)),
         Command::Overload(args) => call_admin(overload::run(args)),
         Command::Guard(args) => guard::run(args),
+        Command::Bin(args) => call_admin(bin::run(args)),
         Command::Dashboard(args) => call_admin(dashboard::run(args)),
         Command::Tap(args) => call_admin(tap::run(args)),
         Command::Explain(args) => call_admin(explain::run(args)),

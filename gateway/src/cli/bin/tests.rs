@@ -1,0 +1,191 @@
+//! The parts of a restore that need no cluster.
+
+use serde_json::{Value, json};
+
+use super::batch::{Entry, Key, Lines, parse_id};
+use super::plan::{Plan, Selector};
+use super::prepare::{self, Skip};
+use super::report::{Failure, Item, Note, Outcome, Report};
+
+/// `path` is `GROUP/KIND/NAMESPACE/NAME`, and each owner `API-VERSION KIND NAME`.
+fn line(path: &str, owners: &[&str], mut object: Value) -> Value {
+    let [group, kind, namespace, name] = path.split('/').collect::<Vec<_>>()[..] else {
+        panic!("{path}");
+    };
+    let reference = |owner: &&str| {
+        let parts: Vec<_> = owner.split(' ').collect();
+        json!({"apiVersion": parts[0], "kind": parts[1], "name": parts[2]})
+    };
+    object["metadata"]["ownerReferences"] = owners.iter().map(reference).collect();
+    json!({
+        "group": group, "version": "v1", "resource": format!("{}s", kind.to_lowercase()),
+        "kind": kind, "namespace": namespace, "name": name, "object": object,
+    })
+}
+
+fn plan(lines: &[Value], only: &[&str]) -> Plan {
+    let parse = |it: &Value| Entry::parse(it.to_string().as_bytes()).unwrap();
+    let only: Vec<Selector> = only.iter().map(|it| it.parse().unwrap()).collect();
+    Plan::new(lines.iter().map(parse).collect(), &only)
+}
+
+fn names(plan: &Plan) -> Vec<String> {
+    let waves = plan.waves.iter();
+    let names = waves.map(|wave| wave.iter().map(|it| it.entry.key.name.as_str()));
+    names.map(|it| it.collect::<Vec<_>>().join(" ")).collect()
+}
+
+fn shop() -> Vec<Value> {
+    let crd = "apiextensions.k8s.io/CustomResourceDefinition//widgets.a.io";
+    let hook = "admissionregistration.k8s.io/ValidatingWebhookConfiguration//hook";
+    let claim = json!({"spec": {"volumeName": "disk"}});
+    vec![
+        line(hook, &[], json!({})),
+        line("/ConfigMap/shop/owned", &["a.io/v1 Widget w"], json!({})),
+        line("/Secret/shop/password", &["a.io/v1 Widget w"], json!({})),
+        line("a.io/Widget/shop/w", &[], json!({})),
+        line("apps/StatefulSet/shop/db", &[], json!({})),
+        line(
+            "/PersistentVolumeClaim/shop/data",
+            &["apps/v1 StatefulSet db"],
+            claim,
+        ),
+        line("/PersistentVolume//disk", &[], json!({})),
+        line(crd, &[], json!({})),
+        line("/Namespace//shop", &[], json!({})),
+    ]
+}
+
+#[test]
+fn owners_come_first_except_for_claims_and_secrets() {
+    let expected = [
+        "shop widgets.a.io",
+        "disk password",
+        "data",
+        "db",
+        "w",
+        "owned",
+        "hook",
+    ];
+    assert_eq!(names(&plan(&shop(), &[])), expected);
+}
+
+#[test]
+fn only_adds_what_an_object_cannot_exist_without() {
+    let claim = plan(&shop(), &["persistentvolumeclaim/data"]);
+    assert_eq!(names(&claim), ["shop", "disk", "data"]);
+    let widget = plan(&shop(), &["widgets.a.io/shop/w"]);
+    assert_eq!(names(&widget), ["shop widgets.a.io", "w"]);
+    assert!(
+        plan(&shop(), &["Widget/other/w", "Widget.b.io/w"])
+            .waves
+            .is_empty()
+    );
+    for invalid in ["", "web", "Pod/", "/web", "a/b/c/d"] {
+        assert!(invalid.parse::<Selector>().is_err(), "{invalid}");
+    }
+}
+
+#[test]
+fn objects_that_own_each_other_still_follow_their_namespace() {
+    let lines = [
+        line("/ConfigMap/n/a", &["v1 ConfigMap b"], json!({})),
+        line("/ConfigMap/n/b", &["v1 ConfigMap a"], json!({})),
+        line("/Namespace//n", &["v1 ConfigMap a"], json!({})),
+    ];
+    assert_eq!(names(&plan(&lines, &[])), ["n", "a b"]);
+}
+
+#[test]
+fn of_two_deletions_of_a_name_the_first_is_restored() {
+    let at = |time: &str| {
+        let mut line = line("/ConfigMap/n/a", &[], json!({}));
+        line["time"] = time.into();
+        line
+    };
+    let first = "2026-01-01T00:00:01Z";
+    let plan = plan(&[at("2026-01-01T00:00:01.5Z"), at(first)], &[]);
+    let times: Vec<_> = plan.steps().map(|it| &it.entry.record.time).collect();
+    assert_eq!(times, [first]);
+}
+
+#[test]
+fn a_finished_job_runs_again_only_if_it_is_named() {
+    let done = json!({"status": {"conditions": [{"type": "Complete", "status": "True"}]}});
+    let lines = [line("batch/Job/n/migrate", &[], done)];
+    assert_eq!(plan(&lines, &[]).waves[0][0].skip, Some(Skip::Finished));
+    assert_eq!(plan(&lines, &["Job/migrate"]).waves[0][0].skip, None);
+}
+
+#[test]
+fn an_observed_generation_is_current_only_if_it_was() {
+    let saved = json!({
+        "metadata": {"generation": 7},
+        "status": {"observedGeneration": 7, "conditions": [{"observedGeneration": 6}]},
+    });
+    let status = prepare::status(&saved, &json!({"metadata": {"generation": 1}}));
+    let expected = json!({"observedGeneration": 1, "conditions": [{"observedGeneration": 0}]});
+    assert_eq!(status, Some(expected));
+}
+
+#[test]
+fn a_default_account_that_somebody_changed_is_left_alone() {
+    let saved = json!({"metadata": {}, "imagePullSecrets": [{"name": "registry"}]});
+    let blank = json!({"metadata": {"resourceVersion": "5"}});
+    let patch = prepare::account_settings(&saved, &blank).unwrap();
+    assert_eq!(patch["imagePullSecrets"], saved["imagePullSecrets"]);
+    let changed = json!({"metadata": {"labels": {"a": "b"}}});
+    assert_eq!(prepare::account_settings(&saved, &changed), None);
+}
+
+#[test]
+fn lines_may_be_split_anywhere_and_errors_quote_nothing() {
+    let text = format!("{}\n{}\n", shop()[0], shop()[1]);
+    let mut lines = Lines::default();
+    for chunk in text.as_bytes().chunks(7) {
+        lines.push(chunk).unwrap();
+    }
+    assert_eq!(lines.entries.len(), 2);
+    let error = lines.push(b"{\"object\": \"hunter2\"}\n").unwrap_err();
+    assert!(!error.to_string().contains("hunter2"));
+    assert!(Lines::default().push(&vec![b' '; 33 << 20]).is_err());
+    assert!(parse_id("../config").is_err() && parse_id("").is_err());
+}
+
+#[test]
+fn the_report_is_short_and_cannot_control_the_terminal() {
+    let mut report = Report::default();
+    let mut add = |name: &str, outcome, notes| {
+        let item = Item {
+            outcome,
+            uid: None,
+            notes,
+        };
+        report
+            .items
+            .insert(Key::new("", "Service", "n", name), item);
+    };
+    add("web", Outcome::Restored, vec![Note::NewPort(30080)]);
+    add(
+        "\u{1b}[2J",
+        Outcome::Failed(Failure::Terminating),
+        Vec::new(),
+    );
+    for n in 0..1000 {
+        add(&format!("s{n}"), Outcome::Skipped(Skip::Exists), Vec::new());
+    }
+    let text = report.text();
+    assert!(
+        text.lines().count() < 25 && !text.contains('\u{1b}'),
+        "{text}"
+    );
+    for part in [
+        "Restored: 1\n",
+        "Skipped: 1000\n",
+        "and 990 more",
+        "because 30080",
+    ] {
+        assert!(text.contains(part), "{text}");
+    }
+    assert_eq!(report.failures(), 1);
+}

@@ -1,0 +1,76 @@
+// The batches of the recycle bin, each with the command that restores it.
+
+import { html, useState } from '../html.js';
+import { usePoll } from '../api.js';
+import { Card, Heading, alarming, empty, loaded, stats, twoLines } from '../components.js';
+import { bytes, dateTime, exact, sum } from '../format.js';
+import { table } from '../table.js';
+
+/** @import { Batch } from '../types.js' */
+
+/** Keeps the page fast when controllers have deleted a lot. */
+const ROWS_MAX = 200;
+const KINDS_SHOWN = 4;
+/** A namespace or CRD explains the rest of its batch, so it is first. */
+const CONTAINERS = ['Namespace', 'CustomResourceDefinition'];
+
+/** @param {Batch} batch */
+const seconds = (batch) => Date.parse(batch.time) / 1000;
+
+/** @param {Batch} batch */
+function kinds(batch) {
+  const isContainer = (/** @type {string} */ kind) => Number(CONTAINERS.includes(kind));
+  const all = Object.entries(batch.kinds).sort(([a, m], [b, n]) => isContainer(b) - isContainer(a) || n - m);
+  const shown = all.slice(0, KINDS_SHOWN).map(([kind, n]) => `${exact(n)} ${kind}`);
+  return [...shown, ...(all.length > KINDS_SHOWN ? ['…'] : [])].join(', ');
+}
+
+/** @param {{ id: string }} props */
+function Command({ id }) {
+  const [label, setLabel] = useState('Copy');
+  // The text goes into a shell.
+  if (!/^[\w-]+$/.test(id)) return null;
+  const command = `sluice bin restore ${id} --target ~/.kube/config`;
+  const copy = async () => {
+    try {
+      await navigator.clipboard.writeText(command);
+      setLabel('Copied');
+    } catch {
+      setLabel('Cannot copy');
+    }
+    setTimeout(() => setLabel('Copy'), 2000);
+  };
+  return html`<code>${command}</code> <button onClick=${copy} aria-live="polite">${label}</button>`;
+}
+
+export function Bin() {
+  const bin = usePoll('bin');
+  return html`
+    <${Heading} title="Recycle bin" note="Who deleted what. A restore runs with your own kubeconfig; add --dry-run to see its plan." />
+    ${loaded(bin, ({ items }) => items.length > 0 ? batches(items) : html`<${Card} title="Batches">
+      ${empty('Off, or nothing was deleted. A RecycleBin saves objects before they are deleted.')}
+    <//>`)}`;
+}
+
+/** @param {Batch[]} items */
+function batches(items) {
+  const notSaved = sum(items, (it) => it.notSaved);
+  const note = items.length > ROWS_MAX ? `the newest ${ROWS_MAX}; "sluice bin list" shows all` : 'newest first';
+  return html`
+    ${stats([
+      ['Batches', exact(items.length)],
+      ['Objects', exact(sum(items, (it) => it.objects))],
+      ['Not saved', exact(notSaved), notSaved > 0 && 'warn'],
+      ['Size', bytes(sum(items, (it) => it.bytes))],
+    ])}
+    <${Card} title="Batches" note=${note}>
+      ${table(items.slice(0, ROWS_MAX), (it) => it.id, [
+        { title: 'Deleted', cell: (it) => twoLines(dateTime(seconds(it)), [it.cluster, it.replica].filter(Boolean).join(' · ')), sort: seconds },
+        { title: 'By', cell: (it) => twoLines(it.user, [it.userAgent.split(' ')[0], it.source].filter(Boolean).join(' · ')), sort: (it) => it.user },
+        { title: 'Kinds', cell: (it) => twoLines(kinds(it), null) },
+        { title: 'Objects', numeric: true, cell: (it) => exact(it.objects), sort: (it) => it.objects },
+        { title: 'Not saved', numeric: true, cell: (it) => alarming(it.notSaved, exact(it.notSaved)), sort: (it) => it.notSaved },
+        { title: 'Restore', cell: (it) => html`<${Command} id=${it.id} />` },
+      ])}
+    <//>`;
+}
