@@ -119,6 +119,7 @@ all)
         has_tools 'the installed chart and the metrics' helm promtool && include deploy::cluster::the_chart
         has_tools 'the chart in mode inCluster' helm && unshare --map-root-user --mount true 2>/dev/null && include deploy::in_cluster
         has_tools 'an ordinary day' helm && include an_ordinary_day
+        has_tools 'the recycle bin' helm && include deletions_are_undone_with_one_command
         has ip nsenter && unshare --net ip link add type veth 2>/dev/null && include three_commands_protect_a_kubeadm_cluster
         has go jq openssl curl script tput && include a_few_groups_of_kubernetes_own_kubectl_suite
     else

@@ -199,6 +199,7 @@ async function visitAllViews(page) {
   await visit(page, 'Rules and guards', 'No guards are configured');
   await visit(page, 'Rules and guards', 'samples/lists');
   await visit(page, 'Watch cache', 'Off, or not used yet');
+  await visit(page, 'Recycle bin', 'Off, or nothing was deleted');
   console.log('ok: every view shows its data, or says that its feature is off');
 }
 

@@ -3,6 +3,7 @@
 mod acceptance;
 mod admin;
 mod behind;
+mod bin;
 mod breakers;
 mod cache;
 mod deploy;

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use sluice_e2e::apiserver::{Apiserver, ClusterPki, Storage};
 use sluice_e2e::client::{Client, Http2};
 use sluice_e2e::component::{self, Component, ELECTIONS, Kit, Server};
-use sluice_e2e::kubectl::Kubectl;
+use sluice_e2e::kubectl::{Credential, Kubectl};
 use sluice_e2e::parts::Parts;
 use sluice_e2e::pki::Leaf;
 use sluice_e2e::ports;
@@ -27,7 +27,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::objects::{self, PODS, has_condition};
 
 /// Only reached when something does not happen.
-pub(super) const LIMIT: Duration = Duration::from_secs(120);
+pub(crate) const LIMIT: Duration = Duration::from_secs(120);
 /// How long a node may be silent. Heartbeats must survive a gateway restart on a busy machine.
 pub(super) const GRACE: Duration = Duration::from_secs(10);
 const HEARTBEAT: Duration = Duration::from_secs(1);
@@ -57,11 +57,11 @@ spec:
   - {name: pods, disruptionBudget: {}}
 ";
 
-pub(super) struct Cluster {
+pub(crate) struct Cluster {
     /// An administrator's.
-    pub(super) kubectl: Kubectl,
+    pub(crate) kubectl: Kubectl,
     admin: Client,
-    direct: Http2,
+    pub(crate) direct: Http2,
     /// The resource version at which all nodes were first ready.
     nodes_ready_at: String,
     kubelets: Vec<Kubelet>,
@@ -69,21 +69,29 @@ pub(super) struct Cluster {
     gateway: Option<Gateway>,
     apiserver: Apiserver,
     _store: Store,
-    pub(super) dir: tempfile::TempDir,
+    parts: Parts,
+    pki: ClusterPki,
+    /// The port that clients use.
+    port: u16,
+    webhook_port: Option<u16>,
+    pub(crate) dir: tempfile::TempDir,
 }
 
 impl Cluster {
     pub(super) async fn start(has_gateway: bool) -> Cluster {
+        Cluster::start_with(has_gateway, None).await
+    }
+
+    /// With a webhook that [`Cluster::bypass_gateway`] registers.
+    pub(crate) async fn start_with_webhook() -> Cluster {
+        Cluster::start_with(true, Some(ports::free())).await
+    }
+
+    async fn start_with(has_gateway: bool, webhook_port: Option<u16>) -> Cluster {
         let (parts, dir) = (Parts::require(&PARTS), tempfile::tempdir().unwrap());
         let pki = ClusterPki::new(dir.path(), &[]);
         let (store, apiserver) = start_apiserver(&parts, dir.path(), &pki).await;
-        let kit = Kit {
-            parts: &parts,
-            dir: dir.path(),
-            pki: &pki,
-            lease: Duration::from_secs(30),
-            qps: Some(200),
-        };
+        let kit = kit(&parts, dir.path(), &pki);
         let direct = kit.kubectl(kit.direct(&apiserver));
         let binding =
             "create clusterrolebinding nodes --clusterrole=system:node --group=system:nodes";
@@ -91,7 +99,7 @@ impl Cluster {
         let (mut server, mut gateway) = (kit.direct(&apiserver), None);
         if has_gateway {
             server.port = ports::free();
-            gateway = Some(start_gateway(&kit, &direct, server.port).await);
+            gateway = Some(start_gateway(&kit, &direct, server.port, webhook_port).await);
         }
         let controllers = start_controllers(&kit, server);
         let mut kubelets = Vec::new();
@@ -102,12 +110,16 @@ impl Cluster {
             kubectl: kit.kubectl(server),
             admin: Client::new(server.port, server.ca, Some(&pki.admin)),
             direct: apiserver.direct.http2().await.unwrap(),
+            port: server.port,
+            webhook_port,
             nodes_ready_at: String::new(),
             kubelets,
             controllers,
             gateway,
             apiserver,
             _store: store,
+            parts,
+            pki,
             dir,
         };
         cluster.until_ready().await;
@@ -133,6 +145,41 @@ impl Cluster {
             .to_owned();
     }
 
+    /// The kubectl of another user.
+    pub(crate) fn kubectl_of(&self, user: &str, groups: &[&str]) -> Kubectl {
+        let authority = &self.pki.authority;
+        let leaf = authority.issue(user, groups, &[]);
+        let who = Credential::Certificate(&leaf);
+        Kubectl::new(
+            &self.parts,
+            self.dir.path(),
+            user,
+            self.port,
+            &authority.ca,
+            &who,
+        )
+    }
+
+    /// Replaces the controller manager with one that connects to the apiserver directly.
+    pub(crate) async fn bypass_gateway(&mut self) {
+        let mut print = Command::new(binary());
+        print
+            .current_dir(self.dir.path().join("site"))
+            .args(["guard", "webhook", "main", "--config=sluice.yaml"])
+            .arg("--ca-file=tls/cluster-ca.crt")
+            .arg(format!(
+                "--url=https://127.0.0.1:{}",
+                self.webhook_port.unwrap()
+            ));
+        let registration = succeeds(print).await;
+        self.kubectl.ok_with(&["apply", "-f", "-"], &registration);
+        let kit = kit(&self.parts, self.dir.path(), &self.pki);
+        self.controllers[0].kill();
+        self.controllers[0] = kit.manager(1, kit.direct(&self.apiserver));
+        self.controllers[0].add_flag("--leader-elect=false");
+        self.controllers[0].start();
+    }
+
     pub(super) fn has_gateway(&self) -> bool {
         self.gateway.is_some()
     }
@@ -141,11 +188,11 @@ impl Cluster {
         self.kubelets.iter().find(|it| it.node == node).unwrap()
     }
 
-    pub(super) async fn create(&self, collection: &str, object: &Value) {
+    pub(crate) async fn create(&self, collection: &str, object: &Value) {
         write(&self.admin, "POST", collection, object).await;
     }
 
-    pub(super) async fn patch(&self, collection: &str, name: &str, patch: &Value) {
+    pub(crate) async fn patch(&self, collection: &str, name: &str, patch: &Value) {
         write(&self.admin, "PATCH", &format!("{collection}/{name}"), patch).await;
     }
 
@@ -163,12 +210,12 @@ impl Cluster {
         assert!(is_denied, "{guard} did not protect {name}: {message}");
     }
 
-    pub(super) async fn until(&self, what: &str, path: &str, is_done: impl Fn(&Value) -> bool) {
+    pub(crate) async fn until(&self, what: &str, path: &str, is_done: impl Fn(&Value) -> bool) {
         let check = |it: &Value| is_done(it).then_some(()).ok_or_else(|| it.to_string());
         self.poll(what, path, check).await;
     }
 
-    pub(super) async fn poll(
+    pub(crate) async fn poll(
         &self,
         what: &str,
         path: &str,
@@ -227,12 +274,42 @@ impl Cluster {
     }
 
     /// A controller exits when it loses its leadership.
-    pub(super) fn assert_nothing_crashed(&mut self) {
+    pub(crate) fn assert_nothing_crashed(&mut self) {
         for controller in &mut self.controllers {
             assert!(!controller.has_ended(), "{} has exited", controller.name);
         }
         without_panic(&self.dir.path().join("sluice.log"));
     }
+}
+
+fn kit<'a>(parts: &'a Parts, dir: &'a Path, pki: &'a ClusterPki) -> Kit<'a> {
+    Kit {
+        parts,
+        dir,
+        pki,
+        lease: Duration::from_secs(30),
+        qps: Some(200),
+    }
+}
+
+/// Writes the files that give the apiserver a certificate for webhooks, and returns its flag.
+fn admission_flag(dir: &Path, pki: &ClusterPki) -> String {
+    let leaf = pki.authority.issue("webhook-client", &[], &[]);
+    let user = json!({"client-certificate": leaf.cert, "client-key": leaf.key});
+    let users =
+        json!({"apiVersion": "v1", "kind": "Config", "users": [{"name": "*", "user": user}]});
+    let (kubeconfig, file) = (dir.join("webhooks.kubeconfig"), dir.join("admission.json"));
+    std::fs::write(&kubeconfig, users.to_string()).unwrap();
+    let version = "apiserver.config.k8s.io/v1";
+    let admission = json!({
+        "apiVersion": version, "kind": "AdmissionConfiguration",
+        "plugins": [{"name": "ValidatingAdmissionWebhook", "configuration": {
+            "apiVersion": version, "kind": "WebhookAdmissionConfiguration",
+            "kubeConfigFile": kubeconfig,
+        }}],
+    });
+    std::fs::write(&file, admission.to_string()).unwrap();
+    format!("--admission-control-config-file={}", file.display())
 }
 
 async fn start_apiserver(parts: &Parts, dir: &Path, pki: &ClusterPki) -> (Store, Apiserver) {
@@ -242,7 +319,10 @@ async fn start_apiserver(parts: &Parts, dir: &Path, pki: &ClusterPki) -> (Store,
         url: store.url(),
         tls: None,
     };
-    let flags = ["--default-unreachable-toleration-seconds=1".to_owned()];
+    let flags = [
+        "--default-unreachable-toleration-seconds=1".to_owned(),
+        admission_flag(dir, pki),
+    ];
     let mut apiserver = Apiserver::new("apiserver", parts, dir, pki, &storage, &flags);
     apiserver.start();
     apiserver.ready().await;
@@ -250,7 +330,12 @@ async fn start_apiserver(parts: &Parts, dir: &Path, pki: &ClusterPki) -> (Store,
 }
 
 /// Follows the steps that `init` prints.
-async fn start_gateway(kit: &Kit<'_>, direct: &Kubectl, port: u16) -> Gateway {
+async fn start_gateway(
+    kit: &Kit<'_>,
+    direct: &Kubectl,
+    port: u16,
+    webhook_port: Option<u16>,
+) -> Gateway {
     let (site, admin_port) = (kit.dir.join("site"), ports::free());
     let authority = &kit.pki.authority;
     std::fs::write(kit.dir.join("ca.key"), authority.key_pem()).unwrap();
@@ -262,6 +347,13 @@ async fn start_gateway(kit: &Kit<'_>, direct: &Kubectl, port: u16) -> Gateway {
         .arg(format!("--listen=127.0.0.1:{port}"))
         .arg(format!("--admin-listen=127.0.0.1:{admin_port}"));
     succeeds(init).await;
+    if let Some(port) = webhook_port {
+        let tls =
+            "{certFile: tls/server.crt, keyFile: tls/server.key, clientCAFile: tls/client-ca.crt}";
+        let mut config = std::fs::read_to_string(site.join("sluice.yaml")).unwrap();
+        config += &format!("guardWebhook: {{address: \"127.0.0.1:{port}\", tls: {tls}}}\n");
+        std::fs::write(site.join("sluice.yaml"), config).unwrap();
+    }
     std::fs::write(site.join("rules/budgets.yaml"), BUDGET_GUARD).unwrap();
     direct.ok(&["apply", "-f", site.join("rbac.yaml").to_str().unwrap()]);
 
@@ -362,7 +454,7 @@ async fn write(client: &Client, method: &str, path: &str, body: &Value) {
 }
 
 /// Runs a command without blocking the other scenarios, and returns its output.
-pub(super) async fn succeeds(mut command: Command) -> String {
+pub(crate) async fn succeeds(mut command: Command) -> String {
     let line = format!("{command:?}");
     let running = tokio::task::spawn_blocking(move || command.output().unwrap());
     let output = running.await.unwrap();

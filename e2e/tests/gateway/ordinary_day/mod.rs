@@ -7,7 +7,7 @@
     reason = "tests fail loudly"
 )]
 
-mod cluster;
+pub(crate) mod cluster;
 mod objects;
 mod scenarios;
 

@@ -1,0 +1,4 @@
+//! The recycle bin.
+
+mod operator;
+mod restoring;

@@ -1,0 +1,374 @@
+//! Undoes deletions in a cluster with a controller manager, in which nothing is labelled.
+
+#![expect(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    reason = "tests fail loudly"
+)]
+
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use futures_util::{StreamExt as _, stream};
+use serde_json::{Value, json};
+
+use super::operator::{Operator, Snapshot, get, objects};
+use crate::ordinary_day::cluster::{Cluster, succeeds};
+
+const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+const NAMESPACES: &str = "/api/v1/namespaces";
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs helm"]
+async fn deletions_are_undone_with_one_command() {
+    let mut cluster = Cluster::start_with_webhook().await;
+    let (c, started) = (&cluster, Instant::now());
+    let (release, shop, widgets, files, ()) = tokio::join!(
+        Box::pin(uninstall_release(c)),
+        Box::pin(delete_namespace(c, "shop")),
+        Box::pin(delete_crd(c, "widgets", 1000)),
+        Box::pin(delete_files(c)),
+        Box::pin(fail_and_repeat(c)),
+    );
+    println!("through the gateway: done after {:.1?}", started.elapsed());
+
+    cluster.bypass_gateway().await;
+    let c = &cluster;
+    let (bypassed_shop, bypassed_widgets) = tokio::join!(
+        Box::pin(delete_namespace(c, "market")),
+        Box::pin(delete_crd(c, "gadgets", 100)),
+    );
+    println!("past the gateway: done after {:.1?}", started.elapsed());
+
+    // Twice the interval at which the garbage collector discovers resources.
+    tokio::time::sleep(Duration::from_secs(60)).await;
+    for restored in [
+        release,
+        shop,
+        widgets,
+        files,
+        bypassed_shop,
+        bypassed_widgets,
+    ] {
+        restored.assert_none_was_removed(c).await;
+    }
+    cluster.assert_nothing_crashed();
+}
+
+async fn create_namespace(cluster: &Cluster, name: &str) {
+    let namespace = json!({"metadata": {"name": name, "labels": {"team": "sales"}}});
+    cluster.create(NAMESPACES, &namespace).await;
+    let account = format!("{NAMESPACES}/{name}/serviceaccounts/default");
+    cluster
+        .until("an account", &account, |it| it["kind"] == "ServiceAccount")
+        .await;
+}
+
+async fn until_ready(cluster: &Cluster, deployment: &str) {
+    let is_ready = |it: &Value| it["status"]["readyReplicas"] == 2;
+    cluster.until("ready pods", deployment, is_ready).await;
+}
+
+async fn until_bound(cluster: &Cluster, claim: &str) {
+    cluster
+        .until("a bound claim", claim, |it| {
+            it["status"]["phase"] == "Bound"
+        })
+        .await;
+}
+
+fn assert_has(text: &str, parts: &[&str]) {
+    for part in parts {
+        assert!(text.contains(part), "no {part:?} in:\n{text}");
+    }
+}
+
+async fn uninstall_release(cluster: &Cluster) -> Snapshot {
+    let operator = Operator::new(cluster, "helm-user");
+    let package = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut find_helm = Command::new(package.join("../.ci/tool.sh"));
+    find_helm.arg("helm");
+    let program = succeeds(find_helm).await;
+    let helm = |line: &str| {
+        let mut command = Command::new(program.trim());
+        command
+            .env_clear()
+            .env("HOME", cluster.dir.path())
+            .env("KUBECONFIG", &operator.kubectl.config)
+            .current_dir(package.join("tests/gateway/bin"))
+            .args(line.split(' '));
+        succeeds(command)
+    };
+    let paths = [
+        "/apis/apps/v1/namespaces/default/deployments/released",
+        "/api/v1/namespaces/default/services/released",
+        "/api/v1/namespaces/default/configmaps/released",
+    ];
+    helm("install released ./chart").await;
+    until_ready(cluster, paths[0]).await;
+    let original = Snapshot::take(cluster, &paths).await;
+
+    helm("uninstall released").await;
+    operator.restore(&[]).await;
+    let restored = original.until_restored(cluster).await;
+    until_ready(cluster, paths[0]).await;
+    assert_has(&helm("status released").await, &["STATUS: deployed"]);
+
+    helm("upgrade released ./chart").await;
+    assert_eq!(
+        get(cluster, paths[2]).await["data"],
+        json!({"revision-2": "current"})
+    );
+    restored
+}
+
+async fn delete_namespace(cluster: &Cluster, name: &str) -> Snapshot {
+    let operator = Operator::new(cluster, &format!("{name}-user"));
+    create_namespace(cluster, name).await;
+    let manifest = include_str!("shop.yaml").replace("SHOP", name);
+    std::fs::write(cluster.dir.path().join(format!("{name}.yaml")), manifest).unwrap();
+    operator
+        .kubectl(&format!("apply --server-side -f {name}.yaml"))
+        .await;
+    let paths = [
+        format!("/apis/apps/v1/namespaces/{name}/deployments/web"),
+        format!("{NAMESPACES}/{name}/persistentvolumeclaims/data"),
+        format!("/api/v1/persistentvolumes/{name}"),
+        format!("{NAMESPACES}/{name}"),
+        format!("{NAMESPACES}/{name}/services/web"),
+        format!("{NAMESPACES}/{name}/secrets/password"),
+        format!("{NAMESPACES}/{name}/serviceaccounts/default"),
+    ];
+    until_bound(cluster, &paths[1]).await;
+    until_ready(cluster, &paths[0]).await;
+    let original = Snapshot::take(cluster, &paths).await;
+
+    operator
+        .kubectl(&format!("delete namespace {name} --wait=false"))
+        .await;
+    let report = operator.restore(&[]).await;
+    assert_has(
+        &report,
+        &["1 Namespace", "new UIDs", "Could not restore: 0"],
+    );
+    let restored = original.until_restored(cluster).await;
+    until_ready(cluster, &paths[0]).await;
+    let (claim, volume) = (get(cluster, &paths[1]).await, get(cluster, &paths[2]).await);
+    assert_eq!(volume["spec"]["claimRef"]["uid"], claim["metadata"]["uid"]);
+    restored
+}
+
+async fn delete_crd(cluster: &Cluster, plural: &str, count: usize) -> Snapshot {
+    let operator = Operator::new(cluster, &format!("{plural}-user"));
+    let (crd, kind) = (format!("{plural}.example.com"), format!("My{plural}"));
+    let schema = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
+    let definition = json!({"metadata": {"name": crd}, "spec": {
+        "group": "example.com", "scope": "Namespaced", "names": {"plural": plural, "kind": kind},
+        "versions": [{
+            "name": "v1", "served": true, "storage": true,
+            "subresources": {"status": {}}, "schema": {"openAPIV3Schema": schema},
+        }],
+    }});
+    cluster.create(CRDS, &definition).await;
+    create_namespace(cluster, plural).await;
+    let owners = format!("/apis/example.com/v1/namespaces/{plural}/{plural}");
+    let maps = format!("{NAMESPACES}/{plural}/configmaps");
+    cluster
+        .until("the resource", &owners, |it| it["items"].is_array())
+        .await;
+    let write = async |method: &str, path: &str, body: Value| {
+        let response = cluster
+            .direct
+            .send(method, path, body.to_string())
+            .await
+            .unwrap();
+        assert!(response.status.is_success(), "{path}: {}", response.json());
+        response.json()
+    };
+    let create_pair = async |n: usize| {
+        let name = format!("n{n}");
+        let mut owner = json!({"apiVersion": "example.com/v1", "kind": kind});
+        let mut reference = owner.clone();
+        (owner["metadata"], owner["spec"]) = (json!({"name": name}), json!({"size": n}));
+        reference["uid"] = write("POST", &owners, owner).await["metadata"]["uid"].clone();
+        reference["name"] = json!(name);
+        if n.is_multiple_of(10) {
+            let status = json!({"status": {"externalId": n}});
+            write("PATCH", &format!("{owners}/{name}/status"), status).await;
+        }
+        let metadata =
+            json!({"name": name, "labels": {"owned": "yes"}, "ownerReferences": [reference]});
+        write(
+            "POST",
+            &maps,
+            json!({"metadata": metadata, "data": {"n": name}}),
+        )
+        .await;
+    };
+    stream::iter(0..count)
+        .for_each_concurrent(16, create_pair)
+        .await;
+    let owned = format!("{maps}?labelSelector=owned");
+    let original = Snapshot::take(cluster, &[&owners, &owned, &format!("{CRDS}/{crd}")]).await;
+
+    // The collector may not know the resource yet. Then the ConfigMaps outlive their owners, and
+    // the restore has to save them from it.
+    operator
+        .kubectl(&format!("delete crd {crd} --wait=false"))
+        .await;
+    operator.restore(&[]).await;
+    let restored = original.until_restored(cluster).await;
+    let (owners, owned) = (get(cluster, &owners).await, get(cluster, &owned).await);
+    assert_eq!(objects(&owned).len(), count);
+    for (owner, map) in objects(&owners).iter().zip(objects(&owned)) {
+        assert_eq!(
+            map["metadata"]["ownerReferences"][0]["uid"],
+            owner["metadata"]["uid"]
+        );
+    }
+    restored
+}
+
+async fn delete_files(cluster: &Cluster) -> Snapshot {
+    let operator = Operator::new(cluster, "files-user");
+    create_namespace(cluster, "files").await;
+    std::fs::write(
+        cluster.dir.path().join("files.yaml"),
+        include_str!("files.yaml"),
+    )
+    .unwrap();
+    operator.kubectl("-n files apply -f files.yaml").await;
+    let path = |object: &str| format!("{NAMESPACES}/files/{object}");
+    let (claim, token) = (path("persistentvolumeclaims/ledger"), path("secrets/robot"));
+    until_bound(cluster, &claim).await;
+    cluster
+        .until("a token", &token, |it| it["data"]["token"].is_string())
+        .await;
+    let old_token = get(cluster, &token).await["data"]["token"].clone();
+    let settings = path("configmaps/settings");
+    let volume = "/api/v1/persistentvolumes/ledger";
+    let unchanged = [&settings, &claim, volume, &path("serviceaccounts/robot")];
+    let original = Snapshot::take(cluster, &unchanged).await;
+
+    // The token controller may be first to delete the token.
+    operator
+        .kubectl("-n files delete --ignore-not-found -f files.yaml")
+        .await;
+    let replacement = json!({"metadata": {"name": "replaced"}, "data": {"version": "new"}});
+    cluster.create(&path("configmaps"), &replacement).await;
+    let ports = json!([{"port": 80, "nodePort": 30010}]);
+    let spec = json!({"type": "NodePort", "clusterIP": "10.0.0.10", "ports": ports});
+    cluster
+        .create(
+            &path("services"),
+            &json!({"metadata": {"name": "newer"}, "spec": spec}),
+        )
+        .await;
+
+    let id = operator.batch().await;
+    assert_has(
+        &operator.bin(&["list"]).await,
+        &[&id, "files-user", "kubectl/"],
+    );
+    assert_has(
+        &operator.bin(&["show", &id]).await,
+        &["PersistentVolumeClaim", "displaced"],
+    );
+    let shown = operator
+        .bin(&["show", &id, "-o=yaml", "--only=configmap/settings"])
+        .await;
+    assert!(
+        shown.contains("colour: blue") && !shown.contains("displaced"),
+        "{shown}"
+    );
+    assert_has(
+        &operator.restore(&["--dry-run"]).await,
+        &["Would restore: 7", "Would skip: 1"],
+    );
+    assert_eq!(get(cluster, &settings).await["code"], 404);
+    assert_has(
+        &operator.restore(&["--only=ConfigMap/settings"]).await,
+        &["Restored: 1\n"],
+    );
+
+    let report = operator.restore(&[]).await;
+    assert_has(
+        &report,
+        &["Restored: 6\n", "ConfigMap/files/replaced: already exists"],
+    );
+    assert_has(
+        &report,
+        &["because 10.0.0.10", "because 30010", "gets a new token"],
+    );
+    assert_eq!(
+        get(cluster, &path("configmaps/replaced")).await["data"]["version"],
+        "new"
+    );
+    let service = get(cluster, &path("services/displaced")).await;
+    assert_eq!(service["spec"]["ports"][1]["nodePort"], 30011);
+    let is_new = |it: &Value| it["data"]["token"].is_string() && it["data"]["token"] != old_token;
+    cluster.until("a new token", &token, is_new).await;
+    let job = get(cluster, "/apis/batch/v1/namespaces/files/jobs/paused").await;
+    let selector = &job["spec"]["selector"]["matchLabels"]["batch.kubernetes.io/controller-uid"];
+    assert_eq!(selector.as_str().unwrap(), job["metadata"]["uid"]);
+    original.until_restored(cluster).await
+}
+
+/// A restore that lacks rights and meets a finalizer, and its repetition.
+async fn fail_and_repeat(cluster: &Cluster) {
+    let operator = Operator::new(cluster, "repeating-user");
+    create_namespace(cluster, "retry").await;
+    let maps = format!("{NAMESPACES}/retry/configmaps");
+    let create = async |name: &str, owner: Option<&str>| {
+        let mut metadata = json!({"name": name, "labels": {"name": name}});
+        if let Some(owner) = owner {
+            let uid = &get(cluster, &format!("{maps}/{owner}")).await["metadata"]["uid"];
+            let reference =
+                json!({"apiVersion": "v1", "kind": "ConfigMap", "name": owner, "uid": uid});
+            metadata["ownerReferences"] = json!([reference]);
+        }
+        cluster.create(&maps, &json!({"metadata": metadata})).await;
+    };
+    create("outside", None).await;
+    create("dependent", Some("outside")).await;
+    create("stuck", None).await;
+    let finalizers = |list: Value| json!({"metadata": {"finalizers": list}});
+    cluster
+        .patch(&maps, "stuck", &finalizers(json!(["example.com/hold"])))
+        .await;
+    let paths = ["dependent", "stuck"].map(|name| format!("{maps}/{name}"));
+    let original = Snapshot::take(cluster, &paths).await;
+    operator
+        .kubectl("-n retry create role creator --verb=get,create --resource=configmaps")
+        .await;
+    operator
+        .kubectl("-n retry create rolebinding creator --role=creator --user=creator")
+        .await;
+    operator
+        .kubectl("-n retry delete configmap dependent stuck --wait=false")
+        .await;
+
+    let creator = cluster.kubectl_of("creator", &[]);
+    let output = operator.try_restore(&creator, &["--timeout=2s"]).await;
+    let report = String::from_utf8_lossy(&output.stdout);
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    assert_has(
+        &report,
+        &[
+            "Could not restore: 2",
+            "still being deleted",
+            "cannot patch",
+        ],
+    );
+
+    cluster
+        .patch(&maps, "stuck", &finalizers(Value::Null))
+        .await;
+    assert_has(&operator.restore(&[]).await, &["Restored: 2\n"]);
+    original.until_restored(cluster).await;
+    assert_has(
+        &operator.restore(&[]).await,
+        &["Restored: 0\n", "Skipped: 2\n"],
+    );
+}
