@@ -14,7 +14,7 @@ use serde::Deserialize;
 use self::exec::Plugin;
 use super::admin_client::{AdminClientError, Source};
 
-pub(super) use self::target::Target;
+pub(super) use self::target::{Target, TargetError};
 
 /// The context that admin commands use unless another is named.
 pub(super) const ADMIN_CONTEXT: &str = "sluice-admin";
