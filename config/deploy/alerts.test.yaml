@@ -52,6 +52,14 @@ tests:
     values: 1x30
   - series: 'sluice_certificate_expiration_timestamp_seconds{job="sluice",instance="a",key="listen.tls.certFile"}'
     values: 86400x30
+  - series: 'sluice_token_expiration_timestamp_seconds{job="sluice",instance="a",cluster="a"}'
+    values: 1300x30
+  - series: 'sluice_token_issued_timestamp_seconds{job="sluice",instance="a",cluster="a"}'
+    values: 0x30
+  - series: 'sluice_locked_out{job="sluice",instance="a",cluster="a",reason="rejected"}'
+    values: 1x30
+  - series: 'sluice_check_errors{job="sluice",instance="a",cluster="a"}'
+    values: 1x30
   - series: 'sluice_memory_shed_total{job="sluice",instance="a",level="tight"}'
     values: 0+60x30
   - series: 'process_open_fds{job="sluice",instance="a"}'
@@ -87,6 +95,9 @@ tests:
     - { labels: '{alertname="SluiceTokenReviewsFailing"}', value: 1 }
     - { labels: '{alertname="SluiceConfigInvalid"}', value: 1 }
     - { labels: '{alertname="SluiceCertificateExpiring"}', value: 2 }
+    - { labels: '{alertname="SluiceTokenExpiring"}', value: 1 }
+    - { labels: '{alertname="SluiceLockedOut"}', value: 1 }
+    - { labels: '{alertname="SluiceCheckFailing"}', value: 1 }
     - { labels: '{alertname="SluiceSheddingLoad"}', value: 1 }
     - { labels: '{alertname="SluiceFileDescriptorsLow"}', value: 1 }
     - { labels: '{alertname="SluiceAuditEventsDropped"}', value: 1 }
@@ -158,6 +169,15 @@ tests:
     values: 0x10 1x1 0x17
   - series: 'sluice_certificate_expiration_timestamp_seconds{job="sluice",instance="a",key="listen.tls.certFile"}'
     values: 2592000x30
+  # A token of ten minutes that is replaced after eight.
+  - series: 'sluice_token_expiration_timestamp_seconds{job="sluice",instance="a",cluster="a"}'
+    values: 600x7 1080x7 1560x7 2040x7
+  - series: 'sluice_token_issued_timestamp_seconds{job="sluice",instance="a",cluster="a"}'
+    values: 0x7 480x7 960x7 1440x7
+  - series: 'sluice_locked_out{job="sluice",instance="a",cluster="a",reason="rejected"}'
+    values: 0x10 1x1 0x17
+  - series: 'sluice_check_errors{job="sluice",instance="a",cluster="a"}'
+    values: 0x10 1x5 0x13
   - series: 'sluice_memory_shed_total{job="sluice",instance="a",level="tight"}'
     values: 0x10 5x19
   - series: 'process_open_fds{job="sluice",instance="a"}'

@@ -141,6 +141,33 @@ groups:
       summary: "The certificate in {{ $labels.key }} on {{ $labels.instance }} has less than 2 days left."
       runbook_url: docs/troubleshooting.md#sluicecertificateexpiring
 
+  # The kubelet replaces a projected token with a fifth of its lifetime left.
+  - alert: SluiceTokenExpiring
+    expr: |
+      sluice_token_expiration_timestamp_seconds - time() < 14 * 86400
+        and sluice_token_expiration_timestamp_seconds - time()
+          < (sluice_token_expiration_timestamp_seconds - sluice_token_issued_timestamp_seconds) / 10
+    labels: { severity: critical }
+    annotations:
+      summary: "The token of {{ $labels.instance }} for cluster {{ $labels.cluster }} is about to expire."
+      runbook_url: docs/troubleshooting.md#sluicetokenexpiring
+
+  - alert: SluiceLockedOut
+    expr: sluice_locked_out == 1
+    for: 2m
+    labels: { severity: critical }
+    annotations:
+      summary: "Clients cannot reach cluster {{ $labels.cluster }} through {{ $labels.instance }}: {{ $labels.reason }}."
+      runbook_url: docs/troubleshooting.md#sluicelockedout
+
+  - alert: SluiceCheckFailing
+    expr: sluice_check_errors > 0
+    for: 10m
+    labels: { severity: warning }
+    annotations:
+      summary: "The configuration of {{ $labels.instance }} does not fit cluster {{ $labels.cluster }}."
+      runbook_url: docs/troubleshooting.md#sluicecheckfailing
+
   - alert: SluiceSheddingLoad
     expr: sum without (level) (rate(sluice_memory_shed_total[2m])) > 0
     for: 5m

@@ -9,3 +9,5 @@ mod findings;
 mod kubeadm;
 mod nodes;
 mod peers;
+mod plane;
+mod sites;
