@@ -268,6 +268,21 @@ impl Cluster {
         Reads { kind, user }
     }
 
+    /// As client-go's metadata client. `suffix` is `List` for lists, and empty otherwise.
+    pub(super) fn metadata_reads(
+        &self,
+        kind: &'static Kind,
+        encoding: Encoding,
+        suffix: &str,
+    ) -> Reads {
+        let media_type = encoding.accept().split(',').next().unwrap();
+        let accept = format!(
+            "{media_type};as=PartialObjectMetadata{suffix};g=meta.k8s.io;v=v1,application/json"
+        );
+        let user = self.reader.with("accept", &accept);
+        Reads { kind, user }
+    }
+
     /// Writes at the apiserver, never through the gateway. Returns the object's new version, or 0
     /// if the response is a `Status`.
     pub(super) async fn write(&self, method: &str, path: &str, body: &Value) -> u64 {

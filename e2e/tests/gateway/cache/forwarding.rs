@@ -95,6 +95,8 @@ pub(super) async fn small_reads(cluster: &Cluster) {
     await_result(all.with("timeout=1s"), "barrier").await;
 
     let path = few.with(STREAMING);
+    write_other().await;
+    assert!(!gateway.watch(&path).await.is_cached(), "{path}");
     eventually(
         "the cache to take over a burst of informers",
         LIMIT,
@@ -102,10 +104,7 @@ pub(super) async fn small_reads(cluster: &Cluster) {
             write_other().await;
             let watches = join_all((0..24).map(|_| gateway.watch(&path))).await;
             let cached = watches.iter().filter(|it| it.is_cached()).count();
-            (8..24)
-                .contains(&cached)
-                .then_some(())
-                .ok_or(format!("{cached} of 24"))
+            (cached >= 8).then_some(()).ok_or(format!("{cached} of 24"))
         },
     )
     .await;

@@ -15,6 +15,7 @@ mod busy;
 mod cluster;
 mod faults;
 mod forwarding;
+mod handover;
 mod informers;
 mod objects;
 mod operations;
@@ -102,10 +103,23 @@ async fn cached_reads_equal_direct_reads() {
             checks.run(name("initial events"), quiet::initial_events(reads)),
             checks.run(name("bookmarks"), quiet::bookmarks_and_timeouts(reads)),
             checks.run(name("errors"), quiet::errors(reads)),
+            checks.run(name("metadata"), quiet::metadata(cluster, kind, encoding)),
             checks.run(name("other formats"), quiet::other_formats(reads)),
         );
     }))
     .await;
+    checks
+        .run("hand-over", handover::streaming_lists(cluster, seed))
+        .await;
+    checks
+        .run("hand-over: crowd", handover::crowd(cluster))
+        .await;
+    checks
+        .run(
+            "hand-over: old version",
+            handover::older_than_the_feed(cluster),
+        )
+        .await;
     checks.finish();
 }
 
@@ -146,6 +160,7 @@ async fn the_cache_follows_rights_policy_and_outages() {
         .run("memory: failed reviews", forwarding::failed_reviews(c))
         .await;
     checks.run("other store", barrier::other_store(c)).await;
+    checks.run("restart", handover::restart(&mut cluster)).await;
     checks.run("outage", outage::stale(&mut cluster)).await;
     checks.finish();
 }

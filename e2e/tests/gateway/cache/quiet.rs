@@ -4,9 +4,9 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 
-use super::cluster::Reads;
-use super::objects::{MUTABLE, Selection};
-use super::wire::{Event, Object, Reply, Watch, assert_same_events};
+use super::cluster::{Cluster, Reads};
+use super::objects::{Kind, MUTABLE, Selection};
+use super::wire::{Encoding, Event, Object, Reply, Watch, assert_same_events};
 
 pub(super) const STREAMING: &str =
     "watch=1&sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
@@ -391,10 +391,47 @@ pub(super) async fn errors(reads: &Reads) {
     .await;
 }
 
+/// Metadata alone is a slice of the cached objects, for built-in kinds.
+pub(super) async fn metadata(cluster: &Cluster, kind: &'static Kind, encoding: Encoding) {
+    let version = cluster.reads(kind, encoding).warm().await;
+    let lists = cluster.metadata_reads(kind, encoding, "List").user;
+    let objects = cluster.metadata_reads(kind, encoding, "").user;
+    let all = kind.all().at(version);
+    if kind.encodings.len() == 1 {
+        lists.assert_forwarded(&all).await;
+        return;
+    }
+    assert_eq!(objects.assert_forwarded(&all).await.status, 406);
+    // Both forms share the table of compressed blocks.
+    for user in [&lists, &cluster.reads(kind, encoding).user, &lists] {
+        let gzip = user.with("accept-encoding", "gzip");
+        let ours = gzip.gateway.cached(&all).await;
+        assert_eq!(ours.header("content-encoding"), "gzip");
+        ours.assert_equals(&gzip.direct.get(&all).await);
+    }
+    let page = format!("{all}&limit=2");
+    let ours = lists.gateway.cached(&page).await;
+    ours.assert_same_page(&lists.direct.get(&page).await);
+    let empty = kind.select(None, "absent", "").at(version);
+    let one = format!("{}?resourceVersion=0", kind.path(1));
+    for (user, path) in [(&lists, &all), (&lists, &empty), (&objects, &one)] {
+        let ours = user.gateway.cached(path).await;
+        ours.assert_equals(&user.direct.get(path).await);
+    }
+    let path = kind.all().with(&format!("{STREAMING}&resourceVersion=0"));
+    let mut ours = objects.gateway.cached_watch(&path).await;
+    let mut theirs = objects.direct.watch(&path).await;
+    assert_eq!(ours.content_type(), theirs.content_type());
+    let ours = ours.until(Event::ends_initial_events).await;
+    let theirs = theirs.until(Event::ends_initial_events).await;
+    assert_same_events(&path, &ours, &theirs);
+    assert_eq!(ours.last().unwrap().types, theirs.last().unwrap().types);
+}
+
 /// What the cache does not store or understand comes from the apiserver.
 pub(super) async fn other_formats(reads: &Reads) {
     let path = reads.kind.select(None, "size=1", "").at(reads.warm().await);
-    let metadata = "as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
+    let metadata = "as=PartialObjectMetadataList;g=meta.k8s.io;v=v1beta1";
     for accept in [
         "application/yaml".to_owned(),
         "text/html".to_owned(),

@@ -60,6 +60,24 @@ fn a_watch_stays_open_until_its_transaction_is_complete() {
 }
 
 #[test]
+fn a_watch_that_was_taken_over_gets_nothing_twice_wherever_the_feed_is() {
+    let events = [(9, 0), (10, 1), (10, 2), (11, 3), (11, 4)];
+    for applied in 0..=events.len() {
+        let rig = filled(1 << 30, 5);
+        let (before, after) = events.split_at(applied);
+        for (revision, n) in before {
+            delete(&rig, *revision, *n).unwrap();
+        }
+        let watcher = watch(&rig, WatchStart::Above(10));
+        for (revision, n) in after {
+            delete(&rig, *revision, *n).unwrap();
+        }
+        let found = names(&rig, &watcher, (0, u64::MAX), 1 << 20);
+        assert_eq!(found, ["p3", "p4"], "after {applied} events");
+    }
+}
+
+#[test]
 fn a_list_inside_a_transaction_is_completed_by_its_watch() {
     for is_listed in [false, true] {
         let rig = filled(1 << 30, 3);
