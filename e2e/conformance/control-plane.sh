@@ -1,7 +1,7 @@
 # A control plane of one apiserver, and the gateway in front of it, for suites that are to find no
 # difference between the two. Sourced by their drivers; not a program. All is written below DIR; what
 # was started is in STARTED. ETCD APISERVER CONTROLLERS KUBECTL SLUICE are paths.
-# RULES and COMPONENTS are described in run.sh.
+# INIT, RULES and COMPONENTS are described in run.sh.
 # shellcheck shell=bash
 
 STARTED=() APISERVER_FLAGS=() CONTROLLER_FLAGS=()
@@ -69,6 +69,16 @@ authority() {
         -addext keyUsage=critical,keyCertSign,cRLSign -keyout "$DIR/$1.key" -out "$DIR/$1.crt" 2>/dev/null
 }
 
+# front_proxy: the request-header certificates and flags of kubeadm, where `sluice init` looks for them.
+front_proxy() {
+    authority front-proxy-ca && issue "$DIR/front-proxy-ca" front-proxy-client /CN=front-proxy-client || return 1
+    APISERVER_FLAGS+=(
+        "--requestheader-client-ca-file=$DIR/front-proxy-ca.crt" --requestheader-allowed-names=front-proxy-client
+        --requestheader-username-headers=X-Remote-User --requestheader-group-headers=X-Remote-Group
+        --requestheader-extra-headers-prefix=X-Remote-Extra-
+    )
+}
+
 # control_plane CA PORT: etcd on PORT and PORT+1, the apiserver on PORT+2.
 # CA names the authority of its clients, without .crt and .key; its administrator's kubeconfig is
 # DIR/direct.json. Further flags are in APISERVER_FLAGS.
@@ -78,6 +88,7 @@ control_plane() {
     openssl genrsa -out "$DIR/sa.key" 2048 2>/dev/null || return 1
     echo 'admin-token,admin,admin,system:masters' >"$DIR/tokens.csv"
     authority serving-ca && issue "$DIR/serving-ca" apiserver /CN=kube-apiserver || return 1
+    [ -z "${INIT:-}" ] || front_proxy || return 1
     start etcd "http://127.0.0.1:$port/health" "$ETCD" --data-dir "$DIR/etcd" --unsafe-no-fsync --log-level warn \
         --listen-client-urls "http://127.0.0.1:$port" --advertise-client-urls "http://127.0.0.1:$port" \
         --listen-peer-urls "http://127.0.0.1:$((port + 1))" \
@@ -150,6 +161,19 @@ CONFIG
     start sluice "https://127.0.0.1:$((port + 4))/readyz" "$SLUICE" run --config "$DIR/sluice.yaml"
 }
 
+# gateway_of_init CA PORT: on PORT+4, with the configuration and rights that `sluice init` writes.
+gateway_of_init() {
+    local ca=$1 port=$2
+    jq --arg ca "$DIR/serving-ca.crt" '.clusters[0].cluster |= {server, "certificate-authority": $ca}' \
+        "$DIR/direct.json" >"$DIR/init.json" || return 1
+    "$SLUICE" init --kubeconfig "$DIR/init.json" --out "$DIR/site" --name main \
+        --ca-cert "$DIR/serving-ca.crt" --ca-key "$DIR/serving-ca.key" --client-ca-cert "$ca.crt" --client-ca-key "$ca.key" \
+        --apiserver "https://127.0.0.1:$((port + 2))" --listen "127.0.0.1:$((port + 4))" \
+        --admin-listen "127.0.0.1:$((port + 7))" >"$DIR/init.log" || return 1
+    administer apply -f "$DIR/site/rbac.yaml" >/dev/null && ln -s site/state/audit.log "$DIR/audit.log" || return 1
+    start sluice "https://127.0.0.1:$((port + 4))/readyz" "$SLUICE" run --config "$DIR/site/sluice.yaml"
+}
+
 # extra_rules: adds RULES, the rights that a CachePolicy or Guards in it need, and an audit log.
 extra_rules() {
     cp "$RULES" "$DIR/rules/extra.yaml" &&
@@ -185,7 +209,7 @@ ready() {
     control_plane "$ca" "$port" || return 1
     case $way in
     direct-*) ;;
-    *) gateway "$ca" "$port" && FRONT=$((port + 4)) || return 1 ;;
+    *) "gateway${INIT:+_of_init}" "$ca" "$port" && FRONT=$((port + 4)) || return 1 ;;
     esac
     [ "${COMPONENTS:-direct}" = direct ] || components=$FRONT
     kubeconfig "$DIR/components.json" "$components" '{"token": "admin-token"}'

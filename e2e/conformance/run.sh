@@ -16,6 +16,7 @@
 # RUN=REGEX    only tests whose name matches                       OUT=DIR  results and logs
 # ROUNDS=3 SECONDS_EACH=20 SEED=1  of etcd-robustness
 # WAYS="token certificate"         by what credential, of kubectl and e2e
+# INIT=1                           their gateway is what `sluice init` writes, in place of a minimal one
 # RULES=FILE                       more rule documents for their gateway, whose cluster is "main". With
 #                                  e2e/conformance/cache.yaml, prints the share of reads from the cache
 # COMPONENTS=gateway               their controller manager, scheduler and kwok use the gateway too
@@ -46,6 +47,7 @@ direct | gateway) ;;
     ;;
 esac
 if [ -n "${RULES:-}" ]; then
+    [ -z "${INIT:-}" ] || { say "set INIT or RULES, not both" && exit 2; }
     RULES=$(realpath -e "$RULES") || exit 2
 fi
 

@@ -9,7 +9,7 @@
 #
 # E2E KUBECTL ETCD APISERVER CONTROLLERS SCHEDULER KWOK SLUICE   paths
 # FOCUS, SKIP          regular expressions over the tests' names, see suite.sh
-# PORT=25200           the first of seven free ports
+# PORT=25200           the first of eight free ports
 # Exit: 0 all ran, whatever they did; 2 the stack cannot be had, or the tests came to no end.
 set -o nounset -o pipefail
 

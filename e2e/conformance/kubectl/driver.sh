@@ -9,7 +9,7 @@
 #
 # SOURCE CONVERT KUBECTL ETCD APISERVER CONTROLLERS SLUICE   paths
 # GROUPS_RUN=REGEX   only groups that match         GROUP_LIMIT=300   seconds a group may take
-# PORT=25100         the first of five free ports
+# PORT=25100         the first of eight free ports
 #
 # A group failed when its shell ends in an error or not in time, or when it prints FAIL!. What it left
 # is deleted then, so that it does not pull others along.
