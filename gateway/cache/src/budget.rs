@@ -2,7 +2,8 @@
 //!
 //! Objects may take three quarters of the limit, and pages being read an eighth. Of the rest, events
 //! take up to a fifth of the limit, and then what slow responses keep alive up to a tenth; each is
-//! sure of a twentieth. Compressed lists use whatever is free, and are dropped first.
+//! sure of a twentieth. Compressed lists use whatever is free, and are dropped first. What these three
+//! may take beyond their twentieths leaves room for the allocator.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -10,6 +11,10 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// A page must have room for the largest object, which is about 3 MiB as JSON.
 const PAGE_BYTES: RangeInclusive<u64> = (4 << 20)..=(32 << 20);
+
+/// Partly used allocator pages and buffers in transit, as measured with large objects. A small
+/// limit sets aside a third of itself instead.
+const ALLOCATOR_BYTES: u64 = 32 << 20;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Use {
@@ -94,7 +99,8 @@ impl Budget {
 
     fn left_after(&self, uses: &[&AtomicU64]) -> u64 {
         let used = uses.iter().map(|it| it.load(Relaxed));
-        self.limit().saturating_sub(used.sum())
+        let limit = self.limit();
+        (limit - ALLOCATOR_BYTES.min(limit / 3)).saturating_sub(used.sum())
     }
 
     pub(crate) fn charge(self: &Arc<Self>, purpose: Use) -> Charge {

@@ -164,14 +164,15 @@ pub(crate) async fn next_chunk(body: &mut Body) -> Result<Option<Bytes>, Error> 
     Ok(frame.map(|it| it.into_data().unwrap_or_default()))
 }
 
-/// Grows `buffer` by doubling, but never allocates more than `limit`.
+/// Grows `buffer` to a power of two, but never beyond `limit`. The allocator keeps pages for each
+/// size that it has seen, so arbitrary sizes would cost memory.
 pub(crate) fn append(buffer: &mut Vec<u8>, data: &[u8], limit: usize) -> Result<(), Error> {
     let needed = buffer.len() + data.len();
     if needed > limit {
         return Err(Error::TooLarge { limit });
     }
     if needed > buffer.capacity() {
-        let capacity = (buffer.capacity() * 2).clamp(needed, limit);
+        let capacity = needed.next_power_of_two().min(limit);
         buffer.reserve_exact(capacity - buffer.len());
     }
     buffer.extend_from_slice(data);
