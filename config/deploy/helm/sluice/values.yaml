@@ -43,7 +43,7 @@ inCluster:
   # The admission policy that sends labelled pods to the gateway. Without it, Kubernetes 1.29 is enough.
   admission: true
   # Your own CA certificates, as PEM. The chart then creates no certificates, and tlsSecret must have
-  # server.crt, server.key, admin-server.crt, admin-server.key and admin-ca.crt. Set this if the chart
+  # ca.crt, server.crt, server.key, admin-ca.crt, admin-server.crt and admin-server.key. Set this if the chart
   # is rendered without access to the cluster, as by Argo CD, or each rendering makes a new CA.
   gatewayCA: ""
   # The cluster's CA certificates, which pods go on trusting. The default is the ConfigMap

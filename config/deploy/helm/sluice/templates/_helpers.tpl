@@ -76,7 +76,7 @@ tls: { caFile: ../account/ca.crt, serverName: kubernetes.default.svc }
 credentials: { tokenFile: ../account/token }
 identity: { mode: passThrough }
 # A request without a token is forwarded without one, so the apiserver decides.
-clients: { tokenReview: {}, anonymous: true }
+clients: { tokenReview: {}, anonymous: true, servingCAFile: ../tls/ca.crt }
 {{- else }}
 endpoints:
 {{- range .Values.cluster.endpoints | default (list "https://127.0.0.1:6443") }}
