@@ -38,6 +38,10 @@ tests:
     values: _x11 1x19
   - series: 'sluice_guard_latched{job="sluice",instance="a",guard="nodes"}'
     values: 1x30
+  - series: 'sluice_guard_state_unavailable{job="sluice",instance="a",cluster="a"}'
+    values: 1x30
+  - series: 'sluice_guard_state_failures_total{job="sluice",instance="b",cluster="a"}'
+    values: 0+5x30
   - series: 'sluice_cache_ready{job="sluice",instance="a",resource="pods"}'
     values: 0x30
   - series: 'sluice_cache_mismatches_total{job="sluice",instance="a",resource="pods"}'
@@ -90,6 +94,7 @@ tests:
     - { labels: '{alertname="SluiceRuleRejecting"}', value: 1 }
     - { labels: '{alertname="SluiceBreakerOpen"}', value: 1 }
     - { labels: '{alertname="SluiceGuardLatched"}', value: 1 }
+    - { labels: '{alertname="SluiceGuardStateUnavailable"}', value: 2 }
     - { labels: '{alertname="SluiceCacheNotReady"}', value: 1 }
     - { labels: '{alertname="SluiceCacheMismatch"}', value: 1 }
     - { labels: '{alertname="SluiceTokenReviewsFailing"}', value: 1 }
@@ -155,6 +160,10 @@ tests:
     values: 1x10 stale
   - series: 'sluice_guard_latched{job="sluice",instance="a",guard="nodes"}'
     values: 0x30
+  - series: 'sluice_guard_state_unavailable{job="sluice",instance="a",cluster="a"}'
+    values: 0x5 1 0x23
+  - series: 'sluice_guard_state_failures_total{job="sluice",instance="a",cluster="a"}'
+    values: 0x5 9x24
   - series: 'sluice_cache_ready{job="sluice",instance="a",resource="pods"}'
     values: 0x2 1x27
   - series: 'sluice_cache_mismatches_total{job="sluice",instance="a",resource="pods"}'

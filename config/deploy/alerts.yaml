@@ -94,6 +94,14 @@ groups:
       summary: "Guard {{ $labels.guard }} has reached its deletion limit in cluster {{ $labels.cluster }}."
       runbook_url: docs/troubleshooting.md#sluiceguardlatched
 
+  - alert: SluiceGuardStateUnavailable
+    expr: sluice_guard_state_unavailable == 1 or increase(sluice_guard_state_failures_total[2m]) > 0
+    for: 5m
+    labels: { severity: critical }
+    annotations:
+      summary: "{{ $labels.instance }} cannot use the guards' shared state in cluster {{ $labels.cluster }}, so deletion limits deny what they would count."
+      runbook_url: docs/troubleshooting.md#sluiceguardstateunavailable
+
   - alert: SluiceCacheNotReady
     expr: sluice_cache_ready == 0
     for: 15m

@@ -225,7 +225,7 @@ const MODULES: [(&str, &str); 5] = [
     ),
     (
         "gateway/guard",
-        "rules live store cluster webhook inline admin",
+        "rules live shared store cluster webhook inline admin",
     ),
     ("gateway/observe", "audit profile audit_log telemetry"),
     (

@@ -1,18 +1,21 @@
 //! The admin API of guards: list them, grant an override, reset a limit. The admin listener
 //! authenticates the caller, decodes the bodies and writes the audit log.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::StatusCode;
+use futures_util::future::join_all;
+use http::{HeaderMap, StatusCode};
 use serde::{Deserialize, Serialize};
-use sluice_core::runtime::clock;
 use sluice_core::status::{Refusal, Stage};
 use tokio::time::{Instant, timeout_at};
 
 use crate::rules::{
-    Abandoned, Action, GuardStatus, Override, Reader as _, Resource, is_terminating, uid,
+    Abandoned, Action, GuardStatus, Override, Reader as _, Reset, Resource, SharedState,
+    is_terminating, millis, uid,
 };
+use crate::shared::random;
 use crate::{ClusterGuards, Clusters};
 
 /// An override is for a change that someone is about to make.
@@ -20,6 +23,12 @@ const TTL_MAX: Duration = Duration::from_secs(24 * 3600);
 
 /// A reset must return even if the apiservers do not respond.
 const POD_READS_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// A list must return even then, and shows the last known state.
+const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A UUID fits, and the keys of the latest requests are stored.
+const KEY_BYTES_MAX: usize = 64;
 
 /// The response of `GET /admin/v1/guards`.
 #[derive(Default, Serialize, Deserialize)]
@@ -29,6 +38,16 @@ pub struct GuardList {
     pub items: Vec<GuardStatus>,
     /// The overrides that have not expired.
     pub overrides: Vec<OverrideRow>,
+    /// The clusters whose counts, latches and overrides this replica shares with others.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub shared: Vec<String>,
+    /// By cluster, why the shared state is unavailable. The list then has the last known copy.
+    #[serde(
+        default,
+        rename = "sharedErrors",
+        skip_serializing_if = "BTreeMap::is_empty"
+    )]
+    pub shared_errors: BTreeMap<String, String>,
 }
 
 /// An override in a [`GuardList`].
@@ -68,6 +87,22 @@ pub struct OverrideBody {
     user: Option<String>,
     reason: String,
     ttl: Option<String>,
+    /// For this replica only, even if it shares its state.
+    #[serde(default)]
+    local: bool,
+    #[serde(skip)]
+    key: Option<String>,
+}
+
+impl OverrideBody {
+    /// Takes the request's `Idempotency-Key`.
+    ///
+    /// # Errors
+    /// The key is invalid.
+    pub fn with_key(self, headers: &HeaderMap) -> Result<Self, Refusal> {
+        let key = idempotency_key(headers)?;
+        Ok(OverrideBody { key, ..self })
+    }
 }
 
 /// The body of `POST /admin/v1/guards/reset`.
@@ -78,6 +113,44 @@ pub struct ResetBody {
     name: String,
     #[serde(default)]
     reason: String,
+    #[serde(skip)]
+    key: Option<String>,
+}
+
+impl ResetBody {
+    /// Takes the request's `Idempotency-Key`.
+    ///
+    /// # Errors
+    /// The key is invalid.
+    pub fn with_key(self, headers: &HeaderMap) -> Result<Self, Refusal> {
+        let key = idempotency_key(headers)?;
+        Ok(ResetBody { key, ..self })
+    }
+}
+
+fn idempotency_key(headers: &HeaderMap) -> Result<Option<String>, Refusal> {
+    match headers.get("idempotency-key").map(|it| it.to_str()) {
+        None => Ok(None),
+        Some(Ok(key)) if (1..=KEY_BYTES_MAX).contains(&key.len()) => Ok(Some(key.to_owned())),
+        Some(_) => {
+            let message = format!("Idempotency-Key: write 1 to {KEY_BYTES_MAX} ASCII characters");
+            Err(Refusal::bad_request(Stage::Admin, message))
+        }
+    }
+}
+
+/// Every change has a key, because a write whose response was lost is tried again.
+fn key(given: Option<&str>) -> String {
+    given.map_or_else(|| format!("{:016x}", random()), str::to_owned)
+}
+
+/// Reads the shared state, so that a [`list`] shows what other replicas have just done.
+pub async fn refresh(clusters: &Clusters) {
+    let all = clusters();
+    let reads = all
+        .values()
+        .filter_map(|guards| Some(guards.sharing()?.transact(&guards.cluster, |_, _| (), drop)));
+    let _ = tokio::time::timeout(REFRESH_TIMEOUT, join_all(reads)).await;
 }
 
 /// Every guard and override.
@@ -86,7 +159,10 @@ pub fn list(clusters: &Clusters) -> GuardList {
     let mut list = GuardList::default();
     for (cluster, guards) in clusters() {
         list.items.extend(guards.table.status());
-        for (grant, used) in guards.table.ledger().overrides(clock::wall()) {
+        list.shared
+            .extend(guards.sharing().map(|_| cluster.clone()));
+        (list.shared_errors).extend(guards.shared_error().map(|it| (cluster.clone(), it)));
+        for (grant, used) in guards.table.ledger().overrides(guards.now()) {
             let cluster = cluster.clone();
             list.overrides.push(OverrideRow {
                 cluster,
@@ -108,7 +184,7 @@ pub async fn grant(
     operator: &str,
 ) -> Result<Change, Refusal> {
     let ttl = body.ttl.as_deref().unwrap_or("10m");
-    let grant = validate(&body, ttl, operator)?;
+    let (grant, lifetime) = validate(&body, ttl, operator)?;
     let object = [&*body.resource, &body.namespace, &body.name].into_iter();
     let object: Vec<&str> = object.filter(|it| !it.is_empty()).collect();
     let object = object.join("/");
@@ -116,7 +192,24 @@ pub async fn grant(
     let how = format!("one {} by {by} within {ttl}", body.action.as_str());
     let outcome = async {
         let guards = find(clusters, &body.cluster)?;
-        let granted = guards.table.ledger().add_override(grant, clock::wall());
+        let expiring = |now: Duration| Override {
+            expires_ms: millis(now + lifetime),
+            ..grant.clone()
+        };
+        let (ledger, now) = (guards.table.ledger(), guards.now());
+        let granted = match guards.sharing() {
+            None => ledger.add_override(expiring(now), now),
+            Some(_) if body.local => ledger.add_local_override(expiring(now)),
+            Some(sharing) => {
+                let key = key(body.key.as_deref());
+                let add = |draft: &mut SharedState, now| draft.grant(&key, expiring(now));
+                let added = sharing.transact(&guards.cluster, add, drop).await;
+                added.map_err(|why| {
+                    let advice = "retry, or grant it at each replica with --local";
+                    Refusal::unavailable(Stage::Admin, format!("{why}; {advice}"))
+                })?
+            }
+        };
         granted.map_err(|why| {
             Refusal::new(
                 Stage::Admin,
@@ -134,7 +227,12 @@ pub async fn grant(
     })
 }
 
-fn validate(body: &OverrideBody, ttl: &str, operator: &str) -> Result<Override, Refusal> {
+/// The override without its expiry, and how long it lasts.
+fn validate(
+    body: &OverrideBody,
+    ttl: &str,
+    operator: &str,
+) -> Result<(Override, Duration), Refusal> {
     let parsed = ttl.parse::<jiff::SignedDuration>().ok();
     let Some(ttl) = parsed.and_then(|it| Duration::try_from(it).ok()) else {
         let message = format!("ttl: {ttl:?} is not a duration; write 90s, 10m or 1h30m");
@@ -152,7 +250,7 @@ fn validate(body: &OverrideBody, ttl: &str, operator: &str) -> Result<Override, 
     } else if body.name == "*" && body.action != Action::Delete {
         "name: * stands for one collection delete, and cannot be used for updates"
     } else {
-        return Ok(Override {
+        let grant = Override {
             action: body.action,
             resource: body.resource.clone(),
             namespace: body.namespace.clone(),
@@ -160,8 +258,9 @@ fn validate(body: &OverrideBody, ttl: &str, operator: &str) -> Result<Override, 
             user: body.user.clone(),
             granted_by: operator.to_owned(),
             reason: body.reason.clone(),
-            expires_ms: u64::try_from((clock::wall() + ttl).as_millis()).unwrap_or(0),
-        });
+            expires_ms: 0,
+        };
+        return Ok((grant, ttl));
     };
     Err(Refusal::bad_request(Stage::Admin, problem))
 }
@@ -175,13 +274,15 @@ pub async fn reset(clusters: &Clusters, body: ResetBody) -> Change {
         if !limits.contains(name) {
             return Err(not_found("deletionLimit", name, &limits));
         }
-        let message = match guards.table.ledger().reset(name) {
-            Some(_) => format!("guard {name} is reset"),
-            None => format!("guard {name} was not latched; its count is reset"),
+        let Some(reset) = reset_limit(&guards, name, body.key.as_deref()).await? else {
+            return Ok(format!("guard {name} is reset"));
         };
-        let abandoned = guards.table.ledger().take_abandoned(name);
+        let message = match reset.was_latched {
+            true => format!("guard {name} is reset"),
+            false => format!("guard {name} was not latched; its count is reset"),
+        };
         let message = save(&guards, message).await;
-        let pods = remaining(&guards, abandoned).await;
+        let pods = remaining(&guards, reset.abandoned).await;
         if pods.is_empty() {
             return Ok(message);
         }
@@ -195,6 +296,25 @@ pub async fn reset(clusters: &Clusters, body: ResetBody) -> Change {
         target: format!("{}/{name}", body.cluster),
         reason: body.reason,
     }
+}
+
+/// `None` if a request with this key has already reset the shared limit.
+async fn reset_limit(
+    guards: &ClusterGuards,
+    name: &str,
+    given_key: Option<&str>,
+) -> Result<Option<Reset>, Refusal> {
+    let ledger = guards.table.ledger();
+    let Some(sharing) = guards.sharing() else {
+        return Ok(Some(Reset {
+            was_latched: ledger.reset(name).is_some(),
+            abandoned: ledger.take_abandoned(name),
+        }));
+    };
+    let key = key(given_key);
+    let reset = |draft: &mut SharedState, now| ledger.reset_shared(draft, &key, name, now);
+    let reset = sharing.transact(&guards.cluster, reset, drop).await;
+    reset.map_err(|why| Refusal::unavailable(Stage::Admin, format!("{why}; retry the reset")))
 }
 
 /// The pods that still exist, as `namespace/name`. A StatefulSet reuses names, so UIDs are compared.

@@ -1,4 +1,4 @@
-//! Connects the rules to a cluster, its cache and `stateDir`.
+//! Connects the rules to a cluster, its cache, `stateDir` and the shared state.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -12,13 +12,15 @@ use sluice_proxy::upstream::Cluster;
 use tokio_util::sync::CancellationToken;
 
 use crate::live::{LiveReader, ReadQueue};
-use crate::rules::{Decision, Guards, Operation, Resource};
+use crate::rules::{Case, Decision, Guards, Operation, Receipt, Resource, SharedState};
+use crate::shared::Sharing;
 use crate::store::Store;
 
 /// Returns the active guards, by cluster name.
 pub type Clusters = Arc<dyn Fn() -> BTreeMap<String, Arc<ClusterGuards>> + Send + Sync>;
 
-/// How often peaks are sampled and changed ledgers are saved. Latches are saved at once.
+/// How often peaks are sampled, the shared state is read, and changed ledgers are saved. Latches
+/// are saved at once.
 const MAINTAIN_EVERY: Duration = Duration::from_secs(2);
 
 /// Resource versions that updates are checked against the cache for. A large cluster has hundreds.
@@ -27,7 +29,7 @@ const FEEDS_MAX: usize = 2048;
 /// The guards of one cluster in one generation.
 pub struct ClusterGuards {
     pub(crate) table: Guards,
-    cluster: Arc<Cluster>,
+    pub(crate) cluster: Arc<Cluster>,
     cache: Arc<Cache>,
     pub(crate) store: Arc<Store>,
     /// The collection paths whose feeds updates may use.
@@ -56,6 +58,58 @@ impl ClusterGuards {
     #[must_use]
     pub fn table(&self) -> &Guards {
         &self.table
+    }
+
+    /// Why this replica cannot use the state that it shares with others, if it cannot.
+    #[must_use]
+    pub fn shared_error(&self) -> Option<String> {
+        self.sharing()?.failure().map(|it| it.to_string())
+    }
+
+    /// How many requests could not use the shared state.
+    #[must_use]
+    pub fn shared_failures(&self) -> u64 {
+        self.sharing().map_or(0, Sharing::failures)
+    }
+
+    pub(crate) fn sharing(&self) -> Option<&Sharing> {
+        self.store.sharing.as_ref()
+    }
+
+    /// The time on which all replicas agree.
+    pub(crate) fn now(&self) -> Duration {
+        self.sharing().map_or_else(clock::wall, Sharing::now)
+    }
+
+    /// Decides on a request, with the shared state if the decision depends on it.
+    pub(crate) async fn decide(&self, case: Case<'_>) -> Decision {
+        let table = &self.table;
+        let Some(sharing) = self.sharing() else {
+            return table.decide_alone(&case, self.now());
+        };
+        if let Some(decision) = table.decide_unshared(&case, self.now()) {
+            return decision;
+        }
+        let propose = |draft: &mut SharedState, now| table.propose(&case, draft, now);
+        let undo = |decision: Decision| table.ledger().release(&decision.receipt);
+        let decided = sharing.transact_for_client(&self.cluster, propose, undo);
+        match Box::pin(decided).await {
+            Ok(decision) => {
+                table.confirm(&case, &decision, self.now());
+                decision
+            }
+            Err(why) => table.decide_uncounted(case, &why.to_string(), self.now()),
+        }
+    }
+
+    /// Gives back what a request was charged, once it is certain that it changed nothing.
+    pub(crate) async fn release(&self, receipt: &Receipt) {
+        self.table.ledger().release(receipt);
+        if let Some(sharing) = self.sharing().filter(|_| receipt.has_shared_part()) {
+            let refund = |draft: &mut SharedState, _| draft.refund(receipt);
+            // After a failure it stays charged, which errs on the safe side.
+            let _ = Box::pin(sharing.transact_for_client(&self.cluster, refund, drop)).await;
+        }
     }
 
     pub(crate) fn reader<'a>(&'a self, queue: Option<&'a dyn ReadQueue>) -> LiveReader<'a> {
@@ -113,7 +167,10 @@ pub async fn maintain(clusters: Clusters, stop: CancellationToken) {
     let forever = async {
         loop {
             for guards in clusters().into_values() {
-                guards.table.maintain(&guards.reader(None), clock::wall());
+                guards.table.maintain(&guards.reader(None), guards.now());
+                if let Some(sharing) = guards.sharing().filter(|_| guards.cluster.is_probed()) {
+                    sharing.poll(&guards.cluster);
+                }
                 // Tried again next time.
                 let _ = guards.store.save().await;
             }

@@ -3,7 +3,7 @@
 //! ```text
 //!   inline (requests through the gateway) --+
 //!   webhook (requests that bypass it) ------+--> rules --> ledger --> store (stateDir)
-//!   admin (overrides and resets) -----------+      |
+//!   admin (overrides and resets) -----------+      |         +-----> shared (a Lease)
 //!                                                  +--> live reads and the watch cache
 //! ```
 //! [`ClusterGuards`] holds these parts for one cluster. The crate knows nothing of the request
@@ -17,6 +17,7 @@ mod compat;
 pub mod inline;
 mod live;
 mod rules;
+mod shared;
 mod store;
 pub mod webhook;
 
@@ -29,4 +30,5 @@ pub use rules::{
     Ledger, LimitSpec, Operation, Override, Protects, Receipt, Resource, RuleSpec, ScopeSpec,
     Snapshot, SpecError, WindowSpec, text,
 };
+pub use shared::SharedSpec;
 pub use store::Store;

@@ -9,11 +9,13 @@ use sluice_core::atomic_file;
 use sluice_core::runtime::ration::may_warn;
 
 use crate::rules::Ledger;
+use crate::shared::{SharedSpec, Sharing};
 
 /// The state of one cluster's guards. It outlives reloads.
 pub struct Store {
     ledger: Arc<Ledger>,
     file: Option<PathBuf>,
+    pub(crate) sharing: Option<Sharing>,
     /// The revision in the file. Held while writing, so that an older one cannot overtake.
     saved: Mutex<u64>,
 }
@@ -27,13 +29,28 @@ impl Store {
         state_dir: Option<&Path>,
         cluster: &str,
     ) -> Result<Arc<Self>, (PathBuf, io::Error)> {
+        Store::open_shared(state_dir, cluster, None)
+    }
+
+    /// As [`Store::open`]. With `shared`, the file holds a copy of what replicas share.
+    ///
+    /// # Errors
+    /// As [`Store::open`].
+    pub fn open_shared(
+        state_dir: Option<&Path>,
+        cluster: &str,
+        shared: Option<SharedSpec>,
+    ) -> Result<Arc<Self>, (PathBuf, io::Error)> {
         let file = state_dir.map(|it| it.join("guards").join(format!("{cluster}.json")));
         let ledger = match &file {
             Some(path) => load(path).map_err(|error| (path.clone(), error))?,
             None => Ledger::default(),
         };
+        ledger.set_shared(shared.is_some());
+        let ledger = Arc::new(ledger);
         Ok(Arc::new(Store {
-            ledger: Arc::new(ledger),
+            sharing: shared.map(|spec| Sharing::new(spec, Arc::clone(&ledger))),
+            ledger,
             file,
             saved: Mutex::new(0),
         }))

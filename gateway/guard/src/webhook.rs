@@ -14,7 +14,6 @@ use axum::{Json, Router};
 use http::{Extensions, StatusCode};
 use serde_json::{Value, json};
 use sluice_core::identity::UserInfo;
-use sluice_core::runtime::clock;
 
 use crate::rules::{Action, Decision, Deletion, Operation, Reader as _, Resource, text};
 use crate::{ClusterGuards, Clusters};
@@ -67,7 +66,9 @@ async fn review(
             false => (403, "Forbidden"),
         };
         let cause = json!({"reason": CAUSE, "field": denial.guard, "message": denial.message});
-        json!({"code": code, "reason": reason, "message": denial.message, "details": {"causes": [cause]}})
+        let retry_after = denial.retry_after(text(request, "/subResource"));
+        let details = json!({"causes": [cause], "retryAfterSeconds": retry_after});
+        json!({"code": code, "reason": reason, "message": denial.message, "details": details})
     });
     // For the apiserver's audit log, since the gateway's may never see this request.
     let annotations = decision.denial.as_ref().map(|it| json!({"rule": it.guard}));
@@ -95,7 +96,7 @@ async fn decide(guards: &ClusterGuards, request: &Value) -> Decision {
     let Some(op) = operation(request, &user).filter(|it| guards.table.watches(it)) else {
         return Decision::default();
     };
-    let (table, reader, now) = (&guards.table, guards.reader(None), clock::wall());
+    let (table, reader, now) = (&guards.table, guards.reader(None), guards.now());
     let field = |name: &str| request.get(name).unwrap_or(&Value::Null);
     let old = match op.subresource {
         // A Scale and an Eviction do not carry the labels of their object.
@@ -104,10 +105,15 @@ async fn decide(guards: &ClusterGuards, request: &Value) -> Decision {
     };
     let evicted_uid = text(request, "/object/deleteOptions/preconditions/uid");
     let decision = match old {
-        Err(why) => table.unverified(&op, &why.to_string(), now),
+        Err(why) => {
+            guards
+                .decide(table.unverifiable(&op, &why.to_string()))
+                .await
+        }
         Ok(None) => Decision::default(),
         Ok(Some(old)) if op.action == Action::Update => {
-            table.decide_update(&op, &old, field("object"), now)
+            let case = table.examine_update(&op, (&old, field("object")), now);
+            guards.decide(case).await
         }
         // The apiserver will reject this eviction.
         Ok(Some(old)) if !evicted_uid.is_empty() && evicted_uid != text(&old, "/metadata/uid") => {
@@ -121,8 +127,9 @@ async fn decide(guards: &ClusterGuards, request: &Value) -> Decision {
             let orphans =
                 by_field.unwrap_or(text(request, "/options/propagationPolicy") == "Orphan");
             let deletion = Deletion::new(&op, &objects).orphaning(orphans);
-            let decision = table.decide(deletion, &reader, now).await;
-            decision.unwrap_or_else(|shed| table.unverified(&op, &shed.message, now))
+            let case = table.examine_deletion(deletion, &reader, now).await;
+            let case = case.unwrap_or_else(|shed| table.unverifiable(&op, &shed.message));
+            guards.decide(case).await
         }
     };
     guards.record(&op, &decision).await;

@@ -10,7 +10,7 @@ use axum::routing::{get, post};
 use axum::{Extension, Router};
 use sluice_core::status::Refusal;
 use sluice_guard::Clusters;
-use sluice_guard::admin::{self, Change};
+use sluice_guard::admin::{self, Change, OverrideBody, ResetBody};
 
 use super::AdminHandles;
 use super::access::Caller;
@@ -32,6 +32,7 @@ pub(crate) fn routes(clusters: Clusters, audit: Arc<dyn AuditSink>) -> Router<Ad
 }
 
 async fn list(State(handles): State<Handles>) -> Response {
+    admin::refresh(&handles.clusters).await;
     json(&admin::list(&handles.clusters))
 }
 
@@ -41,8 +42,10 @@ async fn grant(
     headers: HeaderMap,
     body: Body,
 ) -> Response {
-    let change =
-        async { admin::grant(&handles.clusters, read(body).await?, &caller.user.name).await };
+    let change = async {
+        let body = OverrideBody::with_key(read(body).await?, &headers)?;
+        admin::grant(&handles.clusters, body, &caller.user.name).await
+    };
     handles.respond(&caller, "guards/override", change.await, &headers)
 }
 
@@ -52,7 +55,10 @@ async fn reset(
     headers: HeaderMap,
     body: Body,
 ) -> Response {
-    let change = async { Ok(admin::reset(&handles.clusters, read(body).await?).await) };
+    let change = async {
+        let body = ResetBody::with_key(read(body).await?, &headers)?;
+        Ok(admin::reset(&handles.clusters, body).await)
+    };
     handles.respond(&caller, "guards/reset", change.await, &headers)
 }
 

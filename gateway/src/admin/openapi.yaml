@@ -179,11 +179,13 @@ paths:
   /admin/v1/guards/override:
     post:
       summary: Allow one change that guards would deny
+      description: &once Replicas that share their state apply requests with the same Idempotency-Key header once.
       requestBody: { required: true, content: { application/json: { schema: { $ref: "#/components/schemas/GuardOverride" } } } }
       responses: *done
   /admin/v1/guards/reset:
     post:
       summary: Reset a deletion limit
+      description: *once
       requestBody: { required: true, content: { application/json: { schema: { $ref: "#/components/schemas/GuardReset" } } } }
       responses: *done
   /admin/v1/config:
@@ -399,6 +401,8 @@ components:
       properties:
         items: { type: array, items: { $ref: "#/components/schemas/Guard" } }
         overrides: { type: array, items: { $ref: "#/components/schemas/GrantedOverride" } }
+        shared: { type: array, items: *string, description: "The clusters whose counts, latches and overrides this replica shares." }
+        sharedErrors: { type: object, additionalProperties: *string, description: "By cluster, why the shared state is unavailable." }
     Guard:
       type: object
       required: [cluster, name, kind, mode, denied, wouldDeny, overridden]
@@ -437,6 +441,7 @@ components:
         user: *user
         reason: *string
         ttl: *duration
+        local: { type: boolean, description: "For this replica only, even if it shares its state." }
     GuardReset:
       type: object
       required: [cluster, name]

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwap;
 use sluice_config::GatewayConfig;
-use sluice_guard::Clusters;
+use sluice_guard::{ClusterGuards, Clusters};
 use sluice_observe::telemetry::{GuardMetric, Reading, Telemetry};
 
 use super::BootstrapError;
@@ -48,6 +48,21 @@ pub(super) fn register_metrics(telemetry: &Telemetry, snapshot: Arc<ArcSwap<Rout
 }
 
 fn readings(snapshot: &RoutingSnapshot, metric: GuardMetric) -> Vec<Reading> {
+    let of_clusters = |value: fn(&ClusterGuards) -> u64| {
+        let readings = snapshot.all_guards().map(|(name, guards)| Reading {
+            value: value(guards),
+            labels: vec![("cluster", name.to_owned())],
+        });
+        readings.collect()
+    };
+    match metric {
+        GuardMetric::StateUnavailable => of_clusters(|it| it.shared_error().is_some().into()),
+        GuardMetric::StateFailures => of_clusters(ClusterGuards::shared_failures),
+        _ => of_guards(snapshot, metric),
+    }
+}
+
+fn of_guards(snapshot: &RoutingSnapshot, metric: GuardMetric) -> Vec<Reading> {
     let all = snapshot
         .all_guards()
         .flat_map(|(_, it)| it.table().status());

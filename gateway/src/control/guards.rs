@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use sluice_config::{Diagnostics, GatewayConfig, RuleSet};
-use sluice_guard::{Guards, Ledger, Store};
+use sluice_guard::{Guards, Ledger, SharedSpec, Store};
 
 use super::AssembleError;
 use super::lower::{allowing_increases, lower_guard, lower_guards};
@@ -24,9 +24,12 @@ impl Stores {
         if lower_guards(rules, cluster).is_empty() {
             return Ok(None);
         }
+        let state_dir = process.state_dir.as_ref().map(|it| it.as_path());
+        let shared = process.shared_guard_state.as_ref();
+        let shared = shared.map(|it| SharedSpec::new(&it.namespace, &it.name, it.timeout.get()));
         let store = match self.0.get(cluster) {
             Some(store) => Arc::clone(store),
-            None => Store::open(process.state_dir.as_ref().map(|it| it.as_path()), cluster)
+            None => Store::open_shared(state_dir, cluster, shared)
                 .map_err(|(path, source)| AssembleError::File { path, source })?,
         };
         self.0.insert(cluster.to_owned(), Arc::clone(&store));
@@ -69,7 +72,8 @@ pub(crate) fn check_guards(rules: &RuleSet) -> Result<(), Diagnostics> {
 pub(crate) fn volatile_latches(process: &GatewayConfig, rules: &RuleSet) -> Option<String> {
     let mut guards = rules.guards.iter().flat_map(|it| it.spec.guards.iter());
     let has_limit = guards.any(|it| it.deletion_limit.is_some());
-    (has_limit && process.state_dir.is_none()).then(|| {
+    let is_stored = process.state_dir.is_some() || process.shared_guard_state.is_some();
+    (has_limit && !is_stored).then(|| {
         "guard latches are kept in memory, so a restart clears them; set stateDir".to_owned()
     })
 }

@@ -12,14 +12,13 @@ use http::{HeaderValue, Method, Request, Response, StatusCode};
 use sluice_core::body::{Body, BodyError};
 use sluice_core::json;
 use sluice_core::request::RequestInfo;
-use sluice_core::runtime::clock;
 use sluice_core::status::{Refusal, Stage};
 
 use super::Upstream;
 use super::body::{JSON, SMALL_BYTES_MAX};
 use super::query::Query;
 use crate::live::LiveReader;
-use crate::rules::{Decision, Denial, Operation};
+use crate::rules::{Decision, Denial, Operation, Reader as _, Receipt, is_terminating, uid};
 use crate::{ClusterGuards, webhook};
 
 /// A kube-apiserver's own limits.
@@ -194,13 +193,13 @@ impl<'a> Call<'a> {
             .collect();
         self.upstream.record(&observed, &decision.overridden);
         if let Some(denial) = decision.denial {
-            return Err(refusal(denial));
+            return Err(refusal(op, denial));
         }
         let sent = self.send(variant).await;
         let status = sent.as_ref().map_or_else(|it| it.code, Response::status);
         // After a server error the change may have happened, so it stays charged.
-        if status.is_client_error() {
-            self.guards.table.ledger().release(&decision.receipt);
+        if status.is_client_error() && !self.is_overtaken(op, status, &decision.receipt).await {
+            self.guards.release(&decision.receipt).await;
         }
         let mut response = sent?;
         if !status.is_client_error() {
@@ -209,6 +208,28 @@ impl<'a> Call<'a> {
             }
         }
         Ok(response)
+    }
+
+    /// Whether a deletion failed because another request for the same object came first. That one
+    /// was not charged, so this charge must stay. Requests that share a write leave together, which
+    /// makes this likely.
+    async fn is_overtaken(
+        &mut self,
+        op: &Operation<'_>,
+        status: StatusCode,
+        receipt: &Receipt,
+    ) -> bool {
+        if self.guards.sharing().is_none()
+            || op.is_collection()
+            || !matches!(status, StatusCode::NOT_FOUND | StatusCode::CONFLICT)
+        {
+            return false;
+        }
+        let Some(counted) = receipt.counted().next() else {
+            return false;
+        };
+        let live = self.reader.get(op.object()).await;
+        !matches!(live, Ok(Some(it)) if uid(&it) == counted && !is_terminating(&it))
     }
 
     /// Passes on the response to a dry run that failed. If the guards' own webhook denied it, that
@@ -251,18 +272,21 @@ impl<'a> Call<'a> {
         op: &Operation<'_>,
         why: &str,
     ) -> Result<Response<Body>, Refusal> {
-        let decision = self.guards.table.unverified(op, why, clock::wall());
+        let case = self.guards.table.unverifiable(op, why);
+        let decision = self.guards.decide(case).await;
         let original = self.original();
         self.execute(op, decision, &original).await
     }
 }
 
-fn refusal(denial: Denial) -> Refusal {
+fn refusal(op: &Operation<'_>, denial: Denial) -> Refusal {
     let (code, reason) = match denial.is_temporary {
         true => (StatusCode::TOO_MANY_REQUESTS, "TooManyRequests"),
         false => (StatusCode::FORBIDDEN, "Forbidden"),
     };
+    let retry_after = denial.retry_after(op.subresource);
     let mut refusal = Refusal::new(Stage::Authz, code, reason, denial.message);
+    refusal.retry_after = retry_after;
     refusal.rule = Some(denial.guard.to_string());
     refusal
 }

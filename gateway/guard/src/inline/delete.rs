@@ -4,7 +4,6 @@ use http::{Response, StatusCode};
 use serde_json::Value;
 use sluice_core::body::Body;
 use sluice_core::request::RequestInfo;
-use sluice_core::runtime::clock;
 use sluice_core::status::Refusal;
 
 use super::call::{Call, Variant};
@@ -158,12 +157,13 @@ pub(super) async fn run(
     call: &mut Call<'_>,
     mut op: Operation<'_>,
 ) -> Result<Response<Body>, Refusal> {
-    let (table, reader) = (&call.guards.table, call.reader);
+    let (guards, reader) = (call.guards, call.reader);
+    let table = &guards.table;
     let options = Options::read(&op, &call.query, &call.media_type(), &call.body);
     op.is_dry_run = options.as_ref().is_ok_and(|it| it.is_dry_run(&call.query));
     let (op, is_enforced) = (&op, table.enforces(&op));
     if op.is_collection() {
-        if table.is_cleanup(op, &reader, clock::wall()).await? {
+        if table.is_cleanup(op, &reader, guards.now()).await? {
             return call.send_original().await;
         }
         // Before the list, which is too expensive to make for a caller without rights.
@@ -208,7 +208,7 @@ pub(super) async fn run(
             Err(why) if is_concerned => return unverified(call, op, &why.to_string()).await,
             _ => call.original(),
         };
-        if !is_authorized && (is_concerned || table.has_override(op, clock::wall())) {
+        if !is_authorized && (is_concerned || table.has_override(op, guards.now())) {
             match rejection(call, op).await? {
                 Some(response) if is_enforced => return Ok(response),
                 Some(_) => return call.send_original().await,
@@ -216,7 +216,8 @@ pub(super) async fn run(
             }
         }
         let deletion = Deletion::new(op, &targets.objects).orphaning(orphans);
-        let decision = table.decide(deletion, &reader, clock::wall()).await?;
+        let case = table.examine_deletion(deletion, &reader, guards.now());
+        let decision = guards.decide(case.await?).await;
         let response = call.execute(op, decision, &request).await?;
         if response.status() != StatusCode::CONFLICT || !is_enforced || op.is_collection() {
             return Ok(response);

@@ -5,7 +5,6 @@ use http::{Response, StatusCode};
 use serde_json::{Value, json};
 use sluice_core::body::Body;
 use sluice_core::json::{self, Written};
-use sluice_core::runtime::clock;
 use sluice_core::status::Refusal;
 use sluice_objects::protobuf::TypeMeta;
 
@@ -144,10 +143,9 @@ async fn attempt(
     if matches!(pinned, Pinned::ByResult) {
         (variant.body, variant.is_json) = (result, true);
     }
-    let decision = call
-        .guards
-        .table
-        .decide_update(op, old, &new, clock::wall());
+    let guards = call.guards;
+    let case = guards.table.examine_update(op, (old, &new), guards.now());
+    let decision = guards.decide(case).await;
     Ok(outcome(call.execute(op, decision, &variant).await?))
 }
 

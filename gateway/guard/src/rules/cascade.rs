@@ -15,7 +15,7 @@ use super::object::{is_terminating, owners, text, uid};
 use super::operation::{Action, Operation, Resource};
 use super::reader::{ReadError, Reader};
 use super::scope::is_derived;
-use super::table::{Decision, Guard, Guards, Rule, can_own};
+use super::table::{Decision, Guard, Guards, Rule};
 
 const COLLECTORS: &[&str] = &["generic-garbage-collector", "namespace-controller"];
 
@@ -116,7 +116,7 @@ impl Guards {
         decision: &mut Decision,
         now: u64,
     ) {
-        if causes.is_empty() || !can_own(op.resource) {
+        if causes.is_empty() {
             return;
         }
         // An override also counts for an owner that did not need it.

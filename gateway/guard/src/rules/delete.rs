@@ -9,21 +9,19 @@ use serde_json::Value;
 use sluice_core::mode::Mode;
 use sluice_core::status::Refusal;
 
-use super::budget::{self, Claim};
-use super::cascade::Cause;
+use super::budget;
+use super::case::{Case, Charge};
 use super::contents;
-use super::ledger::{Book, millis};
-use super::limit::{self, Population, Verdict};
+use super::ledger::millis;
+use super::limit;
 use super::object::{
-    Labelled as _, annotation, condition, controller, is_terminating, replicas,
-    scaling_deletes_claims, text,
+    Labelled as _, annotation, controller, is_terminating, replicas, scaling_deletes_claims, text,
 };
 use super::operation::{Action, Operation};
 use super::reader::{ReadError, Reader};
 use super::replicas::confirm_command;
 use super::scope::Kruise;
-use super::spec::LimitSpec;
-use super::table::{Decision, Finding, Guard, Guards, Rule};
+use super::table::{Finding, Guard, Guards, Rule, can_own};
 
 /// A request to delete objects.
 #[derive(Clone, Copy)]
@@ -49,36 +47,20 @@ impl<'a> Deletion<'a> {
     }
 }
 
-/// What one deletion would take from a limit.
-struct Charge<'a> {
-    guard: &'a Guard,
-    spec: &'a LimitSpec,
-    objects: Vec<&'a Value>,
-    population: Option<Population>,
-}
-
-/// What is known before the lock is taken.
-#[derive(Default)]
-struct Evidence<'a> {
-    findings: Vec<Finding<'a>>,
-    charges: Vec<Charge<'a>>,
-    claims: Vec<(&'a Guard, Claim<'a>)>,
-}
-
 impl Guards {
-    /// Decides on a deletion. If the overload policy sheds a read, nothing is decided or charged.
-    pub(crate) async fn decide(
-        &self,
-        deletion: Deletion<'_>,
+    /// Reads what the decision on a deletion needs. It fails if the overload policy sheds a read.
+    pub(crate) async fn examine_deletion<'a>(
+        &'a self,
+        deletion: Deletion<'a>,
         reader: &impl Reader,
         now: Duration,
-    ) -> Result<Decision, Refusal> {
+    ) -> Result<Case<'a>, Refusal> {
         let Deletion { op, objects, .. } = deletion;
         let now = millis(now);
         // The deletion of a terminating object has already been decided.
         let objects: Vec<&Value> = objects.iter().filter(|it| !is_terminating(it)).collect();
         let causes = self.causes(op, &objects, reader, now).await?;
-        let mut evidence = Evidence::default();
+        let mut case = Case::new(op, objects.clone());
         if objects.iter().any(|it| self.concerns(op, *it)) {
             for guard in self.covering(op) {
                 let checked: Vec<&Value> = (causes.iter())
@@ -86,18 +68,19 @@ impl Guards {
                     .map(|(object, _)| *object)
                     .collect();
                 let gathered = self
-                    .gather(guard, deletion, &checked, reader, &mut evidence)
+                    .gather(guard, deletion, &checked, reader, &mut case)
                     .await;
                 match gathered {
                     Ok(()) => {}
                     Err(ReadError::Shed(refusal)) => return Err(*refusal),
-                    Err(why) => {
-                        (evidence.findings).push(Finding::unverified(guard, &why.to_string()))
-                    }
+                    Err(why) => (case.findings).push(Finding::unverified(guard, &why.to_string())),
                 }
             }
         }
-        Ok(self.settle(deletion, &causes, evidence, now))
+        if !deletion.orphans && can_own(op.resource) {
+            case.owners = causes;
+        }
+        Ok(case)
     }
 
     async fn gather<'a>(
@@ -106,7 +89,7 @@ impl Guards {
         deletion: Deletion<'_>,
         objects: &[&'a Value],
         reader: &impl Reader,
-        evidence: &mut Evidence<'a>,
+        case: &mut Case<'a>,
     ) -> Result<(), ReadError> {
         let op = deletion.op;
         let mut protected = objects.to_vec();
@@ -115,19 +98,19 @@ impl Guards {
             Rule::CascadingDelete => {
                 for object in objects {
                     if let Some(problem) = self.cascading_delete(guard, op, object, reader).await? {
-                        evidence.findings.push(Finding::new(guard, problem));
+                        case.findings.push(Finding::new(guard, problem));
                         break;
                     }
                 }
             }
             _ if protected.is_empty() => {}
             Rule::DeletionLimit(spec) => {
-                let is_latched = self.ledger.lock().latch(&guard.id).is_some();
+                let is_latched = self.ledger.lock().is_surely_latched(&guard.id);
                 let mut population = None;
                 if spec.keep_percent.is_some() && !is_latched {
                     population = Some(limit::population(guard, op.resource, reader).await?);
                 }
-                evidence.charges.push(Charge {
+                case.charges.push(Charge {
                     guard,
                     spec,
                     objects: protected,
@@ -136,13 +119,11 @@ impl Guards {
             }
             Rule::DisruptionBudget => {
                 let claims = budget::claims(self, op, &protected, reader).await?;
-                evidence
-                    .claims
-                    .extend(claims.into_iter().map(|it| (guard, it)));
+                case.claims.extend(claims.into_iter().map(|it| (guard, it)));
             }
             _ => {
                 let finding = protected.iter().find_map(|it| check(guard, deletion, it));
-                evidence.findings.extend(finding);
+                case.findings.extend(finding);
             }
         }
         Ok(())
@@ -179,97 +160,10 @@ impl Guards {
         let held = contents::find(&guard.scope, op.resource, object, reader).await?;
         Ok(held.map(|held| format!("{what} holds {held}")))
     }
-
-    /// Checks limits and budgets, and charges them if the deletion is allowed.
-    fn settle(
-        &self,
-        deletion: Deletion<'_>,
-        causes: &[(&Value, Cause)],
-        mut evidence: Evidence<'_>,
-        now: u64,
-    ) -> Decision {
-        let op = deletion.op;
-        let objects: Vec<&Value> = causes.iter().map(|(it, _)| *it).collect();
-        let mut book = self.ledger.lock();
-        for (guard, claim) in &evidence.claims {
-            if let Some(problem) = book.reservations.check(claim) {
-                evidence.findings.push(Finding::new(guard, problem));
-            }
-        }
-        // A deletion that is denied anyway must not latch a limit.
-        let can_latch = !op.is_dry_run && !evidence.findings.iter().any(Finding::is_enforced);
-        let exceeded = self.check_limits(&mut book, op, &mut evidence, can_latch, now);
-        let mut decision = self.conclude(&mut book, op, &objects, &evidence.findings, now);
-        if decision.denial.is_some() {
-            for (guard, reason) in exceeded {
-                book.set_latch(&guard.id, reason, &op.user.name, now);
-                decision.has_latched = true;
-            }
-            for charge in evidence.charges.iter().filter(|_| !op.is_dry_run) {
-                for pod in charge.objects.iter().filter(|it| is_taint_eviction(op, it)) {
-                    book.abandon(&charge.guard.id, pod);
-                }
-            }
-        } else if !op.is_dry_run {
-            let receipt = &mut decision.receipt;
-            for charge in &evidence.charges {
-                book.charge(&charge.guard.id, op.resource, &charge.objects, now, receipt);
-            }
-            for (_, claim) in &evidence.claims {
-                book.reservations.reserve(claim, now, receipt);
-            }
-            if !deletion.orphans {
-                self.remember_owners(&mut book, op, causes, &mut decision, now);
-            }
-        }
-        decision
-    }
-
-    /// Adds the findings of limits, and returns those that latch unless an override applies.
-    fn check_limits<'a>(
-        &self,
-        book: &mut Book,
-        op: &Operation<'_>,
-        evidence: &mut Evidence<'a>,
-        can_latch: bool,
-        now: u64,
-    ) -> Vec<(&'a Guard, String)> {
-        let mut exceeded = Vec::new();
-        for charge in &evidence.charges {
-            let (guard, population) = (charge.guard, charge.population.as_ref());
-            let limit = book.limit(&guard.id);
-            let (reason, is_latched) =
-                match limit.check(charge.spec, op.resource, &charge.objects, population, now) {
-                    Verdict::Within => continue,
-                    Verdict::Latched(reason) => (reason, true),
-                    Verdict::Exceeded(reason) if can_latch && guard.mode == Mode::Enforce => {
-                        exceeded.push((guard, reason.clone()));
-                        (reason, true)
-                    }
-                    Verdict::Exceeded(reason) => (reason, false),
-                };
-            evidence.findings.push(if is_latched {
-                let (once, cluster, id) = (self.override_command(op), &self.cluster, &guard.id);
-                Finding::new(guard, format!("the limit is latched: {reason}")).remedy(format!(
-                    "To allow this deletion only, run: {once}. To resume deletions once the cause is fixed, run: sluice guard reset {cluster} {id}"
-                ))
-            } else {
-                Finding::new(guard, reason)
-            });
-        }
-        exceeded
-    }
 }
 
 fn describe(op: &Operation<'_>, object: &Value) -> String {
     format!("{} {:?}", op.resource.qualified(), object.name())
-}
-
-/// Whether the taint controller is deleting this pod. It gives up after five tries in 50 ms.
-fn is_taint_eviction(op: &Operation<'_>, pod: &Value) -> bool {
-    let target = condition(pod, "DisruptionTarget");
-    op.is_by_controller(budget::TAINT_CONTROLLERS)
-        && target.is_some_and(|it| text(it, "/reason") == "DeletionByTaintManager")
 }
 
 fn scale_before_delete<'g>(

@@ -2,6 +2,9 @@
 //!
 //! It outlives reloads, and [`Ledger::save`] gives what must outlive the process. Times are
 //! milliseconds since the Unix epoch for that reason.
+//!
+//! If replicas share their state, the limits and overrides here are a copy of it. Decisions that
+//! depend on them run on a fresh draft instead, in [`Book::with_draft`]. Peaks are never shared.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
@@ -17,6 +20,7 @@ use super::limit::{Abandoned, Latch, Limit};
 use super::object::{Labelled as _, uid};
 use super::operation::{Operation, Resource};
 use super::overrides::{Override, Overrides, TooManyOverrides};
+use super::shared::{Reset, SharedState};
 use super::table::Decision;
 
 const FORMAT_VERSION: u32 = 1;
@@ -30,7 +34,7 @@ const STALE_MAX: usize = 20_000;
 /// How long an allowed deletion is remembered after its last dependent went.
 const OWNER_TTL: Duration = Duration::from_secs(6 * 3600);
 
-pub(super) fn millis(time: Duration) -> u64 {
+pub(crate) fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
@@ -47,6 +51,11 @@ struct Saved {
     /// By UID, a confirmation of replicas that no longer counts, and since when.
     #[serde(default)]
     stale: HashMap<String, (i64, u64)>,
+    /// Granted at this replica only, although it shares its state.
+    #[serde(default)]
+    local_overrides: Overrides,
+    /// The ID and serial of the shared state that includes these limits and overrides.
+    copy_of: Option<(String, u64)>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -62,6 +71,8 @@ pub(super) struct Book {
     saved: Saved,
     /// Grows whenever something worth saving changes.
     revision: u64,
+    /// The limits and overrides are a copy of the shared state, and must not be charged.
+    is_copy: bool,
     pub(super) reservations: Reservations,
     counts: HashMap<Arc<str>, Counts>,
 }
@@ -75,6 +86,30 @@ pub struct Receipt {
     /// Budget UID and pod UID.
     pub(super) reservations: Vec<(String, String)>,
     used_override: Option<u64>,
+    used_local_override: Option<u64>,
+}
+
+impl Receipt {
+    /// Whether a limit was charged or an override used, which replicas can share.
+    pub(crate) fn has_shared_part(&self) -> bool {
+        self.used_override.is_some() || self.counted().next().is_some()
+    }
+
+    /// The UIDs that limits have counted.
+    pub(crate) fn counted(&self) -> impl Iterator<Item = &String> {
+        self.deletions.iter().flat_map(|(_, uids)| uids)
+    }
+
+    pub(super) fn refund(&self, limits: &mut BTreeMap<String, Limit>, overrides: &mut Overrides) {
+        for (guard, uids) in &self.deletions {
+            if let Some(limit) = limits.get_mut(&**guard) {
+                limit.refund(uids);
+            }
+        }
+        if let Some(id) = self.used_override {
+            overrides.release(id);
+        }
+    }
 }
 
 /// Why a saved ledger cannot be read.
@@ -86,6 +121,19 @@ pub(crate) enum LoadError {
     Version(u32),
 }
 
+/// Reads the version alone, because a later format may differ in everything else.
+pub(super) fn check_version(bytes: &[u8], known: u32) -> Result<(), LoadError> {
+    #[derive(Deserialize)]
+    struct Header {
+        version: u32,
+    }
+    let Header { version } = serde_json::from_slice(bytes)?;
+    match version == known {
+        true => Ok(()),
+        false => Err(LoadError::Version(version)),
+    }
+}
+
 /// The state of one cluster's guards.
 #[derive(Default)]
 pub struct Ledger(Mutex<Book>);
@@ -93,14 +141,7 @@ pub struct Ledger(Mutex<Book>);
 impl Ledger {
     /// Reads what [`Ledger::save`] returned.
     pub(crate) fn load(bytes: &[u8]) -> Result<Self, LoadError> {
-        #[derive(Deserialize)]
-        struct Header {
-            version: u32,
-        }
-        let Header { version } = serde_json::from_slice(bytes)?;
-        if version != FORMAT_VERSION {
-            return Err(LoadError::Version(version));
-        }
+        check_version(bytes, FORMAT_VERSION)?;
         Ok(Ledger(Mutex::new(Book {
             saved: serde_json::from_slice(bytes)?,
             ..Book::default()
@@ -126,8 +167,11 @@ impl Ledger {
     /// Gives back what a request was charged, once it is certain that it changed nothing.
     pub fn release(&self, receipt: &Receipt) {
         let mut book = self.lock();
-        for (guard, uids) in &receipt.deletions {
-            book.limit(guard).refund(uids);
+        if !book.is_copy {
+            let Saved {
+                limits, overrides, ..
+            } = &mut book.saved;
+            receipt.refund(limits, overrides);
         }
         for owner in &receipt.owners {
             book.saved.owners.remove(owner);
@@ -136,13 +180,13 @@ impl Ledger {
             book.saved.deliberate.remove(owner);
         }
         book.reservations.release(&receipt.reservations);
-        if let Some(id) = receipt.used_override {
-            book.saved.overrides.release(id);
+        if let Some(id) = receipt.used_local_override {
+            book.saved.local_overrides.release(id);
         }
-        let is_saved = !receipt.deletions.is_empty()
+        let is_saved = receipt.has_shared_part()
             || !receipt.owners.is_empty()
             || !receipt.deliberate.is_empty();
-        book.revision += u64::from(is_saved || receipt.used_override.is_some());
+        book.revision += u64::from(is_saved || receipt.used_local_override.is_some());
     }
 
     /// Clears the latch, the count and the peak of a limit. Returns the latch, if it had one.
@@ -173,11 +217,112 @@ impl Ledger {
     /// The overrides that have not expired, each with whether it has been used.
     #[must_use]
     pub fn overrides(&self, now: Duration) -> Vec<(Override, bool)> {
-        self.lock().saved.overrides.list(millis(now))
+        let book = self.lock();
+        let mut all = book.saved.overrides.list(millis(now));
+        all.extend(book.saved.local_overrides.list(millis(now)));
+        all
+    }
+}
+
+/// The ledger as a copy of the shared state.
+impl Ledger {
+    pub(crate) fn set_shared(&self, is_shared: bool) {
+        let mut book = self.lock();
+        book.is_copy = is_shared;
+        // What it counts from now on must be added, should sharing be turned on again.
+        book.saved.copy_of.take_if(|_| !is_shared);
+    }
+
+    /// `stored`, with this copy added if it is from elsewhere: from before sharing was turned on, or
+    /// from a state that has since been deleted.
+    pub(crate) fn merged(&self, stored: &SharedState, now: Duration) -> SharedState {
+        let mut merged = stored.clone();
+        let book = self.lock();
+        if (book.saved.copy_of.as_ref()).is_none_or(|(id, _)| *id != stored.id) {
+            for (guard, own) in &book.saved.limits {
+                let limit = merged.limits.entry(guard.clone()).or_default();
+                limit.merge(own.clone());
+            }
+            merged.overrides.merge(&book.saved.overrides);
+            merged.expire(now);
+        }
+        merged
+    }
+
+    /// Replaces the copy. Unless `is_stored`, it is merged again next time.
+    pub(crate) fn adopt(&self, state: &SharedState, is_stored: bool) {
+        let mut limits = state.limits.clone();
+        let mut book = self.lock();
+        for (guard, old) in std::mem::take(&mut book.saved.limits) {
+            let limit = limits.entry(guard).or_default();
+            // A reset at another replica clears the peak here too.
+            if limit.reset_ms == old.reset_ms {
+                limit.peaks = old.peaks;
+            }
+        }
+        book.saved.limits = limits;
+        book.saved.overrides = state.overrides.clone();
+        let copy_of = Some((state.id.clone(), state.serial));
+        if is_stored && book.saved.copy_of != copy_of {
+            book.saved.copy_of = copy_of;
+            book.revision += 1;
+        }
+    }
+
+    /// Resets a limit in a draft. `None` if a request with this key has already done it.
+    pub(crate) fn reset_shared(
+        &self,
+        draft: &mut SharedState,
+        key: &str,
+        guard: &str,
+        now: Duration,
+    ) -> Option<Reset> {
+        let reset = draft.reset(key, guard, millis(now))?;
+        // Or a deletion in the same draft would latch it again.
+        self.lock().limit(guard).peaks.clear();
+        Some(reset)
+    }
+
+    pub(crate) fn add_local_override(&self, grant: Override) -> Result<(), TooManyOverrides> {
+        let mut book = self.lock();
+        book.revision += 1;
+        book.saved.local_overrides.renew(grant)
     }
 }
 
 impl Book {
+    /// Runs `work` with the limits and overrides of `draft` in place of the copy.
+    pub(super) fn with_draft<T>(
+        &mut self,
+        draft: &mut SharedState,
+        work: impl FnOnce(&mut Book) -> T,
+    ) -> T {
+        self.swap(draft);
+        let was_copy = std::mem::replace(&mut self.is_copy, false);
+        let result = work(self);
+        self.is_copy = was_copy;
+        self.swap(draft);
+        // A check alone leaves an empty entry, which is no reason for a write.
+        draft.limits.retain(|_, limit| !limit.is_empty());
+        result
+    }
+
+    /// The peaks stay here.
+    fn swap(&mut self, other: &mut SharedState) {
+        std::mem::swap(&mut self.saved.overrides, &mut other.overrides);
+        std::mem::swap(&mut self.saved.limits, &mut other.limits);
+        for (guard, limit) in &mut other.limits {
+            if !limit.peaks.is_empty() {
+                self.limit(guard).peaks = std::mem::take(&mut limit.peaks);
+            }
+        }
+    }
+
+    /// False for a copy, since another replica may have reset the limit.
+    pub(super) fn is_surely_latched(&self, guard: &str) -> bool {
+        !self.is_copy && self.latch(guard).is_some()
+    }
+
     pub(super) fn limit(&mut self, guard: &str) -> &mut Limit {
         self.saved.limits.entry(guard.to_owned()).or_default()
     }
@@ -238,6 +383,10 @@ impl Book {
 
     /// What the deletion of this owner means for its dependents.
     pub(super) fn cause(&mut self, owner: &str, now: u64) -> Cause {
+        // Another replica may have used the override that was granted for this cascade.
+        if self.is_copy && self.saved.overrides.has_deleted(owner) {
+            return Cause::Deliberate;
+        }
         let Some(at) = self.saved.owners.get_mut(owner) else {
             return Cause::Direct;
         };
@@ -266,17 +415,18 @@ impl Book {
     }
 
     pub(super) fn has_override(&self, op: &Operation<'_>, now: u64) -> bool {
-        self.saved.overrides.has_unused(op, now)
+        self.all_overrides().any(|it| it.has_unused(op, now))
+    }
+
+    fn all_overrides(&self) -> impl Iterator<Item = &Overrides> {
+        [&self.saved.overrides, &self.saved.local_overrides].into_iter()
     }
 
     /// Whether a terminating namespace may be emptied. An override also counts, for a deletion
     /// that this replica did not see.
     pub(super) fn allows_cleanup(&mut self, namespace: &Value, now: u64) -> bool {
         self.cause(uid(namespace), now) != Cause::Direct
-            || self
-                .saved
-                .overrides
-                .deletes_namespace(namespace.name(), now)
+            || (self.all_overrides()).any(|it| it.deletes_namespace(namespace.name(), now))
     }
 
     pub(super) fn use_override(
@@ -286,11 +436,15 @@ impl Book {
         now: u64,
         receipt: &mut Receipt,
     ) -> bool {
-        let Some(newly_used) = self.saved.overrides.take(op, objects, now) else {
+        let saved = &mut self.saved;
+        if let Some(newly_used) = saved.overrides.take(op, objects, !self.is_copy, now) {
+            receipt.used_override = newly_used;
+        } else if let Some(newly_used) = saved.local_overrides.take(op, objects, true, now) {
+            receipt.used_local_override = newly_used;
+        } else {
             return false;
-        };
+        }
         self.revision += 1;
-        receipt.used_override = newly_used;
         true
     }
 
@@ -320,6 +474,7 @@ impl Book {
         let owners = &self.saved.owners;
         self.saved.deliberate.retain(|it| owners.contains_key(it));
         self.saved.overrides.expire(now);
+        self.saved.local_overrides.expire(now);
         self.reservations.expire(now);
     }
 }

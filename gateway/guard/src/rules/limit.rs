@@ -21,6 +21,16 @@ const DELETIONS_MAX: usize = 100_000;
 /// Abandoned pods remembered per limit: those of about ten full nodes.
 const ABANDONED_MAX: usize = 1000;
 
+/// How long the shared state names every deletion: an apiserver's request timeout, within which the
+/// webhook reviews it.
+const NAMED_FOR_MS: u64 = 60_000;
+
+/// Older deletions that it names too, for clients that retry after a server error.
+const NAMED_MIN: usize = 100;
+
+/// The steps of a period in which unnamed deletions expire.
+const UNNAMED_STEPS: u64 = 50;
+
 /// Why a limit denies all deletions until it is reset.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -33,7 +43,7 @@ pub struct Latch {
     pub user: String,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Deletion {
     at_ms: u64,
@@ -46,22 +56,39 @@ struct Deletion {
 }
 
 /// A pod that the taint controller could not delete while the limit was latched.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Abandoned {
     pub(crate) namespace: String,
     pub(crate) name: String,
     pub(crate) uid: String,
 }
 
+/// How long a limit needs its deletions, for replicas whose rules do not have it.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Periods {
+    per_ms: u64,
+    /// Zero without `keepPercent`.
+    peak_ms: u64,
+}
+
 /// The state of one limit.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub(super) struct Limit {
     pub(super) latch: Option<Latch>,
     deletions: VecDeque<Deletion>,
     /// Per resource, times and populations in falling order: the first is the peak.
-    peaks: BTreeMap<String, VecDeque<(u64, usize)>>,
+    pub(super) peaks: BTreeMap<String, VecDeque<(u64, usize)>>,
     #[serde(default)]
     pub(super) abandoned: Vec<Abandoned>,
+    /// By time, the number of deletions whose objects the shared state has no room to name.
+    #[serde(default)]
+    unnamed: BTreeMap<u64, usize>,
+    periods: Option<Periods>,
+    /// When it was last reset in the shared state.
+    #[serde(default)]
+    pub(super) reset_ms: u64,
 }
 
 pub(super) enum Verdict {
@@ -134,6 +161,10 @@ impl Limit {
         now: u64,
     ) -> Verdict {
         self.expire(spec, now);
+        self.periods = Some(Periods {
+            per_ms: millis(spec.per),
+            peak_ms: spec.keep_percent.map_or(0, |_| millis(spec.peak_window)),
+        });
         let since = now.saturating_sub(millis(spec.per));
         let recent = self.deletions.iter().filter(|it| it.at_ms > since);
         // A retry, or the webhook's review of a request that passed inline, is the same deletion.
@@ -145,7 +176,8 @@ impl Limit {
         if let Some(latch) = &self.latch {
             return Verdict::Latched(latch.reason.clone());
         }
-        let total = recent.filter(|it| it.counts).count() + new;
+        let named = recent.filter(|it| it.counts).count() + new;
+        let total = (self.unnamed.values().copied()).fold(named, usize::saturating_add);
         if u32::try_from(total).unwrap_or(u32::MAX) > spec.max {
             let (per, max) = (span(spec.per), spec.max);
             return Verdict::Exceeded(format!(
@@ -189,6 +221,7 @@ impl Limit {
             samples.retain(|&(at, _)| at > peak_since);
         }
         let mut since = now.saturating_sub(millis(spec.per));
+        self.unnamed.retain(|at, _| *at > since);
         if spec.keep_percent.is_some() {
             since = since.min(peak_since);
         }
@@ -240,10 +273,87 @@ impl Limit {
     /// Starts over: no latch, no deletions counted, and the present population as the peak.
     pub(super) fn reset(&mut self) -> Option<Latch> {
         self.peaks.clear();
+        self.unnamed.clear();
         for deletion in &mut self.deletions {
             deletion.counts = false;
         }
         self.latch.take()
+    }
+}
+
+/// What only the shared state needs.
+impl Limit {
+    /// Drops expired deletions.
+    pub(super) fn prune(&mut self, now: u64) {
+        if let Some(Periods { per_ms, peak_ms }) = self.periods {
+            let since = now.saturating_sub(per_ms);
+            self.unnamed.retain(|at, _| *at > since);
+            let since = since.min(now.saturating_sub(peak_ms));
+            self.deletions.retain(|it| it.at_ms > since);
+        }
+    }
+
+    /// Whether it has nothing to store.
+    pub(super) fn is_empty(&self) -> bool {
+        self.latch.is_none()
+            && self.reset_ms == 0
+            && self.deletions.is_empty()
+            && self.unnamed.is_empty()
+            && self.abandoned.is_empty()
+    }
+
+    /// Names at most `max` deletions and abandoned pods. Older deletions still count, and expire
+    /// up to one step late.
+    pub(super) fn shorten(&mut self, max: usize, now: u64) {
+        self.abandoned.truncate(max);
+        let mut named = max;
+        // `keepPercent` needs the names for as long as their objects may be terminating.
+        if self.periods.is_some_and(|it| it.peak_ms == 0) {
+            let since = now.saturating_sub(NAMED_FOR_MS);
+            let recent = self.deletions.iter().filter(|it| it.at_ms > since);
+            named = named.min(recent.count().max(NAMED_MIN));
+        }
+        // A ledger of an earlier release has no periods.
+        let oldest = self.deletions.front().map_or(now, |it| it.at_ms);
+        let per = (self.periods).map_or(now.saturating_sub(oldest) + 1, |it| it.per_ms);
+        let step = (per / UNNAMED_STEPS).max(1);
+        let excess = self.deletions.len().saturating_sub(named);
+        for deletion in self.deletions.drain(..excess) {
+            if deletion.counts && deletion.at_ms > now.saturating_sub(per) {
+                let at = deletion.at_ms.div_ceil(step).saturating_mul(step);
+                let count = self.unnamed.entry(at).or_default();
+                *count = count.saturating_add(1);
+            }
+        }
+    }
+
+    /// Adds what another copy knows. The later reset applies to both.
+    pub(super) fn merge(&mut self, mut other: Limit) {
+        let reset_ms = self.reset_ms.max(other.reset_ms);
+        for limit in [&mut *self, &mut other] {
+            if limit.reset_ms < reset_ms {
+                limit.reset_ms = reset_ms;
+                limit.latch.take_if(|it| it.since_ms <= reset_ms);
+                limit.unnamed.retain(|at, _| *at > reset_ms);
+                for deletion in &mut limit.deletions {
+                    deletion.counts &= deletion.at_ms > reset_ms;
+                }
+            }
+        }
+        self.latch = self.latch.take().or(other.latch);
+        self.periods = self.periods.or(other.periods);
+        let known: HashSet<String> = self.deletions.iter().map(|it| it.uid.clone()).collect();
+        other.deletions.retain(|it| !known.contains(&it.uid));
+        self.deletions.extend(other.deletions);
+        self.deletions.make_contiguous().sort_by_key(|it| it.at_ms);
+        for (at, count) in other.unnamed {
+            let own = self.unnamed.entry(at).or_default();
+            *own = count.max(*own);
+        }
+        other.abandoned.retain(|it| !self.abandoned.contains(it));
+        if self.latch.is_some() {
+            self.abandoned.extend(other.abandoned);
+        }
     }
 }
 

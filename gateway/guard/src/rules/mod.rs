@@ -8,6 +8,7 @@
 
 mod budget;
 mod cascade;
+mod case;
 mod condition;
 mod contents;
 mod delete;
@@ -20,6 +21,7 @@ mod reader;
 mod registration;
 mod replicas;
 mod scope;
+mod shared;
 mod spec;
 mod state;
 mod table;
@@ -29,10 +31,13 @@ mod window;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use case::Case;
 pub(crate) use delete::Deletion;
+pub(crate) use ledger::{LoadError, millis};
 pub(crate) use limit::Abandoned;
 pub(crate) use object::{is_terminating, uid};
 pub(crate) use reader::{List, Page, ReadError, Reader};
+pub(crate) use shared::{Reset, SharedState};
 
 pub use ledger::{Ledger, Receipt};
 pub use limit::Latch;

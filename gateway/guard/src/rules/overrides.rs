@@ -16,11 +16,20 @@ use super::scope::ResourceTerm;
 /// Overrides are granted by hand, and expire within a day.
 const OVERRIDES_MAX: usize = 1000;
 
+/// Their share of the stored form: about 200 with a short reason.
+const SHARED_BYTES_MAX: usize = 48 << 10;
+
 #[derive(Debug, thiserror::Error)]
-#[error(
-    "{OVERRIDES_MAX} overrides are active; wait until some expire, or set the guard's mode to observe"
-)]
-pub(crate) struct TooManyOverrides;
+pub(crate) enum TooManyOverrides {
+    #[error(
+        "{OVERRIDES_MAX} overrides are active; wait until some expire, or set the guard's mode to observe"
+    )]
+    Count,
+    #[error(
+        "shared overrides can take 48 KiB; shorten the reason, wait until some expire, or set the guard's mode to observe"
+    )]
+    Size,
+}
 
 /// One exception.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,7 +53,7 @@ pub struct Override {
     pub expires_ms: u64,
 }
 
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Entry {
     id: u64,
@@ -70,28 +79,77 @@ impl Entry {
     }
 }
 
-#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(super) struct Overrides(Vec<Entry>);
 
 impl Overrides {
     pub(super) fn add(&mut self, grant: Override) -> Result<(), TooManyOverrides> {
         if self.0.len() >= OVERRIDES_MAX {
-            return Err(TooManyOverrides);
+            return Err(TooManyOverrides::Count);
         }
         self.0.push(Entry {
-            id: self.0.last().map_or(0, |it| it.id + 1),
+            id: self.0.last().map_or(0, |it| it.id.wrapping_add(1)),
             grant,
             used_for: BTreeSet::new(),
         });
         Ok(())
     }
 
+    /// Adds a shared override. One that is unused and differs only in its expiry is renewed.
+    pub(super) fn renew(&mut self, grant: Override) -> Result<(), TooManyOverrides> {
+        for entry in self.0.iter_mut().filter(|it| it.used_for.is_empty()) {
+            let renewed = Override {
+                expires_ms: grant.expires_ms,
+                ..entry.grant.clone()
+            };
+            if renewed == grant {
+                entry.grant = renewed;
+                return Ok(());
+            }
+        }
+        self.add_shared(grant)
+    }
+
+    fn add_shared(&mut self, grant: Override) -> Result<(), TooManyOverrides> {
+        let all: Vec<&Override> = self.0.iter().map(|it| &it.grant).chain([&grant]).collect();
+        if !serde_json::to_vec(&all).is_ok_and(|it| it.len() <= SHARED_BYTES_MAX) {
+            return Err(TooManyOverrides::Size);
+        }
+        self.add(grant)
+    }
+
+    /// Adds what another copy knows, as far as it fits. What either has used stays used.
+    pub(super) fn merge(&mut self, other: &Overrides) {
+        for theirs in &other.0 {
+            if !self.0.iter().any(|it| it.grant == theirs.grant) {
+                let _ = self.add_shared(theirs.grant.clone());
+            }
+            if let Some(own) = self.0.iter_mut().find(|it| it.grant == theirs.grant) {
+                own.used_for.extend(theirs.used_for.iter().cloned());
+            }
+        }
+    }
+
+    /// Remembers at most `max` objects of a collection. The webhook then denies the others.
+    pub(super) fn shorten(&mut self, max: usize) {
+        for entry in self.0.iter_mut().filter(|it| it.used_for.len() > max) {
+            entry.used_for = entry.used_for.iter().take(max).cloned().collect();
+        }
+    }
+
+    pub(super) fn has_deleted(&self, uid: &str) -> bool {
+        let version = format!("{uid}/");
+        self.0.iter().any(|it| it.used_for.contains(&version))
+    }
+
     /// `None` if no override applies. Otherwise the ID of the one that this request used up, if any.
+    /// Without `may_use`, only the repeat of a request passes.
     pub(super) fn take(
         &mut self,
         op: &Operation<'_>,
         objects: &[&Value],
+        may_use: bool,
         now: u64,
     ) -> Option<Option<u64>> {
         let version = |it: &&Value| match op.action {
@@ -103,7 +161,10 @@ impl Overrides {
         if !versions.is_empty() && self.0.iter().any(is_repeat) {
             return Some(None);
         }
-        let entry = self.0.iter_mut().find(|it| it.is_unused_for(op, now))?;
+        let entry = self
+            .0
+            .iter_mut()
+            .find(|it| may_use && it.is_unused_for(op, now))?;
         if op.is_dry_run {
             return Some(None);
         }

@@ -73,8 +73,11 @@ impl Guards {
         state: &impl ClusterState,
         now: Duration,
     ) -> Decision {
-        let decision = self.decide(Deletion::new(op, objects), state, now).await;
-        decision.unwrap_or_else(|shed| self.unverified(op, &shed.message, now))
+        let deletion = Deletion::new(op, objects);
+        match self.examine_deletion(deletion, state, now).await {
+            Ok(case) => self.decide_alone(&case, now),
+            Err(shed) => self.unverified(op, &shed.message, now),
+        }
     }
 
     /// Keeps the feeds of limits and budgets running, samples peaks, and drops expired state. Call

@@ -9,6 +9,7 @@ use serde_json::Value;
 use sluice_core::mode::Mode;
 
 use super::budget::{self, BudgetIndex};
+use super::case::Case;
 use super::condition::Condition;
 use super::contents::Container;
 use super::ledger::{Book, Ledger, Receipt, millis};
@@ -125,11 +126,14 @@ impl Guard {
 }
 
 /// One guard's objection to an operation.
+#[derive(Clone)]
 pub(super) struct Finding<'g> {
     pub(super) guard: &'g Guard,
     pub(super) problem: String,
     /// How to do it deliberately; `None` if only an override helps.
     pub(super) remedy: Option<String>,
+    /// The same request can pass once the shared state is available.
+    pub(super) is_temporary: bool,
 }
 
 impl<'g> Finding<'g> {
@@ -138,6 +142,7 @@ impl<'g> Finding<'g> {
             guard,
             problem,
             remedy: None,
+            is_temporary: false,
         }
     }
 
@@ -162,8 +167,16 @@ pub struct Denial {
     pub guard: Arc<str>,
     /// For the caller: the guard, the reason, and the command that does it deliberately.
     pub message: String,
-    /// An eviction that a budget does not allow yet. Its clients expect 429, and retry.
+    /// An eviction that a budget does not allow yet, or a deletion that cannot be counted now.
+    /// Clients get 429, and retry.
     pub is_temporary: bool,
+}
+
+impl Denial {
+    /// The seconds after which client-go repeats the request. Clients of evictions retry themselves.
+    pub(crate) fn retry_after(&self, subresource: &str) -> Option<u32> {
+        (self.is_temporary && subresource != "eviction").then_some(1)
+    }
 }
 
 /// The outcome for one request.
@@ -341,9 +354,14 @@ impl Guards {
     /// The decision when the object or the request body cannot be read.
     #[must_use]
     pub fn unverified(&self, op: &Operation<'_>, why: &str, now: Duration) -> Decision {
+        self.decide_alone(&self.unverifiable(op, why), now)
+    }
+
+    pub(crate) fn unverifiable<'a>(&'a self, op: &'a Operation<'a>, why: &str) -> Case<'a> {
         let guards = self.covering(op).into_iter();
-        let findings: Vec<_> = guards.map(|it| Finding::unverified(it, why)).collect();
-        self.conclude(&mut self.ledger.lock(), op, &[], &findings, millis(now))
+        let mut case = Case::new(op, Vec::new());
+        case.findings = guards.map(|it| Finding::unverified(it, why)).collect();
+        case
     }
 
     /// Turns findings into a decision, and uses an override if one is needed and there.
@@ -366,9 +384,6 @@ impl Guards {
                 decision.denial = Some(self.denial(op, first));
             }
         }
-        if !op.is_dry_run {
-            book.count(&decision);
-        }
         decision
     }
 
@@ -387,7 +402,8 @@ impl Guards {
         Denial {
             guard: Arc::clone(id),
             message: format!("guard {id} ({kind}) {verdict} this request: {problem}. {remedy}"),
-            is_temporary: op.is_eviction() && matches!(guard.rule, Rule::DisruptionBudget),
+            is_temporary: finding.is_temporary
+                || (op.is_eviction() && matches!(guard.rule, Rule::DisruptionBudget)),
         }
     }
 

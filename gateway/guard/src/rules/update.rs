@@ -1,13 +1,13 @@
 //! Decisions on updates: the object before and after.
 
+use std::borrow::Cow;
 use std::time::Duration;
 
 use serde_json::Value;
 
-use super::ledger::millis;
+use super::case::Case;
 use super::object::{is_terminating, number, uid};
 use super::operation::Operation;
-use super::replicas;
 use super::table::{Decision, Finding, Guard, Guards, Rule};
 
 impl Guards {
@@ -20,8 +20,19 @@ impl Guards {
         new: &Value,
         now: Duration,
     ) -> Decision {
-        let scaled = (op.subresource == "scale").then(|| scaled(old, new));
-        let new = scaled.as_ref().unwrap_or(new);
+        self.decide_alone(&self.examine_update(op, (old, new), now), now)
+    }
+
+    pub(crate) fn examine_update<'a>(
+        &'a self,
+        op: &'a Operation<'a>,
+        (old, new): (&'a Value, &'a Value),
+        now: Duration,
+    ) -> Case<'a> {
+        let new = match op.subresource {
+            "scale" => Cow::Owned(scaled(old, new)),
+            _ => Cow::Borrowed(new),
+        };
         let mut guards = self.covering(op);
         guards.retain(|guard| guard.scope.protects(op.resource, old));
         let has_confirmations =
@@ -30,17 +41,12 @@ impl Guards {
             .then(|| self.ledger.lock().stale_confirmation(uid(old)))
             .flatten();
         let findings: Vec<_> = (guards.into_iter())
-            .filter_map(|guard| check(guard, op, (old, new), stale, now))
+            .filter_map(|guard| check(guard, op, (old, &new), stale, now))
             .collect();
-        if findings.is_empty() && !has_confirmations {
-            return Decision::default();
-        }
-        let mut book = self.ledger.lock();
-        let decision = self.conclude(&mut book, op, &[old], &findings, millis(now));
-        if has_confirmations && decision.denial.is_none() && !op.is_dry_run {
-            replicas::track(&mut book, old, new, millis(now));
-        }
-        decision
+        let mut case = Case::new(op, vec![old]);
+        case.findings = findings;
+        case.tracked = has_confirmations.then_some((old, new));
+        case
     }
 }
 

@@ -19,6 +19,10 @@ pub enum GuardMetric {
     Overridden,
     /// Whether a deletion limit is latched.
     Latched,
+    /// Whether the state that replicas share cannot be read or written.
+    StateUnavailable,
+    /// Requests that could not use the shared state.
+    StateFailures,
 }
 
 /// Returns the current values of a metric.
@@ -30,10 +34,14 @@ pub(super) fn register(meter: &Meter, source: &GuardSource) {
         (GuardMetric::WouldDeny, names::GUARD_WOULD_DENY),
         (GuardMetric::Overridden, names::GUARD_OVERRIDDEN),
         (GuardMetric::Latched, names::GUARD_LATCHED),
+        (
+            GuardMetric::StateUnavailable,
+            names::GUARD_STATE_UNAVAILABLE,
+        ),
+        (GuardMetric::StateFailures, names::GUARD_STATE_FAILURES),
     ] {
         let source = Arc::clone(source);
-        register_one(meter, name, metric != GuardMetric::Latched, move || {
-            source(metric)
-        });
+        let is_gauge = matches!(metric, GuardMetric::Latched | GuardMetric::StateUnavailable);
+        register_one(meter, name, !is_gauge, move || source(metric));
     }
 }

@@ -176,3 +176,7 @@ pub(super) const GUARD_WOULD_DENY: &str = "sluice_guard_would_deny_total";
 pub(super) const GUARD_OVERRIDDEN: &str = "sluice_guard_overridden_total";
 /// 1 while a deletion limit is latched.
 pub(super) const GUARD_LATCHED: &str = "sluice_guard_latched";
+/// 1 while the guards' shared state cannot be read or written.
+pub(super) const GUARD_STATE_UNAVAILABLE: &str = "sluice_guard_state_unavailable";
+/// Requests that could not use the guards' shared state.
+pub(super) const GUARD_STATE_FAILURES: &str = "sluice_guard_state_failures_total";

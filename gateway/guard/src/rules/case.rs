@@ -1,0 +1,227 @@
+//! What is known about a request before the ledger is locked, and the step that decides it.
+//!
+//! That step only touches memory, so it can be repeated when another replica has changed the shared
+//! state first.
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use serde_json::Value;
+use sluice_core::mode::Mode;
+
+use super::budget::{self, Claim};
+use super::cascade::Cause;
+use super::ledger::{Book, millis};
+use super::limit::{Population, Verdict};
+use super::object::{condition, text};
+use super::operation::Operation;
+use super::replicas;
+use super::shared::SharedState;
+use super::spec::LimitSpec;
+use super::table::{Decision, Finding, Guard, Guards};
+
+/// What one deletion would take from a limit.
+pub(super) struct Charge<'a> {
+    pub(super) guard: &'a Guard,
+    pub(super) spec: &'a LimitSpec,
+    pub(super) objects: Vec<&'a Value>,
+    pub(super) population: Option<Population>,
+}
+
+/// A request, with the results of all reads.
+pub(crate) struct Case<'a> {
+    op: &'a Operation<'a>,
+    objects: Vec<&'a Value>,
+    pub(super) findings: Vec<Finding<'a>>,
+    pub(super) charges: Vec<Charge<'a>>,
+    pub(super) claims: Vec<(&'a Guard, Claim<'a>)>,
+    /// The deleted objects whose dependents will follow.
+    pub(super) owners: Vec<(&'a Value, Cause)>,
+    /// A workload before and after an update, if its confirmations are tracked.
+    pub(super) tracked: Option<(&'a Value, Cow<'a, Value>)>,
+}
+
+impl<'a> Case<'a> {
+    pub(super) fn new(op: &'a Operation<'a>, objects: Vec<&'a Value>) -> Self {
+        Case {
+            op,
+            objects,
+            findings: Vec::new(),
+            charges: Vec::new(),
+            claims: Vec::new(),
+            owners: Vec::new(),
+            tracked: None,
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.findings.is_empty()
+            && self.charges.is_empty()
+            && self.claims.is_empty()
+            && self.owners.is_empty()
+            && self.tracked.is_none()
+    }
+
+    /// Its findings, with those of budgets.
+    fn findings(&self, book: &mut Book) -> Vec<Finding<'a>> {
+        let mut findings = self.findings.clone();
+        for (guard, claim) in &self.claims {
+            let problem = book.reservations.check(claim);
+            findings.extend(problem.map(|it| Finding::new(guard, it)));
+        }
+        findings
+    }
+
+    /// Whether a limit counts it, or it may use an override.
+    fn needs_shared_state(&self, book: &mut Book, now: u64) -> bool {
+        !self.charges.is_empty()
+            || self.findings(book).iter().any(Finding::is_enforced)
+            || (!self.owners.is_empty() && book.has_override(self.op, now))
+    }
+}
+
+impl Guards {
+    /// Decides with this replica's own ledger.
+    pub(crate) fn decide_alone(&self, case: &Case<'_>, now: Duration) -> Decision {
+        if case.is_empty() {
+            return Decision::default();
+        }
+        self.decide_locked(&mut self.ledger.lock(), case, millis(now))
+    }
+
+    /// Decides, unless the decision depends on the shared state.
+    pub(crate) fn decide_unshared(&self, case: &Case<'_>, now: Duration) -> Option<Decision> {
+        if case.is_empty() {
+            return Some(Decision::default());
+        }
+        let (mut book, now) = (self.ledger.lock(), millis(now));
+        (!case.needs_shared_state(&mut book, now)).then(|| self.decide_locked(&mut book, case, now))
+    }
+
+    /// Decides on a draft of the shared state. Call [`Guards::confirm`] once the draft is stored,
+    /// or else release the receipt.
+    pub(crate) fn propose(
+        &self,
+        case: &Case<'_>,
+        draft: &mut SharedState,
+        now: Duration,
+    ) -> Decision {
+        let settle = |book: &mut Book| self.settle(book, case, millis(now));
+        self.ledger.lock().with_draft(draft, settle)
+    }
+
+    /// Makes a proposed decision final.
+    pub(crate) fn confirm(&self, case: &Case<'_>, decision: &Decision, now: Duration) {
+        finish(&mut self.ledger.lock(), case, decision, millis(now));
+    }
+
+    /// Decides while the shared state is unavailable. A limit denies what it cannot count.
+    pub(crate) fn decide_uncounted(
+        &self,
+        mut case: Case<'_>,
+        why: &str,
+        now: Duration,
+    ) -> Decision {
+        for charge in std::mem::take(&mut case.charges) {
+            let problem = format!("the deletion cannot be counted: {why}");
+            let once = self.override_command(case.op);
+            let remedy = format!("Retry later. To allow it once, run: {once} --local");
+            case.findings.push(Finding {
+                is_temporary: true,
+                remedy: Some(remedy),
+                ..Finding::new(charge.guard, problem)
+            });
+        }
+        self.decide_alone(&case, now)
+    }
+
+    fn decide_locked(&self, book: &mut Book, case: &Case<'_>, now: u64) -> Decision {
+        let decision = self.settle(book, case, now);
+        finish(book, case, &decision, now);
+        decision
+    }
+
+    /// Checks limits and budgets, and charges them if the request is allowed.
+    fn settle(&self, book: &mut Book, case: &Case<'_>, now: u64) -> Decision {
+        let op = case.op;
+        let mut findings = case.findings(book);
+        let exceeded = self.check_limits(book, case, &mut findings, now);
+        let mut decision = self.conclude(book, op, &case.objects, &findings, now);
+        if decision.denial.is_some() {
+            for (guard, reason) in exceeded {
+                book.set_latch(&guard.id, reason, &op.user.name, now);
+                decision.has_latched = true;
+            }
+            for charge in case.charges.iter().filter(|_| !op.is_dry_run) {
+                for pod in charge.objects.iter().filter(|it| is_taint_eviction(op, it)) {
+                    book.abandon(&charge.guard.id, pod);
+                }
+            }
+        } else if !op.is_dry_run {
+            let receipt = &mut decision.receipt;
+            for charge in &case.charges {
+                book.charge(&charge.guard.id, op.resource, &charge.objects, now, receipt);
+            }
+            for (_, claim) in &case.claims {
+                book.reservations.reserve(claim, now, receipt);
+            }
+            self.remember_owners(book, op, &case.owners, &mut decision, now);
+        }
+        decision
+    }
+
+    /// Adds the findings of limits, and returns those that latch unless an override applies.
+    fn check_limits<'a>(
+        &self,
+        book: &mut Book,
+        case: &Case<'a>,
+        findings: &mut Vec<Finding<'a>>,
+        now: u64,
+    ) -> Vec<(&'a Guard, String)> {
+        let op = case.op;
+        // A deletion that is denied anyway must not latch a limit.
+        let can_latch = !op.is_dry_run && !findings.iter().any(Finding::is_enforced);
+        let mut exceeded = Vec::new();
+        for charge in &case.charges {
+            let (guard, population) = (charge.guard, charge.population.as_ref());
+            let limit = book.limit(&guard.id);
+            let (reason, is_latched) =
+                match limit.check(charge.spec, op.resource, &charge.objects, population, now) {
+                    Verdict::Within => continue,
+                    Verdict::Latched(reason) => (reason, true),
+                    Verdict::Exceeded(reason) if can_latch && guard.mode == Mode::Enforce => {
+                        exceeded.push((guard, reason.clone()));
+                        (reason, true)
+                    }
+                    Verdict::Exceeded(reason) => (reason, false),
+                };
+            findings.push(if is_latched {
+                let (once, cluster, id) = (self.override_command(op), &self.cluster, &guard.id);
+                Finding::new(guard, format!("the limit is latched: {reason}")).remedy(format!(
+                    "To allow this deletion only, run: {once}. To resume deletions once the cause is fixed, run: sluice guard reset {cluster} {id}"
+                ))
+            } else {
+                Finding::new(guard, reason)
+            });
+        }
+        exceeded
+    }
+}
+
+/// What happens once for a request, however often it was settled.
+fn finish(book: &mut Book, case: &Case<'_>, decision: &Decision, now: u64) {
+    if case.op.is_dry_run {
+        return;
+    }
+    book.count(decision);
+    if let (Some((old, new)), None) = (&case.tracked, &decision.denial) {
+        replicas::track(book, old, new, now);
+    }
+}
+
+/// Whether the taint controller is deleting this pod. It gives up after five tries in 50 ms.
+fn is_taint_eviction(op: &Operation<'_>, pod: &Value) -> bool {
+    let target = condition(pod, "DisruptionTarget");
+    op.is_by_controller(budget::TAINT_CONTROLLERS)
+        && target.is_some_and(|it| text(it, "/reason") == "DeletionByTaintManager")
+}
