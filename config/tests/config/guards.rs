@@ -76,3 +76,26 @@ fn mistakes_are_errors_with_a_position_and_advice() {
         );
     }
 }
+
+#[test]
+fn shared_state_needs_valid_names_and_a_timeout_below_the_webhooks() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("sluice.yaml");
+    for (settings, expected) in [
+        ("{namespace: Kube/System}", "is not a DNS label"),
+        ("{name: ''}", "is not a DNS label"),
+        ("{timeout: 10s}", "write 100ms to 8s"),
+        ("{timeout: 0s}", "write 100ms to 8s"),
+    ] {
+        let text = format!(
+            "apiVersion: sluice.io/v1alpha1\nkind: GatewayConfig\nsharedGuardState: {settings}\n\
+             listen: {{address: ':1', tls: {{certFile: sluice.yaml, keyFile: sluice.yaml}}}}\n"
+        );
+        std::fs::write(&file, text).unwrap();
+        let errors = sluice_config::load_process(&file).unwrap_err().render();
+        assert!(
+            errors.contains("sluice.yaml:3:") && errors.contains(expected),
+            "{errors}"
+        );
+    }
+}

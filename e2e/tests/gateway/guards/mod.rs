@@ -6,6 +6,7 @@ mod harmless;
 mod incidents;
 mod requests;
 mod restore;
+mod shared;
 
 use std::io::Write as _;
 use std::path::PathBuf;

@@ -6,6 +6,7 @@ mod containers;
 mod limits;
 mod replicas;
 mod rules;
+mod shared;
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;

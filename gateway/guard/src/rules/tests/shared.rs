@@ -1,0 +1,173 @@
+//! Replicas that decide on drafts of one stored state.
+
+use super::limits::limit;
+use super::*;
+
+fn node(number: u32) -> Value {
+    object("", &format!("n{number}"))
+}
+
+fn replica(specs: &[GuardSpec]) -> Rig {
+    let rig = Rig::new(specs);
+    rig.guards.ledger().set_shared(true);
+    rig
+}
+
+fn empty(id: u64) -> String {
+    SharedState::new(id).encode(MONDAY).unwrap()
+}
+
+impl Rig {
+    /// A round without a conflict.
+    fn round<T>(&self, stored: &mut String, apply: impl FnOnce(&mut SharedState) -> T) -> T {
+        let mut state = SharedState::decode(stored).unwrap();
+        state.expire(self.now);
+        let mut draft = self.guards.ledger().merged(&state, self.now);
+        self.guards.ledger().adopt(&draft, false);
+        let result = apply(&mut draft);
+        *stored = draft.encode(self.now).unwrap();
+        self.guards.ledger().adopt(&draft, true);
+        result
+    }
+
+    fn with_case<T>(
+        &self,
+        op: &Operation<'_>,
+        all: &[Value],
+        then: impl FnOnce(Case<'_>) -> T,
+    ) -> T {
+        let case = (self.guards).examine_deletion(Deletion::new(op, all), &self.cluster, self.now);
+        then(case.now_or_never().unwrap().unwrap())
+    }
+
+    fn delete_shared(&self, stored: &mut String, nodes: &[Value]) -> Decision {
+        let mut op = operation(Action::Delete, NODES, &nodes[0], &self.user);
+        if nodes.len() > 1 {
+            op.name = "";
+        }
+        self.with_case(&op, nodes, |case| {
+            assert!(self.guards.decide_unshared(&case, self.now).is_none());
+            self.round(stored, |draft| self.guards.propose(&case, draft, self.now))
+        })
+    }
+
+    fn reset_shared(&self, stored: &mut String, key: &str, guard: &str) -> Option<Reset> {
+        let ledger = self.guards.ledger();
+        self.round(stored, |it| ledger.reset_shared(it, key, guard, self.now))
+    }
+}
+
+#[test]
+fn the_first_format_still_opens() {
+    let rig = replica(&[limit(5, None)]);
+    let stored = &mut include_str!("shared-v1.json").to_owned();
+    assert!(rig.reset_shared(stored, "first", "all/it").is_none());
+    allowed(rig.delete_shared(stored, &[node(1)]));
+    allowed(rig.delete_shared(stored, &[node(2)]));
+    denied(rig.delete_shared(stored, &[node(3)]), "6 deletions in 10m");
+    allowed(rig.delete_shared(stored, &[node(9)]));
+    let reset = rig.reset_shared(stored, "second", "all/pods").unwrap();
+    assert!(reset.was_latched);
+    assert_eq!(reset.abandoned[0].name, "db-0");
+    let later = SharedState::decode(r#"{"version": 2, "limits": 7}"#);
+    assert!(matches!(later, Err(LoadError::Version(2))));
+}
+
+#[test]
+fn the_size_is_bounded_and_the_count_stays_exact() {
+    let (mut rig, stored) = (replica(&[limit(6000, None)]), &mut empty(1));
+    for batch in 0..3 {
+        let nodes: Vec<Value> = (0..2000).map(|it| node(batch * 2000 + it)).collect();
+        allowed(rig.delete_shared(stored, &nodes));
+        assert!(stored.len() <= super::super::shared::BYTES_MAX);
+        rig.now += Duration::from_mins(2);
+    }
+    let mut full = stored.clone();
+    denied(
+        rig.delete_shared(&mut full, &[node(6000)]),
+        "6001 deletions",
+    );
+    assert!(full.len() < 20_000, "old deletions are no longer named");
+    // The first batch has expired, one step late.
+    rig.now = MONDAY + Duration::from_secs(613);
+    let nodes: Vec<Value> = (7000..9001).map(node).collect();
+    denied(
+        rig.delete_shared(&mut stored.clone(), &nodes),
+        "6001 deletions",
+    );
+    allowed(rig.delete_shared(stored, &nodes[1..]));
+}
+
+#[test]
+fn an_earlier_ledger_is_added_but_does_not_undo_a_later_reset() {
+    let alone = || {
+        let rig = Rig::new(&[limit(1, None)]);
+        allowed(rig.delete(NODES, &node(1)));
+        denied(rig.delete(NODES, &node(2)), "latched");
+        rig.guards.ledger().set_shared(true);
+        rig
+    };
+    let (first, second, stored) = (alone(), alone(), &mut empty(1));
+    let mut new = replica(&[limit(1, None)]);
+    first.round(stored, |_| ());
+    denied(new.delete_shared(stored, &[node(3)]), "latched");
+    new.now += Duration::from_secs(1);
+    assert!(
+        new.reset_shared(stored, "key", "all/it")
+            .unwrap()
+            .was_latched
+    );
+    second.round(stored, |_| ());
+    allowed(new.delete_shared(stored, &[node(3)]));
+}
+
+#[test]
+fn a_replica_adds_its_latch_to_a_state_that_a_stale_one_has_restored() {
+    let [stale, fresh] = [(); 2].map(|()| replica(&[limit(1, None)]));
+    let stored = &mut empty(1);
+    allowed(stale.delete_shared(stored, &[node(1)]));
+    denied(fresh.delete_shared(stored, &[node(2)]), "latched");
+    *stored = empty(2);
+    stale.round(stored, |_| ());
+    assert!(stale.guards.status()[0].latch.is_none());
+    fresh.round(stored, |_| ());
+    stale.round(stored, |_| ());
+    assert!(stale.guards.status()[0].latch.is_some());
+}
+
+#[test]
+fn keep_percent_sees_the_deletions_and_resets_of_other_replicas() {
+    let [mut a, mut b] = [(); 2].map(|()| replica(&[limit(100, Some(80))]));
+    for number in 0..10 {
+        a.cluster.feed("nodes", &node(number));
+        b.cluster.feed("nodes", &node(number));
+    }
+    a.guards.tend(&a.cluster, a.now);
+    b.guards.tend(&b.cluster, b.now);
+    let stored = &mut empty(1);
+    allowed(a.delete_shared(stored, &[node(0)]));
+    allowed(a.delete_shared(stored, &[node(1)]));
+    denied(b.delete_shared(stored, &[node(2)]), "7 nodes would remain");
+    a.reset_shared(stored, "key", "all/it").unwrap();
+    allowed(b.delete_shared(stored, &[node(2)]));
+    denied(b.delete_shared(stored, &[node(3)]), "peak of 8");
+}
+
+#[test]
+fn without_the_state_only_an_enforcing_limit_denies() {
+    let mut observing = limit(5, None);
+    observing.mode = Mode::Observe;
+    for (spec, is_denied) in [(limit(5, None), true), (observing, false)] {
+        let (rig, nodes) = (replica(&[spec]), [node(1)]);
+        let op = operation(Action::Delete, NODES, &nodes[0], &rig.user);
+        let decide = |case: Case<'_>| rig.guards.decide_uncounted(case, "it is gone", rig.now);
+        let decision = rig.with_case(&op, &nodes, decide);
+        assert_eq!(decision.denial.is_some_and(|it| it.is_temporary), is_denied);
+        assert_eq!(decision.observed.is_empty(), is_denied);
+        assert!(!decision.has_latched);
+
+        let op = operation(Action::Delete, MAPS, &nodes[0], &rig.user);
+        let decide = |case: Case<'_>| rig.guards.decide_unshared(&case, rig.now);
+        allowed(rig.with_case(&op, &nodes, decide).unwrap());
+    }
+}
