@@ -22,7 +22,7 @@ const NAMESPACES: &str = "/api/v1/namespaces";
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs helm"]
 async fn deletions_are_undone_with_one_command() {
-    let mut cluster = Cluster::start_with_webhook().await;
+    let mut cluster = Cluster::start(true).await;
     let (c, started) = (&cluster, Instant::now());
     let (release, shop, widgets, files, ()) = tokio::join!(
         Box::pin(uninstall_release(c)),
@@ -33,7 +33,7 @@ async fn deletions_are_undone_with_one_command() {
     );
     println!("through the gateway: done after {:.1?}", started.elapsed());
 
-    cluster.bypass_gateway().await;
+    cluster.bypass_gateway();
     let c = &cluster;
     let (bypassed_shop, bypassed_widgets) = tokio::join!(
         Box::pin(delete_namespace(c, "market")),

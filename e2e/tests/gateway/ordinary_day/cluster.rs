@@ -73,21 +73,11 @@ pub(crate) struct Cluster {
     pki: ClusterPki,
     /// The port that clients use.
     port: u16,
-    webhook_port: Option<u16>,
     pub(crate) dir: tempfile::TempDir,
 }
 
 impl Cluster {
-    pub(super) async fn start(has_gateway: bool) -> Cluster {
-        Cluster::start_with(has_gateway, None).await
-    }
-
-    /// With a webhook that [`Cluster::bypass_gateway`] registers.
-    pub(crate) async fn start_with_webhook() -> Cluster {
-        Cluster::start_with(true, Some(ports::free())).await
-    }
-
-    async fn start_with(has_gateway: bool, webhook_port: Option<u16>) -> Cluster {
+    pub(crate) async fn start(has_gateway: bool) -> Cluster {
         let (parts, dir) = (Parts::require(&PARTS), tempfile::tempdir().unwrap());
         let pki = ClusterPki::new(dir.path(), &[]);
         let (store, apiserver) = start_apiserver(&parts, dir.path(), &pki).await;
@@ -99,7 +89,7 @@ impl Cluster {
         let (mut server, mut gateway) = (kit.direct(&apiserver), None);
         if has_gateway {
             server.port = ports::free();
-            gateway = Some(start_gateway(&kit, &direct, server.port, webhook_port).await);
+            gateway = Some(start_gateway(&kit, &direct, server.port).await);
         }
         let controllers = start_controllers(&kit, server);
         let mut kubelets = Vec::new();
@@ -111,7 +101,6 @@ impl Cluster {
             admin: Client::new(server.port, server.ca, Some(&pki.admin)),
             direct: apiserver.direct.http2().await.unwrap(),
             port: server.port,
-            webhook_port,
             nodes_ready_at: String::new(),
             kubelets,
             controllers,
@@ -161,18 +150,7 @@ impl Cluster {
     }
 
     /// Replaces the controller manager with one that connects to the apiserver directly.
-    pub(crate) async fn bypass_gateway(&mut self) {
-        let mut print = Command::new(binary());
-        print
-            .current_dir(self.dir.path().join("site"))
-            .args(["guard", "webhook", "main", "--config=sluice.yaml"])
-            .arg("--ca-file=tls/cluster-ca.crt")
-            .arg(format!(
-                "--url=https://127.0.0.1:{}",
-                self.webhook_port.unwrap()
-            ));
-        let registration = succeeds(print).await;
-        self.kubectl.ok_with(&["apply", "-f", "-"], &registration);
+    pub(crate) fn bypass_gateway(&mut self) {
         let kit = kit(&self.parts, self.dir.path(), &self.pki);
         self.controllers[0].kill();
         self.controllers[0] = kit.manager(1, kit.direct(&self.apiserver));
@@ -292,26 +270,6 @@ fn kit<'a>(parts: &'a Parts, dir: &'a Path, pki: &'a ClusterPki) -> Kit<'a> {
     }
 }
 
-/// Writes the files that give the apiserver a certificate for webhooks, and returns its flag.
-fn admission_flag(dir: &Path, pki: &ClusterPki) -> String {
-    let leaf = pki.authority.issue("webhook-client", &[], &[]);
-    let user = json!({"client-certificate": leaf.cert, "client-key": leaf.key});
-    let users =
-        json!({"apiVersion": "v1", "kind": "Config", "users": [{"name": "*", "user": user}]});
-    let (kubeconfig, file) = (dir.join("webhooks.kubeconfig"), dir.join("admission.json"));
-    std::fs::write(&kubeconfig, users.to_string()).unwrap();
-    let version = "apiserver.config.k8s.io/v1";
-    let admission = json!({
-        "apiVersion": version, "kind": "AdmissionConfiguration",
-        "plugins": [{"name": "ValidatingAdmissionWebhook", "configuration": {
-            "apiVersion": version, "kind": "WebhookAdmissionConfiguration",
-            "kubeConfigFile": kubeconfig,
-        }}],
-    });
-    std::fs::write(&file, admission.to_string()).unwrap();
-    format!("--admission-control-config-file={}", file.display())
-}
-
 async fn start_apiserver(parts: &Parts, dir: &Path, pki: &ClusterPki) -> (Store, Apiserver) {
     let mut store = Store::new(dir, None);
     store.start(&[]).await;
@@ -319,10 +277,7 @@ async fn start_apiserver(parts: &Parts, dir: &Path, pki: &ClusterPki) -> (Store,
         url: store.url(),
         tls: None,
     };
-    let flags = [
-        "--default-unreachable-toleration-seconds=1".to_owned(),
-        admission_flag(dir, pki),
-    ];
+    let flags = ["--default-unreachable-toleration-seconds=1".to_owned()];
     let mut apiserver = Apiserver::new("apiserver", parts, dir, pki, &storage, &flags);
     apiserver.start();
     apiserver.ready().await;
@@ -330,12 +285,7 @@ async fn start_apiserver(parts: &Parts, dir: &Path, pki: &ClusterPki) -> (Store,
 }
 
 /// Follows the steps that `init` prints.
-async fn start_gateway(
-    kit: &Kit<'_>,
-    direct: &Kubectl,
-    port: u16,
-    webhook_port: Option<u16>,
-) -> Gateway {
+async fn start_gateway(kit: &Kit<'_>, direct: &Kubectl, port: u16) -> Gateway {
     let (site, admin_port) = (kit.dir.join("site"), ports::free());
     let authority = &kit.pki.authority;
     std::fs::write(kit.dir.join("ca.key"), authority.key_pem()).unwrap();
@@ -347,13 +297,6 @@ async fn start_gateway(
         .arg(format!("--listen=127.0.0.1:{port}"))
         .arg(format!("--admin-listen=127.0.0.1:{admin_port}"));
     succeeds(init).await;
-    if let Some(port) = webhook_port {
-        let tls =
-            "{certFile: tls/server.crt, keyFile: tls/server.key, clientCAFile: tls/client-ca.crt}";
-        let mut config = std::fs::read_to_string(site.join("sluice.yaml")).unwrap();
-        config += &format!("guardWebhook: {{address: \"127.0.0.1:{port}\", tls: {tls}}}\n");
-        std::fs::write(site.join("sluice.yaml"), config).unwrap();
-    }
     std::fs::write(site.join("rules/budgets.yaml"), BUDGET_GUARD).unwrap();
     direct.ok(&["apply", "-f", site.join("rbac.yaml").to_str().unwrap()]);
 

@@ -97,10 +97,15 @@ pub(super) struct Record {
 
 impl Entry {
     pub(super) fn parse(line: &[u8]) -> Result<Self, ReadError> {
-        let entry = Entry {
+        let mut entry = Entry {
             key: serde_json::from_slice(line).map_err(|_| ReadError::Invalid)?,
             record: serde_json::from_slice(line).map_err(|_| ReadError::Invalid)?,
         };
+        // The entry stands for a whole resource or group that could not be read.
+        if entry.key.kind.is_empty() {
+            let name = format!("{}.{}", entry.record.resource, entry.key.group);
+            name.trim_matches('.').clone_into(&mut entry.key.kind);
+        }
         let is_valid = entry.record.not_saved.is_some() || entry.object().is_some();
         is_valid.then_some(entry).ok_or(ReadError::Invalid)
     }

@@ -118,8 +118,8 @@ impl Run<'_> {
 
     /// Repairs the dependents that outlived a CRD, and returns them with their UIDs.
     ///
-    /// The collector cannot look up an owner whose CRD is gone. It leaves such dependents alone, so
-    /// they are not in the bin, and deletes them once the CRD is back.
+    /// The collector cannot look up an owner whose CRD is gone. It leaves such dependents alone,
+    /// and deletes them once the CRD is back. This finds those that the batches lack.
     pub(super) async fn adopt_survivors(&self) -> Vec<(Key, String)> {
         let mut uids = HashMap::new();
         let mut namespaces = BTreeSet::new();
@@ -218,7 +218,7 @@ fn is_repairable(item: &Item) -> bool {
 }
 
 /// The patch that replaces old UIDs in an object's references, if it has any.
-fn adoption(object: &Value, uids: &HashMap<String, &str>) -> Option<Value> {
+pub(super) fn adoption(object: &Value, uids: &HashMap<String, &str>) -> Option<Value> {
     let old = items(object, "/metadata/ownerReferences");
     let mut new = old.to_vec();
     for reference in &mut new {

@@ -107,8 +107,8 @@ async fn execute(session: &Session<'_>, plan: &Plan, report: &mut Report) {
         });
         let results: Vec<_> = results.collect().await;
         for (step, (item, state)) in results {
-            if state.awaits_owners && matches!(item.outcome, Outcome::Restored) {
-                unfinished.push((&step.entry, state));
+            if state.awaits_owners && !matches!(item.outcome, Outcome::Failed(_)) {
+                unfinished.push((step, state));
             }
             report.items.insert(step.entry.key.clone(), item);
         }
@@ -124,8 +124,9 @@ async fn execute(session: &Session<'_>, plan: &Plan, report: &mut Report) {
         false => Box::pin(run.adopt_survivors()).await,
     };
     let resumed = unfinished.into_iter();
-    let resumed = resumed
-        .map(|(entry, state)| async move { (entry.key.clone(), run.resume(entry, state).await) });
+    let resumed = resumed.map(|(step, state)| async move {
+        (step.entry.key.clone(), run.resume(step, state).await)
+    });
     let resumed: Vec<_> = stream::iter(resumed)
         .buffer_unordered(CONCURRENCY)
         .collect()

@@ -9,7 +9,7 @@ use sluice_kube::Error;
 
 use super::batch::Entry;
 use super::helm;
-use super::owners::Lookups;
+use super::owners::{Lookups, adoption};
 use super::plan::{ACCOUNT, CLAIM, CRD, NAMESPACE, Plan, Step, VOLUME, is_custom};
 use super::prepare::{self, Skip, has_condition, set};
 use super::report::{Failure, Item, Note, Outcome, Report};
@@ -35,8 +35,10 @@ pub(super) struct Run<'a> {
 pub(super) struct State {
     uid: Option<String>,
     notes: Vec<Note>,
-    /// [`Run::resume`] has to add references to owners that come later.
+    /// [`Run::resume`] has to come back to it after all owners are restored.
     pub(super) awaits_owners: bool,
+    /// The object was saved with its owner, and has not been deleted yet.
+    is_survivor: bool,
 }
 
 impl State {
@@ -65,7 +67,16 @@ impl Run<'_> {
         (state.item(result), state)
     }
 
-    pub(super) async fn resume(&self, entry: &Entry, mut state: State) -> Item {
+    pub(super) async fn resume(&self, step: &Step, mut state: State) -> Item {
+        let entry = &step.entry;
+        if state.is_survivor {
+            // The garbage collector may have deleted it by now.
+            let (mut item, _) = self.start(step).await;
+            if item.notes.is_empty() && matches!(item.outcome, Outcome::Skipped(_)) {
+                item.notes = state.notes;
+            }
+            return item;
+        }
         let result = async {
             let live = self.session.get(entry.path()).await?;
             let saved = entry.object().unwrap_or_default();
@@ -108,11 +119,14 @@ impl Run<'_> {
         }
         let mut attempts = 1..ATTEMPTS_MAX;
         let live = loop {
+            *state = State::default();
             match self.existing(entry).await? {
                 Some(live) if is_unfinished(&live) => break live,
                 Some(live) => match self.keep(step, &saved, &live, state).await {
                     Err(Failure::Api(error))
-                        if is_conflict(&error) && attempts.next().is_some() => {}
+                        if (is_conflict(&error)
+                            || error.status() == Some(StatusCode::NOT_FOUND))
+                            && attempts.next().is_some() => {}
                     result => return result,
                 },
                 None if self.report.is_dry_run => return self.pretend(entry, &saved, state).await,
@@ -152,7 +166,8 @@ impl Run<'_> {
         }
     }
 
-    /// Leaves an existing object as it is, except the blank account of a new namespace.
+    /// Leaves an existing object as it is, except for a blank default account and for references
+    /// to owners that have new UIDs.
     async fn keep(
         &self,
         step: &Step,
@@ -172,6 +187,20 @@ impl Run<'_> {
             }
             state.notes.push(Note::AccountFilled);
             return Ok(Outcome::Restored);
+        }
+        if uid(live) == uid(saved) && !self.report.is_dry_run {
+            let owners = self.owners(&entry.key, saved).await?;
+            (state.is_survivor, state.awaits_owners) = (true, owners.is_pending);
+            let uids = owners
+                .uids
+                .iter()
+                .map(|(old, new)| (old.clone(), new.as_str()));
+            if let Some(patch) = adoption(live, &uids.collect()) {
+                self.session.patch_other(entry.path(), &patch).await?;
+                state.notes.push(Note::Adopted);
+                // Older collectors delete without checking that the object is unchanged.
+                state.awaits_owners = true;
+            }
         }
         self.until_established(entry).await?;
         Ok(Outcome::Skipped(Skip::Exists))
