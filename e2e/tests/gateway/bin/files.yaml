@@ -18,15 +18,16 @@ spec:
   ports: [{name: taken, port: 80, nodePort: 30010}, {name: free, port: 81, nodePort: 30011}]
 ---
 apiVersion: v1
-kind: ServiceAccount
-metadata: {name: robot}
----
-apiVersion: v1
 kind: Secret
 metadata:
   name: robot
   annotations: {kubernetes.io/service-account.name: robot}
 type: kubernetes.io/service-account-token
+---
+# After its token, which the token controller would otherwise delete first.
+apiVersion: v1
+kind: ServiceAccount
+metadata: {name: robot}
 ---
 apiVersion: batch/v1
 kind: Job

@@ -212,8 +212,7 @@ async fn delete_crd(cluster: &Cluster, plural: &str, count: usize) -> Snapshot {
     let owned = format!("{maps}?labelSelector=owned");
     let original = Snapshot::take(cluster, &[&owners, &owned, &format!("{CRDS}/{crd}")]).await;
 
-    // The collector may not know the resource yet. Then the ConfigMaps outlive their owners, and
-    // the restore has to save them from it.
+    // The restore races with the garbage collector, so some ConfigMaps may still exist.
     operator
         .kubectl(&format!("delete crd {crd} --wait=false"))
         .await;
@@ -238,6 +237,9 @@ async fn delete_files(cluster: &Cluster) -> Snapshot {
         include_str!("files.yaml"),
     )
     .unwrap();
+    operator
+        .kubectl("-n files create serviceaccount robot")
+        .await;
     operator.kubectl("-n files apply -f files.yaml").await;
     let path = |object: &str| format!("{NAMESPACES}/files/{object}");
     let (claim, token) = (path("persistentvolumeclaims/ledger"), path("secrets/robot"));
@@ -251,10 +253,7 @@ async fn delete_files(cluster: &Cluster) -> Snapshot {
     let unchanged = [&settings, &claim, volume, &path("serviceaccounts/robot")];
     let original = Snapshot::take(cluster, &unchanged).await;
 
-    // The token controller may be first to delete the token.
-    operator
-        .kubectl("-n files delete --ignore-not-found -f files.yaml")
-        .await;
+    operator.kubectl("-n files delete -f files.yaml").await;
     let replacement = json!({"metadata": {"name": "replaced"}, "data": {"version": "new"}});
     cluster.create(&path("configmaps"), &replacement).await;
     let ports = json!([{"port": 80, "nodePort": 30010}]);
