@@ -187,6 +187,12 @@ impl Client {
         Ok(sender)
     }
 
+    /// `HOST:PORT` of this server.
+    #[must_use]
+    pub fn address(&self) -> &str {
+        &self.address
+    }
+
     /// A request to this server, with its token.
     #[must_use]
     pub fn request(&self, method: &str, path: &str) -> http::request::Builder {

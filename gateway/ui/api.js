@@ -2,15 +2,20 @@
 
 import { useEffect, useState } from './html.js';
 
-/** @import { Routes } from './types.js' */
+/** @import { Replica, Routes } from './types.js' */
 
 /** One step of the gateway's time series. */
 const POLL_MS = 2000;
 const TIMEOUT_MS = 10_000;
+/** Longer than `sluice dashboard` waits for a replica, so that its report of a change arrives. */
+const CHANGE_TIMEOUT_MS = 30_000;
 /** Five minutes of responses, for views that derive rates from counters. */
 const SAMPLES_MAX = 150;
 
 const changes = new EventTarget();
+
+/** For each route that is being polled, the replicas of its last response. @type {Map<symbol, Replica[]>} */
+const replicasByPoll = new Map();
 
 /**
  * @param {string} path
@@ -35,7 +40,8 @@ async function request(path, options) {
  * @returns {Promise<any>}
  */
 export async function call(path, options) {
-  const response = await request(path, { ...options, signal: AbortSignal.timeout(TIMEOUT_MS) });
+  const signal = AbortSignal.timeout(options?.method === 'POST' ? CHANGE_TIMEOUT_MS : TIMEOUT_MS);
+  const response = await request(path, { ...options, signal });
   const body = await response.json().catch(() => null);
   if (body === null) throw new Error(`Unexpected response with status ${response.status}.`);
   return body;
@@ -96,6 +102,7 @@ export function usePoll(route, { query, keepSamples } = {}) {
     let timer = 0;
     // Only the newest call may set the state and the timer.
     let newest = 0;
+    const self = Symbol(path);
     const poll = async () => {
       const id = ++newest;
       clearTimeout(timer);
@@ -104,9 +111,15 @@ export function usePoll(route, { query, keepSamples } = {}) {
         const data = await call(path);
         if (id !== newest) return;
         const sample = { time: Date.now() / 1000, data };
+        // Sums over different replicas give no rate.
+        const isComparable = included(data.replicas) === included(replicasByPoll.get(self));
+        if (data.replicas) {
+          replicasByPoll.set(self, data.replicas);
+          changes.dispatchEvent(new Event('replicas'));
+        }
         setState(({ samples }) => ({
           data,
-          samples: keepSamples ? [...samples, sample].slice(-SAMPLES_MAX) : [],
+          samples: keepSamples ? [...(isComparable ? samples : []), sample].slice(-SAMPLES_MAX) : [],
         }));
       } catch (error) {
         if (id !== newest) return;
@@ -120,12 +133,36 @@ export function usePoll(route, { query, keepSamples } = {}) {
     document.addEventListener('visibilitychange', poll);
     return () => {
       newest++;
+      replicasByPoll.delete(self);
       clearTimeout(timer);
       changes.removeEventListener('change', poll);
       document.removeEventListener('visibilitychange', poll);
     };
   }, [path, keepSamples]);
   return state;
+}
+
+/** @param {Replica[] | undefined} replicas */
+function included(replicas) {
+  return replicas?.filter((it) => !it.error).map((it) => it.name).join();
+}
+
+/** All replicas, with an error for those that any figure on the page lacks. Empty for one gateway. */
+export function useReplicas() {
+  const [replicas, setReplicas] = useState(/** @type {Replica[]} */ ([]));
+  useEffect(() => {
+    const update = () => {
+      /** @type {Map<string, Replica>} */
+      const byName = new Map();
+      for (const replica of [...replicasByPoll.values()].flat()) {
+        if (!byName.get(replica.name)?.error) byName.set(replica.name, replica);
+      }
+      setReplicas([...byName.values()]);
+    };
+    changes.addEventListener('replicas', update);
+    return () => changes.removeEventListener('replicas', update);
+  }, []);
+  return replicas;
 }
 
 /**

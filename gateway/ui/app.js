@@ -1,7 +1,7 @@
 // The page's frame: navigation, and the view that the URL's fragment names.
 
 import { html, render, useEffect, useErrorBoundary, useState } from './html.js';
-import { usePoll } from './api.js';
+import { usePoll, useReplicas } from './api.js';
 import { badge, notice } from './components.js';
 import { Bin } from './views/bin.js';
 import { Breakers } from './views/breakers.js';
@@ -45,6 +45,8 @@ function App() {
   const fragment = useFragment();
   const breakers = usePoll('breakers');
   const config = usePoll('config');
+  const replicas = useReplicas();
+  const missing = replicas.filter((it) => it.error);
   const [id, query] = fragment.split('?');
   const name = id === 'client' ? new URLSearchParams(query).get('name') : null;
   const page = PAGES.find((it) => it.id === (name === null ? id : 'clients')) ?? OVERVIEW;
@@ -60,11 +62,15 @@ function App() {
       </a>`)}
       <footer class="muted">
         ${config.error ? badge('bad', 'disconnected') : config.data && badge('good', 'live')}
-        ${config.data && html`<span>Configuration ${config.data.generation}</span>`}
+        ${replicas.length > 0
+          ? !config.error && html`<span title=${replicas.map((it) => it.name).join('\n')}>${`${replicas.length - missing.length} of ${replicas.length} replicas`}</span>`
+          : config.data && html`<span>Configuration ${config.data.generation}</span>`}
         <a href="../admin/v1/openapi.json">OpenAPI document</a>
       </footer>
     </nav>
     <main>
+      ${missing.map((it) => notice('bad', `Replica ${it.name} is not included: ${it.error}`))}
+      ${config.data?.rulesDiffer && notice('warn', 'The replicas have different rules.')}
       ${config.data?.lastError
         && notice('warn', `The last reload failed, so the previous configuration is active.\n${config.data.lastError}`)}
       <${Boundary} key=${fragment}>

@@ -39,6 +39,12 @@ export function notice(tone, content) {
   return html`<p class="notice ${tone}" role=${tone === 'bad' ? 'alert' : 'status'}>${content}</p>`;
 }
 
+/** A table's column of the replicas that have each row; none for one gateway. @param {{ replicas?: string[] }[]} rows */
+export function replicasColumn(rows) {
+  const names = (/** @type {{ replicas?: string[] }} */ row) => row.replicas?.join(', ');
+  return rows.some(names) ? [{ title: 'Replicas', cell: names, sort: names }] : [];
+}
+
 /** @param {string} text */
 export function empty(text) {
   return html`<p class="empty">${text}</p>`;

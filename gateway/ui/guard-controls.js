@@ -20,7 +20,7 @@ export function latchNotice(guard) {
   const effect = mode === 'enforce' ? 'It denies these deletions until it is reset.' : 'It only observes, so deletions go on.';
   return notice(mode === 'enforce' ? 'bad' : 'warn', html`<span class="spread">
     <span>
-      <b>Guard ${name} of cluster ${cluster} is latched.</b>${` ${effect}\n${dateTime(latch.sinceMs / 1000)}, by `}
+      <b>Guard ${name} of cluster ${cluster} is latched${latch.replicas && ` on ${latch.replicas.join(', ')}`}.</b>${` ${effect}\n${dateTime(latch.sinceMs / 1000)}, by `}
       <bdi>${latch.user}</bdi>: ${latch.reason}
     </span>
     ${resetButton(guard)}

@@ -1,5 +1,11 @@
 // The parts of the admin API's responses that the page reads. /admin/v1/openapi.json has them all.
 
+/** `sluice dashboard` adds these to the responses that it merges from several replicas. */
+export interface Replica {
+  name: string;
+  error?: string;
+}
+
 export interface Point {
   time: number;
   ratePerSecond: number;
@@ -51,6 +57,7 @@ export interface ClientDetail extends Client {
 }
 
 export interface Traffic {
+  replicas?: Replica[];
   clients: number;
   openWatches: number;
   ratePerSecond: number;
@@ -80,6 +87,7 @@ export interface Breaker {
   allowGroups?: string[];
   heartbeats?: string;
   stopAdmins?: boolean;
+  replicas?: string[];
 }
 
 export interface Endpoint {
@@ -140,7 +148,8 @@ export interface Guard {
   denied: number;
   wouldDeny: number;
   overridden: number;
-  latch?: { sinceMs: number; reason: string; user: string };
+  latch?: { sinceMs: number; reason: string; user: string; replicas?: string[] };
+  replicas?: string[];
 }
 
 export interface Override {
@@ -153,6 +162,7 @@ export interface Override {
   reason: string;
   expiresMs: number;
   used: boolean;
+  replicas?: string[];
 }
 
 export interface Feed {
@@ -174,6 +184,7 @@ export interface Feed {
 }
 
 export interface TapEntry {
+  replica?: string;
   time: string;
   stage: string;
   user: string | null;
@@ -234,11 +245,11 @@ export interface Routes {
   cache: { items: Feed[] };
   client: ClientDetail;
   clients: { total: number; items: Client[] };
-  config: { generation: number; lastError?: string };
+  config: { generation: number; lastError?: string; rulesDiffer?: boolean };
   endpoints: { items: Endpoint[] };
   flows: { items: Flow[] };
-  guards: { items: Guard[]; overrides: Override[] };
-  metastore: { store: Store | null };
+  guards: { items: Guard[]; overrides: Override[]; sharedErrors?: Record<string, string> };
+  metastore: { store: Store | null; replica?: string };
   overload: { items: Overload[] };
   traffic: Traffic;
 }

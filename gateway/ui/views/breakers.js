@@ -4,7 +4,7 @@ import { html } from '../html.js';
 import { usePoll } from '../api.js';
 import { breakerButtons, openDialog, phaseBadge } from '../breaker-controls.js';
 import { requestChart } from '../chart.js';
-import { Card, Heading, clientLink, empty, loaded, twoLines } from '../components.js';
+import { Card, Heading, clientLink, empty, loaded, replicasColumn, twoLines } from '../components.js';
 import { count, duration } from '../format.js';
 import { table } from '../table.js';
 
@@ -27,7 +27,7 @@ function breakerTable(breakers) {
   // An ejection has no operator, and ends by itself.
   const isEjection = (/** @type {Breaker} */ it) => it.by === '';
   const end = (/** @type {Breaker} */ it) => (isEjection(it) ? 'on recovery' : 'at reset');
-  return table(breakers, (it) => `${it.scope} ${it.name} ${isEjection(it)}`, [
+  return table(breakers, (it) => `${it.scope} ${it.name} ${isEjection(it)} ${it.replicas}`, [
     { title: 'Scope', cell: (it) => it.scope, sort: (it) => it.scope },
     { title: 'Name', cell: (it) => twoLines(name(it), filters(it)), sort: (it) => it.name },
     { title: 'State', cell: phaseBadge, sort: (it) => it.phase },
@@ -35,6 +35,7 @@ function breakerTable(breakers) {
     { title: 'Age', numeric: true, cell: (it) => duration(it.sinceSeconds), sort: (it) => it.sinceSeconds },
     { title: 'Ends', numeric: true, cell: (it) => (it.remainingSeconds == null ? end(it) : `in ${duration(it.remainingSeconds)}`), sort: (it) => it.remainingSeconds },
     { title: 'Rejected', numeric: true, cell: (it) => count(it.refused), sort: (it) => it.refused },
+    ...replicasColumn(breakers),
     { title: 'Actions', numeric: true, cell: (it) => !isEjection(it) && breakerButtons(it, it) },
   ]);
 }

@@ -16,7 +16,7 @@ const NEARLY_FULL = 0.8;
 export function Metastore() {
   const metastore = usePoll('metastore', { keepSamples: true });
   return html`
-    <${Heading} title="Metastore" note="The etcd-compatible store in this process." />
+    <${Heading} title="Metastore" note=${`The etcd-compatible store in ${metastore.data?.replica ? `replica ${metastore.data.replica}` : 'this process'}.`} />
     ${loaded(metastore, ({ store }) => store ? status(store, metastore) : html`<${Card} title="Store">
       ${empty('Off. The configuration file has no metastore section.')}
     <//>`)}`;

@@ -19,8 +19,10 @@ export function Overview({ breakers }) {
   const traffic = usePoll('traffic');
   const overload = usePoll('overload');
   const guards = usePoll('guards');
+  const isMerged = traffic.data?.replicas !== undefined;
+  const note = isMerged ? 'The sum of all replicas. Latency is the highest of any replica.' : 'All traffic through this gateway process.';
   return html`
-    <${Heading} title="Overview" note="All traffic through this gateway process." />
+    <${Heading} title="Overview" note=${note} />
     ${guards.data?.items.map(latchNotice)}
     ${loaded(traffic, (data) => html`
       ${data.anomalies.slice(0, ANOMALIES_SHOWN).map((it) => notice('warn', [clientLink(it.client), ' ', it.reason]))}
@@ -30,7 +32,7 @@ export function Overview({ breakers }) {
         ['Rejected/s', count(data.rejectedPerSecond), data.rejectedPerSecond > 0 && 'bad'],
         ['Errors/s', count(data.errorsPerSecond), data.errorsPerSecond > 0 && 'warn'],
         ['Open watches', count(data.openWatches)],
-        ['Clients', count(data.clients)],
+        [isMerged ? 'Clients, at least' : 'Clients', count(data.clients)],
       ])}
       <div class="columns">
         <${Card} title="Requests per second" note="up to 5 minutes">${requestChart(data.recent.points)}<//>

@@ -3,7 +3,7 @@
 import { html } from '../html.js';
 import { currentRate, usePoll } from '../api.js';
 import { breakerButtons, findBreaker, phaseBadge } from '../breaker-controls.js';
-import { Card, Heading, alarming, badge, empty, loaded, twoLines } from '../components.js';
+import { Card, Heading, alarming, badge, empty, loaded, notice, replicasColumn, twoLines } from '../components.js';
 import { count, dateTime, rateText } from '../format.js';
 import { resetButton } from '../guard-controls.js';
 import { useRuleMatches } from '../rule-matches.js';
@@ -66,6 +66,8 @@ export function Rules({ breakers, generation }) {
     <${Card} title="Rate rules" note="in evaluation order">
       ${loaded(flows, rules)}${error && html`<p class="foot muted">Matches are not shown: ${error}</p>`}
     <//>
+    ${Object.entries(guards.data?.sharedErrors ?? {}).map(([cluster, why]) =>
+      notice('warn', `The shared guard state of ${cluster} may be out of date: ${why}`))}
     <${Card} title="Guards">${loaded(guards, ({ items }) => guardTable(items))}<//>
     ${overrides.length > 0 && html`<${Card} title="Guard overrides">${overrideTable(overrides)}<//>`}`;
 }
@@ -75,7 +77,7 @@ function guardTable(guards) {
   if (guards.length === 0) return empty('Off. No guards are configured.');
   const title = (/** @type {Guard} */ { name, latch }) =>
     twoLines([name, latch && badge('bad', 'latched')], latch && `${latch.reason}, by ${latch.user}`);
-  return table(guards, (it) => `${it.cluster} ${it.name}`, [
+  return table(guards, (it) => `${it.cluster} ${it.name} ${it.replicas}`, [
     { title: 'Guard', cell: title, sort: (it) => it.name },
     { title: 'Cluster', cell: (it) => it.cluster, sort: (it) => it.cluster },
     { title: 'Type', cell: (it) => it.kind, sort: (it) => it.kind },
@@ -83,6 +85,7 @@ function guardTable(guards) {
     { title: 'Denied', numeric: true, cell: (it) => alarming(it.denied, count(it.denied)), sort: (it) => it.denied },
     { title: 'Would deny', numeric: true, cell: (it) => count(it.wouldDeny), sort: (it) => it.wouldDeny },
     { title: 'Overridden', numeric: true, cell: (it) => count(it.overridden), sort: (it) => it.overridden },
+    ...replicasColumn(guards),
     { title: 'Latch', numeric: true, cell: resetButton },
   ]);
 }
@@ -90,11 +93,12 @@ function guardTable(guards) {
 /** @param {Override[]} overrides */
 function overrideTable(overrides) {
   const change = (/** @type {Override} */ it) => `${it.action} ${it.resource} ${it.namespace && `${it.namespace}/`}${it.name}`;
-  return table(overrides, (it) => `${it.cluster} ${change(it)} ${it.expiresMs}`, [
+  return table(overrides, (it) => `${it.cluster} ${change(it)} ${it.expiresMs} ${it.replicas}`, [
     { title: 'Change', cell: (it) => twoLines(change(it), it.reason), sort: (it) => change(it) },
     { title: 'Cluster', cell: (it) => it.cluster, sort: (it) => it.cluster },
     { title: 'Granted by', cell: (it) => it.grantedBy, sort: (it) => it.grantedBy },
     { title: 'State', cell: (it) => (it.used ? badge('plain', 'used') : badge('warn', 'unused')), sort: (it) => String(it.used) },
+    ...replicasColumn(overrides),
     { title: 'Expires', numeric: true, cell: (it) => dateTime(it.expiresMs / 1000), sort: (it) => it.expiresMs },
   ]);
 }

@@ -27,17 +27,21 @@ function useIsVisible() {
 
 /** @param {string} query @param {boolean} isOn */
 function useTap(query, isOn) {
-  const [state, setState] = useState(/** @type {{ rows: Row[], dropped: number, error?: string }} */ ({ rows: [], dropped: 0 }));
+  const [state, setState] = useState(/** @type {{ rows: Row[], dropped: number, notices?: string[], error?: string }} */ ({ rows: [], dropped: 0 }));
   useEffect(() => {
     if (!isOn) return undefined;
     const stop = new AbortController();
     /** @type {Row[]} */
     let rows = [];
     let [number, dropped] = [0, 0];
+    /** By replica, why it is not in the stream. @type {Map<string, string>} */
+    const missing = new Map();
     setState({ rows, dropped });
-    const timer = setInterval(() => setState({ rows, dropped }), RENDER_MS);
+    const timer = setInterval(() => setState({ rows, dropped, notices: [...missing.values()] }), RENDER_MS);
     streamLines(`tap?${query}`, stop.signal, (line) => {
       if ('dropped' in line) dropped += line.dropped;
+      else if (line.included) missing.delete(line.replica);
+      else if ('notice' in line) missing.set(line.replica, line.notice);
       else rows = [{ ...line, number: number++ }, ...rows.slice(0, ROWS_MAX - 1)];
     }).catch((error) => {
       clearInterval(timer);
@@ -67,7 +71,7 @@ export function Tap() {
   const [query, setQuery] = useState(user && String(new URLSearchParams({ user })));
   const [isPaused, setIsPaused] = useState(false);
   const isVisible = useIsVisible();
-  const { rows, dropped, error } = useTap(query, isVisible && !isPaused);
+  const { rows, dropped, notices, error } = useTap(query, isVisible && !isPaused);
   const submit = (/** @type {SubmitEvent} */ event) => {
     event.preventDefault();
     setQuery(readFilter(/** @type {HTMLFormElement} */ (event.target)));
@@ -86,6 +90,7 @@ export function Tap() {
       <button class="primary">Filter</button>
     </form>
     ${error && notice('bad', error)}
+    ${notices?.map((it) => notice('warn', `In this tap, ${it}`))}
     <${Card} title="Requests" note=${`the newest ${ROWS_MAX}${skipped}`}>
       ${rows.length > 0 ? requests(rows) : empty(error || isPaused ? 'No requests.' : 'Waiting for requests…')}
     <//>`;
@@ -95,7 +100,7 @@ export function Tap() {
 function requests(rows) {
   const status = (/** @type {Row} */ { code }) => badge(code >= 500 || code === 429 ? 'bad' : code >= 400 || code === 0 ? 'warn' : 'good', String(code));
   const notes = (/** @type {Row} */ it) =>
-    Object.entries({ 'rejected by': it.rejectedBy, rule: it.rule, cache: it.cache, 'acting as': it.impersonator && it.user })
+    Object.entries({ 'rejected by': it.rejectedBy, rule: it.rule, cache: it.cache, 'acting as': it.impersonator && it.user, replica: it.replica })
       .filter(([, value]) => value)
       .map(([name, value]) => `${name} ${value}`)
       .join(' · ');

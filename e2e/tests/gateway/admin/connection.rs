@@ -97,3 +97,21 @@ async fn a_token_is_sent_as_a_bearer_token() {
         assert_eq!(seen.headers["authorization"], format!("Bearer {expected}"));
     }
 }
+
+#[test]
+fn a_password_in_a_misplaced_url_is_not_printed() {
+    let home = tempfile::tempdir().unwrap();
+    for line in [
+        "top postgres://jane:hunter2@db/x",
+        "top --interval=postgres://jane:hunter2@db/x",
+        "top --server postgres://jane:hunter2@db/x",
+        "metastore serve postgres://jane:hunter2@db/x",
+        "postgres://jane:hunter2@db/x",
+    ] {
+        let error = run(&mut sluice(home.path(), line)).unwrap_err();
+        assert!(
+            error.contains("jane:***@db") && !error.contains("hunter2"),
+            "{error}"
+        );
+    }
+}

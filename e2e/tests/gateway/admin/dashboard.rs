@@ -18,7 +18,12 @@ use super::{LIMIT, Rig, printed, run, sluice};
 
 /// A request to the proxy whose page is at `page`. `path` is relative to the secret prefix, unless
 /// it starts with a slash.
-async fn send(page: &str, path: &str, headers: &[(&str, &str)], body: &str) -> Response<Incoming> {
+pub(super) async fn send(
+    page: &str,
+    path: &str,
+    headers: &[(&str, &str)],
+    body: &str,
+) -> Response<Incoming> {
     let page: http::Uri = page.parse().unwrap();
     let address = page.authority().unwrap().as_str();
     let prefix = page.path().strip_suffix("ui/").unwrap();

@@ -13,6 +13,7 @@ mod commands;
 mod connection;
 mod dashboard;
 mod openapi;
+mod replicas;
 
 use std::path::Path;
 use std::process::Command;

@@ -14,6 +14,7 @@ mod commands;
 mod ending;
 mod forwarded;
 mod rules;
+mod service;
 mod session;
 mod silence;
 mod stage;
@@ -34,6 +35,7 @@ async fn commands_run_through_the_front() {
     silence::silence_and_reloads_end_nothing(&stage).await;
     commands::the_audit_has_each_tunnel_once(&stage);
     silence::a10_an_idle_session_is_closed_and_told_why(&stage).await;
+    service::admin_commands_find_the_pods_of_a_service(&stage);
     streams::a_log_of_100_mb_arrives_whole(&stage).await;
     streams::a_write_and_a_log_survive_a_pause_of_the_apiserver(&mut stage).await;
     ending::an_end_says_why(&mut stage).await;

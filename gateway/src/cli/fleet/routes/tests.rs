@@ -1,1 +1,122 @@
 //! The arithmetic of merged responses.
+
+use serde_json::{Value, json};
+
+use super::Route;
+
+/// The responses of replicas `a`, `b` and `c`.
+fn merge(route: &str, responses: &[Value]) -> Value {
+    let parts: Vec<_> = ["a", "b", "c"].into_iter().zip(responses).collect();
+    let route = Route::of(&format!("/admin/v1/{route}"));
+    route.merge(&parts).unwrap()
+}
+
+#[test]
+fn the_heaviest_client_overall_is_the_heaviest_on_no_replica() {
+    let list = |own: &str, load: f64| {
+        let items = json!([{"client": own, "load": 2.0}, {"client": "spread", "load": load}]);
+        json!({"total": 2, "evicted": 1, "items": items})
+    };
+    let merged = merge(
+        "clients?limit=1",
+        &[list("x", 1.1), list("y", 1.2), list("z", 0.1)],
+    );
+    let items = json!([{"client": "spread", "load": 2.4}]);
+    assert_eq!(merged, json!({"total": 4, "evicted": 3, "items": items}));
+    assert!(
+        Route::of("/admin/v1/clients?limit=1")
+            .path
+            .contains("limit=10000")
+    );
+}
+
+#[test]
+fn counts_are_summed_but_percentiles_peaks_and_sources_are_not() {
+    let client = |n: u64, latency: [f64; 3], baseline: Value| {
+        json!({
+            "load": n as f64, "requests": n, "sources": n, "firstSeen": n, "lastSeen": n,
+            "topRequest": format!("top {n}"), "peaks": {"lists": n}, "baseline": baseline,
+            "anomaly": (n == 3).then(|| json!({"reason": "flood", "factor": null})), "newField": n,
+            "rows": [{"verb": "list", "requests": n, "peakPerSecond": n, "latencySeconds": latency, "lists": {"total": n}}],
+        })
+    };
+    let parts = [
+        client(1, [0.1, 0.2, 0.9], json!({"load": 1.5})),
+        client(3, [0.3, 0.4, 0.5], Value::Null),
+        client(2, [0.0; 3], json!({"load": 2.0})),
+    ];
+    let expected = json!({
+        "load": 6.0, "requests": 6, "sources": 3, "firstSeen": 1, "lastSeen": 3,
+        "topRequest": "top 3", "peaks": {"lists": 3}, "baseline": {"load": 3.5},
+        "anomaly": {"reason": "flood (on b)", "factor": null}, "newField": 1,
+        "rows": [{"verb": "list", "requests": 6, "peakPerSecond": 3, "latencySeconds": [0.3, 0.4, 0.9], "lists": {"total": 6}}],
+    });
+    assert_eq!(merge("client?name=x", &parts), expected);
+}
+
+#[test]
+fn a_series_has_only_steps_that_every_replica_could_report() {
+    let traffic = |times: &[u64]| {
+        let points = times
+            .iter()
+            .map(|it| json!({"time": it, "ratePerSecond": 1.0}));
+        json!({"recent": {"points": Value::from_iter(points)}})
+    };
+    let parts = [traffic(&[0, 2, 4]), traffic(&[2, 4, 6]), traffic(&[4, 6])];
+    let points = json!([{"time": 2, "ratePerSecond": 2.0}, {"time": 4, "ratePerSecond": 3.0}]);
+    assert_eq!(merge("traffic", &parts)["recent"]["points"], points);
+}
+
+#[test]
+fn shared_latches_and_overrides_appear_once() {
+    let grant = json!({"name": "db", "expiresMs": 9, "used": false});
+    let guards = json!({
+        "items": [{"name": "g", "denied": 2, "latch": {"sinceMs": 5}}],
+        "overrides": [grant, grant], "shared": ["prod"],
+    });
+    let mut stale = guards.clone();
+    stale["sharedErrors"] = json!({"prod": "timeout"});
+    let all = ["a", "b", "c"];
+    let grant = json!({"name": "db", "expiresMs": 9, "used": false, "replicas": all});
+    let expected = json!({
+        "items": [{"name": "g", "denied": 6, "latch": {"sinceMs": 5, "replicas": all}, "replicas": all}],
+        "overrides": [grant, grant], "shared": ["prod"], "sharedErrors": {"prod": "timeout (on b)"},
+    });
+    assert_eq!(merge("guards", &[guards.clone(), stale, guards]), expected);
+}
+
+#[test]
+fn differences_between_replicas_stay_visible() {
+    let breaker = |phase: &str| json!({"items": [{"name": "x", "phase": phase, "refused": 1}]});
+    let merged = merge("breakers", &["open", "ramp", "open"].map(breaker));
+    let expected = json!([
+        {"name": "x", "phase": "open", "refused": 2, "replicas": ["a", "c"]},
+        {"name": "x", "phase": "ramp", "refused": 1, "replicas": ["b"]},
+    ]);
+    assert_eq!(merged["items"], expected);
+
+    let feed = |state: &str| json!({"items": [{"state": state, "objects": 7, "hits": 2}]});
+    let merged = merge("cache", &["ready", "loading"].map(feed));
+    assert_eq!(
+        merged["items"],
+        json!([{"state": "loading", "objects": 7, "hits": 4}])
+    );
+
+    let config = |digest: &str| json!({"rulesDigest": digest});
+    assert_eq!(
+        merge("config", &["1", "2"].map(config))["rulesDiffer"],
+        true
+    );
+    assert_eq!(
+        merge("config", &["1", "1"].map(config))["rulesDiffer"],
+        false
+    );
+}
+
+#[test]
+fn the_recycle_bin_is_listed_newest_first() {
+    let bin = |time: &str| json!({"items": [{"time": time}]});
+    let times = ["2026-01-01T00:00:00Z", "2026-01-01T00:00:00.5Z"];
+    let expected = json!([{"time": times[1], "replica": "b"}, {"time": times[0], "replica": "a"}]);
+    assert_eq!(merge("bin", &times.map(bin))["items"], expected);
+}
