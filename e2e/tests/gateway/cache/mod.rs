@@ -17,6 +17,7 @@ mod faults;
 mod forwarding;
 mod handover;
 mod informers;
+mod local;
 mod objects;
 mod operations;
 mod outage;
