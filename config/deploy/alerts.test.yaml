@@ -46,6 +46,8 @@ tests:
     values: 0x30
   - series: 'sluice_cache_mismatches_total{job="sluice",instance="a",resource="pods"}'
     values: 0x10 1x19
+  - series: 'sluice_cache_authorization_fallback{job="sluice",instance="a",cluster="main"}'
+    values: 0x10 1x19
   - series: 'sluice_token_reviews_total{job="sluice",instance="a",result="failed"}'
     values: 0+10x30
   - series: 'sluice_token_reviews_total{job="sluice",instance="a",result="rejected"}'
@@ -97,6 +99,7 @@ tests:
     - { labels: '{alertname="SluiceGuardStateUnavailable"}', value: 2 }
     - { labels: '{alertname="SluiceCacheNotReady"}', value: 1 }
     - { labels: '{alertname="SluiceCacheMismatch"}', value: 1 }
+    - { labels: '{alertname="SluiceLocalAuthorizationMismatch"}', value: 1 }
     - { labels: '{alertname="SluiceTokenReviewsFailing"}', value: 1 }
     - { labels: '{alertname="SluiceConfigInvalid"}', value: 1 }
     - { labels: '{alertname="SluiceCertificateExpiring"}', value: 2 }
@@ -168,6 +171,8 @@ tests:
     values: 0x2 1x27
   - series: 'sluice_cache_mismatches_total{job="sluice",instance="a",resource="pods"}'
     values: 1x30
+  - series: 'sluice_cache_authorization_fallback{job="sluice",instance="a",cluster="main"}'
+    values: 0x30
   - series: 'sluice_token_reviews_total{job="sluice",instance="a",result="failed"}'
     values: 0x30
   - series: 'sluice_token_reviews_total{job="sluice",instance="a",result="rejected"}'

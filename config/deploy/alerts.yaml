@@ -117,6 +117,13 @@ groups:
       summary: "The cache of {{ $labels.resource }} on {{ $labels.instance }} differed from the apiserver."
       runbook_url: docs/troubleshooting.md#sluicecachemismatch
 
+  - alert: SluiceLocalAuthorizationMismatch
+    expr: sluice_cache_authorization_fallback == 1
+    labels: { severity: warning }
+    annotations:
+      summary: "Cluster {{ $labels.cluster }} refused a read that {{ $labels.instance }} authorizes locally."
+      runbook_url: docs/troubleshooting.md#sluicelocalauthorizationmismatch
+
   - alert: SluiceTokenReviewsFailing
     expr: |
       sum without (result) (rate(sluice_token_reviews_total{result="failed"}[5m]))

@@ -349,9 +349,11 @@ impl<'a> Follower<'a> {
             if let Some(proven_at) = proven_at {
                 sleep_until((proven_at + PROVE_EVERY).into()).await;
             }
-            if !self.rbac.is_kept_current.load(Ordering::Relaxed) {
+            let is_kept_current = || self.rbac.is_kept_current.load(Ordering::Relaxed);
+            if !is_kept_current() {
                 drop(timeout(PROVE_EVERY, self.kind.proof_wanted.notified()).await);
-                if self.kind.uses.swap(0, Ordering::Relaxed) < USES_PER_PROOF {
+                if self.kind.uses.swap(0, Ordering::Relaxed) < USES_PER_PROOF && !is_kept_current()
+                {
                     continue;
                 }
             }

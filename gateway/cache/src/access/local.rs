@@ -113,6 +113,9 @@ impl Local {
 
     pub(super) fn keep_current(&self, is_kept: bool) {
         self.rbac.is_kept_current.store(is_kept, Ordering::Relaxed);
+        for kind in self.rbac.kinds.iter().filter(|_| is_kept) {
+            kind.proof_wanted.notify_one();
+        }
     }
 
     /// [`AuthorizationStatus::state`] and its error.

@@ -208,6 +208,27 @@ pub(super) async fn stuck_feeds(cluster: &Cluster, proxy: &Proxy) {
     assert_eq!(guest.assert_forwarded(ALL_PODS).await.status, 403);
 }
 
+/// With `staleFor`, remembered reviews are renewed, except those of reads that are local by now.
+pub(super) async fn renewals(cluster: &Cluster, proxy: &Proxy) {
+    cluster
+        .set_policy(POLICY_RESOURCES, &format!("{LOCAL}, staleFor: 10m"))
+        .await;
+    let node = cluster.user("system:node:n1", &["system:nodes"]).await;
+    node.gateway
+        .cached("/api/v1/namespaces/a/configmaps/n1?resourceVersion=0")
+        .await;
+    proxy
+        .await_local(cluster, "staff-", "staff", ALL_PODS)
+        .await;
+    let before = proxy.faults.lock().reviewed.len();
+    // The review of `member`, from when the feeds were stuck, is due within this time.
+    sleep(Duration::from_secs(7)).await;
+    let renewed = proxy.faults.lock().reviewed[before..].to_vec();
+    let has = |name: &str| renewed.iter().any(|it| it == name);
+    assert!(has("system:node:n1") && !has("member"), "{renewed:?}");
+    cluster.set_policy(POLICY_RESOURCES, LOCAL).await;
+}
+
 /// Reads as a node whose reviews allow nothing, until a sample has shown that.
 async fn contradict(cluster: &Cluster, proxy: &Proxy, name: &'static str) -> User {
     proxy

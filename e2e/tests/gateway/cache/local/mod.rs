@@ -47,6 +47,12 @@ async fn local_decisions_equal_the_apiservers() {
     );
     checks
         .run(
+            "stuck feeds, then renewals",
+            faults::renewals(&cluster, &proxy),
+        )
+        .await;
+    checks
+        .run(
             "lasting difference",
             faults::lasting_difference(&cluster, &proxy),
         )
