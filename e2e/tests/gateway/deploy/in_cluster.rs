@@ -33,6 +33,13 @@ spec:
   - name: services
     match: {users: ['system:serviceaccount:monitoring:*'], resources: [services]}
     rate: {perSecond: 0.001, burst: 1}
+---
+apiVersion: sluice.io/v1alpha1
+kind: Guards
+metadata: {name: limits}
+spec:
+  cluster: kubernetes
+  guards: [{name: secrets, deletionLimit: {resources: [secrets], max: 5, per: 10m}}]
 ";
 
 struct Cluster {
@@ -218,6 +225,11 @@ async fn the_pod_is_served(cluster: &Cluster, pod: &Mounted, gateway: &Gateway) 
     admin("-n monitoring label configmap precious sluice.io/critical=true");
     let delete = "delete configmap precious";
     fails_with(&mut client(delete), "guard default/roots");
+
+    admin("-n monitoring create secret generic counted");
+    succeeds(&mut client("delete secret counted"));
+    let shared = admin("-n sluice get lease sluice-guards -o json");
+    assert!(shared.contains("limits/secrets"), "{shared}");
 
     // client-go waits for as long as a 429 says, so the second call never ends.
     succeeds(&mut client("get services"));

@@ -32,8 +32,10 @@ rules:
 {{- if dig "spec" "authorization" "local" false . }}
 - { apiGroups: [rbac.authorization.k8s.io], resources: [roles, rolebindings, clusterroles, clusterrolebindings], verbs: [list, watch] }
 {{- end }}
-{{- else if has .kind (list "Guards" "RecycleBin") }}
+{{- else if eq (toString .kind) "Guards" }}
 - { apiGroups: ["*"], resources: ["*"], verbs: [get, list, watch] }
+{{- else if eq (toString .kind) "RecycleBin" }}
+- { apiGroups: ["*"], resources: ["*"], verbs: [get, list] }
 {{- end }}
 {{- end }}
 ---
