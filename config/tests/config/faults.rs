@@ -442,6 +442,15 @@ fn clusters_that_cannot_work_are_faults() {
             ][..],
         ),
         (
+            cluster(
+                "{ anonymous: true }",
+                "{ oidc: [{ issuer: \"https://id.example\", audiences: [a] }] }\n  identity: { passTokens: true }",
+            ),
+            &[
+                "r.yaml:10:21: passTokens would forward tokens that the apiservers may not know (remove `identity.passTokens`, or use `tokenReview` instead of `oidc`)",
+            ][..],
+        ),
+        (
             cluster("{ anonymous: true }", "{ clientCAFile: tls/b.crt }"),
             &[
                 "r.yaml:10:28: spec.clients.clientCAFile names `tls/b.crt`, which cannot be read: No such file or directory (os error 2) (looked at tls/b.crt)",

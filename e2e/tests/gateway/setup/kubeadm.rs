@@ -44,6 +44,7 @@ async fn three_commands_protect_a_kubeadm_cluster() {
     nodes.create(SLICES, &slice).await;
     init(&nodes).await;
     findings::init_loses_nothing(&nodes, INIT);
+    defaults_fit_kubeadm(&nodes);
 
     let mut first = run(&nodes, 0);
     a_gateway_without_permissions_is_not_ready(&nodes).await;
@@ -146,6 +147,18 @@ async fn init(nodes: &Nodes) {
     nodes.copy("site", "site-1");
 }
 
+fn defaults_fit_kubeadm(nodes: &Nodes) {
+    let named = nodes.read("admin.conf").replace(NODES[0], "localhost");
+    fs::write(nodes.path("named.conf"), named).unwrap();
+    let init = "init --kubeconfig named.conf --ca-cert ca.crt --ca-key ca.key --out defaults";
+    nodes.sluice(init, 0);
+    let cluster = nodes.read("defaults/rules/cluster.yaml");
+    contains(&cluster, &NODES);
+    contains(&cluster, &["https://localhost:6443", "discovery:"]);
+    contains(&cluster, &["mode: frontProxy", "passTokens: true"]);
+    contains(&nodes.read("defaults/rules/cache.yaml"), &["{local: true}"]);
+}
+
 /// Runs the second command.
 async fn grant(nodes: &Nodes) {
     let rbac = nodes.path("site/rbac.yaml");
@@ -200,10 +213,15 @@ async fn a_gateway_without_permissions_is_not_ready(nodes: &Nodes) {
     for text in missing {
         until_logged(nodes, 0, text).await;
     }
-    let response = admin(nodes, 0).once("GET", "/readyz", "").await.unwrap();
-    assert_eq!(response.status, 500, "{response:?}");
-    let reason = String::from_utf8_lossy(&response.body);
-    contains(&reason, &["sluice-gateway may not impersonate anyone"]);
+    // The log may be from one apiserver, while the other has not been checked yet.
+    eventually("the reason", LIMIT, || async {
+        let response = admin(nodes, 0).once("GET", "/readyz", "").await.unwrap();
+        assert_eq!(response.status, 500, "{response:?}");
+        let reason = String::from_utf8_lossy(&response.body).into_owned();
+        let is_named = reason.contains("sluice-gateway may not impersonate anyone");
+        is_named.then_some(()).ok_or(reason)
+    })
+    .await;
     nodes.until_endpoints(&[0, 1], 6443).await;
     let printed = nodes.sluice("check --config site/sluice.yaml --print-rbac kubernetes", 0);
     assert_eq!(printed, nodes.read("site/rbac.yaml"));

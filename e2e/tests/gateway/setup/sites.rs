@@ -6,8 +6,9 @@ use std::os::unix::fs::PermissionsExt as _;
 use serde_json::json;
 use sluice_e2e::client::Client;
 use sluice_e2e::pki::Authority;
+use sluice_e2e::process::eventually;
 
-use super::nodes::{contains, until_status};
+use super::nodes::{LIMIT, contains, until_status};
 use super::plane::{Plane, Site, who_am_i};
 
 const SERVER_CA: &str = "--ca-cert cluster-ca.crt --ca-key cluster-ca.key";
@@ -41,6 +42,7 @@ async fn init_fits_the_cluster_that_it_finds() {
 
     renewal_keeps_names_and_rules(&plane, &first).await;
     an_untrusted_certificate_is_reported(&plane).await;
+    the_service_of_k3s_stays(&plane).await;
     lockouts_are_visible(&plane, &first, &token).await;
 
     let key = plane.read("first/tls/bin.key");
@@ -215,6 +217,19 @@ async fn an_untrusted_certificate_is_reported(plane: &Plane) {
         &plane.check("foreign", 0).await,
         &["warning: cluster it: clients that"],
     );
+}
+
+async fn the_service_of_k3s_stays(plane: &Plane) {
+    let config = plane.read("copied/sluice.yaml");
+    let published = config.replace("# kubernetesService", "kubernetesService");
+    fs::write(plane.path("copied/sluice.yaml"), published).unwrap();
+    let rbac = plane.sluice("check --config copied/sluice.yaml --print-rbac it", 0);
+    plane.kubectl.ok_with(&["apply", "-f", "-"], &rbac);
+    eventually("the finding", LIMIT, || async {
+        let report = plane.check("copied", 1).await;
+        report.contains("k3s and RKE2").then_some(()).ok_or(report)
+    })
+    .await;
 }
 
 async fn lockouts_are_visible(plane: &Plane, site: &Site, token: &str) {
