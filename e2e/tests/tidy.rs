@@ -218,10 +218,14 @@ fn only_bootstrap_and_control_name_config_types() {
 
 /// The top-level modules of the crates that have layers, lowest first. `compat` only keeps old paths,
 /// and has no rank.
-const MODULES: [(&str, &str); 5] = [
+const MODULES: [(&str, &str); 6] = [
     (
         "gateway",
         "direct_api snapshot aggregated_apis global_limits live publish pipeline admin control bootstrap cli",
+    ),
+    (
+        "gateway/bin",
+        "error keys recent object scope reader target disk doubt bin save maintain inline webhook admin",
     ),
     (
         "gateway/guard",

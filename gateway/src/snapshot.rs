@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use sluice_apiserver::ApiServer;
+use sluice_bin::Bin;
 use sluice_cache::Cache;
 use sluice_guard::ClusterGuards;
 use sluice_policy::authn::Authenticator;
@@ -57,6 +58,8 @@ pub struct RoutingSnapshot {
     caches: BTreeMap<String, Arc<Cache>>,
     /// Of each cluster that has guards, by name.
     guards: BTreeMap<String, Arc<ClusterGuards>>,
+    /// Of each cluster that has a `RecycleBin`, by name.
+    bins: BTreeMap<String, Arc<Bin>>,
     /// Of each cluster that has an `OverloadPolicy`, by name.
     overloads: BTreeMap<String, Arc<Overload>>,
 }
@@ -137,6 +140,15 @@ impl RoutingSnapshot {
             Target::Upstream(cluster) => Some((&**cluster, &**self.overload(&route.name)?)),
             Target::Api(_) => None,
         })
+    }
+
+    pub(crate) fn with_bins(mut self, bins: BTreeMap<String, Arc<Bin>>) -> Self {
+        self.bins = bins;
+        self
+    }
+
+    pub(crate) fn bins(&self) -> &BTreeMap<String, Arc<Bin>> {
+        &self.bins
     }
 
     pub(crate) fn with_guards(mut self, guards: BTreeMap<String, Arc<ClusterGuards>>) -> Self {

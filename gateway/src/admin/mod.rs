@@ -15,6 +15,7 @@ use sluice_policy::rules::{FlowView, LiveState};
 
 mod access;
 mod answer;
+pub(crate) mod bin;
 mod breakers;
 pub(crate) mod cache;
 pub(crate) mod clients;

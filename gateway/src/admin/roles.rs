@@ -18,6 +18,7 @@ use super::handles::Source;
 /// show who is exempt.
 const READ_ONLY_ROUTES: &[&str] = &[
     "/metrics",
+    "/admin/v1/bin",
     "/admin/v1/breakers",
     "/admin/v1/cache",
     "/admin/v1/client",

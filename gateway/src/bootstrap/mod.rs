@@ -12,6 +12,7 @@
 mod access;
 mod activation;
 mod audit;
+mod bin;
 mod breakers;
 mod cache;
 pub mod dev;

@@ -27,7 +27,7 @@ use super::ending::Pace;
 use super::handover::{Giver, HandoverError, Taking};
 use super::profiles::KeptProfiles;
 use super::sockets::Sockets;
-use super::{BootstrapError, access, cache, gauges, guards, monitoring, operate};
+use super::{BootstrapError, access, bin, cache, gauges, guards, monitoring, operate};
 use crate::admin;
 use crate::control::{self, AssembleError, Control, ControlOptions};
 use crate::global_limits::Replicas;
@@ -140,12 +140,15 @@ impl Process {
             guards::clusters(&snapshot),
             process.stop_rest.child_token(),
         ));
+        bin::register_metrics(&process.telemetry, bin::bins(&snapshot));
+        let stop = process.stop_rest.child_token();
+        tokio::spawn(sluice_bin::maintain(bin::bins(&snapshot), stop));
         if let Some((listener, tls)) = listeners.webhook.zip(webhook_tls) {
             let (tls, router) = (Arc::new(move || tls.current()), guards::webhook(&snapshot));
             tokio::spawn(admin::serve(
                 listener,
                 tls,
-                router,
+                router.merge(bin::webhook(&snapshot)),
                 process.stop_admin.clone(),
             ));
         }
@@ -267,6 +270,7 @@ impl<'a> Parts<'a> {
         );
         let drain = Drain::new();
         let front = tokio::spawn(front.serve(tls, gateway.handler(), drain.clone()));
+        let bins = bin::bins(&snapshot);
         let (caches, guarded) = (Arc::clone(&snapshot), guards::clusters(&snapshot));
         let routes = admin::cache::routes(Arc::new(move || {
             let snapshot = caches.load();
@@ -293,6 +297,7 @@ impl<'a> Parts<'a> {
             asked_to_end: asked_to_end.clone(),
         });
         let routes = routes.merge(admin::guards::routes(guarded, Arc::clone(&handles.audit)));
+        let routes = routes.merge(admin::bin::routes(bins, Arc::clone(&handles.audit)));
         let (audit, stop) = (Arc::clone(&handles.audit), stop_rest.child_token());
         tokio::spawn(super::overload::run(
             protected,

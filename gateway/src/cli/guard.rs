@@ -72,7 +72,7 @@ enum GuardCommand {
         #[arg(long, default_value = "")]
         reason: String,
     },
-    /// Print the ValidatingWebhookConfiguration for a cluster's guards. Needs no running gateway.
+    /// Print the ValidatingWebhookConfiguration for a cluster's guards and recycle bin. Needs no running gateway.
     Webhook {
         /// Name of the cluster.
         cluster: String,
@@ -207,11 +207,21 @@ fn registration(
         .clusters
         .iter()
         .any(|it| *it.metadata.name == cluster);
-    if !is_known || guards.status().is_empty() {
-        return Err(format!("there is no cluster with guards named {cluster:?}").into());
+    let bin = crate::control::lower_bin(&loaded.rules, cluster).map_err(|it| it.render())?;
+    if !is_known || (guards.status().is_empty() && bin.is_none()) {
+        let message = format!(
+            "there is no cluster with guards named {cluster:?}, nor one with a recycle bin"
+        );
+        return Err(message.into());
     }
     let url = format!("{}/clusters/{cluster}", url.trim_end_matches('/'));
-    Ok(guards.registration(&url, &STANDARD.encode(&text)))
+    let ca_bundle = STANDARD.encode(&text);
+    let mut registration = guards.registration(&url, &ca_bundle);
+    if let Some(Value::Array(webhooks)) = registration.get_mut("webhooks") {
+        webhooks
+            .extend(bin.map(|it| sluice_bin::webhook::registration(&it.scope, &url, &ca_bundle)));
+    }
+    Ok(registration)
 }
 
 fn list(list: &GuardList, response: &Value) -> String {

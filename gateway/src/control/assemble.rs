@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
+use sluice_bin::Bin;
 use sluice_cache::{Cache, Metastore};
 use sluice_config::{Diagnostics, GatewayConfig, LOCAL_CLUSTER, RuleSet};
 use sluice_core::net::material::Material;
@@ -24,7 +25,7 @@ use super::clients::{self, ClientsFault};
 use super::content::Digest;
 use super::guards::Stores;
 use super::lower::{
-    AuthnPlan, ClusterPlan, TlsPlan, lower_admin, lower_api, lower_cache, lower_cluster,
+    AuthnPlan, ClusterPlan, TlsPlan, lower_admin, lower_api, lower_bin, lower_cache, lower_cluster,
     lower_extras, lower_guard_webhook, lower_listen, lower_overload, lower_rates, lower_replicas,
 };
 use crate::global_limits::Replicas;
@@ -95,6 +96,7 @@ pub(super) struct Assembler {
     authenticators: HashMap<String, Known>,
     caches: BTreeMap<String, Arc<Cache>>,
     overloads: BTreeMap<String, Arc<Overload>>,
+    bins: BTreeMap<String, Arc<Bin>>,
     guard_stores: Stores,
     /// Set once the store is open, which can be after the first snapshot.
     pub(super) metastore: Arc<OnceLock<Arc<dyn Metastore>>>,
@@ -130,6 +132,7 @@ impl Assembler {
             authenticators: HashMap::new(),
             caches: BTreeMap::new(),
             overloads: BTreeMap::new(),
+            bins: BTreeMap::new(),
             guard_stores: Stores::default(),
             metastore: Arc::default(),
         }
@@ -146,12 +149,13 @@ impl Assembler {
         let flows = lower_rates(rules.rates.iter().map(|rates| &rates.value))
             .map_err(|fault| AssembleError::Rate(fault.to_string()))?;
         let extras = lower_extras(rules.rates.iter().map(|rates| &rates.value));
-        let mut overloads = Vec::new();
+        let (mut overloads, mut bins) = (Vec::new(), Vec::new());
         let (mut prepared, mut tables) = (Vec::new(), HashMap::new());
         for cluster in &rules.clusters {
             let plan = lower_cluster(cluster, zone(process));
             let flows = FlowTable::compile_with(&flows, &extras, &plan.name, &self.live)?;
             overloads.extend(lower_overload(rules, &plan.name)?.map(|it| (plan.name.clone(), it)));
+            bins.extend(lower_bin(rules, &plan.name)?.map(|it| (plan.name.clone(), it)));
             if let Some(guards) = self.guard_stores.prepare(process, rules, &plan.name)? {
                 tables.insert(plan.name.clone(), guards);
             }
@@ -199,6 +203,11 @@ impl Assembler {
             self.authenticators.insert(LOCAL_CLUSTER.to_owned(), known);
             routes.push((route, hosts, is_default));
         }
+        self.bins = (bins.into_iter())
+            .filter_map(|(name, settings)| {
+                Some((name.clone(), self.bin(process, &name, settings)?))
+            })
+            .collect();
         let guards = tables.into_iter().filter_map(|(name, (table, store))| {
             let (cluster, cache) = (self.cluster(&name)?, Arc::clone(self.caches.get(&name)?));
             Some((name, ClusterGuards::new(table, store, cluster, cache)))
@@ -206,7 +215,24 @@ impl Assembler {
         let snapshot = RoutingSnapshot::new(generation, routes).with_caches(self.caches.clone());
         let snapshot = snapshot.with_certificates(super::certificates::list(process, rules));
         let snapshot = snapshot.with_overloads(self.overloads.clone());
+        let snapshot = snapshot.with_bins(self.bins.clone());
         Ok(snapshot.with_guards(guards.collect()))
+    }
+
+    /// A cluster's recycle bin with its new settings. It keeps its batches.
+    fn bin(
+        &self,
+        process: &GatewayConfig,
+        cluster: &str,
+        settings: sluice_bin::Settings,
+    ) -> Option<Arc<Bin>> {
+        let previous = self.bins.get(cluster).map(Arc::as_ref);
+        let store = match previous {
+            Some(previous) => Arc::clone(previous.store()),
+            // Validation has made sure of `stateDir`.
+            None => sluice_bin::Store::new(process.state_dir.as_ref()?.as_path(), cluster),
+        };
+        Some(Bin::new(settings, store, self.cluster(cluster)?, previous))
     }
 
     /// A cluster's overload protection with its new settings. It keeps its limits and queues.
@@ -369,6 +395,7 @@ pub fn unusable(process: &GatewayConfig, rules: &RuleSet) -> Vec<String> {
         found.extend(checked.err().map(|source| in_cluster(&plan, source)));
         found.extend(serving(&plan).err());
         found.extend(Stores::default().prepare(process, rules, &plan.name).err());
+        found.extend(lower_bin(rules, &plan.name).err().map(AssembleError::from));
         known_by.push((plan.name, plan.authn));
     }
     known_by.extend(lower_api(process).map(|api| (LOCAL_CLUSTER.to_owned(), api.authn)));

@@ -56,7 +56,7 @@ pub use self::issuer::DiscoveryFault;
 pub use self::state::{ConfigFault, ConfigState, ConfigView};
 pub(crate) use guards::{check_guards, compile_guards, volatile_latches};
 pub use loops::looping;
-pub(crate) use lower::lower_replicas;
+pub(crate) use lower::{lower_bin, lower_replicas};
 pub(crate) use offline::flow_spec;
 
 /// Requests to reload that wait at once; more are answered as soon as there is room.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use http::header::{ACCEPT, CONTENT_LENGTH, HeaderName};
 use http::{HeaderMap, HeaderValue, Method, Request, Response};
 use http_body::Body as _;
+use sluice_bin::Bin;
 use sluice_cache::{Cache, Relay};
 use sluice_core::body::Body;
 use sluice_core::context::{Connection, RequestContext, RequestId, Tether};
@@ -43,6 +44,8 @@ pub(super) struct Exchange {
     pub(super) relay: Option<Box<Relay>>,
     /// Set by the route stage for a write to a cluster that has guards.
     pub(super) guards: Option<Arc<ClusterGuards>>,
+    /// Set by the route stage for a write to a cluster that has a recycle bin.
+    pub(super) bin: Option<Arc<Bin>>,
     /// Set by the route stage for a cluster that has an `OverloadPolicy`.
     pub(super) overload: Option<Arc<Overload>>,
     /// Set by the authenticate stage.
@@ -95,6 +98,7 @@ impl Exchange {
             cache: None,
             relay: None,
             guards: None,
+            bin: None,
             overload: None,
             caller: Filled(None),
             admission: Admission::default(),

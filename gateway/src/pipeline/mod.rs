@@ -1,7 +1,7 @@
 //! The request path, as a stack of tower layers over one `Exchange`.
 //!
 //! ```text
-//! parse -> route -> authenticate -> limit -> dispatch -> cache -> guards -> overload -> forward | embedded API server
+//! parse -> route -> authenticate -> limit -> dispatch -> cache -> guards -> bin -> overload -> forward | embedded API server
 //! ```
 //! `Gateway::stack` is the only place that knows this order. A stage fills in its part of the
 //! exchange or rejects the request. A layer that responds by itself, such as the cache, calls
@@ -10,6 +10,7 @@
 //! which a guard calls several times for one request. Nothing here names a configuration type.
 
 mod backend;
+mod bin;
 mod cache;
 mod dispatch;
 mod exchange;
@@ -39,6 +40,7 @@ use sluice_proxy::listener::Handler;
 use tower::{ServiceBuilder, ServiceExt as _, service_fn};
 
 use crate::snapshot::RoutingSnapshot;
+use bin::Saving;
 use dispatch::{Dispatch, Forward};
 use exchange::Exchange;
 use guard::Guarded;
@@ -143,7 +145,7 @@ impl Gateway {
                 self.reauthentication_interval,
             )))
             .service(Dispatch::new(
-                cache::cached(backend::service(Guarded(Queued(Forward)))),
+                cache::cached(backend::service(Guarded(Saving(Queued(Forward))))),
                 service_fn(dispatch::embedded),
             ))
     }

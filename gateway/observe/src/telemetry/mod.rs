@@ -3,6 +3,7 @@
 //! Instruments are OpenTelemetry's, read as Prometheus text. No user name is a label: who does what
 //! is in the profiles. Labels come from closed sets, so that no caller can make series.
 
+mod bin;
 mod cache;
 mod collector;
 mod credentials;
@@ -25,6 +26,7 @@ use opentelemetry::metrics::{Meter, MeterProvider as _};
 use opentelemetry_sdk::metrics::SdkMeterProvider;
 use prometheus::{Encoder as _, TextEncoder};
 
+pub use bin::{BinMetric, BinSource};
 pub use cache::{CacheMetric, CacheSource};
 pub use collector::CollectorFault;
 pub use credentials::{CredentialMetric, CredentialSource};
@@ -109,6 +111,11 @@ impl Telemetry {
     /// As [`Telemetry::observe`], for overload protection.
     pub fn observe_overload(&self, source: OverloadSource) {
         overload::register(&self.meter, &source);
+    }
+
+    /// As [`Telemetry::observe`], for recycle bins.
+    pub fn observe_bins(&self, source: BinSource) {
+        bin::register(&self.meter, &source);
     }
 
     /// As [`Telemetry::observe`], for guards.

@@ -168,6 +168,15 @@ pub(super) const OVERLOAD_WAITING: &str = "sluice_overload_waiting_requests";
 pub(super) const OVERLOAD_QUEUED: &str = "sluice_overload_queued_total";
 /// Requests that overload protection rejected.
 pub(super) const OVERLOAD_REJECTED: &str = "sluice_overload_rejected_total";
+/// Objects that the recycle bin saved.
+pub(super) const BIN_SAVED_OBJECTS: &str = "sluice_bin_saved_objects_total";
+/// Deletions that the recycle bin did not save completely.
+pub(super) const BIN_FAILURES: &str = "sluice_bin_failures_total";
+/// Batches that the recycle bin removed for space.
+pub(super) const BIN_EVICTED_BATCHES: &str = "sluice_bin_evicted_batches_total";
+/// Disk space that the recycle bin uses.
+pub(super) const BIN_BYTES: &str = "sluice_bin_size_bytes";
+
 /// Requests that a guard denied.
 pub(super) const GUARD_DENIED: &str = "sluice_guard_denied_total";
 /// Requests that a guard in observe mode would have denied.

@@ -3,6 +3,7 @@
 //! Every struct is taken apart field by field, so that a key which is accepted and then forgotten
 //! does not compile.
 
+mod bin;
 mod cache;
 mod clients;
 mod cluster;
@@ -11,6 +12,7 @@ mod overload;
 mod process;
 mod rate;
 
+pub(crate) use bin::lower_bin;
 pub(super) use cache::lower_cache;
 pub(super) use clients::{AuthnPlan, FrontProxiesPlan, IssuerPlan, KeysPlan, TokensPlan};
 pub(super) use cluster::{ClusterPlan, lower_cluster, material};

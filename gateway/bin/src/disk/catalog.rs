@@ -1,0 +1,318 @@
+//! Which batches there are, and which of them must go. No I/O.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::fmt;
+use std::time::Duration;
+
+use super::format::{Header, Summary};
+use crate::scope::Class;
+
+/// Each takes about 200 bytes of memory and an inode.
+const FILES_MAX: u64 = 100_000;
+
+/// A file takes whole blocks.
+pub(super) const BLOCK_BYTES: u64 = 4096;
+
+/// The limits of one cluster's bin.
+#[derive(Clone, Copy, Debug)]
+pub struct Bounds {
+    keep_for: Duration,
+    bytes: u64,
+}
+
+impl Bounds {
+    /// Batches stay for `keep_for`, and take at most `bytes` together.
+    #[must_use]
+    pub fn new(keep_for: Duration, bytes: u64) -> Self {
+        Bounds { keep_for, bytes }
+    }
+
+    pub(super) fn keep_for(self) -> Duration {
+        self.keep_for
+    }
+}
+
+/// The eighths of the bin that a class may fill together with the higher ones. The rest is left to
+/// the lower ones, which would otherwise be locked out of a full bin.
+fn ceiling(class: Class, total: u64) -> u64 {
+    match class {
+        Class::Person => total / 8 * 6,
+        Class::Automation => total / 8 * 7,
+        Class::Routine => total,
+    }
+}
+
+/// 40 random bits, written as ten hexadecimal digits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct Id(u64);
+
+impl Id {
+    pub(crate) fn random() -> Self {
+        Id(uuid::Uuid::new_v4().as_u64_pair().1 & 0xff_ffff_ffff)
+    }
+
+    pub(crate) fn parse(text: &str) -> Option<Self> {
+        let id = Id(u64::from_str_radix(text, 16).ok()?);
+        (id.to_string() == text).then_some(id)
+    }
+}
+
+impl fmt::Display for Id {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:010x}", self.0)
+    }
+}
+
+/// The name of a deletion's file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Name {
+    pub(super) batch: Id,
+    pub(super) part: Id,
+}
+
+impl Name {
+    pub(super) fn parse(text: &str) -> Option<Self> {
+        let (batch, part) = text.strip_suffix(".jsonl")?.split_once('-')?;
+        Some(Name {
+            batch: Id::parse(batch)?,
+            part: Id::parse(part)?,
+        })
+    }
+}
+
+impl fmt::Display for Name {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}-{}.jsonl", self.batch, self.part)
+    }
+}
+
+struct Part {
+    unix_micros: u64,
+    bytes: u64,
+    objects: u64,
+    not_saved: u64,
+    kinds: Box<[(String, u64)]>,
+}
+
+pub(crate) struct Batch {
+    /// Of its first deletion.
+    pub(crate) header: Header,
+    pub(crate) bytes: u64,
+    last_micros: u64,
+    parts: BTreeMap<Id, Box<Part>>,
+}
+
+impl Batch {
+    pub(crate) fn summary(&self) -> Summary {
+        let (mut all, mut objects) = (Summary::default(), 0);
+        for part in self.parts.values() {
+            for (kind, count) in &part.kinds {
+                all.count(kind, *count);
+            }
+            all.not_saved += part.not_saved;
+            objects += part.objects;
+        }
+        Summary { objects, ..all }
+    }
+}
+
+#[derive(Clone, Copy, Default)]
+struct Usage {
+    bytes: u64,
+    files: u64,
+}
+
+pub(crate) struct Catalog {
+    pub(super) bounds: Bounds,
+    batches: HashMap<Id, Batch>,
+    /// By the time of the last deletion.
+    order: BTreeSet<(Class, u64, Id)>,
+    usage: BTreeMap<Class, Usage>,
+    /// Batches that were removed for space before their time.
+    pub(crate) evicted: u64,
+}
+
+impl Catalog {
+    pub(super) fn new(bounds: Bounds) -> Self {
+        Catalog {
+            bounds,
+            batches: HashMap::new(),
+            order: BTreeSet::new(),
+            usage: BTreeMap::new(),
+            evicted: 0,
+        }
+    }
+
+    pub(crate) fn batches(&self) -> impl Iterator<Item = (Id, &Batch)> {
+        self.batches.iter().map(|(id, it)| (*id, it))
+    }
+
+    pub(crate) fn bytes(&self) -> u64 {
+        self.used_from(Class::Routine).bytes
+    }
+
+    pub(super) fn bytes_of(&self, batch: Id) -> u64 {
+        self.batches.get(&batch).map_or(0, |it| it.bytes)
+    }
+
+    pub(super) fn contains(&self, name: Name) -> bool {
+        (self.batches.get(&name.batch)).is_some_and(|it| it.parts.contains_key(&name.part))
+    }
+
+    pub(super) fn names(&self) -> impl Iterator<Item = Name> {
+        self.batches().flat_map(|(batch, it)| {
+            let parts = it.parts.keys();
+            parts.map(move |&part| Name { batch, part })
+        })
+    }
+
+    /// The files of a batch, oldest first. Empty if there is no such batch.
+    pub(crate) fn files(&self, id: &str) -> Vec<Name> {
+        let found = Id::parse(id).and_then(|id| self.batches.get_key_value(&id));
+        let Some((&batch, found)) = found else {
+            return Vec::new();
+        };
+        let mut parts: Vec<_> = found.parts.iter().collect();
+        parts.sort_by_key(|(_, it)| it.unix_micros);
+        let names = parts.into_iter().map(|(&part, _)| Name { batch, part });
+        names.collect()
+    }
+
+    /// What this class and the higher ones use.
+    fn used_from(&self, class: Class) -> Usage {
+        let classes = self.usage.range(class..);
+        classes.fold(Usage::default(), |sum, (_, it)| Usage {
+            bytes: sum.bytes + it.bytes,
+            files: sum.files + it.files,
+        })
+    }
+
+    /// The most that one deletion may take. A batch may take half as much again, and still fits
+    /// beside the batches of higher classes.
+    pub(super) fn allowance(&self, class: Class) -> u64 {
+        let own = self.usage.get(&class).map_or(0, |it| it.bytes);
+        let higher = self.used_from(class).bytes - own;
+        let room = ceiling(class, self.bounds.bytes).saturating_sub(higher);
+        (room / 3 * 2).min(self.bounds.bytes / 2)
+    }
+
+    pub(super) fn insert(&mut self, name: Name, header: &Header, summary: Summary, length: u64) {
+        self.remove(name);
+        let (bytes, unix_micros) = (length.next_multiple_of(BLOCK_BYTES), header.unix_micros);
+        let batch = self.batches.entry(name.batch).or_insert_with(|| Batch {
+            header: header.clone(),
+            bytes: 0,
+            last_micros: unix_micros,
+            parts: BTreeMap::new(),
+        });
+        let class = batch.header.class;
+        if unix_micros < batch.header.unix_micros {
+            (batch.header.unix_micros, batch.header.origin) = (unix_micros, header.origin.clone());
+        }
+        self.order.remove(&(class, batch.last_micros, name.batch));
+        batch.last_micros = batch.last_micros.max(unix_micros);
+        self.order.insert((class, batch.last_micros, name.batch));
+        batch.bytes += bytes;
+        let part = Part {
+            unix_micros,
+            bytes,
+            objects: summary.objects,
+            not_saved: summary.not_saved,
+            kinds: summary.kinds.into_iter().collect(),
+        };
+        batch.parts.insert(name.part, Box::new(part));
+        let usage = self.usage.entry(class).or_default();
+        (usage.bytes, usage.files) = (usage.bytes + bytes, usage.files + 1);
+    }
+
+    pub(super) fn remove(&mut self, name: Name) {
+        let Some(batch) = self.batches.get_mut(&name.batch) else {
+            return;
+        };
+        let Some(part) = batch.parts.remove(&name.part) else {
+            return;
+        };
+        let class = batch.header.class;
+        let usage = self.usage.entry(class).or_default();
+        (usage.bytes, usage.files) = (usage.bytes - part.bytes, usage.files - 1);
+        batch.bytes -= part.bytes;
+        if batch.parts.is_empty() {
+            self.order.remove(&(class, batch.last_micros, name.batch));
+            self.batches.remove(&name.batch);
+        }
+    }
+
+    /// Removes the batches that are too old or do not fit, and returns their files.
+    pub(super) fn trim(&mut self, now: Duration) -> Vec<Name> {
+        let mut removed = Vec::new();
+        // Highest first, so that a class is over its ceiling only by its own batches.
+        for class in [Class::Person, Class::Automation, Class::Routine] {
+            while let Some(&(_, micros, batch)) =
+                (self.order.range((class, 0, Id(0))..).next()).filter(|it| it.0 == class)
+            {
+                let used = self.used_from(class);
+                let is_old =
+                    now.saturating_sub(Duration::from_micros(micros)) > self.bounds.keep_for;
+                let fits = used.bytes <= ceiling(class, self.bounds.bytes)
+                    && used.files <= ceiling(class, FILES_MAX);
+                if fits && !is_old {
+                    break;
+                }
+                self.evicted += u64::from(!is_old);
+                for name in self.files(&batch.to_string()) {
+                    self.remove(name);
+                    removed.push(name);
+                }
+            }
+        }
+        removed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::format::{Origin, VERSION};
+    use super::*;
+
+    const SIZE: u64 = 64 * BLOCK_BYTES;
+
+    fn add(catalog: &mut Catalog, class: Class, second: u64, blocks: u64) -> Name {
+        let name = Name {
+            batch: Id(second),
+            part: Id(0),
+        };
+        let header = Header {
+            format: VERSION,
+            class,
+            unix_micros: second * 1_000_000,
+            origin: Origin::default(),
+        };
+        catalog.insert(name, &header, Summary::default(), blocks * BLOCK_BYTES);
+        catalog.trim(Duration::from_secs(second));
+        assert!(catalog.bytes() <= SIZE);
+        name
+    }
+
+    #[test]
+    fn each_class_keeps_its_newest_batches_and_never_evicts_a_higher_one() {
+        let catalog = &mut Catalog::new(Bounds::new(Duration::MAX, SIZE));
+        let people = [1, 2, 3].map(|second| add(catalog, Class::Person, second, 24));
+        assert_eq!(people.map(|it| catalog.contains(it)), [false, true, true]);
+        for second in 4..200 {
+            let class = [Class::Routine, Class::Automation][usize::from(second % 3 == 0)];
+            let blocks = catalog.allowance(class) / BLOCK_BYTES;
+            assert!(blocks > 0);
+            let name = add(catalog, class, second, blocks);
+            assert!(catalog.contains(name));
+        }
+        assert_eq!(people.map(|it| catalog.contains(it)), [false, true, true]);
+    }
+
+    #[test]
+    fn old_batches_go_and_are_not_counted_as_evicted() {
+        let catalog = &mut Catalog::new(Bounds::new(Duration::from_secs(10), SIZE));
+        let names = [1, 5, 12].map(|second| add(catalog, Class::Person, second, 1));
+        assert_eq!(names.map(|it| catalog.contains(it)), [false, true, true]);
+        assert_eq!((catalog.evicted, catalog.bytes()), (0, 2 * BLOCK_BYTES));
+    }
+}

@@ -1,0 +1,68 @@
+//! Why a deletion was not saved, or only in part.
+
+use std::io;
+use std::time::Duration;
+
+use http::StatusCode;
+
+/// The caller is shown the text, so it quotes no object and no message of an apiserver.
+#[derive(Clone, Debug, thiserror::Error)]
+pub(crate) enum SaveError {
+    #[error("the gateway cannot read {0} (403 Forbidden; grant its user get and list)")]
+    Forbidden(String),
+    #[error("the gateway cannot read {path} ({cause})")]
+    Read { path: String, cause: String },
+    #[error("the gateway could not confirm the caller's permission")]
+    Unconfirmed,
+    #[error("the object did not exist yet when the gateway looked for it")]
+    Unseen,
+    #[error("it needs more than the {0} bytes that the bin has for it; raise maxSize")]
+    TooLarge(u64),
+    #[error("saving took longer than {0:?}; raise maxWait")]
+    Timeout(Duration),
+    #[error("stateDir cannot be written ({0})")]
+    Disk(io::ErrorKind),
+    #[error("the disk of stateDir is too slow")]
+    SlowDisk,
+}
+
+/// The values of the metric's `reason` label.
+pub(crate) const REASONS: [&str; 4] = ["read", "size", "timeout", "disk"];
+
+impl SaveError {
+    pub(crate) fn read(path: impl ToString, error: &sluice_kube::Error) -> Self {
+        let path = path.to_string();
+        let cause = match error.status() {
+            Some(StatusCode::FORBIDDEN) => return SaveError::Forbidden(path),
+            Some(status) => status.to_string(),
+            None => error.to_string(),
+        };
+        SaveError::Read { path, cause }
+    }
+
+    /// An index into [`REASONS`].
+    pub(crate) fn reason(&self) -> usize {
+        match self {
+            Self::Forbidden(_) | Self::Read { .. } | Self::Unconfirmed | Self::Unseen => 0,
+            Self::TooLarge(_) => 1,
+            Self::Timeout(_) => 2,
+            Self::Disk(_) | Self::SlowDisk => 3,
+        }
+    }
+
+    /// Whether other resources may still be saved after this.
+    pub(crate) fn is_local(&self) -> bool {
+        matches!(self, Self::Forbidden(_) | Self::Read { .. })
+    }
+
+    pub(crate) fn warning(&self) -> String {
+        format!("the recycle bin did not save all of this deletion: {self}")
+    }
+
+    pub(crate) fn denial(&self) -> String {
+        format!(
+            "the recycle bin is required and cannot save this deletion: {self}. \
+             Fix the cause, or exclude the objects in the RecycleBin's `match`"
+        )
+    }
+}

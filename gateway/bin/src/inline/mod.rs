@@ -1,0 +1,294 @@
+//! Saves the deletions that pass through the gateway.
+//!
+//! ```text
+//!   authorize -> read -> write and sync -> (the gateway forwards) -> keep or discard
+//! ```
+//! A caller whose last deletion was authorized gets no access review for the next single object, so
+//! that costs one read and one sync. If the apiserver then denies it, the file is removed unlisted,
+//! and the caller is reviewed again from there on.
+
+mod request;
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::header::WARNING;
+use http::{HeaderValue, Request, Response, StatusCode};
+use sluice_core::body::Body;
+use sluice_core::identity::UserInfo;
+use sluice_core::request::{RequestInfo, Verb};
+use sluice_core::runtime::clock;
+use sluice_core::status::{Refusal, Stage};
+use sluice_kube::{Attributes, Transport};
+use sluice_objects::raw;
+
+use crate::Bin;
+use crate::disk::format::Origin;
+use crate::error::SaveError;
+use crate::object::Head;
+use crate::reader::{READ_TIMEOUT, Reader};
+use crate::recent::Key;
+use crate::save::{Deletion, Outcome, save};
+use crate::scope::Class;
+
+/// The names of the Secrets or ConfigMaps in which Helm records a release.
+const RELEASE_PREFIX: &str = "sh.helm.release.v1.";
+
+/// A user agent is cut to this length.
+const USER_AGENT_CHARS_MAX: usize = 256;
+
+/// False if the request line shows that there is nothing to save. It allocates nothing.
+#[must_use]
+pub fn applies(bin: &Bin, info: &RequestInfo, user: &UserInfo) -> bool {
+    let (id, name) = ((info.group(), info.resource()), info.name());
+    let is_candidate = match info.verb() {
+        Verb::Delete | Verb::DeleteCollection => true,
+        Verb::Update => {
+            name.starts_with(RELEASE_PREFIX) && matches!(id, ("", "secrets" | "configmaps"))
+        }
+        _ => false,
+    };
+    is_candidate
+        && info.is_resource()
+        && info.subresource().is_empty()
+        && (bin.settings.scope).wants(user, id, info.namespace(), request::name(info))
+}
+
+/// A request for which [`applies`] is true.
+pub struct Call<'a> {
+    bin: &'a Bin,
+    info: &'a RequestInfo,
+    user: &'a UserInfo,
+    origin: Origin,
+    transport: &'a dyn Transport,
+    queue_wait: Duration,
+}
+
+/// What to do once the apiserver has responded.
+#[must_use]
+pub struct Pending(Step);
+
+enum Step {
+    Nothing,
+    /// The review denied the caller or failed, so nothing was read.
+    Unconfirmed,
+    Saved(Box<Outcome>),
+    Uninstall {
+        uid: Key,
+        record: Bytes,
+    },
+}
+
+impl Pending {
+    /// For a request that is not forwarded after all.
+    pub async fn cancel(self) {
+        if let Step::Saved(outcome) = self.0 {
+            outcome.discard().await;
+        }
+    }
+}
+
+impl<'a> Call<'a> {
+    /// A call whose reads go straight to the bin's cluster.
+    #[must_use]
+    pub fn new(bin: &'a Bin, info: &'a RequestInfo, user: &'a UserInfo) -> Self {
+        Call {
+            bin,
+            info,
+            user,
+            origin: Origin {
+                user: user.name.clone(),
+                ..Origin::default()
+            },
+            transport: &*bin.cluster,
+            queue_wait: Duration::ZERO,
+        }
+    }
+
+    /// Says where the request came from.
+    #[must_use]
+    pub fn sent_by(mut self, user_agent: &str, source: IpAddr, audit_id: String) -> Self {
+        self.origin.user_agent = user_agent.chars().take(USER_AGENT_CHARS_MAX).collect();
+        (self.origin.source, self.origin.audit_id) = (source.to_string(), audit_id);
+        self
+    }
+
+    /// Reads through a transport in which a request can wait for up to `wait`.
+    #[must_use]
+    pub fn queued(mut self, transport: &'a dyn Transport, wait: Duration) -> Self {
+        (self.transport, self.queue_wait) = (transport, wait);
+        self
+    }
+
+    /// Saves what the request will delete. The request is unchanged, but its body is buffered.
+    ///
+    /// # Errors
+    /// The body cannot be read, or the bin is required and cannot save the deletion.
+    pub async fn before(&self, request: &mut Request<Body>) -> Result<Pending, Refusal> {
+        let body = request::buffer(request).await?;
+        if self.info.verb() == Verb::Update {
+            return Ok(Pending(self.release(&body).await.unwrap_or(Step::Nothing)));
+        }
+        if request::is_dry_run(self.info, request.headers(), &body) {
+            return Ok(Pending(Step::Nothing));
+        }
+        let deletion = Deletion {
+            target: request::target(self.info),
+            user: self.user,
+            origin: self.origin.clone(),
+            is_collection: self.info.verb() == Verb::DeleteCollection,
+            reviewed: None,
+        };
+        let is_required = deletion.is_required(self.bin);
+        let is_known = (!deletion.target.is_large() || deletion.class() == Class::Routine)
+            && self.bin.live.callers.lock().get(self.caller()).is_some();
+        if !is_known {
+            match self.review().await {
+                Some(true) => {}
+                verdict if is_required => return Err(self.deny(verdict, &SaveError::Unconfirmed)),
+                _ => return Ok(Pending(Step::Unconfirmed)),
+            }
+        }
+        let (bin, max_wait) = (self.bin, self.bin.settings.max_wait);
+        let outcome = save(bin, &deletion, self.transport, self.queue_wait, max_wait).await;
+        if let Some(error) = outcome.failure.clone().filter(|_| is_required) {
+            outcome.discard().await;
+            let verdict = if is_known {
+                self.review().await
+            } else {
+                Some(true)
+            };
+            return Err(self.deny(verdict, &error));
+        }
+        Ok(Pending(Step::Saved(Box::new(outcome))))
+    }
+
+    /// Keeps or discards what was saved, and warns the caller of what was not.
+    pub async fn after(&self, pending: Pending, result: &mut Result<Response<Body>, Refusal>) {
+        let status = result.as_ref().map_or_else(|it| it.code, Response::status);
+        let failure = match pending.0 {
+            Step::Nothing => return,
+            Step::Uninstall { uid, record } => {
+                if status.is_success() {
+                    (self.bin.live.releases.lock()).insert(uid, record, clock::wall());
+                }
+                return;
+            }
+            Step::Unconfirmed => Some(SaveError::Unconfirmed),
+            Step::Saved(outcome) => self.settle(*outcome, status, result.is_ok()).await,
+        };
+        if status.is_success() {
+            (self.bin.live.callers.lock()).insert(self.caller(), (), clock::wall());
+        } else if matches!(status, StatusCode::FORBIDDEN | StatusCode::UNAUTHORIZED) {
+            self.bin.live.callers.lock().remove(self.caller());
+        }
+        if let (Some(error), Ok(response), true) = (failure, result, status.is_success()) {
+            (self.bin).record_failure(&self.user.name, self.info.path(), &error);
+            response
+                .headers_mut()
+                .extend(warning(&error).map(|it| (WARNING, it)));
+        }
+    }
+
+    /// Returns why the deletion, if it happened, is not complete in the bin.
+    async fn settle(
+        &self,
+        outcome: Outcome,
+        status: StatusCode,
+        has_response: bool,
+    ) -> Option<SaveError> {
+        let is_collection = self.info.verb() == Verb::DeleteCollection;
+        let unseen = (!outcome.has_seen_target && !is_collection).then_some(SaveError::Unseen);
+        let failure = outcome.failure.clone().or(unseen);
+        if status.is_success() {
+            outcome.keep().await;
+        } else if status.is_client_error() && !(is_collection && has_response) {
+            outcome.discard().await;
+        } else if has_response && status != StatusCode::GATEWAY_TIMEOUT {
+            // A collection can fail halfway, and a server error can follow the write.
+            outcome.verify_now(self.bin).await;
+        }
+        // Otherwise the apiserver may still be at work, and the dropped outcome is verified later.
+        failure
+    }
+
+    fn caller(&self) -> Key {
+        Key::of((&self.user.name, &self.user.groups))
+    }
+
+    fn reader(&self) -> Reader<'_> {
+        Reader::new(
+            self.transport,
+            self.queue_wait,
+            READ_TIMEOUT + self.queue_wait,
+        )
+    }
+
+    /// Whether the caller may make this request; `None` if no apiserver says.
+    async fn review(&self) -> Option<bool> {
+        // An apiserver authorizes this group before it asks any authorizer.
+        if self.user.is_member("system:masters") {
+            return Some(true);
+        }
+        let info = self.info;
+        let selection = request::target(info).selection;
+        let action = Attributes {
+            verb: info.verb_name(),
+            group: info.group(),
+            version: info.version(),
+            resource: info.resource(),
+            namespace: info.namespace(),
+            name: info.name(),
+            label_selector: &selection.labels,
+            field_selector: &selection.fields,
+            ..Attributes::default()
+        };
+        // Not queued: the gateway's reviews never wait behind clients.
+        let reader = Reader::new(&*self.bin.cluster, Duration::ZERO, READ_TIMEOUT);
+        reader.client().allows(self.user, &action).await.ok()
+    }
+
+    /// Only an authorized caller learns why the bin failed.
+    fn deny(&self, is_authorized: Option<bool>, error: &SaveError) -> Refusal {
+        let (info, user) = (self.info, &self.user.name);
+        let forbidden = |message: String| {
+            Refusal::new(Stage::Authz, StatusCode::FORBIDDEN, "Forbidden", message)
+        };
+        let error = match is_authorized {
+            Some(true) => error,
+            None => &SaveError::Unconfirmed,
+            Some(false) => {
+                self.bin.live.callers.lock().remove(self.caller());
+                return forbidden(request::forbidden(info, user));
+            }
+        };
+        self.bin.record_failure(user, info.path(), error);
+        let mut refusal = forbidden(error.denial());
+        refusal.rule = Some("recycle-bin".to_owned());
+        refusal
+    }
+
+    /// Helm marks a release's record as uninstalling before it deletes anything. This reads the
+    /// record before that update, which is the version to bring back.
+    async fn release(&self, body: &[u8]) -> Option<Step> {
+        // The label is plain text in JSON and protobuf alike, and the rest is compressed.
+        memchr::memmem::find(body, b"uninstalling")?;
+        self.review().await.filter(|it| *it)?;
+        let record = self.reader().get(request::target(self.info).path()).await;
+        let record = record.ok()??;
+        let object = raw::typed::<Head>(&record).ok()?.metadata;
+        object
+            .records()
+            .filter(|it| !it.1.starts_with("uninstall"))?;
+        let uid = Key::of(&object.uid);
+        Some(Step::Uninstall { uid, record })
+    }
+}
+
+/// A header that kubectl prints as a warning.
+fn warning(error: &SaveError) -> Option<HeaderValue> {
+    let text = error.warning().replace('\\', "\\\\").replace('"', "\\\"");
+    let text = text.replace(char::is_control, " ");
+    HeaderValue::try_from(format!("299 - \"{text}\"")).ok()
+}

@@ -1,0 +1,33 @@
+//! The recycle bin saves objects before they are deleted, so that a deletion can be undone.
+//!
+//! ```text
+//!   inline (requests through the gateway) --+
+//!   webhook (requests that bypass it) ------+--> save --> disk (stateDir) --> admin
+//! ```
+//! A deletion is one file, which is synced before the request is forwarded and removed if the
+//! request fails. A batch is the deletions that share an id. The crate knows nothing of the request
+//! pipeline or of configuration types; the binary connects them.
+//!
+//! This crate is internal.
+
+pub mod admin;
+mod bin;
+mod disk;
+mod doubt;
+mod error;
+pub mod inline;
+mod keys;
+mod maintain;
+mod object;
+mod reader;
+mod recent;
+mod save;
+mod scope;
+mod target;
+pub mod webhook;
+
+pub use bin::{Bin, Bins, Settings, Statistics};
+pub use disk::{Bounds, Store};
+pub use keys::{InvalidKey, Keys};
+pub use maintain::maintain;
+pub use scope::{Scope, ScopeSpec};

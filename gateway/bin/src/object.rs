@@ -1,0 +1,137 @@
+//! The few fields of an object that the bin reads. The rest stays the apiserver's bytes.
+
+use serde::Deserialize;
+use serde_json::value::RawValue;
+use sluice_kube::Path;
+
+/// A resource in one version of its API group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(default)]
+pub(crate) struct Resource {
+    pub(crate) group: String,
+    pub(crate) version: String,
+    #[serde(rename = "resource")]
+    pub(crate) plural: String,
+}
+
+impl Resource {
+    pub(crate) fn new(group: &str, version: &str, plural: &str) -> Self {
+        Resource {
+            group: group.to_owned(),
+            version: version.to_owned(),
+            plural: plural.to_owned(),
+        }
+    }
+
+    /// The group and the plural.
+    pub(crate) fn id(&self) -> (&str, &str) {
+        (&self.group, &self.plural)
+    }
+
+    pub(crate) fn collection(&self, namespace: &str) -> Path {
+        sluice_kube::Resource::new(&self.group, &self.version, &self.plural).collection(namespace)
+    }
+}
+
+pub(crate) const NAMESPACES: (&str, &str) = ("", "namespaces");
+pub(crate) const DEFINITIONS: (&str, &str) = ("apiextensions.k8s.io", "customresourcedefinitions");
+pub(crate) const SECRETS: (&str, &str) = ("", "secrets");
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(crate) struct Head {
+    /// Empty in the items of a built-in list.
+    pub(crate) kind: String,
+    pub(crate) metadata: Metadata,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(crate) struct Metadata {
+    pub(crate) uid: String,
+    pub(crate) name: String,
+    pub(crate) namespace: String,
+    pub(crate) resource_version: String,
+    deletion_timestamp: Option<String>,
+    owner_references: Option<Vec<Owner>>,
+    labels: Option<Labels>,
+    annotations: Option<Annotations>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct Owner {
+    uid: String,
+    controller: Option<bool>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Labels {
+    #[serde(rename = "endpoints.kubernetes.io/managed-by")]
+    endpoints_manager: Option<String>,
+    /// These three are Helm's, on the record of a release.
+    owner: Option<String>,
+    name: Option<String>,
+    status: Option<String>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Annotations {
+    #[serde(rename = "meta.helm.sh/release-name")]
+    release: Option<String>,
+    #[serde(rename = "meta.helm.sh/release-namespace")]
+    release_namespace: Option<String>,
+}
+
+impl Metadata {
+    pub(crate) fn is_terminating(&self) -> bool {
+        self.deletion_timestamp.is_some()
+    }
+
+    pub(crate) fn owners(&self) -> impl Iterator<Item = &str> {
+        let owners = self.owner_references.iter().flatten();
+        owners.map(|it| it.uid.as_str())
+    }
+
+    /// Endpoints have a label instead of an owner.
+    pub(crate) fn has_controller(&self) -> bool {
+        let (mut owners, labels) = (self.owner_references.iter().flatten(), self.labels.as_ref());
+        owners.any(|it| it.controller == Some(true))
+            || labels.is_some_and(|it| it.endpoints_manager.is_some())
+    }
+
+    /// The namespace and name of the Helm release that installed this object.
+    pub(crate) fn installed_by(&self) -> Option<(&str, &str)> {
+        let it = self.annotations.as_ref()?;
+        Some((it.release_namespace.as_deref()?, it.release.as_deref()?))
+    }
+
+    /// The name and status of the Helm release that this object records.
+    pub(crate) fn records(&self) -> Option<(&str, &str)> {
+        let labels = self.labels.as_ref();
+        let it = labels.filter(|it| it.owner.as_deref() == Some("helm"))?;
+        Some((it.name.as_deref()?, it.status.as_deref()?))
+    }
+}
+
+/// The object on one line, with `apiVersion` and `kind`. `None` unless it is a JSON object.
+pub(crate) fn whole(
+    json: &[u8],
+    head: &Head,
+    resource: &Resource,
+    kind: &str,
+) -> Option<Box<RawValue>> {
+    let fields = std::str::from_utf8(json).ok()?.trim().strip_prefix('{')?;
+    let mut text = String::from("{");
+    if head.kind.is_empty() {
+        let version = match resource.group.as_str() {
+            "" => resource.version.clone(),
+            group => format!("{group}/{}", resource.version),
+        };
+        let [version, kind] = [version.as_str(), kind].map(serde_json::Value::from);
+        text += &format!("\"apiVersion\":{version},\"kind\":{kind},");
+    }
+    // In valid JSON, a line break is always white space.
+    text.extend(fields.split('\n'));
+    RawValue::from_string(text).ok()
+}

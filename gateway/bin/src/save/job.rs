@@ -1,0 +1,258 @@
+//! Decides for each object whether it is saved, and for the first, into which batch.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use sluice_core::runtime::clock;
+use sluice_objects::raw;
+use tokio::sync::Mutex;
+
+use super::contents::Container;
+use super::{Deletion, Outcome};
+use crate::Bin;
+use crate::disk::format::Entry;
+use crate::disk::{Draft, Link, Phase, Subject, Ticket};
+use crate::error::SaveError;
+use crate::object::{self, Head, Metadata, NAMESPACES, Resource, SECRETS};
+use crate::reader::{Items, Reader};
+use crate::recent::Key;
+use crate::scope::Class;
+
+/// Why an object is saved.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Role {
+    /// The request names it.
+    Target,
+    /// It goes with a namespace or CRD.
+    Content,
+}
+
+/// One deletion that is being saved. Several lists may add to it at once.
+pub(super) struct Job<'a> {
+    pub(super) bin: &'a Bin,
+    pub(super) deletion: &'a Deletion<'a>,
+    pub(super) reader: Reader<'a>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// Started by the first entry, so that a deletion of nothing costs no file.
+    draft: Option<Draft>,
+    failure: Option<SaveError>,
+    containers: Vec<Container>,
+    /// The UIDs of the targets that were saved, which `maxSize` bounds.
+    targets: HashSet<Key>,
+    has_seen_target: bool,
+}
+
+impl<'a> Job<'a> {
+    pub(super) fn new(bin: &'a Bin, deletion: &'a Deletion<'a>, reader: Reader<'a>) -> Self {
+        Job {
+            bin,
+            deletion,
+            reader,
+            state: Mutex::default(),
+        }
+    }
+
+    pub(super) async fn add(
+        &self,
+        resource: &Resource,
+        items: &Items,
+        role: Role,
+    ) -> Result<(), SaveError> {
+        let mut state = self.state.lock().await;
+        for json in &items.objects {
+            state.has_seen_target = true;
+            let malformed = || SaveError::Read {
+                path: resource.collection("").to_string(),
+                cause: "an object is malformed".to_owned(),
+            };
+            let head: Head = raw::typed(json).map_err(|_| malformed())?;
+            let object = &head.metadata;
+            // The deletion of a terminating object began earlier, and was saved then.
+            if object.is_terminating()
+                || !self.bin.settings.scope.has_object(resource.id(), object)
+                || (role == Role::Target && self.is_saved(object))
+            {
+                continue;
+            }
+            let Some(draft) = self.draft(&mut state, object) else {
+                continue;
+            };
+            let entry = self.entry(resource, &items.kind, &head, json);
+            draft.push(&entry.ok_or_else(malformed)?).await?;
+            self.link(&draft.ticket, resource, object, role);
+            if role == Role::Target {
+                state.targets.insert(Key::of(&object.uid));
+                state
+                    .containers
+                    .extend(Container::of(resource, object, json));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether another deletion has this object already, and this request only carries it out.
+    fn is_saved(&self, object: &Metadata) -> bool {
+        let Some(link) = self.bin.store.links.lock().get(Subject::Uid(&object.uid)) else {
+            return false;
+        };
+        let is_cleanup = link.is_content && self.deletion.class() == Class::Routine;
+        // The webhook also sees the requests that came through the gateway, and some twice.
+        let is_review = self.deletion.reviewed.is_some();
+        match link.ticket.phase() {
+            Phase::Sent => is_cleanup || is_review,
+            Phase::Kept => {
+                is_cleanup || (is_review && link.version == Key::of(&object.resource_version))
+            }
+            Phase::Writing | Phase::Discarded => false,
+        }
+    }
+
+    /// The earlier deletion that this one follows from.
+    fn cause(&self, object: &Metadata) -> Option<Link> {
+        let (deletion, links) = (self.deletion, self.bin.store.links.lock());
+        let class = deletion.class();
+        // The namespace controller deletes collections. Other clean-up may be in a restored namespace.
+        let namespace = (class == Class::Routine && deletion.is_collection)
+            .then_some(Subject::Namespace(&deletion.target.namespace));
+        let owners = object.owners().filter(|_| class != Class::Person);
+        // With hooks or --wait, Helm deletes its record long after the rest.
+        let release = object.records().map(|(name, _)| Subject::Release {
+            user: &deletion.user.name,
+            namespace: &object.namespace,
+            name,
+        });
+        let mut subjects = (namespace.into_iter())
+            .chain(owners.map(Subject::Uid))
+            .chain(release);
+        // A batch of a lower class would be evicted sooner than the caller's own.
+        subjects.find_map(|it| links.get(it).filter(|it| it.ticket.class >= class))
+    }
+
+    /// `None` if the caller's deletions are not saved.
+    fn draft<'s>(&self, state: &'s mut State, first: &Metadata) -> Option<&'s mut Draft> {
+        if state.draft.is_none() {
+            let cause = self.cause(first).map(|it| it.ticket);
+            if cause.is_some() || self.bin.settings.scope.has_user(self.deletion.user) {
+                let (store, origin) = (&self.bin.store, self.deletion.origin.clone());
+                state.draft = Some(Draft::new(store, origin, cause.as_deref(), clock::wall()));
+            }
+        }
+        state.draft.as_mut()
+    }
+
+    fn entry(&self, resource: &Resource, kind: &str, head: &Head, json: &Bytes) -> Option<Entry> {
+        let object = &head.metadata;
+        let kind = if head.kind.is_empty() {
+            kind
+        } else {
+            &head.kind
+        };
+        let whole = match self.before_uninstall(object) {
+            Some(earlier) => object::whole(&earlier, &raw::typed(&earlier).ok()?, resource, kind)?,
+            None => object::whole(json, head, resource, kind)?,
+        };
+        let mut entry = Entry {
+            kind: kind.to_owned(),
+            uid: object.uid.clone(),
+            ..named(resource, &object.namespace, &object.name)
+        };
+        // All of a Secret is sealed or dropped, since an annotation of kubectl repeats its data.
+        if resource.id() == SECRETS {
+            entry.sealed = (self.bin.settings.keys).seal(&object.uid, whole.get().as_bytes());
+            let reason = || "Secrets are saved only with secretsKeyFile".to_owned();
+            entry.not_saved = entry.sealed.is_none().then(reason);
+        } else {
+            entry.object = Some(whole);
+        }
+        Some(entry)
+    }
+
+    /// Helm cannot upgrade a release whose record says that it is being uninstalled.
+    fn before_uninstall(&self, object: &Metadata) -> Option<Bytes> {
+        object
+            .records()
+            .filter(|it| it.1.starts_with("uninstall"))?;
+        let releases = self.bin.live.releases.lock();
+        releases.get(Key::of(&object.uid)).cloned()
+    }
+
+    /// Before the request is forwarded, because the garbage collector can be faster than its response.
+    fn link(&self, ticket: &Arc<Ticket>, resource: &Resource, object: &Metadata, role: Role) {
+        let link = Link {
+            ticket: Arc::clone(ticket),
+            version: Key::of(&object.resource_version),
+            is_content: role == Role::Content,
+        };
+        let user = &self.deletion.user.name;
+        let release =
+            (object.installed_by().filter(|_| role == Role::Target)).map(|(namespace, name)| {
+                Subject::Release {
+                    user,
+                    namespace,
+                    name,
+                }
+            });
+        let subjects = [
+            (!object.uid.is_empty()).then_some(Subject::Uid(&object.uid)),
+            (resource.id() == NAMESPACES).then_some(Subject::Namespace(&object.name)),
+            release,
+        ];
+        let (mut links, now) = (self.bin.store.links.lock(), clock::wall());
+        for subject in subjects.into_iter().flatten() {
+            links.insert(subject, link.clone(), now);
+        }
+    }
+
+    pub(super) async fn take_containers(&self) -> Vec<Container> {
+        std::mem::take(&mut self.state.lock().await.containers)
+    }
+
+    /// Records that something is missing from the batch.
+    pub(super) async fn fail(
+        &self,
+        resource: &Resource,
+        namespace: &str,
+        name: &str,
+        error: SaveError,
+    ) {
+        let mut state = self.state.lock().await;
+        if let Some(draft) = self.draft(&mut state, &Metadata::default()) {
+            draft.note(&Entry {
+                not_saved: Some(error.to_string()),
+                ..named(resource, namespace, name)
+            });
+            state.failure.get_or_insert(error);
+        }
+    }
+
+    pub(super) async fn finish(self) -> Outcome {
+        let state = self.state.into_inner();
+        let mut outcome = Outcome::new(self.bin, self.deletion.target.clone(), state.targets);
+        outcome.failure = state.failure;
+        outcome.has_seen_target = state.has_seen_target;
+        let will_be_denied = outcome.failure.is_some() && self.deletion.is_required(self.bin);
+        if let Some(draft) = state.draft.filter(|_| !will_be_denied) {
+            match draft.finish().await {
+                Ok(saved) => outcome.saved = saved,
+                Err(error) => outcome.failure = Some(error),
+            }
+        }
+        outcome
+    }
+}
+
+fn named(resource: &Resource, namespace: &str, name: &str) -> Entry {
+    Entry {
+        group: resource.group.clone(),
+        version: resource.version.clone(),
+        resource: resource.plural.clone(),
+        namespace: namespace.to_owned(),
+        name: name.to_owned(),
+        ..Entry::default()
+    }
+}

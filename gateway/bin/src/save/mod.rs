@@ -1,0 +1,97 @@
+//! Saves what one deletion will remove, for both the inline check and the webhook.
+
+mod contents;
+mod dependents;
+mod job;
+mod outcome;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use sluice_core::identity::UserInfo;
+use sluice_kube::Transport;
+use tokio::time::timeout_at;
+
+use crate::Bin;
+use crate::disk::format::Origin;
+use crate::error::SaveError;
+use crate::reader::{Items, List, READ_TIMEOUT, Reader};
+use crate::scope::Class;
+use crate::target::Target;
+use job::{Job, Role};
+pub(crate) use outcome::Outcome;
+
+/// An authorized request to delete.
+pub(crate) struct Deletion<'a> {
+    pub(crate) target: Target,
+    pub(crate) user: &'a UserInfo,
+    pub(crate) origin: Origin,
+    pub(crate) is_collection: bool,
+    /// The object, if an admission review has supplied it.
+    pub(crate) reviewed: Option<Items>,
+}
+
+impl Deletion<'_> {
+    pub(crate) fn class(&self) -> Class {
+        Class::of(&self.user.name)
+    }
+
+    /// Kubernetes' own controllers are never denied: a full disk must not stop the cluster.
+    pub(crate) fn is_required(&self, bin: &Bin) -> bool {
+        bin.settings.is_required && self.class() != Class::Routine
+    }
+}
+
+/// Saves durably as much as it can. It stops reading after `max_wait`.
+pub(crate) async fn save(
+    bin: &Bin,
+    deletion: &Deletion<'_>,
+    transport: &dyn Transport,
+    queue_wait: Duration,
+    max_wait: Duration,
+) -> Outcome {
+    let budget = match deletion.target.is_large() {
+        true => max_wait,
+        false => READ_TIMEOUT + queue_wait,
+    };
+    let job = Job::new(bin, deletion, Reader::new(transport, queue_wait, budget));
+    let target = &deletion.target;
+    if let Err(error) = run(&job).await {
+        let name = if target.name.is_empty() {
+            "*"
+        } else {
+            &target.name
+        };
+        job.fail(&target.resource, &target.namespace, name, error)
+            .await;
+    }
+    job.finish().await
+}
+
+async fn run(job: &Job<'_>) -> Result<(), SaveError> {
+    let (target, live, reader) = (&job.deletion.target, &job.bin.live, &job.reader);
+    let permit = |semaphore| async move {
+        let acquired = timeout_at(reader.deadline, tokio::sync::Semaphore::acquire(semaphore));
+        acquired.await.map_err(|_| reader.timed_out())
+    };
+    if let Some(items) = &job.deletion.reviewed {
+        job.add(&target.resource, items, Role::Target).await?;
+    } else if target.name.is_empty() {
+        let _permit = permit(&live.collections).await?;
+        let mut list = List::new(target.path(), &target.selection);
+        while let Some(items) = list.next(reader).await? {
+            job.add(&target.resource, &items, Role::Target).await?;
+        }
+    } else {
+        let items = Items {
+            kind: String::new(),
+            objects: Vec::<Bytes>::from_iter(reader.get(target.path()).await?),
+        };
+        job.add(&target.resource, &items, Role::Target).await?;
+    }
+    for container in job.take_containers().await {
+        let _permit = permit(&live.containers).await?;
+        contents::save(job, &container).await?;
+    }
+    Ok(())
+}

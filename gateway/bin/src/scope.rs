@@ -1,0 +1,240 @@
+//! Which deletions are saved, and how much each caller's are worth.
+
+use serde::{Deserialize, Serialize};
+use sluice_core::identity::{UserInfo, service_account};
+use sluice_core::terms::{Terms, excluding};
+
+use crate::object::{DEFINITIONS, Metadata, NAMESPACES};
+
+/// A group and a plural.
+type Id<'a> = (&'a str, &'a str);
+
+/// They are out of date within minutes.
+pub(crate) const TRANSIENT: [Id<'static>; 3] = [
+    ("", "events"),
+    ("events.k8s.io", "events"),
+    ("coordination.k8s.io", "leases"),
+];
+
+/// A controlling owner makes these again.
+pub(crate) const DERIVED: [Id<'static>; 5] = [
+    PODS,
+    ("apps", "replicasets"),
+    ("apps", "controllerrevisions"),
+    ("discovery.k8s.io", "endpointslices"),
+    ENDPOINTS,
+];
+
+const PODS: Id<'static> = ("", "pods");
+const ENDPOINTS: Id<'static> = ("", "endpoints");
+
+/// The controller manager's service accounts that delete, and do not end in `-controller`.
+const CONTROLLERS: [&str; 5] = [
+    "generic-garbage-collector",
+    "pod-garbage-collector",
+    "persistent-volume-binder",
+    "token-cleaner",
+    "legacy-service-account-token-cleaner",
+];
+
+/// Who deletes. A batch never takes the space of a higher class.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum Class {
+    /// Kubernetes' own controllers, and kubelets.
+    Routine,
+    /// Any other service account.
+    Automation,
+    Person,
+}
+
+impl Class {
+    pub(crate) fn of(user: &str) -> Self {
+        match service_account(user) {
+            Some(("kube-system", name))
+                if name.ends_with("-controller") || CONTROLLERS.contains(&name) =>
+            {
+                Class::Routine
+            }
+            Some(_) => Class::Automation,
+            None if user.starts_with("system:kube-") || user.starts_with("system:node:") => {
+                Class::Routine
+            }
+            None => Class::Person,
+        }
+    }
+}
+
+/// The lists of a bin's `match`. An empty one matches everything.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+#[expect(missing_docs, reason = "the keys of `match`")]
+pub struct ScopeSpec {
+    pub users: Vec<String>,
+    pub groups: Vec<String>,
+    pub resources: Vec<String>,
+    pub namespaces: Vec<String>,
+    pub names: Vec<String>,
+}
+
+/// `resource[.group]`, where `None` matches anything.
+#[derive(Debug)]
+struct ResourceTerm {
+    plural: Option<String>,
+    group: Option<String>,
+}
+
+impl ResourceTerm {
+    fn parse(entry: &str) -> Self {
+        let split = entry.split_once('.');
+        let (plural, group) = split.map_or((entry, None), |(plural, group)| (plural, Some(group)));
+        ResourceTerm {
+            plural: (plural != "*").then(|| plural.to_owned()),
+            group: group.map(str::to_owned),
+        }
+    }
+
+    fn matches(&self, (group, plural): Id<'_>) -> bool {
+        self.plural.as_ref().is_none_or(|it| it == plural)
+            && self.group.as_ref().is_none_or(|it| it == group)
+    }
+}
+
+/// A compiled `match`.
+#[derive(Debug, Default)]
+pub struct Scope {
+    users: Terms,
+    groups: Terms,
+    namespaces: Terms,
+    names: Terms,
+    resources: Vec<ResourceTerm>,
+    excluded: Vec<ResourceTerm>,
+}
+
+impl Scope {
+    /// Compiles the lists.
+    ///
+    /// # Errors
+    /// The position in its list and the problem of an entry that can match nothing.
+    pub fn compile(spec: &ScopeSpec) -> Result<Self, (usize, String)> {
+        let list = |entries| Terms::compile(entries).map(Option::unwrap_or_default);
+        let mut scope = Scope {
+            users: list(&spec.users)?,
+            groups: list(&spec.groups)?,
+            namespaces: list(&spec.namespaces)?,
+            names: list(&spec.names)?,
+            ..Scope::default()
+        };
+        for entry in &spec.resources {
+            match excluding(entry) {
+                Some(entry) => scope.excluded.push(ResourceTerm::parse(entry)),
+                None => scope.resources.push(ResourceTerm::parse(entry)),
+            }
+        }
+        Ok(scope)
+    }
+
+    /// Whether a deletion may remove something to save. An empty name is a collection.
+    pub(crate) fn wants(&self, user: &UserInfo, id: Id<'_>, namespace: &str, name: &str) -> bool {
+        let class = Class::of(&user.name);
+        // Controllers delete these all day, and a read for each would be a burden.
+        let is_churn = match class {
+            Class::Routine => self.is_derived(id) && id != ENDPOINTS,
+            Class::Automation => self.is_derived(id) && id == PODS,
+            Class::Person => false,
+        };
+        // A controller may be finishing the deletion of a user who matches.
+        if is_churn || !(class == Class::Routine || self.has_user(user)) {
+            return false;
+        }
+        match id {
+            NAMESPACES => !self.excludes(id) && self.namespaces.admits(name),
+            DEFINITIONS => !self.excludes(id),
+            _ => {
+                self.has_resource(id)
+                    && self.namespaces.admits(namespace)
+                    && (name.is_empty() || self.names.admits(name))
+            }
+        }
+    }
+
+    pub(crate) fn has_user(&self, user: &UserInfo) -> bool {
+        self.users.admits(&user.name) && self.groups.admits_all(&user.groups)
+    }
+
+    pub(crate) fn has_resource(&self, id: Id<'_>) -> bool {
+        let is_wanted = self.resources.is_empty() || self.resources.iter().any(|it| it.matches(id));
+        is_wanted && !self.excludes(id) && (!TRANSIENT.contains(&id) || self.lists(id))
+    }
+
+    /// False if no resource of the group can match, so that its discovery is not needed.
+    pub(crate) fn has_group(&self, group: &str) -> bool {
+        let fits = |it: &ResourceTerm| it.group.as_ref().is_none_or(|it| it == group);
+        (self.resources.is_empty() || self.resources.iter().any(fits))
+            && !self
+                .excluded
+                .iter()
+                .any(|it| it.plural.is_none() && fits(it))
+    }
+
+    /// A namespace or CRD always counts, since its contents cannot come back without it.
+    pub(crate) fn has_object(&self, id: Id<'_>, object: &Metadata) -> bool {
+        matches!(id, NAMESPACES | DEFINITIONS)
+            || (self.namespaces.admits(&object.namespace)
+                && self.names.admits(&object.name)
+                && !(self.is_derived(id) && object.has_controller()))
+    }
+
+    /// Whether objects with a controller are left out.
+    pub(crate) fn is_derived(&self, id: Id<'_>) -> bool {
+        DERIVED.contains(&id) && !self.lists(id)
+    }
+
+    fn lists(&self, id: Id<'_>) -> bool {
+        (self.resources.iter()).any(|it| it.plural.is_some() && it.matches(id))
+    }
+
+    fn excludes(&self, id: Id<'_>) -> bool {
+        self.excluded.iter().any(|it| it.matches(id))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn wants(resources: &[&str], user: &str, id: Id<'_>) -> bool {
+        let spec = ScopeSpec {
+            resources: resources.iter().map(|it| (*it).to_owned()).collect(),
+            ..ScopeSpec::default()
+        };
+        let user = UserInfo {
+            name: user.to_owned(),
+            ..UserInfo::default()
+        };
+        Scope::compile(&spec).unwrap().wants(&user, id, "a", "b")
+    }
+
+    #[test]
+    fn only_a_person_or_a_listed_resource_lifts_the_exceptions() {
+        for user in [
+            "system:node:a",
+            "system:kube-scheduler",
+            "system:serviceaccount:kube-system:replicaset-controller",
+            "system:serviceaccount:kruise:manager",
+        ] {
+            assert!(!wants(&[], user, PODS) && !wants(&["*"], user, PODS));
+            assert!(wants(&["*", "pods"], user, PODS));
+            assert!(wants(&[], user, ("example.com", "pods")));
+        }
+        assert!(wants(&[], "jane", PODS));
+        assert!(!wants(&[], "jane", ("", "events")));
+        assert!(wants(&["events"], "jane", ("", "events")));
+    }
+
+    #[test]
+    fn a_namespace_is_searched_unless_it_is_excluded() {
+        assert!(wants(&["configmaps"], "jane", NAMESPACES));
+        assert!(!wants(&["-namespaces"], "jane", NAMESPACES));
+    }
+}

@@ -1,0 +1,183 @@
+//! The bin as a validating admission webhook, for deletions that bypass the gateway.
+//!
+//! The apiserver has authorized the caller and supplies the object. It does not report what became
+//! of the request, so each deletion is verified later.
+
+use std::time::Duration;
+
+use axum::body::to_bytes;
+use axum::extract::{Path, Request, State};
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::post;
+use axum::{Json, Router};
+use bytes::Bytes;
+use http::{Extensions, StatusCode};
+use serde::Deserialize;
+use serde_json::value::RawValue;
+use serde_json::{Value, json};
+use sluice_core::identity::UserInfo;
+use sluice_objects::raw;
+
+use crate::disk::format::Origin;
+use crate::error::SaveError;
+use crate::object::{Head, Resource};
+use crate::reader::{Items, Selection};
+use crate::save::{Deletion, save};
+use crate::scope::{DERIVED, Scope, TRANSIENT};
+use crate::target::Target;
+use crate::{Bin, Bins};
+
+/// The JSON of a large object, and room for the rest.
+const BODY_BYTES_MAX: usize = 8 << 20;
+
+/// The apiserver's patience, and the part of it for reading contents.
+const TIMEOUT_SECONDS: u32 = 10;
+const MAX_WAIT: Duration = Duration::from_secs(7);
+
+#[derive(Deserialize)]
+struct Review<'a> {
+    #[serde(borrow)]
+    request: Admission<'a>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Admission<'a> {
+    uid: String,
+    operation: String,
+    kind: Kind,
+    resource: Resource,
+    sub_resource: String,
+    /// Empty for an item of a collection.
+    name: String,
+    user_info: User,
+    dry_run: Option<bool>,
+    #[serde(borrow)]
+    old_object: Option<&'a RawValue>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Kind {
+    kind: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct User {
+    username: String,
+    groups: Option<Vec<String>>,
+}
+
+/// Tells from a request's extensions whether its client has presented a valid certificate.
+type IsAuthenticated = fn(&Extensions) -> bool;
+
+/// Serves `POST /clusters/NAME/bin` to authenticated clients.
+pub fn router(bins: Bins, is_authenticated: IsAuthenticated) -> Router {
+    Router::new()
+        .route("/clusters/{cluster}/bin", post(review))
+        .with_state((bins, is_authenticated))
+}
+
+async fn review(
+    State((bins, is_authenticated)): State<(Bins, IsAuthenticated)>,
+    Path(cluster): Path<String>,
+    request: Request,
+) -> Response {
+    if !is_authenticated(request.extensions()) {
+        let message = "the webhook requires a client certificate signed by its client CA";
+        return (StatusCode::UNAUTHORIZED, message).into_response();
+    }
+    let Some(bin) = bins().remove(&cluster) else {
+        return (StatusCode::NOT_FOUND, "this cluster has no recycle bin").into_response();
+    };
+    let body = to_bytes(request.into_body(), BODY_BYTES_MAX).await;
+    let body = body.unwrap_or_default();
+    let Ok(Review { request }) = raw::typed(&body) else {
+        let message = "the body is not an AdmissionReview of at most 8 MiB";
+        return (StatusCode::BAD_REQUEST, message).into_response();
+    };
+    let response = match admit(&bin, &request, &body).await {
+        None => json!({"uid": request.uid, "allowed": true}),
+        Some((error, false)) => {
+            json!({"uid": request.uid, "allowed": true, "warnings": [error.warning()]})
+        }
+        Some((error, true)) => json!({"uid": request.uid, "allowed": false,
+            "status": {"code": 403, "reason": "Forbidden", "message": error.denial()}}),
+    };
+    let (version, kind) = ("admission.k8s.io/v1", "AdmissionReview");
+    Json(json!({"apiVersion": version, "kind": kind, "response": response})).into_response()
+}
+
+/// Returns what failed, and whether that denies the request.
+async fn admit(bin: &Bin, request: &Admission<'_>, body: &Bytes) -> Option<(SaveError, bool)> {
+    let is_deletion = request.operation == "DELETE" && request.sub_resource.is_empty();
+    let json = (request.old_object).filter(|_| is_deletion && request.dry_run != Some(true))?;
+    let json = body.slice_ref(json.get().as_bytes());
+    let object = raw::typed::<Head>(&json).ok()?.metadata;
+    let user = UserInfo {
+        name: request.user_info.username.clone(),
+        groups: request.user_info.groups.clone().unwrap_or_default(),
+        ..UserInfo::default()
+    };
+    let (scope, id) = (&bin.settings.scope, request.resource.id());
+    if object.name.is_empty() || !scope.wants(&user, id, &object.namespace, &object.name) {
+        return None;
+    }
+    let deletion = Deletion {
+        target: Target {
+            resource: request.resource.clone(),
+            namespace: object.namespace,
+            name: object.name,
+            selection: Selection::default(),
+        },
+        user: &user,
+        origin: Origin {
+            user: user.name.clone(),
+            source: "webhook".to_owned(),
+            ..Origin::default()
+        },
+        is_collection: request.name.is_empty(),
+        reviewed: Some(Items {
+            kind: request.kind.kind.clone(),
+            objects: vec![json],
+        }),
+    };
+    // Not queued in the overload policy: the request under review may hold a seat.
+    let max_wait = bin.settings.max_wait.min(MAX_WAIT);
+    let outcome = save(bin, &deletion, &*bin.cluster, Duration::ZERO, max_wait).await;
+    let error = outcome.failure.clone()?;
+    bin.record_failure(&user.name, &deletion.target.path().to_string(), &error);
+    Some((error, deletion.is_required(bin)))
+}
+
+/// An entry of a ValidatingWebhookConfiguration. `url` is the cluster's, and `ca_bundle` is PEM in
+/// base64. Its conditions keep the apiserver from calling for what the bin leaves out.
+#[must_use]
+pub fn registration(scope: &Scope, url: &str, ca_bundle: &str) -> Value {
+    let any_of = |ids: Vec<(&str, &str)>| {
+        let names: Vec<_> = ids.iter().map(|it| format!("{}/{}", it.0, it.1)).collect();
+        let resource = "request.resource.group + '/' + request.resource.resource";
+        format!("({resource}) in {}", json!(names))
+    };
+    let transient = TRANSIENT.into_iter().filter(|it| !scope.has_resource(*it));
+    let derived = DERIVED.into_iter().filter(|it| scope.is_derived(*it));
+    let has_controller = "has(oldObject.metadata.ownerReferences) \
+        && oldObject.metadata.ownerReferences.exists(it, has(it.controller) && it.controller)";
+    json!({
+        "name": "bin.guards.sluice.io",
+        "admissionReviewVersions": ["v1"],
+        "clientConfig": {"url": format!("{url}/bin"), "caBundle": ca_bundle},
+        "failurePolicy": "Ignore",
+        "sideEffects": "NoneOnDryRun",
+        "timeoutSeconds": TIMEOUT_SECONDS,
+        "matchConditions": [
+            {"name": "not-transient", "expression": format!("!({})", any_of(transient.collect()))},
+            {"name": "not-derived",
+                "expression": format!("!({} && {has_controller})", any_of(derived.collect()))},
+        ],
+        "rules": [
+            {"operations": ["DELETE"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*"]},
+        ],
+    })
+}

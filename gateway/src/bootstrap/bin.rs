@@ -1,0 +1,50 @@
+//! Connects the recycle bins to the snapshot, the webhook listener and the metrics.
+
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use sluice_bin::Bins;
+use sluice_observe::telemetry::{BinMetric, Reading, Telemetry};
+
+use crate::admin::Peer;
+use crate::snapshot::RoutingSnapshot;
+
+/// The bins of whichever snapshot is active.
+pub(super) fn bins(snapshot: &Arc<ArcSwap<RoutingSnapshot>>) -> Bins {
+    let snapshot = Arc::clone(snapshot);
+    Arc::new(move || snapshot.load().bins().clone())
+}
+
+/// The webhook, for clients whose certificate the listener has verified.
+pub(super) fn webhook(snapshot: &Arc<ArcSwap<RoutingSnapshot>>) -> axum::Router {
+    sluice_bin::webhook::router(bins(snapshot), |extensions| {
+        extensions.get::<Peer>().is_some_and(|it| it.user.is_some())
+    })
+}
+
+pub(super) fn register_metrics(telemetry: &Telemetry, bins: Bins) {
+    telemetry.observe_bins(Arc::new(move |metric| readings(&bins, metric)));
+}
+
+fn readings(bins: &Bins, metric: BinMetric) -> Vec<Reading> {
+    let mut readings = Vec::new();
+    for (cluster, bin) in bins() {
+        let statistics = bin.statistics();
+        let reading = |value, reason: Option<&str>| {
+            let mut labels = vec![("cluster", cluster.clone())];
+            labels.extend(reason.map(|it| ("reason", it.to_owned())));
+            Reading { value, labels }
+        };
+        match metric {
+            BinMetric::SavedObjects => readings.push(reading(statistics.saved_objects, None)),
+            BinMetric::EvictedBatches => readings.push(reading(statistics.evicted_batches, None)),
+            BinMetric::Bytes => readings.push(reading(statistics.bytes, None)),
+            BinMetric::Failures => {
+                let failures = statistics.failures.into_iter();
+                readings.extend(failures.map(|(reason, count)| reading(count, Some(reason))));
+            }
+            _ => {}
+        }
+    }
+    readings
+}

@@ -1,0 +1,32 @@
+//! `kind: RecycleBin`.
+
+use sluice_bin::{Bounds, Keys, Scope, ScopeSpec, Settings};
+use sluice_config::{Diagnostics, RuleSet};
+
+use super::rate::entries;
+
+/// The settings of a cluster's bin; `None` if it has none. Blocking: it reads the key file.
+pub(crate) fn lower_bin(rules: &RuleSet, cluster: &str) -> Result<Option<Settings>, Diagnostics> {
+    let named = |name: &str| rules.bins.iter().find(|it| *it.spec.cluster == name);
+    let Some(bin) = named(cluster).or_else(|| named("*")) else {
+        return Ok(None);
+    };
+    let (spec, matches) = (&bin.spec, &bin.spec.matches);
+    let bounds = Bounds::new(spec.keep_for.get(), spec.max_size.bytes());
+    let mut settings = Settings::new(bounds, spec.max_wait.get());
+    settings.is_required = spec.required;
+    let mut scope = ScopeSpec::default();
+    (scope.users, scope.groups) = (entries(&matches.users), entries(&matches.groups));
+    (scope.namespaces, scope.names) = (entries(&matches.namespaces), entries(&matches.names));
+    scope.resources = entries(&matches.resources);
+    settings.scope = Scope::compile(&scope).map_err(|(_, problem)| {
+        bin.error_at(spec.cluster.at, format!("an entry of `match` {problem}"))
+    })?;
+    if let Some(file) = &spec.secrets_key_file {
+        let text = std::fs::read(file).map_err(|error| {
+            bin.error_at(file.at(), format!("secretsKeyFile cannot be read: {error}"))
+        })?;
+        settings.keys = Keys::parse(&text).map_err(|it| bin.error_at(file.at(), it.to_string()))?;
+    }
+    Ok(Some(settings))
+}

@@ -1,0 +1,111 @@
+//! The recycle bin as a layer. It is below the guards, so what they deny is never saved.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, Either};
+use http::{Request, Response};
+use parking_lot::Mutex;
+use sluice_bin::Bin;
+use sluice_bin::inline::{self, Call};
+use sluice_core::body::Body;
+use sluice_core::status::Refusal;
+use sluice_guard::ReadQueue as _;
+use sluice_kube::{Error, ResponseFuture, SendOptions, Transport};
+use sluice_proxy::upstream::Cluster;
+
+use super::backend::Backend;
+use super::exchange::Exchange;
+use super::overload::QueuedReads;
+use crate::snapshot::Target;
+
+/// Saves what a request deletes, and passes everything else on.
+#[derive(Clone, Copy)]
+pub(super) struct Saving<B>(pub(super) B);
+
+impl<B: Backend> Backend for Saving<B> {
+    fn call(
+        self,
+        exchange: &mut Exchange,
+    ) -> impl Future<Output = Result<Response<Body>, Refusal>> + Send {
+        let applies = |bin: &&Arc<Bin>| {
+            let (info, user) = (exchange.info.get(), &exchange.caller.get().user);
+            !exchange.is_probe && inline::applies(bin, info, user)
+        };
+        match exchange.bin.as_ref().filter(applies).cloned() {
+            None => Either::Left(self.0.call(exchange)),
+            Some(bin) => Either::Right(save(bin, exchange, self.0)),
+        }
+    }
+}
+
+/// Boxed, so that other requests do not carry this future.
+fn save<B: Backend>(
+    bin: Arc<Bin>,
+    exchange: &mut Exchange,
+    inner: B,
+) -> BoxFuture<'_, Result<Response<Body>, Refusal>> {
+    Box::pin(async move {
+        let (info, reads) = (exchange.info.get().clone(), Reads::of(exchange));
+        let user = Arc::clone(&exchange.caller.get().user);
+        let mut call = Call::new(&bin, &info, &user).sent_by(
+            exchange.trace.user_agent().unwrap_or_default(),
+            exchange.client.ip(),
+            exchange.trace.id().to_string(),
+        );
+        if let Some(reads) = &reads {
+            call = call.queued(reads, reads.queue.max_wait());
+        }
+        let pending = call.before(&mut exchange.request).await;
+        // The caller retries after a 429, which is better than a deletion that is not saved.
+        if let Some(refusal) = reads.as_ref().and_then(|it| it.shed.lock().take()) {
+            if let Ok(pending) = pending {
+                pending.cancel().await;
+            }
+            return Err(refusal);
+        }
+        let pending = pending?;
+        let mut result = inner.call(exchange).await;
+        call.after(pending, &mut result).await;
+        result
+    })
+}
+
+/// Sends the bin's reads through the overload policy, as the caller's.
+struct Reads {
+    cluster: Arc<Cluster>,
+    queue: QueuedReads,
+    /// Set once the queue has shed a read. No further one is sent.
+    shed: Mutex<Option<Refusal>>,
+}
+
+impl Reads {
+    fn of(exchange: &Exchange) -> Option<Self> {
+        let Target::Upstream(cluster) = &exchange.route.get().target else {
+            return None;
+        };
+        Some(Reads {
+            queue: QueuedReads::of(exchange)?,
+            cluster: Arc::clone(cluster),
+            shed: Mutex::default(),
+        })
+    }
+}
+
+impl Transport for Reads {
+    fn request(&self, request: Request<Bytes>, options: SendOptions) -> ResponseFuture<'_> {
+        Box::pin(async move {
+            let shed = || Error::Unreachable("the apiservers are overloaded".to_owned());
+            if self.shed.lock().is_some() {
+                return Err(shed());
+            }
+            let uri = request.uri().clone();
+            let read = async move { Transport::request(&*self.cluster, request, options).await };
+            let result = self.queue.run(uri, Box::pin(read)).await;
+            result.map_err(|refusal| {
+                *self.shed.lock() = Some(refusal);
+                shed()
+            })?
+        })
+    }
+}
