@@ -44,6 +44,8 @@ tests:
     values: 0+5x30
   - series: 'sluice_cache_ready{job="sluice",instance="a",resource="pods"}'
     values: 0x30
+  - series: 'sluice_bin_failures_total{job="sluice",instance="a",cluster="a",reason="disk"}'
+    values: 0+1x30
   - series: 'sluice_cache_mismatches_total{job="sluice",instance="a",resource="pods"}'
     values: 0x10 1x19
   - series: 'sluice_cache_authorization_fallback{job="sluice",instance="a",cluster="main"}'
@@ -97,6 +99,7 @@ tests:
     - { labels: '{alertname="SluiceBreakerOpen"}', value: 1 }
     - { labels: '{alertname="SluiceGuardLatched"}', value: 1 }
     - { labels: '{alertname="SluiceGuardStateUnavailable"}', value: 2 }
+    - { labels: '{alertname="SluiceRecycleBinFailing"}', value: 1 }
     - { labels: '{alertname="SluiceCacheNotReady"}', value: 1 }
     - { labels: '{alertname="SluiceCacheMismatch"}', value: 1 }
     - { labels: '{alertname="SluiceLocalAuthorizationMismatch"}', value: 1 }
@@ -169,6 +172,8 @@ tests:
     values: 0x5 9x24
   - series: 'sluice_cache_ready{job="sluice",instance="a",resource="pods"}'
     values: 0x2 1x27
+  - series: 'sluice_bin_failures_total{job="sluice",instance="a",cluster="a",reason="disk"}'
+    values: 1x30
   - series: 'sluice_cache_mismatches_total{job="sluice",instance="a",resource="pods"}'
     values: 1x30
   - series: 'sluice_cache_authorization_fallback{job="sluice",instance="a",cluster="main"}'

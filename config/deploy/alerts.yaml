@@ -102,6 +102,13 @@ groups:
       summary: "{{ $labels.instance }} cannot use the guards' shared state in cluster {{ $labels.cluster }}, so deletion limits deny what they would count."
       runbook_url: docs/troubleshooting.md#sluiceguardstateunavailable
 
+  - alert: SluiceRecycleBinFailing
+    expr: increase(sluice_bin_failures_total[15m]) > 0
+    labels: { severity: warning }
+    annotations:
+      summary: "{{ $labels.instance }} did not save deletions in cluster {{ $labels.cluster }} ({{ $labels.reason }})."
+      runbook_url: docs/troubleshooting.md#sluicerecyclebinfailing
+
   - alert: SluiceCacheNotReady
     expr: sluice_cache_ready == 0
     for: 15m

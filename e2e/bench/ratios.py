@@ -255,3 +255,15 @@ if profiled := ratio("GET with profiles", "bare", CPU):
           f"at most 1.15: {'over' if profiled[0] > 1.15 else 'ok'}")
 if (events := median("audit log events", "sluice", "rate")) is not None:
     print(f"Audit log: {events:,.0f} events/s on one core, at least 200,000: {'short' if events < 200_000 else 'ok'}")
+if binned := ratio("controller deletes a pod", "without", CPU):
+    latency = ratio("controller deletes a pod", "without", P50)
+    print(f"\nRecycle bin: a controller's pod deletion takes {binned[0]:.2f}x ({binned[1]:.2f}-{binned[2]:.2f}) the CPU and "
+          f"{latency[0]:.2f}x the time, at most 1.05: {'over' if max(binned[0], latency[0]) > 1.05 else 'ok'}")
+    for field in ("reads", "syncs"):
+        added = median("delete a ConfigMap", "sluice", field) - median("delete a ConfigMap", "without", field)
+        print(f"Recycle bin: another deletion adds {added:.2f} {field}, at most 1: {'over' if added > 1 else 'ok'}")
+    empty, *filled = [found[0] for (case, _), found in rows.items() if case.startswith("namespace of ")]
+    each = ", ".join(f"{(it[P50] - empty[P50]) / it['objects'] * 1000:.0f} us of {it['objects']:,}" for it in filled)
+    held = filled[-1]["held_mib"]
+    print(f"Recycle bin: a namespace takes {empty[P50]:.0f} ms, and for each object {each}")
+    print(f"Recycle bin: the largest holds {held:.0f} MiB, at most 64: {'over' if held > 64 else 'ok'}")

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Measures Sluice beside its peers in one run and prints one JSON line a row, then the ratios.
 #
-# usage: run.sh [fleet|kubemark|store|replicas|lists|apiserver|cache|overload|guards|profiles|gateway]...   default: PART, or all; the store takes about ten minutes
+# usage: run.sh [fleet|kubemark|store|replicas|lists|apiserver|cache|overload|guards|bin|profiles|gateway]...   default: PART, or all; the store takes about ten minutes
 #   ROUNDS=5 SECONDS_EACH=8 run.sh      more rounds, longer rows
 #   RATES=0,1000 run.sh gateway         requests a second, 0 for as fast as it goes
 #   PEERS=haproxy run.sh gateway        beside these alone
@@ -58,6 +58,8 @@ fi
 . $HERE/overload.sh
 # shellcheck source=e2e/bench/guards.sh
 . $HERE/guards.sh
+# shellcheck source=e2e/bench/bin.sh
+. $HERE/bin.sh
 # shellcheck source=e2e/bench/profiles.sh
 . $HERE/profiles.sh
 # shellcheck source=e2e/bench/replicas.sh
@@ -184,9 +186,9 @@ bench_kubemark() {
 }
 
 : >"$ROWS"
-[ $# -gt 0 ] || set -- ${PART:-fleet kubemark store replicas lists apiserver cache overload guards profiles gateway}
+[ $# -gt 0 ] || set -- ${PART:-fleet kubemark store replicas lists apiserver cache overload guards bin profiles gateway}
 for part in "$@"; do
-    declare -F "bench_$part" >/dev/null || { say "unknown part '$part': use fleet, kubemark, store, replicas, lists, apiserver, cache, overload, guards, profiles or gateway"; exit 2; }
+    declare -F "bench_$part" >/dev/null || { say "unknown part '$part': use fleet, kubemark, store, replicas, lists, apiserver, cache, overload, guards, bin, profiles or gateway"; exit 2; }
 done
 for part in "$@"; do "bench_$part"; done
 [ ! -s "$ROWS" ] || python3 $HERE/ratios.py "$ROWS"

@@ -39,16 +39,18 @@ pub(crate) async fn all_remain(
 ) -> bool {
     let remains = |json: &&bytes::Bytes| {
         let object = raw::typed::<Head>(json).map(|it| it.metadata);
-        object.is_ok_and(|it| !it.is_terminating() && uids.contains(&Key::of(&it.uid)))
+        // Without UIDs, the batch only notes that the target was not saved.
+        let is_same = |uid: &str| uids.is_empty() || uids.contains(&Key::of(uid));
+        object.is_ok_and(|it| !it.is_terminating() && is_same(&it.uid))
     };
     let reader = Reader::new(cluster, Duration::ZERO, READ_TIMEOUT);
     if !target.name.is_empty() {
         let object = reader.get(target.path()).await;
-        return object.is_ok_and(|it| it.iter().filter(remains).count() == uids.len());
+        return object.is_ok_and(|it| it.iter().any(|it| remains(&it)));
     }
     let (mut list, mut count) = (List::new(target.path(), &target.selection), 0);
     while let Ok(Some(items)) = list.next(&reader.metadata_only()).await {
         count += items.objects.iter().filter(remains).count();
     }
-    count == uids.len()
+    count > 0 && count == uids.len()
 }

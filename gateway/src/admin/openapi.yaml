@@ -170,6 +170,23 @@ paths:
       responses:
         "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/Explanation" } } } }
         default: *error
+  /admin/v1/bin:
+    get:
+      summary: The batches in the recycle bins, newest first
+      responses:
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/BinList" } } } }
+        default: *error
+  /admin/v1/bin/{id}:
+    get:
+      summary: The objects of a batch, including Secrets
+      description: Needs the operator role, and is recorded in the audit log.
+      parameters:
+      - { name: id, in: path, required: true, schema: { type: string } }
+      responses:
+        "200":
+          description: One JSON object per line, and each UID once. The stream is reset if a file cannot be read.
+          content: { application/x-ndjson: { schema: { $ref: "#/components/schemas/BinLine" } } }
+        default: *error
   /admin/v1/guards:
     get:
       summary: Guards with their latches, and overrides
@@ -395,6 +412,42 @@ components:
       type: object
       required: [items]
       properties: { items: { type: array, items: { type: object } } }
+    BinList:
+      type: object
+      required: [items]
+      properties:
+        items: { type: array, items: { $ref: "#/components/schemas/BinBatch" } }
+    BinBatch:
+      type: object
+      required: [id, cluster, user, userAgent, source, time, objects, kinds, notSaved, bytes]
+      properties:
+        id: *string
+        cluster: *string
+        user: *string
+        userAgent: *string
+        source: { type: string, description: "The client's address, or `webhook`." }
+        time: { type: string, format: date-time }
+        objects: *integer
+        kinds: { type: object, additionalProperties: *integer }
+        notSaved: *integer
+        bytes: *integer
+    BinLine:
+      type: object
+      required: [group, version, resource, kind, namespace, name, user, userAgent, source, time, auditID]
+      properties:
+        group: *string
+        version: *string
+        resource: *string
+        kind: *string
+        namespace: *string
+        name: { type: string, description: "`*` if a whole resource or API group was not saved." }
+        user: *string
+        userAgent: *string
+        source: *string
+        time: { type: string, format: date-time }
+        auditID: *string
+        object: { type: object }
+        notSaved: { type: string, description: Why there is no object. }
     GuardList:
       type: object
       required: [items, overrides]

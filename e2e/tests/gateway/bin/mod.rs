@@ -2,3 +2,4 @@
 
 mod operator;
 mod restoring;
+mod saving;

@@ -1,0 +1,38 @@
+# What the recycle bin costs, in front of one real kube-apiserver. Sourced by run.sh, after apiserver.sh.
+#
+#   DELETIONS=1000          pods that a controller deletes through each gateway in each round
+#   BIN_OBJECTS=10000       ConfigMaps of 4 KB in the largest namespace; two more have a half and a quarter
+# shellcheck shell=bash
+
+bench_bin() {
+    need curl python3 openssl gcc || return 0
+    local dir=$OUT/bin port=28440 first=${#PIDS[@]} who
+    local -A ports=([without]=28450 [sluice]=28460) pids=()
+    python3 "$HERE/gateway-load/gwload.py" gen "$dir" --port-base 28430 --apiserver "https://127.0.0.1:$port" >/dev/null
+    gcc -shared -fPIC -O2 -o "$dir/count-syncs.so" "$HERE/bin-load/count-syncs.c"
+    start_cluster "$dir" $port
+    for who in without sluice; do
+        mkdir "$dir/$who"
+        ln -s ../pki "$dir/$who/pki"
+        sluice_config "$dir/$who" "${ports[$who]}" $port
+        echo 'stateDir: state' >>"$dir/$who/sluice.yaml"
+        [ $who = without ] || cat >"$dir/$who/rules/bin.yaml" <<YAML
+apiVersion: sluice.io/v1alpha1
+kind: RecycleBin
+metadata: { name: bench }
+spec: { cluster: origin, maxWait: 60s, required: true }
+YAML
+        SYNC_LOG=$dir/$who.syncs LD_PRELOAD=$dir/count-syncs.so \
+            "$SLUICE" run --config "$dir/$who/sluice.yaml" >"$dir/$who.log" 2>&1 &
+        pids[$who]=$!
+        PIDS+=("$!")
+        wait_ready "$dir" "${ports[$who]}" || { tail -n 5 "$dir/$who.log" >&2; exit 1; }
+    done
+    python3 "$HERE/bin-load/binload.py" "$dir" --apiserver $port --rounds "$ROUNDS" \
+        --deletions "${DELETIONS:-1000}" --objects "${BIN_OBJECTS:-10000}" \
+        --without "${ports[without]}" "${pids[without]}" --sluice "${ports[sluice]}" "${pids[sluice]}" | tee -a "$ROWS"
+    while [ ${#PIDS[@]} -gt "$first" ]; do
+        halt "${PIDS[-1]}"
+        unset 'PIDS[-1]'
+    done
+}
