@@ -140,8 +140,8 @@ fn a_read_that_is_shed_is_no_denial_and_uses_no_override() {
     let shop = object("", "shop");
     let op = operation(Action::Delete, NAMESPACES, &shop, &rig.user);
     let deletion = Deletion::new(&op, std::slice::from_ref(&shop));
-    let outcome = rig.guards.decide(deletion, &Overloaded, rig.now);
-    assert_eq!(outcome.now_or_never().unwrap().unwrap_err().code, 429);
+    let outcome = rig.guards.examine_deletion(deletion, &Overloaded, rig.now);
+    assert_eq!(outcome.now_or_never().unwrap().err().unwrap().code, 429);
     assert!(rig.guards.has_override(&op, rig.now));
     assert_eq!(rig.guards.status().remove(0).denied, 0);
 }

@@ -284,8 +284,9 @@ fn orphaning_needs_no_scaling_and_no_advice_destroys_claims() {
             &rig.user,
         );
         let deletion = Deletion::new(&op, &objects).orphaning(true);
-        let decision = rig.guards.decide(deletion, &rig.cluster, rig.now);
-        decision.now_or_never().unwrap().unwrap()
+        let case = rig.guards.examine_deletion(deletion, &rig.cluster, rig.now);
+        let case = case.now_or_never().unwrap().unwrap();
+        rig.guards.decide_alone(&case, rig.now)
     };
     allowed(orphan(workload(3)));
     denied(orphan(kruise(workload(3), "Always")), "is protected");
