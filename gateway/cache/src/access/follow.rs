@@ -207,6 +207,9 @@ impl<'a> Follower<'a> {
             false => format!("cannot follow {resource}: {stop}"),
         };
         let old = self.kind.error.lock().replace(error.clone());
+        // A proof on reconnecting clears the error, and is ready for the clients that return.
+        self.kind.uses.store(USES_PER_PROOF, Ordering::Relaxed);
+        self.kind.proof_wanted.notify_one();
         let needs_operator = is_forbidden || matches!(stop, Stop::TooLarge | Stop::Behind);
         if needs_operator && old.as_ref() != Some(&error) && may_warn() {
             tracing::warn!(cluster, "RBAC decisions need reviews: {error}");

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use futures_util::StreamExt as _;
+use futures_util::future::join_all;
 use serde_json::{Value, json};
 use sluice_e2e::robust::dice::Dice;
 
@@ -11,7 +12,9 @@ use super::super::cluster::{Cluster, RBAC, User};
 use super::{REVOKED_WITHIN, await_local, count, status};
 
 pub(super) const POLICY_RESOURCES: &str = "pods, nodes, configmaps, services, endpoints, namespaces, \
-    leases, csinodes, csidrivers, runtimeclasses, certificatesigningrequests, endpointslices, resourceslices";
+    leases.coordination.k8s.io, csinodes.storage.k8s.io, csidrivers.storage.k8s.io, \
+    runtimeclasses.node.k8s.io, certificatesigningrequests.certificates.k8s.io, \
+    endpointslices.discovery.k8s.io, resourceslices.resource.k8s.io";
 
 /// Group, plural, and whether it is namespaced.
 const RESOURCES: [(&str, &str, bool); 13] = [
@@ -281,9 +284,10 @@ impl Differential {
 
     pub(super) async fn random_policies(&mut self, cluster: &Cluster) {
         // Each resource is loaded, and past the review that its first local decision needs.
-        for (group, plural, _) in RESOURCES {
-            let path = format!("{}?resourceVersion=0", collection(group, plural, ""));
-            await_local(cluster, &cluster.reader.gateway, &path).await;
+        let paths = RESOURCES.map(|it| format!("{}?resourceVersion=0", collection(it.0, it.1, "")));
+        join_all(paths.iter().map(|it| cluster.reader.gateway.get(it))).await;
+        for path in &paths {
+            await_local(cluster, &cluster.reader.gateway, path).await;
         }
         let (mut revoked, mut allowed, mut local) = (0, 0, 0);
         for round in 0..ROUNDS {

@@ -326,6 +326,8 @@ pub(super) async fn outage(cluster: &mut Cluster) {
         "roles and bindings were back {:.1?} after the apiserver",
         ready.elapsed()
     );
+    // The next bookmark, which also shows that a watch works, takes a minute.
+    assert!(ready.elapsed() < LIMIT / 2);
     cluster.reconnect().await;
     await_local(cluster, &known.gateway, PODS_OF_A).await;
 }
