@@ -25,6 +25,7 @@ spec:
   guards:
   - {name: roots, cascadingDelete: {}}
   - {name: nodes, deletionLimit: {resources: [nodes], max: 5, per: 1h}}
+  - {name: bulk, match: {names: [bulk-*]}, deletionLimit: {resources: [configmaps], max: 100, per: 1h}}
 ";
 
 const NODES: &str = "/api/v1/nodes";
@@ -59,6 +60,7 @@ async fn three_replicas_act_as_one() {
     state_survives_restarts_and_the_loss_of_the_lease(&mut fleet).await;
     one_reset_clears_every_replica(&fleet).await;
     each_removed_object_counts_once(&fleet).await;
+    concurrent_deletions_share_writes(&fleet).await;
     a_damaged_lease_denies_only_what_is_counted(&fleet).await;
     a_lease_that_cannot_be_written_denies(&fleet).await;
     the_webhook_shares_the_count(&fleet).await;
@@ -165,6 +167,27 @@ async fn each_removed_object_counts_once(fleet: &Fleet) {
     }
     assert_eq!(delete(&a.client, kept.first().unwrap()).await, 403);
     assert_eq!(a.reset("raced").await.status, 200);
+}
+
+async fn concurrent_deletions_share_writes(fleet: &Fleet) {
+    let [a, ..] = &fleet.replicas;
+    let mut paths = Vec::new();
+    for name in (0..40).map(|it| format!("bulk-{it}")) {
+        let map = json!({"metadata": {"name": name}}).to_string();
+        assert_eq!(send(&fleet.direct, "POST", MAPS, &map).await.status, 201);
+        paths.push(format!("{MAPS}/{name}"));
+    }
+    let state = async || serde_json::from_str::<Value>(&fleet.state().await).unwrap();
+    let before = state().await;
+    let codes = join_all(paths.iter().map(|it| delete(&a.client, it))).await;
+    assert_eq!(codes, [200; 40]);
+    let after = state().await;
+    let counted = at(&after, "/limits/default~1bulk/deletions").as_array();
+    assert_eq!(counted.unwrap().len(), 40);
+    let serial = |state| at(state, "/serial").as_u64().unwrap();
+    let writes = serial(&after) - serial(&before);
+    println!("40 deletions took {writes} writes");
+    assert!(writes < 40);
 }
 
 async fn a_damaged_lease_denies_only_what_is_counted(fleet: &Fleet) {
