@@ -92,7 +92,7 @@ pub(in crate::cli) fn print_change(
 async fn send(replica: &Replica, path: &str, body: &Value) -> Outcome {
     let result = async { replica.client()?.post(path, body).await }.await;
     // Already closed: by an earlier attempt, or through a replica that shares its breakers.
-    let is_closed = |error| path == BREAKER_RESET && has_status(error, StatusCode::CONFLICT);
+    let is_closed = |error| path == BREAKER_RESET && has_status(error, StatusCode::NOT_FOUND);
     Outcome {
         is_harmless: result.as_ref().is_err_and(is_closed),
         ..Outcome::new(replica, result)
