@@ -29,7 +29,7 @@ class Client:
         self.headers = {"Content-Type": "application/json"} | ({"Impersonate-User": user} if user else {})
 
     def send(self, method: str, path: str, body: Json | None = None) -> bytes:
-        self.connection.request(method, path, body and json.dumps(body).encode(), self.headers)
+        self.connection.request(method, path, None if body is None else json.dumps(body).encode(), self.headers)
         response = self.connection.getresponse()
         data = response.read()
         if response.status >= 300 or "recycle bin" in response.getheader("Warning", ""):

@@ -20,7 +20,7 @@ const seconds = (batch) => Date.parse(batch.time) / 1000;
 /** @param {Batch} batch */
 function kinds(batch) {
   const isContainer = (/** @type {string} */ kind) => Number(CONTAINERS.includes(kind));
-  const all = Object.entries(batch.kinds).sort(([a, m], [b, n]) => isContainer(b) - isContainer(a) || n - m);
+  const all = Object.entries(batch.kinds).toSorted(([a, m], [b, n]) => isContainer(b) - isContainer(a) || n - m);
   const shown = all.slice(0, KINDS_SHOWN).map(([kind, n]) => `${exact(n)} ${kind}`);
   return [...shown, ...(all.length > KINDS_SHOWN ? ['…'] : [])].join(', ');
 }
