@@ -99,8 +99,13 @@ impl Budget {
 
     fn left_after(&self, uses: &[&AtomicU64]) -> u64 {
         let used = uses.iter().map(|it| it.load(Relaxed));
+        self.usable().saturating_sub(used.sum())
+    }
+
+    /// The limit without the allocator's part.
+    pub(crate) fn usable(&self) -> u64 {
         let limit = self.limit();
-        (limit - ALLOCATOR_BYTES.min(limit / 3)).saturating_sub(used.sum())
+        limit - ALLOCATOR_BYTES.min(limit / 3)
     }
 
     pub(crate) fn charge(self: &Arc<Self>, purpose: Use) -> Charge {

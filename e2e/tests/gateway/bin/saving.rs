@@ -589,7 +589,7 @@ async fn the_webhook_saves_what_bypasses_the_gateway(rig: &Rig) {
 }
 
 async fn a_file_of_format_one_opens(rig: &Rig) {
-    rig.set(&format!("keepFor: 876000h, {WITH_KEY}")).await;
+    rig.set(&format!("keepFor: 87600h, {WITH_KEY}")).await;
     let write = |name: &str, text: &str| {
         let name = format!("state/bin/main/{name}-0000000001.jsonl");
         fs::write(rig.path(&name), text).unwrap();

@@ -260,7 +260,7 @@ fn only_suitable_pods_change(cluster: &Cluster) {
     let label = |value| json!({"metadata": {"labels": {"sluice.io/gateway": value}}});
     let spec = |spec| json!({ "spec": spec });
     let ndots = json!({"options": [{"name": "ndots", "value": "2"}]});
-    let full = json!({"metadata": {"annotations": {"large": "é".repeat(131_000)}}});
+    let full = json!({"metadata": {"annotations": {"large": "\u{e9}".repeat(131_000)}}});
     for (namespace, fields) in [
         ("other", json!({})),
         ("kube-system", label("on")),

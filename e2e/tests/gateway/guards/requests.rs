@@ -38,8 +38,8 @@ async fn guards_check_every_form_of_request() {
     let examples = examples
         .replace("cluster: prod", "cluster: main")
         .replace("Europe/Berlin", "UTC")
-        .replace("09:00", &format!("{hour}:00"))
-        .replace("16:00", &format!("{hour}:01"));
+        .replace("16:00", &format!("{hour}:01"))
+        .replace("09:00", &format!("{hour}:00"));
     let mut rig = Rig::start(Entrance::Inline, &["etcdctl"], &(examples + MORE_GUARDS)).await;
     replicas_change_only_when_confirmed(&rig).await;
     the_stateful_examples_hold(&rig).await;

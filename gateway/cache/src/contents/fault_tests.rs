@@ -163,7 +163,7 @@ fn the_oldest_stalled_responses_lose_their_objects_when_memory_is_short() {
         drop(stalled);
         responses.sweep(rig.now);
         let sizes = rig.contents.sizes();
-        assert!(budget.has_free(budget.limit() - sizes.held_bytes - sizes.ring_bytes - 1));
+        assert!(budget.has_free(budget.usable() - sizes.held_bytes - sizes.ring_bytes - 1));
     }
 }
 
@@ -175,10 +175,10 @@ fn a_stalled_response_of_retired_contents_stays_charged() {
     let stalled = stall(&rig, &responses, None);
     rig.contents.retire(rig.now);
     rig.contents.clear_ring();
-    assert!(!budget.has_free(budget.limit() - held));
+    assert!(!budget.has_free(budget.usable() - held));
     budget.set_limit(held);
     responses.sweep(rig.now);
-    assert!(!is_open(&stalled) && budget.has_free(held - 1));
+    assert!(!is_open(&stalled) && budget.has_free(budget.usable() - 1));
 }
 
 #[test]
