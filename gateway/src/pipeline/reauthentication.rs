@@ -21,6 +21,7 @@ use sluice_core::identity::UserInfo;
 use sluice_core::request::RequestInfo;
 use sluice_core::runtime::clock;
 use tokio::task::AbortHandle;
+use tokio::time::{Instant, Sleep, sleep_until};
 
 use crate::snapshot::{Route, RoutingSnapshot, Target};
 
@@ -76,6 +77,12 @@ impl Reauthentication {
     }
 }
 
+/// Ends up to a little early, together with the pauses of other requests.
+fn pause(interval: Duration) -> Sleep {
+    let due = Instant::now().into_std() + interval;
+    sleep_until(clock::round_down(due, clock::step_for(interval)).into())
+}
+
 impl Caller {
     /// The current route. If the cluster was removed, the forwarder ends the request.
     fn route(&self, snapshot: &ArcSwap<RoutingSnapshot>) -> Option<Arc<Route>> {
@@ -85,7 +92,7 @@ impl Caller {
 
     async fn until_unauthenticated(&self, snapshot: &ArcSwap<RoutingSnapshot>, interval: Duration) {
         loop {
-            tokio::time::sleep(interval).await;
+            pause(interval).await;
             // Boxed, here and below, to keep the mostly sleeping task small.
             if let Some(route) = self.route(snapshot)
                 && route.authenticator.reauthenticates()
@@ -98,7 +105,7 @@ impl Caller {
 
     async fn until_forbidden(&self, snapshot: &ArcSwap<RoutingSnapshot>, interval: Duration) {
         loop {
-            tokio::time::sleep(interval).await;
+            pause(interval).await;
             let route = self.route(snapshot);
             if let Some(rights) = route.and_then(|route| route.authenticator.rights())
                 && Box::pin(rights.are_withdrawn(&self.user.load_full(), &self.headers, &self.info))
@@ -128,7 +135,9 @@ impl Caller {
         if verdict.user.name != self.user.load().name {
             return false;
         }
-        self.user.store(Arc::clone(&verdict.user));
+        if !Arc::ptr_eq(&self.user.load(), &verdict.user) {
+            self.user.store(Arc::clone(&verdict.user));
+        }
         let Target::Api(api) = &route.target else {
             return true;
         };

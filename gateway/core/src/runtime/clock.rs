@@ -2,6 +2,7 @@
 //!
 //! Everything else takes `now` as an argument, so that tests move time by hand.
 
+use std::sync::LazyLock;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 /// The monotonic present.
@@ -16,4 +17,37 @@ pub fn wall() -> Duration {
     SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default()
+}
+
+/// The last instant up to `time` on a grid of `step` that the whole process shares.
+///
+/// Waking a thread costs more than most timers' work, so timers that need no precision should fire
+/// together.
+#[must_use]
+pub fn round_down(time: Instant, step: Duration) -> Instant {
+    static ORIGIN: LazyLock<Instant> = LazyLock::new(now);
+    let nanos = time.saturating_duration_since(*ORIGIN).as_nanos();
+    let excess = nanos.checked_rem(step.as_nanos()).unwrap_or(0);
+    time - Duration::from_nanos(u64::try_from(excess).unwrap_or(0))
+}
+
+/// A step for [`round_down`] that changes `period` by at most an eighth. A longer step would bunch
+/// up too much work in a large cluster.
+#[must_use]
+pub fn step_for(period: Duration) -> Duration {
+    (period / 8).min(Duration::from_millis(250))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn close_times_round_to_the_same_instant() {
+        let step = step_for(Duration::from_secs(15));
+        let tick = round_down(now() + Duration::from_secs(15), step);
+        let after = |millis| round_down(tick + Duration::from_millis(millis), step);
+        assert_eq!([0, 249, 250].map(after), [tick, tick, tick + step]);
+        assert_eq!(round_down(tick + step / 2, Duration::ZERO), tick + step / 2);
+    }
 }

@@ -3,6 +3,7 @@
 //! h2 bounds floods of frames and resets. This module adds the timeout for the first request, the
 //! drain, a limit on header memory ([`service`]) and a timeout for unread responses ([`stream`]).
 
+mod ping_timer;
 mod service;
 mod stream;
 
@@ -16,7 +17,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use hyper::server::conn::http2::Builder;
-use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use sluice_core::context::Connection;
 use sluice_core::net::socket;
 use sluice_core::runtime::drain::Carries;
@@ -31,6 +32,7 @@ use super::ListenerOptions;
 use super::connection::Serving;
 use super::linger::Linger;
 use crate::batch::Batched;
+use ping_timer::PingTimer;
 use service::Http2Service;
 use stream::StreamExecutor;
 
@@ -120,7 +122,7 @@ impl Serving {
 fn builder(options: &ListenerOptions) -> Builder<StreamExecutor> {
     let mut builder = Builder::new(StreamExecutor::new(options.unread_timeout));
     builder
-        .timer(TokioTimer::new())
+        .timer(PingTimer::new(options.ping_interval))
         .keep_alive_interval(options.ping_interval)
         .keep_alive_timeout(options.ping_timeout)
         .max_header_list_size(options.header_bytes_max)
