@@ -2,8 +2,8 @@
 //!
 //! Objects may take three quarters of the limit, and pages being read an eighth. Of the rest, events
 //! take up to a fifth of the limit, and then what slow responses keep alive up to a tenth; each is
-//! sure of a twentieth. Compressed lists use whatever is free, and are dropped first. What these three
-//! may take beyond their twentieths leaves room for the allocator.
+//! sure of a twentieth. Compressed lists use whatever is free, and are dropped first. All shares but the
+//! twentieths shrink to leave room for the allocator, which matters only with a small limit.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -54,7 +54,8 @@ impl Budget {
     /// is about to add; one that is serving passes `None`, and need not give way to any load.
     pub(crate) fn object_excess(&self, to_load: Option<u64>) -> u64 {
         let loading = to_load.map_or(0, |it| it + self.loading.load(Relaxed));
-        (self.objects.load(Relaxed) + loading).saturating_sub(self.limit() / 4 * 3)
+        let share = (self.limit() / 4 * 3).min(self.usable() - self.reserve());
+        (self.objects.load(Relaxed) + loading).saturating_sub(share)
     }
 
     /// The size of the largest page, and the share of all pages together.

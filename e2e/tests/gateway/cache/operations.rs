@@ -333,9 +333,9 @@ pub(super) async fn eviction(cluster: &Cluster) {
     let (gateway, maps) = (&cluster.reader.gateway, "/api/v1/namespaces/a/configmaps");
     // This stops their protobuf feed.
     cluster.set_policy("secrets", "").await;
-    // The ConfigMaps take 6 MB, and 9 MB in the end. Objects may take 10.2 MB.
+    // The ConfigMaps take 6 MB, and 9 MB in the end. Objects may take 10.3 MB.
     cluster
-        .set_policy("configmaps, secrets", "memoryLimit: 13MiB")
+        .set_policy("configmaps, secrets", "memoryLimit: 16MiB")
         .await;
     let large =
         |name: String| json!({"metadata": {"name": name}, "data": {"x": "x".repeat(900_000)}});
