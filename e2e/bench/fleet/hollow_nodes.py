@@ -4,6 +4,7 @@
 import collections
 import json
 import os
+import re
 import signal
 import sys
 import time
@@ -12,6 +13,7 @@ from plane import Plane, PlaneError, free_port, part, until
 
 NODES, PODS = 3, 6
 WATCHED = {"configmaps", "csidrivers", "nodes", "pods", "runtimeclasses", "secrets", "services"}
+OPEN_WATCHES = re.compile(r'^apiserver_longrunning_requests\{.*,resource="(\w+)".*verb="WATCH".*\} (\d+)$', re.MULTILINE)
 
 
 def start_node(plane: Plane, gateway: int, name: str) -> None:
@@ -20,15 +22,28 @@ def start_node(plane: Plane, gateway: int, name: str) -> None:
                 "--use-host-image-service=false", f"--kubelet-port={free_port()}", f"--kubelet-read-only-port={free_port()}")
 
 
-def watches_of_nodes(plane: Plane) -> collections.Counter[tuple[str, str]]:
-    """The successful watches in the gateway's audit log, by resource and what the cache did."""
-    counts: collections.Counter[tuple[str, str]] = collections.Counter()
+def watches_of_nodes(plane: Plane) -> collections.Counter[str]:
+    """The successful watches in the gateway's audit log, by resource."""
+    counts: collections.Counter[str] = collections.Counter()
     for log in (plane.dir / "site/state").glob("audit*"):
         for event in map(json.loads, log.read_text().splitlines()):
             is_watch = event["verb"] == "watch" and event["stage"] == "ResponseComplete"
             if is_watch and event["user"]["username"].startswith("system:node:") and event["responseStatus"]["code"] == 200:
-                counts[event["objectRef"]["resource"], event.get("annotations", {}).get("sluice.io/cache", "not cached")] += 1
+                counts[event["objectRef"]["resource"]] += 1
     return counts
+
+
+def watches_at_apiserver(plane: Plane, api: int) -> dict[str, int]:
+    """The fewest open watches by resource over some seconds, which leaves out the cache's short ones."""
+    samples = []
+    for _ in range(10):
+        metrics = plane.call(api, "GET", "/metrics").decode()
+        counts: collections.Counter[str] = collections.Counter()
+        for resource, count in OPEN_WATCHES.findall(metrics):
+            counts[resource] += int(count)
+        samples.append(counts)
+        time.sleep(1)
+    return {resource: min(it[resource] for it in samples) for resource in WATCHED}
 
 
 def check(plane: Plane) -> bool:
@@ -44,13 +59,17 @@ def check(plane: Plane) -> bool:
     time.sleep(10)
     plane.call(gateway, "PATCH", "/apis/apps/v1/namespaces/default/deployments/app", {"spec": {"replicas": 2 * PODS}})
     until("the added pods are ready", lambda: plane.ready_pods(api) == 2 * PODS, 180, 1)
-    for name in [*names, "manager", "scheduler"]:
+    with_nodes = watches_at_apiserver(plane, api)
+    for name in names:
+        plane.stop(name, signal.SIGKILL)
+    without_nodes = watches_at_apiserver(plane, api)
+    for name in ("manager", "scheduler"):
         plane.stop(name, signal.SIGKILL)
     plane.stop("gateway", signal.SIGTERM)
     counts = watches_of_nodes(plane)
-    for (resource, result), count in sorted(counts.items()):
-        print(f"{count:5} watches of {resource}: {result}")
-    return {resource for resource, _ in counts} >= WATCHED and {result for _, result in counts} <= {"hit"}
+    for resource in sorted(WATCHED):
+        print(f"{resource}: nodes had {counts[resource]} watches; the apiserver had {with_nodes[resource]} with them, {without_nodes[resource]} without")
+    return all(counts[it] >= NODES and 0 < with_nodes[it] <= without_nodes[it] for it in WATCHED)
 
 
 if __name__ == "__main__":
