@@ -444,7 +444,7 @@ fn clusters_that_cannot_work_are_faults() {
         (
             cluster(
                 "{ anonymous: true }",
-                "{ oidc: [{ issuer: \"https://id.example\", audiences: [a], username: { claim: sub, prefix: \"x:\" } }] }\n  identity: { passTokens: true }",
+                "{ oidc: [{ issuer: \"https://id.example\", audiences: [a], caFile: tls/a.crt, username: { claim: sub, prefix: \"x:\" } }] }\n  identity: { passTokens: true }",
             ),
             &[
                 "r.yaml:10:21: passTokens would forward tokens that the apiservers may not know (remove `identity.passTokens`, or use `tokenReview` instead of `oidc`)",
