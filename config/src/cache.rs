@@ -46,6 +46,8 @@ pub struct CachePolicySpec {
     /// A consistent read with a smaller result is forwarded unless the apiservers are under load.
     #[serde(default = "default_forward_below")]
     pub forward_below: ByteSize,
+    /// How long events may wait for further ones, for a client with 100 or more watches.
+    pub batch_events: Option<Located<TimeSpan>>,
     /// The apiservers' `--etcd-prefix`, if they store in this process's metastore.
     pub metastore_prefix: Option<Located<String>>,
     /// How cached reads are authorized.

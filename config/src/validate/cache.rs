@@ -1,6 +1,7 @@
 //! Checks cache policies, alone and against the clusters and the configuration file.
 
 use std::collections::HashMap;
+use std::time::Duration;
 
 use super::cluster::{check_exists, first_at};
 use super::{LOCAL_CLUSTER, Report, check_name};
@@ -11,6 +12,9 @@ use crate::load::{RuleSet, Sourced};
 use crate::located::Located;
 use crate::process::GatewayConfig;
 use crate::selector::{Part, ResourceName};
+
+/// Beyond this, the delay matters more than the writes that it saves.
+const BATCH_EVENTS_MAX: Duration = Duration::from_secs(1);
 
 pub(super) fn check_all(rules: &RuleSet, is_whole: bool, faults: &mut Vec<Diagnostic>) {
     let mut by_cluster = HashMap::new();
@@ -50,6 +54,14 @@ fn check(policy: &CachePolicy, report: &mut Report<'_>) {
     report.not_zero("verifyEvery", &spec.verify_every);
     if let Some(stale_for) = &spec.stale_for {
         report.not_zero("staleFor", stale_for);
+    }
+    if let Some(delay) = spec
+        .batch_events
+        .as_ref()
+        .filter(|it| it.get() > BATCH_EVENTS_MAX)
+    {
+        let help = "write at most 1s, or 0s to send each event at once";
+        report.fault(delay.at, "batchEvents is too long", help);
     }
     if let Some(prefix) = spec
         .metastore_prefix

@@ -58,6 +58,10 @@ fn errors_name_the_line_and_the_cause() {
         ),
         (&[&format!("{valid}, staleFor: 0s")], "staleFor is zero"),
         (
+            &[&format!("{valid}, batchEvents: 2s")],
+            "batchEvents is too long",
+        ),
+        (
             &[&format!("{valid}, metastorePrefix: registry")],
             "does not start with a slash",
         ),

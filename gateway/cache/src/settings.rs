@@ -18,6 +18,8 @@ pub struct Settings {
     pub max_forwarded_lists: usize,
     /// A consistent read with a smaller result is forwarded unless the apiservers are under load.
     pub forward_below: u64,
+    /// How long events may wait for further ones, for a client with many watches.
+    pub batch_events: Option<Duration>,
     /// The apiservers' key prefix, if they store in this process's metastore.
     pub metastore_prefix: Option<String>,
     /// The apiservers authorize with Node and RBAC alone, so reads may be allowed without a review.
@@ -33,6 +35,7 @@ impl Default for Settings {
             verify_every: Duration::from_secs(600),
             max_forwarded_lists: 8,
             forward_below: 1 << 20,
+            batch_events: None,
             metastore_prefix: None,
             authorizes_locally: false,
         }

@@ -13,6 +13,7 @@ mod ring;
 mod snapshot;
 mod store;
 mod unsent;
+mod wakeups;
 mod watchers;
 
 #[cfg(test)]
@@ -38,13 +39,15 @@ use crate::selector::Selector;
 use blocks::Blocks;
 use events::EventFrame;
 use ring::Ring;
-use watchers::{Wakeups, Watchers};
+use wakeups::Wakeups;
+use watchers::Watchers;
 
 pub(crate) use blocks::Block;
 pub use ring::Change;
 pub(crate) use snapshot::{Items, Snapshot};
 pub(crate) use store::{Objects, Store};
 pub(crate) use unsent::{Responses, Unsent};
+pub(crate) use wakeups::client_id;
 pub(crate) use watchers::Watcher;
 
 /// How long a revision is listed after it was current. Far below etcd's five minutes, so that the
@@ -181,7 +184,14 @@ impl Contents {
     }
 
     /// Applies an event of the feed. An error means that the contents are no longer exact.
-    pub(crate) fn apply(&self, event: Event, now: Instant) -> Result<(), Malformed> {
+    ///
+    /// If it follows the last one within `batch_for`, some watchers may get it as much later.
+    pub(crate) fn apply(
+        &self,
+        event: Event,
+        now: Instant,
+        batch_for: Option<Duration>,
+    ) -> Result<(), Malformed> {
         let (object, is_deleted) = match event {
             Event::Put(object) => (object, false),
             Event::Deleted(object) => (object, true),
@@ -191,6 +201,11 @@ impl Contents {
             }
         };
         let revision = object.resource_version();
+        let is_busy = |it: &Duration| {
+            now.checked_sub(*it)
+                .is_some_and(|it| self.has_changed_since(it))
+        };
+        let batch_for = batch_for.filter(is_busy);
         let mut wakeups = Wakeups::default();
         {
             let state = &mut *self.state.write();
@@ -231,7 +246,7 @@ impl Contents {
             state.revision = revision;
         }
         self.publish(revision);
-        wakeups.wake();
+        wakeups.wake(batch_for, now);
         Ok(())
     }
 

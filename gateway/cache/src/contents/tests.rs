@@ -15,6 +15,7 @@ type Model = BTreeMap<String, u64>;
 pub(super) struct Rig {
     pub(super) contents: Arc<Contents>,
     pub(super) now: Instant,
+    batch_for: Option<Duration>,
     random: u64,
 }
 
@@ -27,6 +28,7 @@ impl Rig {
         Rig {
             contents,
             now,
+            batch_for: None,
             random: seed,
         }
     }
@@ -63,7 +65,7 @@ impl Rig {
         } else {
             Event::Put(object)
         };
-        self.contents.apply(event, self.now)
+        self.contents.apply(event, self.now, self.batch_for)
     }
 
     fn write_randomly(&mut self) {
@@ -299,12 +301,71 @@ fn events_that_contradict_the_contents_are_refused() {
     rig.write("a", "p", 0, 0, false);
     let object = rig.contents.get("a/p").unwrap();
     rig.write("a", "p", 1, 0, false);
-    assert!(rig.contents.apply(Event::Put(object), rig.now).is_err());
+    assert!(
+        rig.contents
+            .apply(Event::Put(object), rig.now, None)
+            .is_err()
+    );
     let unknown = br#"{"metadata":{"name":"q","namespace":"a","resourceVersion":"9"}}"#;
     let unknown = rig.contents.codec.decode_item(unknown).unwrap();
     assert!(
         rig.contents
-            .apply(Event::Deleted(unknown), rig.now)
+            .apply(Event::Deleted(unknown), rig.now, None)
             .is_err()
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_frequent_events_for_many_watches_of_one_client_are_batched() {
+    struct Flag(AtomicBool);
+    impl std::task::Wake for Flag {
+        fn wake(self: Arc<Self>) {
+            self.0.store(true, Ordering::Relaxed);
+        }
+    }
+    // So long that the next batch is not due by chance.
+    let window = Duration::from_secs(86_400);
+    let mut rig = Rig::new(1 << 20, 1);
+    (rig.batch_for, rig.now) = (Some(window), rig.now + window);
+    let watch = |user: String, fields: &str| {
+        let watch = rig
+            .contents
+            .watch(rig.selector(("", "", fields)), WatchStart::Now);
+        let watcher = watch.unwrap().0;
+        watcher.set_client(client_id(&user));
+        (watcher, Arc::new(Flag(AtomicBool::new(false))))
+    };
+    let nodes = (0..100).map(|n| watch(format!("system:node:n{n}"), ""));
+    let agents = (0..100).map(|n| watch("agent".into(), &format!("spec.nodeName=n{n}")));
+    let people = (0..100).map(|n| watch(format!("user-{n}"), ""));
+    let clients: [Vec<_>; 3] = [nodes.collect(), agents.collect(), people.collect()];
+    let listen = || {
+        for (watcher, flag) in clients.iter().flatten() {
+            rig.contents
+                .next_events(watcher, (0, u64::MAX), 1 << 20)
+                .ok();
+            flag.0.store(false, Ordering::Relaxed);
+            watcher.waker.register(&Arc::clone(flag).into());
+        }
+    };
+    let woken_after = async |pause| {
+        tokio::time::sleep(pause).await;
+        let is_woken = |it: &&(_, Arc<Flag>)| it.1.0.load(Ordering::Relaxed);
+        clients
+            .each_ref()
+            .map(|it| it.iter().filter(is_woken).count())
+    };
+    let moment = Duration::from_millis(1);
+    listen();
+    rig.write("a", "p1", 0, 0, false);
+    assert_eq!(woken_after(moment).await, [100, 1, 100]);
+    listen();
+    rig.write("a", "p2", 0, 0, false);
+    rig.write("a", "p3", 0, 0, false);
+    assert_eq!(woken_after(moment).await, [0, 1, 100]);
+    assert_eq!(woken_after(2 * window + moment).await, [100, 1, 100]);
+    let batch = rig
+        .contents
+        .next_events(&clients[0][0].0, (0, u64::MAX), 1 << 20);
+    assert_eq!(batch.ok().unwrap().split(|it| *it == b'\n').count(), 3);
 }

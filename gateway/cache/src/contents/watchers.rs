@@ -5,13 +5,13 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::task::Waker;
 
 use foldhash::HashMap;
 use futures_util::task::AtomicWaker;
 use tokio::runtime::Handle;
 
 use super::ring::Change;
+use super::wakeups::Wakeups;
 use crate::codec::Codec;
 use crate::selector::{Selector, Term};
 
@@ -29,42 +29,10 @@ pub(crate) struct Watcher {
     /// Its next change has that revision too.
     is_inside_transaction: AtomicBool,
     must_end: AtomicBool,
+    /// See [`client_id`](super::client_id).
+    client: AtomicU64,
     /// Where its connection runs.
-    runtime: Option<Handle>,
-}
-
-/// The watchers that one event wakes, by runtime.
-#[derive(Default)]
-pub(super) struct Wakeups(Vec<(Option<Handle>, Vec<Waker>)>);
-
-impl Wakeups {
-    fn add(&mut self, watcher: &Watcher) {
-        let id = watcher.runtime.as_ref().map(Handle::id);
-        let known = self
-            .0
-            .iter_mut()
-            .find(|(it, _)| it.as_ref().map(Handle::id) == id);
-        match known {
-            Some((_, wakers)) => wakers.extend(watcher.waker.take()),
-            None => self.0.push((
-                watcher.runtime.clone(),
-                Vec::from_iter(watcher.waker.take()),
-            )),
-        }
-    }
-
-    /// Each runtime wakes its own tasks. They then all run before their connections do, so that
-    /// the events of one connection leave in one write, and a thread is signalled only once.
-    pub(super) fn wake(self) {
-        for (runtime, wakers) in self.0 {
-            let runtime = runtime.filter(|_| wakers.len() > 1);
-            let wake_all = move || wakers.into_iter().for_each(Waker::wake);
-            match runtime {
-                Some(runtime) => drop(runtime.spawn(async move { wake_all() })),
-                None => wake_all(),
-            }
-        }
-    }
+    pub(super) runtime: Option<Handle>,
 }
 
 impl Watcher {
@@ -92,6 +60,14 @@ impl Watcher {
     /// Whether its client would lose events if it resumed from the last version that it saw.
     pub(crate) fn is_inside_transaction(&self) -> bool {
         self.is_inside_transaction.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn client(&self) -> u64 {
+        self.client.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_client(&self, id: u64) {
+        self.client.store(id, Ordering::Relaxed);
     }
 
     pub(crate) fn is_idle(&self) -> bool {
@@ -130,6 +106,7 @@ impl Watchers {
             sent: AtomicU64::new(0),
             is_inside_transaction: AtomicBool::new(false),
             must_end: AtomicBool::new(false),
+            client: AtomicU64::new(0),
             runtime: Handle::try_current().ok(),
         });
         group.insert(Arc::as_ptr(&watcher).addr(), Arc::clone(&watcher));

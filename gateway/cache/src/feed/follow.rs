@@ -96,8 +96,9 @@ async fn watch(
         .watch(&contents.codec, contents.resume_revision(), WATCH_SECONDS)
         .await?;
     let apply = |event: Event| {
+        let batch_for = feed.shared.settings.load().batch_events;
         contents
-            .apply(event, clock::now())
+            .apply(event, clock::now(), batch_for)
             .map_err(Stop::Mismatch)?;
         feed.shared
             .make_room(feed, None)

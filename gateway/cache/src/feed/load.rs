@@ -51,7 +51,7 @@ pub(super) async fn load(feed: &Feed) -> Result<Arc<Contents>, Stop> {
     );
     for event in events {
         contents
-            .apply(event, clock::now())
+            .apply(event, clock::now(), None)
             .map_err(Stop::Mismatch)?;
     }
     Ok(contents)

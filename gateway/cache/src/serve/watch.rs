@@ -14,11 +14,12 @@ use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame};
 use sluice_core::body::BodyError;
 use sluice_core::context::{RequestContext, Tether};
+use sluice_core::runtime::clock;
 use tokio::time::{Instant, Sleep, sleep_until};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use super::FRAME_BYTES;
-use crate::contents::{Contents, Snapshot, Unsent, WatchStart, Watcher};
+use crate::contents::{Contents, Snapshot, Unsent, WatchStart, Watcher, client_id};
 use crate::feed::Feed;
 use crate::read::WatchOptions;
 use crate::selector::Selector;
@@ -106,6 +107,7 @@ impl WatchBody {
         (context, began): (&RequestContext, Instant),
     ) -> Option<(Self, Option<Snapshot>)> {
         let (watcher, snapshot) = contents.watch(Arc::clone(selector), start)?;
+        watcher.set_client(client_id(&context.user.name));
         let after = options.after.unwrap_or(0);
         let now = Instant::now();
         // Request ids are consecutive, which spreads the ends of watches that start together.
@@ -155,6 +157,7 @@ impl WatchBody {
             return Some(false);
         };
         let (watcher, _) = new.watch(Arc::clone(selector), WatchStart::Above(revision))?;
+        watcher.set_client(self.watcher.client());
         old.unwatch(&self.watcher);
         (self.contents, self.watcher) = (new, watcher);
         Some(true)
@@ -165,7 +168,9 @@ impl WatchBody {
             .deadline
             .checked_sub(BOOKMARK_BEFORE_END)
             .filter(|it| *it > now);
-        self.next_bookmark = last.map(|last| last.min(now + BOOKMARK_EVERY));
+        let step = clock::step_for(BOOKMARK_EVERY);
+        let next = clock::round_down(now.into_std() + BOOKMARK_EVERY, step);
+        self.next_bookmark = last.map(|last| last.min(next.into()));
     }
 
     fn reset_timer(&mut self) {
@@ -189,6 +194,10 @@ impl WatchBody {
         let codec = self.contents.codec_for(&self.watcher.selector);
         let is_complete = initial.items.with(|items| {
             items.take_while(|object| {
+                // Growing step by step would copy each frame of a large list once more.
+                if out.len() >= FRAME_BYTES / 16 {
+                    out.reserve_exact(FRAME_BYTES.saturating_sub(out.len()));
+                }
                 codec.write_event(out, "ADDED", &object.bytes);
                 out.len() + object.bytes.len() + 512 <= FRAME_BYTES
             });

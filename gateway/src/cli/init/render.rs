@@ -209,6 +209,7 @@ spec:
   - csidrivers.storage.k8s.io
   - runtimeclasses.node.k8s.io
 {cidrs}  memoryLimit: 1Gi    # a resource that does not fit is forwarded
+  batchEvents: 250ms    # the longest delay of frequent events that go to 100 or more nodes
   # True only if every apiserver has --authorization-mode=Node,RBAC. It saves an access review for
   # each read. Set it to false before you add another authorizer.
   authorization: {{local: {is_local}}}

@@ -21,6 +21,8 @@ pub(in crate::control) fn lower_cache(rules: &RuleSet, cluster: &str) -> Setting
         settings.verify_every = spec.verify_every.get();
         settings.max_forwarded_lists = spec.max_forwarded_lists.get().get() as usize;
         settings.forward_below = spec.forward_below.bytes();
+        let batch_events = spec.batch_events.as_ref().map(|it| it.get());
+        settings.batch_events = batch_events.filter(|it| !it.is_zero());
         let prefix = spec.metastore_prefix.as_ref();
         settings.metastore_prefix = prefix.map(|it| it.trim_end_matches('/').to_owned());
         settings.authorizes_locally = spec.authorization.local;
