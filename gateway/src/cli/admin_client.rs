@@ -305,8 +305,9 @@ impl AdminClient {
     }
 
     fn refused(&self, response: &Response<Bytes>) -> AdminClientError {
-        let (code, status) = (response.status(), parse(response.body()));
+        let (mut code, status) = (response.status(), parse(response.body()));
         let text = |field: &str| status.get(field).and_then(Value::as_str).map(str::to_owned);
+        let reason = text("reason").map_or_else(|| code.to_string(), |it| printable(&it));
         let message = text("message").unwrap_or_else(|| status.to_string());
         // The errors of a reload have several lines.
         let mut lines: Vec<_> = message.lines().map(printable).collect();
@@ -316,10 +317,14 @@ impl AdminClient {
             lines.push(format!(
                 "{server} is not a Sluice admin listener; set --server or --context"
             ));
+            // Callers take a 404 to mean that the replica has no such breaker or client.
+            if code == StatusCode::NOT_FOUND {
+                code = StatusCode::BAD_GATEWAY;
+            }
         }
         AdminClientError::Refused {
             code,
-            reason: text("reason").map_or_else(|| code.to_string(), |it| printable(&it)),
+            reason,
             message: lines.join("\n"),
         }
     }
