@@ -188,7 +188,7 @@ impl Files {
         )?;
         let inline = |token: &String| Source::Inline(FLAG, file.to_owned(), token.clone().into());
         context.token = source((file, "tokenFile"), &user.token_file, &None)?
-            .or_else(|| user.token.as_ref().map(inline));
+            .or_else(|| user.token.as_ref().filter(|it| !it.is_empty()).map(inline));
         context.plugin = user.exec.clone().map(|it| (file.to_owned(), it));
         let mut extensions = cluster.extensions.iter().flatten();
         let config = extensions.find(|it| it.name == "client.authentication.k8s.io/exec");
