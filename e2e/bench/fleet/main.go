@@ -43,6 +43,8 @@ var (
 var stats struct {
 	sync.Mutex
 	leaseMillis []float64
+	// How long after the first watch each watch received a change.
+	delayMillis []float64
 	errors      map[string]int
 	// Watches that are wanted, those of them that are open and current, and full lists so far.
 	wanted, synced, lists atomic.Int64
@@ -109,8 +111,11 @@ func report() {
 		slices.Sort(times)
 		line["lease_p50_ms"], line["lease_p99_ms"] = times[len(times)/2], times[len(times)*99/100]
 	}
+	if delays := stats.delayMillis; len(delays) > 0 {
+		line["event_delay_max_ms"] = slices.Max(delays)
+	}
 	fmt.Println(string(must(json.Marshal(line))))
-	stats.leaseMillis, stats.errors = nil, map[string]int{}
+	stats.leaseMillis, stats.delayMillis, stats.errors = nil, nil, map[string]int{}
 }
 
 func main() {

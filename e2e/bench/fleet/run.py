@@ -17,7 +17,7 @@ from plane import RBAC, Plane, PlaneError, part, until
 
 SERVERS = ["etcd", "apiserver", "apiserver-2", "gateway"]
 PHASES = ["join", "rollout", "agents", "steady", "restart"]
-WATCHES_PER_NODE = 9
+WATCHES_PER_NODE, WATCHES_PER_AGENT = 9, 5
 PODS_PER_DEPLOYMENT = 20
 
 Row = dict[str, Any]
@@ -31,6 +31,7 @@ class Fleet:
     def __init__(self, plane: Plane, label: Row, ports: list[int], direct: int) -> None:
         self.plane, self.label = plane, label
         self.rows: Run = {}
+        self.watches_min = WATCHES_PER_NODE * label["nodes"]
         others = ",".join(f"127.0.0.1:{it}" for it in ports[1:])
         command = [part("fleet"), f"--server=https://127.0.0.1:{ports[0]}", f"--others={others}",
                    f"--direct=https://127.0.0.1:{direct}", f"--nodes={label['nodes']}"]
@@ -46,6 +47,10 @@ class Fleet:
             raise PlaneError("the simulated nodes have exited")
         return dict(json.loads(response))
 
+    def start_agents(self) -> None:
+        self.watches_min = self.ask("")["watches"] + WATCHES_PER_AGENT * self.label["nodes"]
+        self.send("agents")
+
     def record(self, phase: str, row: Row) -> None:
         self.rows[phase] = row
         print(json.dumps({**self.label, "phase": phase, **row}), flush=True)
@@ -55,13 +60,15 @@ class Fleet:
         servers = [it for it in SERVERS if it in self.plane.processes]
         before, began = {it: self.plane.cpu_seconds(it) for it in servers}, time.monotonic()
         errors: collections.Counter[str] = collections.Counter()
-        seen = {"lists": 0, "lease_p99_ms": 0}
+        seen = {"lists": 0, "lease_p99_ms": 0, "event_delay_max_ms": 0}
 
         def has_ended() -> bool:
             report = self.ask("")
             errors.update(report["errors"])
-            seen.update(lists=seen["lists"] + report["lists"], lease_p99_ms=max(seen["lease_p99_ms"], report.get("lease_p99_ms", 0)))
-            is_current = report["synced"] >= 0.998 * report["watches"] and report["watches"] >= WATCHES_PER_NODE * self.label["nodes"]
+            seen["lists"] += report["lists"]
+            for worst in ("lease_p99_ms", "event_delay_max_ms"):
+                seen[worst] = max(seen[worst], report.get(worst, 0))
+            is_current = report["synced"] >= 0.998 * report["watches"] and report["watches"] >= self.watches_min
             return is_current and time.monotonic() - began >= seconds and is_done()
 
         action()
@@ -106,14 +113,27 @@ def run(plane: Plane, label: Row, pods: int) -> Run:
                 plane.wait_ready(name, port)
                 time.sleep(15)
 
+    def replace_application() -> None:
+        """Adds and deletes objects, which a watch that only looks open would miss."""
+        plane.call(ports[0], "DELETE", "/apis/apps/v1/namespaces/default/deployments/app-0")
+        plane.create_application(ports[0], "late", PODS_PER_DEPLOYMENT)
+        old_pods = "/api/v1/pods?labelSelector=app%3Dapp-0"
+        until("the application is replaced", lambda: not plane.items(api, old_pods) and plane.ready_pods(api) >= total, 300, 1)
+        time.sleep(2)
+
+    total = deployments * PODS_PER_DEPLOYMENT
     fleet = Fleet(plane, label, ports, api)
     fleet.measure("join", 30)
-    fleet.measure("rollout", 0, roll_out, lambda: plane.ready_pods(api) >= deployments * PODS_PER_DEPLOYMENT)
+    fleet.measure("rollout", 0, roll_out, lambda: plane.ready_pods(api) >= total)
     time.sleep(10)
-    fleet.measure("agents", 30, lambda: fleet.send("agents"))
+    fleet.measure("agents", 30, fleet.start_agents)
     fleet.measure("steady", 40)
-    fleet.measure("restart", 45, restart)
+    # Before the lists of the restart can hide a difference.
     fleet.record("verify", fleet.ask("verify"))
+    fleet.ask("")
+    fleet.measure("restart", 45, restart, lambda: bool(plane.call(ports[0], "GET", "/readyz")))
+    replace_application()
+    fleet.record("verify again", fleet.ask("verify"))
     return fleet.rows
 
 
@@ -128,6 +148,7 @@ def summarize(setup: str, direct: list[Run], ours: list[Run]) -> str:
     memory = ratios(lambda rows: sum(rows["steady"]["mib"].values()), ours, direct)
     shed = sum(rows[phase]["errors"]["watch 429"] for rows in ours for phase in PHASES if phase != "restart")
     return (f"{setup}, times less CPU than direct: {', '.join(f'{it} {less_cpu(it)}' for it in PHASES)}, all {less_cpu(*PHASES)}\n"
+            f"{setup}, without the restart: {less_cpu(*PHASES[:-1])}\n"
             f"{setup}, memory after the steady phase: {memory} of direct; watches rejected with 429 before the restart: {shed}")
 
 
@@ -151,7 +172,8 @@ def main() -> int:
     for setup, done in runs.items():
         if setup != "direct" and "direct" in runs:
             print(summarize(setup, runs["direct"], done))
-    wrong = sum(rows["verify"]["lost_events"] + rows["verify"]["differing"] for done in runs.values() for rows in done)
+    wrong = sum(rows["verify"]["differing"] + rows["verify again"]["differing"] + rows["verify again"]["lost_events"]
+                for done in runs.values() for rows in done)
     print(f"Lost events, and watches that differ from a direct list: {wrong}")
     return 1 if wrong else 0
 

@@ -34,10 +34,17 @@ type mirror struct {
 var (
 	seed    = maphash.MakeSeed()
 	mirrors sync.Map
-	// The version before each objectVersion. All watches must agree on it, the direct ones too.
-	predecessors       sync.Map
+	// The firstReceipt of each objectVersion.
+	receipts           sync.Map
 	events, lostEvents atomic.Int64
 )
+
+// firstReceipt records when any watch first received a change, and the version before it. All
+// watches must agree on that version, the direct ones too.
+type firstReceipt struct {
+	before uint64
+	at     time.Time
+}
 
 // fields yields the length-delimited fields of a message that have this number.
 func fields(message []byte, number protowire.Number) iter.Seq[[]byte] {
@@ -89,8 +96,12 @@ func (m *mirror) apply(eventType string, object []byte) {
 	before, known := m.versions[now.uid]
 	inOrder := known == (eventType != "ADDED") && before < now.version
 	if inOrder && known {
-		agreed, _ := predecessors.LoadOrStore(now, before)
-		inOrder = agreed == before
+		stored, _ := receipts.LoadOrStore(now, firstReceipt{before, time.Now()})
+		first := stored.(firstReceipt)
+		inOrder = first.before == before
+		stats.Lock()
+		stats.delayMillis = append(stats.delayMillis, float64(time.Since(first.at).Microseconds())/1000)
+		stats.Unlock()
 	}
 	if !inOrder && lostEvents.Add(1) <= 10 {
 		fmt.Fprintln(os.Stderr, m.path, "received", eventType, "of version", now.version, "after", before)
