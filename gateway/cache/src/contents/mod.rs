@@ -66,6 +66,9 @@ const SCAN_MAX: usize = 1024;
 /// The events of one transaction arrive back to back. After this pause it is taken as complete.
 const TRANSACTION_PAUSE: Duration = Duration::from_millis(100);
 
+/// Events are batched only while the ring covers so many batches, which leaves room for a burst.
+const BATCHES_IN_RING_MIN: u32 = 20;
+
 /// The newest revision that had an event.
 struct Transaction {
     revision: u64,
@@ -201,11 +204,7 @@ impl Contents {
             }
         };
         let revision = object.resource_version();
-        let is_busy = |it: &Duration| {
-            now.checked_sub(*it)
-                .is_some_and(|it| self.has_changed_since(it))
-        };
-        let batch_for = batch_for.filter(is_busy);
+        let batch_for = batch_for.filter(|it| self.may_batch(*it, now) == Some(true));
         let mut wakeups = Wakeups::default();
         {
             let state = &mut *self.state.write();
@@ -248,6 +247,13 @@ impl Contents {
         self.publish(revision);
         wakeups.wake(batch_for, now);
         Ok(())
+    }
+
+    /// Not after a pause, and not if the ring is so short that it could overtake a waiting watcher.
+    fn may_batch(&self, delay: Duration, now: Instant) -> Option<bool> {
+        let is_busy = self.has_changed_since(now.checked_sub(delay)?);
+        let needed = now.checked_sub(BATCHES_IN_RING_MIN * delay)?;
+        Some(is_busy && self.state.read().ring.reaches_back_to(needed))
     }
 
     /// Records that nothing has changed up to `revision`. The caller must have proof of that.

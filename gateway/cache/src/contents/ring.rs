@@ -68,6 +68,11 @@ impl Ring {
         self.first_position + self.changes.len() as u64
     }
 
+    /// Whether it has dropped no change since `time`.
+    pub(super) fn reaches_back_to(&self, time: Instant) -> bool {
+        self.first_position == 0 || self.changes.front().is_some_and(|it| it.at <= time)
+    }
+
     pub(super) fn push(&mut self, change: Change) {
         let now = change.at;
         self.charge.add(change.held_bytes());

@@ -326,7 +326,7 @@ async fn only_frequent_events_for_many_watches_of_one_client_are_batched() {
     // So long that the next batch is not due by chance.
     let window = Duration::from_secs(86_400);
     let mut rig = Rig::new(1 << 20, 1);
-    (rig.batch_for, rig.now) = (Some(window), rig.now + window);
+    (rig.batch_for, rig.now) = (Some(window), rig.now + BATCHES_IN_RING_MIN * window);
     let watch = |user: String, fields: &str| {
         let watch = rig
             .contents
@@ -363,9 +363,17 @@ async fn only_frequent_events_for_many_watches_of_one_client_are_batched() {
     rig.write("a", "p2", 0, 0, false);
     rig.write("a", "p3", 0, 0, false);
     assert_eq!(woken_after(moment).await, [0, 1, 100]);
-    assert_eq!(woken_after(2 * window + moment).await, [100, 1, 100]);
+    assert_eq!(
+        woken_after((BATCHES_IN_RING_MIN + 2) * window).await,
+        [100, 1, 100]
+    );
     let batch = rig
         .contents
         .next_events(&clients[0][0].0, (0, u64::MAX), 1 << 20);
     assert_eq!(batch.ok().unwrap().split(|it| *it == b'\n').count(), 3);
+
+    listen();
+    rig.contents.clear_ring();
+    rig.write("a", "p4", 0, 0, false);
+    assert_eq!(woken_after(moment).await, [100, 1, 100]);
 }

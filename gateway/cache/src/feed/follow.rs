@@ -20,6 +20,9 @@ const ERROR_WINDOW: Duration = Duration::from_millis(50);
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
+/// A kubelet starts a pod with these, so their events must not fall behind the pod's.
+const NEVER_BATCHED: [&str; 3] = ["configmaps", "secrets", "services"];
+
 /// Returns when the contents must be replaced. It notifies `resumed` of each watch that follows
 /// one that ended early.
 pub(super) async fn follow(
@@ -95,8 +98,14 @@ async fn watch(
     let mut events = source
         .watch(&contents.codec, contents.resume_revision(), WATCH_SECONDS)
         .await?;
+    let may_batch = !(feed.key.group.is_empty() && NEVER_BATCHED.contains(&&*feed.key.resource));
     let apply = |event: Event| {
-        let batch_for = feed.shared.settings.load().batch_events;
+        let batch_for = feed
+            .shared
+            .settings
+            .load()
+            .batch_events
+            .filter(|_| may_batch);
         contents
             .apply(event, clock::now(), batch_for)
             .map_err(Stop::Mismatch)?;
