@@ -60,6 +60,7 @@ impl Plane {
             "--requestheader-group-headers=X-Remote-Group",
             "--requestheader-extra-headers-prefix=X-Remote-Extra-",
             "--authorization-mode=Node,RBAC",
+            "--anonymous-auth=false",
             &k3s_version_flag(&parts),
         ] {
             apiserver.replace_flag(flag);

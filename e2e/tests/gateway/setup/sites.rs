@@ -63,6 +63,11 @@ fn mistakes_write_nothing(plane: &Plane, options: &str) {
 }
 
 fn features_are_on(plane: &Plane) {
+    assert!(
+        !plane
+            .read("first/rules/cluster.yaml")
+            .contains("anonymous: true")
+    );
     let cache = plane.read("first/rules/cache.yaml");
     contains(&cache, &["- secrets", "- servicecidrs", "{local: true}"]);
     contains(&plane.read("first/sluice.yaml"), &["\nsharedGuardState:"]);

@@ -338,8 +338,11 @@ impl Survey {
     async fn read_anonymous(&mut self, spec: ClusterSpec) -> Result<(), SurveyError> {
         let url = spec.endpoints.first().map(|it| it.url.clone());
         let cluster = Cluster::spawn(spec)?;
-        let api = Api::connect(&cluster, &url.unwrap_or_default()).await?;
-        let get = |path| api.client().send(Request::get(Path::fixed(path)));
+        // An apiserver closes the connection of a client that it could not authenticate.
+        let get = async |path| {
+            let api = Api::connect(&cluster, url.as_deref().unwrap_or_default()).await?;
+            api.client().send(Request::get(Path::fixed(path))).await
+        };
         self.is_anonymous_allowed = get("/api").await?.status != StatusCode::UNAUTHORIZED;
         // Impersonating the anonymous user would get around the apiserver's list of paths.
         if !self.is_anonymous_allowed && get("/healthz").await?.status.is_success() {
