@@ -86,11 +86,15 @@ async fn identities_are_exact(plane: &Plane, site: &Site, token: &str) {
         });
         assert_eq!(who_am_i(&proxied).await, who_am_i(&direct).await);
     }
-    let server = format!("--server=https://127.0.0.1:{}", site.port);
-    contains(
-        &plane.kubectl(&format!("{server} --as=jane auth whoami")),
-        &["jane"],
-    );
+    for flags in ["--as=jane", "--as=jane --as-uid=abc123 --as-group=team"] {
+        let [direct, proxied] = [plane.apiserver.port, site.port].map(|port| {
+            plane.kubectl(&format!(
+                "--server=https://127.0.0.1:{port} {flags} auth whoami"
+            ))
+        });
+        contains(&proxied, &["jane"]);
+        assert_eq!(proxied, direct);
+    }
 }
 
 async fn front_proxy(plane: &Plane, options: &str) -> Site {

@@ -11,7 +11,7 @@ use http::header::{
 };
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use sluice_core::context::{HeaderLines, RequestContext};
-use sluice_core::identity::{ANONYMOUS, REMOTE_PREFIX, RequestHeaders, begins};
+use sluice_core::identity::{ANONYMOUS, REMOTE_PREFIX, RequestHeaders, UserInfo, begins};
 use sluice_core::status::{Refusal, Stage};
 
 use super::identity;
@@ -33,11 +33,29 @@ pub(super) fn prepare(
 ) -> Result<(), Refusal> {
     check(headers)?;
     let takes_trailers = headers.get(TE).is_some_and(|te| te == "trailers");
+    let has_no_uid = mode == IdentityMode::FrontProxy && view.spec.request_headers.uid.is_empty();
+    // Front-proxy headers would lose the UID of `--as-uid`, so the apiserver impersonates instead.
+    let impersonator = ctx.impersonator.as_ref().filter(|_| has_no_uid);
+    let delegated = impersonator.and_then(|it| Some((it, impersonation_with_uid(headers)?)));
     strip(headers, mode, &view.spec.request_headers);
     if takes_trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));
     }
-    add_gateway_headers(headers, view, mode, ctx)
+    let (user, impersonation) = delegated.unwrap_or((&ctx.user, Vec::new()));
+    for (name, value) in impersonation {
+        headers.append(name, value);
+    }
+    add_gateway_headers(headers, view, mode, ctx, user)
+}
+
+/// The client's impersonation headers, if they name a user and a UID.
+fn impersonation_with_uid(headers: &HeaderMap) -> Option<Vec<(HeaderName, HeaderValue)>> {
+    let is_set = |name| headers.get(name).is_some_and(|it| !it.is_empty());
+    (is_set("impersonate-user") && is_set("impersonate-uid")).then(|| {
+        let is_own = |name: &HeaderName| name.as_str().starts_with(IMPERSONATE_PREFIX);
+        let own = headers.iter().filter(|it| is_own(it.0));
+        own.map(|it| (it.0.clone(), it.1.clone())).collect()
+    })
 }
 
 /// Rejects headers that two parsers could read differently.
@@ -133,6 +151,7 @@ fn add_gateway_headers(
     view: &View,
     mode: IdentityMode,
     ctx: &RequestContext,
+    user: &Arc<UserInfo>,
 ) -> Result<(), Refusal> {
     match mode {
         IdentityMode::Impersonate => {
@@ -160,13 +179,13 @@ fn add_gateway_headers(
         Some(lines)
             if lines.style == style
                 && lines.client == ctx.client
-                && Arc::ptr_eq(&lines.user, &ctx.user)
+                && Arc::ptr_eq(&lines.user, user)
                 && Arc::ptr_eq(&lines.names, names) =>
         {
             copy(headers, lines);
         }
         _ => {
-            let lines = identity::lines(&ctx.user, mode, names, ctx.client)?;
+            let lines = identity::lines(user, mode, names, ctx.client)?;
             copy(headers, &lines);
             ctx.connection.lines.store(Some(Arc::new(lines)));
         }
