@@ -11,6 +11,8 @@ bench_bin() {
     python3 "$HERE/gateway-load/gwload.py" gen "$dir" --port-base 28430 --apiserver "https://127.0.0.1:$port" >/dev/null
     gcc -shared -fPIC -O2 -o "$dir/count-syncs.so" "$HERE/bin-load/count-syncs.c"
     start_cluster "$dir" $port
+    # The controller's role exists only once the apiserver is ready.
+    as_client "$dir" --retry 60 --retry-delay 1 -o /dev/null "https://127.0.0.1:$port/readyz"
     for who in without sluice; do
         mkdir "$dir/$who"
         ln -s ../pki "$dir/$who/pki"
