@@ -109,6 +109,7 @@ impl Store {
             failure: OnceLock::new(),
             counters: Counters::default(),
             refuses_puts: AtomicBool::new(false),
+            has_corrupt_alarm: AtomicBool::new(false),
             refused_bytes: AtomicU64::new(0),
             is_closing: AtomicBool::new(false),
             is_leading: AtomicBool::new(role.is_none()),
@@ -380,6 +381,13 @@ impl Store {
     /// restart.
     pub fn refuse_puts(&self, refuse: bool) {
         self.shared().refuses_puts.store(refuse, Ordering::Relaxed);
+    }
+
+    /// Whether an operator has raised etcd's CORRUPT alarm. The store itself still takes writes, so
+    /// whatever writes for Kubernetes must check this.
+    #[must_use]
+    pub fn has_corrupt_alarm(&self) -> bool {
+        self.shared().has_corrupt_alarm.load(Ordering::Relaxed)
     }
 
     /// Writes a checkpoint and gives back what the log holds beyond it; answers when that is done.

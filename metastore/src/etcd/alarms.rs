@@ -12,7 +12,7 @@
 //! goes with the process.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 
 use parking_lot::Mutex;
 
@@ -28,15 +28,6 @@ const RAISED_MAX: usize = 1024;
 #[derive(Default)]
 pub(crate) struct Alarms {
     raised: Mutex<BTreeSet<(i32, u64)>>,
-    /// Whether CORRUPT is among them: looked at for every write.
-    is_corrupt: AtomicBool,
-}
-
-impl Alarms {
-    /// Whether writes of keys and leases are refused.
-    pub(crate) fn is_corrupt(&self) -> bool {
-        self.is_corrupt.load(Ordering::Relaxed)
-    }
 }
 
 /// Does what a request says; answers the alarms that it is about.
@@ -87,11 +78,8 @@ fn own(shared: &Shared) -> (i32, u64) {
 
 fn apply(shared: &Shared, raised: &BTreeSet<(i32, u64)>) {
     let stands = |wanted: AlarmType| raised.iter().any(|(alarm, _)| *alarm == wanted as i32);
-    let is_corrupt = stands(AlarmType::Corrupt);
-    shared
-        .alarms
-        .is_corrupt
-        .store(is_corrupt, Ordering::Relaxed);
+    let is_corrupt = &shared.store.shared().has_corrupt_alarm;
+    is_corrupt.store(stands(AlarmType::Corrupt), Ordering::Relaxed);
     shared.store.refuse_puts(stands(AlarmType::Nospace));
 }
 

@@ -90,7 +90,7 @@ impl Visit {
             }
         }
         self.right.admit(method.effect, &mut parts.extensions)?;
-        if self.shared.alarms.is_corrupt() && method.is_write_of_data() {
+        if self.shared.store.has_corrupt_alarm() && method.is_write_of_data() {
             return Err(errors::corrupt());
         }
         Ok(())

@@ -35,6 +35,8 @@ pub(crate) struct Shared {
     pub(crate) counters: Counters,
     /// An operator wants no more puts, whatever the room.
     pub(crate) refuses_puts: AtomicBool,
+    /// An operator has raised etcd's CORRUPT alarm.
+    pub(crate) has_corrupt_alarm: AtomicBool,
     /// The largest put refused for want of room since there last was room for all; zero for none.
     pub(crate) refused_bytes: AtomicU64,
     pub(crate) engine: Arc<dyn Engine>,
