@@ -53,6 +53,27 @@ pub struct CachePolicySpec {
     /// How cached reads are authorized.
     #[serde(default)]
     pub authorization: CacheAuthorization,
+    /// Who writes the renewals of node Leases.
+    #[serde(default)]
+    pub node_leases: NodeLeases,
+}
+
+/// Who writes the renewals of node Leases. By default, the apiservers write all of them.
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct NodeLeases {
+    /// Lets the gateway write most renewals straight to its metastore. They then pass neither the
+    /// apiservers' audit log nor admission that is configured outside the API.
+    pub local: Located<bool>,
+}
+
+impl Default for NodeLeases {
+    fn default() -> Self {
+        NodeLeases {
+            local: Located::unwritten(false),
+        }
+    }
 }
 
 /// How cached reads are authorized. By default, each needs a `SubjectAccessReview`.

@@ -43,7 +43,7 @@ mod validate;
 pub use address::{EndpointUrl, HostPattern, ListenAddress, Network, Scheme, SourceNetwork};
 pub use balance::{Balance, Subset};
 pub use builtin::correction;
-pub use cache::{CacheAuthorization, CachePolicy, CachePolicySpec};
+pub use cache::{CacheAuthorization, CachePolicy, CachePolicySpec, NodeLeases};
 pub use clients::{
     ClaimName, Clients, FrontProxy, Oidc, Reauthorize, RequiredClaim, ServiceAccounts, TokenReview,
 };

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::cluster::{check_exists, first_at};
 use super::{LOCAL_CLUSTER, Report, check_name};
 use crate::builtin::correction;
-use crate::cache::CachePolicy;
+use crate::cache::{CachePolicy, CachePolicySpec};
 use crate::diagnostic::Diagnostic;
 use crate::load::{RuleSet, Sourced};
 use crate::located::Located;
@@ -40,6 +40,7 @@ pub(super) fn check_all(rules: &RuleSet, is_whole: bool, faults: &mut Vec<Diagno
 fn check(policy: &CachePolicy, report: &mut Report<'_>) {
     let spec = &policy.spec;
     check_name(&policy.metadata.name, report);
+    check_node_leases(&policy.spec, report);
     if spec.resources.is_empty() {
         let help = "list at least one, such as pods, or remove the object";
         report.fault(spec.resources.at, "no resources", help);
@@ -77,6 +78,18 @@ fn check(policy: &CachePolicy, report: &mut Report<'_>) {
     }
 }
 
+fn check_node_leases(spec: &CachePolicySpec, report: &mut Report<'_>) {
+    let local = &spec.node_leases.local;
+    if **local && spec.metastore_prefix.is_none() {
+        let help = "set it if the apiservers store in this process, or else remove nodeLeases";
+        report.fault(local.at, "nodeLeases.local needs metastorePrefix", help);
+    }
+    if **local && !spec.authorization.local {
+        let help = "set it if only Node and RBAC authorize, or else remove nodeLeases";
+        report.fault(local.at, "nodeLeases.local needs authorization.local", help);
+    }
+}
+
 fn check_resource(resource: &Located<String>, report: &mut Report<'_>) {
     match resource.parse::<ResourceName>() {
         Ok(name) if name.resource != Part::Any && name.subresource == Part::Is(String::new()) => {}
@@ -94,6 +107,14 @@ pub(super) fn check_metastore(
     rules: &RuleSet,
     faults: &mut Vec<Diagnostic>,
 ) {
+    let is_replicated = (process.metastore.as_ref()).is_some_and(|it| it.engine.is_some());
+    for policy in rules.caches.iter().filter(|_| is_replicated) {
+        let local = &policy.spec.node_leases.local;
+        if **local {
+            let message = "nodeLeases.local does not work with a replicated metastore";
+            Report::new(&policy.source, faults).fault(local.at, message, "remove nodeLeases");
+        }
+    }
     for policy in rules.caches.iter().filter(|_| process.metastore.is_none()) {
         if let Some(prefix) = &policy.spec.metastore_prefix {
             let message = "metastorePrefix is set, but the configuration file has no `metastore`";

@@ -65,6 +65,14 @@ fn errors_name_the_line_and_the_cause() {
             &[&format!("{valid}, metastorePrefix: registry")],
             "does not start with a slash",
         ),
+        (
+            &[&format!("{valid}, nodeLeases: {{local: true}}")],
+            "nodeLeases.local needs metastorePrefix",
+        ),
+        (
+            &[&format!("{valid}, nodeLeases: {{local: true}}")],
+            "nodeLeases.local needs authorization.local",
+        ),
         (&[valid, valid], "has a second CachePolicy"),
     ] {
         let error = load(specs).unwrap_err();

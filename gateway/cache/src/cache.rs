@@ -18,6 +18,7 @@ use crate::budget::{Budget, Charge, Use};
 use crate::codec::Encoding;
 use crate::contents::Responses;
 use crate::feed::{Feed, FeedKey, Phase};
+use crate::leases::Leases;
 use crate::serve::Pressure;
 use crate::settings::{CachedResource, Settings};
 use crate::status::{FeedStatus, ReadCounts, RequestCount};
@@ -84,6 +85,7 @@ impl Shared {
 pub struct Cache {
     pub(crate) shared: Arc<Shared>,
     pub(crate) access: Access,
+    pub(crate) leases: Leases,
     /// Permits for large lists that are forwarded.
     pub(crate) forwarded_lists: ArcSwap<Semaphore>,
     pub(crate) aggregation: Arc<Aggregation>,
@@ -106,6 +108,7 @@ impl Cache {
             aggregation: Aggregation::new(),
             pressure: Arc::default(),
             access: Access::new(),
+            leases: Leases::default(),
             forwarded_lists: ArcSwap::from_pointee(Semaphore::new(settings.max_forwarded_lists)),
             resources: ArcSwap::default(),
             feeds: ArcSwap::default(),

@@ -18,6 +18,7 @@ mod cache;
 mod codec;
 mod contents;
 mod feed;
+mod leases;
 mod object;
 mod read;
 mod selector;
@@ -27,11 +28,12 @@ mod status;
 mod view;
 
 pub use access::AuthorizationStatus;
-pub use barrier::{Metastore, PrefixChanges};
+pub use barrier::{Metastore, PrefixChanges, StoredValue};
 pub use cache::Cache;
 #[doc(hidden)]
 pub use codec::fuzzing;
 pub use contents::Change;
+pub use leases::{NO_LEASES_OR_EVENTS, Renewal};
 pub use object::Object;
 pub use serve::{Forwarding, Outcome, Relay};
 pub use settings::{CachedResource, Settings};

@@ -24,6 +24,8 @@ pub struct Settings {
     pub metastore_prefix: Option<String>,
     /// The apiservers authorize with Node and RBAC alone, so reads may be allowed without a review.
     pub authorizes_locally: bool,
+    /// Renewals of node Leases may be written straight to the metastore.
+    pub renews_node_leases: bool,
 }
 
 impl Default for Settings {
@@ -38,6 +40,7 @@ impl Default for Settings {
             batch_events: None,
             metastore_prefix: None,
             authorizes_locally: false,
+            renews_node_leases: false,
         }
     }
 }

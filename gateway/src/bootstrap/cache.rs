@@ -3,10 +3,13 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use sluice_cache::{AuthorizationStatus, FeedStatus, Metastore, PrefixChanges};
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use sluice_cache::{AuthorizationStatus, FeedStatus, Metastore, PrefixChanges, StoredValue};
 use sluice_metastore::events::Watch;
 use sluice_metastore::read::{Projection, Range};
-use sluice_metastore::{KeyRange, Revision, Store};
+use sluice_metastore::txn::{Compare, Op, Put, Relation, Target, Txn};
+use sluice_metastore::{KeyRange, LeaseId, Record, Revision, Store};
 use sluice_observe::telemetry::{CacheMetric, Reading, Telemetry};
 
 use crate::snapshot::RoutingSnapshot;
@@ -16,6 +19,16 @@ const BATCHES_MAX: usize = 8;
 
 /// The store of this process, which is its only writer.
 pub(super) struct LocalStore(pub(super) Store);
+
+impl LocalStore {
+    async fn read(&self, keys: KeyRange) -> Option<Vec<StoredValue>> {
+        let found = self.0.read(&Range::of(keys)).await.ok()?;
+        let value = |it: &Record| {
+            StoredValue::new(it.key_bytes(), it.value_bytes(), it.mod_revision().get())
+        };
+        Some(found.records.iter().map(value).collect())
+    }
+}
 
 impl Metastore for LocalStore {
     fn revision(&self) -> u64 {
@@ -47,6 +60,45 @@ impl Metastore for LocalStore {
         }
         None
     }
+
+    fn get<'a>(&'a self, key: &'a str) -> BoxFuture<'a, Option<Option<StoredValue>>> {
+        let key = KeyRange::Key(key.to_owned().into());
+        Box::pin(async move { Some(self.read(key).await?.pop()) })
+    }
+
+    fn list<'a>(&'a self, prefix: &'a str) -> BoxFuture<'a, Option<Vec<StoredValue>>> {
+        Box::pin(self.read(KeyRange::prefix(prefix.as_bytes())))
+    }
+
+    fn swap<'a>(
+        &'a self,
+        key: &'a str,
+        revision: u64,
+        value: Bytes,
+    ) -> BoxFuture<'a, Option<Option<u64>>> {
+        let key = Bytes::from(key.to_owned());
+        let txn = Txn {
+            compares: vec![Compare {
+                range: KeyRange::Key(key.clone()),
+                relation: Relation::Equal,
+                target: Target::Mod(Revision::new(revision)),
+            }],
+            success: vec![Op::Put(Put {
+                key,
+                value: Some(value),
+                lease: Some(LeaseId::NONE),
+                want_previous: false,
+            })],
+            failure: Vec::new(),
+        };
+        Box::pin(async move {
+            if self.0.has_corrupt_alarm() {
+                return None;
+            }
+            let result = self.0.txn(txn).await.ok()?;
+            Some(result.succeeded.then(|| result.revision.get()))
+        })
+    }
 }
 
 /// The feeds of all clusters.
@@ -70,6 +122,7 @@ pub(super) fn register_metrics(telemetry: &Telemetry, snapshot: Arc<ArcSwap<Rout
 fn readings(snapshot: &RoutingSnapshot, metric: CacheMetric) -> Vec<Reading> {
     let value: fn(&FeedStatus) -> u64 = match metric {
         CacheMetric::Requests => return requests(snapshot),
+        CacheMetric::LeaseRenewals => return lease_renewals(snapshot),
         CacheMetric::AllowedLocally => return by_cluster(snapshot, |it| it.allowed_locally),
         CacheMetric::Reviews => return by_cluster(snapshot, |it| it.reviews),
         CacheMetric::AuthorizationFallback => {
@@ -103,6 +156,20 @@ fn by_cluster(snapshot: &RoutingSnapshot, value: fn(&AuthorizationStatus) -> u64
         labels: vec![("cluster", status.cluster)],
     };
     authorization(snapshot).into_iter().map(reading).collect()
+}
+
+fn lease_renewals(snapshot: &RoutingSnapshot) -> Vec<Reading> {
+    let of_clusters = snapshot.caches().flat_map(|(cluster, cache)| {
+        let counts = cache.renewal_counts().into_iter();
+        counts.map(move |(result, value)| Reading {
+            value,
+            labels: vec![
+                ("cluster", cluster.to_owned()),
+                ("result", result.to_owned()),
+            ],
+        })
+    });
+    of_clusters.collect()
 }
 
 fn requests(snapshot: &RoutingSnapshot) -> Vec<Reading> {

@@ -1,7 +1,7 @@
 //! The request path, as a stack of tower layers over one `Exchange`.
 //!
 //! ```text
-//! parse -> route -> authenticate -> limit -> dispatch -> cache -> guards -> bin -> overload -> forward | embedded API server
+//! parse -> route -> authenticate -> limit -> dispatch -> cache -> leases -> guards -> bin -> overload -> forward | embedded API server
 //! ```
 //! `Gateway::stack` is the only place that knows this order. A stage fills in its part of the
 //! exchange or rejects the request. A layer that responds by itself, such as the cache, calls
@@ -16,6 +16,7 @@ mod dispatch;
 mod exchange;
 mod guard;
 mod layer;
+mod leases;
 mod overload;
 mod reauthentication;
 mod span;
@@ -45,6 +46,7 @@ use dispatch::{Dispatch, Forward};
 use exchange::Exchange;
 use guard::Guarded;
 use layer::{ExchangeService, stage};
+use leases::Renewing;
 use overload::Queued;
 use stages::{Authenticate, Limit, Parse, Reauthenticate, Route};
 use trace::{Ids, Trace};
@@ -145,7 +147,7 @@ impl Gateway {
                 self.reauthentication_interval,
             )))
             .service(Dispatch::new(
-                cache::cached(backend::service(Guarded(Saving(Queued(Forward))))),
+                cache::cached(backend::service(Renewing(Guarded(Saving(Queued(Forward)))))),
                 service_fn(dispatch::embedded),
             ))
     }

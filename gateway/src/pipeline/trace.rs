@@ -131,6 +131,11 @@ impl Trace {
         self.is_cache_hit = matches!(outcome, Outcome::Served(..));
     }
 
+    pub(super) fn set_renewed_locally(&mut self) {
+        self.details.cache = Some("renewed");
+        self.is_cache_hit = true;
+    }
+
     pub(super) fn is_cache_hit(&self) -> bool {
         self.is_cache_hit
     }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use http::Response;
 use http_body_util::Full;
 use hyper::body::Incoming;
@@ -68,6 +69,16 @@ impl Caller {
 
     pub(super) async fn get(&self, path: &str) -> Reply {
         Reply::read(path, self.open(&self.connection, path).await).await
+    }
+
+    pub(super) async fn send(&self, method: &str, path: &str, body: Bytes) -> Reply {
+        let mut request = self.client.request(method, path);
+        for (name, value) in &self.headers {
+            request = request.header(*name, value);
+        }
+        let response = self.connection.open(request.body(Full::new(body)).unwrap());
+        let response = tokio::time::timeout(LIMIT, response).await;
+        Reply::read(path, response.expect(path).expect(path)).await
     }
 
     /// On its own connection, so that unread events cannot use up the window of other requests.

@@ -17,6 +17,7 @@ mod faults;
 mod forwarding;
 mod handover;
 mod informers;
+mod leases;
 mod local;
 mod objects;
 mod operations;

@@ -134,6 +134,10 @@ impl Local {
         }
     }
 
+    pub(super) fn has_fallen_back(&self) -> bool {
+        self.trust.lock().fallback().is_some()
+    }
+
     fn basis(&self, question: &Question, now: Instant) -> Option<Basis<'_>> {
         if question.user.is_member(MASTERS) {
             Some(Basis::Masters)

@@ -29,6 +29,7 @@ use crate::cache::Shared;
 use local::Local;
 
 pub use local::AuthorizationStatus;
+pub(crate) use node::node_name;
 
 /// From the start of a review. It leaves the apiserver two seconds to learn of a revocation.
 const ALLOWED_FOR: Duration = Duration::from_secs(8);
@@ -61,6 +62,13 @@ pub(crate) fn is_anonymous(user: &UserInfo) -> bool {
     user.name == ANONYMOUS || user.is_member(UNAUTHENTICATED)
 }
 
+/// Whether the apiserver might see another user than the gateway does.
+pub(crate) fn is_decided_upstream(headers: &HeaderMap, mode: IdentityMode) -> bool {
+    mode == IdentityMode::PassThrough
+        && (!headers.contains_key(AUTHORIZATION)
+            || headers.keys().any(|it| begins(it.as_str(), "impersonate-")))
+}
+
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Question {
     user: Arc<UserInfo>,
@@ -77,9 +85,6 @@ impl Question {
         headers: &HeaderMap,
         mode: IdentityMode,
     ) -> Option<Self> {
-        let is_decided_upstream = mode == IdentityMode::PassThrough
-            && (!headers.contains_key(AUTHORIZATION)
-                || headers.keys().any(|it| begins(it.as_str(), "impersonate-")));
         let attributes = [
             info.group(),
             info.version(),
@@ -89,7 +94,7 @@ impl Question {
             info.field_selector(),
             info.label_selector(),
         ];
-        (!is_anonymous(user) && !is_decided_upstream).then(|| Question {
+        (!is_anonymous(user) && !is_decided_upstream(headers, mode)).then(|| Question {
             user: Arc::clone(user),
             verb: info.verb(),
             attributes: attributes.map(Box::from),
@@ -199,6 +204,12 @@ impl Access {
             allowed_locally: self.allowed_locally.load(Ordering::Relaxed),
             reviews: self.reviews.load(Ordering::Relaxed),
         }
+    }
+
+    /// Whether only Node and RBAC are declared to authorize, and no review has contradicted that.
+    pub(crate) fn is_local(&self) -> bool {
+        let local = self.local.load();
+        local.as_ref().is_some_and(|it| !it.has_fallen_back())
     }
 
     fn allows_locally(&self, question: &Arc<Question>) -> bool {

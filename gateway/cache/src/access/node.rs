@@ -8,10 +8,15 @@ use sluice_core::identity::UserInfo;
 use sluice_kube::Attributes;
 use sluice_objects::selectors::FieldSelector;
 
+/// The name of the node that a user stands for.
+pub(crate) fn node_name(user: &UserInfo) -> Option<&str> {
+    let node = user.name.strip_prefix("system:node:");
+    node.filter(|it| !it.is_empty() && user.is_member("system:nodes"))
+}
+
 /// `action` is a get, list or watch without a subresource.
 pub(super) fn allows(user: &UserInfo, action: &Attributes<'_>) -> bool {
-    let node = user.name.strip_prefix("system:node:");
-    let Some(node) = node.filter(|it| !it.is_empty() && user.is_member("system:nodes")) else {
+    let Some(node) = node_name(user) else {
         return false;
     };
     let (is_get, is_own) = (action.verb == "get", action.name == node);

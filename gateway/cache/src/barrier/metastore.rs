@@ -4,6 +4,9 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+
 use crate::contents::Contents;
 use crate::feed::FeedKey;
 
@@ -21,6 +24,47 @@ pub trait Metastore: Send + Sync {
     /// The changes under `prefix` after a revision, up to the current one or later. `None` if the
     /// store cannot tell at once.
     fn changes(&self, prefix: &str, after: u64) -> Option<PrefixChanges>;
+
+    /// The value of a key, if it exists. The outer `None` means that the store failed.
+    fn get<'a>(&'a self, _key: &'a str) -> BoxFuture<'a, Option<Option<StoredValue>>> {
+        Box::pin(async { None })
+    }
+
+    /// All values under a prefix; `None` if the store failed.
+    fn list<'a>(&'a self, _prefix: &'a str) -> BoxFuture<'a, Option<Vec<StoredValue>>> {
+        Box::pin(async { None })
+    }
+
+    /// Writes a key if `revision` last wrote it, and then returns the new revision once that is
+    /// durable. The outer `None` means that the store failed, and may or may not have written.
+    fn swap<'a>(
+        &'a self,
+        _key: &'a str,
+        _revision: u64,
+        _value: Bytes,
+    ) -> BoxFuture<'a, Option<Option<u64>>> {
+        Box::pin(async { None })
+    }
+}
+
+/// One key of the store.
+#[derive(Clone, Debug)]
+pub struct StoredValue {
+    pub(crate) key: Bytes,
+    pub(crate) value: Bytes,
+    pub(crate) revision: u64,
+}
+
+impl StoredValue {
+    /// `revision` is the one that last wrote the key.
+    #[must_use]
+    pub fn new(key: Bytes, value: Bytes, revision: u64) -> Self {
+        StoredValue {
+            key,
+            value,
+            revision,
+        }
+    }
 }
 
 /// See [`Metastore::changes`].

@@ -23,7 +23,7 @@ use crate::feed::Feed;
 use metastore::Location;
 use probe::Prober;
 
-pub use metastore::{Metastore, PrefixChanges};
+pub use metastore::{Metastore, PrefixChanges, StoredValue};
 
 /// After this long without proof, a read is forwarded. An apiserver waits as long for etcd.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(3);

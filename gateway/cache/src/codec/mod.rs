@@ -18,6 +18,7 @@ use sluice_objects::raw::{self, Field};
 use crate::object::{Object, parse_revision};
 
 pub(crate) use fields::NODE_NAME;
+pub(crate) use protobuf::write_field;
 pub(crate) use raw::Encoding;
 
 /// The annotation of the bookmark that ends a streaming list.

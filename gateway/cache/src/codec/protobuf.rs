@@ -57,7 +57,7 @@ fn write_header(out: &mut Vec<u8>, number: u32, length: usize) {
     encode_varint(length as u64, out);
 }
 
-fn write_field(out: &mut Vec<u8>, number: u32, value: &[u8]) {
+pub(crate) fn write_field(out: &mut Vec<u8>, number: u32, value: &[u8]) {
     write_header(out, number, value.len());
     out.extend_from_slice(value);
 }

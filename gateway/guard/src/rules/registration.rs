@@ -1,6 +1,7 @@
 //! The ValidatingWebhookConfiguration that sends the webhook only what the guards need.
 
 use serde_json::{Map, Value, json};
+use sluice_cache::NO_LEASES_OR_EVENTS;
 
 use super::operation::{Action, Resource};
 use super::scope::{CRITICAL, KRUISE, ResourceTerm, WORKLOADS, terms};
@@ -9,10 +10,6 @@ use super::table::{Guard, Guards, Rule};
 
 /// Long enough for the search of a namespace, and well below the apiserver's request timeout.
 const TIMEOUT_SECONDS: u32 = 10;
-
-/// A rule cannot exclude resources, so this keeps leases and events out of those with a wildcard.
-const NEVER: &str = "!(request.resource.resource == 'leases' && request.resource.group == 'coordination.k8s.io') \
-    && !(request.resource.resource == 'events' && request.resource.group in ['', 'events.k8s.io'])";
 
 /// Admission rules, grouped by the object selector that they need.
 #[derive(Default)]
@@ -112,7 +109,7 @@ impl Guards {
                 "sideEffects": "NoneOnDryRun",
                 "timeoutSeconds": TIMEOUT_SECONDS,
                 "objectSelector": selector,
-                "matchConditions": [{"name": "no-leases-or-events", "expression": NEVER}],
+                "matchConditions": [{"name": "no-leases-or-events", "expression": NO_LEASES_OR_EVENTS}],
                 "rules": rules,
             })
         };

@@ -47,7 +47,7 @@ pub struct Outcome {
 impl Outcome {
     /// Sets the cost from the rest, unless it was `counted` already.
     pub(crate) fn priced(mut self, counted: Option<u64>, cache: Option<&str>) -> Self {
-        self.cost = if self.is_rejected || matches!(cache, Some("hit" | "stale")) {
+        self.cost = if self.is_rejected || matches!(cache, Some("hit" | "stale" | "renewed")) {
             0
         } else {
             counted.unwrap_or_else(|| cost::of_bytes(self.bytes.unwrap_or(0)))

@@ -35,6 +35,8 @@ pub enum CacheMetric {
     Reviews,
     /// Whether local authorization is suspended because an apiserver decided differently.
     AuthorizationFallback,
+    /// Renewals of node Leases, by result.
+    LeaseRenewals,
 }
 
 /// Returns the current values of a metric.
@@ -52,6 +54,7 @@ pub(super) fn register(meter: &Meter, source: &CacheSource) {
         (CacheMetric::Relists, names::CACHE_RELISTS),
         (CacheMetric::Mismatches, names::CACHE_MISMATCHES),
         (CacheMetric::AllowedLocally, names::CACHE_ALLOWED_LOCALLY),
+        (CacheMetric::LeaseRenewals, names::CACHE_LEASE_RENEWALS),
         (CacheMetric::Reviews, names::CACHE_REVIEWS),
         (
             CacheMetric::AuthorizationFallback,

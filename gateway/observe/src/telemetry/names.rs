@@ -152,6 +152,8 @@ pub(super) const CACHE_RELISTS: &str = "sluice_cache_relists_total";
 pub(super) const CACHE_MISMATCHES: &str = "sluice_cache_mismatches_total";
 /// Cached reads that were allowed without a review.
 pub(super) const CACHE_ALLOWED_LOCALLY: &str = "sluice_cache_allowed_locally_total";
+/// Renewals of node Leases, by whether the gateway wrote them or why it forwarded them.
+pub(super) const CACHE_LEASE_RENEWALS: &str = "sluice_cache_lease_renewals_total";
 /// Access reviews that the cache sent for reads.
 pub(super) const CACHE_REVIEWS: &str = "sluice_cache_reviews_total";
 /// 1 while local authorization is suspended because an apiserver decided differently.
