@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks that the cache serves the watches of kubemark's hollow nodes, which run the kubelet's own code. See README.md."""
+"""Checks that the gateway serves the watches and Lease renewals of kubemark's hollow nodes. See README.md."""
 
 import collections
 import json
@@ -8,6 +8,8 @@ import re
 import signal
 import sys
 import time
+from collections.abc import Iterator
+from typing import Any
 
 from plane import Plane, PlaneError, free_port, part, until
 
@@ -22,15 +24,13 @@ def start_node(plane: Plane, gateway: int, name: str) -> None:
                 "--use-host-image-service=false", f"--kubelet-port={free_port()}", f"--kubelet-read-only-port={free_port()}")
 
 
-def watches_of_nodes(plane: Plane) -> collections.Counter[str]:
-    """The successful watches in the gateway's audit log, by resource."""
-    counts: collections.Counter[str] = collections.Counter()
+def successes_of_nodes(plane: Plane, verb: str) -> Iterator[dict[str, Any]]:
+    """Events of the gateway's audit log."""
     for log in (plane.dir / "site/state").glob("audit*"):
         for event in map(json.loads, log.read_text().splitlines()):
-            is_watch = event["verb"] == "watch" and event["stage"] == "ResponseComplete"
-            if is_watch and event["user"]["username"].startswith("system:node:") and event["responseStatus"]["code"] == 200:
-                counts[event["objectRef"]["resource"]] += 1
-    return counts
+            is_complete = event["verb"] == verb and event["stage"] == "ResponseComplete"
+            if is_complete and event["user"]["username"].startswith("system:node:") and event["responseStatus"]["code"] == 200:
+                yield event
 
 
 def watches_at_apiserver(plane: Plane, api: int) -> dict[str, int]:
@@ -46,7 +46,7 @@ def watches_at_apiserver(plane: Plane, api: int) -> dict[str, int]:
     return {resource: min(it[resource] for it in samples) for resource in WATCHED}
 
 
-def check(plane: Plane) -> bool:
+def check_watches(plane: Plane) -> bool:
     api = plane.start_apiserver("apiserver", plane.start_store(is_metastore=False))
     gateway = plane.start_gateway([api])
     plane.start_controllers(gateway)
@@ -66,16 +66,30 @@ def check(plane: Plane) -> bool:
     for name in ("manager", "scheduler"):
         plane.stop(name, signal.SIGKILL)
     plane.stop("gateway", signal.SIGTERM)
-    counts = watches_of_nodes(plane)
+    counts = collections.Counter(it["objectRef"]["resource"] for it in successes_of_nodes(plane, "watch"))
     for resource in sorted(WATCHED):
         print(f"{resource}: nodes had {counts[resource]} watches; the apiserver had {with_nodes[resource]} with them, {without_nodes[resource]} without")
     return all(counts[it] >= NODES and 0 < with_nodes[it] <= without_nodes[it] for it in WATCHED)
 
 
+def check_renewals(plane: Plane) -> bool:
+    store = plane.start_store(is_metastore=True)
+    gateway = plane.start_gateway([plane.start_apiserver("apiserver", store)], store, renews_leases=True)
+    for i in range(NODES):
+        start_node(plane, gateway, f"hollow-{i}")
+    time.sleep(100)
+    plane.stop("gateway", signal.SIGTERM)
+    renewals = [it for it in successes_of_nodes(plane, "update") if it["objectRef"]["resource"] == "leases"]
+    local = sum(it["annotations"].get("sluice.io/cache") == "renewed" for it in renewals)
+    print(f"leases: the gateway wrote {local} of {len(renewals)} renewals")
+    return len(renewals) / 2 < local < len(renewals)
+
+
 if __name__ == "__main__":
     try:
-        with Plane(os.path.abspath(os.environ.get("SLUICE", "target/release/sluice"))) as control_plane:
-            if not check(control_plane):
-                sys.exit("hollow nodes: the cache did not serve all their watches")
+        for check, failure in ((check_watches, "the cache did not serve all their watches"), (check_renewals, "the gateway did not write most of their renewals")):
+            with Plane(os.path.abspath(os.environ.get("SLUICE", "target/release/sluice"))) as control_plane:
+                if not check(control_plane):
+                    sys.exit(f"hollow nodes: {failure}")
     except PlaneError as error:
         sys.exit(f"hollow nodes: {error}")

@@ -176,7 +176,7 @@ class Plane:
         self.wait_ready(name, port)
         return port
 
-    def start_gateway(self, apiservers: list[int], metastore: int | None = None) -> int:
+    def start_gateway(self, apiservers: list[int], metastore: int | None = None, renews_leases: bool = False) -> int:
         """With the port of a running metastore, the gateway takes its place."""
         port = free_port()
         self.run(self.sluice, "init", "--kubeconfig", self.kubeconfig(apiservers[0]), "--ca-cert=ca.crt", "--ca-key=ca.key", "--out=site",
@@ -188,6 +188,8 @@ class Plane:
                 config.write(f'metastore:\n  dataDir: ../store.data\n  etcd: {{address: "127.0.0.1:{metastore}", insecureLoopback: true}}\n')
             with open(self.dir / "site/rules/cache.yaml", "a") as policy:
                 policy.write("  metastorePrefix: /registry\n")
+                if renews_leases:
+                    policy.write("  nodeLeases: {local: true}\n")
             self.processes["etcd"].kill()
             self.processes.pop("etcd").wait()
         if tune := os.environ.get("TUNE"):

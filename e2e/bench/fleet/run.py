@@ -16,6 +16,7 @@ from typing import Any
 from plane import RBAC, Plane, PlaneError, part, until
 
 SERVERS = ["etcd", "apiserver", "apiserver-2", "gateway"]
+SETUPS = ["direct", "front", "full", "leases"]
 PHASES = ["join", "rollout", "agents", "steady", "restart"]
 WATCHES_PER_NODE, WATCHES_PER_AGENT = 9, 5
 PODS_PER_DEPLOYMENT = 20
@@ -91,12 +92,13 @@ def grant_agents(plane: Plane, api: int) -> None:
 
 def run(plane: Plane, label: Row, pods: int) -> Run:
     setup, deployments = label["setup"], pods // PODS_PER_DEPLOYMENT
-    store = plane.start_store(setup == "full")
+    has_metastore = setup in ("full", "leases")
+    store = plane.start_store(has_metastore)
     apiservers = {name: plane.start_apiserver(name, store) for name in SERVERS[1:1 + label["apiservers"]]}
     api, ports = apiservers["apiserver"], list(apiservers.values())
     grant_agents(plane, api)
     if setup != "direct":
-        ports = [plane.start_gateway(ports, store if setup == "full" else None)]
+        ports = [plane.start_gateway(ports, store if has_metastore else None, renews_leases=setup == "leases")]
     plane.start_controllers(ports[0])
     time.sleep(10)
 
@@ -154,14 +156,14 @@ def summarize(setup: str, direct: list[Run], ours: list[Run]) -> str:
 
 def main() -> int:
     flags = argparse.ArgumentParser(description=__doc__)
-    flags.add_argument("setups", nargs="*", default=["direct", "front", "full"], help="direct, front or full")
+    flags.add_argument("setups", nargs="*", default=SETUPS, help=", ".join(SETUPS))
     flags.add_argument("--nodes", type=int, default=500)
     flags.add_argument("--pods", type=int, default=1000)
     flags.add_argument("--apiservers", type=int, choices=[1, 2], default=1, help="two are restarted in turn")
     flags.add_argument("--rounds", type=int, default=1)
     args = flags.parse_args()
-    if unknown := set(args.setups) - {"direct", "front", "full"}:
-        flags.error(f"unknown setup {unknown.pop()}: use direct, front or full")
+    if unknown := set(args.setups) - set(SETUPS):
+        flags.error(f"unknown setup {unknown.pop()}: use {', '.join(SETUPS)}")
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     part("fleet")
     runs: dict[str, list[Run]] = {setup: [] for setup in args.setups}
