@@ -8,6 +8,8 @@
 //! There is one feed per resource, version and encoding. Objects are kept as the apiserver sent
 //! them and are never converted. Whatever the cache cannot answer exactly, the caller
 //! forwards, and the cache takes a forwarded watch over as soon as it can. The only API error that it creates is the 410 that makes a watch's client list again.
+//!
+//! Its only writes are the opt-in renewals of node Leases; see [`Renewal`].
 
 mod accept;
 mod access;

@@ -35,7 +35,7 @@ pub use admission::NO_LEASES_OR_EVENTS;
 
 const NAMESPACE: &str = "kube-node-lease";
 
-/// A kubelet's Lease takes about 700 bytes.
+/// A kubelet's Lease holds a few names and times. A larger body is forwarded unread.
 const BODY_BYTES_MAX: usize = 4096;
 
 /// Half of the kubelet's timeout, which leaves time to forward the request.

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 /// bounds how long a change at the apiservers, such as encryption, goes unnoticed.
 const PERIOD: Duration = Duration::from_secs(60);
 
-/// Four times the largest supported cluster, at about 150 bytes each.
+/// Four times the largest supported cluster.
 const ENTRIES_MAX: usize = 200_000;
 
 /// A hash of the user and of the headers that affect the result.
