@@ -374,6 +374,13 @@ impl Overload {
         }
     }
 
+    /// Whether the cluster's apiservers have no capacity to spare, so that extra work should be
+    /// avoided. It takes one short lock, and may be called for each request.
+    #[must_use]
+    pub fn is_short_of_capacity(&self) -> bool {
+        self.main.lock().is_short_of_capacity()
+    }
+
     /// Workload clients that have asked for far more than their share through a lasting overload,
     /// with the multiple of that share. Each is returned once. To be called about once a second.
     #[must_use]

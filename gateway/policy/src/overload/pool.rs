@@ -436,6 +436,10 @@ impl Pool {
         self.queues.system.len() + self.queues.workload.len()
     }
 
+    pub(super) fn is_short_of_capacity(&self) -> bool {
+        self.waiting() > 0
+    }
+
     /// Whether the queue stands, as opposed to absorbing a burst.
     pub(super) fn is_overloaded(&self, now: Instant) -> bool {
         let is_recent = |at| now.saturating_duration_since(at) < self.max_wait;
