@@ -15,6 +15,7 @@ mod contract;
 mod etcd_traffic;
 mod faults;
 mod forwarding;
+mod grants;
 mod operate;
 mod postgres;
 mod security;

@@ -177,7 +177,8 @@ impl Journal {
             .await
     }
 
-    /// Logs warnings about the engine's settings, and returns its quota in bytes, if it has one.
+    /// Logs warnings about the engine's settings, and returns its quota in bytes, if it has one. On
+    /// PostgreSQL it also revokes other roles' default privileges on the table.
     ///
     /// # Errors
     /// As [`Journal::read`].

@@ -1,5 +1,6 @@
 //! PostgreSQL as the engine. All stores share the table `sluice_journal`.
 
+mod grants;
 mod sql;
 mod tls;
 mod url;
@@ -273,6 +274,7 @@ impl Session for Postgres {
                 "the connection to PostgreSQL does not use TLS, so Secrets travel in plain text: enable TLS on the server, or set sslmode=disable"
             );
         }
+        grants::restrict(&self.client).await.map_err(error)?;
         Ok(None)
     }
 
