@@ -2,6 +2,8 @@
 
 #![expect(clippy::unwrap_used, reason = "tests fail loudly")]
 
+mod webhooks;
+
 use std::time::Duration;
 
 use serde_json::json;
@@ -161,7 +163,14 @@ async fn a_flood_is_shed_tripped_and_released_while_others_are_served() {
     assert_eq!(status.pointer("/items/0/lanes/0/rejected").unwrap(), 0);
 
     let user = client("bystander", &[]);
+    // For the restart below. Nothing is shed from here on, however slow the machine is.
+    let patient = POLICY
+        .replace("200ms", "60s")
+        .replace("clientBreakers", "# clientBreakers");
+    std::fs::write(stack.rules.join("limits.yaml"), patient).unwrap();
     aggregated_apis_take_no_seats(&mut stack, &user).await;
+    webhooks::creates_that_wait_for_admission_give_their_seats_back(&stack).await;
+    webhooks::lists_that_wait_for_conversion_give_their_seats_back(&stack).await;
 }
 
 async fn aggregated_apis_take_no_seats(stack: &mut Stack, user: &Client) {

@@ -1,4 +1,4 @@
-//! Connects overload protection to the rest of the process: endpoints, cache sizes and metrics.
+//! Connects overload protection to the rest of the process: endpoints, probes, cache sizes and metrics.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,6 +13,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::admin::AuditSink;
 use crate::snapshot::RoutingSnapshot;
+
+/// A probe that takes this long counts as slow. With one for each tick, ten can be in flight.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Drives the policies of all clusters until `stop`.
 pub(super) async fn run(
@@ -31,8 +34,11 @@ pub(super) async fn run(
         .is_some()
     {
         let (snapshot, now) = (snapshot.load_full(), clock::now());
-        for (cluster, overload) in snapshot.overloads() {
+        for (index, (cluster, overload)) in snapshot.overloads().enumerate() {
             overload.tick(|subset| cluster.serving_endpoints(subset), now);
+            for endpoint in overload.start_probes(now) {
+                tokio::spawn(probe(Arc::clone(&snapshot), index, endpoint));
+            }
         }
         if now.saturating_duration_since(reviewed) >= Duration::from_secs(1) {
             reviewed = now;
@@ -41,6 +47,16 @@ pub(super) async fn run(
                 audit.record(&super::breakers::audited(change));
             }
         }
+    }
+}
+
+/// Probes an endpoint of the cluster with the policy at `index`.
+async fn probe(snapshot: Arc<RoutingSnapshot>, index: usize, endpoint: Arc<str>) {
+    let Some((cluster, overload)) = snapshot.overloads().nth(index) else {
+        return;
+    };
+    if let Some(took) = cluster.measure_latency(&endpoint, PROBE_TIMEOUT).await {
+        overload.record_probe(&endpoint, took, clock::now());
     }
 }
 

@@ -49,7 +49,7 @@ impl<B: Backend> Backend for Queued<B> {
             permit = Some(admitted);
         }
         let mut response = self.0.call(exchange).await?;
-        // A dry run stores nothing, so its latency would make real writes look slow.
+        // The response to a dry run is not the client's, so it must not set the price.
         if let Some(permit) = permit.filter(|_| !exchange.is_probe) {
             let endpoint = exchange.trace.served_by().as_ref().map(|it| &*it.endpoint);
             let (held, price) =

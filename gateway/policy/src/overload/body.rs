@@ -4,16 +4,13 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
-use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use sluice_core::body::{Body, BodyError};
 use sluice_core::runtime::clock;
 
-use super::limit::Sample;
 use super::permit::Permit;
-use super::pool::Outcome;
 use super::scanner::Scanner;
 use sluice_core::cost::{ListCost, Price};
 
@@ -22,11 +19,17 @@ use sluice_core::cost::{ListCost, Price};
 pub(super) struct Progress {
     units: AtomicU64,
     waits_for_apiserver: AtomicBool,
+    has_moved: AtomicBool,
 }
 
 impl Progress {
     pub(super) fn units(&self) -> u64 {
         self.units.load(Ordering::Relaxed)
+    }
+
+    /// Whether data has passed since the last call.
+    pub(super) fn take_has_moved(&self) -> bool {
+        self.has_moved.swap(false, Ordering::Relaxed)
     }
 
     pub(super) fn waits_for_client(&self) -> bool {
@@ -39,8 +42,6 @@ pub(super) struct Sending {
     pub(super) permit: Permit,
     pub(super) list: ListCost,
     pub(super) price: Price,
-    /// For latency samples; `None` if the endpoint is unknown.
-    pub(super) kind: Option<u64>,
     /// Finds the end of a streaming list.
     pub(super) scanner: Option<Scanner>,
     pub(super) progress: Arc<Progress>,
@@ -53,9 +54,6 @@ pub(super) struct ListBody {
     sent: u64,
     /// The size beyond which the cost model is told before the list ends.
     expected: u64,
-    /// When the last frame was handed to the client's connection.
-    handed_over: Option<Instant>,
-    client_time: Duration,
 }
 
 impl ListBody {
@@ -65,8 +63,6 @@ impl ListBody {
             expected: sending.list.bytes(),
             sending: Some(sending),
             sent: 0,
-            handed_over: None,
-            client_time: Duration::ZERO,
         }
     }
 
@@ -76,7 +72,7 @@ impl ListBody {
         };
         let now = clock::now();
         self.sent += data.len() as u64;
-        self.handed_over = Some(now);
+        sending.progress.has_moved.store(true, Ordering::Relaxed);
         let units = sending.price.units(self.sent);
         sending.progress.units.store(units, Ordering::Relaxed);
         let bytes = sending.price.uncompressed(self.sent);
@@ -103,16 +99,7 @@ impl ListBody {
             .list
             .record(sending.price.uncompressed(self.sent), now);
         let units = sending.price.units(self.sent);
-        let took = sending.permit.running_for(now);
-        // A slow reader says nothing about the apiserver.
-        let kind = sending.kind.filter(|_| self.client_time < took / 2);
-        let sample = kind.map(|kind| Sample {
-            kind: kind.wrapping_add(units.ilog2().into()),
-            took,
-            units,
-        });
-        let cost = Some(units);
-        sending.permit.finish(Outcome { sample, cost }, now);
+        sending.permit.finish(units, now);
     }
 }
 
@@ -129,9 +116,6 @@ impl HttpBody for ListBody {
         let Some(sending) = &this.sending else {
             return polled;
         };
-        if let Some(since) = this.handed_over.take() {
-            this.client_time += clock::now().saturating_duration_since(since);
-        }
         let waits = &sending.progress.waits_for_apiserver;
         waits.store(polled.is_pending(), Ordering::Relaxed);
         let frame = ready!(polled);

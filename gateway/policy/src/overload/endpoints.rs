@@ -1,11 +1,11 @@
 //! The seats in use at each endpoint of a pool, and which endpoint has room.
 
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use sluice_core::priority::Lane;
 
-use super::limit::AdaptiveLimit;
+use super::limit::{AdaptiveLimit, LIMIT_MIN};
 use super::{ByLane, SEATS_MAX};
 
 #[derive(Debug)]
@@ -91,6 +91,25 @@ impl Endpoints {
         }
     }
 
+    /// The endpoints to probe at this tick. Nothing depends on the probes of one with few seats in
+    /// use, so it gets few.
+    pub(super) fn start_probes(&mut self, now: Instant) -> impl Iterator<Item = Arc<str>> {
+        self.all.iter_mut().filter_map(move |it| {
+            let is_busy = 2 * it.in_use() >= LIMIT_MIN;
+            it.limit
+                .probes
+                .start(is_busy, now)
+                .then(|| it.url.clone())?
+        })
+    }
+
+    pub(super) fn record_probe(&mut self, url: &str, took: Duration, now: Instant) {
+        if let Some(endpoint) = self.find(url).and_then(|id| self.get(id)) {
+            let in_use = endpoint.in_use();
+            endpoint.limit.record_probe(took, in_use, now);
+        }
+    }
+
     pub(super) fn usable(&self) -> impl Iterator<Item = &Endpoint> {
         self.all.iter().filter(|it| it.is_usable)
     }
@@ -134,8 +153,6 @@ impl Endpoints {
         if let Some(endpoint) = self.get(id) {
             let in_use = endpoint.in_use.get_mut(lane);
             *in_use = in_use.saturating_sub(from) + to;
-            let in_use = endpoint.in_use();
-            endpoint.limit.note_use(in_use);
         }
     }
 }

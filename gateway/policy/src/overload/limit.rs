@@ -1,16 +1,17 @@
 //! The adaptive concurrency limit of one endpoint, in seats.
 //!
-//! A response is slow if it took much longer than the same kind of request usually does. Once a
-//! second, the limit falls if many were slow, and rises if few were and it was reached.
+//! It follows two signs of a shortage: slow probes, and the apiserver's own 429s. Once a second, it
+//! falls if either was frequent under load, and rises if neither was and it was reached. The latency
+//! of clients' requests plays no part, because webhooks distort it.
 
 use std::time::{Duration, Instant};
 
-use foldhash::HashMap;
+use super::probes::{Probes, RECENT};
 
 /// One large list at a time, and small requests still have room beside it.
 pub(super) const LIMIT_MIN: u64 = 50;
 
-/// Two large lists: safe for the smallest apiserver.
+/// Two large lists: safe for the smallest apiserver. It holds a storm back before any probe has.
 pub(super) const LIMIT_INITIAL: u64 = 200;
 
 /// A hundred large lists, which is beyond the cores of any apiserver.
@@ -21,43 +22,46 @@ const WINDOW: Duration = Duration::from_secs(1);
 /// After this long without a decrease, the limit grows quickly again.
 const CALM: Duration = Duration::from_secs(60);
 
-/// Kinds of request with a baseline. Only successful requests count, so these are real resources.
-const BASELINES_MAX: usize = 4096;
-
-/// Scheduling and disk noise that is no sign of overload.
-const NOISE: Duration = Duration::from_millis(10);
-
-/// One successful response.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Sample {
-    /// Identifies requests that should take equally long per unit.
-    pub(super) kind: u64,
-    pub(super) took: Duration,
-    /// Its cost; 1 unless it is a large list.
-    pub(super) units: u64,
-}
+/// How long after a decrease the endpoint counts as short of capacity. In a lasting overload the
+/// limit rises for some seconds between decreases.
+const SHORTAGE: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Count {
     all: u64,
-    slow: u64,
+    bad: u64,
 }
 
 impl Count {
-    fn slow_percent(self) -> u64 {
-        (100 * self.slow).checked_div(self.all).unwrap_or(0)
+    fn add(&mut self, is_bad: bool) {
+        self.all += 1;
+        self.bad += u64::from(is_bad);
     }
+
+    fn percent(self) -> u64 {
+        (100 * self.bad).checked_div(self.all).unwrap_or(0)
+    }
+
+    fn is_frequent(self) -> bool {
+        self.bad > 1 && self.percent() > 20
+    }
+}
+
+/// What has been seen since the last adjustment.
+#[derive(Clone, Copy, Debug, Default)]
+struct Window {
+    probes: Count,
+    responses: Count,
+    ticks: u64,
+    /// The sum of the seats in use at each tick.
+    seat_ticks: u64,
 }
 
 #[derive(Debug)]
 pub(super) struct AdaptiveLimit {
     seats: u64,
-    /// Usual seconds per unit, by kind.
-    baselines: HashMap<u64, f64>,
-    small: Count,
-    lists: Count,
-    /// The most seats in use during this window.
-    peak: u64,
+    pub(super) probes: Probes,
+    window: Window,
     window_start: Instant,
     decreased_at: Option<Instant>,
     slow_percent: u64,
@@ -67,10 +71,8 @@ impl AdaptiveLimit {
     pub(super) fn new(now: Instant) -> Self {
         AdaptiveLimit {
             seats: LIMIT_INITIAL,
-            baselines: HashMap::default(),
-            small: Count::default(),
-            lists: Count::default(),
-            peak: 0,
+            probes: Probes::default(),
+            window: Window::default(),
             window_start: now,
             decreased_at: None,
             slow_percent: 0,
@@ -81,73 +83,60 @@ impl AdaptiveLimit {
         self.seats
     }
 
-    /// The share of slow responses in the last window.
+    /// The share of slow probes in the last window, or that of 429s if it is higher.
     pub(super) fn slow_percent(&self) -> u64 {
         self.slow_percent
     }
 
-    pub(super) fn note_use(&mut self, in_use: u64) {
-        self.peak = self.peak.max(in_use);
+    pub(super) fn is_short_of_capacity(&self, now: Instant) -> bool {
+        self.has_decreased_within(SHORTAGE, now)
     }
 
-    pub(super) fn record(&mut self, sample: Sample) {
-        let units = sample.units as f64;
-        let took = sample.took.as_secs_f64();
-        // A baseline that rose under load would let the limit drift up through a long overload.
-        let may_rise = 2 * self.peak < self.seats || self.seats == LIMIT_MIN;
-        let Some(baseline) = self.baselines.get_mut(&sample.kind) else {
-            if self.baselines.len() < BASELINES_MAX {
-                self.baselines.insert(sample.kind, took / units);
-            }
-            return;
-        };
-        let (count, tolerance) = if sample.units > 1 {
-            (&mut self.lists, 1.5)
-        } else {
-            (&mut self.small, 2.0)
-        };
-        let slow_from = tolerance * *baseline * units + NOISE.as_secs_f64();
-        count.all += 1;
-        count.slow += u64::from(took > slow_from);
-        // Capped, so that one outlier barely moves it.
-        let change = took.min(slow_from) / units - *baseline;
-        if change < 0.0 {
-            *baseline += change / 10.0;
-        } else if may_rise {
-            *baseline += change / 50.0;
-        }
+    fn has_decreased_within(&self, time: Duration, now: Instant) -> bool {
+        self.decreased_at
+            .is_some_and(|at| now.saturating_duration_since(at) <= time)
     }
 
-    /// Ends the window if it is over.
+    pub(super) fn record_probe(&mut self, took: Duration, in_use: u64, now: Instant) {
+        // A usual latency that rose under load would let the limit drift up through a long overload.
+        let may_rise = 2 * in_use < self.seats || self.seats == LIMIT_MIN;
+        let is_slow = self.probes.record(took, may_rise, now);
+        self.window.probes.add(is_slow);
+    }
+
+    pub(super) fn record_response(&mut self, is_throttled: bool) {
+        self.window.responses.add(is_throttled);
+    }
+
+    /// To be called at each tick. Ends the window if it is over.
     pub(super) fn adjust(&mut self, in_use: u64, now: Instant) {
+        self.window.ticks += 1;
+        self.window.seat_ticks += in_use;
         if now.saturating_duration_since(self.window_start) < WINDOW {
             return;
         }
-        let (small, lists) = (self.small, self.lists);
-        let is_slow = (small.slow > 1 && small.slow_percent() > 20) || lists.slow_percent() > 50;
-        let is_fast = small.slow_percent() <= 5 && lists.slow == 0;
-        let is_calm = self
-            .decreased_at
-            .is_none_or(|at| now.saturating_duration_since(at) > CALM);
-        let seats = self.seats;
-        let next = if is_slow && 2 * self.peak >= seats {
+        let window = std::mem::take(&mut self.window);
+        self.window_start = now;
+        let (probes, responses) = (window.probes, window.responses);
+        let (seats, used) = (self.seats, window.seat_ticks / window.ticks);
+        let is_short = probes.is_frequent() || responses.is_frequent();
+        let has_spare = probes.all >= RECENT as u64 && probes.bad == 0 && responses.percent() <= 5;
+        let next = if is_short && 2 * used >= seats {
             self.decreased_at = Some(now);
             seats * 3 / 4
-        } else if self.peak >= seats {
-            match (is_fast, is_calm && small.all + lists.all > 0) {
-                (true, true) => seats + seats / 4,
-                (true, false) => seats + (seats / 20).max(5),
+        } else if used >= seats - seats / 10 {
+            match (has_spare, self.has_decreased_within(CALM, now)) {
+                (true, false) => seats + seats / 4,
+                (true, true) => seats + (seats / 20).max(5),
                 (false, _) => seats,
             }
         } else if seats < LIMIT_INITIAL {
             (seats + seats / 4).min(LIMIT_INITIAL)
         } else {
             // An unused high limit would let the next storm in at once.
-            (seats - seats / 100).max((2 * self.peak).clamp(LIMIT_INITIAL, seats))
+            (seats - seats / 100).max((2 * used).clamp(LIMIT_INITIAL, seats))
         };
         self.seats = next.clamp(LIMIT_MIN, LIMIT_MAX);
-        self.slow_percent = small.slow_percent().max(lists.slow_percent());
-        (self.small, self.lists) = Default::default();
-        (self.peak, self.window_start) = (in_use, now);
+        self.slow_percent = probes.percent().max(responses.percent());
     }
 }

@@ -1,15 +1,19 @@
 //! Overload protection: keeps the work at each apiserver below the point where it slows down.
 //!
 //! A request takes seats by its estimated cost ([`CostModel`]). Each endpoint has a limit of seats
-//! that follows its latency (`limit`). Requests beyond the limits wait by lane and fairly between
-//! clients (`queue`), for a bounded time. `pool` holds that state under one lock.
+//! (`limit`) that follows the latency of the gateway's own trivial requests (`probes`). A request
+//! that only waits at an apiserver gives its seats back (`activity`). Requests beyond the limits wait
+//! by lane and fairly between clients (`queue`), for a bounded time. `pool` holds that state under
+//! one lock.
 
+mod activity;
 mod aggregated;
 mod body;
 mod endpoints;
 mod limit;
 mod permit;
 mod pool;
+mod probes;
 mod queue;
 pub(crate) mod scanner;
 mod status;
@@ -288,7 +292,6 @@ impl Overload {
                 pool: Arc::clone(&self.main),
                 id: None,
                 list: None,
-                started: now,
                 preferred: None,
             };
             return Entry {
@@ -311,6 +314,10 @@ impl Overload {
             },
             cost: list.as_ref().map_or(1, ListCost::units),
             list: list.as_ref(),
+            resource: list.as_ref().map_or(0, |_| {
+                let resource = (info.group(), info.version(), info.resource());
+                self.hasher.hash_one(resource)
+            }),
             is_exempt: caller.is_exempt,
         };
         // The same on every replica, since a client's requests may reach several.
@@ -335,7 +342,6 @@ impl Overload {
             pool: shared,
             id: Some(id),
             list,
-            started: now,
             preferred,
         };
         Entry { permit, woken }
@@ -362,7 +368,7 @@ impl Overload {
         }
         let preferred = pool.preference(id);
         drop(pool);
-        (permit.started, permit.preferred) = (now, preferred);
+        permit.preferred = preferred;
         Ok(permit)
     }
 
@@ -374,11 +380,33 @@ impl Overload {
         }
     }
 
+    /// The endpoints that are due for a probe; to be called after each [`Overload::tick`]. The caller
+    /// times a trivial request to each, and passes the result to [`Overload::record_probe`]. Without
+    /// probes no limit rises above its initial value, and requests keep their seats while they wait.
+    #[must_use]
+    pub fn start_probes(&self, now: Instant) -> Vec<Arc<str>> {
+        let mut due = Vec::new();
+        for (_, pool) in self.pools() {
+            due.extend(pool.lock().endpoints.start_probes(now));
+        }
+        due.sort_unstable();
+        due.dedup();
+        due
+    }
+
+    /// Records how long a probe of `endpoint` took that ended or timed out `now`.
+    pub fn record_probe(&self, endpoint: &str, took: Duration, now: Instant) {
+        for (_, pool) in self.pools() {
+            pool.lock().endpoints.record_probe(endpoint, took, now);
+        }
+    }
+
     /// Whether the cluster's apiservers have no capacity to spare, so that extra work should be
-    /// avoided. It takes one short lock, and may be called for each request.
+    /// avoided: each has recently been slow to respond to probes or has sent 429s under load, or a
+    /// storm is being held back. It takes one short lock, and may be called for each request.
     #[must_use]
     pub fn is_short_of_capacity(&self) -> bool {
-        self.main.lock().is_short_of_capacity()
+        self.main.lock().is_short_of_capacity(clock::now())
     }
 
     /// Workload clients that have asked for far more than their share through a lasting overload,

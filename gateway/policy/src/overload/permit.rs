@@ -1,11 +1,9 @@
 //! The seats of one request, from its arrival to the end of the apiserver's work.
 
-use std::hash::BuildHasher as _;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use foldhash::quality::FixedState;
-use http::header::{CONTENT_ENCODING, CONTENT_TYPE};
+use http::header::{CONTENT_TYPE, RETRY_AFTER};
 use http::{Response, StatusCode};
 use parking_lot::Mutex;
 use sluice_core::body::Body;
@@ -13,8 +11,7 @@ use sluice_core::request::RequestInfo;
 use sluice_core::runtime::clock;
 
 use super::body::{ListBody, Sending};
-use super::limit::Sample;
-use super::pool::{Outcome, Pool};
+use super::pool::Pool;
 use super::scanner::Scanner;
 use sluice_core::cost::{ListCost, Price};
 
@@ -25,7 +22,6 @@ pub struct Permit {
     /// `None` if it takes no seats, or once the pool has been told that it is over.
     pub(super) id: Option<u64>,
     pub(super) list: Option<ListCost>,
-    pub(super) started: Instant,
     pub(super) preferred: Option<Arc<str>>,
 }
 
@@ -57,26 +53,13 @@ impl Permit {
             .flatten();
         let has_end = !info.is_watch() || scanner.is_some();
         let list = list.filter(|_| has_end && response.status() == StatusCode::OK);
-        let request = (
-            info.verb_name(),
-            info.group(),
-            info.resource(),
-            info.subresource(),
-        );
-        let encoding = (headers.get(CONTENT_TYPE), headers.get(CONTENT_ENCODING));
-        let kind = FixedState::default().hash_one((request, list.as_ref().map(|_| encoding)));
 
         let mut pool = self.pool.lock();
-        let is_placed = endpoint.is_some_and(|url| pool.place(id, url));
-        let kind = (is_placed && response.status().is_success()).then_some(kind);
+        if let Some(url) = endpoint {
+            pool.place(id, url, is_throttled(&response));
+        }
         let Some(list) = list else {
-            let sample = kind.map(|kind| Sample {
-                kind,
-                took: self.running_for(now),
-                units: 1,
-            });
-            let cost = Some(1);
-            pool.finish(id, Outcome { sample, cost }, now);
+            pool.finish(id, Some(1), now);
             drop(pool);
             self.id = None;
             return (response, price);
@@ -88,7 +71,6 @@ impl Permit {
             permit: self,
             list,
             price,
-            kind,
             scanner,
             progress,
         };
@@ -98,23 +80,28 @@ impl Permit {
         )
     }
 
-    pub(super) fn running_for(&self, now: Instant) -> Duration {
-        now.saturating_duration_since(self.started)
-    }
-
-    pub(super) fn finish(mut self, outcome: Outcome, now: Instant) {
+    pub(super) fn finish(mut self, cost: u64, now: Instant) {
         if let Some(id) = self.id.take() {
-            self.pool.lock().finish(id, outcome, now);
+            self.pool.lock().finish(id, Some(cost), now);
         }
     }
+}
+
+/// Whether the apiserver had no room for the request. It says so in plain text, while the 429 of a
+/// webhook, a disruption budget or a cache that is not ready is a `Status`.
+fn is_throttled(response: &Response<Body>) -> bool {
+    let headers = response.headers();
+    response.status() == StatusCode::TOO_MANY_REQUESTS
+        && headers.contains_key(RETRY_AFTER)
+        && headers
+            .get(CONTENT_TYPE)
+            .is_some_and(|it| it.as_bytes().starts_with(b"text/plain"))
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
         if let Some(id) = self.id {
-            self.pool
-                .lock()
-                .finish(id, Outcome::default(), clock::now());
+            self.pool.lock().finish(id, None, clock::now());
         }
     }
 }

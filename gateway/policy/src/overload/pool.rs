@@ -3,15 +3,15 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use foldhash::{HashMap, HashSet};
+use foldhash::HashMap;
 use sluice_core::cost::ListCost;
 use sluice_core::identity::UserInfo;
 use sluice_core::priority::Lane;
 use tokio::sync::oneshot;
 
+use super::activity::{Activity, Phase, WaitingLists};
 use super::body::Progress;
 use super::endpoints::Endpoints;
-use super::limit::Sample;
 use super::queue::{FairQueue, Position};
 use super::{ByLane, SEATS_MAX};
 
@@ -33,8 +33,8 @@ const CRITICAL_LIST_SEATS: u64 = 4 * SEATS_MAX;
 /// A request with more seats is large.
 pub(super) const SMALL_SEATS_MAX: u64 = 10;
 
-/// A list that has waited for its client at this many ticks in a row is not loading the apiserver.
-const STALLED_TICKS: u32 = 8;
+/// A queue of this length is a storm, and not one client's handful of parallel lists.
+const STORM_QUEUE: usize = 32;
 
 /// An apiserver ends a list after this time. A streaming list may lack its final bookmark.
 const HOLD_MAX: Duration = Duration::from_secs(60);
@@ -50,6 +50,8 @@ pub(super) struct Arrival<'a> {
     pub(super) fallback_lane: Lane,
     pub(super) cost: u64,
     pub(super) list: Option<&'a ListCost>,
+    /// For a list, a hash of its resource and version.
+    pub(super) resource: u64,
     pub(super) is_exempt: bool,
 }
 
@@ -67,13 +69,6 @@ pub(super) enum Joined {
     Waiting(oneshot::Receiver<()>),
 }
 
-/// How a request ended.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Outcome {
-    pub(super) sample: Option<Sample>,
-    pub(super) cost: Option<u64>,
-}
-
 #[derive(Debug)]
 struct Request {
     flow: u64,
@@ -81,6 +76,8 @@ struct Request {
     cost: u64,
     /// To estimate a list again, since the first response of a herd tells the size of the rest.
     list: Option<Box<ListCost>>,
+    /// Its group in [`WaitingLists`], if it is a large list that can be made to wait.
+    group: Option<u64>,
     /// The seats that it holds, or waits for.
     seats: u64,
     since: Instant,
@@ -104,14 +101,15 @@ enum State {
     },
     Running {
         endpoint: u64,
+        activity: Activity,
     },
 }
 
-/// A list whose response is being sent.
-#[derive(Debug)]
-struct Transfer {
-    progress: Arc<Progress>,
-    stalled_ticks: u32,
+impl State {
+    fn running(endpoint: u64, now: Instant) -> Self {
+        let activity = Activity::new(now);
+        State::Running { endpoint, activity }
+    }
 }
 
 /// The small or the large requests of one client in one lane. It exists while it has any.
@@ -142,7 +140,7 @@ pub(super) struct Pool {
     pub(super) counts: ByLane<Counts>,
     pub(super) max_wait: Duration,
     requests: HashMap<u64, Request>,
-    transfers: HashMap<u64, Transfer>,
+    waiting_lists: WaitingLists,
     next_id: u64,
     /// When a request last waited for half of `max_wait`.
     long_wait_at: Option<Instant>,
@@ -184,7 +182,7 @@ impl Pool {
             counts: ByLane::default(),
             max_wait,
             requests: HashMap::default(),
-            transfers: HashMap::default(),
+            waiting_lists: WaitingLists::default(),
             next_id: 0,
             long_wait_at: None,
             starts: StartRate {
@@ -197,6 +195,39 @@ impl Pool {
         }
     }
 
+    fn running_seats(&self, client: u64, lane: Lane, seats: u64) -> u64 {
+        let flow = self.flows.get(&flow_of(client, lane, seats));
+        flow.map_or(0, |it| it.running_seats)
+    }
+
+    fn lane_of(&self, arrival: &Arrival<'_>, seats: u64) -> Lane {
+        let critical_max = if seats > SMALL_SEATS_MAX {
+            CRITICAL_LIST_SEATS
+        } else {
+            CRITICAL_PER_CLIENT
+        };
+        let critical = || self.running_seats(arrival.client, Lane::Critical, seats);
+        match arrival.lane {
+            Lane::Critical if critical() >= critical_max => arrival.fallback_lane,
+            lane => lane,
+        }
+    }
+
+    /// The endpoint at which a request can start without waiting.
+    fn room_for(&self, arrival: &Arrival<'_>, lane: Lane, seats: u64) -> Option<u64> {
+        if arrival.is_exempt {
+            return self.endpoints.with_room(Lane::Critical);
+        }
+        // Whenever there is room, nothing in the queue could start, since every release refills it.
+        self.endpoints.with_room(lane).or_else(|| {
+            let flow = flow_of(arrival.client, lane, seats);
+            let is_light = seats <= SMALL_SEATS_MAX
+                && self.queues.get(lane).len_of(flow) == 0
+                && self.running_seats(arrival.client, lane, seats) < self.endpoints.capacity() / 4;
+            self.endpoints.with_reserve().filter(|_| is_light)
+        })
+    }
+
     /// Starts or queues a request, and returns its id. It may be shed at once.
     pub(super) fn join(
         &mut self,
@@ -205,33 +236,13 @@ impl Pool {
         now: Instant,
     ) -> (u64, Joined) {
         let seats = arrival.cost.min(SEATS_MAX);
-        let running = |lane| {
-            let flow = self.flows.get(&flow_of(arrival.client, lane, seats));
-            flow.map_or(0, |it| it.running_seats)
-        };
-        let critical_max = if seats > SMALL_SEATS_MAX {
-            CRITICAL_LIST_SEATS
-        } else {
-            CRITICAL_PER_CLIENT
-        };
-        let lane = match arrival.lane {
-            Lane::Critical if running(Lane::Critical) >= critical_max => arrival.fallback_lane,
-            lane => lane,
-        };
+        let lane = self.lane_of(&arrival, seats);
         let flow = flow_of(arrival.client, lane, seats);
-        let queue = self.queues.get(lane);
-        let room = self.endpoints.with_room(if arrival.is_exempt {
-            Lane::Critical
-        } else {
-            lane
-        });
-        // Whenever there is room the queue is empty, since every release refills it.
-        let endpoint = room.or_else(|| {
-            let is_light = seats <= SMALL_SEATS_MAX
-                && queue.len_of(flow) == 0
-                && running(lane) < self.endpoints.capacity() / 4;
-            self.endpoints.with_reserve().filter(|_| is_light)
-        });
+        let group = (seats > SMALL_SEATS_MAX && lane != Lane::Critical && !arrival.is_exempt)
+            .then_some(arrival.resource << 2 | lane as u64);
+        let is_held_back = group.is_some_and(|it| self.waiting_lists.is_full(it));
+        let room = self.room_for(&arrival, lane, seats);
+        let endpoint = room.filter(|_| !is_held_back);
 
         let id = self.next_id;
         self.next_id += 1;
@@ -249,6 +260,7 @@ impl Pool {
             lane,
             cost: arrival.cost,
             list: arrival.list.cloned().map(Box::new),
+            group,
             seats,
             since: now,
             state,
@@ -260,7 +272,7 @@ impl Pool {
             counts.admitted += 1;
             self.endpoints.resize(endpoint, lane, 0, seats);
             self.requests
-                .insert(id, request(State::Running { endpoint }));
+                .insert(id, request(State::running(endpoint, now)));
             return (id, Joined::Running);
         }
         entry.waiting_seats += seats;
@@ -322,24 +334,24 @@ impl Pool {
         if let Some(request) = self.requests.get(&id) {
             self.counts.get_mut(request.lane).rejected += 1;
         }
-        self.finish(id, Outcome::default(), now);
+        self.finish(id, None, now);
     }
 
     /// The endpoint that a running request should go to, if it matters.
     pub(super) fn preference(&self, id: u64) -> Option<Arc<str>> {
         match self.requests.get(&id)?.state {
-            State::Running { endpoint } => self.endpoints.preference(endpoint),
+            State::Running { endpoint, .. } => self.endpoints.preference(endpoint),
             State::Waiting { .. } => None,
         }
     }
 
-    /// Moves a request's seats to the endpoint that responded. Returns false if that is unknown.
-    pub(super) fn place(&mut self, id: u64, url: &str) -> bool {
+    /// Counts the response of the endpoint at `url`, and moves the request's seats there.
+    pub(super) fn place(&mut self, id: u64, url: &str, is_throttled: bool) {
         let (Some(request), Some(actual)) = (self.requests.get_mut(&id), self.endpoints.find(url))
         else {
-            return false;
+            return;
         };
-        if let State::Running { endpoint } = &mut request.state
+        if let State::Running { endpoint, .. } = &mut request.state
             && *endpoint != actual
         {
             self.endpoints
@@ -348,20 +360,22 @@ impl Pool {
                 .resize(actual, request.lane, 0, request.seats);
             *endpoint = actual;
         }
-        true
+        if let Some(endpoint) = self.endpoints.get(actual) {
+            endpoint.limit.record_response(is_throttled);
+        }
     }
 
     /// Follows the response of a list from now on.
     pub(super) fn follow(&mut self, id: u64, progress: Arc<Progress>) {
-        let transfer = Transfer {
-            progress,
-            stalled_ticks: 0,
-        };
-        self.transfers.insert(id, transfer);
+        let state = self.requests.get_mut(&id).map(|it| &mut it.state);
+        if let Some(State::Running { activity, .. }) = state {
+            activity.progress = Some(progress);
+        }
     }
 
-    /// Removes a request in any state, and starts those that have room now.
-    pub(super) fn finish(&mut self, id: u64, outcome: Outcome, now: Instant) {
+    /// Removes a request in any state, and starts those that have room now. `cost` is what it really
+    /// cost, if it was completed.
+    pub(super) fn finish(&mut self, id: u64, cost: Option<u64>, now: Instant) {
         let Some(request) = self.requests.remove(&id) else {
             return;
         };
@@ -385,14 +399,10 @@ impl Pool {
                 self.queues.get_mut(lane).remove(flow, position);
                 self.note_wait(request.since, now);
             }
-            State::Running { endpoint } => {
-                self.transfers.remove(&id);
+            State::Running { endpoint, .. } => {
                 self.counts.get_mut(lane).running -= 1;
-                if let Some((sample, at)) = outcome.sample.zip(self.endpoints.get(endpoint)) {
-                    at.limit.record(sample);
-                }
                 self.endpoints.resize(endpoint, lane, seats, 0);
-                if let Some(actual) = outcome.cost {
+                if let Some(actual) = cost {
                     self.queues.get_mut(lane).settle(flow, request.cost, actual);
                 }
                 self.start_waiting(now);
@@ -404,13 +414,16 @@ impl Pool {
         for lane in Lane::ALL {
             while self.queues.get(lane).len() > 0
                 && let Some(endpoint) = self.endpoints.with_room(lane)
-                && let Some(id) = self.queues.get_mut(lane).pop()
+                && let Some(id) = self.queues.get_mut(lane).pop(|id| {
+                    let group = self.requests.get(&id).and_then(|it| it.group);
+                    !group.is_some_and(|it| self.waiting_lists.is_full(it))
+                })
                 && let Some(request) = self.requests.get_mut(&id)
             {
                 let (waited_for, waited_since) = (request.seats, request.since);
                 let seats = request.revised_cost(now).min(SEATS_MAX);
                 request.seats = seats;
-                (request.state, request.since) = (State::Running { endpoint }, now);
+                (request.state, request.since) = (State::running(endpoint, now), now);
                 if let Some(flow) = self.flows.get_mut(&request.flow) {
                     flow.waiting_seats -= waited_for;
                     flow.running_seats += seats;
@@ -436,8 +449,11 @@ impl Pool {
         self.queues.system.len() + self.queues.workload.len()
     }
 
-    pub(super) fn is_short_of_capacity(&self) -> bool {
-        self.waiting() > 0
+    /// Whether every endpoint has shown a shortage, or a storm has begun that they have not felt yet.
+    pub(super) fn is_short_of_capacity(&self, now: Instant) -> bool {
+        let mut usable = self.endpoints.usable();
+        usable.all(|it| it.limit.is_short_of_capacity(now))
+            || (self.waiting() >= STORM_QUEUE && self.endpoints.with_room(Lane::Workload).is_none())
     }
 
     /// Whether the queue stands, as opposed to absorbing a burst.
@@ -451,43 +467,51 @@ impl Pool {
         Duration::from_secs_f64(self.waiting() as f64 / self.starts.all_per_second.max(1.0))
     }
 
-    /// Adjusts the limits, and the seats of lists whose size or reader is not as expected.
+    /// Adjusts the limits and the seats of running requests, and starts those that have room then.
     pub(super) fn tick(&mut self, usable: &[Arc<str>], now: Instant) {
-        let mut expired = HashSet::default();
-        for (id, transfer) in &mut self.transfers {
-            let Some(request) = self.requests.get_mut(id) else {
+        // First, so that the limits see the seats that were in use until now.
+        self.endpoints.update(usable, now);
+        for id in self.reseat(now) {
+            self.finish(id, None, now);
+        }
+        self.starts.update(now);
+        self.start_waiting(now);
+    }
+
+    /// Gives each running request the seats that it needs now. Returns the lists that have expired.
+    fn reseat(&mut self, now: Instant) -> Vec<u64> {
+        let mut expired = Vec::new();
+        self.waiting_lists = WaitingLists::new(self.endpoints.usable().count());
+        for (id, request) in &mut self.requests {
+            if matches!(request.state, State::Waiting { .. }) {
+                continue;
+            }
+            let estimate = request.revised_cost(now);
+            let State::Running { endpoint, activity } = &mut request.state else {
                 continue;
             };
-            if now.saturating_duration_since(request.since) > HOLD_MAX {
-                expired.insert(*id);
+            let sent = activity.progress.as_ref().map(|it| it.units());
+            if sent.is_some() && now.saturating_duration_since(request.since) > HOLD_MAX {
+                expired.push(*id);
             }
-            transfer.stalled_ticks = if transfer.progress.waits_for_client() {
-                transfer.stalled_ticks + 1
-            } else {
-                0
+            let cost = estimate.max(sent.unwrap_or(0));
+            let at = self.endpoints.get(*endpoint);
+            let evidence = at.and_then(|it| it.limit.probes.evidence());
+            let phase = activity.update(evidence, cost > SMALL_SEATS_MAX, now);
+            if let (Phase::WaitsAtApiserver, Some(group)) = (phase, request.group) {
+                self.waiting_lists.add(group, cost);
+            }
+            let seats = match phase {
+                Phase::Working => cost.min(SEATS_MAX),
+                Phase::WaitsAtApiserver | Phase::WaitsForClient => 0,
             };
-            let seats = if transfer.stalled_ticks >= STALLED_TICKS {
-                0
-            } else {
-                request
-                    .revised_cost(now)
-                    .max(transfer.progress.units())
-                    .min(SEATS_MAX)
-            };
-            if let (State::Running { endpoint }, Some(flow)) =
-                (&request.state, self.flows.get_mut(&request.flow))
-            {
+            if let Some(flow) = self.flows.get_mut(&request.flow) {
                 self.endpoints
                     .resize(*endpoint, request.lane, request.seats, seats);
                 flow.running_seats = flow.running_seats - request.seats + seats;
                 request.seats = seats;
             }
         }
-        for id in expired {
-            self.finish(id, Outcome::default(), now);
-        }
-        self.endpoints.update(usable, now);
-        self.starts.update(now);
-        self.start_waiting(now);
+        expired
     }
 }

@@ -53,15 +53,19 @@ impl FairQueue {
         self.len += 1;
     }
 
-    /// Takes the id of the next request.
-    pub(super) fn pop(&mut self) -> Option<u64> {
-        let &(tag, flow) = self.by_tag.first()?;
+    /// Takes the id of the next request, passing over clients whose next one may not start.
+    pub(super) fn pop(&mut self, may_start: impl Fn(u64) -> bool) -> Option<u64> {
+        let (tag, flow, position) = self.by_tag.iter().find_map(|&(tag, flow)| {
+            let (&position, _) = self.backlogs.get(&flow)?.requests.first_key_value()?;
+            may_start(position.1).then_some((tag, flow, position))
+        })?;
+        // A client that was passed over has not saved up turns.
         self.virtual_time = self.virtual_time.max(tag);
-        let (&position, _) = self.backlogs.get(&flow)?.requests.first_key_value()?;
+        let started = self.virtual_time;
         self.remove(flow, position);
         let next = self.backlogs.get(&flow);
         if let Some((_, &cost)) = next.and_then(|it| it.requests.first_key_value()) {
-            self.retag(flow, |tag| tag + cost);
+            self.retag(flow, |_| started + cost);
         }
         Some(position.1)
     }

@@ -48,7 +48,7 @@ pub struct EndpointStatus {
     pub limit: u64,
     /// Seats in use.
     pub in_use: u64,
-    /// The share of slow responses in the last second.
+    /// The share of slow probes in the last second, or that of the apiserver's own 429s if higher.
     pub slow_percent: u64,
 }
 

@@ -1,5 +1,7 @@
 //! The pool under a simulated clock, and the permit with real response bodies.
 
+mod capacity;
+
 use std::net::Ipv4Addr;
 
 use bytes::Bytes;
@@ -7,12 +9,13 @@ use http::{Method, Response};
 use sluice_core::body::Body;
 
 use super::body::Progress;
-use super::limit::{LIMIT_INITIAL, LIMIT_MIN, Sample};
-use super::pool::Outcome;
+use super::limit::{LIMIT_INITIAL, LIMIT_MIN};
 use super::*;
 use crate::test_request as request;
 
 const MAX_WAIT: Duration = Duration::from_secs(10);
+const SECOND: Duration = Duration::from_secs(1);
+const PROMPT: Duration = Duration::from_millis(1);
 const LARGE: u64 = 265;
 
 fn user(name: &str, groups: &[&str]) -> Arc<UserInfo> {
@@ -28,6 +31,10 @@ struct Simulation {
     pool: Pool,
     now: Instant,
     urls: Vec<Arc<str>>,
+    /// How long the probes of endpoint `a` take; `None` if they fail. Those of others are prompt.
+    latency: Option<Duration>,
+    /// The resource of the lists that are sent.
+    resource: u64,
     waiting: Vec<(u64, oneshot::Receiver<()>)>,
 }
 
@@ -38,6 +45,8 @@ impl Simulation {
             pool: Pool::new(MAX_WAIT, now),
             now,
             urls: urls.iter().map(|it| Arc::from(*it)).collect(),
+            latency: Some(PROMPT),
+            resource: 0,
             waiting: Vec::new(),
         };
         simulation.pass(TICK);
@@ -48,6 +57,18 @@ impl Simulation {
         for _ in 0..time.as_millis() / TICK.as_millis() {
             self.now += TICK;
             self.pool.tick(&self.urls, self.now);
+            let due: Vec<_> = self.pool.endpoints.start_probes(self.now).collect();
+            for url in due {
+                if let Some(took) = if &*url == "a" {
+                    self.latency
+                } else {
+                    Some(PROMPT)
+                } {
+                    self.pool
+                        .endpoints
+                        .record_probe(&url, took, self.now + took);
+                }
+            }
         }
     }
 
@@ -60,6 +81,7 @@ impl Simulation {
             fallback_lane: Lane::Workload,
             cost,
             list: None,
+            resource: self.resource,
             is_exempt: false,
         };
         match self
@@ -94,24 +116,13 @@ impl Simulation {
     }
 
     fn finish(&mut self, id: u64) -> Vec<u64> {
-        self.pool.finish(id, Outcome::default(), self.now);
+        self.pool.finish(id, None, self.now);
         self.woken().0
     }
 
-    /// Ten heartbeats that `url` serves in `millis` each, and one second.
-    fn second_with_latency(&mut self, url: &str, millis: u64) {
-        for _ in 0..10 {
-            let (id, _) = self.send(99, 0, Lane::Critical, 1);
-            assert!(self.pool.place(id, url));
-            let sample = Some(Sample {
-                kind: 1,
-                took: Duration::from_millis(millis),
-                units: 1,
-            });
-            self.pool
-                .finish(id, Outcome { sample, cost: None }, self.now);
-        }
-        self.pass(Duration::from_secs(1));
+    /// The seats in use at the first endpoint.
+    fn in_use(&self) -> u64 {
+        self.pool.endpoints.usable().next().unwrap().in_use()
     }
 
     fn limits(&self) -> Vec<u64> {
@@ -194,46 +205,6 @@ fn a_herd_of_accounts_is_thinned_by_rank_only_once_the_queue_stands() {
 }
 
 #[test]
-fn the_limit_of_a_slow_endpoint_falls_stays_down_and_recovers() {
-    let mut sim = Simulation::new(&["a", "b"]);
-    sim.second_with_latency("a", 3);
-    let flood: Vec<_> = (0..300).map(|_| sim.list(1)).collect();
-    // Latency follows the lists in flight, as on a server with one core.
-    let mut running: Vec<_> = flood.iter().copied().take(4).collect();
-    for second in 0..600 {
-        let lists = sim.pool.endpoints.usable().next().unwrap().in_use() / SEATS_MAX;
-        sim.second_with_latency("a", if lists > 1 { 60 } else { 5 });
-        running.extend(sim.woken().0);
-        for id in std::mem::take(&mut running) {
-            running.extend(sim.finish(id));
-            let (id, started) = sim.send(1, 0, Lane::Workload, LARGE);
-            running.extend(started.then_some(id));
-        }
-        let limit = sim.limits().remove(0);
-        assert!(
-            second < 5 || (LIMIT_MIN..150).contains(&limit),
-            "{limit} after {second} s"
-        );
-    }
-    assert!(sim.limits().remove(1) > LIMIT_INITIAL);
-    let waiting: Vec<_> = sim.waiting.iter().map(|it| it.0).collect();
-    for id in waiting.into_iter().chain(running) {
-        sim.finish(id);
-    }
-    sim.pass(Duration::from_secs(8));
-    assert_eq!(sim.limits().remove(0), LIMIT_INITIAL);
-    assert!(sim.pool.flows.is_empty());
-}
-
-#[test]
-fn lists_that_hang_on_a_healthy_apiserver_do_not_block_the_lane() {
-    let mut sim = Simulation::new(&["a"]);
-    let (_, _, other) = (sim.list(1), sim.list(1), sim.list(2));
-    sim.second_with_latency("a", 3);
-    assert_eq!(sim.woken().0, [other]);
-}
-
-#[test]
 fn a_client_that_stops_reading_gives_up_its_seats() {
     let mut sim = Simulation::new(&["a"]);
     let stalled = [sim.list(1), sim.list(1)];
@@ -257,6 +228,7 @@ fn a_million_clients_leave_nothing_behind_and_the_queue_is_bounded() {
             fallback_lane: Lane::Workload,
             cost: LARGE,
             list: None,
+            resource: 0,
             is_exempt: false,
         };
         sim.pool.join(arrival, || Ranks { client, source: 0 }, now);
@@ -490,15 +462,12 @@ fn nodes_that_join_are_neither_shed_nor_kept_waiting() {
         }
         for (permit, _) in running.extract_if(.., |it| it.1 <= now) {
             permit.list.as_ref().unwrap().record(2000, now);
-            permit.finish(
-                Outcome {
-                    sample: None,
-                    cost: Some(1),
-                },
-                now,
-            );
+            permit.finish(1, now);
         }
         overload.tick(|_| vec!["a".into()], now);
+        for endpoint in overload.start_probes(now) {
+            overload.record_probe(&endpoint, PROMPT, now);
+        }
     }
     assert!(waiting.is_empty() && running.is_empty());
     assert_eq!(in_use(&overload), 0);

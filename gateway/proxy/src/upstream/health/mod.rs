@@ -2,6 +2,7 @@
 
 pub(super) mod divert;
 pub(super) mod failure;
+mod latency;
 pub(super) mod outlier;
 pub(super) mod peer;
 pub(super) mod probe;

@@ -20,6 +20,7 @@ use sluice_core::body::Body;
 use sluice_core::runtime::clock;
 
 use super::failure::ProbeFailure;
+use super::latency::LatencyConnection;
 use super::peer::{APISERVERS_ONLY, Peer};
 use crate::upstream::cluster::Cluster;
 use crate::upstream::endpoint::Endpoint;
@@ -30,7 +31,7 @@ use crate::upstream::spec::{HealthSpec, IdentityMode};
 use crate::upstream::view::View;
 
 /// The response is one word, or a page with `?verbose`.
-const RESPONSE_BYTES_MAX: usize = 64 * 1024;
+pub(super) const RESPONSE_BYTES_MAX: usize = 64 * 1024;
 
 /// Consecutive 403s, a minute's worth at the default interval, after which an endpoint that was
 /// never seen ready is assumed to forbid the probe permanently.
@@ -78,6 +79,7 @@ pub(in crate::upstream) struct ProbeStatus {
     /// The newest probe got 401.
     is_unauthorized: AtomicBool,
     pub(in crate::upstream) peer: Peer,
+    pub(super) latency: LatencyConnection,
 }
 
 impl ProbeStatus {

@@ -1,0 +1,78 @@
+//! Times a trivial request to an endpoint, as evidence of whether it has capacity to spare.
+//!
+//! The request has its own connection, so it queues behind no response, and its outcome does not
+//! count for or against the endpoint's health.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::header::USER_AGENT;
+use http::uri::PathAndQuery;
+use http::{HeaderValue, Method};
+use sluice_core::body::Body;
+use sluice_core::runtime::clock;
+use tokio::sync::Mutex;
+
+use super::probe::RESPONSE_BYTES_MAX;
+use crate::upstream::cluster::Cluster;
+use crate::upstream::endpoint::Endpoint;
+use crate::upstream::pool::http2::Http2;
+use crate::upstream::pool::send::SendBody;
+use crate::upstream::view::View;
+
+/// Every user may get this, and it calls no admission or conversion webhook and no store. Priority
+/// and Fairness exempts exactly `/healthz`, `/livez` and `/readyz`; any other path could queue behind
+/// requests that wait for a webhook.
+const PATH: &str = "/livez?exclude=etcd";
+
+/// The connection for these requests, with the generation of its credentials.
+#[derive(Default)]
+pub(in crate::upstream) struct LatencyConnection(Mutex<Option<(u64, Arc<Http2>)>>);
+
+impl LatencyConnection {
+    async fn get(&self, endpoint: &Endpoint, view: &View) -> Option<Arc<Http2>> {
+        let (mut slot, connector) = (self.0.lock().await, &view.own_connector);
+        if let Some((generation, sender)) = &*slot
+            && *generation == connector.generation
+            && !sender.is_closed()
+        {
+            return Some(Arc::clone(sender));
+        }
+        let (sender, driver) = Box::pin(connector.http2(&endpoint.address)).await.ok()?;
+        tokio::spawn(driver);
+        let sender = Arc::new(sender);
+        *slot = Some((connector.generation, Arc::clone(&sender)));
+        Some(sender)
+    }
+}
+
+impl std::fmt::Debug for LatencyConnection {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("LatencyConnection")
+    }
+}
+
+impl Cluster {
+    /// How long the endpoint with this URL takes to respond to a trivial request, with any status.
+    /// Returns `timeout` if there is no response by then, and `None` if it cannot be reached.
+    pub async fn measure_latency(&self, endpoint: &str, timeout: Duration) -> Option<Duration> {
+        let view = self.view();
+        let endpoint = view.endpoints().find(|it| &*it.id == endpoint)?;
+        let measured = tokio::time::timeout(timeout, measure(endpoint, &view)).await;
+        measured.unwrap_or(Some(timeout))
+    }
+}
+
+async fn measure(endpoint: &Endpoint, view: &View) -> Option<Duration> {
+    let sender = endpoint.probe_status.latency.get(endpoint, view).await?;
+    let mut headers = view.own_headers();
+    headers.insert(USER_AGENT, HeaderValue::from_static("sluice-probe"));
+    let path = PathAndQuery::from_static(PATH);
+    let request = endpoint
+        .address
+        .request(Method::GET, path, headers, SendBody::Empty);
+    let sent = clock::now();
+    let body = Body::boxed(sender.send(request).await.ok()?.into_body());
+    body.collect_up_to(RESPONSE_BYTES_MAX).await.ok()?;
+    Some(clock::now().saturating_duration_since(sent))
+}
