@@ -4,6 +4,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http_body::{Body as HttpBody, Frame, SizeHint};
@@ -11,8 +12,10 @@ use sluice_core::body::{Body, BodyError};
 use sluice_core::runtime::clock;
 
 use super::permit::Permit;
+use super::pool::SMALL_SEATS_MAX;
 use super::scanner::Scanner;
-use sluice_core::cost::{ListCost, Price};
+use super::transfers::Transfer;
+use sluice_core::cost::{ListCost, Price, of_bytes};
 
 /// How far a list has come, for the pool to read at each tick.
 #[derive(Debug, Default)]
@@ -42,6 +45,10 @@ pub(super) struct Sending {
     pub(super) permit: Permit,
     pub(super) list: ListCost,
     pub(super) price: Price,
+    /// `None` if its speed says nothing about the endpoint.
+    pub(super) kind: Option<u64>,
+    /// When the response started.
+    pub(super) started: Instant,
     /// Finds the end of a streaming list.
     pub(super) scanner: Option<Scanner>,
     pub(super) progress: Arc<Progress>,
@@ -54,6 +61,9 @@ pub(super) struct ListBody {
     sent: u64,
     /// The size beyond which the cost model is told before the list ends.
     expected: u64,
+    /// When the last frame was handed to the client's connection.
+    handed_over: Option<Instant>,
+    client_time: Duration,
 }
 
 impl ListBody {
@@ -63,6 +73,8 @@ impl ListBody {
             expected: sending.list.bytes(),
             sending: Some(sending),
             sent: 0,
+            handed_over: None,
+            client_time: Duration::ZERO,
         }
     }
 
@@ -72,6 +84,7 @@ impl ListBody {
         };
         let now = clock::now();
         self.sent += data.len() as u64;
+        self.handed_over = Some(now);
         sending.progress.has_moved.store(true, Ordering::Relaxed);
         let units = sending.price.units(self.sent);
         sending.progress.units.store(units, Ordering::Relaxed);
@@ -99,7 +112,17 @@ impl ListBody {
             .list
             .record(sending.price.uncompressed(self.sent), now);
         let units = sending.price.units(self.sent);
-        sending.permit.finish(units, now);
+        let took = now.saturating_duration_since(sending.started);
+        // Without what it scanned, which was done before the response started.
+        let sent = of_bytes(sending.price.uncompressed(self.sent));
+        // A slow reader says nothing about the apiserver.
+        let is_telling = sent > SMALL_SEATS_MAX && self.client_time < took / 2;
+        let transfer = sending.kind.filter(|_| is_telling).map(|kind| Transfer {
+            kind: kind.wrapping_add(sent.ilog2().into()),
+            took,
+            units: sent,
+        });
+        sending.permit.finish(units, transfer, now);
     }
 }
 
@@ -116,6 +139,9 @@ impl HttpBody for ListBody {
         let Some(sending) = &this.sending else {
             return polled;
         };
+        if let Some(since) = this.handed_over.take() {
+            this.client_time += clock::now().saturating_duration_since(since);
+        }
         let waits = &sending.progress.waits_for_apiserver;
         waits.store(polled.is_pending(), Ordering::Relaxed);
         let frame = ready!(polled);

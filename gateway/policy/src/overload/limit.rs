@@ -1,12 +1,13 @@
 //! The adaptive concurrency limit of one endpoint, in seats.
 //!
-//! It follows two signs of a shortage: slow probes, and the apiserver's own 429s. Once a second, it
-//! falls if either was frequent under load, and rises if neither was and it was reached. The latency
-//! of clients' requests plays no part, because webhooks distort it.
+//! It follows three signs of a shortage: slow probes, the apiserver's own 429s, and large lists that
+//! are sent slowly. Once a second, it falls if one was frequent under load, and rises if there was
+//! none and it was reached. The time until a response starts plays no part: webhooks distort it.
 
 use std::time::{Duration, Instant};
 
 use super::probes::{Probes, RECENT};
+use super::transfers::{Transfer, Transfers};
 
 /// One large list at a time, and small requests still have room beside it.
 pub(super) const LIMIT_MIN: u64 = 50;
@@ -25,6 +26,15 @@ const CALM: Duration = Duration::from_secs(60);
 /// How long after a decrease the endpoint counts as short of capacity. In a lasting overload the
 /// limit rises for some seconds between decreases.
 const SHORTAGE: Duration = Duration::from_secs(10);
+
+/// A list that takes this many times as long as usual shows that more would bring no throughput.
+const CROWDED_MULTIPLE: f64 = 1.25;
+
+/// For how long such a list keeps the limit from rising. Large lists do not end in every window.
+const CROWDED: Duration = Duration::from_secs(5);
+
+/// A list that takes this many times as long as usual is slow.
+const SLOW_MULTIPLE: f64 = 1.5;
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Count {
@@ -51,7 +61,9 @@ impl Count {
 #[derive(Clone, Copy, Debug, Default)]
 struct Window {
     probes: Count,
+    probe_time: Duration,
     responses: Count,
+    lists: Count,
     ticks: u64,
     /// The sum of the seats in use at each tick.
     seat_ticks: u64,
@@ -61,6 +73,8 @@ struct Window {
 pub(super) struct AdaptiveLimit {
     seats: u64,
     pub(super) probes: Probes,
+    transfers: Transfers,
+    crowded_at: Option<Instant>,
     window: Window,
     window_start: Instant,
     decreased_at: Option<Instant>,
@@ -72,6 +86,8 @@ impl AdaptiveLimit {
         AdaptiveLimit {
             seats: LIMIT_INITIAL,
             probes: Probes::default(),
+            transfers: Transfers::default(),
+            crowded_at: None,
             window: Window::default(),
             window_start: now,
             decreased_at: None,
@@ -83,7 +99,7 @@ impl AdaptiveLimit {
         self.seats
     }
 
-    /// The share of slow probes in the last window, or that of 429s if it is higher.
+    /// The largest share of slow probes, 429s or slow lists in the last window.
     pub(super) fn slow_percent(&self) -> u64 {
         self.slow_percent
     }
@@ -97,11 +113,36 @@ impl AdaptiveLimit {
             .is_some_and(|at| now.saturating_duration_since(at) <= time)
     }
 
+    /// A usual time that rose under load would let the limit drift up through a long overload.
+    fn has_little_load(&self, in_use: u64) -> bool {
+        2 * in_use < self.seats
+    }
+
     pub(super) fn record_probe(&mut self, took: Duration, in_use: u64, now: Instant) {
-        // A usual latency that rose under load would let the limit drift up through a long overload.
-        let may_rise = 2 * in_use < self.seats || self.seats == LIMIT_MIN;
-        let is_slow = self.probes.record(took, may_rise, now);
+        let is_slow = self.probes.record(took, self.has_little_load(in_use), now);
         self.window.probes.add(is_slow);
+        self.window.probe_time += took;
+    }
+
+    /// `others` is the seats in use without those of the list.
+    pub(super) fn record_transfer(&mut self, transfer: Transfer, others: u64, now: Instant) {
+        let may_rise = self.has_little_load(others);
+        if let Some(multiple) = self.transfers.record(transfer, may_rise) {
+            self.window.lists.add(multiple > SLOW_MULTIPLE);
+            if multiple > CROWDED_MULTIPLE {
+                self.crowded_at = Some(now);
+            }
+        }
+    }
+
+    fn has_spare_capacity(&self, window: &Window, now: Instant) -> bool {
+        let is_recent = |at| now.saturating_duration_since(at) < CROWDED;
+        let mean = || window.probe_time.div_f64(window.probes.all as f64);
+        window.probes.all >= RECENT as u64
+            && window.probes.bad == 0
+            && self.probes.is_prompt(mean())
+            && window.responses.percent() <= 5
+            && !self.crowded_at.is_some_and(is_recent)
     }
 
     pub(super) fn record_response(&mut self, is_throttled: bool) {
@@ -117,10 +158,10 @@ impl AdaptiveLimit {
         }
         let window = std::mem::take(&mut self.window);
         self.window_start = now;
-        let (probes, responses) = (window.probes, window.responses);
+        let (probes, responses, lists) = (window.probes, window.responses, window.lists);
         let (seats, used) = (self.seats, window.seat_ticks / window.ticks);
-        let is_short = probes.is_frequent() || responses.is_frequent();
-        let has_spare = probes.all >= RECENT as u64 && probes.bad == 0 && responses.percent() <= 5;
+        let is_short = probes.is_frequent() || responses.is_frequent() || lists.percent() > 50;
+        let has_spare = self.has_spare_capacity(&window, now);
         let next = if is_short && 2 * used >= seats {
             self.decreased_at = Some(now);
             seats * 3 / 4
@@ -137,6 +178,9 @@ impl AdaptiveLimit {
             (seats - seats / 100).max((2 * used).clamp(LIMIT_INITIAL, seats))
         };
         self.seats = next.clamp(LIMIT_MIN, LIMIT_MAX);
-        self.slow_percent = probes.percent().max(responses.percent());
+        self.slow_percent = probes
+            .percent()
+            .max(responses.percent())
+            .max(lists.percent());
     }
 }

@@ -1,10 +1,10 @@
 //! Overload protection: keeps the work at each apiserver below the point where it slows down.
 //!
 //! A request takes seats by its estimated cost ([`CostModel`]). Each endpoint has a limit of seats
-//! (`limit`) that follows the latency of the gateway's own trivial requests (`probes`). A request
-//! that only waits at an apiserver gives its seats back (`activity`). Requests beyond the limits wait
-//! by lane and fairly between clients (`queue`), for a bounded time. `pool` holds that state under
-//! one lock.
+//! (`limit`) that follows the latency of the gateway's own trivial requests (`probes`) and the
+//! speed of large lists (`transfers`). A request that only waits at an apiserver gives its seats
+//! back (`activity`). Requests beyond the limits wait by lane and fairly between clients (`queue`),
+//! for a bounded time. `pool` holds that state under one lock.
 
 mod activity;
 mod aggregated;
@@ -17,6 +17,7 @@ mod probes;
 mod queue;
 pub(crate) mod scanner;
 mod status;
+mod transfers;
 
 #[cfg(test)]
 mod tests;
@@ -402,8 +403,8 @@ impl Overload {
     }
 
     /// Whether the cluster's apiservers have no capacity to spare, so that extra work should be
-    /// avoided: each has recently been slow to respond to probes or has sent 429s under load, or a
-    /// storm is being held back. It takes one short lock, and may be called for each request.
+    /// avoided: each has recently had its limit lowered, or a storm is being held back. It takes
+    /// one short lock, and may be called for each request.
     #[must_use]
     pub fn is_short_of_capacity(&self) -> bool {
         self.main.lock().is_short_of_capacity(clock::now())

@@ -1,9 +1,11 @@
 //! The seats of one request, from its arrival to the end of the apiserver's work.
 
+use std::hash::BuildHasher as _;
 use std::sync::Arc;
 use std::time::Instant;
 
-use http::header::{CONTENT_TYPE, RETRY_AFTER};
+use foldhash::quality::FixedState;
+use http::header::{CONTENT_ENCODING, CONTENT_TYPE, RETRY_AFTER};
 use http::{Response, StatusCode};
 use parking_lot::Mutex;
 use sluice_core::body::Body;
@@ -13,6 +15,7 @@ use sluice_core::runtime::clock;
 use super::body::{ListBody, Sending};
 use super::pool::Pool;
 use super::scanner::Scanner;
+use super::transfers::Transfer;
 use sluice_core::cost::{ListCost, Price};
 
 /// The right to send one request to an apiserver. Dropping it frees its seats or its queue entry.
@@ -67,10 +70,17 @@ impl Permit {
         let progress = Arc::default();
         pool.follow(id, Arc::clone(&progress));
         drop(pool);
+        let resource = (info.group(), info.version(), info.resource());
+        let encoding = (headers.get(CONTENT_TYPE), headers.get(CONTENT_ENCODING));
+        // A streaming list is converted while it is sent, so a webhook can slow it down.
+        let kind = (endpoint.is_some() && !info.is_watch())
+            .then(|| FixedState::default().hash_one((resource, encoding)));
         let sending = Sending {
             permit: self,
             list,
             price,
+            kind,
+            started: now,
             scanner,
             progress,
         };
@@ -80,9 +90,13 @@ impl Permit {
         )
     }
 
-    pub(super) fn finish(mut self, cost: u64, now: Instant) {
+    pub(super) fn finish(mut self, cost: u64, transfer: Option<Transfer>, now: Instant) {
         if let Some(id) = self.id.take() {
-            self.pool.lock().finish(id, Some(cost), now);
+            let mut pool = self.pool.lock();
+            if let Some(transfer) = transfer {
+                pool.record_transfer(id, transfer, now);
+            }
+            pool.finish(id, Some(cost), now);
         }
     }
 }

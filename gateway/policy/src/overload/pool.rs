@@ -13,6 +13,7 @@ use super::activity::{Activity, Phase, WaitingLists};
 use super::body::Progress;
 use super::endpoints::Endpoints;
 use super::queue::{FairQueue, Position};
+use super::transfers::Transfer;
 use super::{ByLane, SEATS_MAX};
 
 /// Requests waiting in one lane. Each keeps its headers, some KiB.
@@ -370,6 +371,17 @@ impl Pool {
         let state = self.requests.get_mut(&id).map(|it| &mut it.state);
         if let Some(State::Running { activity, .. }) = state {
             activity.progress = Some(progress);
+        }
+    }
+
+    /// Records how fast a running list was sent.
+    pub(super) fn record_transfer(&mut self, id: u64, transfer: Transfer, now: Instant) {
+        if let Some(request) = self.requests.get(&id)
+            && let State::Running { endpoint, .. } = request.state
+            && let Some(endpoint) = self.endpoints.get(endpoint)
+        {
+            let others = endpoint.in_use().saturating_sub(request.seats);
+            endpoint.limit.record_transfer(transfer, others, now);
         }
     }
 

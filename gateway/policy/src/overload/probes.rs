@@ -9,6 +9,9 @@ use std::time::{Duration, Instant};
 /// Scheduling noise that is no sign of overload.
 const NOISE: Duration = Duration::from_millis(5);
 
+/// The same for the mean of several probes.
+const MEAN_NOISE: Duration = Duration::from_millis(1);
+
 /// Probes that have to agree, since a single one can be lucky.
 pub(super) const RECENT: usize = 3;
 
@@ -69,6 +72,11 @@ impl Probes {
             is_slow,
         });
         is_slow
+    }
+
+    /// Whether probes with this mean latency have hardly had to wait.
+    pub(super) fn is_prompt(&self, mean: Duration) -> bool {
+        self.usual.is_some_and(|it| mean <= 2 * it + MEAN_NOISE)
     }
 
     /// `None` until there are enough probes.

@@ -48,7 +48,7 @@ pub struct EndpointStatus {
     pub limit: u64,
     /// Seats in use.
     pub in_use: u64,
-    /// The share of slow probes in the last second, or that of the apiserver's own 429s if higher.
+    /// The largest share of slow probes, the apiserver's own 429s or slow lists in the last second.
     pub slow_percent: u64,
 }
 

@@ -462,7 +462,7 @@ fn nodes_that_join_are_neither_shed_nor_kept_waiting() {
         }
         for (permit, _) in running.extract_if(.., |it| it.1 <= now) {
             permit.list.as_ref().unwrap().record(2000, now);
-            permit.finish(1, now);
+            permit.finish(1, None, now);
         }
         overload.tick(|_| vec!["a".into()], now);
         for endpoint in overload.start_probes(now) {

@@ -1,6 +1,7 @@
 //! Which evidence moves a limit, and when a request that only waits gives its seats back.
 
 use super::*;
+use crate::overload::transfers::Transfer;
 
 const SLOW: Duration = Duration::from_millis(60);
 
@@ -57,6 +58,45 @@ fn the_limit_of_a_slow_endpoint_falls_stays_down_and_recovers() {
     sim.pass(8 * SECOND);
     assert_eq!(sim.limits().remove(0), LIMIT_INITIAL);
     assert!(sim.pool.flows.is_empty());
+}
+
+/// The apiserver's cores send one list in 400 ms each, and its probes stay prompt whatever it does.
+#[test]
+fn the_limit_rises_only_while_more_lists_bring_more_throughput() {
+    for (cores, expected) in [(2, 2..=4), (16, 16..=32)] {
+        let mut sim = Simulation::new(&["a"]);
+        let flood: Vec<_> = (0..300).map(|_| sim.list(1)).collect();
+        let (mut running, mut most) = (flood[..2].to_vec(), 0);
+        for _ in 0..200 {
+            let lists = u32::try_from(running.len()).unwrap();
+            let took = 4 * TICK * lists.max(cores) / cores;
+            most = most.max(lists);
+            sim.pass(3 * TICK);
+            let transfer = Transfer {
+                kind: 0,
+                took,
+                units: LARGE,
+            };
+            for id in std::mem::replace(&mut running, sim.woken().0) {
+                sim.pool.record_transfer(id, transfer, sim.now);
+                running.extend(sim.finish(id));
+                sim.list(1);
+            }
+        }
+        assert!(expected.contains(&most), "{most} lists on {cores} cores");
+    }
+}
+
+#[test]
+fn probes_that_are_only_a_little_late_keep_the_limit_from_rising() {
+    let mut sim = Simulation::new(&["a"]);
+    sim.latency = Some(4 * PROMPT);
+    let mut running: Vec<_> = (0..300).map(|_| sim.list(1)).collect();
+    running.truncate(2);
+    for _ in 0..30 {
+        sim.storm(&mut running);
+    }
+    assert_eq!(sim.limits(), [LIMIT_INITIAL]);
 }
 
 #[test]
