@@ -30,6 +30,9 @@ use sluice_proxy::forward::{Attempts, Served, Tenure, Traffic};
 use super::reauthentication::Reauthentication;
 use super::span;
 
+/// A response of this size is handed to the connection at once, which ends its request.
+const ONE_WRITE_BYTES: u64 = 32 << 10;
+
 /// Generates request ids in UUID form: a random half per process, and a counter.
 pub(super) struct Ids {
     high: u64,
@@ -329,11 +332,17 @@ impl Trace {
         }
     }
 
-    /// Records the start of a long-running response.
+    /// Records the start of a response that may last.
     fn record_start(&mut self) {
         let mut event = self.event().clone();
         event.took = event.head_took;
         self.recorder.started(event, &mut self.details);
+    }
+
+    /// Whether a slow client could read much of a response that is in no apiserver's audit log.
+    fn is_large_and_local(&self, body: &Body) -> bool {
+        let bytes = || http_body::Body::size_hint(body).upper();
+        self.event().facts.endpoint.is_none() && bytes().is_none_or(|it| it > ONE_WRITE_BYTES)
     }
 
     /// Keeps the beginning of a body that names a created object or explains an error.
@@ -409,7 +418,8 @@ impl Trace {
             response.extensions_mut().insert(Endless);
         }
         let is_long_running = self.event().info.as_ref().map(RequestInfo::is_long_running);
-        if is_long_running == Some(true) && response.status().is_success() {
+        let is_lasting = is_long_running == Some(true) || self.is_large_and_local(response.body());
+        if is_lasting && response.status().is_success() {
             self.record_start();
         }
         let response = response.map(|body| self.inspect(body));

@@ -158,7 +158,8 @@ impl Sink for FileSink {
     }
 
     fn stream_started(&mut self, event: &Event, details: &Details) {
-        if self.policy.is_some() {
+        // What no apiserver serves is in no other audit log.
+        if self.policy.is_some() || event.facts.endpoint.is_none() {
             self.detailed_event(event, details);
         }
     }

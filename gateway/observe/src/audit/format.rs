@@ -345,7 +345,8 @@ fn hyphenated<S: Serializer>(id: &Uuid, serializer: S) -> Result<S::Ok, S::Error
 }
 
 fn addresses<S: Serializer>(all: &[Option<IpAddr>; 2], serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.collect_seq(all.iter().flatten())
+    // A dual-stack listener sees IPv4 clients as mapped addresses.
+    serializer.collect_seq(all.iter().flatten().map(IpAddr::to_canonical))
 }
 
 fn map<S: Serializer>(pairs: &[(String, Vec<String>)], serializer: S) -> Result<S::Ok, S::Error> {

@@ -472,3 +472,24 @@ fn a_device_is_not_rotated() {
     assert!(dir.path().join("audit.log").is_symlink());
     assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
 }
+
+#[test]
+fn a_start_is_written_if_no_apiserver_serves_the_request() {
+    let dir = tempfile::tempdir().unwrap();
+    let recorder = spawn(vec![file(dir.path(), 1 << 20, 2)]).unwrap();
+    let (mut local, mut forwarded) = (
+        event("/api/v1/pods?watch=1"),
+        event("/api/v1/nodes?watch=1"),
+    );
+    local.source = "[::ffff:192.0.2.7]:999".parse().unwrap();
+    forwarded.facts.endpoint = Some("https://apiserver".into());
+    for event in [local, forwarded] {
+        recorder.started(event, &mut Details::default());
+    }
+    recorder.flush(Duration::from_secs(10));
+    let text = std::fs::read_to_string(dir.path().join("audit.log")).unwrap();
+    let line: Value = serde_json::from_str(&text).unwrap();
+    assert_eq!(line["stage"], "ResponseStarted");
+    assert_eq!(line["objectRef"]["resource"], "pods");
+    assert_eq!(line["sourceIPs"][0], "192.0.2.7");
+}
