@@ -1,7 +1,7 @@
 //! Who may come in to a cluster, and how they are known.
 
 use schemars::JsonSchema;
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer};
 
 use crate::located::Located;
 use crate::path::FilePath;
@@ -14,6 +14,9 @@ pub struct Clients {
     /// CAs of client certificates, PEM.
     #[serde(rename = "clientCAFile")]
     pub client_ca_file: Option<FilePath>,
+    /// Client certificates with which the gateway checks that the apiservers still accept those CAs.
+    #[serde(rename = "clientCAProbes", default)]
+    pub client_ca_probes: Vec<ClientCaProbe>,
     /// Revocation lists of those CAs, PEM.
     pub crl_file: Option<FilePath>,
     /// CAs with which clients verify the gateway, PEM; for `check --live`.
@@ -23,6 +26,7 @@ pub struct Clients {
     pub front_proxy: Option<FrontProxy>,
     /// Bearer tokens, judged by the cluster's TokenReview, unless one of the issuers below has
     /// signed them.
+    #[serde(default, deserialize_with = "token_review")]
     pub token_review: Option<TokenReview>,
     /// The cluster's own service-account tokens, judged by their signature.
     pub service_accounts: Option<Located<ServiceAccounts>>,
@@ -44,6 +48,26 @@ pub struct Clients {
 
 fn default_reauthenticate() -> bool {
     true
+}
+
+/// Fills in [`TokenReview::cache_ttl`].
+fn token_review<'de, D: Deserializer<'de>>(from: D) -> Result<Option<TokenReview>, D::Error> {
+    let review = Option::<TokenReview>::deserialize(from)?;
+    Ok(review.map(|it| TokenReview {
+        cache_ttl: it.configured_cache_ttl.unwrap_or(it.cache_ttl),
+        ..it
+    }))
+}
+
+/// A client certificate from one of the client CAs. It needs no permissions.
+#[derive(Clone, Debug, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields, rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct ClientCaProbe {
+    /// Certificate chain, PEM, leaf first.
+    pub cert_file: FilePath,
+    /// Its private key, PEM.
+    pub key_file: FilePath,
 }
 
 /// How often the cluster is asked about streams that run, and about whose.
@@ -74,8 +98,12 @@ pub struct FrontProxy {
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct TokenReview {
-    /// For tokens that held.
-    #[serde(rename = "cacheTTL", default = "default_cache_ttl")]
+    /// How long an accepted token is cached. By default, 4 s where the gateway acts for the caller,
+    /// and 2 min for open streams and for tokens that are passed on.
+    #[serde(rename = "cacheTTL")]
+    pub configured_cache_ttl: Option<TimeSpan>,
+    /// The configured `cacheTTL`, or the default for open streams.
+    #[serde(skip, default = "default_cache_ttl")]
     pub cache_ttl: TimeSpan,
     /// For tokens that did not.
     #[serde(rename = "negativeTTL", default = "default_negative_ttl")]
@@ -168,6 +196,7 @@ pub struct RequiredClaim {
 impl Default for TokenReview {
     fn default() -> Self {
         TokenReview {
+            configured_cache_ttl: None,
             cache_ttl: default_cache_ttl(),
             negative_ttl: default_negative_ttl(),
             stale_ttl: default_stale_ttl(),
@@ -217,10 +246,16 @@ fn default_keys_stale_for() -> Located<TimeSpan> {
 }
 
 impl Clients {
-    /// Every path with its key; all of them must be there already.
+    /// Every path with its key, and whether it must exist.
     pub(crate) fn each_path(&mut self, visit: &mut dyn FnMut(&str, &mut FilePath, bool)) {
         if let Some(path) = &mut self.client_ca_file {
             visit("spec.clients.clientCAFile", path, true);
+        }
+        // A probe that was not deployed with its rules is only a warning.
+        for (at, probe) in self.client_ca_probes.iter_mut().enumerate() {
+            let key = format!("spec.clients.clientCAProbes[{at}]");
+            visit(&format!("{key}.certFile"), &mut probe.cert_file, false);
+            visit(&format!("{key}.keyFile"), &mut probe.key_file, false);
         }
         if let Some(path) = &mut self.crl_file {
             visit("spec.clients.crlFile", path, true);

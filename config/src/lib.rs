@@ -45,7 +45,8 @@ pub use balance::{Balance, Subset};
 pub use builtin::correction;
 pub use cache::{CacheAuthorization, CachePolicy, CachePolicySpec, NodeLeases};
 pub use clients::{
-    ClaimName, Clients, FrontProxy, Oidc, Reauthorize, RequiredClaim, ServiceAccounts, TokenReview,
+    ClaimName, ClientCaProbe, Clients, FrontProxy, Oidc, Reauthorize, RequiredClaim,
+    ServiceAccounts, TokenReview,
 };
 pub use cluster::{
     Breaker, ClusterSpec, Credentials, Ejection, Endpoint, Health, Identity, IdentityMode,

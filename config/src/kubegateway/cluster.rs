@@ -201,10 +201,11 @@ fn clients(shown: &SecureServing, at: Position, said: &mut Said<'_>) -> Located<
     }
     said.differs(
         at,
-        "a valid token is reviewed again after 2m",
+        "a valid token is reviewed again after 4s",
         "KubeGateway accepts a revoked token for up to 10m",
     );
     let value = Clients {
+        client_ca_probes: Vec::new(),
         client_ca_file,
         front_proxy: None,
         token_review: Some(TokenReview::default()),

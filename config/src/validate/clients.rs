@@ -34,6 +34,11 @@ pub(super) fn check(clients: &Located<Clients>, has_credentials: bool, report: &
         let message = "crlFile has no effect without a client CA";
         report.fault(file.at(), message, "add `clientCAFile`, or remove it");
     }
+    if let (Some(probe), None) = (clients.client_ca_probes.first(), &clients.client_ca_file) {
+        let message = "clientCAProbes has no effect without a client CA";
+        let help = "add `clientCAFile`, or remove it";
+        report.fault(probe.cert_file.at(), message, help);
+    }
     let mut issuers: Vec<&str> = Vec::new();
     if let Some(accounts) = &clients.service_accounts {
         check_accounts(accounts, clients, has_credentials, report);

@@ -208,7 +208,7 @@ fn every_field_has_its_native_form_and_every_difference_its_reason() {
     for (line, what) in [
         (13, "servers are probed at /readyz"),
         (21, "qps, burst and qpsDivisor are ignored"),
-        (23, "a valid token is reviewed again after 2m"),
+        (23, "a valid token is reviewed again after 4s"),
         (7, "Tracing is ignored"),
         (33, "schema `few` is counted per replica"),
         (34, "watches, logs and tunnels have a separate limit"),

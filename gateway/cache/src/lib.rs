@@ -29,7 +29,7 @@ mod settings;
 mod status;
 mod view;
 
-pub use access::AuthorizationStatus;
+pub use access::{AuthorizationStatus, Authorizers};
 pub use barrier::{Metastore, PrefixChanges, StoredValue};
 pub use cache::Cache;
 #[doc(hidden)]

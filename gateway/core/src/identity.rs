@@ -70,6 +70,14 @@ pub fn add_implied_groups(name: &str, groups: &mut Vec<String>) {
     }
 }
 
+/// Adds `system:authenticated` to an authenticated user's groups, unless kube-apiserver would not.
+pub fn add_authenticated_group(name: &str, groups: &mut Vec<String>) {
+    let is_decided = |group: &String| group == AUTHENTICATED || group == UNAUTHENTICATED;
+    if name != ANONYMOUS && !groups.iter().any(is_decided) {
+        groups.push(AUTHENTICATED.to_owned());
+    }
+}
+
 /// The headers in which front proxies tell who calls.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RequestHeaders {

@@ -15,7 +15,7 @@ use sluice_config::{Diagnostics, GatewayConfig, LOCAL_CLUSTER, RuleSet};
 use sluice_core::net::material::Material;
 use sluice_core::net::tls::Pem;
 use sluice_guard::ClusterGuards;
-use sluice_policy::authn::Authenticator;
+use sluice_policy::authn::{Authenticator, ClientCas};
 use sluice_policy::overload::{self, Overload};
 use sluice_policy::rules::{FlowTable, LiveState, SpecFault};
 use sluice_proxy::listener::{ClientCertificates, ServerIdentity, TlsError, TlsSource, TlsSpec};
@@ -270,6 +270,11 @@ impl Assembler {
         self.clusters.get(name).map(Arc::clone)
     }
 
+    pub(super) fn client_cas(&self, name: &str) -> Option<Arc<ClientCas>> {
+        let known = self.authenticators.get(name)?;
+        known.authenticator.client_cas().cloned()
+    }
+
     fn prepare(&self, plan: ClusterPlan, flows: Arc<FlowTable>) -> Result<Prepared, AssembleError> {
         let existing = self.clusters.get(&plan.name).map(Arc::clone);
         let is_new = existing.is_none();
@@ -350,8 +355,13 @@ impl Assembler {
         if let Some(known) = existing
             && known.files_of_issuers == files_of_issuers
             && (&known.plan.issuers, &known.plan.tokens) == (&plan.issuers, &plan.tokens)
+            && known.plan.tokens_recent_for == plan.tokens_recent_for
         {
             authenticator.keep_tokens_of(&known.authenticator);
+        }
+        let previous = existing.and_then(|it| it.authenticator.client_cas());
+        if let Some((cas, previous)) = authenticator.client_cas().zip(previous) {
+            cas.continue_from(previous);
         }
         Ok(Known {
             plan: plan.clone(),

@@ -81,7 +81,8 @@ pub(super) fn authenticator(
     let reviewer = |cluster: &Arc<Cluster>| Arc::new(ClusterReviewer(Arc::clone(cluster)));
     let tokens = cluster
         .zip(plan.tokens.clone())
-        .map(|(cluster, options)| Arc::new(TokenReviews::new(reviewer(cluster), options)));
+        .map(|(cluster, options)| TokenReviews::new(reviewer(cluster), options))
+        .map(|it| Arc::new(it.with_recent_for(plan.tokens_recent_for)));
     let impersonation = cluster
         .filter(|_| plan.judges_impersonation)
         .map(|cluster| {
@@ -90,7 +91,7 @@ pub(super) fn authenticator(
     let rights = cluster
         .zip(plan.rights.clone())
         .map(|(cluster, options)| Arc::new(Rights::new(reviewer(cluster), options)));
-    Ok(Authenticator::new(AuthenticatorOptions {
+    let authenticator = Authenticator::new(AuthenticatorOptions {
         front_proxies,
         authority,
         local: (!issuers.is_empty()).then(|| LocalTokens::new(issuers)),
@@ -98,8 +99,13 @@ pub(super) fn authenticator(
         impersonation,
         rights,
         anonymous: plan.anonymous,
-    })
-    .with_reauthentication(!plan.skips_reauthentication))
+    });
+    if let Some(cas) = authenticator.client_cas()
+        && !plan.client_ca_probes.is_empty()
+    {
+        cas.require_probe();
+    }
+    Ok(authenticator.with_reauthentication(!plan.skips_reauthentication))
 }
 
 fn judge_of(

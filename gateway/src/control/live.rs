@@ -10,9 +10,11 @@ use sluice_core::runtime::clock;
 use sluice_proxy::upstream::{Cluster, ClusterSpec, DiscoverySpec, IdentityMode};
 use tokio_util::task::AbortOnDropHandle;
 
+use super::assemble::Assembler;
 use super::lower::{lower_cluster, lower_guards, material};
 use crate::direct_api::{Api, text};
 use crate::live::certificates::{self, CertificateFile, Usage};
+use crate::live::client_cas::ClientCaFiles;
 use crate::live::rights::{self, Role};
 use crate::live::status::{Status, Statuses};
 use crate::live::{self, Finding, Needs, PodEntry, Report, identity};
@@ -32,7 +34,7 @@ impl Checks {
         &mut self,
         process: &Sourced<GatewayConfig>,
         rules: &RuleSet,
-        cluster: impl Fn(&str) -> Option<Arc<Cluster>>,
+        assembler: &Assembler,
     ) {
         let logged = super::expired(process, clock::wall());
         for finding in certificates::check_all(&listener_files(process), clock::wall()) {
@@ -45,7 +47,9 @@ impl Checks {
             let (needs, serves_pods) = (needs(process, rules, it), Arc::clone(&self.serves_pods));
             let status = Arc::<Status>::default();
             statuses.push((needs.spec.name.clone(), Arc::clone(&status)));
-            let task = live::monitor(cluster(&needs.spec.name)?, needs, serves_pods, status);
+            let name = &needs.spec.name;
+            let (cluster, cas) = (assembler.cluster(name)?, assembler.client_cas(name));
+            let task = live::monitor(cluster, cas, needs, serves_pods, status);
             Some(AbortOnDropHandle::new(tokio::spawn(task)))
         });
         self.tasks = tasks.collect();
@@ -167,8 +171,15 @@ fn needs(process: &Sourced<GatewayConfig>, rules: &RuleSet, cluster: &UpstreamCl
         roles.push(Role::shared_guard_state(&shared.namespace, &shared.name));
     }
     let file = shell_word(process.file());
+    let mut caches = rules.caches.iter();
     Needs {
         roles,
+        client_cas: plan.authn.client_ca_file.map(|file| ClientCaFiles {
+            file,
+            probes: plan.authn.client_ca_probes,
+        }),
+        authorizes_locally: caches
+            .any(|it| it.spec.cluster.as_str() == plan.name && it.spec.authorization.local),
         certificates: cluster_files(cluster),
         pods: is_published.then(|| PodEntry {
             certificate: material(&process.listen.tls.cert_file),
@@ -205,7 +216,7 @@ fn roles(rules: &RuleSet, cluster: &UpstreamCluster, spec: &ClusterSpec) -> Vec<
         roles.push(Role::cache(resources.map(|it| it.as_str())));
         roles.push(Role::api_services());
         if cache.spec.authorization.local {
-            roles.push(Role::local_authorization());
+            roles.extend([Role::local_authorization(), Role::flags()]);
         }
     }
     let mut bins = rules.bins.iter();

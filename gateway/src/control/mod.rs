@@ -192,7 +192,7 @@ impl Control {
         let state = ConfigState::default();
         state.applied(1, in_force.short(), clock::wall());
         let mut live_checks = live::Checks::default();
-        live_checks.restart(&process, rules, |name| assembler.cluster(name));
+        live_checks.restart(&process, rules, &assembler);
         Ok(Control {
             live_checks,
             resource_checks: resources::spawn_checks(rules, |name| assembler.cluster(name)),
@@ -342,7 +342,7 @@ impl Control {
         tell_oddities(&self.process, &rules);
         self.resource_checks = resources::spawn_checks(&rules, |name| self.assembler.cluster(name));
         self.live_checks
-            .restart(&self.process, &rules, |name| self.assembler.cluster(name));
+            .restart(&self.process, &rules, &self.assembler);
         self.generation = generation;
         if let (Some(source), Some(spec)) = (&self.admin_tls, admin) {
             source.replace(&spec).map_err(|e| format!("admin {e}"))?;

@@ -6,8 +6,9 @@ use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::server::ParsedCertificate;
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, UnixTime};
+use sha2::{Digest as _, Sha256};
 use sluice_core::net::material::Material;
-use sluice_core::net::tls::Pem;
+use sluice_core::net::tls::{Pem, client_config};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::parse_x509_certificate;
 
@@ -41,12 +42,47 @@ pub(crate) fn parse(pem: &[u8]) -> Vec<CertificateDer<'static>> {
     all.map_while(Result::ok).collect()
 }
 
+/// The reverse of [`parse`].
+pub(crate) fn to_pem(certificates: &[CertificateDer<'_>]) -> String {
+    let config = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
+    let block = |it: &CertificateDer<'_>| pem::Pem::new("CERTIFICATE", it.as_ref());
+    let blocks: Vec<_> = certificates.iter().map(block).collect();
+    pem::encode_many_config(&blocks, config)
+}
+
 /// The common name of the first certificate.
 pub(crate) fn common_name(file: &Material) -> Option<String> {
     let all = parse(&file.read().ok()?);
     let (_, leaf) = parse_x509_certificate(all.first()?).ok()?;
     let name = leaf.subject().iter_common_name().next()?;
     name.as_str().ok().map(str::to_owned)
+}
+
+/// The subject and a short SHA-256 fingerprint, since successive CAs often have the same name.
+pub(crate) fn describe(certificate: &CertificateDer<'_>) -> String {
+    let parsed = parse_x509_certificate(certificate);
+    let subject = parsed.map(|(_, it)| it.subject().to_string());
+    let digest = Sha256::digest(certificate);
+    let digest: Vec<_> = digest
+        .iter()
+        .take(4)
+        .map(|it| format!("{it:02X}"))
+        .collect();
+    format!("{:?} ({})", subject.unwrap_or_default(), digest.join(":"))
+}
+
+/// Whether the files hold a certificate and its key.
+pub(super) fn is_pair(certificate: &Material, key: &Material) -> bool {
+    let (Ok(certificate_text), Ok(key_text)) = (certificate.read(), key.read()) else {
+        return false;
+    };
+    let pem = |file, text| Pem { file, text };
+    let certificate = pem(certificate.place(), &certificate_text);
+    client_config(
+        certificate,
+        Some((certificate, pem(key.place(), &key_text))),
+    )
+    .is_ok()
 }
 
 /// Why a client with these CAs rejects a serving certificate. Unreadable files give `None`.

@@ -4,7 +4,9 @@
 //! Only reads and reviews are sent, on separate connections, so nothing in the cluster changes.
 //! Each finding names what is wrong and how to fix it.
 
+mod authorizers;
 pub(crate) mod certificates;
+pub(crate) mod client_cas;
 pub(crate) mod identity;
 mod monitor;
 pub(crate) mod rights;
@@ -24,6 +26,7 @@ use sluice_proxy::upstream::{
 };
 
 use self::certificates::CertificateFile;
+use self::client_cas::ClientCaFiles;
 use self::rights::Role;
 use crate::direct_api::Api;
 
@@ -39,6 +42,9 @@ pub(crate) struct Needs {
     pub(crate) spec: ClusterSpec,
     pub(crate) roles: Vec<Role>,
     pub(crate) certificates: Vec<CertificateFile>,
+    pub(crate) client_cas: Option<ClientCaFiles>,
+    /// Whether the cache takes Node and RBAC to be the only authorizers.
+    pub(crate) authorizes_locally: bool,
     /// Set if the gateway is published in this cluster's `kubernetes` Service.
     pub(crate) pods: Option<PodEntry>,
     /// The command that prints the RBAC objects.
@@ -86,6 +92,22 @@ impl Finding {
             true => tracing::error!(fix, "{subject}: {problem}"),
             false => tracing::warn!(fix, "{subject}: {problem}"),
         }
+    }
+}
+
+/// Findings that have been logged.
+#[derive(Default)]
+struct Logged(Vec<Finding>);
+
+impl Logged {
+    fn update(&mut self, now: Vec<Finding>) {
+        for finding in now.iter().filter(|it| !self.0.contains(it)) {
+            finding.log();
+        }
+        for old in self.0.iter().filter(|it| !now.contains(it)) {
+            tracing::info!("no longer reported: {}: {}", old.subject, old.problem);
+        }
+        self.0 = now;
     }
 }
 
@@ -161,7 +183,13 @@ pub(crate) async fn check(cluster: &Cluster, needs: &Needs) -> Report {
             let line = format!("{} authenticates the gateway as {user}", visit.endpoint);
             report.passed.push(line);
         }
+        if let Some((api, _)) = visit.session.as_ref().filter(|_| needs.authorizes_locally) {
+            let finding = authorizers::check(api, &visit.endpoint).await;
+            report.findings.extend(finding);
+        }
     }
+    let of_cas = Box::pin(client_cas::check(cluster, needs)).await;
+    report.findings.extend(of_cas);
     if let Some((api, user)) = visits.iter().find_map(|it| it.session.as_ref()) {
         report.findings.extend(settings(api, user, needs).await.0);
     }

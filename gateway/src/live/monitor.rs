@@ -10,10 +10,14 @@ use std::time::{Duration, Instant};
 use arc_swap::ArcSwap;
 use http::StatusCode;
 use sluice_core::runtime::clock;
+use sluice_policy::authn::ClientCas;
 use sluice_proxy::upstream::{Access, Cluster, ProbeFailure, ProbeState};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::status::Status;
-use super::{Finding, Needs, certificates, identity, rights, settings, unusable, visit_all};
+use super::{
+    Logged, Needs, certificates, client_cas, identity, rights, settings, unusable, visit_all,
+};
 use crate::direct_api::Api;
 use crate::snapshot::{RoutingSnapshot, Target};
 
@@ -30,22 +34,6 @@ const REJECTED_EVERY: Duration = Duration::from_secs(2);
 /// the interval starts at [`REJECTED_EVERY`] and doubles up to [`ERRORS_EVERY`].
 const SETTINGS_EVERY: Duration = Duration::from_secs(600);
 const ERRORS_EVERY: Duration = Duration::from_secs(60);
-
-/// Findings that have been logged.
-#[derive(Default)]
-struct Logged(Vec<Finding>);
-
-impl Logged {
-    fn update(&mut self, now: Vec<Finding>) {
-        for finding in now.iter().filter(|it| !self.0.contains(it)) {
-            finding.log();
-        }
-        for old in self.0.iter().filter(|it| !now.contains(it)) {
-            tracing::info!("no longer reported: {}: {}", old.subject, old.problem);
-        }
-        self.0 = now;
-    }
-}
 
 struct Monitor {
     cluster: Arc<Cluster>,
@@ -64,10 +52,16 @@ struct Monitor {
 /// Runs until it is dropped. If the cluster has [`Needs::pods`], it keeps `serves_pods` current.
 pub(crate) async fn monitor(
     cluster: Arc<Cluster>,
+    cas: Option<Arc<ClientCas>>,
     needs: Needs,
     serves_pods: Arc<AtomicBool>,
     status: Arc<Status>,
 ) {
+    // A task of its own, so that a slow check cannot delay a revocation.
+    let _probing = cas.zip(needs.client_cas.clone()).map(|(cas, files)| {
+        let probing = client_cas::monitor(Arc::clone(&cluster), cas, files);
+        AbortOnDropHandle::new(tokio::spawn(probing))
+    });
     let mut monitor = Monitor {
         cluster: Arc::clone(&cluster),
         needs,

@@ -78,6 +78,12 @@ struct Rule {
     name: String,
 }
 
+impl Rule {
+    fn gets_everything(&self) -> bool {
+        self.resource == "*" && self.verbs.contains(&"get")
+    }
+}
+
 fn rule(verbs: &'static [&'static str], group: &str, resource: &str) -> Rule {
     named(verbs, group, resource, "")
 }
@@ -178,6 +184,16 @@ impl Role {
         let rules = kinds.map(|it| rule(&["list", "watch"], RBAC, it));
         let purpose = "authorizing cached reads locally";
         Role::new("sluice-cache-authorization", purpose, rules.into())
+    }
+
+    /// Without it the cache authorizes every read with a review.
+    pub(crate) fn flags() -> Self {
+        let rules = vec![rule(&["get"], "", "/flagz")];
+        Role::new(
+            "sluice-flags",
+            "checking the apiservers' authorizers",
+            rules,
+        )
     }
 
     pub(crate) fn guards(cover_all_resources: bool) -> Self {
@@ -388,7 +404,11 @@ pub(crate) fn manifest(roles: &[Role], user: &str) -> Result<String, String> {
     let mut objects = Vec::new();
     for role in roles {
         let [object, binding] = role.objects(user);
-        objects.push((format!("# For {}.\n", role.purpose), object));
+        let mut comment = format!("# For {}.\n", role.purpose);
+        if role.rules.iter().any(Rule::gets_everything) {
+            comment += "# RBAC cannot exclude subresources, so this also allows nodes/proxy and pods/exec.\n";
+        }
+        objects.push((comment, object));
         objects.push((String::new(), binding));
     }
     let feeds = &["list", "watch"];

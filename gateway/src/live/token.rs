@@ -24,13 +24,18 @@ impl Lifetime {
         let claims = token.split(|&it| it == b'.').nth(1)?;
         serde_json::from_slice(&URL_SAFE_NO_PAD.decode(claims).ok()?).ok()
     }
+
+    pub(crate) fn end(&self) -> Option<jiff::Timestamp> {
+        jiff::Timestamp::from_second(self.expires).ok()
+    }
 }
 
 /// The kubelet replaces a projected token with a fifth of its lifetime left, so a tenth is quiet.
 pub(super) fn check(key: &str, file: &Material, now: i64) -> Option<Finding> {
-    let Lifetime { issued, expires } = Lifetime::of(file)?;
+    let lifetime = Lifetime::of(file)?;
+    let Lifetime { issued, expires } = lifetime;
     let name = format!("the token in {}", file.place().display());
-    let until = jiff::Timestamp::from_second(expires).ok()?;
+    let until = lifetime.end()?;
     let fix = "replace it; a running gateway picks up the new file";
     let notice = NOTICE_SECONDS.min(expires.saturating_sub(issued) / 10);
     if expires < now {

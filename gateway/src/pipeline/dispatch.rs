@@ -6,10 +6,11 @@ use std::convert::Infallible;
 use std::task::{Context, Poll};
 
 use futures_util::future::BoxFuture;
-use http::Response;
+use http::{Response, StatusCode};
 use sluice_core::body::Body;
 use sluice_core::status::Refusal;
-use sluice_proxy::forward::forward_to;
+use sluice_policy::authn::Credential;
+use sluice_proxy::forward::{AuthenticateUpstream, forward_to};
 use tower::{Service, ServiceExt as _};
 
 use super::backend::Backend;
@@ -61,9 +62,19 @@ impl Backend for Forward {
         if let Some(attempts) = exchange.trace.attempts() {
             request.extensions_mut().insert(attempts);
         }
+        if exchange.passed_credential.is_some() {
+            let extensions = request.extensions_mut();
+            extensions.insert(AuthenticateUpstream::default());
+        }
         let (info, subset) = (exchange.info.get(), exchange.admission.subset());
         let served = exchange.trace.served_by();
-        forward_to(cluster, &context, info, subset, request, served).await
+        let response = forward_to(cluster, &context, info, subset, request, served).await?;
+        if response.status() == StatusCode::UNAUTHORIZED
+            && let Some(Credential::ReviewedToken(digest)) = exchange.passed_credential
+        {
+            Box::pin(exchange.route.get().authenticator.expire_token(digest)).await;
+        }
+        Ok(response)
     }
 }
 

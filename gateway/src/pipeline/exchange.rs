@@ -14,7 +14,7 @@ use sluice_core::request::RequestInfo;
 use sluice_core::runtime::ration::may_warn;
 use sluice_core::status::{Refusal, Stage};
 use sluice_guard::ClusterGuards;
-use sluice_policy::authn::Verdict;
+use sluice_policy::authn::{Credential, Verdict};
 use sluice_policy::overload::Overload;
 use sluice_policy::rules::Admission;
 
@@ -50,6 +50,8 @@ pub(super) struct Exchange {
     pub(super) overload: Option<Arc<Overload>>,
     /// Set by the authenticate stage.
     pub(super) caller: Filled<Verdict>,
+    /// Set by the authenticate stage if the apiserver gets the caller's own credential.
+    pub(super) passed_credential: Option<Credential>,
     /// Set by the limit stage.
     pub(super) admission: Admission,
     /// Ends a long-running request when its credential is no longer valid.
@@ -101,6 +103,7 @@ impl Exchange {
             bin: None,
             overload: None,
             caller: Filled(None),
+            passed_credential: None,
             admission: Admission::default(),
             tether: None,
         })

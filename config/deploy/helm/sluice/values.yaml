@@ -16,8 +16,9 @@ imagePullSecrets: []
 # replicas: 2
 
 # An existing Secret with these files, as `sluice init` writes them: server.crt, server.key,
-# gateway.crt, gateway.key, cluster-ca.crt, client-ca.crt, admin-server.crt, admin-server.key
-# and admin-ca.crt. Rules refer to them as ../tls/NAME. In mode inCluster, the chart creates it.
+# gateway.crt, gateway.key, cluster-ca.crt, client-ca.crt, admin-server.crt, admin-server.key,
+# admin-ca.crt and, if your rules name them, client-ca-probe.crt and client-ca-probe.key. Rules
+# refer to them as ../tls/NAME. In mode inCluster, the chart creates it.
 tlsSecret: sluice-tls
 
 cluster:

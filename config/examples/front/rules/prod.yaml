@@ -30,7 +30,6 @@ spec:
   clients:
     clientCAFile: ../tls/prod-client-ca.crt
     tokenReview:
-      cacheTTL: 2m
       negativeTTL: 10s
     serviceAccounts:
       issuers: [https://kubernetes.default.svc.cluster.local]

@@ -17,6 +17,7 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
+use super::authorizers::{FlagMonitor, Obstacle};
 use super::follow::Follower;
 use super::rbac::{Permission, Rbac};
 use super::trust::{Class, Fallback, Trust};
@@ -81,6 +82,7 @@ impl Basis<'_> {
 pub(super) struct Local {
     cluster: Arc<Cluster>,
     rbac: Rbac,
+    flags: FlagMonitor,
     trust: Mutex<Trust>,
     proposed: Notify,
     hasher: foldhash::quality::RandomState,
@@ -92,6 +94,7 @@ impl Local {
         let local = Arc::new(Local {
             cluster: Arc::clone(&shared.cluster),
             rbac: Rbac::new(),
+            flags: FlagMonitor::default(),
             trust: Mutex::default(),
             proposed: Notify::new(),
             hasher: foldhash::quality::RandomState::default(),
@@ -101,7 +104,8 @@ impl Local {
         shared.runtime.spawn(async move {
             let follow = |kind| Follower::new(&this.cluster, &this.rbac, kind).run();
             let following = join_all(this.rbac.kinds.iter().map(follow));
-            let running = async { tokio::join!(following, Box::pin(this.verify())) };
+            let flags = Box::pin(this.flags.run(&this.cluster));
+            let running = async { tokio::join!(following, flags, Box::pin(this.verify())) };
             this.stop.run_until_cancelled(running).await;
         });
         local
@@ -126,20 +130,26 @@ impl Local {
         let is_loaded = kinds
             .iter()
             .all(|it| it.progress.lock().proven_at.is_some());
-        match (fallback, error) {
-            (Some(why), _) => ("fallback", Some(why)),
-            (None, Some(error)) => ("unavailable", Some(error)),
-            (None, None) if is_loaded => ("ready", None),
-            (None, None) => ("loading", None),
+        match (fallback, self.flags.obstacle(), error) {
+            (Some(why), ..) => ("fallback", Some(why)),
+            (_, Some(why @ Obstacle::OtherAuthorizers(..)), _) => {
+                ("fallback", Some(why.to_string()))
+            }
+            (.., Some(error)) => ("unavailable", Some(error)),
+            (_, Some(why), _) => ("unavailable", Some(why.to_string())),
+            _ if is_loaded && self.flags.permits_local_decisions() => ("ready", None),
+            _ => ("loading", None),
         }
     }
 
     pub(super) fn has_fallen_back(&self) -> bool {
-        self.trust.lock().fallback().is_some()
+        !self.flags.permits_local_decisions() || self.trust.lock().fallback().is_some()
     }
 
     fn basis(&self, question: &Question, now: Instant) -> Option<Basis<'_>> {
-        if question.user.is_member(MASTERS) {
+        if !self.flags.permits_local_decisions() {
+            None
+        } else if question.user.is_member(MASTERS) {
             Some(Basis::Masters)
         } else if node::allows(&question.user, &question.action()) {
             Some(Basis::Node)

@@ -3,6 +3,7 @@
 //!
 //! Only a yes has an effect. Every other read is forwarded, so a denial is the apiserver's own.
 
+mod authorizers;
 mod follow;
 mod local;
 mod node;
@@ -28,6 +29,7 @@ use sluice_proxy::upstream::{Cluster, IdentityMode};
 use crate::cache::Shared;
 use local::Local;
 
+pub use authorizers::Authorizers;
 pub use local::AuthorizationStatus;
 pub(crate) use node::node_name;
 

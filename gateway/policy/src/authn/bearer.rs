@@ -12,7 +12,7 @@ pub(super) const TOKEN_BYTES_MAX: usize = 1 << 20;
 /// Marks a WebSocket subprotocol that carries a token.
 const WEBSOCKET_PREFIX: &str = "base64url.bearer.authorization.k8s.io.";
 
-/// What is kept of a token.
+/// Identifies a token without revealing it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct TokenDigest([u8; 32]);
 

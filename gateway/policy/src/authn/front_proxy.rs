@@ -11,7 +11,7 @@ use std::time::Duration;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use percent_encoding::percent_decode_str;
 use sluice_core::context::Connection;
-use sluice_core::identity::{ANONYMOUS, AUTHENTICATED, RequestHeaders, UNAUTHENTICATED, UserInfo};
+use sluice_core::identity::{RequestHeaders, UserInfo, add_authenticated_group};
 
 use super::x509::ClientAuthority;
 
@@ -61,10 +61,7 @@ impl FrontProxies {
         for value in all(&self.headers.group, headers).filter(|value| !value.is_empty()) {
             groups.push(text(value)?);
         }
-        let is_told = |group: &String| group == AUTHENTICATED || group == UNAUTHENTICATED;
-        if name != ANONYMOUS && !groups.iter().any(is_told) {
-            groups.push(AUTHENTICATED.to_owned());
-        }
+        add_authenticated_group(&name, &mut groups);
         let mut uids = all(&self.headers.uid, headers).filter(|value| !value.is_empty());
         Ok(UserInfo {
             name,

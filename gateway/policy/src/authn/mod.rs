@@ -10,6 +10,7 @@
 mod attributes;
 mod bearer;
 mod cache;
+mod client_cas;
 mod flights;
 mod front_proxy;
 mod impersonate;
@@ -32,16 +33,18 @@ use sluice_core::identity::UserInfo;
 use sluice_core::request::RequestInfo;
 use sluice_core::status::{Refusal, Stage};
 
-use self::bearer::{TOKEN_BYTES_MAX, TokenDigest};
+use self::bearer::TOKEN_BYTES_MAX;
 use self::jwt::{Local, LocalTokens};
 use self::review::Unjudged;
 use self::token::{Asked, No};
 
+pub use bearer::TokenDigest;
+pub use client_cas::ClientCas;
 pub use front_proxy::FrontProxies;
 pub use impersonate::Impersonation;
 pub use review::{ReviewFuture, Reviewer, ReviewerOutage};
 pub use rights::{Acting, Rights, RightsOptions};
-pub use token::{TokenReviewCounts, TokenReviews, TokenReviewsOptions};
+pub use token::{Confirmation, ReviewWait, TokenReviewCounts, TokenReviews, TokenReviewsOptions};
 pub use x509::{ClientAuthority, ClientAuthorityError};
 
 /// Who a request is made by.
@@ -53,10 +56,25 @@ pub struct Verdict {
     pub impersonator: Option<Arc<UserInfo>>,
 }
 
+/// What identified a caller.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Credential {
+    /// Nothing: the caller is anonymous.
+    None,
+    /// A client certificate, the caller's own or a front proxy's.
+    Certificate,
+    /// A bearer token that the configuration accepts by its signature alone.
+    SignedToken,
+    /// A bearer token that rests on a `TokenReview`, which may be minutes old. See
+    /// [`Authenticator::confirm_token`].
+    ReviewedToken(TokenDigest),
+}
+
 /// Who may come in to one cluster, and how they are known.
 pub struct Authenticator {
     front_proxies: Option<FrontProxies>,
-    authority: Option<Arc<ClientAuthority>>,
+    client_cas: Option<Arc<ClientCas>>,
     local: Option<Arc<LocalTokens>>,
     tokens: Option<Arc<TokenReviews>>,
     impersonation: Option<Arc<Impersonation>>,
@@ -101,7 +119,7 @@ impl Authenticator {
         let anonymous = anonymous.then(|| Arc::new(UserInfo::anonymous()));
         Authenticator {
             front_proxies,
-            authority,
+            client_cas: authority.map(|it| Arc::new(ClientCas::new(it))),
             local,
             tokens,
             impersonation,
@@ -128,6 +146,12 @@ impl Authenticator {
     pub fn keep_tokens_of(&mut self, other: &Authenticator) {
         self.local.clone_from(&other.local);
         self.tokens.clone_from(&other.tokens);
+    }
+
+    /// The CAs of client certificates, if it accepts any.
+    #[must_use]
+    pub fn client_cas(&self) -> Option<&Arc<ClientCas>> {
+        self.client_cas.as_ref()
     }
 
     /// Who says whether running streams are still allowed, if anybody does.
@@ -193,19 +217,38 @@ impl Authenticator {
         headers: &HeaderMap,
         wall: Duration,
     ) -> Result<Arc<UserInfo>, Refusal> {
+        Ok(self.identify(source, connection, headers, wall).await?.0)
+    }
+
+    /// Authenticates the caller, without regard to impersonation.
+    ///
+    /// # Errors
+    /// 401 for an invalid or missing credential, 429 after too many invalid tokens, and 503 if the
+    /// credential cannot be verified.
+    pub async fn identify(
+        &self,
+        source: IpAddr,
+        connection: &Connection,
+        headers: &HeaderMap,
+        wall: Duration,
+    ) -> Result<(Arc<UserInfo>, Credential), Refusal> {
         if let Some(proxies) = &self.front_proxies
             && let Some(user) = proxies
                 .user(connection, headers, wall)
                 .map_err(unauthorized)?
         {
-            return Ok(Arc::new(user));
+            return Ok((Arc::new(user), Credential::Certificate));
         }
         let mut shown = None;
-        if let Some(authority) = &self.authority
+        if let Some(cas) = &self.client_cas
             && !connection.client_chain.is_empty()
         {
-            match authority.judge_once(&connection.known, &connection.client_chain, wall) {
-                Ok(user) => return Ok(user),
+            let verified = match cas.trusted().await? {
+                Some(it) => it.judge_once(&connection.known, &connection.client_chain, wall),
+                None => Err("the apiservers accept none of the gateway's client CAs".into()),
+            };
+            match verified {
+                Ok(user) => return Ok((user, Credential::Certificate)),
                 Err(why) => shown = Some(why),
             }
         }
@@ -213,9 +256,45 @@ impl Authenticator {
             return Box::pin(self.bearer(source, &token, wall)).await;
         }
         match (shown, &self.anonymous) {
-            (None, Some(anonymous)) => Ok(Arc::clone(anonymous)),
+            (None, Some(anonymous)) => Ok((Arc::clone(anonymous), Credential::None)),
             (Some(why), _) => Err(unauthorized(&why)),
             (None, None) => Err(unauthorized("no client certificate and no bearer token")),
+        }
+    }
+
+    /// Reviews the token of a [`Credential::ReviewedToken`] again, unless that was done a moment
+    /// ago. Call it before acting for the caller in a way that the apiserver cannot check.
+    ///
+    /// # Errors
+    /// 401 if the cluster no longer accepts the token, and 503 if its authenticator has failed.
+    pub async fn confirm_token(
+        &self,
+        digest: TokenDigest,
+        headers: &HeaderMap,
+        wall: Duration,
+        wait: ReviewWait,
+    ) -> Result<Confirmation, Refusal> {
+        let Some(tokens) = &self.tokens else {
+            return Ok(Confirmation::Unavailable);
+        };
+        if tokens.is_recent(digest).await {
+            return Ok(Confirmation::Recent);
+        }
+        let Some(token) = bearer::find(headers).map_err(unauthorized)? else {
+            return Ok(Confirmation::Unavailable);
+        };
+        match tokens.ask_again(&token, digest, wall, wait).await {
+            Some(Ok(_)) => Ok(Confirmation::Renewed),
+            Some(Err(no)) => Err(turned_down(no, "the bearer token is not valid any more")),
+            None => Ok(Confirmation::Unavailable),
+        }
+    }
+
+    /// Records a 401 from an apiserver for this token, which then needs a new review. The 401 is
+    /// no verdict, because a webhook, a kubelet or a pod may have sent it.
+    pub async fn expire_token(&self, digest: TokenDigest) {
+        if let Some(tokens) = &self.tokens {
+            tokens.expire(digest).await;
         }
     }
 
@@ -229,10 +308,14 @@ impl Authenticator {
         headers: &HeaderMap,
         wall: Duration,
     ) -> Result<Option<Arc<UserInfo>>, Refusal> {
-        match bearer::find(headers).map_err(unauthorized)? {
-            Some(token) => Box::pin(self.bearer(source, &token, wall)).await.map(Some),
-            None => Ok(None),
+        let Some(token) = bearer::find(headers).map_err(unauthorized)? else {
+            return Ok(None);
+        };
+        let (user, credential) = Box::pin(self.bearer(source, &token, wall)).await?;
+        if let Credential::ReviewedToken(digest) = credential {
+            Box::pin(self.confirm_token(digest, headers, wall, ReviewWait::Brief)).await?;
         }
+        Ok(Some(user))
     }
 
     /// The counters of its token reviews, if it makes any.
@@ -247,7 +330,7 @@ impl Authenticator {
         source: IpAddr,
         token: &str,
         wall: Duration,
-    ) -> Result<Arc<UserInfo>, Refusal> {
+    ) -> Result<(Arc<UserInfo>, Credential), Refusal> {
         if token.len() > TOKEN_BYTES_MAX {
             return Err(unauthorized("the bearer token is longer than 1 MiB"));
         }
@@ -257,17 +340,18 @@ impl Authenticator {
             source,
             wall,
         };
+        let reviewed = Credential::ReviewedToken(asked.digest);
         if let Some(local) = &self.local {
             match local.judge(token, asked.digest, wall).await {
                 Local::NotOurs => {}
                 Local::Accepted { user, confirm } => {
-                    if let Some(tokens) = self.tokens.as_ref().filter(|_| confirm) {
-                        let confirmed = tokens.confirms(asked).await;
-                        confirmed.map_err(|no| {
-                            turned_down(no, "the bearer token is not valid any more")
-                        })?;
-                    }
-                    return Ok(user);
+                    let Some(tokens) = self.tokens.as_ref().filter(|_| confirm) else {
+                        return Ok((user, Credential::SignedToken));
+                    };
+                    let confirmed = tokens.confirms(asked).await;
+                    confirmed
+                        .map_err(|no| turned_down(no, "the bearer token is not valid any more"))?;
+                    return Ok((user, reviewed));
                 }
                 Local::Refused(why) => return Err(unauthorized(why)),
                 Local::Outage(why) => {
@@ -285,7 +369,8 @@ impl Authenticator {
             return Err(unauthorized("the bearer token's issuer is unknown"));
         };
         match tokens.judge(asked).await {
-            Ok(verdict) => verdict.map_err(|no| turned_down(no, "the bearer token is not valid")),
+            Ok(Ok(user)) => Ok((user, reviewed)),
+            Ok(Err(no)) => Err(turned_down(no, "the bearer token is not valid")),
             Err(Unjudged::Outage(why)) => Err(outage(why)),
             Err(Unjudged::TooMany(seconds)) => {
                 Err(too_many("invalid or pending bearer tokens", seconds))

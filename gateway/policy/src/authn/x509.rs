@@ -17,7 +17,7 @@ use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, UnixTime};
 use sha2::{Digest as _, Sha256};
 use sluice_core::context::KnownCaller;
-use sluice_core::identity::{AUTHENTICATED, UserInfo};
+use sluice_core::identity::{UserInfo, add_authenticated_group};
 use sluice_core::net::certificate;
 use sluice_core::net::material::Material;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
@@ -116,15 +116,22 @@ impl ClientAuthority {
         for root in &roots {
             store.add(root.clone()).map_err(|e| fault(e.to_string()))?;
         }
+        Self::build(store, roots, revoked).map_err(|error| match error {
+            VerifierBuilderError::InvalidCrl(_) => of_lists(error.to_string()),
+            _ => fault(error.to_string()),
+        })
+    }
+
+    fn build(
+        store: RootCertStore,
+        roots: Vec<CertificateDer<'static>>,
+        revoked: Vec<CertificateRevocationListDer<'static>>,
+    ) -> Result<Self, VerifierBuilderError> {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(store), provider)
             .with_crls(revoked.clone())
             .allow_unknown_revocation_status()
-            .build()
-            .map_err(|error| match error {
-                VerifierBuilderError::InvalidCrl(_) => of_lists(error.to_string()),
-                _ => fault(error.to_string()),
-            })?;
+            .build()?;
         let generation = NEXT_GENERATION.fetch_add(1, Ordering::Relaxed);
         Ok(ClientAuthority {
             verifier,
@@ -132,6 +139,31 @@ impl ClientAuthority {
             revoked,
             generation,
         })
+    }
+
+    /// A copy with some of the roots; `None` if none is left.
+    pub(super) fn filtered(
+        &self,
+        keeps: impl Fn(&CertificateDer<'static>) -> bool,
+    ) -> Option<Self> {
+        let roots: Vec<_> = self.roots.iter().filter(|it| keeps(it)).cloned().collect();
+        let mut store = RootCertStore::empty();
+        store.add_parsable_certificates(roots.iter().cloned());
+        Self::build(store, roots, self.revoked.clone()).ok()
+    }
+
+    /// The roots under which a client's chain is valid at `wall`, the time since the Unix epoch.
+    #[must_use]
+    pub fn issuers_of(
+        &self,
+        chain: &[CertificateDer<'static>],
+        wall: Duration,
+    ) -> Vec<CertificateDer<'static>> {
+        let is_issuer = |root: &&CertificateDer<'static>| {
+            let alone = self.filtered(|it| it == *root);
+            alone.is_some_and(|it| it.judge(chain, wall).is_ok())
+        };
+        self.roots.iter().filter(is_issuer).cloned().collect()
     }
 
     /// The roots, for a listener's request for certificates.
@@ -225,9 +257,7 @@ fn read_subject(
         .iter_organization()
         .map(text)
         .collect::<Result<Vec<_>, _>>()?;
-    if !groups.iter().any(|g| g == AUTHENTICATED) {
-        groups.push(AUTHENTICATED.to_owned());
-    }
+    add_authenticated_group(&name, &mut groups);
     let mut uids = subject
         .iter_attributes()
         .filter(|a| a.attr_type().to_id_string() == UID_ATTRIBUTE);

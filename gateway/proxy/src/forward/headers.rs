@@ -33,29 +33,30 @@ pub(super) fn prepare(
 ) -> Result<(), Refusal> {
     check(headers)?;
     let takes_trailers = headers.get(TE).is_some_and(|te| te == "trailers");
-    let has_no_uid = mode == IdentityMode::FrontProxy && view.spec.request_headers.uid.is_empty();
-    // Front-proxy headers would lose the UID of `--as-uid`, so the apiserver impersonates instead.
-    let impersonator = ctx.impersonator.as_ref().filter(|_| has_no_uid);
-    let delegated = impersonator.and_then(|it| Some((it, impersonation_with_uid(headers)?)));
+    // The apiserver gets the real caller and impersonates by itself, so that its audit log has both.
+    let is_delegated = mode != IdentityMode::Impersonate && identity::names_target(headers);
+    let impersonator = ctx.impersonator.as_ref().filter(|_| is_delegated);
+    let delegated = impersonator.map(|it| (it, impersonation(headers)));
     strip(headers, mode, &view.spec.request_headers);
     if takes_trailers {
         headers.insert(TE, HeaderValue::from_static("trailers"));
     }
     let (user, impersonation) = delegated.unwrap_or((&ctx.user, Vec::new()));
+    // They are restored from a copy, because `Connection` may have named some of them.
+    for (name, _) in &impersonation {
+        headers.remove(name);
+    }
     for (name, value) in impersonation {
         headers.append(name, value);
     }
     add_gateway_headers(headers, view, mode, ctx, user)
 }
 
-/// The client's impersonation headers, if they name a user and a UID.
-fn impersonation_with_uid(headers: &HeaderMap) -> Option<Vec<(HeaderName, HeaderValue)>> {
-    let is_set = |name| headers.get(name).is_some_and(|it| !it.is_empty());
-    (is_set("impersonate-user") && is_set("impersonate-uid")).then(|| {
-        let is_own = |name: &HeaderName| name.as_str().starts_with(IMPERSONATE_PREFIX);
-        let own = headers.iter().filter(|it| is_own(it.0));
-        own.map(|it| (it.0.clone(), it.1.clone())).collect()
-    })
+/// The client's impersonation headers.
+fn impersonation(headers: &HeaderMap) -> Vec<(HeaderName, HeaderValue)> {
+    let is_own = |name: &HeaderName| name.as_str().starts_with(IMPERSONATE_PREFIX);
+    let own = headers.iter().filter(|it| is_own(it.0));
+    own.map(|it| (it.0.clone(), it.1.clone())).collect()
 }
 
 /// Rejects headers that two parsers could read differently.
@@ -167,7 +168,7 @@ fn add_gateway_headers(
             // cannot be passed through.
             let has_token =
                 headers.contains_key(AUTHORIZATION) || headers.contains_key(SUBPROTOCOL);
-            if !has_token && ctx.user.name != ANONYMOUS {
+            if !has_token && user.name != ANONYMOUS {
                 return Err(missing_token());
             }
         }

@@ -8,30 +8,50 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use http::header::{AUTHORIZATION, VIA};
-use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode};
+use sluice_core::body::Body;
 use sluice_core::context::{HeaderLines, RequestContext};
 use sluice_core::identity::{ANONYMOUS, RequestHeaders, UserInfo};
 use sluice_core::status::{Refusal, Stage};
 
 use crate::upstream::{Cluster, IdentityMode, View};
 
-/// The mode for one request. A token is passed on only if it alone identifies the caller: a
-/// certificate takes precedence over it, and `--as` has been resolved by the gateway.
+/// A request extension: the caller was identified by its bearer token or is anonymous, and the
+/// apiserver is to authenticate it again. The request carries no credential of the gateway.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct AuthenticateUpstream;
+
+/// The mode for one request.
 pub(super) fn mode(
     cluster: &Cluster,
     view: &View,
     ctx: &RequestContext,
-    headers: &HeaderMap,
+    request: &Request<Body>,
 ) -> IdentityMode {
-    let is_passed = cluster.passes_tokens()
-        && ctx.connection.client_chain.is_empty()
-        && ctx.impersonator.is_none()
-        && ctx.user.name != ANONYMOUS
-        && headers.contains_key(AUTHORIZATION);
+    let headers = request.headers();
+    let is_passed = match request.extensions().get::<AuthenticateUpstream>() {
+        // Without its headers, an impersonation would run as the caller.
+        Some(_) => ctx.impersonator.is_none() || names_target(headers),
+        // A certificate would take precedence over the token.
+        None => {
+            cluster.passes_tokens()
+                && ctx.connection.client_chain.is_empty()
+                && ctx.impersonator.is_none()
+                && ctx.user.name != ANONYMOUS
+                && headers.contains_key(AUTHORIZATION)
+        }
+    };
     match is_passed {
         true => IdentityMode::PassThrough,
         false => view.spec.identity,
     }
+}
+
+/// Whether the headers ask to impersonate somebody.
+pub(super) fn names_target(headers: &HeaderMap) -> bool {
+    let [user, ..] = &IMPERSONATE;
+    headers.get(user).is_some_and(|it| !it.is_empty())
 }
 
 /// The header names of one identity mode. A part without a name is not sent.

@@ -70,6 +70,7 @@ use prefetch::UpstreamBody;
 use retry_500::Suspect;
 
 pub use attempts::{Attempt, Attempts, Fault};
+pub use identity::AuthenticateUpstream;
 pub use shape::Shape;
 pub use sluice_core::tenure::{Tenure, Traffic};
 
@@ -202,11 +203,12 @@ async fn run(
         ))
         .await;
     }
-    let mode = identity::mode(cluster, &view, ctx, request.headers());
+    let mode = identity::mode(cluster, &view, ctx, &request);
     headers::prepare(request.headers_mut(), &view, mode, ctx)?;
     // With impersonation, even an anonymous request carries the gateway's credential.
+    let caller = ctx.impersonator.as_ref().unwrap_or(&ctx.user);
     shape.is_anonymous = mode != IdentityMode::Impersonate
-        && (ctx.user.name == ANONYMOUS || ctx.user.groups.iter().any(|it| it == UNAUTHENTICATED));
+        && (caller.name == ANONYMOUS || caller.is_member(UNAUTHENTICATED));
     if shape.is_watch {
         // A compressed stream hides its event boundaries, so it could not be closed cleanly. Since
         // 1.37, apiservers compress watches that begin with a list.

@@ -59,7 +59,7 @@ pub(super) async fn forward(
         .map_err(failure::too_many_tunnels)?;
     let client = hyper::upgrade::on(&mut request);
     let mut recorder = AttemptRecorder::of(request.extensions_mut());
-    let mode = super::identity::mode(cluster, view, ctx, request.headers());
+    let mode = super::identity::mode(cluster, view, ctx, &request);
     let subprotocols = subprotocols(request.headers(), mode);
     headers::prepare(request.headers_mut(), view, mode, ctx)?;
     let (mut parts, _) = request.into_parts();

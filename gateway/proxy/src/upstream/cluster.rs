@@ -272,7 +272,9 @@ impl Cluster {
         self.passes_tokens.store(is_on, Ordering::Relaxed);
     }
 
-    pub(crate) fn passes_tokens(&self) -> bool {
+    /// See [`Cluster::pass_tokens`].
+    #[must_use]
+    pub fn passes_tokens(&self) -> bool {
         self.passes_tokens.load(Ordering::Relaxed)
     }
 
@@ -281,6 +283,17 @@ impl Cluster {
     pub fn endpoints(&self) -> Vec<EndpointView> {
         let view = self.view.load();
         view.endpoints().map(|it| it.view()).collect()
+    }
+
+    /// The endpoints whose settings matter now: those that are not unready, or else all, because
+    /// an unready apiserver may still serve.
+    #[must_use]
+    pub fn endpoints_to_check(&self) -> Vec<Arc<str>> {
+        let view = self.view.load();
+        let all = || view.endpoints().filter(|it| !view.excludes(it));
+        let are_all_unready = all().all(|it| it.is_unready());
+        let chosen = all().filter(|it| are_all_unready || !it.is_unready());
+        chosen.map(|it| Arc::clone(&it.id)).collect()
     }
 
     /// Whether some endpoint has been probed and is not unready.

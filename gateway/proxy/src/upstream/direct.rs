@@ -5,24 +5,29 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use http::header::{USER_AGENT, VIA};
 use http::uri::PathAndQuery;
-use http::{Request, Response};
+use http::{HeaderMap, HeaderValue, Request, Response};
 use sluice_core::body::Body;
+use sluice_core::net::material::Material;
+use sluice_core::net::via;
 use sluice_kube::{Error, ResponseFuture, SendOptions, Transport};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::call::CallError;
 use super::cluster::Cluster;
 use super::endpoint::Endpoint;
+use super::pool::connect::Connector;
 use super::pool::http2::Http2;
 use super::pool::send::{SendBody, SendFailure};
+use super::spec::CredentialsSpec;
 use super::view::View;
 
 /// See the module. It keeps the credential that it was opened with, and closes when dropped.
 pub struct Direct {
     sender: Http2,
     endpoint: Arc<Endpoint>,
-    view: Arc<View>,
+    headers: HeaderMap,
     _driver: AbortOnDropHandle<()>,
 }
 
@@ -33,29 +38,61 @@ impl Cluster {
     /// The cluster has no such endpoint, or the connection fails.
     pub async fn connect(&self, endpoint: &str) -> Result<Direct, CallError> {
         let view = self.view();
-        let found = view.endpoints().find(|it| &*it.id == endpoint).cloned();
-        let endpoint =
-            found.ok_or_else(|| CallError::Unavailable(format!("{endpoint} was removed")))?;
-        let opened = view.own_connector.http2(&endpoint.address).await;
-        let (sender, driver) = opened.map_err(|it| CallError::Unavailable(it.to_string()))?;
-        let driver = tokio::spawn(driver);
-        Ok(Direct {
-            sender,
-            endpoint,
-            view,
-            _driver: AbortOnDropHandle::new(driver),
-        })
+        Direct::connect(&view, endpoint, &view.own_connector, view.own_headers()).await
+    }
+
+    /// Connects to one of the endpoints with this client certificate, and no other credential.
+    ///
+    /// # Errors
+    /// As [`Cluster::connect`], or the certificate and key cannot be used.
+    pub async fn connect_as(
+        &self,
+        endpoint: &str,
+        certificate: &Material,
+        key: &Material,
+    ) -> Result<Direct, CallError> {
+        let view = self.view();
+        let connector = view.connector_with(CredentialsSpec {
+            client_cert_file: Some(certificate.clone()),
+            client_key_file: Some(key.clone()),
+            token_file: None,
+        });
+        let connector = connector.map_err(|it| CallError::Unavailable(it.to_string()))?;
+        let headers = HeaderMap::from_iter([
+            (VIA, via::own()),
+            (USER_AGENT, HeaderValue::from_static("sluice")),
+        ]);
+        Direct::connect(&view, endpoint, &connector, headers).await
     }
 }
 
 impl Direct {
+    async fn connect(
+        view: &View,
+        endpoint: &str,
+        connector: &Connector,
+        headers: HeaderMap,
+    ) -> Result<Direct, CallError> {
+        let found = view.endpoints().find(|it| &*it.id == endpoint).cloned();
+        let endpoint =
+            found.ok_or_else(|| CallError::Unavailable(format!("{endpoint} was removed")))?;
+        let opened = connector.http2(&endpoint.address).await;
+        let (sender, driver) = opened.map_err(|it| CallError::Unavailable(it.to_string()))?;
+        Ok(Direct {
+            sender,
+            endpoint,
+            headers,
+            _driver: AbortOnDropHandle::new(tokio::spawn(driver)),
+        })
+    }
+
     /// The request's headers override the gateway's own.
     pub(super) async fn open(
         &self,
         request: Request<Bytes>,
     ) -> Result<Response<Body>, SendFailure> {
         let (parts, body) = request.into_parts();
-        let mut headers = self.view.own_headers();
+        let mut headers = self.headers.clone();
         headers.extend(parts.headers);
         let path = parts.uri.path_and_query().cloned();
         let path = path.unwrap_or_else(|| PathAndQuery::from_static("/"));

@@ -19,7 +19,7 @@ use super::health::probe::ProbeState;
 use super::pool::Pool;
 use super::pool::connect::Connector;
 use super::pool::credentials::Files;
-use super::spec::{ClusterSpec, IdentityMode, PingSpec, UpstreamError};
+use super::spec::{ClusterSpec, CredentialsSpec, IdentityMode, PingSpec, UpstreamError};
 
 /// How long resumed watches avoid a restarted apiserver. It knows no resource version older than
 /// its first lists, so they would have to relist. Clients get a newer version about once a minute.
@@ -84,6 +84,20 @@ impl View {
             members,
             files,
         })
+    }
+
+    /// A connector that presents another certificate than the gateway's. Blocking.
+    pub(super) fn connector_with(
+        &self,
+        credentials: CredentialsSpec,
+    ) -> Result<Arc<Connector>, UpstreamError> {
+        let spec = ClusterSpec {
+            credentials,
+            ..self.spec.clone()
+        };
+        let files = Files::read(&spec.tls, &spec.credentials)?;
+        let [_, own, _] = connectors(&spec, self.connector.ping, &files, true)?;
+        Ok(own)
     }
 
     /// The connector for a client's request whose identity is sent in this mode.

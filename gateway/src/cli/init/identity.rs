@@ -1,7 +1,7 @@
 //! Chooses how the apiservers learn who the client is.
 //!
 //! Impersonation costs an authorization for each group and extra, so front-proxy headers are
-//! preferred, and bearer tokens are passed on wherever that is cheaper or more exact.
+//! preferred. Bearer tokens are passed on, so that the apiservers check each one themselves.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -73,8 +73,7 @@ pub(super) async fn choose(args: &InitArgs, survey: &mut Survey) -> Result<Ident
         (None, None) => Mode::Impersonate,
     };
     let passes_tokens = match mode {
-        // Without a UID header, service accounts would lose their UID in admission and audit.
-        Mode::FrontProxy => survey.headers("uid").is_empty(),
+        Mode::FrontProxy => true,
         Mode::Impersonate => args.identity.is_none(),
         Mode::PassThrough => false,
     };

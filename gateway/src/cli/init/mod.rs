@@ -4,6 +4,7 @@
 //! before any of them gets its final name.
 
 mod authorizers;
+mod client_cas;
 mod identity;
 mod pki;
 mod render;
@@ -15,6 +16,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use sluice_config::{EndpointUrl, LOCAL_CLUSTER, ListenAddress, Loaded};
+use sluice_core::net::material::Material;
 
 use self::identity::Mode;
 use self::site::{File, Staged};
@@ -22,6 +24,7 @@ use self::survey::Survey;
 use super::check::{block_on, complaints, finish};
 use super::kubeconfig::Target;
 use crate::control;
+use crate::live::token::Lifetime;
 
 const EXISTING: &str = "Existing credentials, instead of issued ones";
 
@@ -39,11 +42,11 @@ pub(super) struct InitArgs {
     /// The key of that CA; it is not copied
     #[arg(long, value_name = "FILE", requires = "ca_cert")]
     ca_key: Option<PathBuf>,
-    /// The CA of client certificates, if it is a separate one, as in k3s and RKE2
-    #[arg(long, value_name = "FILE", requires_all = ["client_ca_key", "ca_cert"])]
+    /// The CAs of client certificates, if they are not just --ca-cert, as in k3s and RKE2
+    #[arg(long, value_name = "FILE")]
     client_ca_cert: Option<PathBuf>,
-    /// The key of that CA; it is not copied
-    #[arg(long, value_name = "FILE", requires = "client_ca_cert")]
+    /// The key of one of them; it is not copied
+    #[arg(long, value_name = "FILE", requires_all = ["client_ca_cert", "ca_cert"])]
     client_ca_key: Option<PathBuf>,
     /// Where the gateway listens for Kubernetes clients
     #[arg(long, value_name = "IP:PORT", default_value = ":8443")]
@@ -123,7 +126,13 @@ async fn init(args: &InitArgs) -> Result<String, String> {
     let mut survey = survey.map_err(|error| error.to_string())?;
     let identity = identity::choose(args, &mut survey).await;
     let identity = identity.map_err(|error| error.to_string())?;
-    let mut files = pki::files(args, authorities, &survey, identity.certificate.as_ref())?;
+    let mut files = Vec::new();
+    if identity.mode != Mode::PassThrough {
+        let client_cas = client_cas::files(args, &authorities, &mut survey);
+        files = client_cas.map_err(|error| error.to_string())?;
+    }
+    let certificate = identity.certificate.as_ref();
+    files.extend(pki::files(args, authorities, &survey, certificate)?);
     files.extend(render::files(args, &name, &survey, &identity));
     let mut staged = Staged::new(&args.out, args.force)?;
     staged.write(files)?;
@@ -199,6 +208,13 @@ fn summary(args: &InitArgs, name: &str, survey: &Survey) -> String {
         "the recycle bin encrypts deleted Secrets with {}; keep a copy of that key",
         path(pki::BIN_KEY)
     ));
+    let token = args.token_file.clone().map(Material::from);
+    if let Some(until) = token.and_then(|it| Lifetime::of(&it)?.end()) {
+        notes.push(format!(
+            "the gateway's token expires at {until}, and nothing renews {}; replace that file in time, or the gateway is locked out",
+            path("tls/gateway.token")
+        ));
+    }
     if pki::has_own_ca(args) {
         let ca = path("tls/server-ca.crt");
         notes.push(format!("clients must verify the gateway with {ca}"));

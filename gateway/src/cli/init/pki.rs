@@ -36,12 +36,14 @@ const DAY: Duration = Duration::from_secs(86_400);
 pub(super) const SERVER: &str = "sluice";
 pub(super) const GATEWAY: &str = "sluice-gateway";
 
+const PROBE_USER: &str = "sluice-client-ca-probe";
+
 pub(super) const BIN_KEY: &str = "tls/bin.key";
 
 /// A CA that can sign.
 pub(super) struct Authority {
     pub(super) file: PathBuf,
-    certificate: CertificateDer<'static>,
+    pub(super) certificate: CertificateDer<'static>,
     issuer: Issuer<'static, KeyPair>,
 }
 
@@ -184,10 +186,21 @@ impl Authority {
     pub(super) fn issue_client(&self, name: &str, days: u16) -> Result<Pair, rcgen::Error> {
         self.issue(&leaf(name, ClientAuth, days, Vec::new())?)
     }
+
+    /// A client certificate that nobody has granted anything. It is valid as long as the CA, so it
+    /// needs no renewal.
+    pub(super) fn issue_probe(&self) -> Result<Pair, rcgen::Error> {
+        let mut params = leaf(PROBE_USER, ClientAuth, 1, Vec::new())?;
+        let parsed = parse_x509_certificate(&self.certificate);
+        let (_, ca) = parsed.map_err(|_| rcgen::Error::CouldNotParseCertificate)?;
+        params.not_before = ca.validity().not_before.to_datetime();
+        params.not_after = ca.validity().not_after.to_datetime();
+        self.issue(&params)
+    }
 }
 
 impl Pair {
-    fn files(self, stem: &str) -> [File; 2] {
+    pub(super) fn files(self, stem: &str) -> [File; 2] {
         let is_secret = self.certificate.windows(11).any(|it| it == b"PRIVATE KEY");
         let name = format!("tls/{stem}.crt");
         let certificate = match is_secret {
@@ -311,7 +324,7 @@ pub(super) fn check_names(args: &InitArgs) -> Result<(), String> {
     }
 }
 
-/// Everything below `tls/`.
+/// Everything below `tls/`, except the client CAs and their probe.
 pub(super) fn files(
     args: &InitArgs,
     authorities: Authorities,
@@ -320,11 +333,6 @@ pub(super) fn files(
 ) -> Result<Vec<File>, String> {
     let failed = |error: rcgen::Error| format!("cannot issue a certificate: {error}");
     let mut files = vec![File::public("tls/cluster-ca.crt", survey.ca.clone())];
-    let given = args.client_ca_cert.as_ref();
-    let given = given.map(|it| read("--client-ca-cert", it)).transpose()?;
-    let client_ca = survey.client_ca.as_ref().or(given.as_ref());
-    let client_ca = client_ca.unwrap_or(&survey.ca);
-    files.push(File::public("tls/client-ca.crt", client_ca.clone()));
     let (cert, key) = (args.client_cert.as_ref(), args.client_key.as_ref());
     if let Some(token) = &args.token_file {
         let token = read("--token-file", token)?;

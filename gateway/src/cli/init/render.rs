@@ -11,6 +11,10 @@ use super::pki::{ADMINS, has_own_ca};
 use super::site::File;
 use super::survey::Survey;
 
+/// The key of `spec.clients` for the probe that `init` issues.
+pub(super) const PROBE_SETTING: &str =
+    "clientCAProbes: [{certFile: ../tls/client-ca-probe.crt, keyFile: ../tls/client-ca-probe.key}]";
+
 pub(super) fn files(
     args: &InitArgs,
     name: &str,
@@ -104,6 +108,10 @@ fn cluster(args: &InitArgs, name: &str, survey: &Survey, identity: &Identity) ->
             "    clientCAFile: ../tls/client-ca.crt\n",
         ),
     };
+    let probe = match survey.has_ca_probe {
+        true => format!("    # Notices when the apiservers retire that CA.\n    {PROBE_SETTING}\n"),
+        false => String::new(),
+    };
     let serving_ca = serving_ca(args);
     let anonymous = survey.is_anonymous_allowed;
     let constrained = survey.has_constrained_impersonation;
@@ -122,7 +130,7 @@ spec:
     mode: {mode}
 {tokens}{headers}  # Who may connect, as the apiservers have it.
   clients:
-{client_ca}{serving_ca}    tokenReview: {{}}    # any token that the cluster accepts
+{client_ca}{probe}{serving_ca}    tokenReview: {{}}    # any token that the cluster accepts
     anonymous: {anonymous}    # /healthz and `kubeadm join` need this
     constrainedImpersonation: {constrained}    # the apiservers' feature gate
 "
@@ -211,7 +219,7 @@ spec:
 {cidrs}  memoryLimit: 1Gi    # a resource that does not fit is forwarded
   batchEvents: 250ms    # the longest delay of frequent events that go to 100 or more nodes
   # True only if every apiserver has --authorization-mode=Node,RBAC. It saves an access review for
-  # each read. Set it to false before you add another authorizer.
+  # each read, and is suspended while an apiserver's /flagz shows another authorizer.
   authorization: {{local: {is_local}}}
 "
     )

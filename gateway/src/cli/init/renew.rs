@@ -9,7 +9,9 @@ use rcgen::{DnType, ExtendedKeyUsagePurpose};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::parse_x509_certificate;
 
+use super::client_cas::{PROBE, probe_issuer};
 use super::pki::{self, Authority, GATEWAY, SERVER};
+use super::render::PROBE_SETTING;
 use super::site::{File, Staged};
 use super::{InitArgs, identity};
 use crate::live::certificates;
@@ -63,6 +65,17 @@ pub(super) fn renew(args: &InitArgs) -> Result<String, String> {
     }
     if files.is_empty() {
         return Err(format!("no certificate could be renewed\n{report}"));
+    }
+    let trusted =
+        certificates::parse(&std::fs::read(tls.join("client-ca.crt")).unwrap_or_default());
+    if let Some(issuer) = probe_issuer(&authorities, &trusted)
+        && !tls.join(format!("{PROBE}.crt")).exists()
+    {
+        let probe = issuer.issue_probe().map_err(RenewError::Issue);
+        files.extend(probe.map_err(|error| error.to_string())?.files(PROBE));
+        report += &format!(
+            "Issued a probe for the client CA. Add it to spec.clients in rules/cluster.yaml:\n    {PROBE_SETTING}\n"
+        );
     }
     if tls.join("gateway.token").exists() {
         report += "note: the token in tls/gateway.token is not renewed by this command\n";

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use http::StatusCode;
-use rustls_pki_types::ServerName;
+use rustls_pki_types::{CertificateDer, ServerName};
 use serde_json::Value;
 use sluice_config::EndpointUrl;
 use sluice_core::net::tls::{Pem, client_config};
@@ -24,7 +24,7 @@ use crate::cli::kubeconfig::Target;
 use crate::direct_api::{Api, items, strings, text};
 use crate::live::identity::{AUTHENTICATION_CONFIG, flag_values};
 use crate::live::service::{AGENTS_NEED_IT, SERVICE, SERVICE_NAME, has_agents};
-use crate::live::until_probed;
+use crate::live::{certificates, until_probed};
 use crate::publish::{Slice, local_address};
 
 /// The metrics of an apiserver with hundreds of CRDs take tens of megabytes.
@@ -67,8 +67,9 @@ pub(super) struct Survey {
     pub(super) server_name: Option<String>,
     /// Verifies the apiservers.
     pub(super) ca: Vec<u8>,
-    /// Their `--client-ca-file`.
+    /// Every CA that has been in their `--client-ca-file`.
     pub(super) client_ca: Option<Vec<u8>>,
+    pub(super) has_ca_probe: bool,
     /// The names and addresses under which clients know the cluster.
     pub(super) names: Vec<String>,
     pub(super) local_address: Option<IpAddr>,
@@ -147,6 +148,14 @@ impl Survey {
         reached.credentials = CredentialsSpec::default();
         survey.read_anonymous(reached).await?;
         Ok(survey)
+    }
+
+    /// The administrator's certificate chain, unless a token may have authenticated the requests.
+    pub(super) fn proven_chain(&self) -> Option<Vec<CertificateDer<'static>>> {
+        let credentials = &self.reached.as_ref()?.credentials;
+        let certificate = credentials.client_cert_file.as_ref();
+        let certificate = certificate.filter(|_| credentials.token_file.is_none())?;
+        Some(certificates::parse(&certificate.read().ok()?))
     }
 
     /// The names that the apiservers have under a key of `identity.requestHeaders`.
@@ -343,12 +352,9 @@ impl Survey {
             let api = Api::connect(&cluster, url.as_deref().unwrap_or_default()).await?;
             api.client().send(Request::get(Path::fixed(path))).await
         };
-        self.is_anonymous_allowed = get("/api").await?.status != StatusCode::UNAUTHORIZED;
-        // Impersonating the anonymous user would get around the apiserver's list of paths.
-        if !self.is_anonymous_allowed && get("/healthz").await?.status.is_success() {
-            self.notes.push(
-                "the cluster allows anonymous requests on some paths only; the gateway allows none, so use /readyz on its admin listener for health checks".to_owned(),
-            );
+        // The apiservers may allow some paths only. They decide each anonymous request themselves.
+        for path in ["/api", "/healthz", "/livez", "/readyz"] {
+            self.is_anonymous_allowed |= get(path).await?.status != StatusCode::UNAUTHORIZED;
         }
         Ok(())
     }

@@ -14,13 +14,20 @@ use sluice_proxy::upstream::IdentityMode;
 
 use super::cluster::material;
 
+/// An apiserver caches a token for ten seconds itself, so a revocation takes effect within 15.
+const TOKENS_RECENT_FOR: Duration = Duration::from_secs(4);
+
 /// Who may come in to a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::control) struct AuthnPlan {
     pub(in crate::control) client_ca_file: Option<Material>,
+    /// Certificates and their keys.
+    pub(in crate::control) client_ca_probes: Vec<(Material, Material)>,
     pub(in crate::control) crl_file: Option<Material>,
     pub(in crate::control) front_proxies: Option<FrontProxiesPlan>,
     pub(in crate::control) tokens: Option<TokenReviewsOptions>,
+    /// How old a review may be when the gateway acts for a token's user.
+    pub(in crate::control) tokens_recent_for: Duration,
     pub(in crate::control) issuers: Vec<IssuerPlan>,
     /// Whether the gateway judges `--as` itself; else the headers go on to whoever serves.
     pub(in crate::control) judges_impersonation: bool,
@@ -73,8 +80,10 @@ pub(in crate::control) enum TokensPlan {
 impl AuthnPlan {
     /// Every file that it is made of.
     pub(in crate::control) fn files(&self) -> impl Iterator<Item = &Path> {
+        let probes = self.client_ca_probes.iter();
         let of_certificates = self
             .authorities()
+            .chain(probes.flat_map(|(certificate, key)| [certificate, key]))
             .chain(&self.crl_file)
             .filter_map(Material::file);
         of_certificates.chain(self.files_of_issuers())
@@ -125,6 +134,7 @@ pub(super) fn authn(
 ) -> AuthnPlan {
     let config::Clients {
         client_ca_file,
+        client_ca_probes,
         crl_file,
         serving_ca_file: _,
         front_proxy,
@@ -158,9 +168,13 @@ pub(super) fn authn(
     };
     AuthnPlan {
         client_ca_file: client_ca_file.as_ref().map(material),
+        client_ca_probes: client_ca_probes.iter().map(probe).collect(),
         crl_file: crl_file.as_ref().map(material),
         front_proxies,
         tokens,
+        tokens_recent_for: (token_review.as_ref())
+            .and_then(|it| it.configured_cache_ttl)
+            .map_or(TOKENS_RECENT_FOR, |it| it.get()),
         issuers: accounts
             .into_iter()
             .chain(oidc.iter().map(|issuer| oidc_issuer(issuer)))
@@ -172,6 +186,10 @@ pub(super) fn authn(
         skips_reauthentication: !reauthenticate,
         rights: reauthorize.as_ref().map(|it| rights(it, acting)),
     }
+}
+
+fn probe(written: &config::ClientCaProbe) -> (Material, Material) {
+    (material(&written.cert_file), material(&written.key_file))
 }
 
 fn rights(written: &config::Reauthorize, acting: Acting) -> RightsOptions {
@@ -188,6 +206,7 @@ fn rights(written: &config::Reauthorize, acting: Acting) -> RightsOptions {
 
 fn token_reviews(review: &config::TokenReview) -> TokenReviewsOptions {
     let config::TokenReview {
+        configured_cache_ttl: _,
         cache_ttl,
         negative_ttl,
         stale_ttl,

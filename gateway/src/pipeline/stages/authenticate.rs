@@ -1,16 +1,26 @@
 //! Finds out who makes a request, and authorizes impersonation.
+//!
+//! The gateway acts for a token's user only on a recent review. Without one, the token goes to an
+//! apiserver, which decides. Anonymous requests always do.
+
+use std::sync::Arc;
 
 use http::StatusCode;
 use http::header::EXPECT;
 use http::{Request, Version};
 use sluice_core::body::{Body, Overdue};
+use sluice_core::identity::UserInfo;
+use sluice_core::request::Verb;
 use sluice_core::status::{Refusal, Stage};
-use sluice_policy::authn::Verdict;
+use sluice_policy::authn::{Confirmation, Credential, ReviewWait, TokenDigest, Verdict};
+use sluice_proxy::upstream::{Cluster, IdentityMode};
 
 use crate::pipeline::exchange::Exchange;
 use crate::pipeline::layer::RequestStage;
 use crate::pipeline::span;
 use crate::snapshot::Target;
+
+const NODE_LEASES: &str = "kube-node-lease";
 
 pub(in crate::pipeline) struct Authenticate;
 
@@ -37,22 +47,79 @@ impl RequestStage for Authenticate {
 
 /// Records the caller before impersonation is authorized, so that the audit log says who tried.
 async fn identify(exchange: &mut Exchange) -> Result<Verdict, Refusal> {
+    let (mut caller, credential) = authenticate(exchange).await?;
+    if let Target::Upstream(cluster) = &exchange.route.get().target {
+        let is_passed = match credential {
+            Credential::None => true,
+            Credential::SignedToken | Credential::ReviewedToken(_) => {
+                cluster.passes_tokens() || cluster.identity_mode() == IdentityMode::PassThrough
+            }
+            _ => false,
+        };
+        exchange.passed_credential = is_passed.then_some(credential);
+        if let Credential::ReviewedToken(digest) = credential
+            && (!is_passed || may_be_served_locally(exchange))
+        {
+            // Boxed, so that other requests do not carry this future.
+            let confirming = confirm(exchange, Arc::clone(cluster), digest);
+            caller = Box::pin(confirming).await?.unwrap_or(caller);
+        }
+    }
+    exchange.trace.set_user(&caller);
     let authenticator = &exchange.route.get().authenticator;
-    let (headers, trace) = (exchange.request.headers(), &mut exchange.trace);
-    let caller = authenticator
-        .caller(
-            exchange.client.ip(),
-            &exchange.connection,
-            headers,
-            trace.wall(),
-        )
-        .await?;
-    trace.set_user(&caller);
     let verdict = authenticator
-        .acting(caller, exchange.info.get(), headers)
+        .acting(caller, exchange.info.get(), exchange.request.headers())
         .await?;
-    trace.set_impersonation(&verdict);
+    exchange.trace.set_impersonation(&verdict);
     Ok(verdict)
+}
+
+async fn authenticate(exchange: &mut Exchange) -> Result<(Arc<UserInfo>, Credential), Refusal> {
+    let (source, wall) = (exchange.client.ip(), exchange.trace.wall());
+    let (connection, headers) = (&exchange.connection, exchange.request.headers());
+    let authenticator = &exchange.route.get().authenticator;
+    authenticator
+        .identify(source, connection, headers, wall)
+        .await
+}
+
+/// Whether the cache may respond to the request without an apiserver.
+fn may_be_served_locally(exchange: &Exchange) -> bool {
+    let info = exchange.info.get();
+    let is_renewal = info.verb() == Verb::Update && info.namespace() == NODE_LEASES;
+    (exchange.cache.as_ref()).is_some_and(|it| is_renewal || it.covers(info))
+}
+
+/// Gets a recent review, or leaves the request to an apiserver. Returns the user if it may have
+/// changed.
+async fn confirm(
+    exchange: &mut Exchange,
+    cluster: Arc<Cluster>,
+    digest: TokenDigest,
+) -> Result<Option<Arc<UserInfo>>, Refusal> {
+    // In an outage nothing can be revoked, and `staleTTL` applies.
+    let is_up = || !cluster.usable_endpoints().is_empty();
+    // Forwarding a cached read would cost a slow apiserver far more than the review does.
+    let wait = match may_be_served_locally(exchange) && is_up() {
+        true => ReviewWait::Patient,
+        false => ReviewWait::Brief,
+    };
+    let (headers, wall) = (exchange.request.headers(), exchange.trace.wall());
+    let authenticator = &exchange.route.get().authenticator;
+    match authenticator
+        .confirm_token(digest, headers, wall, wait)
+        .await?
+    {
+        Confirmation::Recent => Ok(None),
+        Confirmation::Renewed => Ok(Some(authenticate(exchange).await?.0)),
+        _ => {
+            exchange.passed_credential = Some(Credential::ReviewedToken(digest));
+            if is_up() {
+                exchange.cache = None;
+            }
+            Ok(None)
+        }
+    }
 }
 
 fn reject_overdue_body(request: &Request<Body>) -> Result<(), Refusal> {

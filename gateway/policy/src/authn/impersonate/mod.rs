@@ -54,6 +54,14 @@ struct Asked {
     question: Attributes,
 }
 
+/// One mode, as it is tried for a request.
+#[derive(Clone, Copy)]
+struct Attempt {
+    mode: Mode,
+    /// Only a denial in the last mode denies the request, and counts against the caller.
+    is_last: bool,
+}
+
 /// Judges impersonation by asking a cluster's own authorizer.
 pub struct Impersonation {
     reviewer: Arc<dyn Reviewer>,
@@ -66,8 +74,8 @@ pub struct Impersonation {
 
 /// What the constrained modes need to have kept.
 struct Constrained {
-    /// By caller and sort of target, the mode that last let it in. That is tried first: the refusals
-    /// of the others would be its debts.
+    /// By caller and sort of target, the mode that last let it in. That is tried first, which
+    /// saves the reviews of the others.
     habits: Cache<(String, &'static [Mode]), Mode>,
     /// For reviews that allow, too: with one narrow right a caller has ever new requests judged.
     reviews: Debts,
@@ -122,7 +130,11 @@ impl Impersonation {
             ));
         }
         let Some(Constrained { habits, .. }) = &self.constrained else {
-            self.judge_all(Mode::Classic, caller, &target, info).await?;
+            let attempt = Attempt {
+                mode: Mode::Classic,
+                is_last: true,
+            };
+            self.judge_all(attempt, caller, &target, info).await?;
             return Ok(target.into_user(false));
         };
         let fitting = Mode::fitting(caller, &target);
@@ -130,8 +142,10 @@ impl Impersonation {
         let (habit, mut modes) = (habits.get(&key).await, fitting.to_vec());
         modes.sort_by_key(|mode| Some(*mode) != habit);
         let mut refusals = Vec::new();
-        for mode in modes {
-            if let Err(refusal) = self.judge_all(mode, caller, &target, info).await {
+        for &mode in &modes {
+            let is_last = modes.last() == Some(&mode);
+            let attempt = Attempt { mode, is_last };
+            if let Err(refusal) = self.judge_all(attempt, caller, &target, info).await {
                 refusals.push(refusal);
                 continue;
             }
@@ -149,7 +163,7 @@ impl Impersonation {
 
     async fn judge_all(
         self: &Arc<Self>,
-        mode: Mode,
+        Attempt { mode, is_last }: Attempt,
         caller: &Arc<UserInfo>,
         target: &Target,
         info: &RequestInfo,
@@ -158,7 +172,7 @@ impl Impersonation {
         let mut judged = mode
             .questions(target, info)
             .into_iter()
-            .map(|question| self.judge(caller, question));
+            .map(|question| self.judge(caller, question, is_last));
         // The user first and alone: most who are refused may be nobody else at all.
         if let Some(user) = judged.next() {
             user.await?;
@@ -175,13 +189,14 @@ impl Impersonation {
         self: &Arc<Self>,
         caller: &Arc<UserInfo>,
         question: Attributes,
+        is_last: bool,
     ) -> Result<(), Refusal> {
         let asked = Asked {
             caller: Arc::clone(caller),
             question,
         };
         let allowed = self
-            .verdict(&asked)
+            .verdict(&asked, is_last)
             .await
             .map_err(|unjudged| match unjudged {
                 Unjudged::TooMany(seconds) => {
@@ -199,17 +214,17 @@ impl Impersonation {
         }
     }
 
-    async fn verdict(self: &Arc<Self>, asked: &Asked) -> Result<bool, Unjudged> {
+    async fn verdict(self: &Arc<Self>, asked: &Asked, is_last: bool) -> Result<bool, Unjudged> {
         if let Some(allowed) = self.verdicts.get(asked).await {
             return Ok(allowed);
         }
         self.debts.check(Source::User(&asked.caller.name))?;
         self.flights
-            .share(asked.clone(), Arc::clone(self).ask(asked.clone()))
+            .share(asked.clone(), Arc::clone(self).ask(asked.clone(), is_last))
             .await
     }
 
-    async fn ask(self: Arc<Self>, asked: Asked) -> Result<bool, Unjudged> {
+    async fn ask(self: Arc<Self>, asked: Asked, is_last: bool) -> Result<bool, Unjudged> {
         if let Some(allowed) = self.verdicts.get(&asked).await {
             return Ok(allowed);
         }
@@ -223,7 +238,9 @@ impl Impersonation {
         let status = review::access(self.reviewer.as_ref(), caller, question).await?;
         let allowed = status.get("allowed") == Some(&Value::Bool(true));
         if !allowed {
-            self.debts.charge(Source::User(&caller.name));
+            if is_last {
+                self.debts.charge(Source::User(&caller.name));
+            }
             if !review::is_no(&status) {
                 return Err(
                     ReviewerOutage("an authorizer of the cluster has failed".to_owned()).into(),

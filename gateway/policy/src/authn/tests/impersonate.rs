@@ -291,3 +291,34 @@ async fn reviews_that_allow_are_bounded_too() {
     let codes = codes(true, 2_600, |_| json!({"allowed": true})).await;
     assert_eq!((codes[2_400], codes[2_599]), (200, 429));
 }
+
+#[tokio::test(start_paused = true)]
+async fn concurrent_first_impersonations_are_not_throttled() {
+    struct Classic;
+    impl Reviewer for Classic {
+        fn post(&self, _path: &'static str, review: Bytes) -> ReviewFuture<'_> {
+            let review: Value = serde_json::from_slice(&review).unwrap();
+            let is_allowed = review["spec"]["resourceAttributes"]["verb"] == "impersonate";
+            Box::pin(async move {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+                Ok(json!({"status": {"allowed": is_allowed}})
+                    .to_string()
+                    .into())
+            })
+        }
+    }
+    let ca = Ca::new();
+    let authn = Authenticator::new(AuthenticatorOptions {
+        authority: Some(ca.authority()),
+        impersonation: Some(Impersonation::new(Arc::new(Classic)).with_constrained(true)),
+        ..AuthenticatorOptions::default()
+    });
+    let portal = connection(vec![ca.leaf("portal", "")]);
+    let act = async |n: u32| {
+        let lines = headers(&[("impersonate-user", &n.to_string())]);
+        authn.authenticate(&portal, &lines, IN_2026).await.map(drop)
+    };
+    for result in futures_util::future::join_all((0..200).map(act)).await {
+        result.unwrap();
+    }
+}

@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 
 use super::*;
 
+mod client_cas;
 mod front_proxy;
 mod impersonate;
 

@@ -52,6 +52,9 @@ const KNOWN_AT_ONCE: usize = 32;
 /// How long a token waits that has something to go by if nobody answers.
 const KNOWN_WAIT: Duration = Duration::from_secs(1);
 
+/// How long a request waits whose alternative costs the apiserver much more than the review.
+const PATIENT_WAIT: Duration = Duration::from_secs(5);
+
 /// How long nobody is asked about those after nobody has answered.
 const OUTAGE_PAUSE: Duration = Duration::from_secs(5);
 
@@ -94,10 +97,34 @@ impl Default for TokenReviewsOptions {
     }
 }
 
+/// How long to wait for another review of a token that was accepted before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ReviewWait {
+    /// A second, and not at all while reviews are failing.
+    Brief,
+    /// As long as a review may take.
+    Patient,
+}
+
+/// Whether the cluster still accepts a token.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Confirmation {
+    /// It did a moment ago.
+    Recent,
+    /// A new review has accepted it, perhaps with other groups than before.
+    Renewed,
+    /// No review has finished in time.
+    Unavailable,
+}
+
 /// Judges tokens.
 pub struct TokenReviews {
     reviewer: Arc<dyn Reviewer>,
     options: TokenReviewsOptions,
+    /// For so long after its start, a review lets the gateway act for the caller.
+    recent_for: Duration,
     accepted: Cache<TokenDigest, Accepted>,
     refused: Cache<TokenDigest, No>,
     /// Known tokens that were refused since: the cluster's last word outweighs a signature.
@@ -120,11 +147,17 @@ struct Accepted {
     fresh_for: Duration,
     /// When the token itself ends, as time since the Unix epoch.
     ends: Option<Duration>,
+    /// A request with it has got a 401 since.
+    is_expired: bool,
 }
 
 impl Accepted {
     fn is_fresh(&self) -> bool {
-        self.at.elapsed() < self.fresh_for
+        !self.is_expired && self.at.elapsed() < self.fresh_for
+    }
+
+    fn is_fresh_within(&self, age: Duration) -> bool {
+        self.is_fresh() && self.at.elapsed() < age
     }
 }
 
@@ -138,6 +171,9 @@ pub(super) enum No {
     /// One of its judges is out, by these words. Another may have refused it: their errors come joined.
     Undecided(&'static str),
 }
+
+/// The result for a token that has got a 401, while it cannot be reviewed.
+const UNAUTHORIZED_UPSTREAM: No = No::Undecided("a request with it was unauthorized");
 
 /// One question: a token, from where, and when.
 #[derive(Clone, Copy, Debug)]
@@ -160,6 +196,7 @@ impl TokenReviews {
             .time_to_live(options.refused_for);
         TokenReviews {
             reviewer,
+            recent_for: options.accepted_for,
             accepted: cache::of_users(lifetime, |accepted: &Accepted| &accepted.user),
             refused: refused.build(),
             revoked: Cache::builder()
@@ -177,6 +214,28 @@ impl TokenReviews {
         }
     }
 
+    /// Sets how old a review may be for [`super::Authenticator::confirm_token`]. By default, that
+    /// is [`TokenReviewsOptions::accepted_for`].
+    #[must_use]
+    pub fn with_recent_for(mut self, age: Duration) -> Self {
+        self.recent_for = age;
+        self
+    }
+
+    pub(super) async fn is_recent(&self, digest: TokenDigest) -> bool {
+        let accepted = self.accepted.get(&digest).await;
+        accepted.is_some_and(|it| it.is_fresh_within(self.recent_for))
+    }
+
+    /// The entry stays, so that a client's 401s cannot use up the reviews of unknown tokens.
+    pub(super) async fn expire(&self, digest: TokenDigest) {
+        if let Some(mut accepted) = self.accepted.get(&digest).await {
+            accepted.is_expired = true;
+            self.accepted.insert(digest, accepted).await;
+        }
+        self.revoked.insert(digest, UNAUTHORIZED_UPSTREAM).await;
+    }
+
     pub(super) fn counts(&self) -> &TokenReviewCounts {
         &self.counts
     }
@@ -189,8 +248,11 @@ impl TokenReviews {
         match self.accepted.get(&asked.digest).await {
             Some(accepted) if accepted.is_fresh() => Ok(Ok(accepted.user)),
             Some(accepted) if self.is_good_without_asking(&accepted, asked.wall) => {
-                let user = Arc::clone(&accepted.user);
-                Ok(self.ask_again(asked).await.unwrap_or(Ok(user)))
+                let last = match accepted.is_expired {
+                    true => Err(UNAUTHORIZED_UPSTREAM),
+                    false => Ok(accepted.user),
+                };
+                Ok(self.ask_briefly(asked).await.unwrap_or(last))
             }
             _ => self.judge_stranger(asked).await.inspect_err(|unjudged| {
                 if matches!(unjudged, Unjudged::TooMany(_)) {
@@ -208,7 +270,7 @@ impl TokenReviews {
         {
             return Ok(());
         }
-        match self.ask_again(asked).await {
+        match self.ask_briefly(asked).await {
             Some(verdict) => verdict.map(drop),
             None => self.revoked.get(&asked.digest).await.map_or(Ok(()), Err),
         }
@@ -225,7 +287,7 @@ impl TokenReviews {
     /// A verdict that needs no question.
     async fn kept(&self, digest: TokenDigest) -> Option<Verdict> {
         match self.accepted.get(&digest).await {
-            Some(accepted) if accepted.is_fresh() => Some(Ok(accepted.user)),
+            Some(accepted) if accepted.is_fresh_within(self.recent_for) => Some(Ok(accepted.user)),
             _ => self.refused.get(&digest).await.map(Err),
         }
     }
@@ -266,16 +328,28 @@ impl TokenReviews {
         }
     }
 
+    async fn ask_briefly(self: &Arc<Self>, asked: Asked<'_>) -> Option<Verdict> {
+        let asking = self.ask_again(asked.token, asked.digest, asked.wall, ReviewWait::Brief);
+        asking.await
+    }
+
     /// The answer about a token that has something else to go by; `None` when there is none soon.
-    async fn ask_again(self: &Arc<Self>, asked: Asked<'_>) -> Option<Verdict> {
-        let digest = asked.digest;
+    pub(super) async fn ask_again(
+        self: &Arc<Self>,
+        token: &str,
+        digest: TokenDigest,
+        wall: Duration,
+        wait: ReviewWait,
+    ) -> Option<Verdict> {
         if let Some(no) = self.refused.get(&digest).await {
             return Some(Err(no));
         }
-        if self.since_born() < self.paused.load(Ordering::Relaxed) {
-            return None;
-        }
-        let (this, token, wall) = (Arc::clone(self), asked.token.to_owned(), asked.wall);
+        let wait = match wait {
+            ReviewWait::Patient => PATIENT_WAIT,
+            _ if self.since_born() < self.paused.load(Ordering::Relaxed) => return None,
+            ReviewWait::Brief => KNOWN_WAIT,
+        };
+        let (this, token) = (Arc::clone(self), token.to_owned());
         let asking = self.known.share(digest, async move {
             if let Some(verdict) = this.kept(digest).await {
                 return Ok(verdict);
@@ -289,14 +363,16 @@ impl TokenReviews {
             }
             Ok(verdict)
         });
-        let why = match tokio::time::timeout(KNOWN_WAIT, asking).await {
+        let why = match tokio::time::timeout(wait, asking).await {
             Ok(Ok(verdict)) => return Some(verdict),
             Ok(Err(unjudged)) => unjudged.to_string(),
-            Err(_) => format!("no response within {KNOWN_WAIT:?}"),
+            Err(_) => format!("no response within {wait:?}"),
         };
         let until = self.since_born() + u64::try_from(OUTAGE_PAUSE.as_millis()).unwrap_or(0);
         if self.paused.fetch_max(until, Ordering::Relaxed) < self.since_born() {
-            tracing::warn!("TokenReview is unavailable; accepting cached tokens: {why}");
+            tracing::warn!(
+                "TokenReview is unavailable; known tokens are passed on to the apiservers: {why}"
+            );
         }
         None
     }
@@ -366,6 +442,7 @@ impl TokenReviews {
             at,
             fresh_for: self.options.accepted_for.min(left.max(ENDING_ACCEPTED_FOR)),
             ends,
+            is_expired: false,
         };
         self.accepted.insert(digest, accepted).await;
         user

@@ -1,7 +1,7 @@
 //! A `TokenReview`'s user, or why it has none.
 
 use serde_json::Value;
-use sluice_core::identity::{AUTHENTICATED, UserInfo};
+use sluice_core::identity::{UserInfo, add_authenticated_group};
 
 /// Go's and etcd's words for a webhook or a store that did not answer. `status.error` has no code, and
 /// ordinary refusals fill it too.
@@ -32,9 +32,8 @@ pub(super) fn user(user: &Value) -> UserInfo {
             .collect()
     };
     let mut groups = texts(user.get("groups"));
-    if !groups.iter().any(|g| g == AUTHENTICATED) {
-        groups.push(AUTHENTICATED.to_owned());
-    }
+    let name = text(user.get("username"));
+    add_authenticated_group(&name, &mut groups);
     let extra = user
         .get("extra")
         .and_then(Value::as_object)
@@ -45,7 +44,7 @@ pub(super) fn user(user: &Value) -> UserInfo {
         })
         .unwrap_or_default();
     UserInfo {
-        name: text(user.get("username")),
+        name,
         uid: text(user.get("uid")),
         groups,
         extra,

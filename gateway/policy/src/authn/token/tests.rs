@@ -449,3 +449,57 @@ async fn an_outage_behind_the_apiserver_is_no_refusal() {
         );
     }
 }
+
+fn bearer(token: &str) -> HeaderMap {
+    let value = format!("Bearer {token}").parse().unwrap();
+    HeaderMap::from_iter([(http::header::AUTHORIZATION, value)])
+}
+
+fn with_recent_reviews(cluster: &Arc<Cluster>) -> Authenticator {
+    let reviews = TokenReviews::new(Arc::clone(cluster) as _, forgetful());
+    Authenticator::new(AuthenticatorOptions {
+        tokens: Some(Arc::new(reviews.with_recent_for(Duration::from_secs(4)))),
+        ..AuthenticatorOptions::default()
+    })
+}
+
+async fn confirm(authn: &Authenticator) -> Result<Confirmation, u16> {
+    let (digest, headers) = (TokenDigest::of("good"), bearer("good"));
+    let confirming = authn.confirm_token(digest, &headers, WALL, ReviewWait::Patient);
+    confirming.await.map_err(|it| it.code.as_u16())
+}
+
+#[tokio::test(start_paused = true)]
+async fn acting_for_a_token_needs_a_recent_review_and_a_stream_does_not() {
+    let cluster = Arc::new(Cluster::default());
+    let (authn, here) = (with_recent_reviews(&cluster), from("192.0.2.1"));
+    assert_eq!(ask(&authn, &here, "good").await, OK);
+    assert_eq!(confirm(&authn).await, Ok(Confirmation::Recent));
+    advance(Duration::from_secs(5)).await;
+    assert_eq!((ask(&authn, &here, "good").await, cluster.asked()), (OK, 1));
+    assert_eq!(confirm(&authn).await, Ok(Confirmation::Renewed));
+
+    advance(Duration::from_secs(5)).await;
+    Cluster::set(&cluster.is_out, true);
+    assert_eq!(confirm(&authn).await, Ok(Confirmation::Unavailable));
+    Cluster::set(&cluster.is_out, false);
+    Cluster::set(&cluster.revokes, true);
+    let (source, headers) = (here.peer.ip(), bearer("good"));
+    let for_the_admin_api = authn.bearer_user(source, &headers, WALL).await;
+    assert!(for_the_admin_api.is_ok(), "reviews are paused");
+    assert_eq!(confirm(&authn).await, Err(401));
+    assert_eq!(ask(&authn, &here, "good").await, BAD);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_upstream_401_ends_a_token_until_a_review_accepts_it_again() {
+    let cluster = Arc::new(Cluster::default());
+    let (authn, here) = (with_recent_reviews(&cluster), from("192.0.2.1"));
+    assert_eq!(ask(&authn, &here, "good").await, OK);
+    authn.expire_token(TokenDigest::of("good")).await;
+    assert_eq!((ask(&authn, &here, "good").await, cluster.asked()), (OK, 2));
+
+    authn.expire_token(TokenDigest::of("good")).await;
+    Cluster::set(&cluster.is_out, true);
+    assert_eq!(ask(&authn, &here, "good").await, OUT);
+}

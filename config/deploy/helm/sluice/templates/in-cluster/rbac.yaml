@@ -31,6 +31,7 @@ rules:
 {{- end }}
 {{- if dig "spec" "authorization" "local" false . }}
 - { apiGroups: [rbac.authorization.k8s.io], resources: [roles, rolebindings, clusterroles, clusterrolebindings], verbs: [list, watch] }
+- { nonResourceURLs: [/flagz], verbs: [get] }
 {{- end }}
 {{- else if eq (toString .kind) "Guards" }}
 - { apiGroups: ["*"], resources: ["*"], verbs: [get, list, watch] }

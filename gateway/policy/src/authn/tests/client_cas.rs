@@ -1,0 +1,61 @@
+//! Client CAs that are retired while the gateway runs, and the groups of a certificate.
+
+use super::*;
+
+fn trusting(cas: &[&Ca]) -> Authenticator {
+    let bundle: String = cas.iter().map(|it| it.issuer.pem()).collect();
+    let bundle =
+        sluice_core::net::material::Material::inline("cas".into(), bundle.as_bytes().into());
+    Authenticator::new(AuthenticatorOptions {
+        authority: Some(Arc::new(ClientAuthority::load(&bundle).unwrap())),
+        anonymous: true,
+        ..AuthenticatorOptions::default()
+    })
+}
+
+async fn code(authn: &Authenticator, connection: &Connection) -> u16 {
+    let verdict = authn
+        .authenticate(connection, &HeaderMap::new(), IN_2026)
+        .await;
+    verdict.map_or_else(|it| it.code.as_u16(), |_| 200)
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_retired_ca_ends_open_connections_and_stays_retired_after_a_reload() {
+    // Both have the same name, as the CAs of all kubeadm clusters do.
+    let (old, new) = (Ca::new(), Ca::new());
+    let [olga, nina] = [&old, &new].map(|ca| connection(vec![ca.leaf("user", "")]));
+    let authn = trusting(&[&old, &new]);
+    let cas = authn.client_cas().unwrap();
+    cas.require_probe();
+    assert_eq!(code(&authn, &olga).await, 503);
+    cas.set_retired(Vec::new());
+    assert_eq!(code(&authn, &olga).await, 200);
+
+    let issuers = |wall| cas.configured().issuers_of(&olga.client_chain, wall);
+    assert_eq!(issuers(IN_2026), [old.issuer.der().clone()]);
+    assert_eq!(issuers(IN_2031), []);
+    cas.set_retired(issuers(IN_2026));
+    assert_eq!(
+        (code(&authn, &olga).await, code(&authn, &nina).await),
+        (401, 200)
+    );
+
+    let reloaded = trusting(&[&old]);
+    reloaded.client_cas().unwrap().continue_from(cas);
+    assert_eq!(code(&reloaded, &olga).await, 401, "and not anonymous");
+}
+
+#[tokio::test]
+async fn a_certificate_in_the_unauthenticated_group_gains_no_other() {
+    let ca = Ca::new();
+    let (authn, headers) = (trusting(&[&ca]), HeaderMap::new());
+    for (name, group) in [
+        ("jane", "system:unauthenticated"),
+        ("system:anonymous", "a"),
+    ] {
+        let connection = connection(vec![ca.leaf(name, group)]);
+        let verdict = authn.authenticate(&connection, &headers, IN_2026).await;
+        assert_eq!(verdict.unwrap().user.groups, [group]);
+    }
+}
