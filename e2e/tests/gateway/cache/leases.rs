@@ -129,6 +129,8 @@ impl Kubelet {
 async fn local_lease_renewals_equal_the_apiservers() {
     let policy = format!("metastorePrefix: /registry, {LOCAL}");
     let cluster = &Cluster::start(Storage::Metastore, 1, &policy).await;
+    let flags = json!([{"nonResourceURLs": ["/flagz"], "verbs": ["get"]}]);
+    (cluster.grant(None, "Group", "system:authenticated", flags)).await;
     let checks = Checks::default();
     tokio::join!(
         checks.run("renewals", renewals(cluster)),

@@ -5,6 +5,7 @@
     reason = "tests fail loudly"
 )]
 
+mod access;
 mod findings;
 mod kubeadm;
 mod nodes;

@@ -1,7 +1,7 @@
 //! One apiserver that looks like k3s, with separate server, client and request-header CAs.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::Value;
@@ -23,6 +23,7 @@ pub(super) struct Plane {
     _store: Store,
     pub(super) kubectl: Kubectl,
     pub(super) admin: Leaf,
+    pub(super) client_ca: Authority,
     pub(super) dir: tempfile::TempDir,
 }
 
@@ -35,6 +36,11 @@ pub(super) struct Site {
 impl Plane {
     /// The request-header CA and its client are in `proxy/`, where `init` does not look.
     pub(super) async fn start() -> Plane {
+        Plane::start_with(|_, _| ()).await
+    }
+
+    /// `adjust` gets the apiserver before its first start, and the directory.
+    pub(super) async fn start_with(adjust: impl FnOnce(&mut Apiserver, &Path)) -> Plane {
         let parts = Parts::require(&["kube-apiserver", "kubectl"]);
         let dir = tempfile::tempdir().unwrap();
         let at = dir.path();
@@ -70,6 +76,7 @@ impl Plane {
             &pki.authority.ca,
         );
         apiserver.direct = Client::new(apiserver.port, ca, Some(&admin));
+        adjust(&mut apiserver, at);
         apiserver.start();
         apiserver.ready().await;
         for path in [
@@ -84,6 +91,7 @@ impl Plane {
             apiserver,
             _store: store,
             admin,
+            client_ca: clients,
             dir,
         }
     }
@@ -143,7 +151,10 @@ impl Plane {
         let rbac = file("rbac.yaml");
         self.kubectl.ok(&["apply", "-f", rbac.to_str().unwrap()]);
         let report = self.check(out, 0).await;
-        assert!(!report.contains("warning"), "{report}");
+        // Each CA whose key `init` did not get is unproven.
+        let unproven = printed.matches("cannot notice its retirement").count();
+        assert_eq!(report.matches("is unproven").count(), unproven, "{report}");
+        assert_eq!(report.matches("warning").count(), unproven, "{report}");
         let operator = Leaf {
             cert: file("tls/operator.crt"),
             key: file("tls/operator.key"),

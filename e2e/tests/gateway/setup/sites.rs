@@ -70,6 +70,7 @@ fn features_are_on(plane: &Plane) {
     );
     let cache = plane.read("first/rules/cache.yaml");
     contains(&cache, &["- secrets", "- servicecidrs", "{local: true}"]);
+    contains(&plane.read("first/rbac.yaml"), &["also allows nodes/proxy"]);
     contains(&plane.read("first/sluice.yaml"), &["\nsharedGuardState:"]);
     contains(&plane.read("first/rules/bin.yaml"), &["tls/bin.key"]);
     let key = fs::metadata(plane.path("first/tls/bin.key")).unwrap();
@@ -124,8 +125,23 @@ async fn front_proxy(plane: &Plane, options: &str) -> Site {
     assert!(!plane.read("second/rules/cache.yaml").contains("secrets"));
     let renewed = plane.sluice(&format!("init --renew --out second {SERVER_CA}"), 0);
     contains(&renewed, &["Renewed second/tls/gateway.crt"]);
-    plane.check("second", 0).await;
+    a_renewal_adds_the_missing_probe(plane).await;
     site
+}
+
+async fn a_renewal_adds_the_missing_probe(plane: &Plane) {
+    let unproven = r#"the client CA "CN=client-ca""#;
+    contains(&plane.check("second", 0).await, &[unproven]);
+    contains(&plane.read("second/sluice.log"), &["is unproven"]);
+    let renewed = plane.sluice(
+        &format!("init --renew --out second {SERVER_CA} {CLIENT_CA}"),
+        0,
+    );
+    let setting = renewed.lines().find(|it| it.contains("clientCAProbes"));
+    let cluster = plane.read("second/rules/cluster.yaml") + setting.unwrap();
+    fs::write(plane.path("second/rules/cluster.yaml"), cluster).unwrap();
+    let report = plane.check("second", 0).await;
+    assert!(!report.contains("warning"), "{report}");
 }
 
 /// No CA key, a DNS name, and an administrator who logs in with a plugin.
@@ -162,7 +178,8 @@ async fn managed(plane: &Plane, token: &str) {
         assert!(!printed.contains("hunter2"), "{printed}");
     }
     log_in_with(r#"echo "$KUBERNETES_EXEC_INFO" | grep -q localhost && echo "$LOGIN""#);
-    let (site, _) = plane.set_up("managed", options).await;
+    let (site, printed) = plane.set_up("managed", options).await;
+    contains(&printed, &["the gateway's token expires at"]);
     let cluster = plane.read("managed/rules/cluster.yaml");
     contains(&cluster, &[&server]);
     assert!(!cluster.contains("discovery"), "{cluster}");

@@ -369,6 +369,8 @@ impl Webhook {
         std::fs::write(&file, kubeconfig.to_string()).unwrap();
         for flag in [
             "--authorization-mode=Webhook,Node,RBAC",
+            // As in older versions, only a review can then reveal it.
+            "--feature-gates=ComponentFlagz=false",
             &format!("--authorization-webhook-config-file={}", file.display()),
             "--authorization-webhook-version=v1",
             "--authorization-webhook-cache-unauthorized-ttl=1ms",

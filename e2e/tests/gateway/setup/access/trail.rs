@@ -1,0 +1,44 @@
+//! Every request is in some audit log from its start, with its real caller.
+
+use serde_json::Value;
+use sluice_e2e::process::eventually;
+
+use super::super::nodes::LIMIT;
+use super::super::plane::{Plane, Site};
+use super::callers::{CACHED, Caller, FORWARDED, named};
+
+pub(super) async fn check(plane: &Plane, site: &Site, callers: &[Caller]) {
+    let response = named(callers, "portal").through_gateway(FORWARDED).await;
+    let event = find(
+        plane,
+        "apiserver.audit",
+        &response.headers,
+        "ResponseComplete",
+    )
+    .await;
+    assert_eq!(event["user"]["username"], "portal");
+    assert_eq!(event["impersonatedUser"]["username"], "dave");
+
+    let (client, log) = (plane.client(site.port, None), "site/state/audit.log");
+    for path in [CACHED.1.to_owned(), format!("{}&watch=1", CACHED.1)] {
+        let request = client.request("GET", &path).body(Default::default());
+        let connection = &named(callers, "certificate").connection;
+        let open = connection.open(request.unwrap()).await.unwrap();
+        assert_eq!(open.headers()["x-sluice-origin"], "cache");
+        let event = find(plane, log, open.headers(), "ResponseStarted").await;
+        assert_eq!(event["user"]["username"], "alice");
+    }
+}
+
+async fn find(plane: &Plane, log: &str, response: &http::HeaderMap, stage: &str) -> Value {
+    let id = response["audit-id"].to_str().unwrap();
+    eventually(&format!("{stage} in {log}"), LIMIT, || async {
+        let text = plane.read(log);
+        let mut events = text
+            .lines()
+            .filter_map(|it| serde_json::from_str::<Value>(it).ok());
+        let found = events.find(|it| it["auditID"] == id && it["stage"] == stage);
+        found.ok_or_else(|| id.to_owned())
+    })
+    .await
+}
