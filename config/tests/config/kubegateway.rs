@@ -399,7 +399,7 @@ fn denying_all_is_a_rule_and_ends_with_the_annotation() {
 }
 
 #[test]
-fn a12_what_has_no_counterpart_is_a_fault_with_its_place() {
+fn unsupported_field_is_an_error_with_its_location() {
     let policy = |fields: &str| object(&format!("  - {fields}\n    rules: [{ALL}]\n"));
     let swap = |from: &str, to: &str| one(ALL).replace(from, to);
     let schema = |fields: &str| swap("exempt: {}", fields);

@@ -52,7 +52,7 @@ pub fn service_account(name: &str) -> Option<(&str, &str)> {
         .filter(|(namespace, name)| is_label(namespace) && is_subdomain(name))
 }
 
-/// Adds the groups that an impersonated user has by its name (kubernetes-semantics 2.7).
+/// Adds the groups that an impersonated user has by its name.
 pub fn add_implied_groups(name: &str, groups: &mut Vec<String>) {
     if groups.is_empty()
         && let Some((namespace, _)) = service_account(name)

@@ -188,7 +188,7 @@ impl Refusal {
         Bytes::from(status.to_string())
     }
 
-    /// `runtime.Unknown` around `meta/v1.Status` (kubernetes-semantics 5.1): magic, then fields.
+    /// `runtime.Unknown` around `meta/v1.Status`: magic, then fields.
     fn encode_protobuf(&self) -> Bytes {
         let mut status = Vec::new();
         put_field(&mut status, 1, &metadata_protobuf(self.metadata.as_deref()));

@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a24_an_endpoint_at_the_own_address_is_known() {
+    fn endpoint_at_the_gateways_own_address_is_detected() {
         for (url, own, expected) in [
             ("https://10.0.0.1:6443", "10.0.0.1:6443", true),
             ("https://localhost:6443", "0.0.0.0:6443", true),

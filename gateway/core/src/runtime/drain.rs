@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn a20_a_hundred_thousand_watches_end_at_two_thousand_a_second() {
+    fn drain_closes_100_000_watches_at_2_000_per_second() {
         let drain = Drain::new();
         drain.start(Duration::from_secs(60));
         let (mut told, mut ends) = ([0; 60], [0; 60]);

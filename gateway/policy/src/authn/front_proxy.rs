@@ -1,7 +1,7 @@
 //! Front proxies before the gateway: whoever holds a certificate of their authority, under a name
 //! that is allowed, says in headers who calls.
 //!
-//! As in kube-apiserver (kubernetes-semantics 2.6): tried before all else; without a user's name
+//! As in kube-apiserver: tried before all else; without a user's name
 //! in the headers it has no opinion; groups are one a line and not cut at commas. The headers of
 //! anybody else are not read at all, and no client's survive the forwarder.
 

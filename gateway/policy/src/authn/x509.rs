@@ -2,7 +2,7 @@
 //! kept with the connection, so that a request costs a pointer comparison.
 //!
 //! As in kube-apiserver: CN is the name, every O a group, an attribute of its own the UID
-//! (kubernetes-semantics 2.2). Nothing of the subject alternative names is read.
+//! (if present). Subject alternative names are ignored.
 
 use std::path::PathBuf;
 use std::sync::Arc;

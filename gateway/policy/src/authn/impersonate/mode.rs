@@ -1,7 +1,7 @@
 //! The ways in which an impersonation can be allowed, and what the authorizer is asked for each.
 //!
-//! The classic one asks who may be whom. The constrained ones (kubernetes-semantics 2.8) each fit one
-//! sort of target, and also ask what may be done as it. It knows no answers.
+//! Classic impersonation authorizes the target identity. Each constrained mode applies to one kind
+//! of target and also authorizes the action. This module makes no authorization calls.
 
 use std::sync::Arc;
 

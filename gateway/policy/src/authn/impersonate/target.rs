@@ -1,6 +1,6 @@
 //! Whom a request asks to be made as: read from its headers, and made a user once it may.
 //!
-//! The rules are kube-apiserver's (kubernetes-semantics 2.7). It asks nobody.
+//! The rules are kube-apiserver's. This module makes no authorization calls.
 
 use http::HeaderMap;
 use sluice_core::identity::{UserInfo, add_implied_groups};

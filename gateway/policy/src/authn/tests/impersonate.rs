@@ -37,7 +37,7 @@ async fn act_as(
 }
 
 #[tokio::test]
-async fn a04_each_impersonation_header_is_authorised() {
+async fn each_impersonation_header_is_authorized() {
     let lines = [
         ("impersonate-user", "bob"),
         ("impersonate-group", "dev"),

@@ -139,7 +139,7 @@ fn headers(lines: &[(&'static str, &str)]) -> HeaderMap {
 }
 
 #[tokio::test]
-async fn a22_a_certificate_names_user_and_groups_and_is_judged_once() {
+async fn certificate_gives_user_and_groups_and_is_verified_once() {
     let ca = Ca::new();
     let authn = Authenticator::new(AuthenticatorOptions {
         authority: Some(ca.authority()),
@@ -371,7 +371,7 @@ async fn a_token_is_judged_once_and_refused_without_becoming_anonymous() {
 }
 
 #[tokio::test]
-async fn a05_an_outage_of_the_reviewer_is_503_and_not_kept() {
+async fn token_review_outage_returns_503_and_is_not_cached() {
     let mut down = true;
     let reviewer = Scripted::new(move |_: &Value| {
         if std::mem::replace(&mut down, false) {
@@ -503,7 +503,7 @@ impl Reviewer for Slow {
 }
 
 #[tokio::test]
-async fn a06_a_flood_of_made_up_tokens_is_no_flood_of_questions() {
+async fn flood_of_invalid_tokens_causes_bounded_token_reviews() {
     let reviewer = Arc::new(Slow {
         open: AtomicUsize::new(0),
         most: AtomicUsize::new(0),

@@ -163,7 +163,7 @@ fn looks_signed(claims: &Value) -> String {
 
 /// The cluster forgives it a minute, and then nothing is kept for longer than ten seconds.
 #[tokio::test(start_paused = true)]
-async fn threat_15_no_verdict_is_kept_long_past_its_tokens_end() {
+async fn cached_review_expires_soon_after_its_token() {
     let began = Instant::now();
     let reviewer = Scripted::new(move |_: &Value| {
         let holds = began.elapsed() < Duration::from_secs(20 + 60);
