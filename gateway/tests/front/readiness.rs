@@ -244,3 +244,34 @@ async fn replays_end_with_their_budget() {
     let refused = &rig.cluster.counters().retries_refused;
     assert_eq!(refused.load(Ordering::Relaxed), 1_000 - replays as u64);
 }
+
+#[tokio::test]
+async fn a_restart_between_two_probes_is_noticed() {
+    let (restarted, old) = (
+        Arc::new(AtomicU16::new(200)),
+        Arc::new(parking_lot::Mutex::new(Vec::new())),
+    );
+    let (status, connections) = (Arc::clone(&restarted), Arc::clone(&old));
+    let script: Script = Arc::new(move |exchange| {
+        connections.lock().push(exchange.connection.cut.clone());
+        let code = match exchange.request.uri().path() {
+            "/readyz" => status.load(Ordering::SeqCst),
+            _ => 403,
+        };
+        Box::pin(answer(exchange, StatusCode::from_u16(code).unwrap(), "{}"))
+    });
+    let fake = Fake::start(Options::default(), script).await;
+    let rig = before(&[&fake], Duration::from_millis(500)).await;
+    let mut client = rig.http2().await;
+    for (probes, expected) in [(200, 403), (403, 503)] {
+        // The probes have used their connection twice.
+        old.lock().clear();
+        until(|| old.lock().len() >= 2).await;
+        let connections = fake.connections();
+        restarted.store(probes, Ordering::SeqCst);
+        old.lock().iter().for_each(CancellationToken::cancel);
+        until(|| fake.connections() > connections).await;
+        assert_eq!(client.get(PODS).await.status(), expected);
+    }
+    assert!(rig.cluster.usable_endpoints().is_empty());
+}

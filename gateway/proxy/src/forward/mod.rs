@@ -340,6 +340,9 @@ impl Outgoing {
             endpoint.observe_access(criteria.access, status, &view.spec, clock::now());
             match attempted {
                 Ok((response, lease)) => {
+                    if response.status() == StatusCode::FORBIDDEN {
+                        Box::pin(endpoint.restart_checked()).await;
+                    }
                     let denial = Denial::of(&response, &self.shape, self.mode, endpoint);
                     let will_retry = match denial {
                         Some(_) => self.should_retry_denial(cluster, view, &ticket, criteria),

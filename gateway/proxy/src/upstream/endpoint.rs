@@ -213,6 +213,11 @@ impl Endpoint {
         self.probe_status.is_starting()
     }
 
+    /// Makes [`Endpoint::is_starting`] exact just after the endpoint has closed its connections.
+    pub(crate) async fn restart_checked(&self) {
+        self.probe_status.restart_checked().await;
+    }
+
     /// Triggers an early probe.
     pub(crate) fn request_probe(&self) {
         self.probe_now.notify_one();

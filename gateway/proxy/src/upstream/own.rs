@@ -23,6 +23,17 @@ impl Cluster {
         usable.map(|it| Arc::clone(&it.id)).collect()
     }
 
+    /// Whether an endpoint has restarted and not been ready since, so that it may refuse what it
+    /// has not loaded yet. It can wait up to a second for a health check.
+    pub async fn is_endpoint_starting(&self, endpoint: &str) -> bool {
+        let view = self.view();
+        let Some(found) = view.endpoints().find(|it| &*it.id == endpoint) else {
+            return false;
+        };
+        found.restart_checked().await;
+        found.is_starting()
+    }
+
     /// The endpoints that get the requests of a subset now, or those of the whole cluster.
     #[must_use]
     pub fn serving_endpoints(&self, subset: Option<&str>) -> Vec<Arc<str>> {

@@ -7,6 +7,9 @@
 //! An endpoint that returns 401 to the credential used for forwarding gets only the requests that
 //! no other can take. Any other 401 or 403 is inconclusive, and a healthy endpoint keeps its
 //! traffic. One that is new or was down gets traffic only after [`REFUSALS_MIN`] of them.
+//!
+//! An apiserver can restart between two probes. The loss of their connection shows that, and leads
+//! to a probe at once.
 
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering};
 use std::sync::{Arc, Weak};
@@ -18,6 +21,8 @@ use http::{HeaderValue, Method, StatusCode};
 use parking_lot::Mutex;
 use sluice_core::body::Body;
 use sluice_core::runtime::clock;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
 
 use super::failure::ProbeFailure;
 use super::latency::LatencyConnection;
@@ -40,6 +45,9 @@ pub(super) const RESPONSE_BYTES_MAX: usize = 64 * 1024;
 /// same message as a real denial. By default any authenticated user may probe
 /// (`system:public-info-viewer`), but an operator can remove that binding.
 const REFUSALS_MIN: u32 = 60;
+
+/// How long a 403 waits for the probe that shows whether its apiserver has restarted.
+const RESTART_CHECK_WAIT: Duration = Duration::from_secs(1);
 
 /// The result of probing an endpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,6 +84,8 @@ pub(in crate::upstream) struct ProbeStatus {
     error: Mutex<Option<(ProbeFailure, Arc<str>)>>,
     /// The remaining probes for which it is assumed to be starting.
     starting: AtomicU32,
+    /// It has closed the probes' connection, and the next probe has not finished.
+    may_have_restarted: watch::Sender<bool>,
     /// The newest probe got 401.
     is_unauthorized: AtomicBool,
     pub(in crate::upstream) peer: Peer,
@@ -112,9 +122,15 @@ impl ProbeStatus {
         self.error.lock().as_ref().map(|(failure, _)| *failure)
     }
 
-    /// Whether it was unreachable and has not been ready since, so that its 403s may be temporary.
+    /// Whether it may have restarted and has not been ready since, so that its 403s may be temporary.
     pub(in crate::upstream) fn is_starting(&self) -> bool {
-        self.starting.load(Ordering::Relaxed) > 0
+        *self.may_have_restarted.borrow() || self.starting.load(Ordering::Relaxed) > 0
+    }
+
+    /// Waits for the probe that follows a lost connection, if there is one.
+    pub(in crate::upstream) async fn restart_checked(&self) {
+        let mut changes = self.may_have_restarted.subscribe();
+        drop(tokio::time::timeout(RESTART_CHECK_WAIT, changes.wait_for(|it| !it)).await);
     }
 
     pub(in crate::upstream) fn is_unauthorized(&self) -> bool {
@@ -162,6 +178,13 @@ struct ProbeCounter {
 }
 
 impl ProbeCounter {
+    /// Lets the next probe of a ready endpoint decide alone.
+    fn forget_readiness(&mut self) {
+        if self.state == ProbeState::Ready {
+            (self.state, self.contrary) = (ProbeState::Unprobed, 0);
+        }
+    }
+
     /// Counts one probe. Returns true if the state has changed.
     fn observe(&mut self, verdict: ProbeState, spec: &HealthSpec) -> bool {
         let refused = verdict == ProbeState::Unjudged;
@@ -193,6 +216,22 @@ impl ProbeCounter {
     }
 }
 
+/// The connection that an endpoint's probes share.
+struct Connection {
+    sender: Http2,
+    driver: JoinHandle<()>,
+    is_reused: bool,
+}
+
+/// Returns when the endpoint closes the connection. One that closes it after every response, as an
+/// apiserver does for anonymous requests, shows nothing by that.
+async fn lost(connection: &mut Option<Connection>) {
+    match connection {
+        Some(it) if it.is_reused => drop((&mut it.driver).await),
+        _ => std::future::pending().await,
+    }
+}
+
 /// Probes `endpoint` until it or the cluster is gone.
 pub(in crate::upstream) async fn run_probes(endpoint: Arc<Endpoint>, cluster: Weak<Cluster>) {
     let mut counter = ProbeCounter {
@@ -202,6 +241,8 @@ pub(in crate::upstream) async fn run_probes(endpoint: Arc<Endpoint>, cluster: We
     };
     let (mut connection, mut generation) = (None, 0);
     let mut was_hinted = false;
+    // The last response, if its connection had carried several probes.
+    let mut last_status = None;
     loop {
         let Some(view) = cluster.upgrade().map(|cluster| cluster.view()) else {
             return;
@@ -212,10 +253,19 @@ pub(in crate::upstream) async fn run_probes(endpoint: Arc<Endpoint>, cluster: We
             connection = None;
         }
         let response = probe(&endpoint, &view, &mut connection).await;
-        endpoint
-            .probe_status
-            .record(&response, &view.spec.health.path);
-        let verdict = verdict(response.ok(), view.spec.identity);
+        let (probes, status) = (&endpoint.probe_status, response.as_ref().ok().copied());
+        // Another response on another connection may be from another process.
+        let is_new = connection.as_ref().is_some_and(|it| !it.is_reused);
+        if is_new && last_status.is_some() && last_status != status {
+            probes.starting.store(REFUSALS_MIN, Ordering::Relaxed);
+        }
+        last_status = status.filter(|_| !is_new);
+        probes.record(&response, &view.spec.health.path);
+        // The old process's successes do not count for the new one.
+        if status.is_some() && probes.starting.load(Ordering::Relaxed) > 0 {
+            counter.forget_readiness();
+        }
+        let verdict = verdict(status, view.spec.identity);
         if counter.observe(verdict, &view.spec.health) {
             let error = endpoint.probe_status.error();
             tracing::info!(
@@ -232,6 +282,7 @@ pub(in crate::upstream) async fn run_probes(endpoint: Arc<Endpoint>, cluster: We
             }
             endpoint.probe_status.set(counter.state);
         }
+        probes.may_have_restarted.send_replace(false);
         let pause = view.spec.health.interval;
         drop(view);
         // A failed request triggers an early probe, but not after one that found nothing new,
@@ -240,6 +291,11 @@ pub(in crate::upstream) async fn run_probes(endpoint: Arc<Endpoint>, cluster: We
         was_hinted = tokio::select! {
             biased; // stopping first, then an early probe
             () = endpoint.stop.cancelled() => return,
+            () = lost(&mut connection) => {
+                probes.may_have_restarted.send_replace(true);
+                connection = None;
+                false
+            }
             () = endpoint.probe_now.notified(), if takes_hint => true,
             () = tokio::time::sleep(pause) => false,
         };
@@ -261,7 +317,7 @@ fn verdict(status: Option<StatusCode>, mode: IdentityMode) -> ProbeState {
 async fn probe(
     endpoint: &Endpoint,
     view: &View,
-    connection: &mut Option<Http2>,
+    connection: &mut Option<Connection>,
 ) -> Result<StatusCode, ProbeError> {
     let timeout: Duration = view.spec.health.timeout;
     let result = tokio::time::timeout(timeout, send_probe(endpoint, view, connection)).await;
@@ -271,16 +327,15 @@ async fn probe(
 async fn send_probe(
     endpoint: &Endpoint,
     view: &View,
-    connection: &mut Option<Http2>,
+    connection: &mut Option<Connection>,
 ) -> Result<StatusCode, ProbeError> {
-    let usable = connection.take().filter(|sender| !sender.is_closed());
+    let usable = connection.take().filter(|it| !it.sender.is_closed());
     let is_new = usable.is_none();
-    let sender = match usable {
-        Some(sender) => sender,
+    let (sender, driver) = match usable {
+        Some(it) => (it.sender, it.driver),
         None => {
             let (sender, driver) = view.own_connector.http2(&endpoint.address).await?;
-            tokio::spawn(driver);
-            sender
+            (sender, tokio::spawn(driver))
         }
     };
     let is_chained = || endpoint.probe_status.peer.is_gateway() && !view.excludes(endpoint);
@@ -295,7 +350,11 @@ async fn send_probe(
             .await
             .map_err(ProbeError::Unreachable)?;
     }
-    *connection = Some(sender);
+    *connection = Some(Connection {
+        sender,
+        driver,
+        is_reused: !is_new,
+    });
     Ok(status)
 }
 
