@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use http::header::{ACCEPT, CONTENT_LENGTH, HeaderName};
-use http::{HeaderMap, HeaderValue, Method, Request, Response};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http_body::Body as _;
 use sluice_bin::Bin;
 use sluice_cache::{Cache, Relay};
@@ -147,11 +147,14 @@ impl Exchange {
     /// Finishes with an error of the gateway's own.
     pub(super) fn reject(mut self, mut refusal: Refusal) -> Response<Body> {
         refusal.shorten();
+        let is_failure = refusal.code.is_server_error();
+        if self.info.0.as_ref().is_some_and(RequestInfo::is_watch) {
+            make_watch_back_off(&mut refusal);
+        }
         self.trace.record_refusal(&refusal);
         let (id, audit_id) = (self.trace.id(), self.audit_id());
         // Other errors name their rule, or repeat an apiserver message that clients match on.
-        if refusal.code.is_server_error() || matches!(refusal.stage, Stage::Route | Stage::Forward)
-        {
+        if is_failure || matches!(refusal.stage, Stage::Route | Stage::Forward) {
             let endpoint = self.trace.served_by().as_ref().map(|it| &*it.endpoint);
             let endpoint = endpoint.filter(|it| !refusal.message.contains(it));
             let endpoint = endpoint
@@ -159,7 +162,7 @@ impl Exchange {
                 .unwrap_or_default();
             refusal.message = format!("{} (request id {id}{endpoint})", refusal.message);
         }
-        if refusal.code.is_server_error() && may_warn() {
+        if is_failure && may_warn() {
             let (stage, code) = (refusal.stage.as_str(), refusal.code.as_u16());
             let trace_id = self.trace.names().trace_id();
             tracing::warn!(request = %id, trace_id, stage, code, "refused: {}", refusal.message);
@@ -169,6 +172,18 @@ impl Exchange {
         response.headers_mut().insert(AUDIT_ID, audit_id);
         self.trace
             .finish_rejected(without_body_if(self.is_head, response))
+    }
+}
+
+/// Makes an outage look to an informer as a refused connection does: it backs off, and resumes.
+///
+/// client-go does that for a 429 alone, and lists again after a 5xx. With `Retry-After`, it would
+/// first repeat the request ten times.
+fn make_watch_back_off(refusal: &mut Refusal) {
+    let needs_upstream = matches!(refusal.stage, Stage::Authn | Stage::Route | Stage::Forward);
+    if needs_upstream && matches!(refusal.code.as_u16(), 503 | 504) {
+        (refusal.code, refusal.reason) = (StatusCode::TOO_MANY_REQUESTS, "TooManyRequests");
+        refusal.retry_after = None;
     }
 }
 
