@@ -43,7 +43,8 @@ pub struct CachePolicySpec {
     /// Large lists of these resources that may be forwarded at once.
     #[serde(default = "default_max_forwarded_lists")]
     pub max_forwarded_lists: Count,
-    /// A consistent read with a smaller result is forwarded unless the apiservers are under load.
+    /// A consistent read with a smaller result is forwarded, unless others arrive with it or the
+    /// apiservers are short of capacity.
     #[serde(default = "default_forward_below")]
     pub forward_below: ByteSize,
     /// How long events may wait for further ones, for a client with 100 or more watches.
@@ -92,7 +93,7 @@ fn default_memory_limit() -> Located<ByteSize> {
 }
 
 fn default_forward_below() -> ByteSize {
-    ByteSize::from_mib(1)
+    ByteSize::from_mib(64)
 }
 
 fn default_verify_every() -> Located<TimeSpan> {

@@ -2,7 +2,7 @@
 //! `init`, and accessors for the JSON that they read.
 
 use serde_json::Value;
-use sluice_kube::{Client, Error, Limits};
+use sluice_kube::{Client, Error, Limits, Transport};
 use sluice_proxy::upstream::{CallError, Cluster, Direct};
 
 /// A connection to one apiserver, with the gateway's own credential.
@@ -22,6 +22,10 @@ impl Api {
             Err(CallError::Unavailable(reason)) => Err(Error::Unreachable(reason)),
             Err(error) => Err(error.into()),
         }
+    }
+
+    pub(crate) fn transport(&self) -> &dyn Transport {
+        &self.direct
     }
 
     pub(crate) fn client(&self) -> Client<'_> {

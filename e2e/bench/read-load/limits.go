@@ -79,8 +79,8 @@ func squeeze() {
 			}
 			held = append(held, resp)
 		}
-		// The first successful read starts a feed.
-		if generation == generations/2 && send(connect(*pair), "GET", *server+limitsPath+"/secrets/large-0", "", "") != 200 {
+		// The first successful read that a feed could serve starts it.
+		if generation == generations/2 && send(connect(*pair), "GET", *server+limitsPath+"/secrets/large-0?resourceVersion=0", "", "") != 200 {
 			fail("cannot read a Secret")
 		}
 		rewrite(generation + 1)

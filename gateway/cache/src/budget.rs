@@ -54,8 +54,11 @@ impl Budget {
     /// is about to add; one that is serving passes `None`, and need not give way to any load.
     pub(crate) fn object_excess(&self, to_load: Option<u64>) -> u64 {
         let loading = to_load.map_or(0, |it| it + self.loading.load(Relaxed));
-        let share = (self.limit() / 4 * 3).min(self.usable() - self.reserve());
-        (self.objects.load(Relaxed) + loading).saturating_sub(share)
+        (self.objects.load(Relaxed) + loading).saturating_sub(self.object_share())
+    }
+
+    pub(crate) fn object_share(&self) -> u64 {
+        (self.limit() / 4 * 3).min(self.usable() - self.reserve())
     }
 
     /// The size of the largest page, and the share of all pages together.

@@ -19,7 +19,6 @@ use crate::codec::Encoding;
 use crate::contents::Responses;
 use crate::feed::{Feed, FeedKey, Phase};
 use crate::leases::Leases;
-use crate::serve::Pressure;
 use crate::settings::{CachedResource, Settings};
 use crate::status::{FeedStatus, ReadCounts, RequestCount};
 use crate::view::View;
@@ -46,7 +45,7 @@ pub(crate) struct Shared {
     /// webhook that hangs keeps a custom resource's permit for a minute.
     built_in_pages: Semaphore,
     custom_pages: Semaphore,
-    cache: Weak<Cache>,
+    pub(crate) cache: Weak<Cache>,
 }
 
 /// The memory for one upstream page.
@@ -72,13 +71,6 @@ impl Shared {
             _held: (permit, charge),
         }
     }
-
-    /// Whether the objects fit, after stopping feeds that are needed less than `feed`.
-    /// `to_load` is as for [`Budget::object_excess`].
-    pub(crate) fn make_room(&self, feed: &Feed, to_load: Option<u64>) -> bool {
-        self.budget.object_excess(to_load) == 0
-            || (self.cache.upgrade()).is_some_and(|it| it.evict_for(feed, to_load))
-    }
 }
 
 /// The watch cache of one cluster. Its feeds stop when it is dropped.
@@ -89,11 +81,10 @@ pub struct Cache {
     /// Permits for large lists that are forwarded.
     pub(crate) forwarded_lists: ArcSwap<Semaphore>,
     pub(crate) aggregation: Arc<Aggregation>,
-    pub(crate) pressure: Arc<Pressure>,
     resources: ArcSwap<Vec<(CachedResource, Arc<ReadCounts>)>>,
     /// Copied on change, so that requests take no lock.
-    feeds: ArcSwap<Vec<Arc<Feed>>>,
-    changing_feeds: Mutex<()>,
+    pub(crate) feeds: ArcSwap<Vec<Arc<Feed>>>,
+    pub(crate) changing_feeds: Mutex<()>,
     _stop: DropGuard,
 }
 
@@ -106,7 +97,6 @@ impl Cache {
         budget.set_limit(settings.memory_limit);
         let cache = Arc::new_cyclic(|cache| Cache {
             aggregation: Aggregation::new(),
-            pressure: Arc::default(),
             access: Access::new(),
             leases: Leases::default(),
             forwarded_lists: ArcSwap::from_pointee(Semaphore::new(settings.max_forwarded_lists)),
@@ -261,41 +251,12 @@ impl Cache {
         Some(feed)
     }
 
-    /// Stops no feed unless that frees enough.
-    fn evict_for(&self, feed: &Feed, to_load: Option<u64>) -> bool {
-        let _changing = self.changing_feeds.lock();
-        let (feeds, now, budget) = (self.feeds.load(), clock::now(), &self.shared.budget);
-        let demand = feed.demand(now);
-        let lesser = feeds.iter().filter_map(|other| {
-            let rank = (other.demand(now), other.usage.last_read());
-            let bytes = other.contents()?.sizes().held_bytes;
-            (rank.0 < demand && other.key != feed.key).then_some((rank, bytes, other))
-        });
-        let mut lesser: Vec<_> = lesser.collect();
-        if lesser.iter().map(|(_, bytes, _)| bytes).sum::<u64>() < budget.object_excess(to_load) {
-            return false;
-        }
-        lesser.sort_by_key(|(rank, ..)| *rank);
-        for (_, _, other) in lesser {
-            if budget.object_excess(to_load) == 0 {
-                break;
-            }
-            tracing::info!(
-                cluster = self.shared.cluster.name(),
-                resource = other.key.name(),
-                "stopped caching it, to make room for {}",
-                feed.key.name()
-            );
-            other.shut_down();
-        }
-        true
-    }
-
     fn remove_unused_feeds(&self) {
         let _changing = self.changing_feeds.lock();
         let (mut feeds, now) = (Vec::clone(&self.feeds.load()), clock::now());
         let stale_for = self.shared.settings.load().stale_for;
         feeds.retain(|feed| {
+            feed.usage.update_uses(now);
             let (key, link) = (&feed.key, feed.link.borrow().clone());
             let origin = self.aggregation.origin(&key.group, &key.version);
             let watched = feed.contents().filter(|it| it.sizes().watchers > 0);

@@ -9,7 +9,8 @@
 //! them and are never converted. Whatever the cache cannot answer exactly, the caller
 //! forwards, and the cache takes a forwarded watch over as soon as it can. The only API error that it creates is the 410 that makes a watch's client list again.
 //!
-//! Its only writes are the opt-in renewals of node Leases; see [`Renewal`].
+//! Its only writes are the opt-in renewals of node Leases; see [`Renewal`]. `DESIGN.md` explains
+//! how the parts work together.
 
 mod accept;
 mod access;
@@ -19,6 +20,7 @@ mod budget;
 mod cache;
 mod codec;
 mod contents;
+mod eviction;
 mod feed;
 mod leases;
 mod object;
@@ -26,6 +28,7 @@ mod read;
 mod selector;
 mod serve;
 mod settings;
+mod sizes;
 mod status;
 mod view;
 
@@ -39,5 +42,6 @@ pub use leases::{NO_LEASES_OR_EVENTS, Renewal};
 pub use object::Object;
 pub use serve::{Forwarding, Outcome, Relay};
 pub use settings::{CachedResource, Settings};
+pub use sizes::estimate_sizes;
 pub use status::{FeedStatus, RequestCount};
 pub use view::View;

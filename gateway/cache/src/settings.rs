@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use crate::budget::Budget;
+
 /// The cache settings of one cluster. The default caches nothing for clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -16,7 +18,8 @@ pub struct Settings {
     pub verify_every: Duration,
     /// Large lists of cached resources that may be forwarded at once.
     pub max_forwarded_lists: usize,
-    /// A consistent read with a smaller result is forwarded unless the apiservers are under load.
+    /// A consistent read with a smaller result is forwarded, unless others arrive with it or the
+    /// apiservers are short of capacity.
     pub forward_below: u64,
     /// How long events may wait for further ones, for a client with many watches.
     pub batch_events: Option<Duration>,
@@ -36,12 +39,22 @@ impl Default for Settings {
             stale_for: None,
             verify_every: Duration::from_secs(600),
             max_forwarded_lists: 8,
-            forward_below: 1 << 20,
+            forward_below: 64 << 20,
             batch_events: None,
             metastore_prefix: None,
             authorizes_locally: false,
             renews_node_leases: false,
         }
+    }
+}
+
+impl Settings {
+    /// The part of the memory limit that objects may take.
+    #[must_use]
+    pub fn object_limit(&self) -> u64 {
+        let budget = Budget::default();
+        budget.set_limit(self.memory_limit);
+        budget.object_share()
     }
 }
 
@@ -66,6 +79,10 @@ impl CachedResource {
 
     pub(crate) fn matches(&self, group: &str, plural: &str) -> bool {
         self.plural == plural && self.group.as_ref().is_none_or(|it| it == group)
+    }
+
+    pub(crate) fn names_group(&self, group: &str) -> bool {
+        self.group.as_deref() == Some(group)
     }
 
     pub(crate) fn name(&self) -> String {

@@ -11,7 +11,7 @@ use sluice_proxy::upstream::{Cluster, ClusterSpec, DiscoverySpec, IdentityMode};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::assemble::Assembler;
-use super::lower::{lower_cluster, lower_guards, material};
+use super::lower::{lower_cache, lower_cluster, lower_guards, material};
 use crate::direct_api::{Api, text};
 use crate::live::certificates::{self, CertificateFile, Usage};
 use crate::live::client_cas::ClientCaFiles;
@@ -180,6 +180,7 @@ fn needs(process: &Sourced<GatewayConfig>, rules: &RuleSet, cluster: &UpstreamCl
         }),
         authorizes_locally: caches
             .any(|it| it.spec.cluster.as_str() == plan.name && it.spec.authorization.local),
+        cache: lower_cache(rules, &plan.name),
         certificates: cluster_files(cluster),
         pods: is_published.then(|| PodEntry {
             certificate: material(&process.listen.tls.cert_file),

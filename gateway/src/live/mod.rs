@@ -5,6 +5,7 @@
 //! Each finding names what is wrong and how to fix it.
 
 mod authorizers;
+mod cache;
 pub(crate) mod certificates;
 pub(crate) mod client_cas;
 pub(crate) mod identity;
@@ -45,6 +46,7 @@ pub(crate) struct Needs {
     pub(crate) client_cas: Option<ClientCaFiles>,
     /// Whether the cache takes Node and RBAC to be the only authorizers.
     pub(crate) authorizes_locally: bool,
+    pub(crate) cache: sluice_cache::Settings,
     /// Set if the gateway is published in this cluster's `kubernetes` Service.
     pub(crate) pods: Option<PodEntry>,
     /// The command that prints the RBAC objects.
@@ -114,7 +116,7 @@ impl Logged {
 /// The result of a check.
 #[derive(Debug, Default)]
 pub(crate) struct Report {
-    /// A line for each endpoint that accepts the gateway.
+    /// A line for each endpoint that accepts the gateway, and for a cache that fits.
     pub(crate) passed: Vec<String>,
     pub(crate) findings: Vec<Finding>,
 }
@@ -192,6 +194,13 @@ pub(crate) async fn check(cluster: &Cluster, needs: &Needs) -> Report {
     report.findings.extend(of_cas);
     if let Some((api, user)) = visits.iter().find_map(|it| it.session.as_ref()) {
         report.findings.extend(settings(api, user, needs).await.0);
+        Box::pin(cache::check(
+            api,
+            &needs.cache,
+            &subject(needs),
+            &mut report,
+        ))
+        .await;
     }
     report
 }

@@ -6,6 +6,7 @@ use futures_util::future::Either;
 use http::{Method, Response};
 use sluice_cache::Outcome;
 use sluice_core::body::Body;
+use sluice_policy::overload::Overload;
 use tower::{ServiceExt as _, service_fn};
 
 use super::exchange::Exchange;
@@ -37,7 +38,11 @@ async fn read(
     };
     let context = exchange.context();
     let (info, headers) = (exchange.info.get(), exchange.request.headers());
-    let outcome = cache.read(&context, info, headers).await;
+    let overload = exchange.overload.as_deref();
+    let is_short_of_capacity = || overload.is_some_and(Overload::is_short_of_capacity);
+    let outcome = cache
+        .read_with(&context, info, headers, is_short_of_capacity)
+        .await;
     exchange.trace.set_cache_result(&outcome);
     match outcome {
         Outcome::Served(response, _) => Ok(exchange.respond(response)),

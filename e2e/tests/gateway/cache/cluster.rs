@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use http::Response;
 use http_body_util::Full;
 use hyper::body::Incoming;
@@ -87,6 +88,15 @@ impl Caller {
         Watch::open(path, self.open(&connection, path).await).await
     }
 
+    /// Opens the connections first, so that the watches arrive together.
+    pub(super) async fn watch_together(&self, path: &str, count: usize) -> Vec<Watch> {
+        let connections = join_all((0..count).map(|_| self.client.http2())).await;
+        let open = async |connection: Result<Http2, _>| {
+            Watch::open(path, self.open(&connection.unwrap(), path).await).await
+        };
+        join_all(connections.into_iter().map(open)).await
+    }
+
     /// Repeats a read until the cache serves it: a feed may be cold, or a barrier too slow.
     pub(super) async fn cached(&self, path: &str) -> Reply {
         eventually("a response from the cache", LIMIT, || async {
@@ -163,6 +173,15 @@ pub(super) struct Cluster {
 impl Cluster {
     /// `policy` holds more keys of the policy's spec, in YAML flow style.
     pub(super) async fn start(storage: Storage, apiservers: usize, policy: &str) -> Cluster {
+        Cluster::start_with(storage, apiservers, policy, |_| {}).await
+    }
+
+    pub(super) async fn start_with(
+        storage: Storage,
+        apiservers: usize,
+        policy: &str,
+        adjust: impl FnOnce(&mut Stack),
+    ) -> Cluster {
         let parts = Parts::require(&["kube-apiserver", "etcd", "kubectl"]);
         let dir = tempfile::tempdir().unwrap();
         let etcd = match storage {
@@ -184,6 +203,7 @@ impl Cluster {
             }
         }
         write_policy(&stack, RESOURCES, policy);
+        adjust(&mut stack);
         stack.start().await;
         let cluster = Cluster {
             reader: connect(&stack, "reader", &[]).await,
@@ -225,6 +245,18 @@ impl Cluster {
     pub(super) async fn grant_gateway(&self, group: &str, resource: &str, verbs: &[&str]) {
         let rules = json!([{"apiGroups": [group], "resources": [resource], "verbs": verbs}]);
         self.bind(None, resource, ("User", GATEWAY), rules).await;
+    }
+
+    /// The URL by which the gateway knows an apiserver.
+    pub(super) fn endpoint(&self, apiserver: usize) -> String {
+        format!(
+            "https://127.0.0.1:{}",
+            self.stack.apiservers[apiserver].port
+        )
+    }
+
+    pub(super) fn gateway_log(&self) -> String {
+        std::fs::read_to_string(self.stack.dir.join("sluice.log")).unwrap()
     }
 
     pub(super) fn etcd_url(&self) -> &str {

@@ -41,7 +41,7 @@ impl<'a> Faults<'a> {
         }
         let file = cluster.stack.rules.join("cluster.yaml");
         let both = std::fs::read_to_string(&file).unwrap();
-        let second = format!("  - url: {}\n", endpoint(cluster, 1));
+        let second = format!("  - url: {}\n", cluster.endpoint(1));
         assert!(both.contains(&second), "{both}");
         cluster
             .set_rules("cluster.yaml", &both.replace(&second, ""))
@@ -50,7 +50,7 @@ impl<'a> Faults<'a> {
             let reader = cluster.reader.gateway.with("accept", encoding.accept());
             reader.cached(path).await;
         }
-        let is_first = |it: &Value| it["endpoint"] == endpoint(cluster, 0);
+        let is_first = |it: &Value| it["endpoint"] == cluster.endpoint(0);
         for encoding in [Json, Protobuf] {
             cluster.await_feed("configmaps", encoding, is_first).await;
         }
@@ -206,7 +206,7 @@ impl<'a> Faults<'a> {
                 .await_feed("configmaps", encoding, |it| count(it) > before + 1)
                 .await;
             assert!(
-                feed["mismatches"] == 1 && feed["endpoint"] == endpoint(cluster, 1),
+                feed["mismatches"] == 1 && feed["endpoint"] == cluster.endpoint(1),
                 "{feed}"
             );
         }
@@ -223,7 +223,7 @@ impl<'a> Faults<'a> {
         let feed = cluster
             .await_feed("configmaps", Json, |it| it["state"] == "ready")
             .await;
-        let stuck = usize::from(feed["endpoint"] == endpoint(cluster, 1));
+        let stuck = usize::from(feed["endpoint"] == cluster.endpoint(1));
         cluster.relays[stuck].set(Loses::Everything);
         cluster
             .write("POST", MAPS, &json!({"metadata": {"name": "new"}}))
@@ -232,18 +232,10 @@ impl<'a> Faults<'a> {
         let held = self.await_equal_to(1 - stuck).await;
         assert!(held["configmaps"]["new"].is_array(), "{held}");
         let has_moved =
-            |it: &Value| it["state"] == "ready" && it["endpoint"] == endpoint(cluster, 1 - stuck);
+            |it: &Value| it["state"] == "ready" && it["endpoint"] == cluster.endpoint(1 - stuck);
         cluster.await_feed("configmaps", Json, has_moved).await;
         let log = std::fs::read_to_string(cluster.stack.dir.join("sluice.log")).unwrap();
-        let reports =
-            |it: &str| it.contains("is lagging") && it.contains(&endpoint(cluster, stuck));
+        let reports = |it: &str| it.contains("is lagging") && it.contains(&cluster.endpoint(stuck));
         assert!(log.lines().any(reports), "{log}");
     }
-}
-
-fn endpoint(cluster: &Cluster, apiserver: usize) -> String {
-    format!(
-        "https://127.0.0.1:{}",
-        cluster.stack.apiservers[apiserver].port
-    )
 }

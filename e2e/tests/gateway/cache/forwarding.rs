@@ -1,6 +1,5 @@
 //! Reads that the cache must leave to the apiservers, and the limits on them.
 
-use futures_util::future::join_all;
 use serde_json::json;
 use sluice_e2e::fake::{Fake, answer};
 use sluice_e2e::process::eventually;
@@ -102,7 +101,7 @@ pub(super) async fn small_reads(cluster: &Cluster) {
         LIMIT,
         || async {
             write_other().await;
-            let watches = join_all((0..24).map(|_| gateway.watch(&path))).await;
+            let watches = gateway.watch_together(&path, 24).await;
             let cached = watches.iter().filter(|it| it.is_cached()).count();
             (cached >= 8).then_some(()).ok_or(format!("{cached} of 24"))
         },

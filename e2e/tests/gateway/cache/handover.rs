@@ -127,7 +127,7 @@ pub(super) async fn crowd(cluster: &Cluster) {
         gateway.cached_watch(&reviewed).await;
         let other = json!({"metadata": {"generateName": "crowd-"}});
         let written = cluster.write("POST", MAPS, &other).await;
-        let watches = join_all((0..24).map(|_| gateway.watch(path))).await;
+        let watches = gateway.watch_together(path, 24).await;
         let cached = watches.iter().filter(|it| it.is_cached()).count();
         for mut watch in watches {
             assert!(assert_initial_events(reads, selection, &mut watch).await >= written);

@@ -19,10 +19,13 @@ mod handover;
 mod informers;
 mod leases;
 mod local;
+mod lone;
+mod memory;
 mod objects;
 mod operations;
 mod outage;
 mod quiet;
+mod recovery;
 mod relay;
 mod wire;
 
@@ -161,6 +164,15 @@ async fn the_cache_follows_rights_policy_and_outages() {
     checks
         .run("memory: failed reviews", forwarding::failed_reviews(c))
         .await;
+    checks
+        .run("memory: lone readers", lone::never_wait(c))
+        .await;
+    checks
+        .run("memory: unused copy", memory::gets_load_no_copy(c))
+        .await;
+    checks
+        .run("memory: use per byte", memory::use_per_byte(c))
+        .await;
     checks.run("other store", barrier::other_store(c)).await;
     checks.run("restart", handover::restart(&mut cluster)).await;
     checks.run("outage", outage::stale(&mut cluster)).await;
@@ -201,6 +213,21 @@ async fn informers_stay_exact_through_restarts_and_faults() {
     checks.run("fault: lost event", faults.lost_event()).await;
     checks
         .run("fault: stuck apiserver", faults.stuck_apiserver())
+        .await;
+    checks.finish();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn watches_move_while_an_apiserver_works() {
+    let mut cluster =
+        Cluster::start_with(Storage::Etcd, 2, "", recovery::emulate_old_release).await;
+    let checks = Checks::default();
+    checks.run("upgrade", recovery::upgrade(&mut cluster)).await;
+    checks
+        .run(
+            "unready apiserver",
+            recovery::outage_and_unready_apiserver(&mut cluster),
+        )
         .await;
     checks.finish();
 }

@@ -311,7 +311,8 @@ impl Access {
             }
             Err(Error::Malformed(_)) => Some(false),
             Err(error) => {
-                if error.status() == Some(http::StatusCode::FORBIDDEN) && may_warn() {
+                let is_forbidden = error.status() == Some(http::StatusCode::FORBIDDEN);
+                if is_forbidden && !cluster.is_starting() && may_warn() {
                     tracing::warn!(
                         cluster = cluster.name(),
                         "the cache cannot authorize reads, so they are forwarded; bind system:auth-delegator to the gateway's user"

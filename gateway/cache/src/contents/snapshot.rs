@@ -34,22 +34,15 @@ pub(crate) struct Page {
 }
 
 impl Snapshot {
-    /// Whether the first `limit` matches are below `bytes_max`, and a short scan finds them.
-    pub(crate) fn is_small(&self, selector: &Selector, limit: usize, bytes_max: u64) -> bool {
-        let (mut count, mut bytes) = (0, 0);
-        for (scanned, object) in self.scan().enumerate() {
-            if selector.matches(object) {
-                count += 1;
-                bytes += object.bytes.len() as u64;
-            }
-            if bytes >= bytes_max || scanned >= INLINE_SCAN_MAX {
-                return false;
-            }
-            if count == limit {
-                break;
-            }
-        }
-        bytes < bytes_max
+    /// Whether a short scan shows that the first `limit` matches have `bytes_min`, or are very many.
+    pub(crate) fn is_large(&self, selector: &Selector, limit: usize, bytes_min: u64) -> bool {
+        let matches = self.scan().take(INLINE_SCAN_MAX);
+        let matches = matches.filter(|it| selector.matches(it)).take(limit);
+        let mut bytes = 0;
+        matches.enumerate().any(|(index, object)| {
+            bytes += object.bytes.len() as u64;
+            bytes >= bytes_min || index + 1 == INLINE_SCAN_MAX
+        })
     }
 
     /// The objects that might match.

@@ -61,7 +61,7 @@ impl Store {
         self.raw_bytes
     }
 
-    pub(super) fn held_bytes(&self) -> u64 {
+    pub(crate) fn held_bytes(&self) -> u64 {
         self.charge.bytes()
     }
 

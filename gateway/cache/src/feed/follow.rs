@@ -7,6 +7,7 @@ use sluice_core::runtime::clock;
 use tokio::sync::Notify;
 use tokio::time::{interval, sleep, timeout};
 
+use super::answers::{EndpointState, Meaning};
 use super::source::SourceError;
 use super::{Feed, Stop, WATCH_SECONDS};
 use crate::barrier::Barrier;
@@ -23,63 +24,60 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// A kubelet starts a pod with these, so their events must not fall behind the pod's.
 const NEVER_BATCHED: [&str; 3] = ["configmaps", "secrets", "services"];
 
-/// Returns when the contents must be replaced. It notifies `resumed` of each watch that follows
-/// one that ended early.
+/// Returns when the contents must be replaced. It begins at the endpoint that they were listed at,
+/// and notifies `resumed` of each watch that follows one that ended early.
 pub(super) async fn follow(
     feed: &Feed,
-    contents: &Contents,
+    (contents, listed_at): (&Contents, Arc<str>),
     barrier: &Barrier,
     resumed: &Notify,
 ) -> Stop {
     let mut on_start = None;
-    let (mut pause, mut keep) = (PAUSE_MIN, None::<Arc<str>>);
+    let (mut pause, mut keep) = (PAUSE_MIN, Some(listed_at));
     'rounds: loop {
         barrier.skip_unchanged(contents);
-        let (mut has_response, mut refusal) = (false, None);
+        let (mut verdict, mut cause) = (Meaning::Outage, None);
         for endpoint in keep.take().into_iter().chain(feed.ranked_endpoints()) {
             // A new list from a healthy apiserver is better than the history of a stuck one.
-            if refusal.is_some() && feed.avoided_since(&endpoint).is_some() {
+            if verdict >= Meaning::Refused && feed.avoided_since(&endpoint).is_some() {
                 break;
             }
             let began = clock::now();
             let result = watch(feed, contents, barrier, &endpoint, on_start).await;
             on_start = Some(resumed);
             let lasted = began.elapsed();
-            match result {
+            let error = match result {
                 // Its timeout. The same apiserver is the surest to have the history.
                 Ok(()) if lasted.as_secs() + 5 >= WATCH_SECONDS => {
                     (keep, on_start) = (Some(endpoint), None);
                     continue 'rounds;
                 }
-                Ok(()) => {
-                    feed.disconnected(None);
-                    has_response = true;
-                }
+                Ok(()) => None,
                 Err(Stop::Source(error @ SourceError::Malformed(_))) => return error.into(),
-                Err(Stop::Source(error)) => {
-                    feed.disconnected(Some(&error));
-                    has_response |= !matches!(error, SourceError::Unreachable(_));
-                    // An apiserver that is starting refuses what it has not loaded yet.
-                    let is_final = matches!(
-                        error,
-                        SourceError::Expired | SourceError::NotFound | SourceError::Forbidden
-                    );
-                    if is_final && feed.shared.cluster.usable_endpoints().contains(&endpoint) {
-                        refusal = Some(error);
-                    }
-                }
+                Err(Stop::Source(error)) => Some(error),
                 Err(stop) => return stop,
-            }
+            };
+            feed.disconnected(error.as_ref());
             if lasted > PAUSE_MAX && feed.was_connected_since(began) {
                 pause = PAUSE_MIN;
                 continue 'rounds;
             }
+            let state = EndpointState::of(&feed.shared.cluster, &endpoint).await;
+            let meaning = Meaning::of(error.as_ref(), state);
+            if meaning < Meaning::Refused
+                && matches!(error, Some(SourceError::Forbidden | SourceError::NotFound))
+            {
+                feed.disconnected(Some(&SourceError::NotReady));
+            }
+            if meaning >= verdict {
+                (verdict, cause) = (meaning, error);
+            }
         }
-        feed.set_unreachable(!has_response || !feed.shared.cluster.is_ready());
-        match refusal {
-            Some(SourceError::Expired) if barrier.skip_unchanged(contents) => {}
-            Some(error) => return error.into(),
-            None => {}
+        feed.set_unreachable(verdict == Meaning::Outage);
+        match (verdict, cause) {
+            (Meaning::Relist, _) if barrier.skip_unchanged(contents) => {}
+            (Meaning::Relist | Meaning::Refused, Some(error)) => return error.into(),
+            _ => {}
         }
         sleep(pause).await;
         pause = PAUSE_MAX.min(pause * 2);
@@ -109,10 +107,7 @@ async fn watch(
         contents
             .apply(event, clock::now(), batch_for)
             .map_err(Stop::Mismatch)?;
-        feed.shared
-            .make_room(feed, None)
-            .then_some(())
-            .ok_or(Stop::TooLarge)
+        feed.shared.make_room(feed, None).map_err(Stop::from)
     };
     if let Ok(first) = timeout(ERROR_WINDOW, events.next()).await {
         let Some(event) = first? else { return Ok(()) };

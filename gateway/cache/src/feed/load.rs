@@ -2,22 +2,47 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use sluice_core::runtime::clock;
 
+use super::answers::{EndpointState, Meaning};
 use super::source::{Pages, Source, SourceError, blocking};
 use super::{Feed, Stop, WATCH_SECONDS};
 use crate::budget::{Budget, Use};
 use crate::cache::PageRoom;
 use crate::codec::{Codec, Event, List};
 use crate::contents::{Contents, Store};
+use crate::sizes::extrapolate;
 
-pub(super) async fn load(feed: &Feed) -> Result<Arc<Contents>, Stop> {
+/// New contents, and where they are from.
+pub(super) struct Loaded {
+    pub(super) contents: Arc<Contents>,
+    pub(super) endpoint: Arc<str>,
+    /// See [`Source::version`].
+    pub(super) version: Option<Bytes>,
+}
+
+pub(super) async fn load(feed: &Feed) -> Result<Loaded, Stop> {
     let endpoints = feed.endpoints();
     let endpoint = endpoints
         .first()
         .ok_or_else(|| SourceError::Unreachable("the cluster has no endpoint".to_owned()))?;
+    match load_from(feed, endpoint).await {
+        Err(Stop::Source(error @ (SourceError::Forbidden | SourceError::NotFound))) => {
+            let state = EndpointState::of(&feed.shared.cluster, endpoint).await;
+            match Meaning::of(Some(&error), state) {
+                Meaning::Refused => Err(error.into()),
+                _ => Err(SourceError::NotReady.into()),
+            }
+        }
+        loaded => loaded,
+    }
+}
+
+async fn load_from(feed: &Feed, endpoint: &Arc<str>) -> Result<Loaded, Stop> {
     let (source, budget) = (feed.source(endpoint), &feed.shared.budget);
     let found = source.discover().await?;
+    let version = source.version().await?;
     let mut pages = source.pages(None);
     let room = feed.reserve_page().await;
     let first = pages.next(&room).await?.ok_or(SourceError::NotFound)?;
@@ -54,7 +79,11 @@ pub(super) async fn load(feed: &Feed) -> Result<Arc<Contents>, Stop> {
             .apply(event, clock::now(), None)
             .map_err(Stop::Mismatch)?;
     }
-    Ok(contents)
+    Ok(Loaded {
+        contents,
+        endpoint: Arc::clone(endpoint),
+        version,
+    })
 }
 
 async fn fill<'a>(
@@ -65,10 +94,14 @@ async fn fill<'a>(
 ) -> Result<Store, Stop> {
     let (shared, mut store) = (&feed.shared, Store::new(&feed.shared.budget));
     loop {
-        let bytes = page.items.iter().map(|it| it.len() as u64).sum();
-        if !shared.make_room(feed, Some(bytes)) {
-            return Err(Stop::TooLarge);
-        }
+        let bytes: u64 = page.items.iter().map(|it| it.len() as u64).sum();
+        let count = store.objects().len() + page.items.len();
+        feed.expect_bytes(extrapolate(
+            store.held_bytes() + bytes,
+            count,
+            pages.remaining,
+        ));
+        shared.make_room(feed, Some(bytes))?;
         let codec = Arc::clone(codec);
         let adding = blocking(move || {
             for item in page.items {
@@ -78,9 +111,8 @@ async fn fill<'a>(
         });
         store = adding.await.map_err(SourceError::from)?;
         drop(room);
-        if !shared.make_room(feed, Some(0)) {
-            return Err(Stop::TooLarge);
-        }
+        feed.expect_bytes(extrapolate(store.held_bytes(), count, pages.remaining));
+        shared.make_room(feed, Some(0))?;
         room = feed.reserve_page().await;
         match pages.next(&room).await? {
             Some(next) => page = next,

@@ -4,6 +4,8 @@
 //! watches then end with a 410: events between the two lists are unknown, or their clients hold the
 //! same wrong objects. Only those that provably miss nothing go on; see `gap`.
 
+mod answers;
+mod crowd;
 mod follow;
 mod gap;
 mod load;
@@ -25,10 +27,13 @@ use crate::barrier::Barrier;
 use crate::cache::{PageRoom, Shared};
 use crate::codec::Malformed;
 use crate::contents::Contents;
+use crate::eviction::NoRoom;
 use crate::status::FeedStatus;
 use gap::Gap;
-use usage::{Demand, Usage};
+use load::Loaded;
+use usage::Usage;
 
+pub(crate) use crowd::{Crowd, Member};
 pub(crate) use source::{FeedKey, Source, SourceError};
 
 /// The timeout of the upstream watch.
@@ -48,7 +53,8 @@ const DRAIN_GRACE: Duration = Duration::from_secs(5);
 const RETRY_MIN: Duration = Duration::from_millis(250);
 const RETRY_MAX: Duration = Duration::from_secs(30);
 
-/// A resource that did not fit is tried again after this long, or when the limit changes.
+/// A resource that did not fit is tried again when there is room, and after this long in case it
+/// has shrunk.
 const TOO_LARGE_RETRY: Duration = Duration::from_secs(600);
 
 /// An apiserver at which the feed fell behind is tried last for this long.
@@ -66,8 +72,10 @@ enum Stop {
     Mismatch(Malformed),
     #[error("its CustomResourceDefinition has changed")]
     Redefined,
-    #[error("it does not fit in the cache; raise memoryLimit in the CachePolicy")]
-    TooLarge,
+    #[error("an apiserver of another version returns its objects differently")]
+    Upgraded,
+    #[error(transparent)]
+    TooLarge(#[from] NoRoom),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,7 +94,7 @@ pub(crate) struct Link {
     pub(crate) phase: Phase,
     /// When the phase began.
     pub(crate) since: Instant,
-    /// No apiserver responded to the last attempts.
+    /// The last attempts found no apiserver that works.
     pub(crate) is_unreachable: bool,
     /// When the phase began, or when it last found no apiserver.
     pub(crate) hopeful_since: Instant,
@@ -129,9 +137,12 @@ pub(crate) struct Feed {
     pub(crate) link: watch::Sender<Link>,
     pub(crate) counts: Counts,
     pub(crate) usage: Usage,
+    pub(crate) crowd: Arc<Crowd>,
     /// Stops the feed, and is cancelled when it has stopped by itself.
     pub(crate) stop: CancellationToken,
     error: Mutex<Option<String>>,
+    /// What its objects would take, as far as its last list or contents have shown.
+    expected_bytes: AtomicU64,
     /// The apiservers at which it fell behind, and when.
     avoided: Mutex<Vec<(Arc<str>, Instant)>>,
     /// The last revision of contents that were wrong, and when that was found.
@@ -156,7 +167,9 @@ impl Feed {
             counts: Counts::default(),
             usage: Usage::new(clock::now()),
             stop: shared.stop.child_token(),
+            crowd: Arc::default(),
             error: Mutex::default(),
+            expected_bytes: AtomicU64::new(0),
             avoided: Mutex::default(),
             was_wrong: Mutex::default(),
             gap: Mutex::default(),
@@ -196,9 +209,14 @@ impl Feed {
         self.shared.reserve_page(&self.key.group).await
     }
 
-    pub(crate) fn demand(&self, now: Instant) -> Demand {
-        let has_watchers = self.contents().is_some_and(|it| it.sizes().watchers > 0);
-        self.usage.demand(has_watchers, now)
+    /// The memory of its objects, or an estimate while it has none.
+    pub(crate) fn bytes(&self) -> u64 {
+        let held = self.contents().map(|it| it.sizes().held_bytes);
+        held.unwrap_or_else(|| self.expected_bytes.load(Ordering::Relaxed))
+    }
+
+    fn expect_bytes(&self, bytes: u64) {
+        self.expected_bytes.store(bytes, Ordering::Relaxed);
     }
 
     /// Whether a client that resumes from `revision` may have got it from wrong contents. An
@@ -269,14 +287,14 @@ impl Feed {
         let (mut pause, mut has_loaded, mut logged) = (Duration::ZERO, false, String::new());
         loop {
             let stop = match Box::pin(load::load(self)).await {
-                Ok(contents) => {
-                    let (objects, began) = (contents.sizes().objects, clock::now());
+                Ok(loaded) => {
+                    let (objects, began) = (loaded.contents.sizes().objects, clock::now());
                     tracing::info!(cluster, resource, encoding, objects, "cache loaded");
                     let is_relist = std::mem::replace(&mut has_loaded, true);
                     self.counts
                         .relists
                         .fetch_add(is_relist.into(), Ordering::Relaxed);
-                    let stop = self.serve(contents).await;
+                    let stop = self.serve(loaded).await;
                     if began.elapsed() > RETRY_MAX {
                         pause = Duration::ZERO;
                     }
@@ -301,7 +319,7 @@ impl Feed {
                 .mismatches
                 .fetch_add(is_mismatch.into(), Ordering::Relaxed);
             self.retire(match stop {
-                Stop::TooLarge => Phase::TooLarge,
+                Stop::TooLarge(_) => Phase::TooLarge,
                 Stop::Source(
                     SourceError::NotFound | SourceError::Forbidden | SourceError::Malformed(_),
                 ) => Phase::Unavailable,
@@ -312,7 +330,7 @@ impl Feed {
                 Stop::Source(SourceError::NotFound) if has_loaded => return,
                 // Discovery can lag behind a new CRD. The pause also slows down whoever restarts it.
                 Stop::Source(SourceError::NotFound) if pause > Duration::from_secs(4) => return,
-                Stop::TooLarge => self.wait_for_memory().await,
+                Stop::TooLarge(_) => self.wait_for_memory(pause).await,
                 _ => sleep(pause).await,
             }
             pause = (pause * 2).clamp(RETRY_MIN, RETRY_MAX);
@@ -320,19 +338,25 @@ impl Feed {
     }
 
     /// Publishes contents and keeps them current.
-    async fn serve(&self, contents: Arc<Contents>) -> Stop {
+    async fn serve(&self, loaded: Loaded) -> Stop {
+        let Loaded {
+            contents,
+            endpoint,
+            version,
+        } = loaded;
         let barrier = Arc::new(Barrier::new(Arc::clone(&self.shared)));
         let data = (Arc::clone(&contents), Arc::clone(&barrier));
         self.link.send_modify(|link| link.data = Some(data));
         let resumed = Notify::new();
         let stop = tokio::select! {
-            stop = follow::follow(self, &contents, &barrier, &resumed) => stop,
+            stop = follow::follow(self, (&contents, endpoint), &barrier, &resumed) => stop,
             stop = self.maintain(&contents) => stop,
             why = barrier.run(self, &contents) => Stop::Mismatch(why),
             stop = verify::verify_periodically(self, &contents) => stop,
-            stop = verify::verify_definition(self, &contents, &resumed) => stop,
+            stop = verify::verify_after_resuming(self, &contents, version, &resumed) => stop,
         };
-        if matches!(stop, Stop::Mismatch(_) | Stop::Redefined) {
+        self.expect_bytes(contents.sizes().held_bytes);
+        if matches!(stop, Stop::Mismatch(_) | Stop::Redefined | Stop::Upgraded) {
             contents.mark_wrong();
             *self.was_wrong.lock() = Some((contents.revision(), clock::now()));
         }
@@ -359,16 +383,20 @@ impl Feed {
             {
                 contents.end_watches();
             }
-            if !self.shared.make_room(self, None) {
-                return Stop::TooLarge;
+            if let Err(no_room) = self.shared.make_room(self, None) {
+                return no_room.into();
             }
         }
     }
 
-    async fn wait_for_memory(&self) {
+    async fn wait_for_memory(&self, pause: Duration) {
         let (limit, began) = (self.shared.budget.limit(), clock::now());
         while self.shared.budget.limit() == limit && began.elapsed() < TOO_LARGE_RETRY {
             sleep(Duration::from_secs(1)).await;
+            let is_due = began.elapsed() >= pause && self.usage.is_in_use(clock::now());
+            if is_due && self.shared.has_room_for(self) {
+                return;
+            }
         }
     }
 

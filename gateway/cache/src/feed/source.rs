@@ -4,9 +4,10 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use http::HeaderValue;
 use http::header::WARNING;
-use sluice_kube::{ApiResource, Client, Collection, Error, Limits, Resource, Watch};
+use sluice_kube::{ApiResource, Client, Collection, Error, Limits, Path, Request, Resource, Watch};
 use sluice_proxy::upstream::Cluster;
 
 use crate::cache::PageRoom;
@@ -77,6 +78,9 @@ pub(crate) enum SourceError {
     NotFound,
     #[error("the gateway's user may not read it; grant it list and watch on the resource")]
     Forbidden,
+    /// A 403 or 404 that says nothing about the cluster.
+    #[error("the apiserver is not ready to serve it")]
+    NotReady,
     #[error("the resource version has expired")]
     Expired,
     #[error("the apiserver returned {0}")]
@@ -127,6 +131,18 @@ impl<'a> Source<'a> {
         resources
             .find(|it| it.name == self.key.resource)
             .ok_or(SourceError::NotFound)
+    }
+
+    /// The apiserver's `/version`, only to be compared with another. `None` if it is not readable.
+    pub(super) async fn version(self) -> Result<Option<Bytes>, SourceError> {
+        let transport = self.cluster.at(self.endpoint);
+        let client = Client::new(&transport, Limits::SMALL);
+        let response = client.send(Request::get(Path::fixed("/version"))).await?;
+        match response.success().map_err(SourceError::from) {
+            Ok(response) => Ok(Some(response.body)),
+            Err(SourceError::Forbidden | SourceError::NotFound) => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 
     /// The store's current revision, from a consistent list of one absent key.
@@ -181,6 +197,7 @@ impl<'a> Source<'a> {
             },
             limit: FIRST_PAGE_ITEMS,
             bytes_read: 0,
+            remaining: 0,
             warnings: Vec::new(),
         }
     }
@@ -206,6 +223,8 @@ pub(super) struct Pages<'a> {
     pages: sluice_kube::Pages,
     limit: usize,
     bytes_read: usize,
+    /// The items after the last page that was read.
+    pub(super) remaining: u64,
     pub(super) warnings: Vec<HeaderValue>,
 }
 
@@ -230,6 +249,7 @@ impl Pages<'_> {
         };
         self.warnings = page.headers.get_all(WARNING).iter().cloned().collect();
         self.bytes_read += page.bytes;
+        self.remaining = page.list.remaining;
         let page_bytes =
             (self.bytes_read / PAGE_SHARE).clamp(*PAGE_BYTES.start(), *PAGE_BYTES.end());
         let count = page.list.items.len();

@@ -1,14 +1,15 @@
 //! How much a feed is needed. That decides whether it is checked, stopped or evicted.
 
-use std::collections::VecDeque;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// A shared proof costs an apiserver about four requests a second, so it pays above this rate.
-const CROWD_SIZE: usize = 16;
-const CROWD_WINDOW: Duration = Duration::from_secs(5);
+/// Past reads count half after this long. Informers renew their watches within twice that.
+const USES_HALF_LIFE: Duration = Duration::from_secs(300);
+
+/// A watch counts as so many reads, because it spares an apiserver work for minutes.
+const USES_PER_WATCH: u32 = 100;
 
 /// A feed is in use for this long after a read.
 const IN_USE_FOR: Duration = Duration::from_secs(60);
@@ -20,15 +21,6 @@ const UNREQUESTED_MAX: Duration = Duration::from_secs(600);
 /// A feed that the gateway itself reads stops after this long without a view.
 const UNVIEWED_MAX: Duration = Duration::from_secs(3600);
 
-/// When memory is short, a feed gives way to those with a higher demand.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Demand {
-    Idle,
-    Read,
-    /// It has watchers, or guards depend on it.
-    Held,
-}
-
 /// A time in seconds since the feed's start, plus one. Zero means never.
 #[derive(Default)]
 struct Stamp(AtomicU64);
@@ -39,8 +31,10 @@ pub(crate) struct Usage {
     requested: Stamp,
     read: Stamp,
     viewed: Stamp,
-    /// When the last watches arrived that need proof of freshness, oldest first.
-    arrivals: Mutex<VecDeque<Instant>>,
+    /// Not yet part of `uses`, so that requests take no lock.
+    new_uses: AtomicU32,
+    /// Recent reads, each weighted by its age at that time.
+    uses: Mutex<(Instant, f64)>,
 }
 
 impl Usage {
@@ -50,7 +44,8 @@ impl Usage {
             requested: Stamp::default(),
             read: Stamp::default(),
             viewed: Stamp::default(),
-            arrivals: Mutex::default(),
+            new_uses: AtomicU32::new(0),
+            uses: Mutex::new((now, 0.0)),
         };
         usage.note_read(now);
         usage
@@ -87,12 +82,26 @@ impl Usage {
         self.note(&self.viewed, now);
     }
 
-    /// Counts a watch that needs proof of freshness. Returns whether enough others share that.
-    pub(crate) fn join_crowd(&self, now: Instant) -> bool {
-        let mut arrivals = self.arrivals.lock();
-        let oldest = (arrivals.len() == CROWD_SIZE).then(|| arrivals.pop_front());
-        arrivals.push_back(now);
-        oldest.flatten().is_some_and(|it| now < it + CROWD_WINDOW)
+    /// Counts a read that the feed served, or would have served if it were loaded.
+    pub(crate) fn note_use(&self, is_watch: bool) {
+        let uses = if is_watch { USES_PER_WATCH } else { 1 };
+        self.new_uses.fetch_add(uses, Relaxed);
+    }
+
+    /// Ages the count of reads, and returns it. Called about once a second.
+    pub(crate) fn update_uses(&self, now: Instant) -> f64 {
+        let (at, uses) = &mut *self.uses.lock();
+        let halvings = now
+            .saturating_duration_since(*at)
+            .div_duration_f64(USES_HALF_LIFE);
+        *uses = *uses / halvings.exp2() + f64::from(self.new_uses.swap(0, Relaxed));
+        *at = now.max(*at);
+        *uses
+    }
+
+    /// Recent reads and open watches together.
+    pub(crate) fn uses(&self, watchers: u64, now: Instant) -> f64 {
+        self.update_uses(now) + watchers as f64 * f64::from(USES_PER_WATCH)
     }
 
     pub(crate) fn is_in_use(&self, now: Instant) -> bool {
@@ -106,20 +115,6 @@ impl Usage {
     pub(crate) fn is_viewed(&self, now: Instant) -> bool {
         self.is_within(&self.viewed, UNVIEWED_MAX, now)
     }
-
-    pub(crate) fn last_read(&self) -> Instant {
-        self.began + Duration::from_secs(self.read.0.load(Relaxed))
-    }
-
-    pub(crate) fn demand(&self, has_watchers: bool, now: Instant) -> Demand {
-        if has_watchers || self.is_viewed(now) {
-            Demand::Held
-        } else if self.is_in_use(now) {
-            Demand::Read
-        } else {
-            Demand::Idle
-        }
-    }
 }
 
 #[cfg(test)]
@@ -127,30 +122,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_crowd_lasts_while_watches_keep_arriving() {
+    fn past_reads_fade_and_open_watches_do_not() {
         let began = Instant::now();
-        let usage = Usage::new(began);
-        let joined = |second| {
-            let now = began + Duration::from_secs(second);
-            (0..20).filter(|_| usage.join_crowd(now)).count()
-        };
-        assert_eq!([0, 4, 8, 13].map(joined), [4, 20, 20, 4]);
+        let (usage, at) = (Usage::new(began), |it| began + Duration::from_secs(it));
+        usage.note_use(true);
+        (0..20).for_each(|_| usage.note_use(false));
+        let uses = [0, 300, 600].map(|it| usage.uses(1, at(it)).round());
+        assert_eq!(uses, [220.0, 160.0, 130.0]);
     }
 
     #[test]
     fn a_feed_goes_idle_after_a_minute_and_stops_after_ten() {
         let began = Instant::now();
         let (usage, at) = (Usage::new(began), |it| began + Duration::from_secs(it));
-        let state = |it| (usage.demand(false, at(it)), usage.is_requested(at(it)));
-        assert_eq!(state(59), (Demand::Read, true));
-        assert_eq!(state(60), (Demand::Idle, true));
-        assert_eq!(state(600), (Demand::Idle, false));
-        assert_eq!(usage.demand(true, at(600)), Demand::Held);
+        let state = |it| (usage.is_in_use(at(it)), usage.is_requested(at(it)));
+        assert_eq!(state(59), (true, true));
+        assert_eq!(state(60), (false, true));
+        assert_eq!(state(600), (false, false));
         usage.note_request(at(600));
-        assert_eq!(state(601), (Demand::Idle, true));
+        assert_eq!(state(601), (false, true));
         usage.note_view(at(700));
-        assert_eq!(state(4000), (Demand::Held, false));
         assert!(usage.is_in_use(at(759)) && !usage.is_in_use(at(760)));
-        assert_eq!(state(4300), (Demand::Idle, false));
+        assert!(usage.is_viewed(at(4000)) && !usage.is_viewed(at(4300)));
     }
 }

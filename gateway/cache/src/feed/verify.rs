@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bytes::Bytes;
 use sluice_core::runtime::clock;
 use tokio::sync::Notify;
 use tokio::time::sleep;
@@ -18,11 +19,11 @@ use crate::contents::{Contents, Objects};
 use crate::object::Object;
 
 /// After so many failures that waiting will not cure, the contents are loaded again.
-const DEFINITION_FAILURES_MAX: u32 = 5;
+const RESUMED_FAILURES_MAX: u32 = 5;
 
 /// An apiserver rejects lists for about a second after a definition has changed.
-const DEFINITION_PAUSE_MIN: Duration = Duration::from_secs(1);
-const DEFINITION_PAUSE_MAX: Duration = Duration::from_secs(60);
+const RESUMED_PAUSE_MIN: Duration = Duration::from_secs(1);
+const RESUMED_PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// So many disputed objects are looked up in etcd.
 const DISPUTED_MAX: usize = 16;
@@ -167,31 +168,54 @@ fn version_of(objects: &Objects, object: &Object) -> Option<u64> {
     objects.get(&*object.key).map(|it| it.resource_version())
 }
 
-/// Returns when a custom resource's definition has changed what its objects look like.
+/// Returns when the feed has resumed at an apiserver that returns its objects differently.
 ///
-/// An apiserver then closes the watch without an error, just as it does when it shuts down. So each
-/// early end leads to a comparison, and a restart alone makes no client list again.
-pub(super) async fn verify_definition(feed: &Feed, contents: &Contents, resumed: &Notify) -> Stop {
-    if !contents.codec.is_custom {
-        return std::future::pending().await;
-    }
+/// A release may know other fields and defaults than the one before, whose version is `known`. And
+/// when a custom resource's definition changes, an apiserver closes the watch without an error, just
+/// as it does when it shuts down. Both lead to a comparison, so that a restart alone makes no client
+/// list again.
+pub(super) async fn verify_after_resuming(
+    feed: &Feed,
+    contents: &Contents,
+    mut known: Option<Bytes>,
+    resumed: &Notify,
+) -> Stop {
     loop {
         resumed.notified().await;
-        let (mut failures, mut pause) = (0, DEFINITION_PAUSE_MIN);
+        let (mut failures, mut pause) = (0, RESUMED_PAUSE_MIN);
         // Without an endpoint it has lost its watch again, and the next one notifies.
         while let Some(own) = feed.endpoint() {
-            match Box::pin(compare(feed, contents, &own, true)).await {
+            match Box::pin(find_change(feed, contents, &own, &mut known)).await {
                 Ok(None) => break,
-                Ok(Some(_)) => return Stop::Redefined,
+                Ok(Some(stop)) => return stop,
                 // A struggling apiserver would not survive a reload and its relists any better.
                 Err(SourceError::Unreachable(_) | SourceError::Rejected(_)) => {}
-                Err(error) if failures == DEFINITION_FAILURES_MAX => return error.into(),
+                Err(error) if failures == RESUMED_FAILURES_MAX => return error.into(),
                 Err(_) => failures += 1,
             }
             sleep(pause).await;
-            pause = DEFINITION_PAUSE_MAX.min(pause * 2);
+            pause = RESUMED_PAUSE_MAX.min(pause * 2);
         }
     }
+}
+
+async fn find_change(
+    feed: &Feed,
+    contents: &Contents,
+    endpoint: &str,
+    known: &mut Option<Bytes>,
+) -> Result<Option<Stop>, SourceError> {
+    let version = feed.source(endpoint).version().await?;
+    // Events of another release may be in the contents from now on, even if the feed moves back.
+    known.take_if(|it| Some(&*it) != version.as_ref());
+    let stop = match (known.is_some(), contents.codec.is_custom) {
+        (true, false) => return Ok(None),
+        (true, true) => Stop::Redefined,
+        (false, _) => Stop::Upgraded,
+    };
+    let difference = compare(feed, contents, endpoint, true).await?;
+    *known = version;
+    Ok(difference.map(|_| stop))
 }
 
 async fn compare(

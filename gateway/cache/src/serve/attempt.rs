@@ -12,8 +12,8 @@ use sluice_core::runtime::clock;
 use sluice_core::status::ORIGIN_HEADER;
 use tokio::time::{timeout, timeout_at};
 
-use super::PAGE_ITEMS;
 use super::list::ListBody;
+use super::wait::Wait;
 use super::watch::{EXPIRED, REBUILT, WatchBody};
 use crate::access::{Decision, Question};
 use crate::barrier::Barrier;
@@ -34,7 +34,7 @@ const CROWD_PATIENCE: Duration = Duration::from_millis(500);
 
 /// The same for the watch of one name, and its whole wait, which leaves time to forward it.
 const NAMED_PATIENCE: Duration = Duration::from_millis(150);
-const NAMED_WAIT: Duration = Duration::from_millis(400);
+pub(super) const NAMED_WAIT: Duration = Duration::from_millis(400);
 
 /// How long any other read waits for a feed that is reconnecting.
 const RECONNECT_WAIT: Duration = Duration::from_secs(10);
@@ -50,8 +50,7 @@ pub(super) struct Attempt<'a> {
     pub(super) question: Arc<Question>,
     /// It reads one name or one node.
     pub(super) is_narrow: bool,
-    /// It is one of so many watches that waiting for a shared proof costs less than forwarding them.
-    pub(super) is_in_crowd: bool,
+    pub(super) wait: Wait,
     /// The client's `timeout`.
     pub(super) timeout: Option<Duration>,
 }
@@ -84,55 +83,11 @@ impl Attempt<'_> {
         }
     }
 
-    fn is_named(&self) -> bool {
+    pub(super) fn is_named(&self) -> bool {
         !self.info.name().is_empty()
     }
 
-    /// Counts a watch among those that could share a probe. Returns whether they are many.
-    pub(super) fn joins_crowd(&self, feed: &Feed) -> bool {
-        let Some((contents, barrier)) = feed.link.borrow().data.clone() else {
-            return false;
-        };
-        if barrier.uses_metastore() || !self.needs_barrier(&contents) {
-            return false;
-        }
-        // Only a resource that changes often gives proof in time; a bookmark takes a second.
-        let recently = clock::now().checked_sub(NAMED_WAIT);
-        if self.is_named() && !recently.is_some_and(|it| contents.has_changed_since(it)) {
-            return false;
-        }
-        // Nobody shares the review of a narrow watch, which costs as much as relaying it.
-        (!self.is_narrow || self.cache.access.is_allowed_now(&self.question))
-            && feed.usage.join_crowd(clock::now())
-    }
-
-    /// Whether it would wait for a probe and a bookmark although forwarding it costs little.
-    pub(super) fn is_small_and_waits(&self, feed: &Feed) -> bool {
-        if self.is_narrow || self.is_in_crowd || self.read.version == Version::Any {
-            return false;
-        }
-        let data = feed.link.borrow().data.clone();
-        let is_small = || {
-            let (contents, barrier) = data?;
-            let bytes_max = self.cache.shared.settings.load().forward_below;
-            if bytes_max == 0 || barrier.uses_metastore() || !self.needs_barrier(&contents) {
-                return None;
-            }
-            // A client that asks for a usual page goes on to read all pages.
-            let (start, limit) = match &self.read.operation {
-                Operation::List(it) => (&*it.start, it.limit.filter(|it| *it < PAGE_ITEMS)),
-                Operation::Watch(options) if options.sends_initial_events => ("", None),
-                Operation::Watch(_) | Operation::Get => return Some(true),
-            };
-            let limit = limit.and_then(|it| usize::try_from(it).ok());
-            let selector = self.selector(&contents)?;
-            let snapshot = contents.snapshot(&selector, start, None)?;
-            Some(snapshot.is_small(&selector, limit.unwrap_or(usize::MAX), bytes_max))
-        };
-        is_small() == Some(true)
-    }
-
-    fn needs_barrier(&self, contents: &Contents) -> bool {
+    pub(super) fn needs_barrier(&self, contents: &Contents) -> bool {
         match self.read.version {
             Version::Any => false,
             Version::Latest => true,
@@ -151,7 +106,7 @@ impl Attempt<'_> {
         }
     }
 
-    /// Serves a small consistent read if nothing at all has been written, which one probe shows.
+    /// Serves a lone consistent read if nothing at all has been written, which one probe shows.
     pub(super) async fn serve_if_quiet(&self, feed: &Arc<Feed>) -> Option<Served> {
         let (contents, barrier) = feed.link.borrow().data.clone()?;
         if !feed.is_ready() || !barrier.is_quiet() {
@@ -205,7 +160,11 @@ impl Attempt<'_> {
         if needs_barrier && is_stale {
             return Err(Some(Miss::Lagging));
         }
-        if needs_barrier && self.is_narrow && !self.is_in_crowd && !barrier.uses_metastore() {
+        if needs_barrier
+            && self.is_narrow
+            && self.wait != Wait::InCrowd
+            && !barrier.uses_metastore()
+        {
             return Err(Some(Miss::Narrow));
         }
         // Before the review, which would be in vain.
@@ -278,7 +237,7 @@ impl Attempt<'_> {
         drop(timeout(wait, settled).await);
     }
 
-    fn selector(&self, contents: &Contents) -> Option<Selector> {
+    pub(super) fn selector(&self, contents: &Contents) -> Option<Selector> {
         let (codec, namespace) = (&contents.codec, self.read.namespace);
         let selector = Selector::new(
             codec,
@@ -296,7 +255,7 @@ impl Attempt<'_> {
 
     async fn pass(&self, contents: &Contents, barrier: &Barrier) -> bool {
         let passing = async {
-            match (self.is_in_crowd, self.is_narrow) {
+            match (self.wait == Wait::InCrowd, self.is_narrow) {
                 (true, _) if self.is_named() => {
                     timeout(NAMED_WAIT, barrier.pass(contents, NAMED_PATIENCE)).await == Ok(true)
                 }

@@ -10,15 +10,14 @@ use http::header::CONTENT_TYPE;
 use http::{Response, StatusCode};
 use http_body::{Body as HttpBody, Frame, SizeHint};
 use sluice_core::body::{Body, BodyError};
-use sluice_core::runtime::clock;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::pressure::Slot;
 use super::relay::Relay;
+use super::wait::stay_in_crowd;
 use crate::cache::Cache;
 use crate::codec::{Encoding, INITIAL_EVENTS_END};
-use crate::feed::FeedKey;
+use crate::feed::{Feed, FeedKey, Member};
 use crate::status::Miss;
 
 /// Once its response has started, a list holds its permit no longer than this. Otherwise a few
@@ -29,7 +28,9 @@ const PERMIT_HELD_MAX: Duration = Duration::from_secs(5);
 pub struct Forwarding {
     pub(super) miss: Miss,
     pub(super) permit: Option<OwnedSemaphorePermit>,
-    pub(super) slot: Option<Slot>,
+    pub(super) member: Option<Member>,
+    /// The feed that would have saved this read.
+    pub(super) missed: Option<Arc<Feed>>,
     pub(super) is_watch: bool,
     /// The feed that is missing.
     pub(super) start: Option<(Arc<Cache>, FeedKey)>,
@@ -41,7 +42,8 @@ impl Forwarding {
         Forwarding {
             miss,
             permit: None,
-            slot: None,
+            member: None,
+            missed: None,
             is_watch,
             start: None,
             relay: None,
@@ -56,18 +58,20 @@ impl Forwarding {
     /// Takes note of the apiserver's response and returns it.
     #[must_use]
     pub fn finish(self, response: Response<Body>) -> Response<Body> {
-        if let Some(slot) = self.slot {
-            slot.finish(response.status(), clock::now());
-        }
         if response.status() != StatusCode::OK {
             return response;
         }
         // Only a successful read starts a feed, so that no client can start feeds for resources that
         // do not exist or that it may not read. Custom resources fall back to JSON.
         let encoding = response.headers().get(CONTENT_TYPE).and_then(Encoding::of);
-        if let Some(((cache, key), encoding)) = self.start.zip(encoding) {
-            cache.start_feed(FeedKey { encoding, ..key }, false);
+        let start = self.start.zip(encoding);
+        let started = start.and_then(|((cache, key), encoding)| {
+            cache.start_feed(FeedKey { encoding, ..key }, false)
+        });
+        if let Some(feed) = started.or(self.missed) {
+            feed.usage.note_use(self.is_watch);
         }
+        let response = stay_in_crowd(self.member, self.is_watch, response);
         let Some(permit) = self.permit else {
             return response;
         };

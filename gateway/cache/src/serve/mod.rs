@@ -3,8 +3,8 @@
 mod attempt;
 mod forward;
 mod list;
-mod pressure;
 mod relay;
+mod wait;
 mod watch;
 
 use std::pin::pin;
@@ -25,14 +25,14 @@ use crate::access::{Question, is_anonymous};
 use crate::aggregation::Origin;
 use crate::cache::Cache;
 use crate::codec::Encoding;
-use crate::feed::{Feed, FeedKey};
-use crate::read::{Read, client_timeout};
+use crate::feed::{Feed, FeedKey, Member};
+use crate::read::{Read, Version, client_timeout};
 use crate::selector::is_narrow;
 use crate::status::{Miss, ReadResult};
 use attempt::{Attempt, Served};
+use wait::{Wait, stay_in_crowd};
 
 pub use forward::Forwarding;
-pub(crate) use pressure::Pressure;
 pub use relay::Relay;
 
 /// The size of one piece of a body. A response in flight holds about two.
@@ -121,7 +121,21 @@ impl Cache {
         info: &RequestInfo,
         headers: &HeaderMap,
     ) -> Outcome {
-        let outcome = self.decide(context, info, headers).await;
+        self.read_with(context, info, headers, || false).await
+    }
+
+    /// As [`Cache::read`]. While `is_short_of_capacity` holds for the apiservers, consistent reads
+    /// wait for the cache although forwarding them might be quicker.
+    pub async fn read_with(
+        self: &Arc<Self>,
+        context: &RequestContext,
+        info: &RequestInfo,
+        headers: &HeaderMap,
+        is_short_of_capacity: impl Fn() -> bool,
+    ) -> Outcome {
+        let outcome = self
+            .decide(context, info, headers, is_short_of_capacity)
+            .await;
         if let Some(counts) = self.counts(info.group(), info.resource()) {
             counts.add(outcome.result());
         }
@@ -133,6 +147,7 @@ impl Cache {
         context: &RequestContext,
         info: &RequestInfo,
         headers: &HeaderMap,
+        is_short_of_capacity: impl Fn() -> bool,
     ) -> Outcome {
         let (group, version) = (info.group(), info.version());
         if !self
@@ -144,11 +159,15 @@ impl Cache {
         }
         let mut attempt = self.attempt(context, info, headers);
         let feed = attempt.as_ref().ok().and_then(Attempt::feed);
+        let mut member = None;
         if let (Ok(attempt), Some(feed)) = (&mut attempt, &feed) {
-            attempt.is_in_crowd = info.is_watch() && attempt.joins_crowd(feed);
+            (attempt.wait, member) = attempt.choose_wait(feed, is_short_of_capacity);
         }
         let mut outcome = match (&attempt, &feed) {
-            (Ok(attempt), Some(feed)) => self.serve(attempt, feed).await,
+            (Ok(attempt), _) if !attempt.could_be_served() => {
+                Outcome::Forward(Forwarding::new(Miss::Narrow, false))
+            }
+            (Ok(attempt), Some(feed)) => serve(attempt, feed).await,
             (Ok(_), None) => Outcome::Forward(Forwarding::new(Miss::Cold, info.is_watch())),
             (Err(miss), _) => Outcome::Forward(Forwarding::new(*miss, info.is_watch())),
         };
@@ -179,35 +198,15 @@ impl Cache {
         {
             forwarding.relay = Relay::new(self, attempt);
         }
-        match (feed, &mut outcome, attempt) {
-            (Some(feed), Outcome::Served(..), _) => {
-                _ = feed.counts.hits.fetch_add(1, Ordering::Relaxed)
+        match (feed, attempt) {
+            (Some(feed), Some(attempt)) => account(feed, &attempt, member, outcome),
+            (None, Some(attempt)) if attempt.could_be_served() => {
+                if let Outcome::Forward(forwarding) = &mut outcome {
+                    forwarding.start = Some((Arc::clone(self), attempt.feed_key()));
+                }
+                outcome
             }
-            (Some(feed), ..) => _ = feed.counts.misses.fetch_add(1, Ordering::Relaxed),
-            (None, Outcome::Forward(forwarding), Some(attempt)) => {
-                forwarding.start = Some((Arc::clone(self), attempt.feed_key()));
-            }
-            (None, ..) => {}
-        }
-        outcome
-    }
-
-    async fn serve(&self, attempt: &Attempt<'_>, feed: &Arc<Feed>) -> Outcome {
-        let is_watch = attempt.info.is_watch();
-        if attempt.is_small_and_waits(feed)
-            && let Some(slot) = self.pressure.admit(is_watch, clock::now())
-        {
-            if let Some((response, is_stale)) = attempt.serve_if_quiet(feed).await {
-                return Outcome::Served(response, is_stale);
-            }
-            feed.usage.note_request(clock::now());
-            let mut forwarding = Forwarding::new(Miss::Small, is_watch);
-            forwarding.slot = Some(slot);
-            return Outcome::Forward(forwarding);
-        }
-        match attempt.serve(feed).await {
-            Ok((response, is_stale)) => Outcome::Served(response, is_stale),
-            Err(miss) => Outcome::Forward(Forwarding::new(miss, is_watch)),
+            _ => outcome,
         }
     }
 
@@ -232,7 +231,7 @@ impl Cache {
             read: Read::parse(info, headers)?,
             question: Arc::new(question),
             is_narrow: info.verb() == Verb::Get || is_narrow(info.field_selector()),
-            is_in_crowd: false,
+            wait: Wait::Allowed,
             timeout: client_timeout(info),
         })
     }
@@ -289,6 +288,53 @@ impl Cache {
             }
         }
     }
+}
+
+async fn serve(attempt: &Attempt<'_>, feed: &Arc<Feed>) -> Outcome {
+    let served = match attempt.wait {
+        Wait::Allowed | Wait::InCrowd => attempt.serve(feed).await,
+        Wait::Never if attempt.is_narrow => {
+            feed.usage.note_read(clock::now());
+            Err(Miss::Narrow)
+        }
+        Wait::Never => {
+            feed.usage.note_request(clock::now());
+            let miss = if feed.is_ready() {
+                Miss::Small
+            } else {
+                Miss::Lagging
+            };
+            attempt.serve_if_quiet(feed).await.ok_or(miss)
+        }
+    };
+    match served {
+        Ok((response, is_stale)) => Outcome::Served(response, is_stale),
+        Err(miss) => Outcome::Forward(Forwarding::new(miss, attempt.info.is_watch())),
+    }
+}
+
+/// Counts a read for its feed, and keeps it in the crowd for as long as it lasts.
+fn account(
+    feed: Arc<Feed>,
+    attempt: &Attempt<'_>,
+    member: Option<Member>,
+    mut outcome: Outcome,
+) -> Outcome {
+    let is_watch = attempt.info.is_watch();
+    if let Outcome::Served(response, is_stale) = outcome {
+        feed.counts.hits.fetch_add(1, Ordering::Relaxed);
+        feed.usage.note_use(is_watch);
+        return Outcome::Served(stay_in_crowd(member, is_watch, response), is_stale);
+    }
+    feed.counts.misses.fetch_add(1, Ordering::Relaxed);
+    if let Outcome::Forward(forwarding) = &mut outcome {
+        forwarding.member = member;
+        // A loaded feed takes watches over, but would forward most consistent lists too.
+        let is_missing = matches!(forwarding.miss, Miss::Cold | Miss::TooLarge);
+        let would_be_saved = is_watch || (is_missing && attempt.read.version != Version::Latest);
+        forwarding.missed = would_be_saved.then_some(feed);
+    }
+    outcome
 }
 
 /// A client with a timeout gets its 429 in time to retry.

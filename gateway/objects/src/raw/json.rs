@@ -24,6 +24,7 @@ struct ListMeta {
     resource_version: String,
     #[serde(rename = "continue")]
     continue_token: String,
+    remaining_item_count: Option<u64>,
 }
 
 pub(super) fn list(body: &Bytes) -> Result<List, Malformed> {
@@ -42,6 +43,7 @@ pub(super) fn list(body: &Bytes) -> Result<List, Malformed> {
         is_custom: body.starts_with(br#"{"apiVersion":"#),
         resource_version: page.metadata.resource_version,
         continue_token: page.metadata.continue_token,
+        remaining: page.metadata.remaining_item_count.unwrap_or(0),
         items: items
             .map(|it| body.slice_ref(it.get().as_bytes()))
             .collect(),

@@ -110,6 +110,8 @@ pub struct List {
     pub resource_version: String,
     /// Empty on the last page.
     pub continue_token: String,
+    /// The items on later pages; 0 if the apiserver does not count them.
+    pub remaining: u64,
     /// Slices of the body: JSON objects, or protobuf messages without an envelope.
     pub items: Vec<Bytes>,
 }

@@ -21,6 +21,7 @@ impl From<Fault> for Malformed {
 pub(super) fn list(body: &Bytes) -> Result<List, Malformed> {
     let (types, message) = wire::open(body)?;
     let (mut resource_version, mut continue_token, mut items) = ("", "", Vec::new());
+    let mut remaining = 0;
     for field in Fields::new(message) {
         match field? {
             (1, metadata) => {
@@ -28,6 +29,7 @@ pub(super) fn list(body: &Bytes) -> Result<List, Malformed> {
                     match field? {
                         (2, text) => resource_version = text.text()?,
                         (3, text) => continue_token = text.text()?,
+                        (4, count) => remaining = count.number()?,
                         _ => {}
                     }
                 }
@@ -41,6 +43,7 @@ pub(super) fn list(body: &Bytes) -> Result<List, Malformed> {
         is_custom: false,
         resource_version: resource_version.to_owned(),
         continue_token: continue_token.to_owned(),
+        remaining,
         items,
     })
 }

@@ -1,0 +1,54 @@
+//! A lone consistent read is forwarded instead of waiting for proof that the cache is current.
+
+use futures_util::future::join_all;
+use serde_json::json;
+
+use super::cluster::{Cluster, RESOURCES};
+use super::objects::PODS;
+use super::operations::audited;
+use super::quiet::STREAMING;
+
+const MAPS: &str = "/api/v1/namespaces/a/configmaps";
+
+/// Needs the large ConfigMaps of the memory check.
+pub(super) async fn never_wait(cluster: &Cluster) {
+    let gateway = &cluster.reader.gateway;
+    cluster.set_policy(RESOURCES, "forwardBelow: 64Mi").await;
+    let one = PODS.select(Some("a"), "", "metadata.name=o-1");
+    let touch_pod = async |n: usize| {
+        let patch = json!({"metadata": {"annotations": {"touched": n.to_string()}}});
+        cluster.write("PATCH", &PODS.path(2), &patch).await
+    };
+
+    // As `kubectl wait` does, one after the other, on a resource that keeps changing.
+    gateway
+        .cached_watch(&one.with("watch=1&resourceVersion=0"))
+        .await;
+    let mut open = Vec::new();
+    for n in 0..24 {
+        touch_pod(n).await;
+        open.push(gateway.watch(&one.with(STREAMING)).await);
+    }
+    assert!(open.iter().all(|it| !it.is_cached()));
+
+    // As Helm lists a release: some MiB of a quiet resource, while others change.
+    gateway
+        .cached(&format!("{MAPS}?resourceVersion=0&labelSelector=absent"))
+        .await;
+    let assert_forwarded = async |n| {
+        touch_pod(n).await;
+        let list = gateway.get(MAPS).await;
+        assert!(list.body.len() > 2 << 20, "{list:?}");
+        assert_eq!(audited(cluster, &list).await, "small");
+    };
+    assert_forwarded(100).await;
+
+    // Another client's 504s change nothing, neither while they are pending nor afterwards.
+    let future = format!("{MAPS}?labelSelector=absent&resourceVersion=999999999");
+    let (failed, ()) = tokio::join!(
+        join_all((0..12).map(|_| gateway.get(&future))),
+        assert_forwarded(101)
+    );
+    assert!(failed.iter().all(|it| it.status == 504), "{failed:?}");
+    assert_forwarded(102).await;
+}

@@ -1,0 +1,71 @@
+//! A full cache keeps the feeds with the most use per byte. Needs the large ConfigMaps and Secrets
+//! of the earlier memory checks: 8 MB and 2.7 MB, of which 10.3 MB fit.
+
+use serde_json::Value;
+
+use super::cluster::{Cluster, RESOURCES};
+use super::operations::audited;
+use super::wire::Encoding::Json;
+
+const MAPS: &str = "/api/v1/namespaces/a/configmaps";
+const SECRETS: &str = "/api/v1/namespaces/a/secrets";
+const NOTHING: &str = "resourceVersion=0&labelSelector=absent";
+
+pub(super) async fn gets_load_no_copy(cluster: &Cluster) {
+    // This stops the feeds of both, and forgets their use.
+    cluster.set_policy("pods", "").await;
+    cluster
+        .set_policy("configmaps, secrets", "memoryLimit: 16MiB")
+        .await;
+    for path in [
+        format!("{SECRETS}/large-0"),
+        format!("{SECRETS}?fieldSelector=metadata.name%3Dlarge-0"),
+    ] {
+        let reply = cluster.reader.gateway.get(&path).await;
+        assert_eq!(
+            (reply.status, &*audited(cluster, &reply).await),
+            (200, "narrow")
+        );
+    }
+    assert_eq!(cluster.feeds().await, [] as [Value; 0]);
+}
+
+pub(super) async fn use_per_byte(cluster: &Cluster) {
+    let (gateway, maps) = (&cluster.reader.gateway, format!("{MAPS}?{NOTHING}"));
+    let is_ready = |it: &Value| it["state"] == "ready";
+    gateway.cached(&maps).await;
+    let mut displaced = gateway.cached_watch(&format!("{maps}&watch=1")).await;
+
+    // The smaller resource is the one that crosses the limit.
+    let _watches = gateway
+        .watch_together(&format!("{SECRETS}?{NOTHING}&watch=1"), 10)
+        .await;
+    cluster.await_feed("secrets", Json, is_ready).await;
+    assert!(displaced.rest().await.is_empty());
+    assert!(!gateway.get(&maps).await.is_cached());
+    cluster
+        .await_feed("configmaps", Json, |it| it["state"] == "tooLarge")
+        .await;
+    let log = cluster.gateway_log();
+    let names_largest = |it: &str| {
+        it.contains("make room for secrets") && it.contains("largest feed is configmaps (json")
+    };
+    assert!(log.lines().any(names_largest), "{log}");
+
+    let config = cluster.stack.dir.join("sluice.yaml");
+    let output =
+        sluice_e2e::sluice::run(&["check", "--live", "--config", config.to_str().unwrap()]);
+    let report = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert!(
+        report.contains("the largest is configmaps, with 7."),
+        "{report}"
+    );
+
+    // It returns by itself when there is room.
+    for n in 0..3 {
+        cluster.delete(&format!("{SECRETS}/large-{n}")).await;
+    }
+    gateway.cached(&maps).await;
+    cluster.await_feed("secrets", Json, is_ready).await;
+    cluster.set_policy(RESOURCES, "").await;
+}

@@ -1,0 +1,177 @@
+//! Decides which feeds stay when their objects do not all fit: those with the most use per byte.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use sluice_core::runtime::clock;
+
+use crate::cache::{Cache, Shared};
+use crate::feed::Feed;
+
+/// A feed that is not loaded displaces only those with half its use per byte, so that two similar
+/// ones do not take turns.
+const NEWCOMER_FACTOR: f64 = 0.5;
+
+/// A feed that did not fit is loaded again only with room to grow by an eighth.
+const HEADROOM_DIVISOR: u64 = 8;
+
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "it does not fit in the cache, where the largest feed is {largest}; raise memoryLimit in the CachePolicy, or remove a resource"
+)]
+pub(crate) struct NoRoom {
+    largest: String,
+}
+
+/// Feeds of a lower rank give way.
+#[derive(Clone, Copy, Debug, PartialEq, PartialOrd)]
+struct Rank {
+    /// Guards read it.
+    is_viewed: bool,
+    uses_per_byte: f64,
+}
+
+impl Rank {
+    fn new(is_viewed: bool, uses: f64, bytes: u64, is_loaded: bool) -> Self {
+        let factor = if is_loaded { 1.0 } else { NEWCOMER_FACTOR };
+        Rank {
+            is_viewed,
+            uses_per_byte: factor * uses / bytes.max(1) as f64,
+        }
+    }
+
+    fn of(feed: &Feed, now: Instant) -> Self {
+        let watchers = feed.contents().map(|it| it.sizes().watchers);
+        let uses = feed.usage.uses(watchers.unwrap_or(0), now);
+        Rank::new(
+            feed.usage.is_viewed(now),
+            uses,
+            feed.bytes(),
+            watchers.is_some(),
+        )
+    }
+}
+
+/// The lowest of the `loaded` feeds, with their bytes, that together free `excess` for one of this
+/// rank. `None` if all below it would not be enough.
+fn choose<T>(rank: Rank, mut loaded: Vec<(Rank, u64, T)>, mut excess: u64) -> Option<Vec<T>> {
+    loaded.retain(|(other, bytes, _)| *other < rank && *bytes > 0);
+    loaded.sort_by(|(a, ..), (b, ..)| {
+        (a.is_viewed.cmp(&b.is_viewed)).then(a.uses_per_byte.total_cmp(&b.uses_per_byte))
+    });
+    let (mut lowest, mut chosen) = (loaded.into_iter(), Vec::new());
+    while excess > 0 {
+        let (_, bytes, feed) = lowest.next()?;
+        excess = excess.saturating_sub(bytes);
+        chosen.push(feed);
+    }
+    Some(chosen)
+}
+
+impl Shared {
+    /// Stops feeds of a lower rank than `feed` if that makes the objects fit. `to_load` is as for
+    /// [`Budget::object_excess`](crate::budget::Budget::object_excess).
+    pub(crate) fn make_room(&self, feed: &Feed, to_load: Option<u64>) -> Result<(), NoRoom> {
+        if self.budget.object_excess(to_load) == 0 {
+            return Ok(());
+        }
+        // Without the cache, the feed is about to stop.
+        let Some(cache) = self.cache.upgrade() else {
+            return Ok(());
+        };
+        let _changing = cache.changing_feeds.lock();
+        let largest = cache.largest_feed();
+        let Some(evicted) = cache.giving_way(feed, to_load) else {
+            return Err(NoRoom { largest });
+        };
+        for other in evicted {
+            tracing::info!(
+                cluster = self.cluster.name(),
+                resource = other.key.name(),
+                encoding = other.key.encoding.name(),
+                "stopped caching it, to make room for {} within memoryLimit; the largest feed is {largest}",
+                feed.key.name()
+            );
+            other.shut_down();
+        }
+        Ok(())
+    }
+
+    /// Whether a feed that did not fit probably would now.
+    pub(crate) fn has_room_for(&self, feed: &Feed) -> bool {
+        let needed = feed.bytes().saturating_add(feed.bytes() / HEADROOM_DIVISOR);
+        let fits = |cache: Arc<Cache>| cache.giving_way(feed, Some(needed)).is_some();
+        needed <= self.budget.object_share() && self.cache.upgrade().is_some_and(fits)
+    }
+}
+
+impl Cache {
+    fn giving_way(&self, feed: &Feed, to_load: Option<u64>) -> Option<Vec<Arc<Feed>>> {
+        let (feeds, now) = (self.feeds.load(), clock::now());
+        let others = feeds
+            .iter()
+            .filter(|it| it.key != feed.key && it.contents().is_some());
+        let loaded = others.map(|it| (Rank::of(it, now), it.bytes(), Arc::clone(it)));
+        let excess = self.shared.budget.object_excess(to_load);
+        choose(Rank::of(feed, now), loaded.collect(), excess)
+    }
+
+    /// As `secrets (protobuf, about 85 MiB)`.
+    fn largest_feed(&self) -> String {
+        let feeds = self.feeds.load();
+        let running = feeds.iter().filter(|it| !it.stop.is_cancelled());
+        running
+            .max_by_key(|it| it.bytes())
+            .map_or_else(String::new, |feed| {
+                let (key, mib) = (&feed.key, feed.bytes().div_ceil(1 << 20));
+                format!("{} ({}, about {mib} MiB)", key.name(), key.encoding.name())
+            })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn loaded(uses: f64, bytes: u64, name: &str) -> (Rank, u64, &str) {
+        (Rank::new(false, uses, bytes, true), bytes, name)
+    }
+
+    #[test]
+    fn the_least_use_per_byte_gives_way_whichever_feed_grows() {
+        let (pods, secrets, idle) = (
+            loaded(500.0, 6, "pods"),
+            loaded(2000.0, 85, "secrets"),
+            loaded(0.0, 1, "idle"),
+        );
+        assert_eq!(choose(pods.0, vec![secrets, idle], 1), Some(vec!["idle"]));
+        assert_eq!(
+            choose(pods.0, vec![secrets, idle], 2),
+            Some(vec!["idle", "secrets"])
+        );
+        assert_eq!(choose(secrets.0, vec![pods, idle], 2), None);
+    }
+
+    #[test]
+    fn a_newcomer_needs_twice_the_use_per_byte() {
+        let displaces = |uses| {
+            choose(
+                Rank::new(false, uses, 10, false),
+                vec![loaded(100.0, 10, "old")],
+                5,
+            )
+        };
+        assert_eq!(displaces(199.0), None);
+        assert_eq!(displaces(201.0), Some(vec!["old"]));
+    }
+
+    #[test]
+    fn what_guards_read_outranks_all_else() {
+        let (viewed, busy) = (
+            (Rank::new(true, 0.0, 50, true), 50, "viewed"),
+            loaded(1e6, 1, "busy"),
+        );
+        assert_eq!(choose(busy.0, vec![viewed], 1), None);
+        assert_eq!(choose(viewed.0, vec![busy], 1), Some(vec!["busy"]));
+    }
+}

@@ -1,0 +1,147 @@
+//! Decides whether a consistent read waits for proof that the cache is current.
+//!
+//! A proof can take a second. The read waits only if an apiserver would take as long to send the
+//! result, if many reads share the proof, or if the apiservers are short of capacity.
+
+use http::Response;
+use sluice_core::body::Body;
+use sluice_core::runtime::clock;
+
+use super::PAGE_ITEMS;
+use super::attempt::{Attempt, NAMED_WAIT};
+use crate::contents::Contents;
+use crate::feed::{Feed, Member, Phase};
+use crate::read::{Operation, Version};
+
+/// Concurrent reads of one feed that share a proof, whatever their size. No command-line tool sends
+/// so many, and a proof costs an apiserver about half as many requests a second.
+const CROWD_SIZE: usize = 8;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Wait {
+    /// It is forwarded, unless one probe proves the cache current.
+    Never,
+    /// It needs no proof, or requests one at once.
+    Allowed,
+    /// A watch that lets others gather for the proof.
+    InCrowd,
+}
+
+impl Wait {
+    /// `pays_alone` tells whether the read is slow to forward, or the apiservers short of capacity.
+    fn of(readers: usize, is_watch: bool, is_narrow: bool, pays_alone: impl Fn() -> bool) -> Self {
+        match (readers >= CROWD_SIZE, is_watch) {
+            (true, true) => Wait::InCrowd,
+            (true, false) => Wait::Allowed,
+            // A proof would cost an apiserver more than a narrow read does.
+            (false, _) if !is_narrow && pays_alone() => Wait::Allowed,
+            (false, _) => Wait::Never,
+        }
+    }
+}
+
+impl Attempt<'_> {
+    /// False for a read that even a loaded feed would forward, and that therefore starts none.
+    pub(super) fn could_be_served(&self) -> bool {
+        !self.is_narrow
+            || self.read.version != Version::Latest
+            || self.info.is_watch()
+            || self.cache.shared.settings.load().metastore_prefix.is_some()
+    }
+
+    /// The read counts as one of the feed's concurrent reads until the member is dropped.
+    pub(super) fn choose_wait(
+        &self,
+        feed: &Feed,
+        is_short_of_capacity: impl Fn() -> bool,
+    ) -> (Wait, Option<Member>) {
+        if self.read.version == Version::Any || !self.could_be_served() {
+            return (Wait::Allowed, None);
+        }
+        let link = feed.link.borrow().clone();
+        let (contents, barrier) = link.data.unzip();
+        let contents = contents.as_deref();
+        let may_be_slow = match link.phase {
+            Phase::Ready => !barrier.is_some_and(|it| it.uses_metastore()),
+            Phase::Reconnecting => true,
+            Phase::Loading | Phase::TooLarge | Phase::Unavailable => false,
+        };
+        // While the feed lists again, reads that name a version are from informers that it has just
+        // lost. They arrive together.
+        let is_consistent = contents.map_or(self.read.version == Version::Latest, |it| {
+            self.needs_barrier(it)
+        });
+        if !may_be_slow || !is_consistent {
+            return (Wait::Allowed, None);
+        }
+        if self.is_narrow && !contents.is_some_and(|it| self.may_share_proof(it)) {
+            return (Wait::Never, None);
+        }
+        // A read of a future version stays for seconds, so one client could keep up a crowd.
+        let now = clock::now();
+        let member = (self.read.version == Version::Latest).then(|| feed.crowd.join(now));
+        let readers = feed.crowd.size(now).max(1);
+        let pays_alone = || self.is_slow_to_forward(contents, readers) || is_short_of_capacity();
+        let wait = Wait::of(readers, self.info.is_watch(), self.is_narrow, pays_alone);
+        (wait, member)
+    }
+
+    /// Whether a read of one name or node gains anything from a crowd.
+    fn may_share_proof(&self, contents: &Contents) -> bool {
+        // Only a resource that changes often gives proof in time; a bookmark takes a second.
+        let recently = clock::now().checked_sub(NAMED_WAIT);
+        let is_in_time =
+            !self.is_named() || recently.is_some_and(|it| contents.has_changed_since(it));
+        // Nobody shares its review, which costs as much as relaying it.
+        self.info.is_watch() && is_in_time && self.cache.access.is_allowed_now(&self.question)
+    }
+
+    /// Whether its result, once for each concurrent reader, reaches `forwardBelow`.
+    fn is_slow_to_forward(&self, contents: Option<&Contents>, readers: usize) -> bool {
+        let bytes_min = self.cache.shared.settings.load().forward_below / readers as u64;
+        let is_large = || {
+            let contents = contents.filter(|it| it.sizes().raw_bytes >= bytes_min)?;
+            // A client that asks for a usual page goes on to read all pages.
+            let (start, limit) = match &self.read.operation {
+                Operation::List(it) => (&*it.start, it.limit.filter(|it| *it < PAGE_ITEMS)),
+                Operation::Watch(options) if options.sends_initial_events => ("", None),
+                Operation::Watch(_) | Operation::Get => return None,
+            };
+            let limit = limit.and_then(|it| usize::try_from(it).ok());
+            let selector = self.selector(contents)?;
+            let snapshot = contents.snapshot(&selector, start, None)?;
+            Some(snapshot.is_large(&selector, limit.unwrap_or(usize::MAX), bytes_min))
+        };
+        bytes_min == 0 || is_large() == Some(true)
+    }
+}
+
+/// A list leaves the crowd when it has been sent, and a watch when it has begun.
+pub(super) fn stay_in_crowd(
+    member: Option<Member>,
+    is_watch: bool,
+    response: Response<Body>,
+) -> Response<Body> {
+    match member {
+        Some(member) if !is_watch => response.map(|body| body.watched(member)),
+        _ => response,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Wait::{Allowed, InCrowd, Never};
+    use super::*;
+
+    #[test]
+    fn a_read_waits_in_a_crowd_or_if_forwarding_costs_more() {
+        // A list, a watch, and a watch of one node.
+        let waits = |readers, pays_alone| {
+            [(false, false), (true, false), (true, true)]
+                .map(|(is_watch, is_narrow)| Wait::of(readers, is_watch, is_narrow, || pays_alone))
+        };
+        assert_eq!(waits(CROWD_SIZE - 1, false), [Never; 3]);
+        assert_eq!(waits(1, true), [Allowed, Allowed, Never]);
+        assert_eq!(waits(CROWD_SIZE, false), [Allowed, InCrowd, InCrowd]);
+    }
+}
