@@ -41,7 +41,8 @@ pub trait Sink: Send {
     fn detailed_event(&mut self, event: &Event, _details: &Details) {
         self.event(event);
     }
-    /// Takes the start of a stream, or of a large response of the gateway itself. The start of a tunnel is an ordinary event.
+    /// Takes the start of a stream, or of a large response of the gateway itself. The start of a
+    /// tunnel is an ordinary event.
     fn stream_started(&mut self, _event: &Event, _details: &Details) {}
     /// Whether it uses [`Details::response`], which takes work to collect.
     fn wants_responses(&self) -> bool {

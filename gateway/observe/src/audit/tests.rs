@@ -422,7 +422,7 @@ fn a_policy_rule_matches_as_in_kubernetes() {
 }
 
 #[test]
-fn the_start_of_a_watch_is_written_only_with_a_policy() {
+fn the_start_of_a_forwarded_watch_is_written_only_with_a_policy() {
     let everything = policy(serde_json::json!([{"level": "Metadata"}]));
     for (policy, started) in [(None, 0), (Some(everything), 1)] {
         let dir = tempfile::tempdir().unwrap();
@@ -434,7 +434,8 @@ fn the_start_of_a_watch_is_written_only_with_a_policy() {
         };
         let sink = FileSink::open(options).unwrap().with_policy(policy);
         let recorder = spawn(vec![Box::new(sink)]).unwrap();
-        let (watch, mut details) = (event("/api/v1/pods?watch=1"), Details::default());
+        let (mut watch, mut details) = (event("/api/v1/pods?watch=1"), Details::default());
+        watch.facts.endpoint = Some("https://apiserver".into());
         recorder.started(watch.clone(), &mut details);
         recorder.detailed_event(watch, details);
         recorder.flush(Duration::from_secs(60));

@@ -71,6 +71,10 @@ async fn identify(exchange: &mut Exchange) -> Result<Verdict, Refusal> {
         .acting(caller, exchange.info.get(), exchange.request.headers())
         .await?;
     exchange.trace.set_impersonation(&verdict);
+    // Only an apiserver knows whether anonymous requests are still allowed, whoever they act as.
+    if credential == Credential::None && verdict.impersonator.is_some() {
+        exchange.cache = None;
+    }
     Ok(verdict)
 }
 
