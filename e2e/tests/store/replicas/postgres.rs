@@ -10,7 +10,8 @@ use sluice_e2e::robust::replicas::{Engine, LIMIT, Replica};
 use sluice_replica::journal::Journal;
 use sluice_replica::{EngineKind, EngineOptions};
 
-use super::{get, put};
+use super::operate::unready;
+use super::{get, put, try_put};
 
 fn journal(postgres: &Postgres, store: &str, timeout: Duration) -> Journal {
     let mut options = EngineOptions::new(EngineKind::Postgres, postgres.url("127.0.0.1"));
@@ -174,4 +175,48 @@ async fn postgres_with_slow_commits_takes_writes_and_a_dead_one_gets_few_connect
     }
     // A busy machine can only lengthen this.
     assert!(attempts[27] - attempts[19] > Duration::from_secs(1));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs PostgreSQL"]
+async fn postgres_copies_stay_separate_and_a_read_only_one_serves_reads() {
+    let dir = tempfile::tempdir().unwrap();
+    let engine = Engine::postgres().await;
+    let Engine::Postgres(postgres) = &engine else {
+        unreachable!();
+    };
+    let mut original = Replica::new(dir.path(), &engine, 0, &[]);
+    original.start().await;
+    put(&original.url, "key", "original").await;
+    postgres.sql("INSERT INTO sluice_journal SELECT 'copy', key, value FROM sluice_journal");
+    let mut copy = Replica::new(dir.path(), &engine, 1, &["--engine-store=copy"]);
+    copy.start().await;
+    put(&copy.url, "key", "copy").await;
+    assert_eq!(get(&original.url, "key").await, "original");
+    assert_eq!(get(&copy.url, "key").await, "copy");
+
+    let mut standby = postgres.standby();
+    standby.start().await;
+    let set_read_only = |value: &str| {
+        postgres.sql(&format!(
+            "ALTER SYSTEM SET default_transaction_read_only = {value}"
+        ));
+        postgres.sql("SELECT pg_reload_conf()");
+    };
+    set_read_only("on");
+    unready(&original.url, "no leader").await;
+    assert!(try_put(&original.url, "key", "lost").await.is_err());
+    assert_eq!(get(&original.url, "key").await, "original");
+
+    // Only if the other host cannot have been promoted.
+    let ports = format!("{},{}", standby.port, postgres.port);
+    let both = format!("host=127.0.0.1,127.0.0.1 port={ports} user=sluice dbname=postgres");
+    let both = EngineOptions::new(EngineKind::Postgres, both);
+    let page = Journal::new(&both, LIMIT).read(None).await.unwrap();
+    assert!(page.head.is_some());
+    standby.crash();
+    assert!(Journal::new(&both, LIMIT).read(None).await.is_err());
+
+    set_read_only("off");
+    put(&original.url, "key", "again").await;
 }

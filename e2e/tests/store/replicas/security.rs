@@ -82,7 +82,16 @@ async fn postgres_urls_and_certificates_work_as_in_psql() {
     let expired = ca.issue_with("old", &[], &[], |it| {
         it.not_after = rcgen::date_time_ymd(2001, 1, 1)
     });
+    // A certificate without extensions, sent with the chain of its issuers.
+    let chained = |issuers: &[&Authority]| {
+        let (mut cert, key) = pair(issuers[0].issue_version_one("localhost", |_| ()));
+        cert.extend(issuers.iter().flat_map(|it| read(&it.ca)));
+        (cert, key)
+    };
+    let upper = ca.intermediate("upper", 7);
+    let lower = upper.intermediate("lower", 8);
     let servers = [
+        (chained(&[&lower, &upper]), read(&ca.ca)),
         (self_signed.clone(), self_signed.0),
         (pair(ca.issue("server", &[], &[])), read(&ca.ca)),
         (
@@ -164,7 +173,7 @@ async fn postgres_urls_and_certificates_work_as_in_psql() {
     }
     assert_eq!(
         outcomes.iter().filter(|it| **it).count(),
-        27,
+        34,
         "{outcomes:?}"
     );
 }

@@ -87,6 +87,11 @@ impl Driver {
                     leader.url
                 )));
             }
+            // In a copy of the engine, the head names the leader of the original, which would accept
+            // this replica's writes. A leader of this engine shows itself by changing the head.
+            if self.head.version == self.first_version {
+                return Ok(false);
+            }
             own.set_route(Route::Remote(Remote {
                 url: leader.url.clone(),
                 epoch: self.head.epoch,

@@ -1,6 +1,6 @@
 //! Leading: appends the store's batches, renews the lease, and confirms leadership for reads.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use sluice_metastore::engine::{AppendOutcome, Batch, Epoch};
 
@@ -13,6 +13,8 @@ use crate::{ReplicaError, log};
 
 /// Heartbeats per lease, while there are no appends.
 const HEARTBEATS: u32 = 6;
+/// A replica that starts waits for one heartbeat before it forwards writes.
+const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 /// Why an epoch ends.
 enum End {
@@ -87,7 +89,8 @@ impl Driver {
 
     /// Handles one event. Every successful request also proves leadership to the waiting reads.
     async fn serve(&mut self) -> Result<(), End> {
-        let heartbeat = self.changed + self.node.options.lease / HEARTBEATS;
+        let interval = HEARTBEAT_INTERVAL_MAX.min(self.node.options.lease / HEARTBEATS);
+        let heartbeat = self.changed + interval;
         tokio::select! {
             biased;
             () = self.node.leaving.cancelled() => Err(End::Handover),

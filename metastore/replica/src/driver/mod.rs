@@ -28,6 +28,8 @@ pub(crate) struct Driver {
     changed: Instant,
     /// The end of that head's log. Every later head must continue it.
     seen: Marker,
+    /// The version of the head when this replica started.
+    first_version: u64,
     /// The process that led from this replica's URL when it started.
     predecessor: Option<String>,
     /// How much of the log the store has.
@@ -50,6 +52,7 @@ impl Driver {
             journal,
             queues,
             seen: Marker::of(&head),
+            first_version: head.version,
             head,
             stored: Bytes::new(),
             changed: Instant::now(),

@@ -25,6 +25,24 @@ pub(super) struct Connected {
     pub(super) name: Arc<str>,
 }
 
+/// Whether an endpoint accepts writes. Only PostgreSQL has any that do not.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Role {
+    Writable,
+    ReadOnlyPrimary,
+    Standby,
+}
+
+impl Role {
+    pub(super) fn refusal(self) -> ReplicaError {
+        let why = match self {
+            Role::Standby => "the server is a standby",
+            _ => "the database is read-only",
+        };
+        ReplicaError::Unavailable(why.to_owned())
+    }
+}
+
 /// Tries every endpoint, starting at index `first`. `timeout` is the longest that a request on the
 /// session will be waited for. The error names each endpoint with its failure.
 pub(super) async fn connect(
@@ -44,15 +62,28 @@ pub(super) async fn connect(
     untried.rotate_left(first % count);
     untried.reverse();
     let (mut attempts, mut errors) = (FuturesUnordered::new(), Vec::new());
+    let (mut read_only, mut standbys) = (None, 0);
     while errors.len() < count {
         if let Some((index, name)) = untried.pop() {
             attempts.push(attempt(options, index, name, timeout));
         }
         match tokio::time::timeout(HEAD_START, attempts.next()).await {
-            Ok(Some(Ok(connected))) => return Ok(connected),
+            Ok(Some(Ok((connected, Role::Writable)))) => return Ok(connected),
+            Ok(Some(Ok((connected, role)))) => {
+                errors.push(role.refusal().at(&connected.name));
+                match role {
+                    Role::Standby => standbys += 1,
+                    _ => read_only = Some(connected),
+                }
+            }
             Ok(Some(Err(error))) => errors.push(error),
             Ok(None) | Err(_) => {}
         }
+    }
+    // A failover may leave the old primary read-only, so it is current only if no other host can
+    // have been promoted.
+    if let Some(connected) = read_only.filter(|_| standbys + 1 == count) {
+        return Ok(connected);
     }
     let error = errors.into_iter().reduce(ReplicaError::and);
     Err(error.expect("there is an endpoint"))
@@ -63,7 +94,7 @@ async fn attempt(
     index: usize,
     name: String,
     timeout: Duration,
-) -> Outcome<Connected> {
+) -> Outcome<(Connected, Role)> {
     let limit = timeout.clamp(ATTEMPT_MIN, ATTEMPT_MAX);
     let late = |_| {
         Err(ReplicaError::Unavailable(format!(
@@ -71,22 +102,25 @@ async fn attempt(
         )))
     };
     let session = tokio::time::timeout(limit, open(options, index, timeout)).await;
-    Ok(Connected {
-        session: session.unwrap_or_else(late).map_err(|it| it.at(&name))?,
+    let (session, role) = session.unwrap_or_else(late).map_err(|it| it.at(&name))?;
+    let connected = Connected {
+        session,
         index,
         name: name.into(),
-    })
+    };
+    Ok((connected, role))
 }
 
 async fn open(
     options: &EngineOptions,
     index: usize,
     timeout: Duration,
-) -> Outcome<Arc<dyn Session>> {
-    Ok(match options.kind {
+) -> Outcome<(Arc<dyn Session>, Role)> {
+    let session: Arc<dyn Session> = match options.kind {
         EngineKind::Etcd => Arc::new(Box::pin(etcd::connect(options, index)).await?),
         EngineKind::Postgres => {
-            Arc::new(Box::pin(postgres::connect(options, index, timeout)).await?)
+            let (session, role) = Box::pin(postgres::connect(options, index, timeout)).await?;
+            return Ok((Arc::new(session), role));
         }
         #[cfg(feature = "tikv")]
         EngineKind::Tikv => Arc::new(Box::pin(super::tikv::connect(options, index)).await?),
@@ -94,5 +128,6 @@ async fn open(
         EngineKind::Tikv => {
             return Err(super::validate(options).expect_err("there is no TiKV client"));
         }
-    })
+    };
+    Ok((session, Role::Writable))
 }

@@ -234,7 +234,8 @@ impl Journal {
                 ReplicaError::Unavailable(format!("no response within {limit:.1?}"))
             }
         };
-        if !matches!(error, ReplicaError::Full(_)) {
+        // A PostgreSQL session can stay read-only after the database, and another host may lead by now.
+        if !matches!(error, ReplicaError::Full(_)) || self.options.kind == EngineKind::Postgres {
             self.leave(index);
         }
         Err(error.at(&name))

@@ -1,6 +1,9 @@
 //! PostgreSQL as the engine. All stores share the table `sluice_journal`.
 
+mod chain;
 mod grants;
+mod keywords;
+mod passfile;
 mod sql;
 mod tls;
 mod url;
@@ -16,7 +19,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use sluice_metastore_client::causes;
 use tokio::sync::Notify;
-use tokio_postgres::config::SslMode;
+use tokio_postgres::config::{SslMode, TargetSessionAttrs};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{AsyncMessage, Client, Config, Statement};
@@ -25,6 +28,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use self::tls::Verify;
+use super::connect::Role;
 use super::{HEAD, Outcome, Page, Row, Session};
 use crate::{EngineOptions, ReplicaError};
 
@@ -70,11 +74,12 @@ pub(super) fn hosts(options: &EngineOptions) -> Outcome<Vec<String>> {
         .collect())
 }
 
+/// Also returns whether the server accepts writes.
 pub(super) async fn connect(
     options: &EngineOptions,
     index: usize,
     timeout: Duration,
-) -> Outcome<Postgres> {
+) -> Outcome<(Postgres, Role)> {
     let mut target = url::parse(options)?;
     let mut config = target.servers.swap_remove(index).config;
     let (tls, mode) = (
@@ -88,21 +93,36 @@ pub(super) async fn connect(
         && opened.as_ref().is_err_and(is_tls_rejected)
     {
         config.ssl_mode(SslMode::Disable);
-        let plain = open(&config, tls, &store, &events).await;
-        opened = plain.or(opened);
+        let plain = open(&config, tls.clone(), &store, &events).await;
+        if !plain.as_ref().is_err_and(|it| !is_read_only(it)) {
+            opened = plain;
+        }
+    }
+    // The first attempt has tried every address of the host for one that accepts writes.
+    let is_writable = !opened.as_ref().is_err_and(is_read_only);
+    if !is_writable {
+        config.target_session_attrs(TargetSessionAttrs::Any);
+        opened = open(&config, tls, &store, &events).await;
     }
     let (client, io) = opened.map_err(error)?;
+    let role = match is_writable {
+        true => Role::Writable,
+        false => read_only_role(&client).await.map_err(error)?,
+    };
     let limit = sql::limit_statements((timeout + STATEMENT_GRACE).as_millis());
     let settings = format!("{}; {limit}", sql::SETTINGS);
     client.batch_execute(&settings).await.map_err(error)?;
     let read = match client.prepare(sql::READ).await {
         Err(missing) if missing.code() == Some(&SqlState::UNDEFINED_TABLE) => {
+            if !is_writable {
+                return Err(role.refusal());
+            }
             client.batch_execute(sql::CREATE).await.map_err(error)?;
             client.prepare(sql::READ).await
         }
         prepared => prepared,
     };
-    Ok(Postgres {
+    let session = Postgres {
         read: read.map_err(error)?,
         swap: client.prepare(sql::SWAP).await.map_err(error)?,
         notify: client.prepare(sql::NOTIFY).await.map_err(error)?,
@@ -112,7 +132,22 @@ pub(super) async fn connect(
         store,
         events,
         _io: io,
+    };
+    Ok((session, role))
+}
+
+async fn read_only_role(client: &Client) -> Result<Role, tokio_postgres::Error> {
+    let row = client.query_one("SELECT pg_is_in_recovery()", &[]).await?;
+    Ok(match row.try_get(0)? {
+        true => Role::Standby,
+        false => Role::ReadOnlyPrimary,
     })
+}
+
+/// How tokio-postgres reports a server that does not meet `TargetSessionAttrs::ReadWrite`.
+fn is_read_only(error: &tokio_postgres::Error) -> bool {
+    let io = error.source().and_then(|it| it.downcast_ref());
+    io.is_some_and(|it: &std::io::Error| it.kind() == std::io::ErrorKind::PermissionDenied)
 }
 
 /// Connects, and starts the task that drives the connection.
@@ -169,6 +204,9 @@ fn error(error: tokio_postgres::Error) -> ReplicaError {
         ReplicaError::Invalid(text)
     } else if error.code() == Some(&SqlState::DISK_FULL) {
         ReplicaError::Full(text)
+    } else if error.code() == Some(&SqlState::READ_ONLY_SQL_TRANSACTION) {
+        // Providers make a database read-only when its disk is nearly full.
+        ReplicaError::Full(format!("the database is read-only: {text}"))
     } else {
         ReplicaError::Unavailable(text)
     }

@@ -42,6 +42,7 @@ pub(super) enum Verify {
 pub(super) struct Tls {
     pub(super) verify: Verify,
     pub(super) files: TlsFiles,
+    pub(super) sends_sni: bool,
 }
 
 /// Whether this is `sslrootcert=system`.
@@ -82,6 +83,7 @@ impl Tls {
             }
             _ => return Err(invalid("sslcert and sslkey must be given together")),
         };
+        config.enable_sni = self.sends_sni;
         // `sslnegotiation=direct` requires it.
         config.alpn_protocols = vec![b"postgresql".to_vec()];
         Ok(config)
@@ -139,7 +141,7 @@ impl ServerCertVerifier for Verifier {
         if self.roots.iter().any(|root| root.as_ref() == der.as_ref()) {
             x509_v1::verify_dates(&leaf, now)?;
         } else if let Some(leaf) = x509_v1::parse(der) {
-            x509_v1::verify_certificate(&leaf, &self.roots, now)?;
+            super::chain::verify(&leaf, intermediates, &self.roots, now)?;
         } else {
             let (leaf, algorithms) = (ParsedCertificate::try_from(der)?, self.algorithms.all);
             verify_server_cert_signed_by_trust_anchor(

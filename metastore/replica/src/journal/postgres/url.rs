@@ -1,7 +1,7 @@
-//! Reads a connection URL as psql does. tokio-postgres parses it, apart from the parameters that it
+//! Reads a connection string as psql does. tokio-postgres parses it, apart from the parameters that it
 //! does not know. No error shows the URL, which may contain a password.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use percent_encoding::percent_decode_str;
@@ -10,6 +10,7 @@ use tokio_postgres::Config;
 use tokio_postgres::config::{Host, SslMode, TargetSessionAttrs};
 
 use super::tls::{Tls, Verify};
+use super::{keywords, passfile};
 use crate::journal::Outcome;
 use crate::{EngineOptions, ReplicaError};
 
@@ -29,31 +30,34 @@ pub(super) struct Target {
     pub(super) tls: Tls,
 }
 
-/// The URL's TLS parameters.
+/// The parameters that tokio-postgres does not know.
 #[derive(Default)]
-struct TlsParameters {
+struct Parameters {
     mode: Option<String>,
     files: TlsFiles,
+    omits_sni: bool,
+    passfile: Option<PathBuf>,
 }
 
 fn invalid(why: &str) -> ReplicaError {
     ReplicaError::Invalid(format!(
-        "the engine endpoint is invalid ({why}): write postgres://USER@HOST:PORT/DATABASE"
+        "the engine endpoint is invalid ({why}): write postgres://USER@HOST:PORT/DATABASE, or host=HOST dbname=DATABASE user=USER"
     ))
 }
 
 pub(super) fn parse(options: &EngineOptions) -> Outcome<Target> {
-    let url = &options.endpoints;
-    if !url.starts_with("postgres://") && !url.starts_with("postgresql://") {
-        return Err(invalid("unknown scheme"));
-    }
-    let (base, query) = split_query(url);
+    let text = &options.endpoints;
+    let url = match text.starts_with("postgres://") || text.starts_with("postgresql://") {
+        true => text.clone(),
+        false => keywords::to_url(text).ok_or_else(|| invalid("neither form"))?,
+    };
+    let (base, query) = split_query(&url);
     // Otherwise the rest of the password would be taken for a host, and shown in errors.
     let unescaped = || invalid("write @ in a user name or password as %40");
     if base.matches('@').count() > 1 {
         return Err(unescaped());
     }
-    let (rest, parameters) = take_tls_parameters(query);
+    let (rest, mut parameters) = take_parameters(query);
     let mut shared = format!("{base}?{rest}")
         .parse::<Config>()
         .map_err(|error| {
@@ -69,11 +73,23 @@ pub(super) fn parse(options: &EngineOptions) -> Outcome<Target> {
     if let Some(password) = options.password()? {
         shared.password(password);
     }
+    let passfile = parameters.passfile.take();
+    let passwords = match passfile.filter(|_| shared.get_password().is_none()) {
+        Some(path) => read_passfile(&path)?,
+        None => String::new(),
+    };
     let (mode, tls) = tls(parameters, &options.tls)?;
     shared.ssl_mode(mode);
     Ok(Target {
-        servers: servers(&shared)?,
+        servers: servers(&shared, &passwords)?,
         tls,
+    })
+}
+
+fn read_passfile(path: &Path) -> Outcome<String> {
+    std::fs::read_to_string(path).map_err(|error| {
+        let path = path.display();
+        ReplicaError::Invalid(format!("cannot read the passfile {path}: {error}"))
     })
 }
 
@@ -91,29 +107,34 @@ fn split_query(url: &str) -> (&str, &str) {
     }
 }
 
-/// Returns the parameters that are left for tokio-postgres, and those of TLS.
-fn take_tls_parameters(query: &str) -> (String, TlsParameters) {
-    let (mut rest, mut tls) = (Vec::new(), TlsParameters::default());
+/// Returns the parameters that are left for tokio-postgres, and the others.
+fn take_parameters(query: &str) -> (String, Parameters) {
+    let (mut rest, mut own) = (Vec::new(), Parameters::default());
     for parameter in query.split('&').filter(|it| !it.is_empty()) {
         let (name, value) = parameter.split_once('=').unwrap_or((parameter, ""));
         let value = percent_decode_str(value).decode_utf8_lossy().into_owned();
         let path = Some(PathBuf::from(&value)).filter(|_| !value.is_empty());
         match (name, value.as_str()) {
-            ("sslmode", _) => tls.mode = Some(value),
-            ("ssl", "true") => tls.mode = Some("require".to_owned()),
-            ("sslrootcert", _) => tls.files.cacert = path,
-            ("sslcert", _) => tls.files.cert = path,
-            ("sslkey", _) => tls.files.key = path,
+            ("sslmode", _) => own.mode = Some(value),
+            ("ssl", "true") => own.mode = Some("require".to_owned()),
+            ("sslrootcert", _) => own.files.cacert = path,
+            ("sslcert", _) => own.files.cert = path,
+            ("sslkey", _) => own.files.key = path,
+            ("sslsni", _) => own.omits_sni = !value.starts_with('1'),
+            ("passfile", _) => own.passfile = path,
+            // Zero stands for the system's default.
+            ("keepalives_count", "0") => {}
+            ("keepalives_count", _) => rest.push(parameter.replacen("count", "retries", 1)),
             // A replica always uses the host that accepts writes, because a standby reads stale data.
             ("target_session_attrs", _) => {}
             ("gssencmode", "disable" | "prefer") | ("sslcompression" | "client_encoding", _) => {}
             _ => rest.push(parameter.replace('@', "%40")),
         }
     }
-    (rest.join("&"), tls)
+    (rest.join("&"), own)
 }
 
-fn tls(url: TlsParameters, flags: &TlsFiles) -> Outcome<(SslMode, Tls)> {
+fn tls(url: Parameters, flags: &TlsFiles) -> Outcome<(SslMode, Tls)> {
     let (mode, verify) = match url.mode.as_deref().unwrap_or("prefer") {
         "disable" => (SslMode::Disable, Verify::Nothing),
         "allow" | "prefer" => (SslMode::Prefer, Verify::Nothing),
@@ -141,11 +162,16 @@ fn tls(url: TlsParameters, flags: &TlsFiles) -> Outcome<(SslMode, Tls)> {
         }
         _ => (mode, verify),
     };
-    Ok((mode, Tls { verify, files }))
+    let tls = Tls {
+        verify,
+        files,
+        sends_sni: !url.omits_sni,
+    };
+    Ok((mode, tls))
 }
 
 /// One configuration for each host, so that each attempt has its own timeout and error.
-fn servers(shared: &Config) -> Outcome<Vec<Server>> {
+fn servers(shared: &Config, passwords: &str) -> Outcome<Vec<Server>> {
     let (hosts, addresses, ports) = (
         shared.get_hosts(),
         shared.get_hostaddrs(),
@@ -175,6 +201,13 @@ fn servers(shared: &Config) -> Outcome<Vec<Server>> {
             config.hostaddr(*address);
         }
         config.host(&host).port(port);
+        let user = shared.get_user().unwrap_or_default();
+        let database = shared.get_dbname().unwrap_or(user);
+        let find = |host| passfile::find(passwords, [host, &port.to_string(), database, user]);
+        let for_socket = || find("localhost").filter(|_| host.starts_with('/'));
+        if let Some(password) = find(&host).or_else(for_socket) {
+            config.password(password);
+        }
         let name = if host.contains(':') {
             format!("[{host}]:{port}")
         } else {
@@ -267,13 +300,36 @@ mod tests {
     }
 
     #[test]
+    fn keywords_are_read_as_in_psql() {
+        let dir = tempfile::tempdir().unwrap();
+        let passfile = dir.path().join("pass file");
+        std::fs::write(&passfile, "a:1:*:u@x:first\nb:2:it's:*:second\n").unwrap();
+        let text = format!(
+            "host=old host = a,b port=1,2 user=u@x dbname='it\\'s' password='' sslsni=0 keepalives_count=3 passfile='{}'",
+            passfile.display()
+        );
+        let Target { servers, tls } = parse(&options(&text)).unwrap();
+        let found = servers
+            .iter()
+            .map(|it| (&*it.name, it.config.get_password().unwrap()));
+        assert_eq!(
+            Vec::from_iter(found),
+            [("a:1", &b"first"[..]), ("b:2", b"second")]
+        );
+        assert_eq!(servers[0].config.get_dbname(), Some("it's"));
+        assert_eq!(servers[0].config.get_keepalives_retries(), Some(3));
+        assert!(!tls.client().unwrap().enable_sni);
+    }
+
+    #[test]
     fn no_part_of_a_password_is_shown() {
         for url in [
             "postgres://u:x@hunter2@a/db",
             "postgres://u:x@y?hunter2=z@a/db",
             "postgres://u:hunter2@a/db?sslmode=maybe",
             "postgres://u:hunter2@a/db?unknown=1",
-            "host=a password=hunter2",
+            "host=a password='hunter2",
+            "host=a password=x hunter2",
         ] {
             let error = parse(&options(url)).err().unwrap().to_string();
             assert!(!error.contains("hunter2"), "{error}");
