@@ -20,6 +20,7 @@ use sluice_ratelimit::{Percent, Ramp};
 use super::access::Caller;
 use super::answer::{bad_request, duration, items, json, read, refusal, refuse};
 use super::handles::AdminChange;
+use super::hints::Hint;
 use super::{AdminHandles, hints};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -232,7 +233,7 @@ impl Context {
         } else {
             self.open(scope, name, Action::trip(lasting), &terms)
         };
-        let mut warnings = self.hints(scope, name, &terms.filter);
+        let (hint, mut warnings) = (self.hint(scope, name, &terms.filter), Vec::new());
         if let Some(before) = before.filter(|it| it.filter != terms.filter) {
             warnings.push(match describe(&before.filter, false).as_str() {
                 "" => "this replaces a trip without filters; other requests pass again".to_owned(),
@@ -257,7 +258,7 @@ impl Context {
             how,
             reason: body.reason,
         };
-        self.finish(change, changed, warnings).await
+        self.finish(change, changed, hint, warnings).await
     }
 
     async fn reset(&self, body: ResetBody) -> Result<Response, Refusal> {
@@ -277,7 +278,7 @@ impl Context {
             how: String::new(),
             reason: body.reason,
         };
-        self.finish(change, changed, Vec::new()).await
+        self.finish(change, changed, None, Vec::new()).await
     }
 
     async fn ramp(&self, body: RampBody) -> Result<Response, Refusal> {
@@ -285,13 +286,13 @@ impl Context {
             .ok_or_else(|| bad_request("from: must be a percentage from 0 to 100"))?;
         let over = duration("over", &body.over)?;
         let (scope, name, by) = (body.scope, &body.name, &self.caller.user.name);
-        let mut warnings = Vec::new();
+        let mut hint = None;
         let changed = if scope == Target::Endpoint {
             let endpoints = &self.handles.endpoint_breakers;
             endpoints.ramp(name, Ramp { from, over }, by)
         } else {
             let mut terms = self.manual.terms(scope, name).unwrap_or_else(|| {
-                warnings = self.hints(scope, name, &BreakerFilter::default());
+                hint = self.hint(scope, name, &BreakerFilter::default());
                 BreakerTerms::of_ramp(by)
             });
             terms.take_over(by);
@@ -304,7 +305,7 @@ impl Context {
             how: format!("from {}% over {}", body.from, body.over),
             reason: body.reason,
         };
-        self.finish(change, changed, warnings).await
+        self.finish(change, changed, hint, Vec::new()).await
     }
 
     /// A typing error in the name of a cluster or rule must not look like a tripped breaker.
@@ -332,9 +333,9 @@ impl Context {
         }
     }
 
-    fn hints(&self, scope: Target, name: &str, filter: &BreakerFilter) -> Vec<String> {
+    fn hint(&self, scope: Target, name: &str, filter: &BreakerFilter) -> Option<Hint> {
         let profiles = (scope == Target::Client).then(|| (self.handles.profiles)());
-        Vec::from_iter(profiles.and_then(|it| hints::of_client(&it, name, filter)))
+        profiles.and_then(|it| hints::of_client(&it, name, filter))
     }
 
     /// Audits the change, waits until it is saved and shared, and responds.
@@ -342,6 +343,7 @@ impl Context {
         &self,
         change: Change,
         changed: Result<(), BreakerError>,
+        hint: Option<Hint>,
         mut warnings: Vec<String>,
     ) -> Result<Response, Refusal> {
         let target = format!("{}/{}", change.scope.as_str(), change.name);
@@ -361,7 +363,8 @@ impl Context {
             false => Kept::default(),
         };
         warnings.extend(kept.warnings.iter().map(ToString::to_string));
-        Ok(json(&serde_json::json!({
+        warnings.splice(..0, hint.iter().map(|it| it.text().to_owned()));
+        let mut status = serde_json::json!({
             "kind": "Status",
             "apiVersion": "v1",
             "metadata": {},
@@ -371,7 +374,11 @@ impl Context {
             "saved": kept.saved,
             "shared": kept.shared,
             "warnings": warnings,
-        })))
+        });
+        if let (Some(Hint::UnknownClient(text)), Some(fields)) = (hint, status.as_object_mut()) {
+            fields.insert("unknownClient".to_owned(), text.into());
+        }
+        Ok(json(&status))
     }
 }
 

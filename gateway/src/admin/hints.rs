@@ -11,8 +11,21 @@ use sluice_policy::breakers::{BreakerFilter, Breakers};
 const NAMES_MAX: usize = 3;
 const RESOURCES_MAX: usize = 10;
 
+/// A warning, with its text.
+pub(super) enum Hint {
+    UnknownClient(String),
+    UnusedResource(String),
+}
+
+impl Hint {
+    pub(super) fn text(&self) -> &str {
+        let (Hint::UnknownClient(text) | Hint::UnusedResource(text)) = self;
+        text
+    }
+}
+
 /// A warning if no recent client has the name, or none of those has used the filter's resources.
-pub(super) fn of_client(profiles: &Value, name: &str, filter: &BreakerFilter) -> Option<String> {
+pub(super) fn of_client(profiles: &Value, name: &str, filter: &BreakerFilter) -> Option<Hint> {
     let clients = || items(profiles).filter_map(|it| Some((it.get("client")?.as_str()?, it)));
     let named = clients().filter(|(client, _)| Breakers::names_client(name, client));
     let named: Vec<_> = named.map(|(_, profile)| profile).collect();
@@ -22,9 +35,8 @@ pub(super) fn of_client(profiles: &Value, name: &str, filter: &BreakerFilter) ->
             true => String::new(),
             false => format!("; did you mean {}?", quoted(similar).join(" or ")),
         };
-        return Some(format!(
-            "no recent client of this replica matches {name:?}{hint}"
-        ));
+        let text = format!("no recent client of this replica matches {name:?}{hint}");
+        return Some(Hint::UnknownClient(text));
     }
     let rows = named.iter().filter_map(|it| it.get("rows")).flat_map(items);
     let used = rows.filter_map(|it| it.get("resource")?.as_str());
@@ -33,7 +45,9 @@ pub(super) fn of_client(profiles: &Value, name: &str, filter: &BreakerFilter) ->
     let unused = filter.resources.iter().find(is_unused)?;
     (!used.is_empty()).then(|| {
         let used = quoted(used.into_iter().take(RESOURCES_MAX)).join(", ");
-        format!("{name:?} has not used the resource {unused:?} recently; it has used {used}")
+        Hint::UnusedResource(format!(
+            "{name:?} has not used the resource {unused:?} recently; it has used {used}"
+        ))
     })
 }
 
@@ -82,7 +96,7 @@ mod tests {
         let hint = |name, resource: &str| {
             let mut filter = BreakerFilter::default();
             filter.resources = vec![resource.to_owned()];
-            of_client(&profiles, name, &filter).unwrap_or_default()
+            of_client(&profiles, name, &filter).map_or(String::new(), |it| it.text().to_owned())
         };
         assert_eq!(hint("jane", "pods"), "");
         assert_eq!(hint("system:serviceaccount:ops:*", "pods"), "");

@@ -243,6 +243,7 @@ components:
         saved: { type: boolean, description: A breaker change was written to stateDir. }
         shared: { type: boolean, description: A breaker change was written to the store of the replicas. }
         warnings: *strings
+        unknownClient: { type: string, description: The warning that no recent client has the breaker's name. }
     Config:
       type: object
       required: [generation]

@@ -108,6 +108,7 @@ async fn three_replicas_act_as_one() {
     let mut replicas = Replicas::start().await;
     profiles_are_summed(&replicas).await;
     breakers_change_everywhere(&replicas).await;
+    a_replica_without_the_trip_is_named_and_not_ramped(&replicas).await;
     guards_are_merged_and_reset(&replicas).await;
     a_hung_replica_is_named(&mut replicas).await;
     a_stopped_replica_is_named(&mut replicas).await;
@@ -179,6 +180,32 @@ async fn breakers_change_everywhere(it: &Replicas) {
     it.ok("breaker reset client jane");
     assert_eq!(it.list(&[0, 1, 2], "jane").await, [200; 3]);
     assert_eq!(it.output("breaker reset client jane").0, Some(1));
+}
+
+async fn a_replica_without_the_trip_is_named_and_not_ramped(it: &Replicas) {
+    // Only the second replica has seen joe.
+    for (name, is_unknown) in [("joe", false), ("nobody", true)] {
+        let (_, _, warnings) = it.output(&format!("breaker trip client {name} --reason r"));
+        assert_eq!(
+            warnings.contains("no recent client"),
+            is_unknown,
+            "{warnings}"
+        );
+        it.ok(&format!("breaker reset client {name}"));
+    }
+    let first = format!("--server https://{}", it.names[0]);
+    let trip = format!("breaker trip client jane --verb delete --reason r {first}");
+    run(&mut it.rig.command(&trip)).unwrap();
+    let (_, _, warnings) = it.output(&format!("explain --user jane DELETE {PODS}/a"));
+    let difference = format!("breaker client jane open on {}, but not on", it.names[0]);
+    assert!(warnings.contains(&difference), "{warnings}");
+    let (code, _, warnings) = it.output("breaker ramp client jane --from 0 --over 1h");
+    assert!(
+        code == Some(0) && warnings.contains("stays closed"),
+        "{warnings}"
+    );
+    assert_eq!(it.list(&[0, 1, 2], "jane").await, [200; 3]);
+    it.ok("breaker reset client jane");
 }
 
 async fn guards_are_merged_and_reset(it: &Replicas) {

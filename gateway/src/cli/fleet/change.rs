@@ -15,6 +15,8 @@ use crate::cli::output::{OutputFormat, printable, structured};
 
 const GUARDS: &str = "/admin/v1/guards";
 const OVERRIDE: &str = "/admin/v1/guards/override";
+const BREAKERS: &str = "/admin/v1/breakers";
+const BREAKER_RAMP: &str = "/admin/v1/breakers/ramp";
 const BREAKER_RESET: &str = "/admin/v1/breakers/reset";
 
 /// Whether a POST of `path` is meant for all replicas. A drain, for one, is not.
@@ -37,6 +39,8 @@ impl Fleet {
         let is_local = body.get("local").is_some_and(|it| *it == true);
         let (outcomes, is_shared) = if path.starts_with(GUARDS) && !is_local {
             change_guards(&replicas, path, body).await
+        } else if path == BREAKER_RAMP && text(body, "scope") != "endpoint" {
+            (ramp(&replicas, body).await, false)
         } else {
             let sent = replicas.iter().map(|it| send(it, path, body));
             (join_all(sent).await, false)
@@ -46,13 +50,17 @@ impl Fleet {
             return Err(replica::failure(outcomes));
         }
         let mut warnings = warnings(&responses);
+        let is_skipped = |it: &&Outcome| it.is_harmless && path == BREAKER_RAMP;
+        let skipped = Vec::from_iter(outcomes.iter().filter(is_skipped).map(|it| &it.replica));
+        let closed = |it| format!("the breaker is closed on {it}, and stays closed");
+        warnings.extend(skipped.iter().map(closed));
         if path == OVERRIDE && responses.len() > 1 {
             warnings.push(
                 "the override is not shared between replicas, so it can be used once on each"
                     .to_owned(),
             );
         }
-        let mut status = status(&outcomes, &responses, is_shared);
+        let mut status = status(&outcomes, &responses, skipped.len(), is_shared);
         put(&mut status, "warnings", warnings);
         Ok(status)
     }
@@ -97,6 +105,36 @@ async fn send(replica: &Replica, path: &str, body: &Value) -> Outcome {
         is_harmless: result.as_ref().is_err_and(is_closed),
         ..Outcome::new(replica, result)
     }
+}
+
+/// A ramp takes its filters from the open breaker. On a replica that lacks the trip it would reject
+/// what the trip spared, so it goes to all replicas only if the breaker is closed on all.
+async fn ramp(replicas: &[&Replica], body: &Value) -> Vec<Outcome> {
+    let is_target = |row: &Value| {
+        ["scope", "name"]
+            .iter()
+            .all(|it| row.get(it) == body.get(it))
+    };
+    let lists = join_all(replicas.iter().map(|it| it.get(BREAKERS))).await;
+    let is_open = |it: Value| list(&it, "items").iter().any(is_target);
+    let states: Vec<_> = lists.into_iter().map(|it| it.map(is_open)).collect();
+    let is_any_open = states.iter().any(|it| matches!(it, Ok(true)));
+    let is_any_unknown = states.iter().any(Result::is_err);
+    let sent = replicas.iter().zip(states).map(|(replica, state)| async move {
+        match state {
+            Err(error) => Outcome::new(replica, Err(error)),
+            Ok(false) if is_any_open || is_any_unknown => {
+                let why = "the breaker is closed here, but may be open on a replica that does not \
+                           respond; to ramp all requests, leave that replica out";
+                Outcome {
+                    is_harmless: is_any_open,
+                    ..Outcome::new(replica, Err(replica.unreachable(why)))
+                }
+            }
+            Ok(_) => send(replica, BREAKER_RAMP, body).await,
+        }
+    });
+    join_all(sent).await
 }
 
 /// Of the replicas that share the cluster's guard state only one gets the change: three grants
@@ -162,21 +200,24 @@ fn distinct(texts: &[(&str, &str)], replicas: usize) -> Vec<String> {
 }
 
 fn warnings(responses: &[Part<'_>]) -> Vec<String> {
+    // Most clients use only one replica.
+    let is_known = column(responses, "unknownClient").len() < responses.len();
     let mut texts = Vec::new();
     for &(replica, response) in responses {
         let own = list(response, "warnings").iter().filter_map(Value::as_str);
+        let own = own.filter(|it| !is_known || *it != text(response, "unknownClient"));
         texts.extend(own.map(|it| (replica, it)));
     }
     distinct(&texts, responses.len())
 }
 
-fn status(outcomes: &[Outcome], responses: &[Part<'_>], is_shared: bool) -> Value {
+fn status(outcomes: &[Outcome], responses: &[Part<'_>], skipped: usize, is_shared: bool) -> Value {
     let messages = responses.iter().map(|it| (it.0, text(it.1, "message")));
     let done = distinct(&messages.collect::<Vec<_>>(), responses.len()).join("; ");
     let missed = |it: &Outcome| Some(format!("\n  {}: {}", it.replica, it.error()?));
     let missed: Vec<String> = outcomes.iter().filter_map(missed).collect();
     let done = printable(&done);
-    let (all, reached) = (outcomes.len(), outcomes.len() - missed.len());
+    let (all, reached) = (outcomes.len(), outcomes.len() - missed.len() - skipped);
     let mut status = json!({
         "kind": "Status",
         "apiVersion": "v1",

@@ -4,6 +4,7 @@
 //! lists all replicas under `replicas`, with an `error` for each one that it does not cover.
 
 mod change;
+mod differences;
 mod merge;
 mod replica;
 mod routes;
@@ -69,10 +70,13 @@ impl Fleet {
         }
     }
 
-    /// As [`Fleet::read`], with a warning for each replica that the response does not cover.
+    /// As [`Fleet::read`], with a warning for each replica that the response does not cover, and
+    /// for each difference between them.
     pub(super) async fn get(&self, path: &str) -> Result<Value, AdminClientError> {
         let response = self.read(path).await?;
         missing(&response).iter().for_each(|it| warn(it));
+        let differences = merge::list(&response, "differences").iter();
+        differences.filter_map(Value::as_str).for_each(warn);
         Ok(response)
     }
 

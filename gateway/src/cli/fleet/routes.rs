@@ -10,12 +10,12 @@ use http::{StatusCode, Uri};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::has_status;
 use super::merge::Rule::{Any, Custom, Max, Min, Object, OfHighest, Sum, Unless};
 use super::merge::{
     Fields, Order, Part, Rows, Rule, column, elements, field, list, names, object, put, text,
 };
 use super::replica::{Outcome, Replica};
+use super::{differences, has_status};
 use crate::admin::clients::{LIMIT_DEFAULT, LIMIT_MAX};
 
 const fn rows(key: &'static str, fields: Fields, order: Order) -> Rows {
@@ -169,6 +169,16 @@ const FEEDS: Rows = rows(
     Order::AsReported,
 );
 
+const AUTHORIZATION: Rows = rows(
+    "cluster",
+    &[
+        ("allowedLocally reviews", Sum),
+        ("state", Unless("ready")),
+        ("error", Custom(named)),
+    ],
+    Order::AsReported,
+);
+
 const SEATS: Fields = &[
     (
         "limit inUse running waiting admitted queued rejected seats",
@@ -195,7 +205,10 @@ fn rule(route: &str) -> Option<Rule> {
     Some(match route {
         "bin" => Object(&[("items", Custom(deletions))]),
         "breakers" => Object(&[("items", Rule::Rows(&BREAKERS))]),
-        "cache" => Object(&[("items", Rule::Rows(&FEEDS))]),
+        "cache" => Object(&[
+            ("items", Rule::Rows(&FEEDS)),
+            ("authorization", Rule::Rows(&AUTHORIZATION)),
+        ]),
         "client" => Object(CLIENT),
         "clients" => Object(CLIENTS),
         "config" => Custom(config),
@@ -213,8 +226,9 @@ fn rule(route: &str) -> Option<Rule> {
 pub(super) struct Route {
     /// What each replica is asked for.
     path: String,
+    /// The part below `/admin/v1/`.
+    name: String,
     rule: Option<Rule>,
-    is_client: bool,
     /// For the list of clients.
     limit: Option<usize>,
 }
@@ -233,8 +247,8 @@ impl Route {
         let name = uri.path().strip_prefix("/admin/v1/").unwrap_or_default();
         let mut route = Route {
             path: path.to_owned(),
+            name: name.to_owned(),
             rule: rule(name),
-            is_client: name == "client",
             limit: None,
         };
         // A client can be among the heaviest overall but not on each replica, so all are fetched.
@@ -255,7 +269,7 @@ impl Route {
     pub(super) async fn read(&self, replica: &Replica) -> Outcome {
         let mut outcome = Outcome::new(replica, replica.get(&self.path).await);
         let error = outcome.result.as_ref().err();
-        if self.is_client && error.is_some_and(|it| has_status(it, StatusCode::NOT_FOUND)) {
+        if self.name == "client" && error.is_some_and(|it| has_status(it, StatusCode::NOT_FOUND)) {
             // The client has not used this replica, unless its profiles are disabled.
             outcome.is_harmless = replica.get("/admin/v1/clients?limit=0").await.is_ok();
         }
@@ -273,6 +287,10 @@ impl Route {
             if let Some(Value::Array(items)) = merged.get_mut("items") {
                 items.truncate(limit);
             }
+        }
+        let differences = differences::find(&self.name, responses);
+        if !differences.is_empty() {
+            put(&mut merged, "differences", differences);
         }
         Some(merged)
     }

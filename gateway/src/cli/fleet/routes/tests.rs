@@ -120,3 +120,23 @@ fn the_recycle_bin_is_listed_newest_first() {
     let expected = json!([{"time": times[1], "replica": "b"}, {"time": times[0], "replica": "a"}]);
     assert_eq!(merge("bin", &times.map(bin))["items"], expected);
 }
+
+#[test]
+fn what_only_some_replicas_have_is_named() {
+    let with = json!({"verdict": "admit", "rules": [{"rule": "a/b", "mode": "enforce"}]});
+    let without = json!({"verdict": "admit", "rules": []});
+    let merged = merge("explain", &[with.clone(), without, with.clone()]);
+    let expected = "replicas differ: rule a/b enforce on a, c, but not on b";
+    assert_eq!(merged["differences"], json!([expected]));
+    assert_eq!(
+        merge("explain", &[with.clone(), with]).get("differences"),
+        None
+    );
+
+    let cache =
+        |state| json!({"authorization": [{"cluster": "prod", "state": state, "reviews": 2}]});
+    let merged = merge("cache", &["ready", "fallback"].map(cache));
+    let expected = json!([{"cluster": "prod", "state": "fallback", "reviews": 4}]);
+    assert_eq!(merged["authorization"], expected);
+    assert_eq!(merged["differences"].as_array().unwrap().len(), 2);
+}

@@ -1,0 +1,89 @@
+//! Finds what should be equal on all replicas but is not, so that a merged response hides nothing.
+
+use serde_json::Value;
+
+use super::merge::Part;
+
+/// A replica with other rules altogether must not bury the output.
+const SENTENCES_MAX: usize = 20;
+
+/// What to call a row, the field that holds the rows, and the fields of a row that are compared.
+/// Without the first field the response itself is the row, and without the others the whole row is
+/// compared.
+type Compared = (&'static str, &'static str, &'static [&'static str]);
+
+/// Breakers, guards and the bin name the replicas of each row, and traffic is expected to differ.
+fn compared(route: &str) -> &'static [Compared] {
+    match route {
+        "cache" => &[
+            (
+                "feed",
+                "items",
+                &["cluster", "resource", "version", "encoding", "state"],
+            ),
+            (
+                "local authorization",
+                "authorization",
+                &["cluster", "state"],
+            ),
+        ],
+        "config" => &[("rules digest", "", &["rulesDigest"])],
+        "endpoints" => &[("endpoint", "items", &["cluster", "endpoint"])],
+        "explain" => &[
+            ("cluster", "", &["cluster"]),
+            ("lane", "", &["lane"]),
+            ("breaker", "breakers", &["scope", "name", "phase"]),
+            ("rule", "rules", &["rule", "mode"]),
+            ("guard", "guards", &["name", "mode", "latched"]),
+            ("backend", "", &["backend"]),
+            ("endpoint", "endpoints", &["endpoint", "available"]),
+            ("verdict", "", &["verdict"]),
+        ],
+        "flows" => &[("rule", "items", &["cluster", "rule"])],
+        "guards" => &[("shared guard state of", "shared", &[])],
+        "overload" => &[("overload policy of", "items", &["cluster"])],
+        _ => &[],
+    }
+}
+
+/// A sentence for each row that only some replicas have.
+pub(super) fn find(route: &str, responses: &[Part<'_>]) -> Vec<String> {
+    let mut sentences = Vec::new();
+    for &(label, field, keys) in compared(route) {
+        let rows = responses.iter().map(|it| (it.0, rows(it.1, field, keys)));
+        let rows: Vec<(&str, Vec<String>)> = rows.collect();
+        for row in rows.iter().flat_map(|it| &it.1) {
+            let names = |has_row: bool| {
+                let replicas = rows.iter().filter(|it| it.1.contains(row) == has_row);
+                Vec::from_iter(replicas.map(|it| it.0)).join(", ")
+            };
+            let (with, without) = (names(true), names(false));
+            let sentence =
+                format!("replicas differ: {label} {row} on {with}, but not on {without}");
+            if !without.is_empty() && !sentences.contains(&sentence) {
+                sentences.push(sentence);
+            }
+        }
+    }
+    if sentences.len() > SENTENCES_MAX {
+        let more = sentences.split_off(SENTENCES_MAX).len();
+        sentences.push(format!("replicas differ in {more} more ways"));
+    }
+    sentences
+}
+
+fn rows(response: &Value, field: &str, keys: &[&str]) -> Vec<String> {
+    let rows = match field {
+        "" => std::slice::from_ref(response),
+        _ => super::merge::list(response, field),
+    };
+    let describe = |row: &Value| {
+        let words = keys.iter().filter_map(|key| match row.get(key)? {
+            Value::String(text) => Some(text.clone()),
+            other => Some(format!("{key}={other}")),
+        });
+        let words = row.as_str().map(str::to_owned).into_iter().chain(words);
+        Vec::from_iter(words).join(" ")
+    };
+    rows.iter().map(describe).collect()
+}
