@@ -10,15 +10,15 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use http::StatusCode;
+use http::{HeaderMap, StatusCode};
 use rustls_pki_types::CertificateDer;
+use sluice_core::identity::ANONYMOUS;
 use sluice_core::net::material::Material;
 use sluice_core::runtime::clock;
-use sluice_kube::{Client, Limits};
+use sluice_kube::{Client, Limits, Path, Request};
 use sluice_policy::authn::{ClientAuthority, ClientCas};
 use sluice_proxy::upstream::Cluster;
 
-use super::identity::{reviewed_user, self_review};
 use super::{Finding, Logged, Needs, certificates};
 
 /// One TLS handshake and one small request for each apiserver and probe.
@@ -29,6 +29,8 @@ const FIRST_PROBE_EVERY: Duration = Duration::from_millis(500);
 
 /// A probe that expires within this time is not used, because an apiserver's clock may be ahead.
 const CLOCK_SKEW: Duration = Duration::from_secs(300);
+
+const FLOW_SCHEMA: &str = "x-kubernetes-pf-flowschema-uid";
 
 type Root = CertificateDer<'static>;
 
@@ -206,14 +208,25 @@ async fn present(
     let Ok(connection) = cluster.connect_as(endpoint, certificate, key).await else {
         return Response::Unknown;
     };
-    match reviewed_user(Client::new(&connection, Limits::SMALL), self_review()).await {
-        Ok(Some(_)) => Response::Accepted,
-        Ok(None) => Response::Rejected,
-        // Authorization and API Priority and Fairness both come after authentication.
-        Err(error) => match error.status() {
-            Some(StatusCode::FORBIDDEN | StatusCode::TOO_MANY_REQUESTS) => Response::Accepted,
-            _ => Response::Unknown,
-        },
+    // A read, because admission webhooks can fail or answer any create, also a review.
+    let request = Request::get(Path::fixed("/api"));
+    match Client::new(&connection, Limits::SMALL).send(request).await {
+        Ok(it) => interpret(it.status, &it.headers, &it.body),
+        Err(_) => Response::Unknown,
+    }
+}
+
+fn interpret(status: StatusCode, headers: &HeaderMap, body: &[u8]) -> Response {
+    match status {
+        StatusCode::UNAUTHORIZED => Response::Rejected,
+        // An apiserver without any CA asks for no certificate. A 403 names its user only in the message.
+        StatusCode::FORBIDDEN if String::from_utf8_lossy(body).contains(ANONYMOUS) => {
+            Response::Rejected
+        }
+        StatusCode::OK | StatusCode::FORBIDDEN => Response::Accepted,
+        // API Priority and Fairness comes after authentication, but the 429 of a shutdown before it.
+        StatusCode::TOO_MANY_REQUESTS if headers.contains_key(FLOW_SCHEMA) => Response::Accepted,
+        _ => Response::Unknown,
     }
 }
 
@@ -259,6 +272,29 @@ pub(super) async fn monitor(cluster: Arc<Cluster>, cas: Arc<ClientCas>, files: C
 mod tests {
     use super::Response::{Accepted, Rejected, Unknown};
     use super::*;
+
+    #[test]
+    fn only_a_response_from_behind_authentication_proves_a_ca() {
+        let none = HeaderMap::new();
+        let queued = HeaderMap::from_iter([(FLOW_SCHEMA.parse().unwrap(), 1.into())]);
+        for (status, headers, body, expected) in [
+            (200, &none, "", Accepted),
+            (403, &none, r#"User \"probe\" cannot get"#, Accepted),
+            (
+                403,
+                &none,
+                r#"User \"system:anonymous\" cannot get"#,
+                Rejected,
+            ),
+            (401, &none, "", Rejected),
+            (429, &queued, "", Accepted),
+            (429, &none, "", Unknown),
+            (503, &none, "", Unknown),
+        ] {
+            let status = StatusCode::from_u16(status).unwrap();
+            assert_eq!(interpret(status, headers, body.as_bytes()), expected);
+        }
+    }
 
     #[test]
     fn a_ca_is_retired_only_if_no_apiserver_accepts_it() {

@@ -53,16 +53,13 @@ pub(crate) async fn who_am_i(api: &Api, spec: &ClusterSpec) -> Result<Option<Val
     reviewed_user(api.client(), request).await
 }
 
-pub(super) fn self_review() -> Request {
+fn self_review() -> Request {
     let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
     Request::review(Path::fixed(SELF_REVIEW), &review)
 }
 
 /// Sends a [`self_review`]; the result is as that of [`who_am_i`].
-pub(super) async fn reviewed_user(
-    client: Client<'_>,
-    request: Request,
-) -> Result<Option<Value>, Error> {
+async fn reviewed_user(client: Client<'_>, request: Request) -> Result<Option<Value>, Error> {
     match client.send(request).await?.json() {
         Ok(review) => {
             let user = review.pointer("/status/userInfo").cloned();

@@ -43,6 +43,10 @@ async fn read(
     let outcome = cache
         .read_with(&context, info, headers, is_short_of_capacity)
         .await;
+    if exchange.may_only_read_stale && matches!(outcome, Outcome::Served(_, false)) {
+        drop(outcome);
+        return Box::pin(upstream.oneshot(exchange)).await;
+    }
     exchange.trace.set_cache_result(&outcome);
     match outcome {
         Outcome::Served(response, _) => Ok(exchange.respond(response)),

@@ -52,6 +52,8 @@ pub(super) struct Exchange {
     pub(super) caller: Filled<Verdict>,
     /// Set by the authenticate stage if the apiserver gets the caller's own credential.
     pub(super) passed_credential: Option<Credential>,
+    /// Its token has no recent review, so the cache may give it only what predates an outage.
+    pub(super) may_only_read_stale: bool,
     /// Set by the limit stage.
     pub(super) admission: Admission,
     /// Ends a long-running request when its credential is no longer valid.
@@ -104,6 +106,7 @@ impl Exchange {
             overload: None,
             caller: Filled(None),
             passed_credential: None,
+            may_only_read_stale: false,
             admission: Admission::default(),
             tether: None,
         })

@@ -186,26 +186,35 @@ impl Authenticator {
         info: &RequestInfo,
         headers: &HeaderMap,
     ) -> Result<Verdict, Refusal> {
-        let Some(impersonation) = &self.impersonation else {
-            return Ok(Verdict {
-                user,
-                impersonator: None,
-            });
+        Ok(self.impersonate(user, info, headers).await?.0)
+    }
+
+    /// Authorizes the impersonation that `headers` ask for, if any. Also returns whether a
+    /// constrained mode has allowed it.
+    ///
+    /// # Errors
+    /// 400 for invalid headers, 403 if it is denied, and 429 or 503 if it cannot be reviewed.
+    pub async fn impersonate(
+        &self,
+        user: Arc<UserInfo>,
+        info: &RequestInfo,
+        headers: &HeaderMap,
+    ) -> Result<(Verdict, bool), Refusal> {
+        let mut verdict = Verdict {
+            user,
+            impersonator: None,
         };
-        match impersonate::read(headers)? {
-            None => Ok(Verdict {
-                user,
-                impersonator: None,
-            }),
-            Some(target) => {
-                // Boxed, as what is below: rare, and large for a future that every request moves.
-                let acting = Box::pin(impersonation.authorize(&user, target, info)).await?;
-                Ok(Verdict {
-                    user: Arc::new(acting),
-                    impersonator: Some(user),
-                })
-            }
-        }
+        let Some(impersonation) = &self.impersonation else {
+            return Ok((verdict, false));
+        };
+        let Some(target) = impersonate::read(headers)? else {
+            return Ok((verdict, false));
+        };
+        // Boxed, because it is rare, and large for a future that every request moves.
+        let authorizing = Box::pin(impersonation.authorize(&verdict.user, target, info));
+        let (acting, is_constrained) = authorizing.await?;
+        verdict.impersonator = Some(std::mem::replace(&mut verdict.user, Arc::new(acting)));
+        Ok((verdict, is_constrained))
     }
 
     /// The first half of [`Authenticator::authenticate_from`]: whose the credential is.

@@ -75,6 +75,8 @@ pub(super) enum NotACaller {
 pub struct ClientAuthority {
     verifier: Arc<dyn ClientCertVerifier>,
     roots: Vec<CertificateDer<'static>>,
+    /// Of the roots.
+    expiries: Vec<Duration>,
     revoked: Vec<CertificateRevocationListDer<'static>>,
     generation: u64,
 }
@@ -135,6 +137,7 @@ impl ClientAuthority {
         let generation = NEXT_GENERATION.fetch_add(1, Ordering::Relaxed);
         Ok(ClientAuthority {
             verifier,
+            expiries: roots.iter().map(expiry).collect(),
             roots,
             revoked,
             generation,
@@ -203,8 +206,29 @@ impl ClientAuthority {
         verdict
     }
 
-    /// Judges a chain, leaf first: who it stands for, and until when.
+    /// Judges a chain, leaf first: who it stands for, and until when. Unlike webpki, kube-apiserver
+    /// also checks when a root expires.
     fn judge(
+        &self,
+        chain: &[CertificateDer<'static>],
+        wall: Duration,
+    ) -> Result<(UserInfo, Duration), NotACaller> {
+        let (user, until) = match self.expiries.iter().any(|it| *it < wall) {
+            true => {
+                let expired = NotACaller::Untrusted(rustls::CertificateError::Expired.into());
+                let current = self.filtered(|it| expiry(it) >= wall).ok_or(expired)?;
+                current.verify(chain, wall)?
+            }
+            false => self.verify(chain, wall)?,
+        };
+        let issuers = chain.iter().skip(1).map(expiry);
+        let later = issuers
+            .chain(self.expiries.iter().copied())
+            .filter(|it| *it >= wall);
+        Ok((user, later.fold(until, Duration::min)))
+    }
+
+    fn verify(
         &self,
         chain: &[CertificateDer<'static>],
         wall: Duration,
@@ -232,6 +256,14 @@ impl ClientAuthority {
         let until = Duration::from_secs(u64::try_from(until).unwrap_or(0));
         Ok((read_subject(&parsed, leaf)?, until))
     }
+}
+
+/// As time since the Unix epoch.
+fn expiry(der: &CertificateDer<'_>) -> Duration {
+    X509Certificate::from_der(der).map_or(Duration::MAX, |(_, parsed)| {
+        let seconds = parsed.validity().not_after.timestamp();
+        Duration::from_secs(u64::try_from(seconds).unwrap_or(0))
+    })
 }
 
 fn read_subject(

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use http::StatusCode;
 use http::header::EXPECT;
-use http::{Request, Version};
+use http::{Method, Request, Version};
 use sluice_core::body::{Body, Overdue};
 use sluice_core::identity::UserInfo;
 use sluice_core::request::Verb;
@@ -67,12 +67,12 @@ async fn identify(exchange: &mut Exchange) -> Result<Verdict, Refusal> {
     }
     exchange.trace.set_user(&caller);
     let authenticator = &exchange.route.get().authenticator;
-    let verdict = authenticator
-        .acting(caller, exchange.info.get(), exchange.request.headers())
+    let (verdict, is_constrained) = authenticator
+        .impersonate(caller, exchange.info.get(), exchange.request.headers())
         .await?;
     exchange.trace.set_impersonation(&verdict);
-    // Only an apiserver knows whether anonymous requests are still allowed, whoever they act as.
-    if credential == Credential::None && verdict.impersonator.is_some() {
+    // Only an apiserver knows whether it still allows anonymous callers or constrained impersonation.
+    if verdict.impersonator.is_some() && (credential == Credential::None || is_constrained) {
         exchange.cache = None;
     }
     Ok(verdict)
@@ -101,7 +101,6 @@ async fn confirm(
     cluster: Arc<Cluster>,
     digest: TokenDigest,
 ) -> Result<Option<Arc<UserInfo>>, Refusal> {
-    // In an outage nothing can be revoked, and `staleTTL` applies.
     let is_up = || !cluster.usable_endpoints().is_empty();
     // Forwarding a cached read would cost a slow apiserver far more than the review does.
     let wait = match may_be_served_locally(exchange) && is_up() {
@@ -118,7 +117,9 @@ async fn confirm(
         Confirmation::Renewed => Ok(Some(authenticate(exchange).await?.0)),
         _ => {
             exchange.passed_credential = Some(Credential::ReviewedToken(digest));
-            if is_up() {
+            // An apiserver that is not ready may still revoke tokens, and feed the cache.
+            exchange.may_only_read_stale = true;
+            if is_up() || exchange.request.method() != Method::GET {
                 exchange.cache = None;
             }
             Ok(None)

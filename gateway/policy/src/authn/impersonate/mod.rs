@@ -114,13 +114,13 @@ impl Impersonation {
         self
     }
 
-    /// The user that `caller` is for this request, or why it may not be `target`.
+    /// The user that `caller` is for this request, and whether a constrained mode has allowed that.
     pub(super) async fn authorize(
         self: &Arc<Self>,
         caller: &Arc<UserInfo>,
         target: Target,
         info: &RequestInfo,
-    ) -> Result<UserInfo, Refusal> {
+    ) -> Result<(UserInfo, bool), Refusal> {
         if target.lines() > QUESTIONS_MAX {
             return Err(Refusal::new(
                 Stage::Authn,
@@ -135,7 +135,7 @@ impl Impersonation {
                 is_last: true,
             };
             self.judge_all(attempt, caller, &target, info).await?;
-            return Ok(target.into_user(false));
+            return Ok((target.into_user(false), false));
         };
         let fitting = Mode::fitting(caller, &target);
         let key = (caller.name.clone(), fitting);
@@ -152,7 +152,8 @@ impl Impersonation {
             if habit != Some(mode) {
                 habits.insert(key, mode).await;
             }
-            return Ok(target.into_user(mode != Mode::Classic));
+            let is_constrained = mode != Mode::Classic;
+            return Ok((target.into_user(is_constrained), is_constrained));
         }
         // It is a no only if each mode has said so.
         let told = refusals

@@ -59,3 +59,20 @@ async fn a_certificate_in_the_unauthenticated_group_gains_no_other() {
         assert_eq!(verdict.unwrap().user.groups, [group]);
     }
 }
+
+#[tokio::test]
+async fn a_certificate_ends_with_its_ca_also_on_an_open_connection() {
+    let mut params = CertificateParams::default();
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params.not_after = rcgen::date_time_ymd(2027, 6, 1);
+    let issuer = CertifiedIssuer::self_signed(params, KeyPair::generate().unwrap()).unwrap();
+    let (short, long) = (Ca { issuer }, Ca::new());
+    let (authn, headers) = (trusting(&[&short, &long]), HeaderMap::new());
+    let later = IN_2026 + Duration::from_secs(2 * 365 * 24 * 3600);
+    for (ca, is_valid_later) in [(&short, false), (&long, true)] {
+        let connection = connection(vec![ca.leaf("user", "")]);
+        assert_eq!(code(&authn, &connection).await, 200);
+        let verdict = authn.authenticate(&connection, &headers, later).await;
+        assert_eq!(verdict.is_ok(), is_valid_later);
+    }
+}

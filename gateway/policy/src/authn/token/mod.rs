@@ -21,7 +21,7 @@ mod tests;
 use std::net::IpAddr;
 use std::num::NonZeroU32;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use moka::future::Cache;
@@ -103,7 +103,7 @@ impl Default for TokenReviewsOptions {
 pub enum ReviewWait {
     /// A second, and not at all while reviews are failing.
     Brief,
-    /// As long as a review may take.
+    /// As long as a review may take, unless the last one was waited for in vain.
     Patient,
 }
 
@@ -136,6 +136,8 @@ pub struct TokenReviews {
     born: Instant,
     /// Until when nobody is asked about known tokens, in milliseconds after `born`.
     paused: AtomicU64,
+    /// A patient request has waited in vain, and no review has finished since.
+    is_stuck: AtomicBool,
     counts: TokenReviewCounts,
 }
 
@@ -210,6 +212,7 @@ impl TokenReviews {
             options,
             born,
             paused: AtomicU64::new(0),
+            is_stuck: AtomicBool::new(false),
             counts: TokenReviewCounts::default(),
         }
     }
@@ -345,9 +348,9 @@ impl TokenReviews {
             return Some(Err(no));
         }
         let wait = match wait {
-            ReviewWait::Patient => PATIENT_WAIT,
+            ReviewWait::Patient if !self.is_stuck.load(Ordering::Relaxed) => PATIENT_WAIT,
             _ if self.since_born() < self.paused.load(Ordering::Relaxed) => return None,
-            ReviewWait::Brief => KNOWN_WAIT,
+            _ => KNOWN_WAIT,
         };
         let (this, token) = (Arc::clone(self), token.to_owned());
         let asking = self.known.share(digest, async move {
@@ -357,17 +360,22 @@ impl TokenReviews {
             let verdict = this.ask(&token, digest, wall, None).await?;
             // However late: slow is not out.
             this.paused.store(0, Ordering::Relaxed);
+            this.is_stuck.store(false, Ordering::Relaxed);
             match verdict {
                 Ok(_) => this.revoked.invalidate(&digest).await,
                 Err(no) => this.revoked.insert(digest, no).await,
             }
             Ok(verdict)
         });
+        let started = Instant::now();
         let why = match tokio::time::timeout(wait, asking).await {
             Ok(Ok(verdict)) => return Some(verdict),
             Ok(Err(unjudged)) => unjudged.to_string(),
             Err(_) => format!("no response within {wait:?}"),
         };
+        if wait == PATIENT_WAIT && started.elapsed() > KNOWN_WAIT {
+            self.is_stuck.store(true, Ordering::Relaxed);
+        }
         let until = self.since_born() + u64::try_from(OUTAGE_PAUSE.as_millis()).unwrap_or(0);
         if self.paused.fetch_max(until, Ordering::Relaxed) < self.since_born() {
             tracing::warn!(

@@ -503,3 +503,17 @@ async fn an_upstream_401_ends_a_token_until_a_review_accepts_it_again() {
     Cluster::set(&cluster.is_out, true);
     assert_eq!(ask(&authn, &here, "good").await, OUT);
 }
+
+#[tokio::test(start_paused = true)]
+async fn only_the_first_request_waits_long_for_reviews_that_hang() {
+    let cluster = Arc::new(Cluster::default());
+    let authn = with_recent_reviews(&cluster);
+    assert_eq!(ask(&authn, &from("192.0.2.1"), "good").await, OK);
+    advance(Duration::from_secs(5)).await;
+    Cluster::set(&cluster.hangs, true);
+    for seconds in [5, 0] {
+        let began = Instant::now();
+        assert_eq!(confirm(&authn).await, Ok(Confirmation::Unavailable));
+        assert_eq!(began.elapsed().as_secs(), seconds);
+    }
+}
