@@ -59,6 +59,10 @@ impl Budget {
         self.used.get() > self.limit
     }
 
+    pub(super) fn used(&self) -> usize {
+        self.used.get()
+    }
+
     fn charge(&self, bytes: usize) -> Result<(), OverBudget> {
         self.used.set(self.used.get().saturating_add(bytes));
         match self.is_exceeded() {

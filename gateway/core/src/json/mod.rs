@@ -5,6 +5,7 @@
 //! and another when it is read back. Here that key is refused. Depth is bounded by the parser's limit.
 
 mod budget;
+mod share;
 
 use std::cell::RefCell;
 use std::fmt;
@@ -14,6 +15,7 @@ use serde::de::{DeserializeSeed, Deserializer, Error as _, MapAccess, SeqAccess,
 use serde_json::{Map, Number, Value};
 
 pub use budget::{Budget, OverBudget};
+pub use share::{Busy, Share};
 
 /// How the keys begin to which `serde_json` gives a meaning.
 pub const RESERVED: &str = "$serde_json::private::";
@@ -45,10 +47,18 @@ pub fn read(bytes: &[u8]) -> serde_json::Result<Value> {
 /// # Errors
 /// `bytes` is not valid JSON, or exceeds the budget.
 pub fn read_within(bytes: &[u8], budget: &Budget) -> serde_json::Result<Value> {
+    read_written(bytes, budget).map(|it| it.value)
+}
+
+/// As [`read_within`], with the duplicates.
+///
+/// # Errors
+/// As [`read_within`].
+pub fn read_written(bytes: &[u8], budget: &Budget) -> serde_json::Result<Written> {
     let mut reader = serde_json::Deserializer::from_slice(bytes);
     let written = Written::within(&mut reader, budget)?;
     reader.end()?;
-    Ok(written.value)
+    Ok(written)
 }
 
 /// Whether an object that was put together otherwise has a [`RESERVED`] key, at any depth.
