@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use http::{HeaderMap, StatusCode};
 use serde::{Deserialize, Serialize};
+use sluice_core::json::Share;
 use sluice_core::status::{Refusal, Stage};
 use tokio::time::{Instant, timeout_at};
 
@@ -320,7 +321,11 @@ async fn reset_limit(
 /// The pods that still exist, as `namespace/name`. A StatefulSet reuses names, so UIDs are compared.
 /// A pod that cannot be read in time is named.
 async fn remaining(guards: &ClusterGuards, pods: Vec<Abandoned>) -> Vec<String> {
-    let (reader, deadline) = (guards.reader(None), Instant::now() + POD_READS_TIMEOUT);
+    let share = Share::default();
+    let (reader, deadline) = (
+        guards.reader(None, &share),
+        Instant::now() + POD_READS_TIMEOUT,
+    );
     let mut names = Vec::new();
     for pod in pods {
         let path = Resource::core("pods")

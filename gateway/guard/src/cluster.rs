@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use parking_lot::RwLock;
 use sluice_cache::{Cache, View};
+use sluice_core::json::Share;
 use sluice_core::runtime::clock;
 use sluice_core::runtime::ration::may_warn;
 use sluice_proxy::upstream::Cluster;
 use tokio_util::sync::CancellationToken;
 
-use crate::live::{LiveReader, ReadQueue};
+use crate::live::{self, LiveReader, ReadQueue};
 use crate::rules::{Case, Decision, Guards, Operation, Receipt, Resource, SharedState};
 use crate::shared::Sharing;
 use crate::store::Store;
@@ -112,23 +113,25 @@ impl ClusterGuards {
         }
     }
 
-    pub(crate) fn reader<'a>(&'a self, queue: Option<&'a dyn ReadQueue>) -> LiveReader<'a> {
+    pub(crate) fn reader<'a>(
+        &'a self,
+        queue: Option<&'a dyn ReadQueue>,
+        share: &'a Share,
+    ) -> LiveReader<'a> {
         LiveReader {
             cluster: &self.cluster,
             cache: &self.cache,
             queue,
+            share,
         }
-    }
-
-    /// Starts the feed, if it is not running.
-    fn cached(&self, resource: Resource<'_>) -> Option<View> {
-        (self.cache).view(resource.group, resource.version, resource.plural)
     }
 
     /// The cached objects of a resource, once [`ClusterGuards::follow`] has started its feed.
     pub(crate) fn view(&self, resource: Resource<'_>) -> Option<View> {
         let is_followed = self.feeds.read().contains(&resource.path("", ""));
-        is_followed.then(|| self.cached(resource)).flatten()
+        is_followed
+            .then(|| live::view(&self.cache, resource))
+            .flatten()
     }
 
     /// Starts a feed. Call it only after a successful request, so that callers without rights
@@ -137,7 +140,7 @@ impl ClusterGuards {
         let mut feeds = self.feeds.write();
         if feeds.len() < FEEDS_MAX && feeds.insert(resource.path("", "")) {
             drop(feeds);
-            self.cached(resource);
+            live::view(&self.cache, resource);
         }
     }
 
@@ -167,7 +170,9 @@ pub async fn maintain(clusters: Clusters, stop: CancellationToken) {
     let forever = async {
         loop {
             for guards in clusters().into_values() {
-                guards.table.maintain(&guards.reader(None), guards.now());
+                guards
+                    .table
+                    .maintain(&guards.reader(None, &Share::default()), guards.now());
                 if let Some(sharing) = guards.sharing().filter(|_| guards.cluster.is_probed()) {
                     sharing.poll(&guards.cluster);
                 }

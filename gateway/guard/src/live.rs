@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 use sluice_cache::{Cache, Object, View};
 use sluice_core::body::Body;
-use sluice_core::json;
+use sluice_core::json::Share;
 use sluice_core::status::Refusal;
 use sluice_kube::{
     Client, Collection, Encoding, Error, Limits, Malformed, Pages, Path, ResponseFuture,
@@ -47,13 +47,46 @@ pub(crate) struct LiveReader<'a> {
     pub(crate) cluster: &'a Cluster,
     pub(crate) cache: &'a Cache,
     pub(crate) queue: Option<&'a dyn ReadQueue>,
+    /// Pays for all that this reader decodes.
+    pub(crate) share: &'a Share,
+}
+
+impl LiveReader<'_> {
+    /// A consistent read, not yet decoded; `None` if nothing exists at `path`.
+    pub(crate) async fn fetch(
+        &self,
+        path: Path,
+        accept: &'static str,
+    ) -> Result<Option<Bytes>, ReadError> {
+        let read = Read::new(*self);
+        let request = sluice_kube::Request::get(path.clone()).accept(accept);
+        let result = read.client().send(request).await;
+        read.finish(path, result.and_then(|it| Ok(it.success()?.body)))
+    }
+
+    pub(crate) async fn decode(&self, path: Path, bytes: &[u8]) -> Result<Value, ReadError> {
+        let value = self.share.read(bytes).await?;
+        value.map_err(|it| ReadError::Failed(path, Box::new(Malformed::from(it).into())))
+    }
+}
+
+/// The cached objects of a resource. Starts its feed, which holds whole objects, so Secrets have none.
+pub(crate) fn view(cache: &Cache, resource: Resource<'_>) -> Option<View> {
+    match resource.is("", "secrets") {
+        true => None,
+        false => cache.view(resource.group, resource.version, resource.plural),
+    }
 }
 
 impl Reader for LiveReader<'_> {
     async fn get(&self, path: Path) -> Result<Option<Value>, ReadError> {
-        let read = Read::new(*self);
-        let result = read.client().get(path.clone()).await;
-        read.finish(path, result)
+        match self
+            .fetch(path.clone(), Encoding::Json.media_type())
+            .await?
+        {
+            Some(bytes) => self.decode(path, &bytes).await.map(Some),
+            None => Ok(None),
+        }
     }
 
     async fn page(&self, list: &List, token: &str) -> Result<Page, ReadError> {
@@ -66,27 +99,24 @@ impl Reader for LiveReader<'_> {
             list.limit.try_into().unwrap_or(usize::MAX),
         );
         let result = pages.next(read.client(), limit).await;
-        let page = read.finish(list.path.clone(), result.and_then(decode))?;
-        Ok(page.unwrap_or_default())
+        let Some(Some(page)) = read.finish(list.path.clone(), result)? else {
+            return Ok(Page::default());
+        };
+        // Item by item, because a budget is made for one object.
+        let mut items = Vec::new();
+        for item in &page.list.items {
+            items.push(self.decode(list.path.clone(), item).await?);
+        }
+        Ok(Page {
+            items,
+            resource_version: page.list.resource_version,
+            continue_token: page.list.continue_token,
+        })
     }
 
     fn snapshot(&self, resource: Resource<'_>) -> Option<Box<dyn Snapshot>> {
-        let view = (self.cache).view(resource.group, resource.version, resource.plural)?;
-        Some(Box::new(CachedResource(view)))
+        Some(Box::new(CachedResource(view(self.cache, resource)?)))
     }
-}
-
-/// Decodes item by item, because the reader's budget is made for one object.
-fn decode(page: Option<sluice_kube::Page>) -> Result<Page, Error> {
-    let Some(sluice_kube::Page { list, .. }) = page else {
-        return Ok(Page::default());
-    };
-    let items = list.items.iter().map(|it| json::read(it));
-    Ok(Page {
-        items: items.collect::<Result<_, _>>().map_err(Malformed::from)?,
-        resource_version: list.resource_version,
-        continue_token: list.continue_token,
-    })
 }
 
 /// The transport of one read.

@@ -6,6 +6,8 @@
 //! Its reads do not queue in the overload policy: the request under review may hold a seat, and
 //! would wait for itself.
 
+use std::borrow::Cow;
+
 use axum::body::to_bytes;
 use axum::extract::{Path, Request, State};
 use axum::response::{IntoResponse as _, Response};
@@ -14,6 +16,8 @@ use axum::{Json, Router};
 use http::{Extensions, StatusCode};
 use serde_json::{Value, json};
 use sluice_core::identity::UserInfo;
+use sluice_core::json::Share;
+use sluice_objects::seek;
 
 use crate::rules::{Action, Decision, Deletion, Operation, Reader as _, Resource, text};
 use crate::{ClusterGuards, Clusters};
@@ -53,13 +57,26 @@ async fn review(
     let Some(guards) = clusters().remove(&cluster) else {
         return (StatusCode::NOT_FOUND, "this cluster has no guards").into_response();
     };
-    let bytes = to_bytes(request.into_body(), BODY_BYTES_MAX).await.ok();
-    let review = bytes.and_then(|it| sluice_core::json::read(&it).ok());
+    let bytes = to_bytes(request.into_body(), BODY_BYTES_MAX).await;
+    let (bytes, share) = (bytes.unwrap_or_default(), Share::default());
+    let review = match share.read(&bytes).await {
+        Ok(review) => review.ok(),
+        // An HTTP error would let the request pass, because failures of this webhook are ignored.
+        Err(busy) => {
+            let status = json!({
+                "code": 429, "reason": "TooManyRequests", "message": busy.to_string(),
+                "details": {"retryAfterSeconds": 1},
+            });
+            let uid = seek::text(&bytes, &seek::path("request.uid"));
+            let is_allowed = !guards.table.enforces_any();
+            return respond(&json!({"uid": uid, "allowed": is_allowed, "status": status}));
+        }
+    };
     let Some(request) = review.as_ref().and_then(|it| it.get("request")) else {
         let message = "the body is not an AdmissionReview of at most 8 MiB";
         return (StatusCode::BAD_REQUEST, message).into_response();
     };
-    let decision = decide(&guards, request).await;
+    let decision = decide(&guards, request, &share).await;
     let status = decision.denial.as_ref().map(|denial| {
         let (code, reason) = match denial.is_temporary {
             true => (429, "TooManyRequests"),
@@ -77,31 +94,31 @@ async fn review(
         .iter()
         .map(|it| it.message.as_str())
         .collect();
-    Json(json!({
-        "apiVersion": "admission.k8s.io/v1",
-        "kind": "AdmissionReview",
-        "response": {
-            "uid": text(request, "/uid"),
-            "allowed": status.is_none(),
-            "status": status,
-            "warnings": warnings,
-            "auditAnnotations": annotations,
-        },
+    respond(&json!({
+        "uid": text(request, "/uid"),
+        "allowed": status.is_none(),
+        "status": status,
+        "warnings": warnings,
+        "auditAnnotations": annotations,
     }))
-    .into_response()
 }
 
-async fn decide(guards: &ClusterGuards, request: &Value) -> Decision {
+fn respond(response: &Value) -> Response {
+    let (version, kind) = ("admission.k8s.io/v1", "AdmissionReview");
+    Json(json!({"apiVersion": version, "kind": kind, "response": response})).into_response()
+}
+
+async fn decide(guards: &ClusterGuards, request: &Value, share: &Share) -> Decision {
     let user = user(request);
     let Some(op) = operation(request, &user).filter(|it| guards.table.watches(it)) else {
         return Decision::default();
     };
-    let (table, reader, now) = (&guards.table, guards.reader(None), guards.now());
+    let (table, reader, now) = (&guards.table, guards.reader(None, share), guards.now());
     let field = |name: &str| request.get(name).unwrap_or(&Value::Null);
     let old = match op.subresource {
         // A Scale and an Eviction do not carry the labels of their object.
-        "scale" | "eviction" => reader.get(op.object()).await,
-        _ => Ok(Some(field("oldObject").clone()).filter(Value::is_object)),
+        "scale" | "eviction" => (reader.get(op.object()).await).map(|it| it.map(Cow::Owned)),
+        _ => Ok(Some(Cow::Borrowed(field("oldObject"))).filter(|it| it.is_object())),
     };
     let evicted_uid = text(request, "/object/deleteOptions/preconditions/uid");
     let decision = match old {
@@ -112,7 +129,7 @@ async fn decide(guards: &ClusterGuards, request: &Value) -> Decision {
         }
         Ok(None) => Decision::default(),
         Ok(Some(old)) if op.action == Action::Update => {
-            let case = table.examine_update(&op, (&old, field("object")), now);
+            let case = table.examine_update(&op, None, (&old, field("object")), now);
             guards.decide(case).await
         }
         // The apiserver will reject this eviction.
@@ -120,13 +137,12 @@ async fn decide(guards: &ClusterGuards, request: &Value) -> Decision {
             Decision::default()
         }
         Ok(Some(old)) => {
-            let objects = [old];
             let by_field = request
                 .pointer("/options/orphanDependents")
                 .and_then(Value::as_bool);
             let orphans =
                 by_field.unwrap_or(text(request, "/options/propagationPolicy") == "Orphan");
-            let deletion = Deletion::new(&op, &objects).orphaning(orphans);
+            let deletion = Deletion::new(&op, std::slice::from_ref(&*old)).orphaning(orphans);
             let case = table.examine_deletion(deletion, &reader, now).await;
             let case = case.unwrap_or_else(|shed| table.unverifiable(&op, &shed.message));
             guards.decide(case).await

@@ -1,23 +1,24 @@
-//! A buffered request, which can be sent as it came, as a dry run, or pinned.
+//! A buffered request, which can be sent as it came, pinned, or as a dry run.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{
-    ACCEPT, ACCEPT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, EXPECT, TRANSFER_ENCODING, WARNING,
+    ACCEPT, ACCEPT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, EXPECT, TRANSFER_ENCODING, USER_AGENT,
+    WARNING,
 };
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use sluice_core::body::{Body, BodyError};
-use sluice_core::json;
+use sluice_core::json::Share;
 use sluice_core::request::RequestInfo;
 use sluice_core::status::{Refusal, Stage};
 
-use super::Upstream;
-use super::body::{JSON, SMALL_BYTES_MAX};
+use super::body::{self, ANY_TYPE, JSON};
 use super::query::Query;
-use crate::live::LiveReader;
+use super::{Upstream, options};
+use crate::live::{LiveReader, ReadQueue};
 use crate::rules::{Decision, Denial, Operation, Reader as _, Receipt, is_terminating, uid};
 use crate::{ClusterGuards, webhook};
 
@@ -25,19 +26,21 @@ use crate::{ClusterGuards, webhook};
 const BODY_BYTES_MAX: usize = 3 << 20;
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// No server decodes this, and kube-apiserver says so only after it has authorized the caller.
+const PROBE: &str = "application/vnd.sluice.authorization-probe";
+
 /// What to send in place of the client's query and body.
-#[derive(Clone)]
 pub(super) struct Variant {
     /// `None` for the client's own bytes.
     pub(super) query: Option<Query>,
     pub(super) body: Bytes,
-    /// Whether the body is now `application/json`, whatever it was.
-    pub(super) is_json: bool,
+    /// `None` for the client's own.
+    pub(super) media_type: Option<&'static str>,
 }
 
 pub(super) struct Call<'a> {
     upstream: &'a mut dyn Upstream,
-    pub(super) reader: LiveReader<'a>,
+    queue: Option<&'a dyn ReadQueue>,
     pub(super) guards: &'a ClusterGuards,
     pub(super) info: &'a RequestInfo,
     head: Parts,
@@ -48,7 +51,7 @@ pub(super) struct Call<'a> {
 impl<'a> Call<'a> {
     pub(super) async fn new(
         guards: &'a ClusterGuards,
-        reader: LiveReader<'a>,
+        queue: Option<&'a dyn ReadQueue>,
         info: &'a RequestInfo,
         request: Request<Body>,
         upstream: &'a mut dyn Upstream,
@@ -86,7 +89,7 @@ impl<'a> Call<'a> {
         head.headers.remove(TRANSFER_ENCODING);
         Ok(Call {
             upstream,
-            reader,
+            queue,
             guards,
             info,
             head,
@@ -99,9 +102,24 @@ impl<'a> Call<'a> {
         self.head.method == Method::PATCH
     }
 
-    /// Whether the body may be decoded before the caller is authorized.
-    pub(super) fn is_small(&self) -> bool {
-        self.body.len() <= SMALL_BYTES_MAX
+    pub(super) fn reader<'s>(&self, share: &'s Share) -> LiveReader<'s>
+    where
+        'a: 's,
+    {
+        self.guards.reader(self.queue, share)
+    }
+
+    /// The name under which an apiserver records this client's writes in `managedFields`.
+    pub(super) fn field_manager(&self) -> String {
+        let agent = self.head.headers.get(USER_AGENT);
+        let program = agent.and_then(|it| it.to_str().ok()?.split('/').next());
+        let mut names = [self.query.get("fieldManager"), program]
+            .into_iter()
+            .flatten();
+        names
+            .find(|it| !it.is_empty())
+            .unwrap_or("unknown")
+            .to_owned()
     }
 
     /// In lower case and without parameters; JSON if the request does not say.
@@ -122,21 +140,8 @@ impl<'a> Call<'a> {
         Variant {
             query: None,
             body: self.body.clone(),
-            is_json: false,
+            media_type: None,
         }
-    }
-
-    /// The client's request with the query as it was parsed, to be changed further.
-    pub(super) fn derived(&self) -> Variant {
-        Variant {
-            query: Some(self.query.clone()),
-            ..self.original()
-        }
-    }
-
-    pub(super) async fn send_original(&mut self) -> Result<Response<Body>, Refusal> {
-        let original = self.original();
-        self.send(&original).await
     }
 
     pub(super) async fn send(&mut self, variant: &Variant) -> Result<Response<Body>, Refusal> {
@@ -144,17 +149,55 @@ impl<'a> Call<'a> {
         self.upstream.send(request).await
     }
 
-    /// Sends a variant as a dry run, and asks for plain JSON. A DELETE with a body must also say so
-    /// in the body, which replaces the options in the query.
-    pub(super) async fn dry_run(&mut self, variant: &Variant) -> Result<Response<Body>, Refusal> {
-        let mut variant = variant.clone();
-        let query = variant.query.get_or_insert_with(|| self.query.clone());
+    /// `None` once an apiserver has authorized the caller; else the response for the client.
+    ///
+    /// The probe fails before admission, so no webhook sees it or has a say in the result. It is
+    /// also a dry run that cannot succeed, for a server that ignores the media type.
+    pub(super) async fn authorize(
+        &mut self,
+        op: &Operation<'_>,
+    ) -> Result<Option<Response<Body>>, Refusal> {
+        // An authorizer can depend on the selectors.
+        let mut query = (self.query).only(&["labelSelector", "fieldSelector", "timeout"]);
         query.set("dryRun", "All");
-        let mut request = self.request(&variant)?;
-        request
-            .headers_mut()
-            .insert(ACCEPT, HeaderValue::from_static(JSON));
-        request.headers_mut().remove(ACCEPT_ENCODING);
+        let request = self.request(&Variant {
+            query: Some(query),
+            body: match self.head.method {
+                Method::DELETE => options::harmless(),
+                _ => Bytes::new(),
+            },
+            media_type: Some(PROBE),
+        })?;
+        let response = self.upstream.dry_run(request).await?;
+        // Only a handler returns these. Any other status may come from a filter before it.
+        if matches!(
+            response.status().as_u16(),
+            200..300 | 404 | 405 | 409 | 415 | 422
+        ) {
+            // Reading it to the end keeps the connection usable.
+            let _ = response.into_body().collect_up_to(BODY_BYTES_MAX).await;
+            return Ok(None);
+        }
+        match self.guards.table.enforces(op) {
+            true => Ok(Some(response)),
+            false => self.send(&self.original()).await.map(Some),
+        }
+    }
+
+    /// Sends the client's update as a dry run.
+    pub(super) async fn dry_run(
+        &mut self,
+        accept: &'static str,
+    ) -> Result<Response<Body>, Refusal> {
+        let mut query = self.query.clone();
+        query.set("dryRun", "All");
+        let mut request = self.request(&Variant {
+            query: Some(query),
+            ..self.original()
+        })?;
+        let headers = request.headers_mut();
+        headers.insert(ACCEPT, HeaderValue::from_static(accept));
+        headers.remove(ACCEPT_ENCODING);
         self.upstream.dry_run(request).await
     }
 
@@ -174,8 +217,8 @@ impl<'a> Call<'a> {
         let headers = request.headers_mut();
         headers.clone_from(&self.head.headers);
         headers.insert(CONTENT_LENGTH, variant.body.len().into());
-        if variant.is_json {
-            headers.insert(CONTENT_TYPE, HeaderValue::from_static(JSON));
+        if let Some(media_type) = variant.media_type {
+            headers.insert(CONTENT_TYPE, HeaderValue::from_static(media_type));
         }
         Ok(request)
     }
@@ -228,7 +271,8 @@ impl<'a> Call<'a> {
         let Some(counted) = receipt.counted().next() else {
             return false;
         };
-        let live = self.reader.get(op.object()).await;
+        let share = Share::default();
+        let live = self.reader(&share).get(op.object()).await;
         !matches!(live, Ok(Some(it)) if uid(&it) == counted && !is_terminating(&it))
     }
 
@@ -237,24 +281,11 @@ impl<'a> Call<'a> {
     pub(super) async fn rejected(
         &mut self,
         op: &Operation<'_>,
-        response: Response<Body>,
+        response: Response<Bytes>,
     ) -> Result<Response<Body>, Refusal> {
-        if response.status() != StatusCode::FORBIDDEN {
-            return Ok(response);
-        }
-        let (head, body) = response.into_parts();
-        let Ok(body) = body.collect_up_to(BODY_BYTES_MAX).await else {
-            let message =
-                "the apiserver rejected a dry run of this request, and its response broke off";
-            return Err(Refusal::new(
-                Stage::Forward,
-                head.status,
-                "Forbidden",
-                message,
-            ));
-        };
-        let status = json::read(&body).unwrap_or_default();
-        let denial = webhook::denial_in(&status);
+        let status = body::decode_small(JSON, response.body(), ANY_TYPE);
+        let status = status.filter(|_| response.status() == StatusCode::FORBIDDEN);
+        let denial = status.as_ref().and_then(webhook::denial_in);
         match denial
             .and_then(|(guard, message)| self.guards.table.denied_by_webhook(op, guard, message))
         {
@@ -262,7 +293,7 @@ impl<'a> Call<'a> {
                 let original = self.original();
                 self.execute(op, decision, &original).await
             }
-            None => Ok(Response::from_parts(head, body.into())),
+            None => Ok(response.map(Body::from)),
         }
     }
 

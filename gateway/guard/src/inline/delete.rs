@@ -3,27 +3,20 @@
 use http::{Response, StatusCode};
 use serde_json::Value;
 use sluice_core::body::Body;
+use sluice_core::json::Share;
 use sluice_core::request::RequestInfo;
 use sluice_core::status::Refusal;
 
+use super::ATTEMPTS;
+use super::body::JSON;
 use super::call::{Call, Variant};
-use super::options::{NO_UID, Options};
-use super::query::Query;
-use super::{PINNED_ATTEMPTS, body};
+use super::options::{NO_UID, Options, Pin};
 use crate::ClusterGuards;
 use crate::live::LiveReader;
-use crate::rules::{Deletion, List, Operation, ReadError, Reader as _, text, uid};
+use crate::rules::{Decision, Deletion, List, Operation, ReadError, Reader as _, text, uid};
 
 /// The objects of one collection that are held for a decision.
 const COLLECTION_MAX: usize = 20_000;
-
-fn variant(options: Options, query: Query) -> Variant {
-    Variant {
-        query: Some(query),
-        body: options.into_json(),
-        is_json: true,
-    }
-}
 
 /// What a deletion would remove.
 struct Targets {
@@ -32,19 +25,11 @@ struct Targets {
     resource_version: String,
 }
 
-/// The preconditions of one attempt.
-#[derive(PartialEq, Eq)]
-struct Pin {
-    uid: String,
-    /// Empty to delete whichever version there is.
-    version: String,
-}
-
 impl Targets {
     /// Only a protected object is pinned to its version: for any other the decision does not depend
-    /// on it. The apiserver charges an eviction to its budget even if it then conflicts.
+    /// on it.
     fn pin(&self, op: &Operation<'_>, is_protected: bool) -> Pin {
-        let has_version = op.is_collection() || (is_protected && !op.is_eviction());
+        let has_version = op.is_collection() || is_protected;
         Pin {
             uid: self.objects.first().map_or(NO_UID, uid).to_owned(),
             version: if has_version {
@@ -100,129 +85,93 @@ async fn read(
 
 /// Drops what no decision reads, since a collection can be large.
 fn slim(guards: &ClusterGuards, op: &Operation<'_>, mut object: Value) -> Value {
-    let is_concerned = guards.table.concerns(op, &object);
-    if let Some(fields) = object.as_object_mut() {
-        fields.retain(|key, _| is_concerned || key == "metadata");
-        if let Ok(metadata) = body::child(fields, "metadata") {
+    if !guards.table.concerns(op, &object)
+        && let Some(fields) = object.as_object_mut()
+    {
+        fields.retain(|key, _| key == "metadata");
+        if let Some(Value::Object(metadata)) = fields.get_mut("metadata") {
             metadata.remove("managedFields");
         }
     }
     object
 }
 
-/// The request, restricted to what was read.
-fn pinned(call: &Call<'_>, op: &Operation<'_>, mut options: Options, pin: &Pin) -> Variant {
-    let mut query = call.query.clone();
-    if !op.is_collection() {
-        options.require_uid(&pin.uid);
-        options.require_version(&pin.version);
-    } else if call.info.continue_token().is_empty() && !pin.version.is_empty() {
+/// The request, restricted to what was read where that is possible, and whether that added a
+/// precondition.
+fn pinned(call: &Call<'_>, op: &Operation<'_>, options: &Options, pin: &Pin) -> (Variant, bool) {
+    let mut request = call.original();
+    if !call.guards.table.enforces(op) || options.body.is_empty() {
+        return (request, false);
+    }
+    let body = options.pinned(pin).filter(|_| !op.is_collection());
+    let is_pinned = body.is_some();
+    request.body = body.unwrap_or_else(|| options.body.clone());
+    request.media_type = call.body.is_empty().then_some(JSON);
+    if op.is_collection() && call.info.continue_token().is_empty() && !pin.version.is_empty() {
+        let query = request.query.insert(call.query.clone());
         query.set("resourceVersion", &pin.version);
         query.set("resourceVersionMatch", "Exact");
     }
-    variant(options, query)
+    (request, is_pinned)
 }
 
-/// The apiserver's response, if it would reject the caller's request before it looks at the object.
-async fn rejection(
+/// Reads what the request would delete, and decides. `None` if nothing is left to check.
+async fn check(
     call: &mut Call<'_>,
     op: &Operation<'_>,
-) -> Result<Option<Response<Body>>, Refusal> {
-    // An authorizer can depend on the selectors. One object is enough for the probe to fail on.
-    let mut query = call
-        .query
-        .only(&["labelSelector", "fieldSelector", "timeout"]);
-    if op.is_collection() {
-        query.set("limit", "1");
+    options: &Options,
+    (conflicted, is_last): (Option<&Pin>, bool),
+) -> Result<Option<(Pin, Decision)>, ReadError> {
+    let (guards, manager, share) = (call.guards, call.field_manager(), Share::default());
+    let (table, reader) = (&guards.table, call.reader(&share));
+    if op.is_collection() && table.is_cleanup(op, &reader, guards.now()).await? {
+        return Ok(None);
     }
-    let probe = variant(Options::harmless(op), query);
-    let response = call.dry_run(&probe).await?;
-    let is_authorized = response.status().is_success() || response.status() == StatusCode::CONFLICT;
-    Ok((!is_authorized).then_some(response))
-}
-
-async fn unverified(
-    call: &mut Call<'_>,
-    op: &Operation<'_>,
-    why: &str,
-) -> Result<Response<Body>, Refusal> {
-    match rejection(call, op).await? {
-        None => call.unverified(op, why).await,
-        Some(_) if !call.guards.table.enforces(op) => call.send_original().await,
-        Some(response) => Ok(response),
+    let targets = read(guards, reader, call.info, op).await?;
+    let is_concerned = targets.objects.iter().any(|it| table.concerns(op, it));
+    let pin = targets.pin(op, is_concerned && !is_last);
+    // The object is as it was, so the conflict is the caller's own.
+    if conflicted == Some(&pin) {
+        return Ok(None);
     }
+    // A request for an earlier object of this name can only fail.
+    if !op.is_collection() && !options.uid.is_empty() && options.uid != pin.uid {
+        return Ok(Some((pin, Decision::default())));
+    }
+    let deletion = Deletion::new(op, &targets.objects)
+        .orphaning(options.orphans)
+        .by_manager(&manager);
+    let case = table.examine_deletion(deletion, &reader, guards.now());
+    Ok(Some((pin, guards.decide(case.await?).await)))
 }
 
 pub(super) async fn run(
     call: &mut Call<'_>,
     mut op: Operation<'_>,
 ) -> Result<Response<Body>, Refusal> {
-    let (guards, reader) = (call.guards, call.reader);
-    let table = &guards.table;
-    let options = Options::read(&op, &call.query, &call.media_type(), &call.body);
-    op.is_dry_run = options.as_ref().is_ok_and(|it| it.is_dry_run(&call.query));
-    let (op, is_enforced) = (&op, table.enforces(&op));
-    if op.is_collection() {
-        if table.is_cleanup(op, &reader, guards.now()).await? {
-            return call.send_original().await;
-        }
-        // Before the list, which is too expensive to make for a caller without rights.
-        match rejection(call, op).await? {
-            Some(response) if is_enforced => return Ok(response),
-            Some(_) => return call.send_original().await,
-            None => {}
-        }
+    if let Some(response) = call.authorize(&op).await? {
+        return Ok(response);
     }
-    let orphans = options.as_ref().is_ok_and(Options::orphans);
-    let mut is_authorized = op.is_collection();
+    let options = Options::read(&op, &call.query, &call.media_type(), &call.body);
+    op.is_dry_run = options.is_dry_run;
     let mut conflict: Option<(Pin, Response<Body>)> = None;
-    for attempt in 0..=PINNED_ATTEMPTS {
-        let targets = match read(call.guards, reader, call.info, op).await {
-            Ok(targets) => targets,
+    for attempt in 1..=ATTEMPTS {
+        let retry = (conflict.as_ref().map(|it| &it.0), attempt == ATTEMPTS);
+        let (pin, decision) = match check(call, &op, &options, retry).await {
+            Ok(Some(checked)) => checked,
+            Ok(None) => break,
             Err(ReadError::Shed(refusal)) => return Err(*refusal),
-            Err(why) => return unverified(call, op, &why.to_string()).await,
+            Err(why) => return call.unverified(&op, &why.to_string()).await,
         };
-        let is_concerned = targets.objects.iter().any(|it| table.concerns(op, it));
-        let is_last = attempt == PINNED_ATTEMPTS;
-        let pin = targets.pin(op, is_concerned && !is_last);
-        // The object is as it was, so the conflict is the caller's own.
-        if conflict
-            .as_ref()
-            .is_some_and(|(earlier, _)| *earlier == pin)
-        {
-            break;
-        }
-        // A request for an earlier object of this name can only fail.
-        if let Ok(options) = &options
-            && !op.is_collection()
-            && options.uid().is_some_and(|it| it != pin.uid)
-            && !targets.objects.is_empty()
-        {
-            let request = variant(options.clone(), call.query.clone());
-            return call.send(&request).await;
-        }
-        let request = match &options {
-            Ok(options) if is_enforced && (is_concerned || !is_last) => {
-                pinned(call, op, options.clone(), &pin)
-            }
-            Err(why) if is_concerned => return unverified(call, op, &why.to_string()).await,
-            _ => call.original(),
-        };
-        if !is_authorized && (is_concerned || table.has_override(op, guards.now())) {
-            match rejection(call, op).await? {
-                Some(response) if is_enforced => return Ok(response),
-                Some(_) => return call.send_original().await,
-                None => is_authorized = true,
-            }
-        }
-        let deletion = Deletion::new(op, &targets.objects).orphaning(orphans);
-        let case = table.examine_deletion(deletion, &reader, guards.now());
-        let decision = guards.decide(case.await?).await;
-        let response = call.execute(op, decision, &request).await?;
-        if response.status() != StatusCode::CONFLICT || !is_enforced || op.is_collection() {
+        let (request, is_pinned) = pinned(call, &op, &options, &pin);
+        let response = call.execute(&op, decision, &request).await?;
+        if response.status() != StatusCode::CONFLICT || !is_pinned {
             return Ok(response);
         }
         conflict = Some((pin, response));
     }
-    Ok(conflict.expect("only a conflict repeats the loop").1)
+    match conflict {
+        Some((_, response)) => Ok(response),
+        None => call.send(&call.original()).await,
+    }
 }

@@ -2,15 +2,15 @@
 //!
 //! ```text
 //!   not a guarded write, or the cache shows an unprotected object ... no check
-//!   else: read the object live -> dry run as the caller -> decide -> send, pinned to what was read
+//!   else: authorize -> read the object live -> dry run of an update -> decide -> send
 //! ```
-//! The dry run comes before any denial and any charge, so a caller without the right to the request
-//! gets the apiserver's own response and learns nothing. A conflict caused by the pin starts over,
-//! and in the end the pin is given up: a guard must not make an allowed request fail.
+//! A caller without the right to the request gets the apiserver's own response, causes no read and
+//! learns nothing. What is sent is the client's own body; only a deletion gains preconditions.
 
 mod body;
 mod call;
 mod delete;
+mod estimate;
 mod options;
 mod query;
 mod update;
@@ -29,16 +29,15 @@ use crate::live::{Cached, ReadQueue};
 use crate::rules::{Action, Operation, Resource};
 use call::Call;
 
-/// How often a request is pinned to the version that was checked. An object that has changed each
-/// time is too busy for that, and one more attempt follows without the version.
-const PINNED_ATTEMPTS: usize = 4;
+/// How often a request is checked if its object keeps changing. The last check stands.
+const ATTEMPTS: usize = 5;
 
 /// The rest of the request path. A check sends one request at a time through it, as the caller.
 pub trait Upstream: Send {
     /// Sends the client's request, or one derived from it.
     fn send(&mut self, request: Request<Body>) -> BoxFuture<'_, Result<Response<Body>, Refusal>>;
 
-    /// Sends a dry run of the guards' own.
+    /// Sends a request of the guards' own, which changes nothing.
     fn dry_run(&mut self, request: Request<Body>)
     -> BoxFuture<'_, Result<Response<Body>, Refusal>>;
 
@@ -106,7 +105,7 @@ pub async fn check_and_send(
     let Some(op) = operation(info, user) else {
         return upstream.send(request).await;
     };
-    let mut call = Call::new(guards, guards.reader(queue), info, request, upstream).await?;
+    let mut call = Call::new(guards, queue, info, request, upstream).await?;
     match op.action {
         Action::Delete => delete::run(&mut call, op).await,
         Action::Update => update::run(&mut call, op).await,

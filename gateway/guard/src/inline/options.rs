@@ -1,220 +1,160 @@
-//! DeleteOptions and Evictions as small typed values. What is sent on is encoded from these, so the
-//! apiserver acts on exactly what the guards have read.
-
-use std::collections::BTreeMap;
+//! What guards read from DeleteOptions and Evictions, and the preconditions that they append.
 
 use bytes::Bytes;
-use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
-use serde_json::Value;
-use sluice_objects::protobuf::TypeMeta;
+use prost::encoding;
+use serde_json::{Map, Value, json};
+use sluice_objects::protobuf::{self, TypeMeta, wire};
 
-use super::body::{self, SMALL_BYTES_MAX, Unreadable};
+use super::body::{self, JSON};
 use super::query::Query;
-use crate::rules::Operation;
+use crate::rules::{Operation, text};
 
 /// No object has this UID, so a deletion that requires it can only fail.
 pub(super) const NO_UID: &str = "00000000-0000-0000-0000-000000000000";
 
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct DeleteOptions {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    grace_period_seconds: Option<i64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    preconditions: Option<Preconditions>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    orphan_dependents: Option<bool>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    propagation_policy: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    dry_run: Option<Vec<String>>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    ignore_store_read_error_with_cluster_breaking_potential: Option<bool>,
+/// The preconditions of one attempt.
+#[derive(PartialEq, Eq)]
+pub(super) struct Pin {
+    pub(super) uid: String,
+    /// Empty to delete whichever version there is.
+    pub(super) version: String,
 }
 
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Preconditions {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    uid: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    resource_version: Option<String>,
-}
-
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Eviction {
-    api_version: Option<String>,
-    kind: Option<String>,
-    metadata: Option<EvictionMeta>,
-    delete_options: Option<DeleteOptions>,
-}
-
-/// Admission webhooks read the labels and annotations of an Eviction.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-struct EvictionMeta {
-    name: Option<String>,
-    namespace: Option<String>,
-    labels: Option<BTreeMap<String, String>>,
-    annotations: Option<BTreeMap<String, String>>,
-}
-
-/// A request's DeleteOptions, and the Eviction around them if it is one.
-#[derive(Clone, Debug)]
+/// Options that cannot be read count as the defaults: a real deletion, with its dependents.
+#[derive(Default)]
 pub(super) struct Options {
-    delete: DeleteOptions,
-    eviction: Option<Eviction>,
+    pub(super) is_dry_run: bool,
+    /// Whether the dependents stay.
+    pub(super) orphans: bool,
+    /// The UID that the deletion requires, or nothing.
+    pub(super) uid: String,
+    /// The client's body. For a DELETE without one, the options of its query as JSON.
+    pub(super) body: Bytes,
+    is_protobuf: bool,
+    /// Whether the body is DeleteOptions without preconditions.
+    takes_pin: bool,
 }
 
 impl Options {
-    /// As in kube-apiserver, the query counts only if there is no body. A large body is not decoded.
-    pub(super) fn read(
-        op: &Operation<'_>,
-        query: &Query,
-        media_type: &str,
-        body: &[u8],
-    ) -> Result<Self, Unreadable> {
-        if op.is_eviction() {
-            let mut eviction: Eviction = decode(media_type, body, "policy/v1", "Eviction")?;
-            return Ok(Options {
-                delete: eviction.delete_options.take().unwrap_or_default(),
-                eviction: Some(eviction),
-            });
-        }
-        let delete = match body.is_empty() {
-            true => from_query(op, query)?,
-            false => decode(media_type, body, "v1", "DeleteOptions")?,
+    /// As in kube-apiserver, the query of a DELETE counts only if there is no body.
+    pub(super) fn read(op: &Operation<'_>, query: &Query, media_type: &str, body: &Bytes) -> Self {
+        let decode = |api_version, kind| {
+            body::decode_small(media_type, body, TypeMeta { api_version, kind })
         };
-        Ok(Options {
-            delete,
-            eviction: None,
-        })
-    }
-
-    /// Options that cannot delete anything, even on a server that ignores dry runs.
-    pub(super) fn harmless(op: &Operation<'_>) -> Self {
-        let eviction = || Eviction {
-            api_version: Some("policy/v1".to_owned()),
-            kind: Some("Eviction".to_owned()),
-            metadata: Some(EvictionMeta {
-                name: Some(op.name.to_owned()),
-                ..EvictionMeta::default()
-            }),
-            delete_options: None,
+        let is_in_query = body.is_empty() && !op.is_eviction();
+        let options = if op.is_eviction() {
+            decode("policy/v1", "Eviction").and_then(|it| it.get("deleteOptions").cloned())
+        } else if is_in_query {
+            from_query(op, query)
+        } else {
+            decode("v1", "DeleteOptions")
         };
-        let mut options = Options {
-            delete: DeleteOptions {
-                dry_run: Some(vec!["All".to_owned()]),
-                ..DeleteOptions::default()
+        let options = options.unwrap_or_default();
+        // The deprecated field wins, as in kube-apiserver.
+        let by_field = options.get("orphanDependents").and_then(Value::as_bool);
+        Options {
+            is_dry_run: text(&options, "/dryRun/0") == "All"
+                || (op.is_eviction() && query.is_dry_run()),
+            orphans: by_field.unwrap_or(text(&options, "/propagationPolicy") == "Orphan"),
+            uid: text(&options, "/preconditions/uid").to_owned(),
+            body: match is_in_query && options.is_object() {
+                true => options.to_string().into(),
+                false => body.clone(),
             },
-            eviction: op.is_eviction().then(eviction),
-        };
-        options.require_uid(NO_UID);
-        // Without a version, the apiserver retries a conflicting eviction for ten seconds.
-        options.require_version("1");
-        options
-    }
-
-    pub(super) fn is_dry_run(&self, query: &Query) -> bool {
-        let first = self.delete.dry_run.as_ref().and_then(|it| it.first());
-        first.is_some_and(|it| it == "All") || (self.eviction.is_some() && query.is_dry_run())
-    }
-
-    /// Whether the dependents stay. The deprecated field wins, as in kube-apiserver.
-    pub(super) fn orphans(&self) -> bool {
-        let by_policy = self.delete.propagation_policy.as_deref() == Some("Orphan");
-        self.delete.orphan_dependents.unwrap_or(by_policy)
-    }
-
-    /// The UID that the deletion requires.
-    pub(super) fn uid(&self) -> Option<&str> {
-        self.delete.preconditions.as_ref()?.uid.as_deref()
-    }
-
-    /// Adds a precondition, unless the client has its own.
-    pub(super) fn require_uid(&mut self, uid: &str) {
-        if !uid.is_empty() {
-            let preconditions = self.delete.preconditions.get_or_insert_default();
-            preconditions.uid.get_or_insert_with(|| uid.to_owned());
+            is_protobuf: !is_in_query && media_type == protobuf::MEDIA_TYPE,
+            takes_pin: !op.is_eviction()
+                && (is_in_query || matches!(media_type, JSON | protobuf::MEDIA_TYPE))
+                && (options.as_object()).is_some_and(|it| !it.contains_key("preconditions")),
         }
     }
 
-    /// Adds a precondition, unless the client has its own.
-    pub(super) fn require_version(&mut self, version: &str) {
-        if !version.is_empty() {
-            let preconditions = self.delete.preconditions.get_or_insert_default();
-            (preconditions.resource_version).get_or_insert_with(|| version.to_owned());
+    /// The body with preconditions after the client's own fields, if they can be added that way.
+    pub(super) fn pinned(&self, pin: &Pin) -> Option<Bytes> {
+        if !self.takes_pin {
+            return None;
         }
-    }
-
-    pub(super) fn into_json(self) -> Bytes {
-        let json = match self.eviction {
-            Some(eviction) => serde_json::to_vec(&Eviction {
-                delete_options: Some(self.delete),
-                ..eviction
-            }),
-            None => serde_json::to_vec(&self.delete),
+        let fields = [(1, "uid", &pin.uid), (2, "resourceVersion", &pin.version)];
+        let fields = fields.into_iter().filter(|it| !it.2.is_empty());
+        if self.is_protobuf {
+            // The envelope's `raw` and the options' `preconditions` both have the number 2. Of two
+            // fields with one number, the last counts.
+            let (mut envelope, mut preconditions) = (self.body.to_vec(), Vec::new());
+            let mut options = wire::open(&self.body).ok()?.1.to_vec();
+            for (number, _, value) in fields {
+                encoding::string::encode(number, value, &mut preconditions);
+            }
+            encoding::bytes::encode(2, &preconditions, &mut options);
+            encoding::bytes::encode(2, &options, &mut envelope);
+            return Some(envelope.into());
+        }
+        let open = self.body.trim_ascii_end().strip_suffix(b"}")?;
+        let comma = match open.trim_ascii_end().ends_with(b"{") {
+            true => "",
+            false => ",",
         };
-        json.expect("all keys are strings").into()
+        let preconditions: Value = fields.map(|(_, key, it)| (key, it.as_str())).collect();
+        let rest = format!(r#"{comma}"preconditions":{preconditions}}}"#);
+        Some([open, rest.as_bytes()].concat().into())
     }
 }
 
-fn decode<T: DeserializeOwned>(
-    media_type: &str,
-    bytes: &[u8],
-    api_version: &'static str,
-    kind: &'static str,
-) -> Result<T, Unreadable> {
-    if bytes.len() > SMALL_BYTES_MAX {
-        return Err(Unreadable::TooLarge(kind));
-    }
-    let value = body::decode(media_type, bytes, TypeMeta { api_version, kind })?.value;
-    // The apiserver rejects another kind, which must not become a valid deletion here.
-    let written = value.get("kind").and_then(Value::as_str);
-    if !value.is_object() || written.is_some_and(|it| !it.is_empty() && it != kind) {
-        return Err(Unreadable::Kind(kind));
-    }
-    serde_json::from_value(value).map_err(|_| Unreadable::Kind(kind))
+/// DeleteOptions that cannot delete anything, even on a server that ignores dry runs.
+pub(super) fn harmless() -> Bytes {
+    let options = json!({"dryRun": ["All"], "preconditions": {"uid": NO_UID}});
+    options.to_string().into()
 }
 
-fn from_query(op: &Operation<'_>, query: &Query) -> Result<DeleteOptions, Unreadable> {
-    let text = |key| query.get(key).map(str::to_owned);
+fn from_query(op: &Operation<'_>, query: &Query) -> Option<Value> {
     let is_true = |it: &str| it != "0" && !it.eq_ignore_ascii_case("false");
-    let flag = |key| query.get(key).map(is_true);
-    let grace = query.get("gracePeriodSeconds").map(str::parse).transpose();
-    Ok(DeleteOptions {
-        grace_period_seconds: grace.map_err(|_| Unreadable::GracePeriod)?,
-        // For a collection, `resourceVersion` belongs to the list.
-        preconditions: (!op.is_collection()).then(|| Preconditions {
-            uid: text("uid"),
-            resource_version: text("resourceVersion"),
-        }),
-        orphan_dependents: flag("orphanDependents"),
-        propagation_policy: text("propagationPolicy"),
-        dry_run: text("dryRun").map(|it| vec![it]),
-        ignore_store_read_error_with_cluster_breaking_potential: flag(
-            "ignoreStoreReadErrorWithClusterBreakingPotential",
+    let flag = |key| (key, query.get(key).map(|it| is_true(it).into()));
+    let grace = query.get("gracePeriodSeconds").map(str::parse::<i64>);
+    // For a collection, `resourceVersion` belongs to the list.
+    let keys = ["uid"].into_iter();
+    let keys = keys.chain((!op.is_collection()).then_some("resourceVersion"));
+    let preconditions: Map<_, _> = keys
+        .filter_map(|key| {
+            Some((
+                key.to_owned(),
+                query.get(key).filter(|it| !it.is_empty())?.into(),
+            ))
+        })
+        .collect();
+    let fields: [(&str, Option<Value>); 6] = [
+        (
+            "gracePeriodSeconds",
+            grace.transpose().ok()?.map(Value::from),
         ),
-    })
+        (
+            "preconditions",
+            (!preconditions.is_empty()).then(|| preconditions.into()),
+        ),
+        (
+            "propagationPolicy",
+            query.get("propagationPolicy").map(Value::from),
+        ),
+        ("dryRun", query.get("dryRun").map(|it| json!([it]))),
+        flag("orphanDependents"),
+        flag("ignoreStoreReadErrorWithClusterBreakingPotential"),
+    ];
+    Some(
+        fields
+            .into_iter()
+            .filter_map(|(key, it)| Some((key, it?)))
+            .collect(),
+    )
 }
 
 #[cfg(test)]
 mod tests {
-    use crate::rules::{Action, Resource};
-    use serde_json::json;
     use sluice_core::identity::UserInfo;
 
     use super::*;
+    use crate::rules::{Action, Resource};
 
-    fn read(subresource: &str, query: &str, body: &str) -> Result<Value, Unreadable> {
+    fn read(subresource: &str, query: &str, media_type: &str, body: &[u8]) -> Options {
         let op = Operation {
             action: Action::Delete,
-            resource: Resource {
-                group: "",
-                version: "v1",
-                plural: "pods",
-            },
+            resource: Resource::core("pods"),
             subresource,
             namespace: "shop",
             name: "db",
@@ -222,44 +162,67 @@ mod tests {
             is_dry_run: false,
         };
         let query = Query::parse(query).unwrap();
-        let options = Options::read(&op, &query, body::JSON, body.as_bytes())?;
-        Ok(serde_json::from_slice(&options.into_json()).unwrap())
+        Options::read(&op, &query, media_type, &body.to_vec().into())
+    }
+
+    fn pin() -> Pin {
+        let (uid, version) = ("u".to_owned(), "7".to_owned());
+        Pin { uid, version }
     }
 
     #[test]
     fn a_body_replaces_the_options_in_the_query() {
-        let query = "dryRun=All&gracePeriodSeconds=0&uid=u";
+        let query = "dryRun=All&gracePeriodSeconds=0&uid=u&resourceVersion=";
         assert_eq!(
-            read("", query, "").unwrap(),
+            serde_json::from_slice::<Value>(&read("", query, JSON, b"").body).unwrap(),
             json!({"dryRun": ["All"], "gracePeriodSeconds": 0, "preconditions": {"uid": "u"}})
         );
-        let body = r#"{"propagationPolicy": "Orphan", "dryRun": null, "other": [{}]}"#;
-        assert_eq!(
-            read("", query, body).unwrap(),
-            json!({"propagationPolicy": "Orphan"})
-        );
+        let options = read("", query, JSON, br#"{"propagationPolicy": "Orphan"}"#);
+        assert!(options.orphans && !options.is_dry_run && options.uid.is_empty());
     }
 
     #[test]
-    fn an_eviction_keeps_its_options_and_annotations() {
-        let body = json!({
-            "metadata": {"name": "db", "annotations": {"a": "b"}},
-            "deleteOptions": {"gracePeriodSeconds": 5},
-        });
-        let sent = read("eviction", "", &body.to_string()).unwrap();
-        for field in ["/metadata/name", "/metadata/annotations", "/deleteOptions"] {
-            assert_eq!(sent.pointer(field), body.pointer(field));
+    fn a_pin_follows_the_clients_own_bytes() {
+        let added = r#""preconditions":{"resourceVersion":"7","uid":"u"}}"#;
+        for (body, kept) in [
+            ("", "{"),
+            ("{ }\n", "{ "),
+            (r#"{"new": 1e3}"#, r#"{"new": 1e3,"#),
+        ] {
+            let pinned = read("", "", JSON, body.as_bytes()).pinned(&pin());
+            assert_eq!(pinned.unwrap(), format!("{kept}{added}"));
         }
+        // A grace period of 5.
+        let body = b"k8s\0\x12\x02\x08\x05";
+        let pinned = read("", "", protobuf::MEDIA_TYPE, body)
+            .pinned(&pin())
+            .unwrap();
+        assert!(pinned.starts_with(body));
+        let (api_version, kind) = ("v1", "DeleteOptions");
+        let options = protobuf::decode(&pinned, TypeMeta { api_version, kind }).unwrap();
+        assert_eq!(options["gracePeriodSeconds"], 5);
+        assert_eq!(
+            options["preconditions"],
+            json!({"uid": "u", "resourceVersion": "7"})
+        );
+
+        let own = br#"{"preconditions": null}"#;
+        assert_eq!(read("", "", JSON, own).pinned(&pin()), None);
+        let eviction = br#"{"deleteOptions": {}}"#;
+        assert_eq!(read("eviction", "", JSON, eviction).pinned(&pin()), None);
     }
 
     #[test]
-    fn large_bodies_and_other_kinds_are_not_read() {
-        let large = format!("{}{{}}", " ".repeat(SMALL_BYTES_MAX));
-        for subresource in ["", "eviction"] {
-            let error = |body| read(subresource, "", body).unwrap_err();
-            assert!(matches!(error(&large), Unreadable::TooLarge(_)));
-            assert!(matches!(error(r#"{"kind": "Pod"}"#), Unreadable::Kind(_)));
-            assert!(matches!(error("[]"), Unreadable::Kind(_)));
+    fn ambiguous_options_count_as_a_real_deletion() {
+        let large = format!(r#"{}{{"dryRun": ["All"]}}"#, " ".repeat(20_000));
+        for (media_type, body) in [
+            (JSON, large.as_str()),
+            (JSON, r#"{"dryRun": [], "dryRun": ["All"]}"#),
+            ("application/yaml", "dryRun: [All]\n<<: {dryRun: []}"),
+        ] {
+            let options = read("", "dryRun=All", media_type, body.as_bytes());
+            assert!(!options.is_dry_run && options.pinned(&pin()).is_none());
+            assert_eq!(options.body, body);
         }
     }
 }

@@ -10,6 +10,7 @@ use sluice_core::mode::Mode;
 use sluice_core::status::Refusal;
 
 use super::contents::is_finished;
+use super::copies::copier;
 use super::ledger::{Book, millis};
 use super::object::{is_terminating, owners, text, uid};
 use super::operation::{Action, Operation, Resource};
@@ -136,7 +137,8 @@ impl Guards {
         }
     }
 
-    /// Whether the deletion had to satisfy a guard that protects the object. A limit only counts.
+    /// Whether the deletion had to satisfy a guard that protects the object. A limit only counts,
+    /// and a controller may delete its own copy unchecked.
     fn has_checked(&self, op: &Operation<'_>, object: &Value) -> bool {
         !is_finished(op.resource, object)
             && self.guards.iter().any(|guard| {
@@ -145,6 +147,7 @@ impl Guards {
                     && !matches!(guard.rule, Rule::DeletionLimit(_))
                     && guard.scope.covers(op)
                     && guard.scope.protects(op.resource, object)
+                    && !(op.is_by_program() && copier(&guard.scope, op.resource, object).is_some())
             })
     }
 }

@@ -54,6 +54,11 @@ impl<'a> Case<'a> {
         }
     }
 
+    /// Whether any guard objects, apart from limits and budgets.
+    pub(crate) fn has_findings(&self) -> bool {
+        !self.findings.is_empty()
+    }
+
     fn is_empty(&self) -> bool {
         self.findings.is_empty()
             && self.charges.is_empty()

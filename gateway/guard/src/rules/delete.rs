@@ -12,11 +12,10 @@ use sluice_core::status::Refusal;
 use super::budget;
 use super::case::{Case, Charge};
 use super::contents;
+use super::copies::is_callers_copy;
 use super::ledger::millis;
 use super::limit;
-use super::object::{
-    Labelled as _, annotation, controller, is_terminating, replicas, scaling_deletes_claims, text,
-};
+use super::object::{Labelled as _, annotation, is_terminating, replicas, scaling_deletes_claims};
 use super::operation::{Action, Operation};
 use super::reader::{ReadError, Reader};
 use super::replicas::confirm_command;
@@ -31,6 +30,8 @@ pub(crate) struct Deletion<'a> {
     objects: &'a [Value],
     /// The request keeps the dependents, as `--cascade=orphan` does.
     orphans: bool,
+    /// The field manager of the request, if it is known.
+    manager: Option<&'a str>,
 }
 
 impl<'a> Deletion<'a> {
@@ -39,11 +40,23 @@ impl<'a> Deletion<'a> {
             op,
             objects,
             orphans: false,
+            manager: None,
         }
     }
 
     pub(crate) fn orphaning(self, orphans: bool) -> Self {
         Deletion { orphans, ..self }
+    }
+
+    pub(crate) fn by_manager(self, manager: &'a str) -> Self {
+        let manager = Some(manager);
+        Deletion { manager, ..self }
+    }
+
+    /// Whether a guard of single objects lets the caller clean up after itself.
+    fn is_cleanup(&self, guard: &Guard, object: &Value) -> bool {
+        matches!(guard.rule, Rule::CascadingDelete | Rule::ScaleBeforeDelete)
+            && is_callers_copy(&guard.scope, self.op, self.manager, object)
     }
 }
 
@@ -66,6 +79,7 @@ impl Guards {
                 let checked: Vec<&Value> = (causes.iter())
                     .filter(|(_, cause)| !cause.passes(guard, op.resource))
                     .map(|(object, _)| *object)
+                    .filter(|it| !deletion.is_cleanup(guard, it))
                     .collect();
                 let gathered = self
                     .gather(guard, deletion, &checked, reader, &mut case)
@@ -142,13 +156,7 @@ impl Guards {
                 && (other.mode == Mode::Enforce || guard.mode == Mode::Observe)
                 && other.scope.protects(op.resource, object)
         };
-        // A CronJob with `concurrencyPolicy: Replace` deletes its running Job.
-        let is_replaced = op.resource.is("batch", "jobs")
-            && op.is_by_controller(&["cronjob-controller"])
-            && controller(object).is_some_and(|it| text(it, "/kind") == "CronJob");
-        if !guard.scope.lists_resources
-            && (is_replaced || self.covering(op).iter().any(is_scaled_first))
-        {
+        if !guard.scope.lists_resources && self.covering(op).iter().any(is_scaled_first) {
             return Ok(None);
         }
         let what = describe(op, object);

@@ -16,7 +16,7 @@ use serde_json::Value;
 
 use super::budget::Reservations;
 use super::cascade::Cause;
-use super::limit::{Abandoned, Latch, Limit};
+use super::limit::{Abandoned, Latch, Limit, Periods};
 use super::object::{Labelled as _, uid};
 use super::operation::{Operation, Resource};
 use super::overrides::{Override, Overrides, TooManyOverrides};
@@ -73,6 +73,8 @@ pub(super) struct Book {
     revision: u64,
     /// The limits and overrides are a copy of the shared state, and must not be charged.
     is_copy: bool,
+    /// What the limits in this replica's rules need.
+    periods: HashMap<String, Periods>,
     pub(super) reservations: Reservations,
     counts: HashMap<Arc<str>, Counts>,
 }
@@ -246,6 +248,12 @@ impl Ledger {
             merged.overrides.merge(&book.saved.overrides);
             merged.expire(now);
         }
+        // Also without a deletion here, or a replica with a shorter period would drop its own.
+        for (guard, limit) in &mut merged.limits {
+            if let Some(periods) = book.periods.get(guard) {
+                limit.keep_for(*periods);
+            }
+        }
         merged
     }
 
@@ -316,6 +324,14 @@ impl Book {
                 self.limit(guard).peaks = std::mem::take(&mut limit.peaks);
             }
         }
+    }
+
+    /// A ledger that is not shared needs to keep nothing for longer.
+    pub(super) fn set_periods(&mut self, periods: HashMap<String, Periods>) {
+        for (guard, limit) in self.saved.limits.iter_mut().filter(|_| !self.is_copy) {
+            limit.periods = periods.get(guard).copied().or(limit.periods);
+        }
+        self.periods = periods;
     }
 
     /// False for a copy, since another replica may have reset the limit.

@@ -28,7 +28,7 @@ const NAMED_FOR_MS: u64 = 60_000;
 /// Older deletions that it names too, for clients that retry after a server error.
 const NAMED_MIN: usize = 100;
 
-/// The steps of a period in which unnamed deletions expire.
+/// The time of an unnamed deletion is rounded up by at most this fraction of its age.
 const UNNAMED_STEPS: u64 = 50;
 
 /// Why a limit denies all deletions until it is reset.
@@ -63,13 +63,22 @@ pub(crate) struct Abandoned {
     pub(crate) uid: String,
 }
 
-/// How long a limit needs its deletions, for replicas whose rules do not have it.
+/// How long a limit needs its deletions. The shared state has the longest of any replica's rules.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-struct Periods {
+pub(super) struct Periods {
     per_ms: u64,
     /// Zero without `keepPercent`.
     peak_ms: u64,
+}
+
+impl Periods {
+    pub(super) fn of(spec: &LimitSpec) -> Self {
+        Periods {
+            per_ms: millis(spec.per),
+            peak_ms: spec.keep_percent.map_or(0, |_| millis(spec.peak_window)),
+        }
+    }
 }
 
 /// The state of one limit.
@@ -85,7 +94,7 @@ pub(super) struct Limit {
     /// By time, the number of deletions whose objects the shared state has no room to name.
     #[serde(default)]
     unnamed: BTreeMap<u64, usize>,
-    periods: Option<Periods>,
+    pub(super) periods: Option<Periods>,
     /// When it was last reset in the shared state.
     #[serde(default)]
     pub(super) reset_ms: u64,
@@ -161,10 +170,6 @@ impl Limit {
         now: u64,
     ) -> Verdict {
         self.expire(spec, now);
-        self.periods = Some(Periods {
-            per_ms: millis(spec.per),
-            peak_ms: spec.keep_percent.map_or(0, |_| millis(spec.peak_window)),
-        });
         let since = now.saturating_sub(millis(spec.per));
         let recent = self.deletions.iter().filter(|it| it.at_ms > since);
         // A retry, or the webhook's review of a request that passed inline, is the same deletion.
@@ -177,7 +182,8 @@ impl Limit {
             return Verdict::Latched(latch.reason.clone());
         }
         let named = recent.filter(|it| it.counts).count() + new;
-        let total = (self.unnamed.values().copied()).fold(named, usize::saturating_add);
+        let unnamed = self.unnamed.iter().filter(|(at, _)| **at > since);
+        let total = unnamed.map(|it| *it.1).fold(named, usize::saturating_add);
         if u32::try_from(total).unwrap_or(u32::MAX) > spec.max {
             let (per, max) = (span(spec.per), spec.max);
             return Verdict::Exceeded(format!(
@@ -220,12 +226,25 @@ impl Limit {
         for samples in self.peaks.values_mut() {
             samples.retain(|&(at, _)| at > peak_since);
         }
-        let mut since = now.saturating_sub(millis(spec.per));
-        self.unnamed.retain(|at, _| *at > since);
-        if spec.keep_percent.is_some() {
-            since = since.min(peak_since);
+        self.keep_for(Periods::of(spec));
+        self.prune(now);
+    }
+
+    /// Keeps deletions for at least these periods.
+    pub(super) fn keep_for(&mut self, needed: Periods) {
+        let periods = self.periods.get_or_insert(needed);
+        periods.per_ms = periods.per_ms.max(needed.per_ms);
+        periods.peak_ms = periods.peak_ms.max(needed.peak_ms);
+    }
+
+    /// Drops the deletions that no replica needs.
+    pub(super) fn prune(&mut self, now: u64) {
+        if let Some(Periods { per_ms, peak_ms }) = self.periods {
+            let since = now.saturating_sub(per_ms);
+            self.unnamed.retain(|at, _| *at > since);
+            let since = since.min(now.saturating_sub(peak_ms));
+            self.deletions.retain(|it| it.at_ms > since);
         }
-        self.deletions.retain(|it| it.at_ms > since);
     }
 
     /// Counts deletions, and returns the UIDs that were not counted before.
@@ -283,16 +302,6 @@ impl Limit {
 
 /// What only the shared state needs.
 impl Limit {
-    /// Drops expired deletions.
-    pub(super) fn prune(&mut self, now: u64) {
-        if let Some(Periods { per_ms, peak_ms }) = self.periods {
-            let since = now.saturating_sub(per_ms);
-            self.unnamed.retain(|at, _| *at > since);
-            let since = since.min(now.saturating_sub(peak_ms));
-            self.deletions.retain(|it| it.at_ms > since);
-        }
-    }
-
     /// Whether it has nothing to store.
     pub(super) fn is_empty(&self) -> bool {
         self.latch.is_none()
@@ -303,7 +312,7 @@ impl Limit {
     }
 
     /// Names at most `max` deletions and abandoned pods. Older deletions still count, and expire
-    /// up to one step late.
+    /// up to 2% late, whatever the period.
     pub(super) fn shorten(&mut self, max: usize, now: u64) {
         self.abandoned.truncate(max);
         let mut named = max;
@@ -313,17 +322,14 @@ impl Limit {
             let recent = self.deletions.iter().filter(|it| it.at_ms > since);
             named = named.min(recent.count().max(NAMED_MIN));
         }
-        // A ledger of an earlier release has no periods.
-        let oldest = self.deletions.front().map_or(now, |it| it.at_ms);
-        let per = (self.periods).map_or(now.saturating_sub(oldest) + 1, |it| it.per_ms);
-        let step = (per / UNNAMED_STEPS).max(1);
         let excess = self.deletions.len().saturating_sub(named);
-        for deletion in self.deletions.drain(..excess) {
-            if deletion.counts && deletion.at_ms > now.saturating_sub(per) {
-                let at = deletion.at_ms.div_ceil(step).saturating_mul(step);
-                let count = self.unnamed.entry(at).or_default();
-                *count = count.saturating_add(1);
-            }
+        let dropped = self.deletions.drain(..excess).filter(|it| it.counts);
+        let unnamed = std::mem::take(&mut self.unnamed).into_iter();
+        for (at, added) in unnamed.chain(dropped.map(|it| (it.at_ms, 1))) {
+            // Powers of two, so that rounding again adds no error.
+            let step = 1 << (now.saturating_sub(at) / UNNAMED_STEPS).max(1).ilog2();
+            let count = self.unnamed.entry(at.next_multiple_of(step)).or_default();
+            *count = count.saturating_add(added);
         }
     }
 
@@ -341,7 +347,9 @@ impl Limit {
             }
         }
         self.latch = self.latch.take().or(other.latch);
-        self.periods = self.periods.or(other.periods);
+        if let Some(periods) = other.periods {
+            self.keep_for(periods);
+        }
         let known: HashSet<String> = self.deletions.iter().map(|it| it.uid.clone()).collect();
         other.deletions.retain(|it| !known.contains(&it.uid));
         self.deletions.extend(other.deletions);

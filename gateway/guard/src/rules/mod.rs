@@ -11,6 +11,7 @@ mod cascade;
 mod case;
 mod condition;
 mod contents;
+mod copies;
 mod delete;
 mod ledger;
 mod limit;

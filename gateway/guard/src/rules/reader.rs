@@ -2,6 +2,7 @@
 
 use http::StatusCode;
 use serde_json::Value;
+use sluice_core::json::Busy;
 use sluice_core::status::Refusal;
 use sluice_kube::Path;
 
@@ -30,7 +31,7 @@ pub(crate) trait Reader: Sync {
 /// Why guards cannot see what a request would change. The caller is shown the text.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ReadError {
-    /// The overload policy shed the read. That is no denial: the caller gets its 429 and retries.
+    /// The gateway shed a request of the check. That is no denial: the caller gets its 429 and retries.
     #[error("{}", .0.message)]
     Shed(Box<Refusal>),
     #[error("the gateway cannot read {0} (403 Forbidden; grant its user get, list and watch)")]
@@ -45,6 +46,20 @@ pub(crate) enum ReadError {
     /// The error of a [`ClusterState`](super::ClusterState).
     #[error("{0}")]
     External(String),
+    #[error("the response to its dry run is unreadable")]
+    DryRun,
+}
+
+impl From<Refusal> for ReadError {
+    fn from(refusal: Refusal) -> Self {
+        ReadError::Shed(Box::new(refusal))
+    }
+}
+
+impl From<Busy> for ReadError {
+    fn from(busy: Busy) -> Self {
+        Refusal::from(busy).into()
+    }
 }
 
 /// One response to a list request.

@@ -19,7 +19,8 @@ pub(super) const WORKLOADS: &[&str] = &[
     "clonesets",
 ];
 
-/// Controllers copy labels to these from a template or a Service, and must be able to delete them.
+/// Kubernetes replaces these by itself, so anybody may delete them. They also change too often to
+/// check each update.
 pub(super) const DERIVED: &[&str] = &[
     "pods.",
     "replicasets.apps",
@@ -249,6 +250,18 @@ impl Scope {
                 _ => Kruise::None,
             },
         }
+    }
+
+    /// The keys of the labels that protect the object.
+    pub(super) fn protecting_keys(&self, object: &dyn Labelled) -> Vec<&str> {
+        let protection = self.protection(object);
+        let mut keys = match &self.protects {
+            Protects::Critical if protection.is_marked => vec![CRITICAL],
+            Protects::Labels(labels) => labels.iter().map(|(key, _)| key.as_str()).collect(),
+            Protects::Critical | Protects::All => Vec::new(),
+        };
+        keys.extend((protection.kruise != Kruise::None).then_some(KRUISE));
+        keys
     }
 
     /// Label selectors that together find every protected object.

@@ -13,7 +13,7 @@ use super::case::Case;
 use super::condition::Condition;
 use super::contents::Container;
 use super::ledger::{Book, Ledger, Receipt, millis};
-use super::limit::{self, Latch};
+use super::limit::{self, Latch, Periods};
 use super::object::Labelled;
 use super::operation::{Action, Operation, Resource};
 use super::reader::Reader;
@@ -306,6 +306,10 @@ impl Guards {
         enforcing.any(|it| it.covers(op))
     }
 
+    pub(crate) fn enforces_any(&self) -> bool {
+        self.guards.iter().any(|it| it.mode == Mode::Enforce)
+    }
+
     /// Whether a decision on this object can be anything but a plain pass.
     #[must_use]
     pub fn concerns(&self, op: &Operation<'_>, object: &dyn Labelled) -> bool {
@@ -349,6 +353,13 @@ impl Guards {
     #[must_use]
     pub fn checks_only_labels(&self, op: &Operation<'_>) -> bool {
         !(self.guards.iter()).any(|it| it.restricts_update(op) && it.covers(op))
+    }
+
+    /// Whether an update can matter only by removing a label or changing the replicas.
+    pub(crate) fn checks_only_labels_and_replicas(&self, op: &Operation<'_>) -> bool {
+        let is_simple =
+            |it: &&Guard| !it.restricts_update(op) || matches!(it.rule, Rule::ExplicitReplicas(_));
+        self.covering(op).iter().all(is_simple)
     }
 
     /// The decision when the object or the request body cannot be read.
@@ -417,6 +428,11 @@ impl Guards {
     /// Keeps the feeds of limits and budgets running, samples peaks, and drops expired state.
     pub(crate) fn maintain(&self, reader: &impl Reader, now: Duration) {
         let now = millis(now);
+        let periods = self.active().filter_map(|guard| match &guard.rule {
+            Rule::DeletionLimit(spec) => Some((guard.id.to_string(), Periods::of(spec))),
+            _ => None,
+        });
+        self.ledger.lock().set_periods(periods.collect());
         for guard in self.active() {
             match &guard.rule {
                 Rule::DisruptionBudget => budget::refresh(&self.budgets, reader),

@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::case::Case;
+use super::copies::is_callers_copy;
 use super::object::{is_terminating, number, uid};
 use super::operation::Operation;
 use super::table::{Decision, Finding, Guard, Guards, Rule};
@@ -20,12 +21,14 @@ impl Guards {
         new: &Value,
         now: Duration,
     ) -> Decision {
-        self.decide_alone(&self.examine_update(op, (old, new), now), now)
+        self.decide_alone(&self.examine_update(op, None, (old, new), now), now)
     }
 
+    /// `manager` is the field manager of the request, if it is known.
     pub(crate) fn examine_update<'a>(
         &'a self,
         op: &'a Operation<'a>,
+        manager: Option<&str>,
         (old, new): (&'a Value, &'a Value),
         now: Duration,
     ) -> Case<'a> {
@@ -41,7 +44,7 @@ impl Guards {
             .then(|| self.ledger.lock().stale_confirmation(uid(old)))
             .flatten();
         let findings: Vec<_> = (guards.into_iter())
-            .filter_map(|guard| check(guard, op, (old, &new), stale, now))
+            .filter_map(|guard| check(guard, op, manager, (old, &new), stale, now))
             .collect();
         let mut case = Case::new(op, vec![old]);
         case.findings = findings;
@@ -63,13 +66,14 @@ fn scaled(old: &Value, scale: &Value) -> Value {
 fn check<'g>(
     guard: &'g Guard,
     op: &Operation<'_>,
+    manager: Option<&str>,
     (old, new): (&Value, &Value),
     stale: Option<i64>,
     now: Duration,
 ) -> Option<Finding<'g>> {
     let (before, after) = (guard.scope.protection(old), guard.scope.protection(new));
     let is_weakened = (before.is_marked && !after.is_marked) || after.kruise < before.kruise;
-    if is_weakened && !is_terminating(old) {
+    if is_weakened && !is_terminating(old) && !is_callers_copy(&guard.scope, op, manager, old) {
         let problem = "it removes the label that protects this object";
         return Some(Finding::new(guard, problem.to_owned()));
     }

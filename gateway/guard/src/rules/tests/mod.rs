@@ -3,6 +3,7 @@
 mod budgets;
 mod cascades;
 mod containers;
+mod copies;
 mod limits;
 mod replicas;
 mod rules;

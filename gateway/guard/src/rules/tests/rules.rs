@@ -328,5 +328,11 @@ fn a_job_is_protected_until_it_finishes() {
     denied(rig.delete(jobs, &job("Complete", "False")), "is protected");
     denied(rig.delete(jobs, &job("Suspended", "True")), "is protected");
     rig.user = controller("cronjob-controller");
-    allowed(rig.delete(jobs, &job("Complete", "False")));
+    let running = copies::written(
+        job("Complete", "False"),
+        "kube-controller-manager",
+        "Update",
+        &["owner"],
+    );
+    allowed(rig.delete(jobs, &running));
 }

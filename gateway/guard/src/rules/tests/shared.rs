@@ -171,3 +171,30 @@ fn without_the_state_only_an_enforcing_limit_denies() {
         allowed(rig.with_case(&op, &nodes, decide).unwrap());
     }
 }
+
+#[test]
+fn a_replica_with_a_shorter_period_erases_no_count() {
+    let mut short = limit(300, None);
+    if let RuleSpec::DeletionLimit(spec) = &mut short.rule {
+        spec.per = Duration::from_secs(10);
+    }
+    // More than the state names, so that both kinds of entry are tested.
+    let nodes = |from: u32| (from..from + 150).map(node).collect::<Vec<_>>();
+    for is_short_first in [false, true] {
+        let [mut long, mut short] = [limit(300, None), short.clone()].map(|it| replica(&[it]));
+        let stored = &mut empty(1);
+        long.guards.tend(&long.cluster, long.now);
+        let first = if is_short_first { &short } else { &long };
+        allowed(first.delete_shared(stored, &nodes(0)));
+        long.round(stored, |_| ());
+        for minute in 1..4 {
+            short.now += Duration::from_secs(61);
+            allowed(short.delete_shared(stored, &nodes(minute * 150)));
+        }
+        long.now = short.now;
+        denied(
+            long.delete_shared(stored, &[node(999)]),
+            "601 deletions in 10m",
+        );
+    }
+}

@@ -1,0 +1,106 @@
+//! Labels that a controller copied to the objects that it creates.
+
+use super::*;
+
+const OPERATOR: &str = "system:serviceaccount:ops:acme-operator";
+
+/// The object, with a field manager that wrote its label and these parts.
+pub(super) fn written(object: Value, manager: &str, operation: &str, parts: &[&str]) -> Value {
+    let mut fields = with(
+        json!({}),
+        "f:metadata/f:labels/f:sluice.io~critical",
+        json!({}),
+    );
+    for part in parts {
+        let path = match *part {
+            "owner" => "f:metadata/f:ownerReferences",
+            _ => "f:spec",
+        };
+        fields = with(fields, path, json!({}));
+    }
+    let mut entries = object::items(&object, "/metadata/managedFields").to_vec();
+    entries.push(json!({"manager": manager, "operation": operation, "fieldsV1": fields}));
+    with(object, "metadata/managedFields", entries.into())
+}
+
+fn rig() -> Rig {
+    let mut rig = Rig::new(&[
+        spec(RuleSpec::CascadingDelete),
+        spec(RuleSpec::ScaleBeforeDelete),
+    ]);
+    rig.user = user(OPERATOR);
+    rig
+}
+
+/// Deletes with a request of this field manager.
+fn passes(rig: &Rig, manager: &str, resource: Resource<'_>, object: &Value) -> bool {
+    let op = operation(Action::Delete, resource, object, &rig.user);
+    let deletion = Deletion::new(&op, std::slice::from_ref(object)).by_manager(manager);
+    let case = rig.guards.examine_deletion(deletion, &rig.cluster, rig.now);
+    let case = case.now_or_never().unwrap().unwrap();
+    rig.guards.decide_alone(&case, rig.now).denial.is_none()
+}
+
+#[test]
+fn a_controller_deletes_what_it_created_and_a_tool_does_not() {
+    for (manager, operation, parts, is_copy) in [
+        ("backup", "Update", &["spec"][..], true),
+        ("backup", "Update", &["owner"], true),
+        ("backup", "Apply", &["owner", "spec"], true),
+        ("backup", "Apply", &["spec"], false),
+        ("backup", "Update", &[], false),
+        ("helm-controller", "Update", &["spec"], false),
+        ("kubectl-create", "Update", &["owner", "spec"], false),
+        ("Terraform", "Update", &["spec"], false),
+    ] {
+        let object = written(workload(2), manager, operation, parts);
+        for resource in [MAPS, DEPLOYMENTS] {
+            assert_eq!(
+                passes(&rig(), manager, resource, &object),
+                is_copy,
+                "{object}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_copy_is_protected_from_others_and_data_from_everybody() {
+    let (mut rig, copy) = (rig(), written(workload(2), "backup", "Update", &["spec"]));
+    assert!(!passes(&rig, "janitor", MAPS, &copy));
+    for resource in [CLAIMS, Resource::core("persistentvolumes"), NAMESPACES] {
+        assert!(!passes(&rig, "backup", resource, &copy));
+    }
+    let confirmed = written(copy.clone(), "sluice", "Apply", &[]);
+    let key = "metadata/annotations/kubectl.kubernetes.io~last-applied-configuration";
+    for object in [confirmed, with(copy.clone(), key, json!("{}")), workload(2)] {
+        assert!(!passes(&rig, "backup", MAPS, &object), "{object}");
+    }
+    rig.user = user("admin");
+    assert!(!passes(&rig, "backup", MAPS, &copy));
+}
+
+#[test]
+fn without_a_field_manager_the_accounts_name_decides() {
+    let (rig, copy) = (rig(), |it| written(workload(2), it, "Update", &["owner"]));
+    allowed(rig.delete(MAPS, &copy("acme-server")));
+    denied(rig.delete(MAPS, &copy("backup")), "is protected");
+    let unlabelled = with(workload(2), "metadata/labels", json!({}));
+    allowed(rig.update(&copy("acme-server"), &unlabelled));
+    denied(
+        rig.update(&copy("backup"), &unlabelled),
+        "removes the label",
+    );
+}
+
+#[test]
+fn the_deletion_of_a_copy_takes_no_protected_claim_with_it() {
+    let mut rig = rig();
+    allowed(rig.delete(
+        DEPLOYMENTS,
+        &written(workload(2), "acme", "Update", &["owner"]),
+    ));
+    rig.user = user(COLLECTOR);
+    let claim = owned(critical(object("shop", "data")), "StatefulSet", "web");
+    denied(rig.delete(CLAIMS, &claim), "is protected");
+}
