@@ -2,8 +2,10 @@
 
 #![expect(clippy::unwrap_used, reason = "tests fail loudly")]
 
+mod differential;
 mod harmless;
 mod incidents;
+mod operators;
 mod requests;
 mod restore;
 mod shared;
@@ -26,7 +28,10 @@ use sluice_e2e::stack::{GATEWAY, Stack, StackOptions};
 /// Only reached when something does not happen.
 const LIMIT: Duration = Duration::from_secs(120);
 
-const PAGE: &str = include_str!("../../../../docs/guards.md");
+const PAGE: &str = concat!(
+    include_str!("../../../../docs/guards.md"),
+    include_str!("../../../../docs/restore-a-crd.md")
+);
 
 /// The first code block of the manual that contains `text`.
 fn documented(text: &str) -> &'static str {

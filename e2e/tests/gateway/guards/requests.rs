@@ -47,12 +47,17 @@ async fn guards_check_every_form_of_request() {
     padded_requests_are_checked_like_others(&rig).await;
     callers_without_rights_learn_nothing(&rig).await;
     unprotected_updates_make_no_other_call(&rig).await;
-    concurrent_writes_see_no_conflict_from_the_pin(&rig).await;
+    concurrent_writes_see_no_conflict(&rig).await;
     harmless::busy_objects_can_be_changed_and_deleted(&rig).await;
     harmless::increases_pass_and_use_up_a_confirmation(&rig);
     harmless::routine_deletions_pass(&rig, "inline");
     harmless::a_volume_keeps_its_claim_and_namespace(&rig);
     harmless::every_request_of_a_guard_takes_a_seat(&rig).await;
+    differential::allowed_updates_end_as_they_do_directly(&rig).await;
+    operators::a_controller_deletes_its_own_copies(&rig);
+    operators::the_manuals_label_survives_a_takeover(&rig);
+    operators::a_failed_dry_run_neither_stops_nor_admits(&rig).await;
+    operators::secrets_are_checked_without_a_feed(&rig).await;
     restore::a_deleted_crd_comes_back_alone(&rig).await;
     a_failed_read_denies_until_overridden(&rig).await;
     a_deletion_through_both_entrances_counts_once(&rig).await;
@@ -61,7 +66,7 @@ async fn guards_check_every_form_of_request() {
     latches_survive_a_restart(&mut rig).await;
 }
 
-async fn send(
+pub(super) async fn send(
     client: &Client,
     method: &str,
     path: &str,
@@ -93,7 +98,7 @@ fn config_map(name: &str, app: &str, is_critical: bool) -> Value {
 }
 
 /// A length-delimited protobuf field of less than 128 bytes.
-fn field(number: u8, content: &[u8]) -> Vec<u8> {
+pub(super) fn field(number: u8, content: &[u8]) -> Vec<u8> {
     [
         &[number << 3 | 2, u8::try_from(content.len()).unwrap()],
         content,
@@ -101,7 +106,7 @@ fn field(number: u8, content: &[u8]) -> Vec<u8> {
     .concat()
 }
 
-fn protobuf(api_version: &str, kind: &str, message: &[u8]) -> Vec<u8> {
+pub(super) fn protobuf(api_version: &str, kind: &str, message: &[u8]) -> Vec<u8> {
     let types = [field(1, api_version.as_bytes()), field(2, kind.as_bytes())].concat();
     [b"k8s\0".to_vec(), field(1, &types), field(2, message)].concat()
 }
@@ -272,7 +277,7 @@ async fn deletions_are_checked_in_every_form(rig: &Rig) {
     }
     assert_denied(
         &send(&admin, "DELETE", &keys, json, "{").await,
-        "not valid JSON",
+        "is protected",
     );
     assert_denied(
         &admin.once("DELETE", &set, "").await.unwrap(),
@@ -358,6 +363,12 @@ async fn padded_requests_are_checked_like_others(rig: &Rig) {
 async fn callers_without_rights_learn_nothing(rig: &Rig) {
     rig.ok("kubectl create serviceaccount one");
     let nobody = rig.client(&rig.stack.pki.authority.issue("nobody", &[], &[]));
+    let apiserver = rig.stack.apiservers.first().unwrap();
+    let reads = async || {
+        let series = ["resource=\"configmaps\"", "verb=\"GET\""];
+        apiserver.counter("apiserver_request_total", &series).await
+    };
+    let before = reads().await;
     let large = format!("[{}{{}}]", "{},".repeat(100_000));
     for (method, path, body) in [
         ("DELETE", format!("{MAPS}/keys"), large.as_str()),
@@ -373,6 +384,7 @@ async fn callers_without_rights_learn_nothing(rig: &Rig) {
         ),
         ("PATCH", WEB.to_owned(), r#"{"spec": {"replicas": 9}}"#),
         ("PATCH", WEB.to_owned(), "{"),
+        ("PUT", format!("{MAPS}/keys"), "{}"),
     ] {
         let response = nobody.once(method, &path, body.to_owned()).await.unwrap();
         assert_denied(&response, r#"User \"nobody\" cannot"#);
@@ -381,6 +393,7 @@ async fn callers_without_rights_learn_nothing(rig: &Rig) {
             "{method} {path}"
         );
     }
+    assert_eq!(reads().await, before, "no read precedes authorization");
     let anonymous = Client::new(rig.webhook_port, &rig.stack.front_ca, None);
     assert_eq!(
         anonymous
@@ -422,7 +435,7 @@ async fn unprotected_updates_make_no_other_call(rig: &Rig) {
     .await;
 }
 
-async fn concurrent_writes_see_no_conflict_from_the_pin(rig: &Rig) {
+async fn concurrent_writes_see_no_conflict(rig: &Rig) {
     let admin = rig.admin();
     let annotate = async |n: u8| {
         let patch = json!({"metadata": {"annotations": {format!("writer-{n}"): "done"}}});

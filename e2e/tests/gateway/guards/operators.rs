@@ -1,0 +1,136 @@
+//! Guards beside operators, their admission webhooks, and deployment tools.
+
+use std::sync::Arc;
+
+use base64::Engine as _;
+use http_body_util::BodyExt as _;
+use parking_lot::Mutex;
+use sluice_e2e::fake::{Fake, answer};
+
+use super::*;
+
+const DEFAULT: &str = "/api/v1/namespaces/default";
+
+pub(super) fn a_controller_deletes_its_own_copies(rig: &Rig) {
+    rig.ok("kubectl create rolebinding programs --clusterrole=cluster-admin --group=system:serviceaccounts");
+    let run = |account: &str, line: &str| {
+        format!("kubectl --as system:serviceaccount:ops:{account} {line}")
+    };
+    let metadata = json!({"name": "copy", "labels": labels("copy", true)});
+    let copy =
+        json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {"a": "b"}});
+    std::fs::write(rig.path("copy.json"), copy.to_string()).unwrap();
+    let delete = "delete configmap copy";
+
+    rig.ok(&run(
+        "acme",
+        "create -f copy.json --field-manager=acme-backup",
+    ));
+    rig.denied(&format!("kubectl {delete}"), "default/roots");
+    rig.denied(&run("janitor", delete), "default/roots");
+    rig.ok(&run("acme", delete));
+
+    rig.ok(&run(
+        "acme",
+        "apply --server-side -f copy.json --field-manager=acme",
+    ));
+    rig.deliberately(&run("acme", delete), "default/roots");
+}
+
+/// Flux takes over the fields of every manager whose name begins with `kubectl`.
+pub(super) fn the_manuals_label_survives_a_takeover(rig: &Rig) {
+    let manifest = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "gitops", "labels": {"team": "a"}}});
+    let apply = format!("kubectl apply --server-side --field-manager=flux -f - <<< '{manifest}'");
+    let label = documented("kubectl label").lines().next().unwrap();
+    rig.ok(&format!(
+        "{apply}\n{}",
+        label.replace("$ ", "").replace("shop", "gitops")
+    ));
+    let managers =
+        rig.ok("kubectl get namespace gitops -o jsonpath={.metadata.managedFields[*].manager}");
+    assert_eq!(managers, "flux sluice");
+    rig.ok(&apply);
+    rig.denied("kubectl delete namespace gitops", "default/roots");
+}
+
+/// The webhook rejects every dry run, and every eviction as KubeVirt's does.
+pub(super) async fn a_failed_dry_run_neither_stops_nor_admits(rig: &Rig) {
+    let real = Arc::new(Mutex::new(Vec::new()));
+    let (pki, seen) = (&rig.stack.pki, Arc::clone(&real));
+    let webhook = Fake::start(0, &pki.serving, move |request| {
+        let seen = Arc::clone(&seen);
+        async move {
+            let body = request.into_body().collect().await.unwrap().to_bytes();
+            let review: Value = serde_json::from_slice(&body).unwrap();
+            let (is_real, operation) = (at(&review, "/request/dryRun") != true, at(&review, "/request/operation"));
+            seen.lock().extend(is_real.then(|| operation.clone()));
+            let response = json!({
+                "uid": at(&review, "/request/uid"), "allowed": is_real && operation != "CREATE",
+                "status": {"code": 429, "message": "try again"},
+            });
+            let review = json!({"apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "response": response});
+            answer(200, review.to_string())
+        }
+    })
+    .await;
+    let ca = base64::prelude::BASE64_STANDARD.encode(std::fs::read(&pki.authority.ca).unwrap());
+    let rule = json!({"operations": ["CREATE", "UPDATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods", "pods/eviction"]});
+    rig.create(&[
+        pod("machine", &labels("machine", true), ""),
+        json!({
+            "apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingWebhookConfiguration",
+            "metadata": {"name": "mover"},
+            "webhooks": [{
+                "name": "mover.example.com", "admissionReviewVersions": ["v1"], "sideEffects": "NoneOnDryRun",
+                "clientConfig": {"url": format!("https://127.0.0.1:{}", webhook.port), "caBundle": ca},
+                "rules": [rule], "timeoutSeconds": 30,
+            }],
+        }),
+    ]);
+    rig.until(
+        "the webhook",
+        "! kubectl label pod machine a=b --dry-run=server",
+    )
+    .await;
+    let (admin, path) = (rig.admin(), format!("{DEFAULT}/pods/machine"));
+    let eviction =
+        json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "machine"}});
+    let relabel = |key: &str| json!({"metadata": {"labels": {key: "false"}}});
+    for (method, part, body, status) in [
+        ("POST", "/eviction", eviction, 429),
+        ("PATCH", "", relabel("other"), 200),
+        ("PATCH", "", relabel("sluice.io/critical"), 429),
+    ] {
+        let response = admin
+            .once(method, &format!("{path}{part}"), body.to_string())
+            .await;
+        assert_eq!(response.unwrap().status, status, "{body}");
+    }
+    assert_eq!(*real.lock(), ["CREATE", "UPDATE"]);
+    rig.ok("kubectl delete validatingwebhookconfiguration mover");
+    rig.until(
+        "the webhook to go",
+        "kubectl label pod machine a=b --dry-run=server",
+    )
+    .await;
+}
+
+pub(super) async fn secrets_are_checked_without_a_feed(rig: &Rig) {
+    rig.ok("kubectl create secret generic token && kubectl create configmap fed");
+    rig.ok("kubectl label secret/token configmap/fed sluice.io/critical=true");
+    rig.denied(
+        "kubectl label secret token sluice.io/critical-",
+        "default/roots",
+    );
+    let feeds = rig
+        .stack
+        .gateway
+        .admin
+        .once("GET", "/admin/v1/cache", "")
+        .await;
+    let feeds = at(&feeds.unwrap().json(), "/items").to_string();
+    assert!(
+        feeds.contains("configmaps") && !feeds.contains("secrets"),
+        "{feeds}"
+    );
+}
