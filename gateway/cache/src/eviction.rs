@@ -97,9 +97,10 @@ impl Shared {
         Ok(())
     }
 
-    /// Whether a feed that did not fit probably would now.
+    /// Whether a feed that did not fit may now. Its estimated size could keep it out for good, if
+    /// its first objects are the largest. A failed attempt shows more of the true size.
     pub(crate) fn has_room_for(&self, feed: &Feed) -> bool {
-        let needed = feed.bytes().saturating_add(feed.bytes() / HEADROOM_DIVISOR);
+        let needed = feed.known_bytes() + feed.known_bytes() / HEADROOM_DIVISOR;
         let fits = |cache: Arc<Cache>| cache.giving_way(feed, Some(needed)).is_some();
         needed <= self.budget.object_share() && self.cache.upgrade().is_some_and(fits)
     }

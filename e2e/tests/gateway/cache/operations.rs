@@ -299,9 +299,13 @@ pub(super) async fn memory_limit(cluster: &Cluster) {
             json!({"metadata": {"name": format!("large-{n}")}, "data": {"x": "x".repeat(900_000)}});
         cluster.write("POST", maps, &map).await;
     }
-    cluster
-        .await_feed("configmaps", Encoding::Json, |it| it["state"] == "tooLarge")
-        .await;
+    // The feed may first give way to the protobuf one. A read then starts it again.
+    eventually("the ConfigMaps to be too large", LIMIT, || async {
+        let reply = gateway.get(&format!("{any}&labelSelector=absent")).await;
+        let result = audited(cluster, &reply).await;
+        (result == "too_large").then_some(()).ok_or(result)
+    })
+    .await;
     let reply = gateway.get(maps).await;
     assert!(
         !reply.is_cached() && !gateway.get(&any).await.is_cached(),

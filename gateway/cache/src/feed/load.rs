@@ -12,7 +12,6 @@ use crate::budget::{Budget, Use};
 use crate::cache::PageRoom;
 use crate::codec::{Codec, Event, List};
 use crate::contents::{Contents, Store};
-use crate::sizes::extrapolate;
 
 /// New contents, and where they are from.
 pub(super) struct Loaded {
@@ -96,11 +95,7 @@ async fn fill<'a>(
     loop {
         let bytes: u64 = page.items.iter().map(|it| it.len() as u64).sum();
         let count = store.objects().len() + page.items.len();
-        feed.expect_bytes(extrapolate(
-            store.held_bytes() + bytes,
-            count,
-            pages.remaining,
-        ));
+        feed.note_size(store.held_bytes() + bytes, count, pages.remaining);
         shared.make_room(feed, Some(bytes))?;
         let codec = Arc::clone(codec);
         let adding = blocking(move || {
@@ -111,7 +106,7 @@ async fn fill<'a>(
         });
         store = adding.await.map_err(SourceError::from)?;
         drop(room);
-        feed.expect_bytes(extrapolate(store.held_bytes(), count, pages.remaining));
+        feed.note_size(store.held_bytes(), count, pages.remaining);
         shared.make_room(feed, Some(0))?;
         room = feed.reserve_page().await;
         match pages.next(&room).await? {

@@ -28,6 +28,7 @@ use crate::cache::{PageRoom, Shared};
 use crate::codec::Malformed;
 use crate::contents::Contents;
 use crate::eviction::NoRoom;
+use crate::sizes::extrapolate;
 use crate::status::FeedStatus;
 use gap::Gap;
 use load::Loaded;
@@ -143,6 +144,8 @@ pub(crate) struct Feed {
     error: Mutex<Option<String>>,
     /// What its objects would take, as far as its last list or contents have shown.
     expected_bytes: AtomicU64,
+    /// The part of that which it has read.
+    known_bytes: AtomicU64,
     /// The apiservers at which it fell behind, and when.
     avoided: Mutex<Vec<(Arc<str>, Instant)>>,
     /// The last revision of contents that were wrong, and when that was found.
@@ -170,6 +173,7 @@ impl Feed {
             crowd: Arc::default(),
             error: Mutex::default(),
             expected_bytes: AtomicU64::new(0),
+            known_bytes: AtomicU64::new(0),
             avoided: Mutex::default(),
             was_wrong: Mutex::default(),
             gap: Mutex::default(),
@@ -215,8 +219,16 @@ impl Feed {
         held.unwrap_or_else(|| self.expected_bytes.load(Ordering::Relaxed))
     }
 
-    fn expect_bytes(&self, bytes: u64) {
-        self.expected_bytes.store(bytes, Ordering::Relaxed);
+    /// The least that its objects would take.
+    pub(crate) fn known_bytes(&self) -> u64 {
+        self.known_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Records that `count` objects take `bytes`, and that `remaining` others follow.
+    fn note_size(&self, bytes: u64, count: usize, remaining: u64) {
+        self.known_bytes.store(bytes, Ordering::Relaxed);
+        let expected = extrapolate(bytes, count, remaining);
+        self.expected_bytes.store(expected, Ordering::Relaxed);
     }
 
     /// Whether a client that resumes from `revision` may have got it from wrong contents. An
@@ -355,7 +367,7 @@ impl Feed {
             stop = verify::verify_periodically(self, &contents) => stop,
             stop = verify::verify_after_resuming(self, &contents, version, &resumed) => stop,
         };
-        self.expect_bytes(contents.sizes().held_bytes);
+        self.note_size(contents.sizes().held_bytes, 0, 0);
         if matches!(stop, Stop::Mismatch(_) | Stop::Redefined | Stop::Upgraded) {
             contents.mark_wrong();
             *self.was_wrong.lock() = Some((contents.revision(), clock::now()));
