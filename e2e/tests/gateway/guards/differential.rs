@@ -57,7 +57,7 @@ impl Step {
             let fields = metadata.as_object_mut().unwrap();
             fields.insert("resourceVersion".into(), self.version.into());
         }
-        let containers = json!([{"name": "app", "image": self.note}]);
+        let containers = json!([{"name": "app", "image": "app", "workingDir": self.note}]);
         json!({
             "apiVersion": "apps/v1", "kind": "Deployment", "metadata": metadata,
             "spec": {
@@ -81,7 +81,7 @@ impl Step {
             }
             (_, _, PROTOBUF) => {
                 let (critical, app) = (pair(11, b"sluice.io/critical", b"true"), b"app");
-                let pod = [field(1, &pair(11, app, b"twin")), field(2, &pair(2, app, note))];
+                let pod = [field(1, &pair(11, app, b"twin")), field(2, &field(2, &[field(1, app), field(2, app), field(5, note)].concat()))];
                 let selector = field(2, &pair(1, app, b"twin"));
                 let spec = [vec![8, replicas], selector, field(3, &pod.concat())];
                 let object = [field(1, &[named, critical].concat()), field(2, &spec.concat())];
@@ -94,7 +94,7 @@ impl Step {
             .to_string(),
             (_, _, JSON_PATCH) => json!([
                 {"op": "replace", "path": "/spec/replicas", "value": replicas},
-                {"op": "test", "path": "/spec/template/spec/containers/0/image", "value": self.note},
+                {"op": "test", "path": "/spec/template/spec/containers/0/workingDir", "value": self.note},
             ])
             .to_string(),
             // Without quotes, it is YAML in flow style.
