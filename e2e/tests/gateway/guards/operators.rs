@@ -74,9 +74,10 @@ pub(super) async fn a_failed_dry_run_neither_stops_nor_admits(rig: &Rig) {
     })
     .await;
     let ca = base64::prelude::BASE64_STANDARD.encode(std::fs::read(&pki.authority.ca).unwrap());
-    let rule = json!({"operations": ["CREATE", "UPDATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods", "pods/eviction"]});
+    let rule = json!({"operations": ["CREATE", "UPDATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps", "pods/eviction"]});
     rig.create(&[
         pod("machine", &labels("machine", true), ""),
+        json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "machine", "labels": labels("machine", true)}}),
         json!({
             "apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingWebhookConfiguration",
             "metadata": {"name": "mover"},
@@ -89,20 +90,25 @@ pub(super) async fn a_failed_dry_run_neither_stops_nor_admits(rig: &Rig) {
     ]);
     rig.until(
         "the webhook",
-        "! kubectl label pod machine a=b --dry-run=server",
+        "! kubectl label configmap machine a=b --dry-run=server",
     )
     .await;
-    let (admin, path) = (rig.admin(), format!("{DEFAULT}/pods/machine"));
+    let admin = rig.admin();
     let eviction =
         json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "machine"}});
     let relabel = |key: &str| json!({"metadata": {"labels": {key: "false"}}});
     for (method, part, body, status) in [
-        ("POST", "/eviction", eviction, 429),
-        ("PATCH", "", relabel("other"), 200),
-        ("PATCH", "", relabel("sluice.io/critical"), 429),
+        ("POST", "pods/machine/eviction", eviction, 429),
+        ("PATCH", "configmaps/machine", relabel("other"), 200),
+        (
+            "PATCH",
+            "configmaps/machine",
+            relabel("sluice.io/critical"),
+            429,
+        ),
     ] {
         let response = admin
-            .once(method, &format!("{path}{part}"), body.to_string())
+            .once(method, &format!("{DEFAULT}/{part}"), body.to_string())
             .await;
         assert_eq!(response.unwrap().status, status, "{body}");
     }
@@ -110,7 +116,7 @@ pub(super) async fn a_failed_dry_run_neither_stops_nor_admits(rig: &Rig) {
     rig.ok("kubectl delete validatingwebhookconfiguration mover");
     rig.until(
         "the webhook to go",
-        "kubectl label pod machine a=b --dry-run=server",
+        "kubectl label configmap machine a=b --dry-run=server",
     )
     .await;
 }
