@@ -5,23 +5,23 @@ use bytes::Bytes;
 use crate::cold::Kept;
 use crate::{Record, Revision};
 
-/// A change as it was made: what was there before may have left the memory.
+/// A change with the key's previous version, whose value may have been evicted from memory.
 #[derive(Clone, Debug)]
 pub(crate) struct Made {
     pub(crate) change: Change,
     pub(crate) previous: Option<Kept>,
 }
 
-/// What a key became.
+/// A change to one key.
 #[derive(Clone, Debug)]
 pub enum Change {
-    /// It was put; [`Record::is_create`] tells whether a life began.
+    /// The key was put. [`Record::is_create`] reports whether it is new.
     Put(Record),
-    /// It was deleted at this revision.
+    /// The key was deleted.
     Delete {
         /// The key.
         key: Bytes,
-        /// The delete's own revision.
+        /// The revision of the deletion.
         revision: Revision,
     },
 }

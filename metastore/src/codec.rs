@@ -1,9 +1,7 @@
-//! The bytes of batch payloads and checkpoint chunks: a format byte, then a plain sequence of
-//! entries.
+//! Encodes batch payloads and checkpoint chunks: a format byte, followed by entries.
 //!
-//! Both use the same entries, so that replay is one function. Integrity is the engine's business
-//! (it frames and checksums); a payload that does not parse here was damaged or written by a
-//! later version, and is refused rather than guessed at.
+//! Both use the same entries, so one function replays them. The engine provides framing and
+//! checksums. A payload that does not parse is corrupt or from a later version, and is rejected.
 //!
 //! | tag | entry | content |
 //! | ---: | --- | --- |
@@ -11,12 +9,11 @@
 //! | 2 | delete | revision, length, key |
 //! | 3 | grant | lease id, time to live in ms |
 //! | 4 | revoke | lease id |
-//! | 5 | floor | revision |
-//! | 6 | mark | revision the checkpoint was taken at, the lease id the store would choose next |
-//! | 7 | order | revision, number of its changes, for each its key's place among their sorted keys |
+//! | 5 | floor | the compact revision |
+//! | 6 | mark | the checkpoint's revision, the next lease id to assign |
+//! | 7 | order | revision, number of its changes, the sorted position of each change's key |
 //!
-//! Numbers are varints, seven bits a byte, least first. Within one payload, entries stand in the
-//! order they took effect.
+//! Numbers are varints. Entries are in the order in which they took effect.
 
 use std::time::Duration;
 
@@ -34,44 +31,43 @@ const FLOOR: u8 = 5;
 const MARK: u8 = 6;
 const ORDER: u8 = 7;
 
-/// What every payload begins with: this format, the first. The top bit is set so that nothing
-/// without a format byte is taken for one.
+/// The first byte of every payload: format 1. The top bit distinguishes it from an entry tag.
 const FORMAT: u8 = 0x81;
 
-/// One effect, as the log carries it; borrowed from the payload it was read in.
+/// One entry, borrowed from its payload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Entry<'a> {
     /// A key was put.
     Put(Fields<'a>),
     /// A key was deleted.
     Delete { key: &'a [u8], revision: Revision },
-    /// A lease came to be.
+    /// A lease was granted.
     Grant { id: LeaseId, ttl: Duration },
-    /// A lease went; the deletes of its keys stand before it.
+    /// A lease was revoked. The deletes of its keys precede this entry.
     Revoke(LeaseId),
-    /// History below here was given up.
+    /// History below this revision was compacted.
     Floor(Revision),
-    /// The head of a checkpoint.
+    /// The first entry of a checkpoint.
     Mark { revision: Revision, next_lease: i64 },
-    /// In a checkpoint: a revision's changes were not made in key order; see [`order`].
+    /// In a checkpoint, the order of a revision that did not write in key order. See [`order`].
     ///
     /// [`order`]: crate::changelog::order
     Order {
         revision: Revision,
-        places: Vec<usize>,
+        positions: Vec<usize>,
     },
 }
 
-/// A payload without entries.
+/// Starts an empty payload.
 pub(crate) fn payload(capacity: usize) -> BytesMut {
     payload_in(BytesMut::with_capacity(capacity))
 }
 
-/// The same, in the place of what is needed no more.
-pub(crate) fn payload_in(mut room: BytesMut) -> BytesMut {
-    room.clear();
-    room.put_u8(FORMAT);
-    room
+/// Starts an empty payload in a reused buffer.
+pub(crate) fn payload_in(mut buffer: BytesMut) -> BytesMut {
+    buffer.clear();
+    buffer.put_u8(FORMAT);
+    buffer
 }
 
 /// Whether a payload has no entries.
@@ -80,7 +76,7 @@ pub(crate) fn is_blank(payload: &[u8]) -> bool {
 }
 
 impl<'a> Entry<'a> {
-    /// The revision and the key of a change of one.
+    /// The revision and key, if this is a put or a delete.
     pub(crate) fn change(&self) -> Option<(Revision, &'a [u8])> {
         match self {
             Entry::Put(fields) => Some((fields.mod_revision, fields.key)),
@@ -115,13 +111,16 @@ impl<'a> Entry<'a> {
                 put_varint(out, revision.get());
                 put_varint(out, next_lease.cast_unsigned());
             }
-            Entry::Order { revision, places } => {
+            Entry::Order {
+                revision,
+                positions,
+            } => {
                 out.put_u8(ORDER);
                 put_varint(out, revision.get());
-                put_varint(out, places.len() as u64);
-                places
+                put_varint(out, positions.len() as u64);
+                positions
                     .iter()
-                    .for_each(|place| put_varint(out, *place as u64));
+                    .for_each(|position| put_varint(out, *position as u64));
             }
         }
     }
@@ -146,17 +145,20 @@ impl<'a> Entry<'a> {
             },
             ORDER => {
                 let revision = Revision::new(reader.varint()?);
-                // Not trusted with an allocation: each place must be there to be read.
-                let places = (0..reader.varint()?).map(|_| reader.number());
-                let places = places.collect::<Option<_>>()?;
-                Entry::Order { revision, places }
+                // The count is untrusted, so do not allocate for it up front.
+                let positions = (0..reader.varint()?).map(|_| reader.number());
+                let positions = positions.collect::<Option<_>>()?;
+                Entry::Order {
+                    revision,
+                    positions,
+                }
             }
             _ => return None,
         })
     }
 }
 
-/// Appends a put without making an [`Entry`] first.
+/// Appends a put without building an [`Entry`].
 pub(crate) fn encode_put(out: &mut BytesMut, record: &Record) {
     put_encoded(out, record.encoded());
 }
@@ -167,7 +169,7 @@ fn put_encoded(out: &mut BytesMut, encoded: &[u8]) {
     out.put_slice(encoded);
 }
 
-/// Appends a delete without making an [`Entry`] first.
+/// Appends a delete without building an [`Entry`].
 pub(crate) fn encode_delete(out: &mut BytesMut, key: &[u8], revision: Revision) {
     out.put_u8(DELETE);
     put_varint(out, revision.get());
@@ -175,16 +177,16 @@ pub(crate) fn encode_delete(out: &mut BytesMut, key: &[u8], revision: Revision) 
     out.put_slice(key);
 }
 
-/// What [`encode_delete`] writes at most.
+/// An upper bound on what [`encode_delete`] writes.
 pub(crate) fn delete_bytes(key: &[u8]) -> usize {
     key.len() + 16
 }
 
-/// Hands each entry of a payload to `sink`, in order, with where in the payload the encoded version
-/// of a put begins.
+/// Passes each entry to `sink` in order, with its offset in the payload. For a put, that is the
+/// offset of the encoded record.
 ///
 /// # Errors
-/// `Corrupt` when the payload is of another format or does not parse; or what `sink` answered.
+/// `Corrupt` if the payload has another format or does not parse, or any error from `sink`.
 pub(crate) fn decode<'a>(
     payload: &'a [u8],
     mut sink: impl FnMut(Entry<'a>, u64) -> Result<(), Error>,
@@ -209,7 +211,7 @@ pub(crate) fn decode<'a>(
             ),
         })?;
         let version_at = match &entry {
-            // It ends where the entry ends.
+            // The record is the last field of the entry.
             Entry::Put(fields) => reader.position() - fields.encoded.len(),
             _ => at,
         };
@@ -246,13 +248,13 @@ mod tests {
             },
             Entry::Order {
                 revision: Revision::new(9),
-                places: vec![2, 0, 300, 1],
+                positions: vec![2, 0, 300, 1],
             },
         ]
     }
 
     #[test]
-    fn entries_come_back_as_they_went() {
+    fn entries_round_trip() {
         let record = record();
         let mut out = payload(0);
         samples(&record)
@@ -268,24 +270,24 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_payload_is_refused_not_guessed_at() {
+    fn truncated_payload_is_rejected() {
         for sample in samples(&record()) {
             let mut out = payload(0);
             sample.encode(&mut out);
             for length in (0..out.len()).filter(|length| *length != 1) {
-                let answer = decode(&out[..length], |_, _| Ok(()));
-                assert!(answer.is_err(), "{length} bytes of {sample:?} parsed");
+                let result = decode(&out[..length], |_, _| Ok(()));
+                assert!(result.is_err(), "{length} bytes of {sample:?} parsed");
             }
         }
     }
 
     #[test]
-    fn another_format_is_refused() {
+    fn unknown_format_is_rejected() {
         let mut out = payload(0);
         Entry::Revoke(LeaseId(4)).encode(&mut out);
         decode(&out, |_, _| Ok(())).unwrap();
         out[0] += 1;
-        let answer = decode(&out, |_, _| Ok(()));
-        assert!(matches!(answer, Err(Error::Corrupt { reason }) if reason.contains("format")));
+        let result = decode(&out, |_, _| Ok(()));
+        assert!(matches!(result, Err(Error::Corrupt { reason }) if reason.contains("format")));
     }
 }

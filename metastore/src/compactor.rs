@@ -1,9 +1,9 @@
-//! Compaction by itself: what is kept is a length of time, or a number of revisions.
+//! Automatic compaction, which retains a length of time or a number of revisions.
 //!
-//! By time, the revision is noted ten times within the length kept, or within an hour if that is
-//! shorter; what was newest a whole length ago becomes the floor. Until the process has seen such a
-//! length pass nothing is compacted: how old the revisions before it are is not known. This is what
-//! etcd does, interval by interval, so that a client that relies on history sees the same.
+//! For time-based retention, the revision is sampled ten times per retention period, or per hour if
+//! that is shorter. The store is compacted to the sample from one period ago. Nothing is compacted
+//! during the first period after a start, because the age of earlier revisions is unknown. The
+//! schedule matches etcd's, so clients see the same history.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -13,40 +13,41 @@ use tokio_util::sync::CancellationToken;
 use crate::store::Store;
 use crate::{Error, Revision};
 
-/// A length is looked at so many times.
+/// The number of samples per period.
 const STEPS: u32 = 10;
-/// The longest between two compactions by time.
+/// The longest time between two time-based compactions.
 const PERIOD_MAX: Duration = Duration::from_secs(3600);
-/// Between two looks when revisions are counted.
+/// The time between checks for revision-based retention.
 const COUNT_EVERY: Duration = Duration::from_secs(300);
 
-/// What is kept.
+/// How much history to keep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Retention {
-    /// What was there so long ago can still be read.
+    /// Keep the revisions of this length of time.
     Time(Duration),
-    /// So many revisions can still be read.
+    /// Keep this many revisions.
     Revisions(u64),
 }
 
 impl Retention {
-    /// How often there is something to look at.
+    /// The time between checks.
     fn interval(self) -> Duration {
         match self {
-            Retention::Time(kept) => kept.min(PERIOD_MAX) / STEPS,
+            Retention::Time(retained) => retained.min(PERIOD_MAX) / STEPS,
             Retention::Revisions(_) => COUNT_EVERY,
         }
     }
 }
 
-/// Compacts a store until `stop` is cancelled. Returns at once when nothing is ever to go.
+/// Compacts the store until `stop` is cancelled. Returns at once if the retention is zero.
 pub async fn run(store: Store, retention: Retention, stop: CancellationToken) {
     let mut plan = match retention {
         Retention::Time(Duration::ZERO) | Retention::Revisions(0) => return,
-        kept => Plan::new(kept, Instant::now()),
+        retained => Plan::new(retained, Instant::now()),
     };
-    plan.note(store.revision());
+    plan.sample(store.revision());
     let mut ticks = tokio::time::interval(retention.interval());
+    // The first tick completes immediately.
     ticks.tick().await;
     loop {
         tokio::select! {
@@ -55,9 +56,10 @@ pub async fn run(store: Store, retention: Retention, stop: CancellationToken) {
             _ = ticks.tick() => {}
         }
         let due = plan.due(Instant::now(), store.revision());
-        plan.note(store.revision());
+        plan.sample(store.revision());
         let Some(at) = due else { continue };
         match store.compact(at).await {
+            // A client may have compacted further already.
             Ok(_) | Err(Error::Compacted { .. }) => {
                 tracing::info!(revision = %at, "compacted by retention");
                 plan.done(at, Instant::now());
@@ -69,48 +71,49 @@ pub async fn run(store: Store, retention: Retention, stop: CancellationToken) {
     }
 }
 
-/// When what is to go, over a `now` that is handed in.
+/// Decides when to compact, and to which revision. The caller supplies the time.
 struct Plan {
     retention: Retention,
-    /// Revisions at the last looks, oldest first.
-    noted: VecDeque<Revision>,
+    /// The sampled revisions, oldest first.
+    samples: VecDeque<Revision>,
     last: Revision,
     last_at: Instant,
-    /// How long after the last one the next may come.
+    /// The minimum time from the last compaction to the next.
     pause: Duration,
 }
 
 impl Plan {
     fn new(retention: Retention, now: Instant) -> Self {
         let pause = match retention {
-            Retention::Time(kept) => kept,
+            Retention::Time(retained) => retained,
             Retention::Revisions(_) => Duration::ZERO,
         };
         Plan {
             retention,
-            noted: VecDeque::new(),
+            samples: VecDeque::new(),
             last: Revision::ZERO,
             last_at: now,
             pause,
         }
     }
 
-    /// Remembers the newest revision of now.
-    fn note(&mut self, revision: Revision) {
-        if let Retention::Time(kept) = self.retention {
-            let looks = kept.as_nanos() / self.retention.interval().as_nanos().max(1);
-            self.noted.push_back(revision);
-            while self.noted.len() as u128 > looks + 1 {
-                self.noted.pop_front();
+    /// Samples the current revision.
+    fn sample(&mut self, revision: Revision) {
+        if let Retention::Time(retained) = self.retention {
+            let samples_per_period =
+                retained.as_nanos() / self.retention.interval().as_nanos().max(1);
+            self.samples.push_back(revision);
+            while self.samples.len() as u128 > samples_per_period + 1 {
+                self.samples.pop_front();
             }
         }
     }
 
-    /// Up to where history may go now.
+    /// Returns the revision to compact to, if a compaction is due.
     fn due(&self, now: Instant, newest: Revision) -> Option<Revision> {
         let at = match self.retention {
-            Retention::Time(_) => *self.noted.front()?,
-            Retention::Revisions(kept) => Revision::new(newest.get().saturating_sub(kept)),
+            Retention::Time(_) => *self.samples.front()?,
+            Retention::Revisions(retained) => Revision::new(newest.get().saturating_sub(retained)),
         };
         let is_early = now.saturating_duration_since(self.last_at) < self.pause;
         (!is_early && at > self.last && at > Revision::ZERO).then_some(at)
@@ -119,8 +122,8 @@ impl Plan {
     fn done(&mut self, at: Revision, now: Instant) {
         self.last = at;
         self.last_at = now;
-        if let Retention::Time(kept) = self.retention {
-            self.pause = kept.min(PERIOD_MAX);
+        if let Retention::Time(retained) = self.retention {
+            self.pause = retained.min(PERIOD_MAX);
         }
     }
 }
@@ -129,13 +132,12 @@ impl Plan {
 mod tests {
     use super::*;
 
-    /// Looks for so many intervals, one revision more at each; answers interval and floor of each
-    /// compaction.
+    /// Simulates one write per interval, and returns the interval and revision of each compaction.
     fn compactions(retention: Retention, intervals: u32) -> Vec<(u32, u64)> {
         let start = Instant::now();
         let mut plan = Plan::new(retention, start);
         let mut found = Vec::new();
-        plan.note(Revision::new(1));
+        plan.sample(Revision::new(1));
         for n in 1..=intervals {
             let now = start + retention.interval() * n;
             let newest = Revision::new(u64::from(n) + 1);
@@ -143,14 +145,14 @@ mod tests {
                 found.push((n, at.get()));
                 plan.done(at, now);
             }
-            plan.note(newest);
+            plan.sample(newest);
         }
         found
     }
 
     /// The cases of etcd's own tests: two hours, then hourly; five minutes, then every five.
     #[test]
-    fn times_are_kept_as_etcd_keeps_them() {
+    fn time_retention_follows_etcds_schedule() {
         let hours = Retention::Time(Duration::from_secs(2 * 3600));
         assert_eq!(hours.interval(), Duration::from_secs(360));
         assert_eq!(
@@ -164,8 +166,8 @@ mod tests {
 
     #[test]
     fn revisions_are_counted_from_the_newest() {
-        let kept = Retention::Revisions(10);
-        assert_eq!(compactions(kept, 12), [(10, 1), (11, 2), (12, 3)]);
+        let retained = Retention::Revisions(10);
+        assert_eq!(compactions(retained, 12), [(10, 1), (11, 2), (12, 3)]);
     }
 
     #[test]

@@ -1,11 +1,11 @@
-//! One number over every key and its latest version at a revision, in key order.
+//! A hash of every key's latest version at a revision, in key order.
 //!
-//! Equal content gives equal numbers, wherever it is: `HashKV` answers it, a snapshot is compared by
-//! it. Superseded versions, leases and the floor do not count.
+//! `HashKV` returns it, and it is used to compare a store with a snapshot. Superseded versions, the
+//! set of leases and the compact revision do not affect it.
 
 use crate::Record;
 
-/// The number so far.
+/// A running hash of records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Digest(u32);
 
@@ -15,7 +15,7 @@ impl Digest {
         self.0 = crc32c::crc32c_append(self.0, record.encoded());
     }
 
-    /// The number.
+    /// The hash of the records added so far.
     #[must_use]
     pub fn get(self) -> u32 {
         self.0

@@ -1,44 +1,45 @@
-//! What the store refuses, and what the caller should do about it.
+//! The store's errors, and what a caller should do about each kind.
 
 use crate::Revision;
 
 /// What a caller should do now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ErrorKind {
-    /// The request is wrong: mend it, do not repeat it.
+    /// The request is invalid. Fix it instead of retrying.
     Invalid,
-    /// The history asked for is gone or not there yet: read the current state instead.
+    /// The revision is compacted or in the future. Read the current state instead.
     OutOfRange,
-    /// The thing named does not exist (a lease).
+    /// The lease does not exist.
     NotFound,
-    /// The thing named exists already (a lease).
+    /// The lease exists already.
     Exists,
-    /// Too much at once, or no room: wait, then repeat.
+    /// The store is overloaded or out of space. Retry later.
     Exhausted,
-    /// Nobody knows whether the write happened: read before repeating.
+    /// The write may or may not have happened. Read before retrying.
     Uncertain,
-    /// The store takes no more writes (failed sync, deposed, closed): go elsewhere or restart it.
+    /// The store accepts no writes: a sync failed, or it is fenced or closed. Use another replica
+    /// or restart it.
     Unavailable,
-    /// What is on disk is damaged: stop and restore.
+    /// The data on disk is corrupt. Stop the store and restore it.
     Corrupt,
 }
 
-/// A refusal of the store; texts of the wire are made in [`crate::etcd`] alone.
+/// An error from the store. [`crate::etcd`] maps it to etcd's codes and messages.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The revision asked for lies below the compacted floor.
+    /// The requested revision has been compacted.
     #[error("revision is compacted requested={requested} compacted={compacted}")]
     Compacted {
-        /// What was asked for.
+        /// The requested revision.
         requested: Revision,
-        /// The compacted floor, itself still readable.
+        /// The compact revision, which is itself still readable.
         compacted: Revision,
     },
-    /// The revision asked for is not reached yet.
+    /// The requested revision does not exist yet.
     #[error("revision is in the future requested={requested} current={current}")]
     Future {
-        /// What was asked for.
+        /// The requested revision.
         requested: Revision,
         /// The newest visible revision.
         current: Revision,
@@ -57,12 +58,12 @@ pub enum Error {
         /// How many it may have.
         limit: usize,
     },
-    /// A request is larger than the store takes.
+    /// A request exceeds the size limit.
     #[error("request is too large bytes={bytes} limit={limit}")]
     TooLarge {
         /// Its size.
         bytes: usize,
-        /// The greatest size taken.
+        /// The limit.
         limit: usize,
     },
     /// The lease named does not exist.
@@ -71,13 +72,13 @@ pub enum Error {
     /// The lease named exists already.
     #[error("lease already exists")]
     LeaseExists,
-    /// The time to live is beyond what a lease may have.
+    /// The TTL exceeds the limit for a lease.
     #[error("lease time to live is too large")]
     LeaseTtlTooLarge,
     /// `ignore_value` or `ignore_lease` on a key that does not exist.
     #[error("key not found")]
     KeyNotFound,
-    /// The disk or the quota is full; reads, deletes and compaction go on.
+    /// The disk or the quota is full. Reads, deletes and compaction still work.
     #[error(
         "no space left in the store: delete what is not needed and compact, or give it a larger disk or quota"
     )]
@@ -106,18 +107,18 @@ pub enum Error {
         /// Where, what, and what to do.
         reason: String,
     },
-    /// What was to be imported is not a store's content, or the place for it is taken.
+    /// The imported data is invalid, or the target directory is not empty.
     #[error("cannot import: {reason}")]
     Import {
         /// What is wrong, where, and what to do.
         reason: String,
     },
-    /// The operating system refused.
+    /// An I/O operation failed.
     #[error("{action}: {source}")]
     Io {
         /// What was being done, with its path.
         action: String,
-        /// The refusal.
+        /// The operating system's error.
         source: std::io::Error,
     },
 }

@@ -66,7 +66,7 @@ fn step(shared: &Shared, hand: &[u8], wanted: usize) -> ((usize, usize), Bytes) 
     for (key, history) in walk.by_ref().take(STEP_KEYS) {
         let cells = history.versions().filter_map(Version::kept);
         let done = cells.filter_map(cell_of).try_for_each(|cell| {
-            let freed = cell.cool();
+            let freed = cell.evict();
             count += usize::from(freed > 0);
             bytes += freed;
             if bytes >= wanted {

@@ -25,7 +25,7 @@ use crate::changelog::order;
 use crate::codec::{self, Entry, encode_delete, encode_put};
 use crate::digest::Digest;
 use crate::engine::embedded::files::{self, Files};
-use crate::engine::embedded::import::Filling;
+use crate::engine::embedded::import::DirectoryImport;
 use crate::{Error, LeaseId, Record, Revision};
 
 /// Bytes after which a chunk ends, as of a checkpoint that a store takes.
@@ -61,7 +61,7 @@ pub struct ImportProgress {
 /// A data directory being made; dropped before [`Import::finish`], it goes again.
 #[derive(Debug)]
 pub struct Import {
-    filling: Filling,
+    filling: DirectoryImport,
     standing: Standing,
     chunk: BytesMut,
     progress: ImportProgress,
@@ -125,7 +125,7 @@ impl Import {
             )));
         }
         let mut import = Import {
-            filling: Filling::begin(files, holder, revision)?,
+            filling: DirectoryImport::begin(files, holder, revision)?,
             standing,
             chunk: codec::payload(CHUNK_BYTES + CHUNK_BYTES / 4),
             progress: ImportProgress::default(),

@@ -1,8 +1,7 @@
-//! What a snapshot file holds: looked through from end to end before anything is made of it.
+//! Validates a whole snapshot file and indexes its contents.
 //!
-//! The SHA-256 over the file first, then every page of the tree, every row of every bucket. Of each
-//! version its place in the file is kept, not its value: memory goes by versions and the bytes of
-//! their keys.
+//! The SHA-256 is checked first, then every page and row. Values stay in the file and only their
+//! offsets are kept, so memory use depends on the number of versions and the size of their keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -13,54 +12,54 @@ use std::time::Duration;
 
 use sha2::{Digest as _, Sha256};
 
-use super::bolt::{Entry, Fault, Tree};
+use super::bolt::{Entry, ReadError, Tree};
 use super::layout::{self, RowKey};
 use crate::digest::Digest;
 use crate::{Error, LeaseId, Record, Revision};
 
-/// Bytes of the checksum after the tree.
+/// The length of the checksum that follows the tree.
 pub(super) const SHA_BYTES: u64 = 32;
-/// What a file without its checksum is a multiple of.
+/// The size of a file without its checksum is a multiple of this.
 const SECTOR_BYTES: u64 = 512;
-/// What is read at once.
+/// The size of one read.
 const PIECE_BYTES: usize = 1 << 20;
-/// Versions between two reports of a walk.
+/// The number of versions between progress reports.
 const REPORT_EVERY: usize = 10_000;
 
-/// Whether the SHA-256 at the end must be there.
+/// Whether the file must end with a valid SHA-256.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum HashCheck {
-    /// As every snapshot has it.
+    /// Required. Every snapshot has one.
     #[default]
     Wanted,
-    /// For a database file that was copied out of an etcd's data directory.
+    /// Not checked, for a database file copied from an etcd data directory.
     Skipped,
 }
 
-/// What a snapshot says of itself; the first five as `etcdutl snapshot status` prints them.
+/// A snapshot's metadata. The first five fields are those of `etcdutl snapshot status`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
-    /// crc32c over names of buckets, keys and values.
+    /// The crc32c of all bucket names, keys and values.
     pub hash: u32,
     /// The newest revision.
     pub revision: Revision,
-    /// Keys that are there at that revision.
+    /// The number of keys that exist at that revision.
     pub total_keys: u64,
-    /// Bytes without the checksum.
+    /// The size in bytes, without the checksum.
     pub total_size: u64,
-    /// Of etcd's schema; empty where the file does not say.
+    /// etcd's schema version, or empty if the file has none.
     pub version: String,
-    /// The least revision that can be read.
+    /// The oldest readable revision.
     pub compacted: Revision,
-    /// Versions, deletions among them.
+    /// The number of versions, including deletions.
     pub versions: u64,
-    /// Leases.
+    /// The number of leases.
     pub leases: u64,
-    /// Whether the server it is from asked for users' names, which no Sluice does.
+    /// Whether the source server had etcd's user authentication enabled, which Sluice lacks.
     pub has_users: bool,
 }
 
-/// A version by its place in the file.
+/// A version of a key, with the location of its value in the file.
 #[derive(Clone, Debug)]
 pub(super) struct Row {
     pub(super) key: Range<usize>,
@@ -69,35 +68,35 @@ pub(super) struct Row {
     value_bytes: usize,
 }
 
-/// A snapshot file that is whole.
+/// A validated snapshot file.
 #[derive(Debug)]
 pub struct Contents {
     path: PathBuf,
     tree: Tree,
     summary: Summary,
-    /// All keys, one after the other.
+    /// All keys, concatenated.
     keys: Vec<u8>,
-    /// In the order of revisions.
+    /// In revision order.
     pub(super) rows: Vec<Row>,
-    /// Places of the rows in the order of their keys, and within a key from oldest to newest.
+    /// Indexes into `rows`, sorted by key and then by revision.
     order: Vec<usize>,
     pub(super) leases: BTreeMap<LeaseId, Duration>,
     pub(super) next_lease: i64,
-    /// Leases that are named by keys and not there, as etcd may leave them.
-    pub(super) gone: Vec<LeaseId>,
+    /// Leases that keys refer to but that the file lacks. etcd can leave such keys.
+    pub(super) missing_leases: Vec<LeaseId>,
 }
 
 impl Contents {
-    /// Looks a file through; `progress` hears bytes done and in all. Blocks.
+    /// Reads and validates a file, calling `progress` with the bytes done and the total. Blocks.
     ///
     /// # Errors
-    /// `Corrupt` with the first thing that is wrong and where; `Io`.
+    /// `Corrupt` with the first problem and its offset, or `Io`.
     pub fn read(
         path: &Path,
         check: HashCheck,
         progress: &mut dyn FnMut(u64, u64),
     ) -> Result<Self, Error> {
-        let mut reading = Reading {
+        let mut scan = Scan {
             path: path.to_owned(),
             crc: 0,
             summary: Summary::default(),
@@ -105,23 +104,23 @@ impl Contents {
             rows: Vec::new(),
             leases: BTreeMap::new(),
             next_lease: 1,
-            named: BTreeSet::new(),
+            referenced_leases: BTreeSet::new(),
         };
-        let tree = reading.all(check, progress);
-        let tree = tree.map_err(|fault| describe(path, fault))?;
-        Ok(reading.done(tree))
+        let tree = scan.all(check, progress);
+        let tree = tree.map_err(|read_error| describe(path, read_error))?;
+        Ok(scan.done(tree))
     }
 
-    /// What it says of itself.
+    /// The snapshot's metadata.
     #[must_use]
     pub fn summary(&self) -> &Summary {
         &self.summary
     }
 
-    /// The number that `HashKV` answers on a server with this content. Reads every value; blocks.
+    /// Computes the hash that `HashKV` returns for this data. Reads every value, and blocks.
     ///
     /// # Errors
-    /// `Io`, or `Corrupt` when the file is not what it was a moment ago.
+    /// `Io`, or `Corrupt` if the file has changed since it was validated.
     pub fn digest(&self, progress: &mut dyn FnMut(u64, u64)) -> Result<Digest, Error> {
         let mut digest = Digest::default();
         let all = self.rows.len() as u64;
@@ -148,29 +147,29 @@ impl Contents {
             .unwrap_or_default()
     }
 
-    /// For each key in order, the places of its rows from oldest to newest.
+    /// For each key in order, the indexes of its rows from oldest to newest.
     pub(super) fn by_key(&self) -> impl Iterator<Item = &[usize]> {
         let is_same = |one: &usize, two: &usize| self.key(*one) == self.key(*two);
         self.order.chunk_by(is_same)
     }
 
-    /// Reads the version of a row that is no deletion.
+    /// Reads the record of a row, which must not be a deletion.
     pub(super) fn record(&self, row: &Row) -> Result<Record, Error> {
         let read = self.tree.read_at(row.value_at, row.value_bytes);
-        let value = read.map_err(|error| describe(&self.path, Fault::Io(error)))?;
-        // Made anew, so that equal versions have equal bytes whoever wrote them.
+        let value = read.map_err(|error| describe(&self.path, ReadError::Io(error)))?;
+        // Re-encode it, so that equal versions have equal bytes whichever server wrote them.
         parse(&value).map_or_else(
             || {
                 let what = "a version has changed since the file was scanned";
-                let fault = Fault::Damage(row.value_at, what.to_owned());
-                Err(describe(&self.path, fault))
+                let read_error = ReadError::Corrupt(row.value_at, what.to_owned());
+                Err(describe(&self.path, read_error))
             },
             |read| Ok(canonical(&read)),
         )
     }
 }
 
-/// The same version in our own encoding.
+/// Re-encodes a record in the store's own encoding.
 fn canonical(record: &Record) -> Record {
     Record::new(
         record.key(),
@@ -186,43 +185,48 @@ fn parse(value: &[u8]) -> Option<Record> {
     Record::decode(value)
 }
 
-/// A fault as an error that names the file.
-pub(super) fn describe(path: &Path, fault: Fault) -> Error {
+/// Converts a read error into one that names the file.
+pub(super) fn describe(path: &Path, read_error: ReadError) -> Error {
     let path = path.display();
-    match fault {
-        Fault::Damage(offset, what) => Error::Corrupt {
+    match read_error {
+        ReadError::Corrupt(offset, what) => Error::Corrupt {
             reason: format!(
                 "snapshot {path} at offset={offset}: {what}; nothing was restored: use another \
                  snapshot, or take a new one"
             ),
         },
-        Fault::Io(source) => Error::Io {
+        ReadError::Io(source) => Error::Io {
             action: format!("cannot read snapshot {path}"),
             source,
         },
     }
 }
 
-/// A look through a file, as far as it is.
-struct Reading {
+/// What a scan of the file has collected so far.
+struct Scan {
     path: PathBuf,
-    /// Over names of buckets, keys and values.
+    /// The running checksum of bucket names, keys and values.
     crc: u32,
     summary: Summary,
     keys: Vec<u8>,
     rows: Vec<Row>,
     leases: BTreeMap<LeaseId, Duration>,
     next_lease: i64,
-    /// Leases that keys name.
-    named: BTreeSet<LeaseId>,
+    /// Leases that keys refer to.
+    referenced_leases: BTreeSet<LeaseId>,
 }
 
-impl Reading {
-    fn all(&mut self, check: HashCheck, progress: &mut dyn FnMut(u64, u64)) -> Result<Tree, Fault> {
+impl Scan {
+    fn all(
+        &mut self,
+        check: HashCheck,
+        progress: &mut dyn FnMut(u64, u64),
+    ) -> Result<Tree, ReadError> {
         let mut file = File::open(&self.path)?;
-        let (bytes, is_right) = check_sha(&mut file, check, progress)?;
+        let (bytes, hash_matches) = check_sha(&mut file, check, progress)?;
         let mut tree = Tree::open(file, bytes)?;
-        if !is_right {
+        if !hash_matches {
+            // The SHA-256 cannot locate the corruption, but block checksums can.
             let (offset, what) = match tree.first_bad_block()? {
                 Some((offset, bytes)) => (
                     offset,
@@ -233,7 +237,7 @@ impl Reading {
                     "the file does not match the SHA-256 at its end".to_owned(),
                 ),
             };
-            return Err(Fault::Damage(offset, what));
+            return Err(ReadError::Corrupt(offset, what));
         }
         self.summary.total_size = tree.bytes();
         let buckets = tree.buckets()?;
@@ -243,7 +247,7 @@ impl Reading {
                 .any(|bucket| bucket.name == wanted.as_bytes())
             {
                 let what = format!("there is no bucket `{wanted}`; is this a snapshot of an etcd?");
-                return Err(Fault::Damage(0, what));
+                return Err(ReadError::Corrupt(0, what));
             }
         }
         for bucket in &buckets {
@@ -258,7 +262,7 @@ impl Reading {
         Ok(tree)
     }
 
-    fn row(&mut self, bucket: &str, entry: &Entry<'_>) -> Result<(), Fault> {
+    fn row(&mut self, bucket: &str, entry: &Entry<'_>) -> Result<(), ReadError> {
         let known = match bucket {
             layout::KEY => self.version(entry),
             layout::META => self.meta(entry),
@@ -269,23 +273,23 @@ impl Reading {
             }
             _ => Ok(()),
         };
-        known.map_err(|what| Fault::Damage(entry.offset, what.to_owned()))
+        known.map_err(|what| ReadError::Corrupt(entry.offset, what.to_owned()))
     }
 
     fn version(&mut self, entry: &Entry<'_>) -> Result<(), &'static str> {
         let at = RowKey::read(entry.key).ok_or("a row of `key` is not named by a revision")?;
         self.summary.revision = self.summary.revision.max(at.revision);
         if entry.value.is_empty() && !at.is_deletion {
-            // What a restore that raised the revision leaves, to say how far.
+            // A restore that raised the revision leaves an empty row to record it.
             return Ok(());
         }
         let record = parse(entry.value).ok_or("a version does not parse")?;
-        let is_its_own = at.is_deletion || record.mod_revision() == at.revision;
-        if record.key().is_empty() || !is_its_own {
+        let revision_matches = at.is_deletion || record.mod_revision() == at.revision;
+        if record.key().is_empty() || !revision_matches {
             return Err("a version is not of the revision that names it, or of no key");
         }
         if !at.is_deletion && record.lease().is_some() {
-            self.named.insert(record.lease());
+            self.referenced_leases.insert(record.lease());
         }
         let start = self.keys.len();
         self.keys.extend_from_slice(record.key());
@@ -328,7 +332,7 @@ impl Reading {
         summary.hash = self.crc;
         summary.versions = self.rows.len() as u64;
         summary.leases = self.leases.len() as u64;
-        // Rows below the compacted revision may all be gone.
+        // Compaction may have removed every row.
         let least = summary.compacted.max(Revision::FIRST);
         summary.revision = summary.revision.max(least);
         let mut order: Vec<usize> = (0..self.rows.len()).collect();
@@ -336,11 +340,15 @@ impl Reading {
             let row = self.rows.get(*row);
             row.and_then(|row| self.keys.get(row.key.clone()))
         };
-        // Rows are in the order of revisions already, and a stable sort keeps that.
+        // The rows are in revision order, which a stable sort preserves within each key.
         order.sort_by(|one, two| key(one).cmp(&key(two)));
-        let is_named = |id: &LeaseId| !self.leases.contains_key(id);
+        let is_missing = |id: &LeaseId| !self.leases.contains_key(id);
         let mut contents = Contents {
-            gone: self.named.into_iter().filter(is_named).collect(),
+            missing_leases: self
+                .referenced_leases
+                .into_iter()
+                .filter(is_missing)
+                .collect(),
             path: self.path,
             tree,
             summary,
@@ -350,21 +358,21 @@ impl Reading {
             leases: self.leases,
             next_lease: self.next_lease,
         };
-        let is_there = |rows: &&[usize]| {
+        let is_live = |rows: &&[usize]| {
             let newest = rows.last().and_then(|row| contents.rows.get(*row));
             newest.is_some_and(|row| !row.at.is_deletion)
         };
-        contents.summary.total_keys = contents.by_key().filter(is_there).count() as u64;
+        contents.summary.total_keys = contents.by_key().filter(is_live).count() as u64;
         contents
     }
 }
 
-/// Bytes before the checksum, and whether that is right.
+/// Returns the length before the checksum, and whether the checksum is acceptable.
 fn check_sha(
     file: &mut File,
     check: HashCheck,
     progress: &mut dyn FnMut(u64, u64),
-) -> Result<(u64, bool), Fault> {
+) -> Result<(u64, bool), ReadError> {
     let length = file.metadata()?.len();
     if length % SECTOR_BYTES != SHA_BYTES {
         if check == HashCheck::Skipped && length.is_multiple_of(SECTOR_BYTES) {
@@ -373,7 +381,7 @@ fn check_sha(
         let what = format!(
             "the file is truncated or not a snapshot: {length} bytes are not whole pages followed by a SHA-256 (a database file copied from a data directory needs --skip-hash-check)"
         );
-        return Err(Fault::Damage(length, what));
+        return Err(ReadError::Corrupt(length, what));
     }
     let bytes = length - SHA_BYTES;
     let mut sha = Sha256::new();
@@ -387,10 +395,10 @@ fn check_sha(
         done += wanted as u64;
         progress(done, bytes);
     }
-    let mut told = [0; 32];
-    file.read_exact(&mut told)?;
+    let mut stored = [0; 32];
+    file.read_exact(&mut stored)?;
     Ok((
         bytes,
-        sha.finalize().as_slice() == told || check == HashCheck::Skipped,
+        sha.finalize().as_slice() == stored || check == HashCheck::Skipped,
     ))
 }

@@ -1,7 +1,8 @@
-//! A file that is there whole or not at all.
+//! Writes a file atomically.
 //!
-//! Written as `NAME.part`, synced, then renamed. A process that is killed leaves the part, which the
-//! next one of the same name replaces; an error takes it away. Of two at once the earlier one fails.
+//! The data goes to `NAME.part`, which is synced and then renamed. An error removes the part file.
+//! A killed process leaves it behind, and the next writer replaces it. If two writers use the same
+//! name at once, the earlier one fails.
 
 use std::ffi::OsString;
 use std::fs::{self, File, OpenOptions};
@@ -13,10 +14,10 @@ use rustix::fs::{CWD, RenameFlags};
 
 use crate::{Error, private};
 
-/// Ends the name of a file that is being written.
+/// The suffix of a file that is being written.
 pub(super) const PART: &str = ".part";
 
-/// A file being written; taken away again when dropped before [`PartFile::finish`].
+/// A file being written. It is removed if dropped before [`PartFile::finish`].
 #[derive(Debug)]
 pub struct PartFile {
     path: PathBuf,
@@ -26,10 +27,10 @@ pub struct PartFile {
 }
 
 impl PartFile {
-    /// Begins to write `path`, which must not be there.
+    /// Starts writing `path`, which must not exist.
     ///
     /// # Errors
-    /// `Io` when there is a file of that name, or none can be made; `NoSpace`.
+    /// `Io` if the file exists or cannot be created, or `NoSpace`.
     pub fn create(path: &Path) -> Result<Self, Error> {
         if fs::symlink_metadata(path).is_ok() {
             return Err(failed("write", path, io::ErrorKind::AlreadyExists.into()));
@@ -37,7 +38,8 @@ impl PartFile {
         let mut name = path.file_name().map_or_else(OsString::new, OsString::from);
         name.push(PART);
         let part = path.with_file_name(name);
-        // Not written over: it may be a link, open to others, or still in use. One that stays is told below.
+        // Do not overwrite an old part file: it may be a link, readable by others, or still in use.
+        // If it cannot be removed, `create_new` reports that.
         let _ = fs::remove_file(&part);
         let mut options = OpenOptions::new();
         options
@@ -53,37 +55,37 @@ impl PartFile {
         })
     }
 
-    /// Where it is until it is finished, to be looked through.
+    /// The temporary path, where the data can be verified before it is finished.
     #[must_use]
     pub fn part(&self) -> &Path {
         &self.part
     }
 
-    /// Appends.
+    /// Appends `bytes`.
     ///
     /// # Errors
-    /// `NoSpace`, `Io`.
+    /// `NoSpace` or `Io`.
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), Error> {
         let written = self.file.write_all(bytes);
         written.map_err(|source| failed("write", &self.part, source))
     }
 
-    /// Makes what was written durable, still under the name of a part.
+    /// Syncs the data without renaming the file.
     ///
     /// # Errors
-    /// `NoSpace`, `Io`.
+    /// `NoSpace` or `Io`.
     pub fn sync(&self) -> Result<(), Error> {
         let synced = self.file.sync_all();
         synced.map_err(|source| failed("sync", &self.part, source))
     }
 
-    /// Gives it its name, durably, and never in another's place.
+    /// Durably renames the file to its final name, without replacing an existing file.
     ///
     /// # Errors
-    /// `NoSpace`, `Io`.
+    /// `NoSpace` or `Io`.
     pub fn finish(mut self) -> Result<(), Error> {
         self.sync()?;
-        if !self.has_its_name() {
+        if !self.owns_part_path() {
             let why = io::Error::other("another save has replaced it: name another file");
             return Err(failed("finish", &self.part, why));
         }
@@ -91,7 +93,7 @@ impl PartFile {
             rustix::fs::renameat_with(CWD, &self.part, CWD, &self.path, RenameFlags::NOREPLACE);
         match renamed {
             Ok(()) => {}
-            // A file system that cannot promise it.
+            // This file system does not support `RENAME_NOREPLACE`.
             Err(rustix::io::Errno::INVAL | rustix::io::Errno::NOSYS) => {
                 fs::rename(&self.part, &self.path).map_err(|e| failed("rename", &self.part, e))?;
             }
@@ -105,7 +107,7 @@ impl PartFile {
             .map_err(|source| failed("sync", folder, source))
     }
 
-    fn has_its_name(&self) -> bool {
+    fn owns_part_path(&self) -> bool {
         match (self.file.metadata(), fs::symlink_metadata(&self.part)) {
             (Ok(own), Ok(named)) => own.ino() == named.ino(),
             _ => false,
@@ -115,8 +117,8 @@ impl PartFile {
 
 impl Drop for PartFile {
     fn drop(&mut self) {
-        if !self.is_finished && self.has_its_name() {
-            // One that stays is replaced by the next of its name.
+        if !self.is_finished && self.owns_part_path() {
+            // If this fails, the next writer replaces the file.
             let _ = fs::remove_file(&self.part);
         }
     }
@@ -141,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_of_one_name_do_not_mix() {
+    fn earlier_of_two_concurrent_writers_fails() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a");
         let mut first = PartFile::create(&path).unwrap();
@@ -154,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_there_whole_or_not_at_all() {
+    fn file_appears_only_when_finished() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a");
         let mut file = PartFile::create(&path).unwrap();
@@ -163,7 +165,7 @@ mod tests {
         drop(file);
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0);
 
-        // As a process that was killed leaves it.
+        // A killed process would leave this behind.
         fs::write(dir.path().join("a.part"), b"longer than the new one").unwrap();
         let mut file = PartFile::create(&path).unwrap();
         file.write(b"whole").unwrap();

@@ -1,19 +1,18 @@
-//! Snapshots: the whole store at one revision as a file, out of a running server and back.
+//! Saves the store at one revision as a snapshot file, and restores it.
 //!
-//! The file is a database of etcd's own (bbolt, etcd's buckets and rows), followed by its SHA-256 as
-//! `etcdctl snapshot save` wants it: etcd's tools read and restore ours, and ours read and restore
-//! etcd's. What must be exact is exact both ways: keys, values, revisions, versions, leases, what can
-//! be read and watched of the past, and the order of changes within a revision.
+//! The file is an etcd database followed by its SHA-256, as `etcdctl snapshot save` expects, so
+//! etcd and Sluice can restore each other's snapshots. Keys, values, revisions, versions, leases,
+//! the uncompacted history and the order of changes within a revision are all preserved.
 //!
 //! ```text
 //! State, order of changes -> rows -> bolt::Image -> Stream            file -> Contents -> Import
 //! ```
 //!
-//! A snapshot is of one visible state, which is a value: writes and compactions go on beside it and
-//! are not seen. It costs memory by the number of versions, not by their bytes.
+//! A snapshot reads one immutable state, so writes and compactions continue meanwhile. Its memory
+//! use depends on the number of versions, not on their size.
 //!
-//! It does not know where a file is kept or how it travels; members, users and raft's own state,
-//! which a store does not have, are left out and passed over.
+//! The store has no members, users or Raft state. They are omitted on saving and ignored on
+//! restoring.
 
 mod bolt;
 mod contents;

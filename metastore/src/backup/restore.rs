@@ -1,4 +1,4 @@
-//! From a snapshot to a data directory.
+//! Restores a snapshot into a data directory.
 
 use std::collections::HashSet;
 use std::path::Path;
@@ -7,35 +7,34 @@ use super::contents::{Contents, Row};
 use crate::import::{ImportProgress, Standing};
 use crate::{Error, Import, Revision};
 
-/// Versions between two reports.
+/// The number of versions between progress reports.
 const REPORT_EVERY: u64 = 10_000;
 
-/// How far the revision is raised, so that clients of the lost server never see it go back.
+/// How far to raise the revision, so that clients of the lost server never see it go back.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Bump {
-    /// Added to the newest revision. When it is not zero, all that was before counts as compacted,
-    /// so that watches begin anew.
+    /// Added to the newest revision. If it is not zero, all earlier revisions count as compacted,
+    /// which makes watchers list again.
     pub by: u64,
 }
 
-/// What was made.
+/// The result of a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Restored {
-    /// Where a store opened on it stands.
+    /// The revision of the restored store.
     pub revision: Revision,
-    /// The least revision that can be read.
+    /// The oldest readable revision.
     pub compacted: Revision,
-    /// Keys, versions, leases, and the number that `HashKV` will answer.
+    /// The numbers of keys, versions and leases, and the hash that `HashKV` will return.
     pub made: ImportProgress,
 }
 
 impl Contents {
-    /// Makes a data directory of it, all or nothing; `progress` hears versions done and in all.
-    /// Blocks.
+    /// Creates a data directory from the snapshot, atomically. Calls `progress` with the versions
+    /// done and the total. Blocks.
     ///
     /// # Errors
-    /// `Import` when the directory holds anything, or the content is none that a store could have;
-    /// `NoSpace`, `Io`.
+    /// `Import` if the directory is not empty or the data is inconsistent, `NoSpace`, or `Io`.
     pub fn restore(
         &self,
         dir: &Path,
@@ -62,7 +61,7 @@ impl Contents {
         for (id, ttl) in &self.leases {
             import.lease(*id, *ttl)?;
         }
-        for id in &self.gone {
+        for id in &self.missing_leases {
             import.lease_gone(*id)?;
         }
         self.versions(&mut import, compacted, progress)?;
@@ -82,7 +81,7 @@ impl Contents {
         progress: &mut dyn FnMut(u64, u64),
     ) -> Result<(), Error> {
         let all = self.summary().versions;
-        let (mut done, mut told) = (0, 0);
+        let (mut done, mut reported) = (0, 0);
         for rows in self.by_key() {
             let rows_of_key: Vec<&Row> =
                 rows.iter().filter_map(|row| self.rows.get(*row)).collect();
@@ -95,8 +94,8 @@ impl Contents {
                 }
             }
             done += rows.len() as u64;
-            if done - told >= REPORT_EVERY {
-                told = done;
+            if done - reported >= REPORT_EVERY {
+                reported = done;
                 progress(done, all);
             }
         }
@@ -104,23 +103,25 @@ impl Contents {
         Ok(())
     }
 
-    /// The order of changes within each revision that can be watched.
+    /// Imports the order of changes within each uncompacted revision.
     fn orders(&self, import: &mut Import, floor: Revision) -> Result<(), Error> {
         let mut at = 0;
-        for made in self
+        for changes in self
             .rows
             .chunk_by(|one, two| one.at.revision == two.at.revision)
         {
             let begin = at;
-            at += made.len();
-            let revision = made.first().map_or(Revision::ZERO, |row| row.at.revision);
-            if made.len() < 2 || revision < floor {
+            at += changes.len();
+            let revision = changes
+                .first()
+                .map_or(Revision::ZERO, |row| row.at.revision);
+            if changes.len() < 2 || revision < floor {
                 continue;
             }
-            // Where a revision changed a key twice, its last change is the one that was kept.
-            let mut met = HashSet::new();
+            // If a revision changed a key twice, only the last change was imported.
+            let mut seen_keys = HashSet::new();
             let newest = (begin..at).rev().map(|row| self.key(row));
-            let mut kept: Vec<&[u8]> = newest.filter(|key| met.insert(*key)).collect();
+            let mut kept: Vec<&[u8]> = newest.filter(|key| seen_keys.insert(*key)).collect();
             kept.reverse();
             import.order(revision, &kept)?;
         }
@@ -128,8 +129,8 @@ impl Contents {
     }
 }
 
-/// The versions of a key that can be read or watched from `floor` on. Of two of one revision, which
-/// etcd allows a transaction to make, the last.
+/// Returns the versions of a key that can be read or watched from `floor` on. etcd lets a
+/// transaction write a key twice in one revision; the last write wins.
 fn readable<'a>(rows: &[&'a Row], floor: Revision) -> Vec<&'a Row> {
     let mut kept: Vec<&Row> = Vec::with_capacity(rows.len());
     for row in rows {
@@ -141,6 +142,7 @@ fn readable<'a>(rows: &[&'a Row], floor: Revision) -> Vec<&'a Row> {
         }
     }
     let seen = kept.partition_point(|row| row.at.revision <= floor);
+    // Keep the version that is current at `floor`, unless it is an older deletion.
     let first = match seen.checked_sub(1).and_then(|at| kept.get(at)) {
         Some(row) if row.at.is_deletion && row.at.revision < floor => seen,
         _ => seen.saturating_sub(1),

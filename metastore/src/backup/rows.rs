@@ -1,4 +1,4 @@
-//! A state as the rows of etcd's buckets.
+//! Presents a [`State`] as the rows of etcd's buckets.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -14,33 +14,33 @@ use crate::index::{History, Version};
 use crate::state::State;
 use crate::{Error, Revision};
 
-/// Chunks copied out of the log of changes at a time.
+/// The number of chunks copied from the change log at a time.
 const LOG_CHUNKS: usize = 64;
 
-/// The versions that can be read or watched, in the order made.
+/// The `key` bucket: all uncompacted versions, in the order in which they were written.
 pub(super) struct Versions {
     rows: Vec<Row>,
 }
 
 struct Row {
     at: RowKey,
-    what: What,
+    content: RowValue,
 }
 
-enum What {
+enum RowValue {
     Put(Kept),
     Deletion(Bytes),
-    /// Nothing but the revision that the store stands at, where no version is of it. etcd's own
-    /// restore writes the same when it raises a revision.
+    /// An empty row that records the store's revision if no version has it. etcd's own restore
+    /// writes the same when it raises the revision.
     Mark,
 }
 
 impl Row {
     fn value_bytes(&self) -> usize {
-        match &self.what {
-            What::Put(kept) => kept.bytes(),
-            What::Deletion(key) => layout::deletion_bytes(key),
-            What::Mark => 0,
+        match &self.content {
+            RowValue::Put(kept) => kept.bytes(),
+            RowValue::Deletion(key) => layout::deletion_bytes(key),
+            RowValue::Mark => 0,
         }
     }
 }
@@ -67,38 +67,38 @@ impl Bucket for Versions {
 
     fn values(&self, rows: Range<usize>) -> Result<Vec<Bytes>, Error> {
         let rows = self.rows.get(rows).unwrap_or_default();
-        let kept = rows.iter().filter_map(|row| match &row.what {
-            What::Put(kept) => Some(kept.clone()),
-            What::Deletion(_) | What::Mark => None,
+        let kept = rows.iter().filter_map(|row| match &row.content {
+            RowValue::Put(kept) => Some(kept.clone()),
+            RowValue::Deletion(_) | RowValue::Mark => None,
         });
         let kept: Vec<Kept> = kept.collect();
         let mut records = load(&kept, false)?.into_iter();
-        let value = |row: &Row| match &row.what {
-            What::Put(_) => records.next().map(|record| record.encoded_bytes()),
-            What::Deletion(key) => Some(layout::deletion_value(key)),
-            What::Mark => Some(Bytes::new()),
+        let value = |row: &Row| match &row.content {
+            RowValue::Put(_) => records.next().map(|record| record.encoded_bytes()),
+            RowValue::Deletion(key) => Some(layout::deletion_value(key)),
+            RowValue::Mark => Some(Bytes::new()),
         };
         Ok(rows.iter().filter_map(value).collect())
     }
 }
 
-/// A bucket whose rows are all there.
-pub(super) struct Listed {
+/// A bucket whose rows are all in memory.
+pub(super) struct MemoryBucket {
     name: &'static str,
-    /// By key.
+    /// In key order.
     rows: Vec<(Bytes, Bytes)>,
 }
 
-impl Listed {
+impl MemoryBucket {
     pub(super) fn empty(name: &'static str) -> Self {
-        Listed {
+        MemoryBucket {
             name,
             rows: Vec::new(),
         }
     }
 }
 
-impl Bucket for Listed {
+impl Bucket for MemoryBucket {
     fn name(&self) -> &'static str {
         self.name
     }
@@ -124,30 +124,31 @@ impl Bucket for Listed {
     }
 }
 
-/// The orders of revisions whose changes were not made in key order, and the least revision from
-/// which on they are known: that of the state, or higher where the log of changes is past it.
+/// The order of changes in each revision that did not write in key order. It is known from `floor`
+/// on: the state's compact revision, or a later one if the change log was compacted meanwhile.
 pub(super) struct Orders {
     floor: Revision,
-    places: BTreeMap<Revision, Vec<usize>>,
+    positions: BTreeMap<Revision, Vec<usize>>,
 }
 
 impl Orders {
-    /// Out of the log of changes, which may be ahead of the state; `None` when it is compacted past it.
+    /// Reads the orders from the change log, which may be ahead of `state`. Returns `None` if it
+    /// has been compacted past `state`.
     pub(super) fn of(state: &State, log: &Log) -> Option<Self> {
         let mut orders = Orders {
             floor: state.floor,
-            places: BTreeMap::new(),
+            positions: BTreeMap::new(),
         };
         let mut next = state.floor;
         while next <= state.revision {
             let Some(chunks) = log.chunks_from(next, LOG_CHUNKS) else {
-                // A compaction came between: what is below is given up already.
+                // A concurrent compaction dropped these changes, so start again at the new base.
                 next = log.base();
                 if next > state.revision {
                     return None;
                 }
                 orders.floor = next;
-                orders.places.clear();
+                orders.positions.clear();
                 continue;
             };
             if chunks.is_empty() {
@@ -155,8 +156,8 @@ impl Orders {
             }
             for chunk in chunks {
                 let changes = chunk.changes_from(next);
-                for made in changes.chunk_by(|one, two| one.revision == two.revision) {
-                    orders.learn(made);
+                for ordered in changes.chunk_by(|one, two| one.revision == two.revision) {
+                    orders.record_order(ordered);
                 }
                 next = chunk.last.next();
             }
@@ -164,11 +165,11 @@ impl Orders {
         Some(orders)
     }
 
-    fn learn(&mut self, made: &[Stored]) {
-        if let [first, _, ..] = made {
-            let keys: Vec<&[u8]> = made.iter().map(Stored::key).collect();
-            if let Some(places) = order::places(&keys) {
-                self.places.insert(first.revision, places);
+    fn record_order(&mut self, ordered: &[Stored]) {
+        if let [first, _, ..] = ordered {
+            let keys: Vec<&[u8]> = ordered.iter().map(Stored::key).collect();
+            if let Some(positions) = order::positions(&keys) {
+                self.positions.insert(first.revision, positions);
             }
         }
     }
@@ -179,14 +180,14 @@ impl Orders {
 }
 
 impl Versions {
-    /// All that can be seen of a state at or above the floor.
+    /// Collects the versions that can be read or watched from the compact revision on.
     ///
     /// # Errors
-    /// `Corrupt` when the orders are not those of this state.
+    /// `Corrupt` if `orders` does not match `state`.
     pub(super) fn of(state: &State, orders: &Orders) -> Result<Self, Error> {
         let mut rows: Vec<Row> = Vec::new();
         for (key, history) in state.index.iter() {
-            let least = least_seen(history, orders.floor);
+            let least = oldest_visible(history, orders.floor);
             let seen = history.versions().filter(|v| v.revision() >= least);
             rows.extend(seen.map(|version| Row {
                 at: RowKey {
@@ -194,15 +195,15 @@ impl Versions {
                     sub: 0,
                     is_deletion: matches!(version, Version::Tombstone(_)),
                 },
-                what: match version {
-                    Version::Put(kept) => What::Put(kept.clone()),
-                    Version::Tombstone(_) => What::Deletion(Bytes::copy_from_slice(key)),
+                content: match version {
+                    Version::Put(kept) => RowValue::Put(kept.clone()),
+                    Version::Tombstone(_) => RowValue::Deletion(Bytes::copy_from_slice(key)),
                 },
             }));
         }
-        // Stable: within a revision they stay in key order.
+        // A stable sort keeps the rows of each revision in key order.
         rows.sort_by_key(|row| row.at.revision);
-        let mut made = Vec::with_capacity(rows.len() + 1);
+        let mut ordered = Vec::with_capacity(rows.len() + 1);
         let mut rest = rows.into_iter().peekable();
         while let Some(first) = rest.next() {
             let revision = first.at.revision;
@@ -210,28 +211,30 @@ impl Versions {
             while let Some(row) = rest.next_if(|row| row.at.revision == revision) {
                 one.push(row);
             }
-            made.extend(number(one, revision, orders)?);
+            ordered.extend(number(one, revision, orders)?);
         }
-        let newest = made.last().map_or(Revision::FIRST, |row| row.at.revision);
+        let newest = ordered
+            .last()
+            .map_or(Revision::FIRST, |row| row.at.revision);
         if newest < state.revision {
-            made.push(Row {
+            ordered.push(Row {
                 at: RowKey {
                     revision: state.revision,
                     sub: 0,
                     is_deletion: false,
                 },
-                what: What::Mark,
+                content: RowValue::Mark,
             });
         }
-        Ok(Versions { rows: made })
+        Ok(Versions { rows: ordered })
     }
 }
 
-/// Puts the rows of one revision, which are in key order, into the order made.
+/// Reorders one revision's rows from key order to write order, and numbers them.
 fn number(rows: Vec<Row>, revision: Revision, orders: &Orders) -> Result<Vec<Row>, Error> {
     let count = rows.len();
-    let mut rows = match orders.places.get(&revision) {
-        Some(places) => order::arrange(rows.into_iter(), places).ok_or_else(|| Error::Corrupt {
+    let mut rows = match orders.positions.get(&revision) {
+        Some(positions) => order::arrange(rows.into_iter(), positions).ok_or_else(|| Error::Corrupt {
             reason: format!(
                 "the order kept of revision {revision} is not one of its {count} changes; restart \
                  the store"
@@ -245,8 +248,8 @@ fn number(rows: Vec<Row>, revision: Revision, orders: &Orders) -> Result<Vec<Row
     Ok(rows)
 }
 
-/// The least revision of a key that a read or a watch from `floor` on can see.
-fn least_seen(history: &History, floor: Revision) -> Revision {
+/// The oldest revision of a key that a read or watch from `floor` on can see.
+fn oldest_visible(history: &History, floor: Revision) -> Revision {
     match history.at(floor) {
         Some(Version::Tombstone(gone)) if gone.mod_revision() < floor => gone.mod_revision().next(),
         Some(seen) => seen.revision(),
@@ -254,8 +257,8 @@ fn least_seen(history: &History, floor: Revision) -> Revision {
     }
 }
 
-/// The leases, with times in whole seconds, which is how they were asked for.
-pub(super) fn leases(state: &State) -> Listed {
+/// The `lease` bucket. TTLs are in whole seconds, as clients request them.
+pub(super) fn leases(state: &State) -> MemoryBucket {
     let mut rows = Vec::new();
     for id in state.lease_ids() {
         if let Some(lease) = state.lease(id) {
@@ -266,17 +269,17 @@ pub(super) fn leases(state: &State) -> Listed {
             ));
         }
     }
-    Listed {
+    MemoryBucket {
         name: layout::LEASE,
         rows,
     }
 }
 
-/// What the store says of itself.
-pub(super) fn meta(state: &State, floor: Revision) -> Listed {
+/// The `meta` bucket.
+pub(super) fn meta(state: &State, floor: Revision) -> MemoryBucket {
     let number = |number: u64| Bytes::copy_from_slice(&number.to_be_bytes());
     let mut rows = vec![
-        // There is no raft: the revision is the one order there is, and a restore sets its own.
+        // Without Raft, the revision stands in for the index. etcd's restore replaces it anyway.
         (layout::CONSISTENT_INDEX, number(state.revision.get())),
         (layout::TERM, number(1)),
         (
@@ -293,7 +296,7 @@ pub(super) fn meta(state: &State, floor: Revision) -> Listed {
     let rows = rows
         .into_iter()
         .map(|(key, value)| (Bytes::from_static(key), value));
-    Listed {
+    MemoryBucket {
         name: layout::META,
         rows: rows.collect(),
     }
@@ -304,7 +307,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_state_that_compaction_has_passed_has_no_orders() {
+    fn compacted_state_has_no_orders() {
         let (state, log) = (State::new(), Log::new(1 << 20));
         assert!(Orders::of(&state, &log).is_some());
         log.drop_below(state.revision.next());

@@ -1,11 +1,10 @@
-//! Snapshots of a store on a schedule, into a folder, the oldest going as new ones come.
+//! Saves snapshots to a directory on a schedule, and removes the oldest.
 //!
-//! Each has its time and revision in its name, and is due an interval after the newest one there, so
-//! that restarts neither skip nor pile up. Nothing is removed before its successor is whole. One
-//! that fails is logged, counted and tried again; the store does not notice.
+//! The next snapshot is due one interval after the newest file, so restarts neither skip nor repeat
+//! one. Old files are removed only after the new one is complete. A failure is logged, counted and
+//! retried, and does not affect the store.
 //!
-//! Room is looked at before the first byte: where snapshots share a file system with the store, they
-//! leave it what its log needs to go on.
+//! Free space is checked first. On the store's own file system, some is left for its log.
 
 use std::fs;
 use std::io;
@@ -20,27 +19,27 @@ use super::file::{PART, PartFile};
 use super::take::Snapshot;
 use crate::{Error, Store, private};
 
-/// Until a failed one is tried again; less where the interval is.
+/// The delay before a failed snapshot is retried, unless the interval is shorter.
 const RETRY: Duration = Duration::from_secs(60);
-/// What stays free where the store's own files are: segments for some minutes of heavy writing.
+/// Space left free on the store's file system: enough log for minutes of heavy writing.
 const RESERVE_BYTES: u64 = 512 << 20;
 const PREFIX: &str = "sluice-";
 const SUFFIX: &str = ".db";
 
-/// What is kept, and where.
+/// Where and how often snapshots are saved.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Schedule {
-    /// The folder, made when absent; best on another disk than the store's.
+    /// The directory, created if missing. It should be on another disk than the store.
     pub dir: PathBuf,
-    /// From one snapshot to the next.
+    /// The time between snapshots.
     pub interval: Duration,
-    /// How many stay; at least one.
+    /// How many snapshots to keep, at least one.
     pub keep: usize,
-    /// The store's own folder, which is left room.
+    /// The store's data directory, whose file system must not be filled up.
     pub data_dir: PathBuf,
 }
 
-/// Takes snapshots until told to stop; one that is under way then is given up.
+/// Saves snapshots until `stop` is cancelled, which also aborts one in progress.
 pub async fn run(store: Store, schedule: Schedule, stop: CancellationToken) {
     let mut wait = until_due(&schedule, SystemTime::now());
     loop {
@@ -82,7 +81,7 @@ pub async fn run(store: Store, schedule: Schedule, stop: CancellationToken) {
 
 /// How long until the next one is due.
 fn until_due(schedule: &Schedule, now: SystemTime) -> Duration {
-    let kept = saved(&schedule.dir).unwrap_or_default();
+    let kept = list_snapshots(&schedule.dir).unwrap_or_default();
     let Some(newest) = kept.last() else {
         return Duration::ZERO;
     };
@@ -90,12 +89,12 @@ fn until_due(schedule: &Schedule, now: SystemTime) -> Duration {
     let Ok(written) = written else {
         return Duration::ZERO;
     };
-    // A clock that went back must not hold the next one up for longer than an interval.
+    // If the clock went back, wait one interval at most.
     let since = now.duration_since(written).unwrap_or_default();
     schedule.interval.saturating_sub(since)
 }
 
-/// Saves one, then lets the oldest go.
+/// Saves a snapshot, then removes the oldest ones.
 fn take(store: &Store, schedule: &Schedule, stop: &CancellationToken) -> Result<PathBuf, Error> {
     let Schedule {
         dir,
@@ -106,7 +105,7 @@ fn take(store: &Store, schedule: &Schedule, stop: &CancellationToken) -> Result<
     private::make_folder(dir).map_err(|source| failed("make", dir, source))?;
     remove_parts(dir)?;
     let snapshot = Snapshot::take(store)?;
-    check_room(dir, data_dir, snapshot.bytes())?;
+    check_free_space(dir, data_dir, snapshot.bytes())?;
     let path = dir.join(name(SystemTime::now(), snapshot.revision().get()));
     let mut file = PartFile::create(&path)?;
     snapshot.write(&mut |piece, _left| {
@@ -118,21 +117,22 @@ fn take(store: &Store, schedule: &Schedule, stop: &CancellationToken) -> Result<
         file.write(&piece)
     })?;
     file.finish()?;
-    let mut kept = saved(dir)?;
-    // Names after this one's are of a clock that was ahead: they go first, and this one last.
+    let mut kept = list_snapshots(dir)?;
+    // Files that sort after the new one were named by a clock that ran ahead. Remove them first.
     let ahead = kept.iter().filter(|other| **other > path).count();
     kept.rotate_right(ahead);
-    let beyond = kept.len().saturating_sub((*keep).max(1));
-    for old in kept.iter().take(beyond) {
+    let excess = kept.len().saturating_sub((*keep).max(1));
+    for old in kept.iter().take(excess) {
         fs::remove_file(old).map_err(|source| failed("remove", old, source))?;
     }
     Ok(path)
 }
 
-/// Refuses a snapshot that would not fit, or leave the store no room.
-fn check_room(dir: &Path, data_dir: &Path, bytes: u64) -> Result<(), Error> {
-    let room = rustix::fs::statvfs(dir).map_err(|errno| failed("inspect", dir, errno.into()))?;
-    let free = room.f_bavail.saturating_mul(room.f_frsize);
+/// Fails if the snapshot would not fit, or would leave the store too little space.
+fn check_free_space(dir: &Path, data_dir: &Path, bytes: u64) -> Result<(), Error> {
+    let file_system =
+        rustix::fs::statvfs(dir).map_err(|errno| failed("inspect", dir, errno.into()))?;
+    let free = file_system.f_bavail.saturating_mul(file_system.f_frsize);
     let device = |path: &Path| fs::metadata(path).map(|it| it.dev()).ok();
     let is_shared = device(dir).is_some() && device(dir) == device(data_dir);
     let reserve = if is_shared { RESERVE_BYTES } else { 0 };
@@ -149,13 +149,13 @@ fn check_room(dir: &Path, data_dir: &Path, bytes: u64) -> Result<(), Error> {
     Err(failed("save a snapshot in", dir, io::Error::other(what)))
 }
 
-/// Ours among the files of a folder, oldest first.
-fn saved(dir: &Path) -> Result<Vec<PathBuf>, Error> {
+/// Lists the scheduled snapshots in a directory, oldest first.
+fn list_snapshots(dir: &Path) -> Result<Vec<PathBuf>, Error> {
     let mut found = Vec::new();
     let entries = fs::read_dir(dir).map_err(|source| failed("read", dir, source))?;
     for entry in entries {
         let entry = entry.map_err(|source| failed("read", dir, source))?;
-        if is_ours(&entry.file_name().to_string_lossy()) {
+        if is_snapshot_name(&entry.file_name().to_string_lossy()) {
             found.push(entry.path());
         }
     }
@@ -163,12 +163,12 @@ fn saved(dir: &Path) -> Result<Vec<PathBuf>, Error> {
     Ok(found)
 }
 
-/// What a process that was killed has left.
+/// Removes unfinished files left by a killed process.
 fn remove_parts(dir: &Path) -> Result<(), Error> {
     let entries = fs::read_dir(dir).map_err(|source| failed("read", dir, source))?;
     for entry in entries.flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
-        if name.strip_suffix(PART).is_some_and(is_ours) {
+        if name.strip_suffix(PART).is_some_and(is_snapshot_name) {
             let path = entry.path();
             fs::remove_file(&path).map_err(|source| failed("remove", &path, source))?;
         }
@@ -176,7 +176,7 @@ fn remove_parts(dir: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-/// `sluice-20261130T061500Z-r4711.db`: in order of time when sorted by name.
+/// Returns a name like `sluice-20261130T061500Z-r4711.db`, which sorts by time.
 fn name(now: SystemTime, revision: u64) -> String {
     let seconds = now.duration_since(SystemTime::UNIX_EPOCH);
     let seconds = seconds.map_or(0, |since| since.as_secs());
@@ -187,7 +187,7 @@ fn name(now: SystemTime, revision: u64) -> String {
     )
 }
 
-fn is_ours(name: &str) -> bool {
+fn is_snapshot_name(name: &str) -> bool {
     let inner = name
         .strip_prefix(PREFIX)
         .and_then(|it| it.strip_suffix(SUFFIX));
@@ -201,9 +201,9 @@ fn is_ours(name: &str) -> bool {
     time.split_once('T').is_some_and(is_time) && digits(revision)
 }
 
-/// Year, month and day of a day since 1970, by the calendar in use.
+/// Converts days since 1970 to a Gregorian year, month and day.
 fn date(days: u64) -> (u64, u64, u64) {
-    // Counted from the first of March of year 0, so that leap days come last.
+    // Count from March 1 of year 0, so that leap days come last in their year.
     let days = days + 719_468;
     let era = days / 146_097;
     let of_era = days % 146_097;
@@ -231,14 +231,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_sort_by_time_and_tell_ours_from_others() {
+    fn names_sort_by_time_and_exclude_other_files() {
         let at = |seconds| name(SystemTime::UNIX_EPOCH + Duration::from_secs(seconds), 9);
         assert_eq!(at(0), "sluice-19700101T000000Z-r9.db");
         assert_eq!(at(951_827_696), "sluice-20000229T123456Z-r9.db");
         assert_eq!(at(1_796_083_199), "sluice-20261130T235959Z-r9.db");
         assert_eq!(at(1_798_761_600), "sluice-20270101T000000Z-r9.db");
         for seconds in (0..4_000_000_000).step_by(40_000_003) {
-            assert!(is_ours(&at(seconds)));
+            assert!(is_snapshot_name(&at(seconds)));
             assert!(at(seconds) < at(seconds + 1));
         }
         for other in [
@@ -248,20 +248,20 @@ mod tests {
             "sluice-.db",
             "etcd.db",
         ] {
-            assert!(!is_ours(other), "{other}");
+            assert!(!is_snapshot_name(other), "{other}");
         }
     }
 
     #[test]
-    fn a_snapshot_leaves_room() {
+    fn snapshot_requires_free_space() {
         let dir = tempfile::tempdir().unwrap();
-        check_room(dir.path(), Path::new("/proc"), 1).unwrap();
-        let fault = check_room(dir.path(), Path::new("/proc"), u64::MAX).unwrap_err();
+        check_free_space(dir.path(), Path::new("/proc"), 1).unwrap();
+        let failure = check_free_space(dir.path(), Path::new("/proc"), u64::MAX).unwrap_err();
         assert!(
-            fault.to_string().contains("are free: free up space"),
-            "{fault}"
+            failure.to_string().contains("are free: free up space"),
+            "{failure}"
         );
-        let fault = check_room(dir.path(), dir.path(), u64::MAX).unwrap_err();
-        assert!(fault.to_string().contains("another disk"), "{fault}");
+        let failure = check_free_space(dir.path(), dir.path(), u64::MAX).unwrap_err();
+        assert!(failure.to_string().contains("another disk"), "{failure}");
     }
 }

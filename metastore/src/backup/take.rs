@@ -1,4 +1,4 @@
-//! From a running store to a stream of bytes.
+//! Streams a snapshot of a running store.
 
 use bytes::{Bytes, BytesMut};
 use sha2::{Digest as _, Sha256};
@@ -6,14 +6,14 @@ use sha2::{Digest as _, Sha256};
 use super::bolt::{Bucket, Image};
 use super::contents::SHA_BYTES;
 use super::layout;
-use super::rows::{Listed, Orders, Versions, leases, meta};
+use super::rows::{MemoryBucket, Orders, Versions, leases, meta};
 use crate::{Error, Revision, Store};
 
-/// What is handed out at once, about: large enough that a call does not count, small beside what a
-/// connection buffers.
+/// The approximate size of a piece: large enough to amortize a call, and small compared with a
+/// connection's buffers.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// One revision of a store, held until this is dropped.
+/// A snapshot of one revision, whose data stays pinned until this is dropped.
 #[derive(Debug)]
 pub struct Snapshot {
     image: Image,
@@ -21,24 +21,24 @@ pub struct Snapshot {
     compacted: Revision,
 }
 
-/// Where the bytes of a snapshot go: the next piece, and how many bytes of the database are still to
-/// come after it. The last piece is the SHA-256 alone.
+/// Receives each piece of a snapshot, with the number of database bytes that remain after it. The
+/// last piece is the SHA-256.
 pub type Pieces<'a> = dyn FnMut(Bytes, u64) -> Result<(), Error> + 'a;
 
 impl Snapshot {
     /// The schema version that is written, as etcd's `storageVersion`.
     pub const VERSION: &'static str = layout::SCHEMA;
 
-    /// Pins the newest visible revision and plans the file. Blocks, for about as long as sorting
-    /// the store's versions takes; writes go on.
+    /// Pins the newest visible revision and plans the file. Blocks while it sorts the store's
+    /// versions, but does not block writes.
     ///
     /// # Errors
-    /// `Corrupt` when the store contradicts itself.
+    /// `Corrupt` if the store is inconsistent.
     pub fn take(store: &Store) -> Result<Self, Error> {
-        // First the state, then the log of changes, which may be ahead and not behind.
+        // Read the state first: the change log may be ahead of it, but must not be behind.
         let shared = store.shared();
         let (state, orders) = loop {
-            // Each further turn takes another write and another compaction.
+            // This repeats only if both a write and a compaction happened meanwhile.
             let state = shared.view();
             if let Some(orders) = Orders::of(&state, &shared.log) {
                 break (state, orders);
@@ -50,10 +50,10 @@ impl Snapshot {
             Box::new(versions),
             Box::new(leases(&state)),
             Box::new(meta(&state, compacted)),
-            Box::new(Listed::empty(layout::AUTH)),
+            Box::new(MemoryBucket::empty(layout::AUTH)),
         ];
         for name in layout::EMPTY {
-            buckets.push(Box::new(Listed::empty(name)));
+            buckets.push(Box::new(MemoryBucket::empty(name)));
         }
         Ok(Snapshot {
             image: Image::of(buckets),
@@ -62,59 +62,59 @@ impl Snapshot {
         })
     }
 
-    /// The revision it is of.
+    /// The snapshot's revision.
     #[must_use]
     pub fn revision(&self) -> Revision {
         self.revision
     }
 
-    /// The least revision that can be read from it.
+    /// The oldest readable revision.
     #[must_use]
     pub fn compacted(&self) -> Revision {
         self.compacted
     }
 
-    /// Bytes of the database, without the checksum after it.
+    /// The size of the database, without the checksum that follows it.
     #[must_use]
     pub fn database_bytes(&self) -> u64 {
         self.image.bytes()
     }
 
-    /// Bytes of the file.
+    /// The size of the whole file.
     #[must_use]
     pub fn bytes(&self) -> u64 {
         self.image.bytes() + SHA_BYTES
     }
 
-    /// Hands it out piece by piece, in memory of a few pieces; stops at the first error. May block
-    /// on a disk.
+    /// Passes the snapshot to `pieces`, buffering only a few pieces. May block on disk reads.
     ///
     /// # Errors
-    /// What `pieces` answered; or `Corrupt`, `Io` of values that lie on the disk.
+    /// Any error from `pieces`, or `Corrupt` or `Io` from reading evicted values.
     pub fn write(&self, pieces: &mut Pieces<'_>) -> Result<(), Error> {
         let mut sha = Sha256::new();
         let mut left = self.image.bytes();
-        let mut open = BytesMut::with_capacity(PIECE_BYTES);
-        let mut give = |piece: Bytes, pieces: &mut Pieces<'_>| {
+        let mut buffer = BytesMut::with_capacity(PIECE_BYTES);
+        let mut emit = |piece: Bytes, pieces: &mut Pieces<'_>| {
             left -= piece.len() as u64;
             pieces(piece, left)
         };
         self.image.write(&mut |page| {
             sha.update(&page);
+            // Pass large pages on without copying them.
             if page.len() >= PIECE_BYTES {
-                if !open.is_empty() {
-                    give(open.split().freeze(), pieces)?;
+                if !buffer.is_empty() {
+                    emit(buffer.split().freeze(), pieces)?;
                 }
-                return give(page, pieces);
+                return emit(page, pieces);
             }
-            open.extend_from_slice(&page);
-            if open.len() < PIECE_BYTES {
+            buffer.extend_from_slice(&page);
+            if buffer.len() < PIECE_BYTES {
                 return Ok(());
             }
-            give(open.split().freeze(), pieces)
+            emit(buffer.split().freeze(), pieces)
         })?;
-        if !open.is_empty() {
-            give(open.split().freeze(), pieces)?;
+        if !buffer.is_empty() {
+            emit(buffer.split().freeze(), pieces)?;
         }
         pieces(Bytes::copy_from_slice(&sha.finalize()), 0)
     }

@@ -1,10 +1,9 @@
-//! Which events can concern a watcher at all, told by a number instead of by comparing keys.
+//! Groups keys by prefix, so that watchers can skip unrelated events without comparing keys.
 //!
-//! Keys are read as paths: a key's *family* is what it starts with up to its third slash (the
-//! second segment's end, `/registry/pods/`). A watch whose keys are all of one family skips an
-//! event of another by comparing two integers, skips a whole chunk by one bit, and is not even
-//! woken for it. Keys of another form are families of their own: nothing here is needed for
-//! correctness, a family only ever rules out what could not match.
+//! A key's *family* is its prefix up to the third slash, such as `/registry/pods/`. A watch within
+//! one family skips another family's event by comparing two integers, skips a whole chunk by
+//! testing one bit, and is not woken for it. A key with fewer slashes is its own family. This is
+//! only a prefilter: it never excludes an event that could match.
 
 use std::hash::{BuildHasher, Hasher};
 
@@ -12,14 +11,14 @@ use foldhash::fast::FixedState;
 
 use crate::KeyRange;
 
-/// Slots that families are spread over, as bits of a [`Mask`]: a cluster has some 70 built-in
-/// resources, so most have a slot to themselves.
+/// The number of slots that families hash to, one per bit of a [`Mask`]. A cluster has about 70
+/// built-in resources, so most get their own.
 pub(crate) const SLOTS: usize = 128;
 
 /// A set of slots.
 pub(crate) type Mask = u128;
 
-/// A family's number; equal for equal prefixes, and nearly always different otherwise.
+/// The hash of a family's prefix. Collisions are rare and harmless.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Family(u64);
 
@@ -31,7 +30,7 @@ impl Family {
         Family(hasher.finish())
     }
 
-    /// The family of every key in the range, when there is but one.
+    /// Returns the family if all keys in the range share one.
     pub(crate) fn of_range(range: &KeyRange) -> Option<Self> {
         match range {
             KeyRange::Key(key) => Some(Family::of(key)),
@@ -48,28 +47,30 @@ impl Family {
         }
     }
 
-    /// Its slot.
+    /// The family's slot.
     pub(crate) fn slot(self) -> usize {
         usize::try_from(self.0 % (SLOTS as u64)).unwrap_or(0)
     }
 
-    /// Its slot as a set.
+    /// A mask with only the family's slot.
     pub(crate) fn mask(self) -> Mask {
         1 << self.slot()
     }
 }
 
-/// Slashes that a family's prefix holds.
+/// The number of slashes in a family's prefix.
 const DEPTH: usize = 3;
 
 fn slashes(bytes: &[u8]) -> usize {
     bytes.iter().filter(|byte| **byte == b'/').count()
 }
 
-/// Up to and with the third slash, or the whole key.
+/// The length up to and including the third slash, or of the whole key.
 fn prefix_len(key: &[u8]) -> usize {
-    let mut places = key.iter().enumerate().filter(|(_, byte)| **byte == b'/');
-    places.nth(DEPTH - 1).map_or(key.len(), |(at, _)| at + 1)
+    let mut slash_positions = key.iter().enumerate().filter(|(_, byte)| **byte == b'/');
+    slash_positions
+        .nth(DEPTH - 1)
+        .map_or(key.len(), |(at, _)| at + 1)
 }
 
 #[cfg(test)]

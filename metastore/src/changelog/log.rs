@@ -1,12 +1,11 @@
-//! The changes of every revision that can still be watched, in revision order.
+//! The changes of every uncompacted revision, in revision order.
 //!
-//! One chunk is one batch of the sequencer. Recent chunks (the *ring*, bounded by bytes) hold the
-//! records themselves, current and previous; of older ones only which keys changed is known, packed
-//! some hundred changes to a chunk, and a reader looks the versions up in the index. Chunks go when
-//! the floor and the sweep have passed them, so the log is bounded by what compaction leaves
-//! readable.
+//! Each batch of the sequencer adds one chunk. Recent chunks form the *ring*, which has a size
+//! limit and holds the current and previous records. Older chunks hold only keys, a few hundred
+//! each, and readers look up their versions in the index. A chunk is dropped once compaction and
+//! the sweep have passed it.
 //!
-//! Readers take the lock only to copy a few chunk handles, never while they filter.
+//! Readers hold the lock only to copy a few chunk handles, never while they filter.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -23,10 +22,10 @@ use crate::change::{Change, Made};
 use crate::cold::Kept;
 use crate::{Record, Revision};
 
-/// Changes that older chunks are gathered to: what a reader unpacks at a time.
-const SLIM_CHANGES: usize = 512;
+/// The number of changes merged into one keys-only chunk, which a reader unpacks at once.
+const PACKED_CHANGES_MAX: usize = 512;
 
-/// One change and whom it can concern.
+/// One change, with the family of its key.
 #[derive(Clone, Debug)]
 pub(crate) struct Stored {
     pub(crate) revision: Revision,
@@ -34,18 +33,18 @@ pub(crate) struct Stored {
     pub(crate) held: Held,
 }
 
-/// What is kept of a change.
+/// How much of a change is in memory.
 #[derive(Clone, Debug)]
 pub(crate) enum Held {
-    /// All of a put: what the key became, and what it was before.
+    /// A put: the new record and the previous version.
     Put(Record, Option<Kept>),
-    /// All of a delete: apart, for it is larger and there are fewer.
+    /// A delete. It is boxed because it is larger and rarer.
     Delete(Box<Made>),
-    /// Which key it was of; the rest is in the index.
+    /// Only the key. The versions are in the index.
     Key(Unpacked),
 }
 
-// The ring holds a hundred thousand of them.
+// The ring holds about 100,000 of these.
 const _: () = assert!(std::mem::size_of::<Stored>() <= 40);
 
 impl Stored {
@@ -77,9 +76,9 @@ pub(crate) struct Chunk {
     pub(crate) first: Revision,
     pub(crate) last: Revision,
     pub(crate) mask: Mask,
-    /// What its records weigh; none when it holds only keys.
+    /// The size of the records, or zero if the chunk has only keys.
     bytes: usize,
-    /// In revision order, and within one revision in the order made.
+    /// In revision order, and in write order within a revision.
     changes: Changes,
 }
 
@@ -90,21 +89,24 @@ enum Changes {
 }
 
 impl Chunk {
-    /// A chunk of changes in revision order; `None` for none at all.
+    /// Builds a chunk from changes in revision order. Returns `None` if there are none.
     pub(crate) fn new(changes: Vec<Stored>) -> Option<Self> {
         let (first, last) = (changes.first()?.revision, changes.last()?.revision);
         Some(Chunk {
             first,
             last,
             mask: changes.iter().fold(0, |mask, c| mask | c.family.mask()),
-            bytes: changes.iter().map(|change| weigh(&change.held)).sum(),
-            // Without the room that a batch grew by.
+            bytes: changes
+                .iter()
+                .map(|change| retained_bytes(&change.held))
+                .sum(),
+            // This also frees the vector's spare capacity.
             changes: Changes::Whole(changes.into()),
         })
     }
 
-    /// A chunk that has room for keys, and none yet.
-    fn slim(first: Revision) -> Self {
+    /// An empty keys-only chunk.
+    fn keys_only(first: Revision) -> Self {
         Chunk {
             first,
             last: first,
@@ -114,19 +116,19 @@ impl Chunk {
         }
     }
 
-    /// Itself, if so many more keys are to be gathered in it; else it takes no more.
-    fn with_room_for(&mut self, count: usize) -> Option<&mut Self> {
+    /// Returns the chunk if `count` more keys fit. Otherwise closes it.
+    fn with_capacity_for(&mut self, count: usize) -> Option<&mut Self> {
         let Changes::Keys(packed) = &mut self.changes else {
             return None;
         };
-        if packed.len() + count <= SLIM_CHANGES {
+        if packed.len() + count <= PACKED_CHANGES_MAX {
             return Some(self);
         }
         packed.close();
         None
     }
 
-    /// Its changes from a revision on; unpacked first if only keys are held.
+    /// Returns the changes from a revision on, unpacking them if necessary.
     pub(crate) fn changes_from(&self, from: Revision) -> Cow<'_, [Stored]> {
         match &self.changes {
             Changes::Whole(changes) => {
@@ -147,9 +149,9 @@ impl Chunk {
     }
 }
 
-/// Bytes a held event keeps alive; the previous record is shared with the event before it, and
-/// counted again since that one may be gone.
-fn weigh(held: &Held) -> usize {
+/// The bytes that a change keeps alive. The previous record is shared with an earlier change, but
+/// is counted again because that one may be gone.
+fn retained_bytes(held: &Held) -> usize {
     let (change, previous) = match held {
         Held::Put(record, previous) => (record.encoded().len(), previous),
         Held::Delete(event) => (
@@ -162,21 +164,21 @@ fn weigh(held: &Held) -> usize {
     std::mem::size_of::<Stored>() + change + previous
 }
 
-/// Ascending, without gaps between `first` of the front and `last` of the back.
+/// Chunks in ascending order, without gaps.
 #[derive(Debug, Default)]
 struct Chunks {
-    /// The older ones, of which only keys are held. The last may have room for more.
-    slim: VecDeque<Arc<Chunk>>,
+    /// The older chunks, which hold only keys. The last may still grow.
+    keys_only: VecDeque<Arc<Chunk>>,
     whole: VecDeque<Arc<Chunk>>,
-    /// Bytes held by the whole ones.
+    /// The size of the chunks that hold records.
     bytes: usize,
-    /// Every change from here on is held.
+    /// The log has every change from this revision on.
     base: Revision,
 }
 
 impl Chunks {
-    /// Leaves only keys of the oldest chunk that has more; false when there is none.
-    fn slim_next(&mut self) -> bool {
+    /// Reduces the ring's oldest chunk to its keys. Returns false if the ring is empty.
+    fn pack_oldest(&mut self) -> bool {
         let Some(oldest) = self.whole.pop_front() else {
             return false;
         };
@@ -188,16 +190,16 @@ impl Chunks {
         true
     }
 
-    /// Adds whole revisions up to `last` to the slim ones.
+    /// Appends complete revisions up to `last` to the keys-only chunks.
     fn pack<'a>(
         &mut self,
         (last, mask): (Revision, Mask),
         changes: impl ExactSizeIterator<Item = (Revision, &'a [u8])>,
     ) {
-        // One that a reader looks at stays as it is.
-        let open = self.slim.back_mut().and_then(Arc::get_mut);
-        let open = open.and_then(|chunk| chunk.with_room_for(changes.len()));
-        let mut fresh = Chunk::slim(last);
+        // A chunk that a reader holds must not change, so `get_mut` fails and a new one starts.
+        let open = self.keys_only.back_mut().and_then(Arc::get_mut);
+        let open = open.and_then(|chunk| chunk.with_capacity_for(changes.len()));
+        let mut fresh = Chunk::keys_only(last);
         let is_fresh = open.is_none();
         let chunk = open.unwrap_or(&mut fresh);
         if let Changes::Keys(packed) = &mut chunk.changes {
@@ -209,31 +211,31 @@ impl Chunks {
         chunk.last = last;
         chunk.mask |= mask;
         if is_fresh {
-            self.slim.push_back(Arc::new(fresh));
+            self.keys_only.push_back(Arc::new(fresh));
         }
     }
 
-    /// The chunks from the first that ends at or after a revision.
+    /// Iterates from the first chunk that ends at or after `from`.
     fn from(&self, from: Revision) -> impl DoubleEndedIterator<Item = &Arc<Chunk>> {
         let start = |chunks: &VecDeque<Arc<Chunk>>| chunks.partition_point(|c| c.last < from);
-        let slim = self.slim.range(start(&self.slim)..);
-        slim.chain(self.whole.range(start(&self.whole)..))
+        let keys_only = self.keys_only.range(start(&self.keys_only)..);
+        keys_only.chain(self.whole.range(start(&self.whole)..))
     }
 }
 
-/// The log, and where watchers wait.
+/// The change log, with the notifiers that watchers wait on.
 #[derive(Debug)]
 pub(crate) struct Log {
     chunks: RwLock<Chunks>,
     bytes_max: usize,
-    /// For each slot, the newest revision that changed a key of it: a watcher past it has nothing
-    /// to look for. Set before the revision becomes visible.
+    /// Per slot, the newest revision that changed one of its keys. A watcher past it can skip the
+    /// log. Set before the revision becomes visible.
     newest: Vec<AtomicU64>,
-    /// For each slot, the newest revision below the floor that changed a key of it: a sleeping
-    /// watcher is overtaken only if it has not passed that. Set before the floor becomes visible.
-    buried: Vec<AtomicU64>,
-    /// Where watchers of one family wait, by slot; the last is for those of no family.
-    bells: Vec<Arc<Notify>>,
+    /// Per slot, the newest compacted revision that changed one of its keys. A watcher past it has
+    /// missed nothing. Set before the compaction becomes visible.
+    compacted: Vec<AtomicU64>,
+    /// One per slot, and a last one for watchers whose range spans families.
+    notifiers: Vec<Arc<Notify>>,
 }
 
 impl Log {
@@ -242,12 +244,12 @@ impl Log {
             chunks: RwLock::default(),
             bytes_max,
             newest: (0..SLOTS).map(|_| AtomicU64::new(0)).collect(),
-            buried: (0..SLOTS).map(|_| AtomicU64::new(0)).collect(),
-            bells: (0..=SLOTS).map(|_| Arc::default()).collect(),
+            compacted: (0..SLOTS).map(|_| AtomicU64::new(0)).collect(),
+            notifiers: (0..=SLOTS).map(|_| Arc::default()).collect(),
         }
     }
 
-    /// Adds whole revisions of which only keys are to be held, to a log that holds no others.
+    /// Appends complete revisions as keys only. The ring must be empty.
     pub(crate) fn fill<'a>(
         &self,
         changes: impl ExactSizeIterator<Item = (Revision, &'a [u8])> + Clone,
@@ -269,110 +271,111 @@ impl Log {
         }
     }
 
-    /// Adds the changes of the next revisions, before these become visible.
+    /// Appends the changes of the next revisions, before they become visible.
     pub(crate) fn push(&self, chunk: Chunk) {
         self.note_newest(chunk.mask, chunk.last);
         let mut chunks = self.chunks.write();
         chunks.bytes += chunk.bytes;
         chunks.whole.push_back(Arc::new(chunk));
-        while chunks.bytes > self.bytes_max && chunks.slim_next() {}
+        while chunks.bytes > self.bytes_max && chunks.pack_oldest() {}
     }
 
-    /// Leaves only keys of changes up to `floor`, wherever a chunk ends there.
-    pub(crate) fn slim_through(&self, floor: Revision) {
+    /// Reduces the chunks that end at or before `floor` to their keys.
+    pub(crate) fn pack_through(&self, floor: Revision) {
         let mut chunks = self.chunks.write();
         while chunks
             .whole
             .front()
             .is_some_and(|chunk| chunk.last <= floor)
-            && chunks.slim_next()
+            && chunks.pack_oldest()
         {}
     }
 
-    /// Wakes whoever may want changes of these slots, after they became visible.
-    pub(crate) fn ring(&self, mask: Mask) {
+    /// Wakes the watchers of these slots. Call it after the changes have become visible.
+    pub(crate) fn notify(&self, mask: Mask) {
         for slot in slots(mask).chain([SLOTS]) {
-            if let Some(bell) = self.bells.get(slot) {
-                bell.notify_waiters();
+            if let Some(notifier) = self.notifiers.get(slot) {
+                notifier.notify_waiters();
             }
         }
     }
 
-    /// Wakes those of one family, or of none: something that one of them waits for is there.
-    pub(crate) fn ring_one(&self, family: Option<Family>) {
+    /// Wakes the watchers of one family, or with `None` those that span families.
+    pub(crate) fn notify_family(&self, family: Option<Family>) {
         let slot = family.map_or(SLOTS, Family::slot);
-        if let Some(bell) = self.bells.get(slot) {
-            bell.notify_waiters();
+        if let Some(notifier) = self.notifiers.get(slot) {
+            notifier.notify_waiters();
         }
     }
 
-    /// Wakes everybody: the store has stopped.
-    pub(crate) fn ring_all(&self) {
-        self.bells.iter().for_each(|bell| bell.notify_waiters());
+    /// Wakes all watchers, when the store stops.
+    pub(crate) fn notify_every_watcher(&self) {
+        self.notifiers
+            .iter()
+            .for_each(|notifier| notifier.notify_waiters());
     }
 
-    /// Resolves at the next [`Log::ring`] that may concern the family; `None` for every one.
-    pub(crate) fn bell(&self, family: Option<Family>) -> Option<Notified<'_>> {
+    /// Resolves at the next [`Log::notify`] for the family. `None` matches every family.
+    pub(crate) fn notified(&self, family: Option<Family>) -> Option<Notified<'_>> {
         let slot = family.map_or(SLOTS, Family::slot);
-        self.bells.get(slot).map(|bell| bell.notified())
+        self.notifiers.get(slot).map(|notifier| notifier.notified())
     }
 
-    /// The same for whoever cannot borrow the log.
-    pub(crate) fn owned_bell(&self, family: Option<Family>) -> Option<OwnedNotified> {
+    /// Like [`Log::notified`], for callers that cannot borrow the log.
+    pub(crate) fn notified_owned(&self, family: Option<Family>) -> Option<OwnedNotified> {
         let slot = family.map_or(SLOTS, Family::slot);
-        self.bells
+        self.notifiers
             .get(slot)
-            .map(|bell| Arc::clone(bell).notified_owned())
+            .map(|notifier| Arc::clone(notifier).notified_owned())
     }
 
-    /// Whether nothing of the family can have changed from `next` on, among the visible revisions.
+    /// Whether the family certainly has no visible change from `next` on.
     pub(crate) fn is_quiet(&self, family: Option<Family>, next: Revision) -> bool {
         let newest = family.and_then(|family| self.newest.get(family.slot()));
         newest.is_some_and(|newest| newest.load(Ordering::Acquire) < next.get())
     }
 
-    /// Whether changes of the family from `next` on have been given up, with `next` below the floor.
+    /// Whether compaction dropped changes of the family from `next` on. `next` must be below the
+    /// compact revision.
     pub(crate) fn is_overtaken(&self, family: Option<Family>, next: Revision) -> bool {
-        let buried = family.and_then(|family| self.buried.get(family.slot()));
-        buried.is_none_or(|buried| buried.load(Ordering::Acquire) >= next.get())
+        let compacted = family.and_then(|family| self.compacted.get(family.slot()));
+        compacted.is_none_or(|compacted| compacted.load(Ordering::Acquire) >= next.get())
     }
 
-    /// Notes what lies between the floor that was and the one that is about to become visible.
-    pub(crate) fn bury(&self, old: Revision, floor: Revision) {
+    /// Records which families changed between the old and the new compact revision.
+    pub(crate) fn mark_compacted(&self, old: Revision, floor: Revision) {
         let chunks = self.chunks.read();
-        let buried = |mask, revision: Revision| {
+        let compacted = |mask, revision: Revision| {
             for slot in slots(mask) {
-                // Never back, not for a moment: whoever looks meanwhile would take itself for one
-                // that missed nothing.
-                if let Some(buried) = self.buried.get(slot) {
-                    buried.fetch_max(revision.get(), Ordering::AcqRel);
+                // Never lower it, even briefly: a watcher would conclude that it missed nothing.
+                if let Some(compacted) = self.compacted.get(slot) {
+                    compacted.fetch_max(revision.get(), Ordering::AcqRel);
                 }
             }
         };
-        // Newest first, and only chunks with a family not met yet are unpacked. A chunk's own end will
-        // not do: who has seen the last change of a quiet family in it has missed nothing.
-        let mut met: Mask = 0;
+        // Go newest first, and unpack only chunks with a family not seen yet. A chunk's last
+        // revision is too coarse: a watcher that saw its family's last change missed nothing.
+        let mut seen: Mask = 0;
         for chunk in chunks.from(old).rev().filter(|chunk| chunk.first < floor) {
-            if chunk.mask & !met == 0 {
+            if chunk.mask & !seen == 0 {
                 continue;
             }
             let changes = chunk.changes_from(old);
             for change in changes.iter().rev().filter(|it| it.revision < floor) {
-                buried(change.family.mask() & !met, change.revision);
-                met |= change.family.mask();
+                compacted(change.family.mask() & !seen, change.revision);
+                seen |= change.family.mask();
             }
         }
     }
 
-    /// Notes that unknown keys changed up to `last`, and that those changes are compacted.
-    pub(crate) fn bury_all(&self, last: Revision) {
-        for slot in self.newest.iter().chain(&self.buried) {
+    /// Records that unknown keys changed up to `last`, and that those changes are compacted.
+    pub(crate) fn mark_all_compacted(&self, last: Revision) {
+        for slot in self.newest.iter().chain(&self.compacted) {
             slot.fetch_max(last.get(), Ordering::AcqRel);
         }
     }
 
-    /// The chunks that hold `from` and what follows, at most `limit` of them; `None` when changes
-    /// from there on are already forgotten.
+    /// Returns up to `limit` chunks starting at revision `from`, or `None` if it has been dropped.
     pub(crate) fn chunks_from(&self, from: Revision, limit: usize) -> Option<Vec<Arc<Chunk>>> {
         let chunks = self.chunks.read();
         if from < chunks.base {
@@ -381,20 +384,20 @@ impl Log {
         Some(chunks.from(from).take(limit).cloned().collect())
     }
 
-    /// The least revision whose changes are all held.
+    /// The oldest revision whose changes are all in the log.
     pub(crate) fn base(&self) -> Revision {
         self.chunks.read().base
     }
 
-    /// Forgets chunks that lie wholly below `floor`.
+    /// Drops the chunks that end before `floor`.
     pub(crate) fn drop_below(&self, floor: Revision) {
         let mut chunks = self.chunks.write();
         chunks.base = chunks.base.max(floor);
         let is_below = |chunk: Option<&Arc<Chunk>>| chunk.is_some_and(|c| c.last < floor);
-        while is_below(chunks.slim.front()) {
-            chunks.slim.pop_front();
+        while is_below(chunks.keys_only.front()) {
+            chunks.keys_only.pop_front();
         }
-        if !chunks.slim.is_empty() {
+        if !chunks.keys_only.is_empty() {
             return;
         }
         while is_below(chunks.whole.front()) {
@@ -404,7 +407,7 @@ impl Log {
         }
     }
 
-    /// Bytes of the records held.
+    /// The size of the records in the ring.
     pub(crate) fn bytes(&self) -> usize {
         self.chunks.read().bytes
     }
@@ -417,6 +420,7 @@ fn slots(mask: Mask) -> impl Iterator<Item = usize> {
         if slot >= SLOTS {
             return None;
         }
+        // Clear the lowest set bit.
         left &= left - 1;
         Some(slot)
     })
@@ -436,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn the_ring_keeps_to_its_bytes_and_the_keys_stay() {
+    fn ring_stays_within_its_limit_and_keeps_older_keys() {
         let log = Log::new(2000);
         for revision in 2..100 {
             log.push(chunk(revision, "/registry/pods/x"));
@@ -465,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chunk_that_is_read_does_not_change() {
+    fn chunk_held_by_a_reader_does_not_change() {
         let log = Log::new(0);
         log.push(chunk(2, "/registry/pods/a"));
         let read = log.chunks_from(Revision::new(2), 1).unwrap();
@@ -479,7 +483,7 @@ mod tests {
             log.push(chunk(revision, "/registry/pods/c"));
         }
         let all = log.chunks_from(Revision::new(2), usize::MAX).unwrap();
-        let most = SLIM_CHANGES;
+        let most = PACKED_CHANGES_MAX;
         assert!(all.len() >= 2 && all.len() < 12, "{} chunks", all.len());
         let lengths = all.iter().map(|c| c.changes_from(Revision::ZERO).len());
         assert!(lengths.clone().all(|length| length <= most));
@@ -487,7 +491,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quiet_family_is_known_without_looking() {
+    fn unchanged_family_is_reported_quiet() {
         let log = Log::new(2000);
         log.push(chunk(2, "/registry/pods/x"));
         let pods = Some(Family::of(b"/registry/pods/y"));
@@ -499,27 +503,27 @@ mod tests {
     }
 
     #[test]
-    fn who_has_seen_all_of_a_quiet_family_is_not_overtaken() {
+    fn up_to_date_watcher_survives_compaction() {
         let (log, at) = (Log::new(0), Revision::new);
         log.push(chunk(2, "/registry/pods/x"));
         (3..2_000).for_each(|revision| log.push(chunk(revision, "/registry/leases/x")));
-        log.bury(at(1), at(1_500));
+        log.mark_compacted(at(1), at(1_500));
         for (key, last) in [("/registry/pods/y", 2), ("/registry/leases/y", 1_499)] {
             let family = Some(Family::of(key.as_bytes()));
             assert!(log.is_overtaken(family, at(last)) && !log.is_overtaken(family, at(last + 1)));
         }
     }
 
-    /// The floor rises again and again within one chunk, while a watcher that was overtaken looks.
+    /// The compact revision rises repeatedly within one chunk while another thread checks.
     #[test]
-    fn who_was_overtaken_stays_so_while_the_floor_rises() {
+    fn overtaken_watcher_stays_overtaken_during_compactions() {
         let log = Log::new(0);
         for revision in 2..400 {
             log.push(chunk(revision, "/registry/pods/x"));
         }
         let pods = Some(Family::of(b"/registry/pods/y"));
         let at = Revision::new;
-        log.bury(at(1), at(100));
+        log.mark_compacted(at(1), at(100));
         let is_over = std::sync::atomic::AtomicBool::new(false);
         let is_ready = std::sync::Barrier::new(2);
         std::thread::scope(|scope| {
@@ -533,7 +537,7 @@ mod tests {
             });
             is_ready.wait();
             for round in 0..3_000 {
-                log.bury(at(100 + round % 200), at(101 + round % 200));
+                log.mark_compacted(at(100 + round % 200), at(101 + round % 200));
             }
             is_over.store(true, Ordering::Relaxed);
             looking.join().unwrap();

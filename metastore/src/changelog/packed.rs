@@ -1,14 +1,14 @@
-//! Which keys the older revisions changed, in as few bytes as will do.
+//! Prefix compression for the keys in the older part of the change log.
 //!
-//! Every change that can still be watched is remembered, which in a store that is seldom compacted
-//! is one for each write: a handle or two each would weigh as much as a small value. So the keys of
-//! some hundred changes lie in one piece of memory, each as what it has not in common with the last
-//! one of its folder: what comes one after the other is mostly of several kinds and namespaces, and
-//! what lies in one folder has most of its name in common. Whoever wants one unpacks them all.
+//! The log has an entry for every uncompacted write, so a pointer or two per entry would cost as
+//! much as a small value. Instead, a few hundred keys share one buffer. Consecutive writes usually
+//! differ in resource and namespace, so each key is compressed against the previous key in its
+//! *folder*, the part before the last slash. A reader unpacks the whole buffer.
+//!
+//! Each change is four varints and a suffix:
 //!
 //! ```text
-//! a change:  revision less the one before | how many changes back the other is | bytes shared with it
-//!            | bytes of the rest, each a varint | the rest
+//! revision delta | distance to the reference key | shared bytes | suffix length | suffix
 //! ```
 
 use std::ops::Range;
@@ -17,21 +17,20 @@ use std::sync::Arc;
 use crate::Revision;
 use crate::varint::{Reader, put_varint};
 
-/// Folders whose last key is known at once, as many as a byte tells apart; two that fall together
-/// take turns.
+/// The number of folders whose last key is remembered. Folders that collide share a slot.
 const FOLDERS: usize = 256;
 
-/// Changes with their keys, in the order given.
+/// A compressed sequence of revisions and keys.
 #[derive(Debug, Default)]
 pub(super) struct Packed {
     bytes: Vec<u8>,
     count: usize,
     last: Revision,
-    /// By what their folder comes to; none until the first, and when no more come.
+    /// Indexed by the folder's hash. Empty before the first push and after `close`.
     folders: Vec<Newest>,
 }
 
-/// A key of those that were unpacked together, in half of what a handle of bytes takes.
+/// A key in a shared buffer of unpacked keys. It is half the size of a `Bytes`.
 #[derive(Clone, Debug)]
 pub(crate) struct Unpacked {
     keys: Arc<Vec<u8>>,
@@ -49,13 +48,13 @@ impl Unpacked {
 /// The newest key of a folder.
 #[derive(Clone, Debug, Default)]
 struct Newest {
-    /// The number of its change.
-    place: usize,
+    /// The index of its change.
+    index: usize,
     key: Vec<u8>,
 }
 
 impl Packed {
-    /// Adds a change of the newest revision or a newer one.
+    /// Appends a change. Revisions must not decrease.
     pub(super) fn push(&mut self, revision: Revision, key: &[u8]) {
         if self.folders.is_empty() {
             self.folders.resize(FOLDERS, Newest::default());
@@ -69,7 +68,7 @@ impl Packed {
         let back = if shared == 0 {
             0
         } else {
-            self.count - newest.place
+            self.count - newest.index
         };
         put_varint(&mut self.bytes, revision.get() - self.last.get());
         put_varint(&mut self.bytes, back as u64);
@@ -78,13 +77,13 @@ impl Packed {
         self.bytes.extend_from_slice(rest);
         newest.key.truncate(shared);
         newest.key.extend_from_slice(rest);
-        newest.place = self.count;
+        newest.index = self.count;
         self.last = revision;
         self.count += 1;
     }
 
-    /// Takes no more, and gives back the room for it; copied, since an allocator shrinks nothing by
-    /// half where it lies.
+    /// Frees the memory that only `push` needs. The bytes are copied, because the allocator may not
+    /// release anything when it shrinks a buffer in place.
     pub(super) fn close(&mut self) {
         self.bytes = self.bytes.as_slice().to_vec();
         self.folders = Vec::new();
@@ -94,20 +93,20 @@ impl Packed {
         self.count
     }
 
-    /// The changes again.
+    /// Decompresses all changes.
     pub(super) fn unpack(&self) -> Vec<(Revision, Unpacked)> {
         let mut keys = Vec::with_capacity(self.bytes.len() * 2);
         let mut spans = Vec::with_capacity(self.count);
         let mut reader = Reader::new(&self.bytes);
         let mut revision = 0;
-        for place in 0..self.count {
-            let Some((step, back, shared, rest)) = next(&mut reader) else {
-                // It was packed here and nobody has changed it since.
+        for index in 0..self.count {
+            let Some((step, back, shared, rest)) = read_change(&mut reader) else {
+                // Only `push` writes these bytes.
                 unreachable!("a packed change does not parse");
             };
             revision += step;
             let begin = keys.len();
-            let other = place.checked_sub(back).and_then(|place| spans.get(place));
+            let other = index.checked_sub(back).and_then(|index| spans.get(index));
             let start = other.map_or(0, |(_, span): &(_, Range<usize>)| span.start);
             keys.extend_from_within(start..start + shared);
             keys.extend_from_slice(rest);
@@ -127,8 +126,8 @@ impl Packed {
     }
 }
 
-/// Where the newest key of a key's folder is. By FNV-1a: names that count up fall into places beside
-/// each other, where a hash that scatters them has some fall together.
+/// Hashes a key's folder. With FNV-1a, sequentially numbered names get adjacent slots, whereas a
+/// stronger hash would make some collide.
 fn slot_of(key: &[u8]) -> usize {
     let end = key.iter().rposition(|byte| *byte == b'/').unwrap_or(0);
     let folder = key.get(..end).unwrap_or_default();
@@ -141,7 +140,7 @@ fn slot_of(key: &[u8]) -> usize {
     usize::from(slot)
 }
 
-fn next<'a>(reader: &mut Reader<'a>) -> Option<(u64, usize, usize, &'a [u8])> {
+fn read_change<'a>(reader: &mut Reader<'a>) -> Option<(u64, usize, usize, &'a [u8])> {
     let step = reader.varint()?;
     let back = usize::try_from(reader.varint()?).ok()?;
     let shared = usize::try_from(reader.varint()?).ok()?;
@@ -156,7 +155,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_was_packed_comes_back(
+        fn packed_changes_round_trip(
             changes in prop::collection::vec((0u64..300, "[ab/]{0,6}|/[a-z]{0,2}/[0-9]{0,9}"), 0..200),
         ) {
             let mut packed = Packed::default();
@@ -177,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_of_a_kind_take_a_few_bytes() {
+    fn keys_in_one_folder_take_a_few_bytes() {
         let mut packed = Packed::default();
         for number in 0..512 {
             let key = format!("/registry/pods/ns-07/pod-{number:08}");
@@ -187,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_of_many_kinds_by_turns_take_hardly_more() {
+    fn interleaved_folders_still_compress() {
         let mut packed = Packed::default();
         let kinds = ["pods", "events", "leases", "configmaps"];
         for (number, kind) in (0..512).zip(kinds.into_iter().cycle()) {

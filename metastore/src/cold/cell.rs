@@ -1,4 +1,4 @@
-//! One version as the index keeps it.
+//! A version of a key as the index stores it, with a value that may be evicted to disk.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -11,18 +11,18 @@ use crate::engine::Place;
 use crate::record::Fields;
 use crate::{LeaseId, Record, Revision};
 
-/// A version: all of it, or its numbers and a way to the rest.
+/// A version in the index.
 #[derive(Clone, Debug)]
 pub(crate) enum Kept {
-    /// Stays in memory. All there is in a store without a memory limit.
+    /// Always in memory. A store without a memory limit has only these.
     Whole(Record),
-    /// May let its bytes go.
+    /// The value can be evicted.
     Cell(Arc<Cell>),
 }
 
-/// A version whose bytes may be on the disk alone.
+/// A version whose encoded record may be only on disk.
 ///
-/// Invariant: `whole` or `place` is there; `crc` is that of the bytes while `whole` is not.
+/// Invariant: `whole` or `place` is set, and `crc` is the record's checksum while `whole` is unset.
 #[derive(Debug)]
 pub(crate) struct Cell {
     key: Box<[u8]>,
@@ -31,7 +31,7 @@ pub(crate) struct Cell {
     version: u64,
     lease: LeaseId,
     bytes: u32,
-    /// Read since the eviction last came by.
+    /// Whether it was read since the last eviction pass.
     is_touched: AtomicBool,
     body: Mutex<Body>,
     residence: Arc<Residence>,
@@ -44,8 +44,8 @@ struct Body {
     crc: u32,
 }
 
-/// What a read of a cell needs to know.
-pub(super) struct Way {
+/// The location, length and checksum of an evicted record.
+pub(super) struct DiskRecord {
     pub(super) place: Place,
     pub(super) bytes: usize,
     pub(super) crc: u32,
@@ -87,7 +87,7 @@ impl Kept {
         }
     }
 
-    /// Bytes of the encoded version.
+    /// The length of the encoded record.
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Kept::Whole(record) => record.encoded().len(),
@@ -95,7 +95,7 @@ impl Kept {
         }
     }
 
-    /// The version, if it is in memory; it then counts as read.
+    /// Returns the record if it is in memory, and marks it as recently read.
     pub(crate) fn resident(&self) -> Option<Record> {
         match self {
             Kept::Whole(record) => Some(record.clone()),
@@ -103,7 +103,7 @@ impl Kept {
         }
     }
 
-    /// Bytes it holds in memory now, for the accounts of who else holds it.
+    /// The bytes of the record that are in memory now.
     pub(crate) fn resident_bytes(&self) -> usize {
         match self {
             Kept::Whole(record) => record.encoded().len(),
@@ -112,14 +112,14 @@ impl Kept {
         }
     }
 
-    /// The same bytes lie here from now on.
+    /// Sets where the record is stored on disk.
     pub(crate) fn move_to(&self, place: Place) {
         if let Kept::Cell(cell) = self {
             cell.move_to(place);
         }
     }
 
-    /// All but the value.
+    /// The record without its value.
     pub(crate) fn bare(&self) -> Record {
         Record::new(
             self.key(),
@@ -132,7 +132,7 @@ impl Kept {
     }
 }
 
-/// Equal when they are of one write, as far as can be told without reading.
+/// Compares the metadata, and also the records if both are in memory.
 impl PartialEq for Kept {
     fn eq(&self, other: &Self) -> bool {
         let numbers = |kept: &Kept| {
@@ -148,7 +148,7 @@ impl PartialEq for Kept {
 impl Eq for Kept {}
 
 impl Cell {
-    /// A version in memory.
+    /// Creates a cell for a record in memory.
     pub(crate) fn whole(record: Record, residence: &Arc<Residence>) -> Arc<Self> {
         residence.add(record.encoded().len());
         let body = Body {
@@ -156,12 +156,12 @@ impl Cell {
             place: None,
             crc: 0,
         };
-        // Made from its parts or looked through: there is nothing that does not parse.
+        // Every record was encoded here or validated when it was decoded.
         let fields = Fields::of(record.encoded()).expect("a record is well formed");
         Self::of(&fields, body, residence)
     }
 
-    /// A version that was just seen whole at a place, and stays there.
+    /// Creates an evicted cell for a record that has just been read from `place`.
     pub(crate) fn cold(fields: &Fields<'_>, place: Place, residence: &Arc<Residence>) -> Arc<Self> {
         let body = Body {
             whole: None,
@@ -178,7 +178,7 @@ impl Cell {
             mod_revision: fields.mod_revision,
             version: fields.version,
             lease: fields.lease,
-            // The engine takes no batch as large as the type allows.
+            // The engine's batch size limit is far below `u32::MAX`.
             bytes: u32::try_from(fields.encoded.len()).unwrap_or(u32::MAX),
             is_touched: AtomicBool::new(false),
             body: Mutex::new(body),
@@ -198,25 +198,25 @@ impl Cell {
 
     fn move_to(&self, place: Place) {
         let old = self.body.lock().place.replace(place);
-        // Letting a file go may close it: not under the lock.
+        // Dropping the last reference closes a file, so do it outside the lock.
         drop(old);
     }
 
-    /// The bytes, or the way to them.
-    pub(super) fn look(&self) -> Result<Record, Option<Way>> {
+    /// Returns the record if it is in memory, and otherwise its location.
+    pub(super) fn record_or_location(&self) -> Result<Record, Option<DiskRecord>> {
         let body = self.body.lock();
         if let Some(whole) = &body.whole {
             return Ok(whole.clone());
         }
-        Err(body.place.clone().map(|place| Way {
+        Err(body.place.clone().map(|place| DiskRecord {
             place,
             bytes: self.bytes as usize,
             crc: body.crc,
         }))
     }
 
-    /// Keeps bytes that were read back.
-    pub(super) fn warm(&self, record: &Record) {
+    /// Caches a record that was read from disk.
+    pub(super) fn cache(&self, record: &Record) {
         let mut body = self.body.lock();
         if body.whole.is_none() {
             body.whole = Some(record.clone());
@@ -226,12 +226,12 @@ impl Cell {
         self.is_touched.store(true, Ordering::Relaxed);
     }
 
-    /// Lets the bytes go, unless they were read since the last time, somebody else holds them, or
-    /// they are nowhere else; answers how many went.
-    pub(crate) fn cool(&self) -> usize {
+    /// Evicts the record and returns the bytes freed. Does nothing if it was read since the last
+    /// pass, is still referenced elsewhere, or is not on disk yet.
+    pub(crate) fn evict(&self) -> usize {
         let mut body = self.body.lock();
-        let is_free = body.place.is_some() && body.whole.as_ref().is_some_and(Record::is_sole);
-        if !is_free || self.is_touched.swap(false, Ordering::Relaxed) {
+        let is_evictable = body.place.is_some() && body.whole.as_ref().is_some_and(Record::is_sole);
+        if !is_evictable || self.is_touched.swap(false, Ordering::Relaxed) {
             return 0;
         }
         let Some(whole) = body.whole.take() else {
@@ -252,9 +252,9 @@ impl Drop for Cell {
     }
 }
 
-/// Reads bytes back as the version they were.
-pub(super) fn parse(cell: &Cell, way: &Way, bytes: &[u8]) -> Option<Record> {
-    if crc32c(bytes) != way.crc {
+/// Decodes a record read from disk, and verifies that it is the cell's.
+pub(super) fn parse(cell: &Cell, on_disk: &DiskRecord, bytes: &[u8]) -> Option<Record> {
+    if crc32c(bytes) != on_disk.crc {
         return None;
     }
     let record = Record::decode(bytes)?;

@@ -1,29 +1,29 @@
-//! Reading values back, those that lie side by side with one read.
+//! Loads evicted values, merging adjacent ones into one read.
 //!
-//! A checkpoint holds its versions in key order, so a list finds its values next to each other.
-//! Blocks; whoever must not, moves to a thread that may.
+//! A checkpoint stores versions in key order, so the values of a list are mostly adjacent. These
+//! functions block, and must not run on an async runtime's thread.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use super::cell::{Way, parse};
+use super::cell::{DiskRecord, parse};
 use super::{Cell, Kept};
 use crate::{Error, Record};
 
-/// One read: beyond this the copy costs more than another call.
+/// The limit for one read. Beyond it, the copy costs more than another system call.
 const READ_BYTES: u64 = 1 << 20;
-/// Bytes between two values that are read along rather than with another call.
+/// The largest gap between two values that one read spans.
 const GAP_BYTES: u64 = 4096;
 
-/// The versions, in the order given. `keeps` has what was read stay in memory, as for single keys
-/// that are likely to be read again; a walk over everything must not drive out what is hot.
+/// Returns the records of `versions`, in order. With `should_cache`, loaded records stay in memory.
+/// That suits single keys, whereas a scan would evict the hot values.
 ///
 /// # Errors
-/// `Corrupt` when a place does not hold what was put there; `Io`.
-pub(crate) fn load(kepts: &[Kept], keeps: bool) -> Result<Vec<Record>, Error> {
-    let mut found: Vec<Option<Record>> = Vec::with_capacity(kepts.len());
+/// `Corrupt` if the data on disk has changed, or `Io`.
+pub(crate) fn load(versions: &[Kept], should_cache: bool) -> Result<Vec<Record>, Error> {
+    let mut found: Vec<Option<Record>> = Vec::with_capacity(versions.len());
     let mut cold = Vec::new();
-    for (at, kept) in kepts.iter().enumerate() {
+    for (at, kept) in versions.iter().enumerate() {
         let cell = match kept {
             Kept::Whole(record) => {
                 found.push(Some(record.clone()));
@@ -31,69 +31,77 @@ pub(crate) fn load(kepts: &[Kept], keeps: bool) -> Result<Vec<Record>, Error> {
             }
             Kept::Cell(cell) => cell,
         };
-        match cell.look() {
+        match cell.record_or_location() {
             Ok(record) => found.push(Some(record)),
-            Err(way) => {
-                let way = way.ok_or_else(|| Error::Corrupt {
+            Err(on_disk) => {
+                let on_disk = on_disk.ok_or_else(|| Error::Corrupt {
                     reason: "a value is neither in memory nor on the disk; restart the store"
                         .to_owned(),
                 })?;
-                cold.push((at, Arc::clone(cell), way));
+                cold.push((at, Arc::clone(cell), on_disk));
                 found.push(None);
             }
         }
     }
-    cold.sort_unstable_by_key(|(_, _, way)| (Arc::as_ptr(&way.place.source), way.place.offset));
+    // Sort by file and offset, so that neighbors can share a read.
+    cold.sort_unstable_by_key(|(_, _, on_disk)| {
+        (Arc::as_ptr(&on_disk.place.source), on_disk.place.offset)
+    });
     let mut rest = cold.as_slice();
     while let Some((_, _, first)) = rest.first() {
-        let (count, end) = reach(rest, first);
+        let (count, end) = merge_reads(rest, first);
         let (run, later) = rest.split_at(count);
-        read(run, end, keeps, &mut found)?;
+        read(run, end, should_cache, &mut found)?;
         rest = later;
     }
-    // Every place was filled above, or an error answered.
+    // Every slot has been filled by now.
     Ok(found.into_iter().flatten().collect())
 }
 
-type Cold = (usize, Arc<Cell>, Way);
+type PendingRead = (usize, Arc<Cell>, DiskRecord);
 
-/// How many of the first are read at once, and where that read ends.
-fn reach(cold: &[Cold], first: &Way) -> (usize, u64) {
+/// Returns how many leading records one read covers, and its end offset.
+fn merge_reads(cold: &[PendingRead], first: &DiskRecord) -> (usize, u64) {
     let begin = first.place.offset;
     let mut end = begin;
     let mut count = 0;
-    for (_, _, way) in cold {
-        let is_near = Arc::ptr_eq(&way.place.source, &first.place.source)
-            && way.place.offset <= end + GAP_BYTES
-            && way.place.offset + way.bytes as u64 <= begin + READ_BYTES;
+    for (_, _, on_disk) in cold {
+        let is_near = Arc::ptr_eq(&on_disk.place.source, &first.place.source)
+            && on_disk.place.offset <= end + GAP_BYTES
+            && on_disk.place.offset + on_disk.bytes as u64 <= begin + READ_BYTES;
         if count > 0 && !is_near {
             break;
         }
-        end = end.max(way.place.offset + way.bytes as u64);
+        end = end.max(on_disk.place.offset + on_disk.bytes as u64);
         count += 1;
     }
     (count, end)
 }
 
-fn read(run: &[Cold], end: u64, keeps: bool, found: &mut [Option<Record>]) -> Result<(), Error> {
+fn read(
+    run: &[PendingRead],
+    end: u64,
+    should_cache: bool,
+    found: &mut [Option<Record>],
+) -> Result<(), Error> {
     let Some((_, _, first)) = run.first() else {
         return Ok(());
     };
     let begin = first.place.offset;
     let bytes = usize::try_from(end - begin).unwrap_or(usize::MAX);
     let buffer = first.place.source.read(begin, bytes)?;
-    for (at, cell, way) in run {
-        let start = usize::try_from(way.place.offset - begin).unwrap_or(usize::MAX);
+    for (at, cell, on_disk) in run {
+        let start = usize::try_from(on_disk.place.offset - begin).unwrap_or(usize::MAX);
         let record = buffer
             .get(start..)
-            .and_then(|rest| rest.get(..way.bytes))
-            .and_then(|bytes| parse(cell, way, bytes));
+            .and_then(|rest| rest.get(..on_disk.bytes))
+            .and_then(|bytes| parse(cell, on_disk, bytes));
         let record = record.ok_or_else(|| {
             let what = "a value does not match its checksum";
-            way.place.source.damaged(way.place.offset, what)
+            on_disk.place.source.damaged(on_disk.place.offset, what)
         })?;
-        if keeps {
-            cell.warm(&record);
+        if should_cache {
+            cell.cache(&record);
         }
         cell.loads().fetch_add(1, Ordering::Relaxed);
         if let Some(place) = found.get_mut(*at) {

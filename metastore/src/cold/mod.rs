@@ -1,19 +1,16 @@
-//! Values that need not be in memory: what the index holds of a version, and how its bytes come
-//! back.
+//! Values that can be evicted from memory and read back from disk.
 //!
 //! ```text
 //! no memory limit    index -> Record
-//! memory limit       index -> Cell { numbers, place, bytes? }  <- shared by every copy of the state
-//!                                          ^ set when durable, moved by a checkpoint
-//!                                                 ^ taken by the eviction, given back by a read
+//! memory limit       index -> Cell { metadata, disk location, record if in memory }
 //! ```
 //!
-//! A cell is changed in place and seen changed by all copies of the state: letting bytes go, or
-//! moving a place, writes no node of the index and takes no part in the order of writes. Keys and
-//! numbers always stay, so that counts, compares of revisions and lists of keys never touch a file.
+//! The location is set when the write is durable, and moves with each checkpoint. All copies of the
+//! state share a cell and it changes in place, so eviction modifies no index node and does not
+//! involve the sequencer. Keys and metadata always stay in memory: counts, revision compares and
+//! key-only lists never read a file.
 //!
-//! Nothing here knows keys or the order of revisions; it trusts a place only as far as the checksum
-//! that was taken while the bytes were still in memory.
+//! Data read from disk is verified against a checksum taken while it was in memory.
 
 mod cell;
 mod load;

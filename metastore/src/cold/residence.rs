@@ -1,51 +1,49 @@
-//! How many bytes of values are in memory, and the wish for fewer.
+//! Counts the bytes of values in memory, and wakes the eviction thread when they exceed the budget.
 //!
-//! The budget is a part of the store's memory limit: what the ring of events holds besides the
-//! index is the rest.
+//! The budget is the store's memory limit minus the share of the event ring.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 
-/// The share of the limit that the ring of events may have: as many of the newest events as a
-/// quarter of the memory holds, which are the values read most.
+/// The event ring may use a quarter of the limit. The newest values are the most read.
 const RING_SHARE: usize = 4;
-/// How far below the budget the eviction goes once it runs, so that it does not run for each value.
+/// Eviction goes a sixteenth below the budget, so that it does not run for every value.
 const SLACK_SHARE: usize = 16;
 
-/// The account of one store.
+/// The memory accounting of one store.
 #[derive(Debug)]
 pub(crate) struct Residence {
     budget: usize,
     bytes: AtomicUsize,
-    /// Values let go, and read back.
+    /// The numbers of values evicted and loaded.
     pub(crate) evicted: AtomicU64,
     pub(crate) loaded: AtomicU64,
-    wish: Mutex<Wish>,
+    signal: Mutex<Signal>,
     changed: Condvar,
 }
 
 #[derive(Debug, Default)]
-struct Wish {
-    is_over: bool,
+struct Signal {
+    is_over_budget: bool,
     is_stopped: bool,
 }
 
 impl Residence {
-    /// An account for a store that may hold `limit` bytes of values, its ring included.
+    /// `limit` covers all values, including those in the ring.
     pub(crate) fn new(limit: usize) -> Self {
         Residence {
             budget: limit - limit / RING_SHARE,
             bytes: AtomicUsize::new(0),
             evicted: AtomicU64::new(0),
             loaded: AtomicU64::new(0),
-            wish: Mutex::default(),
+            signal: Mutex::default(),
             changed: Condvar::new(),
         }
     }
 
-    /// What the ring may hold.
+    /// The ring's size limit, given the configured size `wanted`.
     pub(crate) fn ring_bytes(limit: usize, wanted: usize) -> usize {
         wanted.min(limit / RING_SHARE)
     }
@@ -53,7 +51,7 @@ impl Residence {
     pub(super) fn add(&self, bytes: usize) {
         let before = self.bytes.fetch_add(bytes, Ordering::Relaxed);
         if before <= self.budget && before + bytes > self.budget {
-            self.nudge();
+            self.wake_evictor();
         }
     }
 
@@ -61,12 +59,12 @@ impl Residence {
         self.bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    /// Bytes in memory now.
+    /// The bytes in memory now.
     pub(crate) fn bytes(&self) -> usize {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// Bytes to let go; zero while within the budget.
+    /// The bytes to evict, or zero while within the budget.
     pub(crate) fn excess(&self) -> usize {
         let bytes = self.bytes();
         if bytes <= self.budget {
@@ -75,27 +73,27 @@ impl Residence {
         bytes - (self.budget - self.budget / SLACK_SHARE)
     }
 
-    fn nudge(&self) {
-        self.wish.lock().is_over = true;
+    fn wake_evictor(&self) {
+        self.signal.lock().is_over_budget = true;
         self.changed.notify_one();
     }
 
-    /// Ends the eviction.
+    /// Stops the eviction thread.
     pub(crate) fn stop(&self) {
-        self.wish.lock().is_stopped = true;
+        self.signal.lock().is_stopped = true;
         self.changed.notify_one();
     }
 
-    /// Waits until there may be something to let go, for `patience` at most; false once stopped.
-    pub(crate) fn wait(&self, patience: Option<Duration>) -> bool {
-        let mut wish = self.wish.lock();
-        if !wish.is_stopped && !wish.is_over {
-            match patience {
-                Some(patience) => drop(self.changed.wait_for(&mut wish, patience)),
-                None => self.changed.wait(&mut wish),
+    /// Waits until the budget is exceeded or `timeout` has passed. Returns false once stopped.
+    pub(crate) fn wait(&self, timeout: Option<Duration>) -> bool {
+        let mut signal = self.signal.lock();
+        if !signal.is_stopped && !signal.is_over_budget {
+            match timeout {
+                Some(timeout) => drop(self.changed.wait_for(&mut signal, timeout)),
+                None => self.changed.wait(&mut signal),
             }
         }
-        wish.is_over = false;
-        !wish.is_stopped
+        signal.is_over_budget = false;
+        !signal.is_stopped
     }
 }

@@ -1,13 +1,12 @@
-//! An engine without a disk, which answers what a test tells it to.
+//! An in-memory engine for tests, with scripted append outcomes.
 //!
-//! The log lives in a [`Memory`]'s store, which outlives the handle: [`Memory::reopened`] is the
-//! same log seen by a process started later, while the older handle is the deposed holder whose
-//! late appends are fenced. Nothing is bounded: it holds what tests put in.
+//! The log outlives a handle. [`Memory::reopened`] returns the same log as a later process would
+//! see it, and the older handle's appends are then fenced. Its size is not limited.
 //!
 //! ```text
 //! memory.script([Script::Slow(gate), Script::UncertainApplied]);
 //!   append 1   waits at the gate, then is written and reported `Uncertain`
-//!   append 2   `Uncertain`, not written: it stands behind an unsettled one
+//!   append 2   `Uncertain`, not written: the previous batch is unresolved
 //!   append 1   again: `Durable`, still in the log once
 //! ```
 
@@ -27,26 +26,26 @@ use super::{
 };
 use crate::{Error, Revision};
 
-/// What the next append comes to.
+/// The outcome of one append.
 #[derive(Clone, Debug)]
 pub enum Script {
-    /// Written and reported so.
+    /// Written, and reported as `Durable`.
     Durable,
     /// Written, and reported as `Uncertain`.
     UncertainApplied,
     /// Not written, and reported as `Uncertain`.
     UncertainLost,
-    /// Not written: another holder is said to have a higher epoch, from here on.
+    /// Not written, and reported as `Fenced`, like all later appends.
     Fenced,
-    /// Not written, and nothing after it.
+    /// Not written, and reported as `Failed`, like all later appends.
     Failed,
-    /// Not written for want of room, until [`Engine::resume`].
+    /// Not written, and reported as `NoSpace` until [`Engine::resume`].
     NoSpace,
-    /// Waits at the gate; then the next entry of the script says what it comes to.
+    /// Waits at the gate, and then takes its outcome from the next entry.
     Slow(Gate),
 }
 
-/// Where an append waits until it is let through.
+/// Blocks an append until the test releases it.
 #[derive(Clone, Debug, Default)]
 pub struct Gate(Arc<(Mutex<GateState>, Condvar)>);
 
@@ -63,17 +62,17 @@ impl Gate {
         Gate::default()
     }
 
-    /// Lets through what waits and whatever comes later.
+    /// Opens the gate for current and future waiters.
     pub fn release(&self) {
         let (state, changed) = &*self.0;
         state.lock().released = true;
         changed.notify_all();
     }
 
-    /// Blocks until something waits here (or has passed).
+    /// Blocks until something has reached the gate.
     ///
     /// # Panics
-    /// When nothing comes for a minute: a test that waits for ever tells nothing.
+    /// After a minute, so that a broken test fails instead of hanging.
     pub fn wait_reached(&self) {
         let (state, changed) = &*self.0;
         let mut state = state.lock();
@@ -98,13 +97,13 @@ impl Gate {
     }
 }
 
-/// An in-memory engine; see the module.
+/// An in-memory engine for tests.
 pub struct Memory {
     shared: Arc<Shared>,
     thread: Option<JoinHandle<()>>,
 }
 
-/// What the handle and its thread both see. Lock order: `script` before `disk`, never both held.
+/// State shared with the thread. `script` and `disk` are never locked together.
 struct Shared {
     disk: Arc<Mutex<Disk>>,
     queue: Queue<Request>,
@@ -112,22 +111,22 @@ struct Shared {
     gates: Mutex<Gates>,
 }
 
-/// Gates an append may be waiting at; a handle that closes opens them and passes later ones by.
+/// Gates that appends may be waiting at. Closing the engine opens them and skips later ones.
 #[derive(Default)]
 struct Gates {
     waiting: Vec<Gate>,
     is_closing: bool,
 }
 
-/// What a restart finds.
+/// The state that survives a simulated restart.
 #[derive(Default)]
 struct Disk {
     epoch: u64,
     checkpoint: Option<(Revision, Vec<Bytes>)>,
     batches: Vec<Batch>,
-    /// How many of the batches are older than the state of the next checkpoint.
+    /// How many batches the next checkpoint will cover.
     checkpointed: usize,
-    /// How many are older than the state of the newest one, whatever their revisions.
+    /// How many batches the newest checkpoint covers, whatever their revisions.
     covered: usize,
 }
 
@@ -152,22 +151,21 @@ impl fmt::Debug for Memory {
 }
 
 impl Memory {
-    /// An engine that holds nothing yet.
+    /// Creates an empty engine.
     #[must_use]
     pub fn new() -> Arc<Self> {
         Self::over(Arc::default())
     }
 
-    /// The same log, as a process started now finds it: without what is still queued or held in
-    /// this one. Once the new handle has acquired, appends of this one are fenced.
+    /// Opens the same log as a new process would, without this handle's pending appends. Once the
+    /// new handle has acquired the lock, this one is fenced.
     #[must_use]
     pub fn reopened(&self) -> Arc<Self> {
         Self::over(Arc::clone(&self.shared.disk))
     }
 
-    /// Says what the next appends come to, one entry each (`Slow` takes the one after it as well);
-    /// appends beyond the script are durable. Appends that are refused without being tried take no
-    /// entry.
+    /// Queues the outcomes of the next appends, one entry each (`Slow` also uses the following
+    /// one). Appends beyond the script are durable. Those that are rejected up front use no entry.
     pub fn script(&self, entries: impl IntoIterator<Item = Script>) {
         self.shared.script.lock().extend(entries);
     }
@@ -289,7 +287,7 @@ impl Engine for Memory {
         self.open_gates();
         let (sender, closed) = sync_channel(1);
         self.shared.queue.push(Request::Close(sender));
-        // An error means that the thread is gone, which is as closed as can be.
+        // An error means that the thread has exited already.
         let _ = closed.recv();
     }
 }
@@ -301,7 +299,7 @@ impl Drop for Memory {
         if let Some(thread) = self.thread.take()
             && thread.thread().id() != std::thread::current().id()
         {
-            // A panic of the thread has been printed already, and a drop must not panic.
+            // A panic in the thread has been printed already, and `drop` must not panic.
             let _ = thread.join();
         }
     }
@@ -327,10 +325,10 @@ impl Disk {
     }
 }
 
-/// The thread's own state: that of the process, gone with it.
+/// The thread's state, which a simulated restart loses.
 struct Worker {
     shared: Arc<Shared>,
-    /// `Failed` or `Fenced`, answered to that epoch and older ones from then on.
+    /// `Failed` or `Fenced`, returned for this epoch and older ones.
     stopped: Option<(Epoch, AppendOutcome)>,
     is_closed: bool,
     /// The batch that was reported `Uncertain`, and whether it is in the log.
@@ -348,7 +346,7 @@ impl Worker {
                     Request::Resume => self.is_refusing = false,
                     Request::Close(closed) => {
                         self.is_closed = true;
-                        // Nobody waits any more when the closer is gone.
+                        // The caller may have stopped waiting.
                         let _ = closed.send(());
                     }
                 }
@@ -361,7 +359,7 @@ impl Worker {
             return outcome;
         }
         let step = self.next_step();
-        // Judged after the wait: a holder deposed meanwhile must not get in.
+        // Check the epoch after the wait, since another handle may have taken over meanwhile.
         let shared = Arc::clone(&self.shared);
         let mut disk = shared.disk.lock();
         if epoch.0 != disk.epoch {
@@ -393,7 +391,7 @@ impl Worker {
             }
             Script::Fenced => self.stop(epoch, AppendOutcome::Fenced),
             Script::Failed => self.stop(epoch, failed("the script says so")),
-            // An engine that may hold the batch cannot claim that nothing was written.
+            // The batch may be in the log already, so `NoSpace` would be a false promise.
             Script::NoSpace if self.unsettled.is_some() => uncertain("no room to settle it"),
             Script::NoSpace => {
                 self.is_refusing = true;
@@ -402,7 +400,7 @@ impl Worker {
         }
     }
 
-    /// What the batch is answered without being tried.
+    /// Returns the outcome of a batch that is rejected up front.
     fn refusal(&self, epoch: Epoch, batch: &Batch) -> Option<AppendOutcome> {
         if let Some((_, outcome)) = self.stopped.as_ref().filter(|(old, _)| epoch <= *old) {
             return Some(outcome.clone());
@@ -420,10 +418,10 @@ impl Worker {
         (!is_same).then(|| uncertain("a batch before it is unsettled"))
     }
 
-    /// The next outcome of the script, after waiting at the gates before it.
+    /// Returns the next scripted outcome, after waiting at any gates before it.
     fn next_step(&self) -> Script {
         loop {
-            // Taken in a statement of its own, so that a wait does not hold the script's lock.
+            // A separate statement, so that the lock is not held during the wait.
             let step = self.shared.script.lock().pop_front();
             match step {
                 Some(Script::Slow(gate)) => {

@@ -1,16 +1,14 @@
-//! Where batches become durable: the trait is cut at the log, so that no multi-version store sits
-//! on another.
+//! The [`Engine`] trait: a durable log that the store is built on.
 //!
-//! An engine keeps an ordered sequence of opaque batches and, now and then, a checkpoint that
-//! stands for all batches up to a revision. It knows epochs (who may append) and revisions (which
-//! batch follows which), and never looks into a batch.
+//! An engine stores an ordered sequence of opaque batches, and a checkpoint that replaces all
+//! batches up to a revision. It checks epochs (who may append) and revisions (which batch follows
+//! which), but knows nothing of keys, values or leases.
 //!
 //! ```text
 //! (read ahead) -> acquire -> recover -> append* -> (checkpoint, trim)* -> close
 //! ```
 //!
-//! What an engine does not know: keys, values, leases, whether a batch makes sense. Its queue of
-//! appends has no bound of its own: the caller's window of writes in flight is the bound.
+//! The append queue has no limit of its own. The caller limits the batches in flight.
 
 pub mod embedded;
 pub mod memory;
@@ -24,7 +22,7 @@ pub use self::place::{Place, Source};
 use self::timings::Timings;
 use crate::{Error, Revision};
 
-/// Which holder of the lock an append comes from; a lower epoch than the engine's is fenced.
+/// Increases whenever the lock is acquired. Appends with an older epoch are fenced.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Epoch(pub u64);
 
@@ -33,47 +31,46 @@ pub struct Epoch(pub u64);
 pub struct Batch {
     /// The last revision before this batch: the one the engine must have appended last.
     pub previous: Revision,
-    /// The last revision in this batch. Equal to `previous` for a batch that carries only
-    /// housekeeping (a lease granted, the compacted floor), which takes no revision.
+    /// The last revision in this batch. It equals `previous` for a housekeeping batch, such as a
+    /// lease grant or a compaction, which uses no revision.
     pub last: Revision,
     /// The sequencer's encoding; opaque here.
     pub payload: Bytes,
 }
 
-/// What became of an append.
+/// The result of an append.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AppendOutcome {
-    /// On stable storage; a crash cannot take it back.
+    /// The batch is on stable storage.
     Durable,
     /// Another holder has a higher epoch; nothing was or will be written.
     Fenced,
-    /// It may or may not be there, and everything behind it waits: send the same bytes under the
-    /// same revisions again, until the engine knows, then those behind it in their order.
+    /// The batch may or may not be stored. Resend the same batch until the outcome is known, and
+    /// then the later ones in order.
     Uncertain {
         /// What happened, for the log.
         reason: String,
     },
-    /// No room; nothing was written. Those behind it get the same, until [`Engine::resume`].
+    /// The disk is full and nothing was written. Later appends get the same until
+    /// [`Engine::resume`].
     NoSpace,
-    /// Not known to be written, and nothing will ever be again by this holder (a failed sync, a
-    /// fault of the caller, an engine closed): stop writing for good, and read the truth back with
-    /// a new engine.
+    /// The batch may not be stored, and this engine accepts no more: a sync failed, the caller
+    /// broke the contract, or the engine is closed. Recover with a new engine to learn the result.
     Failed {
         /// What happened, for the log.
         reason: String,
     },
 }
 
-/// Called once, from a thread of the engine's, with the outcome.
+/// Called once with the outcome, on one of the engine's threads.
 pub type AppendDone = Box<dyn FnOnce(AppendOutcome) + Send>;
 
-/// As [`AppendDone`], with where the payload of a durable batch lies, from an engine that can read
-/// it back.
+/// Like [`AppendDone`], with the location of a durable payload if the engine can read it back.
 pub type PlacedDone = Box<dyn FnOnce(AppendOutcome, Option<Place>) + Send>;
 
-/// What recovery hands back, in order: at most one checkpoint, then each batch after it.
+/// What recovery returns, in order: at most one checkpoint, then each batch after it.
 pub enum Recovered {
-    /// A checkpoint begins: its chunks follow, and stand for all up to this revision.
+    /// The start of a checkpoint at this revision. Its chunks follow.
     Checkpoint(Revision),
     /// The next chunk of the checkpoint, as [`Engine::checkpoint`] was given it.
     Chunk(Bytes),
@@ -88,9 +85,9 @@ pub enum Recovered {
 /// 1. Outcomes are reported in the order of the appends, each once, never from within
 ///    [`Engine::append`]; appends may be in flight together.
 /// 2. After [`AppendOutcome::Durable`], every later recovery returns the batch, or a checkpoint
-///    that stands for it.
+///    that replaces it.
 /// 3. A batch whose `previous` is not the last appended revision, or whose `last` is below its
-///    `previous`, is a fault of the caller and is reported as [`AppendOutcome::Failed`]. An engine
+///    `previous`, is a bug in the caller and is reported as [`AppendOutcome::Failed`]. An engine
 ///    that holds nothing yet takes any `previous`.
 /// 4. After `Failed` or `Fenced` every later append of that epoch reports the same.
 /// 5. Recovery returns exactly the durable batches in order, perhaps followed by ones whose
@@ -103,36 +100,34 @@ pub enum Recovered {
 /// 8. After `NoSpace`, every append made before [`Engine::resume`] reports `NoSpace` and is not
 ///    written, so that nothing built on a refused batch gets in without it.
 /// 9. A batch that takes no revision and stands at the checkpoint's own revision may come back
-///    though the checkpoint has it: housekeeping must bear being applied again, in order, on top
+///    though the checkpoint has it: housekeeping must be safe to apply again, in order, on top
 ///    of its own outcome (assignments, not increments).
 /// 10. A checkpoint's `at` is the `last` of a durable batch, and what it holds has every batch that
-///     was in the log when the checkpoint before it returned, its outcome heard or not.
+///     was in the log when the checkpoint before it returned, reported or not.
 pub trait Engine: Send + Sync + 'static {
     /// Takes the lock for `holder` and raises the epoch in the same step.
     ///
     /// # Errors
-    /// `Unavailable` when another holder has it, with who; `Corrupt` or `Io` as found.
+    /// `Unavailable`, naming the current holder, if the lock is taken; `Corrupt` or `Io`.
     fn acquire(&self, holder: &str) -> Result<Epoch, Error>;
 
-    /// Reads back what is durable, oldest first; called once, before the first append. With each
-    /// chunk and each batch's payload goes where it lies, from an engine that can read it back.
+    /// Passes all durable data to `sink`, oldest first. Called once, before the first append. Each
+    /// chunk and payload comes with its location if the engine can read it back.
     ///
     /// # Errors
-    /// `Corrupt` when damage precedes valid data (what to do is in the text); `Io`; or what `sink`
-    /// answered.
+    /// `Corrupt` if corruption precedes valid data, `Io`, or any error from `sink`.
     fn recover_placed(
         &self,
         epoch: Epoch,
         sink: &mut dyn FnMut(Recovered, Option<Place>) -> Result<(), Error>,
     ) -> Result<(), Error>;
 
-    /// Reads what another holder has written so far, before the lock is had, as
-    /// [`Engine::recover_placed`] does; nothing of it counts before [`Engine::recover_rest`] has
-    /// answered `true`. `false` when this engine cannot.
+    /// Reads what another process has written so far, without the lock. The data is valid only once
+    /// [`Engine::recover_rest`] has returned `true`. Returns `false` if unsupported.
     ///
     /// # Errors
-    /// As there, and for whatever the other holder changed meanwhile: what was handed out is to be
-    /// dropped then, and nothing is wrong yet.
+    /// As for [`Engine::recover_placed`], and also if the other process changed the files
+    /// meanwhile. Discard what was read and recover normally.
     fn read_ahead(
         &self,
         _sink: &mut dyn FnMut(Recovered, Option<Place>) -> Result<(), Error>,
@@ -140,12 +135,12 @@ pub trait Engine: Send + Sync + 'static {
         Ok(false)
     }
 
-    /// In place of [`Engine::recover_placed`], after [`Engine::read_ahead`]: hands out what has come
-    /// since. `false`, and nothing handed out, when what was read ahead is not the beginning of what is
-    /// durable; [`Engine::recover_placed`] is to be called then.
+    /// Completes [`Engine::read_ahead`] by passing on what was appended since. Returns `false`
+    /// without passing anything if the data read ahead is outdated; call [`Engine::recover_placed`]
+    /// then.
     ///
     /// # Errors
-    /// As there.
+    /// As for [`Engine::recover_placed`].
     fn recover_rest(
         &self,
         _epoch: Epoch,
@@ -154,10 +149,10 @@ pub trait Engine: Send + Sync + 'static {
         Ok(false)
     }
 
-    /// As [`Engine::recover_placed`], for whoever keeps all of it.
+    /// Like [`Engine::recover_placed`], without locations.
     ///
     /// # Errors
-    /// As there.
+    /// As for [`Engine::recover_placed`].
     fn recover(
         &self,
         epoch: Epoch,
@@ -169,32 +164,30 @@ pub trait Engine: Send + Sync + 'static {
     /// Queues a batch; `done` is called when its outcome is known. Never blocks on the disk.
     fn append_placed(&self, epoch: Epoch, batch: Batch, done: PlacedDone);
 
-    /// Makes a batch durable on the caller's thread, which waits for the disk; `None` when something
-    /// is in flight or this engine cannot, and [`Engine::append_placed`] is to be called instead.
-    /// The outcome is as if it had been reported. For a caller with little to do meanwhile: handing
-    /// a small batch to another thread and back costs more than its sync.
+    /// Appends a batch on the caller's thread and waits for the disk. For a small batch, that is
+    /// cheaper than a round trip to the log thread. Returns `None` if another batch is in flight or
+    /// the engine does not support it; call [`Engine::append_placed`] then.
     fn append_now(&self, _epoch: Epoch, _batch: &Batch) -> Option<(AppendOutcome, Option<Place>)> {
         None
     }
 
-    /// As [`Engine::append_placed`], for whoever keeps the bytes.
+    /// Like [`Engine::append_placed`], without the location.
     fn append(&self, epoch: Epoch, batch: Batch, done: AppendDone) {
         let done = |outcome, _place| done(outcome);
         self.append_placed(epoch, batch, Box::new(done));
     }
 
-    /// Takes appends again after [`AppendOutcome::NoSpace`]. The caller first takes back what it
-    /// had built on the refused batches; appends made from here on are judged anew.
+    /// Accepts appends again after [`AppendOutcome::NoSpace`]. The caller must first undo whatever
+    /// it built on the rejected batches.
     fn resume(&self, epoch: Epoch);
 
-    /// Writes a checkpoint that stands for every batch up to `at`, then makes it the newest;
-    /// answers where each chunk lies, from an engine that can read it back, else nothing. Blocks;
-    /// called from one background thread while appends go on.
+    /// Writes a checkpoint that replaces every batch up to `at`. Returns each chunk's location if
+    /// the engine can read it back. Blocks, and is called from one background thread while appends
+    /// continue.
     ///
     /// # Errors
-    /// `NoSpace`, `Io` (also for an `at` that is not durable, or below the newest checkpoint),
-    /// `Stopped` when fenced, failed or closed, or what the chunks answered; the older checkpoint
-    /// then still holds.
+    /// `NoSpace`; `Io`, also if `at` is not durable or precedes the newest checkpoint; `Stopped` if
+    /// fenced, failed or closed; or any error from `chunks`. The older checkpoint stays valid.
     fn checkpoint_placed(
         &self,
         epoch: Epoch,
@@ -202,10 +195,10 @@ pub trait Engine: Send + Sync + 'static {
         chunks: &mut dyn Iterator<Item = Result<Bytes, Error>>,
     ) -> Result<Vec<Place>, Error>;
 
-    /// As [`Engine::checkpoint_placed`], for chunks that cannot fail and are not looked up again.
+    /// Like [`Engine::checkpoint_placed`], for infallible chunks and without locations.
     ///
     /// # Errors
-    /// As there.
+    /// As for [`Engine::checkpoint_placed`].
     fn checkpoint(
         &self,
         epoch: Epoch,
@@ -216,32 +209,32 @@ pub trait Engine: Send + Sync + 'static {
             .map(drop)
     }
 
-    /// Forgets batches that the newest checkpoint stands for.
+    /// Removes the batches that the newest checkpoint replaces.
     ///
     /// # Errors
-    /// `Io`; the log is then longer than need be and still right.
+    /// `Io`. The log stays valid, but longer than necessary.
     fn trim(&self) -> Result<(), Error>;
 
-    /// Whether there was no room for a batch and has not been since: an engine that keeps a reserve
-    /// gives it to what is sent meanwhile, which is to be only what makes room.
+    /// Whether a batch did not fit and no space has been found since. The caller should then send
+    /// only requests that free space, because they use up the engine's reserve.
     fn is_short(&self) -> bool {
         false
     }
 
-    /// Bytes held on stable storage by batches and checkpoints, without room set aside ahead.
+    /// The size of the batches and checkpoints on disk, without preallocated space.
     fn size(&self) -> u64;
 
-    /// How long syncs of its log took; nothing from an engine that has none.
+    /// The durations of the log's syncs, if the engine measures them.
     fn syncs(&self) -> Timings {
         Timings::default()
     }
 
-    /// Finishes what is in flight and lets the lock go; later appends report `Failed`. A second
+    /// Finishes pending appends and releases the lock. Later appends report `Failed`, and a second
     /// call does nothing.
     fn close(&self);
 }
 
-/// What a checkpoint at a revision that is not durable, or is older than the newest, is told.
+/// The error for a checkpoint whose revision is not durable or precedes the newest checkpoint.
 fn misplaced_checkpoint(at: Revision) -> Error {
     Error::Io {
         action: format!("cannot take a checkpoint at revision={at}"),

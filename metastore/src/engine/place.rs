@@ -1,9 +1,7 @@
-//! Where an engine keeps bytes that it was given, so that they need not stay in memory.
+//! Locations of stored bytes, so that values can be evicted from memory and read back.
 //!
-//! A [`Source`] is an open file: it stays readable as long as somebody holds it, whatever becomes
-//! of its name, so a trim never takes away what a [`Place`] refers to. An engine must not use a file
-//! for something else while its source is held. Nothing is checked here: the caller knows the
-//! checksum of what it wants back.
+//! A [`Source`] is an open file, which stays readable after a trim removes its name. An engine must
+//! not reuse a file while its source is referenced. The caller verifies checksums.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -14,7 +12,7 @@ use crate::Error;
 
 /// A file that bytes can be read back from.
 pub struct Source {
-    /// For messages: the name that it had when it was opened.
+    /// The file's path when it was opened, for messages.
     path: PathBuf,
     pub(super) file: Arc<dyn File>,
 }
@@ -33,7 +31,7 @@ impl Source {
     /// Reads `bytes` at `offset`. Blocks.
     ///
     /// # Errors
-    /// `Io` as found; `Corrupt` when the file ends before.
+    /// `Io`, or `Corrupt` if the file is too short.
     pub fn read(&self, offset: u64, bytes: usize) -> Result<Vec<u8>, Error> {
         let mut buffer = vec![0; bytes];
         let read = self.file.read_at(&mut buffer, offset);
@@ -47,7 +45,7 @@ impl Source {
         Ok(buffer)
     }
 
-    /// What is said of bytes that are not what was written there.
+    /// The error for corrupt data at `offset`.
     #[must_use]
     pub fn damaged(&self, offset: u64, what: &str) -> Error {
         Error::Corrupt {
@@ -59,17 +57,17 @@ impl Source {
     }
 }
 
-/// A place in a source.
+/// A location in a file.
 #[derive(Clone, Debug)]
 pub struct Place {
     /// The file.
     pub source: Arc<Source>,
-    /// Where in it.
+    /// The offset in the file.
     pub offset: u64,
 }
 
 impl Place {
-    /// The place so many bytes further on.
+    /// The location `bytes` further on.
     #[must_use]
     pub fn after(&self, bytes: u64) -> Self {
         Place {

@@ -1,14 +1,13 @@
-//! The way from callers to an engine's one thread: first in, first out, everything at once.
+//! The request queue of an engine's thread.
 //!
-//! The thread takes all that is there in one go, which is what makes a group commit without a
-//! timer: the group is whatever came while the last one was being written. No bound here: see
-//! [`super`].
+//! The thread takes all queued requests at once, which gives group commit without a timer. The
+//! caller limits the queue's length; see [`super`].
 
 use std::collections::VecDeque;
 
 use parking_lot::{Condvar, Mutex};
 
-/// A queue of requests with one taker.
+/// A FIFO queue with one consumer.
 #[derive(Debug)]
 pub(super) struct Queue<T> {
     state: Mutex<State<T>>,
@@ -33,7 +32,7 @@ impl<T> Queue<T> {
         }
     }
 
-    /// Adds one; what comes after [`Queue::stop`] is dropped.
+    /// Adds an item, or drops it after [`Queue::stop`].
     pub(super) fn push(&self, item: T) {
         let mut state = self.state.lock();
         if state.stopped {
@@ -47,13 +46,13 @@ impl<T> Queue<T> {
         }
     }
 
-    /// Whether nothing waits to be taken.
+    /// Whether the queue is empty.
     pub(super) fn is_empty(&self) -> bool {
         self.state.lock().items.is_empty()
     }
 
-    /// Moves all that is there behind `into`; waits for something when both are empty. False when
-    /// the queue was stopped and there is nothing left.
+    /// Appends all queued items to `into`, waiting if both are empty. Returns false once the queue
+    /// is stopped and nothing is left.
     pub(super) fn take(&self, into: &mut VecDeque<T>) -> bool {
         let mut state = self.state.lock();
         while into.is_empty() && state.items.is_empty() {
@@ -70,7 +69,7 @@ impl<T> Queue<T> {
         true
     }
 
-    /// Lets the taker go once it has taken what is there.
+    /// Lets the consumer exit once the queue is drained.
     pub(super) fn stop(&self) {
         self.state.lock().stopped = true;
         self.filled.notify_one();

@@ -1,15 +1,15 @@
-//! How long something took, each time, in buckets: a millisecond, doubled thirteen times, and the
-//! rest. These are etcd's buckets, so that its dashboards read ours.
+//! A histogram of durations. It has etcd's buckets, so that etcd's dashboards work: one
+//! millisecond, doubled thirteen times, and an overflow bucket.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Bounded buckets.
+/// The number of buckets with an upper bound.
 const BOUNDS: usize = 14;
-/// The bound of the first.
+/// The upper bound of the first bucket.
 const FIRST: Duration = Duration::from_millis(1);
 
-/// Times so far.
+/// A histogram of durations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Timings {
     counts: [u64; BOUNDS + 1],
@@ -17,7 +17,7 @@ pub struct Timings {
 }
 
 impl Timings {
-    /// Counts one more.
+    /// Records a duration.
     pub fn add(&mut self, time: Duration) {
         if let Some(count) = self.counts.get_mut(bucket(time)) {
             *count += 1;
@@ -25,13 +25,13 @@ impl Timings {
         self.total += time;
     }
 
-    /// Each bucket's greatest time, none for the last, and how many fell into it alone.
+    /// Each bucket's upper bound (`None` for the last) and its count, which is not cumulative.
     pub fn buckets(&self) -> impl Iterator<Item = (Option<Duration>, u64)> + '_ {
         let bounds = (0..BOUNDS).map(|place| Some(FIRST * (1 << place)));
         bounds.chain([None]).zip(self.counts)
     }
 
-    /// All of them together.
+    /// The sum of all durations.
     #[must_use]
     pub fn total(&self) -> Duration {
         self.total
@@ -44,7 +44,7 @@ fn bucket(time: Duration) -> usize {
         .unwrap_or(BOUNDS)
 }
 
-/// The same, counted from several threads. Read while counted, it may be a time behind itself.
+/// A histogram that several threads update. A concurrent read may see part of an update.
 #[derive(Debug, Default)]
 pub(crate) struct SharedTimings {
     counts: [AtomicU64; BOUNDS + 1],

@@ -78,7 +78,7 @@ impl Reading {
         let read = move || {
             let whole = fill(batch, missing);
             *place.lock() = Some(whole);
-            shared.log.ring_one(family);
+            shared.log.notify_family(family);
         };
         match tokio::runtime::Handle::try_current() {
             Ok(runtime) => drop(runtime.spawn_blocking(read)),

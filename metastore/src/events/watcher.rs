@@ -98,7 +98,7 @@ impl Watcher {
     /// store stops. For whoever holds many watchers: take the bell, then [`Watcher::poll_now`],
     /// then wait, and nothing is missed in between.
     pub fn bell(&self) -> Bell {
-        Bell(self.shared.log.owned_bell(self.family).map(Box::pin))
+        Bell(self.shared.log.notified_owned(self.family).map(Box::pin))
     }
 
     /// Waits for at least one event and hands on whole revisions.
@@ -113,7 +113,7 @@ impl Watcher {
         let shared = Arc::clone(&self.shared);
         loop {
             // Listening begins before looking, so that nothing is missed in between.
-            let mut bell = std::pin::pin!(shared.log.bell(self.family));
+            let mut bell = std::pin::pin!(shared.log.notified(self.family));
             if let Some(bell) = bell.as_mut().as_pin_mut() {
                 bell.enable();
             }

@@ -187,7 +187,7 @@ impl Sequencer {
                 if shared.residence.is_some() {
                     // What was there before these events may be in no checkpoint any more, and
                     // would keep an older file.
-                    shared.log.slim_through(state.floor);
+                    shared.log.pack_through(state.floor);
                 }
                 reached(Step::Checkpointed);
                 engine.trim()

@@ -291,7 +291,7 @@ impl Sequencer {
             self.receive(message);
         }
         self.refuse_queued();
-        self.shared.log.ring_all();
+        self.shared.log.notify_every_watcher();
         if let Some(residence) = &self.shared.residence {
             residence.stop();
         }

@@ -182,7 +182,7 @@ impl Sequencer {
         let floor = self.shared.view.load().floor;
         if head.state.floor > floor {
             reached(Step::FloorDurable);
-            self.shared.log.bury(floor, head.state.floor);
+            self.shared.log.mark_compacted(floor, head.state.floor);
         }
         let is_new = head.state.revision > self.visible;
         self.visible = head.state.revision;
@@ -192,7 +192,7 @@ impl Sequencer {
         self.begin_and_end_leases(&head.decided);
         if is_new {
             self.shared.newest.send_replace(self.visible);
-            self.shared.log.ring(mask);
+            self.shared.log.notify(mask);
         }
         for mut decided in head.decided {
             if injected(Fault::BatchRevision) {
@@ -281,7 +281,7 @@ impl Sequencer {
         tracing::error!(reason, "the store no longer accepts writes");
         let _earlier = self.shared.failure.set(reason.clone());
         self.abandon_window(&reason);
-        self.shared.log.ring_all();
+        self.shared.log.notify_every_watcher();
     }
 
     /// Fails the batches in flight, and reverts to the visible state.

@@ -186,12 +186,12 @@ impl Sequencer {
     fn reload(&mut self, loading: Loading, position: u64) -> Result<(), Error> {
         let found = loading.finish();
         let (log, floor) = (&self.shared.log, found.state.floor);
-        log.slim_through(Revision::MAX);
+        log.pack_through(Revision::MAX);
         recovery::extend_log(&found, log, self.visible)?;
         if floor > self.visible.next() {
-            log.bury_all(floor.prev());
+            log.mark_all_compacted(floor.prev());
         } else {
-            log.bury(self.shared.view.load().floor, floor);
+            log.mark_compacted(self.shared.view.load().floor, floor);
         }
         self.state = found.state;
         self.state.position = position;
@@ -199,7 +199,7 @@ impl Sequencer {
         self.swept_for = floor;
         self.show(self.state.clone());
         self.shared.newest.send_replace(self.visible);
-        self.shared.log.ring_all();
+        self.shared.log.notify_every_watcher();
         Ok(())
     }
 }

@@ -1,4 +1,4 @@
-//! Files as etcd's own storage library, bbolt, writes and reads them: pages of a B+tree of buckets.
+//! Reads and writes the file format of bbolt, etcd's storage library: a B+tree of buckets in pages.
 //!
 //! ```text
 //! page 0, 1      meta: where the root is, how many pages there are
@@ -6,9 +6,9 @@
 //!                free list, and the pages it names
 //! ```
 //!
-//! Written from front to back in one go, since what each page holds is planned before the first
-//! byte: sizes are known without the values. Read page by page, and trusted in nothing. Tables of
-//! the bytes are in the crate's `DESIGN.md`. It knows nothing of what buckets hold.
+//! The writer plans every page from the row sizes, so it can stream the file from front to back.
+//! The reader treats the file as untrusted. `DESIGN.md` has the byte layout. What the buckets
+//! contain is up to the parent module.
 
 mod plan;
 mod read;
@@ -18,5 +18,5 @@ mod write;
 pub(super) mod page;
 
 pub(super) use plan::Bucket;
-pub(super) use read::{Entry, Fault, Tree};
+pub(super) use read::{Entry, ReadError, Tree};
 pub(super) use write::Image;

@@ -1,39 +1,38 @@
-//! The bytes of a page: its header, the two meta pages, and the elements of leaves and branches.
+//! Encodes and decodes page headers, meta pages, and the elements of leaves and branches.
 //!
-//! All numbers are little-endian: the library writes what its machine has, and etcd is run on no
-//! other kind.
+//! bbolt uses the machine's byte order. This code assumes little-endian.
 
 use bytes::{Buf, BufMut};
 
-/// What we write; what we read says in its meta page.
+/// The page size of written files. A file that is read declares its own in the meta page.
 pub(in crate::backup) const PAGE_BYTES: usize = 4096;
 pub(super) const HEADER_BYTES: usize = 16;
-/// Of a leaf's and of a branch's element alike.
+/// Leaf and branch elements have the same size.
 pub(super) const ELEMENT_BYTES: usize = 16;
-/// What a bucket's entry in its parent's leaf holds: root page, sequence.
+/// A bucket's entry in its parent leaf: the root page and a sequence number.
 pub(super) const BUCKET_BYTES: usize = 16;
 
 pub(super) const BRANCH: u16 = 0x01;
 pub(super) const LEAF: u16 = 0x02;
 pub(super) const META: u16 = 0x04;
 pub(super) const FREELIST: u16 = 0x10;
-/// Of a leaf's element whose value is a bucket.
+/// Marks a leaf element whose value is a bucket.
 pub(in crate::backup) const IS_BUCKET: u32 = 0x01;
 
 const MAGIC: u32 = 0xED0C_DAED;
 const VERSION: u32 = 2;
 pub(super) const META_BYTES: usize = 64;
-/// In place of a free list that was not written.
+/// The free list's page number in a file that has no free list.
 pub(super) const NO_FREELIST: u64 = u64::MAX;
 const PAGE_BYTES_RANGE: std::ops::RangeInclusive<u32> = 512..=65_536;
 
-/// What every page begins with.
+/// The header of every page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Header {
     pub(super) id: u64,
     pub(super) flags: u16,
     pub(super) count: u16,
-    /// Pages after this one that belong to it.
+    /// The number of following pages that belong to this one.
     pub(super) overflow: u32,
 }
 
@@ -55,15 +54,15 @@ impl Header {
     }
 }
 
-/// Where the tree begins and where the file ends.
+/// A meta page, which locates the root of the tree and the end of the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Meta {
     pub(super) page_bytes: u32,
     pub(super) root: u64,
     pub(super) freelist: u64,
-    /// Pages of the file.
+    /// The number of pages in the file.
     pub(super) pages: u64,
-    /// Rises with each transaction; its last bit says which of the two meta pages has it.
+    /// The transaction ID. Its lowest bit selects which of the two meta pages is written.
     pub(super) txid: u64,
 }
 
@@ -83,7 +82,7 @@ impl Meta {
         out.put_u64_le(sum);
     }
 
-    /// `None` when these are no meta data, or damaged ones.
+    /// Returns `None` if the bytes are not a valid meta page.
     pub(super) fn read(bytes: &[u8]) -> Option<Self> {
         let (mut fields, mut sum) = bytes.get(..META_BYTES)?.split_at(META_BYTES - 8);
         if sum.get_u64_le() != fnv64a(fields)
@@ -103,19 +102,19 @@ impl Meta {
             pages: fields.get_u64_le(),
             txid: fields.get_u64_le(),
         };
-        let is_sane = PAGE_BYTES_RANGE.contains(&page_bytes) && page_bytes.is_power_of_two();
-        is_sane.then_some(meta)
+        let is_valid = PAGE_BYTES_RANGE.contains(&page_bytes) && page_bytes.is_power_of_two();
+        is_valid.then_some(meta)
     }
 }
 
-/// The checksum of meta data; of 64 bytes alone, and no protection of anything else.
+/// FNV-1a, which bbolt uses as the checksum of a meta page only.
 fn fnv64a(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
     })
 }
 
-/// An element of a leaf; key and value lie `at` bytes after the page begins.
+/// A leaf element. Its key starts at offset `at` in the page, and its value follows.
 pub(super) struct LeafElement {
     pub(super) flags: u32,
     pub(super) at: usize,
@@ -123,20 +122,20 @@ pub(super) struct LeafElement {
     pub(super) value_bytes: usize,
 }
 
-/// An element of a branch; the key lies `at` bytes after the page begins.
+/// A branch element. Its key starts at offset `at` in the page.
 pub(super) struct BranchElement {
     pub(super) at: usize,
     pub(super) key_bytes: usize,
     pub(super) page: u64,
 }
 
-/// Where the elements of a page begin.
+/// The offset of an element in its page.
 fn element_at(index: usize) -> usize {
     HEADER_BYTES + index * ELEMENT_BYTES
 }
 
 impl LeafElement {
-    /// `data_at` counts from the page's begin, the file's own number from the element's.
+    /// `data_at` is relative to the page. The file stores it relative to the element.
     pub(super) fn put(
         index: usize,
         flags: u32,
@@ -145,9 +144,9 @@ impl LeafElement {
         out: &mut Vec<u8>,
     ) {
         out.put_u32_le(flags);
-        out.put_u32_le(narrow(data_at - element_at(index)));
-        out.put_u32_le(narrow(sizes.0));
-        out.put_u32_le(narrow(sizes.1));
+        out.put_u32_le(to_u32(data_at - element_at(index)));
+        out.put_u32_le(to_u32(sizes.0));
+        out.put_u32_le(to_u32(sizes.1));
     }
 
     pub(super) fn read(page: &[u8], index: usize) -> Option<Self> {
@@ -173,8 +172,8 @@ impl BranchElement {
         page: u64,
         out: &mut Vec<u8>,
     ) {
-        out.put_u32_le(narrow(data_at - element_at(index)));
-        out.put_u32_le(narrow(key_bytes));
+        out.put_u32_le(to_u32(data_at - element_at(index)));
+        out.put_u32_le(to_u32(key_bytes));
         out.put_u64_le(page);
     }
 
@@ -190,8 +189,8 @@ impl BranchElement {
     }
 }
 
-/// Sizes within a page, which a request's bound keeps far below what the field takes.
-fn narrow(size: usize) -> u32 {
+/// Converts a size within a page. The request size limit keeps it far below `u32::MAX`.
+fn to_u32(size: usize) -> u32 {
     u32::try_from(size).unwrap_or(u32::MAX)
 }
 
@@ -200,7 +199,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn meta_data_come_back_and_damaged_ones_do_not() {
+    fn meta_page_round_trips_and_rejects_corruption() {
         let meta = Meta {
             page_bytes: 4096,
             root: 7,

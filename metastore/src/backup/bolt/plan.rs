@@ -1,8 +1,8 @@
-//! Which page holds what, settled before a byte is written.
+//! Assigns rows to pages before anything is written.
 //!
-//! Leaves are filled from the first row to the last, then a level of branches above them, until one
-//! page is left. Only sizes and the places of first keys are looked at: a plan takes a few bytes a
-//! page, whatever the values weigh.
+//! Leaves are filled in row order, then levels of branches are added until one page is left. Only
+//! sizes and row numbers are needed, so a plan takes a few bytes per page however large the values
+//! are.
 
 use std::ops::Range;
 
@@ -11,22 +11,22 @@ use bytes::Bytes;
 use super::page::{ELEMENT_BYTES, HEADER_BYTES, PAGE_BYTES};
 use crate::Error;
 
-/// Rows in ascending order of their keys, none of which is empty.
+/// The rows of one bucket, in ascending key order. No key is empty.
 pub(in crate::backup) trait Bucket {
     fn name(&self) -> &'static str;
 
     fn rows(&self) -> usize;
 
-    /// Bytes of a row's key and value.
+    /// The lengths of a row's key and value.
     fn sizes(&self, row: usize) -> (usize, usize);
 
     /// Appends a row's key.
     fn put_key(&self, row: usize, out: &mut Vec<u8>);
 
-    /// The values of these rows; may block on a disk.
+    /// Returns the values of these rows. May block on disk reads.
     ///
     /// # Errors
-    /// As a read of the store.
+    /// Any error from reading the store.
     fn values(&self, rows: Range<usize>) -> Result<Vec<Bytes>, Error>;
 }
 
@@ -35,11 +35,11 @@ pub(in crate::backup) trait Bucket {
 pub(super) struct Leaf {
     pub(super) id: u64,
     pub(super) rows: Range<usize>,
-    /// Bytes used of it.
+    /// The bytes used in the page.
     pub(super) bytes: usize,
 }
 
-/// A branch page, above children of the level below.
+/// A branch page.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Branch {
     pub(super) id: u64,
@@ -47,7 +47,7 @@ pub(super) struct Branch {
     pub(super) bytes: usize,
 }
 
-/// What a branch says of a page: its first row and where it is.
+/// A branch's reference to a child page: its first row and page number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Child {
     pub(super) row: usize,
@@ -58,19 +58,19 @@ pub(super) struct Child {
 #[derive(Debug)]
 pub(super) struct Plan {
     pub(super) leaves: Vec<Leaf>,
-    /// From the level above the leaves to the root's.
+    /// Ordered by level, with the root last.
     pub(super) branches: Vec<Branch>,
     /// `None` for a bucket without rows, which has no pages.
     pub(super) root: Option<u64>,
 }
 
-/// Pages that so many bytes take.
+/// The number of pages needed for `bytes`.
 pub(super) fn pages_of(bytes: usize) -> u64 {
     bytes.div_ceil(PAGE_BYTES).max(1) as u64
 }
 
 impl Plan {
-    /// Plans a bucket from page `next` on, which is moved to the first page after it.
+    /// Plans a bucket starting at page `next`, and advances `next` past it.
     pub(super) fn of(bucket: &dyn Bucket, next: &mut u64) -> Self {
         let leaves = plan_leaves(bucket, next);
         let mut level: Vec<Child> = leaves
@@ -117,7 +117,7 @@ fn plan_leaves(bucket: &dyn Bucket, next: &mut u64) -> Vec<Leaf> {
     for row in 0..bucket.rows() {
         let (key, value) = bucket.sizes(row);
         let size = ELEMENT_BYTES + key + value;
-        // A row larger than a page has pages of its own.
+        // A row larger than a page gets a leaf of its own, with overflow pages.
         if bytes + size > PAGE_BYTES {
             close(start..row, bytes);
             (start, bytes) = (row, HEADER_BYTES);
@@ -133,8 +133,8 @@ fn plan_branches(bucket: &dyn Bucket, below: &[Child], next: &mut u64) -> Vec<Br
     let size_of = |child: &Child| ELEMENT_BYTES + bucket.sizes(child.row).0;
     for (at, child) in below.iter().enumerate() {
         let size = size_of(child);
-        // Two at least in each, so the last two stay together: bbolt panics when it rebalances a
-        // page without a sibling.
+        // Every branch needs two children, so the last two stay together: bbolt panics when it
+        // rebalances a page without a sibling.
         let needed = match below.get(at + 1..) {
             Some([]) => None,
             Some([last]) => Some(size + size_of(last)),

@@ -1,8 +1,7 @@
-//! Reading a file page by page, whoever wrote it, and trusting nothing in it.
+//! Reads an untrusted bbolt file page by page.
 //!
-//! One page of each level is held at a time. Pages may be met once, so that no file makes a walk
-//! longer than itself; keys must ascend over a whole bucket. The first thing that is wrong is
-//! answered with its place.
+//! Only one page per level is in memory. A page may be visited only once, so a crafted file cannot
+//! cause a loop, and keys must ascend across a bucket. The first error is returned with its offset.
 
 use std::fs::File;
 use std::io;
@@ -14,142 +13,147 @@ use super::page::{
 };
 use super::sums;
 
-/// One page with all that overflows from it: far above what any server takes as a request.
+/// The limit for a page with its overflow pages, far above any request size limit.
 const PAGE_BYTES_MAX: u64 = 256 << 20;
-/// A tree of two-way branches over all that a disk holds would not be as deep.
+/// Deeper than a binary tree over a whole disk would be.
 const DEPTH_MAX: usize = 48;
 
-/// Why a file cannot be read on.
+/// Why a file cannot be read.
 #[derive(Debug)]
-pub(in crate::backup) enum Fault {
-    /// Where, and what is wrong there.
-    Damage(u64, String),
+pub(in crate::backup) enum ReadError {
+    /// The offset and a description of the corruption.
+    Corrupt(u64, String),
     Io(io::Error),
 }
 
-impl From<io::Error> for Fault {
+impl From<io::Error> for ReadError {
     fn from(error: io::Error) -> Self {
-        Fault::Io(error)
+        ReadError::Io(error)
     }
 }
 
-fn damage<T>(offset: u64, what: impl Into<String>) -> Result<T, Fault> {
-    Err(Fault::Damage(offset, what.into()))
+fn corrupt<T>(offset: u64, what: impl Into<String>) -> Result<T, ReadError> {
+    Err(ReadError::Corrupt(offset, what.into()))
 }
 
 /// A key and its value.
 pub(in crate::backup) struct Entry<'a> {
-    /// Where the key lies in the file; the value follows it.
+    /// The key's offset in the file. The value follows it.
     pub(in crate::backup) offset: u64,
     pub(in crate::backup) key: &'a [u8],
     pub(in crate::backup) value: &'a [u8],
 }
 
 impl Entry<'_> {
-    /// Where the value lies in the file.
+    /// The value's offset in the file.
     pub(in crate::backup) fn value_at(&self) -> u64 {
         self.offset + self.key.len() as u64
     }
 }
 
-/// A bucket of the root.
+/// A top-level bucket.
 #[derive(Debug)]
-pub(in crate::backup) struct Found {
+pub(in crate::backup) struct BucketRef {
     pub(in crate::backup) name: Vec<u8>,
-    place: Place,
+    location: BucketRoot,
 }
 
 #[derive(Debug)]
-enum Place {
+enum BucketRoot {
     Page(u64),
-    /// Within its entry in the root, at this offset.
+    /// A leaf stored inside the bucket's entry, with its offset in the file.
     Inline(u64, Vec<u8>),
 }
 
-type Each<'a> = dyn FnMut(Entry<'_>) -> Result<(), Fault> + 'a;
+type RowVisitor<'a> = dyn FnMut(Entry<'_>) -> Result<(), ReadError> + 'a;
 
-/// A file, as far as its meta pages say.
+/// An open bbolt file.
 #[derive(Debug)]
 pub(in crate::backup) struct Tree {
     file: File,
     meta: Meta,
-    /// A bit for each page, set when it was met.
-    met: Vec<u64>,
+    /// One bit per page, set once the page has been visited.
+    visited: Vec<u64>,
 }
 
 impl Tree {
-    /// Reads the meta pages of a file whose first `bytes` are the tree.
-    pub(in crate::backup) fn open(file: File, bytes: u64) -> Result<Self, Fault> {
+    /// Reads the meta pages. The tree occupies the first `bytes` of the file.
+    pub(in crate::backup) fn open(file: File, bytes: u64) -> Result<Self, ReadError> {
         let meta = read_meta(&file, bytes)?;
         let wanted = meta.pages.saturating_mul(u64::from(meta.page_bytes));
         if wanted > bytes {
             let what =
                 format!("the file is truncated: it should have {wanted} bytes but has {bytes}");
-            return damage(bytes, what);
+            return corrupt(bytes, what);
         }
         let words = usize::try_from(meta.pages.div_ceil(64)).unwrap_or(0);
         Ok(Tree {
             file,
             meta,
-            met: vec![0; words],
+            visited: vec![0; words],
         })
     }
 
-    /// Bytes of the tree.
+    /// The size of the tree in bytes.
     pub(in crate::backup) fn bytes(&self) -> u64 {
         self.meta.pages * u64::from(self.meta.page_bytes)
     }
 
-    /// Bytes of the file at a place that an entry named.
+    /// Reads bytes at an offset taken from an [`Entry`].
     pub(in crate::backup) fn read_at(&self, offset: u64, bytes: usize) -> io::Result<Vec<u8>> {
         let mut buffer = vec![0; bytes];
         self.file.read_exact_at(&mut buffer, offset)?;
         Ok(buffer)
     }
 
-    /// The buckets, by name.
-    pub(in crate::backup) fn buckets(&mut self) -> Result<Vec<Found>, Fault> {
+    /// Returns the buckets in name order.
+    pub(in crate::backup) fn buckets(&mut self) -> Result<Vec<BucketRef>, ReadError> {
         let mut found = Vec::new();
-        let root = Place::Page(self.meta.root);
+        let root = BucketRoot::Page(self.meta.root);
         self.walk(&root, IS_BUCKET, &mut |entry| {
             let inline_at = entry.value_at() + BUCKET_BYTES as u64;
             let Some((mut head, inline)) = entry.value.split_at_checked(BUCKET_BYTES) else {
-                return damage(entry.offset, "a bucket's entry is too short");
+                return corrupt(entry.offset, "a bucket's entry is too short");
             };
-            let place = match bytes::Buf::try_get_u64_le(&mut head).unwrap_or(0) {
-                0 => Place::Inline(inline_at, inline.to_vec()),
-                id => Place::Page(id),
+            let location = match bytes::Buf::try_get_u64_le(&mut head).unwrap_or(0) {
+                0 => BucketRoot::Inline(inline_at, inline.to_vec()),
+                id => BucketRoot::Page(id),
             };
-            found.push(Found {
+            found.push(BucketRef {
                 name: entry.key.to_vec(),
-                place,
+                location,
             });
             Ok(())
         })?;
         Ok(found)
     }
 
-    /// Hands out the rows of a bucket, by key.
+    /// Calls `each` for every row of a bucket, in key order.
     pub(in crate::backup) fn rows(
         &mut self,
-        bucket: &Found,
-        each: &mut Each<'_>,
-    ) -> Result<(), Fault> {
-        self.walk(&bucket.place, 0, each)
+        bucket: &BucketRef,
+        each: &mut RowVisitor<'_>,
+    ) -> Result<(), ReadError> {
+        self.walk(&bucket.location, 0, each)
     }
 
-    fn walk(&mut self, place: &Place, flags: u32, each: &mut Each<'_>) -> Result<(), Fault> {
+    fn walk(
+        &mut self,
+        location: &BucketRoot,
+        flags: u32,
+        each: &mut RowVisitor<'_>,
+    ) -> Result<(), ReadError> {
         let mut last = Vec::new();
         let mut walk = Walk {
             flags,
             last: &mut last,
             each,
         };
-        match place {
-            Place::Page(id) => self.visit(*id, 0, &[], &mut walk),
-            Place::Inline(offset, bytes) => {
+        match location {
+            BucketRoot::Page(id) => self.visit(*id, 0, &[], &mut walk),
+            BucketRoot::Inline(offset, bytes) => {
                 let Some(header) = Header::read(bytes).filter(|header| header.flags == LEAF) else {
-                    return damage(*offset, "a bucket within its entry is not a leaf");
+                    return corrupt(*offset, "a bucket within its entry is not a leaf");
                 };
                 walk.leaf(bytes, *offset, header.count)
             }
@@ -160,20 +164,20 @@ impl Tree {
         &mut self,
         id: u64,
         depth: usize,
-        least: &[u8],
+        lower_bound: &[u8],
         walk: &mut Walk<'_, '_>,
-    ) -> Result<(), Fault> {
+    ) -> Result<(), ReadError> {
         let (offset, header, page) = self.page(id)?;
         if depth > DEPTH_MAX {
-            return damage(offset, "the tree is too deep");
+            return corrupt(offset, "the tree is too deep");
         }
         match header.flags {
             LEAF => {
                 let is_below = LeafElement::read(&page, 0)
                     .and_then(|first| page.get(first.at..first.at.checked_add(first.key_bytes)?))
-                    .is_some_and(|first| header.count > 0 && first < least);
+                    .is_some_and(|first| header.count > 0 && first < lower_bound);
                 if is_below {
-                    return damage(offset, "a page contains keys below its range");
+                    return corrupt(offset, "a page contains keys below its range");
                 }
                 walk.leaf(&page, offset, header.count)
             }
@@ -185,57 +189,57 @@ impl Tree {
                         page.get(element.at..element.at.checked_add(element.key_bytes)?)
                     });
                     let (Some(element), Some(key)) = (element, key) else {
-                        return damage(at, "an element of a branch reaches beyond its page");
+                        return corrupt(at, "an element of a branch reaches beyond its page");
                     };
                     if !walk.last.is_empty() && key <= walk.last.as_slice() {
-                        return damage(at, "keys of a branch are not in order");
+                        return corrupt(at, "keys of a branch are not in order");
                     }
                     self.visit(element.page, depth + 1, key, walk)?;
                 }
                 Ok(())
             }
-            flags => damage(
+            flags => corrupt(
                 offset,
                 format!("page {id} has flags {flags:#x}, not of a branch or leaf"),
             ),
         }
     }
 
-    /// A page that was not met before, with what overflows from it.
-    fn page(&mut self, id: u64) -> Result<(u64, Header, Vec<u8>), Fault> {
+    /// Reads a page with its overflow pages. Fails if any of them was visited before.
+    fn page(&mut self, id: u64) -> Result<(u64, Header, Vec<u8>), ReadError> {
         let page_bytes = u64::from(self.meta.page_bytes);
         let offset = id.saturating_mul(page_bytes);
         if id < 2 || id >= self.meta.pages {
-            return damage(
+            return corrupt(
                 offset.min(self.bytes()),
                 format!("reference to page {id}, which does not exist"),
             );
         }
         let header = Header::read(&self.read_at(offset, HEADER_BYTES)?);
         let Some(header) = header.filter(|header| header.id == id) else {
-            return damage(offset, format!("page {id} has the wrong id in its header"));
+            return corrupt(offset, format!("page {id} has the wrong id in its header"));
         };
         let pages = u64::from(header.overflow) + 1;
         if pages > self.meta.pages - id || pages * page_bytes > PAGE_BYTES_MAX {
-            return damage(
+            return corrupt(
                 offset,
                 format!("page {id} spans {pages} pages, which is too many"),
             );
         }
         for page in id..id + pages {
-            if !self.meet(page) {
-                return damage(offset, format!("page {page} is used twice"));
+            if !self.mark_visited(page) {
+                return corrupt(offset, format!("page {page} is used twice"));
             }
         }
         let bytes = usize::try_from(pages * page_bytes).unwrap_or(usize::MAX);
         Ok((offset, header, self.read_at(offset, bytes)?))
     }
 
-    /// Whether a page is met for the first time.
-    fn meet(&mut self, page: u64) -> bool {
+    /// Marks a page as visited, and returns whether this is the first visit.
+    fn mark_visited(&mut self, page: u64) -> bool {
         let word = usize::try_from(page / 64)
             .ok()
-            .and_then(|word| self.met.get_mut(word));
+            .and_then(|word| self.visited.get_mut(word));
         let bit = 1 << (page % 64);
         word.is_some_and(|word| {
             let is_new = *word & bit == 0;
@@ -244,9 +248,9 @@ impl Tree {
         })
     }
 
-    /// The first block that does not match the writer's own sum of it: where it begins and its
-    /// bytes. `None` where all do, or there are no sums of this file.
-    pub(in crate::backup) fn first_bad_block(&self) -> Result<Option<(u64, u64)>, Fault> {
+    /// Returns the offset and length of the first block that fails its checksum. Returns `None` if
+    /// all blocks match, or the file has no block checksums.
+    pub(in crate::backup) fn first_bad_block(&self) -> Result<Option<(u64, u64)>, ReadError> {
         let Some(sums) = self.sums()? else {
             return Ok(None);
         };
@@ -262,15 +266,15 @@ impl Tree {
         Ok(None)
     }
 
-    /// The first page that holds sums, and the sums; `None` when there are none, or not all.
-    fn sums(&self) -> Result<Option<(u64, Vec<u32>)>, Fault> {
+    /// Returns the first checksum page and the checksums, or `None` unless they are complete.
+    fn sums(&self) -> Result<Option<(u64, Vec<u32>)>, ReadError> {
         let page_bytes = u64::from(self.meta.page_bytes);
         let list = self.meta.freelist;
         if list == NO_FREELIST || list >= self.meta.pages {
             return Ok(None);
         }
         let header = Header::read(&self.read_at(list * page_bytes, HEADER_BYTES)?);
-        // Sums lie in the last pages of a file that nobody else wrote to, right after the free list.
+        // In an unmodified file, the checksum pages come last, right after the free list.
         let Some(first) = header
             .filter(|header| header.flags == FREELIST)
             .map(|header| list + 1 + u64::from(header.overflow))
@@ -291,17 +295,17 @@ impl Tree {
     }
 }
 
-/// A walk over one bucket.
+/// The state of a traversal of one bucket.
 struct Walk<'a, 'b> {
-    /// What each element's flags must be.
+    /// The flags that every element must have.
     flags: u32,
-    /// The last key met.
+    /// The previous key.
     last: &'a mut Vec<u8>,
-    each: &'a mut Each<'b>,
+    each: &'a mut RowVisitor<'b>,
 }
 
 impl Walk<'_, '_> {
-    fn leaf(&mut self, page: &[u8], offset: u64, count: u16) -> Result<(), Fault> {
+    fn leaf(&mut self, page: &[u8], offset: u64, count: u16) -> Result<(), ReadError> {
         let mut used = 0;
         for index in 0..usize::from(count) {
             let at = offset + (HEADER_BYTES + index * ELEMENT_BYTES) as u64;
@@ -313,21 +317,21 @@ impl Walk<'_, '_> {
                     .split_at_checked(element.key_bytes)
             });
             let (Some(element), Some((key, value))) = (element, data) else {
-                return damage(at, "an element of a leaf reaches beyond its page");
+                return corrupt(at, "an element of a leaf reaches beyond its page");
             };
-            // Or a small file could mean the same bytes ever so often.
+            // Overlapping elements would let a small file expand to any amount of data.
             if element.at < used {
-                return damage(at, "elements of a leaf overlap");
+                return corrupt(at, "elements of a leaf overlap");
             }
             used = element.at + key.len() + value.len();
             if element.flags != self.flags {
-                return damage(
+                return corrupt(
                     at,
                     format!("an element of a leaf has flags {:#x}", element.flags),
                 );
             }
             if key.is_empty() || (!self.last.is_empty() && key <= self.last.as_slice()) {
-                return damage(at, "keys of a leaf are not in order");
+                return corrupt(at, "keys of a leaf are not in order");
             }
             self.last.clear();
             self.last.extend_from_slice(key);
@@ -341,9 +345,9 @@ impl Walk<'_, '_> {
     }
 }
 
-/// The newer of the meta pages that are whole.
-fn read_meta(file: &File, bytes: u64) -> Result<Meta, Fault> {
-    let read = |offset: u64| -> Result<Option<Meta>, Fault> {
+/// Returns the newer of the valid meta pages.
+fn read_meta(file: &File, bytes: u64) -> Result<Meta, ReadError> {
+    let read = |offset: u64| -> Result<Option<Meta>, ReadError> {
         let at = offset + HEADER_BYTES as u64;
         if at + META_BYTES as u64 > bytes {
             return Ok(None);
@@ -353,7 +357,7 @@ fn read_meta(file: &File, bytes: u64) -> Result<Meta, Fault> {
         Ok(Meta::read(&buffer))
     };
     let mut newest = read(0)?;
-    // Where the second page lies, the first says; if it is damaged, all sizes are tried.
+    // The second page's offset is the page size. If the first page is corrupt, try every size.
     let sizes: Vec<u32> = match newest {
         Some(meta) => vec![meta.page_bytes],
         None => (9..=16).map(|bits| 1 << bits).collect(),
@@ -367,6 +371,6 @@ fn read_meta(file: &File, bytes: u64) -> Result<Meta, Fault> {
     }
     newest.ok_or_else(|| {
         let what = "no meta page is valid; is this a snapshot?";
-        Fault::Damage(0, what.to_owned())
+        ReadError::Corrupt(0, what.to_owned())
     })
 }

@@ -1,64 +1,64 @@
-//! Checksums of our own within a file of another's format, so that damage is found with its place.
+//! Block checksums that Sluice adds to a bbolt file in order to locate corruption.
 //!
-//! bbolt has a checksum over its meta data alone, and a snapshot one over all of it. What lies here
-//! is one for each 64 pages, in pages that the free list names: whoever else opens the file takes
-//! them for free room and writes over them in time. They count while the file's transaction number
-//! is that of the writer, which every later write raises.
+//! bbolt checksums only its meta pages, and a snapshot's SHA-256 covers the whole file. These
+//! checksums cover 64 pages each. They are stored in pages on the free list, which other programs
+//! may overwrite, so they are valid only while the file's transaction ID is unchanged.
 
 use bytes::{Buf, BufMut};
 use crc32c::{crc32c, crc32c_append};
 
 use super::page::{HEADER_BYTES, Header, PAGE_BYTES};
 
-/// Bytes that one sum is of.
+/// The bytes covered by one checksum.
 pub(super) const BLOCK_BYTES: u64 = 64 * PAGE_BYTES as u64;
 const MAGIC: &[u8; 8] = b"SLUICESM";
 const VERSION: u32 = 1;
 const SUMS_AT: usize = HEADER_BYTES + 8 + 4 + 4 + 8 + 8;
-/// Sums in one page.
-const SUMS: usize = (PAGE_BYTES - SUMS_AT - 4) / 4;
+const SUMS_PER_PAGE: usize = (PAGE_BYTES - SUMS_AT - 4) / 4;
 
-/// Pages that the sums of so many bytes take.
+/// The number of pages needed for the checksums of `bytes`.
 pub(super) fn pages_for(bytes: u64) -> u64 {
-    bytes.div_ceil(BLOCK_BYTES).div_ceil(SUMS as u64)
+    bytes.div_ceil(BLOCK_BYTES).div_ceil(SUMS_PER_PAGE as u64)
 }
 
-/// The sums of a file that passes by.
+/// Computes block checksums while a file is streamed.
 #[derive(Debug, Default)]
 pub(super) struct Sums {
     done: Vec<u32>,
-    open: u32,
-    /// Bytes of the open block.
+    current: u32,
+    /// The bytes in the current block so far.
     bytes: u64,
 }
 
 impl Sums {
     pub(super) fn add(&mut self, mut bytes: &[u8]) {
         while !bytes.is_empty() {
-            let room = usize::try_from(BLOCK_BYTES - self.bytes).unwrap_or(usize::MAX);
-            let (now, later) = bytes.split_at(room.min(bytes.len()));
-            self.open = crc32c_append(self.open, now);
+            let remaining = usize::try_from(BLOCK_BYTES - self.bytes).unwrap_or(usize::MAX);
+            let (now, later) = bytes.split_at(remaining.min(bytes.len()));
+            self.current = crc32c_append(self.current, now);
             self.bytes += now.len() as u64;
             if self.bytes == BLOCK_BYTES {
-                self.done.push(std::mem::take(&mut self.open));
+                self.done.push(std::mem::take(&mut self.current));
                 self.bytes = 0;
             }
             bytes = later;
         }
     }
 
-    /// All of them, the last of a block that may be short.
+    /// Returns all checksums. The last block may be partial.
     pub(super) fn finish(mut self) -> Vec<u32> {
         if self.bytes > 0 {
-            self.done.push(self.open);
+            self.done.push(self.current);
         }
         self.done
     }
 }
 
-/// The pages that hold `sums`, from page `id` on.
+/// Encodes `sums` as pages numbered from `id`.
 pub(super) fn encode(sums: &[u32], id: u64, txid: u64) -> Vec<Vec<u8>> {
-    let pages = (id..).zip(sums.chunks(SUMS)).zip((0_u64..).step_by(SUMS));
+    let pages = (id..)
+        .zip(sums.chunks(SUMS_PER_PAGE))
+        .zip((0_u64..).step_by(SUMS_PER_PAGE));
     let page = |((id, sums), first): ((u64, &[u32]), u64)| {
         let mut page = Vec::with_capacity(PAGE_BYTES);
         let header = Header {
@@ -81,7 +81,8 @@ pub(super) fn encode(sums: &[u32], id: u64, txid: u64) -> Vec<Vec<u8>> {
     pages.map(page).collect()
 }
 
-/// The sums of one page and the block they begin at; `None` when it holds none of this file.
+/// Returns the first block number and the checksums in a page, or `None` if the page is not a
+/// checksum page of transaction `txid`.
 pub(super) fn decode(page: &[u8], txid: u64) -> Option<(u64, Vec<u32>)> {
     let (fields, mut crc) = page.get(..PAGE_BYTES)?.split_at(PAGE_BYTES - 4);
     let mut rest = fields.get(HEADER_BYTES..)?.strip_prefix(MAGIC)?;
@@ -89,7 +90,7 @@ pub(super) fn decode(page: &[u8], txid: u64) -> Option<(u64, Vec<u32>)> {
         return None;
     }
     let count = rest.get_u32_le() as usize;
-    if rest.get_u64_le() != txid || count > SUMS {
+    if rest.get_u64_le() != txid || count > SUMS_PER_PAGE {
         return None;
     }
     let first = rest.get_u64_le();
@@ -102,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sums_come_back_from_their_pages_and_belong_to_one_file() {
+    fn checksums_round_trip_only_for_their_transaction() {
         let mut sums = Sums::default();
         let piece: Vec<u8> = (0..=250).collect();
         let mut bytes = 0;
@@ -112,7 +113,7 @@ mod tests {
         }
         let mut all = sums.finish();
         assert_eq!(all.len() as u64, bytes.div_ceil(BLOCK_BYTES));
-        all.resize(SUMS + 5, 7);
+        all.resize(SUMS_PER_PAGE + 5, 7);
         let pages = encode(&all, 90, 2);
         assert_eq!(pages.len(), 2);
         let mut back = Vec::new();

@@ -1,4 +1,4 @@
-//! A whole file, front to back: planned, then handed out page by page.
+//! Writes a bbolt file from front to back, following a plan.
 
 use std::ops::Range;
 
@@ -12,15 +12,15 @@ use super::plan::{Branch, Bucket, Leaf, Plan, pages_of};
 use super::sums::{self, Sums};
 use crate::Error;
 
-/// The transaction that a file of ours is thought to be of: even, so that meta page 0 has it.
+/// The transaction ID of written files. It is even, so that it belongs in meta page 0.
 const TXID: u64 = 2;
-/// Values asked for at a time.
+/// How many bytes of values are loaded at a time.
 const VALUES_BYTES: usize = 1 << 20;
 
-/// Where pages go.
+/// Receives the pages.
 pub(in crate::backup) type Sink<'a> = dyn FnMut(Bytes) -> Result<(), Error> + 'a;
 
-/// A file that is to be written.
+/// A planned file, ready to be written.
 pub(in crate::backup) struct Image {
     buckets: Vec<(Box<dyn Bucket + Send + Sync>, Plan)>,
     root: u64,
@@ -52,7 +52,8 @@ impl Image {
             .map(|(bucket, plan)| ELEMENT_BYTES + bucket.name().len() + root_entry(plan).len());
         next += pages_of(HEADER_BYTES + entries.sum::<usize>());
         let freelist = next;
-        // The free list names the sums' pages, and is itself under the sums.
+        // The free list names the checksum pages and is covered by them, so each size depends on
+        // the other. Iterate until both fit.
         let mut count = sums::pages_for(freelist * PAGE_BYTES as u64);
         let (freelist_pages, count) = loop {
             let list = pages_of(HEADER_BYTES + usize::try_from(count).unwrap_or(0) * 8);
@@ -71,15 +72,15 @@ impl Image {
         }
     }
 
-    /// Its bytes.
+    /// The file size in bytes.
     pub(in crate::backup) fn bytes(&self) -> u64 {
         self.sums.end * PAGE_BYTES as u64
     }
 
-    /// Hands it out, in pieces that are a page or more.
+    /// Passes the file to `sink` in pieces of one or more pages.
     ///
     /// # Errors
-    /// What `sink` answered, or a read of the store.
+    /// Any error from `sink` or from reading the store.
     pub(in crate::backup) fn write(&self, sink: &mut Sink<'_>) -> Result<(), Error> {
         let mut sums = Sums::default();
         let mut put = |page: Vec<u8>| {
@@ -120,7 +121,7 @@ impl Image {
             txid: TXID - id,
         };
         meta.put(&mut page);
-        filled(page)
+        pad_to_page(page)
     }
 
     fn root_page(&self) -> Vec<u8> {
@@ -132,28 +133,28 @@ impl Image {
         let sizes = entries
             .iter()
             .map(|(name, entry)| (name.len(), entry.len()));
-        let mut page = leaf_head(self.root, IS_BUCKET, sizes);
+        let mut page = start_leaf(self.root, IS_BUCKET, sizes);
         for (name, entry) in &entries {
             page.put_slice(name.as_bytes());
             page.put_slice(entry);
         }
-        filled(page)
+        pad_to_page(page)
     }
 
     fn freelist_page(&self) -> Vec<u8> {
         let ids = self.sums.clone();
         let count = ids.end - ids.start;
         let bytes = HEADER_BYTES + usize::try_from(count).unwrap_or(0) * 8;
-        let mut page = head(self.freelist, FREELIST, count, bytes);
+        let mut page = start_page(self.freelist, FREELIST, count, bytes);
         ids.for_each(|id| page.put_u64_le(id));
-        filled(page)
+        pad_to_page(page)
     }
 }
 
 const PAGE_BYTES_U32: u32 = 4096;
 const _: () = assert!(PAGE_BYTES_U32 as usize == PAGE_BYTES);
 
-/// What the root says of a bucket: where its root page is, or for one without rows the page itself.
+/// A bucket's entry in the root: its root page number, or an inline leaf if it is empty.
 fn root_entry(plan: &Plan) -> Vec<u8> {
     let mut entry = Vec::with_capacity(BUCKET_BYTES + HEADER_BYTES);
     entry.put_u64_le(plan.root.unwrap_or(0));
@@ -179,6 +180,7 @@ fn put_leaves(
     while let Some(first) = rest.first() {
         let mut bytes = 0;
         let count = rest.iter().take_while(|leaf| {
+            // Always take the first leaf, even if it alone exceeds the limit.
             let fits = bytes == 0 || bytes + leaf.bytes <= VALUES_BYTES;
             bytes += leaf.bytes;
             fits
@@ -200,7 +202,7 @@ fn leaf_page(
     values: &mut dyn Iterator<Item = Bytes>,
 ) -> Result<Vec<u8>, Error> {
     let sizes = leaf.rows.clone().map(|row| bucket.sizes(row));
-    let mut page = leaf_head(leaf.id, 0, sizes);
+    let mut page = start_leaf(leaf.id, 0, sizes);
     for row in leaf.rows.clone() {
         bucket.put_key(row, &mut page);
         let value = values.next().unwrap_or_default();
@@ -215,15 +217,15 @@ fn leaf_page(
         }
         page.put_slice(&value);
     }
-    Ok(filled(page))
+    Ok(pad_to_page(page))
 }
 
-/// Header and elements of a leaf whose keys and values follow.
-fn leaf_head(id: u64, flags: u32, sizes: impl Iterator<Item = (usize, usize)> + Clone) -> Vec<u8> {
+/// Encodes the header and elements of a leaf. The caller appends the keys and values.
+fn start_leaf(id: u64, flags: u32, sizes: impl Iterator<Item = (usize, usize)> + Clone) -> Vec<u8> {
     let count = sizes.clone().count();
     let mut at = HEADER_BYTES + count * ELEMENT_BYTES;
     let bytes = at + sizes.clone().map(|(key, value)| key + value).sum::<usize>();
-    let mut page = head(id, LEAF, count as u64, bytes);
+    let mut page = start_page(id, LEAF, count as u64, bytes);
     for (index, (key, value)) in sizes.enumerate() {
         LeafElement::put(index, flags, at, (key, value), &mut page);
         at += key + value;
@@ -233,7 +235,7 @@ fn leaf_head(id: u64, flags: u32, sizes: impl Iterator<Item = (usize, usize)> + 
 
 fn branch_page(bucket: &dyn Bucket, branch: &Branch) -> Vec<u8> {
     let count = branch.children.len();
-    let mut page = head(branch.id, BRANCH, count as u64, branch.bytes);
+    let mut page = start_page(branch.id, BRANCH, count as u64, branch.bytes);
     let mut at = HEADER_BYTES + count * ELEMENT_BYTES;
     for (index, child) in branch.children.iter().enumerate() {
         let key = bucket.sizes(child.row).0;
@@ -243,12 +245,12 @@ fn branch_page(bucket: &dyn Bucket, branch: &Branch) -> Vec<u8> {
     for child in &branch.children {
         bucket.put_key(child.row, &mut page);
     }
-    filled(page)
+    pad_to_page(page)
 }
 
-/// The header of a page that uses so many bytes. A count never nears the field's bound: a page of
-/// 4 KiB holds 255 elements at most, and so many free pages mean terabytes.
-fn head(id: u64, flags: u16, count: u64, bytes: usize) -> Vec<u8> {
+/// Starts a page that will use `bytes`. The count always fits: a 4 KiB page holds at most 255
+/// elements, and a free list that overflowed it would mean terabytes of data.
+fn start_page(id: u64, flags: u16, count: u64, bytes: usize) -> Vec<u8> {
     let overflow = pages_of(bytes) - 1;
     let mut page = Vec::with_capacity(bytes.next_multiple_of(PAGE_BYTES));
     let header = Header {
@@ -261,7 +263,7 @@ fn head(id: u64, flags: u16, count: u64, bytes: usize) -> Vec<u8> {
     page
 }
 
-fn filled(mut page: Vec<u8>) -> Vec<u8> {
+fn pad_to_page(mut page: Vec<u8>) -> Vec<u8> {
     page.resize(page.len().next_multiple_of(PAGE_BYTES), 0);
     page
 }

@@ -1,35 +1,37 @@
-//! Reading a log that another process still writes, so that little is left to read once it lets go.
+//! Reads the log while another process still writes it, so that little is left to read once that
+//! process releases the lock.
 //!
 //! ```text
 //!  other holder:   append  append  append  append  close
 //!  this engine:        [ read ahead    ]             [ lock ][ the rest ]
 //! ```
-//! Nothing is changed before the lock is held. What was read counts only if, under the lock, the same
-//! checkpoint is the newest one and the same segments begin the log; a checkpoint or a trim in between
-//! makes it worthless, and all is read anew. Whatever goes wrong while reading ahead does the same.
+//!
+//! Nothing is modified before the lock is held. What was read is used only if, under the lock, the
+//! newest checkpoint and the first segments are still the same. After a checkpoint, a trim or any
+//! error in between, recovery starts over.
 
 use super::files::Files;
-use super::recover::{self, Found, Sink};
+use super::recover::{self, RecoveredLog, Sink};
 use super::replay::{Progress, Replay};
 use super::{checkpoint, segment};
 use crate::{Error, Revision};
 
-/// What was read.
+/// What was read before the lock was taken.
 #[derive(Debug)]
 pub(super) struct Ahead {
     base: Option<checkpoint::Header>,
-    /// Revision and bytes of the checkpoint.
+    /// The checkpoint's revision and size.
     checkpoint: Option<(Revision, u64)>,
     headers: Vec<segment::Header>,
     progress: Progress,
 }
 
-/// Hands out what is there.
+/// Passes the current checkpoint and log to `sink`.
 pub(super) fn read(files: &dyn Files, sink: &mut Sink<'_>) -> Result<Ahead, Error> {
     let names = recover::names(files)?;
     let (headers, _) = recover::read_headers(files, &names)?;
     let base = newest(files, &names)?;
-    recover::check_reach(files, &headers, base.as_ref(), None)?;
+    recover::check_continuity(files, &headers, base.as_ref(), None)?;
     let checkpoint = base
         .map(|header| recover::read_checkpoint(files, header.at, sink))
         .transpose()?;
@@ -44,40 +46,43 @@ pub(super) fn read(files: &dyn Files, sink: &mut Sink<'_>) -> Result<Ahead, Erro
     })
 }
 
-/// Hands out what has come since, under the lock. `None`, and nothing handed out, when what was read
-/// is not the beginning of what is there.
-pub(super) fn go_on(
+/// Under the lock, passes what was appended since to `sink`. Returns `None` without passing
+/// anything if what was read is no longer a prefix of the log.
+pub(super) fn read_rest(
     files: &dyn Files,
     ahead: Ahead,
     sink: &mut Sink<'_>,
-) -> Result<Option<Found>, Error> {
+) -> Result<Option<RecoveredLog>, Error> {
     let Ahead {
-        base: was,
+        base: earlier_base,
         checkpoint,
-        headers: were,
+        headers: earlier_headers,
         progress,
     } = ahead;
     let names = recover::names(files)?;
     let (headers, stale) = recover::read_headers(files, &names)?;
     let at = checkpoint.map(|(at, _)| at);
     let base = newest(files, &names)?;
-    // After a compaction one revision has another checkpoint, under the same name.
-    let is_as_long = checkpoint.is_none_or(|(at, bytes)| {
+    // After a compaction, a different checkpoint can have the same revision and name.
+    let has_same_length = checkpoint.is_none_or(|(at, bytes)| {
         let file = files.open(&checkpoint::name(at));
         file.and_then(|file| file.len()).is_ok_and(|it| it == bytes)
     });
-    if base != was || !is_as_long || !progress.is_beginning_of(files, &headers, &were)? {
+    if base != earlier_base
+        || !has_same_length
+        || !progress.is_prefix_of(files, &headers, &earlier_headers)?
+    {
         return Ok(None);
     }
-    recover::check_reach(files, &headers, base.as_ref(), None)?;
+    recover::check_continuity(files, &headers, base.as_ref(), None)?;
     recover::remove_leftovers(files, &names)?;
-    let mut replay = Replay::going_on(files, at, progress, sink);
+    let mut replay = Replay::resume_from(files, at, progress, sink);
     replay.all(&headers)?;
     replay.make_durable()?;
     Ok(Some(replay.found(checkpoint, stale, &names)))
 }
 
-/// The newest checkpoint, by its header alone.
+/// Reads the header of the newest checkpoint.
 fn newest(files: &dyn Files, names: &[String]) -> Result<Option<checkpoint::Header>, Error> {
     let newest = names
         .iter()

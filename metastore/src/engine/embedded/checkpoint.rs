@@ -1,20 +1,20 @@
-//! A checkpoint is one file that stands for every batch up to a revision.
+//! The checkpoint file, which replaces every batch up to a revision.
 //!
-//! Written under another name, synced, then renamed: a file of the final name is whole, and whatever
-//! is wrong with it is damage.
+//! It is written under a temporary name, synced and renamed. A file under its final name is
+//! therefore complete, and any error in it is corruption.
 //!
 //! ```text
 //! header  0  magic    8 bytes "SLUICECP"
 //!         8  version  u32
 //!        12  zeros    4 bytes
-//!        16  at       u64   the revision; the file's name says the same
+//!        16  at       u64   the revision, as in the file name
 //!        24  epoch    u64
-//!        32  log      u64   newest segment when it was begun, 0 for none
-//!        40  needs    u64   oldest segment that it does not stand for, 0 where not said
+//!        32  log      u64   newest segment when it was started, 0 for none
+//!        40  needs    u64   oldest segment that it does not replace, 0 if unknown
 //!        48  zeros    12 bytes
 //!        60  crc      u32   crc32c of the 60 bytes before
 //! chunk   0  bytes    u32   below 0xffffffff
-//!         4  crc      u32   crc32c, begun from the header's, of the chunk's number (u64), its
+//!         4  crc      u32   crc32c, seeded with the header's, of the chunk's number (u64), its
 //!                           bytes (u32) and itself
 //!         8  the chunk
 //! footer  0  0xffffffff u32
@@ -33,9 +33,9 @@ use super::files::{File, Files};
 use super::window::Window;
 use crate::{Error, Revision};
 
-/// Where it is written before it has a name of its own.
+/// The name of a checkpoint while it is written.
 pub(super) const TEMPORARY: &str = "checkpoint.tmp";
-/// What this build writes and reads.
+/// The format version that this build writes and reads.
 pub(super) const VERSION: u32 = 1;
 const MAGIC: &[u8; 8] = b"SLUICECP";
 const SUFFIX: &str = ".checkpoint";
@@ -43,29 +43,30 @@ pub(super) const HEADER_BYTES: usize = 64;
 pub(super) const CHUNK_HEADER_BYTES: usize = 8;
 const FOOTER_BYTES: usize = 24;
 const FOOTER_MARK: u32 = u32::MAX;
-/// One write; the log's own writes are no larger.
+/// The size of one write, the same as the log's limit.
 const WRITE_BYTES: usize = 1 << 20;
-/// What is synced at a time, so that a sync of the log never waits behind a whole checkpoint.
+/// Sync after this many bytes, so that a log sync never waits behind a whole checkpoint.
 const SYNC_BYTES: u64 = 8 << 20;
 
-/// What a checkpoint says of itself.
+/// A checkpoint's header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Header {
     pub(super) at: Revision,
     pub(super) epoch: u64,
     pub(super) log_sequence: u64,
-    /// Revisions cannot tell whether a segment of housekeeping alone is missing; this can.
+    /// The oldest segment still needed. Revisions cannot show that a segment with only housekeeping
+    /// batches is missing.
     pub(super) needs_from: u64,
 }
 
 /// Why a checkpoint cannot be used.
 #[derive(Debug)]
 pub(super) enum ReadError {
-    /// Where, and what is wrong there.
+    /// The offset and a description of the corruption.
     Damaged(u64, &'static str),
     Version(u32),
     Io(io::Error),
-    /// What the taker of the chunks answered.
+    /// The consumer of the chunks failed.
     Sink(Error),
 }
 
@@ -75,12 +76,12 @@ impl From<io::Error> for ReadError {
     }
 }
 
-/// The file of a revision.
+/// The file name of the checkpoint at a revision.
 pub(super) fn name(at: Revision) -> String {
     format!("{:020}{SUFFIX}", at.get())
 }
 
-/// The revision of a file, when it is a checkpoint.
+/// Parses the revision from a checkpoint's file name.
 pub(super) fn revision(name: &str) -> Option<Revision> {
     let digits = name.strip_suffix(SUFFIX)?;
     let number = (digits.len() == 20).then(|| digits.parse().ok())?;
@@ -132,40 +133,40 @@ fn chunk_crc(seed: u32, number: u64, bytes: u32, chunk: &[u8]) -> u32 {
     crc32c_append(crc32c_append(crc, &bytes.to_le_bytes()), chunk)
 }
 
-/// Writes a checkpoint and makes it the one of its revision; answers its bytes.
+/// Writes a checkpoint durably, and returns its size.
 pub(super) fn write(
     files: &dyn Files,
     header: &Header,
     chunks: &mut dyn Iterator<Item = io::Result<Bytes>>,
 ) -> io::Result<u64> {
-    let written = Making::begin(files, header).and_then(|mut making| {
+    let written = CheckpointWriter::begin(files, header).and_then(|mut writer| {
         for chunk in chunks {
-            making.chunk(&chunk?)?;
+            writer.chunk(&chunk?)?;
         }
-        making.finish(files)
+        writer.finish(files)
     });
     if written.is_err() {
-        // As if never begun; one that stays is removed by the next recovery.
+        // If this fails, the next recovery removes the file.
         let _ = files.remove(TEMPORARY);
     }
     written
 }
 
-/// A checkpoint being written, chunk by chunk; of no meaning before it is finished.
-pub(super) struct Making {
-    out: Writer,
+/// Writes a checkpoint chunk by chunk. Recovery ignores it until it is finished.
+pub(super) struct CheckpointWriter {
+    out: BufferedFile,
     at: Revision,
-    /// What the checksums of chunks begin from.
+    /// The seed of the chunk checksums.
     seed: u32,
     chunks: u64,
 }
 
-impl Making {
+impl CheckpointWriter {
     pub(super) fn begin(files: &dyn Files, header: &Header) -> io::Result<Self> {
         let begin = header.encode();
-        let mut out = Writer::new(files.create(TEMPORARY)?);
+        let mut out = BufferedFile::new(files.create(TEMPORARY)?);
         out.put(&begin)?;
-        Ok(Making {
+        Ok(CheckpointWriter {
             out,
             at: header.at,
             seed: crc32c(begin.get(..HEADER_BYTES - 4).unwrap_or_default()),
@@ -174,6 +175,7 @@ impl Making {
     }
 
     pub(super) fn chunk(&mut self, chunk: &[u8]) -> io::Result<()> {
+        // The largest length is reserved to mark the footer.
         let bytes = u32::try_from(chunk.len())
             .ok()
             .filter(|bytes| *bytes != FOOTER_MARK);
@@ -186,12 +188,12 @@ impl Making {
         Ok(())
     }
 
-    /// Bytes so far.
+    /// The bytes written so far.
     pub(super) fn bytes(&self) -> u64 {
         self.out.bytes()
     }
 
-    /// Makes it the checkpoint of its revision; answers its bytes.
+    /// Writes the footer, durably renames the file, and returns its size.
     pub(super) fn finish(mut self, files: &dyn Files) -> io::Result<u64> {
         let end = self.out.bytes().to_le_bytes();
         let crc = chunk_crc(self.seed, self.chunks, FOOTER_MARK, &end);
@@ -206,17 +208,17 @@ impl Making {
     }
 }
 
-/// Gathers small writes and syncs now and then.
-struct Writer {
+/// Buffers small writes, and syncs periodically.
+struct BufferedFile {
     file: Box<dyn File>,
     buffer: Vec<u8>,
     flushed: u64,
     synced: u64,
 }
 
-impl Writer {
+impl BufferedFile {
     fn new(file: Box<dyn File>) -> Self {
-        Writer {
+        BufferedFile {
             file,
             buffer: Vec::with_capacity(WRITE_BYTES),
             flushed: 0,
@@ -230,8 +232,8 @@ impl Writer {
 
     fn put(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
-            let room = WRITE_BYTES - self.buffer.len();
-            let (now, later) = bytes.split_at(room.min(bytes.len()));
+            let remaining = WRITE_BYTES - self.buffer.len();
+            let (now, later) = bytes.split_at(remaining.min(bytes.len()));
             self.buffer.extend_from_slice(now);
             bytes = later;
             if self.buffer.len() == WRITE_BYTES {
@@ -259,7 +261,7 @@ impl Writer {
     }
 }
 
-/// Reads a checkpoint's header alone.
+/// Reads only the header of a checkpoint.
 pub(super) fn peek(files: &dyn Files, name: &str) -> Result<Header, ReadError> {
     let mut bytes = [0; HEADER_BYTES];
     files.open(name)?.read_at(&mut bytes, 0)?;
@@ -275,8 +277,8 @@ fn check_name(name: &str, header: &Header) -> Result<(), ReadError> {
     }
 }
 
-/// Reads a checkpoint through, handing out each chunk and where it lies; answers header and bytes. Nothing may be
-/// made of the chunks before this has answered.
+/// Passes each chunk and its offset to `each`, and returns the header and the file size. The chunks
+/// must not be relied on unless this succeeds.
 pub(super) fn read(
     file: &dyn File,
     name: &str,
@@ -328,8 +330,8 @@ fn read_footer(
         return Err(damaged);
     };
     let (_, mut counts) = fields.split_at(CHUNK_HEADER_BYTES);
-    let is_right = counts.get_u64_le() == number && counts.get_u64_le() == offset;
-    if is_end && is_right && crc == expected {
+    let counts_match = counts.get_u64_le() == number && counts.get_u64_le() == offset;
+    if is_end && counts_match && crc == expected {
         Ok(offset + FOOTER_BYTES as u64)
     } else {
         Err(damaged)

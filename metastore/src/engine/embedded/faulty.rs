@@ -1,9 +1,9 @@
-//! A directory in memory that loses, tears and refuses what a test tells it to.
+//! An in-memory directory for tests, with injected errors, torn writes and power loss.
 //!
-//! Each file has what a reader sees and what a power cut would leave; a sync turns the first into the
-//! second. [`FaultyDisk::power_cut`] answers the directory as the next boot finds it, and leaves the
-//! old one to the process that is thought to have died. Nothing is bounded but by
-//! [`FaultyDisk::set_room`].
+//! Each file has the contents that a reader sees and those that would survive a power cut; a sync
+//! makes them equal. [`FaultyDisk::power_cut`] returns the directory as the next boot would find
+//! it, and leaves the original to the "dead" process. Only [`FaultyDisk::set_room`] limits its
+//! size.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -16,41 +16,41 @@ use parking_lot::Mutex;
 use super::super::memory::Gate;
 use super::files::{File, Files, Lock};
 
-/// What survives of bytes that were written and not synced.
+/// Which unsynced data survives a power cut.
 #[derive(Clone, Copy, Debug)]
 pub enum Survival {
-    /// Nothing; names not synced are as they were.
+    /// None, and no unsynced directory changes either.
     Nothing,
-    /// All of it, as after the death of the process alone.
+    /// All of it, as when only the process dies.
     Everything,
-    /// The first so many bytes, in the order of the writes; names as with `Everything`.
+    /// This many bytes, in write order, and all directory changes.
     Bytes(usize),
-    /// Any subset of 512-byte sectors and any leading part of the changes to names, drawn from
+    /// A random subset of 512-byte sectors and a random prefix of the directory changes, chosen by
     /// this seed.
     Sectors(u64),
 }
 
-/// What a fault is about.
+/// The operation that a fault applies to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum On {
     /// Reading a file.
     Read,
-    /// Writing into a file; half of the bytes get there.
+    /// Writing to a file. Half of the bytes are written.
     Write,
-    /// Syncing a file; what was written stays readable and is lost by a power cut.
+    /// Syncing a file. The data stays readable, but is lost in a power cut.
     Sync,
-    /// Making a file.
+    /// Creating a file.
     Create,
-    /// Renaming a file (by its old name).
+    /// Renaming a file, matched by its old name.
     Rename,
-    /// Syncing the names (of the name "").
+    /// Syncing the directory, matched by the empty name.
     SyncNames,
 }
 
 /// Called with the directory after each step that changes it.
 pub type Observer = Arc<dyn Fn(&FaultyDisk) + Send + Sync>;
 
-/// An in-memory [`Files`]; clones are the same directory.
+/// An in-memory [`Files`]. Clones share the directory.
 #[derive(Clone, Default)]
 pub struct FaultyDisk(Arc<Mutex<Disk>>);
 
@@ -65,12 +65,12 @@ struct Disk {
     files: Vec<Content>,
     names: BTreeMap<String, usize>,
     durable_names: BTreeMap<String, usize>,
-    /// Changes to names since they were synced.
+    /// Directory changes since the last directory sync.
     changes: Vec<Change>,
     faults: Vec<Fault>,
     gates: Vec<(On, String, Gate)>,
-    /// Bytes that all named files together may have.
-    room: Option<usize>,
+    /// The limit on the total size of all named files.
+    capacity: Option<usize>,
     locked: BTreeSet<usize>,
     observer: Option<Observer>,
     salts: u32,
@@ -79,9 +79,9 @@ struct Disk {
 
 #[derive(Clone, Default)]
 struct Content {
-    seen: Vec<u8>,
+    visible: Vec<u8>,
     durable: Vec<u8>,
-    /// Writes since the last sync that did not fail.
+    /// Unsynced writes.
     pending: Vec<Pending>,
 }
 
@@ -101,7 +101,7 @@ enum Change {
 struct Fault {
     on: On,
     name_has: String,
-    /// How many are let through first.
+    /// How many matching operations succeed first.
     skip: usize,
     kind: io::ErrorKind,
 }
@@ -113,8 +113,8 @@ impl FaultyDisk {
         FaultyDisk::default()
     }
 
-    /// The next operation of this kind, on a file whose name has `name_has` in it, fails so, after
-    /// `skip` were let through.
+    /// Makes one operation of this kind fail on a file whose name contains `name_has`, after `skip`
+    /// have succeeded.
     pub fn fail(&self, on: On, name_has: &str, skip: usize, kind: io::ErrorKind) {
         self.0.lock().faults.push(Fault {
             on,
@@ -124,48 +124,48 @@ impl FaultyDisk {
         });
     }
 
-    /// The next operation of this kind on such a file waits at the gate; one operation a call.
+    /// Makes the next matching operation wait at `gate`.
     pub fn hold(&self, on: On, name_has: &str, gate: &Gate) {
         let gate = (on, name_has.to_owned(), gate.clone());
         self.0.lock().gates.push(gate);
     }
 
-    /// Has each step that changes something observed; `None` ends it.
+    /// Sets or removes the observer of changes.
     pub fn observe(&self, observer: Option<Observer>) {
         self.0.lock().observer = observer;
     }
 
-    /// How many bytes all files may have together from now on.
+    /// Limits the total size of all files.
     pub fn set_room(&self, bytes: Option<usize>) {
-        self.0.lock().room = bytes;
+        self.0.lock().capacity = bytes;
     }
 
-    /// How often a file was synced.
+    /// The number of file syncs so far.
     #[must_use]
     pub fn syncs(&self) -> usize {
         self.0.lock().syncs
     }
 
-    /// Names of the files.
+    /// The names of the files.
     #[must_use]
     pub fn names(&self) -> Vec<String> {
         self.0.lock().names.keys().cloned().collect()
     }
 
-    /// What a reader of the file sees.
+    /// The file's contents as a reader sees them.
     #[must_use]
     pub fn content(&self, name: &str) -> Option<Vec<u8>> {
         let disk = self.0.lock();
         let file = disk.files.get(*disk.names.get(name)?)?;
-        Some(file.seen.clone())
+        Some(file.visible.clone())
     }
 
-    /// Puts a file there, durably, in place of one of that name.
+    /// Durably creates or replaces a file.
     pub fn put(&self, name: &str, content: Vec<u8>) {
         let mut disk = self.0.lock();
         let index = disk.files.len();
         disk.files.push(Content {
-            seen: content.clone(),
+            visible: content.clone(),
             durable: content,
             pending: Vec::new(),
         });
@@ -173,29 +173,29 @@ impl FaultyDisk {
         disk.durable_names.insert(name.to_owned(), index);
     }
 
-    /// Changes what lies in a file, durably and also for those who have it open.
+    /// Durably changes a file's contents, also for open handles.
     pub fn overwrite(&self, name: &str, content: Vec<u8>) {
         let mut disk = self.0.lock();
         let index = disk.names.get(name).copied();
         if let Some(file) = index.and_then(|index| disk.files.get_mut(index)) {
             file.durable.clone_from(&content);
-            file.seen = content;
+            file.visible = content;
             file.pending.clear();
         }
     }
 
-    /// Takes a file away, durably.
+    /// Durably removes a file.
     pub fn take_away(&self, name: &str) {
         let mut disk = self.0.lock();
         disk.names.remove(name);
         disk.durable_names.remove(name);
     }
 
-    /// The directory as it is found after a power cut at this moment.
+    /// Returns the directory as it would be after a power cut now.
     #[must_use]
     pub fn power_cut(&self, survival: Survival) -> FaultyDisk {
         let disk = self.0.lock();
-        let mut dice = Dice(match survival {
+        let mut random = SplitMix(match survival {
             Survival::Sectors(seed) => seed,
             _ => 0,
         });
@@ -203,7 +203,7 @@ impl FaultyDisk {
         let survivors = match survival {
             Survival::Nothing => 0,
             Survival::Everything | Survival::Bytes(_) => disk.changes.len(),
-            Survival::Sectors(_) => dice.below(disk.changes.len() + 1),
+            Survival::Sectors(_) => random.below(disk.changes.len() + 1),
         };
         for change in disk.changes.iter().take(survivors) {
             change.apply(&mut names);
@@ -220,7 +220,7 @@ impl FaultyDisk {
             let content = match survival {
                 Survival::Nothing => file.durable.clone(),
                 Survival::Everything | Survival::Bytes(_) => file.first(&mut left),
-                Survival::Sectors(_) => file.sectors(&mut dice),
+                Survival::Sectors(_) => file.sectors(&mut random),
             };
             after.put(&name, content);
         }
@@ -234,6 +234,7 @@ impl FaultyDisk {
         if let Some(index) = disk.gates.iter().position(is_held) {
             let (_, _, gate) = disk.gates.remove(index);
             drop(disk);
+            // Wait without the lock, so that the test can use the disk meanwhile.
             gate.pass();
             disk = self.0.lock();
         }
@@ -250,7 +251,7 @@ impl FaultyDisk {
         }
     }
 
-    /// Tells the observer that something changed.
+    /// Calls the observer.
     fn changed(&self) {
         let observer = self.0.lock().observer.clone();
         if let Some(observer) = observer {
@@ -362,7 +363,7 @@ impl Disk {
             .names
             .values()
             .filter_map(|index| self.files.get(*index));
-        files.map(|file| file.seen.len()).sum()
+        files.map(|file| file.visible.len()).sum()
     }
 }
 
@@ -404,7 +405,7 @@ impl Content {
         content
     }
 
-    fn sectors(&self, dice: &mut Dice) -> Vec<u8> {
+    fn sectors(&self, random: &mut SplitMix) -> Vec<u8> {
         const SECTOR: usize = 512;
         let mut content = self.durable.clone();
         for pending in &self.pending {
@@ -415,14 +416,14 @@ impl Content {
                     while !rest.is_empty() {
                         let count = (SECTOR - at % SECTOR).min(rest.len());
                         let (sector, later) = rest.split_at(count);
-                        if dice.below(2) == 0 {
+                        if random.below(2) == 0 {
                             write(&mut content, at, sector);
                         }
                         at += count;
                         rest = later;
                     }
                 }
-                Pending::Length(length) if dice.below(2) == 0 => content.resize(*length, 0),
+                Pending::Length(length) if random.below(2) == 0 => content.resize(*length, 0),
                 Pending::Length(_) => {}
             }
         }
@@ -440,10 +441,10 @@ fn write(content: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
     }
 }
 
-/// A small generator whose draws depend on the seed alone.
-struct Dice(u64);
+/// SplitMix64, a small deterministic random number generator.
+struct SplitMix(u64);
 
-impl Dice {
+impl SplitMix {
     fn below(&mut self, limit: usize) -> usize {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut mixed = self.0;
@@ -471,7 +472,7 @@ impl FaultyFile {
         Ok(act(file))
     }
 
-    /// The name it goes by now, or by which it was opened.
+    /// The file's current name, or the one it was opened by if it has been removed.
     fn name(&self) -> String {
         let disk = self.disk.0.lock();
         let mut names = disk.names.iter();
@@ -479,13 +480,16 @@ impl FaultyFile {
         current.map_or_else(|| self.name.clone(), |(name, _)| name.clone())
     }
 
-    /// Refuses what would make the files larger than there is room.
-    fn check_room(&self, end: usize) -> io::Result<()> {
+    /// Fails if growing the file to `end` would exceed the size limit.
+    fn check_capacity(&self, end: usize) -> io::Result<()> {
         let disk = self.disk.0.lock();
-        let length = disk.files.get(self.index).map_or(0, |file| file.seen.len());
+        let length = disk
+            .files
+            .get(self.index)
+            .map_or(0, |file| file.visible.len());
         let growth = end.saturating_sub(length);
-        match disk.room {
-            Some(room) if growth > 0 && disk.used() + growth > room => {
+        match disk.capacity {
+            Some(capacity) if growth > 0 && disk.used() + growth > capacity => {
                 Err(io::ErrorKind::StorageFull.into())
             }
             _ => Ok(()),
@@ -495,14 +499,14 @@ impl FaultyFile {
 
 impl File for FaultyFile {
     fn len(&self) -> io::Result<u64> {
-        self.with(|file| file.seen.len() as u64)
+        self.with(|file| file.visible.len() as u64)
     }
 
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
         self.disk.check(On::Read, &self.name())?;
         let offset = usize::try_from(offset).map_err(io::Error::other)?;
         self.with(|file| {
-            let rest = file.seen.get(offset..).unwrap_or_default();
+            let rest = file.visible.get(offset..).unwrap_or_default();
             let count = rest.len().min(buffer.len());
             if let (Some(to), Some(from)) = (buffer.get_mut(..count), rest.get(..count)) {
                 to.copy_from_slice(from);
@@ -520,9 +524,9 @@ impl File for FaultyFile {
             bytes.len()
         };
         let bytes = bytes.get(..count).unwrap_or_default();
-        self.check_room(offset + bytes.len())?;
+        self.check_capacity(offset + bytes.len())?;
         self.with(|file| {
-            write(&mut file.seen, offset, bytes);
+            write(&mut file.visible, offset, bytes);
             file.pending.push(Pending::Write(offset, bytes.to_vec()));
         })?;
         self.disk.changed();
@@ -531,10 +535,10 @@ impl File for FaultyFile {
 
     fn reserve(&self, bytes: u64) -> io::Result<()> {
         let bytes = usize::try_from(bytes).map_err(io::Error::other)?;
-        self.check_room(bytes)?;
+        self.check_capacity(bytes)?;
         self.with(|file| {
-            if file.seen.len() < bytes {
-                file.seen.resize(bytes, 0);
+            if file.visible.len() < bytes {
+                file.visible.resize(bytes, 0);
                 file.pending.push(Pending::Length(bytes));
             }
         })?;
@@ -545,7 +549,7 @@ impl File for FaultyFile {
     fn truncate(&self, bytes: u64) -> io::Result<()> {
         let bytes = usize::try_from(bytes).map_err(io::Error::other)?;
         self.with(|file| {
-            file.seen.resize(bytes, 0);
+            file.visible.resize(bytes, 0);
             file.pending.push(Pending::Length(bytes));
         })?;
         self.disk.changed();
@@ -559,7 +563,7 @@ impl File for FaultyFile {
             if fault.is_ok() && !file.pending.is_empty() {
                 file.durable = file.first(&mut { usize::MAX });
             }
-            // A sync that fails marks the pages clean all the same: they are never written again.
+            // As on Linux, a failed sync still marks the pages clean, so they are never written.
             file.pending.clear();
         })?;
         self.disk.changed();

@@ -1,8 +1,7 @@
-//! The few things the engine asks of a file system, so that tests can put a faulty one in its place.
+//! The file system operations that the engine needs, as traits so that tests can inject faults.
 //!
-//! One flat directory of named files. Nothing here retries, buffers or interprets. Two facts are
-//! taken for granted of the real one: a synced write stays, and rewriting a sector with the bytes
-//! it had cannot damage it.
+//! The directory is flat, and nothing here retries or buffers. The engine assumes that a synced
+//! write persists, and that rewriting a sector with its existing bytes cannot damage it.
 
 use std::fs;
 use std::hash::{BuildHasher, RandomState};
@@ -17,53 +16,53 @@ use crate::private;
 
 /// A directory of files.
 pub trait Files: Send + Sync + 'static {
-    /// Where it is, for messages.
+    /// The directory's path, for messages.
     fn place(&self) -> &Path;
 
-    /// Names of all files and folders in it.
+    /// Lists the names of all files and subdirectories.
     ///
     /// # Errors
-    /// As the operating system has it; so with all below.
+    /// Any I/O error.
     fn list(&self) -> io::Result<Vec<String>>;
 
-    /// Opens a file that exists, to read and write.
+    /// Opens an existing file for reading and writing.
     ///
     /// # Errors
-    /// `NotFound` among others.
+    /// Any I/O error, such as `NotFound`.
     fn open(&self, name: &str) -> io::Result<Box<dyn File>>;
 
-    /// Makes an empty file, in place of one of that name.
+    /// Creates an empty file, replacing any of that name.
     ///
     /// # Errors
-    /// `StorageFull` among others.
+    /// Any I/O error, such as `StorageFull`.
     fn create(&self, name: &str) -> io::Result<Box<dyn File>>;
 
-    /// Renames, in place of one of the new name; durable after [`Files::sync_names`].
+    /// Renames a file, replacing any of the new name. Durable after [`Files::sync_names`].
     ///
     /// # Errors
-    /// As found.
+    /// Any I/O error.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
-    /// Removes a name; durable after [`Files::sync_names`].
+    /// Removes a file. Durable after [`Files::sync_names`].
     ///
     /// # Errors
-    /// As found.
+    /// Any I/O error.
     fn remove(&self, name: &str) -> io::Result<()>;
 
     /// Makes creations, renames and removals durable.
     ///
     /// # Errors
-    /// As found.
+    /// Any I/O error.
     fn sync_names(&self) -> io::Result<()>;
 
-    /// Opens a file, made when missing, and locks it against every other opener; `None` when one
-    /// has it. Dropping the lock lets it go.
+    /// Opens or creates a file and locks it exclusively, until the lock is dropped. Returns `None`
+    /// if it is already locked.
     ///
     /// # Errors
-    /// As found.
+    /// Any I/O error.
     fn lock(&self, name: &str) -> io::Result<Option<Box<dyn Lock>>>;
 
-    /// A number that nobody who writes to the store can guess.
+    /// A random number that the store's clients cannot guess.
     fn salt(&self) -> u32;
 }
 
@@ -73,60 +72,61 @@ pub trait Files: Send + Sync + 'static {
     reason = "asking for the length can fail"
 )]
 pub trait File: Send + Sync {
-    /// Its length.
+    /// The file's length.
     ///
     /// # Errors
-    /// As found.
+    /// Any I/O error.
     fn len(&self) -> io::Result<u64>;
 
-    /// Fills `buffer` from `offset` on, as far as the file goes; answers how much.
+    /// Fills `buffer` from `offset`, stopping at the end of the file. Returns the bytes read.
     ///
     /// # Errors
-    /// As found.
+    /// Any I/O error.
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<usize>;
 
-    /// Writes all of `bytes`; durable after [`File::sync`].
+    /// Writes all of `bytes`. Durable after [`File::sync`].
     ///
     /// # Errors
-    /// As found; some of it may be written.
+    /// Any I/O error. Some of the bytes may have been written.
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
 
-    /// Makes the file at least that long, with room on the disk for all of it.
+    /// Extends the file to at least `bytes`, and allocates the disk space.
     ///
     /// # Errors
-    /// `StorageFull` among others.
+    /// Any I/O error, such as `StorageFull`.
     fn reserve(&self, bytes: u64) -> io::Result<()>;
 
-    /// Cuts the file.
+    /// Truncates the file.
     ///
     /// # Errors
-    /// As found.
+    /// Any I/O error.
     fn truncate(&self, bytes: u64) -> io::Result<()>;
 
-    /// Makes what was written durable.
+    /// Makes earlier writes durable.
     ///
     /// # Errors
-    /// As found; what was written since the last success is then in an unknown state for ever.
+    /// Any I/O error. The state of the writes since the last successful sync is then unknown, even
+    /// if a later sync succeeds.
     fn sync(&self) -> io::Result<()>;
 }
 
 /// A locked file.
 pub trait Lock: File {
-    /// Whether the locked file still is what its name stands for.
+    /// Whether the file's name still refers to the locked file.
     ///
     /// # Errors
-    /// As found.
+    /// Any I/O error.
     fn is_current(&self) -> io::Result<bool>;
 }
 
-/// A directory of the operating system's.
+/// A real directory.
 #[derive(Debug)]
 struct Directory {
     path: PathBuf,
 }
 
 impl Directory {
-    /// Makes the directory when it is missing, durably.
+    /// Durably creates the directory if it is missing.
     fn open(path: &Path) -> io::Result<Self> {
         private::make_folder(path)?;
         Ok(Directory {
@@ -135,12 +135,12 @@ impl Directory {
     }
 }
 
-/// The files of a directory that is made when it is missing; in a build with injected faults, such
-/// as the process can die at.
+/// Opens or creates a directory. With the `injected-faults` feature, each change to it is a crash
+/// point.
 pub(crate) fn open(path: &Path) -> io::Result<Arc<dyn Files>> {
     let files: Arc<dyn Files> = Arc::new(Directory::open(path)?);
     #[cfg(feature = "injected-faults")]
-    let files: Arc<dyn Files> = Arc::new(super::mortal::Mortal::over(files));
+    let files: Arc<dyn Files> = Arc::new(super::crash_points::CrashPointFiles::over(files));
     Ok(files)
 }
 
@@ -204,7 +204,7 @@ impl Files for Directory {
     }
 
     fn salt(&self) -> u32 {
-        // The standard hasher's keys are the one source of randomness that needs no crate.
+        // The standard hasher's keys provide randomness without another dependency.
         let random = RandomState::new().hash_one(std::process::id());
         u32::try_from(random >> 32).unwrap_or_default()
     }
@@ -235,7 +235,7 @@ impl File for fs::File {
     fn reserve(&self, bytes: u64) -> io::Result<()> {
         match rustix::fs::fallocate(self, FallocateFlags::empty(), 0, bytes) {
             Ok(()) => Ok(()),
-            // The file system cannot set room aside without writing; then write.
+            // This file system cannot allocate space without writing to it.
             Err(rustix::io::Errno::OPNOTSUPP) => fill_with_zeros(self, File::len(self)?, bytes),
             Err(errno) => Err(errno.into()),
         }
@@ -250,10 +250,10 @@ impl File for fs::File {
     }
 }
 
-/// Writes zeros over `from..to` and makes them durable bit by bit, so that the log's own syncs never
-/// wait behind more than one piece of it.
+/// Writes zeros over `from..to`, syncing each piece so that the log's syncs never wait behind more
+/// than one.
 pub(super) fn fill_with_zeros(file: &dyn File, from: u64, to: u64) -> io::Result<()> {
-    /// A few milliseconds of a disk's time.
+    /// A few milliseconds of disk time.
     const PIECE_BYTES: usize = 1 << 20;
     let zeros = vec![0; PIECE_BYTES];
     let mut offset = from;

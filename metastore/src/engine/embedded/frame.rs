@@ -1,4 +1,4 @@
-//! One frame is one write and one sync: a header, then the batches that became durable together.
+//! A log frame: a header and the batches that become durable in one write and one sync.
 //!
 //! ```text
 //! header  0  magic      u32   "SLFR"
@@ -7,14 +7,14 @@
 //!        12  batches    u32
 //!        16  segment    u64   sequence of the segment it belongs to
 //!        24  ordinal    u64   0 for the segment's first frame, then one more each
-//!        32  body crc   u32   crc32c of the body, begun from the segment's salt
-//!        36  header crc u32   crc32c of the 36 bytes before, begun from the salt
+//!        32  body crc   u32   crc32c of the body, seeded with the segment's salt
+//!        36  header crc u32   crc32c of the 36 bytes before, seeded with the salt
 //! body   40  per batch: previous u64, last u64, payload bytes u32, payload
 //!            zeros up to a multiple of 8
 //! ```
 //!
-//! All little-endian. The salt (unguessable, per segment) keeps a stored value from passing for a
-//! frame, and the sequence keeps a recycled segment's old frames from it.
+//! Numbers are little-endian. Each segment's random salt keeps a stored value from imitating a
+//! frame, and its sequence number invalidates the old frames of a recycled file.
 
 use bytes::{Buf, BufMut, Bytes};
 use crc32c::crc32c_append;
@@ -23,23 +23,23 @@ use super::super::Batch;
 use crate::Revision;
 
 pub(super) const HEADER_BYTES: usize = 40;
-/// Frames begin at multiples of this, which is what a search for a later frame steps by.
+/// The alignment of frames, and so the step of a search for a later frame.
 pub(super) const ALIGN: u64 = 8;
 const BATCH_HEADER_BYTES: usize = 20;
 const MAGIC: u32 = u32::from_le_bytes(*b"SLFR");
 
-/// What a frame says.
+/// The type of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// Batches.
+    /// A frame of batches.
     Batches,
-    /// The log was closed in order; nothing follows in this segment.
+    /// The log was closed cleanly. Nothing follows in this segment.
     Closed,
 }
 
-/// Where a frame belongs, without which it is not valid.
+/// A frame's position in the log. A frame is valid only at its own position.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Place {
+pub(super) struct Position {
     pub(super) sequence: u64,
     pub(super) salt: u32,
     pub(super) ordinal: u64,
@@ -56,13 +56,13 @@ pub(super) struct Header {
 }
 
 impl Header {
-    /// Bytes of the whole frame.
+    /// The size of the whole frame, with padding.
     pub(super) fn frame_bytes(&self) -> u64 {
         padded(HEADER_BYTES + self.body_bytes)
     }
 }
 
-/// Bytes a batch takes in a frame.
+/// The size of a batch within a frame.
 pub(super) fn batch_bytes(batch: &Batch) -> usize {
     BATCH_HEADER_BYTES + batch.payload.len()
 }
@@ -71,10 +71,10 @@ fn padded(bytes: usize) -> u64 {
     (bytes as u64).next_multiple_of(ALIGN)
 }
 
-/// Reads a header of the segment at `place`, whatever its ordinal; `None` when it is none.
-pub(super) fn read_header(mut bytes: &[u8], place: Place) -> Option<Header> {
+/// Decodes a header that belongs to the segment of `position`. The ordinal is not checked.
+pub(super) fn read_header(mut bytes: &[u8], position: Position) -> Option<Header> {
     let (checked, _) = bytes.split_at_checked(HEADER_BYTES - 4)?;
-    let expected = crc32c_append(place.salt, checked);
+    let expected = crc32c_append(position.salt, checked);
     if bytes.try_get_u32_le().ok()? != MAGIC {
         return None;
     }
@@ -89,7 +89,7 @@ pub(super) fn read_header(mut bytes: &[u8], place: Place) -> Option<Header> {
     let ordinal = bytes.try_get_u64_le().ok()?;
     let body_crc = bytes.try_get_u32_le().ok()?;
     let header_crc = bytes.try_get_u32_le().ok()?;
-    (header_crc == expected && sequence == place.sequence).then_some(Header {
+    (header_crc == expected && sequence == position.sequence).then_some(Header {
         kind,
         body_bytes,
         ordinal,
@@ -98,22 +98,22 @@ pub(super) fn read_header(mut bytes: &[u8], place: Place) -> Option<Header> {
     })
 }
 
-/// Where in a block headers could begin: the cheap test of a search.
-pub(super) fn places(block: &[u8]) -> impl Iterator<Item = u64> {
+/// The offsets in a block that start with the magic number, as candidates for headers.
+pub(super) fn header_candidates(block: &[u8]) -> impl Iterator<Item = u64> {
     let magic = MAGIC.to_le_bytes();
     (0..)
         .step_by(8)
         .zip(block.chunks(8))
-        .filter_map(move |(place, bytes)| bytes.starts_with(&magic).then_some(place))
+        .filter_map(move |(position, bytes)| bytes.starts_with(&magic).then_some(position))
 }
 
-/// Whether the body is the one the header was written for.
-pub(super) fn is_whole(header: &Header, body: &[u8], place: Place) -> bool {
-    crc32c_append(place.salt, body) == header.body_crc
+/// Whether the body matches the header's checksum.
+pub(super) fn body_matches(header: &Header, body: &[u8], position: Position) -> bool {
+    crc32c_append(position.salt, body) == header.body_crc
 }
 
-/// Takes a whole body apart, calling `each` with where in the frame the payload begins; `None` when it does not hold what its header says,
-/// which a matching checksum rules out but for a fault of ours.
+/// Calls `each` with every batch and its payload's offset in the frame. Returns `None` if the body
+/// contradicts the header, which after a valid checksum means a bug in the writer.
 pub(super) fn read_batches<E>(
     header: &Header,
     mut body: Bytes,
@@ -140,29 +140,29 @@ pub(super) fn read_batches<E>(
     body.is_empty().then_some(Ok(()))
 }
 
-/// Builds frames in one buffer that is kept.
+/// Builds frames in a reused buffer.
 #[derive(Debug, Default)]
 pub(super) struct Builder {
-    /// Room for the header, then the body so far.
+    /// Space for the header, followed by the body so far.
     buffer: Vec<u8>,
     batches: u32,
 }
 
 impl Builder {
-    /// Begins an empty frame.
+    /// Starts an empty frame.
     pub(super) fn begin(&mut self) {
         self.buffer.clear();
         self.buffer.put_bytes(0, HEADER_BYTES);
         self.batches = 0;
     }
 
-    /// Bytes the frame has so far.
+    /// The size of the frame so far.
     pub(super) fn frame_bytes(&self) -> u64 {
         padded(self.buffer.len())
     }
 
-    /// Adds a batch, and answers where in the frame its payload begins; the caller keeps its payload
-    /// and the frame within `u32`.
+    /// Adds a batch, and returns its payload's offset in the frame. The caller must keep the
+    /// frame's size within `u32`.
     pub(super) fn push(&mut self, batch: &Batch) -> u64 {
         let bytes = u32::try_from(batch.payload.len()).expect("the caller bounds a batch");
         self.buffer.put_u64_le(batch.previous.get());
@@ -174,8 +174,8 @@ impl Builder {
         at
     }
 
-    /// Finishes the frame for its place and hands out its bytes.
-    pub(super) fn seal(&mut self, kind: Kind, place: Place) -> &[u8] {
+    /// Fills in the header, and returns the finished frame.
+    pub(super) fn seal(&mut self, kind: Kind, position: Position) -> &[u8] {
         let body = self.buffer.get(HEADER_BYTES..).unwrap_or_default();
         let body_bytes = u32::try_from(body.len()).expect("the caller bounds a frame");
         let mut header = [0; HEADER_BYTES];
@@ -187,13 +187,13 @@ impl Builder {
         });
         fields.put_u32_le(body_bytes);
         fields.put_u32_le(self.batches);
-        fields.put_u64_le(place.sequence);
-        fields.put_u64_le(place.ordinal);
-        fields.put_u32_le(crc32c_append(place.salt, body));
+        fields.put_u64_le(position.sequence);
+        fields.put_u64_le(position.ordinal);
+        fields.put_u32_le(crc32c_append(position.salt, body));
         let (checked, mut crc) = header.split_at_mut(HEADER_BYTES - 4);
-        crc.put_u32_le(crc32c_append(place.salt, checked));
-        if let Some(room) = self.buffer.get_mut(..HEADER_BYTES) {
-            room.copy_from_slice(&header);
+        crc.put_u32_le(crc32c_append(position.salt, checked));
+        if let Some(header_space) = self.buffer.get_mut(..HEADER_BYTES) {
+            header_space.copy_from_slice(&header);
         }
         let padding = self.buffer.len().next_multiple_of(8) - self.buffer.len();
         self.buffer.put_bytes(0, padding);

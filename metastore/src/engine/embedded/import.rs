@@ -1,4 +1,4 @@
-//! Filling a data directory with one checkpoint, for a store that comes from elsewhere.
+//! Creates a data directory from a single checkpoint, for restores and migrations.
 //!
 //! ```text
 //! begin    lock, marker durable
@@ -6,26 +6,23 @@
 //! finish   checkpoint durable under its name, marker removed
 //! ```
 //!
-//! While the marker is there nobody opens the directory, whatever else is in it: without one, a
-//! restore that was killed would leave what looks like a store that is empty. It also says that all
-//! there is came from an import that was not finished, so that the next import may begin anew in the
-//! same place. Every other content is left alone and refused.
-//!
-//! It does not know what is in a chunk.
+//! The directory cannot be opened while the marker exists. Without it, an interrupted restore would
+//! look like an empty store. The marker also shows that all other files came from an unfinished
+//! import, so the next import may clear them. Any other content is left alone and causes an error.
 
 use std::fmt;
 use std::sync::Arc;
 
-use super::checkpoint::{self, Making};
+use super::checkpoint::{self, CheckpointWriter};
 use super::files::{Files, Lock};
 use super::lock;
 use super::{io_error, remove};
 use crate::{Error, Revision};
 
-/// There while a directory is being filled.
+/// The marker file of an import in progress.
 pub(super) const UNFINISHED: &str = "import.unfinished";
 
-/// Refuses to open a directory whose import was not finished.
+/// Fails if the directory holds an unfinished import.
 pub(super) fn refuse_unfinished(files: &dyn Files, names: &[String]) -> Result<(), Error> {
     if !is_unfinished(names) {
         return Ok(());
@@ -43,18 +40,18 @@ fn is_unfinished(names: &[String]) -> bool {
     names.iter().any(|name| name == UNFINISHED)
 }
 
-/// A directory being filled; what it wrote goes when this is dropped before [`Filling::finish`].
-pub(crate) struct Filling {
+/// An import in progress. Its files are removed if it is dropped before [`DirectoryImport::finish`].
+pub(crate) struct DirectoryImport {
     files: Arc<dyn Files>,
     at: Revision,
-    /// `None` once the checkpoint has its name.
-    making: Option<Making>,
+    /// `None` once the checkpoint is finished.
+    writer: Option<CheckpointWriter>,
     is_finished: bool,
-    /// Last, since it is let go last.
+    /// Declared last, so that it is released last.
     _lock: Arc<dyn Lock>,
 }
 
-impl fmt::Debug for Filling {
+impl fmt::Debug for DirectoryImport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Filling")
             .field("dir", &self.files.place())
@@ -63,26 +60,27 @@ impl fmt::Debug for Filling {
     }
 }
 
-impl Filling {
-    /// Takes an empty directory, or one whose import was not finished.
+impl DirectoryImport {
+    /// Locks a directory that is empty or holds an unfinished import.
     ///
     /// # Errors
-    /// `Import` when it holds anything else, `Stopped` when another process has it; `NoSpace`, `Io`.
+    /// `Import` if it holds anything else, `Stopped` if another process has locked it, `NoSpace`,
+    /// or `Io`.
     pub(crate) fn begin(files: Arc<dyn Files>, holder: &str, at: Revision) -> Result<Self, Error> {
         let before = lock::list(&*files)?;
-        refuse_content(&*files, &before)?;
+        require_empty(&*files, &before)?;
         let held = lock::take(&*files)?;
-        // Once more: another import may have ended in between.
-        refuse_content(&*files, &lock::list(&*files)?)?;
+        // Check again under the lock: another import may have finished meanwhile.
+        require_empty(&*files, &lock::list(&*files)?)?;
         files
             .create(UNFINISHED)
             .and_then(|marker| marker.sync())
             .and_then(|()| files.sync_names())
             .map_err(|source| io_error(&*files, "write", UNFINISHED, source))?;
-        let mut filling = Filling {
+        let mut filling = DirectoryImport {
             files: Arc::clone(&files),
             at,
-            making: None,
+            writer: None,
             is_finished: false,
             _lock: Arc::clone(&held),
         };
@@ -94,32 +92,32 @@ impl Filling {
             log_sequence: 0,
             needs_from: 1,
         };
-        let making = Making::begin(&*files, &header);
-        filling.making = Some(making.map_err(|source| filling.write_error(source))?);
+        let writer = CheckpointWriter::begin(&*files, &header);
+        filling.writer = Some(writer.map_err(|source| filling.write_error(source))?);
         Ok(filling)
     }
 
     /// Writes the next chunk.
     ///
     /// # Errors
-    /// `NoSpace`, `Io`; the import cannot go on then.
+    /// `NoSpace` or `Io`. The import cannot continue.
     pub(crate) fn chunk(&mut self, chunk: &[u8]) -> Result<(), Error> {
-        let written = self.making.as_mut().map(|making| making.chunk(chunk));
+        let written = self.writer.as_mut().map(|writer| writer.chunk(chunk));
         written.unwrap_or(Ok(())).map_err(|e| self.write_error(e))
     }
 
-    /// Bytes written so far.
+    /// The bytes written so far.
     pub(crate) fn bytes(&self) -> u64 {
-        self.making.as_ref().map_or(0, Making::bytes)
+        self.writer.as_ref().map_or(0, CheckpointWriter::bytes)
     }
 
-    /// Makes the directory one that can be opened; answers the bytes it has.
+    /// Completes the import, and returns the checkpoint's size.
     ///
     /// # Errors
-    /// `NoSpace`, `Io`; it cannot be opened then.
+    /// `NoSpace` or `Io`. The directory then cannot be opened.
     pub(crate) fn finish(mut self) -> Result<u64, Error> {
-        let making = self.making.take();
-        let bytes = making.map_or(Ok(0), |making| making.finish(&*self.files));
+        let writer = self.writer.take();
+        let bytes = writer.map_or(Ok(0), |writer| writer.finish(&*self.files));
         let bytes = bytes.map_err(|source| self.write_error(source))?;
         remove(&*self.files, UNFINISHED)?;
         self.sync_names()?;
@@ -131,8 +129,8 @@ impl Filling {
         io_error(&*self.files, "write", &checkpoint::name(self.at), source)
     }
 
-    /// Leaves the directory as empty as it was. The lock's name goes last: whoever makes a new one
-    /// must not lose its own marker to this.
+    /// Removes everything that the import wrote. The lock file goes last, so that this cannot
+    /// remove the marker of a new import.
     fn clear(&self) -> Result<(), Error> {
         remove_checkpoints(&*self.files)?;
         self.sync_names()?;
@@ -147,30 +145,30 @@ impl Filling {
     }
 }
 
-impl Drop for Filling {
+impl Drop for DirectoryImport {
     fn drop(&mut self) {
-        self.making = None;
+        self.writer = None;
         if !self.is_finished {
-            // What cannot be removed keeps its marker, and the next import or open says what to do.
+            // If this fails the marker stays, and the next open or import explains what to do.
             let _ = self.clear();
         }
     }
 }
 
-/// Refuses a directory with anything in it, unless it is what an import left. A lock file that is
-/// empty was taken and never held a store: by an import that is about to begin or died then.
-fn refuse_content(files: &dyn Files, names: &[String]) -> Result<(), Error> {
-    let is_ours = |name: &str| {
+/// Fails unless the directory is empty or holds only an unfinished import. An empty lock file is
+/// allowed: it is from an import that has written nothing yet.
+fn require_empty(files: &dyn Files, names: &[String]) -> Result<(), Error> {
+    let is_import_file = |name: &str| {
         name == lock::NAME || name == UNFINISHED || checkpoint::revision(name).is_some()
     };
-    let is_again = is_unfinished(names);
+    let is_retry = is_unfinished(names);
     let is_unused = |name: &str| {
         let bytes = || files.open(name).and_then(|file| file.len());
         name == lock::NAME && matches!(bytes(), Ok(0))
     };
-    let is_of_no_account =
-        |name: &str| lock::is_harmless(name) || is_again && is_ours(name) || is_unused(name);
-    let foreign = names.iter().find(|name| !is_of_no_account(name));
+    let is_ignorable =
+        |name: &str| lock::is_harmless(name) || is_retry && is_import_file(name) || is_unused(name);
+    let foreign = names.iter().find(|name| !is_ignorable(name));
     let Some(name) = foreign else {
         return Ok(());
     };

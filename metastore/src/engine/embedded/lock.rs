@@ -1,7 +1,7 @@
-//! Who may write: one locked file, which also keeps the epoch.
+//! The lock file, which excludes other writers and stores the epoch.
 //!
-//! Two slots, written in turn in place, so that raising the epoch needs no room on a full disk and a
-//! torn write leaves the other slot.
+//! Its two slots are written alternately and in place, so raising the epoch works on a full disk
+//! and a torn write leaves the other slot intact.
 //!
 //! ```text
 //! slot at 0 and at 4096
@@ -23,7 +23,7 @@ use super::files::{File, Files, Lock, fill_with_zeros};
 use super::{checkpoint, corrupt, import, io_error, segment, spare};
 use crate::Error;
 
-/// The locked file's name, by which a data directory is told from any other.
+/// The lock file's name, which also identifies a data directory.
 pub(super) const NAME: &str = "sluice.lock";
 const MAGIC: &[u8; 8] = b"SLUICELK";
 const VERSION: u32 = 1;
@@ -31,8 +31,8 @@ const SLOT_BYTES: usize = 512;
 const SLOTS_AT: [u64; 2] = [0, 4096];
 const FILE_BYTES: u64 = 8192;
 const HOLDER_BYTES_MAX: usize = 480;
-/// What file systems put into a fresh directory themselves.
-const OF_THE_FILE_SYSTEM: &str = "lost+found";
+/// Some file systems create this in an otherwise empty volume.
+const LOST_AND_FOUND: &str = "lost+found";
 
 #[derive(Clone, Debug)]
 struct Slot {
@@ -41,7 +41,7 @@ struct Slot {
     holder: String,
 }
 
-enum Read {
+enum SlotState {
     Empty,
     Valid(Slot),
     Damaged,
@@ -67,24 +67,24 @@ pub fn marks_data_directory(name: &str) -> bool {
     name == NAME
 }
 
-/// Names in the data directory.
+/// Lists the data directory.
 pub(super) fn list(files: &dyn Files) -> Result<Vec<String>, Error> {
     files
         .list()
         .map_err(|source| io_error(files, "read the data directory", "", source))
 }
 
-/// Keeps others out; writes nothing yet.
+/// Takes the lock without writing to the file.
 pub(super) fn take(files: &dyn Files) -> Result<Arc<dyn Lock>, Error> {
     let lock = files
         .lock(NAME)
         .map_err(|source| io_error(files, "lock", NAME, source))?
-        .ok_or_else(|| held(files))?;
+        .ok_or_else(|| already_locked(files))?;
     Ok(Arc::from(lock))
 }
 
-/// Writes the next epoch into a lock that is held; answers it. `names` is what lay in the directory
-/// before.
+/// Writes the next epoch to the held lock, and returns it. `names` lists the directory from before
+/// the lock was taken.
 pub(super) fn raise(
     files: &dyn Files,
     lock: &dyn Lock,
@@ -98,7 +98,7 @@ pub(super) fn raise(
         .iter()
         .any(|name| segment::sequence(name).is_some() || checkpoint::revision(name).is_some());
     for slot in &slots {
-        if let Read::Version(version) = slot {
+        if let SlotState::Version(version) = slot {
             let what = format!("is of format version {version}, this build reads {VERSION}");
             return Err(corrupt(files, NAME, &what, "run the build that wrote it"));
         }
@@ -112,8 +112,8 @@ pub(super) fn raise(
             "restore the directory from a backup",
         ));
     }
-    // A damaged slot may have held the epoch after the other slot's, so that one is passed by.
-    let step = if slots.iter().any(|slot| matches!(slot, Read::Damaged)) {
+    // A damaged slot may have held the next epoch, so skip that value.
+    let step = if slots.iter().any(|slot| matches!(slot, SlotState::Damaged)) {
         2
     } else {
         1
@@ -125,7 +125,7 @@ pub(super) fn raise(
         holder: holder.to_owned(),
     };
     let offset = if index == 0 { SLOTS_AT[0] } else { SLOTS_AT[1] };
-    make_room(lock)
+    allocate_slots(lock)
         .and_then(|()| lock.write_at(&slot.encode(), offset))
         .and_then(|()| lock.sync())
         .and_then(|()| if is_new { files.sync_names() } else { Ok(()) })
@@ -133,8 +133,8 @@ pub(super) fn raise(
     Ok(epoch)
 }
 
-/// Both slots are written from the start, so that a later start needs no room.
-fn make_room(lock: &dyn Lock) -> std::io::Result<()> {
+/// Allocates both slots at once, so that later starts need no free space.
+fn allocate_slots(lock: &dyn Lock) -> std::io::Result<()> {
     let length = lock.len()?;
     if length < FILE_BYTES {
         fill_with_zeros(lock, length, FILE_BYTES)?;
@@ -146,7 +146,7 @@ fn make_room(lock: &dyn Lock) -> std::io::Result<()> {
 #[doc(hidden)]
 #[must_use]
 pub fn is_harmless(name: &str) -> bool {
-    name == OF_THE_FILE_SYSTEM || spare::is_leftover(name)
+    name == LOST_AND_FOUND || spare::is_leftover(name)
 }
 
 fn refuse_foreign(files: &dyn Files, names: &[String]) -> Result<(), Error> {
@@ -162,7 +162,7 @@ fn refuse_foreign(files: &dyn Files, names: &[String]) -> Result<(), Error> {
     ))
 }
 
-fn held(files: &dyn Files) -> Error {
+fn already_locked(files: &dyn Files) -> Error {
     let slots = files.open(NAME).and_then(|file| read_slots(&*file)).ok();
     let who = slots.as_ref().and_then(|slots| newest(slots)).map_or_else(
         || "another process".to_owned(),
@@ -181,7 +181,7 @@ fn held(files: &dyn Files) -> Error {
     }
 }
 
-fn read_slots(file: &(impl File + ?Sized)) -> std::io::Result<[Read; 2]> {
+fn read_slots(file: &(impl File + ?Sized)) -> std::io::Result<[SlotState; 2]> {
     let read = |offset| {
         let mut bytes = [0; SLOT_BYTES];
         file.read_at(&mut bytes, offset)?;
@@ -190,12 +190,12 @@ fn read_slots(file: &(impl File + ?Sized)) -> std::io::Result<[Read; 2]> {
     Ok([read(SLOTS_AT[0])?, read(SLOTS_AT[1])?])
 }
 
-fn newest(slots: &[Read; 2]) -> Option<(usize, &Slot)> {
+fn newest(slots: &[SlotState; 2]) -> Option<(usize, &Slot)> {
     let valid = slots
         .iter()
         .enumerate()
         .filter_map(|(index, slot)| match slot {
-            Read::Valid(slot) => Some((index, slot)),
+            SlotState::Valid(slot) => Some((index, slot)),
             _ => None,
         });
     valid.max_by_key(|(_, slot)| slot.epoch)
@@ -217,24 +217,24 @@ impl Slot {
         bytes
     }
 
-    fn decode(bytes: &[u8; SLOT_BYTES]) -> Read {
+    fn decode(bytes: &[u8; SLOT_BYTES]) -> SlotState {
         if bytes.iter().all(|byte| *byte == 0) {
-            return Read::Empty;
+            return SlotState::Empty;
         }
         let (mut fields, mut crc) = bytes.split_at(SLOT_BYTES - 4);
         if crc.get_u32_le() != crc32c(fields) || !fields.starts_with(MAGIC) {
-            return Read::Damaged;
+            return SlotState::Damaged;
         }
         fields.advance(MAGIC.len());
         let version = fields.get_u32_le();
         if version != VERSION {
-            return Read::Version(version);
+            return SlotState::Version(version);
         }
         let pid = fields.get_u32_le();
         let epoch = fields.get_u64_le();
         let bytes = usize::try_from(fields.get_u32_le()).unwrap_or(0);
         let holder = fields.get(..bytes).unwrap_or_default();
-        Read::Valid(Slot {
+        SlotState::Valid(Slot {
             pid,
             epoch,
             holder: String::from_utf8_lossy(holder).into_owned(),

@@ -1,12 +1,12 @@
-//! The log thread: takes everything queued, makes it durable with one write and one sync, answers.
+//! The log thread, which makes all queued batches durable with one write and one sync.
 //!
 //! ```text
-//! queue -> judge each -> one frame (up to 1 MiB) -> room? else next segment -> write -> sync -> done*
+//! queue -> validate -> one frame (up to 1 MiB) -> new segment if full -> write -> sync -> callbacks
 //! ```
 //!
-//! There is no timer: a group is whatever came while the last one was being synced. A failed write or
-//! sync ends all writing, since nobody can say what of it is on the disk; want of room shows when a
-//! segment is made ready, before anything of a batch is written.
+//! There is no timer: a group is whatever arrived during the previous sync. A failed write or sync
+//! stops all writing, because the state of the disk is then unknown. A full disk is detected when a
+//! segment is allocated, before any of the batch is written.
 
 use std::collections::VecDeque;
 use std::io;
@@ -19,22 +19,22 @@ use std::time::Instant;
 use parking_lot::Mutex;
 
 use super::super::queue::Queue;
-use super::super::{AppendOutcome, Batch, Epoch, Place as Kept, PlacedDone, Source};
+use super::super::{AppendOutcome, Batch, Epoch, Place, PlacedDone, Source};
 use super::files::{File, Files, Lock};
-use super::frame::{self, Builder, Kind, Place};
+use super::frame::{self, Builder, Kind, Position};
 use super::segment::{self, Info};
-use super::{Shared, is_no_room, spare};
+use super::{Shared, is_out_of_space, spare};
 use crate::Revision;
 use crate::faults::{self, Fault, injected};
 
-/// One write: beyond this a longer write costs more than another sync.
+/// The limit for one write. Beyond it, a longer write costs more than another sync.
 const GROUP_BYTES: u64 = 1 << 20;
-/// The largest payload of a batch; above the store's own limit, far below the frame's `u32`.
+/// The largest batch payload: above the store's own limit, and far below the frame's `u32`.
 const BATCH_BYTES_MAX: usize = 256 << 20;
 
-/// What callers ask of the thread.
+/// A request to the log thread.
 pub(super) enum Request {
-    /// Recovery is done; appends may come.
+    /// Recovery has finished, and appends may follow.
     Begin(Begin),
     Append {
         epoch: Epoch,
@@ -45,71 +45,71 @@ pub(super) enum Request {
     Close(SyncSender<()>),
 }
 
-/// What recovery hands to the log.
+/// The state that recovery passes to the log.
 pub(super) struct Begin {
     pub(super) epoch: Epoch,
     pub(super) lock: Arc<dyn Lock>,
     pub(super) tail: Option<Revision>,
-    /// The newest segment; never written to again.
+    /// The newest segment, which is never appended to again.
     pub(super) newest: Option<Info>,
 }
 
-/// The thread's state. Lives and ends with the handle.
+/// The state of the log writer.
 pub(super) struct Log {
     shared: Arc<Shared>,
     state: State,
     frame: Builder,
-    /// Who hears of the frame's batches, and where in the frame each payload begins.
-    dones: VecDeque<(PlacedDone, u64)>,
+    /// The callback of each batch in the frame, with its payload's offset.
+    callbacks: VecDeque<(PlacedDone, u64)>,
 }
 
 enum State {
-    /// -> `Open`, `Stopped`
+    /// Recovery has not finished.
     Waiting,
-    /// -> `Stopped`
+    /// Accepting appends.
     Open(Box<Open>),
-    /// Answered to everything from then on.
+    /// Every later append gets this outcome.
     Stopped(AppendOutcome),
 }
 
-/// A log that is written to.
+/// A writable log.
 struct Open {
     epoch: Epoch,
     lock: Arc<dyn Lock>,
     /// The last durable revision.
     tail: Option<Revision>,
-    /// The segment written to; none before the first append.
+    /// The segment being written, or `None` before the first append.
     active: Option<Active>,
-    /// The newest segment before that.
+    /// The newest segment found by recovery.
     newest: Option<Info>,
-    /// After `NoSpace`, until resumed.
-    is_refusing: bool,
+    /// Set from `NoSpace` until the log is resumed.
+    is_out_of_disk: bool,
 }
 
 struct Active {
     file: Arc<dyn File>,
-    /// The same file, for values that are read back from it.
+    /// The same file, for reading evicted values.
     source: Arc<Source>,
     info: Info,
     salt: u32,
     ordinal: u64,
-    /// Length of the file.
+    /// The file's length.
     capacity: u64,
 }
 
-/// What is said of what was being written when writing panicked.
+/// The failure reason after a panic.
 const PANICKED: &str = "the log's thread panicked";
 
-/// Until the queue is stopped. A panic stops the log as a failed write does: what was being written
-/// may be there, and whoever waits is told. (A release build ends the process instead.)
+/// Serves the queue until it is stopped. A panic is handled like a failed write: the log stops and
+/// the callbacks are told. In a release build, it aborts the process instead.
 pub(super) fn run(log: &Mutex<Log>, queue: &Queue<Request>) {
     let mut work = VecDeque::new();
     while queue.take(&mut work) {
         let mut log = log.lock();
-        let turn = catch_unwind(AssertUnwindSafe(|| log.turn(&mut work)));
-        if turn.is_err() {
+        let handle_next = catch_unwind(AssertUnwindSafe(|| log.handle_next(&mut work)));
+        if handle_next.is_err() {
             let outcome = log.stop(failed(PANICKED));
-            while let Some((done, _)) = log.dones.pop_front() {
+            while let Some((done, _)) = log.callbacks.pop_front() {
                 done(outcome.clone(), None);
             }
         }
@@ -122,22 +122,22 @@ impl Log {
             shared,
             state: State::Waiting,
             frame: Builder::default(),
-            dones: VecDeque::new(),
+            callbacks: VecDeque::new(),
         }
     }
 
-    /// Makes a batch durable on the caller's thread; `None` when it is not to be written now. It is
-    /// not known to be written if that panics, and then nothing more is.
+    /// Appends a batch on the caller's thread. Returns `None` if the log is not accepting appends.
+    /// A panic stops the log, as on the log thread.
     pub(super) fn append_now(
         &mut self,
         epoch: Epoch,
         batch: &Batch,
-    ) -> Option<(AppendOutcome, Option<Kept>)> {
-        let is_open = matches!(&self.state, State::Open(open) if !open.is_refusing);
+    ) -> Option<(AppendOutcome, Option<Place>)> {
+        let is_open = matches!(&self.state, State::Open(open) if !open.is_out_of_disk);
         if !is_open {
             return None;
         }
-        if let Some(outcome) = self.judge(epoch, batch, self.tail()) {
+        if let Some(outcome) = self.validate(epoch, batch, self.tail()) {
             return Some((outcome, None));
         }
         let written = catch_unwind(AssertUnwindSafe(|| {
@@ -149,11 +149,11 @@ impl Log {
         Some(written.unwrap_or_else(|_panic| (self.stop(failed(PANICKED)), None)))
     }
 
-    fn turn(&mut self, work: &mut VecDeque<Request>) {
+    fn handle_next(&mut self, work: &mut VecDeque<Request>) {
         match work.pop_front() {
             Some(Request::Begin(begin)) => self.begin(begin),
             Some(Request::Append { epoch, batch, done }) => {
-                match self.judge(epoch, &batch, self.tail()) {
+                match self.validate(epoch, &batch, self.tail()) {
                     Some(outcome) => done(outcome, None),
                     None => self.commit(batch, done, work),
                 }
@@ -161,7 +161,7 @@ impl Log {
             Some(Request::Resume(epoch)) => self.resume(epoch),
             Some(Request::Close(closed)) => {
                 self.close();
-                // Nobody waits any more when the closer is gone.
+                // The caller may have stopped waiting.
                 let _ = closed.send(());
             }
             None => {}
@@ -181,7 +181,7 @@ impl Log {
             tail,
             active: None,
             newest,
-            is_refusing: false,
+            is_out_of_disk: false,
         }));
     }
 
@@ -189,7 +189,7 @@ impl Log {
         if let State::Open(open) = &mut self.state
             && open.epoch == epoch
         {
-            open.is_refusing = false;
+            open.is_out_of_disk = false;
         }
     }
 
@@ -200,8 +200,9 @@ impl Log {
         }
     }
 
-    /// What a batch that follows `tail` is answered without being written; `None` to write it.
-    fn judge(
+    /// Returns the outcome of a batch that must not be written after `tail`, or `None` if it may
+    /// be.
+    fn validate(
         &mut self,
         epoch: Epoch,
         batch: &Batch,
@@ -215,10 +216,10 @@ impl Log {
         if epoch < open.epoch {
             return Some(AppendOutcome::Fenced);
         }
-        if open.is_refusing {
+        if open.is_out_of_disk {
             return Some(AppendOutcome::NoSpace);
         }
-        let fault = if epoch > open.epoch {
+        let problem = if epoch > open.epoch {
             "the epoch is not one that was handed out"
         } else if tail.is_some_and(|tail| tail != batch.previous) && !is_chain_broken() {
             "the batch does not follow the last one"
@@ -229,15 +230,15 @@ impl Log {
         } else {
             return None;
         };
-        Some(self.stop(failed(fault)))
+        Some(self.stop(failed(problem)))
     }
 
-    /// Makes a batch durable together with those queued behind it. Each is let go once it is copied, so
-    /// that whoever handed it over can use its memory again when it is settled.
+    /// Writes a batch together with those queued behind it. Each is dropped once copied, so that
+    /// its sender can reuse the buffer when the callback runs.
     fn commit(&mut self, first: Batch, done: PlacedDone, work: &mut VecDeque<Request>) {
         self.frame.begin();
         let at = self.frame.push(&first);
-        self.dones.push_back((done, at));
+        self.callbacks.push_back((done, at));
         let mut end = (first.previous, first.last);
         drop(first);
         while let Some(Request::Append { epoch, batch, .. }) = work.front() {
@@ -249,11 +250,11 @@ impl Log {
             let at = self.frame.push(batch);
             end = (batch.previous, batch.last);
             if let Some(Request::Append { done, .. }) = work.pop_front() {
-                self.dones.push_back((done, at));
+                self.callbacks.push_back((done, at));
             }
         }
         let (outcome, frame) = self.write(end);
-        while let Some((done, at)) = self.dones.pop_front() {
+        while let Some((done, at)) = self.callbacks.pop_front() {
             done(outcome.clone(), frame.as_ref().map(|frame| frame.after(at)));
         }
     }
@@ -262,8 +263,9 @@ impl Log {
         matches!(&self.state, State::Open(open) if open.epoch == epoch)
     }
 
-    /// Writes the gathered frame, whose last batch is at `end`, and syncs it; tells where it lies.
-    fn write(&mut self, end: (Revision, Revision)) -> (AppendOutcome, Option<Kept>) {
+    /// Writes and syncs the frame, and returns its location. `end` holds the revisions of its last
+    /// batch.
+    fn write(&mut self, end: (Revision, Revision)) -> (AppendOutcome, Option<Place>) {
         let State::Open(open) = &mut self.state else {
             return (failed("the log is not open"), None);
         };
@@ -276,17 +278,17 @@ impl Log {
                 self.shared.durable.store(end.1.get(), Ordering::Release);
                 return (AppendOutcome::Durable, frame);
             }
-            Err(Refusal::NoSpace) => {
+            Err(WriteError::NoSpace) => {
                 let bytes = self.shared.segment_bytes;
                 tracing::warn!(
                     bytes,
                     "no space for another log segment, writes are refused"
                 );
-                open.is_refusing = true;
+                open.is_out_of_disk = true;
                 AppendOutcome::NoSpace
             }
-            Err(Refusal::Fenced) => self.stop(AppendOutcome::Fenced),
-            Err(Refusal::Failed(error)) => {
+            Err(WriteError::Fenced) => self.stop(AppendOutcome::Fenced),
+            Err(WriteError::Failed(error)) => {
                 let place = self.shared.files.place().display();
                 let reason = format!("the log in {place} cannot be written: {error}");
                 tracing::error!(reason, "writes are disabled; fix the disk and restart");
@@ -305,8 +307,8 @@ impl Log {
         outcome
     }
 
-    /// Marks the end of the log, so that a later recovery can tell damage to the last frame from a
-    /// frame that was being written.
+    /// Marks the end of the log, so that recovery can distinguish a corrupt last frame from a torn
+    /// one.
     fn close(&mut self) {
         if let State::Open(open) = &mut self.state
             && open.active.is_some()
@@ -322,21 +324,21 @@ impl Log {
     }
 }
 
-/// Faults whose batches do not follow each other would be found here and by nobody else.
+/// Some injected bugs break the revision chain. They must reach the history checker that they test.
 fn is_chain_broken() -> bool {
     injected(Fault::RevisionReused) || injected(Fault::LostCompareTakes)
 }
 
 /// Why a frame is not durable.
 #[derive(Debug)]
-enum Refusal {
+enum WriteError {
     NoSpace,
     Fenced,
     Failed(io::Error),
 }
 
 impl Open {
-    /// The last durable revision; that of a checkpoint where there is no log yet.
+    /// The last durable revision, which is the checkpoint's if the log is empty.
     fn tail(&self, shared: &Shared) -> Option<Revision> {
         let durable = Revision::new(shared.durable.load(Ordering::Acquire));
         self.tail
@@ -348,47 +350,48 @@ impl Open {
         shared: &Shared,
         frame: &mut Builder,
         kind: Kind,
-    ) -> Result<Option<Kept>, Refusal> {
-        if !self.lock.is_current().map_err(Refusal::Failed)? {
-            return Err(Refusal::Fenced);
+    ) -> Result<Option<Place>, WriteError> {
+        if !self.lock.is_current().map_err(WriteError::Failed)? {
+            return Err(WriteError::Fenced);
         }
         let bytes = frame.frame_bytes();
-        let has_room = |active: &Active| active.info.end + bytes <= active.capacity;
-        if !self.active.as_ref().is_some_and(has_room) {
+        let has_space = |active: &Active| active.info.end + bytes <= active.capacity;
+        if !self.active.as_ref().is_some_and(has_space) {
+            // The marker is optional, and not worth a new segment.
             if kind == Kind::Closed {
                 return Ok(None);
             }
             self.next_segment(shared, bytes).map_err(|error| {
-                if is_no_room(&error) {
-                    Refusal::NoSpace
+                if is_out_of_space(&error) {
+                    WriteError::NoSpace
                 } else {
-                    Refusal::Failed(error)
+                    WriteError::Failed(error)
                 }
             })?;
         }
         let Some(active) = &mut self.active else {
-            return Err(Refusal::Failed(io::ErrorKind::NotFound.into()));
+            return Err(WriteError::Failed(io::ErrorKind::NotFound.into()));
         };
-        let place = Place {
+        let position = Position {
             sequence: active.info.sequence,
             salt: active.salt,
             ordinal: active.ordinal,
         };
-        let frame = frame.seal(kind, place);
+        let frame = frame.seal(kind, position);
         let end = active.info.end;
         let written = match faults::held_back(frame, end) {
             Some((earlier, at)) => active.file.write_at(&earlier, at),
             None => active.file.write_at(frame, end),
         };
-        written.map_err(Refusal::Failed)?;
+        written.map_err(WriteError::Failed)?;
         let begun = Instant::now();
-        active.file.sync().map_err(Refusal::Failed)?;
+        active.file.sync().map_err(WriteError::Failed)?;
         shared.syncs.add(begun.elapsed());
-        // Whoever took the directory over before now may not have read this frame.
-        if !self.lock.is_current().map_err(Refusal::Failed)? {
-            return Err(Refusal::Fenced);
+        // A process that has taken over the directory may not have read this frame.
+        if !self.lock.is_current().map_err(WriteError::Failed)? {
+            return Err(WriteError::Fenced);
         }
-        let written = Kept {
+        let written = Place {
             source: Arc::clone(&active.source),
             offset: active.info.end,
         };
@@ -398,8 +401,9 @@ impl Open {
         Ok(Some(written))
     }
 
-    /// A segment that has its name says where the one before ends: what went beyond would be lost.
-    fn end_if_named(&mut self, shared: &Shared, next: u64) {
+    /// Closes the active segment if segment `next` exists despite an error. Its header fixes where
+    /// this one ends, so recovery would ignore further frames here.
+    fn close_if_superseded(&mut self, shared: &Shared, next: u64) {
         let opened = shared.files.open(&segment::name(next));
         let is_absent = opened.is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
         if let Some(active) = self.active.as_mut().filter(|_| !is_absent) {
@@ -407,8 +411,7 @@ impl Open {
         }
     }
 
-    /// Goes on in a new segment with room for `bytes`. A failure before it has its name leaves
-    /// everything as it was.
+    /// Starts a segment with space for `bytes`. A failure before the rename changes nothing.
     fn next_segment(&mut self, shared: &Shared, bytes: u64) -> io::Result<()> {
         let before = self
             .active
@@ -423,10 +426,11 @@ impl Open {
             base: self.tail(shared).unwrap_or(Revision::ZERO),
             previous_end: before.map_or(0, |info| info.end),
         };
-        let made = make_segment_or_draw(shared, &header, capacity, bytes);
-        let (file, capacity) = made.inspect_err(|_| self.end_if_named(shared, header.sequence))?;
+        let made = make_segment_or_use_reserve(shared, &header, capacity, bytes);
+        let (file, capacity) =
+            made.inspect_err(|_| self.close_if_superseded(shared, header.sequence))?;
         if self.active.is_none() {
-            give_back_tail(shared, self.newest);
+            truncate_previous_segment(shared, self.newest);
         }
         let info = Info {
             sequence: header.sequence,
@@ -450,9 +454,9 @@ impl Open {
     }
 }
 
-/// A segment, or the reserve when there is no room for one and that was known before: then the
-/// caller sends only what makes room. Answers how much it holds.
-fn make_segment_or_draw(
+/// Returns a new segment and its capacity. On a full disk it uses the reserve, but only if that was
+/// already known, because the store then sends only requests that free space.
+fn make_segment_or_use_reserve(
     shared: &Shared,
     header: &segment::Header,
     capacity: u64,
@@ -464,7 +468,10 @@ fn make_segment_or_draw(
     };
     let reserve = shared.spares.reserve_bytes;
     let fits = segment::FRAMES_AT + bytes <= reserve;
-    if !is_no_room(&error) || !shared.spares.fall_short() || !fits || !shared.spares.take_reserve()
+    if !is_out_of_space(&error)
+        || !shared.spares.mark_short()
+        || !fits
+        || !shared.spares.take_reserve()
     {
         return Err(error);
     }
@@ -475,7 +482,7 @@ fn make_segment_or_draw(
     Ok((file, reserve))
 }
 
-/// Makes the header durable, then gives the file its name.
+/// Syncs the header, then durably renames the file.
 fn begin_segment(
     files: &dyn Files,
     file: &dyn File,
@@ -488,15 +495,15 @@ fn begin_segment(
     files.sync_names()
 }
 
-/// A segment with room for all of it, whose header is durable before it gets its name.
+/// Creates a fully allocated segment, from a spare if there is one.
 fn make_segment(
     shared: &Shared,
     header: &segment::Header,
     capacity: u64,
 ) -> io::Result<Box<dyn File>> {
     let files = &*shared.files;
-    let is_usual = capacity == shared.segment_bytes;
-    let spare = is_usual.then(|| shared.spares.take()).flatten();
+    let is_standard_size = capacity == shared.segment_bytes;
+    let spare = is_standard_size.then(|| shared.spares.take()).flatten();
     let temporary = spare.as_deref().unwrap_or(spare::TEMPORARY);
     let make = || {
         let file = if spare.is_some() {
@@ -511,14 +518,14 @@ fn make_segment(
     };
     let made = make();
     if made.is_err() {
-        // Gives back what room was got; what stays is removed by the next recovery.
+        // Release the space. If this fails, the next recovery removes the file.
         let _ = files.remove(temporary);
     }
     made
 }
 
-/// Frees the room of the segment that the last process wrote to, beyond its data: no one reads it.
-fn give_back_tail(shared: &Shared, newest: Option<Info>) {
+/// Frees the unused end of the previous process's last segment.
+fn truncate_previous_segment(shared: &Shared, newest: Option<Info>) {
     let Some(info) = newest else { return };
     let name = segment::name(info.sequence);
     if let Err(error) = shared

@@ -1,29 +1,29 @@
-//! The default engine: one directory that holds a log in segments, checkpoints and a lock.
+//! The default engine: a directory with a segmented log, checkpoints and a lock.
 //!
 //! ```text
-//! sluice.lock                        who may write, and the epoch             (lock)
-//! 00000000000000000007.log           a segment of the log, preallocated       (segment, frame)
-//! 00000000000000004711.checkpoint    stands for all up to revision 4711       (checkpoint)
-//! *.tmp, spare-*                     unfinished or unused, removed at recovery (spare)
-//! reserve                            a segment for deletes on a full disk      (spare)
-//! import.unfinished                  it is being filled, and not opened before (import)
+//! sluice.lock                      the writer's lock and epoch            (lock)
+//! 00000000000000000007.log         a preallocated log segment             (segment, frame)
+//! 00000000000000004711.checkpoint  the state at revision 4711             (checkpoint)
+//! *.tmp, spare-*                   unfinished or unused; recovery removes (spare)
+//! reserve                          a segment for deletes on a full disk   (spare)
+//! import.unfinished                marks an import in progress            (import)
 //! ```
 //!
-//! One thread writes the log (`log`); a second one makes segments ready ahead (`spare`). Formats
-//! and the ways in which a crash can fall into each step are argued in the crate's `DESIGN.md`.
-//! It does not repair: what a crash cannot leave behind is reported as damage and nothing is changed.
+//! One thread writes the log (`log`), and another prepares segments (`spare`). `DESIGN.md`
+//! specifies the formats and the result of a crash at each step. The engine repairs nothing: a
+//! state that no crash can cause is reported as corruption and left unchanged.
 
 pub mod faulty;
 pub mod files;
 
 mod ahead;
 mod checkpoint;
+#[cfg(feature = "injected-faults")]
+mod crash_points;
 mod frame;
 pub(crate) mod import;
 mod lock;
 mod log;
-#[cfg(feature = "injected-faults")]
-mod mortal;
 mod recover;
 mod replay;
 mod segment;
@@ -48,7 +48,7 @@ use parking_lot::Mutex;
 use self::ahead::Ahead;
 use self::files::{Files, Lock};
 use self::log::{Begin, Log, Request};
-use self::recover::{Found, Sources, open_source};
+use self::recover::{RecoveredLog, Sources, open_source};
 use self::segment::Info;
 use self::spare::Spares;
 use super::queue::Queue;
@@ -58,22 +58,22 @@ use super::{
 };
 use crate::{Error, Revision};
 
-/// What a segment holds by default: seconds of heavy writing, so that starting one (two syncs) does
-/// not count, and little enough to give back soon after a checkpoint.
+/// The default segment size: seconds of heavy writing, which amortizes the two syncs that start a
+/// segment, yet small enough to be freed soon after a checkpoint.
 const SEGMENT_BYTES: u64 = 64 << 20;
 /// Below this a segment would be mostly header.
 const SEGMENT_BYTES_MIN: u64 = 2 * segment::FRAMES_AT;
 /// Below this a reserve would not hold the deletes of one large request.
 const RESERVE_BYTES_MIN: u64 = 64 << 10;
 
-/// How an [`Embedded`] is opened.
+/// Options for opening an [`Embedded`] engine.
 #[derive(Clone, Debug)]
 pub struct EmbeddedOptions {
-    /// The data directory, made when it is missing.
+    /// The data directory, created if missing.
     pub dir: PathBuf,
-    /// Size of a log segment; at least 8 KiB are taken.
+    /// The size of a log segment. Smaller sizes are raised to 8 KiB.
     pub segment_bytes: u64,
-    /// How many segments are made ready ahead.
+    /// How many segments are prepared in advance.
     pub spares: usize,
     /// Size of a segment set aside for deletes and compaction on a full disk; zero for none. Smaller
     /// sizes are raised to 64 KiB.
@@ -81,7 +81,7 @@ pub struct EmbeddedOptions {
 }
 
 impl EmbeddedOptions {
-    /// The defaults, in this directory.
+    /// The default options for a directory.
     #[must_use]
     pub fn new(dir: impl Into<PathBuf>) -> Self {
         EmbeddedOptions {
@@ -93,34 +93,34 @@ impl EmbeddedOptions {
     }
 }
 
-/// A log in a directory; see the module. Dropping it closes it.
+/// The engine that stores its log in a local directory. Dropping it closes it.
 pub struct Embedded {
     shared: Arc<Shared>,
-    /// Written to by its thread, or by a caller that waits. Taken before every lock of `Shared`.
+    /// Used by the log thread and by `append_now`. Locked before any lock in `Shared`.
     log: Arc<Mutex<Log>>,
     threads: Vec<JoinHandle<()>>,
 }
 
-/// What the handle and its threads see. Lock order: `background`, `holding`, `catalog`.
+/// State shared with the threads. Lock order: `background`, `ownership`, `catalog`.
 struct Shared {
     files: Arc<dyn Files>,
     segment_bytes: u64,
     queue: Queue<Request>,
     spares: Arc<Spares>,
-    /// Held through a checkpoint and a trim, so that the lock is not let go under them.
+    /// Held during a checkpoint or trim, so that the directory is not unlocked meanwhile.
     background: Mutex<()>,
-    holding: Mutex<Holding>,
+    ownership: Mutex<Ownership>,
     catalog: Mutex<Catalog>,
-    /// Why nothing is written any more.
+    /// Why writing has stopped, if it has.
     stopped: Mutex<Option<String>>,
-    /// The last durable revision, zero for none.
+    /// The last durable revision, or zero.
     durable: AtomicU64,
     log_bytes: AtomicU64,
     syncs: SharedTimings,
 }
 
 #[derive(Default)]
-struct Holding {
+struct Ownership {
     lock: Option<Arc<dyn Lock>>,
     epoch: Option<Epoch>,
     /// What was read before the lock was taken.
@@ -128,19 +128,18 @@ struct Holding {
     is_recovered: bool,
 }
 
-/// What is in the directory.
+/// The segments and checkpoint in the directory.
 #[derive(Default)]
 struct Catalog {
-    /// Oldest first, without a gap; the last one may be written to.
+    /// Oldest first, without gaps. The last one may still grow.
     segments: VecDeque<Info>,
-    /// Revision and bytes of the newest whole one.
+    /// The revision and size of the newest complete checkpoint.
     checkpoint: Option<(Revision, u64)>,
-    /// Segments before this one are older than the state of the next checkpoint, whatever their
-    /// revisions.
+    /// The next checkpoint will cover all segments before this one, whatever their revisions.
     checkpointed_before: u64,
-    /// Segments before this one may go, as the newest checkpoint says; none before this holder made one.
+    /// Segments before this one can be trimmed. Zero until this process writes a checkpoint.
     needed_from: u64,
-    /// Segments that values may be read from: one that still is gets no second life.
+    /// Segments that evicted values may refer to. One that is still referenced is not recycled.
     sources: Sources,
     stale: Vec<String>,
 }
@@ -154,10 +153,10 @@ impl fmt::Debug for Embedded {
 }
 
 impl Embedded {
-    /// Opens a data directory without looking into it yet: [`Engine::acquire`] does.
+    /// Opens a data directory. Its contents are not read before [`Engine::acquire`].
     ///
     /// # Errors
-    /// `Io` when it cannot be made or read, or a thread cannot be started.
+    /// `Io` if the directory cannot be created or read, or a thread cannot be started.
     pub fn open(options: EmbeddedOptions) -> Result<Arc<Self>, Error> {
         let files = files::open(&options.dir).map_err(|source| Error::Io {
             action: format!(
@@ -170,10 +169,10 @@ impl Embedded {
         Self::open_over(files, options)
     }
 
-    /// As [`Embedded::open`], over files of the caller's; the options' directory is not used.
+    /// Like [`Embedded::open`], but uses `files` instead of the directory in `options`.
     ///
     /// # Errors
-    /// `Io` when a thread cannot be started.
+    /// `Io` if a thread cannot be started.
     pub fn open_over(files: Arc<dyn Files>, options: EmbeddedOptions) -> Result<Arc<Self>, Error> {
         let EmbeddedOptions {
             dir: _,
@@ -192,7 +191,7 @@ impl Embedded {
             queue: Queue::new(),
             spares: Arc::new(Spares::new(spares, segment_bytes, reserve_bytes)),
             background: Mutex::default(),
-            holding: Mutex::default(),
+            ownership: Mutex::default(),
             catalog: Mutex::default(),
             stopped: Mutex::default(),
             durable: AtomicU64::new(0),
@@ -207,7 +206,7 @@ impl Embedded {
         };
         let queue = Arc::clone(&shared);
         engine.spawn("metastore-log", move || log::run(&log, &queue.queue))?;
-        if shared.spares.is_of_use() {
+        if shared.spares.needs_thread() {
             engine.spawn("metastore-spare", move || shared.spares.run(&*files))?;
         }
         Ok(Arc::new(engine))
@@ -236,7 +235,7 @@ impl Embedded {
         if let Some(reason) = self.shared.stopped.lock().clone() {
             return Err(Error::Stopped { reason });
         }
-        let held = self.shared.holding.lock().epoch;
+        let held = self.shared.ownership.lock().epoch;
         if held == Some(epoch) {
             return Ok(());
         }
@@ -245,8 +244,8 @@ impl Embedded {
         })
     }
 
-    /// Goes on from what was found.
-    fn begin(&self, epoch: Epoch, lock: Arc<dyn Lock>, found: Found) {
+    /// Starts the log from the recovered state.
+    fn begin(&self, epoch: Epoch, lock: Arc<dyn Lock>, found: RecoveredLog) {
         let newest = found.segments.back().copied();
         let log_bytes = found.segments.iter().map(Info::bytes).sum();
         self.shared.log_bytes.store(log_bytes, Ordering::Relaxed);
@@ -268,28 +267,28 @@ impl Embedded {
             newest,
         }));
         self.shared.spares.find_reserve(&*self.shared.files);
-        self.shared.spares.ask();
+        self.shared.spares.request();
     }
 
-    /// Everything after the last append: the end of the log is marked, the lock let go.
-    fn shut(&self) {
-        // First: the next holder makes its spares under the same names.
+    /// Marks the end of the log and releases the lock.
+    fn shut_down(&self) {
+        // Stop this first, because the next process uses the same names for its spares.
         self.shared.spares.stop();
         let (sender, closed) = sync_channel(1);
         self.shared.queue.push(Request::Close(sender));
         if self.is_own_thread() {
-            // The last handle went within a `done`: the log thread closes once that returns.
+            // An append callback dropped the last handle. The log closes when it returns.
             return;
         }
-        // An error means that the thread is gone, which is as closed as can be.
+        // An error means that the thread has exited already.
         let _ = closed.recv();
         let _background = self.shared.background.lock();
-        self.shared.holding.lock().lock = None;
+        self.shared.ownership.lock().lock = None;
     }
 }
 
-impl Holding {
-    /// The lock, of an engine that nothing was recovered from yet.
+impl Ownership {
+    /// Returns the lock, unless recovery has already run.
     fn recoverable(&self) -> Result<Arc<dyn Lock>, Error> {
         let lock = self.lock.clone().filter(|_| !self.is_recovered);
         lock.ok_or_else(|| Error::Stopped {
@@ -300,15 +299,15 @@ impl Holding {
 
 impl Engine for Embedded {
     fn acquire(&self, holder: &str) -> Result<Epoch, Error> {
-        let mut holding = self.shared.holding.lock();
-        if holding.epoch.is_some() {
+        let mut ownership = self.shared.ownership.lock();
+        if ownership.epoch.is_some() {
             return Err(Error::Stopped {
                 reason: "this engine has acquired the lock already".to_owned(),
             });
         }
         let (lock, epoch) = lock::acquire(&*self.shared.files, holder)?;
-        holding.lock = Some(lock);
-        holding.epoch = Some(Epoch(epoch));
+        ownership.lock = Some(lock);
+        ownership.epoch = Some(Epoch(epoch));
         Ok(Epoch(epoch))
     }
 
@@ -318,10 +317,10 @@ impl Engine for Embedded {
         sink: &mut dyn FnMut(Recovered, Option<Place>) -> Result<(), Error>,
     ) -> Result<(), Error> {
         self.check_epoch(epoch)?;
-        let mut holding = self.shared.holding.lock();
-        let lock = holding.recoverable()?;
+        let mut ownership = self.shared.ownership.lock();
+        let lock = ownership.recoverable()?;
         let found = recover::recover(&*self.shared.files, sink)?;
-        holding.is_recovered = true;
+        ownership.is_recovered = true;
         self.begin(epoch, lock, found);
         Ok(())
     }
@@ -331,7 +330,7 @@ impl Engine for Embedded {
         sink: &mut dyn FnMut(Recovered, Option<Place>) -> Result<(), Error>,
     ) -> Result<bool, Error> {
         let ahead = ahead::read(&*self.shared.files, sink)?;
-        self.shared.holding.lock().ahead = Some(ahead);
+        self.shared.ownership.lock().ahead = Some(ahead);
         Ok(true)
     }
 
@@ -341,15 +340,15 @@ impl Engine for Embedded {
         sink: &mut dyn FnMut(Recovered, Option<Place>) -> Result<(), Error>,
     ) -> Result<bool, Error> {
         self.check_epoch(epoch)?;
-        let mut holding = self.shared.holding.lock();
-        let lock = holding.recoverable()?;
-        let Some(ahead) = holding.ahead.take() else {
+        let mut ownership = self.shared.ownership.lock();
+        let lock = ownership.recoverable()?;
+        let Some(ahead) = ownership.ahead.take() else {
             return Ok(false);
         };
-        let Some(found) = ahead::go_on(&*self.shared.files, ahead, sink)? else {
+        let Some(found) = ahead::read_rest(&*self.shared.files, ahead, sink)? else {
             return Ok(false);
         };
-        holding.is_recovered = true;
+        ownership.is_recovered = true;
         self.begin(epoch, lock, found);
         Ok(true)
     }
@@ -362,7 +361,7 @@ impl Engine for Embedded {
 
     fn append_now(&self, epoch: Epoch, batch: &Batch) -> Option<(AppendOutcome, Option<Place>)> {
         let mut log = self.log.lock();
-        // What is queued goes first.
+        // Queued batches must be written first.
         if !self.shared.queue.is_empty() {
             return None;
         }
@@ -391,15 +390,15 @@ impl Engine for Embedded {
             return Err(misplaced_checkpoint(at));
         }
         let files = &*shared.files;
-        let mut noted = Noted::of(chunks);
-        let written = checkpoint::write(files, &header, &mut noted);
-        let Noted { offsets, error, .. } = noted;
+        let mut recorder = OffsetRecorder::of(chunks);
+        let written = checkpoint::write(files, &header, &mut recorder);
+        let OffsetRecorder { offsets, error, .. } = recorder;
         if let Some(error) = error {
             return Err(error);
         }
         let name = checkpoint::name(at);
         let bytes = written.map_err(|source| io_error(files, "write", &name, source))?;
-        // Where there is no log yet, this is what it goes on from.
+        // If the log is empty, it continues from this checkpoint.
         let fresh = (0, at.get(), Ordering::AcqRel, Ordering::Relaxed);
         let _ = shared
             .durable
@@ -416,7 +415,7 @@ impl Engine for Embedded {
     fn trim(&self) -> Result<(), Error> {
         let _background = self.shared.background.lock();
         if self.shared.stopped.lock().is_some() {
-            // Another process may have the directory by now.
+            // Another process may own the directory by now.
             return Ok(());
         }
         self.shared.trim()
@@ -437,18 +436,18 @@ impl Engine for Embedded {
     }
 
     fn close(&self) {
-        self.shut();
+        self.shut_down();
     }
 }
 
 impl Drop for Embedded {
     fn drop(&mut self) {
-        self.shut();
+        self.shut_down();
         self.shared.queue.stop();
         let current = std::thread::current().id();
         for thread in self.threads.drain(..) {
             if thread.thread().id() != current {
-                // A panic of the thread has been printed already, and a drop must not panic.
+                // A panic in the thread has been printed already, and `drop` must not panic.
                 let _ = thread.join();
             }
         }
@@ -456,7 +455,7 @@ impl Drop for Embedded {
 }
 
 impl Catalog {
-    /// `before` is final, and the log goes on in `info`.
+    /// Records the final state of segment `before`, and the start of segment `info`.
     fn begin_segment(&mut self, before: Option<Info>, info: Info, source: &Arc<Source>) {
         if let (Some(last), Some(before)) = (self.segments.back_mut(), before) {
             *last = before;
@@ -465,11 +464,12 @@ impl Catalog {
         self.segments.push_back(info);
     }
 
-    /// The header of a checkpoint that is begun now. It always needs the newest segment, which may grow.
+    /// The header for a checkpoint that starts now. The newest segment may grow, so it is always
+    /// needed.
     fn next_checkpoint(&self, epoch: Epoch, at: Revision) -> checkpoint::Header {
         let log_sequence = self.segments.back().map_or(0, |info| info.sequence);
-        // The state is taken after the checkpoint before it has returned, hence it holds all that
-        // was in the log by then.
+        // The state was taken after the previous checkpoint returned, so it includes everything
+        // that was in the log then.
         let is_needed =
             |info: &&Info| !info.is_covered(at) && info.sequence >= self.checkpointed_before;
         let needed = self.segments.iter().find(is_needed);
@@ -493,17 +493,17 @@ impl Catalog {
         self.checkpointed_before = self.segments.back().map_or(0, |info| info.sequence);
     }
 
-    /// Takes out the segments that nothing needs, never the newest, and whether values are still
-    /// read from them.
+    /// Removes the segments that the checkpoint replaces, and returns each with whether values
+    /// still refer to it. The newest segment always stays.
     fn take_covered(&mut self) -> Vec<(Info, bool)> {
         let mut covered = Vec::new();
         while let Some(first) = self.segments.front()
             && first.sequence < self.needed_from
         {
             let source = self.sources.remove(&first.sequence);
-            // Once nobody holds it, nobody can come to hold it.
-            let is_held = source.is_some_and(|source| source.strong_count() > 0);
-            covered.extend(self.segments.pop_front().map(|info| (info, is_held)));
+            // Once the count is zero, no new reference can appear.
+            let is_referenced = source.is_some_and(|source| source.strong_count() > 0);
+            covered.extend(self.segments.pop_front().map(|info| (info, is_referenced)));
         }
         covered
     }
@@ -517,13 +517,13 @@ impl Shared {
         };
         let files = &*self.files;
         let mut spares = Vec::new();
-        for (info, is_held) in covered {
+        for (info, is_referenced) in covered {
             let name = segment::name(info.sequence);
             self.log_bytes.fetch_sub(info.bytes(), Ordering::Relaxed);
             let bytes = files.open(&name).and_then(|file| file.len());
             match bytes
                 .ok()
-                .filter(|_| !is_held)
+                .filter(|_| !is_referenced)
                 .and_then(|bytes| self.spares.name_for(bytes, spares.len()))
             {
                 Some(spare) => {
@@ -541,7 +541,7 @@ impl Shared {
         files
             .sync_names()
             .map_err(|source| io_error(files, "sync the data directory", "", source))?;
-        // Only now: a spare's header is overwritten, which must not reach it under its old name.
+        // Reusing a spare overwrites its header, so the rename must be durable first.
         for spare in spares {
             self.spares.add(spare);
         }
@@ -549,18 +549,18 @@ impl Shared {
     }
 }
 
-/// Chunks on their way into a checkpoint, and where each will lie.
-struct Noted<'a> {
+/// Wraps the chunks of a checkpoint, and records the file offset of each.
+struct OffsetRecorder<'a> {
     chunks: &'a mut dyn Iterator<Item = Result<Bytes, Error>>,
     next: u64,
     offsets: Vec<u64>,
-    /// Why there are no more.
+    /// The error that ended the iteration.
     error: Option<Error>,
 }
 
-impl<'a> Noted<'a> {
+impl<'a> OffsetRecorder<'a> {
     fn of(chunks: &'a mut dyn Iterator<Item = Result<Bytes, Error>>) -> Self {
-        Noted {
+        OffsetRecorder {
             chunks,
             next: checkpoint::HEADER_BYTES as u64,
             offsets: Vec::new(),
@@ -569,7 +569,7 @@ impl<'a> Noted<'a> {
     }
 }
 
-impl Iterator for Noted<'_> {
+impl Iterator for OffsetRecorder<'_> {
     type Item = io::Result<Bytes>;
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -605,7 +605,7 @@ fn path(place: &Path, name: &str) -> PathBuf {
     }
 }
 
-fn is_no_room(error: &io::Error) -> bool {
+fn is_out_of_space(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded
@@ -613,7 +613,7 @@ fn is_no_room(error: &io::Error) -> bool {
 }
 
 fn io_error(files: &dyn Files, action: &str, name: &str, source: io::Error) -> Error {
-    if is_no_room(&source) {
+    if is_out_of_space(&source) {
         return Error::NoSpace;
     }
     Error::Io {

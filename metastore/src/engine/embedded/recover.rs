@@ -1,13 +1,13 @@
-//! Reading back what is durable: the newest checkpoint that is whole, then the log after it.
+//! Recovery: reads the newest complete checkpoint, then the log after it.
 //!
-//! One window of one file is held at a time. What a crash can leave (an unfinished checkpoint, a
-//! frame that was being written, files of a trim half done) is passed over in silence or with a
-//! warning; anything else is damage, and damage before valid data is never cut away.
+//! Only one window of one file is in memory at a time. What a crash can leave behind is skipped: an
+//! unfinished checkpoint, a torn frame, or the files of a partial trim. Anything else is
+//! corruption, and corruption that precedes valid data is never truncated away.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Weak};
 
-use super::super::{Place as Kept, Recovered, Source};
+use super::super::{Place, Recovered, Source};
 use super::files::Files;
 use super::replay::Replay;
 use super::segment::{self, Info};
@@ -18,27 +18,27 @@ pub(super) const RESTORE: &str = "nothing was changed: restore the data director
 
 const OTHER_BUILD: &str = "nothing was changed: run the build that wrote it";
 
-pub(super) type Sink<'a> = dyn FnMut(Recovered, Option<Kept>) -> Result<(), Error> + 'a;
+pub(super) type Sink<'a> = dyn FnMut(Recovered, Option<Place>) -> Result<(), Error> + 'a;
 
-/// Segments that values may be read from, by sequence.
+/// Segments that evicted values may refer to, by sequence number.
 pub(super) type Sources = BTreeMap<u64, Weak<Source>>;
 
-/// What was found.
+/// The state of the directory after recovery.
 #[derive(Debug)]
-pub(super) struct Found {
+pub(super) struct RecoveredLog {
     pub(super) checkpoint: Option<(Revision, u64)>,
-    /// Oldest first, without a gap.
+    /// Oldest first, without gaps.
     pub(super) segments: VecDeque<Info>,
-    /// Those that were read, to see whether values are still read from them.
+    /// The segments that were read, to check later whether values still refer to them.
     pub(super) sources: Sources,
-    /// The last revision, when there is anything.
+    /// The last revision, unless the store is empty.
     pub(super) tail: Option<Revision>,
-    /// Files that nothing needs any more: older or damaged checkpoints, segments before a gap.
+    /// Files to remove: older or damaged checkpoints, and segments before a gap.
     pub(super) stale: Vec<String>,
 }
 
-/// Reads everything back into `sink`.
-pub(super) fn recover(files: &dyn Files, sink: &mut Sink<'_>) -> Result<Found, Error> {
+/// Passes the checkpoint and the log to `sink`.
+pub(super) fn recover(files: &dyn Files, sink: &mut Sink<'_>) -> Result<RecoveredLog, Error> {
     let names = names(files)?;
     remove_leftovers(files, &names)?;
     let (headers, stale) = read_headers(files, &names)?;
@@ -52,14 +52,14 @@ pub(super) fn recover(files: &dyn Files, sink: &mut Sink<'_>) -> Result<Found, E
     Ok(replay.found(checkpoint, stale, &names))
 }
 
-/// What lies in the directory, in order.
+/// Lists the directory in name order.
 pub(super) fn names(files: &dyn Files) -> Result<Vec<String>, Error> {
     let mut names = lock::list(files)?;
     names.sort_unstable();
     Ok(names)
 }
 
-/// Removes what is unfinished or unused; for the holder of the lock.
+/// Removes temporary files and spares. The caller must hold the lock.
 pub(super) fn remove_leftovers(files: &dyn Files, names: &[String]) -> Result<(), Error> {
     for name in names.iter().filter(|name| spare::is_leftover(name)) {
         files
@@ -69,7 +69,7 @@ pub(super) fn remove_leftovers(files: &dyn Files, names: &[String]) -> Result<()
     Ok(())
 }
 
-/// Hands a checkpoint out; answers its revision and bytes.
+/// Passes a checkpoint to `sink`, and returns its revision and size.
 pub(super) fn read_checkpoint(
     files: &dyn Files,
     at: Revision,
@@ -80,15 +80,15 @@ pub(super) fn read_checkpoint(
     let source = open_source(files, &name)?;
     let chunk = &mut |chunk, offset| {
         let source = Arc::clone(&source);
-        sink(Recovered::Chunk(chunk), Some(Kept { source, offset }))
+        sink(Recovered::Chunk(chunk), Some(Place { source, offset }))
     };
-    // By the same handle: another holder may put a new file under the name meanwhile.
+    // Use the same handle, because another process may replace the file meanwhile.
     let read = checkpoint::read(&*source.file, &name, chunk);
     let (_, bytes) = read.map_err(|error| unreadable(files, &name, error, ""))?;
     Ok((at, bytes))
 }
 
-/// Opens a file for values that are read back from it.
+/// Opens a file for reading evicted values.
 pub(super) fn open_source(files: &dyn Files, name: &str) -> Result<Arc<Source>, Error> {
     let file = files
         .open(name)
@@ -96,8 +96,8 @@ pub(super) fn open_source(files: &dyn Files, name: &str) -> Result<Arc<Source>, 
     Ok(Source::new(files.place().join(name), Arc::from(file)))
 }
 
-/// Headers of the segments without a gap that end the log, oldest first, and names of those before
-/// the gap.
+/// Returns the headers of the last unbroken run of segments, oldest first, and the names of the
+/// segments before it.
 pub(super) fn read_headers(
     files: &dyn Files,
     names: &[String],
@@ -146,9 +146,8 @@ fn read_header(files: &dyn Files, name: &str) -> Result<segment::Header, Error> 
     })
 }
 
-/// The newest checkpoint that is whole; `None` when there is none and the log reaches back to the
-/// beginning. One is read through beforehand only when there would be
-/// something to fall back to.
+/// Selects the newest intact checkpoint, or `None` if the log is complete without one. A checkpoint
+/// is verified in advance only if there is something to fall back to.
 fn choose_base(
     files: &dyn Files,
     names: &[String],
@@ -158,10 +157,10 @@ fn choose_base(
         .iter()
         .filter(|n| checkpoint::revision(n).is_some())
         .collect();
-    let log_is_whole = log.first().is_some_and(|first| first.sequence == 1);
+    let log_is_complete = log.first().is_some_and(|first| first.sequence == 1);
     let mut damage = None;
     while let Some(name) = candidates.pop() {
-        let read = if log_is_whole || !candidates.is_empty() || damage.is_some() {
+        let read = if log_is_complete || !candidates.is_empty() || damage.is_some() {
             let file = files.open(name).map_err(checkpoint::ReadError::Io);
             file.and_then(|file| checkpoint::read(&*file, name, &mut |_, _| Ok(())))
                 .map(|(header, _)| header)
@@ -170,7 +169,7 @@ fn choose_base(
         };
         match read {
             Ok(header) => {
-                check_reach(files, log, Some(&header), damage)?;
+                check_continuity(files, log, Some(&header), damage)?;
                 return Ok(Some(header));
             }
             Err(error @ checkpoint::ReadError::Damaged(..)) => {
@@ -186,12 +185,12 @@ fn choose_base(
             Err(error) => return Err(unreadable(files, name, error, "")),
         }
     }
-    check_reach(files, log, None, damage)?;
+    check_continuity(files, log, None, damage)?;
     Ok(None)
 }
 
-/// Whether the log goes on from where the checkpoint stands, and as far as it must.
-pub(super) fn check_reach(
+/// Checks that the log continues from the checkpoint, and has every segment that it requires.
+pub(super) fn check_continuity(
     files: &dyn Files,
     log: &[segment::Header],
     base: Option<&checkpoint::Header>,

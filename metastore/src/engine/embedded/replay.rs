@@ -1,47 +1,47 @@
-//! The walk along the log's segments and their frames.
+//! Replays the frames of the log's segments.
 //!
-//! It can stop at the end of what is there and be gone on with later, by whoever holds the lock then:
-//! see `ahead`. What damage is, and what a crash leaves, is argued in the crate's `DESIGN.md`.
+//! A replay can stop at the current end and resume later under the lock; see `ahead`. `DESIGN.md`
+//! explains how a torn write is distinguished from corruption.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 
-use super::super::{Batch, Place as Kept, Recovered};
+use super::super::{Batch, Place, Recovered};
 use super::files::Files;
-use super::frame::{self, Kind, Place};
-use super::recover::{Found, RESTORE, Sink, Sources, open_source};
+use super::frame::{self, Kind, Position};
+use super::recover::{RESTORE, RecoveredLog, Sink, Sources, open_source};
 use super::segment::{self, Info};
 use super::window::Window;
 use super::{checkpoint, corrupt, io_error};
 use crate::{Error, Revision};
 
-/// A search for later frames steps over what is still zero by this much.
+/// The search for later frames skips zeroed blocks of this size.
 const BLOCK: u64 = 4096;
 const ZEROS: [u8; 4096] = [0; 4096];
 
-/// How far a walk has come: what it needs to be gone on with, by another one too.
+/// How far a replay has come, which is enough to resume it.
 #[derive(Debug)]
 pub(super) struct Progress {
     /// The last revision seen in the log.
     tail: Option<Revision>,
-    /// What was read, oldest first.
+    /// The segments read so far, oldest first.
     pub(super) segments: VecDeque<Info>,
     sources: Sources,
-    /// The place of the next frame in the newest of them, whose data ends there so far.
-    next: Place,
-    /// The last frame of that one, and where it lies.
+    /// The position of the next frame in the newest segment.
+    next: Position,
+    /// The offset and header of the last frame in that segment.
     last: Option<(u64, frame::Header)>,
 }
 
-/// The walk along the log.
+/// A replay in progress.
 pub(super) struct Replay<'a, 'b> {
     files: &'a dyn Files,
-    /// Where the checkpoint stands.
+    /// The checkpoint's revision.
     at: Option<Revision>,
     sink: &'a mut Sink<'b>,
-    /// Somebody else may be writing: what is no frame (yet) at the end is just the end.
+    /// Another process may be writing, so an invalid last frame is just the current end.
     is_ahead: bool,
     progress: Progress,
 }
@@ -52,14 +52,14 @@ impl<'a, 'b> Replay<'a, 'b> {
             tail: None,
             segments: VecDeque::new(),
             sources: Sources::new(),
-            next: Place::default(),
+            next: Position::default(),
             last: None,
         };
-        Replay::going_on(files, at, progress, sink)
+        Replay::resume_from(files, at, progress, sink)
     }
 
-    /// From where another one stopped.
-    pub(super) fn going_on(
+    /// Resumes an earlier replay.
+    pub(super) fn resume_from(
         files: &'a dyn Files,
         at: Option<Revision>,
         progress: Progress,
@@ -74,21 +74,20 @@ impl<'a, 'b> Replay<'a, 'b> {
         }
     }
 
-    /// Of a log that another may be writing to.
+    /// Allows for another process that is still writing the log.
     pub(super) fn ahead(mut self) -> Self {
         self.is_ahead = true;
         self
     }
 
-    /// Reads the segments of these headers that were not read yet, which are the first ones, and what
-    /// has come into the last one of those that were.
+    /// Reads the rest of the last segment already read, and all segments after it.
     pub(super) fn all(&mut self, headers: &[segment::Header]) -> Result<(), Error> {
-        let is_read = self.progress.segments.len();
+        let segments_read = self.progress.segments.len();
         let following = headers.iter().skip(1).map(Some).chain([None]);
         for (number, (header, next)) in headers.iter().zip(following).enumerate() {
-            if number >= is_read {
+            if number >= segments_read {
                 self.begin(header)?;
-            } else if number + 1 < is_read {
+            } else if number + 1 < segments_read {
                 continue;
             }
             self.segment(header, next)?;
@@ -96,20 +95,21 @@ impl<'a, 'b> Replay<'a, 'b> {
         Ok(())
     }
 
-    /// How far it has come.
+    /// Returns the state needed to resume.
     pub(super) fn progress(self) -> Progress {
         self.progress
     }
 
-    /// Makes sure that what was read is on the disk; for the holder of the lock. The last frame may
-    /// be in the page cache alone, after a failed sync even in pages that count as clean: hence it is
-    /// written once more.
+    /// Makes what was read durable. The caller must hold the lock.
+    ///
+    /// The last frame may be only in the page cache, and after a failed sync its pages are marked
+    /// clean. It is therefore written again before the sync.
     pub(super) fn make_durable(&self) -> Result<(), Error> {
         let files = self.files;
         if let Some(info) = self.progress.segments.back() {
             let name = segment::name(info.sequence);
             let from = self.progress.last.map_or(segment::FRAMES_AT, |(at, _)| at);
-            let again = files.open(&name).and_then(|file| {
+            let rewritten = files.open(&name).and_then(|file| {
                 let bytes = usize::try_from(info.end - from).map_err(std::io::Error::other)?;
                 let mut frames = vec![0; bytes];
                 if file.read_at(&mut frames, from)? < bytes {
@@ -118,20 +118,20 @@ impl<'a, 'b> Replay<'a, 'b> {
                 file.write_at(&frames, from)?;
                 file.sync()
             });
-            again.map_err(|source| io_error(files, "sync", &name, source))?;
+            rewritten.map_err(|source| io_error(files, "sync", &name, source))?;
         }
         files
             .sync_names()
             .map_err(|source| io_error(files, "sync the data directory", "", source))
     }
 
-    /// All of it, with what lies beside the log.
+    /// Finishes the replay, and marks all other checkpoints as stale.
     pub(super) fn found(
         self,
         checkpoint: Option<(Revision, u64)>,
         mut stale: Vec<String>,
         names: &[String],
-    ) -> Found {
+    ) -> RecoveredLog {
         let Progress {
             tail,
             segments,
@@ -141,7 +141,7 @@ impl<'a, 'b> Replay<'a, 'b> {
         let at = self.at;
         let is_other = |name: &&String| checkpoint::revision(name).is_some_and(|r| Some(r) != at);
         stale.extend(names.iter().filter(is_other).cloned());
-        Found {
+        RecoveredLog {
             checkpoint,
             segments,
             sources,
@@ -150,7 +150,7 @@ impl<'a, 'b> Replay<'a, 'b> {
         }
     }
 
-    /// Reads the newest segment that was begun, from where it was read to.
+    /// Reads the current segment from where reading last stopped.
     fn segment(
         &mut self,
         header: &segment::Header,
@@ -163,7 +163,7 @@ impl<'a, 'b> Replay<'a, 'b> {
         };
         let is_covered = |next: &&segment::Header| self.at.is_some_and(|at| next.base < at);
         if let Some(next) = next.filter(is_covered).filter(|_| is_fresh) {
-            // The checkpoint stands for all of it, so it is not read.
+            // The checkpoint replaces the whole segment, so skip it.
             info.end = next.previous_end;
             self.progress.tail = Some(next.base);
             self.progress.put(info);
@@ -175,7 +175,7 @@ impl<'a, 'b> Replay<'a, 'b> {
             files: self.files,
             name: &name,
             window: Window::new(&*file).map_err(read_error)?,
-            place: self.progress.next,
+            position: self.progress.next,
             offset: info.end,
             limit: next.map(|next| next.previous_end),
             is_ahead: self.is_ahead,
@@ -188,7 +188,7 @@ impl<'a, 'b> Replay<'a, 'b> {
         let weak = Arc::downgrade(&source);
         self.progress.sources.insert(header.sequence, weak);
         while let Some((header, body)) = scan.next()? {
-            let frame = Kept {
+            let frame = Place {
                 source: Arc::clone(&source),
                 offset: scan.offset - header.frame_bytes(),
             };
@@ -203,12 +203,12 @@ impl<'a, 'b> Replay<'a, 'b> {
             }
         }
         info.end = scan.offset;
-        self.progress.next = scan.place;
+        self.progress.next = scan.position;
         self.progress.put(info);
         Ok(())
     }
 
-    /// The log goes on in a new segment; only what a checkpoint stands for may be missing before.
+    /// Starts the next segment. Revisions may be missing before it only if the checkpoint has them.
     fn begin(&mut self, header: &segment::Header) -> Result<(), Error> {
         let tail = self.progress.tail.unwrap_or(header.base);
         let is_covered = header.base > tail && self.at.is_some_and(|at| header.base <= at);
@@ -222,7 +222,7 @@ impl<'a, 'b> Replay<'a, 'b> {
         }
         let base = Some(header.base).filter(|base| *base > Revision::ZERO);
         self.progress.tail = base.or(self.progress.tail);
-        self.progress.next = Place {
+        self.progress.next = Position {
             sequence: header.sequence,
             salt: header.salt,
             ordinal: 0,
@@ -237,7 +237,7 @@ impl<'a, 'b> Replay<'a, 'b> {
         Ok(())
     }
 
-    fn batch(&mut self, batch: Batch, place: Kept, name: &str, offset: u64) -> Result<(), Error> {
+    fn batch(&mut self, batch: Batch, place: Place, name: &str, offset: u64) -> Result<(), Error> {
         let tail = self.progress.tail;
         if tail.is_some_and(|tail| tail != batch.previous) || batch.last < batch.previous {
             let what = format!("before offset={offset}: a batch does not follow the one before it");
@@ -258,27 +258,29 @@ impl<'a, 'b> Replay<'a, 'b> {
 }
 
 impl Progress {
-    /// Sets what is known of the newest segment.
+    /// Updates the newest segment's information.
     fn put(&mut self, info: Info) {
         if let Some(last) = self.segments.back_mut() {
             *last = info;
         }
     }
 
-    /// Whether the log of these headers, in which `files` hold frames, has all of this as it was read,
-    /// and may only go on from there. What was read ahead may not have been durable yet: frames are
-    /// written only after those before them are, so that the last one alone could be another by now.
-    pub(super) fn is_beginning_of(
+    /// Whether what was read is still a prefix of the log with these `headers`.
+    ///
+    /// A frame is written only after the previous one is durable, so only the last frame read can
+    /// have changed.
+    pub(super) fn is_prefix_of(
         &self,
         files: &dyn Files,
         headers: &[segment::Header],
-        were: &[segment::Header],
+        earlier_headers: &[segment::Header],
     ) -> Result<bool, Error> {
         let Some(end) = self.segments.back().map(|info| info.end) else {
             return Ok(false);
         };
-        let next = headers.get(were.len());
-        if !headers.starts_with(were) || next.is_some_and(|next| next.previous_end < end) {
+        let next = headers.get(earlier_headers.len());
+        if !headers.starts_with(earlier_headers) || next.is_some_and(|next| next.previous_end < end)
+        {
             return Ok(false);
         }
         let Some((offset, last)) = self.last else {
@@ -291,7 +293,7 @@ impl Progress {
             files,
             name: &name,
             window: Window::new(&*file).map_err(read_error)?,
-            place: Place {
+            position: Position {
                 ordinal: last.ordinal,
                 ..self.next
             },
@@ -304,22 +306,22 @@ impl Progress {
     }
 }
 
-/// The walk along one segment's frames.
+/// Iterates over the frames of one segment.
 struct Scan<'a> {
     files: &'a dyn Files,
     name: &'a str,
     window: Window<'a>,
-    /// Of the next frame.
-    place: Place,
+    /// The position of the next frame.
+    position: Position,
     offset: u64,
-    /// Where the segment's data ends, known from the segment after it.
+    /// The end of the segment's data, from the next segment's header.
     limit: Option<u64>,
     /// See [`Replay`].
     is_ahead: bool,
 }
 
 impl Scan<'_> {
-    /// The next frame; `None` at the end of the log's data in this segment.
+    /// Returns the next frame, or `None` at the end of the segment's data.
     fn next(&mut self) -> Result<Option<(frame::Header, Bytes)>, Error> {
         if self.limit.is_some_and(|limit| self.offset == limit) {
             return Ok(None);
@@ -330,7 +332,7 @@ impl Scan<'_> {
         {
             Some((header, body)) => {
                 self.offset += header.frame_bytes();
-                self.place.ordinal += 1;
+                self.position.ordinal += 1;
                 if self.limit.is_some_and(|limit| self.offset > limit) {
                     return Err(self.damage("a frame reaches beyond the segment's data"));
                 }
@@ -343,29 +345,29 @@ impl Scan<'_> {
                 Err(self.damage("a frame does not match its checksum, and valid data follows"))
             }
             None if self.is_ahead => Ok(None),
-            None => self.cut(),
+            None => self.end_at_invalid_frame(),
         }
     }
 
     fn frame(&mut self) -> std::io::Result<Option<(frame::Header, Bytes)>> {
-        let place = self.place;
+        let position = self.position;
         let bytes = self.window.view(self.offset, frame::HEADER_BYTES)?;
         let Some(header) = bytes
-            .and_then(|bytes| frame::read_header(bytes, place))
-            .filter(|header| header.ordinal == place.ordinal)
+            .and_then(|bytes| frame::read_header(bytes, position))
+            .filter(|header| header.ordinal == position.ordinal)
         else {
             return Ok(None);
         };
         let body_at = self.offset + frame::HEADER_BYTES as u64;
         let body = self.window.view(body_at, header.body_bytes)?;
         Ok(body
-            .filter(|body| frame::is_whole(&header, body, place))
+            .filter(|body| frame::body_matches(&header, body, position))
             .map(|body| (header, Bytes::copy_from_slice(body))))
     }
 
-    /// The last segment's data ends here, unless a later frame shows that this one was synced: a
-    /// frame is written only after the one before it is durable.
-    fn cut(&mut self) -> Result<Option<(frame::Header, Bytes)>, Error> {
+    /// Handles an invalid frame in the last segment. It is a torn write, unless a later frame
+    /// proves that it had been synced.
+    fn end_at_invalid_frame(&mut self) -> Result<Option<(frame::Header, Bytes)>, Error> {
         let later = self
             .later_frame()
             .map_err(|source| io_error(self.files, "read", self.name, source))?;
@@ -378,7 +380,7 @@ impl Scan<'_> {
         Ok(None)
     }
 
-    /// Where a header of a later frame of this segment is found.
+    /// Searches the rest of the segment for the header of a later frame, and returns its offset.
     fn later_frame(&mut self) -> std::io::Result<Option<u64>> {
         let mut offset = self.offset + frame::ALIGN;
         let mut has_tail = false;
@@ -388,12 +390,12 @@ impl Scan<'_> {
             let block = self.window.view(offset, count)?.unwrap_or_default();
             if Some(block) != ZEROS.get(..count) {
                 has_tail = true;
-                let places: Vec<u64> = frame::places(block).collect();
-                for place in places {
-                    let bytes = self.window.view(offset + place, frame::HEADER_BYTES)?;
-                    let header = bytes.and_then(|bytes| frame::read_header(bytes, self.place));
-                    if header.is_some_and(|header| header.ordinal > self.place.ordinal) {
-                        return Ok(Some(offset + place));
+                let candidates: Vec<u64> = frame::header_candidates(block).collect();
+                for candidate in candidates {
+                    let bytes = self.window.view(offset + candidate, frame::HEADER_BYTES)?;
+                    let header = bytes.and_then(|bytes| frame::read_header(bytes, self.position));
+                    if header.is_some_and(|header| header.ordinal > self.position.ordinal) {
+                        return Ok(Some(offset + candidate));
                     }
                 }
             }

@@ -3,12 +3,12 @@
 //! ```text
 //!  0  magic         8 bytes "SLUICELG"
 //!  8  version       u32
-//! 12  salt          u32   checksums of its frames begin from it
-//! 16  sequence      u64   1 for the first; the file's name says the same
-//! 24  epoch         u64   of the holder that made it
+//! 12  salt          u32   seeds the checksums of its frames
+//! 16  sequence      u64   1 for the first; also in the file name
+//! 24  epoch         u64   of the process that created it
 //! 32  base          u64   last revision before its first batch, 0 when there is none
-//! 40  previous end  u64   where the data of the segment before ends: what lies beyond is a tail
-//!                         that was cut, or of a holder since deposed
+//! 40  previous end  u64   where the previous segment's data ends; anything beyond is a torn
+//!                         frame, or a late write by a fenced process
 //! 48  zeros         12 bytes
 //! 60  crc           u32   crc32c of the 60 bytes before
 //! 64  zeros up to 4096, so that frames never share a block with the header
@@ -19,15 +19,15 @@ use crc32c::crc32c;
 
 use crate::Revision;
 
-/// Where frames begin.
+/// The offset of the first frame.
 pub(super) const FRAMES_AT: u64 = 4096;
 pub(super) const HEADER_BYTES: usize = 64;
-/// What this build writes and reads.
+/// The format version that this build writes and reads.
 pub(super) const VERSION: u32 = 1;
 const MAGIC: &[u8; 8] = b"SLUICELG";
 const SUFFIX: &str = ".log";
 
-/// What a segment says of itself.
+/// A segment's header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Header {
     pub(super) salt: u32,
@@ -81,18 +81,18 @@ impl Header {
     }
 }
 
-/// The file of a sequence.
+/// The file name of a segment.
 pub(super) fn name(sequence: u64) -> String {
     format!("{sequence:020}{SUFFIX}")
 }
 
-/// The sequence of a file, when it is a segment.
+/// Parses the sequence number from a segment's file name.
 pub(super) fn sequence(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(SUFFIX)?;
     (digits.len() == 20).then(|| digits.parse().ok())?
 }
 
-/// What is known of a segment in the directory without reading it again.
+/// A segment's metadata, kept in memory.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Info {
     pub(super) sequence: u64,
@@ -104,13 +104,13 @@ pub(super) struct Info {
 }
 
 impl Info {
-    /// Bytes of its frames.
+    /// The total size of its frames.
     pub(super) fn bytes(&self) -> u64 {
         self.end.saturating_sub(FRAMES_AT)
     }
 
-    /// Whether a checkpoint at `at` stands for all of it. A last batch that takes no revision and
-    /// stands at `at` itself may be younger than the checkpoint.
+    /// Whether a checkpoint at `at` replaces the whole segment. A last batch at `at` that uses no
+    /// revision may be newer than the checkpoint, so it is not covered.
     pub(super) fn is_covered(&self, at: Revision) -> bool {
         match self.last_batch {
             Some((previous, last)) => previous < at && last <= at,

@@ -1,13 +1,11 @@
-//! Segments made ready ahead: zero-filled and synced, so that the log thread neither waits for room
-//! nor pays for extents that were never written.
+//! Prepares zero-filled, synced segments, so that the log thread does not wait for allocation.
 //!
-//! A thread keeps [`super::EmbeddedOptions::spares`] of them; a trim hands back old segments in the
-//! same way. A spare that cannot be made is tried again when the next one is wanted, and the log
-//! makes its own meanwhile. Recovery removes all of them.
+//! A thread maintains [`super::EmbeddedOptions::spares`] of them, and a trim recycles old segments
+//! as spares. If none is ready, the log creates its own. Recovery removes all spares.
 //!
-//! The *reserve* is one more, smaller and kept over restarts: it is for what makes room on a full
-//! disk. Once the log finds none the engine is *short*, and the caller is to send only that; the
-//! thread then looks every second whether there is room for the reserve and a segment again.
+//! The *reserve* is a smaller segment that survives restarts, for deletes on a full disk. When a
+//! segment does not fit, the engine becomes *short* of space, and the store sends only requests
+//! that free some. The thread then checks every second whether a reserve and a segment fit again.
 
 use std::io;
 use std::sync::Arc;
@@ -18,30 +16,30 @@ use parking_lot::{Condvar, Mutex};
 use super::files::{Files, fill_with_zeros};
 use super::{checkpoint, segment};
 
-/// Where a segment of the log's own making is written before it has a name.
+/// The temporary name of a segment that the log creates itself.
 pub(super) const TEMPORARY: &str = "segment.tmp";
-pub(super) const BEING_MADE: &str = "spare.tmp";
+pub(super) const SPARE_TEMPORARY: &str = "spare.tmp";
 const PREFIX: &str = "spare-";
 /// The segment kept for a full disk.
 pub(super) const RESERVE: &str = "reserve";
-/// How often a full disk is looked at: an operator who made room waits no longer.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+/// How often a full disk is checked for free space.
+const FREE_SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Whether a file is something unfinished or unused that recovery removes.
+/// Whether this is a temporary file or a spare, which recovery removes.
 pub(super) fn is_leftover(name: &str) -> bool {
-    name.starts_with(PREFIX) || [TEMPORARY, BEING_MADE, checkpoint::TEMPORARY].contains(&name)
+    name.starts_with(PREFIX) || [TEMPORARY, SPARE_TEMPORARY, checkpoint::TEMPORARY].contains(&name)
 }
 
-/// Spares by name, and the wish for more.
+/// The pool of spare segments.
 #[derive(Debug)]
 pub(super) struct Spares {
     state: Mutex<State>,
     changed: Condvar,
     /// Held by the thread while it touches files.
-    at_work: Mutex<()>,
+    busy: Mutex<()>,
     wanted: usize,
     segment_bytes: u64,
-    /// Size of the reserve; zero for none.
+    /// The size of the reserve, or zero for none.
     pub(super) reserve_bytes: u64,
 }
 
@@ -49,10 +47,10 @@ pub(super) struct Spares {
 struct State {
     ready: Vec<String>,
     made: u64,
-    is_asked: bool,
+    is_requested: bool,
     is_stopped: bool,
     has_reserve: bool,
-    /// There was no room for a segment, and there has not been since.
+    /// A segment did not fit, and no space has been found since.
     is_short: bool,
 }
 
@@ -61,23 +59,23 @@ impl Spares {
         Spares {
             state: Mutex::default(),
             changed: Condvar::new(),
-            at_work: Mutex::default(),
+            busy: Mutex::default(),
             wanted,
             segment_bytes,
             reserve_bytes,
         }
     }
 
-    /// One of the usual size, if there is one; the thread then makes another.
+    /// Takes a spare if one is ready, and asks the thread for another.
     pub(super) fn take(&self) -> Option<String> {
         let mut state = self.state.lock();
-        state.is_asked = true;
+        state.is_requested = true;
         self.changed.notify_one();
         state.ready.pop()
     }
 
-    /// A name for a file of the usual size, when another spare is of use besides those there and
-    /// the `coming` ones that have a name already.
+    /// Returns a name for a new spare, if `bytes` is the segment size and another is needed.
+    /// `coming` counts spares that have a name but were not added yet.
     pub(super) fn name_for(&self, bytes: u64, coming: usize) -> Option<String> {
         let mut state = self.state.lock();
         if bytes != self.segment_bytes || state.ready.len() + coming >= self.wanted {
@@ -87,65 +85,68 @@ impl Spares {
         Some(format!("{PREFIX}{}", state.made))
     }
 
-    /// A spare is there, durably under its name, and nothing refers to what it was.
+    /// Adds a spare. Its name must be durable, and nothing may refer to its old contents.
     pub(super) fn add(&self, name: String) {
         self.state.lock().ready.push(name);
     }
 
-    /// Asks for the first spares.
-    pub(super) fn ask(&self) {
-        self.state.lock().is_asked = true;
+    /// Asks the thread for the first spares.
+    pub(super) fn request(&self) {
+        self.state.lock().is_requested = true;
         self.changed.notify_one();
     }
 
-    /// Whether there is a thread to run.
-    pub(super) fn is_of_use(&self) -> bool {
+    /// Whether the thread has anything to do.
+    pub(super) fn needs_thread(&self) -> bool {
         self.wanted > 0 || self.reserve_bytes > 0
     }
 
-    /// Takes the reserve of an earlier process over, when it is of the size wanted.
+    /// Adopts the reserve of an earlier process, if it has the right size.
     pub(super) fn find_reserve(&self, files: &dyn Files) {
         let bytes = files.open(RESERVE).and_then(|file| file.len());
-        let is_right = bytes.is_ok_and(|bytes| bytes == self.reserve_bytes);
-        self.state.lock().has_reserve = is_right && self.reserve_bytes > 0;
+        let has_right_size = bytes.is_ok_and(|bytes| bytes == self.reserve_bytes);
+        self.state.lock().has_reserve = has_right_size && self.reserve_bytes > 0;
     }
 
-    /// Whether the caller had better send only what makes room.
+    /// Whether the store should send only requests that free space.
     pub(super) fn is_short(&self) -> bool {
         self.state.lock().is_short
     }
 
-    /// There was no room for a segment; answers whether that was known.
-    pub(super) fn fall_short(&self) -> bool {
+    /// Records that a segment did not fit, and returns whether that was already known.
+    pub(super) fn mark_short(&self) -> bool {
         if self.reserve_bytes == 0 {
             return false;
         }
         let mut state = self.state.lock();
-        state.is_asked = true;
+        state.is_requested = true;
         self.changed.notify_one();
         std::mem::replace(&mut state.is_short, true)
     }
 
-    /// Gives out the reserve, if it is there.
+    /// Claims the reserve, and returns whether there was one.
     pub(super) fn take_reserve(&self) -> bool {
         std::mem::take(&mut self.state.lock().has_reserve)
     }
 
-    /// Ends the thread, and waits for a file that it is making: it touches none afterwards.
+    /// Stops the thread, and waits until it no longer touches any file.
     pub(super) fn stop(&self) {
         self.state.lock().is_stopped = true;
         self.changed.notify_one();
-        drop(self.at_work.lock());
+        drop(self.busy.lock());
     }
 
-    /// The thread: makes spares when asked, until stopped.
+    /// The thread's loop, which creates spares on request until stopped.
     pub(super) fn run(self: &Arc<Self>, files: &dyn Files) {
         loop {
-            let _at_work = {
+            let _busy = {
                 let mut state = self.state.lock();
-                while !state.is_stopped && !state.is_asked {
+                while !state.is_stopped && !state.is_requested {
                     if state.is_short {
-                        state.is_asked = self.changed.wait_for(&mut state, LOOK_EVERY).timed_out();
+                        state.is_requested = self
+                            .changed
+                            .wait_for(&mut state, FREE_SPACE_CHECK_INTERVAL)
+                            .timed_out();
                     } else {
                         self.changed.wait(&mut state);
                     }
@@ -153,14 +154,14 @@ impl Spares {
                 if state.is_stopped {
                     return;
                 }
-                state.is_asked = false;
-                self.at_work.lock()
+                state.is_requested = false;
+                self.busy.lock()
             };
-            // A want of room that shows during this look is not answered by it.
+            // Read this first: a shortage that starts during this pass must not be cleared by it.
             let was_short = self.is_short();
-            let is_kept = self.keep_reserve(files);
-            let is_made = self.make_spares(files);
-            if was_short && is_kept && is_made && self.has_room(files) {
+            let reserve_exists = self.ensure_reserve(files);
+            let spares_exist = self.make_spares(files);
+            if was_short && reserve_exists && spares_exist && self.segment_fits(files) {
                 let mut state = self.state.lock();
                 if std::mem::take(&mut state.is_short) {
                     tracing::info!("there is space for log segments again");
@@ -169,8 +170,8 @@ impl Spares {
         }
     }
 
-    /// Makes the reserve when it is missing; false when it cannot be had.
-    fn keep_reserve(&self, files: &dyn Files) -> bool {
+    /// Creates the reserve if it is missing. Returns false if that fails.
+    fn ensure_reserve(&self, files: &dyn Files) -> bool {
         if self.reserve_bytes == 0 || self.state.lock().has_reserve {
             return true;
         }
@@ -178,23 +179,23 @@ impl Spares {
         let mut state = self.state.lock();
         state.has_reserve = made.is_ok();
         if let Err(error) = made {
-            // Before anything else takes the last room.
+            // Stop puts now, before they use up the remaining space.
             state.is_short = true;
             tracing::debug!(%error, "cannot reserve disk space");
-            let _ = files.remove(BEING_MADE);
+            let _ = files.remove(SPARE_TEMPORARY);
         }
         state.has_reserve
     }
 
-    /// Makes the spares that are missing; false when one cannot be had.
+    /// Creates the missing spares. Returns false if that fails.
     fn make_spares(&self, files: &dyn Files) -> bool {
         while let Some(name) = self.name_for(self.segment_bytes, 0) {
             match self.make(files, &name, self.segment_bytes) {
                 Ok(()) => self.add(name),
                 Err(error) => {
-                    // Without a spare the log goes on, a little slower.
+                    // The log works without spares, only a little slower.
                     tracing::debug!(%error, "cannot create a spare segment");
-                    let _ = files.remove(BEING_MADE);
+                    let _ = files.remove(SPARE_TEMPORARY);
                     return false;
                 }
             }
@@ -202,25 +203,25 @@ impl Spares {
         true
     }
 
-    /// Whether a segment would fit; with spares there is one.
-    fn has_room(&self, files: &dyn Files) -> bool {
+    /// Whether a segment would fit. If spares are configured, the caller has just created them.
+    fn segment_fits(&self, files: &dyn Files) -> bool {
         if self.wanted > 0 {
             return true;
         }
         let fits = files
-            .create(BEING_MADE)
+            .create(SPARE_TEMPORARY)
             .and_then(|file| file.reserve(self.segment_bytes));
-        // Nothing but the question was wanted; one that stays is removed by the next recovery.
-        let _ = files.remove(BEING_MADE);
+        // The file was only a probe. If this fails, the next recovery removes it.
+        let _ = files.remove(SPARE_TEMPORARY);
         fits.is_ok()
     }
 
     fn make(&self, files: &dyn Files, name: &str, bytes: u64) -> io::Result<()> {
-        let file = files.create(BEING_MADE)?;
+        let file = files.create(SPARE_TEMPORARY)?;
         file.reserve(bytes)?;
         fill_with_zeros(&*file, segment::FRAMES_AT, bytes)?;
         file.sync()?;
-        files.rename(BEING_MADE, name)?;
+        files.rename(SPARE_TEMPORARY, name)?;
         files.sync_names()
     }
 }

@@ -1,19 +1,19 @@
-//! A moving view of a file, so that recovery reads big pieces and holds one at a time.
+//! A sliding buffer over a file, so that recovery reads large pieces and holds one at a time.
 
 use std::io;
 
 use super::files::File;
 
-/// What one read asks for: large enough that system calls do not count, small beside a segment.
+/// The size of one read: enough to amortize system calls, and small compared with a segment.
 const WINDOW_BYTES: usize = 1 << 20;
 
-/// A view of `file`; as large as the largest thing looked at.
+/// A buffered view of a file. It grows to the largest range requested.
 pub(super) struct Window<'a> {
     file: &'a dyn File,
-    /// Length of the file when the view began.
+    /// The file's length when the window was created.
     bytes: u64,
     buffer: Vec<u8>,
-    /// Where in the file the buffer begins.
+    /// The file offset of the buffer.
     start: u64,
 }
 
@@ -27,12 +27,12 @@ impl<'a> Window<'a> {
         })
     }
 
-    /// Length of the file.
+    /// The file's length.
     pub(super) fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// The `count` bytes at `offset`; `None` when the file does not go that far.
+    /// Returns `count` bytes at `offset`, or `None` if the file is too short.
     pub(super) fn view(&mut self, offset: u64, count: usize) -> io::Result<Option<&[u8]>> {
         let end = offset.checked_add(count as u64);
         if end.is_none_or(|end| end > self.bytes) {

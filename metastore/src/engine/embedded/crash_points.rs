@@ -1,8 +1,8 @@
-//! Files of the operating system's, with word given of each change so that the process can die at
-//! it ([`crate::faults::die_at`]). Only with the feature `injected-faults`.
+//! Wraps a directory so that tests can kill the process at any change to it (see
+//! [`crate::faults::die_at`]). Requires the `injected-faults` feature.
 //!
-//! A file goes by the name it has now, as does what is done to it: what is written into
-//! `segment.tmp` is a change of `new-segment`, and of `segment` once it is renamed.
+//! A crash point is named after the file's current name: a write to `segment.tmp` is a change of
+//! `new-segment`, and after the rename a write to the same handle is a change of `segment`.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,14 +15,14 @@ use super::files::{File, Files, Lock};
 use super::{checkpoint, import, lock, segment, spare};
 use crate::faults::{changing, is_ahead};
 
-/// A directory that tells.
-pub(super) struct Mortal {
+/// A directory that reports each change as a crash point.
+pub(super) struct CrashPointFiles {
     files: Arc<dyn Files>,
-    /// Of each name, what those who have its file open go by.
+    /// The kind of each named file.
     kinds: Mutex<BTreeMap<String, Kind>>,
 }
 
-/// What a file is by its name; one for all who have it open.
+/// A file's name in crash points, shared by all its open handles.
 type Kind = Arc<Mutex<&'static str>>;
 
 fn kind_of(name: &str) -> &'static str {
@@ -32,7 +32,7 @@ fn kind_of(name: &str) -> &'static str {
         import::UNFINISHED => "marker",
         checkpoint::TEMPORARY => "new-checkpoint",
         spare::TEMPORARY => "new-segment",
-        spare::BEING_MADE => "new-spare",
+        spare::SPARE_TEMPORARY => "new-spare",
         spare::RESERVE => "reserve",
         _ if segment::sequence(name).is_some() => "segment",
         _ if checkpoint::revision(name).is_some() => "checkpoint",
@@ -40,17 +40,21 @@ fn kind_of(name: &str) -> &'static str {
     }
 }
 
-/// Does it with word given before and after.
-fn told<T>(change: &str, file: &str, act: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+/// Runs `act` between a "before" and an "after" crash point.
+fn with_crash_points<T>(
+    change: &str,
+    file: &str,
+    act: impl FnOnce() -> io::Result<T>,
+) -> io::Result<T> {
     changing(change, file, "before");
     let done = act()?;
     changing(change, file, "after");
     Ok(done)
 }
 
-impl Mortal {
+impl CrashPointFiles {
     pub(super) fn over(files: Arc<dyn Files>) -> Self {
-        Mortal {
+        CrashPointFiles {
             files,
             kinds: Mutex::default(),
         }
@@ -63,7 +67,7 @@ impl Mortal {
     }
 }
 
-impl Files for Mortal {
+impl Files for CrashPointFiles {
     fn place(&self) -> &Path {
         self.files.place()
     }
@@ -75,24 +79,24 @@ impl Files for Mortal {
     fn open(&self, name: &str) -> io::Result<Box<dyn File>> {
         let file = self.files.open(name)?;
         let kind = self.kind(name);
-        Ok(Box::new(Telling { file, kind }))
+        Ok(Box::new(CrashPointFile { file, kind }))
     }
 
     fn create(&self, name: &str) -> io::Result<Box<dyn File>> {
-        // A segment gets a second life only where a spare is missing: then none can be made.
-        let is_spare = name == spare::BEING_MADE && self.files.open(spare::RESERVE).is_ok();
+        // A segment is recycled only if a spare is missing, so to reach that point, create none.
+        let is_spare = name == spare::SPARE_TEMPORARY && self.files.open(spare::RESERVE).is_ok();
         if is_spare && is_ahead("rename segment") {
             return Err(io::ErrorKind::Other.into());
         }
-        let file = told("create", kind_of(name), || self.files.create(name))?;
-        // Another file than the one that had this name.
+        let file = with_crash_points("create", kind_of(name), || self.files.create(name))?;
+        // This is a new file, so it must not share the kind of the old one's handles.
         self.kinds.lock().remove(name);
         let kind = self.kind(name);
-        Ok(Box::new(Telling { file, kind }))
+        Ok(Box::new(CrashPointFile { file, kind }))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        told("rename", kind_of(from), || self.files.rename(from, to))?;
+        with_crash_points("rename", kind_of(from), || self.files.rename(from, to))?;
         let mut kinds = self.kinds.lock();
         if let Some(kind) = kinds.remove(from) {
             *kind.lock() = kind_of(to);
@@ -102,19 +106,19 @@ impl Files for Mortal {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        told("remove", kind_of(name), || self.files.remove(name))?;
+        with_crash_points("remove", kind_of(name), || self.files.remove(name))?;
         self.kinds.lock().remove(name);
         Ok(())
     }
 
     fn sync_names(&self) -> io::Result<()> {
-        told("sync", kind_of(""), || self.files.sync_names())
+        with_crash_points("sync", kind_of(""), || self.files.sync_names())
     }
 
     fn lock(&self, name: &str) -> io::Result<Option<Box<dyn Lock>>> {
-        let lock = told("lock", kind_of(name), || self.files.lock(name))?;
+        let lock = with_crash_points("lock", kind_of(name), || self.files.lock(name))?;
         let kind = self.kind(name);
-        Ok(lock.map(|file| Box::new(Telling { file, kind }) as Box<dyn Lock>))
+        Ok(lock.map(|file| Box::new(CrashPointFile { file, kind }) as Box<dyn Lock>))
     }
 
     fn salt(&self) -> u32 {
@@ -122,20 +126,24 @@ impl Files for Mortal {
     }
 }
 
-/// A file that tells.
-struct Telling<F: ?Sized> {
+/// A file that reports each change as a crash point.
+struct CrashPointFile<F: ?Sized> {
     kind: Kind,
     file: Box<F>,
 }
 
-impl<F: File + ?Sized> Telling<F> {
-    fn told<T>(&self, change: &str, act: impl FnOnce(&F) -> io::Result<T>) -> io::Result<T> {
+impl<F: File + ?Sized> CrashPointFile<F> {
+    fn with_crash_points<T>(
+        &self,
+        change: &str,
+        act: impl FnOnce(&F) -> io::Result<T>,
+    ) -> io::Result<T> {
         let kind = *self.kind.lock();
-        told(change, kind, || act(&self.file))
+        with_crash_points(change, kind, || act(&self.file))
     }
 }
 
-impl<F: File + ?Sized> File for Telling<F> {
+impl<F: File + ?Sized> File for CrashPointFile<F> {
     fn len(&self) -> io::Result<u64> {
         self.file.len()
     }
@@ -146,7 +154,7 @@ impl<F: File + ?Sized> File for Telling<F> {
 
     fn write_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         let kind = *self.kind.lock();
-        self.told("write", |file| {
+        self.with_crash_points("write", |file| {
             let (first, rest) = bytes.split_at(bytes.len() / 2);
             file.write_at(first, offset)?;
             changing("write", kind, "half");
@@ -155,19 +163,19 @@ impl<F: File + ?Sized> File for Telling<F> {
     }
 
     fn reserve(&self, bytes: u64) -> io::Result<()> {
-        self.told("reserve", |file| file.reserve(bytes))
+        self.with_crash_points("reserve", |file| file.reserve(bytes))
     }
 
     fn truncate(&self, bytes: u64) -> io::Result<()> {
-        self.told("truncate", |file| file.truncate(bytes))
+        self.with_crash_points("truncate", |file| file.truncate(bytes))
     }
 
     fn sync(&self) -> io::Result<()> {
-        self.told("sync", File::sync)
+        self.with_crash_points("sync", File::sync)
     }
 }
 
-impl<F: Lock + ?Sized> Lock for Telling<F> {
+impl<F: Lock + ?Sized> Lock for CrashPointFile<F> {
     fn is_current(&self) -> io::Result<bool> {
         self.file.is_current()
     }
