@@ -2,14 +2,14 @@
 
 use bytes::Bytes;
 
-use crate::cold::Kept;
+use crate::cold::StoredRecord;
 use crate::{Record, Revision};
 
 /// A change with the key's previous version, whose value may have been evicted from memory.
 #[derive(Clone, Debug)]
-pub(crate) struct Made {
+pub(crate) struct ChangeEvent {
     pub(crate) change: Change,
-    pub(crate) previous: Option<Kept>,
+    pub(crate) previous: Option<StoredRecord>,
 }
 
 /// A change to one key.

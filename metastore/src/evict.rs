@@ -1,9 +1,9 @@
-//! The eviction: a hand that goes round the index and lets go what was not read since it last came
-//! by.
+//! The eviction thread, a clock sweep over the index that evicts values not read since its last
+//! pass.
 //!
-//! A thread of its own, asleep while the values fit. It holds a copy of the state only for a step,
-//! so that superseded nodes are not kept. What it passes over: values read since, those that the
-//! ring or a reader holds (letting them go would free nothing), and those not durable yet.
+//! It sleeps while the values fit, and holds a copy of the state only for one step, so that it
+//! keeps no superseded nodes alive. It skips values that are not durable yet, and those that the
+//! ring or a reader holds, because evicting them would free nothing.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -11,17 +11,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::cold::{Cell, Kept};
+use crate::cold::{Cell, StoredRecord};
 use crate::index::Version;
 use crate::shared::Shared;
 use crate::stats::add;
 
-/// Keys looked at in a step: some hundred microseconds.
+/// Keys examined per step, which takes a few hundred microseconds.
 const STEP_KEYS: usize = 1024;
-/// How long to wait when a round let nothing go: what is held must be let go by others first.
+/// The pause after a sweep that freed nothing, while others release their references.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// Starts the thread; it ends with the store.
+/// Starts the thread, which exits when the store stops.
 pub(crate) fn spawn(shared: Arc<Shared>) -> std::io::Result<()> {
     let builder = std::thread::Builder::new().name("sluice-evict".to_owned());
     builder.spawn(move || run(&shared)).map(drop)
@@ -32,11 +32,11 @@ fn run(shared: &Shared) {
         return;
     };
     let mut hand = Bytes::new();
-    let mut patience = None;
-    while residence.wait(patience) {
+    let mut timeout = None;
+    while residence.wait(timeout) {
         let mut freed_in_round = 0;
-        patience = None;
-        // The first round may only have cleared marks.
+        timeout = None;
+        // The first round may only clear the recently-read flags.
         let mut rounds_left = 2;
         while residence.excess() > 0 {
             let (freed, at) = step(shared, &hand, residence.excess());
@@ -48,7 +48,7 @@ fn run(shared: &Shared) {
                     rounds_left = 2;
                     freed_in_round = 0;
                 } else if rounds_left == 0 {
-                    patience = Some(PAUSE);
+                    timeout = Some(PAUSE);
                     break;
                 }
             }
@@ -57,14 +57,14 @@ fn run(shared: &Shared) {
     }
 }
 
-/// Goes on from a key; answers how many values and bytes went, and the key to go on from, empty
-/// at the end.
+/// Evicts from key `hand` on. Returns the numbers of values and bytes freed, and the next key,
+/// which is empty at the end of the index.
 fn step(shared: &Shared, hand: &[u8], wanted: usize) -> ((usize, usize), Bytes) {
     let state = shared.view();
     let (mut count, mut bytes) = (0, 0);
     let mut walk = state.index.iter_from(hand);
     for (key, history) in walk.by_ref().take(STEP_KEYS) {
-        let cells = history.versions().filter_map(Version::kept);
+        let cells = history.versions().filter_map(Version::stored_record);
         let done = cells.filter_map(cell_of).try_for_each(|cell| {
             let freed = cell.evict();
             count += usize::from(freed > 0);
@@ -83,9 +83,9 @@ fn step(shared: &Shared, hand: &[u8], wanted: usize) -> ((usize, usize), Bytes) 
     ((count, bytes), next.unwrap_or_default())
 }
 
-fn cell_of(kept: &Kept) -> Option<&Cell> {
-    match kept {
-        Kept::Whole(_) => None,
-        Kept::Cell(cell) => Some(cell),
+fn cell_of(stored_record: &StoredRecord) -> Option<&Cell> {
+    match stored_record {
+        StoredRecord::Whole(_) => None,
+        StoredRecord::Cell(cell) => Some(cell),
     }
 }

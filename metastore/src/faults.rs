@@ -1,12 +1,11 @@
-//! Known faults of stores like this one, brought back on purpose: the suites that say the store is
-//! right must find each of them.
+//! Known bugs of similar stores, injected on purpose to prove that the test suites detect them.
 //!
-//! Only with the feature `injected-faults`, which no release build takes. Without it
-//! `injected` is a constant `false` and the hooks are compiled to nothing. With it a process
-//! has one fault at most, chosen by name when it starts, and one step at most at which it dies.
+//! This requires the `injected-faults` feature, which release builds reject. Without it, `injected`
+//! is always `false` and the hooks compile to nothing. With it, a process has at most one bug,
+//! chosen by name at startup, and at most one crash point.
 
 #[cfg(feature = "injected-faults")]
-mod death;
+mod crash_point;
 mod step;
 
 pub(crate) use step::Step;
@@ -16,20 +15,20 @@ compile_error!(
     "injected-faults breaks the store on purpose: build without it, or without --release"
 );
 
-/// A fault; `name` says it in words.
+/// A bug that can be injected. [`Fault::ALL`] has the names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fault {
-    /// A write is answered before it is on the disk, and a crash takes it back (etcd 14370).
+    /// A write is acknowledged before it is on disk, and lost in a crash (etcd 14370).
     ReplyBeforeSync,
-    /// The first write after a crash takes a revision that was given before (etcd 13766, 14685).
+    /// The first write after a crash reuses a revision (etcd 13766, 14685).
     RevisionReused,
-    /// All writes of a batch are answered with the revision of the last.
+    /// All writes of a batch report the revision of the last.
     BatchRevision,
-    /// A lost compare takes a revision, as in `KubeBrain`.
+    /// A failed compare uses a revision, as in `KubeBrain`.
     LostCompareTakes,
     /// A crash leaves half of a transaction.
     HalfOfTransaction,
-    /// Progress is told ahead of events (etcd 15220).
+    /// Progress is sent ahead of events (etcd 15220).
     ProgressAhead,
     /// A stream whose client is slow loses events (etcd 17529).
     SlowStreamLoses,
@@ -39,42 +38,42 @@ pub enum Fault {
     EventsSwapped,
     /// A watch from a revision misses the first event.
     ResumeSkips,
-    /// A delete at the compacted revision is not told to a watch that begins there (etcd 19179).
+    /// A watch that starts at the compact revision misses a delete there (etcd 19179).
     DeleteAtFloorLost,
-    /// A delete is never told.
+    /// A delete event is never sent.
     DeleteLost,
-    /// The compacted floor is forgotten by a crash (etcd 17780).
+    /// A crash loses the compact revision (etcd 17780).
     FloorForgotten,
-    /// Compaction takes what a read at the floor sees.
+    /// Compaction removes versions that are readable at the compact revision.
     FloorSweptAway,
-    /// A watch on the future is told what happens before (etcd 20221).
+    /// A watch with a future start gets earlier events (etcd 20221).
     FutureWatchTold,
-    /// A read is answered from the past (etcd 20418).
+    /// A read returns stale data (etcd 20418).
     StaleRead,
-    /// The previous value is another one.
+    /// An event has the wrong previous value.
     WrongPrevious,
     /// An update looks like a create, as in `KubeBrain`.
     UpdateLooksNew,
     /// The events of a revision come in several responses.
     RevisionSplit,
-    /// Events of keys outside of the range come.
+    /// A watch gets events for keys outside its range.
     FilterLeaks,
-    /// A lease's keys go in a revision each.
+    /// A lease's keys are deleted in separate revisions.
     ExpiryInParts,
-    /// A key put on another lease still goes with the first.
+    /// A key that moved to another lease is still deleted with the first.
     PutDoesNotDetach,
-    /// A lease ends at half of its time.
+    /// A lease expires after half its TTL.
     LeaseEarly,
     /// A restart forgets leases.
     LeaseForgotten,
-    /// The count is that of the page, as in `kine`.
+    /// A range's count covers only the page, as in `kine`.
     CountIsPage,
-    /// The compacted error has another text.
+    /// The compaction error has the wrong message.
     WrongText,
 }
 
 impl Fault {
-    /// All of them, with their names.
+    /// All faults, with their names.
     pub const ALL: [(&'static str, Fault); 26] = [
         ("reply-before-sync", Fault::ReplyBeforeSync),
         ("revision-reused", Fault::RevisionReused),
@@ -104,7 +103,7 @@ impl Fault {
         ("wrong-text", Fault::WrongText),
     ];
 
-    /// The fault of a name.
+    /// Looks up a fault by name.
     #[must_use]
     pub fn named(name: &str) -> Option<Fault> {
         let found = Fault::ALL.iter().find(|(known, _)| *known == name);
@@ -113,9 +112,9 @@ impl Fault {
 }
 
 #[cfg(feature = "injected-faults")]
-pub use death::die_at;
+pub use crash_point::die_at;
 #[cfg(feature = "injected-faults")]
-pub(crate) use death::{changing, is_ahead, reached};
+pub(crate) use crash_point::{changing, is_ahead, reached};
 #[cfg(feature = "injected-faults")]
 pub use on::inject;
 #[cfg(feature = "injected-faults")]
@@ -124,7 +123,7 @@ pub(crate) use on::{held_back, injected, now_and_then, stale};
 #[cfg(not(feature = "injected-faults"))]
 pub(crate) use off::{held_back, injected, now_and_then, reached, stale};
 
-/// Nothing is wrong.
+/// The hooks without fault injection, which do nothing.
 #[cfg(not(feature = "injected-faults"))]
 mod off {
     use std::sync::Arc;
@@ -155,7 +154,7 @@ mod off {
     }
 }
 
-/// One thing may be wrong.
+/// The hooks with fault injection.
 #[cfg(feature = "injected-faults")]
 mod on {
     use std::any::Any;
@@ -171,25 +170,25 @@ mod on {
     static FRAME: Mutex<Option<(Vec<u8>, u64)>> = Mutex::new(None);
     static VIEW: Mutex<Option<Arc<dyn Any + Send + Sync>>> = Mutex::new(None);
 
-    /// Of how many calls one goes wrong.
+    /// An intermittent fault affects one in this many calls.
     const EVERY: u64 = 10;
 
-    /// Has this process show a fault from now on; the first one stays.
+    /// Enables a fault for this process. Only the first call has an effect.
     pub fn inject(fault: Fault) {
         let _earlier = CHOSEN.set(fault);
     }
 
-    /// Whether this is the fault to show.
+    /// Whether this fault is enabled.
     pub(crate) fn injected(fault: Fault) -> bool {
         CHOSEN.get() == Some(&fault)
     }
 
-    /// The same for one call of [`EVERY`].
+    /// Whether this fault is enabled, but true only once per [`EVERY`] calls.
     pub(crate) fn now_and_then(fault: Fault) -> bool {
         injected(fault) && CALLS.fetch_add(1, Ordering::Relaxed).is_multiple_of(EVERY)
     }
 
-    /// The view, or now and then the one of some calls ago.
+    /// Returns the view, or occasionally an older one if stale reads are injected.
     pub(crate) fn stale<T: Send + Sync + 'static>(view: Arc<T>) -> Arc<T> {
         if !injected(Fault::StaleRead) {
             return view;
@@ -203,7 +202,7 @@ mod on {
         view
     }
 
-    /// The frame that was to be written before, in place of this one, which waits for the next.
+    /// Delays each frame's write by one: returns the previous frame to write instead of this one.
     pub(crate) fn held_back(frame: &[u8], at: u64) -> Option<(Vec<u8>, u64)> {
         if !injected(Fault::ReplyBeforeSync) {
             return None;

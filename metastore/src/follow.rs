@@ -1,12 +1,10 @@
-//! Carrying a data directory on with writes that have their revisions already.
+//! Appends another store's changes to a data directory, keeping their revisions.
 //!
-//! A [`Store`](crate::Store) gives the next revision to whatever it is asked to write. A follower is
-//! told both: it appends what another store did, under the same revisions, so that an import at
-//! revision R followed by R+1, R+2 ... is that other store. It holds no state and serves nothing;
-//! whoever opens the directory next finds all of it. No lease ends while it follows: their ends are
-//! writes of the other store like any other.
+//! A [`Store`](crate::Store) assigns revisions itself. A follower is given them, so an import at
+//! revision R followed by R+1, R+2 and so on reproduces the other store. It keeps no state and
+//! serves nothing. Leases do not expire meanwhile; their deletes arrive like any other change.
 //!
-//! Bound: one batch in memory, of the size the caller chose.
+//! Only the caller's current batch is in memory.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -19,12 +17,12 @@ use crate::codec::{self, Entry, encode_delete, encode_put};
 use crate::engine::{AppendOutcome, Batch, Engine, Epoch, Recovered};
 use crate::{Error, LeaseId, Revision};
 
-/// How often a batch whose outcome is unknown is sent before that is said.
+/// How often a batch with an unknown outcome is sent before the append fails.
 const TRIES: u32 = 10;
-/// Between two of them.
+/// The pause between those attempts.
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// The one who may write to an engine, under revisions of another store.
+/// Writes to an engine with the revisions of another store.
 pub struct Follower {
     engine: Arc<dyn Engine>,
     epoch: Epoch,
@@ -40,11 +38,11 @@ impl std::fmt::Debug for Follower {
 }
 
 impl Follower {
-    /// Takes the engine's lock and reads where it stands: at [`Revision::ZERO`] when it holds
-    /// nothing. Blocks.
+    /// Takes the engine's lock and reads its last revision, which is [`Revision::ZERO`] if it is
+    /// empty. Blocks.
     ///
     /// # Errors
-    /// As [`crate::Store::open`].
+    /// As for [`crate::Store::open`].
     pub fn open(engine: Arc<dyn Engine>, holder: &str) -> Result<Follower, Error> {
         let epoch = engine.acquire(holder)?;
         let mut revision = Revision::ZERO;
@@ -63,22 +61,21 @@ impl Follower {
         })
     }
 
-    /// The last revision there is.
+    /// The last revision written.
     #[must_use]
     pub fn revision(&self) -> Revision {
         self.revision
     }
 
-    /// Appends changes of whole revisions, which follow each other and the last one, and before
-    /// them leases, which are granted or begin anew with the time given. All of it is durable when
-    /// this answers.
+    /// Durably appends `leases`, which are granted or restarted, and then `changes`, which must be
+    /// whole, consecutive revisions that follow the last one.
     ///
     /// # Errors
-    /// `Import` when a revision does not follow or changes a key twice, nothing having been written;
-    /// `NoSpace`, likewise; `Uncertain` or `Stopped`: open it again to learn what is there.
+    /// `Import` if a revision is out of sequence or changes a key twice, or `NoSpace`; nothing is
+    /// written then. After `Uncertain` or `Stopped`, reopen it to see what was written.
     ///
     /// # Cancellation
-    /// What was handed to the engine is written whether or not anybody waits; open it again.
+    /// A batch passed to the engine is written anyway, so reopen the follower.
     pub async fn append(
         &mut self,
         leases: &[(LeaseId, Duration)],
@@ -108,7 +105,7 @@ impl Follower {
         Ok(())
     }
 
-    /// The last revision of these changes, if they may follow.
+    /// Validates the changes, and returns their last revision.
     fn check(&self, changes: &[Change]) -> Result<Revision, Error> {
         let mut last = self.revision;
         let mut seen = HashSet::new();
@@ -137,11 +134,11 @@ impl Follower {
         let mut unknown = String::new();
         for _ in 0..TRIES {
             let (done, outcome) = oneshot::channel();
-            let told = Box::new(move |outcome| {
-                // Whoever waited may have been cancelled.
+            let callback = Box::new(move |outcome| {
+                // The caller may have been cancelled.
                 let _gone = done.send(outcome);
             });
-            self.engine.append(self.epoch, batch.clone(), told);
+            self.engine.append(self.epoch, batch.clone(), callback);
             match outcome.await {
                 Ok(AppendOutcome::Durable) => return Ok(()),
                 Ok(AppendOutcome::Uncertain { reason }) => unknown = reason,

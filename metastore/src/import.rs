@@ -1,18 +1,16 @@
-//! Making the data directory of a store whose content comes from elsewhere: a snapshot, another
-//! server.
+//! Creates a data directory from external data, such as a snapshot or another server.
 //!
-//! The directory gets one checkpoint, written as its content arrives; a store opened on it stands at
-//! the revision named, each key with the revisions, version and lease it had, and its next write
-//! takes the revision after. Reads and watches from below the compacted revision get `Compacted`.
+//! The data is streamed into one checkpoint. The resulting store is at the given revision, and each
+//! key keeps its revisions, version and lease.
 //!
 //! ```text
 //! Import::begin -> (lease | put | delete | order)* -> finish
 //! ```
 //!
-//! Keys come in ascending order, the versions of one key oldest first: what is behind is never kept,
-//! so that memory is one chunk and the leases. An import that is not finished leaves nothing, or a
-//! directory that is refused until the same is done again; one that holds anything is not touched.
-//! Content that could not have come about in a store is refused, with the key.
+//! Keys must arrive in ascending order, and a key's versions oldest first, so only one chunk and
+//! the leases are in memory. An unfinished import leaves nothing, or a directory that cannot be
+//! opened until the import is repeated. A directory with other contents is not touched. Data that
+//! no store could have produced is rejected with an error that names the key.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -28,49 +26,49 @@ use crate::engine::embedded::files::{self, Files};
 use crate::engine::embedded::import::DirectoryImport;
 use crate::{Error, LeaseId, Record, Revision};
 
-/// Bytes after which a chunk ends, as of a checkpoint that a store takes.
+/// The size of a chunk, as in the store's own checkpoints.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// What a store is made to stand at.
+/// The revisions and next lease ID of an imported store.
 #[derive(Clone, Copy, Debug)]
 pub struct Standing {
     /// Its newest revision; the first write takes the next one.
     pub revision: Revision,
-    /// The least revision that can be read and watched from. Equal to `revision` where history does
-    /// not come along, zero where all of it does.
+    /// The oldest readable revision. It equals `revision` without history, and is zero with all of
+    /// it.
     pub compacted: Revision,
-    /// No lease id below this one is chosen by the store; 1 where that is not known.
+    /// The lowest lease ID that the store may assign, or 1 if unknown.
     pub next_lease: i64,
 }
 
-/// How far an import is.
+/// The progress of an import.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ImportProgress {
-    /// Keys whose newest version is not a deletion: what a count of the store will answer.
+    /// Keys whose newest version is not a deletion.
     pub keys: u64,
-    /// Versions, deletions among them.
+    /// Versions, including deletions.
     pub versions: u64,
     /// Leases.
     pub leases: u64,
     /// Bytes written.
     pub bytes: u64,
-    /// Of the keys so far; of the whole store once all are there. Equals what `HashKV` answers.
+    /// The hash of the keys so far. At the end it equals the result of `HashKV`.
     pub digest: Digest,
 }
 
-/// A data directory being made; dropped before [`Import::finish`], it goes again.
+/// An import in progress. Its files are removed if it is dropped before [`Import::finish`].
 #[derive(Debug)]
 pub struct Import {
-    filling: DirectoryImport,
+    directory: DirectoryImport,
     standing: Standing,
     chunk: BytesMut,
     progress: ImportProgress,
     /// The newest version so far of the last key.
     last: Option<Last>,
     leases: BTreeSet<LeaseId>,
-    /// Leases that keys hang on, and were not declared so far, with one of the keys each.
-    wanted: BTreeMap<LeaseId, Bytes>,
-    /// The last revision whose order was told.
+    /// Leases that keys refer to but that were not imported yet, each with one such key.
+    undeclared: BTreeMap<LeaseId, Bytes>,
+    /// The last revision whose order was imported.
     ordered: Revision,
 }
 
@@ -83,12 +81,12 @@ struct Last {
 }
 
 impl Import {
-    /// Takes `dir`, made when it is missing, for a store that will stand as said. `holder` is who
-    /// does so, for whoever finds it taken.
+    /// Starts an import into `dir`, which is created if missing. `holder` identifies this process
+    /// to others that find the directory locked.
     ///
     /// # Errors
-    /// `Import` when the directory holds anything but an import that was not finished, or the
-    /// standing makes no sense; `Stopped` when another process has it; `NoSpace`, `Io`.
+    /// `Import` if the directory holds anything but an unfinished import, or `standing` is invalid;
+    /// `Stopped` if another process has locked it; `NoSpace` or `Io`.
     pub fn begin(dir: &Path, holder: &str, standing: Standing) -> Result<Self, Error> {
         let files = files::open(dir).map_err(|source| Error::Io {
             action: format!(
@@ -100,10 +98,10 @@ impl Import {
         Self::begin_over(files, holder, standing)
     }
 
-    /// As [`Import::begin`], over files of the caller's.
+    /// Like [`Import::begin`], with the caller's `files`.
     ///
     /// # Errors
-    /// As there.
+    /// As for [`Import::begin`].
     pub fn begin_over(
         files: Arc<dyn Files>,
         holder: &str,
@@ -115,23 +113,23 @@ impl Import {
             next_lease,
         } = standing;
         if revision < Revision::FIRST || revision >= Revision::MAX {
-            return Err(refused(format!(
+            return Err(import_error(format!(
                 "revision {revision} is invalid: revisions start at 1"
             )));
         }
         if compacted > revision {
-            return Err(refused(format!(
+            return Err(import_error(format!(
                 "the compacted revision {compacted} is above the store's own, {revision}"
             )));
         }
         let mut import = Import {
-            filling: DirectoryImport::begin(files, holder, revision)?,
+            directory: DirectoryImport::begin(files, holder, revision)?,
             standing,
             chunk: codec::payload(CHUNK_BYTES + CHUNK_BYTES / 4),
             progress: ImportProgress::default(),
             last: None,
             leases: BTreeSet::new(),
-            wanted: BTreeMap::new(),
+            undeclared: BTreeMap::new(),
             ordered: Revision::ZERO,
         };
         import.entry(&Entry::Mark {
@@ -142,89 +140,91 @@ impl Import {
         Ok(import)
     }
 
-    /// Takes a lease, before or after the keys that hang on it. Its time begins anew when the store
-    /// is opened.
+    /// Adds a lease, before or after its keys. Its TTL restarts when the store is opened.
     ///
     /// # Errors
-    /// `Import` for the id zero or one that was there before; `NoSpace`, `Io`.
+    /// `Import` for a zero or duplicate ID, `NoSpace` or `Io`.
     pub fn lease(&mut self, id: LeaseId, ttl: Duration) -> Result<(), Error> {
         if !id.is_some() {
-            return Err(refused("a lease has the id zero, which means none".into()));
+            return Err(import_error(
+                "a lease has the id zero, which means none".into(),
+            ));
         }
         if !self.leases.insert(id) {
-            return Err(refused(format!("lease {:x} appears twice", id.0)));
+            return Err(import_error(format!("lease {:x} appears twice", id.0)));
         }
-        self.wanted.remove(&id);
+        self.undeclared.remove(&id);
         self.progress.leases += 1;
         self.entry(&Entry::Grant { id, ttl })
     }
 
-    /// Says of a lease that it is not there though keys name it, which then stay for good: etcd
-    /// leaves some so.
+    /// Declares a lease that keys refer to but that does not exist, as can happen in etcd. Those
+    /// keys never expire.
     ///
     /// # Errors
-    /// As [`Import::lease`].
+    /// As for [`Import::lease`].
     pub fn lease_gone(&mut self, id: LeaseId) -> Result<(), Error> {
         if !id.is_some() || !self.leases.insert(id) {
-            return Err(refused(format!("lease {:x} already exists", id.0)));
+            return Err(import_error(format!("lease {:x} already exists", id.0)));
         }
-        self.wanted.remove(&id);
+        self.undeclared.remove(&id);
         Ok(())
     }
 
-    /// Takes the next version of a key.
+    /// Adds the next version of a key.
     ///
     /// # Errors
-    /// `Import` when it does not follow from what came before, with the key; `NoSpace`, `Io`.
+    /// `Import` if it is out of order or inconsistent, `NoSpace` or `Io`.
     pub fn put(&mut self, record: &Record) -> Result<(), Error> {
-        self.check_place(record.key(), record.mod_revision())?;
-        self.check_life(record)?;
+        self.check_order(record.key(), record.mod_revision())?;
+        self.check_versions(record)?;
         let lease = record.lease();
         if lease.is_some() && !self.leases.contains(&lease) {
-            let wanted = self.wanted.entry(lease);
-            wanted.or_insert_with(|| Bytes::copy_from_slice(record.key()));
+            let undeclared = self.undeclared.entry(lease);
+            undeclared.or_insert_with(|| Bytes::copy_from_slice(record.key()));
         }
         encode_put(&mut self.chunk, record);
         self.advance(record.key(), record.mod_revision(), Some(record))
     }
 
-    /// Takes the deletion of a key as its next version. One at or above the compacted revision is
-    /// still seen by watches; those below need not be told.
+    /// Adds a deletion as the next version of a key. Deletions below the compact revision may be
+    /// omitted.
     ///
     /// # Errors
-    /// As [`Import::put`].
+    /// As for [`Import::put`].
     pub fn delete(&mut self, key: &[u8], revision: Revision) -> Result<(), Error> {
-        self.check_place(key, revision)?;
+        self.check_order(key, revision)?;
         encode_delete(&mut self.chunk, key, revision);
         self.advance(key, revision, None)
     }
 
-    /// Takes the keys of one revision in the order in which it changed them. Only needed where that
-    /// is not the order of the keys; revisions ascend.
+    /// Records the order in which a revision changed its keys. This is needed only if it is not key
+    /// order. Revisions must ascend.
     ///
     /// # Errors
-    /// `Import` when a revision comes out of order; `NoSpace`, `Io`.
+    /// `Import` if the revision is out of order, `NoSpace` or `Io`.
     pub fn order(&mut self, revision: Revision, keys: &[&[u8]]) -> Result<(), Error> {
         if revision <= self.ordered || revision > self.standing.revision {
-            return Err(refused(format!(
+            return Err(import_error(format!(
                 "the order of revision {revision} comes after that of {}",
                 self.ordered
             )));
         }
         self.ordered = revision;
-        match order::places(keys) {
-            Some(places) if revision >= self.standing.compacted => {
-                self.entry(&Entry::Order { revision, places })
-            }
+        match order::positions(keys) {
+            Some(positions) if revision >= self.standing.compacted => self.entry(&Entry::Order {
+                revision,
+                positions,
+            }),
             _ => Ok(()),
         }
     }
 
-    /// How far it is.
+    /// The progress so far.
     #[must_use]
     pub fn progress(&self) -> ImportProgress {
         let mut progress = self.progress;
-        progress.bytes = self.filling.bytes();
+        progress.bytes = self.directory.bytes();
         if let Some(last) = self.last.as_ref().and_then(|last| last.record.as_ref()) {
             progress.keys += 1;
             progress.digest.add(last);
@@ -232,13 +232,13 @@ impl Import {
         progress
     }
 
-    /// Makes the directory one that can be opened.
+    /// Completes the import, after which the directory can be opened.
     ///
     /// # Errors
-    /// `Import` when a key hangs on a lease that was never told; `NoSpace`, `Io`.
+    /// `Import` if a key refers to a lease that was not declared, `NoSpace` or `Io`.
     pub fn finish(mut self) -> Result<ImportProgress, Error> {
-        if let Some((lease, key)) = self.wanted.first_key_value() {
-            return Err(refused(format!(
+        if let Some((lease, key)) = self.undeclared.first_key_value() {
+            return Err(import_error(format!(
                 "key {} is attached to lease {:x}, which is not among the leases",
                 key.escape_ascii(),
                 lease.0
@@ -246,13 +246,13 @@ impl Import {
         }
         self.flush()?;
         let mut progress = self.progress();
-        progress.bytes = self.filling.finish()?;
+        progress.bytes = self.directory.finish()?;
         Ok(progress)
     }
 
-    fn check_place(&self, key: &[u8], revision: Revision) -> Result<(), Error> {
+    fn check_order(&self, key: &[u8], revision: Revision) -> Result<(), Error> {
         let at = self.standing.revision;
-        let fault = if key.is_empty() {
+        let problem = if key.is_empty() {
             "has no name".to_owned()
         } else if revision > at {
             format!("was changed at revision {revision}, after the store's revision {at}")
@@ -269,26 +269,30 @@ impl Import {
                 _ => return Ok(()),
             }
         };
-        Err(refused(format!("key {} {fault}", key.escape_ascii())))
+        Err(import_error(format!(
+            "key {} {problem}",
+            key.escape_ascii()
+        )))
     }
 
-    /// Whether the revisions and the version of a record are those of one life of its key.
-    fn check_life(&self, record: &Record) -> Result<(), Error> {
+    /// Checks that a record's revisions and version agree with each other and with the previous
+    /// version.
+    fn check_versions(&self, record: &Record) -> Result<(), Error> {
         let (created, version) = (record.create_revision(), record.version());
         let before = self.last.as_ref().filter(|last| last.key == record.key());
         let follows = match before.map(|last| last.record.as_ref()) {
-            // Its beginning may have been compacted away.
+            // Earlier versions may have been compacted.
             None => record.is_create() == (version == 1),
             Some(Some(before)) if before.create_revision() == created => {
                 version == before.version() + 1
             }
-            // Deleted, perhaps and put again within one revision.
+            // The key was deleted, possibly in the revision that recreated it.
             Some(_) => record.is_create() && version == 1,
         };
         if follows && version > 0 && created <= record.mod_revision() && created > Revision::FIRST {
             return Ok(());
         }
-        Err(refused(format!(
+        Err(import_error(format!(
             "key {} has create revision {created}, revision {} and version {version}, which do not \
              go together or do not follow the version before",
             record.key().escape_ascii(),
@@ -339,12 +343,12 @@ impl Import {
         if codec::is_blank(&self.chunk) {
             return Ok(());
         }
-        self.filling.chunk(&self.chunk)?;
+        self.directory.chunk(&self.chunk)?;
         self.chunk.truncate(1);
         Ok(())
     }
 }
 
-fn refused(reason: String) -> Error {
+fn import_error(reason: String) -> Error {
     Error::Import { reason }
 }

@@ -1,4 +1,4 @@
-//! Which keys a request speaks of, without magic empty values.
+//! Key ranges, without etcd's special empty and zero values.
 
 use bytes::Bytes;
 
@@ -46,8 +46,8 @@ impl KeyRange {
         }
     }
 
-    /// The first key past the range, or `None` when it has no upper end. A single key's range ends
-    /// just after it, which no borrowed slice can show: ask [`KeyRange::contains`] for those.
+    /// The exclusive end of a `Between` range. It is `None` for unbounded ranges, and also for a
+    /// single key; use [`KeyRange::contains`] for those.
     #[must_use]
     pub fn end(&self) -> Option<&[u8]> {
         match self {

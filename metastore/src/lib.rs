@@ -1,18 +1,17 @@
-//! A revision-ordered, multi-version store over one durable log.
+//! A multi-version key-value store on a durable log.
 //!
-//! It knows bytes, keys, revisions and time. It knows nothing of Kubernetes objects and reads no
-//! configuration file. Only [`etcd`], the store's own wire, may name an HTTP or gRPC library.
+//! It knows nothing of Kubernetes objects, and reads no configuration file. Only [`etcd`], which
+//! serves the etcd API, may use an HTTP or gRPC library.
 //!
 //! # Guarantees
 //!
-//! Of writes: *dense* (each effective transaction takes the next revision, failures and reads take
-//! none), *durable before visible* (no answer, read or event shows a write that a crash could take
-//! back), *own revision* (an answer carries the revision of that write, not of its batch).
+//! Revisions have no gaps: each transaction that changes something takes the next one. No response,
+//! read or event shows a write before it is durable. A response carries the revision of its own
+//! write, not of its batch.
 //!
-//! Of watches: *ordered*, *unique*, *atomic per revision*, *reliable*, *resumable*,
-//! *bookmarkable* (a progress mark at R means every event up to R was delivered before it),
-//! *previous value right*, *create flag right*. `DESIGN.md` says of each what holds it and which
-//! test tells, and how batches and checkpoints are laid out.
+//! Watches are *ordered*, *unique*, *atomic per revision*, *reliable*, *resumable* and
+//! *bookmarkable*, with the right previous value and create flag. `DESIGN.md` defines these, names
+//! their tests, and specifies the storage formats.
 
 pub mod backup;
 mod change;

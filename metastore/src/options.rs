@@ -1,33 +1,33 @@
-//! How a store is set up; plain values, each with a default that suits one machine.
+//! The store's options. The defaults suit a single machine.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// What a store may use and what it allows.
+/// A store's limits and settings.
 #[derive(Clone)]
 pub struct StoreOptions {
-    /// Who holds the engine's lock, for whoever finds it taken.
+    /// Identifies this process to others that find the engine locked.
     pub holder: String,
-    /// Bytes of records the event ring keeps at hand; watchers further behind are served from the
-    /// index, at the price of a look-up an event.
+    /// The size of the event ring. Watchers that are further behind are served from the index, at
+    /// the cost of one lookup per event.
     pub ring_bytes: usize,
-    /// Bytes of values that may stay in memory, the ring's among them; others are read back from the
-    /// disk when they are wanted. `None` keeps all. Keys, the index and what requests are using come
-    /// on top; `DESIGN.md` says how much.
+    /// The limit on values in memory, including the ring. Others are read from disk on demand.
+    /// `None` keeps all values in memory. Keys, the index and running requests are not counted; see
+    /// `DESIGN.md`.
     pub memory_limit_bytes: Option<usize>,
-    /// Room for requests queued and undecided, in units: one a request and one a KiB of it.
+    /// The capacity for queued and in-flight requests. Each takes one unit, plus one per KiB.
     pub queue_units: usize,
-    /// Bytes on stable storage: a put that would go beyond is refused; deletes and compaction go on.
+    /// The limit on bytes on disk. Puts beyond it fail, while deletes and compaction still work.
     pub quota_bytes: u64,
     /// The shortest time to live of a lease; shorter ones are raised to it.
     pub lease_ttl_min: Duration,
     /// Bytes of log after which a checkpoint is written, which bounds the time to recover.
     pub checkpoint_every_bytes: u64,
-    /// Operations a transaction may have along one path.
+    /// The limit on a transaction's operations, along one path through its branches.
     pub txn_ops_max: usize,
-    /// Bytes of keys and values a transaction may have.
+    /// The limit on the bytes of keys and values in a transaction.
     pub request_bytes_max: usize,
-    /// The clock leases go by.
+    /// The clock for leases.
     pub now: Arc<dyn Fn() -> Instant + Send + Sync>,
 }
 
@@ -35,14 +35,14 @@ impl Default for StoreOptions {
     fn default() -> Self {
         StoreOptions {
             holder: "sluice".to_owned(),
-            // Some five seconds of 5000 writes/s of 1 KiB, with what was there before.
+            // About five seconds at 5,000 writes of 1 KiB per second, with previous values.
             ring_bytes: 64 << 20,
             memory_limit_bytes: None,
             // 64 MiB of requests, or as many small ones: 20 times what 300 connections have open.
             queue_units: 64 << 10,
-            // etcd's own advice for the largest store.
+            // The largest size that etcd recommends.
             quota_bytes: 8 << 30,
-            // etcd's with its default election timeout.
+            // etcd's minimum with its default election timeout.
             lease_ttl_min: Duration::from_secs(2),
             // Replays in about a second.
             checkpoint_every_bytes: 256 << 20,

@@ -1,20 +1,20 @@
-//! Read requests and their answers, as values.
+//! Read requests and their results.
 
 use crate::{KeyRange, Record, Revision};
 
 pub(crate) mod serve;
 
-/// Which revision a read is of.
+/// The revision to read at.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum At {
     /// The newest visible one.
     #[default]
     Latest,
-    /// Exactly this one; the compacted floor itself is still readable.
+    /// Exactly this one. The compact revision itself is still readable.
     Exactly(Revision),
 }
 
-/// How much of each record an answer carries.
+/// How much of each record a result carries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Projection {
     /// Everything.
@@ -31,17 +31,17 @@ pub enum Projection {
 pub enum SortBy {
     /// Key bytes.
     Key,
-    /// Changes in this life.
+    /// The number of writes since the key was created.
     Version,
-    /// Birth.
+    /// The create revision.
     Create,
-    /// Last change.
+    /// The revision of the last change.
     Mod,
     /// Value bytes.
     Value,
 }
 
-/// A sort order; without one, answers are in ascending key order.
+/// A sort order. Without one, results are in ascending key order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sort {
     /// The field.
@@ -57,7 +57,7 @@ pub struct Range {
     pub range: KeyRange,
     /// The revision.
     pub at: At,
-    /// The most records to answer; `None` is all of them.
+    /// The most records to return, or `None` for all.
     pub limit: Option<usize>,
     /// How much of each.
     pub projection: Projection,
@@ -90,10 +90,11 @@ impl Range {
 pub struct RangeAnswer {
     /// The newest visible revision when the read was served, even for a read of an older one.
     pub revision: Revision,
-    /// The records, empty for a count. For [`Projection::KeysOnly`] the caller leaves the value out.
+    /// The records, empty for a count. For [`Projection::KeysOnly`] the caller leaves the value
+    /// out.
     pub records: Vec<Record>,
     /// How many keys the range holds at that revision, whatever the limit.
     pub count: u64,
-    /// Whether the limit cut the answer.
+    /// Whether the limit cut the result short.
     pub more: bool,
 }

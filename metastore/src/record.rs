@@ -1,7 +1,7 @@
-//! One version of one key, encoded once and shared by replies, events and lists.
+//! One version of one key, encoded once and shared by responses, events and lists.
 //!
-//! The encoding is etcd's `mvccpb.KeyValue` message, so that a range reply is a concatenation of
-//! stored bytes. It is all there is in memory of a version: key, numbers and value are read from it.
+//! The encoding is etcd's `mvccpb.KeyValue` message, so a range response is a concatenation of
+//! stored bytes. The key, value and metadata are decoded from it on access.
 
 use bytes::Bytes;
 use triomphe::ThinArc;
@@ -24,12 +24,11 @@ impl LeaseId {
     }
 }
 
-/// A key's value as one write left it; immutable and cheap to clone.
+/// One version of a key. It is immutable and cheap to clone.
 ///
-/// `create_revision`, `mod_revision` and `version` have etcd's meaning: born at, last changed at,
-/// changes in this life (1 at creation). It is one allocation, which holds the encoding and nothing
-/// besides but its length, so that a handle is one pointer: numbers are read out of it, a few
-/// nanoseconds each, since a million versions beside each other are dear in every byte.
+/// `create_revision`, `mod_revision` and `version` have etcd's meanings. A record is one pointer to
+/// one allocation that holds only the encoding. Decoding a field takes a few nanoseconds, which is
+/// worth the memory saved on a million versions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record(ThinArc<(), u8>);
 
@@ -48,7 +47,7 @@ const TAG_VERSION: u8 = 0x20;
 const TAG_VALUE: u8 = 0x2a;
 const TAG_LEASE: u8 = 0x30;
 
-/// What an encoded version says, borrowed from it.
+/// The fields of an encoded record, borrowed from it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Fields<'a> {
     pub(crate) encoded: &'a [u8],
@@ -60,7 +59,7 @@ pub(crate) struct Fields<'a> {
 }
 
 impl<'a> Fields<'a> {
-    /// Reads all of an encoded version; `None` when it is no such message, with its fields in order.
+    /// Decodes a record. Returns `None` unless it is a valid message with its fields in order.
     pub(crate) fn of(encoded: &'a [u8]) -> Option<Self> {
         let mut fields = Cursor(Reader::new(encoded));
         let key = fields.bytes(TAG_KEY)?;
@@ -80,7 +79,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// Walks the fields of an encoding in their order; one that is not there is empty or zero.
+/// Reads fields in order. A missing field is empty or zero.
 struct Cursor<'a>(Reader<'a>);
 
 impl<'a> Cursor<'a> {
@@ -130,18 +129,18 @@ impl Record {
         Record(ThinArc::from_header_and_slice((), &buf))
     }
 
-    /// What is left of a key that was deleted at a revision: nothing but the two.
+    /// The record of a deletion, with only the key and the revision.
     pub(crate) fn tombstone(key: &[u8], revision: Revision) -> Self {
         let none = Revision::ZERO;
         Record::new(key, b"", none, revision, 0, LeaseId::NONE)
     }
 
-    /// Copies what was read.
+    /// Copies a decoded record.
     pub(crate) fn of(fields: &Fields<'_>) -> Self {
         Record(ThinArc::from_header_and_slice((), fields.encoded))
     }
 
-    /// Copies what [`Record::encoded`] gave; `None` when it is no such message.
+    /// Validates and copies the result of [`Record::encoded`].
     pub(crate) fn decode(encoded: &[u8]) -> Option<Self> {
         Fields::of(encoded).map(|fields| Record::of(&fields))
     }
@@ -152,7 +151,7 @@ impl Record {
         &self.0.slice
     }
 
-    /// The same for whoever keeps it: a handle, not a copy.
+    /// The encoding as a shared handle, without copying.
     #[must_use]
     pub fn encoded_bytes(&self) -> Bytes {
         Bytes::from_owner(self.clone())
@@ -170,14 +169,14 @@ impl Record {
         Bytes::copy_from_slice(self.key())
     }
 
-    /// The value the write gave.
+    /// The value.
     #[must_use]
     pub fn value(&self) -> &[u8] {
         let mut fields = self.fields_after(TAG_VERSION);
         fields.bytes(TAG_VALUE).unwrap_or_default()
     }
 
-    /// The value for whoever keeps it: a handle, which keeps the whole version, and not a copy.
+    /// The value as a shared handle, which keeps the whole record alive.
     #[must_use]
     pub fn value_bytes(&self) -> Bytes {
         match self.value() {
@@ -186,28 +185,28 @@ impl Record {
         }
     }
 
-    /// When this life of the key began.
+    /// The revision at which the key was last created.
     #[must_use]
     pub fn create_revision(&self) -> Revision {
         let mut fields = self.fields_after(TAG_KEY);
         Revision::new(fields.number(TAG_CREATE_REVISION).unwrap_or_default())
     }
 
-    /// The write that made this version.
+    /// The revision of this version.
     #[must_use]
     pub fn mod_revision(&self) -> Revision {
         let mut fields = self.fields_after(TAG_CREATE_REVISION);
         Revision::new(fields.number(TAG_MOD_REVISION).unwrap_or_default())
     }
 
-    /// Changes in this life, 1 at creation.
+    /// The number of writes since the key was created, starting at 1.
     #[must_use]
     pub fn version(&self) -> u64 {
         let mut fields = self.fields_after(TAG_MOD_REVISION);
         fields.number(TAG_VERSION).unwrap_or_default()
     }
 
-    /// The lease the key hangs on, or [`LeaseId::NONE`].
+    /// The lease that the key is attached to, or [`LeaseId::NONE`].
     #[must_use]
     pub fn lease(&self) -> LeaseId {
         let mut fields = self.fields_after(TAG_VALUE);
@@ -220,7 +219,7 @@ impl Record {
         ThinArc::strong_count(&self.0) == 1
     }
 
-    /// Whether this version began its key's life.
+    /// Whether this version created the key.
     #[must_use]
     pub fn is_create(&self) -> bool {
         self.create_revision() == self.mod_revision()
@@ -230,7 +229,7 @@ impl Record {
         Cursor(Reader::new(self.encoded()))
     }
 
-    /// The fields after one. The encoding was made here or looked through: nothing fails any more.
+    /// A cursor after field `last`. The encoding has been validated, so reads cannot fail.
     #[inline]
     fn fields_after(&self, last: u8) -> Cursor<'_> {
         let mut fields = self.fields();
@@ -264,7 +263,7 @@ fn number_field(number: u64) -> usize {
     1 + varint_bytes(number)
 }
 
-/// Seven bits a byte.
+/// The length of a varint, at seven bits per byte.
 fn varint_bytes(number: u64) -> usize {
     (u64::BITS - (number | 1).leading_zeros()).div_ceil(7) as usize
 }
@@ -291,7 +290,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_encoding_takes_the_room_that_was_foreseen() {
+    fn record_round_trips_with_the_predicted_size() {
         for number in [0, 1, 127, 128, 1 << 35, u64::MAX] {
             for (key, value) in [(1, 0), (127, 128), (200, 20_000)] {
                 let (key, value) = (vec![7; key], vec![9; value]);
@@ -310,8 +309,8 @@ mod tests {
     }
 
     #[test]
-    fn a_message_of_another_kind_is_no_record() {
-        // A field twice, out of order, unknown, cut; nothing at all is a record without a key.
+    fn invalid_messages_are_rejected() {
+        // A repeated, out-of-order, unknown and truncated field. An empty message is valid.
         for wrong in [
             &b"\x0a\x01k\x0a\x01k"[..],
             b"\x18\x01\x10\x01",

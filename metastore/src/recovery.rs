@@ -1,9 +1,9 @@
-//! Making a state from what an engine holds, and a checkpoint from a state.
+//! Rebuilds a state from an engine's data, and encodes a state as a checkpoint.
 //!
-//! A checkpoint holds every version that can still be read, not only the newest, so that history
-//! down to the floor survives a restart; and of each revision that did not change its keys in key
-//! order, the order, so that events come as they did before. Housekeeping that it holds already may be replayed on top
-//! of it; each entry of that kind sets a value, so doing it again changes nothing in the end.
+//! A checkpoint has every readable version, so that history survives a restart. It also has the
+//! write order of revisions that did not write in key order, so that events keep their order.
+//! Housekeeping entries that it already includes may be replayed on top of it. Each sets a value,
+//! so that is harmless.
 
 mod changes;
 
@@ -16,7 +16,7 @@ use self::changes::Changes;
 use crate::changelog::log::{Log, Stored};
 use crate::changelog::order::{self, Orders};
 use crate::codec::{self, Entry, encode_delete, encode_put};
-use crate::cold::{Kept, Residence, load};
+use crate::cold::{Residence, StoredRecord, load};
 use crate::engine::{Batch, Engine, Epoch, Place, Recovered};
 use crate::faults::{Fault, injected};
 use crate::index::{History, Keyed, Version};
@@ -25,32 +25,31 @@ use crate::sorted::Sorted;
 use crate::state::{State, SweepMark};
 use crate::{Error, Revision};
 
-/// Bytes after which a chunk of a checkpoint ends: large enough to write in one go, small enough
-/// that a checkpoint takes no memory to speak of.
+/// The size of a checkpoint chunk: enough for one efficient write, with little memory.
 const CHUNK_BYTES: usize = 256 << 10;
-/// How often a store is read ahead of its lock before that is given up: a checkpoint, which makes what
-/// was read worthless, comes once in many seconds at most.
+/// Attempts to read ahead of the lock. A checkpoint invalidates one, but they are many seconds
+/// apart.
 const TRIES_AHEAD: usize = 3;
-/// Parts read ahead while others are taken in: a few hundred KiB each.
+/// Parts buffered between the reading and the loading thread, a few hundred KiB each.
 const PARTS_AHEAD: usize = 8;
-/// Changes in a chunk of the rebuilt log of changes.
+/// Changes per chunk of the rebuilt change log.
 const LOG_CHUNK: usize = 512;
-/// Chunks copied out of the log of changes at a time.
+/// Chunks copied from the change log at a time.
 const LOG_CHUNKS: usize = 64;
 
-/// What was recovered.
+/// The result of recovery.
 #[derive(Debug)]
-pub(crate) struct Found {
+pub(crate) struct RecoveredState {
     pub(crate) state: State,
-    /// Which revisions changed which keys, and in what order those of the checkpoint did.
+    /// The keys that each revision changed. `orders` has their order for those in the checkpoint.
     changes: Changes,
     orders: Orders,
     /// Bytes of log replayed.
     pub(crate) replayed: u64,
 }
 
-/// Reads what another holder of the engine has written so far, for [`recover`] to go on from. `None`
-/// when the engine cannot, or what was read has changed under it each time.
+/// Reads what another process has written so far, for [`recover`] to continue from. Returns `None`
+/// if the engine does not support that, or every attempt was invalidated.
 pub(crate) fn read_ahead(engine: &dyn Engine, options: &StoreOptions) -> Option<Box<Loading>> {
     for _ in 0..TRIES_AHEAD {
         let mut loading = Box::new(Loading::of(options));
@@ -66,17 +65,17 @@ pub(crate) fn read_ahead(engine: &dyn Engine, options: &StoreOptions) -> Option<
     None
 }
 
-/// Reads back everything an engine holds, but for what was read ahead. With a limit to values in
-/// memory, they stay where they lie, if the engine can read them back later.
+/// Recovers the engine's data, continuing from `ahead` if possible. With a memory limit, values
+/// stay on disk if the engine can read them back.
 ///
 /// # Errors
-/// `Corrupt` when it does not follow from itself; `Io`.
+/// `Corrupt` if the data is inconsistent, or `Io`.
 pub(crate) fn recover(
     engine: &dyn Engine,
     epoch: Epoch,
     options: &StoreOptions,
     ahead: Option<Box<Loading>>,
-) -> Result<Found, Error> {
+) -> Result<RecoveredState, Error> {
     if let Some(mut loading) = ahead
         && take_all(&mut loading, |sink| engine.recover_rest(epoch, sink))?
     {
@@ -89,7 +88,7 @@ pub(crate) fn recover(
 
 type Sink<'a> = dyn FnMut(Recovered, Option<Place>) -> Result<(), Error> + 'a;
 
-/// Has `read` read and check what comes next while what is there is taken in.
+/// Runs `read` on another thread, so that reading and checksumming overlap with loading.
 fn take_all<T: Send>(
     loading: &mut Loading,
     read: impl FnOnce(&mut Sink<'_>) -> Result<T, Error> + Send,
@@ -98,7 +97,7 @@ fn take_all<T: Send>(
     std::thread::scope(|scope| {
         let read = scope.spawn(move || {
             read(&mut |part, place| {
-                // Nobody takes it any more once a part was refused, which is what will be said.
+                // Loading has failed, and its error is the one that will be returned.
                 let refused = |_part| Error::Stopped {
                     reason: "recovery was cancelled".to_owned(),
                 };
@@ -118,7 +117,7 @@ fn take_all<T: Send>(
     })
 }
 
-/// A state being made.
+/// A state being loaded.
 pub(crate) struct Loading {
     state: State,
     /// The keys of the checkpoint, until the first batch arrives.
@@ -126,21 +125,21 @@ pub(crate) struct Loading {
     changes: Changes,
     orders: Orders,
     replayed: u64,
-    /// Where the batch before ended.
+    /// The last revision of the previous batch.
     previous: Option<Revision>,
-    /// Where the checkpoint stands; set when the first batch after its chunks arrives.
+    /// The checkpoint's revision, set when the first batch arrives.
     seen: Option<Revision>,
 }
 
 impl Loading {
-    /// Of nothing yet, for a store with these options.
+    /// Starts with an empty state.
     pub(crate) fn of(options: &StoreOptions) -> Self {
         let limit = options.memory_limit_bytes;
         let residence = limit.map(|limit| Arc::new(Residence::new(limit)));
         Loading::new(State::with(residence))
     }
 
-    /// The revision that was read up to.
+    /// The revision loaded so far.
     pub(crate) fn revision(&self) -> Revision {
         self.state.revision
     }
@@ -163,7 +162,13 @@ impl Loading {
             Recovered::Checkpoint(_) => Ok(()),
             Recovered::Chunk(chunk) => codec::decode(&chunk, |entry, offset| {
                 match (entry, &mut self.sorted) {
-                    (Entry::Order { revision, places }, _) => self.orders.learn(revision, places),
+                    (
+                        Entry::Order {
+                            revision,
+                            positions,
+                        },
+                        _,
+                    ) => self.orders.learn(revision, positions),
                     (entry, Some(sorted)) => {
                         if let Some((revision, key)) = entry.change() {
                             self.changes.note(revision, key);
@@ -218,7 +223,7 @@ impl Loading {
         }
     }
 
-    pub(crate) fn finish(mut self) -> Found {
+    pub(crate) fn finish(mut self) -> RecoveredState {
         self.end_keys();
         let Loading {
             mut state,
@@ -227,14 +232,14 @@ impl Loading {
             replayed,
             ..
         } = self;
-        let mut spent: Vec<Bytes> = Vec::new();
+        let mut obsolete: Vec<Bytes> = Vec::new();
         let mut walk = state.index.iter();
         while let Some(history) = walk.next_value() {
-            if history.is_spent(state.floor) {
-                spent.push(Bytes::copy_from_slice(history.key()));
+            if history.has_obsolete_versions(state.floor) {
+                obsolete.push(Bytes::copy_from_slice(history.key()));
             }
         }
-        for key in spent {
+        for key in obsolete {
             state.sweep_key(&key, state.floor);
         }
         state.swept = SweepMark {
@@ -242,7 +247,7 @@ impl Loading {
             done: 0,
         };
         changes.settle(state.floor);
-        Found {
+        RecoveredState {
             state,
             changes,
             orders,
@@ -251,8 +256,8 @@ impl Loading {
     }
 }
 
-/// What a crash did to stores that were wrong about it; nothing without `injected-faults`.
-pub(crate) fn spoil(state: &mut State) {
+/// Applies the injected bugs that affect recovery. Does nothing without `injected-faults`.
+pub(crate) fn inject_faults(state: &mut State) {
     if injected(Fault::RevisionReused) && state.revision > Revision::FIRST {
         state.revision = state.revision.prev();
     }
@@ -266,20 +271,20 @@ pub(crate) fn spoil(state: &mut State) {
     }
 }
 
-/// Fills an empty log of changes with what a recovered state still holds, in the order made.
+/// Fills an empty change log with the recovered changes, in write order.
 ///
 /// # Errors
-/// `Corrupt` when the order of a revision is not one of its changes.
-pub(crate) fn rebuild_log(found: &Found, log: &Log) -> Result<(), Error> {
+/// `Corrupt` if a revision's stored order does not match its changes.
+pub(crate) fn rebuild_log(found: &RecoveredState, log: &Log) -> Result<(), Error> {
     log.drop_below(found.state.floor);
     extend_log(found, log, Revision::ZERO)
 }
 
-/// Adds the changes after revision `after` to a log that holds only keys.
+/// Appends the changes after revision `after` to a log that holds only keys.
 ///
 /// # Errors
-/// As [`rebuild_log`].
-pub(crate) fn extend_log(found: &Found, log: &Log, after: Revision) -> Result<(), Error> {
+/// As for [`rebuild_log`].
+pub(crate) fn extend_log(found: &RecoveredState, log: &Log, after: Revision) -> Result<(), Error> {
     let mut chunk: Vec<(Revision, &[u8])> = Vec::new();
     for (revision, keys) in found.changes.by_revision() {
         if revision <= after {
@@ -289,39 +294,39 @@ pub(crate) fn extend_log(found: &Found, log: &Log, after: Revision) -> Result<()
             log.fill(chunk.iter().copied());
             chunk.clear();
         }
-        let Some(places) = found.orders.of(revision) else {
+        let Some(positions) = found.orders.of(revision) else {
             chunk.extend(keys.map(|key| (revision, key)));
             continue;
         };
         let count = keys.len();
-        let made = order::arrange(keys, places).ok_or_else(|| Error::Corrupt {
+        let written = order::arrange(keys, positions).ok_or_else(|| Error::Corrupt {
             reason: format!(
                 "the order kept of revision {revision} is not one of its {count} changes; restore from a backup"
             ),
         })?;
-        chunk.extend(made.into_iter().map(|key| (revision, key)));
+        chunk.extend(written.into_iter().map(|key| (revision, key)));
     }
     log.fill(chunk.iter().copied());
     Ok(())
 }
 
-/// The chunks of a checkpoint of a state, made as they are asked for. Blocks where values have left
-/// the memory, and fails where one cannot be read back.
+/// Produces a checkpoint's chunks on demand. It blocks on evicted values, and fails if one cannot
+/// be loaded.
 pub(crate) struct Checkpoint<'a> {
     head: Option<BytesMut>,
     keys: Box<dyn Iterator<Item = (&'a [u8], &'a History)> + 'a>,
     log: &'a Log,
-    /// The next revision whose order is to be looked at.
+    /// The next revision whose order must be checked.
     next: Revision,
     last: Revision,
-    /// Where values lie that may leave the memory: their chunk, and where in it.
-    puts: Option<Vec<(Kept, u32, u32)>>,
+    /// With a memory limit, each version with its chunk and its offset there.
+    puts: Option<Vec<(StoredRecord, u32, u32)>>,
     chunks: u32,
 }
 
 impl<'a> Checkpoint<'a> {
-    /// Of a visible state, with its log of changes, which may be ahead of it. What the log has
-    /// dropped meanwhile lies below a floor that is durable already, and is not missed.
+    /// `state` must be visible, and `log` may be ahead of it. Anything that the log drops meanwhile
+    /// is below a durable compact revision, and so not needed.
     pub(crate) fn of(state: &'a State, log: &'a Log) -> Self {
         Checkpoint {
             head: Some(state.head()),
@@ -334,17 +339,18 @@ impl<'a> Checkpoint<'a> {
         }
     }
 
-    /// Once it is durable: has values looked up in it from now on, so that older files may go.
+    /// Once the checkpoint is durable, points the values to it, so that older files can be
+    /// released.
     pub(crate) fn settle(self, chunks: &[Place]) {
-        for (kept, chunk, at) in self.puts.into_iter().flatten() {
+        for (stored_record, chunk, at) in self.puts.into_iter().flatten() {
             if let Some(chunk) = chunks.get(chunk as usize) {
-                kept.move_to(chunk.after(u64::from(at)));
+                stored_record.move_to(chunk.after(u64::from(at)));
             }
         }
     }
 
     fn put_keys(&mut self, out: &mut BytesMut) -> Result<(), Error> {
-        // Gathered first, so that what lies together is read together.
+        // Collect the versions first, so that adjacent ones share a read.
         let mut versions = Vec::new();
         let mut bytes = out.len();
         while bytes < CHUNK_BYTES
@@ -355,19 +361,27 @@ impl<'a> Checkpoint<'a> {
                 versions.push((key, version));
             }
         }
-        let kepts = versions.iter().filter_map(|(_, version)| version.kept());
-        let kepts: Vec<Kept> = kepts.cloned().collect();
-        let mut records = load(&kepts, false)?.into_iter().zip(kepts);
+        let stored_records = versions
+            .iter()
+            .filter_map(|(_, version)| version.stored_record());
+        let stored_records: Vec<StoredRecord> = stored_records.cloned().collect();
+        let mut records = load(&stored_records, false)?
+            .into_iter()
+            .zip(stored_records);
         for (key, version) in versions {
             match version {
                 Version::Tombstone(gone) => encode_delete(out, key, gone.mod_revision()),
                 Version::Put(_) => {
-                    if let Some((record, kept)) = records.next() {
+                    if let Some((record, stored_record)) = records.next() {
                         encode_put(out, &record);
                         let at = out.len() - record.encoded().len();
                         if let Some(puts) = &mut self.puts {
-                            // A chunk is far below 4 GiB: it ends with the key that fills it.
-                            puts.push((kept, self.chunks, u32::try_from(at).unwrap_or(u32::MAX)));
+                            // A chunk ends with the key that fills it, far below 4 GiB.
+                            puts.push((
+                                stored_record,
+                                self.chunks,
+                                u32::try_from(at).unwrap_or(u32::MAX),
+                            ));
                         }
                     }
                 }
@@ -387,8 +401,8 @@ impl<'a> Checkpoint<'a> {
             }
             for chunk in changes {
                 let from = chunk.changes_from(self.next);
-                for made in from.chunk_by(|one, two| one.revision == two.revision) {
-                    put_order(out, made, self.last);
+                for written in from.chunk_by(|one, two| one.revision == two.revision) {
+                    put_order(out, written, self.last);
                 }
                 self.next = chunk.last.next();
             }
@@ -396,17 +410,21 @@ impl<'a> Checkpoint<'a> {
     }
 }
 
-/// Appends the order of one revision's changes, unless it goes without saying.
-fn put_order(out: &mut BytesMut, made: &[Stored], last: Revision) {
-    let [first, _, ..] = made else {
+/// Appends the order of one revision's changes, unless it is key order.
+fn put_order(out: &mut BytesMut, written: &[Stored], last: Revision) {
+    let [first, _, ..] = written else {
         return;
     };
     let revision = first.revision;
-    let keys: Vec<&[u8]> = made.iter().map(Stored::key).collect();
+    let keys: Vec<&[u8]> = written.iter().map(Stored::key).collect();
     if revision <= last
-        && let Some(places) = order::places(&keys)
+        && let Some(positions) = order::positions(&keys)
     {
-        Entry::Order { revision, places }.encode(out);
+        Entry::Order {
+            revision,
+            positions,
+        }
+        .encode(out);
     }
 }
 
@@ -426,7 +444,7 @@ impl Iterator for Checkpoint<'_> {
             }
         };
         self.chunks += 1;
-        // A head always has entries.
+        // The first chunk always has entries, so an empty one marks the end.
         Some(Ok(out.freeze())).filter(|out| !out.as_ref().is_ok_and(|out| codec::is_blank(out)))
     }
 }
@@ -440,7 +458,7 @@ mod tests {
     use crate::{LeaseId, Record};
 
     #[test]
-    fn a_checkpoint_loads_as_the_state_it_was_made_of() {
+    fn checkpoint_round_trips() {
         let mut state = State::new();
         state.grant(LeaseId(9), Duration::from_secs(60));
         for number in 2..3000u64 {

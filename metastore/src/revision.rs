@@ -1,6 +1,6 @@
-//! The store's global counter: one value for each effective write transaction.
+//! The store's revision, which each transaction that changes something increments.
 //!
-//! A fresh store stands at revision 1 and its first write is revision 2, as etcd's clients expect.
+//! As in etcd, a new store is at revision 1, and its first write is revision 2.
 
 use std::fmt;
 
@@ -9,11 +9,11 @@ use std::fmt;
 pub struct Revision(u64);
 
 impl Revision {
-    /// Before all history; a compacted floor of zero means nothing was compacted.
+    /// Before all history. A compact revision of zero means that nothing was compacted.
     pub const ZERO: Revision = Revision(0);
-    /// Where a fresh store stands.
+    /// The revision of a new store.
     pub const FIRST: Revision = Revision(1);
-    /// The greatest revision the wire's signed 64-bit field can carry.
+    /// The largest revision that fits the etcd API's signed 64-bit fields.
     pub const MAX: Revision = Revision(i64::MAX as u64);
 
     /// Makes a revision from its number.
@@ -28,13 +28,13 @@ impl Revision {
         self.0
     }
 
-    /// The number as the wire carries it; revisions stay far below the signed limit.
+    /// The number for an etcd API field.
     #[must_use]
     pub fn to_wire(self) -> i64 {
         i64::try_from(self.0).unwrap_or(i64::MAX)
     }
 
-    /// Reads a wire field, in which zero and negatives mean "not given".
+    /// Reads an etcd API field, in which zero and negative values mean "not set".
     #[must_use]
     pub fn from_wire(field: i64) -> Option<Self> {
         u64::try_from(field).ok().filter(|n| *n > 0).map(Revision)

@@ -1,8 +1,7 @@
-//! The keys of a checkpoint on their way into a state.
+//! Builds the index from a checkpoint's keys.
 //!
-//! They come in order, each with its versions from the oldest on, so that the index is made from
-//! its leaves up and no key is looked for. What comes in another order is damage that no checksum
-//! shows, and is refused: an index out of order would answer anything.
+//! They arrive sorted, each with its versions oldest first, so the index is built bottom-up. A key
+//! out of order is rejected as corruption, because it would break every search.
 
 use crate::Error;
 use crate::codec::Entry;
@@ -11,7 +10,7 @@ use crate::index::{Builder, History, Keyed, Version};
 use crate::state::State;
 use crate::{LeaseId, Record};
 
-/// The index of a checkpoint, as far as it was read.
+/// The index built so far.
 #[derive(Debug, Default)]
 pub(crate) struct Sorted {
     keys: Builder<History>,
@@ -20,10 +19,10 @@ pub(crate) struct Sorted {
 }
 
 impl Sorted {
-    /// Takes the next entry of a checkpoint, whose version lies at `place`.
+    /// Adds the next entry of a checkpoint. `place` is its record's location on disk.
     ///
     /// # Errors
-    /// `Corrupt` when a key comes after a greater one.
+    /// `Corrupt` if the key is out of order.
     pub(crate) fn take(
         &mut self,
         state: &mut State,
@@ -63,12 +62,14 @@ impl Sorted {
     }
 
     fn end(&mut self, state: &mut State, done: History) {
-        let lease = done.live().map_or(LeaseId::NONE, |kept| kept.lease());
+        let lease = done
+            .live()
+            .map_or(LeaseId::NONE, |stored_record| stored_record.lease());
         state.attach(lease, done.key());
         self.keys.push(done);
     }
 
-    /// Gives the state its keys; there were none in it.
+    /// Installs the index in `state`, which must have no keys yet.
     pub(crate) fn finish(mut self, state: &mut State) {
         if let Some(last) = self.open.take() {
             self.end(state, last);

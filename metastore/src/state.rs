@@ -1,11 +1,11 @@
-//! The store's whole content at one revision, as a value that is cheap to copy.
+//! The whole store at one revision, as a value that is cheap to clone.
 //!
-//! The sequencer changes one `State` ahead of the log (the *assigned* one); a copy of it becomes
-//! what readers see once its batch is durable. Undoing a batch that came to nothing is going back
-//! to the copy before it, so revisions stay dense. Replay of the log drives the same methods.
+//! The sequencer changes the *assigned* state ahead of the log, and readers see a clone of it once
+//! its batch is durable. A failed batch is undone by reverting to an earlier clone, so revisions
+//! have no gaps. Recovery uses the same methods.
 //!
-//! It does no IO, reads no clock, and trusts its caller: whether a write is allowed is decided in
-//! [`crate::txn`] and the sequencer.
+//! It does no I/O and reads no clock. [`crate::txn`] and the sequencer decide whether a write is
+//! allowed.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -13,25 +13,25 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::change::{Change, Made};
+use crate::change::{Change, ChangeEvent};
 use crate::codec::{Entry, delete_bytes, payload};
-use crate::cold::{Cell, Kept, Residence};
+use crate::cold::{Cell, Residence, StoredRecord};
 use crate::engine::Place;
 use crate::faults::{Fault, injected};
 use crate::index::{History, Keyed, Tree, Version, Weigh};
 use crate::record::Fields;
 use crate::{Error, LeaseId, Record, Revision};
 
-/// Lease ids the store chooses from. A caller's own id in here is passed by as well; those above
-/// are left to callers, so that no single grant can use up the span but one meant to.
-const CHOSEN: RangeInclusive<i64> = 1..=i64::MAX / 2;
+/// The range of lease IDs that the store assigns. It skips past IDs that callers choose in this
+/// range. Higher ones are left to callers, so that a large random ID cannot exhaust it.
+const ASSIGNED_LEASE_IDS: RangeInclusive<i64> = 1..=i64::MAX / 2;
 
-/// A granted lease; when it ends is kept by the expiry clock, not here.
+/// A granted lease. Its deadline is kept elsewhere, in `Expiry`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Lease {
-    /// What was granted, and what a renewal gives again.
+    /// The granted TTL, which each renewal restores.
     pub(crate) ttl: Duration,
-    /// Tells it from an earlier lease of its id; of this process alone.
+    /// Distinguishes it from earlier leases with the same ID, within this process.
     pub(crate) serial: u64,
 }
 
@@ -45,7 +45,7 @@ impl<T> Keyed for Plain<T> {
     }
 }
 
-/// A key on a lease weighs what its delete will take in the log.
+/// An attached key's weight is the size of its delete in the log.
 impl Weigh for Plain<()> {
     fn weight(&self) -> u64 {
         delete_bytes(self.0.get(size_of::<LeaseId>()..).unwrap_or_default()) as u64
@@ -70,10 +70,10 @@ impl Weigh for Plain<Lease> {
     }
 }
 
-/// Versions of one key let go at once by a sweep that others wait for.
+/// Versions of one key freed per step of the sweep.
 const SWEPT_VERSIONS: usize = 64;
 
-/// How far the sweep of superseded versions has come: what lies before is done.
+/// The position of the sweep of superseded versions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SweepMark {
     /// The revision to sweep next.
@@ -82,31 +82,31 @@ pub(crate) struct SweepMark {
     pub(crate) done: usize,
 }
 
-/// All there is at one revision.
+/// The store's contents at one revision.
 #[derive(Clone, Debug)]
 pub(crate) struct State {
     /// The last revision in it.
     pub(crate) revision: Revision,
     /// In a replicated store, the number of batches in it.
     pub(crate) position: u64,
-    /// The compacted floor: the least revision that can still be read.
+    /// The compact revision: the oldest that can still be read.
     pub(crate) floor: Revision,
-    /// What the sweep has still to look at.
+    /// Where the sweep continues.
     pub(crate) swept: SweepMark,
     /// Keys to their versions.
     pub(crate) index: Tree<History>,
     /// Lease ids, big-endian, to leases.
     leases: Tree<Plain<Lease>>,
-    /// Lease id, big-endian, then key: what hangs on which lease.
+    /// The attached keys, as the big-endian lease ID followed by the key.
     attached: Tree<Plain<()>>,
-    /// The id the store would choose next: greater than every one in its span ever granted, so that
-    /// a forgotten one does not come back to mean another lease.
+    /// The next lease ID to assign. It exceeds every ID granted in the range, so that none is
+    /// reused.
     pub(crate) next_lease: i64,
-    /// Leases granted or read back so far.
+    /// The number of leases granted or recovered, for their serial numbers.
     grants: u64,
     /// Bytes of all versions held.
     pub(crate) bytes: u64,
-    /// Where values in memory are counted, in a store that may let them go.
+    /// The memory accounting, if there is a memory limit.
     pub(crate) residence: Option<Arc<Residence>>,
 }
 
@@ -116,7 +116,7 @@ impl State {
         Self::with(None)
     }
 
-    /// An empty state whose values are counted.
+    /// An empty state, with memory accounting if `residence` is set.
     pub(crate) fn with(residence: Option<Arc<Residence>>) -> Self {
         State {
             residence,
@@ -134,45 +134,45 @@ impl State {
     }
 
     /// The key's version now.
-    pub(crate) fn live(&self, key: &[u8]) -> Option<&Kept> {
+    pub(crate) fn live(&self, key: &[u8]) -> Option<&StoredRecord> {
         self.index.get(key)?.live()
     }
 
-    /// Writes the version that `make` makes of the present one; answers it as kept, and what it
-    /// replaced.
+    /// Writes the record that `make` builds from the current version. Returns the new and the
+    /// previous version.
     pub(crate) fn put(
         &mut self,
         key: &[u8],
-        make: impl FnOnce(Option<&Kept>) -> Record,
-    ) -> (Kept, Option<Kept>) {
+        make: impl FnOnce(Option<&StoredRecord>) -> Record,
+    ) -> (StoredRecord, Option<StoredRecord>) {
         let residence = self.residence.clone();
-        self.put_kept(key, |previous| {
+        self.put_stored(key, |previous| {
             let record = make(previous);
             match residence {
-                None => Kept::Whole(record),
-                Some(residence) => Kept::Cell(Cell::whole(record, &residence)),
+                None => StoredRecord::Whole(record),
+                Some(residence) => StoredRecord::Cell(Cell::whole(record, &residence)),
             }
         })
     }
 
-    fn put_kept(
+    fn put_stored(
         &mut self,
         key: &[u8],
-        make: impl FnOnce(Option<&Kept>) -> Kept,
-    ) -> (Kept, Option<Kept>) {
-        let make = |previous: Option<&Kept>| Version::Put(make(previous));
+        make: impl FnOnce(Option<&StoredRecord>) -> StoredRecord,
+    ) -> (StoredRecord, Option<StoredRecord>) {
+        let make = |previous: Option<&StoredRecord>| Version::Put(make(previous));
         let (version, previous) = self.push(key, make);
-        let Version::Put(kept) = version else {
+        let Version::Put(stored_record) = version else {
             unreachable!("a put makes a put");
         };
-        let held = previous.as_ref().map_or(LeaseId::NONE, Kept::lease);
-        if held != kept.lease() {
+        let held = previous.as_ref().map_or(LeaseId::NONE, StoredRecord::lease);
+        if held != stored_record.lease() {
             if !injected(Fault::PutDoesNotDetach) {
                 self.detach(held, key);
             }
-            self.attach(kept.lease(), key);
+            self.attach(stored_record.lease(), key);
         }
-        (kept, previous)
+        (stored_record, previous)
     }
 
     pub(crate) fn attach(&mut self, lease: LeaseId, key: &[u8]) {
@@ -185,8 +185,9 @@ impl State {
         }
     }
 
-    /// Deletes a key at a revision; answers what was there, or does nothing when nothing was.
-    pub(crate) fn delete(&mut self, key: &[u8], revision: Revision) -> Option<Kept> {
+    /// Deletes a key at a revision, and returns its last version. Does nothing if it does not
+    /// exist.
+    pub(crate) fn delete(&mut self, key: &[u8], revision: Revision) -> Option<StoredRecord> {
         self.live(key)?;
         let gone = Record::tombstone(key, revision);
         let (_, previous) = self.push(key, |_| Version::Tombstone(gone));
@@ -198,24 +199,24 @@ impl State {
     fn push(
         &mut self,
         key: &[u8],
-        make: impl FnOnce(Option<&Kept>) -> Version,
-    ) -> (Version, Option<Kept>) {
-        let (mut made, mut previous) = (None, None);
+        make: impl FnOnce(Option<&StoredRecord>) -> Version,
+    ) -> (Version, Option<StoredRecord>) {
+        let (mut pushed, mut previous) = (None, None);
         self.index.upsert(key, |present| match present {
             Some(history) => {
                 previous = history.live().cloned();
                 let version = make(previous.as_ref());
-                made = Some(version.clone());
+                pushed = Some(version.clone());
                 history.push(version);
                 None
             }
             None => {
                 let version = make(None);
-                made = Some(version.clone());
+                pushed = Some(version.clone());
                 Some(History::new(version))
             }
         });
-        let version = made.expect("an upsert calls its closure exactly once");
+        let version = pushed.expect("an upsert calls its closure exactly once");
         self.bytes += version.bytes();
         (version, previous)
     }
@@ -242,7 +243,7 @@ impl State {
         self.leases.count(b"", None, u64::MAX)
     }
 
-    /// The keys that hang on a lease, in order.
+    /// The keys attached to a lease, in order.
     pub(crate) fn lease_keys(&self, id: LeaseId) -> Vec<Bytes> {
         let start = id.0.to_be_bytes();
         let walk = self.attached.range(&start, None, u64::MAX);
@@ -252,7 +253,7 @@ impl State {
             .collect()
     }
 
-    /// Bytes that the end of a lease would write.
+    /// The bytes that revoking a lease would write.
     pub(crate) fn lease_bytes(&self, id: LeaseId) -> usize {
         let next = id.0.cast_unsigned().checked_add(1).map(u64::to_be_bytes);
         let end = next.as_ref().map(<[u8; 8]>::as_slice);
@@ -260,18 +261,22 @@ impl State {
         usize::try_from(bytes).unwrap_or(usize::MAX)
     }
 
-    /// An id for a lease that names none.
+    /// Chooses an ID for a new lease.
     pub(crate) fn choose_lease(&self) -> LeaseId {
         let mut id = self.next_lease;
-        // Past the span, which a caller must have given away on purpose, only absence is left.
-        while self.lease(LeaseId(id)).is_some() || !CHOSEN.contains(&id) {
-            id = if CHOSEN.contains(&id) { id + 1 } else { 1 };
+        // If a caller has exhausted the range, fall back to any unused ID.
+        while self.lease(LeaseId(id)).is_some() || !ASSIGNED_LEASE_IDS.contains(&id) {
+            id = if ASSIGNED_LEASE_IDS.contains(&id) {
+                id + 1
+            } else {
+                1
+            };
         }
         LeaseId(id)
     }
 
     pub(crate) fn grant(&mut self, id: LeaseId, ttl: Duration) {
-        if CHOSEN.contains(&id.0) {
+        if ASSIGNED_LEASE_IDS.contains(&id.0) {
             self.next_lease = self.next_lease.max(id.0 + 1);
         }
         let path = Bytes::copy_from_slice(&id.0.to_be_bytes());
@@ -292,13 +297,13 @@ impl State {
         self.leases.remove(&id.0.to_be_bytes());
     }
 
-    /// Raises the floor; it never falls.
+    /// Raises the compact revision. It never decreases.
     pub(crate) fn raise_floor(&mut self, at: Revision) {
         self.floor = self.floor.max(at);
     }
 
-    /// As [`State::sweep_key`], the oldest versions alone where there are very many: each change of
-    /// the key is a turn to go on.
+    /// Like [`State::sweep_key`], but frees a limited number of versions. The sweep visits the key
+    /// once per change, so later visits free the rest.
     pub(crate) fn sweep_oldest(&mut self, key: &[u8], floor: Revision) {
         let history = self.index.get(key);
         let beyond = history.and_then(|history| history.versions().nth(SWEPT_VERSIONS));
@@ -306,12 +311,12 @@ impl State {
         self.sweep_key(key, until);
     }
 
-    /// Lets go what no read at or above `floor` can see of one key.
+    /// Frees the versions of a key that no read at or above `floor` can see.
     pub(crate) fn sweep_key(&mut self, key: &[u8], floor: Revision) {
         if !self
             .index
             .get(key)
-            .is_some_and(|history| history.is_spent(floor))
+            .is_some_and(|history| history.has_obsolete_versions(floor))
         {
             return;
         }
@@ -328,11 +333,11 @@ impl State {
         }
     }
 
-    /// Replays one entry of the log, whose version lies at `place`. Entries at or below `seen`, the revision
-    /// the checkpoint already held, have had their effect. Answers whether it changed a key.
+    /// Replays one log entry, and returns whether it changed a key. Writes up to `seen`, the
+    /// checkpoint's revision, are skipped. `place` is the record's location on disk.
     ///
     /// # Errors
-    /// `Corrupt` when a write is not the next one.
+    /// `Corrupt` if a write is out of sequence.
     pub(crate) fn replay(
         &mut self,
         entry: Entry<'_>,
@@ -362,18 +367,23 @@ impl State {
         Ok(false)
     }
 
-    /// Writes a version as it was once made.
+    /// Writes a recovered version.
     pub(crate) fn set(&mut self, fields: &Fields<'_>, place: Option<Place>) {
-        let kept = self.keep(fields, place);
-        self.put_kept(fields.key, |_| kept);
+        let stored_record = self.keep(fields, place);
+        self.put_stored(fields.key, |_| stored_record);
     }
 
-    /// A version as the index keeps it; one that lies somewhere already need not be in memory.
-    pub(crate) fn keep(&self, fields: &Fields<'_>, place: Option<Place>) -> Kept {
+    /// Builds the index's form of a record. With a memory limit, one that is on disk starts out
+    /// evicted.
+    pub(crate) fn keep(&self, fields: &Fields<'_>, place: Option<Place>) -> StoredRecord {
         match (&self.residence, place) {
-            (None, _) => Kept::Whole(Record::of(fields)),
-            (Some(residence), None) => Kept::Cell(Cell::whole(Record::of(fields), residence)),
-            (Some(residence), Some(place)) => Kept::Cell(Cell::cold(fields, place, residence)),
+            (None, _) => StoredRecord::Whole(Record::of(fields)),
+            (Some(residence), None) => {
+                StoredRecord::Cell(Cell::whole(Record::of(fields), residence))
+            }
+            (Some(residence), Some(place)) => {
+                StoredRecord::Cell(Cell::cold(fields, place, residence))
+            }
         }
     }
 
@@ -393,7 +403,7 @@ impl State {
     /// Loads one entry of a checkpoint that is not a version of a key.
     pub(crate) fn load(&mut self, entry: Entry<'_>) {
         match entry {
-            // Those come key by key and not by revision; see `sorted`.
+            // `sorted` loads these.
             Entry::Put(_) | Entry::Delete { .. } => {}
             Entry::Grant { id, ttl } => self.grant(id, ttl),
             Entry::Revoke(id) => self.forget_lease(id),
@@ -405,12 +415,12 @@ impl State {
                 self.revision = revision;
                 self.next_lease = self.next_lease.max(next_lease);
             }
-            // The log of changes is made from these, not the state.
+            // Orders belong to the change log.
             Entry::Order { .. } => {}
         }
     }
 
-    /// The head of a checkpoint of this state: all but the keys.
+    /// The first chunk of a checkpoint: everything except the keys.
     pub(crate) fn head(&self) -> BytesMut {
         let mut out = payload(0);
         let mark = Entry::Mark {
@@ -435,7 +445,7 @@ fn lease_path(lease: LeaseId, key: &[u8]) -> Bytes {
     path.freeze()
 }
 
-/// Whether an event is a put, which is what a full disk refuses.
-pub(crate) fn is_put(event: &Made) -> bool {
+/// Whether an event is a put, which a full disk rejects.
+pub(crate) fn is_put(event: &ChangeEvent) -> bool {
     matches!(event.change, Change::Put(_))
 }

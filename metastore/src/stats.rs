@@ -1,4 +1,4 @@
-//! Numbers about a store, for metrics and operators; never for decisions.
+//! Statistics about a store, for metrics and operators.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -18,12 +18,12 @@ pub struct StoreSize {
     pub in_use: u64,
 }
 
-/// What a store has done since it was opened, and where it stands.
+/// A store's current state, and its counters since it was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StoreStats {
     /// The newest visible revision.
     pub revision: Revision,
-    /// The compacted floor.
+    /// The compact revision.
     pub compacted: Revision,
     /// Live keys.
     pub keys: u64,
@@ -31,39 +31,39 @@ pub struct StoreStats {
     pub leases: u64,
     /// Batches made durable.
     pub batches: u64,
-    /// Requests answered by the sequencer, failures too.
+    /// Requests that the sequencer has evaluated, including failed ones.
     pub requests: u64,
     /// Bytes of payload handed to the engine.
     pub log_bytes: u64,
     /// Appends whose outcome the engine did not know at first.
     pub uncertain: u64,
-    /// Batches undone for want of space.
+    /// Batches undone because the disk was full.
     pub undone: u64,
     /// Checkpoints completed.
     pub checkpoints: u64,
-    /// Checkpoints that failed; the log is then longer than need be.
+    /// Checkpoints that failed, which leaves the log longer than necessary.
     pub checkpoints_failed: u64,
     /// Snapshots saved on the schedule.
     pub snapshots: u64,
-    /// Scheduled snapshots that could not be saved, each try.
+    /// Failed attempts to save a scheduled snapshot.
     pub snapshots_failed: u64,
     /// When the last one was saved, in seconds since 1970; zero for never.
     pub snapshot_at: u64,
     /// Bytes of records the event ring holds.
     pub ring_bytes: u64,
-    /// Room taken by writes that are not answered yet: one each, and one for each KiB.
+    /// The inbox capacity that pending writes use: one unit each, plus one per KiB.
     pub waiting: u64,
-    /// Leases that ended because their time was over.
+    /// Leases that expired.
     pub expired: u64,
-    /// From a batch being handed to the engine until it was visible.
+    /// The time from sending a batch to the engine until it is visible.
     pub commits: Timings,
     /// Syncs of the engine's log.
     pub syncs: Timings,
-    /// Bytes of values in memory; zero without a memory limit, when all are.
+    /// Bytes of values in memory. It is zero without a memory limit.
     pub resident_bytes: u64,
-    /// Values that left the memory.
+    /// Values evicted from memory.
     pub values_evicted: u64,
-    /// Values read back.
+    /// Evicted values that were loaded again.
     pub values_loaded: u64,
 }
 
@@ -118,7 +118,7 @@ impl Counters {
     }
 }
 
-/// Adds to a counter that nothing is ordered by.
+/// Adds to a counter with relaxed ordering.
 pub(crate) fn add(counter: &AtomicU64, count: usize) {
     counter.fetch_add(count as u64, Ordering::Relaxed);
 }

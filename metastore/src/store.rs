@@ -1,8 +1,8 @@
-//! The store's handle: what callers hold, and what it shares with the sequencer.
+//! [`Store`], the handle through which callers read and write.
 //!
-//! Reads are served from a published state and never wait for a write. Writes are queued for the
-//! sequencer, one thread that orders them, and are answered once they are durable and visible.
-//! Dropping the last handle, or [`Store::close`], ends the thread and lets the engine go.
+//! Reads use a published state and never wait for a write. Writes are queued for the sequencer, and
+//! complete once they are durable and visible. [`Store::close`], or dropping the last handle, stops
+//! the sequencer and releases the engine.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -16,7 +16,7 @@ use crate::changelog::log::Log;
 use crate::cold::{Residence, load};
 use crate::engine::Engine;
 use crate::events::{Watch, Watcher};
-use crate::inbox::request::{Reply, Request, Said, TxnReply, Waiting};
+use crate::inbox::request::{Reply, Request, TxnReply, TxnResult, Waiting};
 use crate::inbox::{Inbox, Message};
 use crate::lease::LeaseView;
 use crate::lease::expiry::Expiry;
@@ -32,8 +32,8 @@ use crate::txn::evaluate::{Refusal, evaluate};
 use crate::txn::{Delete, Op, Put, Txn, TxnAnswer};
 use crate::{Error, LeaseId, Revision, evict, faults, recovery};
 
-/// How often a transaction's values are read back before it is given up: each time more of them
-/// would have to have left the memory meanwhile.
+/// How often a transaction's evicted values are loaded before it fails. Each retry means that more
+/// were evicted meanwhile.
 const COLD_TRIES: usize = 32;
 
 mod ahead;
@@ -42,7 +42,7 @@ mod replica;
 
 pub use crate::options::StoreOptions;
 pub use ahead::StoreAhead;
-pub(crate) use pipeline::{Courier, Outcome, Pipeline, Submitted};
+pub(crate) use pipeline::{InlineDelivery, Outcome, Pipeline, Submitted};
 pub use replica::{Loader, Replicator};
 
 /// The longest time to live of a lease, as etcd has it.
@@ -54,7 +54,7 @@ pub struct Store {
     handle: Arc<Handle>,
 }
 
-/// Ends the sequencer when the last [`Store`] goes; watchers do not keep it running.
+/// Stops the sequencer when the last [`Store`] is dropped. Watchers do not keep it running.
 #[derive(Debug)]
 struct Handle {
     shared: Arc<Shared>,
@@ -67,11 +67,10 @@ impl Drop for Handle {
 }
 
 impl Store {
-    /// Takes the engine's lock and reads back what is durable. Blocks until that is done.
+    /// Takes the engine's lock and recovers its data. Blocks.
     ///
     /// # Errors
-    /// `Unavailable` when another holder has the engine; `Corrupt` when what it holds cannot be
-    /// trusted; `Io`.
+    /// `Unavailable` if another process holds the lock, `Corrupt` or `Io`.
     pub fn open(engine: Arc<dyn Engine>, options: StoreOptions) -> Result<Store, Error> {
         Store::open_from(engine, options, None, None)
     }
@@ -92,7 +91,7 @@ impl Store {
         });
         let log = Log::new(ring_bytes);
         recovery::rebuild_log(&found, &log)?;
-        recovery::spoil(&mut found.state);
+        recovery::inject_faults(&mut found.state);
         let mut expiry = Expiry::default();
         let now = (options.now)();
         for id in found.state.lease_ids() {
@@ -140,7 +139,7 @@ impl Store {
         self.shared().view.load().revision
     }
 
-    /// The compacted floor: the least revision that can still be read.
+    /// The compact revision: the oldest that can still be read.
     #[must_use]
     pub fn compacted(&self) -> Revision {
         self.shared().view.load().floor
@@ -152,38 +151,38 @@ impl Store {
         self.shared().newest.subscribe()
     }
 
-    /// What a read is served from.
+    /// The state that a read uses.
     fn readable(&self) -> Arc<State> {
         faults::stale(self.shared().view())
     }
 
-    /// Reads a range of what is durable; takes no part in the order of writes and waits for none.
-    /// In a store with a memory limit it may block on the disk.
+    /// Reads a range from the visible state, without waiting for writes. With a memory limit, it
+    /// may block on the disk.
     ///
     /// # Errors
-    /// `Future` or `Compacted` when the revision asked for cannot be read; `EmptyKey`; `Corrupt` or
-    /// `Io` when a value cannot be read back.
+    /// `Future` or `Compacted` if the revision is not readable, `EmptyKey`, or `Corrupt` or `Io` if
+    /// a value cannot be loaded.
     pub fn range(&self, query: &Range) -> Result<RangeAnswer, Error> {
         serve::serve(&self.readable(), query)
     }
 
-    /// As [`Store::range`], as far as that goes without touching a file; `None` where it does not.
+    /// Like [`Store::range`], but returns `None` if it would have to read from disk.
     pub(crate) fn range_now(&self, query: &Range) -> Result<Option<RangeAnswer>, Error> {
-        let (answer, cold) = serve::look(&self.readable(), query)?;
+        let (answer, cold) = serve::serve_from_memory(&self.readable(), query)?;
         Ok(Some(answer).filter(|_| cold.is_empty()))
     }
 
-    /// As [`Store::range`], for callers that must not block: what has left the memory is read on a
-    /// thread that may. Gathering what is in memory takes its time here all the same.
+    /// Like [`Store::range`], but loads evicted values on a blocking thread. Records in memory are
+    /// still collected on the caller's thread.
     ///
     /// # Errors
-    /// As [`Store::range`].
+    /// As for [`Store::range`].
     ///
     /// # Cancellation
-    /// A read that was begun is finished for nobody.
+    /// A disk read that has started runs to its end.
     pub async fn read(&self, query: &Range) -> Result<RangeAnswer, Error> {
         let state = self.readable();
-        let (answer, cold) = serve::look(&state, query)?;
+        let (answer, cold) = serve::serve_from_memory(&state, query)?;
         if cold.is_empty() {
             return Ok(answer);
         }
@@ -191,42 +190,41 @@ impl Store {
         blocking(move || serve::serve(&state, &query)).await
     }
 
-    /// Runs a transaction; what it wrote is durable and visible when this answers.
+    /// Runs a transaction. Its writes are durable and visible when this returns.
     ///
     /// # Errors
-    /// `Invalid` kinds when the request is wrong; `LeaseNotFound`; `Compacted` or `Future` of a
-    /// read in it; `NoSpace` or `Overloaded` when there is no room, nothing having been done;
-    /// `Corrupt` or `Io` when a value that it needs cannot be read back, nothing having been done;
-    /// `Uncertain` when nobody knows whether it was done; `Stopped`.
+    /// After `Uncertain`, it may or may not have been applied. It is not applied after an `Invalid`
+    /// kind, `LeaseNotFound`, `Compacted` or `Future` from one of its reads, `NoSpace`,
+    /// `Overloaded`, `Corrupt` or `Io` from loading a value, or `Stopped`.
     ///
     /// # Cancellation
-    /// Once queued, the transaction runs whether or not anybody waits for the answer.
+    /// Once queued, the transaction runs even if the caller stops waiting.
     pub async fn txn(&self, txn: Txn) -> Result<TxnAnswer, Error> {
         let bytes = check(&txn, self.shared().limits())?;
         let is_read_only = is_read_only(&txn);
         let mut txn = txn;
-        // What was read back stays in memory while it is held here.
+        // Holding the loaded values keeps them from being evicted again.
         let mut held = Vec::new();
         for _ in 0..COLD_TRIES {
-            let said = if is_read_only {
+            let result = if is_read_only {
                 self.barrier().await?;
                 let mut state = State::clone(&self.shared().view());
                 match evaluate(&mut state, &txn) {
-                    Ok(outcome) => Said::Answer(outcome.answer),
+                    Ok(outcome) => TxnResult::Answer(outcome.answer),
                     Err(Refusal::Error(error)) => return Err(error),
-                    Err(Refusal::Cold(cold)) => Said::Cold(txn, cold),
+                    Err(Refusal::Cold(cold)) => TxnResult::Cold(txn, cold),
                 }
             } else if let Some(answer) = self.forward(|it| it.txn(&txn)).await? {
-                Said::Answer(answer)
+                TxnResult::Answer(answer)
             } else {
-                self.ask(bytes, |reply| Request::Txn(txn, TxnReply::Once(reply)))
+                self.submit(bytes, |reply| Request::Txn(txn, TxnReply::Once(reply)))
                     .await?
             };
-            match said {
-                Said::Answer(answer) => return Ok(answer),
+            match result {
+                TxnResult::Answer(answer) => return Ok(answer),
                 // A replica that has just lost leadership returns it this way.
-                Said::Cold(again, cold) if cold.is_empty() => txn = again,
-                Said::Cold(again, cold) => {
+                TxnResult::Cold(again, cold) if cold.is_empty() => txn = again,
+                TxnResult::Cold(again, cold) => {
                     txn = again;
                     held.push(blocking(move || load(&cold, true)).await?);
                 }
@@ -256,31 +254,30 @@ impl Store {
         self.txn(only(Op::Delete(delete))).await
     }
 
-    /// Gives up history below `at`, which itself stays readable; answers the newest revision. What
-    /// can go is let go later, in steps.
+    /// Compacts the history below `at`, which itself stays readable, and returns the newest
+    /// revision. Memory is freed later, in the background.
     ///
     /// # Errors
-    /// `Compacted` when `at` is at or below the floor, `Future` when it is not reached yet;
-    /// otherwise as [`Store::txn`].
+    /// `Compacted` if `at` is already compacted, or `Future`; otherwise as for [`Store::txn`].
     pub async fn compact(&self, at: Revision) -> Result<Revision, Error> {
         faults::reached(faults::Step::Compacting);
-        self.ask_leader(|it| it.compact(at), |reply| Request::Compact(at, reply))
+        self.submit_to_leader(|it| it.compact(at), |reply| Request::Compact(at, reply))
             .await
     }
 
-    /// Watches a range from a revision on.
+    /// Starts a watch.
     ///
     /// # Errors
-    /// `Compacted` when the start lies below the floor.
+    /// `Compacted` if it starts below the compact revision.
     pub fn watch(&self, watch: Watch) -> Result<Watcher, Error> {
         Watcher::open(Arc::clone(self.shared()), watch)
     }
 
-    /// Grants a lease under `id`, or under one of the store's choice for [`LeaseId::NONE`];
-    /// answers the id and the time to live, which may be longer than asked for.
+    /// Grants a lease with `id`, or with a new ID for [`LeaseId::NONE`]. Returns the ID and the
+    /// TTL, which may be longer than requested.
     ///
     /// # Errors
-    /// `LeaseExists`, `LeaseTtlTooLarge`; otherwise as [`Store::txn`].
+    /// `LeaseExists` or `LeaseTtlTooLarge`; otherwise as for [`Store::txn`].
     pub async fn lease_grant(
         &self,
         id: LeaseId,
@@ -292,26 +289,26 @@ impl Store {
         let ttl = ttl.max(self.shared().options.lease_ttl_min);
         // The response reports this replica's revision, which must not be stale.
         self.barrier().await?;
-        self.ask_leader(
+        self.submit_to_leader(
             |it| it.lease_grant(id, ttl),
             |reply| Request::Grant(id, ttl, reply),
         )
         .await
     }
 
-    /// Ends a lease and deletes its keys, all in one revision; answers the newest revision.
+    /// Revokes a lease and deletes its keys in one revision. Returns the newest revision.
     ///
     /// # Errors
-    /// `LeaseNotFound`; otherwise as [`Store::txn`].
+    /// `LeaseNotFound`; otherwise as for [`Store::txn`].
     pub async fn lease_revoke(&self, id: LeaseId) -> Result<Revision, Error> {
-        self.ask_leader(|it| it.lease_revoke(id), |reply| Request::Revoke(id, reply))
+        self.submit_to_leader(|it| it.lease_revoke(id), |reply| Request::Revoke(id, reply))
             .await
     }
 
-    /// Begins a lease's time anew; answers how long that is.
+    /// Restarts a lease's TTL, and returns it.
     ///
     /// # Errors
-    /// `LeaseNotFound` when it does not exist or is ending; `Stopped`.
+    /// `LeaseNotFound` if it does not exist or has expired, or `Stopped`.
     pub async fn lease_renew(&self, id: LeaseId) -> Result<Duration, Error> {
         self.shared().check_running()?;
         let local = |expiry: &mut Expiry| {
@@ -321,7 +318,7 @@ impl Store {
         self.with_deadlines(|it| it.lease_renew(id), local).await
     }
 
-    /// A lease as it stands. A follower has no deadlines, and reports no remaining time.
+    /// The current state of a lease. A follower has no deadlines, and reports no remaining time.
     ///
     /// # Errors
     /// `LeaseNotFound`.
@@ -343,7 +340,7 @@ impl Store {
         self.shared().view().lease_ids()
     }
 
-    /// How much it holds.
+    /// The store's size.
     #[must_use]
     pub fn size(&self) -> StoreSize {
         StoreSize {
@@ -352,33 +349,33 @@ impl Store {
         }
     }
 
-    /// Whether puts are refused for want of room, on the disk or in the quota; or one was, and still
-    /// would be, although smaller ones are not. Ends by itself.
+    /// Whether the disk or the quota is full, or a put was rejected that still would not fit. This
+    /// clears by itself once there is space.
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.shared().is_full()
     }
 
-    /// Forgets the puts that were too large for the room there is; answers whether the store counted
-    /// as full for them alone, and so no longer does.
+    /// Forgets the puts that were too large for the free space. Returns whether the store was full
+    /// only because of them.
     pub fn forget_refused(&self) -> bool {
         self.shared().forget_refused()
     }
 
-    /// Whether they soon will be. Compacting then makes room, if there is anything to let go.
+    /// Whether the store will soon be full, so that it should be compacted.
     #[must_use]
     pub fn is_nearly_full(&self) -> bool {
         self.shared().is_nearly_full()
     }
 
-    /// Bytes on disk beyond which no put may go.
+    /// The quota for data on disk.
     #[must_use]
     pub fn quota_bytes(&self) -> u64 {
         self.shared().options.quota_bytes
     }
 
-    /// Refuses puts and new leases as if there were no room, or lets them in again. Not kept over a
-    /// restart.
+    /// Sets whether puts and new leases are rejected as if the disk were full. This is not
+    /// persisted.
     pub fn refuse_puts(&self, refuse: bool) {
         self.shared().refuses_puts.store(refuse, Ordering::Relaxed);
     }
@@ -390,10 +387,10 @@ impl Store {
         self.shared().has_corrupt_alarm.load(Ordering::Relaxed)
     }
 
-    /// Writes a checkpoint and gives back what the log holds beyond it; answers when that is done.
+    /// Writes a checkpoint and trims the log, and waits for both.
     ///
     /// # Errors
-    /// `NoSpace` or `Io` when the checkpoint cannot be written, nothing being lost; `Stopped`.
+    /// `NoSpace` or `Io` if the checkpoint cannot be written, which loses nothing, or `Stopped`.
     pub async fn defragment(&self) -> Result<(), Error> {
         let shared = self.shared();
         shared.check_running()?;
@@ -411,7 +408,7 @@ impl Store {
         done.await.map_err(lost)?
     }
 
-    /// What it has done so far.
+    /// The store's statistics.
     #[must_use]
     pub fn stats(&self) -> StoreStats {
         let shared = self.shared();
@@ -441,19 +438,19 @@ impl Store {
         self.hand_over().await;
         let (done, closed) = oneshot::channel();
         if self.shared().inbox.send(Message::Close(Some(done))) {
-            // An error means the sequencer ended without saying so, which is closed as well.
+            // An error means that the sequencer has exited already.
             let _closed = closed.await;
         }
     }
 
-    async fn ask<T>(
+    async fn submit<T>(
         &self,
         bytes: usize,
         request: impl FnOnce(Reply<T>) -> Request,
     ) -> Result<T, Error> {
         let shared = self.shared();
         shared.check_running()?;
-        let permit = shared.inbox.room_for(bytes).await?;
+        let permit = shared.inbox.reserve(bytes).await?;
         let (reply, answer) = oneshot::channel();
         let waiting = Waiting {
             request: request(reply),
@@ -470,7 +467,7 @@ impl Store {
     }
 }
 
-/// Runs what may wait for a disk on a thread that may.
+/// Runs `work` on a blocking thread.
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {

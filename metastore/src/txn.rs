@@ -1,4 +1,4 @@
-//! Write requests and their answers, as values: compare, then one branch or the other.
+//! Transactions and their results: compares, then one of two branches.
 
 use bytes::Bytes;
 
@@ -9,22 +9,22 @@ pub(crate) mod check;
 pub(crate) mod evaluate;
 mod reach;
 
-/// What a compare looks at.
+/// The field that a compare checks, with the value to compare it to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Target {
-    /// Changes in the key's present life; 0 when it is absent.
+    /// The key's version, or 0 if it is absent.
     Version(u64),
-    /// Revision the key was born at; 0 when it is absent.
+    /// The key's create revision, or 0 if it is absent.
     Create(Revision),
-    /// Revision the key was last changed at; 0 when it is absent.
+    /// The revision of the key's last change, or 0 if it is absent.
     Mod(Revision),
     /// The value's bytes; an absent key never matches.
     Value(Bytes),
-    /// The lease it hangs on; none when it is absent.
+    /// The key's lease, or none if it is absent.
     Lease(LeaseId),
 }
 
-/// How the key's state must stand to the given one.
+/// How the key's field must relate to the given value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Relation {
     /// The same.
@@ -37,14 +37,14 @@ pub enum Relation {
     Less,
 }
 
-/// One condition; over a range it holds when it holds for every key there.
+/// One condition. For a range, it must hold for every key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Compare {
-    /// The keys looked at.
+    /// The keys to check.
     pub range: KeyRange,
-    /// How they must stand.
+    /// The comparison operator.
     pub relation: Relation,
-    /// To what.
+    /// The field and the value.
     pub target: Target,
 }
 
@@ -58,7 +58,7 @@ pub struct Put {
     /// `None` keeps the present lease (etcd's `ignore_lease`), and needs the key to exist;
     /// `Some(LeaseId::NONE)` detaches it.
     pub lease: Option<LeaseId>,
-    /// Whether the answer carries what was there before.
+    /// Whether the result includes the previous version.
     pub want_previous: bool,
 }
 
@@ -67,7 +67,7 @@ pub struct Put {
 pub struct Delete {
     /// The keys to remove.
     pub range: KeyRange,
-    /// Whether the answer carries what was there before.
+    /// Whether the result includes the deleted versions.
     pub want_previous: bool,
 }
 
@@ -80,7 +80,7 @@ pub enum Op {
     Put(Put),
     /// Remove keys.
     Delete(Delete),
-    /// A transaction within.
+    /// A nested transaction.
     Txn(Txn),
 }
 
@@ -96,16 +96,16 @@ pub struct Txn {
     pub failure: Vec<Op>,
 }
 
-/// The answer to one operation, in order.
+/// The result of one operation.
 #[derive(Clone, Debug)]
 pub enum OpAnswer {
     /// What was read.
     Range(RangeAnswer),
-    /// What was there before a put, if asked for.
+    /// The previous version, if requested.
     Put(Option<Record>),
-    /// How many keys a delete removed, and what they were if asked for.
+    /// The number of deleted keys, and their last versions if requested.
     Delete(u64, Vec<Record>),
-    /// The answer of a transaction within.
+    /// The result of a nested transaction.
     Txn(TxnAnswer),
 }
 
@@ -116,6 +116,6 @@ pub struct TxnAnswer {
     pub revision: Revision,
     /// Whether the compares held.
     pub succeeded: bool,
-    /// One answer an operation of the branch that ran.
+    /// One result per operation of the branch that ran.
     pub answers: Vec<OpAnswer>,
 }

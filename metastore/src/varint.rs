@@ -46,7 +46,7 @@ impl<'a> Reader<'a> {
         usize::try_from(self.varint()?).ok()
     }
 
-    /// Where a length-delimited field's content lies.
+    /// Reads a length-delimited field, and returns the range of its contents.
     pub(crate) fn span(&mut self) -> Option<Range<usize>> {
         let length = self.number()?;
         let end = self.at.checked_add(length)?;
@@ -58,7 +58,7 @@ impl<'a> Reader<'a> {
         Some(span)
     }
 
-    /// Steps over a byte if it is the next one.
+    /// Consumes the next byte if it equals `byte`.
     pub(crate) fn takes(&mut self, byte: u8) -> bool {
         let is_next = self.bytes.get(self.at) == Some(&byte);
         self.at += usize::from(is_next);
@@ -71,10 +71,10 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Appends a number, seven bits a byte.
+/// Appends a varint, least significant seven bits first.
 pub(crate) fn put_varint(out: &mut impl BufMut, mut number: u64) {
     loop {
-        // Seven bits and the continuation bit: never more than a byte.
+        // The mask makes this conversion infallible.
         let low = u8::try_from(number & 0x7f).unwrap_or(0);
         number >>= 7;
         if number == 0 {

@@ -9,7 +9,7 @@ use super::bolt::Bucket;
 use super::layout::{self, RowKey};
 use crate::changelog::log::{Log, Stored};
 use crate::changelog::order;
-use crate::cold::{Kept, load};
+use crate::cold::{StoredRecord, load};
 use crate::index::{History, Version};
 use crate::state::State;
 use crate::{Error, Revision};
@@ -28,7 +28,7 @@ struct Row {
 }
 
 enum RowValue {
-    Put(Kept),
+    Put(StoredRecord),
     Deletion(Bytes),
     /// An empty row that records the store's revision if no version has it. etcd's own restore
     /// writes the same when it raises the revision.
@@ -38,7 +38,7 @@ enum RowValue {
 impl Row {
     fn value_bytes(&self) -> usize {
         match &self.content {
-            RowValue::Put(kept) => kept.bytes(),
+            RowValue::Put(stored_record) => stored_record.bytes(),
             RowValue::Deletion(key) => layout::deletion_bytes(key),
             RowValue::Mark => 0,
         }
@@ -67,12 +67,12 @@ impl Bucket for Versions {
 
     fn values(&self, rows: Range<usize>) -> Result<Vec<Bytes>, Error> {
         let rows = self.rows.get(rows).unwrap_or_default();
-        let kept = rows.iter().filter_map(|row| match &row.content {
-            RowValue::Put(kept) => Some(kept.clone()),
+        let stored_record = rows.iter().filter_map(|row| match &row.content {
+            RowValue::Put(stored_record) => Some(stored_record.clone()),
             RowValue::Deletion(_) | RowValue::Mark => None,
         });
-        let kept: Vec<Kept> = kept.collect();
-        let mut records = load(&kept, false)?.into_iter();
+        let stored_record: Vec<StoredRecord> = stored_record.collect();
+        let mut records = load(&stored_record, false)?.into_iter();
         let value = |row: &Row| match &row.content {
             RowValue::Put(_) => records.next().map(|record| record.encoded_bytes()),
             RowValue::Deletion(key) => Some(layout::deletion_value(key)),
@@ -196,7 +196,7 @@ impl Versions {
                     is_deletion: matches!(version, Version::Tombstone(_)),
                 },
                 content: match version {
-                    Version::Put(kept) => RowValue::Put(kept.clone()),
+                    Version::Put(stored_record) => RowValue::Put(stored_record.clone()),
                     Version::Tombstone(_) => RowValue::Deletion(Bytes::copy_from_slice(key)),
                 },
             }));

@@ -18,8 +18,8 @@ use tokio::sync::futures::{Notified, OwnedNotified};
 
 use super::family::{Family, Mask, SLOTS};
 use super::packed::{Packed, Unpacked};
-use crate::change::{Change, Made};
-use crate::cold::Kept;
+use crate::change::{Change, ChangeEvent};
+use crate::cold::StoredRecord;
 use crate::{Record, Revision};
 
 /// The number of changes merged into one keys-only chunk, which a reader unpacks at once.
@@ -37,9 +37,9 @@ pub(crate) struct Stored {
 #[derive(Clone, Debug)]
 pub(crate) enum Held {
     /// A put: the new record and the previous version.
-    Put(Record, Option<Kept>),
+    Put(Record, Option<StoredRecord>),
     /// A delete. It is boxed because it is larger and rarer.
-    Delete(Box<Made>),
+    Delete(Box<ChangeEvent>),
     /// Only the key. The versions are in the index.
     Key(Unpacked),
 }
@@ -48,7 +48,7 @@ pub(crate) enum Held {
 const _: () = assert!(std::mem::size_of::<Stored>() <= 40);
 
 impl Stored {
-    pub(crate) fn new(event: Made) -> Self {
+    pub(crate) fn new(event: ChangeEvent) -> Self {
         let (revision, family) = (event.change.revision(), Family::of(event.change.key()));
         let held = match event.change {
             Change::Put(record) => Held::Put(record, event.previous),
@@ -155,12 +155,12 @@ fn retained_bytes(held: &Held) -> usize {
     let (change, previous) = match held {
         Held::Put(record, previous) => (record.encoded().len(), previous),
         Held::Delete(event) => (
-            std::mem::size_of::<Made>() + event.change.key().len(),
+            std::mem::size_of::<ChangeEvent>() + event.change.key().len(),
             &event.previous,
         ),
         Held::Key(_) => return 0,
     };
-    let previous = previous.as_ref().map_or(0, Kept::resident_bytes);
+    let previous = previous.as_ref().map_or(0, StoredRecord::resident_bytes);
     std::mem::size_of::<Stored>() + change + previous
 }
 
@@ -436,7 +436,7 @@ mod tests {
         let record = Record::new(key.as_bytes(), &[7; 100], at, at, 1, LeaseId::NONE);
         let change = Change::Put(record);
         let previous = None;
-        Chunk::new(vec![Stored::new(Made { change, previous })]).unwrap()
+        Chunk::new(vec![Stored::new(ChangeEvent { change, previous })]).unwrap()
     }
 
     #[test]

@@ -13,7 +13,7 @@ use crate::{LeaseId, Record, Revision};
 
 /// A version in the index.
 #[derive(Clone, Debug)]
-pub(crate) enum Kept {
+pub(crate) enum StoredRecord {
     /// Always in memory. A store without a memory limit has only these.
     Whole(Record),
     /// The value can be evicted.
@@ -51,70 +51,70 @@ pub(super) struct DiskRecord {
     pub(super) crc: u32,
 }
 
-impl Kept {
+impl StoredRecord {
     pub(crate) fn key(&self) -> &[u8] {
         match self {
-            Kept::Whole(record) => record.key(),
-            Kept::Cell(cell) => &cell.key,
+            StoredRecord::Whole(record) => record.key(),
+            StoredRecord::Cell(cell) => &cell.key,
         }
     }
 
     pub(crate) fn create_revision(&self) -> Revision {
         match self {
-            Kept::Whole(record) => record.create_revision(),
-            Kept::Cell(cell) => cell.create_revision,
+            StoredRecord::Whole(record) => record.create_revision(),
+            StoredRecord::Cell(cell) => cell.create_revision,
         }
     }
 
     pub(crate) fn mod_revision(&self) -> Revision {
         match self {
-            Kept::Whole(record) => record.mod_revision(),
-            Kept::Cell(cell) => cell.mod_revision,
+            StoredRecord::Whole(record) => record.mod_revision(),
+            StoredRecord::Cell(cell) => cell.mod_revision,
         }
     }
 
     pub(crate) fn version(&self) -> u64 {
         match self {
-            Kept::Whole(record) => record.version(),
-            Kept::Cell(cell) => cell.version,
+            StoredRecord::Whole(record) => record.version(),
+            StoredRecord::Cell(cell) => cell.version,
         }
     }
 
     pub(crate) fn lease(&self) -> LeaseId {
         match self {
-            Kept::Whole(record) => record.lease(),
-            Kept::Cell(cell) => cell.lease,
+            StoredRecord::Whole(record) => record.lease(),
+            StoredRecord::Cell(cell) => cell.lease,
         }
     }
 
     /// The length of the encoded record.
     pub(crate) fn bytes(&self) -> usize {
         match self {
-            Kept::Whole(record) => record.encoded().len(),
-            Kept::Cell(cell) => cell.bytes as usize,
+            StoredRecord::Whole(record) => record.encoded().len(),
+            StoredRecord::Cell(cell) => cell.bytes as usize,
         }
     }
 
     /// Returns the record if it is in memory, and marks it as recently read.
     pub(crate) fn resident(&self) -> Option<Record> {
         match self {
-            Kept::Whole(record) => Some(record.clone()),
-            Kept::Cell(cell) => cell.resident(),
+            StoredRecord::Whole(record) => Some(record.clone()),
+            StoredRecord::Cell(cell) => cell.resident(),
         }
     }
 
     /// The bytes of the record that are in memory now.
     pub(crate) fn resident_bytes(&self) -> usize {
         match self {
-            Kept::Whole(record) => record.encoded().len(),
-            Kept::Cell(cell) if cell.body.lock().whole.is_some() => cell.bytes as usize,
-            Kept::Cell(_) => 0,
+            StoredRecord::Whole(record) => record.encoded().len(),
+            StoredRecord::Cell(cell) if cell.body.lock().whole.is_some() => cell.bytes as usize,
+            StoredRecord::Cell(_) => 0,
         }
     }
 
     /// Sets where the record is stored on disk.
     pub(crate) fn move_to(&self, place: Place) {
-        if let Kept::Cell(cell) = self {
+        if let StoredRecord::Cell(cell) = self {
             cell.move_to(place);
         }
     }
@@ -133,11 +133,19 @@ impl Kept {
 }
 
 /// Compares the metadata, and also the records if both are in memory.
-impl PartialEq for Kept {
+impl PartialEq for StoredRecord {
     fn eq(&self, other: &Self) -> bool {
-        let numbers = |kept: &Kept| {
-            let revisions = (kept.create_revision(), kept.mod_revision());
-            (revisions, kept.version(), kept.lease(), kept.bytes())
+        let numbers = |stored_record: &StoredRecord| {
+            let revisions = (
+                stored_record.create_revision(),
+                stored_record.mod_revision(),
+            );
+            (
+                revisions,
+                stored_record.version(),
+                stored_record.lease(),
+                stored_record.bytes(),
+            )
         };
         let bytes = (self.resident(), other.resident());
         let differ = matches!(bytes, (Some(one), Some(two)) if one != two);
@@ -145,7 +153,7 @@ impl PartialEq for Kept {
     }
 }
 
-impl Eq for Kept {}
+impl Eq for StoredRecord {}
 
 impl Cell {
     /// Creates a cell for a record in memory.

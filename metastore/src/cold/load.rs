@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::cell::{DiskRecord, parse};
-use super::{Cell, Kept};
+use super::{Cell, StoredRecord};
 use crate::{Error, Record};
 
 /// The limit for one read. Beyond it, the copy costs more than another system call.
@@ -20,16 +20,16 @@ const GAP_BYTES: u64 = 4096;
 ///
 /// # Errors
 /// `Corrupt` if the data on disk has changed, or `Io`.
-pub(crate) fn load(versions: &[Kept], should_cache: bool) -> Result<Vec<Record>, Error> {
+pub(crate) fn load(versions: &[StoredRecord], should_cache: bool) -> Result<Vec<Record>, Error> {
     let mut found: Vec<Option<Record>> = Vec::with_capacity(versions.len());
     let mut cold = Vec::new();
-    for (at, kept) in versions.iter().enumerate() {
-        let cell = match kept {
-            Kept::Whole(record) => {
+    for (at, stored_record) in versions.iter().enumerate() {
+        let cell = match stored_record {
+            StoredRecord::Whole(record) => {
                 found.push(Some(record.clone()));
                 continue;
             }
-            Kept::Cell(cell) => cell,
+            StoredRecord::Cell(cell) => cell,
         };
         match cell.record_or_location() {
             Ok(record) => found.push(Some(record)),

@@ -16,6 +16,6 @@ mod cell;
 mod load;
 mod residence;
 
-pub(crate) use cell::{Cell, Kept};
+pub(crate) use cell::{Cell, StoredRecord};
 pub(crate) use load::load;
 pub(crate) use residence::Residence;

@@ -1,15 +1,12 @@
-//! Who may do what: by the common name of the certificate shown at the handshake.
+//! Authorizes clients by the common name of their certificate.
 //!
-//! ```text
-//! certificate -> common name -> right          decided once a connection
-//! right + method -> let in | permission denied  looked up once a request, without a lock
-//! ```
-//! Without an [`EtcdAccess`] every certificate of the client CA may write, as with etcd. With one,
-//! a name that nobody wrote down may do nothing. A [`BreakGlass`] lets every certificate write for
-//! a while; whoever comes in by it is told of to an [`AccessLog`], each connection by itself.
+//! A connection's permission is decided once, at the handshake, and each call is checked against it
+//! without a lock. Without an [`EtcdAccess`], every certificate from the client CA may write, as in
+//! etcd. With one, unlisted names are denied. [`BreakGlass`] temporarily lets every certificate
+//! write, and each connection that relies on it is reported to an [`AccessLog`].
 //!
-//! It knows nothing of what is asked: [`super::methods`] says which calls write, and the two calls
-//! that do both (transactions, alarms) look for the [`ReadOnly`] mark on their request.
+//! [`super::methods`] lists which calls write. Transactions and alarms can do either, so their
+//! handlers check for the [`ReadOnly`] request extension.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -28,7 +25,7 @@ use super::proto::etcdserverpb as pb;
 use super::proto::etcdserverpb::alarm_request::AlarmAction;
 use super::proto::etcdserverpb::request_op::Request as Op;
 
-/// Which names may do what. Exact text: no `*`, no negation; an empty list admits nobody.
+/// The common names that have access. Names match exactly, and an empty list admits nobody.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EtcdAccess {
     /// Common names that may read and write.
@@ -39,105 +36,115 @@ pub struct EtcdAccess {
     pub break_glass: Option<BreakGlass>,
 }
 
-/// Everybody with a certificate may write, for a reason that is written down.
+/// Emergency access: every client with a valid certificate may write.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BreakGlass {
-    /// Why, as the operator said; never empty.
+    /// The operator's reason, never empty.
     pub reason: String,
-    /// Until when; `None` is until the process ends.
+    /// When it expires. With `None`, it lasts until the process exits.
     pub until: Option<SystemTime>,
 }
 
-/// Told of what was let in by breaking the glass, and of the breaking itself.
+/// Records when break-glass mode is enabled, and every connection that gets write access through
+/// it.
 pub trait AccessLog: Send + Sync + Debug {
-    /// Must not block: it is called where connections are accepted.
+    /// Records an event. It runs while a connection is accepted, so it must not block.
     fn note(&self, event: &AccessEvent<'_>);
 }
 
-/// What an [`AccessLog`] hears of.
+/// An event for an [`AccessLog`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AccessEvent<'a> {
-    /// The listener serves with the glass broken.
+    /// The listener has started in break-glass mode.
     Broken {
-        /// Why and until when.
+        /// The reason and the expiry.
         glass: &'a BreakGlass,
     },
-    /// A connection may write only because the glass is broken.
+    /// A connection has write access only because of break-glass mode.
     Admitted {
-        /// Why and until when.
+        /// The reason and the expiry.
         glass: &'a BreakGlass,
-        /// The certificate's common name; empty when it has none.
+        /// The certificate's common name, or empty if it has none.
         name: &'a str,
-        /// Where it came from.
+        /// The client's address.
         peer: SocketAddr,
     },
 }
 
 /// What a connection may do.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Right {
+pub(crate) enum Permission {
     Write,
     Read,
     Nothing,
-    /// All, while the glass is broken; then what is left.
-    Glass(Arc<BreakGlass>, Box<Right>),
+    /// Full access until break-glass mode expires, and then the inner permission.
+    BreakGlass(Arc<BreakGlass>, Box<Permission>),
 }
 
-/// On requests of connections that may only read.
+/// Marks the requests of a read-only connection.
 #[derive(Clone, Copy)]
 pub(crate) struct ReadOnly;
 
-impl Right {
-    /// What a certificate's name may do.
-    pub(crate) fn of(name: Option<&str>, access: Option<&EtcdAccess>) -> Right {
+impl Permission {
+    /// The permission of a certificate's common name.
+    pub(crate) fn of(name: Option<&str>, access: Option<&EtcdAccess>) -> Permission {
         let Some(access) = access else {
-            return Right::Write;
+            return Permission::Write;
         };
         let listed = match name {
-            Some(name) if access.writers.contains(name) => return Right::Write,
-            Some(name) if access.readers.contains(name) => Right::Read,
-            _ => Right::Nothing,
+            Some(name) if access.writers.contains(name) => return Permission::Write,
+            Some(name) if access.readers.contains(name) => Permission::Read,
+            _ => Permission::Nothing,
         };
         match &access.break_glass {
-            Some(glass) => Right::Glass(Arc::new(glass.clone()), Box::new(listed)),
+            Some(glass) => Permission::BreakGlass(Arc::new(glass.clone()), Box::new(listed)),
             None => listed,
         }
     }
 
-    /// Lets a call in, marked where the call itself must look, or refuses it.
-    pub(crate) fn admit(&self, effect: Effect, marks: &mut Extensions) -> Result<(), Status> {
+    /// Authorizes a call. If that depends on the body, marks the request for its handler to check.
+    pub(crate) fn admit(&self, effect: Effect, extensions: &mut Extensions) -> Result<(), Status> {
         match (self, effect) {
-            (Right::Write, _) | (_, Effect::Open) | (Right::Read, Effect::Reads) => Ok(()),
-            (Right::Read, Effect::ByContent) => {
-                marks.insert(ReadOnly);
+            (Permission::Write, _) | (_, Effect::Open) | (Permission::Read, Effect::Reads) => {
                 Ok(())
             }
-            (Right::Glass(glass, _), _) if glass.is_broken_at(SystemTime::now()) => Ok(()),
-            (Right::Glass(_, listed), _) => listed.admit(effect, marks),
-            (Right::Read, Effect::Writes) | (Right::Nothing, _) => Err(errors::permission_denied()),
+            (Permission::Read, Effect::ByContent) => {
+                extensions.insert(ReadOnly);
+                Ok(())
+            }
+            (Permission::BreakGlass(glass, _), _) if glass.is_broken_at(SystemTime::now()) => {
+                Ok(())
+            }
+            (Permission::BreakGlass(_, listed), _) => listed.admit(effect, extensions),
+            (Permission::Read, Effect::Writes) | (Permission::Nothing, _) => {
+                Err(errors::permission_denied())
+            }
         }
     }
 }
 
 impl BreakGlass {
-    /// Whether it still lets everybody in.
+    /// Whether break-glass mode is still active.
     #[must_use]
     pub fn is_broken_at(&self, now: SystemTime) -> bool {
         self.until.is_none_or(|until| now < until)
     }
 }
 
-/// Refuses a transaction that could write to whoever may only read.
-pub(crate) fn check_txn(marks: &Extensions, request: &pb::TxnRequest) -> Result<(), Status> {
-    if marks.get::<ReadOnly>().is_some() && could_write(request) {
+/// Denies a read-only client any transaction that could write.
+pub(crate) fn check_txn(extensions: &Extensions, request: &pb::TxnRequest) -> Result<(), Status> {
+    if extensions.get::<ReadOnly>().is_some() && could_write(request) {
         return Err(errors::permission_denied());
     }
     Ok(())
 }
 
-/// Refuses a change of alarms to whoever may only read.
-pub(crate) fn check_alarm(marks: &Extensions, request: &pb::AlarmRequest) -> Result<(), Status> {
-    if marks.get::<ReadOnly>().is_some() && request.action() != AlarmAction::Get {
+/// Denies a read-only client changes to alarms.
+pub(crate) fn check_alarm(
+    extensions: &Extensions,
+    request: &pb::AlarmRequest,
+) -> Result<(), Status> {
+    if extensions.get::<ReadOnly>().is_some() && request.action() != AlarmAction::Get {
         return Err(errors::permission_denied());
     }
     Ok(())
@@ -152,7 +159,7 @@ fn could_write(request: &pb::TxnRequest) -> bool {
     })
 }
 
-/// The subject's common name, the last one if there are several, as etcd takes it.
+/// The subject's common name. As in etcd, the last one counts if there are several.
 pub(crate) fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
     let (_rest, parsed) = X509Certificate::from_der(certificate).ok()?;
     let name = parsed.subject().iter_common_name().last()?;
@@ -176,8 +183,8 @@ mod tests {
         }
     }
 
-    /// Each effect by its letter where it is let in; `m` for one that is let in marked.
-    fn allowed(right: &Right) -> String {
+    /// Returns a letter for each allowed effect, with `m` for one that is marked read-only.
+    fn allowed(permission: &Permission) -> String {
         let effects = [
             ('r', Effect::Reads),
             ('w', Effect::Writes),
@@ -185,9 +192,9 @@ mod tests {
             ('o', Effect::Open),
         ];
         let letter = |(letter, effect)| {
-            let mut marks = Extensions::new();
-            right.admit(effect, &mut marks).ok()?;
-            Some(if marks.get::<ReadOnly>().is_some() {
+            let mut extensions = Extensions::new();
+            permission.admit(effect, &mut extensions).ok()?;
+            Some(if extensions.get::<ReadOnly>().is_some() {
                 'm'
             } else {
                 letter
@@ -197,11 +204,11 @@ mod tests {
     }
 
     #[test]
-    fn a_name_may_what_was_written_down_for_it() {
+    fn permission_follows_the_access_lists() {
         let names = [Some("writer"), Some("reader"), Some("other"), None];
         let of = |access: Option<&EtcdAccess>| {
             names
-                .map(|name| allowed(&Right::of(name, access)))
+                .map(|name| allowed(&Permission::of(name, access)))
                 .join(" ")
         };
         assert_eq!(of(None), "rwco rwco rwco rwco");
@@ -209,7 +216,7 @@ mod tests {
         assert_eq!(of(Some(&access(None, true))), "rwco rwco rwco rwco");
         let later = SystemTime::now() + Duration::from_secs(3600);
         assert_eq!(of(Some(&access(Some(later), true))), "rwco rwco rwco rwco");
-        // What the glass let in goes with it.
+        // Access ends when break-glass mode expires.
         let earlier = SystemTime::now() - Duration::from_secs(1);
         assert_eq!(of(Some(&access(Some(earlier), true))), "rwco rmo o o");
         assert_eq!(of(Some(&EtcdAccess::default())), "o o o o");

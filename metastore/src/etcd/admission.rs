@@ -1,11 +1,11 @@
-//! How many bytes of answered reads are on their way at once.
+//! Limits the memory held by large responses and by incomplete request bodies.
 //!
-//! An answer of one message is whole in memory until its client has taken it, so a burst of full
-//! lists from slow clients could hold any amount. Answers above a size take room first: they wait
-//! a while for it, then are refused with etcd's "too many requests". The room comes back when the
-//! answer's body is dropped, sent or not, so an overload ends by itself.
+//! A unary response stays in memory until the client has read it, so a burst of full lists from
+//! slow clients could use any amount. A large response therefore first takes a permit for its size.
+//! It waits briefly for one, and then fails with etcd's "too many requests". The permit is released
+//! when the body is dropped, whether or not it was sent.
 //!
-//! Streamed lists need none of this: they are made as their client takes them.
+//! Streamed lists need no permit, because they are produced as the client reads them.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -22,94 +22,96 @@ use tonic::Status;
 
 use super::errors;
 
-/// Answers up to this size need no room: a page of 500 objects of 2 KiB.
-pub(crate) const FREE_BYTES: usize = 1024 * 1024;
-/// The room: some lists of a large cluster's pods at once, and a bounded share of a small machine.
-pub(crate) const ROOM_BYTES: usize = 512 * 1024 * 1024;
-/// Room is counted in these, since a semaphore counts in 32 bits when asked for many.
+/// Responses up to this size need no permit: a page of 500 objects of 2 KiB.
+pub(crate) const SMALL_RESPONSE_BYTES: usize = 1024 * 1024;
+/// The default budget: a few pod lists of a large cluster, yet safe on a small machine.
+pub(crate) const RESPONSE_BUDGET_BYTES: usize = 512 * 1024 * 1024;
+/// The size of one permit. The semaphore takes a 32-bit count.
 const UNIT_BYTES: usize = 1024;
-/// How long an answer waits for room: what kube-apiserver waits for a fresh cache, less a margin.
-const PATIENCE: Duration = Duration::from_millis(2500);
+/// How long a response waits for permits: slightly less than kube-apiserver waits for a fresh
+/// cache.
+const PERMIT_TIMEOUT: Duration = Duration::from_millis(2500);
 
-/// The room of one listener.
-pub(crate) struct Room {
+/// One listener's budget for large responses.
+pub(crate) struct ResponseBudget {
     units: Arc<Semaphore>,
-    /// Answers that wait for some of it.
+    /// The number of responses that wait for permits.
     waiting: AtomicUsize,
     size: usize,
-    patience: Duration,
+    timeout: Duration,
 }
 
-/// Room taken by one answer; rides on the response until [`hold`] ties it to the body.
+/// The permits of one response. They are a response extension until [`hold`] moves them to the
+/// body.
 #[derive(Clone)]
-pub(crate) struct Taken(
+pub(crate) struct ResponsePermit(
     #[expect(dead_code, reason = "held to be dropped")] Arc<OwnedSemaphorePermit>,
 );
 
-/// One among those that wait, until dropped.
-struct Place<'a>(&'a AtomicUsize);
+/// Counts one waiting response until dropped.
+struct WaitingGuard<'a>(&'a AtomicUsize);
 
-impl Drop for Place<'_> {
+impl Drop for WaitingGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-impl Room {
-    /// So many bytes, with etcd's patience.
+impl ResponseBudget {
+    /// A budget of `bytes`.
     pub(crate) fn new(bytes: usize) -> Self {
-        Room::of(bytes, PATIENCE)
+        ResponseBudget::of(bytes, PERMIT_TIMEOUT)
     }
 
-    /// Whether an answer waits for room.
-    pub(crate) fn is_wanted(&self) -> bool {
+    /// Whether any response is waiting for permits.
+    pub(crate) fn has_waiters(&self) -> bool {
         self.waiting.load(Ordering::Relaxed) > 0
     }
 
-    fn of(bytes: usize, patience: Duration) -> Self {
+    fn of(bytes: usize, timeout: Duration) -> Self {
         let size = bytes / UNIT_BYTES;
-        Room {
+        ResponseBudget {
             units: Arc::new(Semaphore::new(size)),
             waiting: AtomicUsize::new(0),
             size,
-            patience,
+            timeout,
         }
     }
 
-    /// Takes room for an answer of so many bytes; `None` when it is small. One that is larger than
-    /// all the room takes all of it, alone.
-    pub(crate) async fn take(&self, bytes: usize) -> Result<Option<Taken>, Status> {
-        if bytes <= FREE_BYTES {
+    /// Takes permits for a response, or returns `None` for a small one. A response larger than the
+    /// whole budget takes all of it.
+    pub(crate) async fn take(&self, bytes: usize) -> Result<Option<ResponsePermit>, Status> {
+        if bytes <= SMALL_RESPONSE_BYTES {
             return Ok(None);
         }
         let units = u32::try_from((bytes / UNIT_BYTES).min(self.size)).unwrap_or(u32::MAX);
         if let Ok(permit) = Arc::clone(&self.units).try_acquire_many_owned(units) {
-            return Ok(Some(Taken(Arc::new(permit))));
+            return Ok(Some(ResponsePermit(Arc::new(permit))));
         }
         self.waiting.fetch_add(1, Ordering::Relaxed);
-        let _place = Place(&self.waiting);
-        let room = Arc::clone(&self.units).acquire_many_owned(units);
-        match tokio::time::timeout(self.patience, room).await {
-            Ok(Ok(permit)) => Ok(Some(Taken(Arc::new(permit)))),
-            // The semaphore is never closed, so this is time running out.
+        let _waiting = WaitingGuard(&self.waiting);
+        let acquire = Arc::clone(&self.units).acquire_many_owned(units);
+        match tokio::time::timeout(self.timeout, acquire).await {
+            Ok(Ok(permit)) => Ok(Some(ResponsePermit(Arc::new(permit)))),
+            // The semaphore is never closed, so this is a timeout.
             Ok(Err(_)) | Err(_) => Err(errors::too_many_requests()),
         }
     }
 }
 
-/// Unfinished requests of one connection: some thirty of the largest, far more than a client sends
-/// at once.
+/// The limit for one connection's incomplete requests: about thirty of the largest, far more than a
+/// client sends at once.
 const BODIES_CONNECTION_BYTES: usize = 64 * 1024 * 1024;
-/// Of all connections of a listener together: what answers may hold.
-const BODIES_BYTES: usize = ROOM_BYTES;
+/// The same limit for all connections of a listener together.
+const BODIES_BYTES: usize = RESPONSE_BUDGET_BYTES;
 
-/// Bytes that may be held, for whoever would rather be refused than wait.
+/// A byte budget that fails instead of waiting.
 pub(crate) struct Budget {
     left: AtomicUsize,
 }
 
 impl Default for Budget {
-    /// That of a listener.
+    /// The budget of a listener.
     fn default() -> Self {
         Budget::of(BODIES_BYTES)
     }
@@ -126,7 +128,7 @@ impl Budget {
         Budget::of(BODIES_CONNECTION_BYTES)
     }
 
-    /// Takes so many bytes; takes none, and answers `false`, when fewer are left.
+    /// Takes `bytes`, or returns `false` if fewer are left.
     pub(crate) fn take(&self, bytes: usize) -> bool {
         let take = |left: usize| left.checked_sub(bytes);
         let order = (Ordering::Relaxed, Ordering::Relaxed);
@@ -138,12 +140,12 @@ impl Budget {
     }
 }
 
-/// Ties the room an answer took to its body.
+/// Moves a response's permits to its body.
 pub(crate) async fn hold(mut response: Response) -> Response {
-    match response.extensions_mut().remove::<Taken>() {
+    match response.extensions_mut().remove::<ResponsePermit>() {
         None => response,
         Some(taken) => response.map(|body| {
-            Body::new(Held {
+            Body::new(BodyWithPermit {
                 body,
                 _taken: taken,
             })
@@ -151,12 +153,12 @@ pub(crate) async fn hold(mut response: Response) -> Response {
     }
 }
 
-struct Held {
+struct BodyWithPermit {
     body: Body,
-    _taken: Taken,
+    _taken: ResponsePermit,
 }
 
-impl http_body::Body for Held {
+impl http_body::Body for BodyWithPermit {
     type Data = Bytes;
     type Error = axum::Error;
 
@@ -188,26 +190,33 @@ mod tests {
         assert!(budget.take(4) && budget.take(0) && !budget.take(1));
     }
 
-    /// What holds the room is the body: the answer itself may be long gone.
+    /// The body holds the permits, because it can outlive the response.
     #[tokio::test]
-    async fn room_comes_back_with_the_body() {
-        let room = Room::of(4 * FREE_BYTES, Duration::from_millis(10));
-        assert!(matches!(room.take(FREE_BYTES).await, Ok(None)));
-        let taken = room
-            .take(9 * FREE_BYTES)
+    async fn dropping_the_body_releases_its_permits() {
+        let response_budget =
+            ResponseBudget::of(4 * SMALL_RESPONSE_BYTES, Duration::from_millis(10));
+        assert!(matches!(
+            response_budget.take(SMALL_RESPONSE_BYTES).await,
+            Ok(None)
+        ));
+        let taken = response_budget
+            .take(9 * SMALL_RESPONSE_BYTES)
             .await
             .expect("room for one")
             .expect("a large answer");
         let mut response = Response::new(Body::empty());
         response.extensions_mut().insert(taken);
         let held = hold(response).await;
-        let refused = room
-            .take(2 * FREE_BYTES)
+        let refused = response_budget
+            .take(2 * SMALL_RESPONSE_BYTES)
             .await
             .err()
             .expect("no room is left");
         assert_eq!(refused.message(), "etcdserver: too many requests");
         drop(held);
-        assert!(matches!(room.take(4 * FREE_BYTES).await, Ok(Some(_))));
+        assert!(matches!(
+            response_budget.take(4 * SMALL_RESPONSE_BYTES).await,
+            Ok(Some(_))
+        ));
     }
 }

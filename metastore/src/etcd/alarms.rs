@@ -1,15 +1,14 @@
-//! Alarms: the one that the store raises itself, and those that operators raise by hand.
+//! etcd alarms, raised by the store or by an operator.
 //!
-//! | alarm | raised by | cleared by | what it stops |
+//! | Alarm | Raised by | Cleared by | Rejects |
 //! | --- | --- | --- | --- |
-//! | NOSPACE | no room for a put | there being room for it; hand | the puts for which there is none |
-//! | NOSPACE | a replica's engine being full | the engine accepting writes | every write |
-//! | NOSPACE | hand | hand, restart | puts and new leases |
-//! | CORRUPT | hand | hand, restart | every write of keys and leases |
+//! | NOSPACE | a put that does not fit | free space, or an operator | puts that do not fit |
+//! | NOSPACE | a replica's full engine | the engine accepting writes | all writes |
+//! | NOSPACE | an operator | an operator, or a restart | puts and new leases |
+//! | CORRUPT | an operator | an operator, or a restart | writes of keys and leases |
 //!
-//! etcd raises CORRUPT when replicas differ and keeps alarms over restarts. Here there is nothing
-//! to differ from, damage on disk keeps the store from opening at all, and what was raised by hand
-//! goes with the process.
+//! Unlike etcd, the store never raises CORRUPT itself: corruption on disk keeps it from opening.
+//! Alarms are not persisted.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -21,17 +20,17 @@ use super::proto::etcdserverpb::AlarmType;
 use super::proto::etcdserverpb::alarm_request::AlarmAction;
 use super::shared::Shared;
 
-/// Alarms raised by hand: a type and the member it was raised for. An operator names few members.
+/// The limit on manual alarms, each a type and a member ID. Real ones name few members.
 const RAISED_MAX: usize = 1024;
 
-/// What was raised by hand.
+/// The alarms that operators have raised.
 #[derive(Default)]
 pub(crate) struct Alarms {
     raised: Mutex<BTreeSet<(i32, u64)>>,
 }
 
-/// Does what a request says; answers the alarms that it is about.
-pub(crate) fn act(shared: &Shared, request: &pb::AlarmRequest) -> Vec<pb::AlarmMember> {
+/// Handles an alarm request, and returns the alarms that it concerns.
+pub(crate) fn handle(shared: &Shared, request: &pb::AlarmRequest) -> Vec<pb::AlarmMember> {
     let wanted = request.alarm;
     let one = (wanted, request.member_id);
     match request.action() {
@@ -61,7 +60,7 @@ pub(crate) fn act(shared: &Shared, request: &pb::AlarmRequest) -> Vec<pb::AlarmM
     }
 }
 
-/// All alarms that stand.
+/// All active alarms.
 pub(crate) fn list(shared: &Shared) -> Vec<pb::AlarmMember> {
     let mut all = shared.alarms.raised.lock().clone();
     let replica = shared.store.replica_status();
@@ -71,16 +70,16 @@ pub(crate) fn list(shared: &Shared) -> Vec<pb::AlarmMember> {
     all.into_iter().map(member).collect()
 }
 
-/// The alarm that the store raises itself.
+/// The NOSPACE alarm that the store raises itself.
 fn own(shared: &Shared) -> (i32, u64) {
     (AlarmType::Nospace as i32, shared.member.id)
 }
 
 fn apply(shared: &Shared, raised: &BTreeSet<(i32, u64)>) {
-    let stands = |wanted: AlarmType| raised.iter().any(|(alarm, _)| *alarm == wanted as i32);
+    let is_active = |wanted: AlarmType| raised.iter().any(|(alarm, _)| *alarm == wanted as i32);
     let is_corrupt = &shared.store.shared().has_corrupt_alarm;
-    is_corrupt.store(stands(AlarmType::Corrupt), Ordering::Relaxed);
-    shared.store.refuse_puts(stands(AlarmType::Nospace));
+    is_corrupt.store(is_active(AlarmType::Corrupt), Ordering::Relaxed);
+    shared.store.refuse_puts(is_active(AlarmType::Nospace));
 }
 
 fn member((alarm, member_id): (i32, u64)) -> pb::AlarmMember {

@@ -1,8 +1,8 @@
-//! The Auth service: there are no users here. Who may come in is decided by client certificate, at
-//! the connection; see [`super::access`].
+//! The Auth service. The store has no users; clients are authorized by certificate, in
+//! [`super::access`].
 //!
-//! Each call answers what an etcd without users answers, so that what looks for one learns that it
-//! is not there; only what would make one is refused for what it is.
+//! Each call responds like an etcd without users. Only calls that would create a user or role are
+//! rejected as unsupported.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ const NO_USERS: &str =
 /// The service.
 pub(crate) struct AuthService(pub(crate) Arc<Shared>);
 
-/// The whole implementation at once: calls that answer, and calls that look for what is not there.
+/// Generates the service from a list of calls that succeed and a list of calls that fail.
 macro_rules! auth_without_users {
     (answered {
         $($call:ident: $request:ident -> $response:ident { $($field:ident: $value:expr),* };)*
@@ -49,7 +49,7 @@ macro_rules! auth_without_users {
 auth_without_users! {
     answered {
         auth_status: AuthStatusRequest -> AuthStatusResponse { enabled: false, auth_revision: 1 };
-        // Off already, which etcd calls success too.
+        // Authentication is already off, which etcd also reports as success.
         auth_disable: AuthDisableRequest -> AuthDisableResponse {};
         user_list: AuthUserListRequest -> AuthUserListResponse { users: Vec::new() };
         role_list: AuthRoleListRequest -> AuthRoleListResponse { roles: Vec::new() };

@@ -1,4 +1,4 @@
-//! Counts of calls: by method and how they ended, and by what client libraries say of themselves.
+//! Counts gRPC calls by method, status code and client version.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use tonic::Code;
 use super::counters::Count;
 use super::methods::METHODS;
 
-/// Codes of gRPC, zero to sixteen, under the names its own metrics give them.
+/// gRPC status codes 0 to 16, as gRPC's metrics name them.
 pub(crate) const CODES: [&str; 17] = [
     "OK",
     "Canceled",
@@ -29,14 +29,14 @@ pub(crate) const CODES: [&str; 17] = [
     "DataLoss",
     "Unauthenticated",
 ];
-/// Versions counted apart: a client chooses the text, so there must be an end to them.
+/// The limit on distinct version labels, whose text clients choose.
 const VERSIONS_MAX: usize = 32;
-/// Under which the rest is counted.
+/// The label for all further versions.
 const VERSION_OTHER: &str = "other";
-/// The longest version counted by itself.
+/// Longer versions are counted as "other".
 const VERSION_BYTES_MAX: usize = 64;
 
-/// Calls of one version of client.
+/// The calls of one client version.
 #[derive(Default)]
 pub(crate) struct Requests {
     pub(crate) unary: Count,
@@ -61,23 +61,23 @@ impl Default for Calls {
 }
 
 impl Calls {
-    /// A call of the method at this place of the table began.
-    pub(crate) fn started(&self, place: usize) {
-        if let Some(count) = self.started.get(place) {
+    /// Counts the start of a call, by the method's index in `METHODS`.
+    pub(crate) fn started(&self, method_index: usize) {
+        if let Some(count) = self.started.get(method_index) {
             count.add(1);
         }
     }
 
-    /// It ended so.
-    pub(crate) fn ended(&self, place: usize, code: Code) {
+    /// Counts the end of a call.
+    pub(crate) fn ended(&self, method_index: usize, code: Code) {
         let code = usize::try_from(i32::from(code)).unwrap_or_default();
-        let counts = self.ended.get(place);
+        let counts = self.ended.get(method_index);
         if let Some(count) = counts.and_then(|counts| counts.get(code)) {
             count.add(1);
         }
     }
 
-    /// Where calls of a client's version are counted.
+    /// The counters for a client version.
     pub(crate) fn requests_of(&self, version: &str) -> Arc<Requests> {
         let mut versions = self.versions.lock();
         let is_new = !versions.contains_key(version);
@@ -90,7 +90,7 @@ impl Calls {
         Arc::clone(versions.entry(name.to_owned()).or_default())
     }
 
-    /// Each version with its unary calls and its streams.
+    /// Each version with its numbers of unary and streaming calls.
     pub(crate) fn versions(&self) -> Vec<(String, u64, u64)> {
         let versions = self.versions.lock();
         let counts = |(name, one): (&String, &Arc<Requests>)| {
@@ -99,7 +99,7 @@ impl Calls {
         versions.iter().map(counts).collect()
     }
 
-    /// For each method, in the table's order: begun, and ended by code.
+    /// For each method in `METHODS`, the calls started and the calls ended by code.
     pub(crate) fn by_method(&self) -> impl Iterator<Item = (u64, [u64; CODES.len()])> + '_ {
         let ended = self.ended.iter();
         self.started
@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_cannot_invent_versions_without_end() {
+    fn client_version_labels_are_bounded() {
         let calls = Calls::default();
         for n in 0..1000 {
             calls.requests_of(&format!("3.{n}")).unary.add(1);

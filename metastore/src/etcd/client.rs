@@ -1,7 +1,6 @@
-//! The generated client of the etcd v3 protocol, for tests and tools.
+//! The generated etcd v3 client, for tests and tools.
 //!
-//! Plain generated code: it shares no encoding with the server's side, so what it reads is what
-//! any other client would.
+//! It shares no encoding code with the server, so it sees what any other client would.
 
 #![expect(
     missing_docs,

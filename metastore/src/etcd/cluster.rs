@@ -58,7 +58,7 @@ impl Cluster for ClusterService {
         Err(errors::not_capable(NO_MEMBERSHIP))
     }
 
-    /// etcd lets no cluster go below its quorum: the one member stays.
+    /// etcd refuses a removal that would lose the quorum, so the only member stays.
     async fn member_remove(
         &self,
         request: Request<pb::MemberRemoveRequest>,
@@ -95,13 +95,13 @@ impl ClusterService {
         }
     }
 
-    /// Membership has no revision, so its headers have none, as etcd's.
+    /// As in etcd, membership responses carry no revision.
     fn header(&self) -> Option<pb::ResponseHeader> {
         self.0.header(Revision::ZERO)
     }
 }
 
-/// What etcd takes for the URL of a peer.
+/// Whether etcd would accept this as a peer URL.
 fn is_peer_url(url: &str) -> bool {
     let rest = url
         .split_once("://")

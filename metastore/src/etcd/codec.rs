@@ -1,7 +1,7 @@
-//! How messages are laid into gRPC frames.
+//! The gRPC codec.
 //!
-//! It asks for the room of the whole message at once: a list of a hundred megabytes is then written
-//! into one buffer instead of growing one by doubling. Decoding is the library's own.
+//! It reserves a message's full length before encoding, so a list of 100 MB needs one allocation
+//! instead of repeated doubling. Decoding is tonic's own.
 
 use std::marker::PhantomData;
 
@@ -10,14 +10,13 @@ use tonic::Status;
 use tonic::codec::{BufferSettings, EncodeBuf, Encoder};
 use tonic_prost::{ProstCodec, ProstDecoder};
 
-/// Bytes a fresh frame buffer starts with: most replies are a header and one object of a few
-/// hundred bytes; larger ones reserve what they need.
+/// The initial buffer size. Most responses are a header and one small object.
 const BUFFER_BYTES: usize = 1024;
-/// Bytes of ready frames after which a stream hands them to the connection, so that a burst of
-/// watch responses goes out together without piling up.
+/// A stream passes its buffered frames on at this size, so that bursts of watch responses are
+/// batched without piling up.
 const YIELD_BYTES: usize = 32 * 1024;
 
-/// The codec of every service here; chosen in `build.rs`.
+/// The codec of every service, selected in `build.rs`.
 pub(crate) struct Codec<T, U>(PhantomData<(T, U)>);
 
 impl<T, U> Default for Codec<T, U> {

@@ -1,7 +1,7 @@
-//! Requests of the wire to values of the store: no etcd convention survives past here.
+//! Converts etcd requests to the store's types.
 //!
-//! Empty and zero byte range ends, zero limits and zero revisions become enums and options; what
-//! no value can express (an option that contradicts another) is refused with etcd's text.
+//! etcd's special values, such as empty range ends and zero limits, become enums and options.
+//! Contradictory options are rejected with etcd's messages.
 
 use bytes::Bytes;
 use tonic::Status;
@@ -15,10 +15,10 @@ use crate::read::{At, Projection, Range, Sort, SortBy};
 use crate::txn::{Compare, Delete, Op, Put, Relation, Target, Txn};
 use crate::{KeyRange, LeaseId, Revision};
 
-/// etcd's `--max-txn-ops`: operations of one branch, nesting included.
+/// etcd's default `--max-txn-ops`: the operations in one branch, including nested ones.
 pub(crate) const TXN_OPS_MAX: usize = 128;
 
-/// The keys that a key and a range end name. An end at or before the key names none.
+/// The range given by a key and a range end. It is empty if the end is not after the key.
 pub(crate) fn key_range(key: &Bytes, end: &Bytes) -> KeyRange {
     match (key.as_ref(), end.as_ref()) {
         (_, []) => KeyRange::Key(key.clone()),
@@ -54,7 +54,7 @@ pub(crate) fn range(request: &pb::RangeRequest) -> Result<Range, Status> {
     })
 }
 
-/// Ascending by key is what the store does anyway. A field without an order means ascending.
+/// Ascending key order is the default and needs no sort. A target without an order means ascending.
 fn sort(order: SortOrder, target: SortTarget) -> Option<Sort> {
     let by = match target {
         SortTarget::Key => SortBy::Key,
@@ -67,7 +67,7 @@ fn sort(order: SortOrder, target: SortTarget) -> Option<Sort> {
     (by != SortBy::Key || descending).then_some(Sort { by, descending })
 }
 
-/// Zero is no bound. A greatest one below zero is one that nothing keeps to.
+/// Zero means no bound. A negative maximum matches nothing.
 fn bounds(least: i64, greatest: i64) -> (Option<Revision>, Option<Revision>) {
     let greatest = (greatest != 0).then(|| revision(greatest));
     (Revision::from_wire(least), greatest)
@@ -103,7 +103,7 @@ pub(crate) fn delete(request: &pb::DeleteRangeRequest) -> Result<Delete, Status>
     })
 }
 
-/// A transaction; `ops_max` is what its branches may still hold.
+/// Converts a transaction. `ops_max` is how many operations its branches may still have.
 pub(crate) fn txn(request: &pb::TxnRequest, ops_max: usize) -> Result<Txn, Status> {
     let widest = request
         .compare
@@ -139,7 +139,7 @@ fn op(request: &pb::RequestOp, ops_max: usize) -> Result<Op, Status> {
     })
 }
 
-/// A condition, or `None` when it always holds.
+/// Converts a compare, or returns `None` if it is always true.
 fn compare(request: &pb::Compare) -> Result<Option<Compare>, Status> {
     if request.key.is_empty() {
         return Err(errors::empty_key());
@@ -149,7 +149,7 @@ fn compare(request: &pb::Compare) -> Result<Option<Compare>, Status> {
         Ok(CompareResult::Greater) => Relation::Greater,
         Ok(CompareResult::Less) => Relation::Less,
         Ok(CompareResult::NotEqual) => Relation::NotEqual,
-        // etcd lets an unknown relation hold, but no value of a key that is not there.
+        // In etcd an unknown relation is true, except for the value of a missing key.
         Err(_) if request.target == i32::from(CompareTarget::Value) => {
             return Ok(Some(versions(request, Relation::Greater)));
         }
@@ -195,7 +195,7 @@ fn compare(request: &pb::Compare) -> Result<Option<Compare>, Status> {
             Some(TargetUnion::Lease(id)) => (Target::Lease(LeaseId(*id)), 0),
             _ => (Target::Lease(LeaseId::NONE), 0),
         },
-        // etcd compares nothing then, and finds it equal.
+        // etcd treats an unknown target as equal.
         Err(_) if relation == Relation::Equal => return Ok(None),
         Err(_) => return Ok(Some(versions(request, Relation::Less))),
     };
@@ -207,14 +207,14 @@ fn compare(request: &pb::Compare) -> Result<Option<Compare>, Status> {
             target,
         }));
     }
-    // Every count and revision is greater than a negative number, whatever the key.
+    // Every version and revision is greater than a negative number.
     Ok(match relation {
         Relation::Greater | Relation::NotEqual => None,
         Relation::Less | Relation::Equal => Some(versions(request, Relation::Less)),
     })
 }
 
-/// How versions stand to zero: none is less, and those of keys that are there are greater.
+/// Compares versions with zero: `Less` is always false, and `Greater` is true if the keys exist.
 fn versions(request: &pb::Compare, relation: Relation) -> Compare {
     Compare {
         range: key_range(&request.key, &request.range_end),
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn range_ends_lose_their_magic() {
+    fn special_range_ends_become_variants() {
         assert_eq!(
             key_range(&bytes("a"), &bytes("")),
             KeyRange::Key(bytes("a"))
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_keeps_to_a_greatest_revision_below_zero() {
+    fn negative_maximum_revision_matches_nothing() {
         assert_eq!(bounds(0, 0), (None, None));
         assert_eq!(bounds(-1, 7), (None, Some(Revision::new(7))));
         assert_eq!(

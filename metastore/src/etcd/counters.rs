@@ -1,11 +1,11 @@
-//! Counts of what the listener did, for `/metrics`.
+//! The listener's counters for `/metrics`.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use super::metrics::Checked;
 use super::probes::Probe;
 
-/// Relaxed counters: each is read alone, and no order between them is promised.
+/// The counters are independent, and use relaxed ordering.
 #[derive(Default)]
 pub(crate) struct Counters {
     pub(crate) ranges: Count,
@@ -22,20 +22,20 @@ pub(crate) struct Counters {
     pub(crate) leases_granted: Count,
     pub(crate) leases_revoked: Count,
     pub(crate) leases_renewed: Count,
-    /// Bytes of HTTP within TLS, plain HTTP among them.
+    /// Bytes received, after TLS decryption and including plain HTTP requests.
     pub(crate) received: Count,
-    /// See [`Counters::received`].
+    /// Bytes sent, counted likewise.
     pub(crate) sent: Count,
-    /// Answers of `/health`.
+    /// Successful `/health` responses.
     pub(crate) healthy: Count,
-    /// See [`Counters::healthy`].
+    /// Failed `/health` responses.
     pub(crate) unhealthy: Count,
-    /// For each probe in turn, each of its checks.
+    /// The liveness checks, followed by the readiness checks.
     pub(crate) checks: [Checked; 5],
 }
 
 impl Counters {
-    pub(crate) fn checked(&self, probe: Probe, name: &str, is_well: bool) {
+    pub(crate) fn checked(&self, probe: Probe, name: &str, is_healthy: bool) {
         let before = match probe {
             Probe::Live => 0,
             Probe::Ready => Probe::Live.checks().len(),
@@ -43,12 +43,12 @@ impl Counters {
         let place = probe.checks().iter().position(|one| *one == name);
         let counts = place.and_then(|place| self.checks.get(before + place));
         if let Some(counts) = counts {
-            counts.add(is_well);
+            counts.add(is_healthy);
         }
     }
 }
 
-/// Only ever grows.
+/// A monotonic counter.
 #[derive(Default)]
 pub(crate) struct Count(AtomicU64);
 
@@ -57,7 +57,7 @@ impl Count {
         self.0.fetch_add(n as u64, Ordering::Relaxed);
     }
 
-    /// Adds one and answers how many there were before.
+    /// Adds one, and returns the previous value.
     pub(crate) fn next(&self) -> u64 {
         self.0.fetch_add(1, Ordering::Relaxed)
     }
@@ -67,7 +67,7 @@ impl Count {
     }
 }
 
-/// How many there are now; moved by the pair `up` and `down`.
+/// A value that goes up and down.
 #[derive(Default)]
 pub(crate) struct Gauge(AtomicI64);
 

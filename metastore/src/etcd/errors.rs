@@ -1,8 +1,7 @@
-//! Every refusal as the wire says it: the one place where etcd's codes and texts are written.
+//! All of etcd's status codes and error messages.
 //!
-//! etcd's client library knows its errors by their exact text, and kube-apiserver compares those;
-//! a right code under another text is not recognised. Texts that etcd does not have begin with
-//! `sluice:` so that nobody takes them for etcd's.
+//! etcd's client library and kube-apiserver recognize errors by their exact message, so the right
+//! code alone is not enough. Messages that etcd does not have start with `sluice:`.
 
 use tonic::{Code, Status};
 
@@ -46,7 +45,7 @@ const USER_EMPTY: &str = "etcdserver: user name is empty";
 const USER_NOT_FOUND: &str = "etcdserver: user name not found";
 const ROLE_EMPTY: &str = "etcdserver: role name is empty";
 const ROLE_NOT_FOUND: &str = "etcdserver: role name not found";
-/// Reasons of a refused watch; the library hands them to its caller as they are.
+/// Reasons for rejecting a watch, which the client library returns unchanged.
 pub(crate) const WATCH_ID_TAKEN: &str = "mvcc: duplicate watch ID provided on the WatchStream";
 /// See [`WATCH_ID_TAKEN`].
 pub(crate) const WATCH_RANGE_EMPTY: &str = "mvcc: watcher range is empty";
@@ -54,7 +53,7 @@ pub(crate) const WATCH_RANGE_EMPTY: &str = "mvcc: watcher range is empty";
 pub(crate) const WATCHES_TOO_MANY: &str =
     "sluice: too many watches on one stream: open another connection";
 
-/// The status of a refusal by the store.
+/// The gRPC status of a store error.
 pub(crate) fn status(error: &Error) -> Status {
     let (code, text) = match error {
         Error::Compacted { .. } if injected(Fault::WrongText) => (Code::OutOfRange, "compacted"),
@@ -70,9 +69,9 @@ pub(crate) fn status(error: &Error) -> Status {
         Error::LeaseTtlTooLarge => (Code::OutOfRange, LEASE_TTL_TOO_LARGE),
         Error::NoSpace => (Code::ResourceExhausted, NO_SPACE),
         Error::Overloaded => (Code::ResourceExhausted, TOO_MANY_REQUESTS),
-        // The outcome is unknown: neither a success nor a clean failure, and clients know this text.
+        // Clients know this message as an unknown outcome.
         Error::Uncertain { .. } => (Code::Unavailable, TIMED_OUT),
-        // No request imports.
+        // `Import` cannot occur while serving a request.
         Error::Stopped { .. } | Error::Io { .. } | Error::Import { .. } => {
             (Code::Unavailable, STOPPED)
         }
@@ -86,7 +85,7 @@ pub(crate) fn empty_key() -> Status {
     Status::invalid_argument(EMPTY_KEY)
 }
 
-/// Also what etcd answers to an operation of a transaction that names no request.
+/// etcd also returns this for a transaction operation without a request.
 pub(crate) fn key_not_found() -> Status {
     Status::invalid_argument(KEY_NOT_FOUND)
 }
@@ -111,7 +110,7 @@ pub(crate) fn too_large() -> Status {
     Status::invalid_argument(TOO_LARGE)
 }
 
-/// As etcd's gRPC library words it: a message that is not even read.
+/// grpc-go's message for a request that is too large to read.
 pub(crate) fn message_too_large(bytes: u32, limit: usize) -> Status {
     Status::resource_exhausted(format!(
         "grpc: received message larger than max ({bytes} vs. {limit})"
@@ -122,8 +121,8 @@ pub(crate) fn too_many_requests() -> Status {
     Status::resource_exhausted(TOO_MANY_REQUESTS)
 }
 
-/// In the words of Go's own library.
-pub(crate) fn answer_too_large(bytes: usize, bytes_max: usize) -> Status {
+/// grpc-go's message for a response that is too large to send.
+pub(crate) fn response_too_large(bytes: usize, bytes_max: usize) -> Status {
     Status::resource_exhausted(format!(
         "grpc: trying to send message larger than max ({bytes} vs. {bytes_max})"
     ))
@@ -157,8 +156,7 @@ pub(crate) fn member_bad_urls() -> Status {
     Status::invalid_argument(MEMBER_BAD_URLS)
 }
 
-/// What etcd answers where a change of membership would cost the cluster its quorum; its code is
-/// lost on the way there.
+/// etcd's error for a membership change that would lose the quorum. etcd sends it as `Unknown`.
 pub(crate) fn members_too_few() -> Status {
     Status::unknown(MEMBERS_TOO_FEW)
 }
@@ -207,14 +205,14 @@ pub(crate) fn role_not_found() -> Status {
     Status::failed_precondition(ROLE_NOT_FOUND)
 }
 
-/// A call that etcd has and this store does not: etcd's own text for that, and in the log the
-/// reason and what to do instead, since the text is all that clients know by sight.
+/// An etcd call that this store does not support. Clients recognize only etcd's message, so the
+/// reason goes to the log.
 pub(crate) fn not_capable(why: &str) -> Status {
     tracing::info!(why, "rejected an unsupported call");
     Status::failed_precondition(NOT_CAPABLE)
 }
 
-/// The same refusals as etcd words them for streamed lists.
+/// etcd's errors for options that streamed lists do not support.
 pub(crate) fn stream_sort_unsupported() -> Status {
     Status::unimplemented("RangeStream does not support custom sort orders")
 }

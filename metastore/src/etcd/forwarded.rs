@@ -15,7 +15,8 @@ use crate::Store;
 pub const STORE_HEADER: &str = "sluice-store-id";
 /// The request header with the leader's epoch.
 pub const EPOCH_HEADER: &str = "sluice-epoch";
-/// Precedes the method's path, so that a server which would ignore the headers knows no such method.
+/// Precedes the method's path, so that a server which would ignore the headers knows no such
+/// method.
 pub const PATH_PREFIX: &str = "/sluice.forwarded";
 /// The response header that names a [`Refusal`].
 const REFUSAL_HEADER: &str = "sluice-refusal";

@@ -1,8 +1,7 @@
-//! What stands between a connection and the calls on it: the right of whoever is at the other end,
-//! and the count of what was asked.
+//! Authorizes and counts each call on a connection.
 //!
-//! Everything about the client is settled when it connects; a call costs a look at a table, a few
-//! counters, and no lock that another connection could hold.
+//! The client's permission is decided when it connects. A call then costs a table lookup and a few
+//! counters, and normally takes no lock shared with other connections.
 
 use std::sync::Arc;
 
@@ -11,57 +10,57 @@ use http::{HeaderMap, HeaderValue, header};
 use parking_lot::Mutex;
 use tonic::{Code, Status};
 
-use super::access::Right;
+use super::access::Permission;
 use super::calls::Requests;
 use super::methods::{self, Method, Shape};
 use super::shared::Shared;
 use super::{errors, forwarded};
 
-/// What a client's library says of itself.
+/// The header with the client library's version.
 const CLIENT_VERSION: &str = "client-api-version";
-/// Set to `true` by clients that would rather be refused than answered by a member without leader.
+/// Set to `true` by clients that prefer an error to a response from a member without a leader.
 const REQUIRE_LEADER: &str = "hasleader";
 const GRPC_STATUS: &str = "grpc-status";
 
-/// Who is at the other end.
-pub(crate) struct Visit {
+/// The client of one connection.
+pub(crate) struct ClientSession {
     shared: Arc<Shared>,
-    right: Right,
-    /// The version it last said, and where that is counted.
+    permission: Permission,
+    /// The client's last version header, and its counters.
     version: Mutex<Option<(HeaderValue, Arc<Requests>)>>,
 }
 
 /// What to do with a request.
 pub(crate) enum Entry {
-    /// It is no call: nothing is counted, and only plain paths answer.
+    /// A plain HTTP request, which is not counted.
     Plain,
-    /// To be answered, and its end to be told.
+    /// An authorized gRPC call, whose end must be counted.
     Call(Counted),
     Refused(Status),
 }
 
-impl Visit {
-    pub(crate) fn new(shared: Arc<Shared>, right: Right) -> Self {
-        Visit {
+impl ClientSession {
+    pub(crate) fn new(shared: Arc<Shared>, permission: Permission) -> Self {
+        ClientSession {
             shared,
-            right,
+            permission,
             version: Mutex::default(),
         }
     }
 
-    /// Lets a request in and counts it, or says why not: `PermissionDenied` by the right of the
-    /// certificate, `Unavailable` where a leader is required and the store takes no more writes.
+    /// Counts and authorizes a request. It is rejected with `PermissionDenied` by the client's
+    /// permission, or with `Unavailable` if it requires a leader and the store has failed.
     pub(crate) fn enter(&self, parts: &mut Parts) -> Entry {
-        let Some((place, method)) = methods::of(parts.uri.path()) else {
+        let Some((method_index, method)) = methods::of(parts.uri.path()) else {
             if is_grpc(&parts.headers) {
                 return Entry::Refused(unknown(parts.uri.path()));
             }
             return Entry::Plain;
         };
-        self.shared.calls.started(place);
+        self.shared.calls.started(method_index);
         let mut counted = Counted {
             shared: Arc::clone(&self.shared),
-            place,
+            method_index,
             is_over: false,
         };
         match self.admit(method, parts) {
@@ -73,7 +72,7 @@ impl Visit {
         }
     }
 
-    /// As [`Visit::enter`], for a request that a follower has forwarded.
+    /// As [`ClientSession::enter`], for a request that a follower has forwarded.
     pub(crate) fn enter_forwarded(&self, parts: &mut Parts) -> Entry {
         match forwarded::accept(&self.shared.store, parts) {
             Ok(()) => self.enter(parts),
@@ -89,7 +88,8 @@ impl Visit {
                 return Err(errors::no_leader());
             }
         }
-        self.right.admit(method.effect, &mut parts.extensions)?;
+        self.permission
+            .admit(method.effect, &mut parts.extensions)?;
         if self.shared.store.has_corrupt_alarm() && method.is_write_of_data() {
             return Err(errors::corrupt());
         }
@@ -97,18 +97,18 @@ impl Visit {
     }
 
     fn count(&self, method: &Method, headers: &HeaderMap) -> Result<(), Status> {
-        let said = headers.get(CLIENT_VERSION);
+        let declared = headers.get(CLIENT_VERSION);
         let mut last = self.version.lock();
-        let requests = match (&*last, said) {
-            (Some((version, requests)), Some(said)) if version == said => requests,
+        let requests = match (&*last, declared) {
+            (Some((version, requests)), Some(declared)) if version == declared => requests,
             _ => {
-                let said = said.cloned();
-                let said = said.unwrap_or(HeaderValue::from_static("unknown"));
-                let Ok(name) = std::str::from_utf8(said.as_bytes()) else {
+                let declared = declared.cloned();
+                let declared = declared.unwrap_or(HeaderValue::from_static("unknown"));
+                let Ok(name) = std::str::from_utf8(declared.as_bytes()) else {
                     return Err(errors::invalid_client_version());
                 };
                 let requests = self.shared.calls.requests_of(name);
-                &last.insert((said, requests)).1
+                &last.insert((declared, requests)).1
             }
         };
         match method.shape {
@@ -119,7 +119,7 @@ impl Visit {
     }
 }
 
-/// What is not served, in the words of Go's own library.
+/// grpc-go's error for an unknown service or method.
 fn unknown(path: &str) -> Status {
     let path = path.trim_start_matches('/');
     let (service, call) = path.split_once('/').unwrap_or((path, ""));
@@ -136,24 +136,24 @@ fn is_grpc(headers: &HeaderMap) -> bool {
     kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
 }
 
-/// The status that a head or what stands behind an answer tells, if it does.
+/// The gRPC status in headers or trailers, if there is one.
 pub(crate) fn code_of(headers: &HeaderMap) -> Option<Code> {
     let value = headers.get(GRPC_STATUS)?;
     Some(Code::from_bytes(value.as_bytes()))
 }
 
-/// A call whose end is to be counted. Dropped before that, its client went away.
+/// Counts the end of a call. If it is dropped first, the call counts as cancelled.
 pub(crate) struct Counted {
     shared: Arc<Shared>,
-    place: usize,
+    method_index: usize,
     is_over: bool,
 }
 
 impl Counted {
-    /// Counts how the call ended, the first time it is told.
+    /// Counts the status code. Only the first call has an effect.
     pub(crate) fn ended(&mut self, code: Code) {
         if !std::mem::replace(&mut self.is_over, true) {
-            self.shared.calls.ended(self.place, code);
+            self.shared.calls.ended(self.method_index, code);
         }
     }
 }

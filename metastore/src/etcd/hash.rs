@@ -1,9 +1,10 @@
-//! `HashKV`: one number over every key and its latest version at a revision; `Hash`: the same now,
-//! with the revision and the leases; that one is never zero for want of keys, which etcd's clients
-//! take for no hash.
+//! The `HashKV` and `Hash` calls.
 //!
-//! Equal content at equal revisions gives equal numbers, on this store. etcd hashes its own file
-//! rows, superseded versions included, so its numbers are other ones.
+//! `HashKV` covers the latest version of every key at a revision. `Hash` adds the current revision
+//! and the leases, so that an empty store's hash is not zero, which etcd's clients read as missing.
+//!
+//! Equal data gives equal hashes in Sluice. They differ from etcd's, which cover superseded
+//! versions too.
 
 use std::sync::Arc;
 
@@ -17,10 +18,10 @@ use crate::digest::Digest;
 use crate::read::{At, Range};
 use crate::{Error, KeyRange, Revision};
 
-/// Records gathered at a time; bounds the memory of a hash over a large store.
+/// Records read per page, which limits the memory used.
 const PAGE_RECORDS: usize = 10_000;
 
-/// The answer for a revision; zero or less is the newest.
+/// The `HashKV` response for a revision. Zero or less means the newest.
 pub(crate) async fn at(shared: &Arc<Shared>, revision: i64) -> Result<pb::HashKvResponse, Status> {
     let task = Arc::clone(shared);
     let hashed = tokio::task::spawn_blocking(move || hashed(&task, Revision::from_wire(revision)));
@@ -38,7 +39,7 @@ pub(crate) async fn at(shared: &Arc<Shared>, revision: i64) -> Result<pb::HashKv
     })
 }
 
-/// The answer over keys and leases as they are.
+/// The `Hash` response for the current keys and leases.
 pub(crate) async fn of_all(shared: &Arc<Shared>) -> Result<pb::HashResponse, Status> {
     let keys = at(shared, 0).await?;
     let mut hash = crc32c::crc32c_append(keys.hash, &keys.hash_revision.to_be_bytes());
@@ -67,6 +68,7 @@ fn hashed(shared: &Shared, wanted: Option<Revision>) -> Result<(u32, Revision), 
         let Some(last) = page.records.last().filter(|_| page.more) else {
             return Ok((digest.get(), at));
         };
+        // The smallest key after the last one.
         let mut next = BytesMut::with_capacity(last.key().len() + 1);
         next.put_slice(last.key());
         next.put_u8(0);

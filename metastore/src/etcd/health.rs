@@ -1,4 +1,4 @@
-//! The standard gRPC health service, over the same judgement as the HTTP probes.
+//! The standard gRPC health service.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -22,14 +22,14 @@ impl Health for HealthService {
         &self,
         request: Request<HealthCheckRequest>,
     ) -> Result<Response<HealthCheckResponse>, Status> {
-        // The whole server is the only thing that has a health of its own.
+        // Only the server as a whole has a status.
         if !request.get_ref().service.is_empty() {
             return Err(Status::not_found("unknown service"));
         }
         Ok(Response::new(now(&self.0)))
     }
 
-    /// The state now, and once more when the listener drains.
+    /// Sends the current status, and `NOT_SERVING` when the listener drains.
     async fn watch(
         &self,
         _request: Request<HealthCheckRequest>,
@@ -47,8 +47,8 @@ impl Health for HealthService {
 }
 
 fn now(shared: &Shared) -> HealthCheckResponse {
-    let is_well = shared.problem().is_none() && !shared.stopping.is_cancelled();
-    state(if is_well {
+    let is_healthy = shared.problem().is_none() && !shared.stopping.is_cancelled();
+    state(if is_healthy {
         ServingStatus::Serving
     } else {
         ServingStatus::NotServing

@@ -23,7 +23,7 @@ const NOT_SNIFFED: (HeaderName, HeaderValue) = (
     HeaderValue::from_static("nosniff"),
 );
 
-/// The plain paths.
+/// The routes that need no gRPC.
 pub(crate) fn routes(shared: Arc<Shared>) -> Router {
     let mut router = Router::new()
         .route("/version", any(version))
@@ -34,12 +34,12 @@ pub(crate) fn routes(shared: Arc<Shared>) -> Router {
             let excluded = values(query.as_deref(), "exclude");
             let checks = probe.checks().iter().copied();
             let checks = checks.filter(|check| !excluded.contains(check));
-            checked(&shared, probe, checks, query.as_deref())
+            run_checks(&shared, probe, checks, query.as_deref())
         };
         router = router.route(probe.path(), any(all));
         for check in probe.checks() {
             let one = move |State(shared): State<Arc<Shared>>, RawQuery(query): RawQuery| async move {
-                checked(&shared, probe, std::iter::once(*check), query.as_deref())
+                run_checks(&shared, probe, std::iter::once(*check), query.as_deref())
             };
             router = router.route(&format!("{}/{check}", probe.path()), any(one));
         }
@@ -72,20 +72,20 @@ async fn health(State(shared): State<Arc<Shared>>, RawQuery(query): RawQuery) ->
     let query = query.as_deref();
     let excluded = values(query, "exclude");
     let is_local = values(query, "serializable") == ["true"];
-    let Some(reason) = ill(&shared, &excluded, is_local) else {
+    let Some(reason) = unhealthy_reason(&shared, &excluded, is_local) else {
         shared.counters.healthy.add(1);
         let body = r#"{"health":"true","reason":""}"#;
         return ([(header::CONTENT_TYPE, PLAIN)], body).into_response();
     };
     shared.counters.unhealthy.add(1);
-    // Quotes and backslashes are all that these texts could hold that JSON minds.
+    // These messages need no other JSON escapes.
     let reason = reason.replace('\\', "\\\\").replace('"', "\\\"");
     let body = format!(r#"{{"health":"false","reason":"{reason}"}}"#);
     failure(StatusCode::SERVICE_UNAVAILABLE, body)
 }
 
-/// Why it is not healthy: alarms first, as etcd looks.
-fn ill(shared: &Shared, excluded: &[&str], is_local: bool) -> Option<String> {
+/// Why the server is unhealthy, if it is. Like etcd, it checks alarms first.
+fn unhealthy_reason(shared: &Shared, excluded: &[&str], is_local: bool) -> Option<String> {
     for alarm in alarms::list(shared) {
         let name = alarms::name(&alarm);
         if !excluded.contains(&name) {
@@ -99,25 +99,25 @@ fn ill(shared: &Shared, excluded: &[&str], is_local: bool) -> Option<String> {
     probes::read(shared).err()
 }
 
-/// Runs checks and words them as etcd does: the reasons when one fails or all are asked for.
-fn checked(
+/// Runs checks and formats them like etcd, with details if one fails or `verbose` is set.
+fn run_checks(
     shared: &Shared,
     probe: Probe,
     checks: impl Iterator<Item = &'static str>,
     query: Option<&str>,
 ) -> Response {
     let mut lines = String::new();
-    let mut is_well = true;
+    let mut is_healthy = true;
     for check in checks {
         match probes::check(shared, probe, check) {
             Ok(()) => lines += &format!("[+]{check} ok\n"),
             Err(reason) => {
-                is_well = false;
+                is_healthy = false;
                 lines += &format!("[-]{check} failed: {reason}\n");
             }
         }
     }
-    if !is_well {
+    if !is_healthy {
         return failure(StatusCode::SERVICE_UNAVAILABLE, lines);
     }
     if values(query, "verbose").is_empty() {
@@ -128,7 +128,7 @@ fn checked(
 }
 
 async fn page(State(shared): State<Arc<Shared>>) -> Response {
-    // Some numbers are read from the system's files.
+    // Some metrics are read from `/proc`.
     let written = tokio::task::spawn_blocking(move || metrics::page(&shared)).await;
     match written {
         Ok(body) => ([(header::CONTENT_TYPE, METRICS)], body).into_response(),
@@ -136,17 +136,16 @@ async fn page(State(shared): State<Arc<Shared>>) -> Response {
     }
 }
 
-/// A refusal as Go's own server words it: with a line end.
+/// An error response, with a trailing newline like Go's `http.Error`.
 fn failure(code: StatusCode, body: String) -> Response {
     let headers = [(header::CONTENT_TYPE, PLAIN), NOT_SNIFFED];
     (code, headers, body + "\n").into_response()
 }
 
-/// What a query says under a name, an empty text for a name alone. Names and values here are plain
-/// words, so nothing is decoded.
+/// The values of a query parameter. They are plain words, so nothing is percent-decoded.
 fn values<'a>(query: Option<&'a str>, name: &str) -> Vec<&'a str> {
     let pairs = query.unwrap_or_default().split('&');
     let pairs = pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")));
-    let named = pairs.filter(|(said, _)| *said == name);
+    let named = pairs.filter(|(key, _)| *key == name);
     named.map(|(_, value)| value).collect()
 }

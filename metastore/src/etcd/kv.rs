@@ -1,7 +1,7 @@
-//! The KV service: reads, writes, transactions, compaction.
+//! The KV service: reads, writes, transactions and compaction.
 //!
-//! Reads are served from the store's published root and never wait for a write. A write answers
-//! when it is durable, with its own revision.
+//! Reads use the visible state and never wait for a write. A write responds once it is durable,
+//! with its own revision.
 
 use std::sync::Arc;
 
@@ -12,15 +12,15 @@ use super::proto::etcdserverpb as pb;
 use super::proto::etcdserverpb::kv_server::Kv;
 use super::range_stream::{self, RangeChunks};
 use super::shared::Shared;
-use super::{access, answer, convert, errors};
+use super::{access, convert, errors, response};
 use crate::read::{At, Projection, Range, RangeAnswer};
 use crate::txn::{OpAnswer, TxnAnswer};
 use crate::{Error, KeyRange, Revision};
 
-/// etcd's `--max-request-bytes`; what kube-apiserver's own limit of an object is built on.
+/// etcd's default `--max-request-bytes`, on which kube-apiserver's object size limit is based.
 pub(crate) const REQUEST_BYTES_MAX: usize = 1536 * 1024;
-/// Records up to which a read is gathered on the spot: some tens of microseconds. Longer ones move
-/// to a thread that may block, so that a full list does not hold up the connections of its core.
+/// Reads up to this many records run inline, in tens of microseconds. Longer ones move to a
+/// blocking thread, so that a full list does not stall other connections.
 const INLINE_RECORDS_MAX: usize = 512;
 
 /// The service.
@@ -28,7 +28,7 @@ const INLINE_RECORDS_MAX: usize = 512;
 pub(crate) struct KvService(pub(crate) Arc<Shared>);
 
 impl KvService {
-    /// Whether a read is gathered on the spot.
+    /// Whether a read runs inline.
     pub(crate) fn is_short(&self, query: &Range) -> bool {
         query.projection == Projection::CountOnly
             || matches!(query.range, KeyRange::Key(_))
@@ -50,8 +50,8 @@ impl KvService {
         outcome.map_err(|error| errors::status(&error))
     }
 
-    /// Whether few records will be gathered. Counting what is there now costs next to nothing;
-    /// counting the past may not, so there only a limit tells.
+    /// Whether the read returns few records. Counting is cheap only at the newest revision, so for
+    /// older ones only the limit decides.
     fn is_small(&self, query: &Range) -> bool {
         if query.limit.is_some_and(|limit| limit <= INLINE_RECORDS_MAX) && query.sort.is_none() {
             return true;
@@ -69,27 +69,27 @@ impl KvService {
                 .is_ok_and(|now| now.count <= INLINE_RECORDS_MAX as u64)
     }
 
-    /// The answer to a read.
-    pub(crate) fn answer_range(
+    /// Builds a range response.
+    pub(crate) fn range_response(
         &self,
         request: &pb::RangeRequest,
         answer: RangeAnswer,
     ) -> pb::RangeResponse {
         self.0.counters.ranges.add(1);
-        // How kube-apiserver asks for the current revision before a consistent list: one key that
-        // does not exist. Its watch on that prefix is then told at once that it is up to date.
+        // Before a consistent list, kube-apiserver gets the current revision by reading one missing
+        // key. Send its watch on that prefix a progress notification at once.
         if answer.count == 0 && request.limit == 1 && request.range_end.is_empty() {
-            let nudged = self.0.nudges.touch(&request.key);
-            self.0.counters.progress_pushed.add(nudged);
+            let pushed = self.0.progress_pushes.touch(&request.key);
+            self.0.counters.progress_pushed.add(pushed);
         }
         pb::RangeResponse {
             header: self.0.header(answer.revision),
-            ..answer::range(answer, request.keys_only)
+            ..response::range(answer, request.keys_only)
         }
     }
 
-    /// The answer to a write of one key.
-    pub(crate) fn answer_put(&self, done: TxnAnswer) -> pb::PutResponse {
+    /// Builds a put response.
+    pub(crate) fn put_response(&self, done: TxnAnswer) -> pb::PutResponse {
         self.0.counters.puts.add(1);
         let previous = match done.answers.into_iter().next() {
             Some(OpAnswer::Put(previous)) => previous,
@@ -97,12 +97,12 @@ impl KvService {
         };
         pb::PutResponse {
             header: self.0.header(done.revision),
-            ..answer::put(previous)
+            ..response::put(previous)
         }
     }
 
-    /// The answer to a delete.
-    pub(crate) fn answer_delete(&self, done: TxnAnswer) -> pb::DeleteRangeResponse {
+    /// Builds a delete response.
+    pub(crate) fn delete_response(&self, done: TxnAnswer) -> pb::DeleteRangeResponse {
         self.0.counters.deletes.add(1);
         let (deleted, previous) = match done.answers.into_iter().next() {
             Some(OpAnswer::Delete(deleted, previous)) => (deleted, previous),
@@ -110,12 +110,12 @@ impl KvService {
         };
         pb::DeleteRangeResponse {
             header: self.0.header(done.revision),
-            ..answer::delete(deleted, previous)
+            ..response::delete(deleted, previous)
         }
     }
 
-    /// The answer to a transaction; see [`answer::txn`] for what the request is for.
-    pub(crate) fn answer_txn(
+    /// Builds a transaction's response. See [`response::txn`] for `request`.
+    pub(crate) fn txn_response(
         &self,
         done: TxnAnswer,
         request: Option<&pb::TxnRequest>,
@@ -123,7 +123,7 @@ impl KvService {
         self.0.counters.txns.add(1);
         pb::TxnResponse {
             header: self.0.header(done.revision),
-            ..answer::txn(done, request)
+            ..response::txn(done, request)
         }
     }
 }
@@ -140,8 +140,8 @@ impl Kv for KvService {
         let query = convert::range(&request)?;
         self.0.barrier(request.serializable).await?;
         let answer = self.read(query).await?;
-        let body = self.answer_range(&request, answer);
-        let taken = self.0.room.take(body.encoded_len()).await?;
+        let body = self.range_response(&request, answer);
+        let taken = self.0.response_budget.take(body.encoded_len()).await?;
         let mut response = Response::new(body);
         if let Some(taken) = taken {
             response.extensions_mut().insert(taken);
@@ -165,7 +165,7 @@ impl Kv for KvService {
         let request = within_limit(request, self.0.request_bytes_max)?;
         let put = convert::put(&request)?;
         let done = self.0.settle(self.0.store.put(put)).await?;
-        Ok(Response::new(self.answer_put(done)))
+        Ok(Response::new(self.put_response(done)))
     }
 
     async fn delete_range(
@@ -174,7 +174,7 @@ impl Kv for KvService {
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
         let delete = convert::delete(&within_limit(request, self.0.request_bytes_max)?)?;
         let done = self.0.settle(self.0.store.delete(delete)).await?;
-        Ok(Response::new(self.answer_delete(done)))
+        Ok(Response::new(self.delete_response(done)))
     }
 
     async fn txn(
@@ -185,11 +185,11 @@ impl Kv for KvService {
         let request = within_limit(request, self.0.request_bytes_max)?;
         let txn = convert::txn(&request, self.0.txn_ops_max)?;
         let done = self.0.settle(self.0.store.txn(txn)).await?;
-        Ok(Response::new(self.answer_txn(done, Some(&request))))
+        Ok(Response::new(self.txn_response(done, Some(&request))))
     }
 
-    /// `physical` asks to wait until the space is free. The store forgets as it goes and its floor
-    /// holds at once, so both forms answer alike.
+    /// `physical` is ignored: the compaction takes effect at once, and space is freed in the
+    /// background.
     async fn compact(
         &self,
         request: Request<pb::CompactionRequest>,

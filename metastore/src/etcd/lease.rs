@@ -1,5 +1,5 @@
-//! The Lease service. Times are whole seconds on the wire; an unknown lease is an answer here, not
-//! an error, wherever etcd has it so.
+//! The Lease service. TTLs are in whole seconds. As in etcd, some calls report an unknown lease in
+//! their response instead of failing.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use super::proto::etcdserverpb::lease_server::Lease;
 use super::shared::Shared;
 use crate::{Error, LeaseId};
 
-/// The time to live of a lease that does not exist, in an answer about its time.
+/// The TTL reported for a lease that does not exist.
 const TTL_UNKNOWN: i64 = -1;
 
 /// The service.
@@ -63,7 +63,7 @@ impl Lease for LeaseService {
             let (shared, mut requests) = state?;
             let asked = tokio::select! {
                 biased;
-                // First, so that a drain is not put off by renewals.
+                // Check this first, so that renewals cannot delay a drain.
                 () = shared.stopping.cancelled() => Err(errors::stopped()),
                 asked = requests.message() => asked,
             };
@@ -122,7 +122,7 @@ impl Lease for LeaseService {
     }
 }
 
-/// A renewal; a lease that is gone has no time left, which is how a client learns of it.
+/// Renews a lease. A TTL of zero tells the client that it no longer exists.
 async fn renewed(shared: &Shared, id: LeaseId) -> Result<pb::LeaseKeepAliveResponse, Status> {
     let outcome = tokio::time::timeout(shared.write_timeout, shared.store.lease_renew(id)).await;
     let ttl = match outcome {

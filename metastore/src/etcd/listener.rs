@@ -1,4 +1,4 @@
-//! The ports, each for gRPC and plain HTTP: accept, TLS, HTTP/2 or HTTP/1.1, drain.
+//! Accepts gRPC and plain HTTP connections, terminates TLS, and drains them on shutdown.
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -11,25 +11,25 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::access::{self, AccessEvent, AccessLog, BreakGlass, Right};
-use super::admission::{Budget, Room};
+use super::access::{self, AccessEvent, AccessLog, BreakGlass, Permission};
+use super::admission::{Budget, ResponseBudget};
 use super::alarms::Alarms;
 use super::calls::Calls;
-use super::connection::{self, HANDSHAKE_TIMEOUT, Site};
+use super::connection::{self, ConnectionContext, HANDSHAKE_TIMEOUT};
 use super::counters::Counters;
-use super::gate::Visit;
+use super::gate::ClientSession;
 use super::options::{EtcdOptions, ListenError, PROGRESS_INTERVAL_MIN};
 use super::routes::{http_routes, routes};
 use super::shared::{Member, Shared, replica_id};
 use super::tls::Certificates;
-use super::watch::nudge::Nudges;
+use super::watch::progress_queue::ProgressPushes;
 use crate::store::Store;
 
 /// Pause after a failed accept, which mostly means that file descriptors ran out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Bytes of a connection that wait in the kernel for their turn to be sent: for a client that reads
-/// nothing it would else keep megabytes.
+/// The limit on unsent bytes in the kernel, which would otherwise hold megabytes for a client that
+/// does not read.
 const UNSENT_MAX: u32 = 128 * 1024;
 
 /// Bound ports, not yet served.
@@ -49,21 +49,20 @@ struct Bound {
 }
 
 impl Listener {
-    /// Takes the ports and reads the certificates, so that what is wrong with either shows at
-    /// start.
+    /// Binds the ports and reads the certificates, so that errors show at startup.
     ///
     /// # Errors
-    /// [`ListenError`]: plain text where it is not allowed, certificates that cannot be used, a
-    /// port that is taken.
+    /// [`ListenError`] for plaintext where it is not allowed, unusable certificates, or a port in
+    /// use.
     pub async fn bind(options: EtcdOptions) -> Result<Listener, ListenError> {
         Listener::over(options, Vec::new()).await
     }
 
-    /// As [`Listener::bind`], with ports that were taken before: the first of `taken` is for the
-    /// first socket of the options, and so on; what is missing is bound.
+    /// Like [`Listener::bind`], with sockets that are already bound. `taken` is matched in order to
+    /// the sockets in `options`, and the rest are bound here.
     ///
     /// # Errors
-    /// As [`Listener::bind`].
+    /// As for [`Listener::bind`].
     pub async fn over(
         options: EtcdOptions,
         taken: Vec<TcpListener>,
@@ -102,42 +101,42 @@ impl Listener {
         })
     }
 
-    /// Tells `log` of who comes in by broken glass; without it the process's log does.
+    /// Reports break-glass access to `log` instead of the process's log.
     #[must_use]
     pub fn with_access_log(mut self, log: Arc<dyn AccessLog>) -> Self {
         self.access_log = Some(log);
         self
     }
 
-    /// Where it listens first, with the port that was taken.
+    /// The first bound address.
     ///
     /// # Panics
-    /// When it was given no socket at all.
+    /// If the options had no socket.
     #[must_use]
     pub fn local_addr(&self) -> SocketAddr {
         let first = self.bound.first().map(|bound| bound.address);
         first.expect("options name a socket")
     }
 
-    /// All it listens on, in the order given, with the ports that were taken.
+    /// All bound addresses, in the order of the options.
     #[must_use]
     pub fn local_addrs(&self) -> Vec<SocketAddr> {
         self.bound.iter().map(|bound| bound.address).collect()
     }
 
-    /// Serves `store` until `shutdown` is cancelled, then drains: no new connections, endless
-    /// streams end with `Unavailable`, calls in flight may finish within the drain timeout.
+    /// Serves `store` until `shutdown` is cancelled, then drains: it accepts no connections, ends
+    /// streams with `Unavailable`, and gives other calls the drain timeout to finish.
     pub async fn serve(self, store: Store, shutdown: CancellationToken) {
         let drain_timeout = self.options.drain_timeout;
         let stopping = after_handover(&store, shutdown);
         let shared = Arc::new(self.shared(store, stopping));
         let glass = self.options.access.as_ref();
         if let Some(glass) = glass.and_then(|access| access.break_glass.as_ref()) {
-            self.note(&AccessEvent::Broken { glass });
+            self.log_access(&AccessEvent::Broken { glass });
         }
         let connections = TaskTracker::new();
         let accepting = TaskTracker::new();
-        let seats = Arc::new(Semaphore::new(self.options.connections_max));
+        let slots = Arc::new(Semaphore::new(self.options.connections_max));
         let all = routes(&shared);
         let http = http_routes(&shared);
         let Listener {
@@ -164,7 +163,7 @@ impl Listener {
             accepting.spawn(accept(
                 bound.socket,
                 Arc::new(port),
-                Arc::clone(&seats),
+                Arc::clone(&slots),
                 connections.clone(),
             ));
         }
@@ -182,8 +181,8 @@ impl Listener {
         }
     }
 
-    fn note(&self, event: &AccessEvent<'_>) {
-        note(self.access_log.as_ref(), event);
+    fn log_access(&self, event: &AccessEvent<'_>) {
+        log_access(self.access_log.as_ref(), event);
     }
 
     fn shared(&self, store: Store, stopping: CancellationToken) -> Shared {
@@ -208,9 +207,9 @@ impl Listener {
             counters: Counters::default(),
             calls: Calls::default(),
             alarms: Alarms::default(),
-            nudges: Nudges::default(),
-            room: Room::new(options.answer_bytes_max),
-            snapshots: super::snapshot::Desk::default(),
+            progress_pushes: ProgressPushes::default(),
+            response_budget: ResponseBudget::new(options.answer_bytes_max),
+            snapshots: super::snapshot::SnapshotSlots::default(),
             bodies: Budget::default(),
             stopping,
             progress_interval: options.progress_interval.max(PROGRESS_INTERVAL_MIN),
@@ -237,19 +236,19 @@ fn after_handover(store: &Store, shutdown: CancellationToken) -> CancellationTok
     stopping
 }
 
-/// Whether an address may serve all that an etcd member serves.
+/// Checks that the TLS and access options allow serving the full API on this address.
 fn check(
     address: SocketAddr,
     certificates: Option<&Certificates>,
     options: &EtcdOptions,
 ) -> Result<(), ListenError> {
     let is_loopback = address.ip().is_loopback();
-    let has_names = certificates.is_some_and(Certificates::asks_for_names);
+    let has_client_auth = certificates.is_some_and(Certificates::requires_client_certificate);
     match certificates {
-        _ if options.access.is_some() && !has_names => {
+        _ if options.access.is_some() && !has_client_auth => {
             Err(ListenError::AccessWithoutNames { address })
         }
-        Some(_) if !has_names && !options.insecure_anonymous => Err(ListenError::NoClientCa),
+        Some(_) if !has_client_auth && !options.insecure_anonymous => Err(ListenError::NoClientCa),
         Some(_) => Ok(()),
         None if options.insecure_anonymous => Ok(()),
         None if !options.insecure_loopback => Err(ListenError::NoTls { address }),
@@ -258,7 +257,7 @@ fn check(
     }
 }
 
-fn note(log: Option<&Arc<dyn AccessLog>>, event: &AccessEvent<'_>) {
+fn log_access(log: Option<&Arc<dyn AccessLog>>, event: &AccessEvent<'_>) {
     if let Some(log) = log {
         return log.note(event);
     }
@@ -276,7 +275,7 @@ fn note(log: Option<&Arc<dyn AccessLog>>, event: &AccessEvent<'_>) {
 struct Port {
     shared: Arc<Shared>,
     certificates: Option<Arc<Certificates>>,
-    /// All that it serves; over HTTP/1.1 only what needs no gRPC.
+    /// All routes of the port. HTTP/1.1 gets only those in `http`.
     routes: axum::Router,
     http: axum::Router,
     only_http: bool,
@@ -287,19 +286,19 @@ struct Port {
 async fn accept(
     socket: TcpListener,
     port: Arc<Port>,
-    seats: Arc<Semaphore>,
+    slots: Arc<Semaphore>,
     connections: TaskTracker,
 ) {
     loop {
-        // Waiting for room before accepting leaves further clients in the kernel's queue.
-        let seat = tokio::select! {
+        // Take a slot before accepting, so that excess clients wait in the kernel's backlog.
+        let slot = tokio::select! {
             biased;
-            // First: a drain takes no more clients.
+            // Accept no more clients once the drain has started.
             () = port.shared.stopping.cancelled() => return,
-            seat = Arc::clone(&seats).acquire_owned() => seat,
+            slot = Arc::clone(&slots).acquire_owned() => slot,
         };
         // The semaphore is never closed.
-        let Ok(seat) = seat else { return };
+        let Ok(slot) = slot else { return };
         let accepted = tokio::select! {
             biased;
             () = port.shared.stopping.cancelled() => return,
@@ -307,7 +306,7 @@ async fn accept(
         };
         match accepted {
             Ok((stream, peer)) => {
-                connections.spawn(connection(stream, peer, Arc::clone(&port), seat));
+                connections.spawn(connection(stream, peer, Arc::clone(&port), slot));
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept an etcd client");
@@ -317,9 +316,9 @@ async fn accept(
     }
 }
 
-/// A socket that refuses an option still carries bytes.
+/// Sets the socket options. The connection works even if this fails.
 fn tune(stream: &TcpStream) -> std::io::Result<()> {
-    // Replies are written whole, so waiting to fill a packet only delays them.
+    // Responses are written whole, so Nagle's algorithm would only delay them.
     stream.set_nodelay(true)?;
     #[cfg(any(target_os = "linux", target_os = "macos"))]
     socket2::SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_MAX)?;
@@ -330,7 +329,7 @@ async fn connection(
     stream: TcpStream,
     peer: SocketAddr,
     port: Arc<Port>,
-    seat: OwnedSemaphorePermit,
+    slot: OwnedSemaphorePermit,
 ) {
     let counters = &port.shared.counters;
     counters.connections.up();
@@ -338,17 +337,17 @@ async fn connection(
         tracing::debug!(%peer, %error, "socket option not set");
     }
     match &port.certificates {
-        None => connection::serve(stream, peer, port.site(None, peer)).await,
+        None => connection::serve(stream, peer, port.context(None, peer)).await,
         Some(certificates) => {
             let handshake = certificates.acceptor().accept(stream);
             match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {
                 Ok(Ok(stream)) => {
                     let name = name_of(stream.get_ref().1);
-                    let site = port.site(name.as_deref(), peer);
-                    connection::serve(stream, peer, site).await;
+                    let context = port.context(name.as_deref(), peer);
+                    connection::serve(stream, peer, context).await;
                 }
-                // What is said by TLS comes as this kind, and all else of the connection: a
-                // kube-apiserver that starts leaves dozens of those behind.
+                // TLS errors have this kind. Other errors are disconnects, of which a starting
+                // kube-apiserver causes dozens.
                 Ok(Err(error)) if error.kind() == ErrorKind::InvalidData => {
                     let ca_file = certificates.client_ca_file();
                     let ca_file = ca_file.map(|path| tracing::field::display(path.display()));
@@ -364,43 +363,43 @@ async fn connection(
         }
     }
     counters.connections.down();
-    drop(seat);
+    drop(slot);
 }
 
 fn name_of(session: &ServerConnection) -> Option<String> {
-    let shown = session.peer_certificates()?;
-    access::common_name(shown.first()?)
+    let chain = session.peer_certificates()?;
+    access::common_name(chain.first()?)
 }
 
 impl Port {
-    fn site(&self, name: Option<&str>, peer: SocketAddr) -> Site {
-        let right = self.right(name, peer);
-        Site {
+    fn context(&self, name: Option<&str>, peer: SocketAddr) -> ConnectionContext {
+        let permission = self.permission(name, peer);
+        ConnectionContext {
             shared: Arc::clone(&self.shared),
             options: Arc::clone(&self.options),
             routes: self.routes.clone(),
             http: self.http.clone(),
-            visit: Arc::new(Visit::new(Arc::clone(&self.shared), right)),
+            session: Arc::new(ClientSession::new(Arc::clone(&self.shared), permission)),
         }
     }
 
-    /// What the client may do; who comes in by broken glass is noted.
-    fn right(&self, name: Option<&str>, peer: SocketAddr) -> Right {
+    /// Decides the client's permission, and logs break-glass access.
+    fn permission(&self, name: Option<&str>, peer: SocketAddr) -> Permission {
         if self.only_http {
-            // Nobody was asked who they are, so whatever calls come are refused.
-            return Right::Nothing;
+            // Clients of this port are not authenticated, so deny their gRPC calls.
+            return Permission::Nothing;
         }
-        let right = Right::of(name, self.options.access.as_ref());
-        if let Right::Glass(glass, _) = &right
+        let permission = Permission::of(name, self.options.access.as_ref());
+        if let Permission::BreakGlass(glass, _) = &permission
             && glass.is_broken_at(std::time::SystemTime::now())
         {
             let glass: &BreakGlass = glass;
             let name = name.unwrap_or_default();
-            note(
+            log_access(
                 self.access_log.as_ref(),
                 &AccessEvent::Admitted { glass, name, peer },
             );
         }
-        right
+        permission
     }
 }

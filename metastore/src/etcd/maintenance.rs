@@ -1,4 +1,4 @@
-//! The Maintenance service: what operators ask of a member.
+//! The Maintenance service: status, alarms, hashes, snapshots and defragmentation.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use super::proto::etcdserverpb::maintenance_server::Maintenance;
 use super::shared::{CLUSTER_VERSION, Shared, VERSION, VERSION_MINOR};
 use super::{access, alarms, errors};
 
-/// What an empty store takes: its lock file. etcdctl divides by this size, so that it is never none.
+/// The size of an empty store's lock file. etcdctl divides by the size, so it must not be zero.
 const EMPTY_BYTES: u64 = 8192;
 
 /// The service.
@@ -25,7 +25,7 @@ impl Maintenance for MaintenanceService {
         request: Request<pb::AlarmRequest>,
     ) -> Result<Response<pb::AlarmResponse>, Status> {
         access::check_alarm(request.extensions(), request.get_ref())?;
-        let alarms = alarms::act(&self.0, request.get_ref());
+        let alarms = alarms::handle(&self.0, request.get_ref());
         Ok(Response::new(pb::AlarmResponse {
             header: self.0.header_now(),
             alarms,
@@ -49,7 +49,7 @@ impl Maintenance for MaintenanceService {
             version: VERSION.to_owned(),
             db_size: bytes(size.on_disk.max(EMPTY_BYTES)),
             leader,
-            // There is no raft: the revision is the one order there is.
+            // Without Raft, the revision stands in for the index.
             raft_index: revision.get(),
             raft_applied_index: revision.get(),
             raft_term: term,
@@ -62,8 +62,8 @@ impl Maintenance for MaintenanceService {
         }))
     }
 
-    /// Writes a checkpoint and gives back the log behind it. The store does so by itself as well,
-    /// and serves on meanwhile. As from etcd, there is no header.
+    /// Writes a checkpoint and trims the log, while the store keeps serving. As in etcd, the
+    /// response has no header.
     async fn defragment(
         &self,
         _request: Request<pb::DefragmentRequest>,
@@ -73,7 +73,7 @@ impl Maintenance for MaintenanceService {
         Ok(Response::new(pb::DefragmentResponse { header: None }))
     }
 
-    /// Over all keys and leases, now.
+    /// Hashes the current keys and leases.
     async fn hash(
         &self,
         _request: Request<pb::HashRequest>,
@@ -108,8 +108,7 @@ impl Maintenance for MaintenanceService {
         Ok(Response::new(pb::MoveLeaderResponse { header: None }))
     }
 
-    /// There is one format and no version to go back to, so no target is a good one; a downgrade
-    /// that never began can be given up, as in etcd.
+    /// There is no older format, so every target is invalid. As in etcd, a cancel always succeeds.
     async fn downgrade(
         &self,
         request: Request<pb::DowngradeRequest>,
@@ -129,7 +128,7 @@ impl Maintenance for MaintenanceService {
     }
 }
 
-/// Whether it reads as `3.6` or `3.6.0`.
+/// Whether the text has the form `3.6` or `3.6.0`.
 fn is_version(text: &str) -> bool {
     let parts: Vec<&str> = text.split('.').collect();
     let is_number = |part: &&str| part.parse::<u32>().is_ok();

@@ -1,4 +1,4 @@
-//! A connection's bytes, counted.
+//! Counts the bytes that a connection reads and writes.
 
 use std::io;
 use std::pin::Pin;
@@ -9,7 +9,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::shared::Shared;
 
-/// A stream that is counted.
+/// A stream that updates the listener's byte counters.
 pub(crate) struct Metered<S> {
     stream: S,
     shared: Arc<Shared>,

@@ -1,7 +1,7 @@
-//! Every call of the wire by its path: what it does to the store, and how it is counted.
+//! The table of gRPC methods, with the effect and the streaming type of each.
 //!
-//! A call that is not in the table is refused as unimplemented before it gets anywhere, so a
-//! service added to the router and forgotten here fails its first test.
+//! A call that is not in the table is rejected as unimplemented, so a new service cannot bypass
+//! authorization.
 
 /// What a call may change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -10,13 +10,13 @@ pub(crate) enum Effect {
     Reads,
     /// Writes data, leases, or what operators set.
     Writes,
-    /// Either; what is asked for tells.
+    /// Reads or writes, depending on the request.
     ByContent,
-    /// Tells nothing of the data: probes.
+    /// Reveals no data, like a health check.
     Open,
 }
 
-/// How many messages go each way, in the words of gRPC's own metrics.
+/// The streaming type, as gRPC's metrics name it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Shape {
     Unary,
@@ -79,7 +79,7 @@ const fn streamed(path: &'static str, effect: Effect, shape: Shape) -> Method {
 use Effect::{ByContent, Open, Reads, Writes};
 use Shape::{BidiStream, ServerStream};
 
-/// All calls, those that come often first.
+/// All methods, the most frequent first.
 pub(crate) const METHODS: [Method; 44] = [
     unary("/etcdserverpb.KV/Txn", ByContent),
     unary("/etcdserverpb.KV/Range", Reads),
@@ -127,7 +127,7 @@ pub(crate) const METHODS: [Method; 44] = [
     streamed("/grpc.health.v1.Health/Watch", Open, ServerStream),
 ];
 
-/// The call of a path, and its place in the table.
+/// Returns the index and the method for a path.
 pub(crate) fn of(path: &str) -> Option<(usize, &'static Method)> {
     METHODS.iter().enumerate().find(|(_, one)| one.path == path)
 }
@@ -136,7 +136,7 @@ pub(crate) fn of(path: &str) -> Option<(usize, &'static Method)> {
 mod tests {
     use super::*;
 
-    /// The definitions say which calls there are; each must have its effect written down.
+    /// Every method in the proto files must have its effect listed.
     #[test]
     fn every_call_of_the_definitions_is_in_the_table() {
         let root = concat!(env!("CARGO_MANIFEST_DIR"), "/proto");

@@ -1,7 +1,7 @@
-//! `/metrics` under the names that dashboards, alerts and tools of etcd read.
+//! The `/metrics` page, with the names that etcd's dashboards and alerts use.
 //!
-//! A name is here when it has a true value here; those about peers, elections and etcd's own files
-//! are not. What etcd has no name for begins with `sluice_`.
+//! etcd metrics that have no meaningful value here, such as those about peers, are omitted. Metrics
+//! that etcd lacks start with `sluice_`.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -21,14 +21,18 @@ pub(crate) struct Checked {
 }
 
 impl Checked {
-    pub(crate) fn add(&self, is_well: bool) {
-        let count = if is_well { &self.passed } else { &self.failed };
+    pub(crate) fn add(&self, is_healthy: bool) {
+        let count = if is_healthy {
+            &self.passed
+        } else {
+            &self.failed
+        };
         count.fetch_add(1, Ordering::Relaxed);
-        self.last.store(u64::from(is_well), Ordering::Relaxed);
+        self.last.store(u64::from(is_healthy), Ordering::Relaxed);
     }
 }
 
-/// The whole page. Reads files of the system: not for a thread that must not block.
+/// Renders the page. It reads `/proc`, and so may block.
 pub(crate) fn page(shared: &Shared) -> String {
     let mut page = Page::default();
     server(&mut page, shared);
@@ -114,14 +118,14 @@ fn replica(page: &mut Page, shared: &Shared) {
     }
 }
 
-/// Writes that were good and were not done, or of which nobody knows.
+/// The number of valid writes that failed or have an unknown outcome.
 fn failed(shared: &Shared) -> u64 {
-    let fault = |code: &&str| ["ResourceExhausted", "Unavailable", "DataLoss"].contains(code);
+    let is_failure = |code: &&str| ["ResourceExhausted", "Unavailable", "DataLoss"].contains(code);
     let writes = METHODS.iter().zip(shared.calls.by_method());
     let writes = writes.filter(|(method, _)| method.is_write_of_data());
-    let faults = writes.flat_map(|(_, (_, ended))| CODES.iter().zip(ended));
-    let faults = faults.filter(|(code, _)| fault(code));
-    faults.map(|(_, count)| count).sum()
+    let failures = writes.flat_map(|(_, (_, ended))| CODES.iter().zip(ended));
+    let failures = failures.filter(|(code, _)| is_failure(code));
+    failures.map(|(_, count)| count).sum()
 }
 
 fn store(page: &mut Page, shared: &Shared) {

@@ -1,20 +1,18 @@
-//! The etcd v3 wire: the only place in this crate that names an HTTP or gRPC library.
+//! The etcd v3 API, and the only part of this crate that uses an HTTP or gRPC library.
 //!
-//! It serves what kube-apiserver, etcdctl and etcd's own tools ask of an etcd member, with etcd's
-//! codes and texts, over a [`Store`](crate::store::Store). It adds no state of its own but cursors
-//! of watches and counters: requests become values of the store ([`crate::txn`], [`crate::read`]),
-//! answers become messages built on the bytes each record was stored as.
+//! It serves kube-apiserver, etcdctl and etcd's other tools from a [`Store`](crate::store::Store),
+//! with etcd's codes and messages. Requests are converted to the types in [`crate::txn`] and
+//! [`crate::read`], and responses reuse the stored bytes of each record.
 //!
-//! Bounds: messages of 2 MiB in, requests of 1.5 MiB, connections, watches a stream, bytes buffered
-//! for a client that does not read; each constant says why.
+//! By default, messages are limited to 2 MiB and requests to 1.5 MiB. Connections, watches per
+//! stream and buffered responses are limited too; each constant gives its reason.
 //!
-//! Its members are the replicas of the store, or this process alone. Clients are identified only by
-//! certificate.
+//! The cluster's members are the store's replicas, or this process alone. Clients are identified
+//! only by certificate.
 
 mod access;
 mod admission;
 mod alarms;
-mod answer;
 mod auth;
 mod calls;
 pub mod client;
@@ -42,6 +40,7 @@ mod options;
 mod probes;
 mod proto;
 mod range_stream;
+mod response;
 mod routes;
 mod shape;
 mod shared;

@@ -1,33 +1,33 @@
-//! What the listener is told when it is built, and why it may refuse to be.
+//! The listener's options and startup errors.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use super::access::EtcdAccess;
-use super::admission::ROOM_BYTES;
+use super::admission::RESPONSE_BUDGET_BYTES;
 use super::convert::TXN_OPS_MAX;
 use super::kv::REQUEST_BYTES_MAX;
 
-/// etcd's own default of ten minutes is far too long for kube-apiserver's watch cache; kubeadm
-/// passes five seconds, and so do we.
+/// etcd's default of ten minutes is too long for kube-apiserver's watch cache. kubeadm sets five
+/// seconds.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
-/// etcd refuses shorter ones: below it the notices cost more than they tell.
+/// etcd's minimum. More frequent notifications cost more than they help.
 pub(crate) const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// How long a drain waits for calls in flight; etcd's own clients give up on a call after five.
+/// How long a drain waits for calls in flight. etcd's clients time out after five seconds.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// etcd's deadline of a write: five seconds and two elections of one.
+/// etcd's write deadline: five seconds plus two election timeouts.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(7);
 /// A fleet of 50 apiservers opens some 80 connections each, and one more per CRD.
 const CONNECTIONS_MAX: usize = 16 * 1024;
-/// One connection carries every watch and call of a client; etcd's own limit is the largest number.
+/// One connection carries all of a client's watches and calls. etcd has no effective limit.
 const STREAMS_MAX: u32 = 1 << 20;
-/// A peer that vanished is noticed in about two minutes; one ping a connection is cheap.
+/// Detects a dead peer in about two minutes, at one ping per connection.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(120);
-/// etcd's own patience for the answer to a ping.
+/// etcd's default timeout for a ping.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How the etcd listener is set up. Values only; files are read when it is bound.
+/// The etcd listener's options. Files are read when it is bound.
 #[derive(Clone, Debug)]
 pub struct EtcdOptions {
     /// Where to listen; at least one.
@@ -41,7 +41,7 @@ pub struct EtcdOptions {
     pub insecure_anonymous: bool,
     /// Who may do what; `None` lets every certificate of the client CA write.
     pub access: Option<EtcdAccess>,
-    /// How often a caught-up watch that asked for it hears how far it is; at least 100 ms.
+    /// How often an idle watch gets a progress notification, if it asked for them. At least 100 ms.
     pub progress_interval: Duration,
     /// This member's name; never empty, or etcd's clients drop the member.
     pub name: String,
@@ -49,17 +49,17 @@ pub struct EtcdOptions {
     pub advertise_urls: Vec<String>,
     /// Peer URLs shown with the member; nothing listens there.
     pub peer_urls: Vec<String>,
-    /// Operations a transaction may have along one path.
+    /// The limit on a transaction's operations, along one path through its branches.
     pub txn_ops_max: usize,
-    /// Bytes a request may have.
+    /// The size limit of a request.
     pub request_bytes_max: usize,
     /// Calls and watches open at once on one connection.
     pub streams_max: u32,
-    /// How often a quiet connection is asked whether it is still there; `None` never asks.
+    /// How often an idle connection is pinged, or `None` for never.
     pub keepalive_interval: Option<Duration>,
-    /// How long the answer to that may take.
+    /// The timeout for a ping.
     pub keepalive_timeout: Duration,
-    /// Bytes of large answers on their way at once; beyond it they wait, then are refused.
+    /// The total size of large responses in flight. Further ones wait, and then fail.
     pub answer_bytes_max: usize,
     /// How long a write may take before its outcome is reported as unknown.
     pub write_timeout: Duration,
@@ -72,16 +72,16 @@ pub struct EtcdOptions {
 /// One address to listen on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EtcdSocket {
-    /// Where; port 0 takes a free one, see [`super::Listener::local_addr`].
+    /// The address. Port 0 picks a free port; see [`super::Listener::local_addr`].
     pub address: SocketAddr,
-    /// Plain text although there are certificates.
+    /// Serves plaintext even if certificates are configured.
     pub is_plain: bool,
     /// Only `/metrics`, `/version` and the probes, which need no client certificate in plain text.
     pub only_http: bool,
 }
 
 impl EtcdSocket {
-    /// Everything, with TLS where there are certificates.
+    /// A socket that serves the whole API, with TLS if certificates are configured.
     #[must_use]
     pub fn new(address: SocketAddr) -> Self {
         EtcdSocket {
@@ -93,7 +93,7 @@ impl EtcdSocket {
 }
 
 impl EtcdOptions {
-    /// Defaults for an address: mutual TLS expected, 5 s between progress notices.
+    /// The defaults for an address: mutual TLS is expected, and progress is sent every 5 seconds.
     #[must_use]
     pub fn new(address: SocketAddr) -> Self {
         EtcdOptions {
@@ -111,7 +111,7 @@ impl EtcdOptions {
             streams_max: STREAMS_MAX,
             keepalive_interval: Some(KEEPALIVE_INTERVAL),
             keepalive_timeout: KEEPALIVE_TIMEOUT,
-            answer_bytes_max: ROOM_BYTES,
+            answer_bytes_max: RESPONSE_BUDGET_BYTES,
             write_timeout: WRITE_TIMEOUT,
             drain_timeout: DRAIN_TIMEOUT,
             connections_max: CONNECTIONS_MAX,
@@ -119,20 +119,19 @@ impl EtcdOptions {
     }
 }
 
-/// Where the certificates are. The files are looked at again as clients come, so that new ones are
-/// used without a restart; what is open stays.
+/// The listener's TLS files. Changes are picked up for new connections without a restart.
 #[derive(Clone, Debug, Default)]
 pub struct EtcdTls {
-    /// PEM chain shown to clients.
+    /// The server's PEM certificate chain.
     pub cert_file: PathBuf,
     /// PEM key of that chain.
     pub key_file: PathBuf,
-    /// PEM certificates that sign clients: one without a certificate of theirs is refused. `None`
-    /// asks for none and needs [`EtcdOptions::insecure_anonymous`].
+    /// The PEM CAs that client certificates must be signed by. With `None`, clients are not
+    /// authenticated, which requires [`EtcdOptions::insecure_anonymous`].
     pub client_ca_file: Option<PathBuf>,
-    /// PEM list of client certificates that are no longer good.
+    /// A revocation list for client certificates.
     pub client_crl_file: Option<PathBuf>,
-    /// Names of the TLS 1.2 suites to offer; empty offers all that are sound.
+    /// The TLS 1.2 cipher suites to offer. Empty offers all supported ones.
     pub cipher_suites: Vec<String>,
     /// Which versions to offer.
     pub versions: TlsVersions,
@@ -150,48 +149,48 @@ pub enum TlsVersions {
     Only13,
 }
 
-/// Why the listener cannot be had; the text says what to do.
+/// Why the listener cannot start. The message says what to do.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ListenError {
-    /// Neither certificates nor leave to do without.
+    /// No certificates are configured, and plaintext is not allowed.
     #[error(
         "the etcd listener on {address} has no certificates: give a certificate, a key and a client \
          CA, or allow plain text on a loopback address explicitly"
     )]
     NoTls {
-        /// Where it was to listen.
+        /// The listen address.
         address: SocketAddr,
     },
-    /// Plain text was allowed, but others could reach it.
+    /// Plaintext is allowed only on a loopback address.
     #[error(
         "the etcd listener refuses plain text on {address}, which is not a loopback address: give \
          certificates, or listen on 127.0.0.1"
     )]
     NotLoopback {
-        /// Where it was to listen.
+        /// The listen address.
         address: SocketAddr,
     },
-    /// Certificates, but no CA to know clients by.
+    /// TLS is configured without a client CA.
     #[error(
         "the etcd listener has no client CA: anyone who can reach it could write. Give the CA \
          that signs clients, or allow clients without a certificate explicitly"
     )]
     NoClientCa,
-    /// Access by name where no name is shown.
+    /// Access lists are configured, but clients present no certificate.
     #[error(
         "access by certificate name needs certificates: {address} would serve clients without one"
     )]
     AccessWithoutNames {
-        /// Where it was to listen.
+        /// The listen address.
         address: SocketAddr,
     },
     /// The address cannot be listened on.
     #[error("cannot listen for etcd clients on {address}: {source}")]
     Bind {
-        /// Where it was to listen.
+        /// The listen address.
         address: SocketAddr,
-        /// The refusal.
+        /// The operating system's error.
         source: std::io::Error,
     },
     /// A certificate file cannot be read or used.
@@ -202,10 +201,10 @@ pub enum ListenError {
         /// What is wrong with it.
         reason: String,
     },
-    /// The certificates do not fit together.
+    /// The TLS settings are inconsistent.
     #[error("certificates of the etcd listener do not match: {reason}")]
     Tls {
-        /// What does not fit.
+        /// The details.
         reason: String,
     },
 }

@@ -1,7 +1,7 @@
 //! The checks behind `/livez`, `/readyz` and `/health`.
 //!
-//! Alive is what can read: a restart is no cure for a full disk. Ready is what takes writes as well
-//! and is not about to end.
+//! Liveness only requires that reads work, because a restart does not fix a full disk. Readiness
+//! also requires that the store accepts writes and is not draining.
 
 use super::alarms;
 use super::proto::etcdserverpb::AlarmType;
@@ -40,16 +40,16 @@ impl Probe {
     }
 }
 
-/// Runs one check by its name, and counts what came of it.
+/// Runs a check by name, and counts the result.
 ///
 /// # Errors
-/// Why it fails.
+/// The reason for the failure.
 pub(crate) fn check(shared: &Shared, probe: Probe, name: &'static str) -> Result<(), String> {
     let outcome = match name {
         DATA_CORRUPTION => corruption(shared),
         LOCAL_READ => local_read(shared),
         READ => read(shared),
-        // There are none.
+        // There are no learners, so that check always passes.
         _ => Ok(()),
     };
     shared.counters.checked(probe, name, outcome.is_ok());
@@ -65,7 +65,7 @@ fn corruption(shared: &Shared) -> Result<(), String> {
     Ok(())
 }
 
-/// Whether what is there can be read.
+/// Checks that the local state can be read.
 pub(crate) fn local_read(shared: &Shared) -> Result<(), String> {
     let query = Range {
         limit: Some(1),
@@ -76,7 +76,7 @@ pub(crate) fn local_read(shared: &Shared) -> Result<(), String> {
     read.map(drop).map_err(|error| error.to_string())
 }
 
-/// Whether what is there can be read and is the newest there will be: it takes writes.
+/// Checks that the store is readable, current and accepting writes.
 pub(crate) fn read(shared: &Shared) -> Result<(), String> {
     if shared.stopping.is_cancelled() {
         return Err("draining".to_owned());

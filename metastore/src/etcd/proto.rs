@@ -1,6 +1,6 @@
-//! The generated wire types and service traits, server side.
+//! The generated server-side message types and service traits.
 //!
-//! Key-value pairs are [`super::wire::KeyValue`]; everything else is as the compiler made it.
+//! Key-value pairs are replaced by [`super::wire::KeyValue`].
 
 #![expect(
     unreachable_pub,

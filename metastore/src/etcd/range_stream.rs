@@ -1,10 +1,10 @@
-//! `RangeStream`: one list in several messages, so that neither end holds all of it at once.
+//! `RangeStream`: a list in several messages, so that neither side holds all of it at once.
 //!
-//! The first chunk pins the revision; later writes are not seen, and a compaction past it ends the
-//! stream with the compacted error. Only the last chunk carries header, `more` and `count`: clients
-//! take a stream that ends without them for broken, and an empty chunk before the last for a fault.
-//! Nothing is read ahead of what the client takes. A list by another field than the key is one chunk,
-//! since its first record may be the last one read.
+//! The first chunk fixes the revision. Later writes are not seen, and a compaction past it ends the
+//! stream with an error. Only the last chunk has a header, `more` and `count`. Clients treat a
+//! stream that ends without them, or an empty chunk before the last, as an error. Chunks are
+//! produced as the client reads them. A list sorted by another field than the key is a single
+//! chunk.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -17,14 +17,14 @@ use super::kv::REQUEST_BYTES_MAX;
 use super::proto::etcdserverpb as pb;
 use super::proto::etcdserverpb::range_request::SortOrder;
 use super::shared::Shared;
-use super::{answer, convert, errors};
+use super::{convert, errors, response};
 use crate::read::{At, Projection, Range, RangeAnswer};
 use crate::{Error, KeyRange, Revision};
 
-/// etcd's first chunk; small, so that the first bytes leave soon.
+/// The size of etcd's first chunk. It is small, so that the response starts quickly.
 const CHUNK_RECORDS_FIRST: usize = 10;
 
-/// The chunks of one answer.
+/// The chunks of one response.
 pub(crate) type RangeChunks =
     Pin<Box<dyn Stream<Item = Result<pb::RangeStreamResponse, Status>> + Send>>;
 
@@ -40,7 +40,7 @@ pub(crate) fn chunks(
     if query.mod_bounds != (None, None) || query.create_bounds != (None, None) {
         return Err(errors::stream_bounds_unsupported());
     }
-    // A field without an order: ascending, as in a single answer.
+    // A sort target without an order means ascending, as in `Range`.
     let whole = query.sort.is_some();
     shared.counters.range_streams.add(1);
     let progress = Progress {
@@ -68,7 +68,7 @@ pub(crate) fn chunks(
     })))
 }
 
-/// Gathered and sorted where blocking holds nobody up.
+/// Reads and sorts the whole list on a blocking thread.
 async fn sorted(mut progress: Progress) -> Result<pb::RangeStreamResponse, Status> {
     let gathered = tokio::task::spawn_blocking(move || progress.only_chunk()).await;
     match gathered {
@@ -95,21 +95,24 @@ impl Progress {
     async fn next_chunk(&mut self) -> Result<(pb::RangeStreamResponse, bool), Status> {
         self.limit();
         let answer = self.shared.store.read(&self.query).await;
-        self.word(answer.map_err(|error| errors::status(&error))?)
+        self.build_chunk(answer.map_err(|error| errors::status(&error))?)
     }
 
-    /// The same. Blocks.
+    /// Like `next_chunk`, but blocks.
     fn only_chunk(&mut self) -> Result<(pb::RangeStreamResponse, bool), Status> {
         self.limit();
         let answer = self.shared.store.range(&self.query);
-        self.word(answer.map_err(|error| errors::status(&error))?)
+        self.build_chunk(answer.map_err(|error| errors::status(&error))?)
     }
 
     fn limit(&mut self) {
         self.query.limit = Some(self.left.map_or(self.chunk, |left| left.min(self.chunk)));
     }
 
-    fn word(&mut self, answer: RangeAnswer) -> Result<(pb::RangeStreamResponse, bool), Status> {
+    fn build_chunk(
+        &mut self,
+        answer: RangeAnswer,
+    ) -> Result<(pb::RangeStreamResponse, bool), Status> {
         let began = *self.began.get_or_insert(answer.revision);
         if self.query.at == At::Latest {
             self.query.at = At::Exactly(began);
@@ -122,7 +125,7 @@ impl Progress {
             || !self.advance(&answer);
         let keys_only = self.query.projection == Projection::KeysOnly;
         let count = answer.count;
-        let mut body = answer::range(answer, keys_only);
+        let mut body = response::range(answer, keys_only);
         if last {
             body.header = self.shared.header(began);
             body.count = i64::try_from(self.streamed + count).unwrap_or(i64::MAX);
@@ -139,7 +142,8 @@ impl Progress {
         ))
     }
 
-    /// Moves on past what was answered and sizes the next chunk; false when nothing was.
+    /// Moves the query past these records, and sizes the next chunk. Returns false if nothing can
+    /// follow.
     fn advance(&mut self, answer: &RangeAnswer) -> bool {
         let Some(last) = answer.records.last() else {
             return false;
@@ -160,7 +164,7 @@ impl Progress {
     }
 }
 
-/// Doubles or halves towards the size of the largest request, and stays put near it.
+/// Doubles or halves the record count until a chunk is about the size of the largest request.
 fn next_chunk_records(records: usize, bytes: usize) -> usize {
     if bytes < REQUEST_BYTES_MAX / 2 {
         records.saturating_mul(2)

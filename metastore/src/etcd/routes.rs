@@ -1,4 +1,4 @@
-//! Every service on one router; gRPC paths are told apart from plain ones by name alone.
+//! One router for the gRPC services and the plain HTTP paths.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use super::proto::health::health_server::HealthServer;
 use super::shared::Shared;
 use super::watch::WatchService;
 
-/// All that a member serves.
+/// All routes of a member.
 pub(crate) fn routes(shared: &Arc<Shared>) -> axum::Router {
     let message_bytes_max = shared.message_bytes_max();
     let kv = KvServer::new(KvService(Arc::clone(shared)));
@@ -42,7 +42,7 @@ pub(crate) fn routes(shared: &Arc<Shared>) -> axum::Router {
         .merge(http_routes(shared))
 }
 
-/// What is served without gRPC, on ports of its own too.
+/// The routes that need no gRPC, which can also have their own port.
 pub(crate) fn http_routes(shared: &Arc<Shared>) -> axum::Router {
     http::routes(Arc::clone(shared))
 }

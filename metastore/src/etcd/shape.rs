@@ -1,4 +1,4 @@
-//! The transactions that kube-apiserver sends, read in one pass.
+//! A one-pass decoder for the transactions that kube-apiserver sends.
 //!
 //! ```text
 //! create    if mod(key) = 0      then put
@@ -7,9 +7,8 @@
 //! compact   if version(key) = N  then put       else get
 //! ```
 //!
-//! This is a reader of exactly those: whatever is different, be it another field, a field twice or
-//! bytes that are no message, is left to the general one. What it does read, it reads as the
-//! general one does; a test compares the two on random and on damaged messages.
+//! Anything else, such as another field, a repeated field or a malformed message, is left to the
+//! general decoder. Tests check on random and corrupted messages that both give the same result.
 
 use bytes::Bytes;
 
@@ -36,7 +35,7 @@ const KEY: u8 = 0x0a;
 const PUT_VALUE: u8 = 0x12;
 const PUT_LEASE: u8 = 0x18;
 
-/// The transaction of a `TxnRequest`, if it has one of the shapes.
+/// Decodes a `TxnRequest`, if it has one of these shapes.
 pub(crate) fn txn(message: &Bytes) -> Option<Txn> {
     let mut fields = Fields::of(message);
     let (mut condition, mut success, mut failure) = (None, None, None);
@@ -57,7 +56,7 @@ pub(crate) fn txn(message: &Bytes) -> Option<Txn> {
 
 fn compare(message: &Bytes) -> Option<Compare> {
     let mut fields = Fields::of(message);
-    // Without a field for it, the target is a version.
+    // A missing target field means a version compare.
     let (mut kind, mut key, mut against) = (None, None, None);
     while let Some(tag) = fields.tag() {
         match tag {
@@ -132,7 +131,7 @@ fn get(message: &Bytes) -> Option<Op> {
     Some(Op::Range(Range::of(KeyRange::Key(key_alone(&inner)?))))
 }
 
-/// The key of a message that has nothing else.
+/// Decodes a message that has only a key.
 fn key_alone(message: &Bytes) -> Option<Bytes> {
     let mut fields = Fields::of(message);
     let (KEY, key) = (fields.tag()?, fields.bytes()?) else {
@@ -148,7 +147,7 @@ fn named(key: Option<Bytes>) -> Option<Bytes> {
     key.filter(|key| !key.is_empty())
 }
 
-/// Fills a field that must not be there twice.
+/// Sets a field, failing if it was already set.
 fn once<T>(place: &mut Option<T>, found: T) -> Option<()> {
     place.replace(found).is_none().then_some(())
 }
@@ -170,13 +169,12 @@ impl<'a> Fields<'a> {
         Some(byte)
     }
 
-    /// The next tag; `None` at the end. Only tags of one byte occur in the shapes, and any other
-    /// is one that nobody here knows.
+    /// The next tag, or `None` at the end. The known tags are one byte; a longer one matches none.
     fn tag(&mut self) -> Option<u8> {
         self.byte()
     }
 
-    /// A number that is not negative on the wire: at most 63 bits.
+    /// A varint of at most 63 bits, so a negative number fails.
     fn number(&mut self) -> Option<u64> {
         let mut number = 0;
         for shift in (0..63).step_by(7) {
@@ -189,7 +187,7 @@ impl<'a> Fields<'a> {
         None
     }
 
-    /// A length and as many bytes, shared with the message.
+    /// A length-delimited field, sharing the message's buffer.
     fn bytes(&mut self) -> Option<Bytes> {
         let length = usize::try_from(self.number()?).ok()?;
         let end = self.at.checked_add(length)?;
@@ -219,7 +217,7 @@ mod tests {
         convert::txn(&request, convert::TXN_OPS_MAX).ok()
     }
 
-    /// What the reader of shapes takes, it takes as the general one does.
+    /// Asserts that if this decoder accepts the message, the general one gives the same result.
     fn agrees(message: &Bytes) -> bool {
         let read = txn(message);
         if read.is_some() {

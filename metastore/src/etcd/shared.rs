@@ -1,43 +1,43 @@
-//! What every service of the listener holds: the store, who this member is, and the counters.
+//! The state that all of a listener's services share: the store, the member's identity and
+//! counters.
 
 use std::time::Duration;
 
 use sha2::{Digest, Sha256};
 use tokio_util::sync::CancellationToken;
 
-use super::admission::{Budget, Room};
+use super::admission::{Budget, ResponseBudget};
 use super::alarms::Alarms;
 use super::calls::Calls;
 use super::counters::Counters;
 use super::errors;
 use super::proto::etcdserverpb::ResponseHeader;
-use super::watch::nudge::Nudges;
+use super::watch::progress_queue::ProgressPushes;
 use crate::store::Store;
 use crate::{Error, Revision};
 use tonic::Status;
 
-/// The version of the API that is answered; clients choose features by it, and 3.7 is the first with
-/// streamed lists.
+/// The etcd version reported to clients, which select features by it. 3.7 adds streamed lists.
 pub const VERSION: &str = "3.7.3";
-/// The same without the patch, as etcd's cluster and storage versions are.
+/// The cluster and storage version.
 pub(crate) const VERSION_MINOR: &str = "3.7.0";
-/// The same as etcd's answers about downgrades have it.
+/// The version in downgrade responses.
 pub(crate) const CLUSTER_VERSION: &str = "3.7";
-/// One member without elections: the term never changes, and clients only want it non-zero.
+/// The Raft term in headers. Clients only need it to be non-zero.
 pub(crate) const TERM: u64 = 1;
 
-/// Who this member is to its clients.
+/// This member's identity, as clients see it.
 pub(crate) struct Member {
     pub(crate) cluster_id: u64,
     pub(crate) id: u64,
     pub(crate) name: String,
     pub(crate) client_urls: Vec<String>,
-    /// Shown and never used.
+    /// Reported, but never used.
     pub(crate) peer_urls: Vec<String>,
 }
 
 impl Member {
-    /// Ids are made from the name, so that they outlive restarts; etcd makes its own so too.
+    /// The ID is a hash of the name, so that it is stable across restarts.
     pub(crate) fn new(name: String, client_urls: Vec<String>, peer_urls: Vec<String>) -> Self {
         Member {
             cluster_id: id_of("cluster", "sluice"),
@@ -60,7 +60,7 @@ fn id_of(kind: &str, name: &str) -> u64 {
     hash.update([0]);
     hash.update(name.as_bytes());
     let first = hash.finalize().into_iter().take(8);
-    // The lowest bit keeps it off zero, which clients take for "none".
+    // Clients read zero as "none", so set the lowest bit.
     first.fold(0_u64, |id, byte| (id << 8) | u64::from(byte)) | 1
 }
 
@@ -71,12 +71,12 @@ pub(crate) struct Shared {
     pub(crate) counters: Counters,
     pub(crate) calls: Calls,
     pub(crate) alarms: Alarms,
-    pub(crate) nudges: Nudges,
-    pub(crate) room: Room,
-    pub(crate) snapshots: super::snapshot::Desk,
-    /// What requests may hold that are not read to their end.
+    pub(crate) progress_pushes: ProgressPushes,
+    pub(crate) response_budget: ResponseBudget,
+    pub(crate) snapshots: super::snapshot::SnapshotSlots,
+    /// The budget for incomplete request bodies.
     pub(crate) bodies: Budget,
-    /// Cancelled when the listener drains: endless streams end themselves then.
+    /// Cancelled when the listener drains, which ends long-lived streams.
     pub(crate) stopping: CancellationToken,
     pub(crate) progress_interval: Duration,
     pub(crate) write_timeout: Duration,
@@ -84,16 +84,16 @@ pub(crate) struct Shared {
     pub(crate) request_bytes_max: usize,
 }
 
-/// etcd reads a message up to its request limit and half a mebibyte around it.
+/// etcd reads messages up to this much larger than its request limit.
 const OVERHEAD_BYTES: usize = 512 * 1024;
 
 impl Shared {
-    /// What a message may have that is read at all.
+    /// The size limit of an incoming gRPC message.
     pub(crate) fn message_bytes_max(&self) -> usize {
         self.request_bytes_max.saturating_add(OVERHEAD_BYTES)
     }
 
-    /// The header of an answer as of `revision`.
+    /// A response header for `revision`.
     pub(crate) fn header(&self, revision: Revision) -> Option<ResponseHeader> {
         Some(ResponseHeader {
             cluster_id: self.member.cluster_id,
@@ -103,7 +103,7 @@ impl Shared {
         })
     }
 
-    /// The header of an answer about now.
+    /// A response header for the current revision.
     pub(crate) fn header_now(&self) -> Option<ResponseHeader> {
         self.header(self.store.revision())
     }
@@ -130,8 +130,7 @@ impl Shared {
         self.store.failure().or_else(of_replica)
     }
 
-    /// Waits for a change of the store, but not for ever: past the deadline its outcome is unknown
-    /// to us, and the wire has a word for that.
+    /// Waits for a store operation until the write timeout, and then reports an unknown outcome.
     pub(crate) async fn settle<T>(
         &self,
         change: impl Future<Output = Result<T, Error>>,

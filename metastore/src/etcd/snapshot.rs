@@ -1,8 +1,7 @@
-//! `Snapshot`: the whole store at one revision, as a stream.
+//! The `Snapshot` call, which streams the store at one revision.
 //!
-//! A thread makes the pieces and waits for the client to take them; what the wire does not take is
-//! not made. The pinned revision is a value, so writes go on beside it, yet it keeps alive what they
-//! supersede: a client that has stopped reading is let go.
+//! A blocking thread produces pieces as the client reads them. Writes continue meanwhile, but the
+//! snapshot keeps superseded versions in memory, so a client that stops reading is disconnected.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,52 +19,51 @@ use super::shared::Shared;
 use crate::Error;
 use crate::backup::Snapshot;
 
-/// Snapshots that are under way at once. Each holds a thread and a revision; an operator takes one,
-/// and a schedule of somebody else's perhaps another.
+/// The limit on concurrent snapshots, each of which holds a thread and a revision.
 const SNAPSHOTS_MAX: usize = 4;
-/// Pieces made ahead of what the connection takes.
+/// Pieces buffered ahead of the connection.
 const PIECES_AHEAD: usize = 2;
-/// How long a client may take no piece before it counts as gone.
+/// How long a client may read nothing before it is disconnected.
 const STALL: Duration = Duration::from_secs(60);
 
-/// The answer's stream.
+/// The response stream.
 pub(crate) type Pieces = ReceiverStream<Result<pb::SnapshotResponse, Status>>;
 
-/// Where snapshots are admitted.
+/// Limits the number of concurrent snapshots.
 #[derive(Debug)]
-pub(crate) struct Desk(Arc<Semaphore>);
+pub(crate) struct SnapshotSlots(Arc<Semaphore>);
 
-impl Default for Desk {
+impl Default for SnapshotSlots {
     fn default() -> Self {
-        Desk(Arc::new(Semaphore::new(SNAPSHOTS_MAX)))
+        SnapshotSlots(Arc::new(Semaphore::new(SNAPSHOTS_MAX)))
     }
 }
 
-/// Begins a snapshot of now.
+/// Starts a snapshot of the current revision.
 pub(crate) fn stream(shared: &Arc<Shared>) -> Result<Pieces, Status> {
     let permit = Arc::clone(&shared.snapshots.0).try_acquire_owned();
     let permit = permit.map_err(|_none_left| errors::too_many_requests())?;
     let (pieces, stream) = channel(PIECES_AHEAD + 1);
-    // A stream that just ends would pass for a whole one: there is always room to say why.
-    let ending = pieces.clone().try_reserve_owned();
-    let ending = ending.map_err(|_new_and_full| errors::too_many_requests())?;
+    // Reserve a slot for an error, since a stream that simply ended would look complete.
+    let error_slot = pieces.clone().try_reserve_owned();
+    let error_slot = error_slot.map_err(|_new_and_full| errors::too_many_requests())?;
     let shared = Arc::clone(shared);
     let runtime = Handle::current();
-    tokio::task::spawn_blocking(move || send(&shared, &pieces, ending, &runtime, permit));
+    tokio::task::spawn_blocking(move || send(&shared, &pieces, error_slot, &runtime, permit));
     Ok(ReceiverStream::new(stream))
 }
 
-/// Why no more pieces are made.
+/// Why the stream ends early.
 enum End {
-    /// Nobody is there to hear why.
+    /// The client has disconnected.
     Gone,
-    Told(Status),
+    Failed(Status),
 }
 
 fn send(
     shared: &Shared,
     pieces: &Sender<Result<pb::SnapshotResponse, Status>>,
-    ending: OwnedPermit<Result<pb::SnapshotResponse, Status>>,
+    error_slot: OwnedPermit<Result<pb::SnapshotResponse, Status>>,
     runtime: &Handle,
     _permit: OwnedSemaphorePermit,
 ) {
@@ -76,23 +74,23 @@ fn send(
         snapshot.write(&mut |piece, left| {
             let message = message(shared, &snapshot, piece, left);
             runtime
-                .block_on(give(shared, pieces, message))
+                .block_on(send_piece(shared, pieces, message))
                 .map_err(|why| {
                     end = Some(why);
-                    // Stops the writer; `end` says why.
+                    // Any error stops the writer. The real reason is in `end`.
                     Error::Overloaded
                 })
         })
     });
-    let told = match (outcome, end) {
+    let failure = match (outcome, end) {
         (Ok(()), _) | (_, Some(End::Gone)) => return,
-        (_, Some(End::Told(status))) => status,
+        (_, Some(End::Failed(status))) => status,
         (Err(error), None) => {
             tracing::warn!(%error, "a snapshot ended early");
             errors::status(&error)
         }
     };
-    ending.send(Err(told));
+    error_slot.send(Err(failure));
 }
 
 fn message(shared: &Shared, of: &Snapshot, piece: Bytes, left: u64) -> pb::SnapshotResponse {
@@ -104,19 +102,19 @@ fn message(shared: &Shared, of: &Snapshot, piece: Bytes, left: u64) -> pb::Snaps
     }
 }
 
-async fn give(
+async fn send_piece(
     shared: &Shared,
     pieces: &Sender<Result<pb::SnapshotResponse, Status>>,
     message: pb::SnapshotResponse,
 ) -> Result<(), End> {
     tokio::select! {
         biased;
-        // First: an end must not wait for a client.
-        () = shared.stopping.cancelled() => Err(End::Told(errors::stopped())),
+        // A shutdown must not wait for the client.
+        () = shared.stopping.cancelled() => Err(End::Failed(errors::stopped())),
         sent = tokio::time::timeout(STALL, pieces.send(Ok(message))) => match sent {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_closed)) => Err(End::Gone),
-            Err(_elapsed) => Err(End::Told(errors::too_many_requests())),
+            Err(_elapsed) => Err(End::Failed(errors::too_many_requests())),
         },
     }
 }

@@ -1,8 +1,7 @@
-//! TLS of the listener: one provider, a client certificate asked for wherever there is a CA.
+//! The listener's TLS configuration. Client certificates are required if a CA is configured.
 //!
-//! The files are compared with what was read from them, at most once a second and as clients come:
-//! so a renewed certificate is shown to the next client, and nothing is done while nobody comes.
-//! Files that cannot be used leave what there was, and are said once.
+//! When a client connects, the files are checked for changes, at most once per second. If changed
+//! files are invalid, the previous certificates stay in use and a warning is logged once.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,8 +21,8 @@ use tokio_rustls::TlsAcceptor;
 use super::options::{EtcdTls, ListenError, TlsVersions};
 use super::x509_v1;
 
-/// How long what was read is taken for what is there.
-const FRESH: Duration = Duration::from_secs(1);
+/// The minimum time between two checks of the files.
+const RELOAD_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const VERSIONS_12: &[&SupportedProtocolVersion] = &[&version::TLS12];
 const VERSIONS_13: &[&SupportedProtocolVersion] = &[&version::TLS13];
 
@@ -31,15 +30,15 @@ const VERSIONS_13: &[&SupportedProtocolVersion] = &[&version::TLS13];
 pub(crate) struct Certificates {
     files: EtcdTls,
     current: ArcSwap<ServerConfig>,
-    read: Mutex<Read>,
+    read: Mutex<LastRead>,
 }
 
-struct Read {
+struct LastRead {
     at: Instant,
     contents: Contents,
 }
 
-/// What each file held; unreadable ones hold nothing.
+/// The contents of each file, or `None` if it is unreadable.
 type Contents = Vec<Option<Vec<u8>>>;
 
 impl EtcdTls {
@@ -59,11 +58,11 @@ impl Certificates {
     /// # Errors
     /// `Certificate` or `Tls` when they cannot be used.
     pub(crate) fn read(files: &EtcdTls) -> Result<Self, ListenError> {
-        // Before they are used: what changes in between is then seen as a change.
+        // Read these before parsing, so that a change in between triggers a reload.
         let contents = contents(files);
         Ok(Certificates {
             current: ArcSwap::new(server_config(files)?),
-            read: Mutex::new(Read {
+            read: Mutex::new(LastRead {
                 at: Instant::now(),
                 contents,
             }),
@@ -71,8 +70,8 @@ impl Certificates {
         })
     }
 
-    /// Whether a name is shown by everybody who comes in.
-    pub(crate) fn asks_for_names(&self) -> bool {
+    /// Whether every client must present a certificate.
+    pub(crate) fn requires_client_certificate(&self) -> bool {
         self.files.client_ca_file.is_some()
     }
 
@@ -81,18 +80,18 @@ impl Certificates {
         self.files.client_ca_file.as_deref()
     }
 
-    /// For the next client. Reads a few small files when that was not done for a second.
+    /// The acceptor for the next connection, after checking the files if that is due.
     pub(crate) fn acceptor(&self) -> TlsAcceptor {
         self.refresh();
         TlsAcceptor::from(self.current.load_full())
     }
 
     fn refresh(&self) {
-        // Whoever is second takes what there is rather than wait.
+        // Another connection is checking already, so use the current certificates.
         let Some(mut read) = self.read.try_lock() else {
             return;
         };
-        if read.at.elapsed() < FRESH {
+        if read.at.elapsed() < RELOAD_CHECK_INTERVAL {
             return;
         }
         read.at = Instant::now();
@@ -109,7 +108,7 @@ impl Certificates {
                     "reloaded the certificates of the etcd listener"
                 );
             }
-            // Half-written files come by here too, and are looked at again when they change.
+            // A half-written file also ends up here, and is retried when it changes.
             Err(error) => tracing::warn!(
                 %error,
                 "certificates of the etcd listener changed and cannot be used; keeping the old ones"
@@ -125,7 +124,7 @@ fn contents(files: &EtcdTls) -> Contents {
     paths.map(|path| std::fs::read(path).ok()).collect()
 }
 
-/// Reads the files and builds the server's side.
+/// Reads the files and builds the server configuration.
 fn server_config(tls: &EtcdTls) -> Result<Arc<ServerConfig>, ListenError> {
     let identity = load_identity(&tls.cert_file, &tls.key_file)?;
     let provider = Arc::new(provider(&tls.cipher_suites)?);
@@ -189,7 +188,7 @@ fn rustls_name(suite: &str) -> String {
     }
 }
 
-/// Those of 1.3 are never chosen, as in Go: there is none among them to leave out.
+/// Restricts the TLS 1.2 cipher suites. As in Go, those of TLS 1.3 are not configurable.
 fn provider(suites: &[String]) -> Result<CryptoProvider, ListenError> {
     let mut provider = aws_lc_rs::default_provider();
     if suites.is_empty() {
@@ -235,7 +234,7 @@ fn verifier(
     let mut lists = Vec::new();
     if let Some(path) = crl {
         lists = revocation_lists(path)?;
-        // A list says who is out; of those it does not speak of it says nothing.
+        // Accept certificates whose issuer has no revocation list.
         builder = builder
             .with_crls(lists.clone())
             .allow_unknown_revocation_status();
@@ -251,7 +250,7 @@ fn verifier(
     }))
 }
 
-/// PEM as everything else, or the one bare list (DER) that etcd takes as well.
+/// Reads revocation lists in PEM, or a single one in DER, which etcd also accepts.
 fn revocation_lists(
     path: &Path,
 ) -> Result<Vec<CertificateRevocationListDer<'static>>, ListenError> {

@@ -1,8 +1,7 @@
-//! `mvccpb.KeyValue` as the server sends it: the bytes a write encoded once, copied and never
-//! encoded again.
+//! The server's `mvccpb.KeyValue`, which copies a record's stored bytes instead of encoding it
+//! again.
 //!
-//! The server only ever sends this message, so reading one is not provided for: fields that arrive
-//! are skipped.
+//! The server never receives this message, so decoding skips every field.
 
 use std::hash::{Hash, Hasher};
 
@@ -21,10 +20,10 @@ const MOD_REVISION: u32 = 3;
 const VERSION: u32 = 4;
 const LEASE: u32 = 6;
 
-/// One key-value pair of an answer.
+/// A key-value pair in a response.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum KeyValue {
-    /// Nothing; only what a decoder starts from.
+    /// The default value, which decoding needs.
     #[default]
     Empty,
     /// A stored version, whole.
@@ -89,7 +88,7 @@ impl prost::Message for KeyValue {
     }
 }
 
-/// Appends the field of a key, which an answer always has.
+/// Appends the key field.
 fn put_key(key: &[u8], buf: &mut impl BufMut) {
     encode_key(KEY, WireType::LengthDelimited, buf);
     encode_varint(key.len() as u64, buf);
@@ -101,7 +100,7 @@ fn key_len(key: &[u8]) -> usize {
     1 + encoded_len_varint(key.len() as u64) + key.len()
 }
 
-/// Generated messages that hold one derive it; the revisions tell pairs apart well enough.
+/// Generated messages that contain one derive `Hash`. The key and revision are enough.
 impl Hash for KeyValue {
     fn hash<H: Hasher>(&self, state: &mut H) {
         match self {

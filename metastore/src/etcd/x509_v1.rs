@@ -17,7 +17,7 @@ use x509_parser::oid_registry::{OID_PKCS1_SHA1WITHRSA, OID_SHA1_WITH_RSA};
 use x509_parser::x509::X509Version;
 use x509_parser::{parse_x509_certificate, parse_x509_crl};
 
-/// The certificate, if it is of version 1.
+/// Parses a certificate, if it is of version 1.
 #[must_use]
 pub fn parse(der: &[u8]) -> Option<X509Certificate<'_>> {
     let mut parser = X509CertificateParser::new().with_deep_parse_extensions(false);

@@ -1,7 +1,7 @@
-//! Reading back the values of events that have left the memory, away from the watcher's thread.
+//! Loads the evicted values of a batch of events on a blocking thread.
 //!
-//! The watcher's cursor stays where it was until the batch is whole, so that what it says of its
-//! progress stays true; then the bell of its family rings.
+//! The watcher's cursor does not advance until the batch is complete, so its reported progress
+//! stays correct. The watchers of its family are then woken.
 
 use std::sync::Arc;
 
@@ -10,14 +10,13 @@ use parking_lot::Mutex;
 use super::{Change, EventBatch};
 use crate::Error;
 use crate::changelog::family::Family;
-use crate::cold::{Kept, load};
+use crate::cold::{StoredRecord, load};
 use crate::shared::Shared;
 
-/// Bytes of values that are read back for one batch: as many as one read brings, so that a watcher
-/// far behind takes little memory.
+/// The bytes loaded for one batch: a single read, so that a lagging watcher uses little memory.
 const READ_BYTES: usize = 1 << 20;
 
-/// The values that events of a batch lack.
+/// The evicted values that a batch needs.
 #[derive(Debug, Default)]
 pub(super) struct Missing {
     values: Vec<Value>,
@@ -26,10 +25,10 @@ pub(super) struct Missing {
 
 #[derive(Debug)]
 struct Value {
-    /// The event's place in the batch.
+    /// The event's index in the batch.
     at: usize,
     is_previous: bool,
-    kept: Kept,
+    stored_record: StoredRecord,
 }
 
 impl Missing {
@@ -37,35 +36,35 @@ impl Missing {
         self.values.is_empty()
     }
 
-    /// Whether the batch had better end.
-    pub(super) fn is_much(&self) -> bool {
+    /// Whether the batch should end here.
+    pub(super) fn is_full_read(&self) -> bool {
         self.bytes >= READ_BYTES
     }
 
-    pub(super) fn changed(&mut self, at: usize, kept: &Kept) {
-        self.add(at, false, kept);
+    pub(super) fn changed(&mut self, at: usize, stored_record: &StoredRecord) {
+        self.add(at, false, stored_record);
     }
 
-    pub(super) fn previous(&mut self, at: usize, kept: &Kept) {
-        self.add(at, true, kept);
+    pub(super) fn previous(&mut self, at: usize, stored_record: &StoredRecord) {
+        self.add(at, true, stored_record);
     }
 
-    fn add(&mut self, at: usize, is_previous: bool, kept: &Kept) {
-        self.bytes += kept.bytes();
+    fn add(&mut self, at: usize, is_previous: bool, stored_record: &StoredRecord) {
+        self.bytes += stored_record.bytes();
         self.values.push(Value {
             at,
             is_previous,
-            kept: kept.clone(),
+            stored_record: stored_record.clone(),
         });
     }
 }
 
-/// A batch on its way.
+/// A batch whose values are being loaded.
 #[derive(Debug)]
-pub(super) struct Reading(Arc<Mutex<Option<Result<EventBatch, Error>>>>);
+pub(super) struct PendingBatch(Arc<Mutex<Option<Result<EventBatch, Error>>>>);
 
-impl Reading {
-    /// Begins to read, on a thread that may block if there is a runtime, else on this one.
+impl PendingBatch {
+    /// Starts loading on a blocking thread, or on this one if there is no runtime.
     pub(super) fn begin(
         shared: &Arc<Shared>,
         family: Option<Family>,
@@ -73,30 +72,30 @@ impl Reading {
         missing: Missing,
     ) -> Self {
         let outcome = Arc::new(Mutex::new(None));
-        let place = Arc::clone(&outcome);
+        let slot = Arc::clone(&outcome);
         let shared = Arc::clone(shared);
         let read = move || {
             let whole = fill(batch, missing);
-            *place.lock() = Some(whole);
+            *slot.lock() = Some(whole);
             shared.log.notify_family(family);
         };
         match tokio::runtime::Handle::try_current() {
             Ok(runtime) => drop(runtime.spawn_blocking(read)),
             Err(_none) => read(),
         }
-        Reading(outcome)
+        PendingBatch(outcome)
     }
 
-    /// The batch, once it is whole.
+    /// Takes the batch, if it is complete.
     pub(super) fn take(&self) -> Option<Result<EventBatch, Error>> {
         self.0.lock().take()
     }
 }
 
 fn fill(mut batch: EventBatch, missing: Missing) -> Result<EventBatch, Error> {
-    let kepts = missing.values.iter().map(|one| one.kept.clone());
-    let kepts: Vec<Kept> = kepts.collect();
-    let records = load(&kepts, false)?;
+    let stored_records = missing.values.iter().map(|one| one.stored_record.clone());
+    let stored_records: Vec<StoredRecord> = stored_records.collect();
+    let records = load(&stored_records, false)?;
     for (one, record) in missing.values.iter().zip(records) {
         let Some(event) = batch.events.get_mut(one.at) else {
             continue;

@@ -1,4 +1,4 @@
-//! What changed, in revision order, for those who watch.
+//! Watches, and the events that they deliver in revision order.
 
 use crate::{KeyRange, Record, Revision};
 
@@ -11,9 +11,9 @@ pub use watcher::{Bell, Watcher};
 /// One change of one key.
 #[derive(Clone, Debug)]
 pub struct Event {
-    /// What it became, or that it went.
+    /// The put or delete.
     pub change: Change,
-    /// What it was before, when known and asked for.
+    /// The previous version, if it was requested and is known.
     pub previous: Option<Record>,
 }
 
@@ -22,18 +22,18 @@ pub struct Event {
 pub struct Watch {
     /// The keys.
     pub range: KeyRange,
-    /// The first revision wanted; `None` is the next one to come. It may lie in the future.
+    /// The first revision to deliver, which may be in the future. `None` means the next one.
     pub start: Option<Revision>,
-    /// Whether events carry what was there before. Events at or below the floor that held when the
-    /// watch began come without it, as from etcd.
+    /// Whether events carry the previous version. As in etcd, it is omitted at or below the compact
+    /// revision at the time the watch started.
     pub want_previous: bool,
 }
 
-/// What a watcher is handed: whole revisions, never a part of one.
+/// The events of one or more complete revisions.
 #[derive(Clone, Debug)]
 pub struct EventBatch {
-    /// Events of one or more whole revisions, in order; may be empty when none matched.
+    /// The events, in order. It is empty if none matched.
     pub events: Vec<Event>,
-    /// Every event of the watch up to here is in this batch or one before it.
+    /// Every event up to this revision is in this batch or an earlier one.
     pub through: Revision,
 }

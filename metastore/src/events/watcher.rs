@@ -1,8 +1,7 @@
-//! A watcher: a range and a cursor, nothing more.
+//! A watcher: a key range and a cursor into the change log.
 //!
-//! It has no queue. Whoever holds it pulls whole revisions from the log of changes at their own
-//! pace; a slow one costs nothing but the history it still wants, and that is bounded by
-//! compaction: once overtaken it gets `Compacted`, never a gap.
+//! It has no queue. Its owner pulls whole revisions at its own pace, so a slow watcher uses no
+//! extra memory. If compaction overtakes it, it gets `Compacted`, never a gap.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -10,41 +9,41 @@ use std::task::{Context, Poll};
 
 use tokio::sync::futures::OwnedNotified;
 
-use super::catch_up::{Missing, Reading};
+use super::catch_up::{Missing, PendingBatch};
 use super::{Change, Event, EventBatch, Watch};
 use crate::changelog::family::Family;
 use crate::changelog::log::{Chunk, Held, Stored};
-use crate::cold::Kept;
+use crate::cold::StoredRecord;
 use crate::faults::{Fault, injected};
 use crate::index::Version;
 use crate::shared::Shared;
 use crate::state::State;
 use crate::{Error, KeyRange, Record, Revision};
 
-/// Events after which a batch ends at the next whole revision: enough to fill a large frame, small
-/// enough that a catching-up watcher does not hold a core for long.
+/// A batch ends at the first revision boundary after this many events: enough to fill a large frame
+/// without holding a core for long.
 const BATCH_EVENTS: usize = 512;
-/// Changes looked at in one call before it gives its thread back (about a millisecond).
-const LOOK_MAX: usize = 16 * 1024;
+/// Changes examined per call, which is about a millisecond of work.
+const SCAN_CHANGES_MAX: usize = 16 * 1024;
 /// Chunks copied out of the log at a time.
 const CHUNKS: usize = 64;
 
-/// A cursor over the changes of a range; dropping it is all there is to cancelling.
+/// A cursor over the changes in a key range. Dropping it cancels the watch.
 #[derive(Debug)]
 pub struct Watcher {
     shared: Arc<Shared>,
     range: KeyRange,
     family: Option<Family>,
     want_previous: bool,
-    /// Events up to here come without what was there before, as the floor stood at the beginning.
-    bare_through: Revision,
-    /// The next revision to hand on.
+    /// The compact revision when the watch started. Events up to it have no previous version.
+    no_previous_through: Revision,
+    /// The next revision to deliver.
     next: Revision,
-    /// Events up to where the cursor goes next, some of whose values are being read.
-    reading: Option<Reading>,
+    /// The next batch, while some of its values are being loaded.
+    pending: Option<PendingBatch>,
 }
 
-/// A wait for what may concern one watch; see [`Watcher::bell`]. It may ring for nothing.
+/// Resolves when a watch may have new events; see [`Watcher::bell`]. Wakeups can be spurious.
 #[derive(Debug)]
 #[must_use = "a bell does nothing unless it is awaited"]
 pub struct Bell(Option<Pin<Box<OwnedNotified>>>);
@@ -55,7 +54,7 @@ impl Future for Bell {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
         match &mut self.0 {
             Some(bell) => bell.as_mut().poll(cx),
-            // Every family has a slot, so this is not reached; ringing at once is safe.
+            // Unreachable, since every family has a slot. A spurious wakeup is safe anyway.
             None => Poll::Ready(()),
         }
     }
@@ -78,41 +77,40 @@ impl Watcher {
             family: Family::of_range(&watch.range),
             range: watch.range,
             want_previous: watch.want_previous,
-            bare_through: state.floor,
+            no_previous_through: state.floor,
             next,
-            reading: None,
+            pending: None,
             shared,
         })
     }
 
-    /// Every event of this watch up to here has been handed out. For a watch that starts in the
-    /// future this is the revision before its start, which the store has not reached.
+    /// Every event up to this revision has been delivered. For a watch that starts in the future,
+    /// it is the revision before the start.
     ///
-    /// It moves only when [`Watcher::next`] or [`Watcher::poll_now`] is called.
+    /// It advances only in [`Watcher::next`] and [`Watcher::poll_now`].
     #[must_use]
     pub fn through(&self) -> Revision {
         self.next.prev()
     }
 
-    /// Rings once something that may concern this watch becomes visible after this call, or the
-    /// store stops. For whoever holds many watchers: take the bell, then [`Watcher::poll_now`],
-    /// then wait, and nothing is missed in between.
+    /// Returns a future that resolves when a change that may concern this watch becomes visible, or
+    /// the store stops. To miss nothing, call this first, then [`Watcher::poll_now`], then wait.
     pub fn bell(&self) -> Bell {
         Bell(self.shared.log.notified_owned(self.family).map(Box::pin))
     }
 
-    /// Waits for at least one event and hands on whole revisions.
+    /// Waits for at least one event, and returns whole revisions.
     ///
     /// # Errors
-    /// `Compacted` when compaction overtook the cursor, `Stopped` when the store has stopped and
-    /// everything visible was handed on.
+    /// `Compacted` if compaction overtook the cursor, or `Stopped` once the store has stopped and
+    /// every visible event was delivered.
     ///
     /// # Cancellation
-    /// Safe: events are taken only by a call that returns them.
+    /// Safe: only a call that returns events consumes them.
     pub async fn next(&mut self) -> Result<EventBatch, Error> {
         let shared = Arc::clone(&self.shared);
         loop {
-            // Listening begins before looking, so that nothing is missed in between.
+            // Register for the wakeup before polling, so that no change is missed.
             let mut bell = std::pin::pin!(shared.log.notified(self.family));
             if let Some(bell) = bell.as_mut().as_pin_mut() {
                 bell.enable();
@@ -131,38 +129,44 @@ impl Watcher {
         }
     }
 
-    /// What is there already, without waiting. `None` means the watch has everything visible, and
-    /// [`Watcher::through`] says up to where, or that values are being read back, in which case the
-    /// bell rings once they are there; a batch without events means there is more to look at.
+    /// Returns the available events without waiting. An empty batch means there is more to scan.
+    /// `None` means that the watch is up to date, or that values are being loaded, in which case
+    /// its [`Bell`] resolves when they are ready.
     ///
     /// # Errors
-    /// `Compacted` when compaction overtook the cursor; `Corrupt` or `Io` when a value cannot be
-    /// read back.
+    /// `Compacted` if compaction overtook the cursor, or `Corrupt` or `Io` if a value cannot be
+    /// loaded.
     pub fn poll_now(&mut self) -> Result<Option<EventBatch>, Error> {
-        if let Some(reading) = &self.reading {
-            let Some(read) = reading.take() else {
+        if let Some(pending) = &self.pending {
+            let Some(read) = pending.take() else {
                 return Ok(None);
             };
-            self.reading = None;
+            self.pending = None;
             let batch = read?;
             self.next = batch.through.next();
             return Ok(Some(batch));
         }
         let begin = self.next;
         let mut missing = Missing::default();
-        let found = self.look(&mut missing)?;
+        let found = self.collect_batch(&mut missing)?;
         let batch = match found {
             Some(batch) if !missing.is_empty() => batch,
             found => return Ok(found),
         };
+        // Hold the cursor back, so that `through` does not cover undelivered events.
         self.next = begin;
-        self.reading = Some(Reading::begin(&self.shared, self.family, batch, missing));
-        // Without a runtime it was read on the spot.
+        self.pending = Some(PendingBatch::begin(
+            &self.shared,
+            self.family,
+            batch,
+            missing,
+        ));
+        // Without a runtime, the values have been loaded already.
         self.poll_now()
     }
 
-    /// Moves the cursor; events whose values have left the memory lack them, and are told.
-    fn look(&mut self, missing: &mut Missing) -> Result<Option<EventBatch>, Error> {
+    /// Advances the cursor. Events with evicted values lack them, and are listed in `missing`.
+    fn collect_batch(&mut self, missing: &mut Missing) -> Result<Option<EventBatch>, Error> {
         let state = self.shared.view();
         if self.next > state.revision {
             return Ok(None);
@@ -175,11 +179,11 @@ impl Watcher {
             if self.shared.log.is_overtaken(self.family, self.next) {
                 return Err(compacted(self.next, &state));
             }
-            // It slept while others' changes were given up.
+            // Only changes of other families were compacted, so skip ahead.
             self.next = state.floor;
         }
         let mut events = Vec::new();
-        let mut looked = 0;
+        let mut scanned = 0;
         let mut is_full = false;
         while self.next <= state.revision && !is_full {
             let Some(chunks) = self.shared.log.chunks_from(self.next, CHUNKS) else {
@@ -189,16 +193,18 @@ impl Watcher {
                 .first()
                 .is_none_or(|first| first.first > state.revision)
             {
-                // Revisions without a change are rare: those before the first write, and those that
-                // a restore raised the store by. What follows them is not visible yet.
+                // The revisions before the first write, and those that a restore added, have no
+                // changes. The next change is not visible yet.
                 self.next = state.revision.next();
             }
             for chunk in &chunks {
                 if chunk.first > state.revision {
                     break;
                 }
-                looked += self.scan(chunk, &state, &mut events, missing)?;
-                is_full = events.len() >= BATCH_EVENTS || looked >= LOOK_MAX || missing.is_much();
+                scanned += self.scan(chunk, &state, &mut events, missing)?;
+                is_full = events.len() >= BATCH_EVENTS
+                    || scanned >= SCAN_CHANGES_MAX
+                    || missing.is_full_read();
                 if is_full {
                     break;
                 }
@@ -211,7 +217,7 @@ impl Watcher {
         Ok(Some(EventBatch { events, through }))
     }
 
-    /// The log ends above the cursor: hand on what was found, and the error with the next call.
+    /// Handles a compaction during a scan: returns the events found, and fails on the next call.
     fn overtaken(&self, events: Vec<Event>) -> Result<Option<EventBatch>, Error> {
         if events.is_empty() {
             return Err(compacted(self.next, &self.shared.view()));
@@ -220,7 +226,7 @@ impl Watcher {
         Ok(Some(EventBatch { events, through }))
     }
 
-    /// Takes what matches out of one chunk, up to a whole revision; answers how much it looked at.
+    /// Collects a chunk's matching events up to a revision boundary. Returns the changes examined.
     fn scan(
         &mut self,
         chunk: &Chunk,
@@ -235,21 +241,21 @@ impl Watcher {
             self.next = chunk.last.min(state.revision).next();
             return Ok(1);
         }
-        let mut looked = 0;
+        let mut scanned = 0;
         for stored in chunk.changes_from(self.next).iter() {
-            // Gathered keys may be ahead of what is visible.
+            // A packed chunk can include revisions that are not visible yet.
             if stored.revision > state.revision {
                 break;
             }
             let is_new = stored.revision != self.next.prev();
-            if is_new && (events.len() >= BATCH_EVENTS || missing.is_much()) {
+            if is_new && (events.len() >= BATCH_EVENTS || missing.is_full_read()) {
                 self.next = stored.revision;
-                return Ok(looked);
+                return Ok(scanned);
             }
-            looked += 1;
+            scanned += 1;
             if self.wants(stored) {
                 let event = self.take(stored, state, events.len(), missing)?;
-                let is_lost = stored.revision == self.bare_through
+                let is_lost = stored.revision == self.no_previous_through
                     && matches!(event.change, Change::Delete { .. });
                 if !(is_lost && injected(Fault::DeleteAtFloorLost)) {
                     events.push(event);
@@ -258,7 +264,7 @@ impl Watcher {
             self.next = stored.revision.next();
         }
         self.next = chunk.last.min(state.revision).next();
-        Ok(looked)
+        Ok(scanned)
     }
 
     fn wants(&self, stored: &Stored) -> bool {
@@ -266,7 +272,7 @@ impl Watcher {
             && (self.range.contains(stored.key()) || injected(Fault::FilterLeaks))
     }
 
-    /// The event of a change, to be the one at place `at`.
+    /// Builds the event for a change, which will have index `at` in the batch.
     fn take(
         &self,
         stored: &Stored,
@@ -274,24 +280,26 @@ impl Watcher {
         at: usize,
         missing: &mut Missing,
     ) -> Result<Event, Error> {
-        let wants_previous = self.want_previous && stored.revision > self.bare_through;
+        let wants_previous = self.want_previous && stored.revision > self.no_previous_through;
         let (change, previous) = match &stored.held {
             Held::Put(record, previous) => {
                 let previous = previous.as_ref().filter(|_| wants_previous);
                 (Change::Put(record.clone()), previous)
             }
-            Held::Delete(made) => {
-                let previous = made.previous.as_ref().filter(|_| wants_previous);
-                (made.change.clone(), previous)
+            Held::Delete(delete) => {
+                let previous = delete.previous.as_ref().filter(|_| wants_previous);
+                (delete.change.clone(), previous)
             }
             Held::Key(key) => {
                 let swept = || compacted(stored.revision, &self.shared.view());
                 let history = state.index.get(key.bytes()).ok_or_else(swept)?;
                 let change = match history.exactly(stored.revision).ok_or_else(swept)? {
-                    Version::Put(kept) => Change::Put(kept.resident().unwrap_or_else(|| {
-                        missing.changed(at, kept);
-                        kept.bare()
-                    })),
+                    Version::Put(stored_record) => {
+                        Change::Put(stored_record.resident().unwrap_or_else(|| {
+                            missing.changed(at, stored_record);
+                            stored_record.bare()
+                        }))
+                    }
                     Version::Tombstone(record) => Change::Delete {
                         key: record.key_bytes(),
                         revision: record.mod_revision(),
@@ -299,24 +307,24 @@ impl Watcher {
                 };
                 let before = || history.at(stored.revision.prev());
                 let previous = wants_previous.then(before).flatten();
-                (change, previous.and_then(Version::kept))
+                (change, previous.and_then(Version::stored_record))
             }
         };
-        let whole = |kept: &Kept| {
-            kept.resident().unwrap_or_else(|| {
-                missing.previous(at, kept);
-                kept.bare()
+        let whole = |stored_record: &StoredRecord| {
+            stored_record.resident().unwrap_or_else(|| {
+                missing.previous(at, stored_record);
+                stored_record.bare()
             })
         };
         let previous = previous.map(whole);
         let mut event = Event { change, previous };
-        spoil(&mut event);
+        inject_faults(&mut event);
         Ok(event)
     }
 }
 
-/// Tells an event as stores did that were wrong about it.
-fn spoil(event: &mut Event) {
+/// Applies the injected bugs that corrupt events.
+fn inject_faults(event: &mut Event) {
     let Change::Put(record) = &event.change else {
         return;
     };

@@ -1,24 +1,24 @@
-//! Steps of the store at which a process may be ended, beside those of its disk.
+//! The store's crash points, in addition to those of the data directory.
 
-/// A step; `death` gives each its name.
+/// A step of the store. `death` has their names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// A batch is durable, and nothing shows it.
+    /// A batch is durable, but not visible.
     Durable,
-    /// Reads show a batch, and nobody was answered.
+    /// A batch is visible, but no response has been sent.
     Shown,
-    /// The callers of a batch were answered.
+    /// A batch's responses have been sent.
     Answered,
-    /// Leases are over, and nothing says so yet.
+    /// A lease has expired, but that is not in the log yet.
     Expiring,
-    /// A compaction is asked for.
+    /// A compaction has been requested.
     Compacting,
-    /// A floor is durable, and nothing shows it.
+    /// A new compact revision is durable, but not visible.
     FloorDurable,
-    /// Something below the floor was let go.
+    /// The sweep has freed some versions.
     Sweeping,
-    /// A checkpoint has its state, and nothing of it is written.
+    /// A checkpoint has its state, but has written nothing.
     Checkpointing,
-    /// A checkpoint is durable, and all that it stands for is still there.
+    /// A checkpoint is durable, but the log has not been trimmed.
     Checkpointed,
 }

@@ -1,11 +1,11 @@
-//! Where one reader collects the answers to many writes.
+//! Collects the results of many writes for one reader.
 //!
-//! A connection has hundreds of writes open at once, and a batch answers many of them: they are put
-//! into one box and the reader is woken once, after the last. No more letters lie in a box than
-//! its reader has writes open, so the inbox's room bounds it.
+//! A connection has hundreds of writes in flight, and one batch completes many of them. Their
+//! results go into one mailbox, and the reader is woken once. The inbox's capacity limits the
+//! writes in flight, and so the mailbox too.
 //!
-//! A lone answer may be brought instead ([`Courier`]): while the sequencer has nothing else to do, it
-//! passes the answer on itself, which spares a change of threads.
+//! An idle sequencer can instead deliver the results on its own thread ([`InlineDelivery`]), which
+//! saves a context switch.
 
 use std::fmt;
 use std::sync::{Arc, OnceLock, Weak};
@@ -14,150 +14,150 @@ use std::task::Context;
 use futures_util::task::AtomicWaker;
 use parking_lot::Mutex;
 
-use super::request::Said;
+use super::request::TxnResult;
 use crate::Error;
 
-/// The answer to the write that was posted under a number.
+/// The result of the write with this ticket.
 #[derive(Debug)]
-pub(crate) struct Letter {
+pub(crate) struct Completion {
     pub(crate) ticket: u64,
-    pub(crate) outcome: Result<Said, Error>,
+    pub(crate) outcome: Result<TxnResult, Error>,
 }
 
-/// Passes the letters of a box on, on the thread that put them in.
-pub(crate) trait Courier: Send + Sync {
-    /// Answers `false` when the reader is at work itself and has to be woken. Never waits.
-    fn bring(&self) -> bool;
+/// Delivers a mailbox's results on the thread that produced them.
+pub(crate) trait InlineDelivery: Send + Sync {
+    /// Returns `false` if the reader is busy and must be woken instead. Never blocks.
+    fn deliver_inline(&self) -> bool;
 }
 
-/// The box.
+/// The results that wait for one reader.
 #[derive(Default)]
 pub(crate) struct Mailbox {
-    letters: Mutex<Vec<Letter>>,
+    completions: Mutex<Vec<Completion>>,
     reader: AtomicWaker,
-    courier: OnceLock<Weak<dyn Courier>>,
+    inline_delivery: OnceLock<Weak<dyn InlineDelivery>>,
 }
 
 impl fmt::Debug for Mailbox {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let letters = self.letters.lock().len();
+        let completions = self.completions.lock().len();
         f.debug_struct("Mailbox")
-            .field("letters", &letters)
+            .field("letters", &completions)
             .finish_non_exhaustive()
     }
 }
 
 impl Mailbox {
-    /// A box whose letters `courier` may bring, for as long as it is there.
-    pub(crate) fn brought_by(&self, courier: Weak<dyn Courier>) {
-        // A box has one reader, who says this once.
-        let _first = self.courier.set(courier);
+    /// Lets `inline_delivery` deliver the results for as long as it exists.
+    pub(crate) fn set_inline_delivery(&self, inline_delivery: Weak<dyn InlineDelivery>) {
+        // A mailbox has one reader, which calls this once.
+        let _first = self.inline_delivery.set(inline_delivery);
     }
 
-    fn bring(&self) {
-        let courier = self.courier.get().and_then(Weak::upgrade);
-        if !courier.is_some_and(|courier| courier.bring()) {
+    fn deliver_inline(&self) {
+        let inline_delivery = self.inline_delivery.get().and_then(Weak::upgrade);
+        if !inline_delivery.is_some_and(|inline_delivery| inline_delivery.deliver_inline()) {
             self.reader.wake();
         }
     }
 
-    /// Puts a letter in; answers whether it is the first, so that the reader must be woken.
-    fn put(&self, letter: Letter) -> bool {
-        let mut letters = self.letters.lock();
-        letters.push(letter);
-        letters.len() == 1
+    /// Adds a result, and returns whether it is the first, so that the reader must be woken.
+    fn put(&self, completion: Completion) -> bool {
+        let mut completions = self.completions.lock();
+        completions.push(completion);
+        completions.len() == 1
     }
 
-    /// Puts a letter in and wakes the reader.
-    pub(crate) fn put_alone(&self, letter: Letter) {
-        if self.put(letter) {
+    /// Adds a result and wakes the reader.
+    pub(crate) fn put_and_wake(&self, completion: Completion) {
+        if self.put(completion) {
             self.reader.wake();
         }
     }
 
-    /// Takes all there is into `into`, and wakes the task of `cx` for the next one.
-    pub(crate) fn take(&self, cx: &Context<'_>, into: &mut Vec<Letter>) {
+    /// Moves all results to `into`, and registers the task of `cx` for the next one.
+    pub(crate) fn take(&self, cx: &Context<'_>, into: &mut Vec<Completion>) {
         self.reader.register(cx.waker());
-        let mut letters = self.letters.lock();
+        let mut completions = self.completions.lock();
         if into.is_empty() {
-            std::mem::swap(&mut *letters, into);
+            std::mem::swap(&mut *completions, into);
         } else {
-            into.append(&mut letters);
+            into.append(&mut completions);
         }
     }
 }
 
-/// Where one write's answer goes. Dropped without one, it says that the outcome is unknown.
+/// Sends one write's result to a mailbox. If it is dropped unused, it reports an unknown outcome.
 #[derive(Debug)]
-pub(crate) struct Envelope {
+pub(crate) struct CompletionSender {
     mailbox: Arc<Mailbox>,
     ticket: u64,
     is_sent: bool,
 }
 
-impl Envelope {
+impl CompletionSender {
     pub(crate) fn new(mailbox: &Arc<Mailbox>, ticket: u64) -> Self {
-        Envelope {
+        CompletionSender {
             mailbox: Arc::clone(mailbox),
             ticket,
             is_sent: false,
         }
     }
 
-    /// Sends the answer and wakes its reader at once.
-    pub(crate) fn send(mut self, outcome: Result<Said, Error>) {
+    /// Sends the result and wakes the reader.
+    pub(crate) fn send(mut self, outcome: Result<TxnResult, Error>) {
         self.is_sent = true;
         let ticket = self.ticket;
-        self.mailbox.put_alone(Letter { ticket, outcome });
+        self.mailbox.put_and_wake(Completion { ticket, outcome });
     }
 
-    /// Sends the answer, and leaves it to `round` to wake its reader.
-    fn send_with(mut self, outcome: Result<Said, Error>, round: &mut Round) {
+    /// Sends the result, and leaves waking the reader to `wake_list`.
+    fn send_with(mut self, outcome: Result<TxnResult, Error>, wake_list: &mut WakeList) {
         self.is_sent = true;
         let ticket = self.ticket;
-        if self.mailbox.put(Letter { ticket, outcome }) {
-            round.boxes.push(Arc::clone(&self.mailbox));
+        if self.mailbox.put(Completion { ticket, outcome }) {
+            wake_list.mailboxes.push(Arc::clone(&self.mailbox));
         }
     }
 }
 
-impl Drop for Envelope {
+impl Drop for CompletionSender {
     fn drop(&mut self) {
         if !self.is_sent {
             let outcome = Err(Error::Uncertain {
                 reason: "the sequencer stopped before it responded".to_owned(),
             });
             let ticket = self.ticket;
-            self.mailbox.put_alone(Letter { ticket, outcome });
+            self.mailbox.put_and_wake(Completion { ticket, outcome });
         }
     }
 }
 
-/// Boxes that got their first letter and whose readers are still to be woken.
+/// Mailboxes that have new results, and whose readers have not been woken yet.
 #[derive(Debug, Default)]
-pub(crate) struct Round {
-    boxes: Vec<Arc<Mailbox>>,
+pub(crate) struct WakeList {
+    mailboxes: Vec<Arc<Mailbox>>,
 }
 
-impl Round {
-    pub(crate) fn add(&mut self, envelope: Envelope, outcome: Result<Said, Error>) {
-        envelope.send_with(outcome, self);
+impl WakeList {
+    pub(crate) fn add(&mut self, sender: CompletionSender, outcome: Result<TxnResult, Error>) {
+        sender.send_with(outcome, self);
     }
 
-    /// Wakes them.
-    pub(crate) fn ring(&mut self) {
-        for mailbox in self.boxes.drain(..) {
+    /// Wakes all the readers.
+    pub(crate) fn wake_all(&mut self) {
+        for mailbox in self.mailboxes.drain(..) {
             mailbox.reader.wake();
         }
     }
 
-    /// Has the letters of a single reader brought; wakes where there are several.
-    pub(crate) fn bring(&mut self) {
-        if self.boxes.len() > 1 {
-            return self.ring();
+    /// Delivers inline if there is a single reader, and otherwise wakes them all.
+    pub(crate) fn deliver_inline(&mut self) {
+        if self.mailboxes.len() > 1 {
+            return self.wake_all();
         }
-        for mailbox in self.boxes.drain(..) {
-            mailbox.bring();
+        for mailbox in self.mailboxes.drain(..) {
+            mailbox.deliver_inline();
         }
     }
 }
@@ -172,16 +172,16 @@ mod tests {
     use crate::txn::TxnAnswer;
 
     #[derive(Default)]
-    struct Rung(AtomicUsize);
+    struct WakeCounter(AtomicUsize);
 
-    impl Wake for Rung {
+    impl Wake for WakeCounter {
         fn wake(self: Arc<Self>) {
             self.0.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    fn answer(revision: u64) -> Result<Said, Error> {
-        Ok(Said::Answer(TxnAnswer {
+    fn answer(revision: u64) -> Result<TxnResult, Error> {
+        Ok(TxnResult::Answer(TxnAnswer {
             revision: Revision::new(revision),
             succeeded: true,
             answers: Vec::new(),
@@ -189,78 +189,84 @@ mod tests {
     }
 
     #[test]
-    fn a_round_of_answers_wakes_its_reader_once() {
-        let rung = Arc::new(Rung::default());
-        let waker = Waker::from(Arc::clone(&rung));
+    fn batch_of_results_wakes_its_reader_once() {
+        let wakes = Arc::new(WakeCounter::default());
+        let waker = Waker::from(Arc::clone(&wakes));
         let cx = Context::from_waker(&waker);
         let mailbox = Arc::new(Mailbox::default());
-        let mut letters = Vec::new();
-        mailbox.take(&cx, &mut letters);
-        let mut round = Round::default();
+        let mut completions = Vec::new();
+        mailbox.take(&cx, &mut completions);
+        let mut wake_list = WakeList::default();
         for ticket in 0..5 {
-            round.add(Envelope::new(&mailbox, ticket), answer(ticket));
+            wake_list.add(CompletionSender::new(&mailbox, ticket), answer(ticket));
         }
-        assert_eq!(rung.0.load(Ordering::Relaxed), 0);
-        round.ring();
-        assert_eq!(rung.0.load(Ordering::Relaxed), 1);
-        mailbox.take(&cx, &mut letters);
-        let tickets: Vec<u64> = letters.iter().map(|letter| letter.ticket).collect();
+        assert_eq!(wakes.0.load(Ordering::Relaxed), 0);
+        wake_list.wake_all();
+        assert_eq!(wakes.0.load(Ordering::Relaxed), 1);
+        mailbox.take(&cx, &mut completions);
+        let tickets: Vec<u64> = completions
+            .iter()
+            .map(|completion| completion.ticket)
+            .collect();
         assert_eq!(tickets, [0, 1, 2, 3, 4]);
     }
 
-    /// Counts what it was asked for; `true` when it can.
-    struct Van(AtomicUsize, bool);
+    /// Counts its calls, and returns the flag.
+    struct FakeDelivery(AtomicUsize, bool);
 
-    impl Courier for Van {
-        fn bring(&self) -> bool {
+    impl InlineDelivery for FakeDelivery {
+        fn deliver_inline(&self) -> bool {
             self.0.fetch_add(1, Ordering::Relaxed);
             self.1
         }
     }
 
     #[test]
-    fn a_lone_answer_is_brought_and_its_reader_woken_when_that_cannot_be() {
+    fn inline_delivery_falls_back_to_waking_the_reader() {
         for can in [true, false] {
-            let (rung, van) = (Arc::new(Rung::default()), Arc::new(Van(0.into(), can)));
-            let waker = Waker::from(Arc::clone(&rung));
+            let (wakes, fake) = (
+                Arc::new(WakeCounter::default()),
+                Arc::new(FakeDelivery(0.into(), can)),
+            );
+            let waker = Waker::from(Arc::clone(&wakes));
             let (one, two) = (Arc::new(Mailbox::default()), Arc::new(Mailbox::default()));
             for mailbox in [&one, &two] {
                 mailbox.take(&Context::from_waker(&waker), &mut Vec::new());
-                let courier: Arc<dyn Courier> = Arc::clone(&van) as _;
-                mailbox.brought_by(Arc::downgrade(&courier));
+                let inline_delivery: Arc<dyn InlineDelivery> = Arc::clone(&fake) as _;
+                mailbox.set_inline_delivery(Arc::downgrade(&inline_delivery));
             }
-            let mut round = Round::default();
-            round.add(Envelope::new(&one, 1), answer(1));
-            round.bring();
-            assert_eq!(van.0.load(Ordering::Relaxed), 1);
-            assert_eq!(rung.0.load(Ordering::Relaxed), usize::from(!can));
+            let mut wake_list = WakeList::default();
+            wake_list.add(CompletionSender::new(&one, 1), answer(1));
+            wake_list.deliver_inline();
+            assert_eq!(fake.0.load(Ordering::Relaxed), 1);
+            assert_eq!(wakes.0.load(Ordering::Relaxed), usize::from(!can));
             let both = [&one, &two];
             for mailbox in both {
                 mailbox.take(&Context::from_waker(&waker), &mut Vec::new());
-                round.add(Envelope::new(mailbox, 2), answer(2));
+                wake_list.add(CompletionSender::new(mailbox, 2), answer(2));
             }
-            round.bring();
-            assert_eq!(van.0.load(Ordering::Relaxed), 1, "two readers are woken");
-            assert_eq!(rung.0.load(Ordering::Relaxed), 2 + usize::from(!can));
-            // A courier that is gone brings nothing.
-            drop(van);
+            wake_list.deliver_inline();
+            assert_eq!(fake.0.load(Ordering::Relaxed), 1, "two readers are woken");
+            assert_eq!(wakes.0.load(Ordering::Relaxed), 2 + usize::from(!can));
+            // If the inline delivery has been dropped, the reader is woken.
+            drop(fake);
             one.take(&Context::from_waker(&waker), &mut Vec::new());
-            round.add(Envelope::new(&one, 3), answer(3));
-            round.bring();
-            assert_eq!(rung.0.load(Ordering::Relaxed), 3 + usize::from(!can));
+            wake_list.add(CompletionSender::new(&one, 3), answer(3));
+            wake_list.deliver_inline();
+            assert_eq!(wakes.0.load(Ordering::Relaxed), 3 + usize::from(!can));
         }
     }
 
     #[test]
-    fn an_envelope_lost_on_the_way_says_that_nobody_knows() {
+    fn dropped_sender_reports_an_unknown_outcome() {
         let mailbox = Arc::new(Mailbox::default());
-        drop(Envelope::new(&mailbox, 7));
-        let mut letters = Vec::new();
-        mailbox.take(&Context::from_waker(Waker::noop()), &mut letters);
-        let [letter] = letters.as_slice() else {
-            panic!("one letter, not {letters:?}");
+        drop(CompletionSender::new(&mailbox, 7));
+        let mut completions = Vec::new();
+        mailbox.take(&Context::from_waker(Waker::noop()), &mut completions);
+        let [completion] = completions.as_slice() else {
+            panic!("one letter, not {completions:?}");
         };
-        assert_eq!(letter.ticket, 7);
-        assert!(matches!(letter.outcome, Err(Error::Uncertain { .. })));
+        assert_eq!(completion.ticket, 7);
+        assert!(matches!(completion.outcome, Err(Error::Uncertain { .. })));
     }
 }

@@ -1,8 +1,8 @@
-//! How callers and the engine reach the sequencer, and how many may wait.
+//! The sequencer's inbox, for requests from callers and outcomes from the engine.
 //!
-//! Room is counted in units of a request and a kibibyte, and held until the request is answered:
-//! so what is queued and what is undecided are bounded together, in number and in bytes. A caller
-//! without room waits in line; when the line itself is too long it is told so at once.
+//! A request takes one unit of capacity plus one per KiB, and holds it until it completes. That
+//! limits the number and size of queued and in-flight requests together. Callers wait for capacity,
+//! and fail at once if too many are waiting already.
 
 pub(crate) mod mailbox;
 pub(crate) mod request;
@@ -18,23 +18,23 @@ use self::request::Waiting;
 use crate::Error;
 use crate::engine::{self, AppendOutcome};
 
-/// Callers that may wait for room, for each unit of it: far more than a loaded apiserver has
-/// requests open, and still only some hundred bytes each.
-const LINE_PER_UNIT: usize = 2;
+/// Waiting callers allowed per unit of capacity: far more than a busy apiserver has requests, at a
+/// few hundred bytes each.
+const WAITERS_PER_UNIT: usize = 2;
 
-/// What the sequencer is told.
+/// A message to the sequencer.
 pub(crate) enum Message {
-    /// Somebody wants something done.
+    /// A caller's request.
     Request(Waiting),
-    /// The engine knows what became of an append, and perhaps where its payload lies.
+    /// The outcome of an append, and possibly the location of its payload.
     Outcome(u64, AppendOutcome, Option<engine::Place>),
-    /// The background checkpoint is over.
+    /// The background checkpoint has ended.
     Checkpointed(Result<(), Error>),
-    /// Write a checkpoint soon; the sender learns what came of it.
+    /// Write a checkpoint soon, and send back the result.
     Defragment(oneshot::Sender<Result<(), Error>>),
     /// The replication layer has sent a command.
     Command,
-    /// Finish and stop; the sender learns when that is done.
+    /// Finish pending work, stop, and notify the sender.
     Close(Option<oneshot::Sender<()>>),
 }
 
@@ -56,16 +56,16 @@ impl Queue {
 /// The sequencer's one queue.
 pub(crate) struct Inbox {
     queue: Mutex<Queue>,
-    bell: Condvar,
-    room: Arc<Semaphore>,
+    wakeup: Condvar,
+    capacity: Arc<Semaphore>,
     units: usize,
-    in_line: AtomicUsize,
+    waiters: AtomicUsize,
 }
 
-/// One place in the line of those who wait for room; given back on drop.
-struct Place<'a>(&'a AtomicUsize);
+/// Counts one waiting caller until dropped.
+struct WaiterGuard<'a>(&'a AtomicUsize);
 
-impl Drop for Place<'_> {
+impl Drop for WaiterGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -76,49 +76,51 @@ impl Inbox {
         let units = units.min(Semaphore::MAX_PERMITS);
         Inbox {
             queue: Mutex::default(),
-            bell: Condvar::new(),
-            room: Arc::new(Semaphore::new(units)),
+            wakeup: Condvar::new(),
+            capacity: Arc::new(Semaphore::new(units)),
             units,
-            in_line: AtomicUsize::new(0),
+            waiters: AtomicUsize::new(0),
         }
     }
 
-    /// Units of room that are taken.
+    /// The units of capacity in use.
     pub(crate) fn taken(&self) -> usize {
-        self.units.saturating_sub(self.room.available_permits())
+        self.units.saturating_sub(self.capacity.available_permits())
     }
 
-    /// Waits for room for a request of so many bytes.
+    /// Waits for capacity for a request of `bytes`.
     ///
     /// # Errors
-    /// `Overloaded` when too many wait already.
-    pub(crate) async fn room_for(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Error> {
-        if let Some(permit) = self.room_now(bytes) {
+    /// `Overloaded` if too many callers are waiting.
+    pub(crate) async fn reserve(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Error> {
+        if let Some(permit) = self.try_reserve(bytes) {
             return Ok(permit);
         }
         let units = self.units_of(bytes);
-        let before = self.in_line.fetch_add(1, Ordering::Relaxed);
-        let _place = Place(&self.in_line);
-        if before >= self.units * LINE_PER_UNIT {
+        let before = self.waiters.fetch_add(1, Ordering::Relaxed);
+        let _waiter = WaiterGuard(&self.waiters);
+        if before >= self.units * WAITERS_PER_UNIT {
             return Err(Error::Overloaded);
         }
-        let permit = Arc::clone(&self.room).acquire_many_owned(units).await;
+        let permit = Arc::clone(&self.capacity).acquire_many_owned(units).await;
         permit.map_err(|_closed| Error::Overloaded)
     }
 
-    /// Room for a request of so many bytes, if there is some at once.
-    pub(crate) fn room_now(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
+    /// Takes capacity for a request of `bytes`, if it is available now.
+    pub(crate) fn try_reserve(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
         let units = self.units_of(bytes);
-        Arc::clone(&self.room).try_acquire_many_owned(units).ok()
+        Arc::clone(&self.capacity)
+            .try_acquire_many_owned(units)
+            .ok()
     }
 
-    /// A request larger than all the room takes all of it.
+    /// A request larger than the whole capacity takes all of it.
     fn units_of(&self, bytes: usize) -> u32 {
         let units = (1 + bytes / 1024).min(self.units);
         u32::try_from(units).unwrap_or(u32::MAX)
     }
 
-    /// Puts requests in, all at once and in order; leaves them when nobody will read them.
+    /// Queues all `messages` in order. If the inbox is closed, they are left in place.
     pub(crate) fn send_all(&self, messages: &mut Vec<Message>) {
         let mut queue = self.queue.lock();
         if queue.is_shut {
@@ -128,11 +130,11 @@ impl Inbox {
         let wake = queue.should_wake(false);
         drop(queue);
         if wake {
-            self.bell.notify_one();
+            self.wakeup.notify_one();
         }
     }
 
-    /// Puts a message in; `false` when the sequencer is gone and nobody will read it.
+    /// Queues a message, or returns `false` if the inbox is closed.
     pub(crate) fn send(&self, message: Message) -> bool {
         let mut queue = self.queue.lock();
         if queue.is_shut {
@@ -143,34 +145,34 @@ impl Inbox {
         let wake = queue.should_wake(is_urgent);
         drop(queue);
         if wake {
-            self.bell.notify_one();
+            self.wakeup.notify_one();
         }
         true
     }
 
-    /// Whether nobody has asked for anything that was not taken yet.
+    /// Whether no messages are queued.
     pub(crate) fn is_empty(&self) -> bool {
         self.queue.lock().messages.is_empty()
     }
 
-    /// Takes all there is into `into`. If there is nothing, waits up to `patience` for `wanted`
+    /// Moves all messages to `into`. If there are none, waits up to `timeout` for `wanted`
     /// requests or for any other message.
-    pub(crate) fn take(&self, patience: Option<Duration>, wanted: usize, into: &mut Vec<Message>) {
+    pub(crate) fn take(&self, timeout: Option<Duration>, wanted: usize, into: &mut Vec<Message>) {
         let mut queue = self.queue.lock();
         if queue.messages.is_empty() {
             queue.is_asleep = true;
             queue.wanted = wanted;
-            match patience {
+            match timeout {
                 Some(Duration::ZERO) => {}
-                Some(limit) => drop(self.bell.wait_for(&mut queue, limit)),
-                None => self.bell.wait(&mut queue),
+                Some(limit) => drop(self.wakeup.wait_for(&mut queue, limit)),
+                None => self.wakeup.wait(&mut queue),
             }
             queue.is_asleep = false;
         }
         std::mem::swap(&mut queue.messages, into);
     }
 
-    /// Takes no more; answers what was left, to be refused.
+    /// Closes the inbox, and returns the remaining messages.
     pub(crate) fn shut(&self) -> Vec<Message> {
         let mut queue = self.queue.lock();
         queue.is_shut = true;

@@ -1,11 +1,11 @@
-//! What the sequencer is asked for, and what was decided, until it may be said.
+//! Requests to the sequencer, and their results while they wait to become durable.
 
 use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 
-use super::mailbox::{Envelope, Round};
-use crate::cold::Kept;
+use super::mailbox::{CompletionSender, WakeList};
+use crate::cold::StoredRecord;
 use crate::state::Lease;
 use crate::txn::evaluate::restamp;
 use crate::txn::{Txn, TxnAnswer};
@@ -13,57 +13,56 @@ use crate::{Error, LeaseId, Revision};
 
 pub(crate) type Reply<T> = oneshot::Sender<Result<T, Error>>;
 
-/// What a transaction is answered.
+/// The result of a transaction.
 #[derive(Debug)]
-pub(crate) enum Said {
-    /// It was run.
+pub(crate) enum TxnResult {
+    /// It ran.
     Answer(TxnAnswer),
-    /// Nothing was done: it needs these values, which are not in memory. It may be asked for again
-    /// while they are held.
-    Cold(Txn, Vec<Kept>),
+    /// Nothing was done, because it needs these evicted values. Load them and submit it again.
+    Cold(Txn, Vec<StoredRecord>),
 }
 
-/// Where the answer to a transaction goes.
+/// Where a transaction's result goes.
 pub(crate) enum TxnReply {
-    /// To one caller, who waits for it alone.
-    Once(Reply<Said>),
-    /// To a reader of many.
-    Post(Envelope),
+    /// To a caller that waits for this one transaction.
+    Once(Reply<TxnResult>),
+    /// To a mailbox that collects many results.
+    Post(CompletionSender),
 }
 
 impl TxnReply {
-    /// A caller that gave up does not want the answer: nothing to do.
-    fn send(self, outcome: Result<Said, Error>) {
+    /// Errors are ignored, since the caller may have stopped waiting.
+    fn send(self, outcome: Result<TxnResult, Error>) {
         match self {
             TxnReply::Once(reply) => drop(reply.send(outcome)),
-            TxnReply::Post(envelope) => envelope.send(outcome),
+            TxnReply::Post(sender) => sender.send(outcome),
         }
     }
 }
 
-/// Something to do, and where the answer goes.
+/// A request, with the channel for its result.
 pub(crate) enum Request {
     Txn(Txn, TxnReply),
     Compact(Revision, Reply<Revision>),
     Grant(LeaseId, Duration, Reply<(LeaseId, Duration)>),
     Revoke(LeaseId, Reply<Revision>),
-    /// The time of this lease is over, and not of one that has its id by then; nobody waits.
+    /// A lease has expired. The `Lease` distinguishes it from a later one with the same ID.
     Expire(LeaseId, Option<Lease>),
 }
 
-/// A request and the room it takes.
+/// A request with its share of the inbox's capacity.
 pub(crate) struct Waiting {
     pub(crate) request: Request,
-    /// Given back when the request is answered.
+    /// Released when the request completes.
     #[expect(dead_code, reason = "held for what its drop does")]
     pub(crate) permit: Option<OwnedSemaphorePermit>,
-    /// It was undone once for want of space, and is refused when that happens again.
+    /// It was undone once because the disk was full, and fails if that happens again.
     pub(crate) is_second_try: bool,
 }
 
 impl Waiting {
     pub(crate) fn refuse(self, error: Error) {
-        // A caller that gave up does not want the answer: nothing to do.
+        // Errors are ignored, since the caller may have stopped waiting.
         match self.request {
             Request::Txn(_, reply) => reply.send(Err(error)),
             Request::Compact(_, reply) | Request::Revoke(_, reply) => {
@@ -75,33 +74,35 @@ impl Waiting {
     }
 }
 
-/// What a request came to.
+/// The result of evaluating a request.
 pub(crate) enum Answer {
     Txn(TxnAnswer),
-    Cold(Vec<Kept>),
+    Cold(Vec<StoredRecord>),
     Revision(Revision),
     Granted(LeaseId, Duration),
     Refused(Error),
 }
 
-/// A request evaluated, whose answer waits for a batch to be durable.
+/// An evaluated request, whose response waits until its batch is durable.
 pub(crate) struct Decided {
     pub(crate) waiting: Waiting,
     pub(crate) answer: Answer,
-    /// It added to what the disk must hold, so a full disk refuses it.
+    /// Whether it adds data, and so fails on a full disk.
     pub(crate) grows: bool,
 }
 
 impl Decided {
-    /// Gives the answer; readers of many answers are woken with `round`.
-    pub(crate) fn say(self, round: &mut Round) {
+    /// Sends the result. Mailbox readers are added to `wake_list` instead of being woken.
+    pub(crate) fn respond(self, wake_list: &mut WakeList) {
         match (self.waiting.request, self.answer) {
-            (Request::Txn(_, TxnReply::Post(envelope)), Answer::Txn(answer)) => {
-                round.add(envelope, Ok(Said::Answer(answer)));
+            (Request::Txn(_, TxnReply::Post(sender)), Answer::Txn(answer)) => {
+                wake_list.add(sender, Ok(TxnResult::Answer(answer)));
             }
-            (Request::Txn(_, reply), Answer::Txn(answer)) => reply.send(Ok(Said::Answer(answer))),
-            (Request::Txn(txn, reply), Answer::Cold(kepts)) => {
-                reply.send(Ok(Said::Cold(txn, kepts)));
+            (Request::Txn(_, reply), Answer::Txn(answer)) => {
+                reply.send(Ok(TxnResult::Answer(answer)))
+            }
+            (Request::Txn(txn, reply), Answer::Cold(stored_records)) => {
+                reply.send(Ok(TxnResult::Cold(txn, stored_records)));
             }
             (
                 Request::Compact(_, reply) | Request::Revoke(_, reply),
@@ -116,12 +117,12 @@ impl Decided {
                 is_second_try: false,
             }
             .refuse(error),
-            // Evaluation pairs each request with its own kind of answer; expiry has no listener.
+            // Other pairs cannot occur, except for an expiry, which has no caller.
             _ => {}
         }
     }
 
-    /// Says of an answer that depends on nothing undecided that it holds at `revision`.
+    /// Sets the revision of a result that depends only on visible data.
     pub(crate) fn settle_at(&mut self, revision: Revision) {
         if let Answer::Txn(answer) = &mut self.answer {
             restamp(answer, revision);

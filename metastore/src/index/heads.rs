@@ -1,31 +1,31 @@
-//! Finding a key among the few of a node without reading them all from memory.
+//! Searches the keys of a tree node without reading them all.
 //!
-//! Keys of a store share long prefixes and lie all over the heap, so comparing one costs a cache
-//! miss or two. A node therefore notes how much all its keys share, and of each the eight bytes
-//! after that, as one number: a search compares numbers that lie side by side and reads a key only
-//! where the numbers are equal, which is nearly always the one searched for.
+//! Keys share long prefixes and are scattered over the heap, so each comparison costs a cache miss
+//! or two. A node therefore stores the length of its keys' common prefix, and each key's *head*:
+//! the next eight bytes, as a number. A search compares heads, and reads a key only if its head is
+//! equal.
 
 use std::cmp::Ordering;
 
-/// The notes about the keys of one node, in their order.
+/// The heads of one node's keys, in order.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Heads {
-    /// Bytes that all keys share, at least.
+    /// The length of a prefix that all keys share.
     common: usize,
-    /// The eight bytes after those, big-endian, short ones filled with zeros.
+    /// The next eight bytes of each key, big-endian and padded with zeros.
     heads: Vec<u64>,
 }
 
-/// How a key stands to the shared bytes.
+/// How a key compares with the common prefix.
 enum Probe {
-    /// It is less or greater than all.
+    /// It sorts before or after all keys of the node.
     Outside(Ordering),
-    /// It has them too; this comes after.
+    /// It has the prefix, followed by this head.
     Head(u64),
 }
 
 impl Heads {
-    /// Notes about keys in ascending order.
+    /// Computes the heads of keys in ascending order.
     pub(crate) fn of<'a>(keys: impl Iterator<Item = &'a [u8]> + Clone) -> Self {
         let first = keys.clone().next().unwrap_or_default();
         let last = keys.clone().last().unwrap_or_default();
@@ -37,13 +37,13 @@ impl Heads {
         }
     }
 
-    /// How many keys it may note without growing.
+    /// How many heads fit without reallocating.
     #[cfg(test)]
-    pub(crate) fn room(&self) -> usize {
+    pub(crate) fn capacity(&self) -> usize {
         self.heads.capacity()
     }
 
-    /// Where `key` is, or would be; `at` gives the key noted at a place.
+    /// Like `binary_search`. `at` returns the key at an index.
     pub(crate) fn search<'a>(
         &self,
         key: &[u8],
@@ -71,23 +71,24 @@ impl Heads {
         Err(least)
     }
 
-    /// Notes a key that was put at a place, one of at most `most`; `false` when it does not share
-    /// what the others do, and the notes must be made anew.
-    pub(crate) fn insert(&mut self, place: usize, key: &[u8], other: &[u8], most: usize) -> bool {
+    /// Adds the head of a key inserted at `index`, in a node of at most `most` keys. `other` is any
+    /// existing key. Returns `false` if the key lacks the common prefix, so that the heads must be
+    /// rebuilt.
+    pub(crate) fn insert(&mut self, index: usize, key: &[u8], other: &[u8], most: usize) -> bool {
         match self.probe(key, other) {
             Probe::Head(head) if !self.heads.is_empty() => {
-                let room = most.saturating_sub(self.heads.len());
-                self.heads.reserve_exact(room);
-                self.heads.insert(place, head);
+                let spare = most.saturating_sub(self.heads.len());
+                self.heads.reserve_exact(spare);
+                self.heads.insert(index, head);
                 true
             }
             _ => false,
         }
     }
 
-    /// Forgets the key at a place.
-    pub(crate) fn remove(&mut self, place: usize) {
-        self.heads.remove(place);
+    /// Removes the head at an index.
+    pub(crate) fn remove(&mut self, index: usize) {
+        self.heads.remove(index);
     }
 
     fn probe(&self, key: &[u8], other: &[u8]) -> Probe {
@@ -120,7 +121,7 @@ mod tests {
     use super::*;
 
     fn key() -> impl Strategy<Value = Vec<u8>> {
-        // Few letters, zero among them: many shared prefixes and equal heads.
+        // A small alphabet that includes zero gives many shared prefixes and equal heads.
         let part = |most| prop::collection::vec(prop::sample::select(vec![0u8, 1, 255]), 0..most);
         (
             prop::sample::select(vec!["", "/registry/", "/registry/pods/x"]),
@@ -140,21 +141,21 @@ mod tests {
             let mut heads = Heads::of(keys.iter().map(Vec::as_slice));
             let check = |heads: &Heads, keys: &[Vec<u8>]| {
                 for probe in keys.iter().chain(&probes) {
-                    let given = heads.search(probe, |place| &keys[place]);
+                    let given = heads.search(probe, |index| &keys[index]);
                     assert_eq!(given, keys.binary_search(probe));
                 }
             };
             check(&heads, &keys);
-            if let Err(place) = keys.binary_search(&added) {
+            if let Err(index) = keys.binary_search(&added) {
                 let other = keys.first().cloned().unwrap_or_default();
-                let is_noted = heads.insert(place, &added, &other, 20);
-                keys.insert(place, added);
+                let is_noted = heads.insert(index, &added, &other, 20);
+                keys.insert(index, added);
                 if !is_noted {
                     heads = Heads::of(keys.iter().map(Vec::as_slice));
                 }
                 check(&heads, &keys);
-                heads.remove(place);
-                keys.remove(place);
+                heads.remove(index);
+                keys.remove(index);
                 check(&heads, &keys);
             }
         }

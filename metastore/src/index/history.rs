@@ -1,6 +1,7 @@
-//! The versions of one key, oldest to newest, as a persistent value.
+//! The versions of one key, oldest first, as a persistent data structure.
 //!
-//! One running example, as the floor rises; `a` and `b` are puts, `x` is a tombstone:
+//! This is what remains as the compact revision (`floor`) rises. `a` and `b` are puts, and `x` is a
+//! tombstone:
 //!
 //! ```text
 //! revisions          2a 5b 7x 9a
@@ -10,57 +11,57 @@
 //! floor 8:                    9a
 //! ```
 //!
-//! A key written thousands of times between two compactions must not make each write copy all of
-//! its past: older versions lie in full chunks that copies share, and only the last, part-filled
-//! chunk is copied.
+//! A key can be written thousands of times between compactions. Older versions are therefore in
+//! shared chunks, and a write copies only the last, partial one.
 
 use std::sync::Arc;
 
 use super::tree::{Keyed, Weigh};
-use crate::cold::Kept;
+use crate::cold::StoredRecord;
 use crate::{Record, Revision};
 
-/// Versions a chunk holds: what a write to a hot key copies at most.
+/// The versions per chunk, and so the most that a write copies.
 const CHUNK: usize = 32;
 
-/// What one revision made of a key.
+/// A key's state after one revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Version {
-    Put(Kept),
-    /// A record of the key and the revision alone.
+    Put(StoredRecord),
+    /// A deletion. The record has only the key and the revision.
     Tombstone(Record),
 }
 
 impl Version {
     pub(crate) fn revision(&self) -> Revision {
         match self {
-            Version::Put(kept) => kept.mod_revision(),
+            Version::Put(stored_record) => stored_record.mod_revision(),
             Version::Tombstone(record) => record.mod_revision(),
         }
     }
 
     pub(crate) fn key(&self) -> &[u8] {
         match self {
-            Version::Put(kept) => kept.key(),
+            Version::Put(stored_record) => stored_record.key(),
             Version::Tombstone(record) => record.key(),
         }
     }
 
-    pub(crate) fn kept(&self) -> Option<&Kept> {
+    pub(crate) fn stored_record(&self) -> Option<&StoredRecord> {
         match self {
-            Version::Put(kept) => Some(kept),
+            Version::Put(stored_record) => Some(stored_record),
             Version::Tombstone(_) => None,
         }
     }
 
     pub(crate) fn bytes(&self) -> u64 {
-        self.kept().map_or(0, |kept| kept.bytes() as u64)
+        self.stored_record()
+            .map_or(0, |stored_record| stored_record.bytes() as u64)
     }
 }
 
-/// All versions of a key that are still readable, never none.
+/// All readable versions of a key. There is always at least one.
 ///
-/// Most keys have one version, which lies in the index itself; the key is that version's own.
+/// Most keys have a single version, which is stored directly in the index leaf.
 #[derive(Clone, Debug)]
 pub(crate) enum History {
     One(Version),
@@ -77,7 +78,7 @@ pub(crate) struct Many {
 /// Ascending; every version here is older than the newest.
 #[derive(Clone, Debug, Default)]
 struct Older {
-    /// Each of [`CHUNK`] versions, but for the first, which compaction may have cut.
+    /// Each has [`CHUNK`] versions, except the first, which compaction may have shortened.
     chunks: Arc<Vec<Arc<Vec<Version>>>>,
     tail: Vec<Version>,
 }
@@ -124,8 +125,8 @@ impl History {
     }
 
     /// The key's version now, unless it is deleted.
-    pub(crate) fn live(&self) -> Option<&Kept> {
-        self.newest().kept()
+    pub(crate) fn live(&self) -> Option<&StoredRecord> {
+        self.newest().stored_record()
     }
 
     /// The version a read at `revision` sees.
@@ -142,7 +143,7 @@ impl History {
         })
     }
 
-    /// The version that exactly this revision made.
+    /// The version written at exactly this revision.
     pub(crate) fn exactly(&self, revision: Revision) -> Option<&Version> {
         self.at(revision).filter(|v| v.revision() == revision)
     }
@@ -156,8 +157,8 @@ impl History {
         chunks.chain(tail).chain([self.newest()])
     }
 
-    /// Forgets what no read at or above `floor` sees. Answers the bytes let go, and whether
-    /// nothing is left, in which case the key itself may go.
+    /// Drops the versions that no read at or above `floor` sees. Returns the bytes freed, and
+    /// whether the key can be removed from the index.
     pub(crate) fn truncate(&mut self, floor: Revision) -> (u64, bool) {
         let gone = match self.at(floor) {
             Some(Version::Tombstone(record)) if record.mod_revision() < floor => {
@@ -177,10 +178,11 @@ impl History {
         (freed, self.newest().revision() < gone)
     }
 
-    /// Whether truncating at `floor` would change anything; spares a copy of the path.
-    pub(crate) fn is_spent(&self, floor: Revision) -> bool {
+    /// Whether truncating at `floor` would change anything. Checking first avoids copying tree
+    /// nodes.
+    pub(crate) fn has_obsolete_versions(&self, floor: Revision) -> bool {
         if matches!(self, History::One(Version::Put(_))) {
-            // Most keys have one version, of which nothing need be read.
+            // The common case, which needs no access to the record.
             return false;
         }
         let oldest = self.versions().next().unwrap_or(self.newest());
@@ -229,7 +231,7 @@ impl Weigh for History {
 
     fn weight_at(&self, at: u64) -> u64 {
         let seen = self.at(Revision::new(at));
-        u64::from(seen.is_some_and(|version| version.kept().is_some()))
+        u64::from(seen.is_some_and(|version| version.stored_record().is_some()))
     }
 
     fn stamp(&self) -> u64 {
@@ -255,7 +257,7 @@ mod tests {
 
     fn put(revision: u64) -> Version {
         let at = Revision::new(revision);
-        Version::Put(Kept::Whole(Record::new(
+        Version::Put(StoredRecord::Whole(Record::new(
             b"k",
             b"v",
             at,
@@ -274,7 +276,7 @@ mod tests {
         let update = |at| {
             let (created, at) = (Revision::new(2), Revision::new(at));
             let record = Record::new(b"k", b"v", created, at, 2, LeaseId::NONE);
-            Version::Put(Kept::Whole(record))
+            Version::Put(StoredRecord::Whole(record))
         };
         let mut history = History::new(put(2));
         history.push(update(5));
@@ -301,14 +303,14 @@ mod tests {
     }
 
     #[test]
-    fn a_key_with_one_version_takes_little_room() {
-        // A million of them lie side by side in the leaves of the index.
+    fn single_version_history_is_small() {
+        // The index leaves hold a million of these.
         assert!(std::mem::size_of::<History>() <= 24);
         assert_eq!(History::new(put(2)).key(), b"k");
     }
 
     #[test]
-    fn the_example_of_the_module_holds() {
+    fn truncation_matches_the_documented_example() {
         for (floor, left) in [
             (1, vec![2, 5, 7, 9]),
             (4, vec![2, 5, 7, 9]),
@@ -318,7 +320,7 @@ mod tests {
             (20, vec![9]),
         ] {
             let mut history = example();
-            let spent = history.is_spent(Revision::new(floor));
+            let spent = history.has_obsolete_versions(Revision::new(floor));
             let (_, gone) = history.truncate(Revision::new(floor));
             assert_eq!(revisions(&history), left, "floor {floor}");
             assert!(!gone);
@@ -326,7 +328,7 @@ mod tests {
         }
     }
 
-    /// A leaf of the index is made to fill a class of the allocator with so many of them.
+    /// The leaf size is chosen so that its entries fill an allocator size class.
     #[test]
     fn a_key_takes_two_words_of_its_leaf() {
         assert_eq!(size_of::<History>(), 16);
@@ -345,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn long_histories_find_and_forget_like_short_ones() {
+    fn chunked_history_supports_lookup_and_truncation() {
         let mut history = History::new(put(10));
         for revision in 1..500 {
             history.push(put(10 + revision * 10));

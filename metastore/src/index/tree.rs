@@ -1,16 +1,13 @@
-//! A persistent, counted B+tree: copies of it are one pointer, and a change copies only the path to
-//! it, and that only where another copy still looks at it.
+//! A persistent B+tree with subtree counts. A clone copies one pointer, and a change copies only
+//! the shared nodes on its path.
 //!
-//! The sequencer changes one copy in place (nodes nobody else holds are not copied again) and hands
-//! a copy to readers once a batch, so readers never wait and a batch that came to nothing is undone
-//! by going back to the copy before. Each subtree knows its weight (live keys at the newest
-//! revision) and its stamp (the newest revision that changed a weight), so that a count walks only
-//! through what was created or deleted since the revision asked for.
+//! The sequencer modifies one copy in place, and publishes a clone per batch. Readers never wait,
+//! and a failed batch is undone by reverting to an earlier clone. Each subtree stores its *weight*
+//! (live keys at the newest revision) and its *stamp* (the newest revision that changed a weight).
+//! A count at an older revision visits only the subtrees that have changed since.
 //!
-//! Values lie in the leaves themselves and bring their own keys: what a key costs besides its value
-//! is eight bytes of the leaf's notes.
-//!
-//! It knows nothing of histories or leases: [`Weigh`] and [`Keyed`] are all it asks of a value.
+//! Values are stored in the leaves and contain their own keys, so an entry costs only eight more
+//! bytes. The tree requires only [`Weigh`] and [`Keyed`] of them.
 
 use std::sync::Arc;
 
@@ -20,25 +17,25 @@ mod build;
 
 pub(crate) use build::Builder;
 
-/// Values a leaf holds: a copied leaf touches one reference count a value, so leaves are small. So
-/// many fill a class of the allocator (320 bytes, and 160 for the notes), of which it keeps seven.
+/// The values per leaf. Copying a leaf touches one reference count per value, so leaves are small.
+/// This number fills the allocator's size classes of 320 bytes, and 160 for the heads.
 const LEAF_MAX: usize = 19;
-/// Children an inner node holds: their separators are shared on copy, so it may be wider.
+/// The children per inner node. Copies share the separators, so it can be wider.
 const INNER_MAX: usize = 32;
 
-/// What the tree sums up about its values.
+/// The per-value numbers that the tree aggregates.
 pub(crate) trait Weigh: Clone {
-    /// What the entry counts for at the newest revision.
+    /// The entry's weight at the newest revision.
     fn weight(&self) -> u64;
-    /// What the entry counts for at revision `at`.
+    /// The entry's weight at revision `at`.
     fn weight_at(&self, at: u64) -> u64;
-    /// A revision from which on its weight is what it is now.
+    /// A revision since which the weight has not changed.
     fn stamp(&self) -> u64;
 }
 
-/// A value that has its own key, which never changes while it is in the tree.
+/// A value that contains its key, which must not change while it is in the tree.
 pub(crate) trait Keyed {
-    /// What it is found by.
+    /// The value's key.
     fn key(&self) -> &[u8];
 }
 
@@ -58,7 +55,7 @@ enum Node<V> {
 struct Leaf<V> {
     heads: Heads,
     entries: Vec<V>,
-    /// Where the next key belongs, if the last ones that came are the beginning of a run.
+    /// The index after the last insertion, used to detect runs of ascending keys.
     next: usize,
 }
 
@@ -68,13 +65,13 @@ struct Inner<V> {
     children: Vec<Child<V>>,
 }
 
-/// Where the children of an inner node part; shared by its copies.
+/// The separator keys of an inner node, shared by its copies.
 #[derive(Clone, Debug)]
 struct Bounds {
-    /// Of all keys but the first.
+    /// The heads of all keys but the first.
     heads: Heads,
-    /// `keys[i]` is no greater than any key of child `i` and greater than any of child `i - 1`;
-    /// `keys[0]` is never looked at.
+    /// `keys[i]` is at most any key of child `i`, and greater than all of child `i - 1`. Searches
+    /// ignore `keys[0]`.
     keys: Vec<Arc<[u8]>>,
 }
 
@@ -84,7 +81,7 @@ struct Child<V> {
     summary: Summary,
 }
 
-/// The tree; a clone is a view that later changes do not reach.
+/// The tree. A clone is an immutable snapshot.
 #[derive(Clone, Debug)]
 pub(crate) struct Tree<V> {
     root: Child<V>,
@@ -102,7 +99,9 @@ impl<V: Weigh + Keyed> Tree<V> {
         let mut node = self.root.node.as_ref();
         loop {
             match node {
-                Node::Inner(inner) => node = inner.children.get(inner.place(key))?.node.as_ref(),
+                Node::Inner(inner) => {
+                    node = inner.children.get(inner.child_index(key))?.node.as_ref()
+                }
                 Node::Leaf(leaf) => {
                     let at = leaf.find(key).ok()?;
                     return leaf.entries.get(at);
@@ -111,7 +110,7 @@ impl<V: Weigh + Keyed> Tree<V> {
         }
     }
 
-    /// Changes the value at `key` in place, or adds the one `change` makes when there is none.
+    /// Calls `change` with the value at `key`. If there is none, inserts the value that it returns.
     pub(crate) fn upsert(&mut self, key: &[u8], change: impl FnOnce(Option<&mut V>) -> Option<V>) {
         if let Some((bound, right)) = self.root.upsert(key, change) {
             let least = Arc::from([]);
@@ -128,7 +127,7 @@ impl<V: Weigh + Keyed> Tree<V> {
         }
     }
 
-    /// Takes a key out; `false` when it was not there.
+    /// Removes a key, and returns whether it existed.
     pub(crate) fn remove(&mut self, key: &[u8]) -> bool {
         if self.get(key).is_none() {
             return false;
@@ -153,7 +152,7 @@ impl<V: Weigh + Keyed> Tree<V> {
         self.root.count(start, end, at)
     }
 
-    /// Walks from `start` up to `end` in key order, past subtrees in which no key lived at `at`.
+    /// Iterates from `start` up to `end` in key order, skipping subtrees with no live key at `at`.
     pub(crate) fn range<'a>(&'a self, start: &[u8], end: Option<&'a [u8]>, at: u64) -> Walk<'a, V> {
         let mut walk = Walk {
             above: Vec::new(),
@@ -165,12 +164,12 @@ impl<V: Weigh + Keyed> Tree<V> {
         walk
     }
 
-    /// Walks over every entry, dead ones too.
+    /// Iterates over every entry, including deleted keys.
     pub(crate) fn iter(&self) -> Walk<'_, V> {
         self.iter_from(b"")
     }
 
-    /// The same from a key on.
+    /// Like [`Tree::iter`], starting at a key.
     pub(crate) fn iter_from(&self, start: &[u8]) -> Walk<'_, V> {
         let mut walk = self.range(start, None, 0);
         walk.at = None;
@@ -186,7 +185,7 @@ impl<V: Weigh + Keyed> Child<V> {
         }
     }
 
-    /// As [`Tree::upsert`]; answers the right half, and its least key, when the node had to split.
+    /// Like [`Tree::upsert`]. If the node splits, returns the right half and its first key.
     fn upsert(
         &mut self,
         key: &[u8],
@@ -195,11 +194,11 @@ impl<V: Weigh + Keyed> Child<V> {
         match Arc::make_mut(&mut self.node) {
             Node::Leaf(leaf) => leaf.upsert(&mut self.summary, key, change),
             Node::Inner(inner) => {
-                let at = inner.place(key);
+                let at = inner.child_index(key);
                 let child = inner.children.get_mut(at)?;
                 let before = child.summary.weight;
                 let Some((bound, right)) = child.upsert(key, change) else {
-                    // The common case, without a look at the other children.
+                    // Without a split, the summary can be updated from this child alone.
                     let after = child.summary;
                     self.summary.weight = self.summary.weight - before + after.weight;
                     self.summary.stamp = self.summary.stamp.max(after.stamp);
@@ -224,11 +223,11 @@ impl<V: Weigh + Keyed> Child<V> {
                 }
             }
             Node::Inner(inner) => {
-                let at = inner.place(key);
+                let at = inner.child_index(key);
                 if let Some(child) = inner.children.get_mut(at) {
                     child.remove(key);
                 }
-                inner.mend(at);
+                inner.rebalance(at);
                 self.summary = inner.summary();
             }
         }
@@ -247,14 +246,14 @@ impl<V: Weigh + Keyed> Child<V> {
                 .map(|entry| entry.weight_at(at))
                 .sum(),
             Node::Inner(inner) => {
-                let first = start.map_or(0, |key| inner.place(key));
-                let last = end.map_or(inner.children.len(), |key| inner.place(key));
+                let first = start.map_or(0, |key| inner.child_index(key));
+                let last = end.map_or(inner.children.len(), |key| inner.child_index(key));
                 let within = inner.children.iter().enumerate().skip(first);
                 within
-                    .take_while(|(place, _)| *place <= last)
-                    .map(|(place, child)| {
-                        let start = start.filter(|_| place == first);
-                        let end = end.filter(|_| place == last);
+                    .take_while(|(index, _)| *index <= last)
+                    .map(|(index, child)| {
+                        let start = start.filter(|_| index == first);
+                        let end = end.filter(|_| index == last);
                         child.count(start, end, at)
                     })
                     .sum()
@@ -276,12 +275,12 @@ impl<V: Weigh + Keyed> Child<V> {
         }
     }
 
-    /// Takes in the right neighbour, whose least key is no less than `bound`.
+    /// Merges in the right neighbor, whose keys start at `bound`.
     fn absorb(&mut self, bound: Arc<[u8]>, right: Child<V>) {
         match (Arc::make_mut(&mut self.node), right.node.as_ref()) {
             (Node::Leaf(leaf), Node::Leaf(more)) => {
                 leaf.entries.extend(more.entries.iter().cloned());
-                leaf.note();
+                leaf.rebuild_heads();
             }
             (Node::Inner(inner), Node::Inner(more)) => {
                 inner.change_bounds(|keys| {
@@ -290,7 +289,7 @@ impl<V: Weigh + Keyed> Child<V> {
                 });
                 inner.children.extend(more.children.iter().cloned());
             }
-            // All leaves lie at one depth, so neighbours are of one kind.
+            // All leaves are at the same depth, so neighbors are of the same kind.
             _ => unreachable!("neighbours of different depth"),
         }
         self.summary.weight += right.summary.weight;
@@ -299,22 +298,22 @@ impl<V: Weigh + Keyed> Child<V> {
 }
 
 impl<V: Weigh + Keyed> Inner<V> {
-    /// Which child a key belongs to.
-    fn place(&self, key: &[u8]) -> usize {
+    /// The index of the child that a key belongs to.
+    fn child_index(&self, key: &[u8]) -> usize {
         let Bounds { heads, keys } = self.bounds.as_ref();
-        // The first bound stands for "less than all", whatever it says.
-        let at = |place: usize| keys.get(place + 1).map_or(&b""[..], Arc::as_ref);
+        // Skip the first bound, which counts as less than every key.
+        let at = |index: usize| keys.get(index + 1).map_or(&b""[..], Arc::as_ref);
         match heads.search(key, at) {
-            Ok(place) => place + 1,
+            Ok(index) => index + 1,
             Err(below) => below,
         }
     }
 
     fn change_bounds<T>(&mut self, change: impl FnOnce(&mut Vec<Arc<[u8]>>) -> T) -> T {
         let bounds = Arc::make_mut(&mut self.bounds);
-        let answer = change(&mut bounds.keys);
+        let result = change(&mut bounds.keys);
         bounds.heads = Bounds::heads(&bounds.keys);
-        answer
+        result
     }
 
     fn summary(&self) -> Summary {
@@ -341,8 +340,8 @@ impl<V: Weigh + Keyed> Inner<V> {
         Some((bound, Child::new(Node::Inner(right), summary)))
     }
 
-    /// After a removal below child `at`: an empty child goes, a small one joins a neighbour.
-    fn mend(&mut self, at: usize) {
+    /// After a removal below child `at`, drops it if it is empty, or merges it if it is small.
+    fn rebalance(&mut self, at: usize) {
         let Some(child) = self.children.get(at) else {
             return;
         };
@@ -382,8 +381,7 @@ impl Bounds {
     }
 }
 
-/// Puts a value in its place. Nodes are very many, and mostly never fuller than they are: a vector
-/// that grows by itself would end with twice the room, which an allocator keeps when it is given back.
+/// Inserts with little spare capacity. Most nodes never grow again, so doubling would waste memory.
 fn insert_tight<T>(values: &mut Vec<T>, at: usize, value: T) {
     if values.len() == values.capacity() {
         values.reserve_exact(INNER_MAX / 4);
@@ -392,7 +390,7 @@ fn insert_tight<T>(values: &mut Vec<T>, at: usize, value: T) {
 }
 
 impl<V: Clone> Clone for Leaf<V> {
-    /// With room for all it will ever have: who copies it changes it, mostly by one more.
+    /// Allocates the full capacity, because a leaf is copied in order to be changed.
     fn clone(&self) -> Self {
         let mut entries = Vec::with_capacity(LEAF_MAX);
         entries.extend_from_slice(&self.entries);
@@ -411,16 +409,16 @@ impl<V: Weigh + Keyed> Leaf<V> {
             entries,
             next: 0,
         };
-        leaf.note();
+        leaf.rebuild_heads();
         leaf
     }
 
-    fn note(&mut self) {
+    fn rebuild_heads(&mut self) {
         self.heads = Heads::of(self.entries.iter().map(Keyed::key));
     }
 
     fn find(&self, key: &[u8]) -> Result<usize, usize> {
-        let at = |place: usize| match self.entries.get(place) {
+        let at = |index: usize| match self.entries.get(index) {
             Some(entry) => entry.key(),
             None => &b""[..],
         };
@@ -457,24 +455,24 @@ impl<V: Weigh + Keyed> Leaf<V> {
 
     fn insert(&mut self, at: usize, value: V) {
         let other = self.entries.first();
-        let is_noted = other.is_some_and(|other| {
+        let has_head = other.is_some_and(|other| {
             let (key, other) = (value.key(), other.key());
             self.heads.insert(at, key, other, LEAF_MAX)
         });
-        // All it will ever have, and no more.
-        let room = LEAF_MAX.saturating_sub(self.entries.len());
-        self.entries.reserve_exact(room);
+        // Allocate exactly a full leaf.
+        let spare = LEAF_MAX.saturating_sub(self.entries.len());
+        self.entries.reserve_exact(spare);
         self.entries.insert(at, value);
         self.next = at + 1;
-        if !is_noted {
-            self.note();
+        if !has_head {
+            self.rebuild_heads();
         }
     }
 
-    /// Splits a full leaf, in which a value belongs at a place, and puts it in.
+    /// Splits a full leaf and inserts `value` at `at`.
     ///
-    /// It is halved, but where a run of keys is being put between others: what comes after the run is
-    /// parted from it, and the run goes on at the end of a leaf, so that it leaves full ones behind.
+    /// The leaf is normally halved. During a run of ascending keys it is split at the insertion
+    /// point instead, so that the run leaves full leaves behind.
     fn split(&mut self, at: usize, value: V, summary: &mut Summary) -> (Arc<[u8]>, Child<V>) {
         let is_run = at > 0 && (at == self.next || at == self.entries.len());
         let cut = if is_run { at } else { self.entries.len() / 2 };
@@ -488,7 +486,7 @@ impl<V: Weigh + Keyed> Leaf<V> {
             self.entries.insert(at, value);
             self.next = at + 1;
         }
-        self.note();
+        self.rebuild_heads();
         let right = Leaf {
             next,
             ..Leaf::new(entries)
@@ -504,12 +502,12 @@ impl<V: Weigh + Keyed> Leaf<V> {
     }
 }
 
-/// A walk in key order.
+/// An iterator in key order.
 pub(crate) struct Walk<'a, V> {
     above: Vec<std::slice::Iter<'a, Child<V>>>,
     leaf: std::slice::Iter<'a, V>,
     end: Option<&'a [u8]>,
-    /// The revision read, or none to see dead entries too.
+    /// The revision being read, or `None` to include deleted keys.
     at: Option<u64>,
 }
 
@@ -520,7 +518,7 @@ impl<'a, V: Weigh + Keyed> Walk<'a, V> {
             match node {
                 Node::Inner(inner) => {
                     let mut rest = inner.children.iter();
-                    let Some(child) = rest.nth(inner.place(start)) else {
+                    let Some(child) = rest.nth(inner.child_index(start)) else {
                         return;
                     };
                     self.above.push(rest);
@@ -535,7 +533,7 @@ impl<'a, V: Weigh + Keyed> Walk<'a, V> {
         }
     }
 
-    /// The next value, without a look at its key or the end: keys lie elsewhere in memory.
+    /// The next value, ignoring `end`. This avoids the cache miss of reading its key.
     pub(crate) fn next_value(&mut self) -> Option<&'a V> {
         loop {
             let value = self.leaf.next();
@@ -545,7 +543,7 @@ impl<'a, V: Weigh + Keyed> Walk<'a, V> {
         }
     }
 
-    /// Moves to the next leaf worth reading; `false` when there is none.
+    /// Moves to the next leaf that may have live keys, or returns `false` at the end.
     fn advance(&mut self) -> bool {
         while let Some(level) = self.above.last_mut() {
             let Some(child) = level.next() else {

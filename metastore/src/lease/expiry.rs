@@ -1,8 +1,7 @@
-//! When leases end: a heap of deadlines driven by the `now` it is given.
+//! Lease deadlines, in a heap. The caller supplies the time.
 //!
-//! A renewal only moves the deadline; the heap keeps one entry a lease, and an entry that comes up
-//! before its lease's deadline goes back with the new one. So the heap is as large as the number of
-//! leases, however often they are renewed.
+//! A renewal changes only the lease's deadline. If its heap entry comes up early, it is pushed
+//! again with the new one, so the heap does not grow with renewals.
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
@@ -15,7 +14,7 @@ use crate::faults::{Fault, injected};
 struct Term {
     ttl: Duration,
     deadline: Instant,
-    /// Handed out as expired: the sequencer is about to delete its keys.
+    /// It has expired, and the sequencer is about to delete its keys.
     is_due: bool,
 }
 
@@ -23,12 +22,12 @@ struct Term {
 #[derive(Debug, Default)]
 pub(crate) struct Expiry {
     terms: HashMap<LeaseId, Term>,
-    /// Invariant: one entry for each lease that is not handed out, no later than its deadline.
+    /// Invariant: each lease that is not due has an entry, no later than its deadline.
     heap: BinaryHeap<Reverse<(Instant, LeaseId)>>,
 }
 
 impl Expiry {
-    /// Begins a lease's term.
+    /// Starts a lease's TTL.
     pub(crate) fn grant(&mut self, id: LeaseId, ttl: Duration, now: Instant) {
         let is_short = injected(Fault::LeaseEarly);
         let deadline = now + if is_short { ttl / 2 } else { ttl };
@@ -41,14 +40,14 @@ impl Expiry {
         self.heap.push(Reverse((deadline, id)));
     }
 
-    /// Begins the term anew; `None` when the lease is unknown or already ending.
+    /// Restarts the TTL, or returns `None` if the lease is unknown or has expired.
     pub(crate) fn renew(&mut self, id: LeaseId, now: Instant) -> Option<Duration> {
         let term = self.terms.get_mut(&id).filter(|term| !term.is_due)?;
         term.deadline = now + term.ttl;
         Some(term.ttl)
     }
 
-    /// What is left of the term.
+    /// The remaining TTL.
     pub(crate) fn remaining(&self, id: LeaseId, now: Instant) -> Option<Duration> {
         let term = self.terms.get(&id)?;
         Some(term.deadline.saturating_duration_since(now))
@@ -59,7 +58,8 @@ impl Expiry {
         self.terms.remove(&id);
     }
 
-    /// Hands out leases whose term is over, at most `limit`; each once, until [`Expiry::put_off`].
+    /// Returns up to `limit` expired leases. Each is returned once, unless [`Expiry::postpone`] is
+    /// called.
     pub(crate) fn due(&mut self, now: Instant, limit: usize) -> Vec<LeaseId> {
         let mut due = Vec::new();
         while due.len() < limit {
@@ -83,15 +83,15 @@ impl Expiry {
         due
     }
 
-    /// Takes back a lease that was handed out but could not be ended now.
-    pub(crate) fn put_off(&mut self, id: LeaseId, until: Instant) {
+    /// Retries an expiry at `until`, because it could not be written now.
+    pub(crate) fn postpone(&mut self, id: LeaseId, until: Instant) {
         if let Some(term) = self.terms.get_mut(&id).filter(|term| term.is_due) {
             term.is_due = false;
             self.heap.push(Reverse((until, id)));
         }
     }
 
-    /// When to ask again at the latest; `None` when there are no leases.
+    /// The next time at which a lease may expire, or `None` without leases.
     pub(crate) fn next(&self) -> Option<Instant> {
         self.heap.peek().map(|Reverse((at, _))| *at)
     }
@@ -118,14 +118,14 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_put_off_comes_up_again_and_a_forgotten_one_does_not() {
+    fn postponed_lease_expires_again_and_revoked_one_does_not() {
         let start = Instant::now();
         let mut expiry = Expiry::default();
         expiry.grant(LeaseId(1), TTL, start);
         expiry.grant(LeaseId(2), TTL, start);
         expiry.forget(LeaseId(2));
         assert_eq!(expiry.due(start + TTL, 10), [LeaseId(1)]);
-        expiry.put_off(LeaseId(1), start + TTL * 2);
+        expiry.postpone(LeaseId(1), start + TTL * 2);
         assert_eq!(expiry.due(start + TTL, 10), []);
         assert_eq!(expiry.due(start + TTL * 2, 10), [LeaseId(1)]);
     }

@@ -1,8 +1,8 @@
-//! Time-bounded ownership of keys: what is known of a lease, and when it ends.
+//! Leases, which delete their keys when they expire.
 //!
-//! That a lease exists, and what hangs on it, is part of the store's state and of its log. When it
-//! ends is not: deadlines live in `expiry::Expiry` alone, and begin anew at the full time to live
-//! when the store is opened, so that a lease never ends early.
+//! A lease and its keys are part of the state and the log. Its deadline is only in
+//! `expiry::Expiry`, and restarts at the full TTL when the store is opened, so that no lease
+//! expires early.
 
 pub(crate) mod expiry;
 
@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-/// A lease as it stands.
+/// The current state of a lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseView {
-    /// The time to live it was granted, and gets again with each renewal.
+    /// The granted TTL, which each renewal restores.
     pub granted: Duration,
-    /// What is left of it.
+    /// The remaining TTL.
     pub remaining: Duration,
-    /// The keys that go with it, in order.
+    /// The attached keys, in order.
     pub keys: Vec<Bytes>,
 }

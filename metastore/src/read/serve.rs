@@ -1,67 +1,74 @@
-//! Answers reads from a state.
+//! Serves reads from a state.
 //!
-//! A plain read walks no further than its page and takes its count from the tree's sums. Sorting
-//! by another field and bounds on revisions read the whole range first, as they must.
+//! A plain read visits only its page, and takes its count from the tree. Sorting by another field
+//! or filtering by revision reads the whole range.
 
 use std::collections::HashMap;
 
-use crate::cold::{Kept, load};
+use crate::cold::{StoredRecord, load};
 use crate::faults::{Fault, injected};
 use crate::index::{History, Version};
 use crate::read::{At, Projection, Range, RangeAnswer, Sort, SortBy};
 use crate::state::State;
 use crate::{Error, KeyRange, Record, Revision};
 
-/// Serves one read. Blocks where values have left the memory.
+/// Serves one read. Blocks if values must be loaded from disk.
 ///
 /// # Errors
-/// `Future` or `Compacted` when the revision asked for cannot be read, `EmptyKey` for one key
-/// without a name; `Corrupt` or `Io` when a value cannot be read back.
+/// `Future` or `Compacted` if the revision is not readable, `EmptyKey`, or `Corrupt` or `Io` if a
+/// value cannot be loaded.
 pub(crate) fn serve(state: &State, query: &Range) -> Result<RangeAnswer, Error> {
-    let (answer, cold) = look(state, query)?;
+    let (answer, cold) = serve_from_memory(state, query)?;
     if cold.is_empty() {
         return Ok(answer);
     }
-    // A single key is likely to be read again; a list must not drive out what is hot.
-    let keeps = matches!(query.range, KeyRange::Key(_));
-    let records = load(&cold, keeps)?;
+    // Cache a single key, which is likely to be read again. A list would evict the hot values.
+    let should_cache = matches!(query.range, KeyRange::Key(_));
+    let records = load(&cold, should_cache)?;
     let mut loaded: HashMap<Revision, Vec<Record>> = HashMap::with_capacity(records.len());
     for record in records {
-        let made = loaded.entry(record.mod_revision()).or_default();
-        made.push(record);
+        let same_revision = loaded.entry(record.mod_revision()).or_default();
+        same_revision.push(record);
     }
-    gather(state, query, |kept| {
-        let made = loaded.get(&kept.mod_revision());
-        let found = made.and_then(|made| made.iter().find(|record| record.key() == kept.key()));
-        // The state has not changed since the look, so nothing is missing that was cold then.
-        let found = found.cloned().or_else(|| kept.resident());
-        found.unwrap_or_else(|| kept.bare())
+    gather(state, query, |stored_record| {
+        let same_revision = loaded.get(&stored_record.mod_revision());
+        let found = same_revision.and_then(|same_revision| {
+            same_revision
+                .iter()
+                .find(|record| record.key() == stored_record.key())
+        });
+        // A value that was not loaded was in memory during the first pass.
+        let found = found.cloned().or_else(|| stored_record.resident());
+        found.unwrap_or_else(|| stored_record.bare())
     })
 }
 
-/// Serves one read as far as that goes without touching a file: what has left the memory stands
-/// there without its value, and is answered besides.
+/// Serves one read without disk access. Evicted records lack their value, and are also returned
+/// separately.
 ///
 /// # Errors
-/// `Future`, `Compacted`, `EmptyKey`, as [`serve`].
-pub(crate) fn look(state: &State, query: &Range) -> Result<(RangeAnswer, Vec<Kept>), Error> {
+/// `Future`, `Compacted` or `EmptyKey`.
+pub(crate) fn serve_from_memory(
+    state: &State,
+    query: &Range,
+) -> Result<(RangeAnswer, Vec<StoredRecord>), Error> {
     let mut cold = Vec::new();
-    let answer = gather(state, query, |kept| {
-        kept.resident().unwrap_or_else(|| {
+    let answer = gather(state, query, |stored_record| {
+        stored_record.resident().unwrap_or_else(|| {
             if query.projection == Projection::Full {
-                cold.push(kept.clone());
+                cold.push(stored_record.clone());
             }
-            kept.bare()
+            stored_record.bare()
         })
     })?;
     Ok((answer, cold))
 }
 
-/// Finds what a read asks for, each version made into a record by `whole`.
+/// Runs a read, converting each version to a record with `whole`.
 fn gather(
     state: &State,
     query: &Range,
-    whole: impl FnMut(&Kept) -> Record,
+    whole: impl FnMut(&StoredRecord) -> Record,
 ) -> Result<RangeAnswer, Error> {
     let at = check(state, query)?;
     let mut answer = RangeAnswer {
@@ -72,7 +79,7 @@ fn gather(
         let found = state.index.get(key).and_then(|history| seen(history, at));
         answer.count = u64::from(found.is_some());
         if query.projection != Projection::CountOnly {
-            let found = found.filter(|kept| is_within(query, kept));
+            let found = found.filter(|stored_record| is_within(query, stored_record));
             answer.records.extend(found.map(whole));
         }
         return Ok(answer);
@@ -83,10 +90,10 @@ fn gather(
         return Ok(answer);
     }
     let walk = state.index.range(start, end, at.get());
-    let mut kepts = walk.filter_map(|(_, history)| seen(history, at));
+    let mut stored_records = walk.filter_map(|(_, history)| seen(history, at));
     if needs_all(query) {
-        let kept = kepts.filter(|kept| is_within(query, kept));
-        let mut all: Vec<Record> = kept.map(whole).collect();
+        let stored_record = stored_records.filter(|stored_record| is_within(query, stored_record));
+        let mut all: Vec<Record> = stored_record.map(whole).collect();
         if let Some(sort) = query.sort {
             order(&mut all, sort);
         }
@@ -99,7 +106,7 @@ fn gather(
     let page = query.limit.unwrap_or(present).min(present);
     answer.more = page < present;
     answer.records.reserve_exact(page);
-    let page = kepts.by_ref().take(page);
+    let page = stored_records.by_ref().take(page);
     answer.records.extend(page.map(whole));
     if injected(Fault::CountIsPage) {
         answer.count = answer.records.len() as u64;
@@ -107,16 +114,16 @@ fn gather(
     Ok(answer)
 }
 
-/// Checks a read against a state; answers the revision to read.
+/// Validates a read, and returns the revision to read at.
 ///
 /// # Errors
-/// As [`serve`].
+/// As for [`serve`].
 pub(crate) fn check(state: &State, query: &Range) -> Result<Revision, Error> {
     if matches!(&query.range, KeyRange::Key(key) if key.is_empty()) {
         return Err(Error::EmptyKey);
     }
     let At::Exactly(requested) = query.at else {
-        // Whatever is in the state: a transaction reads its own writes, ahead of its revision.
+        // Read everything in the state, so that a transaction sees its own writes.
         return Ok(Revision::MAX);
     };
     if requested > state.revision {
@@ -133,8 +140,8 @@ pub(crate) fn check(state: &State, query: &Range) -> Result<Revision, Error> {
     Ok(requested)
 }
 
-fn seen(history: &History, at: Revision) -> Option<&Kept> {
-    history.at(at).and_then(Version::kept)
+fn seen(history: &History, at: Revision) -> Option<&StoredRecord> {
+    history.at(at).and_then(Version::stored_record)
 }
 
 fn needs_all(query: &Range) -> bool {
@@ -148,15 +155,15 @@ fn needs_all(query: &Range) -> bool {
     bounded.iter().any(Option::is_some) || query.sort.is_some_and(|sort| sort != plain)
 }
 
-fn is_within(query: &Range, kept: &Kept) -> bool {
+fn is_within(query: &Range, stored_record: &StoredRecord) -> bool {
     let inside = |(least, most): (Option<Revision>, Option<Revision>), revision: Revision| {
         least.is_none_or(|least| least <= revision) && most.is_none_or(|most| revision <= most)
     };
-    inside(query.mod_bounds, kept.mod_revision())
-        && inside(query.create_bounds, kept.create_revision())
+    inside(query.mod_bounds, stored_record.mod_revision())
+        && inside(query.create_bounds, stored_record.create_revision())
 }
 
-/// Sorts records that are in key order; equals keep it.
+/// Sorts records that are in key order. Ties keep that order.
 fn order(records: &mut [Record], sort: Sort) {
     records.sort_by(|one, two| {
         let ascending = match sort.by {

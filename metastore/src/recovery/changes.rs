@@ -1,19 +1,18 @@
-//! Which revision changed which keys, noted while they are read back.
+//! Collects the keys that each revision changed, during recovery, to rebuild the change log.
 //!
-//! The log of changes is made from these. To look for them in the index afterwards would read every
-//! version once more from memory, of which most of the way to a running store consists; so the keys are
-//! copied one behind the other as they come by, and only those are put in the order of revisions. They
-//! take a key's bytes and some twenty for each version, until the log is made.
+//! Finding them in the index afterwards would touch every version again, and dominate startup.
+//! Instead the keys are copied into one buffer as they are read, and only that list is sorted. It
+//! takes the key plus about 20 bytes per version until the log is built.
 
 use crate::Revision;
 use crate::varint::{Reader, put_varint};
 
-/// Changes as they came, of a checkpoint key by key and then of the log as they were made.
+/// Changes in the order read: by key from the checkpoint, then in write order from the log.
 #[derive(Debug, Default)]
 pub(super) struct Changes {
-    /// Each behind its length.
+    /// Length-prefixed keys.
     keys: Vec<u8>,
-    /// Revision, and where the key lies.
+    /// Each change's revision, and the offset of its key.
     list: Vec<(Revision, usize)>,
 }
 
@@ -24,28 +23,27 @@ impl Changes {
         self.keys.extend_from_slice(key);
     }
 
-    /// Forgets those below a revision and puts the others in order; within a revision they stay as
-    /// they came.
+    /// Drops the changes below `floor`, and sorts the rest by revision.
     pub(super) fn settle(&mut self, floor: Revision) {
         self.list.retain(|(revision, _)| *revision >= floor);
-        // Stable; and what was written in key order comes as runs.
+        // A stable sort keeps the order within each revision.
         self.list.sort_by_key(|(revision, _)| *revision);
     }
 
-    /// The changes of each revision, with it.
+    /// Each revision with its keys.
     pub(super) fn by_revision(
         &self,
     ) -> impl Iterator<Item = (Revision, impl ExactSizeIterator<Item = &[u8]> + Clone)> {
         let revisions = self.list.chunk_by(|one, two| one.0 == two.0);
-        revisions.map(|made| {
-            let revision = made.first().map_or(Revision::ZERO, |first| first.0);
-            (revision, made.iter().map(|(_, at)| self.key(*at)))
+        revisions.map(|group| {
+            let revision = group.first().map_or(Revision::ZERO, |first| first.0);
+            (revision, group.iter().map(|(_, at)| self.key(*at)))
         })
     }
 
     fn key(&self, at: usize) -> &[u8] {
         let rest = self.keys.get(at..).unwrap_or_default();
-        // It was written here.
+        // Only `note` writes these bytes, so they are valid.
         Reader::new(rest).slice().unwrap_or_default()
     }
 }
@@ -55,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn changes_come_by_revision_and_within_one_as_noted() {
+    fn changes_are_sorted_stably_by_revision() {
         let mut changes = Changes::default();
         let noted = [
             (4, "/a"),

@@ -1,9 +1,9 @@
-//! Evaluating requests into the next batch.
+//! Evaluates requests and groups their writes into batches.
 //!
-//! Requests are evaluated against the newest assigned state, so one batch may hold a create and
-//! its update. An answer is given when all it depends on is durable: at once, when nothing it
-//! looked at is undecided; otherwise with this batch, or with the last one in flight when this one
-//! turns out empty.
+//! Requests run against the newest assigned state, so one batch can hold a create and its update. A
+//! response is sent once everything it depends on is durable. That is immediately if it read only
+//! visible data, and otherwise with this batch, or with the last one in flight if this one is
+//! empty.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -11,10 +11,10 @@ use std::time::Duration;
 use bytes::BytesMut;
 
 use super::Sequencer;
-use crate::change::{Change, Made};
+use crate::change::{Change, ChangeEvent};
 use crate::changelog::log::{Chunk, Stored};
 use crate::codec::{self, Entry, encode_delete, encode_put};
-use crate::cold::Kept;
+use crate::cold::StoredRecord;
 use crate::engine::Batch;
 use crate::faults::{Fault, injected, now_and_then};
 use crate::inbox::request::{Answer, Decided, Request, Waiting};
@@ -25,29 +25,29 @@ use crate::txn::check::growth;
 use crate::txn::evaluate::{Refusal, delete_key, evaluate};
 use crate::{Error, LeaseId, Revision};
 
-/// Bytes after which a batch is closed: a sync of so much costs hardly more than one of a page.
+/// The size at which a batch is closed. Syncing this much costs little more than one page.
 pub(super) const BATCH_BYTES: usize = 512 << 10;
-/// Requests after which a batch is closed, so that answers are not held back by evaluation.
+/// The number of requests at which a batch is closed, so that evaluation does not delay responses.
 pub(super) const BATCH_REQUESTS: usize = 1024;
 
-/// Bytes of room from which nothing is measured: as much as may wait in the inbox at once.
-const ROOM_AMPLE: u64 = 64 << 20;
-/// What a lease takes on the disk at most, as etcd reckons.
+/// With this much free space, the inbox's default capacity, request sizes are not checked.
+const AMPLE_FREE_BYTES: u64 = 64 << 20;
+/// The most that a lease takes on disk, by etcd's estimate.
 const GRANT_BYTES: usize = 64;
 
 /// A batch being filled.
-pub(super) struct Open {
+pub(super) struct OpenBatch {
     previous: Revision,
     payload: BytesMut,
     changes: Vec<Stored>,
-    /// Values that may leave the memory once this is durable, and where in the payload they lie.
-    puts: Vec<(Kept, u64)>,
+    /// Values that become evictable once the batch is durable, with their offsets in the payload.
+    puts: Vec<(StoredRecord, u64)>,
     decided: Vec<Decided>,
 }
 
-impl Open {
+impl OpenBatch {
     pub(super) fn new(previous: Revision, payload: BytesMut) -> Self {
-        Open {
+        OpenBatch {
             previous,
             payload,
             changes: Vec::new(),
@@ -60,7 +60,7 @@ impl Open {
         self.payload.len() >= BATCH_BYTES || self.decided.len() >= BATCH_REQUESTS
     }
 
-    /// Bytes of its entries, which are not on the disk yet.
+    /// The size of its entries, which the engine has not counted yet.
     fn taken(&self) -> u64 {
         let is_blank = codec::is_blank(&self.payload);
         if is_blank {
@@ -70,12 +70,12 @@ impl Open {
         }
     }
 
-    fn record(&mut self, events: Vec<Made>, puts: Vec<Kept>) {
+    fn record(&mut self, events: Vec<ChangeEvent>, puts: Vec<StoredRecord>) {
         let mut puts = puts.into_iter();
-        for (place, event) in events.into_iter().enumerate() {
+        for (index, event) in events.into_iter().enumerate() {
             let is_delete = matches!(event.change, Change::Delete { .. });
             match &event.change {
-                _ if place > 0 && injected(Fault::HalfOfTransaction) => {}
+                _ if index > 0 && injected(Fault::HalfOfTransaction) => {}
                 Change::Put(record) => {
                     encode_put(&mut self.payload, record);
                     let at = self.payload.len() - record.encoded().len();
@@ -92,69 +92,69 @@ impl Open {
     }
 }
 
-/// What evaluating a request gave.
-struct Verdict {
+/// The result of evaluating a request.
+struct Evaluation {
     answer: Answer,
-    looked_at: Revision,
+    depends_on: Revision,
     grows: bool,
 }
 
-impl Verdict {
-    /// An error or a piece of housekeeping: given with the batch, whatever it looked at.
-    fn gated(answer: Answer) -> Self {
-        Verdict {
+impl Evaluation {
+    /// A result that always waits for its batch: an error, or housekeeping.
+    fn after_batch(answer: Answer) -> Self {
+        Evaluation {
             answer,
-            looked_at: Revision::MAX,
+            depends_on: Revision::MAX,
             grows: false,
         }
     }
 }
 
 impl Sequencer {
-    /// Turns what is queued into batches, as long as the window has room.
+    /// Turns queued requests into batches while more may be in flight.
     pub(super) fn evaluate(&mut self) {
-        if self.queue.is_empty() || !self.window.has_room() || self.requests_missing() > 0 {
+        if self.queue.is_empty() || !self.window.has_capacity() || self.requests_missing() > 0 {
             return;
         }
         self.delay = None;
-        let room = self.shared.room_again();
-        let is_shut = self.shared.refuses_puts.load(Ordering::Relaxed);
-        let mut room = if is_shut { 0 } else { room };
-        while self.window.has_room() && !self.queue.is_empty() {
-            let mut open = Open::new(self.state.revision, self.spares.take());
+        let free_bytes = self.shared.refresh_free_bytes();
+        let refuses_puts = self.shared.refuses_puts.load(Ordering::Relaxed);
+        let mut free_bytes = if refuses_puts { 0 } else { free_bytes };
+        while self.window.has_capacity() && !self.queue.is_empty() {
+            let mut open = OpenBatch::new(self.state.revision, self.spares.take());
             while !open.is_full()
                 && let Some(waiting) = self.queue.pop_front()
             {
-                self.decide(waiting, room.saturating_sub(open.taken()), &mut open);
+                self.decide(waiting, free_bytes.saturating_sub(open.taken()), &mut open);
             }
-            room = room.saturating_sub(open.taken());
-            self.hand_over(open);
+            free_bytes = free_bytes.saturating_sub(open.taken());
+            self.submit_batch(open);
         }
-        self.round.ring();
+        self.wake_list.wake_all();
     }
 
-    /// Whether there is room for a request; what makes room always has it.
-    fn has_room(&self, request: &Request, room: u64) -> bool {
-        room >= ROOM_AMPLE
+    /// Whether a request fits in the free space. Requests that free space always do.
+    fn fits(&self, request: &Request, free_bytes: u64) -> bool {
+        free_bytes >= AMPLE_FREE_BYTES
             || match request {
-                Request::Txn(txn, _) => self.shared.fits(growth(txn), room),
-                Request::Grant(..) => self.shared.fits(GRANT_BYTES, room),
+                Request::Txn(txn, _) => self.shared.fits(growth(txn), free_bytes),
+                Request::Grant(..) => self.shared.fits(GRANT_BYTES, free_bytes),
                 Request::Compact(..) | Request::Revoke(..) | Request::Expire(..) => true,
             }
     }
 
-    /// `room` is how many bytes puts may add.
-    fn decide(&mut self, waiting: Waiting, room: u64, open: &mut Open) {
+    /// Evaluates a request into `open`. Puts may add up to `free_bytes` bytes.
+    fn decide(&mut self, waiting: Waiting, free_bytes: u64, open: &mut OpenBatch) {
         add(&self.shared.counters.requests, 1);
-        let verdict = match &waiting.request {
-            request if !self.has_room(request, room) => {
-                Verdict::gated(Answer::Refused(Error::NoSpace))
+        let evaluation = match &waiting.request {
+            request if !self.fits(request, free_bytes) => {
+                Evaluation::after_batch(Answer::Refused(Error::NoSpace))
             }
             Request::Txn(txn, _) => decide_txn(&mut self.state, txn, open),
             Request::Compact(at, _) => self.decide_compact(*at, open),
             Request::Grant(id, ttl, _) => decide_grant(&mut self.state, *id, *ttl, open),
             Request::Expire(id, lease) if self.state.lease(*id) != *lease => {
-                Verdict::gated(Answer::Refused(Error::LeaseNotFound))
+                Evaluation::after_batch(Answer::Refused(Error::LeaseNotFound))
             }
             Request::Revoke(id, _) | Request::Expire(id, _) => {
                 decide_revoke(&mut self.state, *id, open)
@@ -162,39 +162,40 @@ impl Sequencer {
         };
         let mut decided = Decided {
             waiting,
-            answer: verdict.answer,
-            grows: verdict.grows,
+            answer: evaluation.answer,
+            grows: evaluation.grows,
         };
         // A replica may have been deposed without knowing. Only an append proves that it was not.
-        if verdict.looked_at <= self.visible && self.role.is_none() {
+        if evaluation.depends_on <= self.visible && self.role.is_none() {
             decided.settle_at(self.visible);
-            decided.say(&mut self.round);
+            decided.respond(&mut self.wake_list);
         } else {
             open.decided.push(decided);
         }
     }
 
-    fn decide_compact(&mut self, requested: Revision, open: &mut Open) -> Verdict {
-        // Only what is durable can be asked for: compaction never passes the window's head.
+    fn decide_compact(&mut self, requested: Revision, open: &mut OpenBatch) -> Evaluation {
+        // Only a durable revision can be compacted.
         let current = self.visible;
         let compacted = self.state.floor;
         if requested > current {
-            return Verdict::gated(Answer::Refused(Error::Future { requested, current }));
+            return Evaluation::after_batch(Answer::Refused(Error::Future { requested, current }));
         }
         if requested <= compacted {
             let error = Error::Compacted {
                 requested,
                 compacted,
             };
-            return Verdict::gated(Answer::Refused(error));
+            return Evaluation::after_batch(Answer::Refused(error));
         }
         self.state.raise_floor(requested);
         Entry::Floor(requested).encode(&mut open.payload);
-        Verdict::gated(Answer::Revision(self.state.revision))
+        Evaluation::after_batch(Answer::Revision(self.state.revision))
     }
 
-    /// Gives a filled batch to the engine, or its answers to whom they wait for.
-    fn hand_over(&mut self, open: Open) {
+    /// Sends a batch to the engine. An empty one's responses follow the last batch in flight
+    /// instead.
+    fn submit_batch(&mut self, open: OpenBatch) {
         if self.role.is_some() {
             self.state.position += 1;
         } else if codec::is_blank(&open.payload) {
@@ -202,7 +203,7 @@ impl Sequencer {
                 Some(last) => last.decided.extend(open.decided),
                 None => {
                     for decided in open.decided {
-                        decided.say(&mut self.round);
+                        decided.respond(&mut self.wake_list);
                     }
                 }
             }
@@ -218,7 +219,7 @@ impl Sequencer {
     }
 }
 
-fn decide_txn(state: &mut State, txn: &Txn, open: &mut Open) -> Verdict {
+fn decide_txn(state: &mut State, txn: &Txn, open: &mut OpenBatch) -> Evaluation {
     match evaluate(state, txn) {
         Ok(outcome) => {
             let grows = outcome.events.iter().any(is_put);
@@ -226,25 +227,25 @@ fn decide_txn(state: &mut State, txn: &Txn, open: &mut Open) -> Verdict {
                 state.revision = state.revision.next();
             }
             open.record(outcome.events, outcome.puts);
-            Verdict {
+            Evaluation {
                 answer: Answer::Txn(outcome.answer),
-                looked_at: outcome.looked_at,
+                depends_on: outcome.depends_on,
                 grows,
             }
         }
-        Err(Refusal::Error(error)) => Verdict::gated(Answer::Refused(error)),
-        // What is not in memory is durable, and nothing was done: said at once.
-        Err(Refusal::Cold(kepts)) => Verdict {
-            answer: Answer::Cold(kepts),
-            looked_at: Revision::ZERO,
+        Err(Refusal::Error(error)) => Evaluation::after_batch(Answer::Refused(error)),
+        // Nothing was changed, and evicted values are durable, so respond at once.
+        Err(Refusal::Cold(stored_records)) => Evaluation {
+            answer: Answer::Cold(stored_records),
+            depends_on: Revision::ZERO,
             grows: false,
         },
     }
 }
 
-fn decide_grant(state: &mut State, id: LeaseId, ttl: Duration, open: &mut Open) -> Verdict {
+fn decide_grant(state: &mut State, id: LeaseId, ttl: Duration, open: &mut OpenBatch) -> Evaluation {
     if state.lease(id).is_some() {
-        return Verdict::gated(Answer::Refused(Error::LeaseExists));
+        return Evaluation::after_batch(Answer::Refused(Error::LeaseExists));
     }
     let id = if id.is_some() {
         id
@@ -253,29 +254,29 @@ fn decide_grant(state: &mut State, id: LeaseId, ttl: Duration, open: &mut Open) 
     };
     state.grant(id, ttl);
     Entry::Grant { id, ttl }.encode(&mut open.payload);
-    let mut verdict = Verdict::gated(Answer::Granted(id, ttl));
-    verdict.grows = true;
-    verdict
+    let mut evaluation = Evaluation::after_batch(Answer::Granted(id, ttl));
+    evaluation.grows = true;
+    evaluation
 }
 
-fn decide_revoke(state: &mut State, id: LeaseId, open: &mut Open) -> Verdict {
+fn decide_revoke(state: &mut State, id: LeaseId, open: &mut OpenBatch) -> Evaluation {
     if state.lease(id).is_none() {
-        return Verdict::gated(Answer::Refused(Error::LeaseNotFound));
+        return Evaluation::after_batch(Answer::Refused(Error::LeaseNotFound));
     }
     let mut revision = state.revision.next();
     let keys = state.lease_keys(id);
-    let gone = keys.iter().enumerate().filter_map(|(place, key)| {
-        if place > 0 && injected(Fault::ExpiryInParts) {
+    let gone = keys.iter().enumerate().filter_map(|(index, key)| {
+        if index > 0 && injected(Fault::ExpiryInParts) {
             revision = revision.next();
         }
         delete_key(state, key, revision)
     });
-    let events: Vec<Made> = gone.collect();
+    let events: Vec<ChangeEvent> = gone.collect();
     if !events.is_empty() {
         state.revision = revision;
     }
     open.record(events, Vec::new());
     state.forget_lease(id);
     Entry::Revoke(id).encode(&mut open.payload);
-    Verdict::gated(Answer::Revision(state.revision))
+    Evaluation::after_batch(Answer::Revision(state.revision))
 }

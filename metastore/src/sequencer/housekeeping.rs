@@ -1,11 +1,12 @@
-//! What the sequencer does between writes: end leases, sweep, publish the swept state, checkpoint.
+//! The sequencer's work between writes: lease expiry, the sweep of compacted versions, and
+//! checkpoints.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use super::{Sequencer, text_of};
+use super::{Sequencer, panic_message};
 use crate::faults::{Fault, Step, injected, reached};
 use crate::inbox::Message;
 use crate::inbox::request::{Request, Waiting};
@@ -13,20 +14,20 @@ use crate::recovery::Checkpoint;
 use crate::stats::add;
 use crate::{Error, Revision};
 
-/// Leases ended in one turn of the loop; each may delete very many keys.
+/// Leases expired per iteration. Each may delete many keys.
 const EXPIRE_STEP: usize = 16;
-/// Changes swept in one turn of the loop, which a write may wait for: some ten microseconds.
+/// Changes swept per iteration. A write may wait for these tens of microseconds.
 const SWEEP_STEP: usize = 64;
-/// Bytes let go in one turn, for a key may have had very many versions: as long again.
+/// Bytes freed per iteration, since one key can have many versions.
 const SWEEP_BYTES: u64 = 32 << 10;
-/// Chunks of changes looked at in one turn.
+/// Chunks of the change log read per iteration.
 const SWEEP_CHUNKS: usize = 4;
 
-/// How long after one for which there was no room a checkpoint is tried again.
+/// The delay before retrying a checkpoint that did not fit on the disk.
 const CHECKPOINT_PAUSE: Duration = Duration::from_secs(2);
 
 impl Sequencer {
-    /// Queues the end of leases whose time is over.
+    /// Queues the revocation of expired leases.
     pub(super) fn expire(&mut self) {
         let now = self.shared.now();
         for id in self.shared.expiry.lock().due(now, EXPIRE_STEP) {
@@ -39,15 +40,16 @@ impl Sequencer {
         }
     }
 
-    /// Whether versions below the durable floor are still to be let go.
+    /// Whether versions below the durable compact revision remain to be freed.
     pub(super) fn has_sweep(&self) -> bool {
         self.shared.failure.get().is_none() && self.swept_for < self.durable_floor()
     }
 
-    /// How long until it goes on; somebody who waits for its end has it go on at once.
-    pub(super) fn sweep_rests(&self) -> Duration {
+    /// The time until the sweep continues. It does not pause while a defragment or a full disk
+    /// waits.
+    pub(super) fn sweep_pause(&self) -> Duration {
         if self.defragment_next.is_empty() && !self.was_short_of_space {
-            self.sweep_pace.rests(Instant::now())
+            self.sweep_pace.pause_left(Instant::now())
         } else {
             Duration::ZERO
         }
@@ -57,17 +59,17 @@ impl Sequencer {
         self.shared.view.load().floor
     }
 
-    /// Lets go some of what lies below the floor. Only the durable floor counts: a crash must not
-    /// find versions gone that it still promises. Changes at exactly the floor are looked at again
-    /// when it rises, since a delete there must stay to be watched.
+    /// Frees some versions below the compact revision. It uses only the durable one, so that a
+    /// crash never reveals missing versions. Changes at exactly that revision are visited again
+    /// after the next compaction, because a delete there must stay for watches.
     pub(super) fn sweep(&mut self) {
         let floor = self.durable_floor();
-        if self.swept_for >= floor || !self.sweep_rests().is_zero() {
+        if self.swept_for >= floor || !self.sweep_pause().is_zero() {
             return;
         }
         let begun = Instant::now();
         self.sweep_step(floor);
-        // What was let go is freed when no reader can see it any more.
+        // The memory is freed only once readers no longer see those versions.
         self.refresh_view();
         if self.swept_for >= floor {
             self.sweep_pace.end();
@@ -110,7 +112,7 @@ impl Sequencer {
             if is_over || left == 0 {
                 break;
             }
-            // A chunk holds whole revisions, so the next one begins a new one.
+            // A chunk holds whole revisions, so the next chunk starts a new one.
             mark.revision = chunk.last.next();
             mark.done = 0;
         }
@@ -126,7 +128,7 @@ impl Sequencer {
         self.has_swept_since_checkpoint = true;
     }
 
-    /// Shows the swept state to readers when no batch in flight is about to.
+    /// Publishes the swept state, unless a batch in flight is about to.
     pub(super) fn refresh_view(&mut self) {
         if self.is_view_stale && self.window.is_empty() {
             self.is_view_stale = false;
@@ -134,15 +136,13 @@ impl Sequencer {
         }
     }
 
-    /// Starts a checkpoint in the background when the log has grown enough, when somebody asks for
-    /// one, or when space is short and compaction has let something go that only a checkpoint can
-    /// leave behind.
+    /// Starts a background checkpoint if the log has grown enough, one was requested, or space is
+    /// short and the sweep has freed data that only a checkpoint removes from disk.
     ///
-    /// One that is under way when the store is closed is given up, for the log has all of it: whoever
-    /// takes the directory over would wait for seconds.
+    /// Closing the store aborts it. The log has all the data, and the next process should not wait.
     ///
-    /// The engine drops what was in the log when the checkpoint before this one ended, so the state
-    /// must have all of it: none begins while a batch is unsettled that was in flight then.
+    /// The engine trims whatever was in the log when the previous checkpoint ended. A new one must
+    /// include all of that, so it does not start while a batch from that time is still in flight.
     pub(super) fn checkpoint(&mut self) {
         let options = &self.shared.options;
         let is_idle = !self.is_checkpointing && self.closing.is_none();
@@ -155,9 +155,12 @@ impl Sequencer {
             let is_swept = self.has_swept_since_checkpoint && !self.has_sweep();
             is_swept && (self.was_short_of_space || self.shared.is_nearly_full())
         };
-        let is_asked = !self.defragment_next.is_empty() && !self.has_sweep();
-        let is_put_off = || self.checkpoint_after.is_some_and(|at| Instant::now() < at);
-        if !is_idle || !(has_grown || is_asked || can_shrink()) || (!is_asked && is_put_off()) {
+        let is_requested = !self.defragment_next.is_empty() && !self.has_sweep();
+        let is_postponed = || self.checkpoint_after.is_some_and(|at| Instant::now() < at);
+        if !is_idle
+            || !(has_grown || is_requested || can_shrink())
+            || (!is_requested && is_postponed())
+        {
             return;
         }
         self.checkpoint_after = None;
@@ -175,7 +178,7 @@ impl Sequencer {
                 let mut chunks = Checkpoint::of(&state, &shared.log);
                 let engine = &shared.engine;
                 let mut unless_closing = chunks.by_ref().map(|chunk| match chunk {
-                    Ok(_) if shared.is_closing.load(Ordering::Relaxed) => Err(given_up()),
+                    Ok(_) if shared.is_closing.load(Ordering::Relaxed) => Err(closing_error()),
                     chunk => chunk,
                 });
                 if let Some(replication) = &shared.replication {
@@ -185,17 +188,17 @@ impl Sequencer {
                     engine.checkpoint_placed(epoch, state.revision, &mut unless_closing)?;
                 chunks.settle(&places);
                 if shared.residence.is_some() {
-                    // What was there before these events may be in no checkpoint any more, and
-                    // would keep an older file.
+                    // These events' previous values may be in no checkpoint, and would keep old
+                    // files open.
                     shared.log.pack_through(state.floor);
                 }
                 reached(Step::Checkpointed);
                 engine.trim()
             };
-            // The sequencer must hear of its end however it ends, or closing would wait for ever.
+            // Report the end even after a panic, or closing would wait forever.
             let result = catch_unwind(AssertUnwindSafe(write)).unwrap_or_else(|panic| {
                 Err(Error::Stopped {
-                    reason: format!("it panicked: {}", text_of(&*panic)),
+                    reason: format!("it panicked: {}", panic_message(&*panic)),
                 })
             });
             shared.inbox.send(Message::Checkpointed(result));
@@ -213,15 +216,15 @@ impl Sequencer {
         self.is_checkpointing = false;
         self.window.mark();
         for done in self.defragment_now.drain(..) {
-            let told = match &result {
+            let reply = match &result {
                 Ok(()) => Ok(()),
                 Err(Error::NoSpace) => Err(Error::NoSpace),
                 Err(error) => Err(Error::Stopped {
                     reason: error.to_string(),
                 }),
             };
-            // Whoever asked may have stopped waiting.
-            let _gone = done.send(told);
+            // The caller may have stopped waiting.
+            let _gone = done.send(reply);
         }
         match result {
             Ok(()) => add(&self.shared.counters.checkpoints, 1),
@@ -230,7 +233,7 @@ impl Sequencer {
             }
             Err(error) => {
                 if matches!(error, Error::NoSpace) {
-                    // What was swept still has to be left out, once there is room for that.
+                    // Retry later, since the swept data still takes up disk space.
                     self.has_swept_since_checkpoint = true;
                     self.was_short_of_space = true;
                     self.checkpoint_after = Some(Instant::now() + CHECKPOINT_PAUSE);
@@ -242,7 +245,7 @@ impl Sequencer {
     }
 }
 
-fn given_up() -> Error {
+fn closing_error() -> Error {
     Error::Stopped {
         reason: "the store is being closed".to_owned(),
     }

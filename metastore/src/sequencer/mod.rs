@@ -1,19 +1,17 @@
-//! The one writer: a thread that orders requests, hands batches to the engine, and makes visible
-//! what became durable.
+//! The sequencer: the single thread that orders writes, sends batches to the engine, and makes them
+//! visible once they are durable.
 //!
 //! ```text
-//! inbox -> evaluate -> engine.append ... outcome -> publish -> answers
-//!             ^ ahead: the assigned state    ^ in order: the visible one
+//! inbox -> evaluate -> engine.append ... outcome -> publish -> responses
+//!          (assigned state)                         (visible state)
 //! ```
 //!
-//! It does not wait for the disk under load: while one batch is being synced the next is filled. A
-//! small batch with nothing before it is synced right here, since there is nothing to fill yet and
-//! changing threads would cost more. It runs ahead
-//! on the assigned state, of which a copy rides with each batch; readers see that copy when the
-//! batch is durable. Room in the inbox bounds what is queued and in flight.
+//! It runs ahead on the assigned state, filling the next batch while one is being synced. Each
+//! batch carries a copy of that state, which readers see once the batch is durable. A small batch
+//! with nothing else in flight is synced on this thread, which saves two context switches. The
+//! inbox's capacity limits the queued and in-flight requests.
 //!
-//! Lease expiry, the sweep of superseded versions and the trigger of checkpoints are steps of the
-//! same loop, each bounded, so that none holds up a write for long.
+//! Lease expiry, the sweep and starting checkpoints are short steps in the same loop.
 
 mod batch;
 mod delay;
@@ -40,14 +38,14 @@ use self::spares::Spares;
 use self::window::Window;
 use crate::engine::Epoch;
 use crate::inbox::Message;
-use crate::inbox::mailbox::Round;
+use crate::inbox::mailbox::WakeList;
 use crate::inbox::request::Waiting;
-use crate::recovery::Found;
+use crate::recovery::RecoveredState;
 use crate::shared::Shared;
 use crate::state::State;
 use crate::{Error, Revision};
 
-/// How long it sleeps at most while there are leases: their clock is the caller's and may jump.
+/// The longest sleep while leases exist. Their clock is the caller's, and may jump.
 const LEASE_TICK: Duration = Duration::from_millis(100);
 
 /// The sequencer's own state; the thread owns it.
@@ -56,43 +54,43 @@ pub(crate) struct Sequencer {
     epoch: Epoch,
     /// Set in a replicated store.
     role: Option<Role>,
-    /// All that was assigned, durable or not.
+    /// The assigned state, which includes writes that are not durable yet.
     state: State,
-    /// The newest durable revision: `shared.view`'s.
+    /// The newest durable revision, which is that of `shared.view`.
     visible: Revision,
-    /// Taken from the inbox and not evaluated.
+    /// Requests taken from the inbox but not evaluated yet.
     queue: VecDeque<Waiting>,
-    /// Whom to wake for the answers given; empty between steps.
-    round: Round,
+    /// The readers to wake for the responses sent. It is empty between steps.
+    wake_list: WakeList,
     window: Window,
     /// Set while a replica waits for more writes before it starts a batch.
     delay: Option<Delay>,
     spares: Spares,
     token: u64,
-    /// Invariant: when set, the window's head is held and to be sent at that time.
+    /// When set, the oldest batch in flight is to be sent again at this time.
     resend: Option<Resend>,
-    /// The floor for which the sweep is complete.
+    /// The compact revision for which the sweep is complete.
     swept_for: Revision,
-    /// When the sweep goes on.
+    /// Paces the sweep.
     sweep_pace: Pace,
     /// The assigned state was swept since the last publication.
     is_view_stale: bool,
     bytes_since_checkpoint: u64,
     /// Something was swept that a new checkpoint would leave out.
     has_swept_since_checkpoint: bool,
-    /// The engine refused a batch for want of space since the last checkpoint.
+    /// Whether the disk has been full since the last checkpoint.
     was_short_of_space: bool,
     is_checkpointing: bool,
-    /// Who waits for a checkpoint that is not begun yet, and for the one being written.
+    /// Callers that wait for the next checkpoint. `defragment_now` has those of the current one.
     defragment_next: Vec<oneshot::Sender<Result<(), Error>>>,
     defragment_now: Vec<oneshot::Sender<Result<(), Error>>>,
-    /// When one that failed for want of room is tried again.
+    /// When to retry a checkpoint that did not fit.
     checkpoint_after: Option<Instant>,
     closing: Option<Vec<oneshot::Sender<()>>>,
 }
 
-/// What a panic said.
-fn text_of(panic: &(dyn Any + Send)) -> &str {
+/// The message of a panic.
+fn panic_message(panic: &(dyn Any + Send)) -> &str {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
     text.unwrap_or("no message")
@@ -109,18 +107,18 @@ impl Sequencer {
     /// Starts the thread.
     ///
     /// # Errors
-    /// `Io` when the system has no thread to give.
+    /// `Io` if the thread cannot be created.
     pub(crate) fn spawn(
         shared: Arc<Shared>,
         epoch: Epoch,
-        found: Found,
+        found: RecoveredState,
         role: Option<Role>,
     ) -> Result<(), Error> {
         let sequencer = Sequencer {
             epoch,
             visible: found.state.revision,
             queue: VecDeque::new(),
-            round: Round::default(),
+            wake_list: WakeList::default(),
             window: Window::new(role.is_some()),
             role,
             delay: None,
@@ -149,15 +147,18 @@ impl Sequencer {
         })
     }
 
-    /// A panic stops the store as a failed write does: the thread stays and says so to whoever
-    /// asks. (A release build ends the process instead.)
+    /// A panic stops the store like a failed write, and the thread stays to reject further
+    /// requests. In a release build, it aborts the process instead.
     fn run(mut self) {
         let mut messages = Vec::new();
         while !self.is_finished() {
-            // What a broken turn leaves behind is given up by `stop`, and looked at no more.
+            // `stop` discards whatever state a panic leaves behind.
             let turn = catch_unwind(AssertUnwindSafe(|| self.turn(&mut messages)));
             if let Err(panic) = turn {
-                self.stop(format!("the store's thread panicked: {}", text_of(&*panic)));
+                self.stop(format!(
+                    "the store's thread panicked: {}",
+                    panic_message(&*panic)
+                ));
                 self.refuse_queued();
             }
         }
@@ -165,8 +166,8 @@ impl Sequencer {
     }
 
     fn turn(&mut self, messages: &mut Vec<Message>) {
-        let (patience, wanted) = (self.patience(), self.requests_wanted());
-        self.shared.inbox.take(patience, wanted, messages);
+        let (timeout, wanted) = (self.timeout(), self.requests_wanted());
+        self.shared.inbox.take(timeout, wanted, messages);
         for message in messages.drain(..) {
             self.receive(message);
         }
@@ -180,7 +181,7 @@ impl Sequencer {
             self.expire();
             self.evaluate();
         }
-        // What was made durable at once.
+        // A small batch may have been synced on this thread.
         if !self.settle_all() {
             return;
         }
@@ -189,14 +190,14 @@ impl Sequencer {
         self.checkpoint();
     }
 
-    /// Acts on the outcomes known; `false` when there will be no more writes.
+    /// Handles the known outcomes. Returns `false` if the store has stopped.
     fn settle_all(&mut self) -> bool {
         self.settle();
-        let goes_on = self.shared.failure.get().is_none();
-        if !goes_on {
+        let is_running = self.shared.failure.get().is_none();
+        if !is_running {
             self.refuse_queued();
         }
-        goes_on
+        is_running
     }
 
     fn receive(&mut self, message: Message) {
@@ -222,7 +223,7 @@ impl Sequencer {
     fn requests_wanted(&self) -> usize {
         if self.role.is_none() || self.is_follower() || self.shared.has_failed() {
             1
-        } else if !self.window.has_room() {
+        } else if !self.window.has_capacity() {
             usize::MAX
         } else if self.queue.is_empty() {
             // The delay's deadline is only set as a timeout once a request waits.
@@ -237,17 +238,17 @@ impl Sequencer {
         self.delay.map_or(0, missing)
     }
 
-    /// How long there is nothing to do but for messages; `None` is for ever.
-    fn patience(&self) -> Option<Duration> {
+    /// How long to wait for a message before other work is due. `None` means indefinitely.
+    fn timeout(&self) -> Option<Duration> {
         if self.shared.failure.get().is_some() {
             return None;
         }
-        // What was undone comes back to the queue without a message.
-        if !self.queue.is_empty() && self.window.has_room() {
+        // Undone requests return to the queue without a message.
+        if !self.queue.is_empty() && self.window.has_capacity() {
             let left = |delay: &Delay| delay.deadline.saturating_duration_since(Instant::now());
             return Some(self.delay.as_ref().map_or(Duration::ZERO, left));
         }
-        let sweep = self.has_sweep().then(|| self.sweep_rests());
+        let sweep = self.has_sweep().then(|| self.sweep_pause());
         let until = |at: Instant| {
             let left = at.saturating_duration_since(Instant::now());
             left.max(Duration::from_millis(1))
@@ -270,7 +271,7 @@ impl Sequencer {
     }
 
     fn refuse_queued(&mut self) {
-        // Nobody answers them any more, which tells them.
+        // Dropping the senders tells their callers.
         self.defragment_next.clear();
         if let Some(role) = &mut self.role {
             role.abandon();
@@ -282,10 +283,10 @@ impl Sequencer {
         }
     }
 
-    /// The thread's end: nothing is in flight any more.
+    /// Shuts down, once nothing is in flight.
     fn finish(mut self) {
         self.shared.engine.close();
-        // An earlier reason stands.
+        // Keep an earlier reason, if there is one.
         let _earlier = self.shared.failure.set("the store was closed".to_owned());
         for message in self.shared.inbox.shut() {
             self.receive(message);
@@ -296,7 +297,7 @@ impl Sequencer {
             residence.stop();
         }
         for done in self.closing.into_iter().flatten() {
-            // Whoever closed may have stopped waiting.
+            // The caller may have stopped waiting.
             let _gone = done.send(());
         }
     }

@@ -1,14 +1,14 @@
-//! Acting on what became of a batch: publish, undo, send again, or stop.
+//! Handles the outcome of a batch: publishes it, undoes it, resends it, or stops the store.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::batch::{BATCH_BYTES, BATCH_REQUESTS};
 use super::delay::Delay;
-use super::window::{InFlight, Phase, Verdict};
+use super::window::{InFlight, NextStep, Phase};
 use super::{Resend, Sequencer};
 use crate::changelog::log::Chunk;
-use crate::cold::Kept;
+use crate::cold::StoredRecord;
 use crate::engine::{AppendOutcome, Batch, Place};
 use crate::faults::{Fault, Step, injected, reached};
 use crate::inbox::Message;
@@ -18,29 +18,28 @@ use crate::state::State;
 use crate::stats::add;
 use crate::{Error, Revision};
 
-/// The first pause before an uncertain batch is sent again; each further one is twice as long.
+/// The first delay before an uncertain batch is resent. It doubles each time.
 const RESEND_PAUSE: Duration = Duration::from_millis(10);
-/// The longest: an engine that comes back is noticed within it.
+/// The longest delay, and so the time to notice that an engine is back.
 const RESEND_PAUSE_MAX: Duration = Duration::from_secs(1);
-/// Up to so many answers are waited for by the sequencer itself: to hand them to the log's thread
-/// and to be woken by it costs two changes of threads. With more, the next batch is better filled
-/// while this one is synced.
-const ALONE_ANSWERS: usize = 4;
-/// A write of more takes longer than that.
-const ALONE_BYTES: usize = 64 << 10;
-/// How long an expired lease waits for space when there was none to record its end.
+/// The sequencer syncs a batch of up to this many requests itself, which saves two context
+/// switches. With more, it is better to fill the next batch meanwhile.
+const INLINE_SYNC_REQUESTS: usize = 4;
+/// A larger write takes longer than those context switches.
+const INLINE_SYNC_BYTES: usize = 64 << 10;
+/// The delay before retrying a lease expiry that did not fit on the disk.
 const EXPIRE_PAUSE: Duration = Duration::from_secs(1);
 
-/// An append whose outcome the engine has yet to say. One that is let go without a word (its thread
-/// panicked) is as good as failed: nobody knows whether it was written.
-struct Unsaid {
-    /// Taken when it is said.
+/// Reports an append's outcome to the sequencer. If it is dropped first, because the engine
+/// panicked, it reports a failure.
+struct PendingAppend {
+    /// Taken when the outcome is reported.
     shared: Option<Arc<Shared>>,
     token: u64,
 }
 
-impl Unsaid {
-    fn say(&mut self, outcome: AppendOutcome, place: Option<Place>) {
+impl PendingAppend {
+    fn respond(&mut self, outcome: AppendOutcome, place: Option<Place>) {
         if let Some(shared) = self.shared.take() {
             let message = Message::Outcome(self.token, outcome, place);
             shared.inbox.send(message);
@@ -48,10 +47,10 @@ impl Unsaid {
     }
 }
 
-impl Drop for Unsaid {
+impl Drop for PendingAppend {
     fn drop(&mut self) {
         let reason = "the engine let an append go without saying what became of it".to_owned();
-        self.say(AppendOutcome::Failed { reason }, None);
+        self.respond(AppendOutcome::Failed { reason }, None);
     }
 }
 
@@ -60,14 +59,15 @@ impl Sequencer {
         &mut self,
         batch: Batch,
         chunk: Option<Chunk>,
-        puts: Vec<(Kept, u64)>,
+        puts: Vec<(StoredRecord, u64)>,
         decided: Vec<Decided>,
     ) {
         self.bytes_since_checkpoint += batch.payload.len() as u64;
-        let is_small = decided.len() <= ALONE_ANSWERS && batch.payload.len() <= ALONE_BYTES;
+        let is_small =
+            decided.len() <= INLINE_SYNC_REQUESTS && batch.payload.len() <= INLINE_SYNC_BYTES;
         let now = if is_small && self.window.is_empty() && self.queue.is_empty() {
-            // Nobody who has their answer waits for this one's.
-            self.round.ring();
+            // Wake those who already have their results, before blocking on the disk.
+            self.wake_list.wake_all();
             self.shared.engine.append_now(self.epoch, &batch)
         } else {
             None
@@ -86,7 +86,7 @@ impl Sequencer {
             place,
             decided,
             phase,
-            is_doubted: false,
+            was_uncertain: false,
         });
     }
 
@@ -97,45 +97,45 @@ impl Sequencer {
 
     fn append(&mut self, batch: Batch) -> u64 {
         let token = self.next_token();
-        let mut unsaid = Unsaid {
+        let mut pending = PendingAppend {
             shared: Some(Arc::clone(&self.shared)),
             token,
         };
-        let done = move |outcome, place| unsaid.say(outcome, place);
+        let done = move |outcome, place| pending.respond(outcome, place);
         let engine = &self.shared.engine;
         engine.append_placed(self.epoch, batch, Box::new(done));
         token
     }
 
-    /// Acts on outcomes, in order, until the head of the window waits for the engine again.
+    /// Handles outcomes in order, until the oldest batch waits for the engine again.
     pub(super) fn settle(&mut self) {
         loop {
-            match self.window.verdict() {
-                Verdict::Wait => return,
-                Verdict::Publish => {
+            match self.window.next_step() {
+                NextStep::Wait => return,
+                NextStep::Publish => {
                     if let Some(head) = self.window.pop() {
                         self.delay = self.delay_after(&head);
                         self.publish(head);
                     }
                     self.resend = None;
                 }
-                Verdict::Undo => self.undo(),
-                Verdict::Stop(reason) if self.role.is_some() => {
+                NextStep::Undo => self.undo(),
+                NextStep::Stop(reason) if self.role.is_some() => {
                     self.set_leading(false);
                     self.abandon_window(&reason);
                 }
-                Verdict::Stop(reason) => self.stop(reason),
-                Verdict::Doubt(reason) if self.closing.is_some() => self.stop(reason),
-                Verdict::Doubt(reason) => {
+                NextStep::Stop(reason) => self.stop(reason),
+                NextStep::Unknown(reason) if self.closing.is_some() => self.stop(reason),
+                NextStep::Unknown(reason) => {
                     tracing::warn!(reason, "outcome of a batch is unknown; retrying");
                     add(&self.shared.counters.uncertain, 1);
-                    self.window.doubt_all();
+                    self.window.mark_all_uncertain();
                     let pause = self.resend.map_or(RESEND_PAUSE, |last| last.pause * 2);
                     let pause = pause.min(RESEND_PAUSE_MAX);
                     let at = Instant::now() + pause;
                     self.resend = Some(Resend { at, pause });
                 }
-                Verdict::Resend => {
+                NextStep::Resend => {
                     if self.resend.is_some_and(|resend| Instant::now() < resend.at) {
                         return;
                     }
@@ -145,7 +145,7 @@ impl Sequencer {
         }
     }
 
-    /// Only a shared log is worth a delay, and only after a batch that had room for more.
+    /// Only a shared log is worth a delay, and only after a batch that was not full.
     fn delay_after(&self, head: &InFlight) -> Option<Delay> {
         let limit = self.shared.replication.as_ref()?.batch_delay();
         let concurrency = head.decided.len() + self.queue.len();
@@ -164,8 +164,8 @@ impl Sequencer {
         }
     }
 
-    /// Makes a durable batch visible, then answers. The order matters: changes are in the log
-    /// before the state that has them, and both before anybody is told.
+    /// Makes a durable batch visible, then responds. The order matters: the change log first, then
+    /// the state, and only then the watchers and callers.
     pub(super) fn publish(&mut self, head: InFlight) {
         reached(Step::Durable);
         add(&self.shared.counters.batches, 1);
@@ -198,23 +198,23 @@ impl Sequencer {
             if injected(Fault::BatchRevision) {
                 decided.settle_at(self.visible);
             }
-            decided.say(&mut self.round);
+            decided.respond(&mut self.wake_list);
         }
-        self.pass_on();
+        self.deliver_results();
         reached(Step::Answered);
     }
 
-    /// Lets the answers go to their readers. With nothing else to do, it brings them itself.
-    fn pass_on(&mut self) {
+    /// Wakes the readers of the results, or delivers them inline if the sequencer is idle.
+    fn deliver_results(&mut self) {
         let is_busy = !self.window.is_empty() || !self.queue.is_empty();
         if is_busy || !self.shared.inbox.is_empty() {
-            self.round.ring();
+            self.wake_list.wake_all();
         } else {
-            self.round.bring();
+            self.wake_list.deliver_inline();
         }
     }
 
-    /// Stores what readers see, and forgets the changes that no longer can be asked for.
+    /// Publishes a state to readers, and drops the changes that the sweep has passed.
     pub(super) fn show(&mut self, state: State) {
         let least = state.swept.revision.min(state.floor);
         let is_lower = self.shared.view.load().swept.revision < least;
@@ -247,9 +247,8 @@ impl Sequencer {
         }
     }
 
-    /// Nothing of the window was written: the assigned state goes back to the visible one, so that
-    /// the same revisions are given again. What grew is refused; the rest is tried once more,
-    /// without it.
+    /// Reverts to the visible state after `NoSpace`, so that the same revisions are assigned again.
+    /// Requests that add data fail, and the others are retried once.
     fn undo(&mut self) {
         self.state = State::clone(&self.shared.view());
         self.swept_for = Revision::ZERO;
@@ -262,7 +261,7 @@ impl Sequencer {
             let mut waiting = decided.waiting;
             if let Request::Expire(id, _) = waiting.request {
                 let until = self.shared.now() + EXPIRE_PAUSE;
-                self.shared.expiry.lock().put_off(id, until);
+                self.shared.expiry.lock().postpone(id, until);
             } else if decided.grows || waiting.is_second_try {
                 waiting.refuse(Error::NoSpace);
             } else {
@@ -270,13 +269,13 @@ impl Sequencer {
                 again.push(waiting);
             }
         }
-        // They get a batch of their own, ahead of whatever grows next.
+        // Put them ahead of newer requests, in their original order.
         for waiting in again.into_iter().rev() {
             self.queue.push_front(waiting);
         }
     }
 
-    /// No more writes. What was sent may be there; what was only queued is not.
+    /// Stops all writes. Batches in flight may or may not be stored.
     pub(super) fn stop(&mut self, reason: String) {
         tracing::error!(reason, "the store no longer accepts writes");
         let _earlier = self.shared.failure.set(reason.clone());
@@ -289,7 +288,8 @@ impl Sequencer {
         let mut is_lost = false;
         for batch in self.window.drain() {
             let is_fenced = batch.phase == Phase::Known(AppendOutcome::Fenced);
-            is_lost |= is_fenced && !batch.is_doubted;
+            // A fenced batch was certainly not written, unless an earlier attempt was uncertain.
+            is_lost |= is_fenced && !batch.was_uncertain;
             for decided in batch.decided {
                 let reason = reason.to_owned();
                 decided.waiting.refuse(if is_lost {

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use super::Sequencer;
 use super::window::{InFlight, Phase};
-use crate::change::{Change, Made};
+use crate::change::{Change, ChangeEvent};
 use crate::changelog::log::{Chunk, Stored};
 use crate::codec::{self, Entry};
 use crate::engine::{AppendOutcome, Batch, Epoch};
@@ -146,9 +146,9 @@ impl Sequencer {
                 answer,
                 grows: false,
             };
-            decided.say(&mut self.round);
+            decided.respond(&mut self.wake_list);
         }
-        self.round.ring();
+        self.wake_list.wake_all();
     }
 
     fn apply(&mut self, batch: Batch) -> Result<(), Error> {
@@ -177,7 +177,7 @@ impl Sequencer {
             place: None,
             decided: Vec::new(),
             phase: Phase::Known(AppendOutcome::Durable),
-            is_doubted: false,
+            was_uncertain: false,
         });
         Ok(())
     }
@@ -205,14 +205,14 @@ impl Sequencer {
 }
 
 /// Applies one entry, and returns the event that the leader's watchers got for it.
-fn replay(state: &mut State, entry: Entry<'_>) -> Result<Option<Made>, Error> {
+fn replay(state: &mut State, entry: Entry<'_>) -> Result<Option<ChangeEvent>, Error> {
     match entry {
         Entry::Put(fields) => {
             state.step_to(fields.mod_revision)?;
             let record = Record::of(&fields);
             let (_, previous) = state.put(fields.key, |_| record.clone());
             let change = Change::Put(record);
-            Ok(Some(Made { change, previous }))
+            Ok(Some(ChangeEvent { change, previous }))
         }
         Entry::Delete { key, revision } => {
             state.step_to(revision)?;

@@ -1,9 +1,8 @@
-//! Payloads of settled batches, to be filled again.
+//! Reuses the payload buffers of completed batches.
 //!
-//! A batch under load is half a megabyte, made by growing and copying four or five times, and freed by
-//! whichever thread let go of it last; of what another thread freed, an allocator gives nothing back
-//! until the first one asks it for more. Bounded by the batches in flight, and a payload that was
-//! larger than a batch should be is let go.
+//! Under load a payload grows to 512 KiB through several reallocations, and may be freed by another
+//! thread, whose frees the allocator is slow to return. The pool keeps one buffer per batch in
+//! flight, and drops oversized ones.
 
 use bytes::{Bytes, BytesMut};
 
@@ -11,7 +10,7 @@ use super::batch::BATCH_BYTES;
 use super::window::IN_FLIGHT_MAX;
 use crate::codec;
 
-/// See the module.
+/// The pool of buffers.
 #[derive(Debug, Default)]
 pub(super) struct Spares(Vec<BytesMut>);
 
@@ -21,13 +20,13 @@ impl Spares {
         codec::payload_in(self.0.pop().unwrap_or_default())
     }
 
-    /// Takes a payload back, if nobody else holds it.
+    /// Returns a payload to the pool, unless it is still shared.
     pub(super) fn give(&mut self, payload: Bytes) {
         if self.0.len() < IN_FLIGHT_MAX
-            && let Ok(room) = payload.try_into_mut()
-            && room.capacity() <= 2 * BATCH_BYTES
+            && let Ok(buffer) = payload.try_into_mut()
+            && buffer.capacity() <= 2 * BATCH_BYTES
         {
-            self.0.push(room);
+            self.0.push(buffer);
         }
     }
 }
@@ -37,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_nobody_else_holds_is_filled_again() {
+    fn unshared_buffer_is_reused() {
         let mut spares = Spares::default();
         let mut payload = spares.take();
         let blank = payload.clone();
@@ -51,7 +50,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_held_or_too_large_or_one_too_many_is_let_go() {
+    fn shared_oversized_and_excess_buffers_are_dropped() {
         let mut spares = Spares::default();
         let held = Bytes::from(vec![7; 1000]);
         spares.give(held.clone());

@@ -1,74 +1,72 @@
-//! Batches handed to the engine and not yet settled, oldest first, and what their outcomes call
-//! for.
+//! Tracks the batches in flight, oldest first, and decides what their outcomes require.
 //!
 //! ```text
-//! sent -> durable                publish it, and on to the next
-//!      -> no space               once all behind it are refused too: undo them all
-//!      -> uncertain              once all behind it are known: send it again, alone
-//!      -> fenced, failed         stop for good
+//! durable          publish it
+//! no space         once all later batches are rejected too, undo them all
+//! uncertain        once all later outcomes are known, resend it alone
+//! fenced, failed   stop
 //! ```
 //!
-//! The head holds everything behind it back: nothing is visible out of order. It decides and does
-//! nothing itself; the sequencer acts.
+//! Only the oldest batch is acted on, so nothing becomes visible out of order.
 
 use std::collections::VecDeque;
 use std::time::Instant;
 
 use crate::changelog::log::Chunk;
-use crate::cold::Kept;
+use crate::cold::StoredRecord;
 use crate::engine::{AppendOutcome, Batch, Place};
 use crate::inbox::request::Decided;
 use crate::state::State;
 
-/// Batches in flight at once: one being synced, one that the engine may take next, and room for
-/// the sequencer to fill a third. More would only make batches smaller.
+/// One batch being synced, one queued in the engine, and one being filled. More would only make
+/// batches smaller.
 pub(crate) const IN_FLIGHT_MAX: usize = 3;
 
-/// One batch on its way.
+/// A batch that was sent to the engine.
 pub(crate) struct InFlight {
-    /// Matches an outcome to the append it is of.
+    /// Matches an outcome to its append.
     pub(crate) token: u64,
-    /// When it was handed over first.
+    /// When it was first sent.
     pub(crate) sent: Instant,
     pub(crate) batch: Batch,
     /// What readers see once it is durable.
     pub(crate) state: State,
     pub(crate) chunk: Option<Chunk>,
-    /// Values that may leave the memory once it is durable, and where in the payload they lie.
-    pub(crate) puts: Vec<(Kept, u64)>,
-    /// Where the payload lies, when the engine has said so.
+    /// Values that become evictable once the batch is durable, with their offsets in the payload.
+    pub(crate) puts: Vec<(StoredRecord, u64)>,
+    /// The payload's location, once the engine has reported it.
     pub(crate) place: Option<Place>,
     pub(crate) decided: Vec<Decided>,
     pub(crate) phase: Phase,
-    /// An append of it was uncertain: it may be in the log whatever a later append says.
-    pub(crate) is_doubted: bool,
+    /// An append of it was uncertain, so it may be in the log whatever a later one reports.
+    pub(crate) was_uncertain: bool,
 }
 
-/// Where a batch stands.
+/// The state of a batch in flight.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// To be sent again, in its turn.
+    /// Waiting to be resent.
     Held,
-    /// With the engine.
+    /// Waiting for the engine.
     Sent,
-    /// The engine has answered.
+    /// The engine has reported its outcome.
     Known(AppendOutcome),
 }
 
-/// What to do about the head.
+/// What to do about the oldest batch.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
-    /// Nothing until the engine says more.
+pub(crate) enum NextStep {
+    /// Wait for more outcomes.
     Wait,
     /// It is durable: make it visible.
     Publish,
-    /// It and all behind it were refused for want of space: take them back.
+    /// It and all later batches did not fit: undo them.
     Undo,
-    /// Nobody knows: send it again after a pause.
-    Doubt(String),
-    /// It follows one that was doubted and is settled now: send it again at once.
+    /// Its outcome is unknown: resend it after a delay.
+    Unknown(String),
+    /// It is waiting to be resent: send it once any delay has passed.
     Resend,
-    /// There will be no more writes.
+    /// Stop the store.
     Stop(String),
 }
 
@@ -104,25 +102,25 @@ impl Window {
         self.marked > 0
     }
 
-    /// Takes out the head, which is durable.
+    /// Removes the oldest batch, which is durable.
     pub(crate) fn pop(&mut self) -> Option<InFlight> {
         self.marked = self.marked.saturating_sub(1);
         self.batches.pop_front()
     }
 
-    /// Takes out everything.
+    /// Removes all batches.
     pub(crate) fn drain(&mut self) -> Vec<InFlight> {
         self.marked = 0;
         self.batches.drain(..).collect()
     }
 
-    /// Whether another batch may be sent: not while the head is in doubt.
-    pub(crate) fn has_room(&self) -> bool {
+    /// Whether another batch may be sent. None may while an outcome is uncertain.
+    pub(crate) fn has_capacity(&self) -> bool {
         let limit = if self.is_serial { 1 } else { IN_FLIGHT_MAX };
-        self.batches.len() < limit && !self.batches.iter().any(|b| b.is_doubted)
+        self.batches.len() < limit && !self.batches.iter().any(|b| b.was_uncertain)
     }
 
-    /// Notes an outcome.
+    /// Records an outcome.
     pub(crate) fn report(&mut self, token: u64, outcome: AppendOutcome, place: Option<Place>) {
         let batch = self.batches.iter_mut().find(|b| b.token == token);
         if let Some(batch) = batch {
@@ -131,33 +129,33 @@ impl Window {
         }
     }
 
-    /// What the outcomes known so far call for.
-    pub(crate) fn verdict(&self) -> Verdict {
+    /// What the outcomes known so far require.
+    pub(crate) fn next_step(&self) -> NextStep {
         let Some(head) = self.batches.front() else {
-            return Verdict::Wait;
+            return NextStep::Wait;
         };
         let outcome = match &head.phase {
-            Phase::Held => return Verdict::Resend,
-            Phase::Sent => return Verdict::Wait,
+            Phase::Held => return NextStep::Resend,
+            Phase::Sent => return NextStep::Wait,
             Phase::Known(outcome) => outcome,
         };
         let behind = || self.batches.iter().skip(1);
         let all_known = behind().all(|batch| batch.phase != Phase::Sent);
         match outcome {
-            AppendOutcome::Durable => Verdict::Publish,
-            AppendOutcome::Fenced => Verdict::Stop("another holder took the lock".to_owned()),
-            AppendOutcome::Failed { reason } => Verdict::Stop(reason.clone()),
-            _ if !all_known => Verdict::Wait,
-            AppendOutcome::NoSpace if !head.is_doubted => Verdict::Undo,
-            AppendOutcome::NoSpace => Verdict::Doubt("no room to settle it".to_owned()),
-            AppendOutcome::Uncertain { reason } => Verdict::Doubt(reason.clone()),
+            AppendOutcome::Durable => NextStep::Publish,
+            AppendOutcome::Fenced => NextStep::Stop("another holder took the lock".to_owned()),
+            AppendOutcome::Failed { reason } => NextStep::Stop(reason.clone()),
+            _ if !all_known => NextStep::Wait,
+            AppendOutcome::NoSpace if !head.was_uncertain => NextStep::Undo,
+            AppendOutcome::NoSpace => NextStep::Unknown("no room to settle it".to_owned()),
+            AppendOutcome::Uncertain { reason } => NextStep::Unknown(reason.clone()),
         }
     }
 
-    /// Everything is to be sent again, the head first.
-    pub(crate) fn doubt_all(&mut self) {
+    /// Marks all batches to be resent in order.
+    pub(crate) fn mark_all_uncertain(&mut self) {
         for batch in &mut self.batches {
-            batch.is_doubted = true;
+            batch.was_uncertain = true;
             batch.phase = Phase::Held;
         }
     }

@@ -33,20 +33,20 @@ pub(crate) struct Shared {
     /// Why there will be no more writes; set once.
     pub(crate) failure: OnceLock<String>,
     pub(crate) counters: Counters,
-    /// An operator wants no more puts, whatever the room.
+    /// An operator has disabled puts, however much space is free.
     pub(crate) refuses_puts: AtomicBool,
     /// An operator has raised etcd's CORRUPT alarm.
     pub(crate) has_corrupt_alarm: AtomicBool,
-    /// The largest put refused for want of room since there last was room for all; zero for none.
+    /// The largest put that was rejected for lack of space and still would be, or zero.
     pub(crate) refused_bytes: AtomicU64,
     pub(crate) engine: Arc<dyn Engine>,
     /// Set in a replicated store.
     pub(crate) replication: Option<Arc<dyn Replication>>,
     /// False on a follower. Changes only while `expiry` is locked.
     pub(crate) is_leading: AtomicBool,
-    /// Told to close: what can be left undone is.
+    /// The store is closing, so optional work is skipped.
     pub(crate) is_closing: AtomicBool,
-    /// Where values in memory are counted, when there is a limit to them.
+    /// The memory accounting, if there is a memory limit.
     pub(crate) residence: Option<Arc<Residence>>,
     pub(crate) options: StoreOptions,
 }

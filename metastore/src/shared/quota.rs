@@ -1,64 +1,63 @@
-//! The quota: what puts may still add, and when a store says that it is full.
+//! The quota: how much puts may still add, and when the store counts as full.
 //!
-//! A put is refused when it is larger than the room left; smaller ones go on, and so does all that
-//! makes room. What was refused is remembered until there is room for it: so an alarm tells of a put
-//! that found no room although others still do, and ends without an operator.
+//! A put that is larger than the free space is rejected, while smaller puts, deletes and compaction
+//! continue. Its size is remembered until it would fit, so the alarm is raised even though other
+//! puts succeed, and clears without an operator.
 //!
-//! What is being synced counts once it is synced. The quota may be overrun by that much, which is
-//! bounded, and by deletes and compaction, which have to be written before they make room.
+//! Data counts once it is synced. The quota can be exceeded by the batches in flight, and by
+//! deletes and compactions, which must be written before they free space.
 
 use std::sync::atomic::Ordering;
 
 use super::Shared;
 
-/// The part of the quota that is left when a store counts as nearly full: a segment of the log, and
-/// time to compact before it is used up.
+/// The store is nearly full when an eighth of the quota is left, which leaves time to compact.
 const NEAR_SHARE: u64 = 8;
 
 impl Shared {
-    /// Bytes that puts may still add; none when the disk has no room.
-    pub(crate) fn room(&self) -> u64 {
+    /// The bytes that puts may still add, or zero if the disk is full.
+    pub(crate) fn free_bytes(&self) -> u64 {
         if self.engine.is_short() {
             return 0;
         }
         self.options.quota_bytes.saturating_sub(self.engine.size())
     }
 
-    /// The room, for the next requests. What was refused is forgotten if it would fit now.
-    pub(crate) fn room_again(&self) -> u64 {
-        let room = self.room();
-        if self.refused_bytes.load(Ordering::Relaxed) < room {
-            // Only the sequencer raises it, and it is who asks.
+    /// Returns the free bytes, and forgets the rejected put if it would fit now.
+    pub(crate) fn refresh_free_bytes(&self) -> u64 {
+        let free_bytes = self.free_bytes();
+        if self.refused_bytes.load(Ordering::Relaxed) < free_bytes {
+            // Only the sequencer raises this value, and it is the caller, so there is no race.
             self.refused_bytes.store(0, Ordering::Relaxed);
         }
-        room
+        free_bytes
     }
 
-    /// Whether so many bytes go into the room; remembers them if not. What is larger than the whole
-    /// quota is not remembered, since nothing that is let go would make room for it.
-    pub(crate) fn fits(&self, bytes: usize, room: u64) -> bool {
+    /// Whether `bytes` fit. If not, they are remembered, unless they exceed the whole quota and so
+    /// can never fit.
+    pub(crate) fn fits(&self, bytes: usize, free_bytes: u64) -> bool {
         let bytes = bytes as u64;
-        let fits = bytes == 0 || bytes < room;
+        let fits = bytes == 0 || bytes < free_bytes;
         if !fits && bytes < self.options.quota_bytes {
             self.refused_bytes.fetch_max(bytes, Ordering::Relaxed);
         }
         fits
     }
 
-    /// Whether there is no room: for any put, or for the largest that was refused.
+    /// Whether there is no free space, or too little for the largest rejected put.
     pub(crate) fn is_full(&self) -> bool {
-        self.room() <= self.refused_bytes.load(Ordering::Relaxed)
+        self.free_bytes() <= self.refused_bytes.load(Ordering::Relaxed)
     }
 
-    /// Whether it soon will be so: what can be let go had better be.
+    /// Whether the store will soon be full.
     pub(crate) fn is_nearly_full(&self) -> bool {
         let near = self.options.quota_bytes / NEAR_SHARE;
-        self.room() < near || self.is_full()
+        self.free_bytes() < near || self.is_full()
     }
 
-    /// Forgets what was refused; whether the store counted as full for that alone.
+    /// Forgets the rejected put, and returns whether the store was full only because of it.
     pub(crate) fn forget_refused(&self) -> bool {
-        let room = self.room();
-        self.refused_bytes.swap(0, Ordering::Relaxed) >= room && room > 0
+        let free_bytes = self.free_bytes();
+        self.refused_bytes.swap(0, Ordering::Relaxed) >= free_bytes && free_bytes > 0
     }
 }

@@ -1,4 +1,4 @@
-//! A store that is read while another process still has it, so that opening it takes moments.
+//! Reads a store while another process still has it open, so that taking over is fast.
 
 use std::sync::Arc;
 
@@ -7,8 +7,7 @@ use crate::engine::Engine;
 use crate::recovery::{self, Loading};
 use crate::{Error, Revision};
 
-/// A store that is not open yet, and of which all was read that there was. Takes as much memory as
-/// the open store.
+/// A store that has been read but not opened. It uses as much memory as the open store.
 pub struct StoreAhead {
     engine: Arc<dyn Engine>,
     options: StoreOptions,
@@ -16,8 +15,8 @@ pub struct StoreAhead {
 }
 
 impl StoreAhead {
-    /// Reads what the holder of `engine`'s data has written so far, and changes nothing. Blocks until
-    /// that is done. What cannot be read is left for [`StoreAhead::open`] to read, and to complain of.
+    /// Reads what the current holder has written so far, without changing anything. Blocks. Errors
+    /// are left for [`StoreAhead::open`] to report.
     #[must_use]
     pub fn read(engine: Arc<dyn Engine>, options: StoreOptions) -> StoreAhead {
         let loading = recovery::read_ahead(engine.as_ref(), &options);
@@ -34,11 +33,11 @@ impl StoreAhead {
         self.loading.as_ref().map(|loading| loading.revision())
     }
 
-    /// Takes the engine's lock and reads what has come since; all of it anew, where what was read has
-    /// been replaced by a checkpoint meanwhile. Blocks until that is done.
+    /// Takes the engine's lock and reads what was written since, or everything if a checkpoint has
+    /// replaced what was read. Blocks.
     ///
     /// # Errors
-    /// As [`Store::open`].
+    /// As for [`Store::open`].
     pub fn open(self) -> Result<Store, Error> {
         Store::open_from(self.engine, self.options, self.loading, None)
     }

@@ -11,14 +11,14 @@ use std::task::Context;
 use super::Store;
 use crate::Error;
 use crate::inbox::Message;
-use crate::inbox::mailbox::{Envelope, Letter, Mailbox};
-use crate::inbox::request::{Request, Said, TxnReply, Waiting};
+use crate::inbox::mailbox::{Completion, CompletionSender, Mailbox};
+use crate::inbox::request::{Request, TxnReply, TxnResult, Waiting};
 use crate::state::State;
 use crate::txn::check::{check, is_read_only};
 use crate::txn::evaluate::{Refusal, evaluate};
 use crate::txn::{Txn, TxnAnswer};
 
-pub(crate) use crate::inbox::mailbox::Courier;
+pub(crate) use crate::inbox::mailbox::InlineDelivery;
 
 /// One caller's transactions in flight; see [`Store::pipeline`].
 pub(crate) struct Pipeline {
@@ -28,7 +28,7 @@ pub(crate) struct Pipeline {
     /// Submitted since the last flush.
     outgoing: Vec<Message>,
     /// Reused between calls of [`Pipeline::completed`].
-    incoming: Vec<Letter>,
+    incoming: Vec<Completion>,
 }
 
 /// What became of a submitted transaction.
@@ -59,9 +59,9 @@ impl Pipeline {
         }
     }
 
-    /// Lets an idle sequencer deliver a single result on its own thread, through `courier`.
-    pub(crate) fn set_courier(&self, courier: Weak<dyn Courier>) {
-        self.mailbox.brought_by(courier);
+    /// Lets an idle sequencer deliver a single result on its own thread, through `inline_delivery`.
+    pub(crate) fn set_inline_delivery(&self, inline_delivery: Weak<dyn InlineDelivery>) {
+        self.mailbox.set_inline_delivery(inline_delivery);
     }
 
     /// Adds a transaction to the next flush. Errors are those of [`Store::txn`].
@@ -88,11 +88,11 @@ impl Pipeline {
         if let Err(error) = shared.check_running() {
             return Submitted::Ready(Err(error));
         }
-        let Some(permit) = shared.inbox.room_now(bytes) else {
+        let Some(permit) = shared.inbox.try_reserve(bytes) else {
             return Submitted::Ready(Ok(Outcome::WouldBlock(txn)));
         };
         self.last_ticket += 1;
-        let reply = TxnReply::Post(Envelope::new(&self.mailbox, self.last_ticket));
+        let reply = TxnReply::Post(CompletionSender::new(&self.mailbox, self.last_ticket));
         self.outgoing.push(Message::Request(Waiting {
             request: Request::Txn(txn, reply),
             permit: Some(permit),
@@ -122,12 +122,12 @@ impl Pipeline {
         cx: &Context<'_>,
     ) -> impl Iterator<Item = (u64, Result<Outcome, Error>)> + use<'_> {
         self.mailbox.take(cx, &mut self.incoming);
-        self.incoming.drain(..).map(|letter| {
-            let outcome = letter.outcome.map(|said| match said {
-                Said::Answer(answer) => Outcome::Done(answer),
-                Said::Cold(txn, _) => Outcome::WouldBlock(txn),
+        self.incoming.drain(..).map(|completion| {
+            let outcome = completion.outcome.map(|result| match result {
+                TxnResult::Answer(answer) => Outcome::Done(answer),
+                TxnResult::Cold(txn, _) => Outcome::WouldBlock(txn),
             });
-            (letter.ticket, outcome)
+            (completion.ticket, outcome)
         })
     }
 }

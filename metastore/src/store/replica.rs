@@ -58,8 +58,8 @@ impl Store {
         self.shared().replication.as_ref().map(|it| it.status())
     }
 
-    /// Waits until reads see every write that any replica has acknowledged or shown. Returns at once
-    /// on a single-node store.
+    /// Waits until reads see every write that any replica has acknowledged or shown. Returns at
+    /// once on a single-node store.
     ///
     /// # Errors
     /// `Stopped` when the shared log cannot be read.
@@ -98,7 +98,7 @@ impl Store {
     }
 
     /// Runs a compaction, grant or revocation on the leader.
-    pub(super) async fn ask_leader<'a, T>(
+    pub(super) async fn submit_to_leader<'a, T>(
         &'a self,
         call: impl Fn(&'a dyn Replication) -> Forwarded<'a, T>,
         request: impl Fn(Reply<T>) -> Request,
@@ -107,7 +107,7 @@ impl Store {
             if let Some(response) = self.forward(&call).await? {
                 return Ok(response);
             }
-            match self.ask(0, &request).await {
+            match self.submit(0, &request).await {
                 // Nothing was done.
                 Err(Error::Stopped { .. }) if self.is_replicated() => {}
                 result => return result,

@@ -1,13 +1,13 @@
-//! What a transaction must satisfy whatever the state: sizes, names, and no key changed twice.
+//! Validates a transaction independently of the state: its size, its keys, and that no key changes
+//! twice.
 //!
-//! A key may be put once along any path through the branches, and not within a range that the same
-//! path deletes: then each revision changes a key at most once, which every history, event and
-//! watch relies on. The two branches of one transaction exclude each other and may touch the same
-//! keys.
+//! Along any path through the branches, a key may be put once, and not within a range that the path
+//! deletes. Each revision then changes a key at most once, which histories and watches rely on. The
+//! two branches of a transaction exclude each other, and may touch the same keys.
 //!
-//! This is etcd's rule, carried through where etcd's check does not look: it lets pass a delete in
-//! one inner transaction of what an earlier sibling puts, and a delete without an upper end next to
-//! any put, and then shows two events of one key at one revision. Those are refused here.
+//! This is stricter than etcd, which accepts two forms that give two events for one key in one
+//! revision: a nested delete of what an earlier sibling puts, and an open-ended delete beside a
+//! put.
 
 use std::collections::BTreeSet;
 
@@ -16,11 +16,10 @@ use bytes::Bytes;
 use crate::txn::{Op, Put, Txn};
 use crate::{Error, KeyRange};
 
-/// What a put takes on the disk at most, beside its key and its value: the numbers of its record, and
-/// the frames around it. etcd reckons the same.
+/// The most that a put takes on disk besides its key and value, by etcd's estimate.
 const PUT_OVERHEAD: usize = 256;
 
-/// What a transaction may ask for.
+/// The limits on a transaction.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Limits {
     /// Operations along one path.
@@ -29,7 +28,7 @@ pub(crate) struct Limits {
     pub(crate) bytes: usize,
 }
 
-/// Checks a transaction before it is queued; answers its size in bytes.
+/// Validates a transaction before it is queued, and returns its size in bytes.
 ///
 /// # Errors
 /// `TooLarge`, `TooManyOps`, `EmptyKey` or `DuplicateKey`.
@@ -53,8 +52,8 @@ pub(crate) fn check(txn: &Txn, limits: Limits) -> Result<usize, Error> {
     Ok(bytes)
 }
 
-/// Bytes that its puts add to the log at most, whichever way it goes; zero when there is none. A put
-/// that keeps the value there is counts without it.
+/// The most bytes that its puts can add to the log, in either branch. A put that keeps the current
+/// value is counted without that value.
 pub(crate) fn growth(txn: &Txn) -> usize {
     let of = |ops: &[Op]| -> usize {
         let bytes = ops.iter().map(|op| match op {
@@ -67,7 +66,7 @@ pub(crate) fn growth(txn: &Txn) -> usize {
     of(&txn.success).max(of(&txn.failure))
 }
 
-/// Whether no operation in it, taken or not, could write.
+/// Whether no branch contains a write.
 pub(crate) fn is_read_only(txn: &Txn) -> bool {
     txn.success.iter().chain(&txn.failure).all(|op| match op {
         Op::Range(_) => true,
@@ -91,7 +90,7 @@ fn range_size(range: &KeyRange) -> usize {
     range.start().len() + range.end().map_or(0, <[u8]>::len)
 }
 
-/// Each level takes its widest list from what the levels below may use, as etcd counts.
+/// As in etcd, each level's longest list is subtracted from the limit for nested levels.
 fn check_count(txn: &Txn, left: usize, limit: usize) -> Result<(), Error> {
     let lists = [txn.compares.len(), txn.success.len(), txn.failure.len()];
     let widest = lists.into_iter().max().unwrap_or(0);
@@ -227,7 +226,7 @@ mod tests {
         ops
     }
 
-    /// As etcd 3.7.3 answers these.
+    /// etcd 3.7.3 rejects these too.
     #[test]
     fn no_path_changes_a_key_twice() {
         let refused = [
@@ -246,7 +245,7 @@ mod tests {
             "((p|d)|p)d",
             "(p|p)(p|p)",
         ];
-        // Where etcd's check does not look; see the module.
+        // etcd accepts these; see the module's documentation.
         let refused_by_us = ["(p|)(d|)", "(p|)(|d)", "pf", "fp"];
         for text in refused.iter().chain(&refused_by_us) {
             for is_success in [true, false] {
@@ -256,8 +255,8 @@ mod tests {
                 } else {
                     then(vec![], ops)
                 };
-                let answer = check(&txn, LIMITS);
-                assert!(matches!(answer, Err(Error::DuplicateKey)), "{text}");
+                let result = check(&txn, LIMITS);
+                assert!(matches!(result, Err(Error::DuplicateKey)), "{text}");
             }
         }
         for text in [
@@ -303,9 +302,9 @@ mod tests {
         check(&then(two(), vec![]), LIMITS).unwrap();
         let mut outer = two();
         outer.push(Op::Txn(then(two(), vec![])));
-        let answer = check(&then(outer, vec![]), LIMITS);
+        let result = check(&then(outer, vec![]), LIMITS);
         assert!(matches!(
-            answer,
+            result,
             Err(Error::TooManyOps { count: 5, limit: 4 })
         ));
     }

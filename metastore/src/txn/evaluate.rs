@@ -1,17 +1,16 @@
 //! Runs a transaction against the assigned state.
 //!
-//! Which branches run is settled before anything is written (so compares within see what was there
-//! before, as in etcd), then everything that could refuse is checked, then the operations run in
-//! order, each seeing those before it. So a refused transaction has changed nothing, and nothing
-//! need be undone.
+//! It first chooses all branches, so that nested compares see the earlier state, as in etcd. It
+//! then checks everything that could fail, and only then runs the operations in order. A rejected
+//! transaction has therefore changed nothing.
 //!
-//! A transaction of the shape an apiserver sends (one compare of one key, one put or delete of a
-//! key) takes the same three steps over one operation without building a plan.
+//! The usual apiserver transaction, with one compare and one put or delete, takes the same steps
+//! without allocating a plan.
 
 use bytes::Bytes;
 
-use crate::change::{Change, Made};
-use crate::cold::Kept;
+use crate::change::{Change, ChangeEvent};
+use crate::cold::StoredRecord;
 use crate::index::History;
 use crate::read::{At, Projection, Range, serve};
 use crate::state::State;
@@ -19,26 +18,26 @@ use crate::txn::reach::{REVISION_BYTES_MAX, Reach};
 use crate::txn::{Compare, Delete, Op, OpAnswer, Put, Relation, Target, Txn, TxnAnswer};
 use crate::{Error, KeyRange, LeaseId, Record, Revision};
 
-/// What a transaction came to.
+/// The result of a transaction.
 #[derive(Debug)]
 pub(crate) struct Outcome {
     pub(crate) answer: TxnAnswer,
-    /// Its changes, in the order made; all of one revision.
-    pub(crate) events: Vec<Made>,
-    /// What the index keeps of its puts, in their order, where that may leave the memory.
-    pub(crate) puts: Vec<Kept>,
-    /// The newest revision that its answer depends on: what must be durable before it is given.
-    pub(crate) looked_at: Revision,
+    /// Its changes, in write order. They share one revision.
+    pub(crate) events: Vec<ChangeEvent>,
+    /// The evictable versions that it wrote, in order.
+    pub(crate) puts: Vec<StoredRecord>,
+    /// The newest revision that the result depends on, which must be durable before it is returned.
+    pub(crate) depends_on: Revision,
 }
 
-/// Why a transaction was not run; the state is then untouched.
+/// Why a transaction did not run. The state is unchanged.
 #[derive(Debug)]
 pub(crate) enum Refusal {
-    /// It cannot be, as it stands.
+    /// It is invalid in this state.
     Error(Error),
-    /// It needs values that have left the memory: read them, hold them, and try again. Nothing here
-    /// waits for a file, since all other writes wait behind it.
-    Cold(Vec<Kept>),
+    /// It needs evicted values: load them, hold them, and retry. Evaluation never reads a file,
+    /// because all other writes would wait.
+    Cold(Vec<StoredRecord>),
 }
 
 impl From<Error> for Refusal {
@@ -47,16 +46,18 @@ impl From<Error> for Refusal {
     }
 }
 
-/// Runs `txn`, which passed [`super::check::check`], and moves the state on when it wrote.
+/// Runs `txn`, which must have passed [`super::check::check`], and advances the revision if it
+/// wrote.
 ///
 /// # Errors
-/// `LeaseNotFound`, `KeyNotFound`, `TooLarge`, or what a read in it answered; values not in memory.
+/// `LeaseNotFound`, `KeyNotFound`, `TooLarge`, the error of one of its reads, or the evicted values
+/// that it needs.
 pub(crate) fn evaluate(state: &mut State, txn: &Txn) -> Result<Outcome, Refusal> {
     let mut run = Run {
         revision: state.revision.next(),
         events: Vec::new(),
         puts: Vec::new(),
-        looked_at: Revision::ZERO,
+        depends_on: Revision::ZERO,
         cold: Vec::new(),
         held: Vec::new(),
         reach: Reach::up_to(REVISION_BYTES_MAX),
@@ -71,7 +72,7 @@ pub(crate) fn evaluate(state: &mut State, txn: &Txn) -> Result<Outcome, Refusal>
             } else {
                 &txn.failure
             };
-            // Before anything else: which branch runs may hang on it.
+            // Check this first, because the choice of branch may depend on an evicted value.
             run.check_cold()?;
             run.check_ops(ops)?;
             run.check_cold()?;
@@ -79,7 +80,7 @@ pub(crate) fn evaluate(state: &mut State, txn: &Txn) -> Result<Outcome, Refusal>
         }
         _ => {
             let mut plan = Vec::new();
-            run.settle(txn, &mut plan);
+            run.choose_branches(txn, &mut plan);
             run.check_cold()?;
             run.check_branches(txn, &mut plan.iter())?;
             run.check_cold()?;
@@ -90,11 +91,11 @@ pub(crate) fn evaluate(state: &mut State, txn: &Txn) -> Result<Outcome, Refusal>
         revision,
         events,
         puts,
-        looked_at,
+        depends_on,
         ..
     } = run;
-    let looked_at = if events.is_empty() {
-        looked_at
+    let depends_on = if events.is_empty() {
+        depends_on
     } else {
         revision
     };
@@ -107,11 +108,11 @@ pub(crate) fn evaluate(state: &mut State, txn: &Txn) -> Result<Outcome, Refusal>
         answer,
         events,
         puts,
-        looked_at,
+        depends_on,
     })
 }
 
-/// Says the final revision in every answer: the write's own, or the newest.
+/// Sets the revision in a result and in all nested ones.
 fn stamp(answer: &mut TxnAnswer, revision: Revision) {
     answer.revision = revision;
     for answer in &mut answer.answers {
@@ -123,7 +124,7 @@ fn stamp(answer: &mut TxnAnswer, revision: Revision) {
     }
 }
 
-/// Says of a transaction that wrote nothing that it was served at `revision`.
+/// Sets the revision at which a transaction that wrote nothing was served.
 pub(crate) fn restamp(answer: &mut TxnAnswer, revision: Revision) {
     stamp(answer, revision);
 }
@@ -136,23 +137,25 @@ type Plan<'p> = std::slice::Iter<'p, bool>;
 
 struct Run<'a> {
     state: &'a mut State,
-    /// What its writes are stamped with, if there are any.
+    /// The revision of its writes, if there are any.
     revision: Revision,
-    events: Vec<Made>,
-    puts: Vec<Kept>,
-    looked_at: Revision,
-    /// What it needs and is not in memory; when there is any, nothing is run.
-    cold: Vec<Kept>,
-    /// What it needs, kept in memory until it has run.
+    events: Vec<ChangeEvent>,
+    puts: Vec<StoredRecord>,
+    depends_on: Revision,
+    /// Evicted values that it needs. If there are any, nothing runs.
+    cold: Vec<StoredRecord>,
+    /// Values that it needs, held so that they cannot be evicted.
     held: Vec<Record>,
     reach: Reach,
-    /// It runs transactions within itself.
+    /// Whether it runs nested transactions.
     is_nested: bool,
 }
 
 impl Run<'_> {
+    /// Checks that all needed values are in memory.
+    ///
     /// # Errors
-    /// What is needed and not in memory.
+    /// The evicted values.
     fn check_cold(&mut self) -> Result<(), Refusal> {
         if self.cold.is_empty() {
             return Ok(());
@@ -160,25 +163,25 @@ impl Run<'_> {
         Err(Refusal::Cold(std::mem::take(&mut self.cold)))
     }
 
-    /// Holds what a read will find, or notes it as cold.
+    /// Holds the values that a read will return, or lists them as evicted.
     fn need(&mut self, query: &Range) -> Result<(), Error> {
         if self.state.residence.is_none() || query.projection != Projection::Full {
             return serve::check(self.state, query).map(drop);
         }
-        let (answer, cold) = serve::look(self.state, query)?;
+        let (answer, cold) = serve::serve_from_memory(self.state, query)?;
         self.held.extend(answer.records);
         self.cold.extend(cold);
         Ok(())
     }
 
-    /// Notes, depth first, which branch of each transaction runs.
-    fn settle(&mut self, txn: &Txn, plan: &mut Vec<bool>) {
+    /// Records, depth first, which branch of each transaction runs.
+    fn choose_branches(&mut self, txn: &Txn, plan: &mut Vec<bool>) {
         let succeeded = txn.compares.iter().all(|compare| self.holds(compare));
         plan.push(succeeded);
         for op in pick(txn, succeeded) {
             if let Op::Txn(inner) = op {
                 self.is_nested = true;
-                self.settle(inner, plan);
+                self.choose_branches(inner, plan);
             }
         }
     }
@@ -199,7 +202,7 @@ impl Run<'_> {
         for op in ops {
             self.reach.add(self.state, op)?;
             match op {
-                // Operations before it may make room in its page for keys behind.
+                // Earlier deletes can bring later keys into this page, so ignore the limit.
                 Op::Range(query) if (ops.len() > 1 || self.is_nested) && query.limit.is_some() => {
                     let limit = None;
                     let query = query.clone();
@@ -249,41 +252,43 @@ impl Run<'_> {
 
     fn range(&mut self, query: &Range) -> OpAnswer {
         match &query.range {
-            KeyRange::Key(key) => self.look(key),
-            _ => self.looked_at = self.state.revision,
+            KeyRange::Key(key) => self.depend_on_key(key),
+            _ => self.depends_on = self.state.revision,
         }
-        // Checked before anything ran, and nothing since could make it fail: what it finds is held
-        // or new, hence in memory.
-        let found = serve::look(self.state, query);
+        // This was validated before anything ran, and its values are held or new, so it cannot
+        // fail.
+        let found = serve::serve_from_memory(self.state, query);
         OpAnswer::Range(found.map(|(answer, _none)| answer).unwrap_or_default())
     }
 
     fn put(&mut self, put: &Put) -> Option<Record> {
         let revision = self.revision;
-        let mut made = None;
-        let (kept, previous) = self.state.put(&put.key, |previous| {
-            // Held, so that it is in memory.
-            let kept = || previous.and_then(Kept::resident);
+        let mut written = None;
+        let (stored_record, previous) = self.state.put(&put.key, |previous| {
+            // `check_ops` holds the previous value, so it is in memory.
+            let stored_record = || previous.and_then(StoredRecord::resident);
             let value = match &put.value {
                 Some(value) => value,
-                None => &kept().map(|kept| kept.value_bytes()).unwrap_or_default(),
+                None => &stored_record()
+                    .map(|stored_record| stored_record.value_bytes())
+                    .unwrap_or_default(),
             };
-            let kept = || previous.map_or(LeaseId::NONE, Kept::lease);
-            let lease = put.lease.unwrap_or_else(kept);
-            let create = previous.map_or(revision, Kept::create_revision);
-            let version = previous.map_or(0, Kept::version) + 1;
+            let stored_record = || previous.map_or(LeaseId::NONE, StoredRecord::lease);
+            let lease = put.lease.unwrap_or_else(stored_record);
+            let create = previous.map_or(revision, StoredRecord::create_revision);
+            let version = previous.map_or(0, StoredRecord::version) + 1;
             let record = Record::new(&put.key, value, create, revision, version, lease);
-            made = Some(record.clone());
+            written = Some(record.clone());
             record
         });
-        if let Kept::Cell(_) = kept {
-            self.puts.push(kept);
+        if let StoredRecord::Cell(_) = stored_record {
+            self.puts.push(stored_record);
         }
         let answer = previous.as_ref().filter(|_| put.want_previous);
-        let answer = answer.and_then(Kept::resident);
-        if let Some(record) = made {
+        let answer = answer.and_then(StoredRecord::resident);
+        if let Some(record) = written {
             let change = Change::Put(record);
-            self.events.push(Made { change, previous });
+            self.events.push(ChangeEvent { change, previous });
         }
         answer
     }
@@ -291,11 +296,11 @@ impl Run<'_> {
     fn delete(&mut self, delete: &Delete) -> OpAnswer {
         let keys: Vec<Bytes> = match &delete.range {
             KeyRange::Key(key) => {
-                self.look(key);
+                self.depend_on_key(key);
                 vec![key.clone()]
             }
             range => {
-                self.looked_at = self.state.revision;
+                self.depends_on = self.state.revision;
                 let mut query = Range::of(range.clone());
                 query.projection = Projection::KeysOnly;
                 query.at = At::Latest;
@@ -310,27 +315,27 @@ impl Run<'_> {
             if let Some(event) = delete_key(self.state, &key, self.revision) {
                 count += 1;
                 let previous = event.previous.as_ref().filter(|_| delete.want_previous);
-                gone.extend(previous.and_then(Kept::resident));
+                gone.extend(previous.and_then(StoredRecord::resident));
                 self.events.push(event);
             }
         }
         OpAnswer::Delete(count, gone)
     }
 
-    fn look(&mut self, key: &[u8]) {
+    fn depend_on_key(&mut self, key: &[u8]) {
         let seen = self.state.index.get(key).map(|h| h.newest().revision());
-        self.looked_at = self.looked_at.max(seen.unwrap_or_default());
+        self.depends_on = self.depends_on.max(seen.unwrap_or_default());
     }
 
     fn holds(&mut self, compare: &Compare) -> bool {
         if let KeyRange::Key(key) = &compare.range {
             let history = self.state.index.get(key);
             let seen = history.map(|history| history.newest().revision());
-            self.looked_at = self.looked_at.max(seen.unwrap_or_default());
-            let kept = history.and_then(History::live);
-            return compares(compare, kept, &mut self.cold, &mut self.held);
+            self.depends_on = self.depends_on.max(seen.unwrap_or_default());
+            let stored_record = history.and_then(History::live);
+            return compares(compare, stored_record, &mut self.cold, &mut self.held);
         }
-        self.looked_at = self.state.revision;
+        self.depends_on = self.state.revision;
         let (start, end) = (compare.range.start(), compare.range.end());
         let walk = self.state.index.range(start, end, self.revision.get());
         let mut live = walk.filter_map(|(_, history)| history.live()).peekable();
@@ -339,18 +344,18 @@ impl Run<'_> {
             // Over no keys at all, etcd compares once with an absent key.
             return compares(compare, None, cold, held);
         }
-        live.all(|kept| compares(compare, Some(kept), cold, held))
+        live.all(|stored_record| compares(compare, Some(stored_record), cold, held))
     }
 }
 
 /// Deletes one key at `revision`, if it is there.
-pub(crate) fn delete_key(state: &mut State, key: &[u8], revision: Revision) -> Option<Made> {
+pub(crate) fn delete_key(state: &mut State, key: &[u8], revision: Revision) -> Option<ChangeEvent> {
     state.live(key)?;
-    // The caller's key may be a slice of a large value: the event keeps only the key alive.
+    // Copy the key, which may be a slice that would keep a large buffer alive.
     let key = Bytes::copy_from_slice(key);
     let previous = state.delete(&key, revision);
     let change = Change::Delete { key, revision };
-    Some(Made { change, previous })
+    Some(ChangeEvent { change, previous })
 }
 
 fn pick(txn: &Txn, succeeded: bool) -> &[Op] {
@@ -361,27 +366,33 @@ fn pick(txn: &Txn, succeeded: bool) -> &[Op] {
     }
 }
 
-/// Whether a version stands as it must. One whose value is not in memory is noted and taken to do
-/// so: nothing comes of it.
+/// Evaluates a compare for one version. An evicted value is added to `cold` and counts as a match;
+/// the transaction then does not run.
 fn compares(
     compare: &Compare,
-    kept: Option<&Kept>,
-    cold: &mut Vec<Kept>,
+    stored_record: Option<&StoredRecord>,
+    cold: &mut Vec<StoredRecord>,
     held: &mut Vec<Record>,
 ) -> bool {
     let ordering = match &compare.target {
-        Target::Version(given) => kept.map_or(0, Kept::version).cmp(given),
-        Target::Create(given) => revision_of(kept, Kept::create_revision).cmp(given),
-        Target::Mod(given) => revision_of(kept, Kept::mod_revision).cmp(given),
-        Target::Lease(given) => kept.map_or(LeaseId::NONE, Kept::lease).cmp(given),
+        Target::Version(given) => stored_record.map_or(0, StoredRecord::version).cmp(given),
+        Target::Create(given) => {
+            revision_of(stored_record, StoredRecord::create_revision).cmp(given)
+        }
+        Target::Mod(given) => revision_of(stored_record, StoredRecord::mod_revision).cmp(given),
+        Target::Lease(given) => stored_record
+            .map_or(LeaseId::NONE, StoredRecord::lease)
+            .cmp(given),
         Target::Value(given) => {
-            let Some(kept) = kept else { return false };
-            let Some(record) = kept.resident() else {
-                cold.push(kept.clone());
+            let Some(stored_record) = stored_record else {
+                return false;
+            };
+            let Some(record) = stored_record.resident() else {
+                cold.push(stored_record.clone());
                 return true;
             };
             let ordering = record.value().cmp(given.as_ref());
-            if let Kept::Cell(_) = kept {
+            if let StoredRecord::Cell(_) = stored_record {
                 held.push(record);
             }
             ordering
@@ -395,6 +406,9 @@ fn compares(
     }
 }
 
-fn revision_of(kept: Option<&Kept>, field: impl Fn(&Kept) -> Revision) -> Revision {
-    kept.map_or(Revision::ZERO, field)
+fn revision_of(
+    stored_record: Option<&StoredRecord>,
+    field: impl Fn(&StoredRecord) -> Revision,
+) -> Revision {
+    stored_record.map_or(Revision::ZERO, field)
 }

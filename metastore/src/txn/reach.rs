@@ -1,26 +1,26 @@
-//! How much a transaction would write, and the end of its leases: small requests can reach far.
+//! Limits how much one revision can write, which can be far more than the size of its request.
 //!
-//! A revision is one batch, and an engine stops at a batch beyond its bound. So a range of millions of
-//! keys, or many values that are kept, are refused beforehand; and since nobody can refuse the end of a
-//! lease, so is the put that would make that too large.
+//! A revision is one batch, and an oversized batch stops the engine. A delete of millions of keys,
+//! or many puts that keep large values, are therefore rejected up front. A lease's expiry cannot be
+//! rejected, so a put that would make it too large is rejected instead.
 
 use crate::codec::delete_bytes;
-use crate::cold::Kept;
+use crate::cold::StoredRecord;
 use crate::state::State;
 use crate::txn::Op;
 use crate::{Error, KeyRange};
 
-/// Bytes of one revision; with a batch's other requests, below the engines' 256 MiB.
+/// The limit for one revision. With the rest of its batch, it stays below the engine's 256 MiB.
 pub(super) const REVISION_BYTES_MAX: usize = 240 << 20;
 
-/// What a version takes beside its key and value.
+/// A version's size besides its key and value.
 const VERSION_BYTES: usize = 64;
 
-/// The sum so far.
+/// The running totals of one transaction.
 pub(super) struct Reach {
     limit: usize,
     written: usize,
-    /// What the keys that it hangs on leases add to the end of these.
+    /// What its puts add to the revocation of their leases.
     leased: usize,
 }
 
@@ -33,28 +33,28 @@ impl Reach {
         }
     }
 
-    /// Counts an operation, without those within it.
+    /// Counts an operation, without nested ones.
     ///
     /// # Errors
     /// `TooLarge`.
     pub(super) fn add(&mut self, state: &State, op: &Op) -> Result<(), Error> {
-        let mut at_its_end = 0;
+        let mut revoke_bytes = 0;
         self.written += match op {
             Op::Put(put) => {
                 if let Some(lease) = put.lease.filter(|lease| lease.is_some()) {
                     self.leased += delete_bytes(&put.key);
-                    at_its_end = state.lease_bytes(lease).saturating_add(self.leased);
+                    revoke_bytes = state.lease_bytes(lease).saturating_add(self.leased);
                 }
                 VERSION_BYTES
                     + match &put.value {
                         Some(value) => put.key.len() + value.len(),
-                        None => state.live(&put.key).map_or(0, Kept::bytes),
+                        None => state.live(&put.key).map_or(0, StoredRecord::bytes),
                     }
             }
             Op::Delete(delete) => deleted(state, &delete.range),
             Op::Range(_) | Op::Txn(_) => 0,
         };
-        let (bytes, limit) = (self.written.max(at_its_end), self.limit);
+        let (bytes, limit) = (self.written.max(revoke_bytes), self.limit);
         if bytes > limit {
             return Err(Error::TooLarge { bytes, limit });
         }
@@ -82,7 +82,7 @@ mod tests {
     use crate::{LeaseId, Record, Revision};
 
     #[test]
-    fn what_a_small_request_reaches_is_counted() {
+    fn indirect_writes_count_against_the_limit() {
         let (mut state, at) = (State::new(), Revision::FIRST);
         for number in 0..100 {
             let (key, lease) = ([number; 84], LeaseId(if number < 90 { -1 } else { -2 }));

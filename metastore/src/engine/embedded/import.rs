@@ -40,7 +40,8 @@ fn is_unfinished(names: &[String]) -> bool {
     names.iter().any(|name| name == UNFINISHED)
 }
 
-/// An import in progress. Its files are removed if it is dropped before [`DirectoryImport::finish`].
+/// An import in progress. Its files are removed if it is dropped before
+/// [`DirectoryImport::finish`].
 pub(crate) struct DirectoryImport {
     files: Arc<dyn Files>,
     at: Revision,

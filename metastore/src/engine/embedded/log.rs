@@ -1,7 +1,7 @@
 //! The log thread, which makes all queued batches durable with one write and one sync.
 //!
 //! ```text
-//! queue -> validate -> one frame (up to 1 MiB) -> new segment if full -> write -> sync -> callbacks
+//! queue -> validate -> frame (up to 1 MiB) -> new segment if full -> write -> sync -> callbacks
 //! ```
 //!
 //! There is no timer: a group is whatever arrived during the previous sync. A failed write or sync

@@ -75,8 +75,8 @@ pub struct EmbeddedOptions {
     pub segment_bytes: u64,
     /// How many segments are prepared in advance.
     pub spares: usize,
-    /// Size of a segment set aside for deletes and compaction on a full disk; zero for none. Smaller
-    /// sizes are raised to 64 KiB.
+    /// Size of a segment set aside for deletes and compaction on a full disk; zero for none.
+    /// Smaller sizes are raised to 64 KiB.
     pub reserve_bytes: u64,
 }
 

@@ -1,8 +1,7 @@
-//! Calls that are not answered here go on to the router: their request as it came, their answer as
-//! it comes.
+//! Passes calls that the fast path does not handle to the router, and streams their responses back.
 //!
-//! What was already read of a request is handed on in front of the rest, so a call that turns out
-//! to be odd is judged by the library as if it had seen it first.
+//! Bytes already read from a request are replayed first, so tonic sees an unusual call exactly as
+//! the client sent it.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -20,15 +19,14 @@ use tower::Service as _;
 
 use super::reading::Share;
 use super::reply::{self, Caller};
-use crate::etcd::admission::FREE_BYTES;
+use crate::etcd::admission::SMALL_RESPONSE_BYTES;
 use crate::etcd::shared::Shared;
 use crate::etcd::{errors, gate};
 
-/// The body of a request, piece by piece; what is taken makes room for more. Whoever reads it keeps
-/// the pieces of a message until it is whole, so those are counted as what an unfinished hot call
-/// holds is.
+/// A request body for the router. tonic buffers each message until it is complete, so incomplete
+/// messages count against the same budget as on the fast path.
 pub(super) struct Received {
-    /// Read already.
+    /// Bytes that the fast path has already read.
     ahead: Bytes,
     stream: RecvStream,
     partial: Partial,
@@ -47,7 +45,7 @@ impl Received {
         }
     }
 
-    fn hand_on(&mut self, piece: Bytes) -> Result<Frame<Bytes>, Refused> {
+    fn forward_chunk(&mut self, piece: Bytes) -> Result<Frame<Bytes>, BodyError> {
         self.partial.pass(&piece);
         if self.share.hold(self.partial.held) {
             Ok(Frame::data(piece))
@@ -57,10 +55,10 @@ impl Received {
     }
 }
 
-/// Why a body goes no further: a status is told as it is.
-type Refused = Box<dyn std::error::Error + Send + Sync>;
+/// A body error. tonic passes a `Status` on to the client unchanged.
+type BodyError = Box<dyn std::error::Error + Send + Sync>;
 
-/// How much of a message that is not whole yet has passed.
+/// Tracks how many bytes of an incomplete message have been passed on.
 #[derive(Default)]
 struct Partial {
     head: [u8; reply::FRAME_HEAD],
@@ -87,7 +85,7 @@ impl Partial {
         }
     }
 
-    /// Of the whole frame, once its head is there.
+    /// The length of the whole frame, valid once its header is complete.
     fn length(&self) -> usize {
         let [_, length @ ..] = self.head;
         let length = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
@@ -95,14 +93,14 @@ impl Partial {
     }
 }
 
-/// The next piece of a body, room for as much given back to the client.
+/// Polls the next chunk of a body, and releases its flow-control window.
 pub(super) fn poll_data(
     stream: &mut RecvStream,
     cx: &mut Context<'_>,
 ) -> Poll<Option<Result<Bytes, h2::Error>>> {
     let data = ready!(stream.poll_data(cx));
     if let Some(Ok(data)) = &data {
-        // It fails for a stream that was reset, which the next poll tells.
+        // This fails if the stream was reset, which the next poll reports.
         let _reset = stream.flow_control().release_capacity(data.len());
     }
     Poll::Ready(data)
@@ -110,27 +108,27 @@ pub(super) fn poll_data(
 
 impl http_body::Body for Received {
     type Data = Bytes;
-    type Error = Refused;
+    type Error = BodyError;
 
     fn poll_frame(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Refused>>> {
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let this = &mut *self;
         if !this.ahead.is_empty() {
             let piece = std::mem::take(&mut this.ahead);
-            return Poll::Ready(Some(this.hand_on(piece)));
+            return Poll::Ready(Some(this.forward_chunk(piece)));
         }
         if !this.is_data_over {
             if let Some(data) = ready!(poll_data(&mut this.stream, cx)) {
-                let frame = data.map_err(Refused::from);
-                return Poll::Ready(Some(frame.and_then(|piece| this.hand_on(piece))));
+                let frame = data.map_err(BodyError::from);
+                return Poll::Ready(Some(frame.and_then(|piece| this.forward_chunk(piece))));
             }
             this.is_data_over = true;
         }
         let trailers = ready!(this.stream.poll_trailers(cx)).transpose();
         let read = |trailers: Result<HeaderMap, h2::Error>| {
-            trailers.map(Frame::trailers).map_err(Refused::from)
+            trailers.map(Frame::trailers).map_err(BodyError::from)
         };
         Poll::Ready(trailers.map(read))
     }
@@ -144,7 +142,7 @@ impl http_body::Body for Received {
     }
 }
 
-/// Asks the router and sends what it answers. Ends when the client resets the call.
+/// Calls the router and sends its response, unless the client resets the stream first.
 pub(super) async fn pass(
     shared: Arc<Shared>,
     mut routes: axum::Router,
@@ -155,7 +153,7 @@ pub(super) async fn pass(
     let request = Request::from_parts(parts, Body::new(body));
     let answer = tokio::select! {
         biased;
-        // First: nobody waits for the answer to a call that was reset.
+        // Check for a reset first, since the response is then useless.
         _reset = std::future::poll_fn(|cx| caller.respond.poll_reset(cx)) => return,
         answer = routes.call(request) => answer,
     };
@@ -169,7 +167,7 @@ pub(super) async fn pass(
     }
     let is_over = body.is_end_stream();
     if !is_over {
-        say_length(&mut parts.headers, &body);
+        set_content_length(&mut parts.headers, &body);
     }
     let head = Response::from_parts(parts, ());
     match caller.respond.send_response(head, is_over) {
@@ -183,7 +181,7 @@ pub(super) async fn pass(
     }
 }
 
-fn say_length(headers: &mut HeaderMap, body: &Body) {
+fn set_content_length(headers: &mut HeaderMap, body: &Body) {
     if let Some(length) = body.size_hint().exact() {
         headers
             .entry(header::CONTENT_LENGTH)
@@ -191,7 +189,7 @@ fn say_length(headers: &mut HeaderMap, body: &Body) {
     }
 }
 
-/// Sends a body as the client takes it. A body that breaks resets the call.
+/// Sends a body as fast as the client reads it. A body error resets the stream.
 async fn pump(
     shared: &Shared,
     mut body: Body,
@@ -201,7 +199,7 @@ async fn pump(
     loop {
         let frame = tokio::select! {
             biased;
-            // First: what is not wanted is not made.
+            // Check for a reset first, to avoid producing data that nobody reads.
             reset = std::future::poll_fn(|cx| stream.poll_reset(cx)) => return Err(reset?.into()),
             frame = body.frame() => frame,
         };
@@ -214,8 +212,8 @@ async fn pump(
             return Ok(());
         };
         match frame.into_data() {
-            Ok(data) if data.len() > FREE_BYTES => {
-                if !reply::send_pieces(stream, data, &shared.room).await? {
+            Ok(data) if data.len() > SMALL_RESPONSE_BYTES => {
+                if !reply::send_pieces(stream, data, &shared.response_budget).await? {
                     stream.send_reset(Reason::CANCEL);
                     return Ok(());
                 }
@@ -237,7 +235,7 @@ async fn pump(
     }
 }
 
-/// Sends one piece once the client has taken enough of those before.
+/// Sends one chunk once the stream has capacity.
 pub(super) async fn send_piece(
     stream: &mut SendStream<Bytes>,
     data: Bytes,
@@ -248,7 +246,7 @@ pub(super) async fn send_piece(
         while stream.capacity() == 0 {
             match std::future::poll_fn(|cx| stream.poll_capacity(cx)).await {
                 Some(granted) => drop(granted?),
-                // Reset, or ended by the connection.
+                // The stream was reset, or the connection closed.
                 None => return Err(Reason::CANCEL.into()),
             }
         }
@@ -261,7 +259,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_not_whole_counts() {
+    fn only_incomplete_messages_are_counted() {
         let frame = |length: u32| {
             let mut frame = vec![0];
             frame.extend(length.to_be_bytes());

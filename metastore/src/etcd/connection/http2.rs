@@ -1,16 +1,16 @@
-//! The task of one HTTP/2 connection: everything that happens on it happens in one loop.
+//! The task that serves one HTTP/2 connection.
 //!
 //! ```text
-//! answers of the store -> requests read -> hot calls answered or queued -> one write
+//! store results -> read requests -> respond or queue (fast path) -> one socket write
 //! ```
 //!
-//! A turn takes what is there, bounded, and ends with one hand-over to the sequencer and one write
-//! to the socket. Hot calls have no task and no timer of their own; writes on their way share one
-//! alarm, which works since all have the same patience.
+//! Each poll does a bounded amount of work, and ends with one submission to the sequencer and one
+//! write to the socket. Fast-path calls have no task or timer of their own. Pending writes share
+//! one timer, which works because they all have the same timeout.
 //!
-//! A lone write costs a sync and as little else as can be: the sequencer's thread, with nothing else
-//! to do, passes its answer to the socket itself ([`Driven`]), and the acknowledgement of a ping that
-//! came with the request waits for that answer, to go out in the same write ([`Line::is_lone_pong`]).
+//! Two optimizations cut the latency of a single write. An idle sequencer writes the response to
+//! the socket itself ([`SharedTask`]), and the acknowledgement of a ping that came with the request
+//! is held back to share that write ([`BufferedSocket::is_lone_pong`]).
 
 use std::collections::{HashMap, VecDeque};
 use std::future::poll_fn;
@@ -34,13 +34,13 @@ use tokio::time::{Instant, Sleep};
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use super::bridge::{self, Received};
-use super::hush::Hush;
+use super::buffered::BufferedSocket;
 use super::keepalive::Keepalive;
-use super::line::Line;
-use super::reading::{End, Reading, Share, Slow};
+use super::muting_waker::MutingWaker;
+use super::reading::{BodyReader, End, Share, SlowBody};
 use super::reply::{self, Caller};
-use super::unary::{self, Asked};
-use super::{HANDSHAKE_TIMEOUT, Site};
+use super::unary::{self, WriteKind};
+use super::{ConnectionContext, HANDSHAKE_TIMEOUT};
 use crate::etcd::access::ReadOnly;
 use crate::etcd::admission::Budget;
 use crate::etcd::errors;
@@ -49,72 +49,75 @@ use crate::etcd::gate::Entry;
 use crate::etcd::kv::KvService;
 use crate::etcd::shared::Shared;
 use crate::replication::IS_FORWARDED;
-use crate::store::{Courier, Outcome, Pipeline, Submitted};
+use crate::store::{InlineDelivery, Outcome, Pipeline, Submitted};
 
-/// A request fits a stream's window, so that a writer never waits for a round trip.
+/// A whole request fits in the window, so that a client never waits for a round trip.
 const STREAM_WINDOW_BYTES: u32 = 2 * 1024 * 1024;
 /// Eight requests at full size on one connection.
 const CONNECTION_WINDOW_BYTES: u32 = 16 * 1024 * 1024;
-/// Bytes held for a stream whose client does not read; a thousand such watches hold 64 MiB.
+/// The buffer per stream whose client does not read. A thousand such watches hold 64 MiB.
 const SEND_BUFFER_BYTES: usize = 64 * 1024;
 /// Clients send a path, a token and little else.
 const HEADER_BYTES_MAX: u32 = 64 * 1024;
-/// Streams a client may open and reset before they are looked at: deadlines cut calls off in
-/// bursts, so more than the library's twenty, and still a bound against floods.
+/// Streams that a client may reset before they are accepted. Deadlines cancel calls in bursts, so
+/// h2's default of 20 is too low.
 const RESET_STREAMS_MAX: usize = 1024;
-/// How long a ping waits for its answer while a write is on its way: more than a quick sync, and
-/// nothing to a client that asks whether we are alive.
-const PONG_PATIENCE: Duration = Duration::from_millis(10);
-/// Requests taken in one turn: some hundred microseconds, then other connections get theirs.
-const TURN_REQUESTS: usize = 128;
+/// How long a ping's acknowledgement may wait for a pending write: longer than a fast sync, and
+/// negligible for a keepalive.
+const PONG_DELAY_MAX: Duration = Duration::from_millis(10);
+/// Requests accepted per poll, a few hundred microseconds of work, before other connections run.
+const REQUESTS_PER_POLL: usize = 128;
 
-/// Serves HTTP/2 to the end of the connection; `ahead` was read of it already.
-pub(super) async fn serve<S>(io: S, ahead: BytesMut, site: Site) -> Result<(), String>
+/// Serves an HTTP/2 connection until it closes. `ahead` holds the bytes already read.
+pub(super) async fn serve<S>(
+    io: S,
+    ahead: BytesMut,
+    context: ConnectionContext,
+) -> Result<(), String>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let (http, line) = Line::new(io, ahead);
-    let shaken = tokio::time::timeout(
+    let (http, buffered) = BufferedSocket::new(io, ahead);
+    let handshake_result = tokio::time::timeout(
         HANDSHAKE_TIMEOUT,
-        builder(site.options.streams_max).handshake(http),
+        builder(context.options.streams_max).handshake(http),
     )
     .await;
-    let Ok(http) = shaken else {
+    let Ok(http) = handshake_result else {
         return Ok(());
     };
     let http = http.map_err(|error| error.to_string())?;
-    let driven = Arc::new(Driven {
-        task: Mutex::new(Task::new(http, line, site)),
+    let shared_task = Arc::new(SharedTask {
+        task: Mutex::new(Task::new(http, buffered, context)),
         runtime: Handle::current(),
     });
-    let courier: Arc<dyn Courier> = Arc::clone(&driven) as _;
-    driven
+    let inline_delivery: Arc<dyn InlineDelivery> = Arc::clone(&shared_task) as _;
+    shared_task
         .task
         .lock()
         .writes
-        .set_courier(Arc::downgrade(&courier));
-    drop(courier);
-    poll_fn(|cx| driven.task.lock().poll(cx)).await
+        .set_inline_delivery(Arc::downgrade(&inline_delivery));
+    drop(inline_delivery);
+    poll_fn(|cx| shared_task.task.lock().poll(cx)).await
 }
 
-/// A connection that is driven by its task, and for the length of one answer by the thread that has
-/// it.
-struct Driven<S> {
+/// A connection that its task polls, and that the sequencer's thread can borrow to send a response.
+struct SharedTask<S> {
     task: Mutex<Task<S>>,
-    /// Of the task: what is begun elsewhere runs there too.
+    /// The task's runtime, for anything spawned from the sequencer's thread.
     runtime: Handle,
 }
 
-impl<S> Courier for Driven<S>
+impl<S> InlineDelivery for SharedTask<S>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    fn bring(&self) -> bool {
+    fn deliver_inline(&self) -> bool {
         let Some(mut task) = self.task.try_lock() else {
             return false;
         };
         let _runtime = self.runtime.enter();
-        task.bring();
+        task.deliver_inline();
         true
     }
 }
@@ -131,19 +134,19 @@ fn builder(streams_max: u32) -> Builder {
     builder
 }
 
-/// A write that the store has not answered yet.
-struct Waiting {
+/// A write that waits for the store.
+struct PendingWrite {
     caller: Caller,
-    asked: Asked,
+    asked: WriteKind,
 }
 
-impl Waiting {
+impl PendingWrite {
     /// Sends the response, or moves the write to a task of its own if it has to wait.
     fn finish(mut self, kv: &KvService, outcome: Result<Outcome, crate::Error>) {
         let shared = &kv.0;
         match outcome {
             Ok(Outcome::Done(answer)) => {
-                answer_with(shared, unary::written(kv, answer, &self.asked), self.caller);
+                send_response(shared, unary::written(kv, answer, &self.asked), self.caller);
             }
             Ok(Outcome::WouldBlock(txn)) => {
                 let later = unary::write_later(Arc::clone(shared), txn, self.asked);
@@ -156,33 +159,33 @@ impl Waiting {
 
 /// The state of a connection.
 struct Task<S> {
-    http: Connection<Line<S>, Bytes>,
-    line: Line<S>,
-    site: Site,
+    http: Connection<BufferedSocket<S>, Bytes>,
+    buffered: BufferedSocket<S>,
+    context: ConnectionContext,
     kv: KvService,
     keepalive: Option<Keepalive>,
-    /// Told once.
+    /// `None` once the graceful shutdown has started.
     stopping: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
-    /// Calls whose bodies are on their way.
-    slow: FuturesUnordered<Slow>,
-    /// What bodies may hold that are not complete.
+    /// Calls whose bodies are still arriving.
+    slow: FuturesUnordered<SlowBody>,
+    /// This connection's budget for incomplete bodies.
     bodies: Arc<Budget>,
     writes: Pipeline,
-    /// Writes on their way, by ticket.
-    waiting: HashMap<u64, Waiting, FixedState>,
-    /// When each ticket's patience ends, oldest first; answered ones are passed over.
+    /// Pending writes, by ticket.
+    waiting: HashMap<u64, PendingWrite, FixedState>,
+    /// Each ticket's deadline, oldest first. Completed tickets are skipped.
     deadlines: VecDeque<(Instant, u64)>,
-    alarm: Pin<Box<Sleep>>,
-    /// The alarm is set for the front of the deadlines.
-    is_alarmed: bool,
-    /// When this turn was, read once and only where a write asks.
+    timer: Pin<Box<Sleep>>,
+    /// Whether the timer is set, for the first deadline or an earlier one.
+    is_timer_set: bool,
+    /// The time of this poll, read only if a write needs it.
     now: Option<Instant>,
-    /// Until when a pong may wait for an answer, and whether one does.
+    /// The deadline of a held-back ping acknowledgement.
     pong: Pin<Box<Sleep>>,
     is_pong_held: bool,
-    /// Wakes the task; what HTTP/2 has instead.
+    /// Wakes the task. h2 gets `http_waker` instead, which can be muted.
     waker: Waker,
-    hush: Arc<Hush>,
+    muting_waker: Arc<MutingWaker>,
     http_waker: Waker,
 }
 
@@ -190,57 +193,61 @@ impl<S> Task<S>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    fn new(mut http: Connection<Line<S>, Bytes>, line: Line<S>, site: Site) -> Self {
-        let timeout = site.options.keepalive_timeout;
-        let asked = site.options.keepalive_interval.zip(http.ping_pong());
+    fn new(
+        mut http: Connection<BufferedSocket<S>, Bytes>,
+        buffered: BufferedSocket<S>,
+        context: ConnectionContext,
+    ) -> Self {
+        let timeout = context.options.keepalive_timeout;
+        let asked = context.options.keepalive_interval.zip(http.ping_pong());
         let keepalive = asked.map(|(interval, pings)| Keepalive::new(pings, interval, timeout));
-        let stopping = site.shared.stopping.clone().cancelled_owned();
-        let hush = Arc::<Hush>::default();
+        let stopping = context.shared.stopping.clone().cancelled_owned();
+        let muting_waker = Arc::<MutingWaker>::default();
         Task {
             http,
-            line,
-            kv: KvService(Arc::clone(&site.shared)),
-            writes: site.shared.store.pipeline(),
-            site,
+            buffered,
+            kv: KvService(Arc::clone(&context.shared)),
+            writes: context.shared.store.pipeline(),
+            context,
             keepalive,
             stopping: Some(Box::pin(stopping)),
             slow: FuturesUnordered::new(),
             bodies: Arc::new(Budget::of_connection()),
             waiting: HashMap::default(),
             deadlines: VecDeque::new(),
-            alarm: Box::pin(tokio::time::sleep(Duration::ZERO)),
-            is_alarmed: false,
+            timer: Box::pin(tokio::time::sleep(Duration::ZERO)),
+            is_timer_set: false,
             now: None,
             pong: Box::pin(tokio::time::sleep(Duration::ZERO)),
             is_pong_held: false,
             waker: Waker::noop().clone(),
-            http_waker: Waker::from(Arc::clone(&hush)),
-            hush,
+            http_waker: Waker::from(Arc::clone(&muting_waker)),
+            muting_waker,
         }
     }
 
-    /// Passes the answers on that are there, on a thread that is not the task's. All else is left
-    /// to the task, which is woken when there is something.
-    fn bring(&mut self) {
+    /// Sends the completed responses from another thread. Anything else is left to the task, which
+    /// is woken if necessary.
+    fn deliver_inline(&mut self) {
         let waker = self.waker.clone();
         let cx = &mut Context::from_waker(&waker);
-        let heard = self.line.heard();
-        self.hush.register(&waker);
+        let bytes_read = self.buffered.bytes_read();
+        self.muting_waker.register(&waker);
         self.deliver(cx);
         let http = &mut Context::from_waker(&self.http_waker);
-        let is_well = matches!(self.http.poll_closed(http), Poll::Pending)
-            && !matches!(self.line.poll_drain(cx), Poll::Ready(Err(_)));
+        let is_healthy = matches!(self.http.poll_closed(http), Poll::Pending)
+            && !matches!(self.buffered.poll_drain(cx), Poll::Ready(Err(_)));
         self.is_pong_held = false;
-        if !is_well || self.line.heard() != heard {
+        if !is_healthy || self.buffered.bytes_read() != bytes_read {
             waker.wake();
         }
     }
 
-    /// One turn.
+    /// Runs one round of the connection's work.
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), String>> {
         self.now = None;
         self.waker.clone_from(cx.waker());
-        self.hush.register(cx.waker());
+        self.muting_waker.register(cx.waker());
         if let Some(stopping) = &mut self.stopping
             && stopping.as_mut().poll(cx).is_ready()
         {
@@ -259,9 +266,9 @@ where
         if is_over {
             return Poll::Ready(Ok(()));
         }
-        let heard = self.line.heard();
+        let bytes_read = self.buffered.bytes_read();
         if let Some(keepalive) = &mut self.keepalive
-            && keepalive.poll(cx, heard).is_ready()
+            && keepalive.poll(cx, bytes_read).is_ready()
         {
             tracing::debug!("an etcd client disconnected");
             return Poll::Ready(Ok(()));
@@ -269,36 +276,36 @@ where
         if self.holds_pong(cx) {
             return Poll::Pending;
         }
-        match self.line.poll_drain(cx) {
+        match self.buffered.poll_drain(cx) {
             Poll::Ready(Err(error)) => Poll::Ready(Err(error.to_string())),
             Poll::Ready(Ok(())) | Poll::Pending => Poll::Pending,
         }
     }
 
-    /// Whether all there is to write is a pong that had better go with an answer.
+    /// Whether the only output is a ping acknowledgement that should wait for a response.
     fn holds_pong(&mut self, cx: &mut Context<'_>) -> bool {
-        if self.waiting.is_empty() || !self.line.is_lone_pong() {
+        if self.waiting.is_empty() || !self.buffered.is_lone_pong() {
             self.is_pong_held = false;
             return false;
         }
         if !self.is_pong_held {
             self.is_pong_held = true;
-            self.pong.as_mut().reset(Instant::now() + PONG_PATIENCE);
+            self.pong.as_mut().reset(Instant::now() + PONG_DELAY_MAX);
         }
         let is_held = self.pong.as_mut().poll(cx).is_pending();
         self.is_pong_held = is_held;
         is_held
     }
 
-    /// Takes the requests that are there; answers whether the connection is over.
+    /// Accepts the requests that have arrived, and returns whether the connection has closed.
     fn accept(&mut self, cx: &mut Context<'_>) -> Result<bool, h2::Error> {
-        for _ in 0..TURN_REQUESTS {
+        for _ in 0..REQUESTS_PER_POLL {
             let http = &mut Context::from_waker(&self.http_waker);
             match self.http.poll_accept(http) {
                 Poll::Ready(Some(Ok((request, respond)))) => {
-                    self.hush.be_quiet();
+                    self.muting_waker.mute();
                     self.request(request, respond, cx);
-                    self.hush.listen();
+                    self.muting_waker.unmute();
                 }
                 Poll::Ready(Some(Err(error))) => return Err(error),
                 Poll::Ready(None) => return Ok(true),
@@ -318,9 +325,9 @@ where
         let (mut parts, body) = request.into_parts();
         let is_forwarded = forwarded::is_forwarded(&parts.headers);
         let entry = if is_forwarded {
-            self.site.visit.enter_forwarded(&mut parts)
+            self.context.session.enter_forwarded(&mut parts)
         } else {
-            self.site.visit.enter(&mut parts)
+            self.context.session.enter(&mut parts)
         };
         let mut caller = Caller {
             respond,
@@ -332,44 +339,45 @@ where
             Entry::Call(counted) => caller.counted = Some(counted),
             Entry::Refused(status) => return reply::refuse(&mut caller, status),
         }
-        // Whoever may only read has each transaction looked at; that is done behind the router.
+        // Transactions from read-only clients must be checked, which the routed handler does.
         let is_marked = parts.extensions.get::<ReadOnly>().is_some();
         let Some(call) = unary::of(&parts).filter(|_| !is_marked) else {
             self.pass_on(parts, Bytes::new(), body, caller);
             return;
         };
-        let bytes_max = self.site.shared.message_bytes_max();
-        let mut reading = Reading::new(call, parts, body, caller, bytes_max);
+        let bytes_max = self.context.shared.message_bytes_max();
+        let mut reading = BodyReader::new(call, parts, body, caller, bytes_max);
         match reading.poll(cx) {
             Poll::Ready(end) => self.ended(reading, end),
             Poll::Pending => {
-                let patience = self.site.shared.write_timeout;
-                self.slow.push(Slow::new(reading, self.share(), patience));
+                let timeout = self.context.shared.write_timeout;
+                self.slow
+                    .push(SlowBody::new(reading, self.share(), timeout));
             }
         }
     }
 
     fn share(&self) -> Share {
-        Share::new(&self.bodies, &self.site.shared)
+        Share::new(&self.bodies, &self.context.shared)
     }
 
     fn pass_on(&self, parts: Parts, ahead: Bytes, body: RecvStream, caller: Caller) {
         let body = Received::new(ahead, body, self.share());
-        let routes = self.site.routes.clone();
-        let shared = Arc::clone(&self.site.shared);
+        let routes = self.context.routes.clone();
+        let shared = Arc::clone(&self.context.shared);
         let is_forwarded = caller.is_forwarded;
         let serving = bridge::pass(shared, routes, parts, body, caller);
         tokio::spawn(IS_FORWARDED.scope(is_forwarded, serving));
     }
 
-    /// A hot call has been read.
-    fn ended(&mut self, mut reading: Reading, end: End) {
+    /// Dispatches a fast-path call whose body has ended.
+    fn ended(&mut self, mut reading: BodyReader, end: End) {
         let refusal = match end {
             End::Broken => return,
-            End::NoRoom => Some(errors::too_many_requests()),
-            End::Late => Some(errors::timed_out()),
+            End::OverBudget => Some(errors::too_many_requests()),
+            End::TimedOut => Some(errors::timed_out()),
             End::TooLong(length) => {
-                let most = self.site.shared.message_bytes_max();
+                let most = self.context.shared.message_bytes_max();
                 Some(errors::message_too_large(length, most))
             }
             End::Whole | End::TooMuch => None,
@@ -382,44 +390,44 @@ where
             .filter(|_| end == End::Whole)
             .and_then(|message| unary::begin(&self.kv, reading.call, message));
         match step {
-            // The library says what is wrong with it.
+            // Let tonic report what is wrong with the message.
             None => self.pass_on(reading.parts, body, reading.body, reading.caller),
             Some(unary::Step::Answer(frame)) => reply::send(&mut reading.caller, frame),
             Some(unary::Step::Refuse(status)) => reply::refuse(&mut reading.caller, status),
             Some(unary::Step::Later(answer)) => {
-                unary::spawn(Arc::clone(&self.site.shared), answer, reading.caller);
+                unary::spawn(Arc::clone(&self.context.shared), answer, reading.caller);
             }
             Some(unary::Step::Write(txn, asked)) => self.write(txn, asked, reading.caller),
         }
     }
 
-    fn write(&mut self, txn: crate::txn::Txn, asked: Asked, caller: Caller) {
-        let waiting = Waiting { caller, asked };
+    fn write(&mut self, txn: crate::txn::Txn, asked: WriteKind, caller: Caller) {
+        let waiting = PendingWrite { caller, asked };
         match self.writes.submit(txn) {
             Submitted::Ready(outcome) => waiting.finish(&self.kv, outcome),
             Submitted::Queued(ticket) => {
                 self.waiting.insert(ticket, waiting);
                 let now = *self.now.get_or_insert_with(Instant::now);
-                let deadline = now + self.site.shared.write_timeout;
+                let deadline = now + self.context.shared.write_timeout;
                 self.deadlines.push_back((deadline, ticket));
             }
         }
     }
 
-    /// Passes on the answers that came; HTTP/2 is polled next.
+    /// Sends the completed responses. The caller must poll h2 afterwards.
     fn deliver(&mut self, cx: &mut Context<'_>) {
         let completed = self.writes.completed(cx);
-        self.hush.be_quiet();
+        self.muting_waker.mute();
         for (ticket, outcome) in completed {
-            // A missing one has timed out, and its caller has had that response.
+            // A missing ticket has timed out, and its client has had that response.
             if let Some(waiting) = self.waiting.remove(&ticket) {
                 waiting.finish(&self.kv, outcome);
             }
         }
-        self.hush.listen();
+        self.muting_waker.unmute();
     }
 
-    /// Tells those who waited too long that the outcome is unknown.
+    /// Fails overdue writes with a timeout, which tells the client that the outcome is unknown.
     fn expire(&mut self, cx: &mut Context<'_>) {
         loop {
             while let Some((_, ticket)) = self.deadlines.front()
@@ -430,14 +438,14 @@ where
             let Some((at, ticket)) = self.deadlines.front().copied() else {
                 return;
             };
-            if !self.is_alarmed {
-                self.alarm.as_mut().reset(at);
-                self.is_alarmed = true;
+            if !self.is_timer_set {
+                self.timer.as_mut().reset(at);
+                self.is_timer_set = true;
             }
-            if self.alarm.as_mut().poll(cx).is_pending() {
+            if self.timer.as_mut().poll(cx).is_pending() {
                 return;
             }
-            self.is_alarmed = false;
+            self.is_timer_set = false;
             if at <= Instant::now()
                 && let Some(mut waiting) = self.waiting.remove(&ticket)
             {
@@ -447,8 +455,8 @@ where
     }
 }
 
-/// Gives an answer that is there, or has it given once there is room.
-fn answer_with(shared: &Arc<Shared>, answer: unary::Answer, mut caller: Caller) {
+/// Sends a response now, or from a new task once it has its permits.
+fn send_response(shared: &Arc<Shared>, answer: unary::Answer, mut caller: Caller) {
     match answer {
         unary::Answer::Frame(frame) => reply::send(&mut caller, frame),
         unary::Answer::Later(answer) => unary::spawn(Arc::clone(shared), answer, caller),

@@ -1,4 +1,4 @@
-//! Notices a peer that vanished: a ping after a silence, and an end if nobody answers it.
+//! Detects a dead peer: pings an idle connection, and closes it if no acknowledgement arrives.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -7,15 +7,15 @@ use std::time::Duration;
 use h2::{Ping, PingPong};
 use tokio::time::{Instant, Sleep};
 
-/// The clock of one connection.
+/// The keepalive state of one connection.
 pub(super) struct Keepalive {
     pings: PingPong,
     interval: Duration,
     timeout: Duration,
-    alarm: Pin<Box<Sleep>>,
-    /// Bytes heard when the alarm was last set, and when that was.
-    heard: (u64, Instant),
-    is_asking: bool,
+    timer: Pin<Box<Sleep>>,
+    /// The number of bytes read, and when it last changed.
+    bytes_read: (u64, Instant),
+    awaits_pong: bool,
 }
 
 impl Keepalive {
@@ -24,34 +24,34 @@ impl Keepalive {
             pings,
             interval,
             timeout,
-            alarm: Box::pin(tokio::time::sleep(interval)),
-            heard: (0, Instant::now()),
-            is_asking: false,
+            timer: Box::pin(tokio::time::sleep(interval)),
+            bytes_read: (0, Instant::now()),
+            awaits_pong: false,
         }
     }
 
-    /// Ready when the peer is gone; `heard` is how many bytes came from it so far.
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>, heard: u64) -> Poll<()> {
-        if heard != self.heard.0 {
-            self.heard = (heard, Instant::now());
+    /// Ready when the peer is dead. `bytes_read` is the number of bytes read from it so far.
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>, bytes_read: u64) -> Poll<()> {
+        if bytes_read != self.bytes_read.0 {
+            self.bytes_read = (bytes_read, Instant::now());
         }
         loop {
-            if self.is_asking && self.pings.poll_pong(cx).is_ready() {
-                self.is_asking = false;
-                self.alarm.as_mut().reset(Instant::now() + self.interval);
+            if self.awaits_pong && self.pings.poll_pong(cx).is_ready() {
+                self.awaits_pong = false;
+                self.timer.as_mut().reset(Instant::now() + self.interval);
             }
-            ready!(self.alarm.as_mut().poll(cx));
-            let due = self.heard.1 + self.interval;
-            if self.is_asking {
+            ready!(self.timer.as_mut().poll(cx));
+            let due = self.bytes_read.1 + self.interval;
+            if self.awaits_pong {
                 return Poll::Ready(());
             } else if due > Instant::now() {
-                self.alarm.as_mut().reset(due);
+                self.timer.as_mut().reset(due);
             } else if self.pings.send_ping(Ping::opaque()).is_ok() {
-                self.is_asking = true;
-                self.alarm.as_mut().reset(Instant::now() + self.timeout);
+                self.awaits_pong = true;
+                self.timer.as_mut().reset(Instant::now() + self.timeout);
             } else {
-                // The connection is ending; its own poll says how.
-                self.alarm.as_mut().reset(Instant::now() + self.interval);
+                // The connection is closing, which its own poll reports.
+                self.timer.as_mut().reset(Instant::now() + self.interval);
             }
         }
     }

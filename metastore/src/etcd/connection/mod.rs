@@ -1,26 +1,25 @@
-//! One client connection, from its first byte to its last.
+//! Serves one client connection.
 //!
 //! ```text
-//!            first bytes -> HTTP/1.1 -> router: plain paths
-//!                        -> HTTP/2  -> hot call -> store, answered by the connection's own task
-//!                                   -> any other -> router: tonic's services, plain paths
+//! first bytes -> HTTP/1.1 -> router: probes and metrics
+//!             -> HTTP/2   -> fast path -> store, from the connection's own task
+//!                         -> any other -> router: tonic's services, probes and metrics
 //! ```
 //!
-//! A gRPC library costs more than the store does, so the four calls a kube-apiserver makes all day
-//! are answered without one: the task that reads a connection decodes them, asks the store, and
-//! writes all answers that are ready in one write ([`mod@line`]). Whatever is odd about such a call
-//! (compressed, broken, too large, trailing bytes) is handed to the library as it came ([`bridge`]),
-//! so that there is one judge of what is wrong.
+//! tonic costs more CPU than the store, so kube-apiserver's four most common calls take a *fast
+//! path* without it. The connection's task decodes them, calls the store, and sends all ready
+//! responses in one write ([`mod@buffered`]). Anything unusual, such as a compressed or malformed
+//! message, goes to tonic unchanged ([`bridge`]), so that it alone reports such errors.
 //!
-//! Bounds: those of HTTP/2 ([`http2`]); what calls hold that are not read to their end
-//! ([`reading`]); and writes on their way hold room of the store's inbox.
+//! Memory is limited by the HTTP/2 settings ([`http2`]), the budget for incomplete bodies
+//! ([`reading`]), and the capacity of the store's inbox.
 
 mod authority;
 mod bridge;
+mod buffered;
 mod http2;
-mod hush;
 mod keepalive;
-mod line;
+mod muting_waker;
 mod reading;
 mod reply;
 mod sniff;
@@ -37,44 +36,43 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::gate::Visit;
+use super::gate::ClientSession;
 use super::meter::Metered;
 use super::options::EtcdOptions;
 use super::shared::Shared;
 
-/// How long a client may take for the handshake of TLS, to say what it speaks, and to send a
-/// request's head over HTTP/1.1. A peer that takes longer holds a connection for nothing.
+/// The timeout for the TLS handshake, for protocol detection, and for HTTP/1.1 request headers.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What a connection is served with.
+/// What is needed to serve a connection.
 #[derive(Clone)]
-pub(super) struct Site {
+pub(super) struct ConnectionContext {
     pub(super) shared: Arc<Shared>,
     pub(super) options: Arc<EtcdOptions>,
     pub(super) routes: axum::Router,
-    /// Those of them that need no gRPC. Nothing else is served over HTTP/1.1: who may write is asked
-    /// where calls come in, over HTTP/2.
+    /// The routes without gRPC. Only these are served over HTTP/1.1, because calls are authorized
+    /// on the HTTP/2 path.
     pub(super) http: axum::Router,
-    /// Who this connection is of.
-    pub(super) visit: Arc<Visit>,
+    /// The client's permission and counters.
+    pub(super) session: Arc<ClientSession>,
 }
 
-/// Serves one connection to its end.
-pub(super) async fn serve<S>(io: S, peer: SocketAddr, site: Site)
+/// Serves a connection until it closes.
+pub(super) async fn serve<S>(io: S, peer: SocketAddr, context: ConnectionContext)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let mut io = Metered::new(io, Arc::clone(&site.shared));
+    let mut io = Metered::new(io, Arc::clone(&context.shared));
     let mut ahead = BytesMut::new();
-    let told = tokio::select! {
+    let detected = tokio::select! {
         biased;
-        // First: a drain does not wait for a client that has not even begun.
-        () = site.shared.stopping.cancelled() => return,
-        told = tokio::time::timeout(HANDSHAKE_TIMEOUT, sniff::is_http2(&mut io, &mut ahead)) => told,
+        // A drain does not wait for a client that has sent nothing.
+        () = context.shared.stopping.cancelled() => return,
+        detected = tokio::time::timeout(HANDSHAKE_TIMEOUT, sniff::is_http2(&mut io, &mut ahead)) => detected,
     };
-    let outcome = match told {
-        Ok(Ok(true)) => http2::serve(io, ahead, site).await,
-        Ok(Ok(false)) => http1(sniff::Rewound::new(ahead, io), site).await,
+    let outcome = match detected {
+        Ok(Ok(true)) => http2::serve(io, ahead, context).await,
+        Ok(Ok(false)) => http1(sniff::Rewound::new(ahead, io), context).await,
         Ok(Err(error)) => Err(error.to_string()),
         Err(_elapsed) => Err("the client sent no data to detect its protocol".to_owned()),
     };
@@ -83,11 +81,11 @@ where
     }
 }
 
-async fn http1<S>(io: S, site: Site) -> Result<(), String>
+async fn http1<S>(io: S, context: ConnectionContext) -> Result<(), String>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let Site { shared, http, .. } = site;
+    let ConnectionContext { shared, http, .. } = context;
     let mut builder = http1::Builder::new();
     builder
         .timer(TokioTimer::new())
@@ -96,7 +94,7 @@ where
     let mut served = pin!(builder.serve_connection(TokioIo::new(io), service));
     let outcome = tokio::select! {
         biased;
-        // First, so that the drain is told before more requests are read.
+        // Start the drain before reading more requests.
         () = shared.stopping.cancelled() => {
             served.as_mut().graceful_shutdown();
             served.await

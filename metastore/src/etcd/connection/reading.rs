@@ -1,8 +1,7 @@
-//! Reading the one message of a hot call.
+//! Reads the single message of a fast-path call.
 //!
-//! Nearly every body is there with its head. Those that are not hold what came of them, so what
-//! they hold together is bounded, on their connection and on the listener, and so is the time that
-//! one may take.
+//! Almost every body arrives with its headers. The others are buffered, within a timeout and a
+//! budget per connection and per listener.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -20,34 +19,34 @@ use super::unary::Call;
 use crate::etcd::admission::Budget;
 use crate::etcd::shared::Shared;
 
-/// How a body ended.
+/// How reading a body ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum End {
     Whole,
-    /// Its message says that it has so many bytes, which is more than any may hold.
+    /// The message declares this length, which exceeds the limit.
     TooLong(u32),
-    /// More than one message of any size.
+    /// The body is longer than any single message may be.
     TooMuch,
-    /// The client took it back.
+    /// The client reset the stream.
     Broken,
-    /// Too much of unfinished bodies is held already.
-    NoRoom,
-    /// It took longer than anything is waited for.
-    Late,
+    /// The budget for incomplete bodies is used up.
+    OverBudget,
+    /// The body did not arrive in time.
+    TimedOut,
 }
 
 /// A call whose body may not be complete yet.
-pub(super) struct Reading {
+pub(super) struct BodyReader {
     pub(super) call: Call,
     pub(super) parts: Parts,
     pub(super) body: RecvStream,
     pub(super) caller: Caller,
     read: Pieces,
-    /// What a message may hold.
+    /// The size limit of a message.
     bytes_max: usize,
 }
 
-/// A body so far: most come in one piece, which is then not copied.
+/// The body so far. Most arrive in one chunk, which is not copied.
 #[derive(Default)]
 struct Pieces {
     first: Bytes,
@@ -70,7 +69,7 @@ impl Pieces {
         self.first.len().max(self.rest.len())
     }
 
-    /// What the message says of its length, once that is there.
+    /// The message's declared length, once its header has arrived.
     fn length(&self) -> Option<u32> {
         let longest = if self.rest.is_empty() {
             &self.first[..]
@@ -90,7 +89,7 @@ impl Pieces {
     }
 }
 
-impl Reading {
+impl BodyReader {
     pub(super) fn new(
         call: Call,
         parts: Parts,
@@ -98,7 +97,7 @@ impl Reading {
         caller: Caller,
         bytes_max: usize,
     ) -> Self {
-        Reading {
+        BodyReader {
             call,
             parts,
             body,
@@ -108,7 +107,7 @@ impl Reading {
         }
     }
 
-    /// Reads what is there.
+    /// Reads what has arrived.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<End> {
         loop {
             if self.body.is_end_stream() {
@@ -129,42 +128,42 @@ impl Reading {
         }
     }
 
-    /// What was read.
+    /// Takes the bytes read so far.
     pub(super) fn take(&mut self) -> Bytes {
         self.read.take()
     }
 }
 
-/// What an unfinished body holds of the two bounds; given back on drop.
+/// An incomplete body's share of the connection's and the listener's budget, released on drop.
 pub(super) struct Share {
-    here: Arc<Budget>,
-    all: Arc<Shared>,
+    connection_budget: Arc<Budget>,
+    shared: Arc<Shared>,
     bytes: usize,
 }
 
 impl Share {
-    /// Holds nothing yet; `here` is the bound of the connection.
-    pub(super) fn new(here: &Arc<Budget>, all: &Arc<Shared>) -> Self {
+    /// An empty share. `connection_budget` is the connection's budget.
+    pub(super) fn new(connection_budget: &Arc<Budget>, shared: &Arc<Shared>) -> Self {
         Share {
-            here: Arc::clone(here),
-            all: Arc::clone(all),
+            connection_budget: Arc::clone(connection_budget),
+            shared: Arc::clone(shared),
             bytes: 0,
         }
     }
 
-    /// Holds so many bytes from now on; `false` when that is too much.
+    /// Resizes the share to `bytes`, or returns `false` if that exceeds a budget.
     pub(super) fn hold(&mut self, bytes: usize) -> bool {
         let more = bytes.saturating_sub(self.bytes);
         let less = self.bytes.saturating_sub(bytes);
-        if !self.here.take(more) {
+        if !self.connection_budget.take(more) {
             return false;
         }
-        if !self.all.bodies.take(more) {
-            self.here.give(more);
+        if !self.shared.bodies.take(more) {
+            self.connection_budget.give(more);
             return false;
         }
-        self.here.give(less);
-        self.all.bodies.give(less);
+        self.connection_budget.give(less);
+        self.shared.bodies.give(less);
         self.bytes = bytes;
         true
     }
@@ -172,31 +171,31 @@ impl Share {
 
 impl Drop for Share {
     fn drop(&mut self) {
-        self.here.give(self.bytes);
-        self.all.bodies.give(self.bytes);
+        self.connection_budget.give(self.bytes);
+        self.shared.bodies.give(self.bytes);
     }
 }
 
-/// The slow way of reading one, for bodies that come later than their heads.
-pub(super) struct Slow {
-    reading: Option<Box<Reading>>,
+/// Reads a body that did not arrive with its headers.
+pub(super) struct SlowBody {
+    reading: Option<Box<BodyReader>>,
     share: Share,
-    alarm: Pin<Box<Sleep>>,
+    timer: Pin<Box<Sleep>>,
 }
 
-impl Slow {
-    /// Gives up after `patience`.
-    pub(super) fn new(reading: Reading, share: Share, patience: Duration) -> Self {
-        Slow {
+impl SlowBody {
+    /// Fails after `timeout`.
+    pub(super) fn new(reading: BodyReader, share: Share, timeout: Duration) -> Self {
+        SlowBody {
             reading: Some(Box::new(reading)),
             share,
-            alarm: Box::pin(tokio::time::sleep(patience)),
+            timer: Box::pin(tokio::time::sleep(timeout)),
         }
     }
 }
 
-impl Future for Slow {
-    type Output = Option<(Reading, End)>;
+impl Future for SlowBody {
+    type Output = Option<(BodyReader, End)>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let this = &mut *self;
@@ -205,10 +204,10 @@ impl Future for Slow {
         };
         let end = match reading.poll(cx) {
             Poll::Ready(end) => end,
-            Poll::Pending if !this.share.hold(reading.read.len()) => End::NoRoom,
+            Poll::Pending if !this.share.hold(reading.read.len()) => End::OverBudget,
             Poll::Pending => {
-                ready!(this.alarm.as_mut().poll(cx));
-                End::Late
+                ready!(this.timer.as_mut().poll(cx));
+                End::TimedOut
             }
         };
         Poll::Ready(this.reading.take().map(|reading| (*reading, end)))

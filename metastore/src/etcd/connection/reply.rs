@@ -1,6 +1,6 @@
-//! Messages in gRPC's frames, and answers to unary calls over HTTP/2.
+//! gRPC framing, and unary responses over HTTP/2.
 //!
-//! A good answer is a head, one frame, and a status behind it; a refusal is a head alone.
+//! A successful response is headers, one message and trailers. An error is headers only.
 
 use std::pin::pin;
 use std::time::{Duration, Instant};
@@ -13,36 +13,36 @@ use prost::Message;
 use tonic::{Code, Status};
 
 use super::bridge;
-use crate::etcd::admission::Room;
+use crate::etcd::admission::ResponseBudget;
 use crate::etcd::gate::Counted;
 
-/// A piece of a large answer: what a connection holds for a stream whose client does not read.
+/// The chunk size of a large response, equal to a stream's send buffer.
 const PIECE_BYTES: usize = 64 * 1024;
-/// How often a client that does not read is looked at.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// How long an answer may take whatever its size, while others wait for room.
+/// How often a client that does not read is checked.
+const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// How long any response may take while others wait for permits.
 const GRACE: Duration = Duration::from_secs(10);
-/// Bytes of it a second that its client must take beyond that: a megabit.
+/// Beyond that, the client must read this many bytes per second: one megabit.
 const RATE_MIN: usize = 128 * 1024;
 
-/// One byte for "compressed", four for the length.
+/// A gRPC frame header: the compression flag and a 4-byte length.
 pub(super) const FRAME_HEAD: usize = 5;
 const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const GRPC: HeaderValue = HeaderValue::from_static("application/grpc");
 const OK: HeaderValue = HeaderValue::from_static("0");
 
-/// Lays one message into a frame, in one allocation.
+/// Encodes a message as a gRPC frame, in one allocation.
 pub(crate) fn framed(message: &impl Message) -> Bytes {
     let length = message.encoded_len();
     let mut frame = BytesMut::with_capacity(FRAME_HEAD + length);
     frame.put_u8(0);
-    // Messages are far below four gibibytes: what an answer may hold is bounded before it is built.
+    // The size of a response is checked before this, and is below 4 GiB.
     frame.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
     message.encode_raw(&mut frame);
     frame.freeze()
 }
 
-/// The one message of a body that holds exactly one plain frame; `None` for all else.
+/// Returns the message if the body is exactly one uncompressed frame.
 pub(super) fn unframed(body: &Bytes) -> Option<Bytes> {
     let (head, message) = body.split_at_checked(FRAME_HEAD)?;
     let [0, length @ ..] = head else { return None };
@@ -50,31 +50,31 @@ pub(super) fn unframed(body: &Bytes) -> Option<Bytes> {
     (usize::try_from(length) == Ok(message.len())).then(|| body.slice(FRAME_HEAD..))
 }
 
-/// The head of every good answer.
+/// The headers of a successful response.
 pub(super) fn head() -> Response<()> {
     let mut head = Response::new(());
     head.headers_mut().insert(header::CONTENT_TYPE, GRPC);
     head
 }
 
-/// What stands behind a good answer.
-pub(super) fn ending() -> HeaderMap {
-    let mut ending = HeaderMap::with_capacity(1);
-    ending.insert(GRPC_STATUS, OK);
-    ending
+/// The trailers of a successful response.
+pub(super) fn trailers() -> HeaderMap {
+    let mut trailers = HeaderMap::with_capacity(1);
+    trailers.insert(GRPC_STATUS, OK);
+    trailers
 }
 
-/// Whoever waits for the answer to a call.
+/// The client's end of one call.
 pub(super) struct Caller {
     pub(super) respond: SendResponse<Bytes>,
-    /// `None` for what is no call.
+    /// `None` for plain HTTP requests.
     pub(super) counted: Option<Counted>,
-    /// Whether it is a follower that forwards a client's request.
+    /// Whether a follower forwarded the request.
     pub(super) is_forwarded: bool,
 }
 
 impl Caller {
-    /// Counts how the call ended.
+    /// Counts the call's status code.
     pub(super) fn ended(&mut self, code: Code) {
         if let Some(counted) = &mut self.counted {
             counted.ended(code);
@@ -82,7 +82,7 @@ impl Caller {
     }
 }
 
-/// Sends a framed message and a good status. A caller that went away is no fault of ours.
+/// Sends a framed message with an OK status. A client that has gone is not an error.
 pub(super) fn send(caller: &mut Caller, frame: Bytes) {
     caller.ended(Code::Ok);
     let sent = caller
@@ -90,21 +90,25 @@ pub(super) fn send(caller: &mut Caller, frame: Bytes) {
         .send_response(head(), false)
         .and_then(|mut body| {
             body.send_data(frame, false)?;
-            body.send_trailers(ending())
+            body.send_trailers(trailers())
         });
     if let Err(error) = sent {
         tracing::trace!(%error, "the client stopped waiting for the response");
     }
 }
 
-/// Sends a framed message that took room, as its client takes it. While others wait for room, a
-/// client that takes too little loses its answer: so an overload by clients that do not read ends.
-pub(super) async fn send_large(caller: &mut Caller, frame: Bytes, room: &Room) {
+/// Sends a large framed message as the client reads it. While others wait for permits, a client
+/// that reads too slowly is reset, so that it cannot hold the budget forever.
+pub(super) async fn send_large(
+    caller: &mut Caller,
+    frame: Bytes,
+    response_budget: &ResponseBudget,
+) {
     match caller.respond.send_response(head(), false) {
-        Ok(mut stream) => match send_pieces(&mut stream, frame, room).await {
+        Ok(mut stream) => match send_pieces(&mut stream, frame, response_budget).await {
             Ok(true) => {
                 caller.ended(Code::Ok);
-                if let Err(error) = stream.send_trailers(ending()) {
+                if let Err(error) = stream.send_trailers(trailers()) {
                     tracing::trace!(%error, "the client stopped waiting for the response");
                 }
             }
@@ -118,12 +122,12 @@ pub(super) async fn send_large(caller: &mut Caller, frame: Bytes, room: &Room) {
     }
 }
 
-/// Sends bytes in pieces of their own, so that what waits in the connection holds no room; `false`
-/// when their client takes too little and others wait.
+/// Sends `bytes` in copied chunks, so that data queued in h2 does not keep the permits. Returns
+/// `false` if the client is too slow while others wait.
 pub(super) async fn send_pieces(
     stream: &mut SendStream<Bytes>,
     mut bytes: Bytes,
-    room: &Room,
+    response_budget: &ResponseBudget,
 ) -> Result<bool, h2::Error> {
     let begun = Instant::now();
     let mut sent = 0;
@@ -133,11 +137,11 @@ pub(super) async fn send_pieces(
         let piece = Bytes::copy_from_slice(&piece);
         let mut sending = pin!(bridge::send_piece(stream, piece, false));
         loop {
-            match tokio::time::timeout(LOOK_EVERY, sending.as_mut()).await {
+            match tokio::time::timeout(STALL_CHECK_INTERVAL, sending.as_mut()).await {
                 Ok(done) => break done?,
                 Err(_elapsed) => {
                     let allowed = GRACE + Duration::from_secs((sent / RATE_MIN) as u64);
-                    if room.is_wanted() && begun.elapsed() > allowed {
+                    if response_budget.has_waiters() && begun.elapsed() > allowed {
                         return Ok(false);
                     }
                 }
@@ -147,7 +151,7 @@ pub(super) async fn send_pieces(
     Ok(true)
 }
 
-/// Refuses a call.
+/// Sends an error status.
 pub(super) fn refuse(caller: &mut Caller, status: Status) {
     caller.ended(status.code());
     let (parts, ()) = status.into_http::<()>().into_parts();
@@ -163,7 +167,7 @@ mod tests {
     use crate::etcd::client::etcdserverpb as pb;
 
     #[test]
-    fn a_frame_is_read_back_and_a_broken_one_is_not() {
+    fn frame_round_trips_and_invalid_ones_are_rejected() {
         let message = pb::RangeRequest {
             key: Bytes::from_static(b"/k"),
             ..Default::default()

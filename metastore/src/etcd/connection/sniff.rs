@@ -1,4 +1,4 @@
-//! HTTP/2 or HTTP/1.1: told by the first bytes, as no client that speaks HTTP/2 begins otherwise.
+//! Detects HTTP/2 or HTTP/1.1 from a connection's first bytes.
 
 use std::io;
 use std::pin::Pin;
@@ -10,8 +10,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 /// What every HTTP/2 connection begins with.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// Reads as far as it takes to tell whether HTTP/2 is spoken. What was read is left in `ahead`. A
-/// connection that ends before it could be told speaks neither.
+/// Reads until the protocol is known, leaving the bytes in `ahead`. Returns `false` if the
+/// connection closes first.
 pub(super) async fn is_http2<S: AsyncRead + Unpin>(
     io: &mut S,
     ahead: &mut BytesMut,
@@ -30,7 +30,7 @@ pub(super) async fn is_http2<S: AsyncRead + Unpin>(
     }
 }
 
-/// A stream with what was read ahead put back in front.
+/// A stream that replays the bytes already read.
 pub(super) struct Rewound<S> {
     ahead: BytesMut,
     io: S,
@@ -92,7 +92,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Rewound<S> {
 mod tests {
     use super::*;
 
-    async fn told(first: &[u8]) -> (bool, BytesMut) {
+    async fn detect(first: &[u8]) -> (bool, BytesMut) {
         let mut ahead = BytesMut::new();
         let mut io = first;
         let is_http2 = is_http2(&mut io, &mut ahead).await.unwrap();
@@ -106,16 +106,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_protocol_is_told_by_its_first_bytes() {
+    async fn protocol_is_detected_without_losing_bytes() {
         let with_more = [PREFACE, b"\0\0\0\x04"].concat();
-        assert!(told(&with_more).await.0);
+        assert!(detect(&with_more).await.0);
         for other in [
             &b"GET /health HTTP/1.1\r\n\r\n"[..],
             b"PRI * HTTP/1.1",
             b"PRI",
             b"",
         ] {
-            assert!(!told(other).await.0, "{other:?}");
+            assert!(!detect(other).await.0, "{other:?}");
         }
     }
 }

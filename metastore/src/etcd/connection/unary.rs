@@ -1,7 +1,7 @@
-//! The hot calls: Range, Put, DeleteRange and Txn, from message to value and back.
+//! The fast path for Range, Put, DeleteRange and Txn.
 //!
-//! What is wrong with a request in etcd's words is refused here, with the same words as everywhere
-//! ([`crate::etcd::convert`]); what is wrong with it as a message is left to the library.
+//! Invalid requests get etcd's errors from [`crate::etcd::convert`], as on the routed path.
+//! Malformed messages are left to tonic.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use prost::Message;
 use tonic::Status;
 
 use super::reply::{self, Caller, framed};
-use crate::etcd::admission::{self, Taken};
+use crate::etcd::admission::{self, ResponsePermit};
 use crate::etcd::kv::KvService;
 use crate::etcd::proto::etcdserverpb as pb;
 use crate::etcd::shared::Shared;
@@ -22,11 +22,10 @@ use crate::replication::IS_FORWARDED;
 use crate::store::only;
 use crate::txn::{Op, Txn, TxnAnswer};
 
-/// The most that Go's library reads or sends; a longer one would not fit its frame's own length
-/// for some clients.
-const ANSWER_BYTES_MAX: usize = i32::MAX as usize;
+/// The largest message that Go's gRPC library reads or sends.
+const RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
 
-/// A call that is answered here.
+/// A fast-path call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Call {
     Range,
@@ -35,28 +34,28 @@ pub(super) enum Call {
     Txn,
 }
 
-/// What of a write's request its answer is built from.
-pub(super) enum Asked {
+/// What is kept of a write request in order to build its response.
+pub(super) enum WriteKind {
     Put,
     Delete,
-    /// A transaction whose reads, if any, want whole records.
+    /// A transaction whose reads, if any, return whole records.
     Plain,
     Txn(Box<pb::TxnRequest>),
 }
 
-/// A frame to come, or a refusal.
+/// The future of a response frame.
 pub(super) type Later = Pin<Box<dyn Future<Output = Result<Bytes, Status>> + Send>>;
 
 /// What a call needs next.
 pub(super) enum Step {
     Answer(Bytes),
     Refuse(Status),
-    /// It takes long, or waits for room.
+    /// The call is slow, or waits for permits.
     Later(Later),
-    Write(Txn, Asked),
+    Write(Txn, WriteKind),
 }
 
-/// The hot call of a request's head, if it is one in its plainest form.
+/// Returns the fast-path call for these request headers, if there is one.
 pub(super) fn of(parts: &Parts) -> Option<Call> {
     let call = match parts.uri.path() {
         "/etcdserverpb.KV/Txn" => Call::Txn,
@@ -72,7 +71,7 @@ pub(super) fn of(parts: &Parts) -> Option<Call> {
     is_plain.then_some(call)
 }
 
-/// Begins a call; `None` when its message is none, or larger than a request may be.
+/// Starts a call. Returns `None` if the message is malformed or too large.
 pub(super) fn begin(kv: &KvService, call: Call, message: Bytes) -> Option<Step> {
     if call == Call::Range {
         let request = pb::RangeRequest::decode(message).ok()?;
@@ -84,7 +83,7 @@ pub(super) fn begin(kv: &KvService, call: Call, message: Bytes) -> Option<Step> 
     if call == Call::Txn
         && let Some(txn) = shape::txn(&message)
     {
-        return Some(Step::Write(txn, Asked::Plain));
+        return Some(Step::Write(txn, WriteKind::Plain));
     }
     let ops_max = kv.0.txn_ops_max;
     Some(write(call, message, ops_max)?.unwrap_or_else(Step::Refuse))
@@ -94,16 +93,16 @@ fn write(call: Call, message: Bytes, ops_max: usize) -> Option<Result<Step, Stat
     Some(match call {
         Call::Put => {
             let put = convert::put(&pb::PutRequest::decode(message).ok()?);
-            put.map(|put| Step::Write(only(Op::Put(put)), Asked::Put))
+            put.map(|put| Step::Write(only(Op::Put(put)), WriteKind::Put))
         }
         Call::DeleteRange => {
             let delete = convert::delete(&pb::DeleteRangeRequest::decode(message).ok()?);
-            delete.map(|delete| Step::Write(only(Op::Delete(delete)), Asked::Delete))
+            delete.map(|delete| Step::Write(only(Op::Delete(delete)), WriteKind::Delete))
         }
         Call::Range | Call::Txn => {
             let request = pb::TxnRequest::decode(message).ok()?;
             let txn = convert::txn(&request, ops_max);
-            txn.map(|txn| Step::Write(txn, Asked::Txn(Box::new(request))))
+            txn.map(|txn| Step::Write(txn, WriteKind::Txn(Box::new(request))))
         }
     })
 }
@@ -120,82 +119,84 @@ fn range(kv: &KvService, request: pb::RangeRequest) -> Step {
         Ok(None)
     };
     let answer = match now {
-        Ok(Some(answer)) => kv.answer_range(&request, answer),
+        Ok(Some(answer)) => kv.range_response(&request, answer),
         Ok(None) => {
             let kv = kv.clone();
             return Step::Later(Box::pin(async move {
                 kv.0.barrier(is_local).await?;
                 let answer = kv.read(query).await?;
-                with_room(&kv, kv.answer_range(&request, answer)).await
+                frame_with_permit(&kv, kv.range_response(&request, answer)).await
             }));
         }
         Err(error) => return Step::Refuse(errors::status(&error)),
     };
-    if answer.encoded_len() <= admission::FREE_BYTES {
+    if answer.encoded_len() <= admission::SMALL_RESPONSE_BYTES {
         return Step::Answer(framed(&answer));
     }
     let kv = kv.clone();
-    Step::Later(Box::pin(async move { with_room(&kv, answer).await }))
+    Step::Later(Box::pin(
+        async move { frame_with_permit(&kv, answer).await },
+    ))
 }
 
-/// Frames an answer once there is room for it; the room is held until the last byte is gone.
-async fn with_room(kv: &KvService, answer: impl Message) -> Result<Bytes, Status> {
+/// Frames a response once it has its permits, which the frame holds until it is dropped.
+async fn frame_with_permit(kv: &KvService, answer: impl Message) -> Result<Bytes, Status> {
     let bytes = answer.encoded_len();
-    if bytes > ANSWER_BYTES_MAX {
-        return Err(errors::answer_too_large(bytes, ANSWER_BYTES_MAX));
+    if bytes > RESPONSE_BYTES_MAX {
+        return Err(errors::response_too_large(bytes, RESPONSE_BYTES_MAX));
     }
-    let taken = kv.0.room.take(bytes).await?;
+    let taken = kv.0.response_budget.take(bytes).await?;
     let frame = framed(&answer);
     Ok(match taken {
         None => frame,
-        Some(taken) => Bytes::from_owner(Held {
+        Some(taken) => Bytes::from_owner(FrameWithPermit {
             frame,
             _taken: taken,
         }),
     })
 }
 
-struct Held {
+struct FrameWithPermit {
     frame: Bytes,
-    _taken: Taken,
+    _taken: ResponsePermit,
 }
 
-impl AsRef<[u8]> for Held {
+impl AsRef<[u8]> for FrameWithPermit {
     fn as_ref(&self) -> &[u8] {
         &self.frame
     }
 }
 
-/// An answer that is there, or that waits for room first.
+/// A response that is ready, or that must wait for permits.
 pub(super) enum Answer {
     Frame(Bytes),
     Later(Later),
 }
 
-/// The answer to a write that is done.
-pub(super) fn written(kv: &KvService, done: TxnAnswer, asked: &Asked) -> Answer {
+/// The response to a completed write.
+pub(super) fn written(kv: &KvService, done: TxnAnswer, asked: &WriteKind) -> Answer {
     match asked {
-        Asked::Put => sized(kv, kv.answer_put(done)),
-        Asked::Delete => sized(kv, kv.answer_delete(done)),
-        Asked::Plain => sized(kv, kv.answer_txn(done, None)),
-        Asked::Txn(request) => sized(kv, kv.answer_txn(done, Some(request))),
+        WriteKind::Put => sized(kv, kv.put_response(done)),
+        WriteKind::Delete => sized(kv, kv.delete_response(done)),
+        WriteKind::Plain => sized(kv, kv.txn_response(done, None)),
+        WriteKind::Txn(request) => sized(kv, kv.txn_response(done, Some(request))),
     }
 }
 
 fn sized(kv: &KvService, answer: impl Message + 'static) -> Answer {
-    if answer.encoded_len() <= admission::FREE_BYTES {
+    if answer.encoded_len() <= admission::SMALL_RESPONSE_BYTES {
         return Answer::Frame(framed(&answer));
     }
     let kv = kv.clone();
     Answer::Later(Box::pin(async move {
-        // It may have written: for its caller that is as if no answer had come.
-        let framed = with_room(&kv, answer).await;
-        framed.map_err(|_no_room| errors::timed_out())
+        // The write may have succeeded, so report an unknown outcome and not an overload.
+        let framed = frame_with_permit(&kv, answer).await;
+        framed.map_err(|_over_budget| errors::timed_out())
     }))
 }
 
-/// A write that waits for room first.
-pub(super) fn write_later(shared: Arc<Shared>, txn: Txn, asked: Asked) -> Later {
+/// Runs a write that has to wait, through [`crate::Store::txn`].
+pub(super) fn write_later(shared: Arc<Shared>, txn: Txn, asked: WriteKind) -> Later {
     Box::pin(async move {
         let done = shared.settle(shared.store.txn(txn)).await?;
         match written(&KvService(shared), done, &asked) {
@@ -205,19 +206,19 @@ pub(super) fn write_later(shared: Arc<Shared>, txn: Txn, asked: Asked) -> Later 
     })
 }
 
-/// Answers a call when there is an answer, unless its client goes first.
+/// Spawns a task that sends the response, unless the client resets the stream first.
 pub(super) fn spawn(shared: Arc<Shared>, answer: Later, mut caller: Caller) {
     let answer = IS_FORWARDED.scope(caller.is_forwarded, answer);
     tokio::spawn(async move {
         let outcome = tokio::select! {
             biased;
-            // First: nobody waits for the answer to a call that was reset.
+            // Check for a reset first, since the response is then useless.
             _reset = std::future::poll_fn(|cx| caller.respond.poll_reset(cx)) => return,
             outcome = answer => outcome,
         };
         match outcome {
-            Ok(frame) if frame.len() > admission::FREE_BYTES => {
-                reply::send_large(&mut caller, frame, &shared.room).await;
+            Ok(frame) if frame.len() > admission::SMALL_RESPONSE_BYTES => {
+                reply::send_large(&mut caller, frame, &shared.response_budget).await;
             }
             Ok(frame) => reply::send(&mut caller, frame),
             Err(status) => reply::refuse(&mut caller, status),

@@ -1,4 +1,4 @@
-//! One watch of a stream: its cursor, what its client asked for, and how its events are worded.
+//! One watch on a stream: its cursor, its options, and the encoding of its events.
 
 use bytes::Bytes;
 use futures_util::future::AbortHandle;
@@ -15,26 +15,25 @@ use crate::events::{Change, Event, EventBatch};
 use crate::faults::{Fault, injected};
 use crate::{Error, Revision};
 
-/// Above this a response is split for clients that asked for it: etcd's request limit and its
-/// allowance for the envelope.
+/// Larger responses are fragmented if the client allows it. This is etcd's message size limit.
 const FRAGMENT_BYTES: usize = 2 * 1024 * 1024;
 
-/// A response ends at the next whole revision after this, so that a watch that catches up on large
-/// objects does not make one message of hundreds of them.
+/// A response ends at the first revision boundary after this size, so that a watch which catches up
+/// on large objects does not build one huge message.
 const RESPONSE_BYTES: usize = 1024 * 1024;
 
 /// A watch that was accepted.
 pub(crate) struct Active {
     watcher: Watcher,
-    /// Where it begins; no progress is told below it.
+    /// The start revision. No progress is reported below it.
     start: Option<Revision>,
-    /// The client wants to hear how far it is.
+    /// Whether the client asked for progress notifications.
     pub(crate) wants_progress: bool,
-    /// Nothing was sent since the last tick, so the next one is worth a notice.
+    /// Nothing was sent since the last tick, so the next tick sends a progress notification.
     pub(crate) is_quiet: bool,
-    /// Its place in the table of nudges.
-    pub(crate) nudge_key: Option<Bytes>,
-    /// Takes its bell down.
+    /// Its key in the table of progress pushes.
+    pub(crate) push_key: Option<Bytes>,
+    /// Cancels its pending wakeup.
     pub(crate) bell: Option<AbortHandle>,
     fragments: bool,
     puts: bool,
@@ -49,7 +48,7 @@ impl Active {
             start: Revision::from_wire(request.start_revision),
             wants_progress: request.progress_notify,
             is_quiet: true,
-            nudge_key: None,
+            push_key: None,
             bell: None,
             fragments: request.fragment,
             puts: !without(FilterType::Noput),
@@ -57,28 +56,28 @@ impl Active {
         }
     }
 
-    /// Every event up to here has been handed out.
+    /// Every event up to this revision has been returned.
     pub(crate) fn through(&self) -> Revision {
         self.watcher.through()
     }
 
-    /// Rings when there may be more.
+    /// A future that resolves when there may be more events.
     pub(crate) fn listen(&self) -> Bell {
         self.watcher.bell()
     }
 
-    /// What is there already, if anything.
+    /// Returns the events that are ready, if any.
     pub(crate) fn poll(&mut self) -> Result<Option<EventBatch>, Error> {
         self.watcher.poll_now()
     }
 
-    /// Whether the client may be told that it is at `revision`.
-    pub(crate) fn may_tell(&self, revision: Revision) -> bool {
+    /// Whether progress may be reported at `revision`.
+    pub(crate) fn may_report_progress(&self, revision: Revision) -> bool {
         self.start.is_none_or(|start| start <= revision)
     }
 
-    /// The responses that carry a batch; none when its filters left nothing. `header` makes the
-    /// header of a response whose events reach up to a revision.
+    /// Builds the responses for a batch, or none if the filters remove every event. `header` builds
+    /// the header for a response that is complete up to a revision.
     pub(crate) fn responses(
         &mut self,
         id: i64,
@@ -116,8 +115,8 @@ impl Active {
     }
 }
 
-/// Words events in groups of whole revisions, each ending once it has reached `bytes`, and says up
-/// to where each group reaches.
+/// Splits events into groups of whole revisions of about `bytes` each. Returns each group with the
+/// revision that it is complete up to.
 fn by_size(events: Vec<Event>, through: Revision, bytes: usize) -> Vec<(Vec<WireEvent>, Revision)> {
     let mut groups = Vec::new();
     let mut group = Vec::new();
@@ -130,7 +129,7 @@ fn by_size(events: Vec<Event>, through: Revision, bytes: usize) -> Vec<(Vec<Wire
             size = 0;
         }
         last = at;
-        let event = worded(event);
+        let event = to_wire_event(event);
         size += event.encoded_len();
         group.push(event);
     }
@@ -138,9 +137,8 @@ fn by_size(events: Vec<Event>, through: Revision, bytes: usize) -> Vec<(Vec<Wire
     groups
 }
 
-/// An event as the wire has it: a put is the whole new version, a delete the bare key and its own
-/// revision.
-fn worded(event: Event) -> WireEvent {
+/// Converts an event. A put carries the new record, and a delete only the key and revision.
+fn to_wire_event(event: Event) -> WireEvent {
     let (kind, kv) = match event.change {
         Change::Put(record) => (EventType::Put, KeyValue::Whole(record)),
         Change::Delete { key, revision } => (EventType::Delete, KeyValue::Deleted(key, revision)),
@@ -166,16 +164,16 @@ fn split(whole: pb::WatchResponse, bytes_max: usize) -> Vec<pb::WatchResponse> {
         ..Default::default()
     };
     let mut parts = vec![envelope.clone()];
-    let mut room = bytes_max.saturating_sub(envelope.encoded_len());
+    let mut remaining = bytes_max.saturating_sub(envelope.encoded_len());
     for event in events {
         // The event, its tag and its length.
         let bytes = event.encoded_len() + 1 + prost::length_delimiter_len(event.encoded_len());
         let is_first = parts.last().is_none_or(|part| part.events.is_empty());
-        if bytes > room && !is_first {
+        if bytes > remaining && !is_first {
             parts.push(envelope.clone());
-            room = bytes_max.saturating_sub(envelope.encoded_len());
+            remaining = bytes_max.saturating_sub(envelope.encoded_len());
         }
-        room = room.saturating_sub(bytes);
+        remaining = remaining.saturating_sub(bytes);
         if let Some(part) = parts.last_mut() {
             part.events.push(event);
         }
@@ -226,7 +224,7 @@ mod tests {
                 1,
                 LeaseId::NONE,
             );
-            worded(Event {
+            to_wire_event(Event {
                 change: Change::Put(record),
                 previous: None,
             })

@@ -1,12 +1,11 @@
-//! The Watch service: many watches on one stream, one sender for all of them.
+//! The Watch service, which multiplexes many watches on one stream.
 //!
-//! The response stream itself is the sender: it is polled by its connection when the client can
-//! take more, and only then moves its cursors. So there is no queue to fill behind a slow client
-//! and no second task whose messages could overtake: created, events, progress and cancelled leave
-//! in the order in which they became true.
+//! The response stream advances its cursors only when the connection polls it. A slow client
+//! therefore fills no queue, and with no second task, the created, event, progress and cancelled
+//! responses cannot be reordered.
 
 mod active;
-pub(crate) mod nudge;
+pub(crate) mod progress_queue;
 mod stream;
 
 use std::pin::Pin;

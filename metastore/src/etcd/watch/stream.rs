@@ -1,20 +1,15 @@
-//! The sender of one watch stream.
+//! Produces the responses of one watch stream.
 //!
 //! ```text
-//!            request, nudge, tick, bell of a watch
-//!                          |
-//!   idle --------------> pump: move the cursors due, word their events
-//!    ^                     |
-//!    |   nothing to send   v        client takes one
-//!    +---------------- outbox -------------------------> sent
+//! request, tick or wakeup -> advance the due cursors -> outbox -> client
 //! ```
 //!
-//! A watch is due when its bell rang, that is when something it may concern became visible: the
-//! streams of an apiserver sleep through each other's writes. A bell is hung up again before its
-//! cursor moves, so nothing is missed in between.
+//! A watch becomes *due* when its [`Bell`] reports a change that may concern it, so streams sleep
+//! through unrelated writes. The bell is re-armed before the cursor advances, so no change is
+//! missed.
 //!
-//! Progress is told only from here and only after the pump: at that moment everything up to the
-//! revision told lies in the outbox before it, so it can be neither early nor out of order.
+//! Progress is sent only after the cursors have advanced. All events up to its revision are then
+//! ahead of it in the outbox, so it is never early.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::pin::Pin;
@@ -34,37 +29,37 @@ use super::super::proto::etcdserverpb as pb;
 use super::super::proto::etcdserverpb::watch_request::RequestUnion;
 use super::super::shared::Shared;
 use super::active::Active;
-use super::nudge::Nudge;
+use super::progress_queue::ProgressQueue;
 use crate::events::{Bell, Watch};
 use crate::faults::{Fault, injected, now_and_then};
 use crate::{Error, KeyRange, Revision};
 
-/// The watch id of answers that are about no watch, or about all of the stream.
+/// The watch ID of responses that concern no watch, or the whole stream.
 const NO_WATCH: i64 = -1;
 /// Watches of one stream; an apiserver holds a few, a proxy in front of many some thousands.
 const WATCHES_MAX: usize = 16 * 1024;
-/// Responses worded before they are sent: enough for one full frame of small ones.
+/// Responses built ahead of sending: enough small ones to fill a frame.
 const OUTBOX_MAX: usize = 32;
-/// Passes over the cursors in search of one revision that all stand at, before letting others run.
+/// Attempts to bring all cursors to the same revision, before yielding.
 const PASSES_MAX: usize = 8;
 
 /// Owns every watch of a stream and is polled for what to send next.
 pub(crate) struct Sender {
     shared: Arc<Shared>,
-    /// `None` once the client has nothing more to ask.
+    /// `None` once the client has closed its side.
     requests: Option<Streaming<pb::WatchRequest>>,
     watches: BTreeMap<i64, Active>,
-    /// One bell for each watch that is not due. A bell taken down ends as aborted.
-    bells: FuturesUnordered<Abortable<Ring>>,
-    /// Watches whose cursors may have something to move over.
+    /// The pending wakeup of each watch. That of a cancelled watch is aborted.
+    bells: FuturesUnordered<Abortable<Wakeup>>,
+    /// Watches that may have new events.
     due: BTreeSet<i64>,
     next_id: i64,
-    /// The first id the next pass of the pump looks at, so that busy watches do not starve others.
+    /// Where the next pass starts, so that busy watches do not starve others.
     next_pumped: i64,
     outbox: VecDeque<pb::WatchResponse>,
-    nudge: Arc<Nudge>,
+    progress_queue: Arc<ProgressQueue>,
     ticks: Interval,
-    /// A progress request that is not answered yet; several count as one.
+    /// Whether a progress request is pending. Several count as one.
     is_progress_due: bool,
 }
 
@@ -84,7 +79,7 @@ impl Sender {
             next_id: 0,
             next_pumped: 0,
             outbox: VecDeque::new(),
-            nudge: Arc::new(Nudge::default()),
+            progress_queue: Arc::new(ProgressQueue::default()),
             ticks,
             is_progress_due: false,
         }
@@ -100,27 +95,27 @@ impl Sender {
                 return Err(Some(errors::stopped()));
             }
             self.take_requests().await?;
-            while let Some(Some(rung)) = self.bells.next().now_or_never() {
-                self.rung(rung)?;
+            while let Some(Some(woken)) = self.bells.next().now_or_never() {
+                self.woken(woken)?;
             }
             self.pump()?;
-            self.tell_nudged()?;
-            self.tell_all()?;
+            self.send_pushed_progress()?;
+            self.send_stream_progress()?;
             if !self.outbox.is_empty() {
                 continue;
             }
             if self.due.is_empty() && !self.is_progress_due {
                 self.wait().await?;
             } else {
-                // A cursor moves a bounded way at a time. Others may run, then it goes on.
+                // A cursor advances a bounded amount at a time, so yield and continue.
                 tokio::task::yield_now().await;
             }
         }
     }
 
-    /// Hangs a bell up again and makes its watch due.
-    fn rung(&mut self, rung: Result<i64, Aborted>) -> Result<(), Option<Status>> {
-        let Ok(id) = rung else { return Ok(()) };
+    /// Handles a watch's wakeup.
+    fn woken(&mut self, woken: Result<i64, Aborted>) -> Result<(), Option<Status>> {
+        let Ok(id) = woken else { return Ok(()) };
         if self.shared.store.failure().is_some() {
             return Err(Some(errors::stopped()));
         }
@@ -128,20 +123,20 @@ impl Sender {
         Ok(())
     }
 
-    /// Hangs up a watch's bell, then makes it due: in this order nothing is missed.
+    /// Re-arms a watch's wakeup and then marks it due. In this order, no change is missed.
     fn listen(&mut self, id: i64) {
         if let Some(active) = self.watches.get_mut(&id) {
-            let (ring, handle) = abortable(Ring {
+            let (wakeup, handle) = abortable(Wakeup {
                 id,
                 bell: active.listen(),
             });
             active.bell = Some(handle);
-            self.bells.push(ring);
+            self.bells.push(wakeup);
             self.due.insert(id);
         }
     }
 
-    /// Takes what the client has asked already, so that a stream of events cannot put off a cancel.
+    /// Handles the requests that have arrived, so that a flood of events cannot delay a cancel.
     async fn take_requests(&mut self) -> Result<(), Option<Status>> {
         while self.outbox.len() < OUTBOX_MAX {
             let Some(requests) = &mut self.requests else {
@@ -157,7 +152,7 @@ impl Sender {
 
     /// Waits until there may be something to send.
     async fn wait(&mut self) -> Result<(), Option<Status>> {
-        // An ended stream of requests must not be polled again, and never wakes anyone.
+        // A finished request stream must not be polled again.
         let asked = async {
             match &mut self.requests {
                 Some(requests) => requests.message().await,
@@ -166,14 +161,14 @@ impl Sender {
         };
         tokio::select! {
             biased;
-            // First, so that a drain is not put off by traffic.
+            // First, so that traffic cannot delay a drain.
             () = self.shared.stopping.cancelled() => Err(Some(errors::stopped())),
-            // A cancel or a new watch before more events.
+            // Handle cancels and new watches before more events.
             request = asked => self.requested(request).await,
-            // The two below only lead back to the pump.
-            () = self.nudge.waited() => Ok(()),
-            Some(rung) = self.bells.next(), if !self.bells.is_empty() => self.rung(rung),
-            // Last: under traffic the notice would say nothing that the events do not.
+            // These two only return to the main loop.
+            () = self.progress_queue.waited() => Ok(()),
+            Some(woken) = self.bells.next(), if !self.bells.is_empty() => self.woken(woken),
+            // Last, because events make a periodic notification unnecessary.
             _ = self.ticks.tick() => self.tick(),
         }
     }
@@ -191,14 +186,15 @@ impl Sender {
                 }
                 Some(RequestUnion::CancelRequest(cancel)) => self.cancel(cancel.watch_id),
                 Some(RequestUnion::ProgressRequest(_)) => {
-                    self.shared.nudges.begin();
+                    self.shared.progress_pushes.begin();
                     self.is_progress_due = !self.watches.is_empty();
                     if injected(Fault::ProgressAhead) {
                         let revision = self.shared.store.revision();
-                        self.outbox.push_back(self.about(NO_WATCH, revision));
+                        self.outbox
+                            .push_back(self.empty_response(NO_WATCH, revision));
                     }
                 }
-                // etcd passes over what it does not know, too.
+                // etcd also ignores unknown requests.
                 None => {}
             },
         }
@@ -209,7 +205,7 @@ impl Sender {
         if request.key.is_empty() {
             request.key = bytes::Bytes::from_static(&[0]);
         }
-        // The client counts on every event above what the answer says: from now on is from there.
+        // The client expects every event after the revision in the response, so start there.
         let current = self.shared.store.revision();
         let range = key_range(&request.key, &request.range_end);
         let id = match self.admit(&request, &range) {
@@ -223,13 +219,16 @@ impl Sender {
         });
         let created = pb::WatchResponse {
             created: true,
-            ..self.about(id, current)
+            ..self.empty_response(id, current)
         };
         match begun {
             Ok(watcher) => {
                 let mut active = Active::new(watcher, &request);
                 if active.wants_progress {
-                    active.nudge_key = self.shared.nudges.enter(&range, id, &self.nudge);
+                    active.push_key =
+                        self.shared
+                            .progress_pushes
+                            .enter(&range, id, &self.progress_queue);
                 }
                 self.watches.insert(id, active);
                 self.listen(id);
@@ -238,13 +237,13 @@ impl Sender {
             }
             Err(Error::Compacted { compacted, .. }) => {
                 self.outbox.push_back(created);
-                self.tell_compacted(id, compacted);
+                self.send_compacted(id, compacted);
             }
             Err(error) => self.refuse(current, errors::status(&error).message()),
         }
     }
 
-    /// Chooses the watch's id, or says why there can be no such watch.
+    /// Validates a new watch, and returns its ID.
     fn admit(
         &mut self,
         request: &pb::WatchCreateRequest,
@@ -279,17 +278,17 @@ impl Sender {
             created: true,
             canceled: true,
             cancel_reason: reason.to_owned(),
-            ..self.about(NO_WATCH, current)
+            ..self.empty_response(NO_WATCH, current)
         });
     }
 
-    /// Cancels at the client's wish: without a reason, which the library takes for its own doing.
+    /// Cancels a watch on request. The client library expects an empty reason for that.
     fn cancel(&mut self, id: i64) {
         if self.forget(id) {
             let current = self.shared.store.revision();
             self.outbox.push_back(pb::WatchResponse {
                 canceled: true,
-                ..self.about(id, current)
+                ..self.empty_response(id, current)
             });
         }
     }
@@ -298,8 +297,10 @@ impl Sender {
         let Some(active) = self.watches.remove(&id) else {
             return false;
         };
-        if let Some(key) = &active.nudge_key {
-            self.shared.nudges.leave(key, id, &self.nudge);
+        if let Some(key) = &active.push_key {
+            self.shared
+                .progress_pushes
+                .leave(key, id, &self.progress_queue);
         }
         if let Some(bell) = &active.bell {
             bell.abort();
@@ -309,8 +310,7 @@ impl Sender {
         true
     }
 
-    /// Moves each cursor that is due and words what it finds, one batch a watch, until the outbox
-    /// is full.
+    /// Advances each due watch by one batch, until the outbox is full.
     fn pump(&mut self) -> Result<(), Option<Status>> {
         let from = self.next_pumped;
         let later = self.due.range(from..);
@@ -328,7 +328,7 @@ impl Sender {
         Ok(())
     }
 
-    /// Moves one cursor and words what it finds. The watch stays due until nothing is found.
+    /// Advances one watch and queues its responses. It stays due until it finds nothing.
     fn advance(&mut self, id: i64) -> Result<(), Option<Status>> {
         let Some(active) = self.watches.get_mut(&id) else {
             return Ok(());
@@ -349,46 +349,49 @@ impl Sender {
             }
             Err(Error::Compacted { compacted, .. }) => {
                 self.forget(id);
-                self.tell_compacted(id, compacted);
+                self.send_compacted(id, compacted);
             }
             Err(error) => return Err(Some(errors::status(&error))),
         }
         Ok(())
     }
 
-    fn tell_compacted(&mut self, id: i64, floor: Revision) {
+    fn send_compacted(&mut self, id: i64, floor: Revision) {
         let current = self.shared.store.revision();
         self.outbox.push_back(pb::WatchResponse {
             canceled: true,
             compact_revision: floor.to_wire(),
-            ..self.about(id, current)
+            ..self.empty_response(id, current)
         });
     }
 
-    /// Answers a progress request: one notice for the whole stream, at a revision that every watch
-    /// stands at. Without a watch, or with one that waits for the future, there is no answer, as
-    /// from etcd; while one lags, the answer waits for it.
-    fn tell_all(&mut self) -> Result<(), Option<Status>> {
+    /// Responds to a progress request, at a revision that every watch has reached. As in etcd,
+    /// there is no response without a watch, or with one that starts in the future. A lagging watch
+    /// delays it.
+    fn send_stream_progress(&mut self) -> Result<(), Option<Status>> {
         if !self.is_progress_due {
             return Ok(());
         }
         let mut target = self.shared.store.revision();
-        if self.watches.values().any(|one| !one.may_tell(target)) {
+        if self
+            .watches
+            .values()
+            .any(|one| !one.may_report_progress(target))
+        {
             self.is_progress_due = false;
             return Ok(());
         }
-        // Writes go on while cursors move, so they may come to stand apart; another pass takes
-        // those behind to where the first of them is.
+        // Writes continue while the cursors move, so each pass advances those that fell behind.
         for _ in 0..PASSES_MAX {
-            let places = || self.watches.values().map(Active::through);
-            let Some(newest) = places().max() else {
+            let positions = || self.watches.values().map(Active::through);
+            let Some(newest) = positions().max() else {
                 self.is_progress_due = false;
                 return Ok(());
             };
             target = target.max(newest);
-            if places().all(|place| place == target) {
+            if positions().all(|position| position == target) {
                 self.is_progress_due = false;
-                self.outbox.push_back(self.about(NO_WATCH, target));
+                self.outbox.push_back(self.empty_response(NO_WATCH, target));
                 return Ok(());
             }
             let behind = self
@@ -406,21 +409,21 @@ impl Sender {
         Ok(())
     }
 
-    /// Tells nudged watches how far they are, each after its own events.
-    fn tell_nudged(&mut self) -> Result<(), Option<Status>> {
-        for id in self.nudge.take() {
+    /// Sends the queued progress notifications, each after its watch's events.
+    fn send_pushed_progress(&mut self) -> Result<(), Option<Status>> {
+        for id in self.progress_queue.take() {
             self.advance(id)?;
             if self.due.contains(&id) {
-                // Its events go first, and there may be more of them.
-                self.nudge.add(id);
+                // The watch may have more events, which must go first.
+                self.progress_queue.add(id);
             } else {
-                self.tell_one(id);
+                self.send_watch_progress(id);
             }
         }
         Ok(())
     }
 
-    /// The periodic notice, for watches that had nothing to hear since the last one.
+    /// Sends the periodic progress notification to watches that were idle since the last tick.
     fn tick(&mut self) -> Result<(), Option<Status>> {
         let status = self.shared.store.replica_status();
         if status.is_some_and(|status| status.isolated.is_some()) {
@@ -435,25 +438,25 @@ impl Sender {
             if std::mem::replace(&mut active.is_quiet, true) && active.wants_progress {
                 self.advance(id)?;
                 if !self.due.contains(&id) {
-                    self.tell_one(id);
+                    self.send_watch_progress(id);
                 }
             }
         }
         Ok(())
     }
 
-    /// Tells one watch how far it is, if it asked to hear and has begun.
-    fn tell_one(&mut self, id: i64) {
+    /// Sends progress to one watch, if it asked for that and has started.
+    fn send_watch_progress(&mut self, id: i64) {
         let Some(active) = self.watches.get(&id) else {
             return;
         };
         let through = active.through();
-        if active.wants_progress && active.may_tell(through) {
-            self.outbox.push_back(self.about(id, through));
+        if active.wants_progress && active.may_report_progress(through) {
+            self.outbox.push_back(self.empty_response(id, through));
         }
     }
 
-    fn about(&self, id: i64, revision: Revision) -> pb::WatchResponse {
+    fn empty_response(&self, id: i64, revision: Revision) -> pb::WatchResponse {
         let header = self.shared.header(revision);
         pb::WatchResponse {
             header,
@@ -463,13 +466,13 @@ impl Sender {
     }
 }
 
-/// A watch's bell, and whose it is.
-struct Ring {
+/// A watch's wakeup, which resolves to its ID.
+struct Wakeup {
     id: i64,
     bell: Bell,
 }
 
-impl Future for Ring {
+impl Future for Wakeup {
     type Output = i64;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<i64> {
@@ -488,8 +491,8 @@ impl Drop for Sender {
     }
 }
 
-/// Up to a tenth longer, differently for each stream, so that streams opened together do not tick
-/// together. The ordinal times the golden ratio spreads evenly without randomness.
+/// Lengthens the interval by up to 10 %, so that streams opened together do not tick together.
+/// Multiplying the ordinal by the golden ratio spreads them evenly without randomness.
 fn jittered(interval: Duration, ordinal: u64) -> Duration {
     let spread = ordinal.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48;
     interval + interval.mul_f64(spread as f64 / f64::from(1_u32 << 16) / 10.0)

@@ -1,19 +1,18 @@
-//! A tree made of values that come in key order, from the leaves up.
+//! Builds a tree bottom-up from values in key order, as a checkpoint has them.
 //!
-//! What a checkpoint holds comes so: nothing is searched, nothing is split, and every node is full
-//! but for the last ones.
+//! It needs no searches or splits, and every node is full except the last of each level.
 
 use super::{Arc, Bounds};
 use super::{Child, INNER_MAX, Inner, Keyed, LEAF_MAX, Leaf, Node, Summary, Tree, Weigh};
 
-/// A node without a parent yet, with its least key.
+/// A node that has no parent yet, with its first key.
 type Waiting<V> = (Arc<[u8]>, Child<V>);
 
-/// A tree being made.
+/// A tree under construction.
 #[derive(Debug)]
 pub(crate) struct Builder<V> {
     leaf: Vec<V>,
-    /// The leaves, then level by level.
+    /// The nodes without a parent on each level, starting with the leaves.
     levels: Vec<Vec<Waiting<V>>>,
 }
 
@@ -50,7 +49,7 @@ impl<V: Weigh + Keyed> Builder<V> {
         }
     }
 
-    /// Adds a node to a level, and the node that it fills to the next.
+    /// Adds a node to a level, first giving that level a parent if it is full.
     fn add(&mut self, level: usize, least: Arc<[u8]>, child: Child<V>) {
         if self.levels.len() <= level {
             self.levels.resize_with(level + 1, Vec::new);
@@ -79,7 +78,7 @@ impl<V: Weigh + Keyed> Builder<V> {
         }
     }
 
-    /// The tree of all that was added.
+    /// Finishes the tree.
     pub(crate) fn finish(mut self) -> Tree<V> {
         self.end_leaf();
         let mut level = 0;

@@ -1,4 +1,4 @@
-//! The tree against a sorted map, its copies, and what a walk may leave out.
+//! Tests the tree against a sorted map, and its snapshots, pruning and memory use.
 
 use std::collections::BTreeMap;
 
@@ -145,7 +145,7 @@ proptest! {
 }
 
 #[test]
-fn a_tree_of_sorted_values_is_one_that_grew() {
+fn bulk_built_tree_equals_an_inserted_one() {
     for count in [0u16, 1, 15, 16, 17, 512, 513, 16 * 32 * 3 + 1, 20_000] {
         let mut builder = Builder::default();
         let mut grown = Tree::new();
@@ -176,7 +176,7 @@ fn a_tree_of_sorted_values_is_one_that_grew() {
 }
 
 #[test]
-fn a_copy_keeps_what_it_saw() {
+fn clone_is_unaffected_by_later_changes() {
     let mut tree = Tree::new();
     for number in 0..1000u16 {
         put(&mut tree, item(number, true, 1));
@@ -190,53 +190,55 @@ fn a_copy_keeps_what_it_saw() {
 }
 
 #[test]
-fn a_walk_passes_dead_subtrees() {
+fn iteration_skips_dead_subtrees() {
     let mut tree = Tree::new();
     for number in 0..2000u16 {
         let live = !(10..=1990).contains(&number);
         put(&mut tree, item(number, live, 1));
     }
-    // Leaves are pruned as a whole: at most the dead of the leaves at both edges are seen.
+    // Whole leaves are skipped, so only the dead keys in the two edge leaves are seen.
     let walked = tree.range(b"", None, 1).count();
     assert!(walked < 19 + 2 * LEAF_MAX, "walked {walked}");
 }
 
-/// What the leaves have room for, and what is in them.
-fn room(node: &Node<Item>) -> (usize, usize) {
+/// The total capacity and length of the leaves.
+fn capacity_of(node: &Node<Item>) -> (usize, usize) {
     match node {
         Node::Leaf(leaf) => {
             assert!(leaf.entries.capacity() <= LEAF_MAX);
-            assert!(leaf.heads.room() <= LEAF_MAX);
+            assert!(leaf.heads.capacity() <= LEAF_MAX);
             (leaf.entries.capacity(), leaf.entries.len())
         }
         Node::Inner(inner) => {
-            let each = inner.children.iter().map(|child| room(&child.node));
-            each.fold((0, 0), |(all, used), (room, len)| (all + room, used + len))
+            let each = inner.children.iter().map(|child| capacity_of(&child.node));
+            each.fold((0, 0), |(all, used), (capacity_of, len)| {
+                (all + capacity_of, used + len)
+            })
         }
     }
 }
 
 /// A million keys have sixty thousand leaves.
 #[test]
-fn no_leaf_has_room_that_nothing_will_fill() {
+fn leaves_have_little_spare_capacity() {
     let mut tree = Tree::new();
     for number in 0..5000 {
         put(&mut tree, item(number, true, 1));
     }
-    let (all, used) = room(&tree.root.node);
+    let (all, used) = capacity_of(&tree.root.node);
     assert!(all < used * 21 / 20, "room for {all}, and {used} are there");
     let copy = tree.clone();
     for number in 0..7000u32 {
         let number = u16::try_from(number * 2741 % 7000).unwrap();
         put(&mut tree, item(number, true, 2));
     }
-    room(&tree.root.node);
-    room(&copy.root.node);
+    capacity_of(&tree.root.node);
+    capacity_of(&copy.root.node);
 }
 
-/// Each client brings a run of keys, and the runs come all over each other.
+/// Each client writes an ascending run of keys, and the runs arrive out of order.
 #[test]
-fn runs_that_come_in_disorder_leave_full_leaves_behind() {
+fn out_of_order_runs_leave_full_leaves() {
     let mut tree = Tree::new();
     let mut runs: Vec<u16> = (0..300).collect();
     for place in 0..300 {
@@ -245,6 +247,6 @@ fn runs_that_come_in_disorder_leave_full_leaves_behind() {
     for run in runs {
         (0..100).for_each(|key| put(&mut tree, item(run * 100 + key, true, 1)));
     }
-    let (all, used) = room(&tree.root.node);
+    let (all, used) = capacity_of(&tree.root.node);
     assert!(all < used * 5 / 4, "room for {all}, and {used} are there");
 }

@@ -1,9 +1,8 @@
-//! The bytes of one connection: replies are gathered and go out in one write.
+//! Buffers a connection's output, so that many responses share one write.
 //!
-//! HTTP/2 hands its frames over one by one and asks for a flush after each bunch. Here they only
-//! fill a buffer, and whoever drives the connection drains it when there is nothing more to add: a
-//! hundred replies cost one system call. A full buffer is written at once, and a peer that does not
-//! read holds up its own frames then.
+//! h2 writes and flushes frame by frame. Here the frames only fill a buffer, which the connection's
+//! task drains when it has nothing more to add. A full buffer is written at once, so a peer that
+//! does not read stalls its own connection.
 
 use std::io;
 use std::pin::Pin;
@@ -16,29 +15,29 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::authority::AuthorityFilter;
 
-/// Bytes gathered before they are written without being asked to: what a loopback socket takes in
-/// one write, and some hundred replies.
+/// The buffer size that forces a write: what a loopback socket takes at once, or a few hundred
+/// responses.
 const GATHER_BYTES: usize = 64 * 1024;
-/// An empty buffer larger than this is given back, so that idle connections hold little.
+/// A larger empty buffer is freed, so that idle connections hold little memory.
 const KEEP_BYTES: usize = 4 * 1024;
 
-/// How the frame of HTTP/2 that acknowledges a ping begins: length, kind, flags, stream zero.
+/// The frame header of a ping acknowledgement: length, type, flags and stream zero.
 const PONG_HEAD: [u8; 9] = [0, 0, 8, 6, 1, 0, 0, 0, 0];
 const PONG_BYTES: usize = PONG_HEAD.len() + 8;
 
-/// A socket, what is to be written to it, and what was read ahead of it.
+/// A socket with its read and write buffers.
 struct Socket<S> {
     io: S,
     /// Read before HTTP/2 began, or held back by the filter.
     ahead: BytesMut,
     filter: AuthorityFilter,
     out: BytesMut,
-    /// Bytes read so far: it moves while the peer is alive.
-    heard: u64,
+    /// The bytes read so far, which show that the peer is alive.
+    bytes_read: u64,
 }
 
 impl<S: AsyncWrite + Unpin> Socket<S> {
-    /// Writes what is gathered, then flushes: with nothing gathered too, since TLS may hold a rest.
+    /// Writes the buffer, then flushes even if it was empty, because TLS may still hold data.
     fn poll_drain(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         while !self.out.is_empty() {
             let written = ready!(Pin::new(&mut self.io).poll_write(cx, &self.out))?;
@@ -54,41 +53,41 @@ impl<S: AsyncWrite + Unpin> Socket<S> {
     }
 }
 
-/// One handle of two: HTTP/2 has one, the driver of the connection the other.
-pub(super) struct Line<S>(Arc<Mutex<Socket<S>>>);
+/// A handle to the socket. h2 has one, and the connection's task the other.
+pub(super) struct BufferedSocket<S>(Arc<Mutex<Socket<S>>>);
 
-impl<S: AsyncRead + AsyncWrite + Unpin> Line<S> {
-    /// `ahead` is read before anything of the socket.
+impl<S: AsyncRead + AsyncWrite + Unpin> BufferedSocket<S> {
+    /// Returns both handles. `ahead` is read before anything from the socket.
     pub(super) fn new(io: S, ahead: BytesMut) -> (Self, Self) {
         let socket = Socket {
             io,
             ahead,
             filter: AuthorityFilter::new(),
             out: BytesMut::new(),
-            heard: 0,
+            bytes_read: 0,
         };
         let one = Arc::new(Mutex::new(socket));
-        (Line(Arc::clone(&one)), Line(one))
+        (BufferedSocket(Arc::clone(&one)), BufferedSocket(one))
     }
 
-    /// Writes what is gathered.
+    /// Writes the buffered output.
     pub(super) fn poll_drain(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         self.0.lock().poll_drain(cx)
     }
 
-    /// Whether all that is gathered is one acknowledgement of a ping.
+    /// Whether the buffer holds exactly one ping acknowledgement.
     pub(super) fn is_lone_pong(&self) -> bool {
         let socket = self.0.lock();
         socket.out.len() == PONG_BYTES && socket.out.starts_with(&PONG_HEAD)
     }
 
     /// How many bytes were read so far.
-    pub(super) fn heard(&self) -> u64 {
-        self.0.lock().heard
+    pub(super) fn bytes_read(&self) -> u64 {
+        self.0.lock().bytes_read
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Line<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for BufferedSocket<S> {
     fn poll_read(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -110,7 +109,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Line<S> {
             }
             ready!(Pin::new(&mut socket.io).poll_read(cx, buf))?;
             let read = buf.filled().get(before..).unwrap_or_default();
-            socket.heard += read.len() as u64;
+            socket.bytes_read += read.len() as u64;
             if read.is_empty() || !socket.filter.is_active() {
                 return Poll::Ready(Ok(()));
             }
@@ -120,7 +119,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Line<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Line<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for BufferedSocket<S> {
     fn poll_write(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -150,12 +149,12 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Line<S> {
         Poll::Ready(Ok(socket.out.len() - before))
     }
 
-    /// It copies anyway, and HTTP/2 then does not copy into a buffer of its own first.
+    /// This copies anyway, and h2 then skips a copy of its own.
     fn is_write_vectored(&self) -> bool {
         true
     }
 
-    /// Left to the driver of the connection.
+    /// Does nothing, because the connection's task drains the buffer.
     fn poll_flush(self: Pin<&mut Self>, _cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(Ok(()))
     }
@@ -176,13 +175,16 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn what_is_written_waits_for_the_drain_and_leaves_in_order() {
+    async fn writes_wait_for_the_drain_and_keep_their_order() {
         let (near, mut far) = tokio::io::duplex(1024 * 1024);
-        let (mut http, line) = Line::new(near, BytesMut::from(&b"ahead, "[..]));
+        let (mut http, buffered) = BufferedSocket::new(near, BytesMut::from(&b"ahead, "[..]));
         far.write_all(b"behind").await.unwrap();
         let mut read = vec![0; 13];
         http.read_exact(&mut read).await.unwrap();
-        assert_eq!((read.as_slice(), line.heard()), (&b"ahead, behind"[..], 6));
+        assert_eq!(
+            (read.as_slice(), buffered.bytes_read()),
+            (&b"ahead, behind"[..], 6)
+        );
 
         http.write_all(b"one ").await.unwrap();
         http.flush().await.unwrap();
@@ -190,27 +192,28 @@ mod tests {
         let nothing = futures_util::FutureExt::now_or_never(far.read(&mut byte));
         assert!(nothing.is_none(), "nothing leaves before the drain");
         http.write_all(b"two").await.unwrap();
-        poll_fn(|cx| line.poll_drain(cx)).await.unwrap();
+        poll_fn(|cx| buffered.poll_drain(cx)).await.unwrap();
         let mut read = vec![0; 7];
         far.read_exact(&mut read).await.unwrap();
         assert_eq!(read, b"one two");
     }
 
-    /// As TLS does, the writer takes bytes for which the socket has no room.
+    /// Like TLS, this writer accepts bytes that the socket cannot take yet.
     #[tokio::test]
-    async fn what_a_layer_below_has_kept_goes_out() {
+    async fn drain_flushes_the_inner_writer() {
         let (near, mut far) = tokio::io::duplex(16);
-        let (mut http, line) = Line::new(tokio::io::BufWriter::new(near), BytesMut::new());
+        let (mut http, buffered) =
+            BufferedSocket::new(tokio::io::BufWriter::new(near), BytesMut::new());
         http.write_all(&[7; 100]).await.unwrap();
         drop(http);
-        tokio::spawn(poll_fn(move |cx| line.poll_drain(cx)));
+        tokio::spawn(poll_fn(move |cx| buffered.poll_drain(cx)));
         assert_eq!(far.read_to_end(&mut Vec::new()).await.unwrap(), 100);
     }
 
     #[tokio::test]
-    async fn a_peer_that_does_not_read_holds_up_its_own_frames() {
+    async fn full_buffer_blocks_writes() {
         let (near, far) = tokio::io::duplex(1024);
-        let (mut http, _line) = Line::new(near, BytesMut::new());
+        let (mut http, _line) = BufferedSocket::new(near, BytesMut::new());
         let block = vec![7; GATHER_BYTES];
         http.write_all(&block).await.unwrap();
         let more = futures_util::FutureExt::now_or_never(http.write_all(&block));

@@ -1,8 +1,7 @@
-//! The waker that HTTP/2 has: it is told to be quiet while its own driver puts answers in.
+//! A waker for h2 that can be muted while the connection's own task queues responses.
 //!
-//! Every frame that is put in wakes whoever drives the connection, who is the one that puts it in
-//! and polls right after: the wake would be for nothing, and on another thread it costs a change of
-//! threads. What is woken while it is quiet is seen by that poll.
+//! h2 wakes the connection's task for every queued frame. If that task queued the frame, it polls
+//! h2 next anyway, so the wakeup is wasted, and from another thread it costs a context switch.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,36 +9,37 @@ use std::task::{Wake, Waker};
 
 use futures_util::task::AtomicWaker;
 
-/// Wakes the task behind it unless it is quiet.
+/// Wakes a task unless it is muted.
 #[derive(Debug, Default)]
-pub(super) struct Hush {
-    is_quiet: AtomicBool,
+pub(super) struct MutingWaker {
+    is_muted: AtomicBool,
     task: AtomicWaker,
 }
 
-impl Hush {
-    /// The task to wake from now on, until it was woken once.
+impl MutingWaker {
+    /// Sets the task for the next wakeup.
     pub(super) fn register(&self, task: &Waker) {
         self.task.register(task);
     }
 
-    /// Until [`Hush::listen`], which comes before the next poll of the connection.
-    pub(super) fn be_quiet(&self) {
-        self.is_quiet.store(true, Ordering::SeqCst);
+    /// Drops wakeups until [`MutingWaker::unmute`], which must precede the next poll of the
+    /// connection.
+    pub(super) fn mute(&self) {
+        self.is_muted.store(true, Ordering::SeqCst);
     }
 
-    pub(super) fn listen(&self) {
-        self.is_quiet.store(false, Ordering::SeqCst);
+    pub(super) fn unmute(&self) {
+        self.is_muted.store(false, Ordering::SeqCst);
     }
 }
 
-impl Wake for Hush {
+impl Wake for MutingWaker {
     fn wake(self: Arc<Self>) {
         self.wake_by_ref();
     }
 
     fn wake_by_ref(self: &Arc<Self>) {
-        if !self.is_quiet.load(Ordering::SeqCst) {
+        if !self.is_muted.load(Ordering::SeqCst) {
             self.task.wake();
         }
     }
@@ -61,20 +61,20 @@ mod tests {
     }
 
     #[test]
-    fn a_wake_passes_unless_it_is_quiet() {
+    fn wakes_only_while_unmuted() {
         let woken = Arc::new(Woken::default());
         let task = Waker::from(Arc::clone(&woken));
-        let hush = Arc::new(Hush::default());
-        let waker = Waker::from(Arc::clone(&hush));
-        hush.register(&task);
-        hush.be_quiet();
+        let muting_waker = Arc::new(MutingWaker::default());
+        let waker = Waker::from(Arc::clone(&muting_waker));
+        muting_waker.register(&task);
+        muting_waker.mute();
         waker.wake_by_ref();
         assert_eq!(woken.0.load(Ordering::SeqCst), 0);
-        hush.listen();
+        muting_waker.unmute();
         waker.wake_by_ref();
         waker.wake_by_ref();
         assert_eq!(woken.0.load(Ordering::SeqCst), 1, "once a turn");
-        hush.register(&task);
+        muting_waker.register(&task);
         waker.wake();
         assert_eq!(woken.0.load(Ordering::SeqCst), 2);
     }

@@ -1,14 +1,14 @@
-//! Dying at a named step as by `kill -9`, so that suites end a real process where they want to.
+//! Crash points: kills the process with `SIGKILL` at a named step.
 //!
 //! ```text
-//! write segment half                  a change of the data directory: what, which file, when
-//! any                                 each of those
-//! shown                               a step of the store's
-//! expiring / write segment half       the last of them, after those before it
+//! write segment half               a change to the data directory: operation, file, moment
+//! any                              every such change
+//! shown                            a step of the store
+//! expiring / write segment half    the last step, after the earlier ones were reached
 //! ```
 //!
-//! A process has one such path at most and never leaves the last step of it. What it wrote by then
-//! is with the operating system and not lost: power cuts are the business of `FaultyDisk`.
+//! A process has at most one such path. What it wrote survives in the page cache; `FaultyDisk`
+//! simulates power loss.
 
 use std::sync::OnceLock;
 
@@ -17,9 +17,9 @@ use rustix::process::{Signal, getpid, kill_process};
 
 use super::step::Step;
 
-/// Each change of the data directory.
+/// Matches every change to the data directory.
 const ANY: &str = "any";
-/// Between two steps of a path.
+/// Separates the steps of a path.
 const THEN: &str = " / ";
 const CHANGES: [&str; 8] = [
     "lock", "create", "write", "reserve", "truncate", "sync", "rename", "remove",
@@ -51,18 +51,18 @@ const STEPS: [(&str, Step); 9] = [
 
 static PLAN: OnceLock<Plan> = OnceLock::new();
 
-/// Where to die, and how far this process is on its way there.
+/// Where to crash, and the progress towards it.
 struct Plan {
     path: Vec<String>,
-    /// How many steps of the path were made, and how often the last one is still passed.
+    /// The steps of the path reached so far, and how often the last one may still be passed.
     progress: Mutex<(usize, u64)>,
 }
 
-/// Has this process die at the last step of a path, after passing that one `passes` times; the first
-/// path given stays.
+/// Kills this process at the last step of `path`, after passing it `passes` times. Only the first
+/// call has an effect.
 ///
 /// # Errors
-/// A step that there is not, to be written otherwise.
+/// If the path names an unknown step.
 pub fn die_at(path: &str, passes: u64) -> Result<(), String> {
     let path: Vec<String> = path.split(THEN).map(str::to_owned).collect();
     if let Some(unknown) = path.iter().find(|step| !is_known(step)) {
@@ -86,36 +86,40 @@ fn is_known(step: &str) -> bool {
     }
 }
 
-/// Whether a step on the way begins with these words.
+/// Whether any step of the path starts with `words`.
 pub(crate) fn is_ahead(words: &str) -> bool {
     let mut path = PLAN.get().into_iter().flat_map(|plan| &plan.path);
     path.any(|step| step.starts_with(words))
 }
 
-/// The process is at a step of the store's.
+/// Reports that the store has reached a step.
 pub(crate) fn reached(step: Step) {
-    let is_it = |wanted: &str| STEPS.contains(&(wanted, step));
-    pass(is_it);
+    let is_match = |wanted: &str| STEPS.contains(&(wanted, step));
+    pass(is_match);
 }
 
-/// The process is about to change a file of the data directory, in the midst of it or done.
+/// Reports the moment before, during or after a change to the data directory.
 pub(crate) fn changing(change: &str, file: &str, time: &str) {
     pass(|wanted| wanted == ANY || wanted.split(' ').eq([change, file, time]));
 }
 
-fn pass(is_it: impl Fn(&str) -> bool) {
+fn pass(is_match: impl Fn(&str) -> bool) {
     let Some(plan) = PLAN.get() else { return };
     let mut progress = plan.progress.lock();
-    let (made, passes) = *progress;
-    if !plan.path.get(made).is_some_and(|wanted| is_it(wanted)) {
+    let (reached_steps, passes) = *progress;
+    if !plan
+        .path
+        .get(reached_steps)
+        .is_some_and(|wanted| is_match(wanted))
+    {
         return;
     }
-    if made + 1 < plan.path.len() {
+    if reached_steps + 1 < plan.path.len() {
         progress.0 += 1;
     } else if passes > 0 {
         progress.1 -= 1;
     } else {
-        // With the lock held: nobody else goes on to a later step meanwhile.
+        // Keep the lock, so that no other thread passes a later step meanwhile.
         loop {
             let _is_sent = kill_process(getpid(), Signal::KILL);
         }

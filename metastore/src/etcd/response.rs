@@ -1,17 +1,17 @@
-//! Answers of the store to messages of the wire.
+//! Converts the store's results to etcd responses.
 //!
-//! Records pass as the bytes they were stored as. Headers inside a transaction's answer carry a
-//! revision only, as etcd's do.
+//! Records are sent as their stored bytes. As in etcd, the headers inside a transaction's response
+//! carry only a revision.
 
 use super::proto::etcdserverpb as pb;
-use super::proto::etcdserverpb::request_op::Request as Asked;
+use super::proto::etcdserverpb::request_op::Request as WireRequest;
 use super::proto::etcdserverpb::response_op::Response as Wire;
 use super::wire::KeyValue;
 use crate::read::RangeAnswer;
 use crate::txn::{OpAnswer, TxnAnswer};
 use crate::{Record, Revision};
 
-/// The answer to a read, without its header.
+/// A range response without its header.
 pub(crate) fn range(answer: RangeAnswer, keys_only: bool) -> pb::RangeResponse {
     let form = if keys_only {
         KeyValue::WithoutValue
@@ -26,7 +26,7 @@ pub(crate) fn range(answer: RangeAnswer, keys_only: bool) -> pb::RangeResponse {
     }
 }
 
-/// The answer to a put, without its header.
+/// A put response without its header.
 pub(crate) fn put(previous: Option<Record>) -> pb::PutResponse {
     pb::PutResponse {
         header: None,
@@ -34,7 +34,7 @@ pub(crate) fn put(previous: Option<Record>) -> pb::PutResponse {
     }
 }
 
-/// The answer to a delete, without its header.
+/// A delete response without its header.
 pub(crate) fn delete(deleted: u64, previous: Vec<Record>) -> pb::DeleteRangeResponse {
     pb::DeleteRangeResponse {
         header: None,
@@ -43,8 +43,8 @@ pub(crate) fn delete(deleted: u64, previous: Vec<Record>) -> pb::DeleteRangeResp
     }
 }
 
-/// The answer to a transaction, without its header; the request tells which reads wanted keys only,
-/// and without one none did.
+/// A transaction's response without its header. The request shows which reads want only keys; with
+/// `None`, none do.
 pub(crate) fn txn(answer: TxnAnswer, asked: Option<&pb::TxnRequest>) -> pb::TxnResponse {
     let branch = asked.map_or(&[][..], |asked| {
         if answer.succeeded {
@@ -72,7 +72,7 @@ fn op(answer: OpAnswer, asked: Option<&pb::RequestOp>, revision: Revision) -> Wi
     let asked = asked.and_then(|asked| asked.request.as_ref());
     match answer {
         OpAnswer::Range(answer) => {
-            let keys_only = matches!(asked, Some(Asked::RequestRange(one)) if one.keys_only);
+            let keys_only = matches!(asked, Some(WireRequest::RequestRange(one)) if one.keys_only);
             let at = answer.revision;
             let body = range(answer, keys_only);
             Wire::ResponseRange(pb::RangeResponse {
@@ -90,7 +90,7 @@ fn op(answer: OpAnswer, asked: Option<&pb::RequestOp>, revision: Revision) -> Wi
         }),
         OpAnswer::Txn(answer) => {
             let asked = match asked {
-                Some(Asked::RequestTxn(asked)) => Some(asked),
+                Some(WireRequest::RequestTxn(asked)) => Some(asked),
                 _ => None,
             };
             let at = answer.revision;
