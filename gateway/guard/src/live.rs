@@ -114,6 +114,22 @@ impl Reader for LiveReader<'_> {
         })
     }
 
+    async fn resources_in(
+        &self,
+        namespace: &str,
+        wants_group: &(dyn Fn(&str) -> bool + Sync),
+    ) -> Option<Vec<sluice_kube::StoredResource>> {
+        let search = sluice_kube::Search {
+            namespace,
+            since: sluice_core::runtime::clock::now(),
+            limit: READ_TIMEOUT,
+            wants_group,
+            wants_resource: &|_, _| true,
+        };
+        let found = Box::pin(self.cluster.inventory().search(self.cluster, search)).await;
+        found.unread.is_empty().then_some(found.resources)
+    }
+
     fn snapshot(&self, resource: Resource<'_>) -> Option<Box<dyn Snapshot>> {
         Some(Box::new(CachedResource(view(self.cache, resource)?)))
     }

@@ -11,6 +11,7 @@ mod client;
 mod discovery;
 mod error;
 mod framer;
+mod inventory;
 mod list;
 mod request;
 mod review;
@@ -24,6 +25,9 @@ pub use client::{Client, Limits, Response};
 pub use discovery::{ApiGroup, ApiResource, GroupVersion};
 pub use error::Error;
 pub use framer::{EventBoundaries, Framer};
+pub use inventory::{
+    Contents, Inventory, METADATA_LIST, Search, StoredResource, UnreadApi, is_metrics_group,
+};
 pub use list::{Collection, Page, Pages};
 pub use request::{Path, Request, Resource};
 pub use review::{Attributes, SUBJECT_ACCESS_REVIEWS, Verdict, subject_access_review};

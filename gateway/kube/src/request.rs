@@ -149,6 +149,12 @@ impl Request {
             .body("application/apply-patch+yaml", object.to_string().into())
     }
 
+    /// Declares that sending it twice does no harm, as for a patch that names a resource version.
+    pub fn repeatable(mut self) -> Self {
+        self.is_repeatable = true;
+        self
+    }
+
     /// Sets a query parameter, replacing an earlier value. An empty value removes it.
     pub fn param(mut self, name: &'static str, value: impl Display) -> Self {
         self.query.retain(|(other, _)| *other != name);

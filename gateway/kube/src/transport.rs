@@ -21,7 +21,7 @@ pub struct SendOptions {
     pub timeout: Duration,
     /// The most that the client reads of the body; `None` for a watch, which must not be buffered.
     pub body_bytes_max: Option<usize>,
-    /// Whether the request changes nothing, so that it may be sent more than once.
+    /// Whether the request may be sent more than once.
     pub is_repeatable: bool,
 }
 

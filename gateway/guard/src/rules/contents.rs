@@ -185,8 +185,19 @@ async fn in_namespace(
     namespace: &str,
     reader: &impl Reader,
 ) -> Result<Option<String>, ReadError> {
-    let discovered = discover(scope, reader).await?;
+    let shared = (reader.resources_in(namespace, &|group| scope.has_group(group))).await;
+    let discovered = match shared {
+        Some(_) => Vec::new(),
+        None => discover(scope, reader).await?,
+    };
     let mut resources: Vec<Resource<'_>> = Vec::new();
+    for found in shared.iter().flatten() {
+        resources.push(Resource {
+            group: &found.group,
+            version: &found.version,
+            plural: &found.plural,
+        });
+    }
     for (group, version, list) in &discovered {
         for entry in list {
             let plural = entry.name.as_str();

@@ -4,7 +4,7 @@ use http::StatusCode;
 use serde_json::Value;
 use sluice_core::json::Busy;
 use sluice_core::status::Refusal;
-use sluice_kube::Path;
+use sluice_kube::{Path, StoredResource};
 
 use super::operation::Resource;
 use super::state::Snapshot;
@@ -23,6 +23,16 @@ pub(crate) trait Reader: Sync {
         list: &List,
         token: &str,
     ) -> impl Future<Output = Result<Page, ReadError>> + Send;
+
+    /// The resources that may have objects in a namespace, from a search that is shared with other
+    /// deletions and the recycle bin. `None` if there is no such search, or it is incomplete.
+    fn resources_in(
+        &self,
+        _namespace: &str,
+        _wants_group: &(dyn Fn(&str) -> bool + Sync),
+    ) -> impl Future<Output = Option<Vec<StoredResource>>> + Send {
+        std::future::ready(None)
+    }
 
     /// The cached objects of a resource; `None` while its feed is cold. Starts the feed.
     fn snapshot(&self, resource: Resource<'_>) -> Option<Box<dyn Snapshot>>;

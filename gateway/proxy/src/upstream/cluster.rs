@@ -13,6 +13,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use sluice_core::cost::CostModel;
+use sluice_kube::Inventory;
 use tokio::sync::Notify;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
@@ -67,6 +68,7 @@ pub struct Cluster {
     pub(crate) retry_budget: RetryBudget,
     pub(crate) speculative_budget: RetryBudget,
     pub(crate) costs: Arc<CostModel>,
+    inventory: Arc<Inventory>,
     me: Weak<Cluster>,
     _stop: DropGuard,
 }
@@ -97,6 +99,12 @@ impl Cluster {
         Cluster::spawn_with_ping(spec, PingSpec::default())
     }
 
+    /// The searches of namespaces that run with the gateway's own credential.
+    #[must_use]
+    pub fn inventory(&self) -> &Arc<Inventory> {
+        &self.inventory
+    }
+
     /// As [`Cluster::spawn`], with other ping settings than the default.
     ///
     /// # Errors
@@ -117,6 +125,7 @@ impl Cluster {
             passes_tokens: AtomicBool::new(false),
             draws: AtomicU64::new(sluice_core::runtime::clock::wall().subsec_nanos().into()),
             counters: Arc::default(),
+            inventory: Arc::default(),
             replay_memory: Arc::default(),
             retry_budget: RetryBudget::for_retries(),
             speculative_budget: RetryBudget::for_speculative_retries(),
