@@ -49,6 +49,9 @@ pub struct RecycleBinSpec {
     /// Denies a deletion that cannot be saved.
     #[serde(default)]
     pub required: bool,
+    /// Sets the volume of a deleted claim to `Retain` until the claim is restored or its batch expires.
+    #[serde(default)]
+    pub retain_volumes: bool,
 }
 
 /// Which deletions are saved. The lists are as in a rate rule's match.

@@ -200,6 +200,11 @@ async function visitAllViews(page) {
   await visit(page, 'Rules and guards', 'samples/lists');
   await visit(page, 'Watch cache', 'Off, or not used yet');
   await visit(page, 'Recycle bin', 'Off, or nothing was deleted');
+  const filtered = page.waitForResponse((it) => it.url().endsWith('/bin?namespace=shop') && it.ok());
+  await page.getByLabel('Namespace').fill('shop');
+  await page.getByRole('button', { name: 'Filter' }).click();
+  await filtered;
+  await page.getByText('No batch matches').waitFor();
   console.log('ok: every view shows its data, or says that its feature is off');
 }
 

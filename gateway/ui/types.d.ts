@@ -235,6 +235,8 @@ export interface Batch {
   objects: number;
   kinds: Record<string, number>;
   notSaved: number;
+  names?: string[];
+  impersonator?: string;
   bytes: number;
   replica?: string;
 }

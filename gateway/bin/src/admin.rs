@@ -1,4 +1,4 @@
-//! What the admin API shows: the batches, and the objects of one.
+//! What the admin API shows: the batches, and the objects of one. It also purges batches.
 
 use std::collections::{BTreeMap, HashSet};
 use std::io;
@@ -7,12 +7,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::Stream;
+use jiff::Timestamp;
 use serde::Serialize;
 use serde_json::value::RawValue;
 use tokio::sync::mpsc;
 
-use crate::disk::Name;
 use crate::disk::format::{Entry, Lines, Origin, append};
+use crate::disk::search::{Pattern, fingerprints};
+use crate::disk::{Batch, Name, Part};
 use crate::recent::Key;
 use crate::{Bin, Bins};
 
@@ -32,6 +34,8 @@ pub struct Item {
     id: String,
     cluster: String,
     user: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    impersonator: Option<String>,
     user_agent: String,
     source: String,
     time: String,
@@ -39,6 +43,43 @@ pub struct Item {
     kinds: BTreeMap<String, u64>,
     not_saved: u64,
     bytes: u64,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    names: Vec<String>,
+}
+
+impl Item {
+    /// For a caller who may not learn the names of objects.
+    pub fn hide_names(&mut self) {
+        self.names.clear();
+    }
+}
+
+/// Selects batches. An empty text matches everything.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Filter {
+    /// Of one of its objects: the kind or the resource, in any case.
+    pub kind: String,
+    /// Of the same object. A namespace counts as being in itself.
+    pub namespace: String,
+    /// Of the same object.
+    pub name: String,
+    /// Its user, or who impersonated that user.
+    pub user: String,
+    /// It has a deletion at or after this time.
+    pub since: Option<Timestamp>,
+    /// It has a deletion at or before this time.
+    pub until: Option<Timestamp>,
+}
+
+impl Filter {
+    fn admits(&self, batch: &Batch) -> bool {
+        let (origin, first) = (&batch.header.origin, batch.header.unix_micros);
+        // The list shows whole seconds, and a time that is copied from it must match.
+        (self.user.is_empty() || [&*origin.user, origin.caller()].contains(&&*self.user))
+            && (self.since).is_none_or(|it| second(batch.last_micros) >= it.as_second())
+            && self.until.is_none_or(|it| second(first) <= it.as_second())
+    }
 }
 
 #[derive(Serialize)]
@@ -53,6 +94,8 @@ struct Line<'a> {
     #[serde(flatten)]
     origin: &'a Origin,
     time: &'a str,
+    #[serde(rename = "clusterID", skip_serializing_if = "Option::is_none")]
+    cluster_id: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     object: Option<&'a RawValue>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -69,28 +112,81 @@ async fn refresh(bin: &Bin) -> io::Result<()> {
 /// # Errors
 /// A directory cannot be read in time.
 pub async fn list(bins: &Bins) -> io::Result<Vec<Item>> {
+    search(bins, &Filter::default()).await
+}
+
+/// As [`list`], with only the batches that match.
+///
+/// # Errors
+/// A directory cannot be read in time.
+pub async fn search(bins: &Bins, filter: &Filter) -> io::Result<Vec<Item>> {
+    let pattern = Pattern::new(&filter.kind, &filter.namespace, &filter.name);
     let mut items = Vec::new();
     for (cluster, bin) in bins() {
         refresh(&bin).await?;
+        let mut found = Vec::new();
         for (id, batch) in bin.store.index.lock().catalog.batches() {
-            let (header, summary) = (&batch.header, batch.summary());
-            let item = Item {
-                id: id.to_string(),
-                cluster: cluster.clone(),
-                user: header.origin.user.clone(),
-                user_agent: header.origin.user_agent.clone(),
-                source: header.origin.source.clone(),
-                time: time(header.unix_micros),
-                objects: summary.objects,
-                kinds: summary.kinds,
-                not_saved: summary.not_saved,
-                bytes: batch.bytes,
-            };
-            items.push((header.unix_micros, item));
+            if filter.admits(batch) {
+                let parts = pattern.map(|_| batch.parts(id)).unwrap_or_default();
+                let item = item(id.to_string(), &cluster, batch);
+                found.push(((batch.header.unix_micros, item), parts));
+            }
         }
+        if let Some(pattern) = pattern {
+            let matching = move || {
+                found.retain(|(_, parts)| parts.iter().any(|it| has_match(&bin, it, pattern)));
+                found
+            };
+            found = tokio::task::spawn_blocking(matching).await?;
+        }
+        items.extend(found.into_iter().map(|it| it.0));
     }
     items.sort_by_key(|it| std::cmp::Reverse(it.0));
     Ok(items.into_iter().map(|it| it.1).collect())
+}
+
+fn item(id: String, cluster: &str, batch: &Batch) -> Item {
+    let (origin, summary) = (batch.header.origin.clone(), batch.summary());
+    Item {
+        id,
+        cluster: cluster.to_owned(),
+        user: origin.user,
+        impersonator: origin.impersonator,
+        user_agent: origin.user_agent,
+        source: origin.source,
+        time: time(batch.header.unix_micros),
+        objects: summary.objects,
+        kinds: summary.kinds,
+        not_saved: summary.not_saved,
+        bytes: batch.bytes,
+        names: summary.names,
+    }
+}
+
+/// Blocking.
+fn has_match(bin: &Bin, (name, part): &(Name, Arc<Part>), pattern: Pattern) -> bool {
+    if part.fingerprints.get().is_none()
+        && let Some(read) = fingerprints(&bin.store.path(*name))
+    {
+        part.fingerprints.get_or_init(|| read);
+    }
+    let mut objects = part.fingerprints.get().into_iter().flatten();
+    objects.any(|it| pattern.matches(*it))
+}
+
+/// Removes a batch from the disk. Returns false if no bin has it.
+///
+/// # Errors
+/// A directory cannot be read in time, or a file cannot be removed.
+pub async fn purge(bins: &Bins, id: &str) -> io::Result<bool> {
+    for bin in bins().into_values() {
+        // No file may be missed, so this scan is never skipped.
+        tokio::time::timeout(SCAN_TIMEOUT, bin.store.refresh(0)).await??;
+        if bin.store.purge(id).await? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// The objects of a batch as lines of JSON, each UID once; `None` if no bin has the batch. The
@@ -157,6 +253,7 @@ fn export(
             name: &entry.name,
             origin: &header.origin,
             time: &time,
+            cluster_id: header.cluster_id.as_deref(),
             object: entry.object.as_deref(),
             not_saved: entry.not_saved.as_deref(),
         };
@@ -181,8 +278,11 @@ fn unseal(bin: &Bin, entry: &mut Entry) {
     }
 }
 
+fn second(unix_micros: u64) -> i64 {
+    i64::try_from(unix_micros / 1_000_000).unwrap_or_default()
+}
+
 fn time(unix_micros: u64) -> String {
-    let second = i64::try_from(unix_micros / 1_000_000).unwrap_or_default();
-    let time = jiff::Timestamp::from_second(second);
+    let time = Timestamp::from_second(second(unix_micros));
     time.unwrap_or_default().to_string()
 }

@@ -1,6 +1,6 @@
 //! The bin of one cluster: its settings, and the state that outlives a reload.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -8,12 +8,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use sluice_core::runtime::ration::may_warn;
-use sluice_kube::Transport;
+use sluice_kube::{Inventory, Transport};
 use tokio::sync::Semaphore;
+use tokio::time::Instant;
 
 use crate::disk::{Bounds, Store};
 use crate::doubt::Doubt;
 use crate::error::{REASONS, SaveError};
+use crate::identity::Identity;
 use crate::keys::Keys;
 use crate::recent::Recent;
 use crate::scope::Scope;
@@ -21,16 +23,19 @@ use crate::scope::Scope;
 /// Returns the active bins, by cluster name.
 pub type Bins = Arc<dyn Fn() -> BTreeMap<String, Arc<Bin>> + Send + Sync>;
 
-/// Namespaces and CRDs that are saved at once. Each holds up to four pages, and a collection one.
-const LARGE_DELETIONS_MAX: usize = 4;
+/// Namespaces and CRDs that are saved at once. Each holds a write buffer.
+const CONTAINERS_MAX: usize = 64;
 
-/// Callers who are known to have permission to delete something.
-const CALLERS_MAX: usize = 20_000;
-const CALLER_LIFETIME: Duration = Duration::from_secs(10 * 60);
+/// Lists of contents, and of collections, that run at once. Each holds a page.
+const CONTENT_LISTS_MAX: usize = 24;
+const COLLECTIONS_MAX: usize = 16;
 
 /// Helm releases that are being uninstalled at once. A record takes up to 1.5 MiB.
 const RELEASES_MAX: usize = 16;
 const RELEASE_LIFETIME: Duration = Duration::from_secs(30 * 60);
+
+/// Between searches for retained volumes that have expired.
+pub(crate) const VOLUMES_INTERVAL: Duration = Duration::from_secs(60);
 
 /// What a `RecycleBin` says.
 #[non_exhaustive]
@@ -45,6 +50,10 @@ pub struct Settings {
     pub keys: Keys,
     /// Whether a deletion that cannot be saved is denied.
     pub is_required: bool,
+    /// Whether the volumes of deleted claims are kept.
+    pub retains_volumes: bool,
+    /// The cluster's, so that guards and the bin search a namespace only once.
+    pub inventory: Arc<Inventory>,
 }
 
 impl Settings {
@@ -57,6 +66,8 @@ impl Settings {
             scope: Scope::default(),
             keys: Keys::default(),
             is_required: false,
+            retains_volumes: false,
+            inventory: Arc::default(),
         }
     }
 }
@@ -70,14 +81,16 @@ pub struct Bin {
 }
 
 pub(crate) struct Live {
-    /// Separate from `collections`, so that nobody waits behind the namespace controller.
     pub(crate) containers: Semaphore,
+    /// Separate from `collections`, so that nobody waits behind the namespace controller.
+    pub(crate) content_lists: Semaphore,
     pub(crate) collections: Semaphore,
-    /// Those whose last deletion was authorized.
-    pub(crate) callers: Mutex<Recent<()>>,
+    pub(crate) identity: Identity,
     /// The records of Helm releases as they were before the uninstallation began, by UID.
     pub(crate) releases: Mutex<Recent<Bytes>>,
-    pub(crate) doubts: Mutex<VecDeque<Doubt>>,
+    pub(crate) doubts: Mutex<Vec<Doubt>>,
+    /// When to look for retained volumes; `None` once there can be none.
+    pub(crate) volumes_due: Mutex<Option<Instant>>,
     failures: [AtomicU64; REASONS.len()],
 }
 
@@ -107,19 +120,26 @@ impl Bin {
         store.set_bounds(settings.bounds);
         let new = || {
             Arc::new(Live {
-                containers: Semaphore::new(LARGE_DELETIONS_MAX),
-                collections: Semaphore::new(LARGE_DELETIONS_MAX * 4),
-                callers: Mutex::new(Recent::new(CALLERS_MAX, CALLER_LIFETIME)),
+                containers: Semaphore::new(CONTAINERS_MAX),
+                content_lists: Semaphore::new(CONTENT_LISTS_MAX),
+                collections: Semaphore::new(COLLECTIONS_MAX),
+                identity: Identity::default(),
                 releases: Mutex::new(Recent::new(RELEASES_MAX, RELEASE_LIFETIME)),
                 doubts: Mutex::default(),
+                // An earlier process may have had `retainVolumes`.
+                volumes_due: Mutex::new(Some(Instant::now() + VOLUMES_INTERVAL)),
                 failures: Default::default(),
             })
         };
+        let live = previous.map_or_else(new, |it| Arc::clone(&it.live));
+        if settings.retains_volumes {
+            *live.volumes_due.lock() = Some(Instant::now());
+        }
         Arc::new(Bin {
             settings,
             store,
             cluster,
-            live: previous.map_or_else(new, |it| Arc::clone(&it.live)),
+            live,
         })
     }
 

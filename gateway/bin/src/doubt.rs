@@ -4,30 +4,75 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use sluice_core::runtime::clock;
 use sluice_kube::Transport;
 use sluice_objects::raw;
 use tokio::time::Instant;
 
-use crate::disk::{Name, Store, Ticket};
+use crate::disk::{Name, Saved, Store, Ticket};
 use crate::object::Head;
 use crate::reader::{List, READ_TIMEOUT, Reader};
 use crate::recent::Key;
 use crate::target::Target;
 
-/// A deletion in the bin that may not have happened.
+/// An apiserver abandons a request after a minute, so by then a deletion has happened or never will.
+const SETTLED_AFTER: Duration = Duration::from_secs(65);
+
+/// Between the checks of a deletion that is not listed yet.
+const RECHECK_AFTER: Duration = Duration::from_secs(5);
+
+/// A saved deletion that may not have happened.
 pub(crate) struct Doubt {
     pub(crate) due: Instant,
-    pub(crate) name: Name,
-    pub(crate) ticket: Arc<Ticket>,
-    pub(crate) target: Target,
-    pub(crate) uids: HashSet<Key>,
+    settled: Instant,
+    /// Until it is listed.
+    unlisted: Option<Saved>,
+    listed: Option<(Name, Arc<Ticket>)>,
+    target: Target,
+    uids: HashSet<Key>,
 }
 
 impl Doubt {
-    pub(crate) async fn verify(self, cluster: &dyn Transport, store: &Store) {
-        if all_remain(cluster, &self.target, &self.uids).await {
-            store.retract(self.name, &self.ticket);
+    /// It is not listed until something is seen to be gone.
+    pub(crate) fn new(saved: Saved, target: Target, uids: HashSet<Key>) -> Self {
+        Doubt {
+            due: Instant::now(),
+            settled: Instant::now() + SETTLED_AFTER,
+            unlisted: Some(saved),
+            listed: None,
+            target,
+            uids,
         }
+    }
+
+    /// Lists it now, and leaves one last check.
+    pub(crate) fn list(&mut self) {
+        if let Some(saved) = self.unlisted.take() {
+            (self.listed, self.due) = (Some(saved.keep(clock::wall())), self.settled);
+        }
+    }
+
+    /// Returns the doubt if it needs another check.
+    pub(crate) async fn verify(mut self, cluster: &dyn Transport, store: &Store) -> Option<Self> {
+        let is_last = self.settled <= Instant::now();
+        if !all_remain(cluster, &self.target, &self.uids).await {
+            self.list();
+        } else if is_last {
+            self.unlisted = None;
+            if let Some((name, ticket)) = &self.listed {
+                store.retract(*name, ticket);
+            }
+        } else {
+            self.due = Instant::now() + RECHECK_AFTER;
+        }
+        (!is_last).then_some(self)
+    }
+}
+
+/// What cannot be verified stays in the bin.
+impl Drop for Doubt {
+    fn drop(&mut self) {
+        self.list();
     }
 }
 

@@ -24,10 +24,15 @@ pub(crate) enum SaveError {
     Disk(io::ErrorKind),
     #[error("the disk of stateDir is too slow")]
     SlowDisk,
+    #[error(
+        "the gateway cannot change the reclaim policy of a volume ({0}); retainVolumes needs the \
+         permission to patch persistentvolumes"
+    )]
+    Retain(String),
 }
 
 /// The values of the metric's `reason` label.
-pub(crate) const REASONS: [&str; 4] = ["read", "size", "timeout", "disk"];
+pub(crate) const REASONS: [&str; 5] = ["read", "size", "timeout", "disk", "volume"];
 
 impl SaveError {
     pub(crate) fn read(path: impl ToString, error: &sluice_kube::Error) -> Self {
@@ -40,6 +45,11 @@ impl SaveError {
         SaveError::Read { path, cause }
     }
 
+    pub(crate) fn retain(error: &sluice_kube::Error) -> Self {
+        let status = error.status().map(|it| it.to_string());
+        SaveError::Retain(status.unwrap_or_else(|| error.to_string()))
+    }
+
     /// An index into [`REASONS`].
     pub(crate) fn reason(&self) -> usize {
         match self {
@@ -47,6 +57,7 @@ impl SaveError {
             Self::TooLarge(_) => 1,
             Self::Timeout(_) => 2,
             Self::Disk(_) | Self::SlowDisk => 3,
+            Self::Retain(_) => 4,
         }
     }
 

@@ -15,6 +15,7 @@ mod bin;
 mod disk;
 mod doubt;
 mod error;
+mod identity;
 pub mod inline;
 mod keys;
 mod maintain;
@@ -24,6 +25,7 @@ mod recent;
 mod save;
 mod scope;
 mod target;
+pub mod volumes;
 pub mod webhook;
 
 pub use bin::{Bin, Bins, Settings, Statistics};

@@ -1,14 +1,15 @@
-//! Background work: scanning, applying the bounds, and verifying deletions.
+//! Background work: scanning, applying the bounds, verifying deletions, and releasing volumes.
 
 use std::time::Duration;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::{join_all, join3};
 use sluice_core::runtime::clock;
 use sluice_core::runtime::ration::may_warn;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use crate::{Bin, Bins};
+use crate::bin::VOLUMES_INTERVAL;
+use crate::{Bin, Bins, volumes};
 
 const INTERVAL: Duration = Duration::from_secs(2);
 
@@ -17,7 +18,7 @@ const SCAN_REST: u32 = 100;
 
 /// Keeps the active bins within their bounds, until `stop`.
 pub async fn maintain(bins: Bins, stop: CancellationToken) {
-    // Two loops, so that a slow apiserver does not delay the bounds.
+    // Separate loops, so that a slow apiserver does not delay the bounds.
     let files = async {
         loop {
             for bin in bins().into_values() {
@@ -34,7 +35,16 @@ pub async fn maintain(bins: Bins, stop: CancellationToken) {
             sleep(INTERVAL).await;
         }
     };
-    stop.run_until_cancelled(join(files, doubts)).await;
+    let volumes = async {
+        loop {
+            let bins = bins();
+            join_all(bins.values().map(|it| release_volumes(it))).await;
+            drop(bins);
+            sleep(INTERVAL).await;
+        }
+    };
+    stop.run_until_cancelled(join3(files, doubts, volumes))
+        .await;
 }
 
 async fn tidy(bin: &Bin) {
@@ -45,14 +55,39 @@ async fn tidy(bin: &Bin) {
     }
     let now = clock::wall();
     bin.store.trim(now).await;
-    bin.live.callers.lock().expire(now);
     bin.live.releases.lock().expire(now);
 }
 
 /// One read at a time, which is no burden for an apiserver.
 async fn verify(bin: &Bin) {
-    let next = || (bin.live.doubts.lock()).pop_front_if(|it| it.due <= Instant::now());
-    while let Some(doubt) = next() {
-        doubt.verify(&*bin.cluster, &bin.store).await;
+    let now = Instant::now();
+    let due = Vec::from_iter(bin.live.doubts.lock().extract_if(.., |it| it.due <= now));
+    for doubt in due {
+        let open = doubt.verify(&*bin.cluster, &bin.store).await;
+        bin.live.doubts.lock().extend(open);
+    }
+}
+
+/// After `retainVolumes` is turned off, this goes on until no marked volume is left.
+async fn release_volumes(bin: &Bin) {
+    let due = *bin.live.volumes_due.lock();
+    if due.is_none_or(|it| it > Instant::now()) {
+        return;
+    }
+    let keep_for = bin.settings.bounds.keep_for();
+    let has_batch = |id: &str| bin.store.index.lock().catalog.has_batch(id);
+    let cutoff = clock::wall().saturating_sub(keep_for);
+    let has_any = volumes::expire(&*bin.cluster, cutoff, has_batch).await;
+    let has_any = has_any.unwrap_or_else(|error| {
+        if may_warn() {
+            tracing::warn!("the recycle bin cannot release its expired volumes: {error}");
+        }
+        true
+    });
+    let next = Instant::now() + keep_for.min(VOLUMES_INTERVAL);
+    let mut current = bin.live.volumes_due.lock();
+    // A reload in the meantime has set its own time.
+    if *current == due {
+        *current = (has_any || bin.settings.retains_volumes).then_some(next);
     }
 }

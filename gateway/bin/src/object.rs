@@ -35,6 +35,7 @@ impl Resource {
 
 pub(crate) const NAMESPACES: (&str, &str) = ("", "namespaces");
 pub(crate) const DEFINITIONS: (&str, &str) = ("apiextensions.k8s.io", "customresourcedefinitions");
+pub(crate) const CLAIMS: (&str, &str) = ("", "persistentvolumeclaims");
 pub(crate) const SECRETS: (&str, &str) = ("", "secrets");
 
 #[derive(Debug, Default, Deserialize)]
@@ -62,6 +63,7 @@ pub(crate) struct Metadata {
 #[serde(default)]
 struct Owner {
     uid: String,
+    kind: String,
     controller: Option<bool>,
 }
 
@@ -91,6 +93,11 @@ impl Metadata {
     pub(crate) fn owners(&self) -> impl Iterator<Item = &str> {
         let owners = self.owner_references.iter().flatten();
         owners.map(|it| it.uid.as_str())
+    }
+
+    pub(crate) fn is_owned_by(&self, kind: &str) -> bool {
+        let mut owners = self.owner_references.iter().flatten();
+        owners.any(|it| it.kind == kind)
     }
 
     /// Endpoints have a label instead of an owner.

@@ -6,9 +6,10 @@ use bytes::Bytes;
 use http::header::ACCEPT;
 use http::{HeaderValue, StatusCode};
 use sluice_kube::{
-    Client, Collection, Encoding, Error, Limits, Pages, Path, Request, ResponseFuture, SendOptions,
-    Transport,
+    Client, Collection, Encoding, Error, Limits, METADATA_LIST, Pages, Path, Request,
+    ResponseFuture, SendOptions, Transport,
 };
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
 use crate::error::SaveError;
@@ -25,9 +26,6 @@ const PAGE_ITEMS: usize = 500;
 
 /// An apiserver returns 429 for about a second while it starts the cache of a custom resource.
 const BUSY_PAUSES_MS: [u64; 5] = [50, 150, 400, 1000, 2000];
-
-const METADATA: &str =
-    "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,application/json";
 
 #[derive(Clone, Copy)]
 pub(crate) struct Reader<'a> {
@@ -65,12 +63,22 @@ impl<'a> Reader<'a> {
         self
     }
 
-    fn remaining(&self) -> Duration {
+    pub(crate) fn remaining(&self) -> Duration {
         self.deadline.saturating_duration_since(Instant::now())
     }
 
     pub(crate) fn timed_out(&self) -> SaveError {
         SaveError::Timeout(self.budget)
+    }
+
+    /// Waits for a permit until the deadline.
+    pub(crate) async fn permit<'s>(
+        &self,
+        semaphore: &'s Semaphore,
+    ) -> Result<SemaphorePermit<'s>, SaveError> {
+        let acquired = tokio::time::timeout_at(self.deadline, semaphore.acquire()).await;
+        let permit = acquired.ok().and_then(Result::ok);
+        permit.ok_or_else(|| self.timed_out())
     }
 
     pub(crate) fn client(&self) -> Client<'_> {
@@ -93,7 +101,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-pub(crate) fn stores_nothing(error: &Error) -> bool {
+fn stores_nothing(error: &Error) -> bool {
     matches!(
         error.status(),
         Some(StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED)
@@ -107,7 +115,7 @@ impl Transport for Reader<'_> {
         options: SendOptions,
     ) -> ResponseFuture<'_> {
         if self.is_metadata_only {
-            (request.headers_mut()).insert(ACCEPT, HeaderValue::from_static(METADATA));
+            (request.headers_mut()).insert(ACCEPT, HeaderValue::from_static(METADATA_LIST));
         }
         Box::pin(async move {
             if self.remaining().is_zero() {

@@ -14,6 +14,11 @@ impl Key {
         static STATE: LazyLock<RandomState> = LazyLock::new(RandomState::new);
         Key(STATE.hash_one(value))
     }
+
+    /// Half of it, where a rare collision does no harm.
+    pub(crate) fn short(self) -> u32 {
+        u32::try_from(self.0 >> 32).unwrap_or_default()
+    }
 }
 
 /// An entry stays for one to two lifetimes, unless `capacity` newer ones arrive first.
@@ -43,11 +48,6 @@ impl<V> Recent<V> {
     pub(crate) fn insert(&mut self, key: Key, value: V, now: Duration) {
         self.expire(now);
         self.new.insert(key, value);
-    }
-
-    pub(crate) fn remove(&mut self, key: Key) {
-        self.new.remove(&key);
-        self.old.remove(&key);
     }
 
     pub(crate) fn expire(&mut self, now: Duration) {

@@ -178,11 +178,20 @@ impl Scope {
     }
 
     /// A namespace or CRD always counts, since its contents cannot come back without it.
-    pub(crate) fn has_object(&self, id: Id<'_>, object: &Metadata) -> bool {
+    /// `is_content` says that the object goes with its owner or namespace.
+    pub(crate) fn has_object(&self, id: Id<'_>, object: &Metadata, is_content: bool) -> bool {
+        // Only these say what a paused or partly updated workload was running.
+        let is_revision = match id {
+            ("apps", "replicasets") => object.is_owned_by("Deployment"),
+            ("apps", "controllerrevisions") => object.is_owned_by("StatefulSet"),
+            _ => false,
+        };
+        let is_made_again =
+            self.is_derived(id) && object.has_controller() && !(is_content && is_revision);
         matches!(id, NAMESPACES | DEFINITIONS)
             || (self.namespaces.admits(&object.namespace)
                 && self.names.admits(&object.name)
-                && !(self.is_derived(id) && object.has_controller()))
+                && !is_made_again)
     }
 
     /// Whether objects with a controller are left out.

@@ -16,6 +16,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use sluice_core::identity::UserInfo;
+use sluice_core::runtime::clock;
 use sluice_objects::raw;
 
 use crate::disk::format::Origin;
@@ -137,6 +138,7 @@ async fn admit(bin: &Bin, request: &Admission<'_>, body: &Bytes) -> Option<(Save
             source: "webhook".to_owned(),
             ..Origin::default()
         },
+        arrived: (clock::now(), clock::wall()),
         is_collection: request.name.is_empty(),
         reviewed: Some(Items {
             kind: request.kind.kind.clone(),

@@ -82,6 +82,8 @@ impl Access {
 pub(super) struct Caller {
     pub(super) user: Arc<UserInfo>,
     pub(super) address: SocketAddr,
+    /// False for the read-only role.
+    pub(super) is_operator: bool,
 }
 
 /// Lets a request through, or answers 401 or 403.
@@ -103,10 +105,11 @@ pub(super) async fn guard(
 
 async fn identify(access: &Access, head: &Parts) -> Result<Caller, Refusal> {
     let roles = head.extensions.get::<Arc<Roles>>().map(Arc::as_ref);
-    let caller = authenticate(roles, head).await?;
+    let mut caller = authenticate(roles, head).await?;
+    caller.is_operator = access.admits(&caller.user);
     let (user, path) = (&caller.user, head.uri.path());
     let is_reader = roles.is_some_and(|roles| roles.read_only.admits(user));
-    if access.admits(user) || is_reader && (is_open(path) || is_read_only(&head.method, path)) {
+    if caller.is_operator || is_reader && (is_open(path) || is_read_only(&head.method, path)) {
         return Ok(caller);
     }
     let name = &user.name;
@@ -137,7 +140,11 @@ async fn authenticate(roles: Option<&Roles>, head: &Parts) -> Result<Caller, Ref
         };
         if let Some(user) = user {
             let address = *address;
-            return Ok(Caller { user, address });
+            return Ok(Caller {
+                user,
+                address,
+                is_operator: false,
+            });
         }
     }
     let mut message =

@@ -3,17 +3,20 @@
 use std::sync::Arc;
 
 use axum::body::Body;
-use axum::extract::{Path, State};
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::extract::{Path, Query, State};
+use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::{IntoResponse as _, Response};
-use axum::routing::get;
+use axum::routing::{get, post};
 use axum::{Extension, Router};
+use jiff::Timestamp;
+use serde::Deserialize;
 use sluice_bin::{Bins, admin};
+use sluice_core::runtime::clock;
 use sluice_core::status::Refusal;
 
 use super::AdminHandles;
 use super::access::Caller;
-use super::answer::{items, refusal, refuse};
+use super::answer::{bad_request, done, duration, items, read, refusal, refuse};
 use super::handles::{AdminChange, AuditSink};
 
 #[derive(Clone)]
@@ -25,13 +28,69 @@ struct Handles {
 pub(crate) fn routes(bins: Bins, audit: Arc<dyn AuditSink>) -> Router<AdminHandles> {
     Router::new()
         .route("/admin/v1/bin", get(list))
+        .route("/admin/v1/bin/purge", post(purge))
         .route("/admin/v1/bin/{id}", get(objects))
         .with_state(Handles { bins, audit })
 }
 
-async fn list(State(handles): State<Handles>, headers: HeaderMap) -> Response {
-    match admin::list(&handles.bins).await {
-        Ok(batches) => items(&batches),
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct ListQuery {
+    namespace: String,
+    kind: String,
+    name: String,
+    user: String,
+    since: String,
+    until: String,
+}
+
+fn filter(uri: &Uri, caller: &Caller) -> Result<admin::Filter, Refusal> {
+    let query = Query::<ListQuery>::try_from_uri(uri);
+    let Query(query) = query.map_err(|error| bad_request(error.body_text()))?;
+    if !(caller.is_operator || (query.namespace.is_empty() && query.name.is_empty())) {
+        let message = "the read-only role cannot search the recycle bin by namespace or name";
+        return Err(refuse(StatusCode::FORBIDDEN, "Forbidden", message));
+    }
+    let mut filter = admin::Filter::default();
+    (filter.since, filter.until) = (time("since", &query.since)?, time("until", &query.until)?);
+    (filter.namespace, filter.name) = (query.namespace, query.name);
+    (filter.kind, filter.user) = (query.kind, query.user);
+    Ok(filter)
+}
+
+/// Reads a time, or how long ago it was.
+fn time(field: &str, text: &str) -> Result<Option<Timestamp>, Refusal> {
+    if text.is_empty() {
+        return Ok(None);
+    }
+    let ago = || {
+        let wall = clock::wall().saturating_sub(duration(field, text).ok()?);
+        Timestamp::UNIX_EPOCH.checked_add(wall).ok()
+    };
+    text.parse().ok().or_else(ago).map(Some).ok_or_else(|| {
+        bad_request(format!(
+            "{field}: {text:?} is neither a time nor an age; write 2026-03-01T14:00:00Z, 30m or 2h"
+        ))
+    })
+}
+
+async fn list(
+    State(handles): State<Handles>,
+    Extension(caller): Extension<Caller>,
+    uri: Uri,
+    headers: HeaderMap,
+) -> Response {
+    let filter = match filter(&uri, &caller) {
+        Ok(filter) => filter,
+        Err(error) => return refusal(error, &headers),
+    };
+    match admin::search(&handles.bins, &filter).await {
+        Ok(mut batches) => {
+            if !caller.is_operator {
+                batches.iter_mut().for_each(admin::Item::hide_names);
+            }
+            items(&batches)
+        }
         Err(error) => refusal(unreadable(&error), &headers),
     }
 }
@@ -44,12 +103,7 @@ async fn objects(
 ) -> Response {
     let lines = match admin::objects(&handles.bins, &id).await {
         Ok(Some(lines)) => lines,
-        Ok(None) => {
-            let message = format!(
-                "the recycle bin has no batch {id:?}; it may have expired, or be on another replica"
-            );
-            return refusal(refuse(StatusCode::NOT_FOUND, "NotFound", message), &headers);
-        }
+        Ok(None) => return refusal(no_batch(&id), &headers),
         Err(error) => return refusal(unreadable(&error), &headers),
     };
     handles.audit.record(&AdminChange {
@@ -66,6 +120,54 @@ async fn objects(
         (header::CACHE_CONTROL, "no-store"),
     ];
     (headers, Body::from_stream(lines)).into_response()
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Purge {
+    id: String,
+    #[serde(default)]
+    reason: String,
+}
+
+async fn purge(
+    State(handles): State<Handles>,
+    Extension(caller): Extension<Caller>,
+    headers: HeaderMap,
+    body: Body,
+) -> Response {
+    let Purge { id, reason } = match read(body).await {
+        Ok(request) => request,
+        Err(error) => return refusal(error, &headers),
+    };
+    let outcome = match admin::purge(&handles.bins, &id).await {
+        Ok(false) => return refusal(no_batch(&id), &headers),
+        Ok(true) => Ok(()),
+        Err(error) => Err(format!("batch {id:?} is not completely removed: {error}")),
+    };
+    handles.audit.record(&AdminChange {
+        who: caller.user,
+        from: caller.address,
+        action: "bin.purge",
+        target: format!("batch/{id}"),
+        how: String::new(),
+        reason,
+        outcome: outcome.clone(),
+    });
+    match outcome {
+        Ok(()) => done(StatusCode::OK, &format!("batch {id} is purged")),
+        Err(message) => {
+            let code = StatusCode::INTERNAL_SERVER_ERROR;
+            refusal(refuse(code, "InternalError", message), &headers)
+        }
+    }
+}
+
+fn no_batch(id: &str) -> Refusal {
+    let message = format!(
+        "the recycle bin has no batch {id:?}; it may have expired, or be on another replica"
+    );
+    refuse(StatusCode::NOT_FOUND, "NotFound", message)
 }
 
 fn unreadable(error: &std::io::Error) -> Refusal {

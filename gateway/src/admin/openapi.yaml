@@ -173,9 +173,22 @@ paths:
   /admin/v1/bin:
     get:
       summary: The batches in the recycle bins, newest first
+      description: One object of a batch must match all of kind, namespace and name. The last two need the operator role.
+      parameters:
+      - { name: kind, in: query, schema: { type: string }, description: "A kind or resource, in any case." }
+      - { name: namespace, in: query, schema: { type: string } }
+      - { name: name, in: query, schema: { type: string } }
+      - { name: user, in: query, schema: { type: string }, description: The user or the impersonator. }
+      - { name: since, in: query, schema: { type: string }, description: "A time in RFC 3339, or an age such as 2h." }
+      - { name: until, in: query, schema: { type: string }, description: As since. }
       responses:
         "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/BinList" } } } }
         default: *error
+  /admin/v1/bin/purge:
+    post:
+      summary: Remove a batch from the disk
+      requestBody: { required: true, content: { application/json: { schema: { $ref: "#/components/schemas/BinPurge" } } } }
+      responses: *done
   /admin/v1/bin/{id}:
     get:
       summary: The objects of a batch, including Secrets
@@ -432,6 +445,14 @@ components:
         kinds: { type: object, additionalProperties: *integer }
         notSaved: *integer
         bytes: *integer
+        impersonator: { type: string, description: "The real caller, if the user was impersonated." }
+        names: { type: array, items: *string, description: "Up to ten objects that its requests named. Not for the read-only role." }
+    BinPurge:
+      type: object
+      required: [id]
+      properties:
+        id: *string
+        reason: { type: string, description: For the audit log. }
     BinLine:
       type: object
       required: [group, version, resource, kind, namespace, name, user, userAgent, source, time, auditID]
@@ -447,6 +468,8 @@ components:
         source: *string
         time: { type: string, format: date-time }
         auditID: *string
+        impersonator: *string
+        clusterID: { type: string, description: The UID of the cluster's kube-system namespace. }
         object: { type: object }
         notSaved: { type: string, description: Why there is no object. }
     GuardList:

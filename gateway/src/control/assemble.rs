@@ -224,7 +224,7 @@ impl Assembler {
         &self,
         process: &GatewayConfig,
         cluster: &str,
-        settings: sluice_bin::Settings,
+        mut settings: sluice_bin::Settings,
     ) -> Option<Arc<Bin>> {
         let previous = self.bins.get(cluster).map(Arc::as_ref);
         let store = match previous {
@@ -232,7 +232,9 @@ impl Assembler {
             // Validation has made sure of `stateDir`.
             None => sluice_bin::Store::new(process.state_dir.as_ref()?.as_path(), cluster),
         };
-        Some(Bin::new(settings, store, self.cluster(cluster)?, previous))
+        let cluster = self.cluster(cluster)?;
+        settings.inventory = Arc::clone(cluster.inventory());
+        Some(Bin::new(settings, store, cluster, previous))
     }
 
     /// A cluster's overload protection with its new settings. It keeps its limits and queues.

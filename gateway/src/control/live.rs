@@ -220,9 +220,10 @@ fn roles(rules: &RuleSet, cluster: &UpstreamCluster, spec: &ClusterSpec) -> Vec<
             roles.extend([Role::local_authorization(), Role::flags()]);
         }
     }
-    let mut bins = rules.bins.iter();
-    if bins.any(|it| ["*", name].contains(&it.spec.cluster.as_str())) {
+    let bin_of = |name: &str| rules.bins.iter().find(|it| *it.spec.cluster == name);
+    if let Some(bin) = bin_of(name).or_else(|| bin_of("*")) {
         roles.push(Role::recycle_bin());
+        roles.extend(bin.spec.retain_volumes.then(Role::retained_volumes));
     }
     let objects = rules.guards.iter();
     let objects = objects.filter(|it| ["*", name].contains(&it.spec.cluster.as_str()));

@@ -209,6 +209,11 @@ impl Role {
         Role::new("sluice-recycle-bin", "the recycle bin", rules)
     }
 
+    pub(crate) fn retained_volumes() -> Self {
+        let rules = vec![rule(&["patch"], "", "persistentvolumes")];
+        Role::new("sluice-retain-volumes", "retainVolumes", rules)
+    }
+
     /// The Lease is created by an update, for which RBAC can limit `create` to one name.
     pub(crate) fn shared_guard_state(namespace: &str, lease: &str) -> Self {
         let verbs = &["get", "create", "update"];

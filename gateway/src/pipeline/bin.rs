@@ -53,6 +53,10 @@ fn save<B: Backend>(
             exchange.client.ip(),
             exchange.trace.id().to_string(),
         );
+        call = call.arrived(exchange.trace.received(), exchange.trace.wall());
+        if let Some(impersonator) = &exchange.caller.get().impersonator {
+            call = call.impersonated_by(&impersonator.name);
+        }
         if let Some(reads) = &reads {
             call = call.queued(reads, reads.queue.max_wait());
         }

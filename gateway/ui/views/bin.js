@@ -13,6 +13,17 @@ const ROWS_MAX = 200;
 const KINDS_SHOWN = 4;
 /** A namespace or CRD explains the rest of its batch, so it is first. */
 const CONTAINERS = ['Namespace', 'CustomResourceDefinition'];
+const NAMES_SHOWN = 3;
+/** The query parameters of the list, with their labels. */
+const FILTERS = { namespace: 'Namespace', kind: 'Kind', name: 'Name', user: 'User', since: 'Since, such as 2h', until: 'Until' };
+
+/** @param {Batch} batch */
+const caller = (batch) => (batch.impersonator ? `${batch.impersonator} as ${batch.user}` : batch.user);
+
+/** @param {Batch} batch */
+function names({ names: all = [] }) {
+  return [...all.slice(0, NAMES_SHOWN), ...(all.length > NAMES_SHOWN ? ['…'] : [])].join(', ');
+}
 
 /** @param {Batch} batch */
 const seconds = (batch) => Date.parse(batch.time) / 1000;
@@ -44,11 +55,24 @@ function Command({ id }) {
 }
 
 export function Bin() {
-  const bin = usePoll('bin');
+  const [query, setQuery] = useState(/** @type {Record<string, string>} */ ({}));
+  const bin = usePoll('bin', { query });
+  const search = (/** @type {any} */ event) => {
+    event.preventDefault();
+    const given = [...new FormData(event.currentTarget)].map(([key, value]) => [key, String(value).trim()]);
+    setQuery(Object.fromEntries(given.filter(([, value]) => value)));
+  };
+  const none = Object.keys(query).length > 0
+    ? 'No batch matches. Names must be complete.'
+    : 'Off, or nothing was deleted. A RecycleBin saves objects before they are deleted.';
   return html`
     <${Heading} title="Recycle bin" note="Who deleted what. A restore runs with your own kubeconfig; add --dry-run to see its plan." />
+    <form class="filters" role="search" onSubmit=${search}>
+      ${Object.entries(FILTERS).map(([name, label]) => html`<input name=${name} aria-label=${label} placeholder=${label} />`)}
+      <button type="submit">Filter</button>
+    </form>
     ${loaded(bin, ({ items }) => items.length > 0 ? batches(items) : html`<${Card} title="Batches">
-      ${empty('Off, or nothing was deleted. A RecycleBin saves objects before they are deleted.')}
+      ${empty(none)}
     <//>`)}`;
 }
 
@@ -66,8 +90,8 @@ function batches(items) {
     <${Card} title="Batches" note=${note}>
       ${table(items.slice(0, ROWS_MAX), (it) => it.id, [
         { title: 'Deleted', cell: (it) => twoLines(dateTime(seconds(it)), [it.cluster, it.replica].filter(Boolean).join(' · ')), sort: seconds },
-        { title: 'By', cell: (it) => twoLines(it.user, [it.userAgent.split(' ')[0], it.source].filter(Boolean).join(' · ')), sort: (it) => it.user },
-        { title: 'Kinds', cell: (it) => twoLines(kinds(it), null) },
+        { title: 'By', cell: (it) => twoLines(caller(it), [it.userAgent.split(' ')[0], it.source].filter(Boolean).join(' · ')), sort: caller },
+        { title: 'What', cell: (it) => twoLines(kinds(it), names(it)) },
         { title: 'Objects', numeric: true, cell: (it) => exact(it.objects), sort: (it) => it.objects },
         { title: 'Not saved', numeric: true, cell: (it) => alarming(it.notSaved, exact(it.notSaved)), sort: (it) => it.notSaved },
         { title: 'Restore', cell: (it) => html`<${Command} id=${it.id} />` },

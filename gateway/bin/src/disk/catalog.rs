@@ -2,13 +2,19 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use super::eviction::Victims;
 use super::format::{Header, Summary};
+use super::search::Fingerprint;
 use crate::scope::Class;
 
-/// Each takes about 200 bytes of memory and an inode.
+/// Each takes about 300 bytes of memory and an inode.
 const FILES_MAX: u64 = 100_000;
+
+/// The names that the list shows for a batch.
+const NAMES_MAX: usize = 10;
 
 /// A file takes whole blocks.
 pub(super) const BLOCK_BYTES: u64 = 4096;
@@ -27,7 +33,7 @@ impl Bounds {
         Bounds { keep_for, bytes }
     }
 
-    pub(super) fn keep_for(self) -> Duration {
+    pub(crate) fn keep_for(self) -> Duration {
         self.keep_for
     }
 }
@@ -86,26 +92,34 @@ impl fmt::Display for Name {
     }
 }
 
-struct Part {
+/// One deletion.
+pub(crate) struct Part {
     unix_micros: u64,
     bytes: u64,
     objects: u64,
     not_saved: u64,
     kinds: Box<[(String, u64)]>,
+    names: Box<[String]>,
+    /// Filled by the first search.
+    pub(crate) fingerprints: OnceLock<Box<[Fingerprint]>>,
 }
 
 pub(crate) struct Batch {
     /// Of its first deletion.
     pub(crate) header: Header,
     pub(crate) bytes: u64,
-    last_micros: u64,
-    parts: BTreeMap<Id, Box<Part>>,
+    pub(crate) last_micros: u64,
+    parts: BTreeMap<Id, Arc<Part>>,
 }
 
 impl Batch {
     pub(crate) fn summary(&self) -> Summary {
         let (mut all, mut objects) = (Summary::default(), 0);
-        for part in self.parts.values() {
+        let mut parts = Vec::from_iter(self.parts.values());
+        parts.sort_by_key(|it| it.unix_micros);
+        let names = parts.iter().flat_map(|it| it.names.iter());
+        all.names = names.take(NAMES_MAX).cloned().collect();
+        for part in parts {
             for (kind, count) in &part.kinds {
                 all.count(kind, *count);
             }
@@ -113,6 +127,13 @@ impl Batch {
             objects += part.objects;
         }
         Summary { objects, ..all }
+    }
+
+    /// Its files. `batch` is its id.
+    pub(crate) fn parts(&self, batch: Id) -> Vec<(Name, Arc<Part>)> {
+        let parts = self.parts.iter();
+        let parts = parts.map(|(&part, it)| (Name { batch, part }, Arc::clone(it)));
+        parts.collect()
     }
 }
 
@@ -153,6 +174,10 @@ impl Catalog {
 
     pub(super) fn bytes_of(&self, batch: Id) -> u64 {
         self.batches.get(&batch).map_or(0, |it| it.bytes)
+    }
+
+    pub(crate) fn has_batch(&self, id: &str) -> bool {
+        Id::parse(id).is_some_and(|it| self.batches.contains_key(&it))
     }
 
     pub(super) fn contains(&self, name: Name) -> bool {
@@ -219,8 +244,10 @@ impl Catalog {
             objects: summary.objects,
             not_saved: summary.not_saved,
             kinds: summary.kinds.into_iter().collect(),
+            names: summary.names.into(),
+            fingerprints: OnceLock::new(),
         };
-        batch.parts.insert(name.part, Box::new(part));
+        batch.parts.insert(name.part, Arc::new(part));
         let usage = self.usage.entry(class).or_default();
         (usage.bytes, usage.files) = (usage.bytes + bytes, usage.files + 1);
     }
@@ -247,25 +274,51 @@ impl Catalog {
         let mut removed = Vec::new();
         // Highest first, so that a class is over its ceiling only by its own batches.
         for class in [Class::Person, Class::Automation, Class::Routine] {
-            while let Some(&(_, micros, batch)) =
-                (self.order.range((class, 0, Id(0))..).next()).filter(|it| it.0 == class)
+            let keep_for = self.bounds.keep_for;
+            let is_old = |micros| now.saturating_sub(Duration::from_micros(micros)) > keep_for;
+            let old = self.oldest_first(class).take_while(|it| is_old(it.0));
+            for batch in Vec::from_iter(old.map(|it| it.1)) {
+                removed.extend(self.remove_batch(batch));
+            }
+            if self.fits(class) {
+                continue;
+            }
+            let lacks_space = self.used_from(class).bytes > ceiling(class, self.bounds.bytes);
+            let mut victims = Victims::new(self.oldest_first(class).filter_map(|(_, id)| {
+                let batch = self.batches.get(&id)?;
+                let size = match lacks_space {
+                    true => batch.bytes,
+                    false => batch.parts.len() as u64,
+                };
+                Some((batch.header.origin.caller(), id, size))
+            }));
+            while !self.fits(class)
+                && let Some(batch) = victims.next()
             {
-                let used = self.used_from(class);
-                let is_old =
-                    now.saturating_sub(Duration::from_micros(micros)) > self.bounds.keep_for;
-                let fits = used.bytes <= ceiling(class, self.bounds.bytes)
-                    && used.files <= ceiling(class, FILES_MAX);
-                if fits && !is_old {
-                    break;
-                }
-                self.evicted += u64::from(!is_old);
-                for name in self.files(&batch.to_string()) {
-                    self.remove(name);
-                    removed.push(name);
-                }
+                self.evicted += 1;
+                removed.extend(self.remove_batch(batch));
             }
         }
         removed
+    }
+
+    /// The batches of a class, each with the time of its last deletion.
+    fn oldest_first(&self, class: Class) -> impl Iterator<Item = (u64, Id)> {
+        let all = (self.order).range((class, 0, Id(0))..=(class, u64::MAX, Id(u64::MAX)));
+        all.map(|it| (it.1, it.2))
+    }
+
+    fn fits(&self, class: Class) -> bool {
+        let used = self.used_from(class);
+        used.bytes <= ceiling(class, self.bounds.bytes) && used.files <= ceiling(class, FILES_MAX)
+    }
+
+    fn remove_batch(&mut self, batch: Id) -> Vec<Name> {
+        let names = self.files(&batch.to_string());
+        for name in &names {
+            self.remove(*name);
+        }
+        names
     }
 }
 
@@ -286,6 +339,7 @@ mod tests {
             class,
             unix_micros: second * 1_000_000,
             origin: Origin::default(),
+            cluster_id: None,
         };
         catalog.insert(name, &header, Summary::default(), blocks * BLOCK_BYTES);
         catalog.trim(Duration::from_secs(second));

@@ -82,7 +82,9 @@ impl Draft {
     pub(crate) fn new(
         store: &Arc<Store>,
         origin: Origin,
+        cluster_id: Option<String>,
         cause: Option<&Ticket>,
+        arrived: Duration,
         now: Duration,
     ) -> Self {
         let (mut links, mut index) = (store.links.lock(), store.index.lock());
@@ -90,22 +92,23 @@ impl Draft {
         let class = cause.map_or(own, |it| it.class);
         let (catalog, allowance) = (&index.catalog, index.catalog.allowance(class));
         let batch = cause.map(|it| it.batch).unwrap_or_else(|| {
-            let open = links.open_batch(&origin.user, now);
-            let open = open.filter(|it| catalog.bytes_of(*it) <= allowance / 2);
+            let open = links.open_batch(&origin, arrived);
+            let open = open.filter(|it| catalog.bytes_of(*it) <= allowance / 4);
             open.unwrap_or_else(Id::random)
         });
         let limit = (allowance + allowance / 2).saturating_sub(catalog.bytes_of(batch));
         // A controller's unrelated deletions must not follow a cascade into a person's batch.
         if class == own {
-            links.touch(&origin.user, batch, now, now);
+            links.touch(&origin, batch, now, now);
         }
         let part = Id::random();
         index.hidden.insert(Name { batch, part });
         let header = Header {
             format: VERSION,
             class,
-            unix_micros: now.as_micros().try_into().unwrap_or(u64::MAX),
+            unix_micros: arrived.as_micros().try_into().unwrap_or(u64::MAX),
             origin,
+            cluster_id,
         };
         let mut buffer = Vec::new();
         append(&mut buffer, &header);
@@ -146,6 +149,11 @@ impl Draft {
             self.output = self.flush(false).await;
         }
         self.output.as_ref().map(drop).map_err(Clone::clone)
+    }
+
+    /// Lets the list of batches show the entry's name.
+    pub(crate) fn name(&mut self, entry: &Entry) {
+        self.summary.name(entry);
     }
 
     /// Adds the note of what is missing, which may exceed the limit if there is anything else.
@@ -206,9 +214,9 @@ impl Saved {
         *ticket.phase.lock() = Phase::Kept;
         store.saved_objects.fetch_add(self.summary.objects, Relaxed);
         // The pause before the user's next deletion starts now, however long this one took.
-        let user = &self.header.origin.user;
-        if Class::of(user) == ticket.class {
-            store.links.lock().touch(user, name.batch, now, now);
+        let origin = &self.header.origin;
+        if Class::of(&origin.user) == ticket.class {
+            store.links.lock().touch(origin, name.batch, now, now);
         }
         let mut index = store.index.lock();
         index.hidden.remove(&name);

@@ -6,7 +6,8 @@
 //! | others | one [`Entry`] each |
 //! | last | `{"end": `[`Summary`]`}` |
 //!
-//! A file without the last line belongs to a deletion that has not been forwarded.
+//! A file without the last line belongs to a deletion that has not been forwarded. Readers
+//! ignore unknown fields, so an optional field needs no new version.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -26,6 +27,9 @@ const LINE_BYTES_MAX: u64 = 32 << 20;
 
 /// Kinds that a summary counts one by one. At 80 bytes each, they fit into the tail that is read.
 const KINDS_MAX: usize = 200;
+/// Names in a summary. With every character escaped, they still fit.
+const NAMES_MAX: usize = 5;
+const NAME_CHARS_MAX: usize = 200;
 const TAIL_BYTES: u64 = 32 << 10;
 
 /// Who sent a deletion.
@@ -33,10 +37,19 @@ const TAIL_BYTES: u64 = 32 << 10;
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Origin {
     pub(crate) user: String,
+    /// Who really sent it, if `user` was impersonated.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) impersonator: Option<String>,
     pub(crate) user_agent: String,
     pub(crate) source: String,
     #[serde(rename = "auditID")]
     pub(crate) audit_id: String,
+}
+
+impl Origin {
+    pub(crate) fn caller(&self) -> &str {
+        self.impersonator.as_deref().unwrap_or(&self.user)
+    }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -45,8 +58,12 @@ pub(crate) struct Header {
     pub(crate) format: u32,
     /// The batch's.
     pub(crate) class: Class,
+    /// When the request arrived.
     pub(crate) unix_micros: u64,
     pub(crate) origin: Origin,
+    /// The UID of `kube-system`.
+    #[serde(default, rename = "clusterID", skip_serializing_if = "Option::is_none")]
+    pub(crate) cluster_id: Option<String>,
 }
 
 /// Exactly one of the last three fields is set.
@@ -76,9 +93,20 @@ pub(crate) struct Summary {
     pub(crate) objects: u64,
     pub(crate) kinds: BTreeMap<String, u64>,
     pub(crate) not_saved: u64,
+    /// The first objects that the request named, as `--only` takes them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) names: Vec<String>,
 }
 
 impl Summary {
+    pub(crate) fn name(&mut self, entry: &Entry) {
+        if self.names.len() < NAMES_MAX {
+            let parts = [&*entry.kind, &entry.namespace, &entry.name].into_iter();
+            let name = Vec::from_iter(parts.filter(|it| !it.is_empty())).join("/");
+            self.names.push(name.chars().take(NAME_CHARS_MAX).collect());
+        }
+    }
+
     pub(crate) fn count(&mut self, kind: &str, objects: u64) {
         self.objects += objects;
         if let Some(count) = self.kinds.get_mut(kind) {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use super::catalog::Id;
+use super::format::Origin;
 use crate::recent::{Key, Recent};
 use crate::scope::Class;
 
@@ -22,6 +23,11 @@ const BATCH_AGE_MAX: Duration = Duration::from_secs(10 * 60);
 /// A longer pause starts a new batch. Controllers get few batches, which keeps the list short.
 fn pause(class: Class) -> Duration {
     Duration::from_secs(if class == Class::Routine { 60 } else { 5 })
+}
+
+/// Two people who impersonate the same user do not share a batch.
+fn sender(origin: &Origin) -> Key {
+    Key::of((&origin.user, &origin.impersonator))
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,6 +54,10 @@ impl Ticket {
             class,
             phase,
         })
+    }
+
+    pub(crate) fn batch(&self) -> String {
+        self.batch.to_string()
     }
 
     pub(crate) fn phase(&self) -> Phase {
@@ -106,17 +116,18 @@ impl Links {
         self.subjects.insert(Key::of(subject), link, now);
     }
 
-    /// The batch that the user's next deletion joins, if any.
-    pub(super) fn open_batch(&self, user: &str, now: Duration) -> Option<Id> {
-        let open = self.users.get(Key::of(user))?;
-        let is_open = now.abs_diff(open.last) <= pause(Class::of(user))
-            && now.abs_diff(open.started) <= BATCH_AGE_MAX;
+    /// The batch that a deletion joins, if any. It goes by the time at which the request `arrived`,
+    /// so that a slow read of our own starts no new batch.
+    pub(super) fn open_batch(&self, origin: &Origin, arrived: Duration) -> Option<Id> {
+        let open = self.users.get(sender(origin))?;
+        let is_open = arrived.saturating_sub(open.last) <= pause(Class::of(&origin.user))
+            && arrived.abs_diff(open.started) <= BATCH_AGE_MAX;
         is_open.then_some(open.batch)
     }
 
     /// Records that the user added to `batch` at `time`.
-    pub(super) fn touch(&mut self, user: &str, batch: Id, time: Duration, now: Duration) {
-        let earlier = self.users.get(Key::of(user)).copied();
+    pub(super) fn touch(&mut self, origin: &Origin, batch: Id, time: Duration, now: Duration) {
+        let earlier = self.users.get(sender(origin)).copied();
         let same = earlier.filter(|it| it.batch == batch);
         let open = Open {
             batch,
@@ -124,12 +135,37 @@ impl Links {
             last: time,
         };
         if earlier.is_none_or(|it| it.last <= time || it.last > now) {
-            self.users.insert(Key::of(user), open, now);
+            self.users.insert(sender(origin), open, now);
         }
     }
 
     pub(super) fn expire(&mut self, now: Duration) {
         self.subjects.expire(now);
         self.users.expire(now);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_batch_goes_by_arrival_and_by_the_real_caller() {
+        let (mut links, batch, at) = (Links::new(), Id::random(), Duration::from_secs);
+        let jane = Origin {
+            user: "jane".to_owned(),
+            ..Origin::default()
+        };
+        links.touch(&jane, batch, at(100), at(100));
+        links.touch(&jane, batch, at(120), at(120));
+        // This request arrived with the first, and its read took twenty seconds.
+        assert_eq!(links.open_batch(&jane, at(101)), Some(batch));
+        assert_eq!(links.open_batch(&jane, at(126)), None);
+        let impersonator = Some("bob".to_owned());
+        let bob = Origin {
+            impersonator,
+            ..jane
+        };
+        assert_eq!(links.open_batch(&bob, at(120)), None);
     }
 }

@@ -2,12 +2,14 @@
 
 mod catalog;
 mod draft;
+mod eviction;
 pub(crate) mod format;
 mod links;
+pub(crate) mod search;
 mod store;
 
 pub use catalog::Bounds;
-pub(crate) use catalog::Name;
+pub(crate) use catalog::{Batch, Name, Part};
 pub(crate) use draft::{Draft, Saved};
 pub(crate) use links::{Link, Phase, Subject, Ticket};
 pub use store::Store;

@@ -154,6 +154,26 @@ impl Store {
         let _ = self.run(DISK_TIMEOUT, step).await;
     }
 
+    /// Removes a batch from the disk now. Returns false if there is no such batch.
+    pub(crate) async fn purge(self: &Arc<Self>, id: &str) -> io::Result<bool> {
+        let names = self.index.lock().catalog.files(id);
+        if names.is_empty() {
+            return Ok(false);
+        }
+        let store = Arc::clone(self);
+        let remove = move || {
+            for name in names {
+                match std::fs::remove_file(store.path(name)) {
+                    Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+                    _ => store.index.lock().catalog.remove(name),
+                }
+            }
+            std::fs::File::open(&store.directory)?.sync_all()
+        };
+        tokio::task::spawn_blocking(remove).await??;
+        Ok(true)
+    }
+
     /// Applies the bounds.
     pub(crate) async fn trim(self: &Arc<Self>, now: Duration) {
         self.links.lock().expire(now);
@@ -211,9 +231,9 @@ impl Store {
         if now.saturating_sub(time) > RELINK_FOR {
             return Ok(());
         }
-        let (user, class) = (&header.origin.user, header.class);
-        if Class::of(user) == class {
-            self.links.lock().touch(user, name.batch, time, now);
+        let (origin, class) = (&header.origin, header.class);
+        if Class::of(&origin.user) == class {
+            self.links.lock().touch(origin, name.batch, time, now);
         }
         let mut link = Link {
             ticket: Ticket::new(name.batch, class, Phase::Kept),

@@ -3,14 +3,12 @@
 //! ```text
 //!   authorize -> read -> write and sync -> (the gateway forwards) -> keep or discard
 //! ```
-//! A caller whose last deletion was authorized gets no access review for the next single object, so
-//! that costs one read and one sync. If the apiserver then denies it, the file is removed unlisted,
-//! and the caller is reviewed again from there on.
+//! Nothing is read, not even the request's body, until an apiserver has authorized the caller.
 
 mod request;
 
 use std::net::IpAddr;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use http::header::WARNING;
@@ -30,7 +28,6 @@ use crate::object::Head;
 use crate::reader::{READ_TIMEOUT, Reader};
 use crate::recent::Key;
 use crate::save::{Deletion, Outcome, save};
-use crate::scope::Class;
 
 /// The names of the Secrets or ConfigMaps in which Helm records a release.
 const RELEASE_PREFIX: &str = "sh.helm.release.v1.";
@@ -61,6 +58,7 @@ pub struct Call<'a> {
     info: &'a RequestInfo,
     user: &'a UserInfo,
     origin: Origin,
+    arrived: (Instant, Duration),
     transport: &'a dyn Transport,
     queue_wait: Duration,
 }
@@ -101,6 +99,7 @@ impl<'a> Call<'a> {
                 user: user.name.clone(),
                 ..Origin::default()
             },
+            arrived: (clock::now(), clock::wall()),
             transport: &*bin.cluster,
             queue_wait: Duration::ZERO,
         }
@@ -111,6 +110,20 @@ impl<'a> Call<'a> {
     pub fn sent_by(mut self, user_agent: &str, source: IpAddr, audit_id: String) -> Self {
         self.origin.user_agent = user_agent.chars().take(USER_AGENT_CHARS_MAX).collect();
         (self.origin.source, self.origin.audit_id) = (source.to_string(), audit_id);
+        self
+    }
+
+    /// Says when the request arrived. `wall` is the time since the Unix epoch.
+    #[must_use]
+    pub fn arrived(mut self, at: Instant, wall: Duration) -> Self {
+        self.arrived = (at, wall);
+        self
+    }
+
+    /// Names the real caller of an impersonated request.
+    #[must_use]
+    pub fn impersonated_by(mut self, user: &str) -> Self {
+        self.origin.impersonator = Some(user.to_owned());
         self
     }
 
@@ -126,40 +139,37 @@ impl<'a> Call<'a> {
     /// # Errors
     /// The body cannot be read, or the bin is required and cannot save the deletion.
     pub async fn before(&self, request: &mut Request<Body>) -> Result<Pending, Refusal> {
-        let body = request::buffer(request).await?;
+        let is_authorized = self.review().await;
         if self.info.verb() == Verb::Update {
-            return Ok(Pending(self.release(&body).await.unwrap_or(Step::Nothing)));
-        }
-        if request::is_dry_run(self.info, request.headers(), &body) {
-            return Ok(Pending(Step::Nothing));
+            let mut step = None;
+            if is_authorized == Some(true) {
+                step = self.release(&request::buffer(request).await?).await;
+            }
+            return Ok(Pending(step.unwrap_or(Step::Nothing)));
         }
         let deletion = Deletion {
             target: request::target(self.info),
             user: self.user,
             origin: self.origin.clone(),
+            arrived: self.arrived,
             is_collection: self.info.verb() == Verb::DeleteCollection,
             reviewed: None,
         };
         let is_required = deletion.is_required(self.bin);
-        let is_known = (!deletion.target.is_large() || deletion.class() == Class::Routine)
-            && self.bin.live.callers.lock().get(self.caller()).is_some();
-        if !is_known {
-            match self.review().await {
-                Some(true) => {}
-                verdict if is_required => return Err(self.deny(verdict, &SaveError::Unconfirmed)),
-                _ => return Ok(Pending(Step::Unconfirmed)),
-            }
+        match is_authorized {
+            Some(true) => {}
+            verdict if is_required => return Err(self.deny(verdict, &SaveError::Unconfirmed)),
+            _ => return Ok(Pending(Step::Unconfirmed)),
+        }
+        let body = request::buffer(request).await?;
+        if request::is_dry_run(self.info, request.headers(), &body) {
+            return Ok(Pending(Step::Nothing));
         }
         let (bin, max_wait) = (self.bin, self.bin.settings.max_wait);
         let outcome = save(bin, &deletion, self.transport, self.queue_wait, max_wait).await;
         if let Some(error) = outcome.failure.clone().filter(|_| is_required) {
             outcome.discard().await;
-            let verdict = if is_known {
-                self.review().await
-            } else {
-                Some(true)
-            };
-            return Err(self.deny(verdict, &error));
+            return Err(self.deny(is_authorized, &error));
         }
         Ok(Pending(Step::Saved(Box::new(outcome))))
     }
@@ -178,11 +188,6 @@ impl<'a> Call<'a> {
             Step::Unconfirmed => Some(SaveError::Unconfirmed),
             Step::Saved(outcome) => self.settle(*outcome, status, result.is_ok()).await,
         };
-        if status.is_success() {
-            (self.bin.live.callers.lock()).insert(self.caller(), (), clock::wall());
-        } else if matches!(status, StatusCode::FORBIDDEN | StatusCode::UNAUTHORIZED) {
-            self.bin.live.callers.lock().remove(self.caller());
-        }
         if let (Some(error), Ok(response), true) = (failure, result, status.is_success()) {
             (self.bin).record_failure(&self.user.name, self.info.path(), &error);
             response
@@ -211,10 +216,6 @@ impl<'a> Call<'a> {
         }
         // Otherwise the apiserver may still be at work, and the dropped outcome is verified later.
         failure
-    }
-
-    fn caller(&self) -> Key {
-        Key::of((&self.user.name, &self.user.groups))
     }
 
     fn reader(&self) -> Reader<'_> {
@@ -258,10 +259,7 @@ impl<'a> Call<'a> {
         let error = match is_authorized {
             Some(true) => error,
             None => &SaveError::Unconfirmed,
-            Some(false) => {
-                self.bin.live.callers.lock().remove(self.caller());
-                return forbidden(request::forbidden(info, user));
-            }
+            Some(false) => return forbidden(request::forbidden(info, user)),
         };
         self.bin.record_failure(user, info.path(), error);
         let mut refusal = forbidden(error.denial());
@@ -274,7 +272,6 @@ impl<'a> Call<'a> {
     async fn release(&self, body: &[u8]) -> Option<Step> {
         // The label is plain text in JSON and protobuf alike, and the rest is compressed.
         memchr::memmem::find(body, b"uninstalling")?;
-        self.review().await.filter(|it| *it)?;
         let record = self.reader().get(request::target(self.info).path()).await;
         let record = record.ok()??;
         let object = raw::typed::<Head>(&record).ok()?.metadata;

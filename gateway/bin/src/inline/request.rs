@@ -19,7 +19,7 @@ use crate::target::Target;
 const BODY_BYTES_MAX: usize = 3 << 20;
 const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Real DeleteOptions take a few hundred bytes, and these are decoded before authorization.
+/// Real DeleteOptions take a few hundred bytes. A tree of this size needs no share of the budget.
 const OPTIONS_BYTES_MAX: usize = 16 << 10;
 
 /// Empty for a collection, even if its field selector names one object.

@@ -1,23 +1,19 @@
 //! The contents of a namespace or CRD, which the gateway may never see go.
 
-use std::collections::HashSet;
-
 use futures_util::{StreamExt as _, stream};
 use parking_lot::Mutex;
 use serde::Deserialize;
+use sluice_kube::{Contents, Search, StoredResource};
 use sluice_objects::raw;
 
 use super::dependents::{self, Owners};
 use super::job::{Job, Role};
 use crate::error::SaveError;
 use crate::object::{DEFINITIONS, Metadata, NAMESPACES, Resource};
-use crate::reader::{List, READ_TIMEOUT, Reader, Selection, stores_nothing};
+use crate::reader::{List, READ_TIMEOUT, Reader, Selection};
 
 /// Lists of one deletion that run at once, so that a slow API does not hold up the rest.
 pub(super) const LISTS_AT_ONCE: usize = 4;
-
-/// Discovery documents are small.
-const DISCOVERIES_AT_ONCE: usize = 16;
 
 pub(super) enum Container {
     Namespace(String),
@@ -85,6 +81,7 @@ pub(super) async fn save(job: &Job<'_>, container: &Container) -> Result<(), Sav
             let mut owners = Owners::new(uid, *is_namespaced);
             let mut list = List::new(resource.collection(""), &Selection::default());
             let objects = async {
+                let _permit = job.reader.permit(&job.bin.live.content_lists).await?;
                 while let Some(items) = list.next(&job.reader).await? {
                     job.add(resource, &items, Role::Content).await?;
                     owners.extend(&items);
@@ -103,17 +100,25 @@ pub(super) async fn save(job: &Job<'_>, container: &Container) -> Result<(), Sav
 }
 
 async fn namespace(job: &Job<'_>, namespace: &str) -> Result<(), SaveError> {
-    let discovery = discover(job, job.reader.part(3)).await;
-    for (group, error) in discovery.failures {
+    let discovery = discover(job, namespace, job.reader.part(2)).await;
+    for api in &discovery.unread {
+        let path = match api.version.as_str() {
+            "" => "/apis".to_owned(),
+            version => format!("the API {}/{version}", api.group),
+        };
+        let group = Resource::new(&api.group, &api.version, "");
+        let error = SaveError::read(path, &api.error);
         job.fail(&group, namespace, "*", error).await;
     }
     // The resources of a stuck aggregated API would time out one after another.
     let stuck = &Mutex::new(Vec::<(String, SaveError)>::new());
-    let list = |resource: Resource| async move {
+    let list = |found: StoredResource| async move {
+        let resource = Resource::new(&found.group, &found.version, &found.plural);
         let same_group = |it: &&(String, SaveError)| it.0 == resource.group;
+        let permit = job.reader.permit(&job.bin.live.content_lists).await;
         let earlier = stuck.lock().iter().find(same_group).map(|it| it.1.clone());
         let started = tokio::time::Instant::now();
-        let result = match earlier {
+        let result = match earlier.or_else(|| permit.as_ref().err().cloned()) {
             Some(error) => Err(error),
             None => objects(job, &resource, namespace).await,
         };
@@ -129,8 +134,7 @@ async fn namespace(job: &Job<'_>, namespace: &str) -> Result<(), SaveError> {
             result => result.err(),
         }
     };
-    let namespaced = discovery.resources.into_iter().filter(|it| it.1);
-    let lists: Vec<_> = namespaced.map(|it| list(it.0)).collect();
+    let lists: Vec<_> = discovery.resources.into_iter().map(list).collect();
     let mut results = stream::iter(lists).buffer_unordered(LISTS_AT_ONCE);
     // Each list runs to its own end: cancelling one in the middle of a write would lose the file.
     let mut first = None;
@@ -148,55 +152,16 @@ async fn objects(job: &Job<'_>, resource: &Resource, namespace: &str) -> Result<
     Ok(())
 }
 
-#[derive(Default)]
-pub(super) struct Discovery {
-    /// Each resource in scope once, with whether it is namespaced. Built-in ones come first.
-    pub(super) resources: Vec<(Resource, bool)>,
-    /// API groups that could not be read, as resources without a name.
-    failures: Vec<(Resource, SaveError)>,
-}
-
-pub(super) async fn discover(job: &Job<'_>, reader: Reader<'_>) -> Discovery {
-    let (scope, mut found) = (&job.bin.settings.scope, Discovery::default());
-    let mut versions = vec![Resource::new("", "v1", "")];
-    let groups = reader.client().groups().await.unwrap_or_else(|error| {
-        let failure = (Resource::default(), SaveError::read("/apis", &error));
-        found.failures.push(failure);
-        Vec::new()
-    });
-    for group in groups.iter().filter(|it| scope.has_group(&it.name)) {
-        // The preferred version is listed first, but may lack some of the group's resources.
-        let each = group.versions.iter();
-        versions.extend(each.map(|it| Resource::new(&group.name, &it.version, "")));
-    }
-    let read = |(index, api): (usize, Resource)| async move {
-        let resources = reader.client().resources(&api.group, &api.version).await;
-        (index, api, resources)
+/// The resources in scope that may have objects in `namespace`; all of them if that is empty.
+pub(super) async fn discover(job: &Job<'_>, namespace: &str, reader: Reader<'_>) -> Contents {
+    let (settings, scope) = (&job.bin.settings, &job.bin.settings.scope);
+    let search = Search {
+        namespace,
+        since: job.deletion.arrived.0,
+        limit: reader.remaining(),
+        wants_group: &|group| scope.has_group(group),
+        wants_resource: &|group, plural| scope.has_resource((group, plural)),
     };
-    let reads: Vec<_> = versions.into_iter().enumerate().map(read).collect();
-    let reads = stream::iter(reads).buffer_unordered(DISCOVERIES_AT_ONCE);
-    let mut documents: Vec<_> = reads.collect().await;
-    documents.sort_by_key(|it| it.0);
-    let mut seen = HashSet::new();
-    for (_, api, document) in documents {
-        let entries = document.unwrap_or_else(|error| {
-            if !stores_nothing(&error) {
-                let path = format!("the API {}/{}", api.group, api.version);
-                (found.failures).push((api.clone(), SaveError::read(path, &error)));
-            }
-            Vec::new()
-        });
-        for entry in entries {
-            let has = |verb| entry.verbs.iter().any(|it| it == verb);
-            let is_stored = !entry.name.contains('/') && has("list") && has("delete");
-            if is_stored
-                && scope.has_resource((&api.group, &entry.name))
-                && seen.insert((api.group.clone(), entry.name.clone()))
-            {
-                let resource = Resource::new(&api.group, &api.version, &entry.name);
-                found.resources.push((resource, entry.namespaced));
-            }
-        }
-    }
-    found
+    // Not queued as the caller's, because other deletions share these reads.
+    Box::pin(settings.inventory.search(&*job.bin.cluster, search)).await
 }

@@ -58,11 +58,11 @@ fn heads(items: &Items) -> impl Iterator<Item = Head> {
 }
 
 /// An object that has owners.
-struct Candidate {
-    uid: Key,
-    owners: Vec<Key>,
-    /// Which list it is in.
-    place: usize,
+pub(super) struct Candidate {
+    pub(super) uid: Key,
+    pub(super) owners: Vec<Key>,
+    /// Where it was found.
+    pub(super) place: usize,
 }
 
 pub(super) async fn save(job: &Job<'_>, own: &Resource, owners: Owners) -> Result<(), SaveError> {
@@ -72,12 +72,15 @@ pub(super) async fn save(job: &Job<'_>, own: &Resource, owners: Owners) -> Resul
     let (scope, search) = (&job.bin.settings.scope, job.reader.part(2));
     let namespaces = (owners.namespaces).unwrap_or_else(|| BTreeSet::from([String::new()]));
     let mut places = Vec::new();
-    for (resource, is_namespaced) in discover(job, search.part(2)).await.resources {
+    for found in discover(job, "", search.part(2)).await.resources {
+        let resource = Resource::new(&found.group, &found.version, &found.plural);
         // A namespaced object cannot own one that is not. A namespace would lack its contents.
         let id = resource.id();
-        if (is_namespaced || !owners.is_namespaced)
+        // Of what controllers make again, only the revisions in `apps` are saved.
+        let is_saved = !scope.is_derived(id) || id.0 == "apps";
+        if (found.is_namespaced || !owners.is_namespaced)
             && ![own.id(), NAMESPACES].contains(&id)
-            && !scope.is_derived(id)
+            && is_saved
         {
             places.extend(namespaces.iter().map(|it| (resource.clone(), it.clone())));
         }
@@ -125,8 +128,8 @@ async fn candidates(places: &[(Resource, String)], reader: Reader<'_>) -> Vec<Ca
     all.into_inner().0
 }
 
-/// The UIDs of all that goes, and the lists that have dependents. An object goes with its last owner.
-fn doomed(
+/// The UIDs of all that goes, and the places that have dependents. An object goes with its last owner.
+pub(super) fn doomed(
     mut uids: HashSet<Key>,
     mut candidates: Vec<Candidate>,
 ) -> (HashSet<Key>, BTreeSet<usize>) {

@@ -4,27 +4,32 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
 use sluice_core::runtime::clock;
 use sluice_objects::raw;
 use tokio::sync::Mutex;
 
 use super::contents::Container;
-use super::{Deletion, Outcome};
+use super::{Deletion, Outcome, owned};
 use crate::Bin;
 use crate::disk::format::Entry;
 use crate::disk::{Draft, Link, Phase, Subject, Ticket};
 use crate::error::SaveError;
-use crate::object::{self, Head, Metadata, NAMESPACES, Resource, SECRETS};
+use crate::object::{self, CLAIMS, Head, Metadata, NAMESPACES, Resource, SECRETS};
 use crate::reader::{Items, Reader};
 use crate::recent::Key;
 use crate::scope::Class;
+use crate::volumes::{self, Claim, Retained};
+
+/// Volumes of one deletion that are patched at once.
+const VOLUMES_AT_ONCE: usize = 8;
 
 /// Why an object is saved.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Role {
     /// The request names it.
     Target,
-    /// It goes with a namespace or CRD.
+    /// It goes with a namespace, a CRD or an owner.
     Content,
 }
 
@@ -33,6 +38,7 @@ pub(super) struct Job<'a> {
     pub(super) bin: &'a Bin,
     pub(super) deletion: &'a Deletion<'a>,
     pub(super) reader: Reader<'a>,
+    cluster_id: Option<String>,
     state: Mutex<State>,
 }
 
@@ -45,14 +51,24 @@ struct State {
     /// The UIDs of the targets that were saved, which `maxSize` bounds.
     targets: HashSet<Key>,
     has_seen_target: bool,
+    /// The targets whose dependents are searched for.
+    owners: HashSet<Key>,
+    claims: Vec<Claim>,
+    retained: Vec<Retained>,
 }
 
 impl<'a> Job<'a> {
-    pub(super) fn new(bin: &'a Bin, deletion: &'a Deletion<'a>, reader: Reader<'a>) -> Self {
+    pub(super) fn new(
+        bin: &'a Bin,
+        deletion: &'a Deletion<'a>,
+        cluster_id: Option<String>,
+        reader: Reader<'a>,
+    ) -> Self {
         Job {
             bin,
             deletion,
             reader,
+            cluster_id,
             state: Mutex::default(),
         }
     }
@@ -74,19 +90,39 @@ impl<'a> Job<'a> {
             let object = &head.metadata;
             // The deletion of a terminating object began earlier, and was saved then.
             if object.is_terminating()
-                || !self.bin.settings.scope.has_object(resource.id(), object)
+                || !self
+                    .bin
+                    .settings
+                    .scope
+                    .has_object(resource.id(), object, role == Role::Content)
                 || (role == Role::Target && self.is_saved(object))
             {
                 continue;
+            }
+            if resource.id() == CLAIMS && self.bin.settings.retains_volumes {
+                state.claims.extend(Claim::of(object, json));
             }
             let Some(draft) = self.draft(&mut state, object) else {
                 continue;
             };
             let entry = self.entry(resource, &items.kind, &head, json);
-            draft.push(&entry.ok_or_else(malformed)?).await?;
+            let entry = entry.ok_or_else(malformed)?;
+            if role == Role::Target {
+                draft.name(&entry);
+            }
+            draft.push(&entry).await?;
             self.link(&draft.ticket, resource, object, role);
             if role == Role::Target {
                 state.targets.insert(Key::of(&object.uid));
+                // Controllers delete what they own all day, and a search for each would be a burden.
+                let is_deliberate = match self.deletion.class() {
+                    Class::Person => true,
+                    Class::Automation => !object.has_controller(),
+                    Class::Routine => false,
+                };
+                if is_deliberate && !owned::resources_for(resource).is_empty() {
+                    state.owners.insert(Key::of(&object.uid));
+                }
                 state
                     .containers
                     .extend(Container::of(resource, object, json));
@@ -139,7 +175,9 @@ impl<'a> Job<'a> {
             let cause = self.cause(first).map(|it| it.ticket);
             if cause.is_some() || self.bin.settings.scope.has_user(self.deletion.user) {
                 let (store, origin) = (&self.bin.store, self.deletion.origin.clone());
-                state.draft = Some(Draft::new(store, origin, cause.as_deref(), clock::wall()));
+                let (id, cause) = (self.cluster_id.clone(), cause.as_deref());
+                let (arrived, now) = (self.deletion.arrived.1, clock::wall());
+                state.draft = Some(Draft::new(store, origin, id, cause, arrived, now));
             }
         }
         state.draft.as_mut()
@@ -212,6 +250,36 @@ impl<'a> Job<'a> {
         std::mem::take(&mut self.state.lock().await.containers)
     }
 
+    pub(super) async fn take_owners(&self) -> HashSet<Key> {
+        std::mem::take(&mut self.state.lock().await.owners)
+    }
+
+    /// Retains the volumes of the saved claims.
+    pub(super) async fn retain_volumes(&self, reader: &Reader<'_>) {
+        let (claims, batch) = {
+            let mut state = self.state.lock().await;
+            let will_be_denied = state.failure.is_some() && self.deletion.is_required(self.bin);
+            let Some(draft) = state.draft.as_ref().filter(|_| !will_be_denied) else {
+                return;
+            };
+            let batch = draft.ticket.batch();
+            (std::mem::take(&mut state.claims), batch)
+        };
+        let mut patches = Vec::new();
+        for claim in &claims {
+            patches.push(self.retain_volume(reader, claim, &batch));
+        }
+        let patches = stream::iter(patches).buffer_unordered(VOLUMES_AT_ONCE);
+        patches.collect::<()>().await;
+    }
+
+    async fn retain_volume(&self, reader: &Reader<'_>, claim: &Claim, batch: &str) {
+        match volumes::retain(reader, claim, batch, clock::wall()).await {
+            Ok(retained) => self.state.lock().await.retained.extend(retained),
+            Err(error) => (self.fail(&volumes::resource(), "", &claim.volume, error)).await,
+        }
+    }
+
     /// Records that something is missing from the batch.
     pub(super) async fn fail(
         &self,
@@ -234,6 +302,9 @@ impl<'a> Job<'a> {
         let state = self.state.into_inner();
         let mut outcome = Outcome::new(self.bin, self.deletion.target.clone(), state.targets);
         outcome.failure = state.failure;
+        outcome.retained = state.retained;
+        // An apiserver has authorized a request that it sends for review, and reports no result.
+        outcome.is_likely = self.deletion.reviewed.is_some();
         outcome.has_seen_target = state.has_seen_target;
         let will_be_denied = outcome.failure.is_some() && self.deletion.is_required(self.bin);
         if let Some(draft) = state.draft.filter(|_| !will_be_denied) {

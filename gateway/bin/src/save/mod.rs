@@ -4,13 +4,13 @@ mod contents;
 mod dependents;
 mod job;
 mod outcome;
+mod owned;
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use sluice_core::identity::UserInfo;
 use sluice_kube::Transport;
-use tokio::time::timeout_at;
 
 use crate::Bin;
 use crate::disk::format::Origin;
@@ -26,6 +26,8 @@ pub(crate) struct Deletion<'a> {
     pub(crate) target: Target,
     pub(crate) user: &'a UserInfo,
     pub(crate) origin: Origin,
+    /// When the request arrived, and the same as a time since the Unix epoch.
+    pub(crate) arrived: (Instant, Duration),
     pub(crate) is_collection: bool,
     /// The object, if an admission review has supplied it.
     pub(crate) reviewed: Option<Items>,
@@ -54,9 +56,11 @@ pub(crate) async fn save(
         true => max_wait,
         false => READ_TIMEOUT + queue_wait,
     };
-    let job = Job::new(bin, deletion, Reader::new(transport, queue_wait, budget));
+    let cluster_id = Box::pin(bin.live.identity.get(&*bin.cluster)).await;
+    let reader = Reader::new(transport, queue_wait, budget);
+    let job = Job::new(bin, deletion, cluster_id, reader);
     let target = &deletion.target;
-    if let Err(error) = run(&job).await {
+    if let Err(error) = Box::pin(run(&job)).await {
         let name = if target.name.is_empty() {
             "*"
         } else {
@@ -65,19 +69,18 @@ pub(crate) async fn save(
         job.fail(&target.resource, &target.namespace, name, error)
             .await;
     }
+    // With time of its own: the data matters more than whatever was slow to read.
+    let reader = Reader::new(&*bin.cluster, Duration::ZERO, max_wait);
+    Box::pin(job.retain_volumes(&reader)).await;
     job.finish().await
 }
 
 async fn run(job: &Job<'_>) -> Result<(), SaveError> {
     let (target, live, reader) = (&job.deletion.target, &job.bin.live, &job.reader);
-    let permit = |semaphore| async move {
-        let acquired = timeout_at(reader.deadline, tokio::sync::Semaphore::acquire(semaphore));
-        acquired.await.map_err(|_| reader.timed_out())
-    };
     if let Some(items) = &job.deletion.reviewed {
         job.add(&target.resource, items, Role::Target).await?;
     } else if target.name.is_empty() {
-        let _permit = permit(&live.collections).await?;
+        let _permit = reader.permit(&live.collections).await?;
         let mut list = List::new(target.path(), &target.selection);
         while let Some(items) = list.next(reader).await? {
             job.add(&target.resource, &items, Role::Target).await?;
@@ -90,8 +93,8 @@ async fn run(job: &Job<'_>) -> Result<(), SaveError> {
         job.add(&target.resource, &items, Role::Target).await?;
     }
     for container in job.take_containers().await {
-        let _permit = permit(&live.containers).await?;
+        let _permit = reader.permit(&live.containers).await?;
         contents::save(job, &container).await?;
     }
-    Ok(())
+    owned::save(job, job.take_owners().await).await
 }

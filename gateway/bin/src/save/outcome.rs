@@ -2,10 +2,9 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use sluice_core::runtime::clock;
-use tokio::time::Instant;
+use sluice_kube::Transport;
 
 use crate::Bin;
 use crate::bin::Live;
@@ -14,9 +13,7 @@ use crate::doubt::{Doubt, all_remain};
 use crate::error::SaveError;
 use crate::recent::Key;
 use crate::target::Target;
-
-/// An apiserver abandons a request after a minute, so by then a deletion has happened or never will.
-const SETTLED_AFTER: Duration = Duration::from_secs(65);
+use crate::volumes::Retained;
 
 /// Deletions that wait to be verified. Any more stay in the bin, whether they happened or not.
 const DOUBTS_MAX: usize = 20_000;
@@ -27,9 +24,14 @@ pub(crate) struct Outcome {
     pub(crate) failure: Option<SaveError>,
     pub(crate) has_seen_target: bool,
     pub(super) saved: Option<Saved>,
+    /// The volumes whose policy this deletion has changed.
+    pub(super) retained: Vec<Retained>,
+    /// Whether it is listed even before it is verified.
+    pub(super) is_likely: bool,
     target: Target,
     uids: HashSet<Key>,
     store: Arc<Store>,
+    cluster: Arc<dyn Transport + Send>,
     live: Arc<Live>,
 }
 
@@ -39,9 +41,12 @@ impl Outcome {
             failure: None,
             has_seen_target: false,
             saved: None,
+            retained: Vec::new(),
+            is_likely: false,
             target,
             uids,
             store: Arc::clone(&bin.store),
+            cluster: Arc::clone(&bin.cluster),
             live: Arc::clone(&bin.live),
         }
     }
@@ -58,10 +63,15 @@ impl Outcome {
     pub(crate) async fn discard(mut self) {
         self.saved = None;
         self.store.sweep().await;
+        for volume in &self.retained {
+            // If this fails, the mark expires like any other.
+            let _ = Box::pin(volume.release(&*self.cluster)).await;
+        }
     }
 
     /// The request is over, but may have deleted something although it failed.
-    pub(crate) async fn verify_now(self, bin: &Bin) {
+    pub(crate) async fn verify_now(mut self, bin: &Bin) {
+        self.is_likely = true;
         if self.saved.is_some() && all_remain(&*bin.cluster, &self.target, &self.uids).await {
             self.discard().await;
         }
@@ -73,16 +83,13 @@ impl Drop for Outcome {
         let Some(saved) = self.saved.take() else {
             return;
         };
-        let (name, ticket) = saved.keep(clock::wall());
+        let mut doubt = Doubt::new(saved, self.target.clone(), std::mem::take(&mut self.uids));
+        if self.is_likely {
+            doubt.list();
+        }
         let mut doubts = self.live.doubts.lock();
         if doubts.len() < DOUBTS_MAX {
-            doubts.push_back(Doubt {
-                due: Instant::now() + SETTLED_AFTER,
-                name,
-                ticket,
-                target: self.target.clone(),
-                uids: std::mem::take(&mut self.uids),
-            });
+            doubts.push(doubt);
         }
     }
 }

@@ -15,6 +15,7 @@ pub(crate) fn lower_bin(rules: &RuleSet, cluster: &str) -> Result<Option<Setting
     let bounds = Bounds::new(spec.keep_for.get(), spec.max_size.bytes());
     let mut settings = Settings::new(bounds, spec.max_wait.get());
     settings.is_required = spec.required;
+    settings.retains_volumes = spec.retain_volumes;
     let mut scope = ScopeSpec::default();
     (scope.users, scope.groups) = (entries(&matches.users), entries(&matches.groups));
     (scope.namespaces, scope.names) = (entries(&matches.namespaces), entries(&matches.names));
