@@ -3,21 +3,25 @@
 
 use serde_json::Value;
 use sluice_kube::{Client, Error, Limits, Transport};
-use sluice_proxy::upstream::{CallError, Cluster, Direct};
+use sluice_proxy::upstream::{CallError, Cluster};
 
 /// A connection to one apiserver, with the gateway's own credential.
 pub(crate) struct Api {
-    direct: Direct,
+    transport: Box<dyn Transport + Send>,
     pub(crate) limits: Limits,
 }
 
 impl Api {
+    pub(crate) fn over(transport: impl Transport + Send + 'static) -> Self {
+        Api {
+            transport: Box::new(transport),
+            limits: Limits::SMALL,
+        }
+    }
+
     pub(crate) async fn connect(cluster: &Cluster, endpoint: &str) -> Result<Self, Error> {
         match cluster.connect(endpoint).await {
-            Ok(direct) => Ok(Api {
-                direct,
-                limits: Limits::SMALL,
-            }),
+            Ok(direct) => Ok(Api::over(direct)),
             // Only one endpoint was tried, so its reason is the whole message.
             Err(CallError::Unavailable(reason)) => Err(Error::Unreachable(reason)),
             Err(error) => Err(error.into()),
@@ -25,7 +29,7 @@ impl Api {
     }
 
     pub(crate) fn transport(&self) -> &dyn Transport {
-        &self.direct
+        &*self.transport
     }
 
     pub(crate) fn client(&self) -> Client<'_> {
@@ -33,7 +37,7 @@ impl Api {
     }
 
     pub(crate) fn client_with(&self, limits: Limits) -> Client<'_> {
-        Client::new(&self.direct, limits)
+        Client::new(&*self.transport, limits)
     }
 }
 

@@ -2,18 +2,22 @@
 //!
 //! As in kubectl, the first file that defines a name wins, and paths are relative to their file.
 
+mod connection;
 mod exec;
 mod target;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 
 use self::exec::Plugin;
 use super::admin_client::{AdminClientError, Source};
 
+pub(super) use self::connection::Connection;
 pub(super) use self::target::{Target, TargetError};
 
 /// The context that admin commands use unless another is named.
@@ -49,6 +53,7 @@ struct Names {
 struct Cluster {
     server: Option<String>,
     tls_server_name: Option<String>,
+    proxy_url: Option<String>,
     certificate_authority: Option<String>,
     certificate_authority_data: Option<String>,
     insecure_skip_tls_verify: bool,
@@ -73,8 +78,33 @@ struct User {
     token_file: Option<String>,
     exec: Option<Plugin>,
     #[serde(rename = "as")]
-    impersonates: Option<String>,
+    as_user: Option<String>,
+    as_uid: Option<String>,
+    as_groups: Option<Vec<String>>,
+    as_user_extra: Option<BTreeMap<String, Vec<String>>>,
+    username: Option<String>,
     auth_provider: Option<serde::de::IgnoredAny>,
+}
+
+impl User {
+    /// The names and values of its `Impersonate-*` headers.
+    fn impersonation(&self) -> Vec<(String, String)> {
+        let header = |name: &str, value: &String| (format!("impersonate-{name}"), value.clone());
+        let mut all = Vec::from_iter(self.as_user.iter().map(|it| header("user", it)));
+        all.extend(self.as_uid.iter().map(|it| header("uid", it)));
+        all.extend(
+            self.as_groups
+                .iter()
+                .flatten()
+                .map(|it| header("group", it)),
+        );
+        for (key, values) in self.as_user_extra.iter().flatten() {
+            let name = format!("extra-{}", utf8_percent_encode(key, NON_ALPHANUMERIC));
+            all.extend(values.iter().map(|it| header(&name, it)));
+        }
+        all.retain(|it| !it.1.is_empty());
+        all
+    }
 }
 
 /// The settings of one context.
@@ -93,6 +123,9 @@ pub(super) struct Context {
     /// The user's exec plugin and the file that names it. Only [`Target`] runs it.
     plugin: Option<(PathBuf, Plugin)>,
     plugin_config: Option<serde_json::Value>,
+    /// Only [`Target`] follows these two.
+    proxy: Option<String>,
+    impersonation: Vec<(String, String)>,
     /// A setting of the user that [`Target`] cannot follow.
     unsupported_key: Option<&'static str>,
 }
@@ -102,7 +135,9 @@ pub(super) struct Files(Vec<(PathBuf, Kubeconfig)>);
 impl Files {
     pub(super) fn read(paths: &[PathBuf]) -> Result<Self, AdminClientError> {
         let read = |path: &PathBuf| {
-            let text = std::fs::read_to_string(path).map_err(|it| error(path, it.to_string()))?;
+            let bytes = std::fs::read(path).map_err(|it| error(path, it.to_string()))?;
+            // A byte order mark selects UTF-16, which is what PowerShell's `>` writes.
+            let (text, ..) = encoding_rs::UTF_8.decode(&bytes);
             let parsed = serde_saphyr::from_str::<Option<Kubeconfig>>(&text).map_err(|it| {
                 // The parser's message quotes the file, which holds keys and tokens.
                 let line = it.location().map(|at| format!(" at line {}", at.line()));
@@ -168,6 +203,7 @@ impl Files {
             cluster: names.cluster.clone(),
             server: cluster.server.clone(),
             server_name: cluster.tls_server_name.clone(),
+            proxy: cluster.proxy_url.clone().filter(|it| !it.is_empty()),
             authority: source(
                 (file, "certificate-authority"),
                 &cluster.certificate_authority,
@@ -193,9 +229,10 @@ impl Files {
         let mut extensions = cluster.extensions.iter().flatten();
         let config = extensions.find(|it| it.name == "client.authentication.k8s.io/exec");
         context.plugin_config = config.and_then(|it| it.extension.clone());
-        let impersonates = user.impersonates.as_ref().is_some_and(|it| !it.is_empty());
+        context.impersonation = user.impersonation();
+        let has_password = user.username.as_ref().is_some_and(|it| !it.is_empty());
         let provider = user.auth_provider.map(|_| "auth-provider");
-        context.unsupported_key = provider.or(impersonates.then_some("as"));
+        context.unsupported_key = provider.or(has_password.then_some("username"));
         if user.exec.is_some() || user.auth_provider.is_some() {
             let problem = format!(
                 "user {:?} logs in with a plugin, which is not supported; use a client certificate \

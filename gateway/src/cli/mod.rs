@@ -69,7 +69,7 @@ enum Command {
     Overload(overload::OverloadArgs),
     /// List guards, grant overrides, reset latches and print the webhook registration
     Guard(guard::GuardArgs),
-    /// List, show and restore deleted objects from the recycle bin
+    /// Find, compare, restore and purge deleted objects in the recycle bin
     Bin(bin::BinArgs),
     /// Open the dashboard of a running gateway in a browser
     Dashboard(dashboard::DashboardArgs),

@@ -10,13 +10,14 @@ use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
 use sluice_core::json;
-use sluice_kube::{Path, Resource};
+use sluice_kube::{Path, Resource, is_metrics_group};
 
 use super::BinError;
 use crate::cli::fleet::Fleet;
 use crate::direct_api::{items, text};
 
 pub(super) const BIN: &str = "/admin/v1/bin";
+pub(super) const PURGE: &str = "/admin/v1/bin/purge";
 
 /// An apiserver accepts 3 MiB, which can be several times as much in JSON.
 const LINE_BYTES_MAX: usize = 32 << 20;
@@ -89,7 +90,10 @@ pub(super) struct Record {
     pub(super) version: String,
     pub(super) resource: String,
     pub(super) user: String,
+    pub(super) impersonator: Option<String>,
     pub(super) time: String,
+    #[serde(rename = "clusterID")]
+    pub(super) cluster_id: Option<String>,
     pub(super) not_saved: Option<String>,
     /// Stays text, because a tree takes ten times the memory.
     object: Option<Box<RawValue>>,
@@ -148,6 +152,8 @@ pub(super) async fn read(fleet: &Fleet, ids: &[String]) -> Result<Vec<Entry>, Bi
             cause,
         })?;
     }
+    // Earlier releases recorded a metrics API that was down, although it stores nothing.
+    lines.entries.retain(|it| !is_metrics_group(&it.key.group));
     Ok(lines.entries)
 }
 

@@ -1,7 +1,8 @@
 //! Helm's release records.
 //!
 //! `helm uninstall` marks the newest revision `uninstalling` before it deletes anything. Restored
-//! like that, the release would have no deployed revision and could not be upgraded.
+//! like that, the release would have no deployed revision and could not be upgraded. With
+//! `--keep-history` the record is never deleted, so it is not in the bin and stays `uninstalled`.
 
 use std::collections::{BTreeMap, HashSet};
 use std::io::{Read as _, Write as _};
@@ -13,10 +14,14 @@ use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use serde_json::Value;
 use serde_json::value::{RawValue, to_raw_value};
+use sluice_core::net::dns_names::is_subdomain;
+use sluice_kube::{METADATA_LIST, Request, Resource};
 
-use super::prepare::{remove, set};
-use super::report::Note;
-use crate::direct_api::text;
+use super::plan::Plan;
+use super::prepare::{is_terminating, remove, set};
+use super::report::{Note, Report};
+use super::session::Session;
+use crate::direct_api::{items, text};
 
 /// A record has at most 1 MiB, and manifests compress about twentyfold.
 const RELEASE_BYTES_MAX: u64 = 128 << 20;
@@ -35,6 +40,58 @@ fn release(object: &Value, status: &str) -> Option<Release> {
 
 pub(super) fn deployed(object: &Value) -> Option<Release> {
     release(object, "deployed")
+}
+
+/// The release that installed an object. Its name and namespace are safe to put into a command.
+pub(super) fn installer(object: &Value) -> Option<Release> {
+    let annotation = |name| {
+        let value = text(
+            object,
+            &format!("/metadata/annotations/meta.helm.sh~1release-{name}"),
+        );
+        is_subdomain(value).then(|| value.to_owned())
+    };
+    Some((annotation("namespace")?, annotation("name")?))
+}
+
+/// Adds a note to one object of each release that Helm takes as uninstalled.
+pub(super) async fn note_uninstalled(session: &Session<'_>, plan: &Plan, report: &mut Report) {
+    for (release, key) in &plan.installed {
+        let Some(item) = report.items.get_mut(key) else {
+            continue;
+        };
+        if let Some(revision) = Box::pin(uninstalled_revision(session, release)).await {
+            let (namespace, name) = release.clone();
+            let note = Note::Uninstalled {
+                namespace,
+                name,
+                revision,
+            };
+            if !item.notes.contains(&note) {
+                item.notes.push(note);
+            }
+        }
+    }
+}
+
+/// The newest revision of a release in the cluster, if that says `uninstalled`.
+async fn uninstalled_revision(session: &Session<'_>, (namespace, name): &Release) -> Option<u64> {
+    let mut records = Vec::new();
+    for storage in ["secrets", "configmaps"] {
+        let list = Request::get(Resource::new("", "v1", storage).collection(namespace));
+        let list = list.param("labelSelector", format!("owner=helm,name={name}"));
+        let list = session.try_once(list.accept(METADATA_LIST)).await;
+        let list = list.unwrap_or_default();
+        for record in items(&list, "/items")
+            .iter()
+            .filter(|it| !is_terminating(it))
+        {
+            let revision = text(record, "/metadata/labels/version").parse::<u64>().ok();
+            let is_uninstalled = text(record, "/metadata/labels/status") == "uninstalled";
+            records.extend(revision.map(|it| (it, is_uninstalled)));
+        }
+    }
+    records.into_iter().max().filter(|it| it.1).map(|it| it.0)
 }
 
 /// Gives an `uninstalling` record its earlier status back.

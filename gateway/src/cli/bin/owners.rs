@@ -6,7 +6,7 @@ use std::collections::{BTreeSet, HashMap};
 
 use futures_util::{StreamExt as _, stream};
 use serde_json::{Value, json};
-use sluice_kube::{Error, Path, Request, Resource};
+use sluice_kube::{Error, METADATA_LIST, Path, Request, Resource, is_metrics_group};
 
 use super::batch::Key;
 use super::plan::CRD;
@@ -15,7 +15,6 @@ use super::report::{Failure, Item, Note, Outcome};
 use super::step::{CONCURRENCY, Run};
 use crate::direct_api::{items, strings, text};
 
-const METADATA: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
 /// Fits the response limit even if each object has the most annotations that are allowed.
 const PAGE_ITEMS: usize = 200;
 
@@ -143,6 +142,7 @@ impl Run<'_> {
         let mut adopted = Vec::new();
         let groups = self.read_or_warn(Path::fixed("/apis")).await;
         let preferred = items(&groups, "/groups").iter();
+        let preferred = preferred.filter(|it| !is_metrics_group(text(it, "/name")));
         let preferred = preferred.map(|it| text(it, "/preferredVersion/groupVersion"));
         for api_version in ["v1"].into_iter().chain(preferred) {
             let (group, version) = group_version(api_version);
@@ -182,7 +182,7 @@ impl Run<'_> {
         uids: &HashMap<String, &str>,
         adopted: &mut Vec<(Key, String)>,
     ) -> Result<(), Error> {
-        let list = Request::get(resource.collection(&scope.namespace)).accept(METADATA);
+        let list = Request::get(resource.collection(&scope.namespace)).accept(METADATA_LIST);
         let mut request = list.param("limit", PAGE_ITEMS);
         loop {
             let page = self.session.try_once(request.clone()).await?;

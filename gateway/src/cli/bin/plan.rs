@@ -8,8 +8,9 @@ use serde_json::Value;
 
 use super::BinError;
 use super::batch::{Entry, Key};
-use super::{helm, owners, prepare};
-use crate::direct_api::{items, text};
+use super::prepare::Skip;
+use super::{helm, needs, owners, prepare, rollout};
+use crate::direct_api::items;
 
 pub(super) const NAMESPACE: (&str, &str) = ("", "Namespace");
 pub(super) const CRD: (&str, &str) = ("apiextensions.k8s.io", "CustomResourceDefinition");
@@ -17,6 +18,11 @@ pub(super) const VOLUME: (&str, &str) = ("", "PersistentVolume");
 pub(super) const CLAIM: (&str, &str) = ("", "PersistentVolumeClaim");
 pub(super) const ACCOUNT: (&str, &str) = ("", "ServiceAccount");
 pub(super) const SECRET: (&str, &str) = ("", "Secret");
+pub(super) const SERVICE: (&str, &str) = ("", "Service");
+pub(super) const DEPLOYMENT: (&str, &str) = ("apps", "Deployment");
+pub(super) const REPLICA_SET: (&str, &str) = ("apps", "ReplicaSet");
+pub(super) const STATEFUL_SET: (&str, &str) = ("apps", "StatefulSet");
+pub(super) const REVISION: (&str, &str) = ("apps", "ControllerRevision");
 
 /// A value of `--only`.
 #[derive(Clone, Debug)]
@@ -55,7 +61,7 @@ impl fmt::Display for Selector {
 
 impl Selector {
     /// Accepts a kind or a resource, in any case, with or without `.GROUP`.
-    pub(super) fn matches(&self, Entry { key, record }: &Entry) -> bool {
+    fn names(&self, key: &Key, resource: &str) -> bool {
         let (kind, group) = self
             .kind
             .split_once('.')
@@ -63,12 +69,26 @@ impl Selector {
         self.name == key.name
             && self.namespace.iter().all(|it| *it == key.namespace)
             && group == key.group
-            && (kind.eq_ignore_ascii_case(&key.kind) || kind.eq_ignore_ascii_case(&record.resource))
+            && (kind.eq_ignore_ascii_case(&key.kind) || kind.eq_ignore_ascii_case(resource))
+    }
+
+    pub(super) fn matches(&self, entry: &Entry) -> bool {
+        self.names(&entry.key, &entry.record.resource)
+    }
+
+    /// Whether it names the entry, its namespace or its CRD.
+    pub(super) fn includes(&self, entry: &Entry) -> bool {
+        let namespace = Key::new(NAMESPACE.0, NAMESPACE.1, "", &entry.key.namespace);
+        let crd = format!("{}.{}", entry.record.resource, entry.key.group);
+        let crd = Key::new(CRD.0, CRD.1, "", &crd);
+        self.matches(entry)
+            || self.names(&namespace, "namespaces")
+            || self.names(&crd, "customresourcedefinitions")
     }
 }
 
 pub(super) fn check_selectors(entries: &[Entry], only: &[Selector]) -> Result<(), BinError> {
-    let is_unused = |selector: &&Selector| !entries.iter().any(|it| selector.matches(it));
+    let is_unused = |selector: &&Selector| !entries.iter().any(|it| selector.includes(it));
     let unused = only.iter().find(is_unused);
     unused.map_or(Ok(()), |it| Err(BinError::NoMatch(it.clone())))
 }
@@ -76,10 +96,41 @@ pub(super) fn check_selectors(entries: &[Entry], only: &[Selector]) -> Result<()
 /// One object to restore.
 pub(super) struct Step {
     pub(super) entry: Entry,
-    /// Its namespace, CRD, volume or service account, if they are in the plan.
+    /// The objects in the plan without which it must not be created.
     pub(super) needs: Vec<Key>,
-    pub(super) skip: Option<prepare::Skip>,
-    owners: Vec<Key>,
+    /// Its owners in the plan.
+    pub(super) owners: Vec<Key>,
+    /// It gets its owner references at the end.
+    pub(super) precedes_owners: bool,
+    pub(super) skip: Option<Skip>,
+    /// Whether `--only` names it.
+    pub(super) is_named: bool,
+    /// For a ReplicaSet: its Deployment, if that is in the plan.
+    pub(super) revision_of: Option<Key>,
+    /// For a StatefulSet with a partition: the revision of the pods below that.
+    pub(super) held_revision: Option<Key>,
+}
+
+impl Step {
+    fn new(entry: Entry, object: &Value, keys: &HashSet<Key>, is_named: bool) -> Self {
+        let key = &entry.key;
+        let references = items(object, "/metadata/ownerReferences").iter();
+        let owners = references.flat_map(|it| owners::keys(it, &key.namespace));
+        let owners: Vec<Key> = owners.filter(|it| keys.contains(it)).collect();
+        let deployment = owners.iter().find(|it| it.group_kind() == DEPLOYMENT);
+        let revision_of = deployment.filter(|_| key.group_kind() == REPLICA_SET);
+        let is_running = revision_of.is_some() && rollout::has_replicas(object);
+        Step {
+            needs: Vec::new(),
+            precedes_owners: is_running || precedes_owners(key),
+            skip: prepare::skip(key, object).filter(|_| !is_named),
+            is_named,
+            revision_of: revision_of.cloned(),
+            held_revision: rollout::held_revision(key, object),
+            owners,
+            entry,
+        }
+    }
 }
 
 pub(super) struct Plan {
@@ -88,6 +139,10 @@ pub(super) struct Plan {
     pub(super) keys: HashSet<Key>,
     /// The Helm releases that have a revision in the state `deployed`.
     pub(super) deployed: HashSet<helm::Release>,
+    /// One object of each Helm release.
+    pub(super) installed: BTreeMap<helm::Release, Key>,
+    /// By StatefulSet, the pod template of its [`Step::held_revision`].
+    pub(super) held_templates: HashMap<Key, Value>,
 }
 
 impl Plan {
@@ -97,34 +152,43 @@ impl Plan {
         let mut keys = HashSet::new();
         entries.retain(|it| keys.insert(it.key.clone()));
 
-        let is_named = |entry: &Entry| only.iter().any(|it| it.matches(entry));
-        let mut deployed = HashSet::new();
+        let known = needs::Known::new(&keys);
+        let is_wanted = |entry: &Entry| only.is_empty() || only.iter().any(|it| it.includes(entry));
+        let (mut deployed, mut installed) = (HashSet::new(), BTreeMap::new());
         let mut steps = Vec::new();
         for entry in entries {
             let object = entry.object().unwrap_or_default();
             deployed.extend(helm::deployed(&object));
-            let mut needs = needs(&entry, &object);
-            needs.retain(|it| keys.contains(it));
-            let references = items(&object, "/metadata/ownerReferences").iter();
-            let owners = references.flat_map(|it| owners::keys(it, &entry.key.namespace));
-            steps.push(Step {
-                needs,
-                skip: prepare::skip(&entry.key, &object).filter(|_| !is_named(&entry)),
-                owners: owners.filter(|_| !precedes_owners(&entry.key)).collect(),
-                entry,
-            });
+            if let Some(release) = helm::installer(&object).filter(|_| is_wanted(&entry)) {
+                (installed.entry(release)).or_insert_with(|| entry.key.clone());
+            }
+            let needs = known.needed_by(&entry, &object);
+            let is_named = only.iter().any(|it| it.matches(&entry));
+            let step = Step::new(entry, &object, &keys, is_named);
+            steps.push(Step { needs, ..step });
         }
-        if !only.is_empty() {
-            let named = steps.iter().filter(|it| is_named(&it.entry));
-            keys = (named.flat_map(|it| it.needs.iter().chain([&it.entry.key])))
-                .cloned()
-                .collect();
-            steps.retain(|it| keys.contains(&it.entry.key));
+        needs::add_to_owners(&mut steps);
+        let by_key: HashMap<&Key, &Step> = steps.iter().map(|it| (&it.entry.key, it)).collect();
+        let held_templates = steps.iter().filter_map(|step| {
+            let revision = by_key.get(step.held_revision.as_ref()?)?;
+            Some((step.entry.key.clone(), rollout::template(&revision.entry)?))
+        });
+        let held_templates = held_templates.collect();
+
+        let mut open: Vec<&Step> = steps.iter().filter(|it| is_wanted(&it.entry)).collect();
+        let mut keys = HashSet::new();
+        while let Some(step) = open.pop() {
+            if keys.insert(step.entry.key.clone()) {
+                open.extend(step.needs.iter().filter_map(|it| by_key.get(it)));
+            }
         }
+        steps.retain(|it| keys.contains(&it.entry.key));
         Plan {
             waves: waves(steps),
             keys,
             deployed,
+            installed,
+            held_templates,
         }
     }
 
@@ -133,27 +197,8 @@ impl Plan {
     }
 }
 
-fn needs(Entry { key, record }: &Entry, object: &Value) -> Vec<Key> {
-    let of = |(group, kind), namespace, name: &str| Key::new(group, kind, namespace, name);
-    let mut needs = vec![
-        of(NAMESPACE, "", &key.namespace),
-        of(CRD, "", &format!("{}.{}", record.resource, key.group)),
-    ];
-    match key.group_kind() {
-        CLAIM => needs.push(of(VOLUME, "", text(object, "/spec/volumeName"))),
-        // The token controller deletes a token whose account does not exist.
-        SECRET => {
-            let account = "/metadata/annotations/kubernetes.io~1service-account.name";
-            needs.push(of(ACCOUNT, &key.namespace, text(object, account)));
-        }
-        _ => {}
-    }
-    needs.retain(|it| !it.name.is_empty());
-    needs
-}
-
-/// These get their owner references at the end. Otherwise the owner's controller would be first to
-/// create them, with an empty volume or a new password; or the owner needs them itself.
+/// Otherwise the owner's controller would be first to create these, with an empty volume or a new
+/// password; or the owner needs them itself.
 fn precedes_owners(key: &Key) -> bool {
     matches!(
         key.group_kind(),
@@ -166,6 +211,7 @@ pub(super) fn is_custom(group: &str) -> bool {
     group.contains('.') && !group.ends_with(".k8s.io")
 }
 
+/// A first guess at the order. What comes too early fails, and is tried again.
 fn rank(key: &Key) -> u8 {
     match key.group_kind() {
         NAMESPACE | CRD => 0,
@@ -191,7 +237,8 @@ fn waves(steps: Vec<Step>) -> Vec<Vec<Step>> {
     }
     for step in &steps {
         let key = &step.entry.key;
-        let all = step.needs.iter().chain(&step.owners);
+        let owners = step.owners.iter().filter(|_| !step.precedes_owners);
+        let all = step.needs.iter().chain(owners);
         let known: Vec<&Key> = all.filter(|it| places.contains_key(it)).collect();
         places.insert(key, ((rank(key), 0), known.len()));
         for dependency in known {

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::batch::Key;
-use super::plan::{SECRET, VOLUME};
+use super::plan::{REVISION, SECRET, VOLUME, is_custom};
 use super::report::Note;
 use crate::direct_api::{items, text};
 
@@ -17,7 +17,7 @@ pub(super) enum Skip {
     #[error("had finished and would run again; name it with --only to run it")]
     Finished,
     #[error(
-        "its reclaim policy was Delete, so its data is gone; name it with --only if the disk exists"
+        "it is gone, and its reclaim policy was Delete; name it with --only if the disk still exists"
     )]
     Reclaimed,
 }
@@ -25,20 +25,21 @@ pub(super) enum Skip {
 pub(super) fn skip(key: &Key, object: &Value) -> Option<Skip> {
     let has = |pointer| object.pointer(pointer).is_some();
     let phase = text(object, "/status/phase");
-    let mut references = items(object, "/metadata/ownerReferences").iter();
-    let is_controlled = references.any(|it| it.get("controller") == Some(&Value::Bool(true)));
+    let owners = items(object, "/metadata/ownerReferences");
+    let is_pod = |it: &Value| (text(it, "/apiVersion"), text(it, "/kind")) == ("v1", "Pod");
     let is_derived = match key.group_kind() {
         ("", "ConfigMap") => key.name == "kube-root-ca.crt",
         ("", "Endpoints") => {
             has("/metadata/labels/endpoints.kubernetes.io~1managed-by")
                 || has("/metadata/annotations/endpoints.kubernetes.io~1last-change-trigger-time")
         }
-        ("", "Pod") | ("discovery.k8s.io", "EndpointSlice") => is_controlled,
+        ("", "Pod") | ("discovery.k8s.io", "EndpointSlice") | REVISION => is_controlled(object),
         ("networking.k8s.io", "IPAddress") => {
             text(object, "/spec/parentRef/resource") == "services"
         }
         ("storage.k8s.io", "VolumeAttachment") => true,
-        _ => false,
+        // Such as the claim of an ephemeral volume, which would keep a new pod from starting.
+        _ => !owners.is_empty() && owners.iter().all(is_pod),
     };
     match key.group_kind() {
         _ if is_derived => Some(Skip::Derived),
@@ -49,8 +50,39 @@ pub(super) fn skip(key: &Key, object: &Value) -> Option<Skip> {
             && (phase == "Released"
                 || has("/metadata/annotations/pv.kubernetes.io~1provisioned-by")))
         .then_some(Skip::Reclaimed),
+        (group, _) if is_custom(group) && has_finished(object) => Some(Skip::Finished),
         _ => None,
     }
+}
+
+/// Whether a custom resource is a run that has ended. A phase is no evidence: an installed operator
+/// is `Succeeded` too, and a database can be `Failed`.
+fn has_finished(object: &Value) -> bool {
+    let ends = [
+        "completionTime",
+        "completionTimestamp",
+        "completedAt",
+        "finishedAt",
+    ];
+    let has_end = |field| !text(object, &format!("/status/{field}")).is_empty();
+    let is_result = |it: &Value| {
+        matches!(
+            (text(it, "/type"), text(it, "/status")),
+            ("Succeeded", "True" | "False") | ("Complete" | "Finished", "True")
+        )
+    };
+    // What is ready as well keeps running, and reports only its last operation.
+    (ends.into_iter().any(has_end) || items(object, "/status/conditions").iter().any(is_result))
+        && !has_condition(object, "Ready")
+}
+
+pub(super) fn is_controlled(object: &Value) -> bool {
+    let mut references = items(object, "/metadata/ownerReferences").iter();
+    references.any(|it| it.get("controller") == Some(&Value::Bool(true)))
+}
+
+pub(super) fn is_terminating(object: &Value) -> bool {
+    object.pointer("/metadata/deletionTimestamp").is_some()
 }
 
 pub(super) fn has_condition(object: &Value, kind: &str) -> bool {
@@ -91,6 +123,12 @@ pub(super) fn for_creation(key: &Key, object: &mut Value, notes: &mut Vec<Note>)
             if !managers.any(|it| it.pointer("/fieldsV1/f:spec/f:nodeName").is_some()) {
                 remove(object, "/spec", &["nodeName"]);
             }
+            // Admission computes these, and rejects a pod whose values are out of date.
+            remove(
+                object,
+                "/spec",
+                &["priority", "preemptionPolicy", "overhead"],
+            );
             remove(object, "/spec", &["ephemeralContainers"]);
         }
         SECRET if text(object, "/type") == "kubernetes.io/service-account-token" => {
@@ -116,31 +154,6 @@ pub(super) fn for_creation(key: &Key, object: &mut Value, notes: &mut Vec<Note>)
     if let Some(Value::Array(finalizers)) = object.pointer_mut("/metadata/finalizers") {
         finalizers.retain(|it| !matches!(it.as_str(), Some("foregroundDeletion" | "orphan")));
     }
-}
-
-/// Gives up the address or port of a Service that the apiserver's error names, so that it allocates
-/// another. Returns `None` if the error is about something else.
-pub(super) fn release_allocation(service: &mut Value, error: &str) -> Option<Note> {
-    if error.contains("spec.clusterIPs") && error.contains("failed to allocate IP") {
-        let old = text(service, "/spec/clusterIP").to_owned();
-        return remove(service, "/spec", &["clusterIP", "clusterIPs"]).then_some(Note::NewIp(old));
-    }
-    if error.contains("failed to allocate requested HealthCheck NodePort") {
-        let old = service.pointer("/spec/healthCheckNodePort")?.as_u64()?;
-        remove(service, "/spec", &["healthCheckNodePort"]);
-        return Some(Note::NewPort(old));
-    }
-    let ports = service.pointer_mut("/spec/ports")?.as_array_mut()?;
-    let is_named = |index| error.contains(&format!("spec.ports[{index}].nodePort"));
-    let (_, port) = ports.iter().enumerate().find(|(it, _)| is_named(*it))?;
-    let old = port.get("nodePort")?.as_u64()?;
-    // TCP and UDP can share a port.
-    for port in ports {
-        if port.get("nodePort").and_then(Value::as_u64) == Some(old) {
-            remove(port, "", &["nodePort"]);
-        }
-    }
-    Some(Note::NewPort(old))
 }
 
 /// The saved status. Generations start again, so `observedGeneration` moves with them.

@@ -12,6 +12,7 @@ use crate::cli::output::{OutputFormat, printable, structured, table};
 
 /// Keeps a row on one line.
 const KINDS_SHOWN: usize = 4;
+const NAMES_SHOWN: usize = 3;
 
 #[derive(Deserialize)]
 struct List {
@@ -24,18 +25,24 @@ struct Batch {
     id: String,
     cluster: String,
     user: String,
+    impersonator: Option<String>,
     user_agent: String,
     time: String,
     objects: u64,
     kinds: BTreeMap<String, u64>,
     not_saved: u64,
+    names: Vec<String>,
     replica: Option<String>,
 }
 
-pub(super) fn batches(list: Value) -> Result<String, serde_json::Error> {
+pub(super) fn batches(list: Value, is_filtered: bool) -> Result<String, serde_json::Error> {
     let List { items } = serde_json::from_value(list)?;
     if items.is_empty() {
-        return Ok("The recycle bin is empty.\n".to_owned());
+        let text = match is_filtered {
+            true => "No batch matches.\n",
+            false => "The recycle bin is empty.\n",
+        };
+        return Ok(text.to_owned());
     }
     let row = |it: &Batch| {
         let objects = match it.not_saved {
@@ -47,19 +54,30 @@ pub(super) fn batches(list: Value) -> Result<String, serde_json::Error> {
             it.id.clone(),
             seconds(&it.time),
             it.cluster.clone(),
-            it.user.clone(),
+            caller(&it.user, it.impersonator.as_deref()),
             agent.to_owned(),
             objects,
             kinds(&it.kinds),
+            names(&it.names),
             it.replica.clone().unwrap_or_default(),
         ]
     };
     let has_replicas = items.iter().any(|it| it.replica.is_some());
     let replica = if has_replicas { "REPLICA" } else { "" };
     let head = [
-        "ID", "TIME", "CLUSTER", "USER", "AGENT", "OBJECTS", "KINDS", replica,
+        "ID", "TIME", "CLUSTER", "USER", "AGENT", "OBJECTS", "KINDS", "NAMES", replica,
     ];
     Ok(table(head, &items.iter().map(row).collect::<Vec<_>>()))
+}
+
+fn caller(user: &str, impersonator: Option<&str>) -> String {
+    impersonator.map_or_else(|| user.to_owned(), |it| format!("{it} as {user}"))
+}
+
+fn names(all: &[String]) -> String {
+    let shown = all.iter().take(NAMES_SHOWN).map(String::as_str);
+    let more = (all.len() > NAMES_SHOWN).then_some("...");
+    Vec::from_iter(shown.chain(more)).join(", ")
 }
 
 /// A namespace or CRD explains the rest of its batch, so it is first.
@@ -90,7 +108,7 @@ pub(super) fn objects(entries: &[Entry], format: OutputFormat) -> String {
                 key.kind.clone(),
                 key.namespace.clone(),
                 key.name.clone(),
-                record.user.clone(),
+                caller(&record.user, record.impersonator.as_deref()),
                 seconds(&record.time),
                 missing.unwrap_or_else(|| "yes".to_owned()),
             ]

@@ -34,7 +34,9 @@ pub(super) enum Note {
     Adopted,
     #[error("a controller had created it empty, and the saved settings were added")]
     AccountFilled,
-    #[error("its volume {0} is gone with its data; the claim gets a new, empty volume")]
+    #[error(
+        "its volume {0} is gone with its data; the claim gets a new, empty one, to be filled from a backup"
+    )]
     VolumeGone(String),
     #[error("its volume {0} is gone; the claim is pending until it exists again")]
     VolumeAwaited(String),
@@ -44,6 +46,64 @@ pub(super) enum Note {
     Release(&'static str),
     #[error("this Helm record cannot be read and stays `uninstalling`; run `helm rollback`")]
     UnknownRelease,
+    #[error(
+        "Helm takes its release as uninstalled; run `helm rollback {name} {revision} -n {namespace}`"
+    )]
+    Uninstalled {
+        namespace: String,
+        name: String,
+        revision: u64,
+    },
+    #[error(
+        "had the external address {0}, and its load balancer may get another; check it, and update \
+         DNS and firewalls"
+    )]
+    AddressLost(String),
+    #[error("had the address {0}; check that it gets the same, or update DNS")]
+    AddressMayChange(String),
+    #[error(
+        "exists with other contents ({0}); compare with `sluice bin diff`, and for the saved \
+         version delete it and repeat the command"
+    )]
+    Differs(String),
+    #[error("its controller has created it again, with other contents ({0})")]
+    Regenerated(String),
+    #[error(
+        "is paused and the batch has no ReplicaSet of it, so it has no pods until `kubectl rollout resume`"
+    )]
+    Paused,
+    #[error(
+        "some of its pods were not updated yet, and all start from the newest template; check their version"
+    )]
+    NewestTemplate,
+    #[error(
+        "may have had dependents that were deleted past the gateway; check that its controller \
+         creates them again"
+    )]
+    DependentsUnknown,
+    #[error("is still being deleted, and the restore waits for that: {0}")]
+    Terminating(String),
+    #[error(
+        "the apiserver can validate it only once its namespace, CRD or service account is back"
+    )]
+    Unchecked,
+}
+
+impl Note {
+    /// Whether the object is not back, or cannot work, until a person does something.
+    fn needs_attention(&self) -> bool {
+        matches!(
+            self,
+            Note::VolumeGone(_)
+                | Note::VolumeAwaited(_)
+                | Note::UnknownRelease
+                | Note::Uninstalled { .. }
+                | Note::AddressLost(_)
+                | Note::Differs(_)
+                | Note::Paused
+                | Note::NewestTemplate
+        )
+    }
 }
 
 /// Why an object was not restored.
@@ -53,8 +113,21 @@ pub(super) enum Failure {
     NotSaved(String),
     #[error("it needs {0}, which could not be restored")]
     Needs(Key),
-    #[error("it is still being deleted; check its finalizers, or raise --timeout")]
-    Terminating,
+    #[error("it is still being deleted: {0}")]
+    Terminating(String),
+    #[error("the user of --target cannot {0} it")]
+    Forbidden(&'static str),
+    #[error(
+        "a partition held some of its pods at a revision that is not in the batch; name it with \
+         --only to start all of them from the newest template"
+    )]
+    RevisionMissing,
+    #[error("its controller has not seen it yet; check the controller manager")]
+    Unobserved,
+    #[error("it is not bound yet, so its volume {0} stays at Retain; check the controller manager")]
+    Unbound(String),
+    #[error("its volume {0} is being deleted; wait until it is gone")]
+    VolumeTerminating(String),
     #[error("it was deleted again during the restore")]
     Vanished,
     #[error("it exists, but was not established in time; check its conditions")]
@@ -62,14 +135,41 @@ pub(super) enum Failure {
     #[error("its volume {0} belongs to another claim")]
     VolumeTaken(String),
     #[error(
-        "its volume {0} is being deleted or reclaimed; wait until it is gone, or set its reclaim \
-         policy to Retain"
+        "the volume {0} still exists, but its reclaim policy is about to erase it; run this at once: \
+         kubectl patch pv {0} -p '{{\"spec\":{{\"persistentVolumeReclaimPolicy\":\"Retain\"}}}}'"
     )]
-    VolumeReclaiming(String),
+    VolumeAtRisk(String),
     #[error("it was created, but is not complete: {0}")]
     Unfinished(Box<Failure>),
     #[error(transparent)]
     Api(#[from] sluice_kube::Error),
+}
+
+impl Failure {
+    pub(super) fn cause(&self) -> &Failure {
+        match self {
+            Failure::Unfinished(cause) => cause,
+            other => other,
+        }
+    }
+
+    /// Whether waiting may end it.
+    pub(super) fn is_temporary(&self) -> bool {
+        match self.cause() {
+            Failure::Api(error) => error.status().is_some_and(|it| {
+                it.is_server_error() || it == http::StatusCode::TOO_MANY_REQUESTS
+            }),
+            cause => matches!(
+                cause,
+                Failure::Terminating(_)
+                    | Failure::NotEstablished
+                    | Failure::Unobserved
+                    | Failure::Unbound(_)
+                    | Failure::VolumeTerminating(_)
+                    | Failure::VolumeAtRisk(_)
+            ),
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -89,6 +189,23 @@ pub(super) struct Item {
 }
 
 impl Item {
+    pub(super) fn failure(&self) -> Option<&Failure> {
+        match &self.outcome {
+            Outcome::Failed(failure) => Some(failure),
+            _ => None,
+        }
+    }
+
+    /// Whether the restore has created it, even if that is not complete.
+    pub(super) fn is_written(&self) -> bool {
+        self.uid.is_some() && !matches!(self.outcome, Outcome::Skipped(_))
+    }
+
+    fn needs_attention(&self) -> bool {
+        matches!(self.outcome, Outcome::Skipped(Skip::Reclaimed))
+            || self.notes.iter().any(Note::needs_attention)
+    }
+
     fn result(&self) -> (&'static str, Option<String>) {
         match &self.outcome {
             Outcome::Restored => ("restored", None),
@@ -102,6 +219,8 @@ impl Item {
 pub(super) struct Report {
     pub(super) is_dry_run: bool,
     pub(super) items: BTreeMap<Key, Item>,
+    /// Why the batches may have more than was restored.
+    pub(super) doubt: Option<String>,
 }
 
 impl Report {
@@ -114,6 +233,10 @@ impl Report {
         self.count("failed")
     }
 
+    pub(super) fn needs_attention(&self) -> bool {
+        self.doubt.is_some() || self.items.values().any(Item::needs_attention)
+    }
+
     pub(super) fn json(&self) -> Value {
         let item = |(key, item): (&Key, &Item)| {
             let (result, reason) = item.result();
@@ -121,6 +244,7 @@ impl Report {
             json!({
                 "group": key.group, "kind": key.kind, "namespace": key.namespace, "name": key.name,
                 "result": result, "reason": reason, "notes": notes,
+                "needsAttention": item.needs_attention(),
             })
         };
         json!({
@@ -128,41 +252,80 @@ impl Report {
             "restored": self.count("restored"),
             "skipped": self.count("skipped"),
             "failed": self.failures(),
+            "needsAttention": self.needs_attention(),
+            "warning": self.doubt,
             "items": self.items.iter().map(item).collect::<Vec<_>>(),
         })
     }
 
-    pub(super) fn text(&self) -> String {
-        let [mut restored, mut skipped, mut failed, mut notes] = [const { Groups::new() }; 4];
+    fn sections(&self) -> Sections<'_> {
+        let mut all = Sections::default();
         for (key, item) in &self.items {
             let (groups, title) = match &item.outcome {
-                Outcome::Restored => (&mut restored, String::new()),
-                Outcome::Skipped(why) => (&mut skipped, why.to_string()),
-                Outcome::Failed(why) => (&mut failed, why.to_string()),
+                Outcome::Restored => (&mut all.restored, String::new()),
+                Outcome::Skipped(why @ Skip::Reclaimed) => (&mut all.attention, why.to_string()),
+                Outcome::Skipped(why @ Skip::Finished) => (&mut all.finished, why.to_string()),
+                Outcome::Skipped(why) => (&mut all.skipped, why.to_string()),
+                Outcome::Failed(why) => (&mut all.failed, why.to_string()),
             };
             groups.entry(title).or_default().push(key);
             for note in &item.notes {
-                notes.entry(note.to_string()).or_default().push(key);
+                let groups = match note {
+                    Note::Unchecked => {
+                        all.unchecked += 1;
+                        continue;
+                    }
+                    note if note.needs_attention() => &mut all.attention,
+                    _ => &mut all.notes,
+                };
+                groups.entry(note.to_string()).or_default().push(key);
             }
         }
+        all
+    }
+
+    /// What a dry run has found that is less than a full restore. Empty if there is nothing.
+    pub(super) fn problems(&self) -> String {
+        let (all, mut out) = (self.sections(), String::new());
+        write_section(
+            &mut out,
+            "Cannot be restored as things are now:",
+            &all.failed,
+        );
+        write_section(&mut out, "Will need attention:", &all.attention);
+        write_section(&mut out, "Will be skipped:", &all.finished);
+        write_section(&mut out, "Notes:", &all.notes);
+        out
+    }
+
+    pub(super) fn text(&self) -> String {
+        let all = self.sections();
         let [done, left, undone] = match self.is_dry_run {
             true => ["Would restore", "Would skip", "Cannot restore"],
             false => ["Restored", "Skipped", "Could not restore"],
         };
         let mut out = format!("{done}: {}\n", self.count("restored"));
-        if let Some(keys) = restored.get("") {
+        if let Some(keys) = all.restored.get("") {
             let _ = writeln!(out, "  {}", kinds(keys.iter().copied()));
         }
-        let _ = writeln!(out, "{left}: {}", self.count("skipped"));
-        write_groups(&mut out, &skipped);
-        let _ = writeln!(out, "{undone}: {}", self.failures());
-        write_groups(&mut out, &failed);
-        if !notes.is_empty() {
-            out.push_str("Notes:\n");
-            write_groups(&mut out, &notes);
+        if all.unchecked > 0 {
+            let _ = writeln!(out, "  For each of {}, {}.", all.unchecked, Note::Unchecked);
         }
-        if !restored.is_empty() {
+        let _ = writeln!(out, "{left}: {}", self.count("skipped"));
+        write_groups(&mut out, &all.skipped);
+        write_groups(&mut out, &all.finished);
+        let _ = writeln!(out, "{undone}: {}", self.failures());
+        write_groups(&mut out, &all.failed);
+        write_section(&mut out, "Notes:", &all.notes);
+        if !all.restored.is_empty() {
             out.push_str(LOSSES);
+        }
+        if self.needs_attention() {
+            out.push_str("Needs attention:\n");
+            write_groups(&mut out, &all.attention);
+        }
+        if let Some(doubt) = &self.doubt {
+            let _ = writeln!(out, "  {}; repeat the command later", printable(doubt));
         }
         out
     }
@@ -170,6 +333,24 @@ impl Report {
 
 /// Objects by reason.
 type Groups<'a> = BTreeMap<String, Vec<&'a Key>>;
+
+#[derive(Default)]
+struct Sections<'a> {
+    restored: Groups<'a>,
+    skipped: Groups<'a>,
+    finished: Groups<'a>,
+    failed: Groups<'a>,
+    attention: Groups<'a>,
+    notes: Groups<'a>,
+    unchecked: usize,
+}
+
+fn write_section(out: &mut String, title: &str, groups: &Groups<'_>) {
+    if !groups.is_empty() {
+        let _ = writeln!(out, "{title}");
+        write_groups(out, groups);
+    }
+}
 
 fn write_groups(out: &mut String, groups: &Groups<'_>) {
     for (reason, keys) in groups {

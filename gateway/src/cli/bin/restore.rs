@@ -1,17 +1,23 @@
-//! Runs a restore: prints the plan, then restores its waves in order.
+//! Runs a restore: checks the cluster, prints the plan with its problems, then restores in passes.
+//!
+//! A pass takes its waves in order, and waits only briefly. What fails is tried again in the next
+//! pass, because it may depend on something that comes later, such as the backend of a webhook.
 
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt as _, stream};
 use sluice_migrate::Report as _;
 
+use super::batch::Key;
+use super::dry_run::Permissions;
 use super::owners::Lookups;
 use super::plan::{self, Plan, Step};
 use super::prepare::Skip;
-use super::report::{self, Item, Note, Outcome, Report};
+use super::report::{self, Failure, Item, Note, Outcome, Report};
 use super::session::Session;
 use super::step::{CONCURRENCY, Run};
-use super::{BinError, RestoreArgs, batch};
+use super::{BinError, RestoreArgs, batch, helm, identity};
 use crate::cli::fleet::Fleet;
 
 /// A busy garbage collector deletes twenty objects a second, so a batch that has not grown for this
@@ -19,19 +25,26 @@ use crate::cli::fleet::Fleet;
 const QUIET: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(fleet: &Fleet, args: &RestoreArgs) -> Result<Report, BinError> {
-    let (ids, only) = (&args.ids, &args.only.selectors);
+    let (ids, only) = (&args.selection.ids, &args.selection.only.selectors);
     let mut size = batch::size(fleet, ids).await?;
-    let mut entries = batch::read(fleet, ids).await?;
+    let entries = batch::read(fleet, ids).await?;
     plan::check_selectors(&entries, only)?;
-    let session = Session::open(args).await?;
-    let mut report = Report {
-        is_dry_run: args.dry_run,
-        ..Report::default()
-    };
-    let mut first_ended = None;
+    let session = Session::open(&args.selection, args.timeout).await?;
+    if !args.any_cluster {
+        Box::pin(identity::require_same(&session, &entries)).await?;
+    }
+    let mut plan = Plan::new(entries, only);
+    let preview = Box::pin(preview(&session, &plan)).await;
+    if args.dry_run {
+        return Ok(preview);
+    }
+    for line in preview.problems().lines() {
+        session.say(line);
+    }
+    let (mut report, mut first_ended) = (Report::default(), None);
     loop {
-        Box::pin(execute(&session, &Plan::new(entries, only), &mut report)).await;
-        if args.dry_run || !only.is_empty() {
+        Box::pin(execute(&session, &plan, &mut report)).await;
+        if !only.is_empty() {
             return Ok(report);
         }
         // The cascade may not have ended when the batches were read.
@@ -45,69 +58,134 @@ pub(super) async fn run(fleet: &Fleet, args: &RestoreArgs) -> Result<Report, Bin
         };
         let is_late = first_ended.get_or_insert_with(Instant::now).elapsed() > args.timeout;
         match Box::pin(grown).await {
-            Ok(Some(all)) if !is_late => entries = all,
+            Ok(Some(all)) if !is_late => plan = Plan::new(all, only),
             Ok(None) => return Ok(report),
             Ok(Some(_)) => {
-                session.say("warning: the batch is still growing; repeat the command later");
+                report.doubt = Some("the batch is still growing".to_owned());
                 return Ok(report);
             }
             Err(error) => {
-                session.say(&format!(
-                    "warning: cannot check for late deletions: {error}"
-                ));
+                report.doubt = Some(format!("cannot check for late deletions: {error}"));
                 return Ok(report);
             }
         }
+        announce(
+            &session,
+            &plan,
+            &report,
+            "The garbage collector has deleted more:",
+        );
     }
 }
 
-/// Restores what has no result in `report` yet.
-async fn execute(session: &Session<'_>, plan: &Plan, report: &mut Report) {
+/// The waves of the steps that have no result in `report`.
+fn remaining<'p>(plan: &'p Plan, report: &Report) -> Vec<Vec<&'p Step>> {
     let is_new = |step: &&Step| !report.items.contains_key(&step.entry.key);
     let waves = plan.waves.iter();
     let waves = waves.map(|wave| wave.iter().filter(is_new).collect::<Vec<_>>());
-    let waves: Vec<_> = waves.filter(|wave| !wave.is_empty()).collect();
-    if waves.is_empty() {
-        return;
-    }
-    session.say(&match report.items.is_empty() {
-        true => format!("Plan for {}:", session.server()),
-        false => "The garbage collector has deleted more:".to_owned(),
-    });
-    for (number, wave) in (1..).zip(&waves) {
+    waves.filter(|wave| !wave.is_empty()).collect()
+}
+
+fn announce(session: &Session<'_>, plan: &Plan, report: &Report, title: &str) {
+    for (number, wave) in (1..).zip(remaining(plan, report)) {
+        if number == 1 {
+            session.say(title);
+        }
         let kinds = report::kinds(wave.iter().map(|it| &it.entry.key));
         session.say(&format!("  {number}. {kinds}"));
     }
-    let phase = if report.is_dry_run {
-        "checking"
-    } else {
-        "restoring"
+}
+
+async fn preview(session: &Session<'_>, plan: &Plan) -> Report {
+    let mut report = Report {
+        is_dry_run: true,
+        ..Report::default()
     };
-    let total = waves.iter().map(|it| it.len() as u64).sum();
-    session.progress.begin(phase, "objects", Some(total));
-    let lookups = &Lookups::default();
-    let (mut done, mut unfinished) = (0, Vec::new());
-    for wave in waves {
+    announce(
+        session,
+        plan,
+        &report,
+        &format!("Plan for {}:", session.server()),
+    );
+    let total = plan.steps().count() as u64;
+    session.progress.begin("checking", "objects", Some(total));
+    Box::pin(pass(session, plan, &mut report, BTreeMap::new())).await;
+    session.progress.end();
+    helm::note_uninstalled(session, plan, &mut report).await;
+    report
+}
+
+/// Restores what has no result in `report` yet, and what has failed.
+async fn execute(session: &Session<'_>, plan: &Plan, report: &mut Report) {
+    let total = plan.steps().count() as u64;
+    session.progress.begin("restoring", "objects", Some(total));
+    session.made_progress();
+    loop {
+        let failed = report.items.extract_if(.., |_, it| it.failure().is_some());
+        let failed: BTreeMap<_, _> = failed.collect();
+        let before = failed.len();
+        Box::pin(pass(session, plan, report, failed)).await;
+        if report.failures() < before {
+            session.made_progress();
+        }
+        if !wait_for_retry(session, report).await {
+            break;
+        }
+    }
+    session.progress.end();
+    helm::note_uninstalled(session, plan, report).await;
+}
+
+/// Pauses and returns true if another pass may restore more.
+async fn wait_for_retry(session: &Session<'_>, report: &Report) -> bool {
+    let failures = || (report.items.iter()).filter_map(|(key, it)| Some((key, it.failure()?)));
+    if let Some((key, failure)) = failures().find(|it| it.1.is_temporary()) {
+        return session.wait(&format!("{key}: {failure}")).await;
+    }
+    // A rejection can be for lack of something that was just restored, or that a cache lacks.
+    let has_written = report.items.values().any(Item::is_written);
+    let is_rejected = |it: &Failure| matches!(it.cause(), Failure::Api(_) | Failure::Vanished);
+    match failures().find(|it| has_written && is_rejected(it.1)) {
+        Some((key, failure)) => session.pause(key, failure).await,
+        None => false,
+    }
+}
+
+/// Runs each step without a result once. `earlier` has the results of their last attempt.
+async fn pass(
+    session: &Session<'_>,
+    plan: &Plan,
+    report: &mut Report,
+    earlier: BTreeMap<Key, Item>,
+) {
+    let (lookups, permissions) = (&Lookups::default(), &Permissions::default());
+    let (mut done, mut unfinished) = (report.items.len() as u64, Vec::new());
+    let mut has_new = false;
+    let created = |step: &Step| earlier.get(&step.entry.key).filter(|it| it.uid.is_some());
+    for wave in remaining(plan, report) {
         let run = &Run {
             session,
             plan,
             report,
             lookups,
+            permissions,
         };
-        let started = wave
-            .into_iter()
-            .map(|step| async move { (step, run.start(step).await) });
+        let started = wave.into_iter().map(|step| async move {
+            let notes = created(step).map(|it| it.notes.clone());
+            (step, run.start(step, notes.unwrap_or_default()).await)
+        });
         let results = stream::iter(started).buffer_unordered(CONCURRENCY);
-        let results = results.inspect(|(_, (item, _))| {
+        let results = results.inspect(|(step, (item, _))| {
             done += 1;
             session.progress.at(done, 0);
-            if !matches!(item.outcome, Outcome::Failed(_)) {
+            if item.uid.is_some() && created(step).is_none() {
+                has_new = true;
                 session.made_progress();
             }
         });
         let results: Vec<_> = results.collect().await;
         for (step, (item, state)) in results {
-            if state.awaits_owners && !matches!(item.outcome, Outcome::Failed(_)) {
+            if state.awaits_owners && item.failure().is_none() {
                 unfinished.push((step, state));
             }
             report.items.insert(step.entry.key.clone(), item);
@@ -118,10 +196,11 @@ async fn execute(session: &Session<'_>, plan: &Plan, report: &mut Report) {
         plan,
         report,
         lookups,
+        permissions,
     };
-    let adopted = match report.is_dry_run {
-        true => Vec::new(),
-        false => Box::pin(run.adopt_survivors()).await,
+    let adopted = match has_new && !report.is_dry_run {
+        true => Box::pin(run.adopt_survivors()).await,
+        false => Vec::new(),
     };
     let resumed = unfinished.into_iter();
     let resumed = resumed.map(|(step, state)| async move {
@@ -140,5 +219,4 @@ async fn execute(session: &Session<'_>, plan: &Plan, report: &mut Report) {
         });
         item.notes.push(Note::Adopted);
     }
-    session.progress.end();
 }

@@ -2,20 +2,20 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use http::{Method, StatusCode};
 use serde_json::Value;
-use sluice_kube::{Error, Limits, Path, Request, Response};
+use sluice_kube::{Client, Error, Limits, Path, Request, Response};
 use sluice_migrate::Report as _;
-use sluice_proxy::upstream::{Cluster, UpstreamError};
 
-use super::RestoreArgs;
-use crate::cli::kubeconfig::{Target, TargetError};
+use super::Selection;
+use super::batch::Key;
+use super::report::Failure;
+use crate::cli::kubeconfig::{self, Target, TargetError};
 use crate::cli::output::printable;
 use crate::cli::progress::Progress;
-use crate::direct_api::Api;
+use crate::direct_api::{items, text};
 
 /// The field manager of every write. An object that still has it was not restored to the end.
 pub(super) const MANAGER: &str = "sluice-restore";
@@ -26,6 +26,10 @@ const LIMITS: Limits = Limits {
     bytes: 64 << 20,
 };
 const PAUSE: Duration = Duration::from_millis(500);
+/// How long one object holds up the later ones before it is deferred, and how long caches may lag.
+const BRIEFLY: Duration = Duration::from_secs(5);
+/// So that a webhook which hangs does not hold up the plan.
+const DRY_RUN_TIMEOUT: &str = "10s";
 const MESSAGE_INTERVAL: Duration = Duration::from_secs(10);
 /// A credential that is rejected this soon has not expired, so a new one would not help.
 const CREDENTIAL_AGE_MIN: Duration = Duration::from_secs(10);
@@ -34,43 +38,46 @@ const CREDENTIAL_AGE_MIN: Duration = Duration::from_secs(10);
 pub(in crate::cli) enum ConnectError {
     #[error(transparent)]
     Kubeconfig(#[from] TargetError),
-    #[error(transparent)]
-    Cluster(#[from] UpstreamError),
     #[error("cannot use {0}: {1}")]
     Server(String, Error),
 }
 
 struct Connection {
-    api: Api,
+    transport: kubeconfig::Connection,
     server: String,
     opened: Instant,
-    _cluster: Arc<Cluster>,
 }
 
 impl Connection {
-    async fn open(args: &RestoreArgs) -> Result<Self, ConnectError> {
+    async fn open(args: &Selection) -> Result<Self, ConnectError> {
         let target = Target::load(Some(&args.target), args.target_context.as_deref(), None)?;
-        let cluster = Cluster::spawn(target.spec)?;
-        let server = cluster.endpoints().pop().map(|it| it.id.to_string());
-        let server = server.unwrap_or_default();
-        let connected = async {
-            let api = Api::connect(&cluster, &server).await?;
-            // Any authenticated user may read this.
-            api.client_with(LIMITS).get(Path::fixed("/api")).await?;
-            Ok(api)
-        };
-        let api = connected.await;
-        Ok(Connection {
-            api: api.map_err(|error| ConnectError::Server(server.clone(), error))?,
-            server,
+        let connection = Connection {
+            transport: target.connect()?,
+            server: target.server().to_owned(),
             opened: Instant::now(),
-            _cluster: cluster,
-        })
+        };
+        // Any authenticated user may read this.
+        match connection.client().get(Path::fixed("/api")).await {
+            Ok(_) => Ok(connection),
+            Err(error) => Err(ConnectError::Server(connection.server, error)),
+        }
+    }
+
+    fn client(&self) -> Client<'_> {
+        Client::new(&self.transport, LIMITS)
     }
 }
 
+/// A creation that failed.
+pub(super) struct Rejection {
+    pub(super) error: Error,
+    /// The fields that the apiserver found invalid.
+    pub(super) fields: Vec<String>,
+}
+
 pub(super) struct Session<'a> {
-    args: &'a RestoreArgs,
+    args: &'a Selection,
+    timeout: Duration,
     pub(super) progress: Progress,
     connection: RefCell<Rc<Connection>>,
     is_reconnecting: Cell<bool>,
@@ -80,9 +87,10 @@ pub(super) struct Session<'a> {
 }
 
 impl<'a> Session<'a> {
-    pub(super) async fn open(args: &'a RestoreArgs) -> Result<Self, ConnectError> {
+    pub(super) async fn open(args: &'a Selection, timeout: Duration) -> Result<Self, ConnectError> {
         Ok(Session {
             args,
+            timeout,
             progress: Progress::new(),
             connection: RefCell::new(Rc::new(Box::pin(Connection::open(args)).await?)),
             is_reconnecting: Cell::new(false),
@@ -107,9 +115,19 @@ impl<'a> Session<'a> {
     /// Sleeps before another attempt, or returns false if the time is up. All objects share the
     /// timeout, so that a thousand stuck objects take no longer than one.
     pub(super) async fn wait(&self, cause: &str) -> bool {
+        self.wait_up_to(self.timeout, cause).await
+    }
+
+    /// As [`Session::wait`], but only briefly after the last progress.
+    pub(super) async fn pause(&self, key: &Key, cause: &Failure) -> bool {
+        let cause = format!("{key}: {cause}");
+        self.wait_up_to(self.timeout.min(BRIEFLY), &cause).await
+    }
+
+    async fn wait_up_to(&self, limit: Duration, cause: &str) -> bool {
         let since = self.waiting_since.get().unwrap_or_else(Instant::now);
         self.waiting_since.set(Some(since));
-        if since.elapsed() >= self.args.timeout {
+        if since.elapsed() >= limit {
             return false;
         }
         let last = self.last_message.get();
@@ -121,27 +139,43 @@ impl<'a> Session<'a> {
         true
     }
 
-    /// Repeats a request while the error is temporary. That is safe for writes too: a creation
-    /// then conflicts, and a patch has the same effect or fails its precondition.
-    pub(super) async fn send(&self, request: Request) -> Result<Value, Error> {
+    /// Repeats a request while the server is unreachable or busy. That is safe for writes too: a
+    /// creation then conflicts, and a patch has the same effect or fails its precondition.
+    async fn exchange(&self, request: Request) -> Result<Response, Error> {
         loop {
             let connection = Rc::clone(&self.connection.borrow());
-            let client = connection.api.client_with(LIMITS);
-            let response = Box::pin(client.send(request.clone())).await;
-            let error = match response.and_then(Response::json) {
-                Ok(value) => return Ok(value),
-                Err(error) => error,
+            let result = Box::pin(connection.client().send(request.clone())).await;
+            let (is_broken, cause) = match &result {
+                Err(error @ (Error::Unreachable(_) | Error::Timeout(_))) => {
+                    (true, error.to_string())
+                }
+                Ok(Response { status, .. }) if *status == StatusCode::TOO_MANY_REQUESTS => {
+                    (false, status.to_string())
+                }
+                Ok(Response { status, .. })
+                    if *status == StatusCode::UNAUTHORIZED
+                        && connection.opened.elapsed() >= CREDENTIAL_AGE_MIN =>
+                {
+                    (true, status.to_string())
+                }
+                _ => return result,
             };
-            let is_broken = matches!(error, Error::Unreachable(_) | Error::Timeout(_))
-                || (error.status() == Some(StatusCode::UNAUTHORIZED)
-                    && connection.opened.elapsed() >= CREDENTIAL_AGE_MIN);
-            if !(is_broken || is_temporary(&error)) || !self.wait(&error.to_string()).await {
-                return Err(error);
+            let limit = if is_broken {
+                self.timeout
+            } else {
+                self.timeout.min(BRIEFLY)
+            };
+            if !self.wait_up_to(limit, &cause).await {
+                return result;
             }
             if is_broken {
                 self.replace(&connection).await;
             }
         }
+    }
+
+    pub(super) async fn send(&self, request: Request) -> Result<Value, Error> {
+        self.exchange(request).await?.json()
     }
 
     /// Also runs the kubeconfig's plugin again. If it fails, the next attempt fails and comes back.
@@ -158,8 +192,7 @@ impl<'a> Session<'a> {
     /// Sends a request once, for resources that may well be unavailable.
     pub(super) async fn try_once(&self, request: Request) -> Result<Value, Error> {
         let connection = Rc::clone(&self.connection.borrow());
-        let client = connection.api.client_with(LIMITS);
-        Box::pin(client.send(request)).await?.json()
+        Box::pin(connection.client().send(request)).await?.json()
     }
 
     pub(super) async fn get(&self, path: Path) -> Result<Option<Value>, Error> {
@@ -169,10 +202,31 @@ impl<'a> Session<'a> {
         }
     }
 
-    pub(super) async fn create(&self, collection: Path, object: &Value) -> Result<Value, Error> {
-        let request = Request::new(Method::POST, collection).param("fieldManager", MANAGER);
-        let body = object.to_string().into();
-        self.send(request.body("application/json", body)).await
+    pub(super) async fn create(
+        &self,
+        collection: Path,
+        object: &Value,
+        is_dry_run: bool,
+    ) -> Result<Value, Rejection> {
+        let mut request = write(Method::POST, collection, object);
+        if is_dry_run {
+            request = request.param("dryRun", "All");
+            request = request.param("timeout", DRY_RUN_TIMEOUT);
+        }
+        let mut fields = Vec::new();
+        let created = self.exchange(request).await.and_then(|response| {
+            if response.status == StatusCode::UNPROCESSABLE_ENTITY {
+                let status = sluice_core::json::read(&response.body).unwrap_or_default();
+                let causes = items(&status, "/details/causes").iter();
+                fields.extend(causes.map(|it| text(it, "/field").to_owned()));
+            }
+            response.json()
+        });
+        created.map_err(|error| Rejection { error, fields })
+    }
+
+    pub(super) async fn update(&self, path: Path, object: &Value) -> Result<Value, Error> {
+        self.send(write(Method::PUT, path, object)).await
     }
 
     pub(super) async fn patch(&self, path: Path, patch: &Value) -> Result<Value, Error> {
@@ -191,13 +245,9 @@ impl<'a> Session<'a> {
     }
 }
 
-fn is_temporary(error: &Error) -> bool {
-    match error.status().map(|it| it.as_u16()) {
-        Some(429 | 502..=504) => true,
-        // The webhook's pods may have just been restored.
-        Some(500) => error.to_string().contains("webhook"),
-        _ => false,
-    }
+fn write(method: Method, path: Path, object: &Value) -> Request {
+    let request = Request::new(method, path).param("fieldManager", MANAGER);
+    request.body("application/json", object.to_string().into())
 }
 
 pub(super) fn is_conflict(error: &Error) -> bool {

@@ -8,17 +8,18 @@ use serde_json::{Value, json};
 use sluice_kube::Error;
 
 use super::batch::Entry;
-use super::helm;
-use super::owners::{Lookups, adoption};
-use super::plan::{ACCOUNT, CLAIM, CRD, NAMESPACE, Plan, Step, VOLUME, is_custom};
-use super::prepare::{self, Skip, has_condition, set};
+use super::dry_run::Permissions;
+use super::owners::Lookups;
+use super::plan::{CLAIM, CRD, NAMESPACE, Plan, REPLICA_SET, SERVICE, Step, VOLUME, is_custom};
+use super::prepare::{self, Skip, has_condition, is_terminating, set};
 use super::report::{Failure, Item, Note, Outcome, Report};
-use super::session::{MANAGER, Session, is_conflict};
+use super::session::{MANAGER, Rejection, Session, is_conflict};
+use super::{helm, rollout, service};
 use crate::direct_api::{items, text};
 
 /// Hides latency, and stays within one user's share of an apiserver.
 pub(super) const CONCURRENCY: usize = 16;
-/// For conflicts with controllers, and for an apiserver whose caches lag.
+/// For conflicts with controllers.
 pub(super) const ATTEMPTS_MAX: usize = 10;
 
 /// What the steps of one wave share.
@@ -28,17 +29,18 @@ pub(super) struct Run<'a> {
     /// The results of the earlier waves.
     pub(super) report: &'a Report,
     pub(super) lookups: &'a Lookups,
+    pub(super) permissions: &'a Permissions,
 }
 
 /// A step's result so far.
 #[derive(Default)]
 pub(super) struct State {
-    uid: Option<String>,
-    notes: Vec<Note>,
+    pub(super) uid: Option<String>,
+    pub(super) notes: Vec<Note>,
     /// [`Run::resume`] has to come back to it after all owners are restored.
     pub(super) awaits_owners: bool,
     /// The object was saved with its owner, and has not been deleted yet.
-    is_survivor: bool,
+    pub(super) is_survivor: bool,
 }
 
 impl State {
@@ -51,19 +53,26 @@ impl State {
     }
 }
 
-fn uid(object: &Value) -> &str {
+pub(super) fn uid(object: &Value) -> &str {
     text(object, "/metadata/uid")
 }
 
-fn is_unfinished(live: &Value) -> bool {
+pub(super) fn is_unfinished(live: &Value) -> bool {
     let mut managers = items(live, "/metadata/managedFields").iter();
     managers.any(|it| text(it, "/manager") == MANAGER)
 }
 
 impl Run<'_> {
-    pub(super) async fn start(&self, step: &Step) -> (Item, State) {
+    /// `notes` are those of an earlier attempt that created the object.
+    pub(super) async fn start(&self, step: &Step, notes: Vec<Note>) -> (Item, State) {
         let mut state = State::default();
         let result = Box::pin(self.restore(step, &mut state)).await;
+        let new = std::mem::replace(&mut state.notes, notes);
+        for note in new {
+            if !state.notes.contains(&note) {
+                state.notes.push(note);
+            }
+        }
         (state.item(result), state)
     }
 
@@ -71,7 +80,7 @@ impl Run<'_> {
         let entry = &step.entry;
         if state.is_survivor {
             // The garbage collector may have deleted it by now.
-            let (mut item, _) = self.start(step).await;
+            let (mut item, _) = self.start(step, Vec::new()).await;
             if item.notes.is_empty() && matches!(item.outcome, Outcome::Skipped(_)) {
                 item.notes = state.notes;
             }
@@ -89,190 +98,164 @@ impl Run<'_> {
 
     async fn restore(&self, step: &Step, state: &mut State) -> Result<Outcome, Failure> {
         let entry = &step.entry;
-        if let Some(skip) = step.skip {
+        let has_volume = entry.key.group_kind() == VOLUME && self.check_volume(entry).await?;
+        if let Some(skip) = step.skip.filter(|_| !has_volume) {
             return Ok(Outcome::Skipped(skip));
         }
         let Some(saved) = entry.object() else {
             let live = self.session.get(entry.path()).await.ok().flatten();
-            let live = live.filter(|it| it.pointer("/metadata/deletionTimestamp").is_none());
+            let live = live.filter(|it| !is_terminating(it));
             let why = entry.record.not_saved.clone().unwrap_or_default();
             state.uid = Some(uid(&live.ok_or(Failure::NotSaved(why))?).to_owned());
             return Ok(Outcome::Skipped(Skip::Exists));
         };
-        let mut is_container_new = false;
-        for need in &step.needs {
-            match self.report.items.get(need).map(|it| (&it.outcome, &it.uid)) {
-                Some(
-                    (Outcome::Failed(_), None) | (Outcome::Failed(Failure::NotEstablished), _),
-                ) => {
-                    return Err(Failure::Needs(need.clone()));
-                }
-                Some((Outcome::Restored, _)) => {
-                    is_container_new |= matches!(need.group_kind(), NAMESPACE | CRD);
-                }
-                _ => {}
-            }
-        }
-        if self.report.is_dry_run && is_container_new {
+        self.check_needs(step, &saved)?;
+        if self.report.is_dry_run && self.needs_new(step, &[NAMESPACE, CRD]) {
             // What exists now is about to be deleted with its namespace or CRD.
-            return self.pretend(entry, &saved, state).await;
+            return self.pretend(step, &saved, state).await;
         }
         let mut attempts = 1..ATTEMPTS_MAX;
         let live = loop {
             *state = State::default();
-            match self.existing(entry).await? {
+            let live = self.existing(entry, &mut state.notes).await?;
+            if let Some(deployment) = &step.revision_of
+                && !live.as_ref().is_some_and(is_unfinished)
+                && self.is_replaced(deployment).await?
+            {
+                return Ok(Outcome::Skipped(Skip::Derived));
+            }
+            match live {
                 Some(live) if is_unfinished(&live) => break live,
-                Some(live) => match self.keep(step, &saved, &live, state).await {
+                Some(live) => match Box::pin(self.keep(step, &saved, &live, state)).await {
                     Err(Failure::Api(error))
                         if (is_conflict(&error)
                             || error.status() == Some(StatusCode::NOT_FOUND))
                             && attempts.next().is_some() => {}
                     result => return result,
                 },
-                None if self.report.is_dry_run => return self.pretend(entry, &saved, state).await,
-                None => match Box::pin(self.create(step, &saved, state)).await {
+                None if self.report.is_dry_run => return self.pretend(step, &saved, state).await,
+                None => match Box::pin(self.create(step, &saved, &mut state.notes)).await {
                     Ok(live) => break live,
                     // A controller was faster, or a response was lost.
                     Err(Failure::Api(error))
                         if is_conflict(&error) && attempts.next().is_some() => {}
-                    Err(failure) => return Err(failure),
+                    Err(failure) => {
+                        state.notes.clear();
+                        return Err(failure);
+                    }
                 },
             }
         };
         state.uid = Some(uid(&live).to_owned());
         if !self.report.is_dry_run {
-            Box::pin(self.finish(entry, &saved, live, state)).await?;
             self.until_established(entry).await?;
+            Box::pin(self.finish(entry, &saved, live, state)).await?;
         }
         Ok(Outcome::Restored)
     }
 
-    /// The object of this name, after any deletion of it has ended.
-    async fn existing(&self, entry: &Entry) -> Result<Option<Value>, Failure> {
-        loop {
-            let live = self.session.get(entry.path()).await?;
-            let deleted = |it: &Value| it.pointer("/metadata/deletionTimestamp").is_some();
-            if !live.as_ref().is_some_and(deleted) {
-                return Ok(live);
-            }
-            let cause = format!("{} is still being deleted", entry.key);
-            if self.report.is_dry_run {
-                self.session.say(&format!("would wait: {cause}"));
-                return Ok(None);
-            }
-            if !self.session.wait(&cause).await {
-                return Err(Failure::Terminating);
+    fn check_needs(&self, step: &Step, saved: &Value) -> Result<(), Failure> {
+        for need in &step.needs {
+            // Unless it is paused, a Deployment can make a ReplicaSet itself.
+            let is_optional = need.group_kind() == REPLICA_SET && !rollout::is_paused(saved);
+            let is_missing = self.report.items.get(need).is_some_and(|it| {
+                matches!(
+                    (it.failure(), &it.uid),
+                    (Some(_), None) | (Some(Failure::NotEstablished), _)
+                )
+            });
+            if is_missing && !is_optional {
+                return Err(Failure::Needs(need.clone()));
             }
         }
-    }
-
-    /// Leaves an existing object as it is, except for a blank default account and for references
-    /// to owners that have new UIDs.
-    async fn keep(
-        &self,
-        step: &Step,
-        saved: &Value,
-        live: &Value,
-        state: &mut State,
-    ) -> Result<Outcome, Failure> {
-        let entry = &step.entry;
-        state.uid = Some(uid(live).to_owned());
-        let is_replacement = entry.key.group_kind() == ACCOUNT
-            && entry.key.name == "default"
-            && uid(live) != uid(saved);
-        if is_replacement && let Some(patch) = prepare::account_settings(saved, live) {
-            if !self.report.is_dry_run {
-                self.session.patch(entry.path(), &patch).await?;
-                self.restore_managers(entry, saved, live, &[]).await?;
-            }
-            state.notes.push(Note::AccountFilled);
-            return Ok(Outcome::Restored);
-        }
-        if uid(live) == uid(saved) && !self.report.is_dry_run {
-            let owners = self.owners(&entry.key, saved).await?;
-            (state.is_survivor, state.awaits_owners) = (true, owners.is_pending);
-            let uids = owners
-                .uids
-                .iter()
-                .map(|(old, new)| (old.clone(), new.as_str()));
-            if let Some(patch) = adoption(live, &uids.collect()) {
-                self.session.patch_other(entry.path(), &patch).await?;
-                state.notes.push(Note::Adopted);
-                // Older collectors delete without checking that the object is unchanged.
-                state.awaits_owners = true;
-            }
-        }
-        self.until_established(entry).await?;
-        Ok(Outcome::Skipped(Skip::Exists))
+        Ok(())
     }
 
     async fn pretend(
         &self,
-        entry: &Entry,
+        step: &Step,
         saved: &Value,
         state: &mut State,
     ) -> Result<Outcome, Failure> {
-        Box::pin(self.prepare(entry, saved, &mut state.notes)).await?;
+        Box::pin(self.check_creation(step, saved, &mut state.notes)).await?;
         state.uid = Some(uid(saved).to_owned());
         Ok(Outcome::Restored)
     }
 
-    async fn prepare(
+    /// The object to create.
+    pub(super) async fn prepare(
         &self,
-        Entry { key, .. }: &Entry,
+        step: &Step,
         saved: &Value,
         notes: &mut Vec<Note>,
     ) -> Result<Value, Failure> {
-        let mut object = saved.clone();
+        let (key, mut object) = (&step.entry.key, saved.clone());
         let owners = self.owners(key, saved).await?;
         notes.extend(owners.gone);
         notes.extend(helm::reinstate(&mut object, &self.plan.deployed));
+        notes.extend(service::lost_addresses(key, saved, None));
+        // The contents of a namespace or CRD are saved completely.
+        let mut needs = step.needs.iter().map(|it| it.group_kind());
+        let is_content = needs.any(|it| matches!(it, NAMESPACE | CRD));
+        if is_custom(&key.group) && !is_content && step.owners.is_empty() {
+            notes.push(Note::DependentsUnknown);
+        }
         prepare::for_creation(key, &mut object, notes);
         if !owners.references.is_empty() {
-            set(
-                &mut object,
-                "/metadata",
-                "ownerReferences",
-                owners.references,
-            );
+            let references = owners.references;
+            set(&mut object, "/metadata", "ownerReferences", references);
         }
         match key.group_kind() {
             VOLUME => self.prepare_volume(&mut object, notes),
             CLAIM => (self.prepare_claim((key, uid(saved)), &mut object, notes)).await?,
-            _ => {}
+            _ => self.prepare_rollout(step, &mut object, notes)?,
         }
         Ok(object)
     }
 
-    async fn create(
+    /// Creates the object, or in a dry run asks the apiserver whether it would.
+    pub(super) async fn create(
         &self,
         step: &Step,
         saved: &Value,
-        state: &mut State,
+        notes: &mut Vec<Note>,
     ) -> Result<Value, Failure> {
-        let (entry, mut notes) = (&step.entry, Vec::new());
-        let mut object = self.prepare(entry, saved, &mut notes).await?;
-        let mut attempts = 1..ATTEMPTS_MAX;
+        let (entry, is_dry_run) = (&step.entry, self.report.is_dry_run);
+        let mut object = self.prepare(step, saved, notes).await?;
         loop {
-            let error = match self.session.create(entry.collection(), &object).await {
-                Ok(live) => {
-                    state.notes = notes;
-                    return Ok(live);
-                }
-                Err(error) => error,
+            let created = self.session.create(entry.collection(), &object, is_dry_run);
+            let rejection = match created.await {
+                Ok(live) => return Ok(live),
+                Err(rejection) => rejection,
             };
-            let message = error.to_string();
-            if entry.key.group_kind() == ("", "Service")
-                && let Some(note) = prepare::release_allocation(&mut object, &message)
-            {
-                notes.push(note);
-                continue;
-            }
-            let may_pass = !step.needs.is_empty() && is_stale(&error) && attempts.next().is_some();
-            if !may_pass || !self.session.wait(&message).await {
-                return Err(error.into());
+            match Box::pin(self.release_allocation(entry, &mut object, &rejection)).await {
+                Some(note) => notes.push(note),
+                None => return Err(rejection.error.into()),
             }
         }
+    }
+
+    /// Removes the address or port from a Service for which it was rejected.
+    async fn release_allocation(
+        &self,
+        entry: &Entry,
+        object: &mut Value,
+        rejection: &Rejection,
+    ) -> Option<Note> {
+        if entry.key.group_kind() != SERVICE {
+            return None;
+        }
+        if rejection.error.status() != Some(StatusCode::INTERNAL_SERVER_ERROR) {
+            let mut fields = rejection.fields.iter();
+            return fields.find_map(|it| service::release_allocation(object, it));
+        }
+        // A webhook fails with 500 too, but would do so without the port as well.
+        let mut without = object.clone();
+        let note = service::release_allocation(&mut without, service::HEALTH_PORT)?;
+        let trial = self.session.create(entry.collection(), &without, true);
+        trial.await.ok()?;
+        *object = without;
+        Some(note)
     }
 
     async fn finish(
@@ -302,6 +285,10 @@ impl Run<'_> {
         state: &mut State,
     ) -> Result<(), Failure> {
         let version = |live: &Value| text(live, "/metadata/resourceVersion").to_owned();
+        live = Box::pin(self.finish_rollout(entry, saved, live)).await?;
+        if entry.key.group_kind() == CLAIM {
+            Box::pin(self.finish_claim(&entry.key, &live)).await?;
+        }
         // Any status manager is a controller, whose status is newer, or an earlier attempt.
         let mut managers = items(&live, "/metadata/managedFields").iter();
         if is_custom(&entry.key.group)
@@ -347,7 +334,7 @@ impl Run<'_> {
     }
 
     /// A write of its own, because a creation makes its sender the manager of all fields.
-    async fn restore_managers(
+    pub(super) async fn restore_managers(
         &self,
         entry: &Entry,
         saved: &Value,
@@ -359,31 +346,22 @@ impl Run<'_> {
         self.session.patch(entry.path(), &patch).await.map(drop)
     }
 
-    async fn until_established(&self, entry: &Entry) -> Result<(), Failure> {
+    pub(super) async fn until_established(&self, entry: &Entry) -> Result<(), Failure> {
         if entry.key.group_kind() != CRD || self.report.is_dry_run {
             return Ok(());
         }
-        let cause = format!("{} is not established yet", entry.key);
         loop {
             let live = self.session.get(entry.path()).await?;
             if has_condition(&live.ok_or(Failure::Vanished)?, "Established") {
                 return Ok(());
             }
-            if !self.session.wait(&cause).await {
+            if !self
+                .session
+                .pause(&entry.key, &Failure::NotEstablished)
+                .await
+            {
                 return Err(Failure::NotEstablished);
             }
         }
-    }
-}
-
-/// Whether an apiserver may not have seen a restored namespace, CRD or service account yet.
-fn is_stale(error: &Error) -> bool {
-    let message = error.to_string();
-    match error.status() {
-        Some(StatusCode::NOT_FOUND) => true,
-        Some(StatusCode::FORBIDDEN | StatusCode::METHOD_NOT_ALLOWED) => {
-            message.contains("terminat") || message.contains("error looking up service account")
-        }
-        _ => false,
     }
 }

@@ -3,9 +3,11 @@
 use serde_json::{Value, json};
 
 use super::batch::{Entry, Key, Lines, parse_id};
+use super::compare::changes;
 use super::plan::{Plan, Selector};
 use super::prepare::{self, Skip};
 use super::report::{Failure, Item, Note, Outcome, Report};
+use super::service;
 
 /// `path` is `GROUP/KIND/NAMESPACE/NAME`, and each owner `API-VERSION KIND NAME`.
 fn line(path: &str, owners: &[&str], mut object: Value) -> Value {
@@ -75,7 +77,7 @@ fn only_adds_what_an_object_cannot_exist_without() {
     let claim = plan(&shop(), &["persistentvolumeclaim/data"]);
     assert_eq!(names(&claim), ["shop", "disk", "data"]);
     let widget = plan(&shop(), &["widgets.a.io/shop/w"]);
-    assert_eq!(names(&widget), ["shop widgets.a.io", "w"]);
+    assert_eq!(names(&widget), ["shop widgets.a.io", "password", "w"]);
     assert!(
         plan(&shop(), &["Widget/other/w", "Widget.b.io/w"])
             .waves
@@ -115,6 +117,95 @@ fn a_finished_job_runs_again_only_if_it_is_named() {
     let lines = [line("batch/Job/n/migrate", &[], done)];
     assert_eq!(plan(&lines, &[]).waves[0][0].skip, Some(Skip::Finished));
     assert_eq!(plan(&lines, &["Job/migrate"]).waves[0][0].skip, None);
+}
+
+#[test]
+fn only_a_namespace_or_crd_includes_its_contents() {
+    let mut lines = shop();
+    lines.push(line("/ConfigMap/other/stays", &[], json!({})));
+    let expected = [
+        "shop widgets.a.io",
+        "disk password",
+        "data",
+        "db",
+        "w",
+        "owned",
+    ];
+    assert_eq!(names(&plan(&lines, &["Namespace/shop"])), expected);
+    let crd = plan(&lines, &["customresourcedefinition/widgets.a.io"]);
+    assert_eq!(names(&crd), ["shop widgets.a.io", "password", "w"]);
+}
+
+#[test]
+fn a_workload_and_its_owner_need_its_claims() {
+    let set = json!({"spec": {"volumeClaimTemplates": [{"metadata": {"name": "data"}}]}});
+    let volumes = json!([{"persistentVolumeClaim": {"claimName": "files"}}]);
+    let web = json!({"spec": {"template": {"spec": {"volumes": volumes}}}});
+    let mut lines = vec![
+        line("a.io/Database/n/main", &[], json!({})),
+        line("apps/StatefulSet/n/db", &["a.io/v1 Database main"], set),
+        line("apps/Deployment/n/web", &[], web),
+    ];
+    for claim in ["data-db-0", "data-db-10", "data-db-old", "files"] {
+        lines.push(line(
+            &format!("/PersistentVolumeClaim/n/{claim}"),
+            &[],
+            json!({}),
+        ));
+    }
+    let plan = plan(&lines, &[]);
+    let needs = |name: &str| {
+        let step = plan.steps().find(|it| it.entry.key.name == name).unwrap();
+        Vec::from_iter(step.needs.iter().map(|it| it.name.as_str())).join(" ")
+    };
+    let claims = "data-db-0 data-db-10";
+    assert_eq!(["main", "db", "web"].map(needs), [claims, claims, "files"]);
+}
+
+#[test]
+fn finished_runs_and_what_a_pod_owns_are_left_out() {
+    let skip = |path: &str, owners: &[&str], status: Value| {
+        plan(&[line(path, owners, json!({"status": status}))], &[]).waves[0][0].skip
+    };
+    let condition = |kind, status| json!({"conditions": [{"type": kind, "status": status}]});
+    let run = |status| skip("ci.io/Run/n/a", &[], status);
+    assert_eq!(run(condition("Succeeded", "False")), Some(Skip::Finished));
+    assert_eq!(run(json!({"finishedAt": "2026"})), Some(Skip::Finished));
+    assert_eq!(run(condition("Succeeded", "Unknown")), None);
+    assert_eq!(run(json!({"phase": "Succeeded"})), None);
+    let claim = skip("/PersistentVolumeClaim/n/a", &["v1 Pod p"], json!({}));
+    assert_eq!(claim, Some(Skip::Derived));
+}
+
+#[test]
+fn a_pod_loses_what_admission_computes() {
+    let spec = json!({"priorityClassName": "a", "priority": 1, "preemptionPolicy": "Never", "overhead": {}});
+    let mut pod = json!({"spec": spec});
+    prepare::for_creation(&Key::new("", "Pod", "n", "a"), &mut pod, &mut Vec::new());
+    assert_eq!(pod["spec"], json!({"priorityClassName": "a"}));
+}
+
+#[test]
+fn a_comparison_ignores_what_is_assigned_and_hides_secrets() {
+    let service = |ip, port, target| json!({"metadata": {"uid": ip}, "spec": {"clusterIP": ip, "ports": [{"nodePort": port, "port": target}]}});
+    let key = Key::new("", "Service", "n", "a");
+    let found = changes(&key, &service("1", 1, 80), &service("2", 2, 81));
+    let expected = json!([{"field": "spec.ports[0].port", "saved": 80, "live": 81}]);
+    assert_eq!(json!(found), expected);
+    let secret = json!({"data": {"password": "hunter2"}});
+    let found = changes(&Key::new("", "Secret", "n", "a"), &secret, &json!({}));
+    let expected = json!([{"field": "data.password", "saved": "(hidden)", "live": null}]);
+    assert_eq!(json!(found), expected);
+}
+
+#[test]
+fn an_external_address_is_lost_unless_it_is_requested_or_back() {
+    let key = Key::new("", "Service", "n", "a");
+    let saved = json!({"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}}});
+    let lost = |live| service::lost_addresses(&key, &saved, live);
+    assert_eq!(lost(None), Some(Note::AddressLost("192.0.2.1".to_owned())));
+    let requested = json!({"spec": {"loadBalancerIP": "192.0.2.1"}});
+    assert_eq!([lost(Some(&saved)), lost(Some(&requested))], [None, None]);
 }
 
 #[test]
@@ -166,11 +257,7 @@ fn the_report_is_short_and_cannot_control_the_terminal() {
             .insert(Key::new("", "Service", "n", name), item);
     };
     add("web", Outcome::Restored, vec![Note::NewPort(30080)]);
-    add(
-        "\u{1b}[2J",
-        Outcome::Failed(Failure::Terminating),
-        Vec::new(),
-    );
+    add("\u{1b}[2J", Outcome::Failed(Failure::Vanished), Vec::new());
     for n in 0..1000 {
         add(&format!("s{n}"), Outcome::Skipped(Skip::Exists), Vec::new());
     }

@@ -4,11 +4,12 @@
 //! controller fills in the UID. With the old UID it would be released, and perhaps reclaimed.
 
 use serde_json::{Value, json};
+use sluice_bin::volumes::{POLICY_ANNOTATION, RETAINED_LABEL, release_patch};
 use sluice_kube::Resource;
 
-use super::batch::Key;
+use super::batch::{Entry, Key};
 use super::plan::{CLAIM, VOLUME};
-use super::prepare::remove;
+use super::prepare::{is_terminating, remove};
 use super::report::{Failure, Note, Outcome};
 use super::session::is_conflict;
 use super::step::{ATTEMPTS_MAX, Run};
@@ -31,7 +32,51 @@ fn is_retained(volume: &Value) -> bool {
     text(volume, "/spec/persistentVolumeReclaimPolicy") == "Retain"
 }
 
+/// The reclaim policy that `retainVolumes` has replaced.
+fn own_policy(volume: &Value) -> Option<&str> {
+    volume.pointer("/metadata/labels")?.get(RETAINED_LABEL)?;
+    let policy = volume.pointer(ANNOTATIONS)?.get(POLICY_ANNOTATION)?;
+    policy.as_str().filter(|_| is_retained(volume))
+}
+
 impl Run<'_> {
+    /// Whether a deleted volume still exists, as it does while it is bound. Fails if it is then
+    /// about to be erased.
+    pub(super) async fn check_volume(&self, entry: &Entry) -> Result<bool, Failure> {
+        match self.session.get(entry.path()).await? {
+            Some(live) if is_terminating(&live) && !is_retained(&live) => {
+                Err(Failure::VolumeAtRisk(entry.key.name.clone()))
+            }
+            live => Ok(live.is_some()),
+        }
+    }
+
+    /// Gives a volume that the bin has retained its own policy back. That is safe only once it is
+    /// bound to the new claim: a provisioner erases a volume that is still `Released`.
+    pub(super) async fn finish_claim(&self, key: &Key, claim: &Value) -> Result<(), Failure> {
+        let name = text(claim, "/spec/volumeName");
+        if name.is_empty() {
+            return Ok(());
+        }
+        let path = VOLUMES.object("", name);
+        while let Some(volume) = self.session.get(path.clone()).await?
+            && let Some(policy) = own_policy(&volume)
+        {
+            if text(&volume, "/status/phase") == "Bound"
+                && text(&volume, "/spec/claimRef/uid") == text(claim, "/metadata/uid")
+            {
+                let patch = release_patch(text(&volume, "/metadata/resourceVersion"), policy);
+                self.session.patch_other(path, &patch).await?;
+                break;
+            }
+            let failure = Failure::Unbound(name.to_owned());
+            if !self.session.pause(key, &failure).await {
+                return Err(failure);
+            }
+        }
+        Ok(())
+    }
+
     pub(super) fn prepare_volume(&self, volume: &mut Value, notes: &mut Vec<Note>) {
         // A volume that was released long ago must not go to a stranger's claim of the same name.
         if text(volume, "/status/phase") == "Bound" || self.plan.keys.contains(&claim_of(volume)) {
@@ -87,16 +132,11 @@ impl Run<'_> {
                 return Err(Failure::VolumeTaken(name.to_owned()));
             }
             // A provisioner may be erasing it right now.
-            if !is_retained(&volume) || volume.pointer("/metadata/deletionTimestamp").is_some() {
-                if self.report.is_dry_run
-                    || !(self
-                        .session
-                        .wait(&format!("volume {name} is being reclaimed")))
-                    .await
-                {
-                    return Err(Failure::VolumeReclaiming(name.to_owned()));
-                }
-                continue;
+            if !is_retained(&volume) {
+                return Err(Failure::VolumeAtRisk(name.to_owned()));
+            }
+            if is_terminating(&volume) {
+                return Err(Failure::VolumeTerminating(name.to_owned()));
             }
             if self.report.is_dry_run {
                 return Ok(true);

@@ -17,6 +17,7 @@ const GUARDS: &str = "/admin/v1/guards";
 const OVERRIDE: &str = "/admin/v1/guards/override";
 const BREAKERS: &str = "/admin/v1/breakers";
 const BREAKER_RAMP: &str = "/admin/v1/breakers/ramp";
+const BIN_PURGE: &str = "/admin/v1/bin/purge";
 const BREAKER_RESET: &str = "/admin/v1/breakers/reset";
 
 /// Whether a POST of `path` is meant for all replicas. A drain, for one, is not.
@@ -100,7 +101,9 @@ pub(in crate::cli) fn print_change(
 async fn send(replica: &Replica, path: &str, body: &Value) -> Outcome {
     let result = async { replica.client()?.post(path, body).await }.await;
     // Already closed: by an earlier attempt, or through a replica that shares its breakers.
-    let is_closed = |error| path == BREAKER_RESET && has_status(error, StatusCode::NOT_FOUND);
+    // A batch of the recycle bin is on one replica only.
+    let may_be_missing = [BREAKER_RESET, BIN_PURGE].contains(&path);
+    let is_closed = |error| may_be_missing && has_status(error, StatusCode::NOT_FOUND);
     Outcome {
         is_harmless: result.as_ref().is_err_and(is_closed),
         ..Outcome::new(replica, result)

@@ -29,6 +29,10 @@ pub(super) enum ClientCaError {
         "the cluster has had several client CAs, and nothing shows which are current; name the apiservers' --client-ca-file with --client-ca-cert"
     )]
     Ambiguous,
+    #[error(
+        "neither the cluster nor the kubeconfig names a client CA; name the apiservers' --client-ca-file with --client-ca-cert"
+    )]
+    Unpublished,
     #[error("cannot issue a certificate: {0}")]
     Issue(#[from] rcgen::Error),
 }
@@ -70,6 +74,7 @@ fn choose(args: &InitArgs, survey: &mut Survey) -> Result<Vec<Root>, ClientCaErr
         (Some(file), _) => Some(read(Some(file))?)
             .filter(|it| !it.is_empty())
             .ok_or_else(|| ClientCaError::Empty(file.display().to_string()))?,
+        (None, 0) if survey.is_ca_public => return Err(ClientCaError::Unpublished),
         (None, 0) => parse(&survey.ca),
         (None, 1) => published.clone(),
         (None, _) => current(args, survey, &published)?,

@@ -8,6 +8,7 @@ use http::StatusCode;
 use rustls_pki_types::{CertificateDer, ServerName};
 use serde_json::Value;
 use sluice_config::EndpointUrl;
+use sluice_core::net::material::Material;
 use sluice_core::net::tls::{Pem, client_config};
 use sluice_kube::{Limits, Path, Request};
 use sluice_proxy::upstream::{
@@ -20,12 +21,15 @@ use tokio_rustls::TlsConnector;
 use super::InitArgs;
 use super::authorizers::are_node_and_rbac;
 use super::pki::names_in;
-use crate::cli::kubeconfig::Target;
+use crate::cli::kubeconfig::{Target, TargetError};
 use crate::direct_api::{Api, items, strings, text};
 use crate::live::identity::{AUTHENTICATION_CONFIG, flag_values};
 use crate::live::service::{AGENTS_NEED_IT, SERVICE, SERVICE_NAME, has_agents};
 use crate::live::{certificates, until_probed};
 use crate::publish::{Slice, local_address};
+
+/// Every namespace has it.
+const ROOT_CA: &str = "/api/v1/namespaces/default/configmaps/kube-root-ca.crt";
 
 /// The metrics of an apiserver with hundreds of CRDs take tens of megabytes.
 const METRICS: Limits = Limits {
@@ -39,6 +43,8 @@ pub(super) enum SurveyError {
     ServiceIsNeeded,
     #[error("there is no server")]
     NoServer,
+    #[error(transparent)]
+    Kubeconfig(#[from] TargetError),
     #[error("cannot use {server}, the server in {file}: {problem}")]
     UnusableServer {
         server: Arc<str>,
@@ -67,6 +73,8 @@ pub(super) struct Survey {
     pub(super) server_name: Option<String>,
     /// Verifies the apiservers.
     pub(super) ca: Vec<u8>,
+    /// Whether `ca` is the system's bundle, which must never verify clients.
+    pub(super) is_ca_public: bool,
     /// Every CA that has been in their `--client-ca-file`.
     pub(super) client_ca: Option<Vec<u8>>,
     pub(super) has_ca_probe: bool,
@@ -118,20 +126,63 @@ async fn read(api: &Api, path: &'static str) -> Result<Value, SurveyError> {
     }
 }
 
+fn unusable(target: &Target, problem: String) -> SurveyError {
+    SurveyError::UnusableServer {
+        server: target.server().into(),
+        file: target.origin.clone(),
+        problem,
+    }
+}
+
+/// The kubeconfig's server, if the gateway can use it as an endpoint.
+async fn as_endpoint(args: &InitArgs, target: &Target) -> Result<Option<String>, SurveyError> {
+    if target.spec.endpoints.is_empty() {
+        return Ok(None);
+    }
+    let cluster = probe(target.spec.clone()).await?;
+    let server = cluster.endpoints().pop().ok_or(SurveyError::NoServer)?;
+    match problem(&server) {
+        None => Ok(Some(server.id.to_string())),
+        // It may be a load balancer with a public certificate, which --ca-cert does not verify.
+        Some(_) if !target.has_own_ca && args.ca_cert.is_some() => Ok(None),
+        Some(problem) => Err(unusable(target, problem.to_owned())),
+    }
+}
+
+/// How to reach the apiservers behind a server that has its own CA and credentials.
+async fn behind(args: &InitArgs, api: &Api, seed: &mut ClusterSpec) -> Result<(), SurveyError> {
+    let published = read(api, ROOT_CA).await?;
+    let published = Some(text(&published, "/data/ca.crt")).filter(|it| !it.is_empty());
+    let published = published.map(|it| Material::inline(ROOT_CA.into(), it.as_bytes().into()));
+    let file = |path: &Option<std::path::PathBuf>| path.clone().map(Material::from);
+    seed.tls.ca_file = (file(&args.ca_cert).or(published)).or(seed.tls.ca_file.take());
+    seed.tls.server_name = None;
+    seed.credentials = CredentialsSpec {
+        client_cert_file: file(&args.client_cert),
+        client_key_file: file(&args.client_key),
+        token_file: file(&args.token_file),
+    };
+    Ok(())
+}
+
 impl Survey {
     pub(super) async fn take(args: &InitArgs, target: Target) -> Result<Survey, SurveyError> {
-        let seed = target.spec;
-        let cluster = probe(seed.clone()).await?;
-        let server = cluster.endpoints().pop().ok_or(SurveyError::NoServer)?;
-        if let Some(problem) = problem(&server) {
-            return Err(SurveyError::UnusableServer {
-                server: Arc::clone(&server.id),
-                file: target.origin,
-                problem: problem.to_owned(),
-            });
+        let (server, api) = (
+            as_endpoint(args, &target).await?,
+            Api::over(target.connect()?),
+        );
+        let response = api
+            .client()
+            .send(Request::get(Path::fixed("/version")))
+            .await;
+        response.map_err(|error| unusable(&target, error.to_string()))?;
+        let (mut survey, mut seed) = (Survey::default(), target.spec.clone());
+        if target.has_path() {
+            behind(args, &api, &mut seed).await?;
         }
-        let api = Api::connect(&cluster, &server.id).await?;
-        let mut survey = Survey::default();
+        survey.is_ca_public = !target.has_own_ca
+            && args.ca_cert.is_none()
+            && seed.tls.ca_file == target.spec.tls.ca_file;
         if let Some(ca) = &seed.tls.ca_file {
             survey.ca = ca.read().map_err(SurveyError::Authority)?;
         }
@@ -139,10 +190,8 @@ impl Survey {
         if args.publish_service && has_agents(&api).await? {
             return Err(SurveyError::ServiceIsNeeded);
         }
-        let mut reached = survey.find(args, &api, &seed, &server.id).await?;
-        survey
-            .names
-            .extend(named_server(&server.id).map(|it| it.host().to_owned()));
+        let mut reached = survey.find(args, &api, &seed, server.as_deref()).await?;
+        (survey.names).extend(named_server(target.server()).map(|it| it.host().to_owned()));
         survey.read_names(&reached).await;
         survey.reached = Some(reached.clone());
         reached.credentials = CredentialsSpec::default();
@@ -170,10 +219,10 @@ impl Survey {
         args: &InitArgs,
         api: &Api,
         seed: &ClusterSpec,
-        server: &str,
+        server: Option<&str>,
     ) -> Result<ClusterSpec, SurveyError> {
         let mut urls: Vec<String> = args.apiserver.iter().map(ToString::to_string).collect();
-        let named = named_server(server);
+        let named = server.and_then(named_server);
         // Without the CA, somebody else runs the control plane and replaces its addresses.
         let is_managed = args.ca_cert.is_none() && named.is_some() && !args.publish_service;
         let reads_slice = urls.is_empty() && !is_managed;
@@ -186,11 +235,22 @@ impl Survey {
         if let Some(found) = self.choose(seed, &urls).await? {
             self.are_published = reads_slice;
             self.read_authorizers(&found).await;
-            if reads_slice && !args.publish_service && named.is_some() {
+            if let Some(server) = server
+                && reads_slice
+                && !args.publish_service
+                && named.is_some()
+            {
                 self.add_reserve(&found, server).await?;
             }
             return Ok(found);
         }
+        let Some(server) = server else {
+            let mut notes = std::mem::take(&mut self.notes);
+            notes.push(
+                "the kubeconfig's server cannot be an endpoint, because the gateway connects to apiservers directly: without a proxy-url, a path or `as`, and with the cluster's CA".to_owned(),
+            );
+            return Err(SurveyError::NoApiserver { notes });
+        };
         if reads_slice {
             self.notes.push(
                 "the cluster publishes no apiserver that this host can reach, so the kubeconfig's server is the only endpoint; list the apiservers with --apiserver".to_owned(),

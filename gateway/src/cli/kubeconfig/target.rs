@@ -5,14 +5,24 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use serde_json::json;
 use sluice_config::EndpointUrl;
 use sluice_core::net::material::Material;
 use sluice_proxy::upstream::{ClusterSpec, CredentialsSpec};
 
+use super::connection::{Connection, ConnectionError, Route};
 use super::exec::PluginError;
 use super::{Context, Files};
 use crate::cli::admin_client::{AdminClientError, Source};
+
+/// Where Debian, Red Hat, SUSE and the BSDs keep their CAs.
+const SYSTEM_BUNDLES: [&str; 4] = [
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/ssl/ca-bundle.pem",
+    "/etc/ssl/cert.pem",
+];
 
 #[derive(Debug, thiserror::Error)]
 pub(in crate::cli) enum TargetError {
@@ -22,13 +32,21 @@ pub(in crate::cli) enum TargetError {
     File { path: String, problem: String },
     #[error("{0} has no current-context; choose one with --context")]
     NoContext(String),
-    #[error("{0}: invalid server: {1}")]
-    InvalidServer(String, String),
-    #[error("{0}: the server must be an https URL")]
-    NotHttps(String),
-    #[error("{0} has no certificate-authority; add one")]
+    #[error("{0}: invalid server; write https://HOST[:PORT][/PATH]")]
+    InvalidServer(String),
+    #[error(
+        "{0}: a name in `as`, `as-groups`, `as-uid` or `as-user-extra` has a control character"
+    )]
+    InvalidImpersonation(String),
+    #[error("{0}: {1}")]
+    Connection(String, ConnectionError),
+    #[error(
+        "{0} has no certificate-authority, and this system has no CA bundle; set SSL_CERT_FILE"
+    )]
     NoAuthority(String),
-    #[error("{0}: a user with `{1}` is not supported; choose another context with --context")]
+    #[error(
+        "{0}: a user with `{1}` is not supported; use a certificate, a token or an exec plugin"
+    )]
     Unsupported(String, &'static str),
     #[error("{file}: the exec plugin {command:?} {error}")]
     Plugin {
@@ -55,8 +73,12 @@ pub(in crate::cli) struct Target {
     pub(in crate::cli) cluster: String,
     /// The files that were read, for messages.
     pub(in crate::cli) origin: String,
-    /// Has one endpoint, the kubeconfig's server.
+    /// The server as an endpoint, with the CA and the credential. It has no endpoint if the gateway
+    /// could not use the server as one, because of a path or a proxy.
     pub(in crate::cli) spec: ClusterSpec,
+    /// False if the system's CAs or the default one stand in.
+    pub(in crate::cli) has_own_ca: bool,
+    route: Route,
 }
 
 impl Target {
@@ -82,29 +104,92 @@ impl Target {
         if let Some(key) = context.unsupported_key {
             return Err(TargetError::Unsupported(origin, key));
         }
-        let server = context.server.as_deref().unwrap_or_default();
-        let server = match server.parse::<EndpointUrl>() {
-            Ok(server) => server.to_string(),
-            Err(error) => return Err(TargetError::InvalidServer(origin, error.to_string())),
+        let Some(server) = server_url(context.server.as_deref().unwrap_or_default()) else {
+            return Err(TargetError::InvalidServer(origin));
         };
-        if !server.starts_with("https:") {
-            return Err(TargetError::NotHttps(origin));
-        }
-        let ca = context.authority.take().map(material);
-        let Some(ca) = ca.or_else(|| default_ca.map(|it| Material::from(it.to_owned()))) else {
+        let Some(headers) = headers(&context.impersonation) else {
+            return Err(TargetError::InvalidImpersonation(origin));
+        };
+        let own_ca = context.authority.take().map(material);
+        let authorities = match &own_ca {
+            Some(ca) => vec![ca.clone()],
+            None => {
+                let files = default_ca.map(Path::to_owned).into_iter();
+                files.chain(system_bundle()).map(Material::from).collect()
+            }
+        };
+        let Some(ca) = authorities.first().cloned() else {
             return Err(TargetError::NoAuthority(origin));
         };
-        let mut spec = ClusterSpec::new("kubeconfig", [server]);
-        spec.credentials = credentials(&mut context, &ca)?;
+        let is_plain =
+            server.starts_with("https:") && context.proxy.is_none() && headers.is_empty();
+        let endpoint = server.parse::<EndpointUrl>().ok().filter(|_| is_plain);
+        let mut spec = ClusterSpec::new("kubeconfig", endpoint.map(|it| it.to_string()));
+        spec.credentials = credentials(&mut context, own_ca.as_ref())?;
         spec.tls.ca_file = Some(ca);
         spec.tls.server_name = context.server_name.filter(|it| !it.is_empty());
         spec.health.timeout = Duration::from_secs(5);
         Ok(Target {
+            route: Route {
+                server,
+                server_name: spec.tls.server_name.clone(),
+                proxy: context.proxy,
+                authorities,
+                headers,
+            },
             cluster: context.cluster,
             origin,
             spec,
+            has_own_ca: own_ca.is_some(),
         })
     }
+
+    /// The server's URL.
+    pub(in crate::cli) fn server(&self) -> &str {
+        &self.route.server
+    }
+
+    /// Whether the server is another program, such as Rancher, with credentials and a CA of its own.
+    pub(in crate::cli) fn has_path(&self) -> bool {
+        self.server()
+            .parse::<Uri>()
+            .is_ok_and(|it| it.path() != "/")
+    }
+
+    pub(in crate::cli) fn connect(&self) -> Result<Connection, TargetError> {
+        let connection = Connection::new(&self.route, &self.spec.credentials);
+        connection.map_err(|error| TargetError::Connection(self.origin.clone(), error))
+    }
+}
+
+/// The URL without a slash at its end. As in kubectl, the scheme is optional.
+fn server_url(written: &str) -> Option<String> {
+    let url: Uri = match written.contains("://") {
+        true => written.parse().ok()?,
+        false => format!("https://{written}").parse().ok()?,
+    };
+    let scheme = url
+        .scheme_str()
+        .filter(|it| ["http", "https"].contains(it))?;
+    let authority = url.authority().filter(|it| !it.as_str().contains('@'))?;
+    Some(format!(
+        "{scheme}://{authority}{}",
+        url.path().trim_end_matches('/')
+    ))
+}
+
+fn headers(pairs: &[(String, String)]) -> Option<HeaderMap> {
+    let header = |(name, value): &(String, String)| {
+        let value = HeaderValue::from_bytes(value.as_bytes()).ok()?;
+        Some((name.parse::<HeaderName>().ok()?, value))
+    };
+    pairs.iter().map(header).collect()
+}
+
+fn system_bundle() -> Option<PathBuf> {
+    let named = std::env::var_os("SSL_CERT_FILE").filter(|it| !it.is_empty());
+    let installed = || (SYSTEM_BUNDLES.iter().map(PathBuf::from)).find(|it| it.exists());
+    named.map(PathBuf::from).or_else(installed)
 }
 
 /// As in kubectl, missing files in a list are skipped.
@@ -134,7 +219,10 @@ fn material(source: Source) -> Material {
 }
 
 /// As in client-go, a token or certificate in the file takes precedence over a plugin.
-fn credentials(context: &mut Context, ca: &Material) -> Result<CredentialsSpec, TargetError> {
+fn credentials(
+    context: &mut Context,
+    ca: Option<&Material>,
+) -> Result<CredentialsSpec, TargetError> {
     let has_own = context.token.is_some() || context.certificate.is_some();
     let Some((file, plugin)) = context.plugin.take().filter(|_| !has_own) else {
         return Ok(CredentialsSpec {
@@ -146,7 +234,8 @@ fn credentials(context: &mut Context, ca: &Material) -> Result<CredentialsSpec, 
     let cluster = json!({
         "server": context.server,
         "tls-server-name": context.server_name,
-        "certificate-authority-data": STANDARD.encode(ca.read().unwrap_or_default()),
+        "certificate-authority-data": ca.map(|it| STANDARD.encode(it.read().unwrap_or_default())),
+        "proxy-url": context.proxy,
         "config": context.plugin_config,
     });
     let credential = plugin.run(&file, &cluster);
