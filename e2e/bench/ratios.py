@@ -255,6 +255,10 @@ if profiled := ratio("GET with profiles", "bare", CPU):
           f"at most 1.15: {'over' if profiled[0] > 1.15 else 'ok'}")
 if (events := median("audit log events", "sluice", "rate")) is not None:
     print(f"Audit log: {events:,.0f} events/s on one core, at least 200,000: {'short' if events < 200_000 else 'ok'}")
+if (pruned := median("prune 24 namespaces", "sluice", P50)) is not None:
+    longer = (pruned - median("prune 24 namespaces", "direct", P50)) / 1000
+    print(f"\nRecycle bin: 24 namespaces at once, with 60 CRDs and guards, take {longer:.2f} s longer than directly, "
+          f"at most 3: {'over' if longer > 3 else 'ok'}")
 if binned := ratio("controller deletes a pod", "without", CPU):
     latency = ratio("controller deletes a pod", "without", P50)
     print(f"\nRecycle bin: a controller's pod deletion takes {binned[0]:.2f}x ({binned[1]:.2f}-{binned[2]:.2f}) the CPU and "
