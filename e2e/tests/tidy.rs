@@ -225,7 +225,7 @@ const MODULES: [(&str, &str); 6] = [
     ),
     (
         "gateway/bin",
-        "error keys recent object scope reader target disk doubt bin save maintain inline webhook admin",
+        "error keys recent object scope reader target identity volumes disk doubt bin save maintain inline webhook admin",
     ),
     (
         "gateway/guard",
@@ -323,6 +323,57 @@ fn documents_name_every_metric() {
         .map(|n| (*n).to_owned())
         .collect();
     report("gateway/METRICS.md names every metric", &faults);
+}
+
+/// The lines of a page outside its code blocks.
+fn prose(text: &str) -> impl Iterator<Item = &str> {
+    let mut is_code = false;
+    text.lines().filter(move |line| {
+        is_code ^= line.trim_start().starts_with("```");
+        !is_code
+    })
+}
+
+/// The anchors that GitHub gives to the headings of a page.
+fn anchors(text: &str) -> BTreeSet<String> {
+    let mut all = BTreeSet::new();
+    for heading in prose(text).filter(|it| it.starts_with('#')) {
+        let words = heading.trim_start_matches('#').trim().to_lowercase();
+        let is_dropped = |c: char| !c.is_alphanumeric() && !" -_".contains(c);
+        let anchor = words.replace(is_dropped, "").replace(' ', "-");
+        let repeats = (1..).map(|n| format!("{anchor}-{n}"));
+        let mut candidates = std::iter::once(anchor.clone()).chain(repeats);
+        all.insert(candidates.find(|it| !all.contains(it)).unwrap());
+    }
+    all
+}
+
+#[test]
+fn links_lead_to_a_file_and_a_heading() {
+    let example = anchors("# The `a.b` key\n```\n# code\n```\n## The a.b key");
+    assert_eq!(Vec::from_iter(example), ["the-ab-key", "the-ab-key-1"]);
+    let (mut faults, mut checked) = (Vec::new(), 0);
+    for page in files(&root(), "md") {
+        let text = fs::read_to_string(&page).unwrap();
+        let links = prose(&text).flat_map(|line| line.split("](").skip(1));
+        let links = links.filter_map(|rest| rest.split([')', ' ']).next());
+        for link in links.filter(|it| !it.contains("://")) {
+            let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+            let target = match file {
+                "" => page.clone(),
+                file => page.parent().unwrap().join(file),
+            };
+            let has_anchor = |text: String| anchors(&text).contains(anchor);
+            let is_valid = match anchor {
+                "" => target.exists(),
+                _ => fs::read_to_string(&target).is_ok_and(has_anchor),
+            };
+            checked += 1;
+            faults.extend((!is_valid).then(|| format!("{}: {link}", shown(&page))));
+        }
+    }
+    assert!(checked > 100, "only {checked} links were found");
+    report("a link leads to a file and a heading", &faults);
 }
 
 /// Whether a path that begins with `place` stands in the line: one with something before it, as in

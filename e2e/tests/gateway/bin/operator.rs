@@ -37,7 +37,7 @@ impl<'a> Operator<'a> {
         succeeds(command).await
     }
 
-    fn command(&self, args: &[&str]) -> Command {
+    pub(super) fn command(&self, args: &[&str]) -> Command {
         let mut command = Command::new(binary());
         let admin = self.cluster.dir.path().join("site/admin.kubeconfig");
         command
@@ -65,6 +65,14 @@ impl<'a> Operator<'a> {
         command.arg("--target").arg(&target.config).args(options);
         let running = tokio::task::spawn_blocking(move || command.output().unwrap());
         running.await.unwrap()
+    }
+
+    /// Expects exit code 1, and returns the plan with the progress, and the report.
+    pub(super) async fn fail_to_restore(&self, options: &[&str]) -> (String, String) {
+        let output = self.try_restore(&self.kubectl, options).await;
+        assert_eq!(output.status.code(), Some(1), "{output:?}");
+        let text = |bytes| String::from_utf8(bytes).unwrap();
+        (text(output.stderr), text(output.stdout))
     }
 
     /// Restores this user's batch, and returns the report.

@@ -6,6 +6,9 @@
     reason = "tests fail loudly"
 )]
 
+mod commands;
+mod workloads;
+
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -24,6 +27,7 @@ const NAMESPACES: &str = "/api/v1/namespaces";
 async fn deletions_are_undone_with_one_command() {
     let mut cluster = Cluster::start(true).await;
     let (c, started) = (&cluster, Instant::now());
+    commands::configure(c).await;
     let (release, shop, widgets, files, ()) = tokio::join!(
         Box::pin(uninstall_release(c)),
         Box::pin(delete_namespace(c, "shop")),
@@ -42,7 +46,22 @@ async fn deletions_are_undone_with_one_command() {
     println!("past the gateway: done after {:.1?}", started.elapsed());
 
     // Twice the interval at which the garbage collector discovers resources.
-    tokio::time::sleep(Duration::from_secs(60)).await;
+    tokio::join!(tokio::time::sleep(Duration::from_secs(60)), async {
+        tokio::join!(
+            Box::pin(workloads::a_retained_volume_is_bound_again(c)),
+            Box::pin(workloads::a_workload_waits_for_its_claim(c)),
+            Box::pin(workloads::a_bound_volume_is_not_declared_gone(c)),
+            Box::pin(workloads::rollouts_come_back_as_they_ran(c)),
+            Box::pin(workloads::an_owner_has_its_secret_and_a_finished_run_stays_finished(c)),
+            Box::pin(workloads::a_webhook_does_not_hold_back_its_backend(c)),
+            Box::pin(workloads::a_lost_address_needs_attention(c)),
+            Box::pin(commands::the_manual_works_in_order(c)),
+            Box::pin(commands::another_cluster_is_refused_and_format_one_restores(c)),
+            Box::pin(commands::a_dry_run_asks_the_apiserver(c)),
+            Box::pin(commands::the_kubeconfigs_of_kubectl_work(c)),
+        );
+        Box::pin(workloads::a_dead_metrics_api_is_named_but_no_failure(c)).await;
+    });
     for restored in [
         release,
         shop,
@@ -90,7 +109,7 @@ async fn uninstall_release(cluster: &Cluster) -> Snapshot {
     let mut find_helm = Command::new(package.join("../.ci/tool.sh"));
     find_helm.arg("helm");
     let program = succeeds(find_helm).await;
-    let helm = |line: &str| {
+    let helm_of = |operator: &Operator<'_>, line: &str| {
         let mut command = Command::new(program.trim());
         command
             .env_clear()
@@ -100,6 +119,7 @@ async fn uninstall_release(cluster: &Cluster) -> Snapshot {
             .args(line.split(' '));
         succeeds(command)
     };
+    let helm = |line: &str| helm_of(&operator, line);
     let paths = [
         "/apis/apps/v1/namespaces/default/deployments/released",
         "/api/v1/namespaces/default/services/released",
@@ -120,6 +140,14 @@ async fn uninstall_release(cluster: &Cluster) -> Snapshot {
         get(cluster, paths[2]).await["data"],
         json!({"revision-2": "current"})
     );
+
+    let keeper = Operator::new(cluster, "history-user");
+    helm_of(&keeper, "install kept ./chart -n kept --create-namespace").await;
+    helm_of(&keeper, "uninstall kept -n kept --keep-history").await;
+    let (_, report) = keeper.fail_to_restore(&[]).await;
+    assert_has(&report, &["run `helm rollback kept 1 -n kept`"]);
+    helm_of(&keeper, "rollback kept 1 -n kept").await;
+    helm_of(&keeper, "upgrade kept ./chart -n kept").await;
     restored
 }
 
@@ -282,7 +310,7 @@ async fn delete_files(cluster: &Cluster) -> Snapshot {
         "{shown}"
     );
     assert_has(
-        &operator.restore(&["--dry-run"]).await,
+        &operator.fail_to_restore(&["--dry-run"]).await.1,
         &["Would restore: 7", "Would skip: 1"],
     );
     assert_eq!(get(cluster, &settings).await["code"], 404);
@@ -291,10 +319,17 @@ async fn delete_files(cluster: &Cluster) -> Snapshot {
         &["Restored: 1\n"],
     );
 
-    let report = operator.restore(&[]).await;
+    let (_, report) = operator.fail_to_restore(&[]).await;
+    let differs = "ConfigMap/files/replaced: exists with other contents (data.version)";
+    assert_has(&report, &["Restored: 6\n", differs]);
+    let mut diff = operator.command(&["diff", &id, "--target"]);
+    diff.arg(&operator.kubectl.config);
+    let diff = tokio::task::spawn_blocking(move || diff.output().unwrap());
+    let diff = diff.await.unwrap();
+    assert_eq!(diff.status.code(), Some(1));
     assert_has(
-        &report,
-        &["Restored: 6\n", "ConfigMap/files/replaced: already exists"],
+        &String::from_utf8_lossy(&diff.stdout),
+        &["data.version: \"old\" -> \"new\"", "7 of 8 objects"],
     );
     assert_has(
         &report,

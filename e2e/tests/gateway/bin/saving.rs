@@ -3,6 +3,8 @@
 
 #![expect(clippy::unwrap_used, reason = "tests fail loudly")]
 
+mod fairness;
+
 use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -24,11 +26,11 @@ const SECRETS: &str = "/api/v1/namespaces/default/secrets";
 const COLLECTOR: &str = "system:serviceaccount:kube-system:generic-garbage-collector";
 const NAMESPACE_CONTROLLER: &str = "system:serviceaccount:kube-system:namespace-controller";
 
-const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=\n";
+pub(super) const KEY: &str = "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8=\n";
 const WITH_KEY: &str = "secretsKeyFile: ../bin.key";
 
 /// A file in format 1, with a Secret that `KEY` encrypted.
-const FIXTURE: &str = include_str!("format-v1.jsonl");
+pub(super) const FIXTURE: &str = include_str!("format-v1.jsonl");
 
 struct Rig {
     stack: Stack,
@@ -285,12 +287,18 @@ async fn deletions_are_saved() {
     secrets_are_encrypted_or_listed(&rig).await;
     a_release_is_saved_as_it_was_before_helm_marked_it(&rig).await;
     a_definition_brings_its_objects_and_their_dependents(&rig).await;
+    fairness::a_prune_shares_its_reads_and_can_be_searched(&rig).await;
     a_namespace_is_saved_despite_a_broken_api(&rig).await;
+    fairness::the_real_caller_is_recorded(&rig).await;
+    fairness::a_denied_deletion_is_never_read_or_listed(&rig).await;
+    fairness::a_purge_erases_the_files(&rig).await;
     only_operators_read_objects_and_are_audited(&rig).await;
     a_failure_warns_or_denies(&rig).await;
     the_webhook_saves_what_bypasses_the_gateway(&rig).await;
     a_file_of_format_one_opens(&rig).await;
     controllers_do_not_push_out_a_person(&rig).await;
+    fairness::one_user_does_not_push_out_another(&rig).await;
+    fairness::a_volume_is_retained_until_its_batch_expires(&rig).await;
     a_deletion_survives_a_kill_and_expires(&mut rig).await;
 }
 
@@ -511,7 +519,15 @@ async fn only_operators_read_objects_and_are_audited(rig: &Rig) {
     let (port, leaf) = (port.unwrap().parse().unwrap(), rig.viewer_certificate());
     let viewer = Client::new(port, &rig.stack.front_ca, Some(&leaf));
     let batch = rig.batches_of("jane").await.pop().unwrap();
-    assert_eq!(send(&viewer, "GET", "/admin/v1/bin", "").await.status, 200);
+    let list = send(&viewer, "GET", "/admin/v1/bin", "").await;
+    assert_eq!(list.status, 200);
+    assert!(!list.json().to_string().contains("/held"), "{list:?}");
+    for (method, path) in [
+        ("GET", "/admin/v1/bin?name=held"),
+        ("POST", "/admin/v1/bin/purge"),
+    ] {
+        assert_eq!(send(&viewer, method, path, "").await.status, 403);
+    }
     assert_eq!(send(&viewer, "GET", &route(&batch), "").await.status, 403);
     for id in ["0000000000", "..%2F..%2Fbin.key"] {
         let path = format!("/admin/v1/bin/{id}");

@@ -1,0 +1,258 @@
+//! A restore brings back what was running, makes nothing worse, and says what differs. The controller
+//! manager bypasses the gateway.
+
+use super::*;
+
+const RETAIN: &str = "persistentVolumeReclaimPolicy";
+
+pub(super) fn workload(name: &str, image: &str) -> Value {
+    let (labels, containers) = (
+        json!({"app": name}),
+        json!([{"name": "main", "image": image}]),
+    );
+    json!({"metadata": {"name": name}, "spec": {
+        "selector": {"matchLabels": labels},
+        "template": {"metadata": {"labels": labels}, "spec": {"containers": containers}},
+    }})
+}
+
+pub(super) async fn until_gone(cluster: &Cluster, path: &str) {
+    cluster
+        .until("a deletion", path, |it| it["code"] == 404)
+        .await;
+}
+
+/// A StatefulSet on a `Delete` volume whose driver is down, so that the disk outlives its claim.
+/// Returns the paths of the set, the claim and the volume.
+async fn create_database(cluster: &Cluster, namespace: &str) -> [String; 3] {
+    create_namespace(cluster, namespace).await;
+    let (modes, size) = (["ReadWriteOnce"], json!({"storage": "1Gi"}));
+    let annotations = json!({"pv.kubernetes.io/provisioned-by": "disk.example.com"});
+    let volume = json!({"metadata": {"name": namespace, "annotations": annotations}, "spec": {
+        "accessModes": modes, "storageClassName": namespace, "capacity": size, RETAIN: "Delete",
+        "csi": {"driver": "disk.example.com", "volumeHandle": namespace},
+    }});
+    cluster.create("/api/v1/persistentvolumes", &volume).await;
+    let mut set = workload("db", "db:1");
+    set["spec"]["volumeClaimTemplates"] = json!([{"metadata": {"name": "data"}, "spec": {
+        "accessModes": modes, "storageClassName": namespace, "resources": {"requests": size},
+    }}]);
+    let sets = format!("/apis/apps/v1/namespaces/{namespace}/statefulsets");
+    cluster.create(&sets, &set).await;
+    let claim = format!("{NAMESPACES}/{namespace}/persistentvolumeclaims/data-db-0");
+    until_bound(cluster, &claim).await;
+    [
+        format!("{sets}/db"),
+        claim,
+        format!("/api/v1/persistentvolumes/{namespace}"),
+    ]
+}
+
+pub(super) async fn a_retained_volume_is_bound_again(cluster: &Cluster) {
+    let operator = Operator::new(cluster, "bank-user");
+    let [set, claim, volume] = create_database(cluster, "bank").await;
+    operator.kubectl("delete namespace bank").await;
+    assert_eq!(get(cluster, &volume).await["spec"][RETAIN], "Retain");
+    operator.restore(&[]).await;
+    let (claim, volume) = (get(cluster, &claim).await, get(cluster, &volume).await);
+    assert_eq!(volume["spec"]["claimRef"]["uid"], claim["metadata"]["uid"]);
+    assert_eq!(volume["spec"][RETAIN], "Delete");
+    assert!(volume["metadata"]["labels"].is_null(), "{volume}");
+    cluster
+        .until("a pod", &set, |it| it["status"]["readyReplicas"] == 1)
+        .await;
+}
+
+pub(super) async fn a_workload_waits_for_its_claim(cluster: &Cluster) {
+    let operator = Operator::new(cluster, "vault-user");
+    let [set, claim, volume] = create_database(cluster, "vault").await;
+    operator.kubectl("delete namespace vault").await;
+    // As it would be without `retainVolumes`.
+    let patch = json!({"metadata": {"labels": null}, "spec": {RETAIN: "Delete"}});
+    cluster
+        .patch("/api/v1/persistentvolumes", "vault", &patch)
+        .await;
+    let (plan, report) = operator.fail_to_restore(&["--timeout=1s"]).await;
+    let advice = "run this at once: kubectl patch pv vault -p";
+    assert_has(plan.split("restoring:").next().unwrap(), &[advice]);
+    assert_has(&report, &[advice, "StatefulSet/vault/db: it needs"]);
+    assert_eq!(get(cluster, &set).await["code"], 404);
+    let command = report
+        .split_once("at once: kubectl ")
+        .unwrap()
+        .1
+        .lines()
+        .next();
+    operator.kubectl(&command.unwrap().replace('\'', "")).await;
+    operator.restore(&[]).await;
+    until_bound(cluster, &claim).await;
+    let uid = &get(cluster, &claim).await["metadata"]["uid"];
+    assert_eq!(&get(cluster, &volume).await["spec"]["claimRef"]["uid"], uid);
+}
+
+pub(super) async fn a_bound_volume_is_not_declared_gone(cluster: &Cluster) {
+    let operator = Operator::new(cluster, "safe-user");
+    create_database(cluster, "safe").await;
+    operator.kubectl("delete pv safe --wait=false").await;
+    let (_, report) = operator.fail_to_restore(&["--dry-run"]).await;
+    assert_has(&report, &["still exists", "kubectl patch pv safe"]);
+}
+
+pub(super) async fn rollouts_come_back_as_they_ran(cluster: &Cluster) {
+    let operator = Operator::new(cluster, "canary-user");
+    create_namespace(cluster, "canary").await;
+    let [deployments, sets] =
+        ["deployments", "statefulsets"].map(|it| format!("/apis/apps/v1/namespaces/canary/{it}"));
+    let (mut web, mut db) = (workload("web", "app:1"), workload("db", "db:1"));
+    (web["spec"]["replicas"], db["spec"]["replicas"]) = (json!(2), json!(3));
+    cluster.create(&deployments, &web).await;
+    cluster.create(&sets, &db).await;
+    let pods = format!("{NAMESPACES}/canary/pods");
+    let until_running = async |expected: [&str; 5]| {
+        let runs = |list: &Value| {
+            let images = objects(list)
+                .iter()
+                .map(|it| &it["spec"]["containers"][0]["image"]);
+            images.eq(&expected.map(Value::from))
+        };
+        cluster.until("the images", &pods, runs).await;
+    };
+    until_running(["db:1", "db:1", "db:1", "app:1", "app:1"]).await;
+    let (mut web, mut db) = (workload("web", "app:2"), workload("db", "db:2"));
+    web["spec"]["paused"] = json!(true);
+    db["spec"]["updateStrategy"] = json!({"rollingUpdate": {"partition": 2}});
+    cluster.patch(&deployments, "web", &web).await;
+    cluster.patch(&sets, "db", &db).await;
+    let before = ["db:1", "db:1", "db:2", "app:1", "app:1"];
+    until_running(before).await;
+
+    operator
+        .kubectl("-n canary delete deployment/web statefulset/db")
+        .await;
+    cluster
+        .until("no pods", &pods, |it| objects(it).is_empty())
+        .await;
+    operator.restore(&[]).await;
+    until_running(before).await;
+}
+
+pub(super) async fn an_owner_has_its_secret_and_a_finished_run_stays_finished(cluster: &Cluster) {
+    let operator = Operator::new(cluster, "ci-user");
+    let schema = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
+    let version = json!({"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema}});
+    let definition = json!({"metadata": {"name": "runs.ci.example.com"}, "spec": {
+        "group": "ci.example.com", "scope": "Namespaced", "versions": [version],
+        "names": {"plural": "runs", "kind": "Run"},
+    }});
+    cluster.create(CRDS, &definition).await;
+    let runs = "/apis/ci.example.com/v1/namespaces/default/runs";
+    cluster
+        .until("the resource", runs, |it| it["items"].is_array())
+        .await;
+    let mut owner = json!({"apiVersion": "ci.example.com/v1", "kind": "Run"});
+    for (name, status) in [
+        ("done", json!({"completionTime": "2026-01-01T00:00:00Z"})),
+        ("open", json!({})),
+    ] {
+        let mut run = owner.clone();
+        (run["metadata"], run["status"]) = (json!({"name": name}), status);
+        cluster.create(runs, &run).await;
+    }
+    owner["name"] = json!("open");
+    owner["uid"] = get(cluster, &format!("{runs}/open")).await["metadata"]["uid"].clone();
+    let secret = json!({"metadata": {"name": "generated", "ownerReferences": [owner]}, "data": {"a": "Yg=="}});
+    let secrets = "/api/v1/namespaces/default/secrets";
+    cluster.create(secrets, &secret).await;
+    let secret = format!("{secrets}/generated");
+
+    operator
+        .kubectl("delete runs.ci.example.com done open")
+        .await;
+    until_gone(cluster, &secret).await;
+    assert_has(
+        &operator.restore(&[]).await,
+        &["Run/default/done: had finished"],
+    );
+    assert_eq!(get(cluster, &format!("{runs}/done")).await["code"], 404);
+    assert_eq!(get(cluster, &secret).await["data"]["a"], "Yg==");
+}
+
+pub(super) async fn a_webhook_does_not_hold_back_its_backend(cluster: &Cluster) {
+    let operator = Operator::new(cluster, "edge-user");
+    create_namespace(cluster, "edge").await;
+    let deployments = "/apis/apps/v1/namespaces/edge/deployments";
+    let ingresses = "/apis/networking.k8s.io/v1/namespaces/edge/ingresses";
+    cluster
+        .create(deployments, &workload("backend", "app:1"))
+        .await;
+    let backend = json!({"service": {"name": "shop", "port": {"number": 80}}});
+    let ingress = json!({"metadata": {"name": "shop"}, "spec": {"defaultBackend": backend}});
+    cluster.create(ingresses, &ingress).await;
+    let webhook = json!({"metadata": {"name": "edge"}, "webhooks": [{
+        "name": "edge.example.com", "admissionReviewVersions": ["v1"], "sideEffects": "None",
+        "clientConfig": {"service": {"namespace": "edge", "name": "missing"}},
+        "rules": [{"apiGroups": ["*"], "apiVersions": ["*"], "operations": ["CREATE"], "resources": ["ingresses"]}],
+    }]});
+    let webhooks = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
+    cluster.create(webhooks, &webhook).await;
+    operator.kubectl("delete namespace edge").await;
+
+    // The webhook stops failing only once its Deployment exists.
+    let repair = async {
+        let backend = format!("{deployments}/backend");
+        cluster
+            .until("the backend", &backend, |it| it["kind"] == "Deployment")
+            .await;
+        let patch = json!({"webhooks": null});
+        cluster.patch(webhooks, "edge", &patch).await;
+    };
+    let (report, ()) = tokio::join!(operator.restore(&[]), repair);
+    assert_has(&report, &["1 Ingress", "1 Deployment"]);
+}
+
+pub(super) async fn a_lost_address_needs_attention(cluster: &Cluster) {
+    let (operator, services) = (
+        Operator::new(cluster, "lb-user"),
+        "/api/v1/namespaces/default/services",
+    );
+    let spec = json!({"type": "LoadBalancer", "ports": [{"port": 443}]});
+    cluster
+        .create(
+            services,
+            &json!({"metadata": {"name": "public"}, "spec": spec}),
+        )
+        .await;
+    let status = json!({"status": {"loadBalancer": {"ingress": [{"ip": "203.0.113.7"}]}}});
+    cluster.patch(services, "public/status", &status).await;
+    operator.kubectl("delete service public").await;
+    let (plan, report) = operator.fail_to_restore(&[]).await;
+    assert_has(&plan, &["Will need attention", "203.0.113.7"]);
+    assert_has(
+        &report,
+        &["Restored: 1\n", "Needs attention", "203.0.113.7"],
+    );
+}
+
+/// While an API is down no namespace can finish, so this runs alone.
+pub(super) async fn a_dead_metrics_api_is_named_but_no_failure(cluster: &Cluster) {
+    let operator = Operator::new(cluster, "blog-user");
+    create_namespace(cluster, "blog").await;
+    let services = "/apis/apiregistration.k8s.io/v1/apiservices";
+    let service = json!({"metadata": {"name": "v1beta1.metrics.k8s.io"}, "spec": {
+        "group": "metrics.k8s.io", "version": "v1beta1", "groupPriorityMinimum": 100, "versionPriority": 100,
+        "service": {"namespace": "blog", "name": "missing"},
+    }});
+    cluster.create(services, &service).await;
+    let names_it = |it: &Value| it.to_string().contains("metrics.k8s.io");
+    let is_down = |it: &Value| it["status"]["conditions"][0]["status"] == "False";
+    let service = format!("{services}/v1beta1.metrics.k8s.io");
+    cluster.until("the API to be down", &service, is_down).await;
+    operator.kubectl("delete namespace blog --wait=false").await;
+    cluster
+        .until("the condition", &format!("{NAMESPACES}/blog"), names_it)
+        .await;
+    let (_, report) = operator.fail_to_restore(&["--timeout=1s"]).await;
+    assert_has(&report, &["metrics.k8s.io", "delete its APIService"]);
+    cluster.direct.send("DELETE", &service, "").await.unwrap();
+    operator.restore(&[]).await;
+}

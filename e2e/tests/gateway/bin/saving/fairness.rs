@@ -1,0 +1,202 @@
+//! The bin has a deletion when it is needed, says who made it, and finds it.
+
+use futures_util::future::join_all;
+
+use super::*;
+
+const NAMESPACES: &str = "/api/v1/namespaces";
+
+pub(super) async fn the_real_caller_is_recorded(rig: &Rig) {
+    rig.config_map("evidence", 1).await;
+    let bob = rig.person("bob");
+    let request = (bob.request("DELETE", &format!("{MAPS}/evidence")))
+        .header("impersonate-user", "alice")
+        .header("impersonate-group", "people");
+    let connection = bob.http2().await.unwrap();
+    let response = connection.exchange(request.body(String::new().into()).unwrap());
+    assert_eq!(response.await.unwrap().status, 200);
+    let line = rig.lines_of("alice").await.pop().unwrap();
+    let system = send(
+        rig.apiserver(),
+        "GET",
+        &format!("{NAMESPACES}/kube-system"),
+        "",
+    )
+    .await;
+    assert_eq!(at(&line, "/impersonator"), "bob");
+    assert_eq!(at(&line, "/clusterID"), at(&system.json(), "/metadata/uid"));
+    assert_eq!(found(rig, "user=bob").await, ["ConfigMap/default/evidence"]);
+}
+
+/// The caller's last deletion was authorized, which proves nothing about this one.
+pub(super) async fn a_denied_deletion_is_never_read_or_listed(rig: &Rig) {
+    for line in [
+        "create role maps --verb=delete --resource=configmaps",
+        "create rolebinding maps --role=maps --user=tenant",
+    ] {
+        rig.direct.ok(&line.split(' ').collect::<Vec<_>>());
+    }
+    rig.create(SECRETS, json!({"metadata": {"name": "theirs"}}))
+        .await;
+    let (tenant, theirs) = (rig.user("tenant", &[]), format!("{SECRETS}/theirs"));
+    rig.config_map("mine", 1).await;
+    eventually("the role to apply", LIMIT, || async {
+        let status = send(&tenant, "DELETE", &format!("{MAPS}/mine"), "")
+            .await
+            .status;
+        (status == 200).then_some(()).ok_or(status.to_string())
+    })
+    .await;
+    let reads = rig.calls("GET", "secrets").await;
+    for patience in 1..30 {
+        let request = send(&tenant, "DELETE", &theirs, "");
+        let _ = tokio::time::timeout(Duration::from_millis(patience), request).await;
+    }
+    assert_eq!(send(&tenant, "DELETE", &theirs, "").await.status, 403);
+    assert_eq!(rig.calls("GET", "secrets").await, reads);
+    assert!(!rig.files().concat().contains("theirs"));
+}
+
+pub(super) async fn a_prune_shares_its_reads_and_can_be_searched(rig: &Rig) {
+    let names: Vec<_> = (0..40).map(|it| format!("pruned-{it}")).collect();
+    for name in &names {
+        rig.create(NAMESPACES, json!({"metadata": {"name": name}}))
+            .await;
+        let map = json!({"metadata": {"name": format!("of-{name}")}});
+        rig.create(&format!("{NAMESPACES}/{name}/configmaps"), map)
+            .await;
+    }
+    let (lists, pruner) = (
+        rig.calls("LIST", "podtemplates").await,
+        rig.person("pruner"),
+    );
+    let connection = pruner.http2().await.unwrap();
+    let paths: Vec<_> = names
+        .iter()
+        .map(|it| format!("{NAMESPACES}/{it}"))
+        .collect();
+    for response in join_all(paths.iter().map(|it| connection.send("DELETE", it, ""))).await {
+        let response = response.unwrap();
+        assert!(
+            response.status == 200 && !response.headers.contains_key("warning"),
+            "{response:?}"
+        );
+    }
+    assert_eq!(rig.saved_by("pruner").await.len(), 2 * names.len());
+    let lists = rig.calls("LIST", "podtemplates").await - lists;
+    assert!(
+        lists < 20,
+        "{lists} lists of a resource that no namespace has"
+    );
+
+    for (query, has_match) in [
+        ("namespace=pruned-7", true),
+        ("namespace=pruned-7&kind=configmaps&name=of-pruned-7", true),
+        ("kind=NAMESPACE&name=pruned-7&user=pruner&since=1h", true),
+        ("namespace=pruned-7&name=of-pruned-8", false),
+        ("namespace=pruned-7&kind=Secret", false),
+        ("namespace=pruned-7&user=jane", false),
+        ("namespace=pruned-7&until=1h", false),
+        ("namespace=pruned-7&since=2999-01-01T00:00:00Z", false),
+    ] {
+        let names = found(rig, query).await;
+        assert_eq!(!names.is_empty(), has_match, "{query}");
+        assert!(
+            names.iter().all(|it| it.starts_with("Namespace/pruned-")),
+            "{query}: {names:?}"
+        );
+    }
+    let invalid = send(
+        &rig.stack.gateway.admin,
+        "GET",
+        "/admin/v1/bin?since=noon",
+        "",
+    )
+    .await;
+    assert_eq!(invalid.status, 400);
+}
+
+/// The names that the list shows for the batches that match.
+async fn found(rig: &Rig, query: &str) -> Vec<String> {
+    let path = format!("/admin/v1/bin?{query}");
+    let list = send(&rig.stack.gateway.admin, "GET", &path, "")
+        .await
+        .json();
+    let batches = at(&list, "/items").as_array().unwrap().iter();
+    let names = batches.flat_map(|it| at(it, "/names").as_array().unwrap());
+    names.map(|it| text(it, "").to_owned()).collect()
+}
+
+pub(super) async fn a_purge_erases_the_files(rig: &Rig) {
+    rig.config_map("leaked", 1).await;
+    delete(&rig.person("paula"), &format!("{MAPS}/leaked")).await;
+    let batch = rig.batches_of("paula").await.pop().unwrap();
+    let request = json!({"id": at(&batch, "/id")}).to_string();
+    for (is_there, code) in [(true, 200), (false, 404)] {
+        assert_eq!(rig.files().concat().contains("leaked"), is_there);
+        let response = send(
+            &rig.stack.gateway.admin,
+            "POST",
+            "/admin/v1/bin/purge",
+            &request,
+        );
+        assert_eq!(response.await.status, code);
+    }
+    assert_eq!(rig.batches_of("paula").await.len(), 0);
+}
+
+pub(super) async fn one_user_does_not_push_out_another(rig: &Rig) {
+    rig.set(&format!("maxSize: 1Mi, {WITH_KEY}")).await;
+    rig.config_map("only-copy", 1).await;
+    delete(&rig.person("ada"), &format!("{MAPS}/only-copy")).await;
+    let heavy = rig.person("heavy");
+    for _ in 0..12 {
+        rig.config_map("dashboards", 150_000).await;
+        assert_eq!(delete(&heavy, &format!("{MAPS}/dashboards")).await, None);
+    }
+    assert_eq!(rig.saved_by("ada").await, ["ConfigMap/only-copy"]);
+    assert!((1..6).contains(&rig.saved_by("heavy").await.len()));
+}
+
+pub(super) async fn a_volume_is_retained_until_its_batch_expires(rig: &Rig) {
+    rig.set("retainVolumes: true").await;
+    let claims = format!("{NAMESPACES}/default/persistentvolumeclaims");
+    let (modes, size) = (["ReadWriteOnce"], json!({"storage": "1Gi"}));
+    let claim = |name| {
+        let spec =
+            json!({"accessModes": modes, "resources": {"requests": size}, "volumeName": "disk"});
+        rig.create(&claims, json!({"metadata": {"name": name}, "spec": spec}))
+    };
+    let (bound, _) = (claim("bound").await, claim("pretender").await);
+    let volume = json!({"metadata": {"name": "disk"}, "spec": {
+        "accessModes": modes, "capacity": size, "persistentVolumeReclaimPolicy": "Delete",
+        "csi": {"driver": "disk.example.com", "volumeHandle": "1"},
+        "claimRef": {"namespace": "default", "name": "bound", "uid": at(&bound, "/metadata/uid")},
+    }});
+    rig.create("/api/v1/persistentvolumes", volume).await;
+    let state = async || {
+        let volume = send(rig.apiserver(), "GET", "/api/v1/persistentvolumes/disk", "").await;
+        let is_marked = volume.json().to_string().contains("sluice.io/re");
+        let policy = text(&volume.json(), "/spec/persistentVolumeReclaimPolicy").to_owned();
+        (policy, is_marked)
+    };
+    let (untouched, vera) = (("Delete".to_owned(), false), rig.person("vera"));
+    rig.apply_output_of("check --print-rbac main");
+    assert_eq!(delete(&vera, &format!("{claims}/pretender")).await, None);
+    assert_eq!(state().await, untouched);
+    let (path, stale) = (
+        format!("{claims}/bound"),
+        r#"{"preconditions": {"uid": "other"}}"#,
+    );
+    assert_eq!(send(&vera, "DELETE", &path, stale).await.status, 409);
+    assert_eq!(state().await, untouched);
+    assert_eq!(delete(&vera, &path).await, None);
+    assert_eq!(state().await, ("Retain".to_owned(), true));
+    rig.set("retainVolumes: true, keepFor: 1s").await;
+    eventually("the policy to return", LIMIT, || async {
+        let state = state().await;
+        (state == untouched).then_some(()).ok_or(state.0)
+    })
+    .await;
+    rig.set(WITH_KEY).await;
+}
