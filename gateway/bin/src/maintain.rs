@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use crate::bin::VOLUMES_INTERVAL;
+use crate::error::SaveError;
 use crate::{Bin, Bins, volumes};
 
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -79,6 +80,10 @@ async fn release_volumes(bin: &Bin) {
     let cutoff = clock::wall().saturating_sub(keep_for);
     let has_any = volumes::expire(&*bin.cluster, cutoff, has_batch).await;
     let has_any = has_any.unwrap_or_else(|error| {
+        // A gateway that may not read volumes has never retained one.
+        if matches!(error, SaveError::Forbidden(_)) && !bin.settings.retains_volumes {
+            return false;
+        }
         if may_warn() {
             tracing::warn!("the recycle bin cannot release its expired volumes: {error}");
         }

@@ -199,6 +199,9 @@ pub(crate) async fn retain(
         });
         let is_first = volume.spec.persistent_volume_reclaim_policy != RETAIN;
         match patch(reader, &claim.volume, &change).await {
+            Ok(marked) if marked.spec.persistent_volume_reclaim_policy != RETAIN => {
+                return Err(SaveError::Retain("admission has set it back".to_owned()));
+            }
             Ok(marked) => return Ok(is_first.then(|| Retained::of(&marked))),
             Err(error)
                 if error.status() == Some(StatusCode::CONFLICT) && attempts.next().is_some() => {}

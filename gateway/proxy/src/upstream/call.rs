@@ -108,6 +108,11 @@ impl Cluster {
         options: CallOptions,
     ) -> Result<(StatusCode, Bytes), CallError> {
         let call = Call {
+            method: if json.is_some() {
+                Method::POST
+            } else {
+                Method::GET
+            },
             path: parse(path)?,
             json,
             headers: accepting(ACCEPT_JSON),
@@ -176,6 +181,7 @@ fn accepting(media_types: &'static str) -> HeaderMap {
 
 /// The request of a call.
 pub(super) struct Call {
+    method: Method,
     path: PathAndQuery,
     json: Option<Bytes>,
     /// They override the gateway's own.
@@ -186,6 +192,7 @@ pub(super) struct Call {
 impl Call {
     pub(super) fn streaming(path: &str, accept: &'static str) -> Result<Self, CallError> {
         Ok(Call {
+            method: Method::GET,
             path: parse(path)?,
             json: None,
             headers: accepting(accept),
@@ -193,13 +200,14 @@ impl Call {
         })
     }
 
-    /// A GET, or the POST of a review.
+    /// Any request that is safe to repeat.
     pub(super) fn of_request(request: Request<Bytes>, reading: Reading) -> Self {
         let (parts, body) = request.into_parts();
         let path = parts.uri.path_and_query().cloned();
         Call {
             path: path.unwrap_or_else(|| PathAndQuery::from_static("/")),
-            json: (parts.method == Method::POST).then_some(body),
+            json: (parts.method != Method::GET).then_some(body),
+            method: parts.method,
             headers: parts.headers,
             reading,
         }
@@ -250,18 +258,16 @@ impl View {
             .lease(&endpoint.address, &self.own_connector)
             .await
             .map_err(|error| (Outcome::Failure, error.to_string()))?;
-        let (method, body) = match &call.json {
-            Some(json) => (Method::POST, SendBody::Full(json.clone())),
-            None => (Method::GET, SendBody::Empty),
-        };
+        let body = call.json.clone().map_or(SendBody::Empty, SendBody::Full);
         let mut headers = self.own_headers();
         headers.extend(call.headers.clone());
-        if call.json.is_some() {
+        if call.json.is_some() && !headers.contains_key(CONTENT_TYPE) {
             headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         }
-        let request = endpoint
-            .address
-            .request(method, call.path.clone(), headers, body);
+        let request =
+            endpoint
+                .address
+                .request(call.method.clone(), call.path.clone(), headers, body);
         let response = lease
             .send(request)
             .await
