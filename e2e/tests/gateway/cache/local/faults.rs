@@ -247,13 +247,15 @@ async fn contradict(cluster: &Cluster, proxy: &Proxy, name: &'static str) -> Use
 
 /// An apiserver that takes two seconds to learn of a grant causes no fallback.
 pub(super) async fn lagging_apiserver(cluster: &Cluster, proxy: &Proxy) {
+    // The same error was logged before the gateway had the right to get `/flagz`.
+    let earlier = cluster.gateway_log().len();
     contradict(cluster, proxy, "system:node:late").await;
     sleep(Duration::from_secs(2)).await;
     proxy.faults.lock().refused = "";
     proxy
         .await_local(cluster, "system:node:new-", "system:nodes", SERVICES)
         .await;
-    let log = std::fs::read_to_string(cluster.stack.dir.join("sluice.log")).unwrap();
+    let log = cluster.gateway_log().split_off(earlier);
     assert!(
         !log.contains("every cached read now needs a review"),
         "{log}"
