@@ -47,7 +47,9 @@ impl Options {
         } else if is_in_query {
             from_query(op, query)
         } else {
+            // In protobuf, another kind gives the same field numbers another meaning.
             decode("v1", "DeleteOptions")
+                .filter(|it| matches!(text(it, "/kind"), "" | "DeleteOptions"))
         };
         let options = options.unwrap_or_default();
         // The deprecated field wins, as in kube-apiserver.
@@ -218,6 +220,7 @@ mod tests {
         for (media_type, body) in [
             (JSON, large.as_str()),
             (JSON, r#"{"dryRun": [], "dryRun": ["All"]}"#),
+            (protobuf::MEDIA_TYPE, "k8s\0\n\t\n\x02v1\x12\x03Pod\x12\0"),
             ("application/yaml", "dryRun: [All]\n<<: {dryRun: []}"),
         ] {
             let options = read("", "dryRun=All", media_type, body.as_bytes());
