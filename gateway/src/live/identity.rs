@@ -3,7 +3,7 @@
 use http::{HeaderName, HeaderValue, StatusCode};
 use serde_json::{Value, json};
 use sluice_core::identity::ANONYMOUS;
-use sluice_kube::{Attributes, Client, Error, Malformed, Path, Request};
+use sluice_kube::{Attributes, Error, Malformed, Path, Request};
 use sluice_proxy::upstream::{Access, ClusterSpec, IdentityMode};
 
 use super::{Finding, certificates};
@@ -40,7 +40,8 @@ pub(crate) fn expected_user(spec: &ClusterSpec) -> Option<String> {
 /// The apiserver's `UserInfo` for the gateway; `None` if it does not authenticate the gateway.
 /// Before Kubernetes 1.28 there is no way to ask, and the result is null.
 pub(crate) async fn who_am_i(api: &Api, spec: &ClusterSpec) -> Result<Option<Value>, Error> {
-    let mut request = self_review();
+    let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
+    let mut request = Request::review(Path::fixed(SELF_REVIEW), &review);
     if spec.identity == IdentityMode::FrontProxy {
         let names = &spec.request_headers;
         let extra = names.extra_prefixes.first();
@@ -50,17 +51,7 @@ pub(crate) async fn who_am_i(api: &Api, spec: &ClusterSpec) -> Result<Option<Val
             request = request.header(name, HeaderValue::from_static(MARK));
         }
     }
-    reviewed_user(api.client(), request).await
-}
-
-fn self_review() -> Request {
-    let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
-    Request::review(Path::fixed(SELF_REVIEW), &review)
-}
-
-/// Sends a [`self_review`]; the result is as that of [`who_am_i`].
-async fn reviewed_user(client: Client<'_>, request: Request) -> Result<Option<Value>, Error> {
-    match client.send(request).await?.json() {
+    match api.client().send(request).await?.json() {
         Ok(review) => {
             let user = review.pointer("/status/userInfo").cloned();
             let user = user.ok_or(Malformed::Kind("SelfSubjectReview"))?;

@@ -54,6 +54,8 @@ pub(super) struct Exchange {
     pub(super) passed_credential: Option<Credential>,
     /// Its token has no recent review, so the cache may give it only what predates an outage.
     pub(super) may_only_read_stale: bool,
+    /// Its token or impersonation could not be reviewed, so `caller` is not whom it acts as.
+    pub(super) is_unverified: bool,
     /// Set by the limit stage.
     pub(super) admission: Admission,
     /// Ends a long-running request when its credential is no longer valid.
@@ -107,6 +109,7 @@ impl Exchange {
             caller: Filled(None),
             passed_credential: None,
             may_only_read_stale: false,
+            is_unverified: false,
             admission: Admission::default(),
             tether: None,
         })

@@ -12,6 +12,7 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -36,6 +37,8 @@ pub(super) struct Caller {
     pub(super) info: RequestInfo,
     /// The latest result: a token keeps its user name, but may lose a group.
     pub(super) user: ArcSwap<UserInfo>,
+    /// False while `user` is a placeholder, because the request could not be reviewed.
+    pub(super) is_verified: AtomicBool,
     pub(super) route: Arc<str>,
     pub(super) names: Names,
 }
@@ -108,6 +111,7 @@ impl Caller {
             pause(interval).await;
             let route = self.route(snapshot);
             if let Some(rights) = route.and_then(|route| route.authenticator.rights())
+                && self.is_verified.load(Ordering::Relaxed)
                 && Box::pin(rights.are_withdrawn(&self.user.load_full(), &self.headers, &self.info))
                     .await
             {
@@ -132,7 +136,8 @@ impl Caller {
                 );
             }
         };
-        if verdict.user.name != self.user.load().name {
+        let was_verified = self.is_verified.swap(true, Ordering::Relaxed);
+        if was_verified && verdict.user.name != self.user.load().name {
             return false;
         }
         if !Arc::ptr_eq(&self.user.load(), &verdict.user) {

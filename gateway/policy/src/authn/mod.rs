@@ -69,6 +69,8 @@ pub enum Credential {
     /// A bearer token that rests on a `TokenReview`, which may be minutes old. See
     /// [`Authenticator::confirm_token`].
     ReviewedToken(TokenDigest),
+    /// A bearer token that could not be verified, and that only an apiserver may act on.
+    UnverifiedToken,
 }
 
 /// Who may come in to one cluster, and how they are known.

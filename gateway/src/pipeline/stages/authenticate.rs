@@ -1,7 +1,8 @@
 //! Finds out who makes a request, and authorizes impersonation.
 //!
 //! The gateway acts for a token's user only on a recent review. Without one, the token goes to an
-//! apiserver, which decides. Anonymous requests always do.
+//! apiserver, which decides. Anonymous requests always do, and so does whatever cannot be reviewed,
+//! if the apiserver will check it itself.
 
 use std::sync::Arc;
 
@@ -21,6 +22,9 @@ use crate::pipeline::span;
 use crate::snapshot::Target;
 
 const NODE_LEASES: &str = "kube-node-lease";
+
+/// Stands for the user of a token that is passed on without a review. It has no groups.
+const UNVERIFIED: &str = "system:sluice:unverified";
 
 pub(in crate::pipeline) struct Authenticate;
 
@@ -47,13 +51,22 @@ impl RequestStage for Authenticate {
 
 /// Records the caller before impersonation is authorized, so that the audit log says who tried.
 async fn identify(exchange: &mut Exchange) -> Result<Verdict, Refusal> {
-    let (mut caller, credential) = authenticate(exchange).await?;
+    let (mut caller, credential) = match authenticate(exchange).await {
+        Err(refusal) if is_outage(&refusal) && can_pass_token(exchange) => {
+            let unverified = Arc::new(UserInfo {
+                name: UNVERIFIED.to_owned(),
+                ..UserInfo::default()
+            });
+            exchange.passed_credential = Some(Credential::UnverifiedToken);
+            exchange.trace.set_user(&unverified);
+            return Ok(leave_to_apiserver(exchange, unverified));
+        }
+        result => result?,
+    };
     if let Target::Upstream(cluster) = &exchange.route.get().target {
         let is_passed = match credential {
             Credential::None => true,
-            Credential::SignedToken | Credential::ReviewedToken(_) => {
-                cluster.passes_tokens() || cluster.identity_mode() == IdentityMode::PassThrough
-            }
+            Credential::SignedToken | Credential::ReviewedToken(_) => passes_tokens(cluster),
             _ => false,
         };
         exchange.passed_credential = is_passed.then_some(credential);
@@ -67,9 +80,14 @@ async fn identify(exchange: &mut Exchange) -> Result<Verdict, Refusal> {
     }
     exchange.trace.set_user(&caller);
     let authenticator = &exchange.route.get().authenticator;
-    let (verdict, is_constrained) = authenticator
-        .impersonate(caller, exchange.info.get(), exchange.request.headers())
-        .await?;
+    let (info, headers) = (exchange.info.get(), exchange.request.headers());
+    let impersonating = authenticator.impersonate(Arc::clone(&caller), info, headers);
+    let (verdict, is_constrained) = match impersonating.await {
+        Err(refusal) if is_outage(&refusal) && sends_real_caller(exchange) => {
+            return Ok(leave_to_apiserver(exchange, caller));
+        }
+        result => result?,
+    };
     exchange.trace.set_impersonation(&verdict);
     // Only an apiserver knows whether it still allows anonymous callers or constrained impersonation.
     if verdict.impersonator.is_some() && (credential == Credential::None || is_constrained) {
@@ -85,6 +103,41 @@ async fn authenticate(exchange: &mut Exchange) -> Result<(Arc<UserInfo>, Credent
     authenticator
         .identify(source, connection, headers, wall)
         .await
+}
+
+fn is_outage(refusal: &Refusal) -> bool {
+    refusal.code == StatusCode::SERVICE_UNAVAILABLE
+}
+
+fn passes_tokens(cluster: &Cluster) -> bool {
+    cluster.passes_tokens() || cluster.identity_mode() == IdentityMode::PassThrough
+}
+
+/// Not beside a certificate, which would have taken precedence at the apiserver.
+fn can_pass_token(exchange: &Exchange) -> bool {
+    exchange.connection.client_chain.is_empty()
+        && matches!(&exchange.route.get().target, Target::Upstream(it) if passes_tokens(it))
+}
+
+/// Whether the apiserver authorizes the request's impersonation itself.
+fn sends_real_caller(exchange: &Exchange) -> bool {
+    let Target::Upstream(cluster) = &exchange.route.get().target else {
+        return false;
+    };
+    exchange.passed_credential.is_some() || cluster.identity_mode() == IdentityMode::FrontProxy
+}
+
+/// For a request that could not be reviewed. Its `Impersonate-*` headers are forwarded, but within
+/// the gateway the caller acts as itself, so that it cannot use another's limits or exemptions.
+fn leave_to_apiserver(exchange: &mut Exchange, caller: Arc<UserInfo>) -> Verdict {
+    exchange.cache = None;
+    exchange.is_unverified = true;
+    let target = exchange.request.headers().get("impersonate-user");
+    let is_impersonating = target.is_some_and(|it| !it.is_empty());
+    Verdict {
+        impersonator: is_impersonating.then(|| Arc::clone(&caller)),
+        user: caller,
+    }
 }
 
 /// Whether the cache may respond to the request without an apiserver.

@@ -45,6 +45,7 @@ impl RequestStage for Reauthenticate {
             headers: exchange.request.headers().clone(),
             info: info.clone(),
             user: ArcSwap::new(Arc::clone(user)),
+            is_verified: (!exchange.is_unverified).into(),
             route: Arc::clone(&route.name),
             names: exchange.trace.names(),
         };

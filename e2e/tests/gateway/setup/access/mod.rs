@@ -2,6 +2,7 @@
 
 mod callers;
 mod changes;
+mod failing_reviews;
 mod trail;
 
 use std::fs;
@@ -33,6 +34,7 @@ async fn the_gateway_grants_what_the_apiserver_grants() {
     until_cached(&plane, &site, &callers).await;
     let before = compare_all(&callers, &mut dice).await;
     trail::check(&plane, &site, &callers).await;
+    failing_reviews::check(&plane, &site).await;
 
     let mut changes = Change::ALL.to_vec();
     changes.sort_by_cached_key(|_| dice.draw());
