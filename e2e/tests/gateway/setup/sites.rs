@@ -142,6 +142,14 @@ async fn a_renewal_adds_the_missing_probe(plane: &Plane) {
     fs::write(plane.path("second/rules/cluster.yaml"), cluster).unwrap();
     let report = plane.check("second", 0).await;
     assert!(!report.contains("warning"), "{report}");
+
+    // A probe that tests no trusted CA is replaced, and one that does stays.
+    let renew = format!("init --renew --out second {SERVER_CA} {CLIENT_CA}");
+    assert!(!plane.sluice(&renew, 0).contains("probe"));
+    plane.copy("second/tls/operator.crt", "second/tls/client-ca-probe.crt");
+    contains(&plane.sluice(&renew, 0), &["Issued a probe"]);
+    let report = plane.check("second", 0).await;
+    assert!(!report.contains("warning"), "{report}");
 }
 
 /// No CA key, a DNS name, and an administrator who logs in with a plugin.

@@ -46,6 +46,13 @@ fn read(file: Option<&std::path::PathBuf>) -> Result<Vec<Root>, ClientCaError> {
     Ok(parse(&text))
 }
 
+/// The roots under which a client's chain is valid now.
+pub(super) fn issuers_among(roots: &[Root], chain: &[CertificateDer<'static>]) -> Vec<Root> {
+    let bundle = Material::inline("client CAs".into(), to_pem(roots).as_bytes().into());
+    let authority = ClientAuthority::load(&bundle);
+    authority.map_or(Vec::new(), |it| it.issuers_of(chain, clock::wall()))
+}
+
 /// The published CAs that the operator named, or under which the apiservers have just accepted
 /// the administrator's certificate.
 fn current(
@@ -54,9 +61,8 @@ fn current(
     published: &[Root],
 ) -> Result<Vec<Root>, ClientCaError> {
     let mut known = read(args.ca_cert.as_ref())?;
-    let bundle = Material::inline("published".into(), to_pem(published).as_bytes().into());
-    if let (Ok(authority), Some(chain)) = (ClientAuthority::load(&bundle), survey.proven_chain()) {
-        known.extend(authority.issuers_of(&chain, clock::wall()));
+    if let Some(chain) = survey.proven_chain() {
+        known.extend(issuers_among(published, &chain));
     }
     let among = |known: &[Root]| -> Vec<Root> {
         let all = published.iter().filter(|it| known.contains(it));

@@ -6,10 +6,11 @@ use std::path::{Path, PathBuf};
 
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use rcgen::{DnType, ExtendedKeyUsagePurpose};
+use rustls_pki_types::CertificateDer;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::parse_x509_certificate;
 
-use super::client_cas::{PROBE, probe_issuer};
+use super::client_cas::{PROBE, issuers_among, probe_issuer};
 use super::pki::{self, Authority, GATEWAY, SERVER};
 use super::render::PROBE_SETTING;
 use super::site::{File, Staged};
@@ -66,15 +67,14 @@ pub(super) fn renew(args: &InitArgs) -> Result<String, String> {
     if files.is_empty() {
         return Err(format!("no certificate could be renewed\n{report}"));
     }
-    let trusted =
-        certificates::parse(&std::fs::read(tls.join("client-ca.crt")).unwrap_or_default());
+    let trusted = read_chain(&tls.join("client-ca.crt"));
     if let Some(issuer) = probe_issuer(&authorities, &trusted)
-        && !tls.join(format!("{PROBE}.crt")).exists()
+        && issuers_among(&trusted, &read_chain(&tls.join(format!("{PROBE}.crt")))).is_empty()
     {
         let probe = issuer.issue_probe().map_err(RenewError::Issue);
         files.extend(probe.map_err(|error| error.to_string())?.files(PROBE));
         report += &format!(
-            "Issued a probe for the client CA. Add it to spec.clients in rules/cluster.yaml:\n    {PROBE_SETTING}\n"
+            "Issued a probe for the client CA. spec.clients in rules/cluster.yaml must have:\n    {PROBE_SETTING}\n"
         );
     }
     if tls.join("gateway.token").exists() {
@@ -86,6 +86,11 @@ pub(super) fn renew(args: &InitArgs) -> Result<String, String> {
     Ok(report + "A running gateway loads the new files by itself. Copy them to each replica.\n")
 }
 
+/// Empty if the file is missing.
+fn read_chain(file: &Path) -> Vec<CertificateDer<'static>> {
+    certificates::parse(&std::fs::read(file).unwrap_or_default())
+}
+
 /// `None` for a certificate that somebody else has to renew.
 fn reissue(
     args: &InitArgs,
@@ -93,7 +98,7 @@ fn reissue(
     usage: ExtendedKeyUsagePurpose,
     authorities: &[Authority],
 ) -> Result<Option<String>, RenewError> {
-    let chain = certificates::parse(&std::fs::read(file).unwrap_or_default());
+    let chain = read_chain(file);
     let old = chain.first().and_then(|it| parse_x509_certificate(it).ok());
     let (_, old) = old.ok_or_else(|| RenewError::NoCertificate(file.to_owned()))?;
     let Some((name, group)) = subject(&old) else {
