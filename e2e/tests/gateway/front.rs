@@ -154,6 +154,13 @@ async fn a_front_proxy_carries_users_and_asks_as_itself() {
     let path = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings";
     let bound = stack.admin().once("POST", path, binding.to_string()).await;
     assert_eq!(bound.unwrap().status, 201);
+    let review =
+        json!({"verb": "create", "group": "authentication.k8s.io", "resource": "tokenreviews"});
+    until_allowed(
+        &stack,
+        json!({"user": "system:sluice", "resourceAttributes": review}),
+    )
+    .await;
     let seen = whoami(&alice).await;
     assert_eq!(
         (&seen["username"], &seen["uid"]),
@@ -237,6 +244,21 @@ async fn grant_dev(stack: &Stack) {
             .await;
         assert_eq!(answer.unwrap().status, 201);
     }
+    let act = json!({"verb": "impersonate", "resource": "users", "name": "bob"});
+    until_allowed(stack, json!({"groups": ["dev"], "resourceAttributes": act})).await;
+}
+
+/// The authorizer learns of a binding a moment after its creation, and the gateway remembers a denial.
+async fn until_allowed(stack: &Stack, spec: Value) {
+    let path = "/apis/authorization.k8s.io/v1/subjectaccessreviews";
+    let review = json!({"spec": spec}).to_string();
+    eventually("the binding to count", LIMIT, || async {
+        let direct = &stack.apiservers[0].direct;
+        let answer = direct.once("POST", path, review.clone()).await.unwrap();
+        let is_allowed = answer.json()["status"]["allowed"] == true;
+        is_allowed.then_some(()).ok_or(format!("{answer:?}"))
+    })
+    .await;
 }
 
 async fn whoami(client: &Client) -> Value {
