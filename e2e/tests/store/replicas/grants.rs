@@ -85,6 +85,12 @@ async fn postgres_default_grants_are_revoked_and_deliberate_ones_stay() {
 
     let owner = start(1, "owner").await;
     assert_eq!(with_access(postgres), "backup,owner,running,stopped");
+    let log = owner.process.as_ref().unwrap().log_tail(100);
+    let kept = log.lines().find(|it| it.contains("keep their access"));
+    assert!(
+        kept.is_some_and(|it| it.contains("backup, running, stopped")),
+        "{log}"
+    );
     put(&running.url, "key", "after").await;
     assert_eq!(get(&owner.url, "key").await, "after");
 }

@@ -34,6 +34,12 @@ const DEFAULT_GRANTS: &str = "
             AND usual.grantee = given.grantee)
     ORDER BY 1";
 
+/// The other roles that have any grant, or NULL.
+const GRANTEES: &str = "
+    SELECT string_agg(DISTINCT CASE grantee WHEN 0 THEN 'PUBLIC' ELSE grantee::regrole::text END, ', ')
+    FROM pg_class, aclexplode(relacl)
+    WHERE pg_class.oid = 'sluice_journal'::regclass AND grantee <> relowner";
+
 /// Revokes the default grants if that has not been done yet, and warns about those that remain.
 /// It is no error if the server refuses to revoke them.
 pub(super) async fn restrict(client: &Client) -> Result<(), Error> {
@@ -88,6 +94,14 @@ async fn revoke(client: &Client, roles: &[String], primary_key: &str) -> Result<
         tracing::warn!(
             roles,
             "revoked other PostgreSQL roles' default privileges on sluice_journal; if Sluice uses one of them, grant it SELECT, INSERT, UPDATE and DELETE again"
+        );
+    }
+    // A grant from default privileges that have changed since then looks like a deliberate one.
+    let left: Option<String> = client.query_one(GRANTEES, &[]).await?.try_get(0)?;
+    if let Some(roles) = left {
+        tracing::warn!(
+            roles,
+            "these PostgreSQL roles keep their access to sluice_journal, which holds every Secret; revoke it from those that do not need it"
         );
     }
     Ok(())
