@@ -1,4 +1,4 @@
-//! Query parameters into validated options (kubernetes-semantics 4.1, 4.2, 4.7).
+//! Parses and validates query parameters.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
