@@ -1,9 +1,8 @@
-//! What a cluster starts with: its namespaces, and the roles and bindings without which nobody but
-//! `system:masters` could even ask what is served.
+//! Creates the default namespaces, roles and bindings. Without the bindings, only `system:masters`
+//! could use discovery.
 //!
-//! Each is written at a start that does not find it: what an operator changed stays changed, what
-//! was deleted comes back. Only the Kubernetes API does this: a store that serves nothing but
-//! etcd's protocol starts at its first revision, untouched.
+//! Each object is created at startup if it is missing, so an operator's edits are kept but deleted
+//! objects return. A store that serves only the etcd API is never bootstrapped.
 
 use std::sync::Arc;
 
@@ -19,10 +18,10 @@ const NAMESPACES: [&str; 4] = ["default", "kube-system", "kube-public", "kube-no
 const READ: [&str; 3] = ["get", "list", "watch"];
 const WRITE: [&str; 5] = ["create", "delete", "deletecollection", "patch", "update"];
 
-/// Writes what is absent.
+/// Creates the default objects that are missing.
 ///
 /// # Errors
-/// Whatever the store refuses.
+/// Any error from the store.
 pub async fn ensure(storage: &Storage, registry: &Registry) -> Result<(), Refusal> {
     let kind = |group: &str, plural: &str| {
         let kind = registry.resolve(group, "v1", plural);
@@ -69,13 +68,13 @@ async fn create(
         .await
     {
         Ok(_) => Ok(()),
-        // Another server of the same store was first.
+        // Another server on the same store created it first.
         Err(refusal) if refusal.code == http::StatusCode::CONFLICT => Ok(()),
         Err(refusal) => Err(refusal),
     }
 }
 
-/// Cluster role of the same name, to these groups.
+/// Default ClusterRoleBindings: the name of the binding and its role, and the groups that it binds.
 const BINDINGS: [(&str, &[&str]); 4] = [
     ("cluster-admin", &["system:masters"]),
     ("system:discovery", &["system:authenticated"]),
@@ -109,12 +108,12 @@ fn role(rules: Vec<Value>) -> Value {
     })
 }
 
-/// A role that others add to by a label, and that adds to the next greater one by its own.
-fn aggregate(name: &str, greater: Option<&str>, rules: Vec<Value>) -> Value {
+/// An aggregated ClusterRole. Its own rules are in turn aggregated into `parent`.
+fn aggregate(name: &str, parent: Option<&str>, rules: Vec<Value>) -> Value {
     let label = |role: &str| format!("rbac.authorization.k8s.io/aggregate-to-{role}");
     let mut labels = json!({"kubernetes.io/bootstrapping": "rbac-defaults"});
-    if let (Some(greater), Some(labels)) = (greater, labels.as_object_mut()) {
-        labels.insert(label(greater), json!("true"));
+    if let (Some(parent), Some(labels)) = (parent, labels.as_object_mut()) {
+        labels.insert(label(parent), json!("true"));
     }
     json!({
         "metadata": {"labels": labels},
@@ -123,7 +122,7 @@ fn aggregate(name: &str, greater: Option<&str>, rules: Vec<Value>) -> Value {
     })
 }
 
-const WORKLOADS: [&str; 8] = [
+const WORKLOAD_GROUPS: [&str; 8] = [
     "",
     "apps",
     "autoscaling",
@@ -134,8 +133,8 @@ const WORKLOADS: [&str; 8] = [
     "policy",
 ];
 
-/// What `view` sees and `edit` writes in a namespace; secrets are among the latter only.
-const CONTENT: [&str; 36] = [
+/// The namespaced resources that `view` can read. Secrets are deliberately absent.
+const VIEW_RESOURCES: [&str; 36] = [
     "configmaps",
     "endpoints",
     "events",
@@ -174,7 +173,7 @@ const CONTENT: [&str; 36] = [
     "ingresses",
 ];
 
-const EDITED: [&str; 27] = [
+const EDIT_RESOURCES: [&str; 27] = [
     "configmaps",
     "endpoints",
     "events",
@@ -210,13 +209,13 @@ fn cluster_roles() -> Vec<(&'static str, Value)> {
         json!({"nonResourceURLs": ["*"], "verbs": ["*"]}),
     ];
     let view = vec![
-        rule(&WORKLOADS, &CONTENT, &READ),
+        rule(&WORKLOAD_GROUPS, &VIEW_RESOURCES, &READ),
         rule(&[""], &["namespaces"], &READ),
         rule(&["networking.k8s.io"], &["networkpolicies"], &READ),
         rule(&["policy"], &["poddisruptionbudgets"], &READ),
     ];
     let edit = vec![
-        rule(&WORKLOADS, &EDITED, &WRITE),
+        rule(&WORKLOAD_GROUPS, &EDIT_RESOURCES, &WRITE),
         rule(&[""], &["secrets"], &READ),
         rule(
             &["networking.k8s.io"],
@@ -246,7 +245,7 @@ fn cluster_roles() -> Vec<(&'static str, Value)> {
     ]
 }
 
-/// What everybody may ask.
+/// The roles that every user gets: discovery, health checks and self reviews.
 fn system_roles() -> Vec<(&'static str, Value)> {
     let paths = |paths: &[&str]| json!({"nonResourceURLs": paths, "verbs": ["get"]});
     vec![

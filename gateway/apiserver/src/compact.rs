@@ -1,33 +1,33 @@
-//! Letting history go: nobody else compacts a store that no kube-apiserver stands behind.
+//! Periodic compaction, which kube-apiserver would otherwise do.
 //!
-//! Every interval the revision of the interval before becomes the floor, so that watches can be
-//! taken up and pages turned for one to two intervals. When space runs short all history goes at
-//! once: clients list anew, which is better than writes being refused.
+//! Each run compacts to the revision recorded one interval earlier, so resource versions and
+//! continue tokens stay valid for one to two intervals. When the store is nearly full, all history
+//! is compacted at once: making clients relist is better than rejecting writes.
 
 use std::time::Duration;
 
 use sluice_metastore::{Error, Revision, Store};
 use tokio::time::Instant;
 
-/// How often space is looked at.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// How long after history was let go for want of space it may be again: the space is back by then.
-const PAUSE: Duration = Duration::from_secs(3);
+/// How often free space is checked.
+const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The delay after an emergency compaction, which gives the store time to reclaim the space.
+const RECLAIM_DELAY: Duration = Duration::from_secs(3);
 
 /// Compacts until the store has stopped.
-pub(super) async fn run(store: Store, every: Duration) {
-    let mut floor: Option<Revision> = None;
+pub(super) async fn run(store: Store, interval: Duration) {
+    let mut previous: Option<Revision> = None;
     loop {
         let next = store.revision();
-        let is_short = is_short_within(&store, every).await;
-        let at = if is_short {
+        let is_low_on_space = wait_for_low_space(&store, interval).await;
+        let at = if is_low_on_space {
             Some(store.revision())
         } else {
-            floor
+            previous
         };
         if let Some(at) = at.filter(|at| *at > store.compacted()) {
             match store.compact(at).await {
-                Ok(_) if is_short => {
+                Ok(_) if is_low_on_space => {
                     tracing::warn!(revision = at.get(), "history compacted to free space");
                 }
                 Ok(_) => tracing::debug!(revision = at.get(), "history compacted"),
@@ -35,23 +35,24 @@ pub(super) async fn run(store: Store, every: Duration) {
                 Err(error) => tracing::warn!(%error, "history could not be compacted"),
             }
         }
-        if is_short {
-            tokio::time::sleep(PAUSE.min(every)).await;
+        if is_low_on_space {
+            tokio::time::sleep(RECLAIM_DELAY.min(interval)).await;
         } else {
-            floor = Some(next);
+            previous = Some(next);
         }
     }
 }
 
-/// Waits for an interval, or until space runs short while there is history to let go.
-async fn is_short_within(store: &Store, every: Duration) -> bool {
-    let end = Instant::now() + every;
+/// Waits for one interval. Returns `true` early if the store is nearly full and has history to
+/// compact.
+async fn wait_for_low_space(store: &Store, interval: Duration) -> bool {
+    let end = Instant::now() + interval;
     while Instant::now() < end {
         if store.is_nearly_full() && store.revision() > store.compacted() {
             return true;
         }
         let left = end.saturating_duration_since(Instant::now());
-        tokio::time::sleep(left.min(LOOK_EVERY)).await;
+        tokio::time::sleep(left.min(SPACE_CHECK_INTERVAL)).await;
     }
     false
 }

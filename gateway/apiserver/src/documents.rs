@@ -1,8 +1,7 @@
-//! The documents an API describes itself by: version, discovery, OpenAPI.
+//! Serves the version, discovery and OpenAPI documents.
 //!
-//! They are functions of the table of kinds and are built when first asked for after it changed;
-//! each is kept as bytes with its hash, so that a client that has it already is told so (304). They
-//! are as many as there are group versions.
+//! They are rebuilt on the first request after the set of kinds changes. Each is cached with its
+//! hash, which is the ETag for conditional requests.
 
 use std::collections::HashMap;
 use std::fmt::Write as _;
@@ -24,11 +23,11 @@ use super::openapi::protobuf;
 use super::resource::{Registry, Table};
 use super::{discovery, openapi, version};
 
-/// One document as it is served.
+/// An encoded document.
 #[derive(Clone, Debug)]
 pub(crate) struct Document {
     pub(crate) body: Bytes,
-    /// Upper-case hexadecimal SHA-512 of the body, as kube-apiservers make it.
+    /// The SHA-512 of the body in upper-case hex, as in kube-apiserver.
     pub(crate) hash: String,
 }
 
@@ -47,12 +46,12 @@ impl Document {
     }
 }
 
-/// Every document of one table of kinds, by path without a leading slash.
+/// The documents for one set of kinds, keyed by path without the leading slash.
 #[derive(Debug)]
-struct Built {
+struct DocumentSet {
     table: Arc<Table>,
     plain: HashMap<String, Document>,
-    /// Aggregated discovery, of `api` and `apis`, by version of that API.
+    /// Aggregated discovery for `api` and `apis`, in each version of the discovery API.
     aggregated: HashMap<(String, discovery::Version), Document>,
     openapi_v2_protobuf: Document,
 }
@@ -62,7 +61,7 @@ struct Built {
 pub struct Documents {
     registry: Arc<Registry>,
     definitions: Arc<Definitions>,
-    built: ArcSwapOption<Built>,
+    built: ArcSwapOption<DocumentSet>,
 }
 
 impl Documents {
@@ -76,16 +75,16 @@ impl Documents {
         }
     }
 
-    /// The answer to a GET of one of the documents; `None` for any other path.
+    /// Responds to a GET, or returns `None` if no document has that path.
     #[must_use]
     pub fn serve(&self, uri: &PathAndQuery, headers: &HeaderMap) -> Option<Response<Body>> {
         let path = uri.path().trim_matches('/');
         let built = self.built();
         if matches!(path, "api" | "apis")
-            && let Some(version) = discovery::Version::asked(headers)
+            && let Some(version) = discovery::Version::from_accept(headers)
         {
             let document = built.aggregated.get(&(path.to_owned(), version))?;
-            let mut response = answer(document, headers);
+            let mut response = respond(document, headers);
             let media = HeaderValue::from_static(version.media_type());
             response.headers_mut().insert(CONTENT_TYPE, media);
             return Some(response);
@@ -93,9 +92,9 @@ impl Documents {
         let document = built.plain.get(path)?;
         if path == "openapi/v2" {
             return Some(match v2_encoding(headers) {
-                Some(Encoding::Json) => answer(document, headers),
+                Some(Encoding::Json) => respond(document, headers),
                 Some(Encoding::Protobuf) => {
-                    let mut response = answer(&built.openapi_v2_protobuf, headers);
+                    let mut response = respond(&built.openapi_v2_protobuf, headers);
                     let media = HeaderValue::from_static(protobuf::MEDIA_TYPE);
                     response.headers_mut().insert(CONTENT_TYPE, media);
                     response
@@ -104,14 +103,14 @@ impl Documents {
             });
         }
         if path.starts_with("openapi/v3/") {
-            return Some(hashed(path, uri.query(), document, headers));
+            return Some(respond_by_hash(path, uri.query(), document, headers));
         }
-        Some(answer(document, headers))
+        Some(respond(document, headers))
     }
 
-    /// The documents of the table as it is now. Two requests may build them at once; both results
-    /// are the same.
-    fn built(&self) -> Arc<Built> {
+    /// The documents for the current kinds. Concurrent requests may both build them, which is
+    /// harmless because the results are identical.
+    fn built(&self) -> Arc<DocumentSet> {
         let table = self.registry.table();
         if let Some(built) = self.built.load_full()
             && Arc::ptr_eq(&built.table, &table)
@@ -123,7 +122,7 @@ impl Documents {
         openapi::build(&table, &self.definitions, &mut plain);
         let paths: Vec<String> = plain.keys().map(|path| format!("/{path}")).collect();
         plain.insert(String::new(), Document::of(&discovery::root(paths)));
-        let built = Arc::new(Built {
+        let built = Arc::new(DocumentSet {
             aggregated: discovery::aggregated(&table),
             openapi_v2_protobuf: Document::new(protobuf::encode(&table).into()),
             plain,
@@ -165,12 +164,12 @@ fn not_acceptable() -> Response<Body> {
     response
 }
 
-fn answer(document: &Document, headers: &HeaderMap) -> Response<Body> {
+fn respond(document: &Document, headers: &HeaderMap) -> Response<Body> {
     let etag = format!("\"{}\"", document.hash);
-    let known = headers
+    let is_cached = headers
         .get(IF_NONE_MATCH)
         .is_some_and(|v| v.as_bytes() == etag.as_bytes());
-    let mut response = if known {
+    let mut response = if is_cached {
         let mut response = Response::new(Body::Empty);
         *response.status_mut() = StatusCode::NOT_MODIFIED;
         response
@@ -187,30 +186,31 @@ fn answer(document: &Document, headers: &HeaderMap) -> Response<Body> {
     response
 }
 
-/// A document that may be asked for by its hash: then it never changes.
-fn hashed(
+/// Serves an OpenAPI v3 document. A URL with the current hash is immutable, and one with a stale
+/// hash is redirected.
+fn respond_by_hash(
     path: &str,
     query: Option<&str>,
     document: &Document,
     headers: &HeaderMap,
 ) -> Response<Body> {
     let pairs = query.into_iter().flat_map(|query| query.split('&'));
-    let asked = pairs
+    let requested_hash = pairs
         .into_iter()
         .find_map(|pair| pair.strip_prefix("hash="));
-    let mut response = match asked {
+    let mut response = match requested_hash {
         Some(hash) if hash != document.hash => {
             let mut moved = Response::new(Body::Empty);
             *moved.status_mut() = StatusCode::MOVED_PERMANENTLY;
-            let right = format!("/{path}?hash={}", document.hash);
-            if let Ok(right) = HeaderValue::from_str(&right) {
-                moved.headers_mut().insert(LOCATION, right);
+            let location = format!("/{path}?hash={}", document.hash);
+            if let Ok(location) = HeaderValue::from_str(&location) {
+                moved.headers_mut().insert(LOCATION, location);
             }
             return moved;
         }
-        _ => answer(document, headers),
+        _ => respond(document, headers),
     };
-    if asked.is_some() {
+    if requested_hash.is_some() {
         let into = response.headers_mut();
         let forever = HeaderValue::from_static("public, immutable");
         into.insert(CACHE_CONTROL, forever);
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_a_document_is_told_so_until_it_changes() {
+    fn etag_gives_304_until_the_document_changes() {
         let (registry, documents) = sample();
         let accept = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
         let first = get(&documents, "/apis", &[(ACCEPT, accept)]);

@@ -5,8 +5,8 @@ use sluice_core::status::{Refusal, Stage};
 use sluice_metastore as metastore;
 pub use sluice_objects::errors::*;
 
-/// What a client is told of the store's refusals. A write whose fate is unknown carries no
-/// `Retry-After`: clients would repeat it by themselves.
+/// Converts a store error to a client error. A write with an unknown outcome gets no `Retry-After`,
+/// because clients would then repeat it automatically.
 #[must_use]
 pub fn from_store(error: &metastore::Error) -> Refusal {
     use metastore::Error as E;

@@ -1,10 +1,9 @@
-//! Keeps a view of part of the store up to date: load it once, then follow its events in revision
+//! Keeps an in-memory view of a key range current: loads it once, then applies events in revision
 //! order.
 //!
-//! Who has written something asks [`Follower::reached`] before answering, so that a client that
-//! makes a role or a definition finds it in force with its next request. A view that falls behind
-//! the compacted floor is loaded anew. It holds no queue: the watcher is a cursor, and who waits
-//! nudges the task to look at what is visible now.
+//! Writers await [`Follower::reached`] before responding, so a new role or CRD applies to the
+//! client's next request. A view that falls behind the compact revision is reloaded. Nothing is
+//! queued, because the watcher is a cursor into the store's history.
 
 use std::sync::Arc;
 
@@ -15,20 +14,21 @@ use sluice_metastore::{Error, KeyRange, Record, Revision};
 use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
 
-/// What is kept up to date. `reset` and `apply` are each followed by the publishing of the result,
-/// which the implementation does itself.
+/// The state that a [`Follower`] maintains. Both methods must publish their result before
+/// returning.
 pub(crate) trait View: Send + 'static {
-    /// Forgets everything and starts from these.
+    /// Replaces the contents with `records`.
     fn reset(&mut self, records: &[Record]);
-    /// Changes what these say, in order.
+    /// Applies `changes` in order.
     fn apply(&mut self, changes: &[Change]);
 }
 
-/// The task that keeps one view; it ends when this is dropped or the store closes.
+/// A handle to the task that updates a view. The task stops when this is dropped or the store
+/// closes.
 #[derive(Debug)]
 pub(crate) struct Follower {
     reached: watch::Receiver<Revision>,
-    nudge: Arc<Notify>,
+    wake: Arc<Notify>,
     task: AbortHandle,
 }
 
@@ -39,39 +39,39 @@ impl Drop for Follower {
 }
 
 impl Follower {
-    /// Loads the view and starts to follow; when this returns the view is complete.
+    /// Loads the view and spawns its task. The view is complete when this returns.
     ///
     /// # Errors
-    /// Whatever the store answers to a read or a watch at its newest revision.
+    /// Any error from reading or watching the store.
     pub(crate) fn spawn<V: View>(
         store: Store,
         range: KeyRange,
         mut view: V,
     ) -> Result<Follower, Error> {
         let (watcher, loaded) = load(&store, &range, &mut view)?;
-        let (told, reached) = watch::channel(loaded);
-        let nudge = Arc::new(Notify::new());
-        let following = Following {
+        let (progress, reached) = watch::channel(loaded);
+        let wake = Arc::new(Notify::new());
+        let follow_task = FollowTask {
             store,
             range,
             watcher,
-            told,
-            nudge: Arc::clone(&nudge),
+            progress,
+            wake: Arc::clone(&wake),
         };
-        let task = tokio::spawn(following.run(view)).abort_handle();
+        let task = tokio::spawn(follow_task.run(view)).abort_handle();
         Ok(Follower {
             reached,
-            nudge,
+            wake,
             task,
         })
     }
 
-    /// Waits until the view holds everything up to `revision`, which must be visible in the store
-    /// already. Returns too when the view is kept no longer.
+    /// Waits until the view includes `revision`, which must already be visible in the store, or
+    /// until the task stops.
     pub(crate) async fn reached(&self, revision: Revision) {
         let mut reached = self.reached.clone();
         while *reached.borrow_and_update() < revision {
-            self.nudge.notify_one();
+            self.wake.notify_one();
             if reached.changed().await.is_err() {
                 return;
             }
@@ -84,54 +84,54 @@ fn load(
     range: &KeyRange,
     view: &mut impl View,
 ) -> Result<(Watcher, Revision), Error> {
-    let answer = store.range(&Range::of(range.clone()))?;
+    let result = store.range(&Range::of(range.clone()))?;
     let watcher = store.watch(Watch {
         range: range.clone(),
-        start: Some(answer.revision.next()),
+        start: Some(result.revision.next()),
         want_previous: false,
     })?;
-    view.reset(&answer.records);
-    Ok((watcher, answer.revision))
+    view.reset(&result.records);
+    Ok((watcher, result.revision))
 }
 
-struct Following {
+struct FollowTask {
     store: Store,
     range: KeyRange,
     watcher: Watcher,
-    told: watch::Sender<Revision>,
-    nudge: Arc<Notify>,
+    progress: watch::Sender<Revision>,
+    wake: Arc<Notify>,
 }
 
-impl Following {
+impl FollowTask {
     async fn run(mut self, mut view: impl View) {
         loop {
-            let looked = tokio::select! {
+            let polled = tokio::select! {
                 biased;
-                // Cancel-safe: an event not handed out stays with the watcher.
+                // Cancel safe: undelivered events stay with the watcher.
                 batch = self.watcher.next() => batch.map(Some),
-                // Somebody waits for a revision that may hold nothing for this view.
-                () = self.nudge.notified() => self.watcher.poll_now(),
+                // A caller is waiting for a revision that may have no events in this range.
+                () = self.wake.notified() => self.watcher.poll_now(),
             };
-            match looked {
+            match polled {
                 Ok(batch) => {
                     let events = batch.into_iter().flat_map(|batch| batch.events);
                     let changes: Vec<Change> = events.map(|event| event.change).collect();
                     if !changes.is_empty() {
                         view.apply(&changes);
                     }
-                    self.told.send_replace(self.watcher.through());
+                    self.progress.send_replace(self.watcher.through());
                 }
                 Err(Error::Compacted { .. }) => match load(&self.store, &self.range, &mut view) {
                     Ok((again, loaded)) => {
                         self.watcher = again;
-                        self.told.send_replace(loaded);
+                        self.progress.send_replace(loaded);
                     }
                     Err(error) => {
                         tracing::warn!(%error, "stopped updating the cached view of the store");
                         return;
                     }
                 },
-                // Nothing more can be written, so what was published stays true.
+                // The store accepts no more writes, so the published view stays correct.
                 Err(error) => {
                     tracing::debug!(%error, "the store stopped; closing its cached view");
                     return;

@@ -1,9 +1,9 @@
-//! The Kubernetes API served from the metastore, without an apiserver behind it.
+//! The embedded API server: the Kubernetes API, served directly from the metastore.
 //!
-//! [`resource`] says which kinds there are, [`errors`] how they are refused. [`server`] takes a
-//! request, asks [`rbac`] whether it may be, and hands it to what answers: objects go through
-//! `serve` to [`storage`], questions to [`reviews`], and [`documents`] describe the API. Custom
-//! kinds come from [`crd`].
+//! [`server`] authorizes each request with [`rbac`] and routes it. Requests for objects go through
+//! `serve` to [`storage`], access reviews go to [`reviews`], and discovery and OpenAPI go to
+//! [`documents`]. [`resource`] lists the served kinds, [`crd`] adds custom ones, and [`errors`]
+//! builds the `Status` errors.
 
 pub mod bootstrap;
 pub mod crd;

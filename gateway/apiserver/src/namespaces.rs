@@ -1,9 +1,8 @@
-//! How namespaces end: everything in them is deleted, then they are let go.
+//! The namespace controller: empties terminating namespaces, then removes their finalizer.
 //!
-//! A namespace that is being deleted takes no new objects (creation compares its revision), so its
-//! content only shrinks. Everything that this needs to know is in the store: after a restart it
-//! goes on where it was. Objects that others hold up by finalizers keep their namespace until the
-//! last of them is gone; it is looked at again whenever the store has changed.
+//! Nothing can be created in a terminating namespace, so its contents only shrink. All state is in
+//! the store, so deletion resumes after a restart. A namespace whose objects have finalizers is
+//! rechecked when the store changes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,13 +21,13 @@ use super::storage::{
     DeleteOptions, NAMESPACE_FINALIZER, Object, Part, Storage, Target, WriteOptions,
 };
 
-/// Objects read at a time while a namespace is emptied.
+/// Objects per read while a namespace is emptied.
 const CHUNK: usize = 500;
-/// Between two looks at a namespace that others hold up, or that could not be ended: others write
-/// all the time, and each look costs one count a kind.
-const LOOK_AGAIN_AFTER: Duration = Duration::from_millis(200);
+/// The minimum delay before rechecking a blocked namespace. The store changes constantly, and each
+/// check reads every kind.
+const RECHECK_DELAY: Duration = Duration::from_millis(200);
 
-/// Ends namespaces until the store has stopped.
+/// Runs the controller until the store stops.
 pub(super) async fn run(storage: Storage, registry: Arc<Registry>) {
     loop {
         let mut watcher = match follow(&storage) {
@@ -41,10 +40,11 @@ pub(super) async fn run(storage: Storage, registry: Arc<Registry>) {
         let mut newest = storage.store().subscribe();
         loop {
             newest.borrow_and_update();
-            let n_left = end_all(&storage, &registry).await;
-            // With namespaces left, any change may be the one they wait for; else only theirs.
+            let n_left = finalize_all(&storage, &registry).await;
+            // Any write can unblock a terminating namespace. Otherwise only namespace events
+            // matter.
             let is_alive = if n_left > 0 {
-                tokio::time::sleep(LOOK_AGAIN_AFTER).await;
+                tokio::time::sleep(RECHECK_DELAY).await;
                 newest.changed().await.is_ok()
             } else {
                 watcher.next().await.is_ok()
@@ -67,18 +67,18 @@ fn follow(storage: &Storage) -> Result<Watcher, sluice_metastore::Error> {
     })
 }
 
-/// Ends what can be ended; answers how many namespaces are left in their ending.
-async fn end_all(storage: &Storage, registry: &Registry) -> usize {
+/// Tries to finalize each terminating namespace, and returns how many remain.
+async fn finalize_all(storage: &Storage, registry: &Registry) -> usize {
     let Some(namespaces) = registry.resolve("", "v1", "namespaces") else {
         return 0;
     };
-    let names = ending(storage, &namespaces);
-    // Taken after the names: whatever is in a namespace that ends is of a kind that was served
-    // before it began to.
+    let names = terminating(storage, &namespaces);
+    // Read the kinds after the names. Every object in these namespaces was created earlier, so its
+    // kind is already in the table.
     let table = registry.table();
     let mut n_left = 0;
     for name in names {
-        match end(storage, table.kinds(), &namespaces, &name).await {
+        match finalize(storage, table.kinds(), &namespaces, &name).await {
             Ok(true) => {}
             Ok(false) => n_left += 1,
             Err(refusal) => {
@@ -94,32 +94,33 @@ async fn end_all(storage: &Storage, registry: &Registry) -> usize {
     n_left
 }
 
-/// The namespaces that are being deleted and that this server still holds.
-fn ending(storage: &Storage, kind: &ResourceKind) -> Vec<String> {
+/// The terminating namespaces that still have this controller's finalizer.
+fn terminating(storage: &Storage, kind: &ResourceKind) -> Vec<String> {
     let range = Range::of(keys::range(&keys::prefix(kind)));
-    let Ok(answer) = storage.store().range(&range) else {
+    let Ok(page) = storage.store().range(&range) else {
         return Vec::new();
     };
-    let names = answer.records.iter().filter_map(|record| {
+    let names = page.records.iter().filter_map(|record| {
         let peek = Peek::of(record.value())?;
-        let is_ending = peek.deletion_timestamp.is_some() && is_held(record.value());
-        is_ending.then(|| peek.name.into_owned())
+        let is_terminating =
+            peek.deletion_timestamp.is_some() && stored_has_finalizer(record.value());
+        is_terminating.then(|| peek.name.into_owned())
     });
     names.collect()
 }
 
-fn is_held(stored: &[u8]) -> bool {
+fn stored_has_finalizer(stored: &[u8]) -> bool {
     let object: Option<Object> = serde_json::from_slice(stored).ok();
-    object.is_some_and(|object| holds(&object))
+    object.is_some_and(|object| has_finalizer(&object))
 }
 
-fn holds(object: &Object) -> bool {
+fn has_finalizer(object: &Object) -> bool {
     let list = seek::value(object, "spec.finalizers").and_then(Value::as_array);
     list.is_some_and(|list| list.iter().any(|f| f == NAMESPACE_FINALIZER))
 }
 
-/// Deletes a namespace's content, and lets it go when there is none left.
-async fn end(
+/// Deletes a namespace's objects, and removes its finalizer if none remain. Returns whether it did.
+async fn finalize(
     storage: &Storage,
     kinds: &[Arc<ResourceKind>],
     namespaces: &ResourceKind,
@@ -127,7 +128,7 @@ async fn end(
 ) -> Result<bool, Refusal> {
     let mut is_empty = true;
     for kind in kinds.iter().filter(|kind| kind.is_namespaced()) {
-        is_empty &= empty(storage, kind, name).await?;
+        is_empty &= delete_objects(storage, kind, name).await?;
     }
     if !is_empty {
         return Ok(false);
@@ -137,7 +138,7 @@ async fn end(
         namespace: "",
         name,
     };
-    let let_go = |old: &Object| {
+    let remove_finalizer = |old: &Object| {
         let mut new = old.clone();
         let list = seek::value(old, "spec.finalizers").and_then(Value::as_array);
         let mut list = list.cloned().unwrap_or_default();
@@ -147,13 +148,17 @@ async fn end(
     };
     let options = WriteOptions::internal();
     storage
-        .update(target, Part::Finalizers, options, let_go)
+        .update(target, Part::Finalizers, options, remove_finalizer)
         .await?;
     Ok(true)
 }
 
-/// Deletes the objects of one kind in a namespace; answers whether none is left.
-async fn empty(storage: &Storage, kind: &ResourceKind, namespace: &str) -> Result<bool, Refusal> {
+/// Deletes the objects of one kind in a namespace. Returns whether all are gone.
+async fn delete_objects(
+    storage: &Storage,
+    kind: &ResourceKind,
+    namespace: &str,
+) -> Result<bool, Refusal> {
     let prefix = keys::prefix(kind);
     let mut from = keys::range(&keys::prefix_in(kind, namespace));
     let mut is_empty = true;
@@ -163,9 +168,9 @@ async fn empty(storage: &Storage, kind: &ResourceKind, namespace: &str) -> Resul
             limit: Some(CHUNK),
             ..Range::of(from.clone())
         };
-        let answer = storage.store().read(&range).await;
-        let answer = answer.map_err(|e| super::errors::from_store(&e))?;
-        for record in &answer.records {
+        let page = storage.store().read(&range).await;
+        let page = page.map_err(|e| super::errors::from_store(&e))?;
+        for record in &page.records {
             let Some((namespace, name)) = keys::parse(kind, &prefix, record.key()) else {
                 continue;
             };
@@ -181,7 +186,7 @@ async fn empty(storage: &Storage, kind: &ResourceKind, namespace: &str) -> Resul
                 Err(refusal) => return Err(refusal),
             };
         }
-        let last = answer.records.last().filter(|_| answer.more);
+        let last = page.records.last().filter(|_| page.more);
         let Some(last) = last else {
             return Ok(is_empty);
         };

@@ -1,4 +1,4 @@
-//! Stored objects on their way out: the store's revision is inserted as `resourceVersion`.
+//! Converts stored objects for responses, inserting the store revision as `resourceVersion`.
 
 use serde_json::{Map, Value};
 use sluice_metastore::Revision;
@@ -6,12 +6,12 @@ pub use sluice_objects::object::*;
 
 use super::resource::ResourceKind;
 
-/// How objects of a kind begin on their way out.
+/// The start of an object's JSON in a response, up to the opening brace of `metadata`.
 #[derive(Clone, Debug)]
 pub struct Opening(Vec<u8>);
 
 impl Opening {
-    /// Of an object by itself: with kind and version.
+    /// For a standalone object, which has `kind` and `apiVersion`.
     #[must_use]
     pub fn alone(kind: &ResourceKind) -> Self {
         Opening(
@@ -24,7 +24,7 @@ impl Opening {
         )
     }
 
-    /// Of an item in a list: items of built-in lists have neither kind nor version.
+    /// For a list item. Items of built-in kinds have no `kind` or `apiVersion`.
     #[must_use]
     pub fn item(kind: &ResourceKind) -> Self {
         if kind.is_custom {
@@ -34,15 +34,15 @@ impl Opening {
         }
     }
 
-    /// Appends a stored object with its resource version. Nothing is appended and `false` answered
-    /// for a value that this API did not write.
+    /// Appends a stored object with its resource version. Returns `false` and appends nothing if
+    /// this server did not write the value.
     pub fn splice(&self, out: &mut Vec<u8>, stored: &[u8], revision: Revision) -> bool {
         let Some(rest) = metadata_at(stored).and_then(|at| stored.get(at..)) else {
             return false;
         };
         out.reserve(self.0.len() + 48 + rest.len());
         out.extend_from_slice(&self.0);
-        // What a dry run made has no version.
+        // The result of a dry-run create has no resource version.
         if revision != Revision::ZERO {
             out.extend_from_slice(b"\"resourceVersion\":\"");
             put_number(out, revision.get());
@@ -56,7 +56,7 @@ impl Opening {
     }
 }
 
-/// Reads a stored object whole, its resource version in place and its version the one asked for.
+/// Parses a stored object, and sets its `resourceVersion` and the requested `apiVersion`.
 #[must_use]
 pub fn decode(
     kind: &ResourceKind,
@@ -80,7 +80,7 @@ mod tests {
         let kind = Registry::new()
             .resolve("apps", "v1", "deployments")
             .unwrap();
-        // A field that looks like the splice's landmark must not be taken for it.
+        // This annotation looks like the marker that `splice` searches for, and must not match.
         let object = json!({
             "apiVersion": "apps/v1", "kind": "Deployment",
             "metadata": {
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn splice_gives_back_what_was_stored() {
+    fn splice_round_trips_a_stored_object() {
         let (kind, mut object) = sample();
         let stored = encode(&kind, &object);
         assert!(!String::from_utf8_lossy(&stored).contains("managedFields"));

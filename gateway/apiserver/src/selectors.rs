@@ -1,7 +1,7 @@
-//! Label and field selectors: read once per request, then asked of stored bytes.
+//! Label and field selectors, parsed once per request and matched against stored bytes.
 //!
-//! What they look at is read out of the stored JSON without building an object: metadata alone for
-//! labels, single paths for fields. A selector is bounded by the length of a URI.
+//! Matching builds no object: labels are read from the metadata, and fields from single paths. The
+//! URI length limit bounds a selector's size.
 
 pub use sluice_objects::selectors::{FieldSelector, LabelSelector};
 
@@ -14,7 +14,7 @@ use super::meta::Peek;
 use super::names;
 use super::resource::ResourceKind;
 
-/// Both selectors of a request.
+/// A request's label and field selectors.
 #[derive(Clone, Debug, Default)]
 pub struct Selectors {
     labels: LabelSelector,
@@ -22,10 +22,10 @@ pub struct Selectors {
 }
 
 impl Selectors {
-    /// Reads a request's selectors for one kind.
+    /// Parses the selectors for one kind.
     ///
     /// # Errors
-    /// 400 for one that cannot be read, or names a field that the kind cannot be selected by.
+    /// 400 for a syntax error, or for a field that the kind does not support.
     pub fn parse(kind: &ResourceKind, labels: &str, fields: &str) -> Result<Self, Refusal> {
         let labels = LabelSelector::parse(labels)
             .map_err(|why| errors::bad_request(format!("unable to parse requirement: {why}")))?;
@@ -39,7 +39,8 @@ impl Selectors {
         self.labels.is_empty() && self.fields.is_empty()
     }
 
-    /// The keys that can hold selected objects, out of those of `namespace` (empty: of all).
+    /// The narrowest key range that contains all matches in `namespace`, or in all namespaces if
+    /// that is empty.
     #[must_use]
     pub fn range(&self, kind: &ResourceKind, namespace: &str) -> KeyRange {
         let scope = match self.fields.required("metadata.namespace") {
@@ -54,8 +55,7 @@ impl Selectors {
         }
     }
 
-    /// Whether a stored object is selected; `place` is its namespace and name. A value that this
-    /// API did not write is not.
+    /// Whether a stored object matches. `place` is its namespace and name.
     #[must_use]
     pub fn select(&self, place: (&str, &str), stored: &[u8]) -> bool {
         if !self.fields.select(place, stored) {

@@ -1,4 +1,4 @@
-//! The API server: who may, which kind, which verb.
+//! The server's entry point: authorizes each request, resolves its kind and dispatches on its verb.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,12 +29,12 @@ use super::serve::{self, Call};
 use super::storage::{Part, Sources, Storage};
 use super::view::Views;
 
-/// How an [`ApiServer`] is opened.
+/// Options for [`ApiServer::open`].
 #[derive(Clone)]
 pub struct ApiOptions {
-    /// Where time and random numbers come from.
+    /// The clock and the random number source.
     pub sources: Sources,
-    /// How often history is let go; never with `None`, when somebody else compacts the store.
+    /// The compaction interval, or `None` if something else compacts the store.
     pub compact_every: Option<Duration>,
 }
 
@@ -56,14 +56,14 @@ pub struct ApiServer {
     authorizer: Authorizer,
     definitions: Arc<Definitions>,
     documents: Documents,
-    /// Filled once what a cluster starts with is there; requests wait for it.
+    /// Set once the default objects exist. Requests wait for it.
     started: OnceCell<()>,
-    /// What runs beside the requests; it ends with the server.
+    /// Background tasks, which are aborted when the server is dropped.
     _tasks: JoinSet<()>,
 }
 
 impl ApiServer {
-    /// Serves a store, and starts what ends namespaces. Needs a runtime to start it on.
+    /// Opens the server and spawns its background tasks. Must be called within a tokio runtime.
     ///
     /// # Errors
     /// When the store cannot be read.
@@ -90,28 +90,29 @@ impl ApiServer {
         Ok(server)
     }
 
-    /// The objects.
+    /// The object storage.
     #[must_use]
     pub fn storage(&self) -> &Storage {
         &self.storage
     }
 
-    /// Who may do what.
+    /// The RBAC authorizer.
     #[must_use]
     pub fn authorizer(&self) -> &Authorizer {
         &self.authorizer
     }
 
-    /// The custom kinds' definitions.
+    /// The current CRDs.
     #[must_use]
     pub fn definitions(&self) -> &Arc<Definitions> {
         &self.definitions
     }
 
-    /// Writes what a cluster starts with, if it is absent; every request waits for this once.
+    /// Creates the default namespaces, roles and bindings, once. Requests call this if it has not
+    /// yet succeeded.
     ///
     /// # Errors
-    /// Whatever the store refuses; the next call tries again.
+    /// Any error from the store. The next call retries.
     pub async fn start(&self) -> Result<(), Refusal> {
         let ensure = || bootstrap::ensure(&self.storage, &self.registry);
         self.started.get_or_try_init(ensure).await?;
@@ -121,7 +122,7 @@ impl ApiServer {
         Ok(())
     }
 
-    /// The kinds.
+    /// The served kinds.
     #[must_use]
     pub fn registry(&self) -> &Arc<Registry> {
         &self.registry
@@ -131,7 +132,7 @@ impl ApiServer {
         &self.views
     }
 
-    /// Answers a request.
+    /// Handles a request.
     pub async fn serve(
         &self,
         ctx: &RequestContext,
@@ -139,17 +140,17 @@ impl ApiServer {
         req: Request<Body>,
     ) -> Response<Body> {
         let (parts, body) = req.into_parts();
-        // Boxed: the futures below are large, and this one is held by every request's own.
-        match Box::pin(self.settle(ctx, info, &parts, body)).await {
+        // This future is large. Boxing keeps it out of the future of every proxied request.
+        match Box::pin(self.handle(ctx, info, &parts, body)).await {
             Ok(response) => response,
             Err(refusal) => refusal.into_response(&parts.headers),
         }
     }
 
-    /// As whom `caller` asks to act, if as somebody else, for the phases before this one.
+    /// The identity that `caller` impersonates, if any. Earlier pipeline stages use this.
     ///
     /// # Errors
-    /// When it may not, or the store cannot be read.
+    /// If impersonation is denied, or the store cannot be read.
     pub async fn acting(
         &self,
         caller: &UserInfo,
@@ -162,15 +163,15 @@ impl ApiServer {
         Ok(target.map(Arc::new))
     }
 
-    /// Whether `user` may do what a request asks for, as far as roles say.
+    /// Whether RBAC allows `user` to make the request.
     #[must_use]
     pub fn allows(&self, user: &UserInfo, info: &RequestInfo) -> bool {
         self.authorize(user, &serve::attributes(info)).is_ok()
     }
 
-    /// Finds out as whom the request is made, answers it, and makes sure that what it changed is in
-    /// force before its client hears of it.
-    async fn settle(
+    /// Resolves impersonation and routes the request. After an RBAC or CRD write, waits for it to
+    /// take effect before responding.
+    async fn handle(
         &self,
         ctx: &RequestContext,
         info: &RequestInfo,
@@ -181,7 +182,7 @@ impl ApiServer {
             self.start().await?;
         }
         let mut ctx = ctx.clone();
-        // A phase before this one may have done it.
+        // An earlier stage may already have resolved impersonation.
         if ctx.impersonator.is_none()
             && let Some(user) = self.acting(&ctx.user, &parts.headers).await?
         {
@@ -209,7 +210,7 @@ impl ApiServer {
     ) -> Result<Response<Body>, Refusal> {
         self.authorize(&ctx.user, &serve::attributes(info))?;
         if !info.is_resource() {
-            return self.path(info, parts);
+            return self.serve_non_resource(info, parts);
         }
         if let Some(review) = Review::of(info.group(), info.version(), info.resource()) {
             return self.review(review, ctx, info, parts, body).await;
@@ -218,7 +219,7 @@ impl ApiServer {
             .registry
             .resolve(info.group(), info.version(), info.resource());
         let kind = kind.ok_or_else(|| not_served(info))?;
-        check_place(&kind, info)?;
+        check_scope(&kind, info)?;
         let call = Call {
             server: self,
             ctx,
@@ -231,10 +232,10 @@ impl ApiServer {
             "" if info.verb() == Verb::Watch && serve::websocket::is_requested(&call) => {
                 serve::websocket::watch(call, parts).await
             }
-            "" => whole(call, body).await,
+            "" => serve_resource(call, body).await,
             "scale" => serve::scale(call, body).await,
             "status" if kind.has_status => {
-                part(
+                serve_subresource(
                     Call {
                         part: Part::Status,
                         ..call
@@ -257,8 +258,12 @@ impl ApiServer {
         }
     }
 
-    /// What is served at no resource: the documents, and whether the server is well.
-    fn path(&self, info: &RequestInfo, parts: &Parts) -> Result<Response<Body>, Refusal> {
+    /// Serves non-resource paths: health checks, discovery and OpenAPI.
+    fn serve_non_resource(
+        &self,
+        info: &RequestInfo,
+        parts: &Parts,
+    ) -> Result<Response<Body>, Refusal> {
         if parts.method != Method::GET {
             return Err(errors::no_such_path());
         }
@@ -283,22 +288,22 @@ impl ApiServer {
         if info.verb() != Verb::Create {
             return Err(errors::no_such_path());
         }
-        let object = serve::read_question(review, &parts.headers, body).await?;
+        let object = serve::read_review(review, &parts.headers, body).await?;
         let answer = review.answer(&self.authorizer, &ctx.user, info, object)?;
         let bytes = Body::from(answer.to_string().into_bytes());
         Ok(serve::json(reviews::ANSWERED, bytes))
     }
 
-    fn authorize(&self, user: &UserInfo, asked: &Attributes<'_>) -> Result<(), Refusal> {
-        let decision = self.authorizer.authorize(user, asked);
+    fn authorize(&self, user: &UserInfo, attributes: &Attributes<'_>) -> Result<(), Refusal> {
+        let decision = self.authorizer.authorize(user, attributes);
         if decision.allowed {
             Ok(())
         } else {
-            Err(message::forbidden(user, asked, &decision.reason))
+            Err(message::forbidden(user, attributes, &decision.reason))
         }
     }
 
-    /// Whether a role or binding gives away no more than the user has.
+    /// Checks that a role or binding grants no more than the user has.
     pub(super) fn check_escalation(
         &self,
         user: &UserInfo,
@@ -335,7 +340,7 @@ fn is_write(verb: Verb) -> bool {
     matches!(verb, Create | Update | Patch | Delete | DeleteCollection)
 }
 
-async fn whole(call: Call<'_>, body: Body) -> Result<Response<Body>, Refusal> {
+async fn serve_resource(call: Call<'_>, body: Body) -> Result<Response<Body>, Refusal> {
     let is_named = !call.info.name().is_empty();
     match call.info.verb() {
         Verb::Get => serve::get(call).await,
@@ -352,7 +357,7 @@ async fn whole(call: Call<'_>, body: Body) -> Result<Response<Body>, Refusal> {
     }
 }
 
-async fn part(call: Call<'_>, body: Body) -> Result<Response<Body>, Refusal> {
+async fn serve_subresource(call: Call<'_>, body: Body) -> Result<Response<Body>, Refusal> {
     match call.info.verb() {
         Verb::Get => serve::get(call).await,
         Verb::Update => serve::update(call, body).await,
@@ -365,10 +370,10 @@ fn is_namespaces(kind: &ResourceKind) -> bool {
     kind.group.is_empty() && kind.plural == "namespaces"
 }
 
-/// A path must have a namespace exactly where the kind needs one.
-fn check_place(kind: &ResourceKind, info: &RequestInfo) -> Result<(), Refusal> {
-    // A namespace counts as lying in itself, and in no other: `namespaces/a/namespaces/b` would be
-    // authorised by the roles of `a`.
+/// Checks that the path has a namespace if and only if the kind and verb need one.
+fn check_scope(kind: &ResourceKind, info: &RequestInfo) -> Result<(), Refusal> {
+    // Request info gives a Namespace its own name as its namespace, so check the path instead.
+    // Otherwise the roles of `a` would authorize `namespaces/a/namespaces/b`.
     let has_namespace = if is_namespaces(kind) {
         info.path().split('/').nth(5) == Some("namespaces")
     } else {
@@ -378,8 +383,7 @@ fn check_place(kind: &ResourceKind, info: &RequestInfo) -> Result<(), Refusal> {
         info.verb(),
         Verb::List | Verb::Watch | Verb::DeleteCollection
     );
-    // The old form of a watch, with the word in the path, is not offered: its single-object form
-    // would have to be told from the others.
+    // The deprecated `/watch/` path form is not served.
     let is_old_watch = info.is_watch() && info.path().contains("/watch/");
     if info.is_proxied() || is_old_watch || (has_namespace && !kind.is_namespaced()) {
         return Err(errors::no_such_path());

@@ -1,17 +1,18 @@
-//! `/version`: which Kubernetes this API behaves as.
+//! `/version`: the Kubernetes release that this server emulates.
 //!
-//! Clients choose features by it, so it names a recent release; what comes after the plus is ours.
+//! Clients enable features by version, so it reports a recent release. The build suffix is Sluice's
+//! version.
 
 use serde_json::{Value, json};
 
-/// The Kubernetes release whose behaviour the API follows.
+/// The major version.
 pub const MAJOR: &str = "1";
-/// Its minor number.
+/// The minor version.
 pub const MINOR: &str = "36";
-/// The whole version as clients read it.
+/// The `gitVersion` field.
 pub const GIT_VERSION: &str = concat!("v1.36.2+sluice-", env!("CARGO_PKG_VERSION"));
 
-/// The document.
+/// The response body of `/version`.
 #[must_use]
 pub fn document() -> Value {
     json!({

@@ -1,8 +1,7 @@
-//! The watch cache: a view of the store's own values and events, never a second copy of them.
+//! Encodes objects and watch events for responses.
 //!
-//! The store holds the objects, their history and the ring of events; lists and watches read
-//! there. All that is kept here is the wire form of the newest events, so that a thousand watchers
-//! of a kind share one encoding of each. A frame that has left the window is encoded again.
+//! Lists and watches read the store directly. Only the encoding of recent events is cached here, so
+//! that all watchers of a kind share it. An evicted frame is encoded again when needed.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -14,19 +13,17 @@ use sluice_metastore::Revision;
 
 use super::object::Opening;
 use super::resource::ResourceKind;
-use super::storage::watch::{Telling, Told};
+use super::storage::watch::{EventType, WatchEvent};
 
-/// Frames kept for each served version of a kind. Watchers that keep up are within a few events of
-/// each other; those behind encode for themselves.
+/// Cached frames per kind and version. Watchers that keep up are within a few events of each other.
 const FRAMES_MAX: usize = 256;
-/// Bytes of frames kept for each served version of a kind: a few objects of the greatest size.
+/// Cached bytes per kind and version, enough for a few objects of the maximum size.
 const FRAMES_BYTES_MAX: usize = 4 << 20;
 
-/// The views of all kinds, made when first asked for.
+/// The views of all kinds, created on first use.
 #[derive(Debug, Default)]
 pub struct Views {
-    // One entry a served version of a kind; those of deleted definitions stay, a few hundred
-    // bytes each once their frames are old.
+    // One entry per kind and version. Entries of deleted CRDs are not removed.
     views: DashMap<(String, String), Arc<View>>,
 }
 
@@ -42,7 +39,8 @@ impl Views {
         if entry.is_of(kind) {
             return Arc::clone(&entry);
         }
-        // A definition came back with another kind behind the same path.
+        // The CRD was re-created with another kind at the same path. Release the entry's lock
+        // before inserting.
         drop(entry);
         let view = Arc::new(View::new(kind));
         self.views
@@ -51,7 +49,7 @@ impl Views {
     }
 }
 
-/// How one served version of a kind looks on the wire.
+/// The encoder and frame cache for one version of a kind.
 #[derive(Debug)]
 pub struct View {
     kind: String,
@@ -69,7 +67,7 @@ struct Frames {
 struct Frame {
     revision: Revision,
     key: Bytes,
-    told: Told,
+    told: EventType,
     wire: Bytes,
 }
 
@@ -86,7 +84,7 @@ impl View {
         self.kind == kind.kind
     }
 
-    /// An object by itself, its version in place; `None` for a value that this API did not write.
+    /// Encodes a standalone object. Returns `None` if this server did not write the value.
     #[must_use]
     pub fn object(&self, stored: &[u8], revision: Revision) -> Option<Bytes> {
         let mut out = Vec::new();
@@ -94,36 +92,36 @@ impl View {
         is_ours.then(|| Bytes::from(out))
     }
 
-    /// An event's watch frame; the same bytes for all who are told the same.
+    /// Encodes an event through the cache, so that watchers share the bytes.
     #[must_use]
-    pub fn frame(&self, telling: &Telling) -> Option<Bytes> {
+    pub fn frame(&self, watch_event: &WatchEvent) -> Option<Bytes> {
         let mut frames = self.frames.lock();
         let known = frames.window.iter().rev().find(|frame| {
-            frame.revision == telling.revision
-                && frame.told == telling.told
-                && frame.key == telling.key
+            frame.revision == watch_event.revision
+                && frame.told == watch_event.told
+                && frame.key == watch_event.key
         });
         if let Some(frame) = known {
             return Some(frame.wire.clone());
         }
-        let wire = self.encode(telling)?;
+        let wire = self.encode(watch_event)?;
         frames.push(Frame {
-            revision: telling.revision,
-            key: telling.key.clone(),
-            told: telling.told,
+            revision: watch_event.revision,
+            key: watch_event.key.clone(),
+            told: watch_event.told,
             wire: wire.clone(),
         });
         Some(wire)
     }
 
-    /// The frame of an object that is not the newest event about it, so that nobody else wants it.
+    /// Encodes an event without caching it, for initial events that only one watcher needs.
     #[must_use]
-    pub fn encode(&self, telling: &Telling) -> Option<Bytes> {
-        let mut out = Vec::with_capacity(telling.value.len() + 128);
-        open_frame(&mut out, telling.told.as_str());
+    pub fn encode(&self, watch_event: &WatchEvent) -> Option<Bytes> {
+        let mut out = Vec::with_capacity(watch_event.value.len() + 128);
+        open_frame(&mut out, watch_event.told.as_str());
         if !self
             .alone
-            .splice(&mut out, &telling.value, telling.revision)
+            .splice(&mut out, &watch_event.value, watch_event.revision)
         {
             return None;
         }
@@ -145,7 +143,7 @@ impl Frames {
     }
 }
 
-/// A watch frame around an object's JSON.
+/// Wraps an object's JSON in a watch event.
 #[must_use]
 pub fn frame_of(event: &str, object: &[u8]) -> Bytes {
     let mut out = Vec::with_capacity(object.len() + 64);
@@ -170,7 +168,7 @@ mod tests {
     use super::super::resource::Registry;
     use super::*;
 
-    fn telling(revision: u64, bytes: usize) -> Telling {
+    fn watch_event(revision: u64, bytes: usize) -> WatchEvent {
         let kind = Registry::new()
             .resolve("", "v1", "configmaps")
             .expect("built in");
@@ -178,8 +176,8 @@ mod tests {
             "metadata": {"name": "a"},
             "data": {"k": "v".repeat(bytes)},
         });
-        Telling {
-            told: Told::Modified,
+        WatchEvent {
+            told: EventType::Modified,
             value: super::super::object::encode(&kind, object.as_object().expect("an object")),
             revision: Revision::new(revision),
             key: Bytes::from_static(b"/registry/core/configmaps/d/a"),
@@ -192,10 +190,10 @@ mod tests {
             .resolve("", "v1", "configmaps")
             .expect("built in");
         let views = Views::default();
-        let one = views.of(&kind).frame(&telling(5, 10)).expect("ours");
-        let two = views.of(&kind).frame(&telling(5, 10)).expect("ours");
+        let one = views.of(&kind).frame(&watch_event(5, 10)).expect("ours");
+        let two = views.of(&kind).frame(&watch_event(5, 10)).expect("ours");
         assert_eq!(one.as_ptr(), two.as_ptr());
-        let later = views.of(&kind).frame(&telling(6, 10)).expect("ours");
+        let later = views.of(&kind).frame(&watch_event(6, 10)).expect("ours");
         assert_ne!(one, later);
     }
 
@@ -206,11 +204,11 @@ mod tests {
             .expect("built in");
         let view = View::new(&kind);
         for revision in 0..400 {
-            view.frame(&telling(revision, 10)).expect("ours");
+            view.frame(&watch_event(revision, 10)).expect("ours");
         }
         assert_eq!(view.frames.lock().window.len(), FRAMES_MAX);
         for revision in 400..410 {
-            view.frame(&telling(revision, 1 << 20)).expect("ours");
+            view.frame(&watch_event(revision, 1 << 20)).expect("ours");
         }
         let frames = view.frames.lock();
         assert!(frames.bytes <= FRAMES_BYTES_MAX && frames.window.len() < 5);

@@ -1,5 +1,5 @@
-//! Whether a definition may be stored, and what the server writes into it: defaults of its names,
-//! the finalizer, and the status, established or not.
+//! Admission of a CustomResourceDefinition: defaulting, validation, the cleanup finalizer and the
+//! status.
 
 use serde_json::{Value, json};
 use sluice_core::net::dns_names;
@@ -10,23 +10,24 @@ use super::view::{ByName, conflict};
 use crate::errors::{CAUSES_MAX, Cause};
 use crate::object::DEPTH_MAX;
 
-/// Versions one definition may have; each is a row in discovery and a document in OpenAPI.
+/// The most versions in one CRD. Each adds a discovery entry and an OpenAPI document.
 const VERSIONS_MAX: usize = 32;
 
-/// Short names, categories, and a version's columns: copied for each version, or made for each row.
+/// The most short names, categories or printer columns. They are copied for each version or
+/// evaluated for each table row.
 const ENTRIES_MAX: usize = 64;
 
-/// Checks, defaults and sets the status of a definition about to be stored. `timestamp` is now in
-/// Kubernetes' form. What comes back makes a 422; empty is good.
+/// Defaults and validates a CRD, and sets its status. Returns the validation errors, if any.
+/// `timestamp` is the current time in RFC 3339.
 ///
-/// The object comes with the status it had, or without one when it is new. Asked at every write of
-/// a definition, those of its status included: nobody but the server says whether it is
-/// established.
+/// Runs on every write, including status updates, because only the server decides whether a CRD is
+/// established. `object` carries its previous status, or none if it is new.
 pub(super) fn admit(object: &mut Value, others: &ByName, timestamp: &str) -> Vec<Cause> {
     default(object);
     let mut causes = check(object);
     let name = text(object, "metadata.name");
     let uid = text(object, "metadata.uid");
+    // A CRD with the same name but another UID is a deleted predecessor, not the old version.
     let old = others
         .get(name)
         .filter(|old| text(&old.object, "metadata.uid") == uid);
@@ -42,13 +43,13 @@ pub(super) fn admit(object: &mut Value, others: &ByName, timestamp: &str) -> Vec
         fields.insert("status".to_owned(), status);
     }
     if is_new {
-        hold(object);
+        add_finalizer(object);
     }
     causes
 }
 
-/// Adds the finalizer that the clean-up takes off again.
-fn hold(object: &mut Value) {
+/// Adds the finalizer that `cleanup` later removes.
+fn add_finalizer(object: &mut Value) {
     let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) else {
         return;
     };
@@ -149,7 +150,7 @@ fn check(object: &Value) -> Vec<Cause> {
     causes
 }
 
-/// Groups of the Kubernetes community are taken only with their word for it.
+/// Groups under `k8s.io` and `kubernetes.io` require the API approval annotation.
 fn check_protection(object: &Value, group: &str, causes: &mut Vec<Cause>) {
     let of = |domain: &str| group == domain || group.ends_with(&format!(".{domain}"));
     if !of("k8s.io") && !of("kubernetes.io") {
@@ -309,7 +310,7 @@ fn check_version(version: &Value, field: &str, causes: &mut Vec<Cause>) {
     }
 }
 
-/// What clients and stored objects rest on stays as it is.
+/// Rejects changes to the fields that clients and stored objects depend on.
 fn check_unchanged(object: &Value, old: &Value, causes: &mut Vec<Cause>) {
     for field in ["spec.scope", "spec.names.kind"] {
         let (was, is) = (text(old, field), text(object, field));
@@ -319,7 +320,7 @@ fn check_unchanged(object: &Value, old: &Value, causes: &mut Vec<Cause>) {
     }
 }
 
-/// The status: the versions something may still be stored in, the names, and the two conditions.
+/// Builds the status: stored versions, accepted names and conditions.
 fn status(object: &Value, others: &ByName, timestamp: &str) -> Value {
     let old_status = object.get("status").unwrap_or(&Value::Null);
     let mut stored = texts(old_status, "storedVersions");
@@ -350,6 +351,7 @@ fn status(object: &Value, others: &ByName, timestamp: &str) -> Value {
         ),
     };
     let condition = |kind: &str, (status, reason, message): (&str, &str, String)| {
+        // Keep `lastTransitionTime` unless the condition's status changes.
         let was = list(old_status, "conditions").iter();
         let mut was = was.filter(|c| text(c, "type") == kind && text(c, "status") == status);
         let since = was

@@ -1,9 +1,7 @@
-//! The end of a definition: its instances are deleted first, then its finalizer goes, and with the
-//! last finalizer the definition itself.
+//! Cleanup after a CRD is deleted: deletes its custom resources, then removes its finalizer.
 //!
-//! Instances with finalizers of their own are marked and waited for, as long as it takes. One task
-//! a definition that ends; it is begun anew when the server starts again. A round looks at the
-//! instances page by page, so memory is bounded by a page.
+//! Each terminating CRD has one task, which starts again after a restart. It waits indefinitely for
+//! custom resources that have finalizers of their own. Objects are read in pages to bound memory.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,27 +16,27 @@ use crate::resource::{Registry, ResourceKind};
 use crate::storage::{DeleteOptions, Object, Part, Storage, Target, WriteOptions};
 use crate::{errors, keys, meta};
 
-/// Instances looked at in one read.
+/// Custom resources per read.
 const PAGE: usize = 500;
-/// Between rounds while instances are held up by finalizers, and after a refusal of the store:
-/// nobody waits for this but the definition's deletion.
-const PAUSE: Duration = Duration::from_millis(500);
+/// The delay before retrying after a store error, or while finalizers block deletion.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Starts to clean up after a definition that is marked for deletion.
+/// Spawns the cleanup task for a terminating CRD.
 pub(super) fn spawn(storage: Storage, definition: Arc<Definition>) {
     tokio::spawn(async move {
         loop {
-            match round(&storage, &definition).await {
-                Ok(Left::Nothing) => match release(&storage, &definition).await {
+            match delete_instances(&storage, &definition).await {
+                Ok(Remaining::Nothing) => match remove_finalizer(&storage, &definition).await {
                     Ok(()) => return,
                     Err(refusal) if refusal.code == http::StatusCode::NOT_FOUND => return,
                     Err(refusal) => report(&definition, &refusal),
                 },
-                Ok(Left::Held) => {}
+                Ok(Remaining::Blocked) => {}
+                // The store has stopped or failed. Cleanup resumes at the next start.
                 Err(refusal) if refusal.code == http::StatusCode::SERVICE_UNAVAILABLE => return,
                 Err(refusal) => report(&definition, &refusal),
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     });
 }
@@ -54,27 +52,31 @@ fn report(definition: &Definition, refusal: &Refusal) {
     );
 }
 
-/// Whether instances remain after a round.
-enum Left {
+/// Whether custom resources remain after a pass.
+enum Remaining {
     Nothing,
-    Held,
+    Blocked,
 }
 
-async fn round(storage: &Storage, definition: &Definition) -> Result<Left, Refusal> {
+async fn delete_instances(
+    storage: &Storage,
+    definition: &Definition,
+) -> Result<Remaining, Refusal> {
+    // All versions share one key prefix, so any of them lists every object.
     let Some(kind) = definition.kinds.first() else {
-        return Ok(Left::Nothing);
+        return Ok(Remaining::Nothing);
     };
     let prefix = keys::prefix(kind);
     let mut range = Range::of(keys::range(&prefix));
     range.limit = Some(PAGE);
-    let mut left = Left::Nothing;
+    let mut remaining = Remaining::Nothing;
     loop {
-        let answer = storage
+        let page = storage
             .store()
             .read(&range)
             .await
             .map_err(|e| errors::from_store(&e))?;
-        for record in &answer.records {
+        for record in &page.records {
             let Some((namespace, name)) = keys::parse(kind, &prefix, record.key()) else {
                 continue;
             };
@@ -85,29 +87,30 @@ async fn round(storage: &Storage, definition: &Definition) -> Result<Left, Refus
             };
             match storage.delete(target, &DeleteOptions::default()).await {
                 Ok(crate::storage::Deleted::Gone(_)) => {}
-                Ok(crate::storage::Deleted::Marked(_)) => left = Left::Held,
+                Ok(crate::storage::Deleted::Marked(_)) => remaining = Remaining::Blocked,
                 Err(refusal) if refusal.code == http::StatusCode::NOT_FOUND => {}
                 Err(refusal) => return Err(refusal),
             }
         }
-        match answer.records.last() {
-            Some(last) if answer.more => {
+        match page.records.last() {
+            Some(last) if page.more => {
                 let mut next = last.key().to_vec();
+                // Appending a zero byte gives the smallest key after this one.
                 next.push(0);
                 let (start, end) = (
                     next.into(),
                     range.range.end().map(bytes::Bytes::copy_from_slice),
                 );
-                let Some(end) = end else { return Ok(left) };
+                let Some(end) = end else { return Ok(remaining) };
                 range.range = sluice_metastore::KeyRange::Between(start, end);
             }
-            _ => return Ok(left),
+            _ => return Ok(remaining),
         }
     }
 }
 
-/// Takes the finalizer off, whereupon the definition goes unless others hold it.
-async fn release(storage: &Storage, definition: &Definition) -> Result<(), Refusal> {
+/// Removes the cleanup finalizer, which deletes the CRD unless it has other finalizers.
+async fn remove_finalizer(storage: &Storage, definition: &Definition) -> Result<(), Refusal> {
     let kind: Arc<ResourceKind> = Registry::new()
         .resolve(GROUP, "v1", PLURAL)
         .ok_or_else(|| errors::internal("definitions are not served"))?;
@@ -120,6 +123,7 @@ async fn release(storage: &Storage, definition: &Definition) -> Result<(), Refus
     let uid = text(&definition.object, "metadata.uid");
     let change = |old: &Object| {
         let mut new = old.clone();
+        // Leave a re-created CRD of the same name alone.
         if meta::text(old, "uid") == uid {
             let whole = Value::Object(old.clone());
             let mut finalizers = texts(&whole, "metadata.finalizers");

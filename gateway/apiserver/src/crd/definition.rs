@@ -1,4 +1,4 @@
-//! One definition, read: the kinds it makes and their schemas.
+//! A parsed CRD: the kinds that it defines, and their schemas.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,21 +10,21 @@ use crate::builtin;
 use crate::resource::{FieldLabel, Generation, ResourceKind, Scale, Schema, Scope};
 use crate::table::Columns;
 
-/// A stored definition, compiled.
+/// A stored CRD, compiled for serving.
 #[derive(Debug)]
 pub struct Definition {
-    /// The group it adds to.
+    /// The API group.
     pub group: String,
-    /// The plural it serves.
+    /// The plural resource name.
     pub plural: String,
-    /// The object itself, for names and status.
+    /// The CRD object, for its names and status.
     pub object: Value,
-    /// Its served versions, once it is established; none before that.
+    /// One kind per served version. Empty until the CRD is established.
     pub kinds: Vec<Arc<ResourceKind>>,
     schemas: HashMap<String, Value>,
 }
 
-/// The text at a dotted path.
+/// The string at a dotted path, or `""`.
 pub(super) fn text<'v>(value: &'v Value, path: &str) -> &'v str {
     at(value, path).and_then(Value::as_str).unwrap_or_default()
 }
@@ -42,7 +42,7 @@ pub(super) fn list<'v>(value: &'v Value, path: &str) -> &'v [Value] {
         .map_or(&[], Vec::as_slice)
 }
 
-/// The texts of the list at a dotted path.
+/// The strings in the list at a dotted path.
 pub(super) fn texts(value: &Value, path: &str) -> Vec<String> {
     let entries = list(value, path).iter();
     entries
@@ -52,13 +52,13 @@ pub(super) fn texts(value: &Value, path: &str) -> Vec<String> {
 }
 
 /// Whether the condition of this type is `True`.
-pub(super) fn holds(object: &Value, condition: &str) -> bool {
+pub(super) fn has_condition(object: &Value, condition: &str) -> bool {
     list(object, "status.conditions")
         .iter()
         .any(|c| text(c, "type") == condition && text(c, "status") == "True")
 }
 
-/// Whether its objects would lie under the keys of a built-in kind, which name no version.
+/// Whether a CRD would share storage keys with a built-in kind. Keys contain no version.
 pub(super) fn is_built_in(group: &str, plural: &str) -> bool {
     builtin::kinds()
         .iter()
@@ -66,7 +66,7 @@ pub(super) fn is_built_in(group: &str, plural: &str) -> bool {
 }
 
 impl Definition {
-    /// Compiles a definition; what cannot be used of it (it was checked when stored) is left out.
+    /// Compiles a CRD. It was validated when stored, so unusable parts are skipped.
     #[must_use]
     pub fn read(object: Value) -> Definition {
         let mut definition = Definition {
@@ -76,7 +76,9 @@ impl Definition {
             schemas: HashMap::new(),
             object: Value::Null,
         };
-        if holds(&object, "Established") && !is_built_in(&definition.group, &definition.plural) {
+        if has_condition(&object, "Established")
+            && !is_built_in(&definition.group, &definition.plural)
+        {
             for version in list(&object, "spec.versions") {
                 if version.get("served") == Some(&Value::Bool(true)) {
                     definition.add(&object, version);
@@ -133,7 +135,7 @@ impl Definition {
     }
 }
 
-/// Paths begin with a dot in definitions and without one in [`Scale`].
+/// Strips the leading dot, which paths have in a CRD but not in [`Scale`].
 fn undotted(path: &str) -> String {
     path.strip_prefix('.').unwrap_or(path).to_owned()
 }

@@ -1,17 +1,18 @@
-//! Custom resource definitions: what they say, whether they may be stored, and the kinds they make.
+//! CustomResourceDefinitions (CRDs): admission, the kinds that they define, and cleanup.
 //!
 //! ```text
-//!   write of a definition -- admit: check, default, status --> store
-//!                                                               | followed by
-//!   registry of kinds, columns, schemas <-- Definitions --------+
+//!   write of a CRD -------- admit: validate, default, status --> store
+//!                                                                | watched by
+//!   registry of kinds, columns, schemas <-- Definitions ---------+
 //!                                                | marked for deletion
 //!                                                +--> cleanup: instances first, then itself
 //! ```
-//! A definition is established in the same write that stores it, so a client that is answered finds
-//! its kind served. Versions differ by `apiVersion` alone: a conversion webhook is refused. Of a
-//! schema are enforced types, required fields, enumerations, bounds and lengths, with pruning and
-//! defaults ([`schema`]); `pattern`, `format`, combinators (`allOf`, `anyOf`, `oneOf`, `not`) and
-//! validation rules in CEL are stored and shown but not enforced.
+//! A CRD is established by the write that stores it, so its kind is served as soon as the client
+//! gets the response. Versions differ only in `apiVersion`; conversion webhooks are rejected.
+//!
+//! [`schema`] prunes, applies defaults, and enforces types, required fields, enums, bounds and
+//! lengths. `pattern`, `format`, `allOf`, `anyOf`, `oneOf`, `not` and CEL rules are stored and
+//! published but not enforced.
 
 mod admit;
 mod cleanup;
@@ -25,9 +26,9 @@ mod tests;
 pub use definition::Definition;
 pub use view::Definitions;
 
-/// The group of definitions.
+/// The API group of CRDs.
 pub const GROUP: &str = "apiextensions.k8s.io";
-/// Their plural.
+/// The resource name of CRDs.
 pub const PLURAL: &str = "customresourcedefinitions";
-/// What holds a definition until its instances are gone.
+/// The finalizer that keeps a CRD until its custom resources are deleted.
 pub const CLEANUP_FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";

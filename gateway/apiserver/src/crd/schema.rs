@@ -1,8 +1,7 @@
-//! A structural schema, compiled, and what it does to an object: nulls and unknown fields go,
-//! defaults come, and what is wrong is named.
+//! Structural schemas: pruning, defaulting and validation of custom resources.
 //!
-//! See the parent module for what of a schema is not enforced. Depth is bounded by that of the
-//! schema and of the JSON reader.
+//! The parent module lists the keywords that are not enforced. Recursion is bounded by the JSON
+//! parser's depth limit.
 
 use std::collections::BTreeMap;
 
@@ -10,23 +9,25 @@ use serde_json::{Map, Value};
 
 use crate::errors::{CAUSES_MAX, Cause};
 
-/// Bytes of defaults put into one object; those within defaults multiply, and no more could be stored.
+/// The most bytes of defaults for one object. Nested defaults multiply, and a larger object could
+/// not be stored anyway.
 const DEFAULTS_BYTES_MAX: usize = 2 << 20;
 
-/// Characters of a path before its last step, and of that: it is copied for all that lies below.
+/// Field paths and names are truncated to this length, because a path is copied for every child.
 const PATH_MAX: usize = 512;
 
-/// Fields and choices of the schema looked at for one object: each of its values may meet thousands.
-const LOOKS_MAX: usize = 32 << 20;
+/// The most schema fields and enum values examined for one object. Each value in the object can be
+/// checked against thousands.
+const CHECKS_MAX: usize = 32 << 20;
 
-/// What one object has used of these bounds.
+/// How much of these limits one object has used.
 #[derive(Default)]
-struct Spent {
+struct Usage {
     defaults: usize,
-    looks: usize,
+    checks: usize,
 }
 
-/// A schema or a part of one.
+/// A compiled schema or subschema.
 #[derive(Clone, Debug, Default)]
 pub struct Structural {
     kind: Kind,
@@ -36,9 +37,9 @@ pub struct Structural {
     default: Option<Value>,
     required: Vec<String>,
     fields: BTreeMap<String, Structural>,
-    others: Others,
+    additional: Additional,
     items: Option<Box<Structural>>,
-    choices: Vec<Value>,
+    enum_values: Vec<Value>,
     bounds: Bounds,
 }
 
@@ -55,25 +56,25 @@ enum Kind {
     IntOrString,
 }
 
-/// Fields that are not named.
+/// The `additionalProperties` keyword.
 #[derive(Clone, Debug, Default)]
-enum Others {
-    /// Are unknown.
+enum Additional {
+    /// Other fields are pruned.
     #[default]
     Unknown,
-    /// Are anything.
+    /// Other fields can have any value.
     Anything,
-    /// Are all alike.
+    /// Other fields must match this schema.
     Each(Box<Structural>),
 }
 
 #[derive(Clone, Debug, Default)]
 struct Bounds {
-    least: Option<f64>,
-    greatest: Option<f64>,
-    /// Of characters, items or fields.
-    shortest: Option<u64>,
-    longest: Option<u64>,
+    minimum: Option<f64>,
+    maximum: Option<f64>,
+    /// Counts characters, items or properties, depending on the type.
+    min_length: Option<u64>,
+    max_length: Option<u64>,
 }
 
 impl Kind {
@@ -105,7 +106,7 @@ impl Kind {
         }
     }
 
-    fn fits(self, value: &Value) -> bool {
+    fn accepts(self, value: &Value) -> bool {
         let is_whole = || {
             let float = value.as_f64().is_some_and(|n| n.fract() == 0.0);
             value.is_i64() || value.is_u64() || float
@@ -154,26 +155,28 @@ impl Structural {
                 .flatten()
                 .map(|(name, schema)| (name.clone(), Structural::read(schema)))
                 .collect(),
-            others: match schema.get("additionalProperties") {
-                Some(Value::Bool(true)) => Others::Anything,
-                Some(schema @ Value::Object(_)) => Others::Each(Box::new(Structural::read(schema))),
-                _ => Others::Unknown,
+            additional: match schema.get("additionalProperties") {
+                Some(Value::Bool(true)) => Additional::Anything,
+                Some(schema @ Value::Object(_)) => {
+                    Additional::Each(Box::new(Structural::read(schema)))
+                }
+                _ => Additional::Unknown,
             },
             items: schema
                 .get("items")
                 .map(|items| Box::new(Structural::read(items))),
-            choices: list("enum").cloned().unwrap_or_default(),
+            enum_values: list("enum").cloned().unwrap_or_default(),
             bounds: Bounds {
-                least: number("minimum"),
-                greatest: number("maximum"),
-                shortest: count(["minLength", "minItems", "minProperties"]),
-                longest: count(["maxLength", "maxItems", "maxProperties"]),
+                minimum: number("minimum"),
+                maximum: number("maximum"),
+                min_length: count(["minLength", "minItems", "minProperties"]),
+                max_length: count(["maxLength", "maxItems", "maxProperties"]),
             },
         }
     }
 
-    /// Prunes, defaults and checks a whole object of the kind. Its `apiVersion`, `kind` and
-    /// `metadata` are none of the schema's business.
+    /// Prunes, defaults and validates an object. The schema does not apply to `apiVersion`, `kind`
+    /// and `metadata`.
     pub fn apply(&self, object: &mut Value) -> Vec<Cause> {
         let mut causes = Vec::new();
         if let Some(fields) = object.as_object_mut() {
@@ -182,45 +185,50 @@ impl Structural {
                 .filter_map(|name| fields.remove_entry(*name))
                 .collect();
             self.prune(fields);
-            self.settle(fields, "", &mut Spent::default(), &mut causes);
+            self.validate_fields(fields, "", &mut Usage::default(), &mut causes);
             fields.extend(own);
         }
         causes.truncate(CAUSES_MAX);
         causes
     }
 
-    /// Names of fields the schema does not know, as dotted paths; for strict validation. They are
-    /// those that [`Structural::apply`] takes away in silence.
+    /// The dotted paths of the fields that [`Structural::apply`] would prune, for field validation.
     #[must_use]
     pub fn unknown(&self, object: &Value) -> Vec<String> {
         let mut found = Vec::new();
         for (name, value) in object.as_object().into_iter().flatten() {
             if !matches!(name.as_str(), "apiVersion" | "kind" | "metadata") {
-                self.look_at_field(name, value, &join("", name), &mut found);
+                self.collect_unknown_field(name, value, &join("", name), &mut found);
             }
         }
         found
     }
 
-    fn look_at_field(&self, name: &str, value: &Value, path: &str, found: &mut Vec<String>) {
+    fn collect_unknown_field(
+        &self,
+        name: &str,
+        value: &Value,
+        path: &str,
+        found: &mut Vec<String>,
+    ) {
         match self.field(name) {
-            Some(schema) => schema.look(value, path, found),
+            Some(schema) => schema.collect_unknown(value, path, found),
             None if self.keeps(name) || found.len() >= CAUSES_MAX => {}
             None => found.push(path.to_owned()),
         }
     }
 
-    fn look(&self, value: &Value, path: &str, found: &mut Vec<String>) {
+    fn collect_unknown(&self, value: &Value, path: &str, found: &mut Vec<String>) {
         match value {
             Value::Object(fields) => {
                 for (name, value) in fields {
-                    self.look_at_field(name, value, &join(path, name), found);
+                    self.collect_unknown_field(name, value, &join(path, name), found);
                 }
             }
             Value::Array(items) => {
                 for (index, item) in items.iter().enumerate() {
                     if let Some(schema) = &self.items {
-                        schema.look(item, &format!("{path}[{index}]"), found);
+                        schema.collect_unknown(item, &format!("{path}[{index}]"), found);
                     }
                 }
             }
@@ -230,29 +238,30 @@ impl Structural {
 
     fn field(&self, name: &str) -> Option<&Structural> {
         let named = self.fields.get(name);
-        named.or(match &self.others {
-            Others::Each(schema) => Some(schema),
-            Others::Unknown | Others::Anything => None,
+        named.or(match &self.additional {
+            Additional::Each(schema) => Some(schema),
+            Additional::Unknown | Additional::Anything => None,
         })
     }
 
-    /// Whether a field without a schema stays.
+    /// Whether a field that has no schema is preserved.
     fn keeps(&self, name: &str) -> bool {
         let of_object = matches!(name, "apiVersion" | "kind" | "metadata");
         self.keeps_unknown
-            || matches!(self.others, Others::Anything)
+            || matches!(self.additional, Additional::Anything)
             || (self.is_embedded && of_object)
-            // Without a type nothing was said about the fields.
+            // A schema with neither a type nor properties allows any field.
             || (self.kind == Kind::Any && self.fields.is_empty())
     }
 
     fn prune(&self, fields: &mut Map<String, Value>) {
         fields.retain(|name, value| match self.field(name) {
             Some(schema) => {
-                // A null that may not be null is the same as absent where there is a default.
-                let gives_way = value.is_null() && !schema.is_nullable && schema.default.is_some();
+                // Drop a null in a non-nullable field, so that its default applies.
+                let use_default =
+                    value.is_null() && !schema.is_nullable && schema.default.is_some();
                 schema.prune_value(value);
-                !gives_way
+                !use_default
             }
             None => self.keeps(name),
         });
@@ -270,18 +279,19 @@ impl Structural {
         }
     }
 
-    /// Puts defaults in and checks the fields of an object.
-    fn settle(
+    /// Applies defaults to an object's fields and validates them.
+    fn validate_fields(
         &self,
         fields: &mut Map<String, Value>,
         path: &str,
-        spent: &mut Spent,
+        usage: &mut Usage,
         causes: &mut Vec<Cause>,
     ) {
         for (name, schema) in &self.fields {
             if let (Some(default), false) = (&schema.default, fields.contains_key(name)) {
-                spent.defaults += name.len() + default.to_string().len() + 4;
-                if spent.defaults > DEFAULTS_BYTES_MAX {
+                // 4 covers the quotes, the colon and the comma.
+                usage.defaults += name.len() + default.to_string().len() + 4;
+                if usage.defaults > DEFAULTS_BYTES_MAX {
                     let why = "the schema's defaults make the object too large";
                     return causes.push(Cause::forbidden(&join(path, name), why));
                 }
@@ -298,38 +308,38 @@ impl Structural {
                 return;
             }
             if let Some(schema) = self.field(name) {
-                schema.settle_value(value, &join(path, name), spent, causes);
+                schema.validate_value(value, &join(path, name), usage, causes);
             }
         }
     }
 
-    fn settle_value(
+    fn validate_value(
         &self,
         value: &mut Value,
         path: &str,
-        spent: &mut Spent,
+        usage: &mut Usage,
         causes: &mut Vec<Cause>,
     ) {
         if value.is_null() && self.is_nullable {
             return;
         }
-        spent.looks += self.fields.len() + self.required.len() + self.choices.len();
-        if spent.looks > LOOKS_MAX {
+        usage.checks += self.fields.len() + self.required.len() + self.enum_values.len();
+        if usage.checks > CHECKS_MAX {
             return causes.push(Cause::forbidden(
                 path,
                 "too many values for so large a schema",
             ));
         }
-        if !self.kind.fits(value) {
+        if !self.kind.accepts(value) {
             causes.push(wrong_type(path, value, self.kind));
             return;
         }
-        if !self.choices.is_empty() && !self.choices.contains(value) {
-            causes.push(unsupported(path, value, &self.choices));
+        if !self.enum_values.is_empty() && !self.enum_values.contains(value) {
+            causes.push(unsupported(path, value, &self.enum_values));
         }
         self.check_bounds(value, path, causes);
         match value {
-            Value::Object(fields) => self.settle(fields, path, spent, causes),
+            Value::Object(fields) => self.validate_fields(fields, path, usage, causes),
             Value::Array(items) => {
                 let Some(schema) = &self.items else {
                     return;
@@ -338,7 +348,7 @@ impl Structural {
                     if causes.len() >= CAUSES_MAX {
                         return;
                     }
-                    schema.settle_value(item, &format!("{path}[{index}]"), spent, causes);
+                    schema.validate_value(item, &format!("{path}[{index}]"), usage, causes);
                 }
             }
             _ => {}
@@ -347,22 +357,22 @@ impl Structural {
 
     fn check_bounds(&self, value: &Value, path: &str, causes: &mut Vec<Cause>) {
         let Bounds {
-            least,
-            greatest,
-            shortest,
-            longest,
+            minimum,
+            maximum,
+            min_length,
+            max_length,
         } = &self.bounds;
         let shown = value.to_string();
         let mut refuse = |why: String| causes.push(invalid(path, &shown, &why));
         if let Some(number) = value.as_f64() {
-            if let Some(least) = least.filter(|least| number < *least) {
+            if let Some(minimum) = minimum.filter(|minimum| number < *minimum) {
                 refuse(format!(
-                    "{path} in body should be greater than or equal to {least}"
+                    "{path} in body should be greater than or equal to {minimum}"
                 ));
             }
-            if let Some(greatest) = greatest.filter(|greatest| number > *greatest) {
+            if let Some(maximum) = maximum.filter(|maximum| number > *maximum) {
                 refuse(format!(
-                    "{path} in body should be less than or equal to {greatest}"
+                    "{path} in body should be less than or equal to {maximum}"
                 ));
             }
         }
@@ -373,13 +383,15 @@ impl Structural {
             _ => return,
         };
         let length = length as u64;
-        if let Some(shortest) = shortest.filter(|shortest| length < *shortest) {
+        if let Some(min_length) = min_length.filter(|min_length| length < *min_length) {
             refuse(format!(
-                "{path} in body should be at least {shortest} {unit}"
+                "{path} in body should be at least {min_length} {unit}"
             ));
         }
-        if let Some(longest) = longest.filter(|longest| length > *longest) {
-            refuse(format!("{path} in body should be at most {longest} {unit}"));
+        if let Some(max_length) = max_length.filter(|max_length| length > *max_length) {
+            refuse(format!(
+                "{path} in body should be at most {max_length} {unit}"
+            ));
         }
     }
 }
@@ -408,7 +420,7 @@ fn invalid(path: &str, shown: &str, why: &str) -> Cause {
     }
 }
 
-fn wrong_type(path: &str, value: &Value, wanted: Kind) -> Cause {
+fn wrong_type(path: &str, value: &Value, expected: Kind) -> Cause {
     let found = match value {
         Value::Null => "null",
         Value::Bool(_) => "boolean",
@@ -418,20 +430,20 @@ fn wrong_type(path: &str, value: &Value, wanted: Kind) -> Cause {
         Value::Array(_) => "array",
         Value::Object(_) => "object",
     };
-    let wanted = wanted.name();
-    let why = format!("{path} in body must be of type {wanted}: \"{found}\"");
+    let expected = expected.name();
+    let why = format!("{path} in body must be of type {expected}: \"{found}\"");
     let mut cause = invalid(path, &format!("\"{found}\""), &why);
     cause.reason = "FieldValueTypeInvalid";
     cause
 }
 
-fn unsupported(path: &str, value: &Value, choices: &[Value]) -> Cause {
-    let choices: Vec<String> = choices.iter().map(Value::to_string).collect();
+fn unsupported(path: &str, value: &Value, enum_values: &[Value]) -> Cause {
+    let enum_values: Vec<String> = enum_values.iter().map(Value::to_string).collect();
     Cause {
         reason: "FieldValueNotSupported",
         message: format!(
             "Unsupported value: {value}: supported values: {}",
-            choices.join(", ")
+            enum_values.join(", ")
         ),
         field: path.to_owned(),
     }
@@ -467,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_fields_go_and_defaults_come() {
+    fn apply_prunes_unknown_fields_and_sets_defaults() {
         let mut object = json!({
             "apiVersion": "x/v1", "kind": "X", "metadata": {"name": "n", "odd": 1}, "other": 1,
             "spec": {
@@ -493,13 +505,13 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_named() {
+    fn validation_reports_each_invalid_field() {
         let mut object = json!({"spec": {
             "colour": "green", "size": 10, "map": {"k": 1}, "list": [{"a": 1}, {}, {}], "port": true,
         }});
         let causes = sample().apply(&mut object);
         let fields: Vec<&str> = causes.iter().map(|c| c.field.as_str()).collect();
-        let wanted = [
+        let expected = [
             "spec.colour",
             "spec.list",
             "spec.list[0].a",
@@ -507,7 +519,7 @@ mod tests {
             "spec.port",
             "spec.size",
         ];
-        assert_eq!(fields, wanted);
+        assert_eq!(fields, expected);
         assert_eq!(
             causes.last().map(|c| c.message.as_str()),
             Some("Invalid value: 10: spec.size in body should be less than or equal to 9")

@@ -1,4 +1,4 @@
-//! Definitions over a store in memory: stored, served, refused, ended.
+//! Tests of CRD admission, serving and deletion on an in-memory store.
 
 use std::sync::Arc;
 
@@ -66,10 +66,10 @@ impl Fixture {
         self.create([GROUP, "v1", PLURAL], "", object).await
     }
 
-    /// Waits until the store has changed in such a way that `is_so` holds.
-    async fn until(&self, is_so: impl Fn() -> bool) {
+    /// Waits for store changes until `condition` is true.
+    async fn until(&self, condition: impl Fn() -> bool) {
         let mut newest = self.storage.store().subscribe();
-        while !is_so() {
+        while !condition() {
             newest.changed().await.expect("the store is open");
             self.definitions
                 .reached(self.storage.store().revision())
@@ -143,13 +143,13 @@ async fn a_stored_definition_is_established_and_served() {
             .is_none()
     );
 
-    // The schema holds for instances.
+    // Custom resources are validated against the schema.
     let bad = json!({"metadata": {"name": "a"}, "spec": {"size": "x"}});
     let refused = fixture
         .create(["example.com", "v1", "widgets"], "", &bad)
         .await;
     assert_eq!(refused.expect_err("wrong type").code, 422);
-    // Another server of the same store, as after a restart.
+    // A second server on the same store, as after a restart.
     let again = Fixture::over(fixture.storage.store().clone());
     assert!(
         again
@@ -160,7 +160,7 @@ async fn a_stored_definition_is_established_and_served() {
 }
 
 #[tokio::test]
-async fn what_is_wrong_with_a_definition_is_named() {
+async fn invalid_definition_is_rejected_with_the_field() {
     let fixture = Fixture::start();
     let cases: [(&str, Value, &str); 9] = [
         (
@@ -211,7 +211,7 @@ async fn what_is_wrong_with_a_definition_is_named() {
 }
 
 #[tokio::test]
-async fn a_definition_with_taken_names_is_stored_and_not_served() {
+async fn definition_with_conflicting_names_is_stored_but_not_served() {
     let fixture = Fixture::start();
     fixture.define(&widgets()).await.expect("stored");
     let mut other = widgets();
@@ -228,7 +228,7 @@ async fn a_definition_with_taken_names_is_stored_and_not_served() {
 }
 
 #[tokio::test]
-async fn instances_go_before_their_definition() {
+async fn instances_are_deleted_before_their_definition() {
     let fixture = Fixture::start();
     fixture.define(&widgets()).await.expect("stored");
     let path = ["example.com", "v1", "widgets"];
@@ -308,7 +308,7 @@ async fn instances_go_before_their_definition() {
 }
 
 #[tokio::test]
-async fn nothing_is_made_of_a_definition_that_ends() {
+async fn terminating_definition_rejects_creates() {
     let fixture = Fixture::start();
     fixture.define(&widgets()).await.expect("stored");
     let path = ["example.com", "v1", "widgets"];
@@ -326,7 +326,7 @@ async fn nothing_is_made_of_a_definition_that_ends() {
         .delete(target, &DeleteOptions::default())
         .await;
     assert!(matches!(deleted, Ok(Deleted::Marked(_))));
-    // The kind is served until its last instance is gone, and a controller makes its objects anew.
+    // The kind is still served, so a controller could try to re-create its objects.
     let again = json!({"metadata": {"name": "again"}});
     let refused = fixture.create(path, "", &again).await.unwrap_err();
     assert_eq!(refused.code, 405, "{}", refused.message);

@@ -1,4 +1,4 @@
-//! The definitions stored, and their kinds in the registry, kept in step with the store.
+//! Watches the stored CRDs and registers their kinds.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,24 +10,24 @@ use sluice_metastore::events::Change;
 use sluice_metastore::{Error, Record, Revision};
 
 use super::admit::admit;
-use super::definition::{holds, text, texts};
+use super::definition::{has_condition, text, texts};
 use super::{Definition, GROUP, PLURAL, cleanup};
 use crate::follow::{Follower, View};
 use crate::keys;
 use crate::resource::{Registry, ResourceKind};
 use crate::storage::Storage;
 
-/// By name, `<plural>.<group>`.
+/// CRDs by name, which is `<plural>.<group>`.
 pub(super) type ByName = BTreeMap<String, Arc<Definition>>;
 
-/// Which names of a definition are taken by another one.
+/// A name that another CRD already uses.
 #[derive(Clone, Debug)]
 pub(super) struct Conflict {
     pub(super) reason: &'static str,
     pub(super) message: String,
 }
 
-/// All definitions.
+/// The current set of CRDs.
 #[derive(Debug)]
 pub struct Definitions {
     by_name: Arc<ArcSwap<ByName>>,
@@ -35,26 +35,26 @@ pub struct Definitions {
 }
 
 impl Definitions {
-    /// Loads the definitions into the registry and follows them from then on; when this returns,
-    /// the kinds of all of them are served.
+    /// Loads the stored CRDs into the registry and starts watching them. All their kinds are served
+    /// when this returns.
     ///
     /// # Errors
-    /// Whatever the store answers to a read of its newest revision.
+    /// Any error from reading the store.
     pub fn open(storage: &Storage, registry: Arc<Registry>) -> Result<Definitions, Error> {
         let by_name = Arc::new(ArcSwap::from_pointee(ByName::new()));
-        let view = Following {
+        let view = CrdView {
             by_name: Arc::clone(&by_name),
             now: ByName::new(),
             registry: Arc::clone(&registry),
             storage: storage.clone(),
-            ending: Vec::new(),
+            terminating: Vec::new(),
         };
         let range = keys::range(&keys::place(GROUP, PLURAL));
         let follower = Follower::spawn(storage.store().clone(), range, view)?;
         let (known, sources) = (Arc::clone(&by_name), storage.sources().clone());
         registry.check_definitions(Arc::new(move |object: &mut Value| {
             let now = (sources.now)();
-            // To the second, as all of Kubernetes' times are.
+            // Kubernetes timestamps have whole seconds.
             let now = Timestamp::from_second(now.as_second()).unwrap_or(now);
             admit(object, &known.load(), &now.to_string())
         }));
@@ -64,7 +64,7 @@ impl Definitions {
         })
     }
 
-    /// No definitions, and none to come.
+    /// An empty set that never changes.
     #[must_use]
     pub fn none() -> Definitions {
         Definitions {
@@ -73,14 +73,14 @@ impl Definitions {
         }
     }
 
-    /// Waits until the write of a definition at `revision` is in force.
+    /// Waits until CRD writes up to `revision` have taken effect.
     pub async fn reached(&self, revision: Revision) {
         if let Some(follower) = &self.follower {
             follower.reached(revision).await;
         }
     }
 
-    /// The definition of a group and plural.
+    /// The CRD for a group and plural.
     #[must_use]
     pub fn get(&self, group: &str, plural: &str) -> Option<Arc<Definition>> {
         self.by_name
@@ -95,8 +95,7 @@ impl Definitions {
         self.get(group, plural)?.schema(version).cloned()
     }
 
-    /// Names of fields that the schema of a custom kind does not know, as dotted paths; they are
-    /// dropped from what is stored. For strict validation.
+    /// The dotted paths of the fields that the kind's schema would prune, for field validation.
     #[must_use]
     pub fn unknown_fields(&self, kind: &ResourceKind, object: &Value) -> Vec<String> {
         let schema = self.schema(&kind.group, &kind.version, &kind.plural);
@@ -106,26 +105,28 @@ impl Definitions {
     }
 }
 
-/// The first name of this definition that another established one of its group has.
+/// The first name of this CRD that another established CRD in its group uses.
 pub(super) fn conflict(all: &ByName, object: &Value) -> Option<Conflict> {
     let name = text(object, "metadata.name");
     let others = all.iter().filter(|(other_name, other)| {
         other_name.as_str() != name
             && other.group == text(object, "spec.group")
-            && holds(&other.object, "Established")
+            && has_condition(&other.object, "Established")
     });
     let kinds_of = |object: &Value| {
         ["spec.names.kind", "spec.names.listKind"].map(|path| text(object, path).to_owned())
     };
-    let (own_kinds, own_words) = (kinds_of(object), words(object));
+    let (own_kinds, own_names) = (kinds_of(object), resource_names(object));
     for (_, other) in others {
         let kinds = kinds_of(&other.object);
-        let words = words(&other.object);
+        let resource_names = resource_names(&other.object);
         let kind = own_kinds.iter().find(|kind| kinds.contains(kind));
-        let word = own_words.iter().find(|word| words.contains(word));
-        let (reason, taken) = match (kind, word) {
+        let resource_name = own_names
+            .iter()
+            .find(|resource_name| resource_names.contains(resource_name));
+        let (reason, taken) = match (kind, resource_name) {
             (Some(kind), _) => ("KindConflict", kind),
-            (None, Some(word)) => ("NamesConflict", word),
+            (None, Some(resource_name)) => ("NamesConflict", resource_name),
             (None, None) => continue,
         };
         let message = format!("\"{taken}\" is already in use");
@@ -135,23 +136,23 @@ pub(super) fn conflict(all: &ByName, object: &Value) -> Option<Conflict> {
 }
 
 /// Plural, singular and short names.
-fn words(object: &Value) -> Vec<String> {
-    let mut words = texts(object, "spec.names.shortNames");
-    words.push(text(object, "spec.names.plural").to_owned());
-    words.push(text(object, "spec.names.singular").to_owned());
-    words
+fn resource_names(object: &Value) -> Vec<String> {
+    let mut resource_names = texts(object, "spec.names.shortNames");
+    resource_names.push(text(object, "spec.names.plural").to_owned());
+    resource_names.push(text(object, "spec.names.singular").to_owned());
+    resource_names
 }
 
-struct Following {
+struct CrdView {
     by_name: Arc<ArcSwap<ByName>>,
     now: ByName,
     registry: Arc<Registry>,
     storage: Storage,
-    /// Uids of definitions whose clean-up was begun.
-    ending: Vec<String>,
+    /// UIDs of the CRDs whose cleanup task has been spawned.
+    terminating: Vec<String>,
 }
 
-impl Following {
+impl CrdView {
     fn put(&mut self, record: &Record) {
         match serde_json::from_slice::<Value>(record.value()) {
             Ok(object) => {
@@ -168,11 +169,12 @@ impl Following {
             && let Some(gone) = self.now.remove(name)
         {
             let uid = text(&gone.object, "metadata.uid");
-            self.ending.retain(|ending| ending != uid);
+            self.terminating.retain(|terminating| terminating != uid);
         }
     }
 
-    /// Definitions first: who finds a kind in the registry finds its columns and schema too.
+    /// Publishes the CRDs before their kinds, so that a request that resolves a kind also finds its
+    /// schema.
     fn publish(&mut self) {
         self.by_name.store(Arc::new(self.now.clone()));
         let kinds = self.now.values().flat_map(|d| d.kinds.iter().cloned());
@@ -180,16 +182,16 @@ impl Following {
         for definition in self.now.values() {
             let object = &definition.object;
             let uid = text(object, "metadata.uid").to_owned();
-            let is_ending = !text(object, "metadata.deletionTimestamp").is_empty();
-            if is_ending && !self.ending.contains(&uid) {
-                self.ending.push(uid);
+            let is_terminating = !text(object, "metadata.deletionTimestamp").is_empty();
+            if is_terminating && !self.terminating.contains(&uid) {
+                self.terminating.push(uid);
                 cleanup::spawn(self.storage.clone(), Arc::clone(definition));
             }
         }
     }
 }
 
-impl View for Following {
+impl View for CrdView {
     fn reset(&mut self, records: &[Record]) {
         self.now.clear();
         records.iter().for_each(|record| self.put(record));

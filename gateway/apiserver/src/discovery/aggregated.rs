@@ -1,5 +1,5 @@
-//! Discovery in one answer: `APIGroupDiscoveryList`, at `/api` for the core group and at `/apis` for
-//! all others.
+//! Aggregated discovery: an `APIGroupDiscoveryList` at `/api` for the core group, and at `/apis`
+//! for all others.
 
 use std::collections::HashMap;
 
@@ -11,7 +11,7 @@ use super::groups::{Group, Resource, groups};
 use crate::documents::Document;
 use crate::resource::Table;
 
-/// The version of the discovery API itself; both have the same fields.
+/// The version of the discovery API. Both have the same fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Version {
     V2,
@@ -19,9 +19,8 @@ pub(crate) enum Version {
 }
 
 impl Version {
-    /// The first one the client asks for, if it asks for aggregated discovery in JSON before it
-    /// asks for a plain list.
-    pub(crate) fn asked(headers: &HeaderMap) -> Option<Version> {
+    /// The version that `Accept` requests, or `None` if it lists plain JSON first.
+    pub(crate) fn from_accept(headers: &HeaderMap) -> Option<Version> {
         let lines = headers.get_all(ACCEPT).into_iter();
         let texts = lines.filter_map(|value| value.to_str().ok());
         for clause in texts.flat_map(|line| line.split(',')) {
@@ -45,7 +44,7 @@ impl Version {
         None
     }
 
-    /// The `Content-Type` of the answer.
+    /// The response's `Content-Type`.
     pub(crate) fn media_type(self) -> &'static str {
         match self {
             Version::V2 => "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList",
@@ -63,7 +62,7 @@ impl Version {
     }
 }
 
-/// Both answers in both versions, by path without a leading slash.
+/// Builds both documents in both versions, keyed by path without the leading slash.
 pub(crate) fn aggregated(table: &Table) -> HashMap<(String, Version), Document> {
     let groups = groups(table);
     let (core, named): (Vec<&Group>, Vec<&Group>) = groups.iter().partition(|g| g.name.is_empty());
@@ -85,7 +84,7 @@ pub(crate) fn aggregated(table: &Table) -> HashMap<(String, Version), Document> 
 
 fn item(group: &Group) -> Value {
     let versions = group.versions.iter().map(|version| {
-        let resource = |resource| described(resource, &group.name, &version.version);
+        let resource = |resource| resource_entry(resource, &group.name, &version.version);
         let resources: Vec<Value> = version.resources.iter().map(resource).collect();
         json!({"version": version.version, "resources": resources, "freshness": "Current"})
     });
@@ -97,7 +96,7 @@ fn item(group: &Group) -> Value {
     json!({"metadata": metadata, "versions": versions.collect::<Vec<_>>()})
 }
 
-fn described(resource: &Resource, group: &str, version: &str) -> Value {
+fn resource_entry(resource: &Resource, group: &str, version: &str) -> Value {
     let kind = |group: &str, version: &str, kind: &str| json!({"group": group, "version": version, "kind": kind});
     let own = kind(group, version, &resource.kind);
     let scope = if resource.is_namespaced {
@@ -118,8 +117,10 @@ fn described(resource: &Resource, group: &str, version: &str) -> Value {
         entry.insert("categories".to_owned(), json!(resource.categories));
     }
     let parts = resource.subresources.iter().map(|part| {
-        let answers = part.answers.map_or(own.clone(), |(g, v, k)| kind(g, v, k));
-        json!({"subresource": part.name, "responseKind": answers, "verbs": part.verbs})
+        let response_kind = part
+            .response_kind
+            .map_or(own.clone(), |(g, v, k)| kind(g, v, k));
+        json!({"subresource": part.name, "responseKind": response_kind, "verbs": part.verbs})
     });
     if !resource.subresources.is_empty() {
         entry.insert("subresources".to_owned(), parts.collect());

@@ -1,5 +1,4 @@
-//! The table of kinds as discovery shows it: groups, their versions best first, and beside the
-//! stored kinds those that are only asked (reviews).
+//! Groups the served kinds for discovery, and adds the review kinds, which are not stored.
 
 use std::cmp::Ordering;
 
@@ -19,7 +18,7 @@ pub(super) struct GroupVersion {
     pub(super) resources: Vec<Resource>,
 }
 
-/// A kind as discovery names it.
+/// A resource's discovery entry.
 #[derive(Debug)]
 pub(super) struct Resource {
     pub(super) plural: String,
@@ -32,16 +31,16 @@ pub(super) struct Resource {
     pub(super) subresources: Vec<Subresource>,
 }
 
-/// A part of a kind that is served by itself.
+/// A subresource's discovery entry.
 #[derive(Debug)]
 pub(super) struct Subresource {
     pub(super) name: &'static str,
-    /// Group, version and kind of what is read and written there; `None` for the kind itself.
-    pub(super) answers: Option<(&'static str, &'static str, &'static str)>,
+    /// The group, version and kind of its body, or `None` if that is the parent's kind.
+    pub(super) response_kind: Option<(&'static str, &'static str, &'static str)>,
     pub(super) verbs: &'static [&'static str],
 }
 
-/// Kinds that are created and answered, never stored: group, plural, kind, namespaced.
+/// The review kinds, as (group, plural, kind, namespaced).
 const REVIEWS: [(&str, &str, &str, bool); 6] = [
     (
         "authentication.k8s.io",
@@ -83,7 +82,7 @@ const REVIEWS: [(&str, &str, &str, bool); 6] = [
 
 const READ_WRITE: &[&str] = &["get", "patch", "update"];
 
-/// All groups: the core group first, built-in ones before custom ones, else by name.
+/// All groups: built-in groups before custom ones, each sorted by name, so the core group is first.
 pub(super) fn groups(table: &Table) -> Vec<Group> {
     let mut groups: Vec<Group> = Vec::new();
     for kind in table.kinds() {
@@ -150,21 +149,21 @@ fn resource(kind: &ResourceKind) -> Resource {
     if kind.group.is_empty() && kind.plural == "namespaces" {
         subresources.push(Subresource {
             name: "finalize",
-            answers: None,
+            response_kind: None,
             verbs: &["update"],
         });
     }
     if kind.scale.is_some() {
         subresources.push(Subresource {
             name: "scale",
-            answers: Some(("autoscaling", "v1", "Scale")),
+            response_kind: Some(("autoscaling", "v1", "Scale")),
             verbs: READ_WRITE,
         });
     }
     if kind.has_status {
         subresources.push(Subresource {
             name: "status",
-            answers: None,
+            response_kind: None,
             verbs: READ_WRITE,
         });
     }
@@ -180,8 +179,8 @@ fn resource(kind: &ResourceKind) -> Resource {
     }
 }
 
-/// Kubernetes' order of versions: released before beta before alpha, higher numbers first, and
-/// whatever is no such name last, by name.
+/// Kubernetes version priority: GA, then beta, then alpha, each with higher numbers first. Other
+/// names come last, in alphabetical order.
 pub(super) fn by_priority(a: &str, b: &str) -> Ordering {
     match (rank(a), rank(b)) {
         (Some(a), Some(b)) => b.cmp(&a),
@@ -191,7 +190,7 @@ pub(super) fn by_priority(a: &str, b: &str) -> Ordering {
     }
 }
 
-/// Stability (2 released, 1 beta, 0 alpha), major, minor.
+/// Returns (stability, major, minor). Stability is 2 for GA, 1 for beta and 0 for alpha.
 fn rank(version: &str) -> Option<(u8, u64, u64)> {
     let rest = version.strip_prefix('v')?;
     if let Some((major, minor)) = rest.split_once("beta") {

@@ -1,4 +1,5 @@
-//! Discovery list by list: `/api`, `/apis`, `/apis/<group>`, `/api/v1`, `/apis/<group>/<version>`.
+//! Unaggregated discovery: `/api`, `/apis`, `/apis/<group>`, `/api/v1` and
+//! `/apis/<group>/<version>`.
 
 use std::collections::HashMap;
 
@@ -8,7 +9,7 @@ use super::groups::{Group, GroupVersion, Resource, groups};
 use crate::documents::Document;
 use crate::resource::Table;
 
-/// Every list, by path without a leading slash.
+/// Builds every document, keyed by path without the leading slash.
 pub(crate) fn legacy(table: &Table) -> HashMap<String, Document> {
     let groups = groups(table);
     let mut documents = HashMap::new();
@@ -19,19 +20,21 @@ pub(crate) fn legacy(table: &Table) -> HashMap<String, Document> {
             documents.insert(path, Document::of(&resource_list(group, version)));
         }
         if !group.name.is_empty() {
-            let described = described(group);
+            let group_entry = group_entry(group);
             let mut alone = json!({"kind": "APIGroup", "apiVersion": "v1"});
-            if let (Some(alone), Some(described)) = (alone.as_object_mut(), described.as_object()) {
-                alone.extend(described.clone());
+            if let (Some(alone), Some(group_entry)) =
+                (alone.as_object_mut(), group_entry.as_object())
+            {
+                alone.extend(group_entry.clone());
             }
             documents.insert(format!("apis/{}", group.name), Document::of(&alone));
-            named.push(described);
+            named.push(group_entry);
         }
     }
     let api = json!({
         "kind": "APIVersions",
         "versions": ["v1"],
-        // Empty: a client goes on with the address it came by.
+        // Empty, so that clients keep using the address that they connected to.
         "serverAddressByClientCIDRs": [],
     });
     documents.insert("api".to_owned(), Document::of(&api));
@@ -40,7 +43,7 @@ pub(crate) fn legacy(table: &Table) -> HashMap<String, Document> {
     documents
 }
 
-/// `/`: the paths there are.
+/// The document at `/`, which lists the served paths.
 pub(crate) fn root(mut paths: Vec<String>) -> Value {
     paths.sort();
     json!({"paths": paths})
@@ -62,7 +65,7 @@ fn group_version(group: &str, version: &str) -> String {
     }
 }
 
-fn described(group: &Group) -> Value {
+fn group_entry(group: &Group) -> Value {
     let entry = |version: &GroupVersion| {
         json!({
             "groupVersion": group_version(&group.name, &version.version),
@@ -87,7 +90,7 @@ fn resource_list(group: &Group, version: &GroupVersion) -> Value {
     })
 }
 
-/// The entry of a kind and those of its parts.
+/// The entries for a resource and its subresources.
 fn entries(resource: &Resource) -> Vec<Value> {
     let mut own = json!({
         "name": resource.plural,
@@ -110,10 +113,12 @@ fn entries(resource: &Resource) -> Vec<Value> {
             "name": format!("{}/{}", resource.plural, part.name),
             "singularName": "",
             "namespaced": resource.is_namespaced,
-            "kind": part.answers.map_or(resource.kind.as_str(), |(_, _, kind)| kind),
+            "kind": part.response_kind.map_or(resource.kind.as_str(), |(_, _, kind)| kind),
             "verbs": part.verbs,
         });
-        if let (Some((group, version, _)), Some(entry)) = (part.answers, entry.as_object_mut()) {
+        if let (Some((group, version, _)), Some(entry)) =
+            (part.response_kind, entry.as_object_mut())
+        {
             entry.insert("group".to_owned(), json!(group));
             entry.insert("version".to_owned(), json!(version));
         }

@@ -1,5 +1,4 @@
-//! Which groups, versions and kinds are served, as clients ask for it: list by list, or everything
-//! in one aggregated answer.
+//! API discovery, in its aggregated and unaggregated forms.
 
 mod aggregated;
 mod groups;

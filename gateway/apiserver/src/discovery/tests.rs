@@ -1,5 +1,4 @@
-//! Discovery against what is written down: the lists of one group and the aggregated form, in files
-//! that a change has to touch on purpose.
+//! Compares discovery documents with golden files.
 
 use http::header::ACCEPT;
 use http::{HeaderMap, HeaderValue};
@@ -35,7 +34,7 @@ fn read(body: &[u8]) -> Value {
 }
 
 #[test]
-fn lists_are_as_written_down() {
+fn legacy_discovery_matches_golden_file() {
     let documents = legacy(&registry().table());
     let get = |path: &str| read(&documents.get(path).expect(path).body);
     let golden = read(include_bytes!("golden/legacy.json"));
@@ -64,7 +63,7 @@ fn lists_are_as_written_down() {
 }
 
 #[test]
-fn the_aggregated_form_is_as_written_down() {
+fn aggregated_discovery_matches_golden_file() {
     let documents = aggregated(&registry().table());
     let golden = read(include_bytes!("golden/aggregated.json"));
     let apis = read(&documents[&("apis".to_owned(), Version::V2)].body);
@@ -84,20 +83,20 @@ fn the_aggregated_form_is_as_written_down() {
 }
 
 #[test]
-fn the_aggregated_form_is_asked_for_by_name() {
-    let asked = |accept: &'static str| {
+fn accept_header_selects_aggregated_discovery() {
+    let from_accept = |accept: &'static str| {
         let mut headers = HeaderMap::new();
         headers.insert(ACCEPT, HeaderValue::from_static(accept));
-        Version::asked(&headers)
+        Version::from_accept(&headers)
     };
     let v2 =
         "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json";
     let beta = "application/json;v=v2beta1;g=apidiscovery.k8s.io;as=APIGroupDiscoveryList";
-    assert_eq!(asked(v2), Some(Version::V2));
-    assert_eq!(asked(beta), Some(Version::V2beta1));
-    assert_eq!(asked("application/json"), None);
+    assert_eq!(from_accept(v2), Some(Version::V2));
+    assert_eq!(from_accept(beta), Some(Version::V2beta1));
+    assert_eq!(from_accept("application/json"), None);
     assert_eq!(
-        asked("application/json;as=Other;g=apidiscovery.k8s.io;v=v2,application/json"),
+        from_accept("application/json;as=Other;g=apidiscovery.k8s.io;v=v2,application/json"),
         None
     );
 }

@@ -1,14 +1,12 @@
-//! OpenAPI documents, as far as clients lean on them: an index and one document a group version
-//! (version 3), and a short version 2.
+//! OpenAPI documents: a v3 index, a v3 document per group version, and a minimal v2 document.
 //!
-//! kubectl looks here for the parameter `fieldValidation` before it lets the server check an
-//! object, and `kubectl explain` for fields. Custom kinds have the schema of their definition. Of
-//! built-in kinds the documents know metadata and the top level only: the API stores them without
-//! knowing their fields.
+//! kubectl looks here for the `fieldValidation` parameter before it relies on server-side
+//! validation, and `kubectl explain` reads the schemas. Custom kinds have their CRD's schema.
+//! Built-in kinds describe only metadata and top-level fields, because they are stored without a
+//! schema.
 //!
-//! No strategic merge patch is announced, although it is served for built-in kinds: a client that
-//! found it here would look for merge keys in schemas that do not have them, where without it it
-//! uses its own.
+//! Strategic merge patch is served for built-in kinds but not advertised. If it were, clients would
+//! look for merge keys in these schemas, which have none, instead of using their compiled-in types.
 
 pub(crate) mod protobuf;
 
@@ -27,7 +25,7 @@ use super::version;
 const TITLE: &str = "Kubernetes";
 const KIND_EXTENSION: &str = "x-kubernetes-group-version-kind";
 
-/// Adds the documents of a table, by path without a leading slash.
+/// Adds the documents for `table`, keyed by path without the leading slash.
 pub(crate) fn build(
     table: &Table,
     definitions: &Definitions,
@@ -48,7 +46,7 @@ pub(crate) fn build(
         "openapi/v3".to_owned(),
         Document::of(&json!({"paths": index})),
     );
-    documents.insert("openapi/v2".to_owned(), Document::of(&second(table)));
+    documents.insert("openapi/v2".to_owned(), Document::of(&v2_document(table)));
 }
 
 /// `api/v1` or `apis/<group>/<version>`.
@@ -84,8 +82,8 @@ fn v2_kinds(table: &Table) -> impl Iterator<Item = &ResourceKind> {
     kinds.filter(|kind: &&ResourceKind| !kind.is_custom)
 }
 
-/// The second version: built-in kinds by name, for clients that only ask whether a kind is known.
-fn second(table: &Table) -> Value {
+/// The v2 document. It only names the built-in kinds, for clients that check whether a kind exists.
+fn v2_document(table: &Table) -> Value {
     let mut definitions = Map::new();
     for kind in v2_kinds(table) {
         let known = json!({

@@ -1,11 +1,11 @@
-//! Paths: where a kind is read and written, with the parameters clients look for.
+//! OpenAPI paths, with the operations and parameters that clients look for.
 
 use serde_json::{Map, Value, json};
 
 use super::schemas::{group_version_kind, list_name_of, name_of, reference};
 use crate::resource::ResourceKind;
 
-/// Media types of a patch; see the module's documentation for the one that is missing.
+/// The advertised patch types. The parent module explains why strategic merge patch is missing.
 const PATCHES: [&str; 3] = [
     "application/json-patch+json",
     "application/merge-patch+json",
@@ -23,7 +23,7 @@ fn in_path(name: &str) -> Value {
 /// Adds every path of a kind; `root` is `api/v1` or `apis/<group>/<version>`.
 pub(super) fn add(kind: &ResourceKind, root: &str, into: &mut Map<String, Value>) {
     let plural = &kind.plural;
-    let (home, mut outer) = if kind.is_namespaced() {
+    let (collection_path, mut path_parameters) = if kind.is_namespaced() {
         let all = item(&[], vec![("get", list(kind))]);
         into.insert(format!("/{root}/{plural}"), all);
         (
@@ -38,22 +38,28 @@ pub(super) fn add(kind: &ResourceKind, root: &str, into: &mut Map<String, Value>
         ("post", write(kind, "post")),
         ("delete", plain(kind, "deletecollection")),
     ];
-    into.insert(home.clone(), item(&outer, collection));
-    outer.push("name");
+    into.insert(collection_path.clone(), item(&path_parameters, collection));
+    path_parameters.push("name");
     let object = vec![
         ("get", plain(kind, "get")),
         ("put", write(kind, "put")),
         ("patch", patch(kind)),
         ("delete", plain(kind, "delete")),
     ];
-    into.insert(format!("{home}/{{name}}"), item(&outer, object));
+    into.insert(
+        format!("{collection_path}/{{name}}"),
+        item(&path_parameters, object),
+    );
     if kind.has_status {
         let status = vec![
             ("get", plain(kind, "get")),
             ("put", write(kind, "put")),
             ("patch", patch(kind)),
         ];
-        into.insert(format!("{home}/{{name}}/status"), item(&outer, status));
+        into.insert(
+            format!("{collection_path}/{{name}}/status"),
+            item(&path_parameters, status),
+        );
     }
 }
 
@@ -67,14 +73,19 @@ fn item(parameters: &[&str], operations: Vec<(&str, Value)>) -> Value {
     Value::Object(path)
 }
 
-fn operation(kind: &ResourceKind, action: &str, answers: &str, parameters: Vec<Value>) -> Value {
+fn operation(
+    kind: &ResourceKind,
+    action: &str,
+    response_schema: &str,
+    parameters: Vec<Value>,
+) -> Value {
     json!({
         "x-kubernetes-action": action,
         "x-kubernetes-group-version-kind": group_version_kind(kind),
         "parameters": parameters,
         "responses": {"200": {
             "description": "OK",
-            "content": {"application/json": {"schema": reference(answers)}},
+            "content": {"application/json": {"schema": reference(response_schema)}},
         }},
     })
 }
@@ -99,7 +110,7 @@ fn list(kind: &ResourceKind) -> Value {
     operation(kind, "list", &list_name_of(kind), parameters)
 }
 
-fn writing() -> Vec<Value> {
+fn write_parameters() -> Vec<Value> {
     vec![
         query("dryRun", "string"),
         query("fieldManager", "string"),
@@ -108,7 +119,7 @@ fn writing() -> Vec<Value> {
 }
 
 fn write(kind: &ResourceKind, action: &str) -> Value {
-    let mut operation = operation(kind, action, &name_of(kind), writing());
+    let mut operation = operation(kind, action, &name_of(kind), write_parameters());
     let content = json!({"application/json": {"schema": reference(&name_of(kind))}});
     if let Some(operation) = operation.as_object_mut() {
         let body = json!({"content": content, "required": true});
@@ -118,7 +129,7 @@ fn write(kind: &ResourceKind, action: &str) -> Value {
 }
 
 fn patch(kind: &ResourceKind) -> Value {
-    let mut operation = operation(kind, "patch", &name_of(kind), writing());
+    let mut operation = operation(kind, "patch", &name_of(kind), write_parameters());
     let content: Map<String, Value> = PATCHES
         .iter()
         .map(|media| ((*media).to_owned(), json!({"schema": {"type": "object"}})))

@@ -1,4 +1,4 @@
-//! Schemas: of metadata, which all kinds share, and of each kind and its list.
+//! OpenAPI schemas for the shared metadata types, and for each kind and its list.
 
 use serde_json::{Map, Value, json};
 
@@ -14,12 +14,12 @@ pub(super) fn reference(name: &str) -> Value {
     json!({"$ref": format!("#/components/schemas/{name}")})
 }
 
-/// The kind as OpenAPI's extension names it.
+/// The value of the `x-kubernetes-group-version-kind` extension.
 pub(super) fn group_version_kind(kind: &ResourceKind) -> Value {
     json!({"group": kind.group, "version": kind.version, "kind": kind.kind})
 }
 
-/// A schema's name: the group from the top level domain down, as `io.k8s.api.apps.v1.Deployment`.
+/// A schema's name in reverse domain notation, such as `io.k8s.api.apps.v1.Deployment`.
 pub(super) fn name_of(kind: &ResourceKind) -> String {
     let ResourceKind {
         group,
@@ -57,7 +57,7 @@ fn time(description: &str) -> Value {
     json!({"type": "string", "format": "date-time", "description": description})
 }
 
-/// The schemas every document holds.
+/// The schemas that every document includes.
 pub(super) fn shared() -> Map<String, Value> {
     let metadata = json!({
         "type": "object",
@@ -142,7 +142,7 @@ pub(super) fn add(kind: &ResourceKind, definitions: &Definitions, into: &mut Map
     into.insert(list_name_of(kind), list);
 }
 
-/// What is known of a built-in kind: that it is an object, and whether it has a status.
+/// A built-in kind's schema, which allows any field.
 fn built_in(kind: &ResourceKind) -> Value {
     let open = |description: &str| {
         json!({

@@ -1,8 +1,7 @@
-//! Nobody gives away what they do not have: the check on writing roles and bindings.
+//! Prevents privilege escalation through writes of roles and bindings.
 //!
-//! A role may be written by who holds every permission in it, or the verb `escalate` on it; a
-//! binding by who holds every permission of its role, or the verb `bind` on that role. Without this,
-//! the right to write roles would be the right to everything.
+//! To write a role, a user needs every permission in it, or the `escalate` verb on it. To write a
+//! binding, a user needs every permission of its role, or the `bind` verb on that role.
 
 use http::StatusCode;
 use serde_json::Value;
@@ -14,24 +13,24 @@ use super::index::Index;
 use super::rule::Rule;
 use super::{Attributes, Authorizer};
 
-/// Missing permissions named in a refusal; a role of thousands would make a message nobody reads.
-const NAMED_MAX: usize = 16;
+/// The most missing permissions listed in an error, to keep it readable.
+const LISTED_MAX: usize = 16;
 
-/// Bytes that a role may be broken down to: a rule is the product of four lists. Over 100,000
-/// permissions, where `admin` has a few hundred.
-const PARTS_BYTES_MAX: usize = 64 << 20;
-/// What one permission takes beside its four words.
-const PART_BYTES: usize = 256;
-/// Comparisons of a permission with a word that the user holds.
+/// The memory limit for expanding a role into single permissions, since a rule is the product of
+/// four lists. It allows over 100,000 permissions; `admin` has a few hundred.
+const EXPANSION_BYTES_MAX: usize = 64 << 20;
+/// The size of one permission, excluding its four strings.
+const PERMISSION_BYTES: usize = 256;
+/// The most comparisons between requested permissions and the strings in the user's rules.
 const COMPARISONS_MAX: usize = 1 << 28;
 
 impl Authorizer {
-    /// Whether `user` may write this role or binding, as far as giving permissions away goes; any
-    /// object of another resource is let through. `object` is what would be stored.
+    /// Checks that writing `object` does not escalate `user`'s privileges. Resources other than
+    /// roles and bindings always pass.
     ///
     /// # Errors
-    /// 403 that names what the user does not hold; 404 for a binding to a role that does not exist,
-    /// unless the user may `bind` it anyway; 422 for an object that cannot be read.
+    /// 403 with the permissions that the user lacks. 404 for a binding to a missing role, unless
+    /// the user can `bind` it. 422 for an object that cannot be parsed.
     pub fn check_escalation(
         &self,
         user: &UserInfo,
@@ -45,11 +44,11 @@ impl Authorizer {
             "roles" | "clusterroles" => {
                 let role: Role = read(object)?;
                 let meta = &role.metadata;
-                let asked = on_role("escalate", resource, &meta.namespace, &meta.name);
-                // An aggregated role gives whatever its selectors will ever find.
+                let attributes = on_role("escalate", resource, &meta.namespace, &meta.name);
+                // An aggregated role can later select any rule, so it requires all permissions.
                 let everything = role.aggregation_rule.as_ref().map(|_| all_rules());
                 let wanted = everything.as_ref().unwrap_or(&role.rules);
-                self.holds_or_may(user, &asked, &meta.namespace, wanted)
+                self.check_verb_or_permissions(user, &attributes, &meta.namespace, wanted)
             }
             "rolebindings" | "clusterrolebindings" => {
                 let binding: Binding = read(object)?;
@@ -62,13 +61,13 @@ impl Authorizer {
     fn check_binding(&self, user: &UserInfo, binding: &Binding) -> Result<(), Refusal> {
         let RoleRef { kind, name, .. } = &binding.role_ref;
         let namespace = &binding.metadata.namespace;
-        let (resource, home) = match kind.as_str() {
+        let (resource, role_namespace) = match kind.as_str() {
             "Role" => ("roles", namespace.as_str()),
             _ => ("clusterroles", ""),
         };
-        // `bind` on a cluster role may be held in the binding's namespace alone.
-        let asked = on_role("bind", resource, namespace, name);
-        if self.authorize(user, &asked).allowed {
+        // Having `bind` on a ClusterRole in just the binding's namespace is enough.
+        let attributes = on_role("bind", resource, namespace, name);
+        if self.authorize(user, &attributes).allowed {
             return Ok(());
         }
         let index = self.index();
@@ -77,23 +76,23 @@ impl Authorizer {
             let (stage, code) = (Stage::Authz, StatusCode::NOT_FOUND);
             return Err(Refusal::new(stage, code, "NotFound", message));
         };
-        let on = on_role("bind", resource, home, name);
+        let on = on_role("bind", resource, role_namespace, name);
         refuse_missing(user, &on, &missing(&index, user, namespace, &rules)?)
     }
 
-    fn holds_or_may(
+    fn check_verb_or_permissions(
         &self,
         user: &UserInfo,
-        asked: &Attributes<'_>,
+        attributes: &Attributes<'_>,
         namespace: &str,
         wanted: &[Rule],
     ) -> Result<(), Refusal> {
-        if self.authorize(user, asked).allowed {
+        if self.authorize(user, attributes).allowed {
             return Ok(());
         }
         refuse_missing(
             user,
-            asked,
+            attributes,
             &missing(&self.index(), user, namespace, wanted)?,
         )
     }
@@ -132,7 +131,7 @@ fn all_rules() -> Vec<Rule> {
 }
 
 /// A rule's verbs, groups, resources, names and paths.
-fn words_of(rule: &Rule) -> impl Iterator<Item = &String> {
+fn strings_of(rule: &Rule) -> impl Iterator<Item = &String> {
     let lists = [
         &rule.verbs,
         &rule.api_groups,
@@ -143,8 +142,8 @@ fn words_of(rule: &Rule) -> impl Iterator<Item = &String> {
     lists.into_iter().flatten()
 }
 
-/// How many steps [`Rule::broken_down`] takes at most.
-fn part_count(rule: &Rule) -> usize {
+/// An upper bound on the permissions that [`Rule::broken_down`] yields.
+fn permission_count(rule: &Rule) -> usize {
     let targets =
         [&rule.api_groups, &rule.resources, &rule.resource_names].map(|list| list.len().max(1));
     let targets = targets.into_iter().fold(1, usize::saturating_mul);
@@ -153,7 +152,7 @@ fn part_count(rule: &Rule) -> usize {
         .saturating_mul(rule.verbs.len())
 }
 
-/// The first single permissions among `wanted` that none of the user's rules gives.
+/// The first few permissions in `wanted` that the user lacks.
 fn missing(
     index: &Index,
     user: &UserInfo,
@@ -161,16 +160,20 @@ fn missing(
     wanted: &[Rule],
 ) -> Result<Vec<Rule>, Refusal> {
     let held = index.rules_for(user, namespace);
-    let count = wanted.iter().map(part_count).fold(0, usize::saturating_add);
+    // Estimate the cost first: a small role can expand to billions of permissions.
+    let count = wanted
+        .iter()
+        .map(permission_count)
+        .fold(0, usize::saturating_add);
     let longest = wanted
         .iter()
-        .flat_map(words_of)
+        .flat_map(strings_of)
         .map(String::len)
         .max()
         .unwrap_or(0);
-    let words = held.len() + held.iter().flat_map(words_of).count();
-    if count.saturating_mul(PART_BYTES + 4 * longest) > PARTS_BYTES_MAX
-        || count.saturating_mul(words) > COMPARISONS_MAX
+    let held_strings = held.len() + held.iter().flat_map(strings_of).count();
+    if count.saturating_mul(PERMISSION_BYTES + 4 * longest) > EXPANSION_BYTES_MAX
+        || count.saturating_mul(held_strings) > COMPARISONS_MAX
     {
         let message = format!(
             "the role's {count} permissions are too many to compare with those held: split it, \
@@ -185,35 +188,35 @@ fn missing(
     }
     let parts = wanted.iter().flat_map(Rule::broken_down);
     let lacking = parts.filter(|part| !held.iter().any(|own| own.grants_all_of(part)));
-    Ok(lacking.take(NAMED_MAX).collect())
+    Ok(lacking.take(LISTED_MAX).collect())
 }
 
 fn refuse_missing(
     user: &UserInfo,
-    asked: &Attributes<'_>,
+    attributes: &Attributes<'_>,
     lacking: &[Rule],
 ) -> Result<(), Refusal> {
     if lacking.is_empty() {
         return Ok(());
     }
-    let shown: Vec<String> = lacking.iter().map(show).collect();
+    let shown: Vec<String> = lacking.iter().map(format_rule).collect();
     let message = format!(
         "{}.{GROUP} \"{}\" is forbidden: user \"{}\" (groups={:?}) is attempting to grant RBAC \
          permissions not currently held:\n{}",
-        asked.resource,
-        asked.name,
+        attributes.resource,
+        attributes.name,
         user.name,
         user.groups,
         shown.join("\n")
     );
     let mut refusal = Refusal::new(Stage::Authz, StatusCode::FORBIDDEN, "Forbidden", message);
     refusal.details = Some(serde_json::json!({
-        "name": asked.name, "group": GROUP, "kind": asked.resource,
+        "name": attributes.name, "group": GROUP, "kind": attributes.resource,
     }));
     Err(refusal)
 }
 
-fn show(rule: &Rule) -> String {
+fn format_rule(rule: &Rule) -> String {
     if rule.non_resource_urls.is_empty() {
         let names = if rule.resource_names.is_empty() {
             String::new()

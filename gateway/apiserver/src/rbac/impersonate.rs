@@ -1,9 +1,7 @@
-//! `--as`: whom a request is made as, once the caller may be that user.
+//! Impersonation (`kubectl --as`).
 //!
-//! Each part of the wanted identity is authorised by itself, with the verb `impersonate`: the user
-//! (or service account), every group, the uid, every value of every extra. One part refused is the
-//! whole refused. The caller of this module deletes the headers afterwards; nothing here goes on to
-//! anybody.
+//! The `impersonate` verb is authorized separately for the user or service account, each group, the
+//! UID and each extra value. If any of them is denied, so is the request.
 
 use http::HeaderMap;
 use percent_encoding::percent_decode_str;
@@ -17,13 +15,12 @@ const USER: &str = "impersonate-user";
 const GROUP: &str = "impersonate-group";
 const UID: &str = "impersonate-uid";
 const EXTRA: &str = "impersonate-extra-";
-/// Each group and extra value costs an evaluation; client-go sends a handful. A request with more
-/// than this is a mistake or an attack.
-const PARTS_MAX: usize = 256;
+/// The most impersonation headers. Each costs an RBAC evaluation, and client-go sends only a few.
+const HEADERS_MAX: usize = 256;
 
-/// The identity the headers ask for, before it is authorised.
+/// The requested identity, before authorization.
 #[derive(Debug, Default)]
-struct Wanted {
+struct RequestedIdentity {
     user: String,
     uid: String,
     groups: Vec<String>,
@@ -31,20 +28,20 @@ struct Wanted {
 }
 
 impl Authorizer {
-    /// Whom the request is to be made as, if its headers ask for anybody and `user` may be them.
+    /// Returns the identity that `user` impersonates, or `None` if the headers request none.
     ///
     /// # Errors
-    /// 400 when a group, uid or extra comes without a user name, when a header is unknown or no
-    /// text; 403 when a part of the identity may not be taken on.
+    /// 400 for a group, UID or extra without a user name, or for an unknown or non-UTF-8 header.
+    /// 403 if any part of the identity is denied.
     pub fn impersonate(
         &self,
         user: &UserInfo,
         headers: &HeaderMap,
     ) -> Result<Option<UserInfo>, Refusal> {
-        let wanted = read(headers)?;
-        if wanted.user.is_empty() {
-            let others = !wanted.groups.is_empty() || !wanted.extra.is_empty();
-            if others || !wanted.uid.is_empty() {
+        let requested = read(headers)?;
+        if requested.user.is_empty() {
+            let others = !requested.groups.is_empty() || !requested.extra.is_empty();
+            if others || !requested.uid.is_empty() {
                 return Err(Refusal::bad_request(
                     Stage::Authz,
                     "requested an impersonated group, uid or extra without impersonating a user: \
@@ -53,44 +50,48 @@ impl Authorizer {
             }
             return Ok(None);
         }
-        self.may_be(user, &wanted)?;
-        Ok(Some(become_user(wanted)))
+        self.authorize_identity(user, &requested)?;
+        Ok(Some(into_user(requested)))
     }
 
-    fn may_be(&self, user: &UserInfo, wanted: &Wanted) -> Result<(), Refusal> {
-        let account = service_account(&wanted.user);
-        self.may_take(
+    fn authorize_identity(
+        &self,
+        user: &UserInfo,
+        requested: &RequestedIdentity,
+    ) -> Result<(), Refusal> {
+        let account = service_account(&requested.user);
+        self.authorize_part(
             user,
             &match account {
                 Some((namespace, name)) => part("", "serviceaccounts", namespace, name),
-                None => part("", "users", "", &wanted.user),
+                None => part("", "users", "", &requested.user),
             },
         )?;
-        for group in &wanted.groups {
-            self.may_take(user, &part("", "groups", "", group))?;
+        for group in &requested.groups {
+            self.authorize_part(user, &part("", "groups", "", group))?;
         }
-        if !wanted.uid.is_empty() {
-            self.may_take(
+        if !requested.uid.is_empty() {
+            self.authorize_part(
                 user,
-                &part("authentication.k8s.io", "uids", "", &wanted.uid),
+                &part("authentication.k8s.io", "uids", "", &requested.uid),
             )?;
         }
-        for (key, values) in &wanted.extra {
+        for (key, values) in &requested.extra {
             for value in values {
-                let mut asked = part("authentication.k8s.io", "userextras", "", value);
-                asked.subresource = key;
-                self.may_take(user, &asked)?;
+                let mut attributes = part("authentication.k8s.io", "userextras", "", value);
+                attributes.subresource = key;
+                self.authorize_part(user, &attributes)?;
             }
         }
         Ok(())
     }
 
-    fn may_take(&self, user: &UserInfo, asked: &Attributes<'_>) -> Result<(), Refusal> {
-        let decision = self.authorize(user, asked);
+    fn authorize_part(&self, user: &UserInfo, attributes: &Attributes<'_>) -> Result<(), Refusal> {
+        let decision = self.authorize(user, attributes);
         if decision.allowed {
             Ok(())
         } else {
-            Err(message::forbidden(user, asked, &decision.reason))
+            Err(message::forbidden(user, attributes, &decision.reason))
         }
     }
 }
@@ -111,13 +112,13 @@ fn part<'a>(
     }
 }
 
-fn become_user(wanted: Wanted) -> UserInfo {
-    let Wanted {
+fn into_user(requested: RequestedIdentity) -> UserInfo {
+    let RequestedIdentity {
         user,
         uid,
         mut groups,
         extra,
-    } = wanted;
+    } = requested;
     add_implied_groups(&user, &mut groups);
     UserInfo {
         name: user,
@@ -127,9 +128,9 @@ fn become_user(wanted: Wanted) -> UserInfo {
     }
 }
 
-/// Reads the four families of headers. An empty user name counts as absent, and so do empty groups.
-fn read(headers: &HeaderMap) -> Result<Wanted, Refusal> {
-    let mut wanted = Wanted::default();
+/// Parses the `Impersonate-*` headers. An empty user name or group is treated as absent.
+fn read(headers: &HeaderMap) -> Result<RequestedIdentity, Refusal> {
+    let mut requested = RequestedIdentity::default();
     let mut parts = 0;
     for (name, value) in headers {
         let name = name.as_str();
@@ -137,8 +138,8 @@ fn read(headers: &HeaderMap) -> Result<Wanted, Refusal> {
             continue;
         }
         parts += 1;
-        if parts > PARTS_MAX {
-            let text = format!("too many impersonation headers limit={PARTS_MAX}");
+        if parts > HEADERS_MAX {
+            let text = format!("too many impersonation headers limit={HEADERS_MAX}");
             return Err(Refusal::bad_request(Stage::Authz, text));
         }
         let Ok(value) = std::str::from_utf8(value.as_bytes()) else {
@@ -147,11 +148,11 @@ fn read(headers: &HeaderMap) -> Result<Wanted, Refusal> {
         };
         let value = value.to_owned();
         match name {
-            USER => once(&mut wanted.user, value, name)?,
-            UID => once(&mut wanted.uid, value, name)?,
-            GROUP => wanted.groups.push(value),
+            USER => set_once(&mut requested.user, value, name)?,
+            UID => set_once(&mut requested.uid, value, name)?,
+            GROUP => requested.groups.push(value),
             _ => match name.strip_prefix(EXTRA) {
-                Some(key) if !key.is_empty() => push_extra(&mut wanted.extra, key, value),
+                Some(key) if !key.is_empty() => push_extra(&mut requested.extra, key, value),
                 _ => {
                     let text = format!("unknown impersonation header {name}");
                     return Err(Refusal::bad_request(Stage::Authz, text));
@@ -159,12 +160,12 @@ fn read(headers: &HeaderMap) -> Result<Wanted, Refusal> {
             },
         }
     }
-    wanted.groups.retain(|group| !group.is_empty());
-    Ok(wanted)
+    requested.groups.retain(|group| !group.is_empty());
+    Ok(requested)
 }
 
-/// Two different user names in one request can be read two ways.
-fn once(slot: &mut String, value: String, name: &str) -> Result<(), Refusal> {
+/// Sets a single-valued header. Conflicting values are ambiguous, so they are rejected.
+fn set_once(slot: &mut String, value: String, name: &str) -> Result<(), Refusal> {
     if !slot.is_empty() && *slot != value {
         let text = format!("header {name} is given more than once");
         return Err(Refusal::bad_request(Stage::Authz, text));
@@ -173,7 +174,7 @@ fn once(slot: &mut String, value: String, name: &str) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// The key is lower case on the wire and percent-decoded; a bad escape leaves it as it is.
+/// Adds an extra value. The key is percent-decoded, or used as is if that fails.
 fn push_extra(extra: &mut Vec<(String, Vec<String>)>, key: &str, value: String) {
     let key = percent_decode_str(key)
         .decode_utf8()

@@ -10,19 +10,18 @@ use sluice_objects::rbac::{Binding, Grant, Policy, Role, RoleRef, Rule};
 
 use super::{Attributes, Decision};
 
-/// How deep aggregated roles are followed: an aggregated role may select aggregated ones, and a
-/// circle of them must end somewhere. Kubernetes' own roles are two deep.
+/// The maximum nesting of aggregated roles, which also breaks cycles. The default roles use two
+/// levels.
 const AGGREGATION_DEPTH_MAX: usize = 4;
 
-/// The objects an index is built from, by (namespace, name); the namespace is empty for those of
-/// the whole cluster.
+/// Roles and bindings by (namespace, name). The namespace is empty for cluster-scoped ones.
 #[derive(Debug, Default)]
 pub(crate) struct Objects {
     pub(crate) roles: BTreeMap<(String, String), Role>,
     pub(crate) bindings: BTreeMap<(String, String), Binding>,
 }
 
-/// Every binding, compiled.
+/// The compiled roles and bindings.
 #[derive(Debug, Default)]
 pub(crate) struct Index(Policy);
 
@@ -46,22 +45,22 @@ impl Index {
         Index(policy)
     }
 
-    /// The rules that a reference in a binding of `namespace` gives.
+    /// The rules that a binding in `namespace` grants through its `roleRef`.
     pub(crate) fn rules_of(&self, reference: &RoleRef, namespace: &str) -> Option<Vec<Rule>> {
         let role = self.0.role(reference, namespace)?;
         Some(rules_in(role, namespace).collect())
     }
 
     /// Whether any rule of the user covers the request.
-    pub(crate) fn decide(&self, user: &UserInfo, asked: &Attributes<'_>) -> Decision {
-        let grant = self.0.allowing(user, asked).next();
+    pub(crate) fn decide(&self, user: &UserInfo, attributes: &Attributes<'_>) -> Decision {
+        let grant = self.0.allowing(user, attributes).next();
         grant.map_or_else(Decision::default, |grant| Decision {
             allowed: true,
             reason: reason(&grant),
         })
     }
 
-    /// Every rule the user has in a namespace (or, without one, in the whole cluster).
+    /// All of the user's rules in `namespace`, or cluster-wide if that is empty.
     pub(crate) fn rules_for(&self, user: &UserInfo, namespace: &str) -> Vec<Rule> {
         let grants = self.0.grants(user, namespace);
         grants
@@ -70,7 +69,8 @@ impl Index {
     }
 }
 
-/// A binding in a namespace gives no right to paths.
+/// The rules that apply through a binding in `namespace`. A RoleBinding never grants non-resource
+/// URLs.
 fn rules_in<'a>(role: &'a Role, namespace: &'a str) -> impl Iterator<Item = Rule> + use<'a> {
     let rules = role.rules.iter();
     rules
@@ -78,7 +78,7 @@ fn rules_in<'a>(role: &'a Role, namespace: &'a str) -> impl Iterator<Item = Rule
         .cloned()
 }
 
-/// In a kube-apiserver's words.
+/// Formats the reason as kube-apiserver does.
 fn reason(grant: &Grant<'_>) -> String {
     let (meta, role, subject) = (
         &grant.binding.metadata,

@@ -1,5 +1,5 @@
-//! The refusal of a request that no rule allows, in a kube-apiserver's words: people, scripts and
-//! suites read this text.
+//! The 403 error for a denied request. Its text matches kube-apiserver's, because scripts and test
+//! suites parse it.
 
 use http::StatusCode;
 use sluice_core::identity::UserInfo;
@@ -9,13 +9,13 @@ use super::Attributes;
 
 /// The 403 for a request that was not allowed.
 #[must_use]
-pub fn forbidden(user: &UserInfo, asked: &Attributes<'_>, reason: &str) -> Refusal {
-    let mut message = if asked.is_resource() {
-        resource_message(user, asked)
+pub fn forbidden(user: &UserInfo, attributes: &Attributes<'_>, reason: &str) -> Refusal {
+    let mut message = if attributes.is_resource() {
+        resource_message(user, attributes)
     } else {
         format!(
             "forbidden: User \"{}\" cannot {} path \"{}\"",
-            user.name, asked.verb, asked.path
+            user.name, attributes.verb, attributes.path
         )
     };
     if !reason.is_empty() {
@@ -30,9 +30,9 @@ pub fn forbidden(user: &UserInfo, asked: &Attributes<'_>, reason: &str) -> Refus
     );
     let mut details = serde_json::Map::new();
     let facts = [
-        ("name", asked.name),
-        ("group", asked.group),
-        ("kind", asked.resource),
+        ("name", attributes.name),
+        ("group", attributes.group),
+        ("kind", attributes.resource),
     ];
     for (field, value) in facts {
         if !value.is_empty() {
@@ -44,34 +44,34 @@ pub fn forbidden(user: &UserInfo, asked: &Attributes<'_>, reason: &str) -> Refus
     refusal
 }
 
-fn resource_message(user: &UserInfo, asked: &Attributes<'_>) -> String {
-    let qualified = if asked.group.is_empty() {
-        asked.resource.to_owned()
+fn resource_message(user: &UserInfo, attributes: &Attributes<'_>) -> String {
+    let qualified = if attributes.group.is_empty() {
+        attributes.resource.to_owned()
     } else {
-        format!("{}.{}", asked.resource, asked.group)
+        format!("{}.{}", attributes.resource, attributes.group)
     };
-    let what = if asked.name.is_empty() {
+    let what = if attributes.name.is_empty() {
         format!("{qualified} is forbidden")
     } else {
-        format!("{qualified} \"{}\" is forbidden", asked.name)
+        format!("{qualified} \"{}\" is forbidden", attributes.name)
     };
-    let slash = if asked.subresource.is_empty() {
+    let slash = if attributes.subresource.is_empty() {
         ""
     } else {
         "/"
     };
-    let place = if asked.namespace.is_empty() {
+    let scope = if attributes.namespace.is_empty() {
         "at the cluster scope".to_owned()
     } else {
-        format!("in the namespace \"{}\"", asked.namespace)
+        format!("in the namespace \"{}\"", attributes.namespace)
     };
     format!(
-        "{what}: User \"{}\" cannot {} resource \"{}{slash}{}\" in API group \"{}\" {place}",
-        user.name, asked.verb, asked.resource, asked.subresource, asked.group
+        "{what}: User \"{}\" cannot {} resource \"{}{slash}{}\" in API group \"{}\" {scope}",
+        user.name, attributes.verb, attributes.resource, attributes.subresource, attributes.group
     )
 }
 
-/// Names come from the client and may end up in a browser.
+/// Escapes HTML, because names come from the client and may be shown in a browser.
 fn escape(message: &str) -> String {
     message
         .replace('&', "&amp;")
@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_are_the_apiservers() {
+    fn messages_match_kube_apiserver() {
         let user = UserInfo {
             name: "al<i>ce".into(),
             ..UserInfo::default()

@@ -1,12 +1,10 @@
-//! Who may do what in the Kubernetes API served from the metastore: RBAC, evaluated in process.
+//! RBAC authorization for the embedded API server.
 //!
-//! Roles and bindings are objects like any other and lie in the store. [`view`] follows them in
-//! revision order and publishes a compiled `index`; a decision reads that index and nothing
-//! else, so it takes no lock and never waits. Everything is refused that no rule allows; members of
-//! `system:masters` may do everything, whatever the rules say.
+//! [`view`] watches the stored roles and bindings and publishes a compiled `index`. A decision
+//! reads only that index, so it takes no lock and never waits. Requests are denied unless a rule
+//! allows them or the user is in `system:masters`.
 //!
-//! It does not know the Node authorizer, webhooks, or any attribute of a user but name and groups.
-//! Its size is that of the stored roles and bindings.
+//! There is no Node or webhook authorizer, and only the user's name and groups are considered.
 
 pub mod escalation;
 pub mod impersonate;
@@ -14,7 +12,7 @@ mod index;
 pub mod message;
 pub mod view;
 
-/// One clause of a role.
+/// RBAC policy rules.
 pub mod rule {
     pub use sluice_objects::rbac::Rule;
 }
@@ -27,17 +25,17 @@ pub use view::Authorizer;
 
 use sluice_core::identity::{MASTERS, UserInfo};
 
-/// What the evaluator answers.
+/// The result of an authorization check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Decision {
     /// Whether some rule allows it.
     pub allowed: bool,
-    /// Which binding allowed it, in a kube-apiserver's words; empty when nothing did.
+    /// The binding that allowed the request, in kube-apiserver's format. Empty if none did.
     pub reason: String,
 }
 
 impl Decision {
-    /// The short cut of the privileged group.
+    /// Allows members of `system:masters` without evaluating rules.
     fn of_masters(user: &UserInfo) -> Option<Decision> {
         user.is_member(MASTERS).then(|| Decision {
             allowed: true,

@@ -1,4 +1,4 @@
-//! Table tests of decisions over whole objects.
+//! Table tests of authorization, impersonation and escalation checks.
 
 use std::collections::BTreeMap;
 
@@ -125,7 +125,7 @@ fn sample() -> Authorizer {
 }
 
 #[test]
-fn bindings_reach_exactly_whom_and_where_they_say() {
+fn bindings_apply_only_to_their_subjects_and_scope() {
     let rbac = sample();
     let pods = |verb, namespace| Attributes {
         verb,
@@ -149,18 +149,19 @@ fn bindings_reach_exactly_whom_and_where_they_say() {
         (user("ann", &[]), pods("list", "shop"), true),
         (user("ann", &[]), pods("watch", "shop"), false),
         (user("ann", &[]), pods("list", "other"), false),
-        // No namespace: role bindings do not count.
+        // RoleBindings do not apply to cluster-wide requests.
         (user("ann", &[]), pods("list", ""), false),
         (user("bob", &["team"]), secret("tls", "shop"), true),
         (user("bob", &["team"]), secret("tls", "other"), false),
         (user("bob", &["team"]), secret("", "shop"), false),
-        // Paths of a cluster role count only through a cluster role binding.
+        // Non-resource URLs are granted only through a ClusterRoleBinding.
         (user("bob", &["team"]), path("/metrics"), false),
         (user("ops", &[]), path("/metrics"), true),
         (user("ops", &[]), path("/metrics/x"), false),
         (user("ops", &[]), path("/debug/pprof"), true),
         (user("ops", &[]), secret("tls", "any"), true),
-        // A service account without a namespace is one of the binding's; cluster-wide it is nobody.
+        // A ServiceAccount subject defaults to the binding's namespace. In a ClusterRoleBinding, it
+        // then matches nobody.
         (
             user("system:serviceaccount:shop:bot", &[]),
             pods("get", "shop"),
@@ -249,7 +250,7 @@ fn impersonator() -> Authorizer {
 }
 
 #[test]
-fn impersonation_takes_on_what_is_allowed_and_no_more() {
+fn impersonation_builds_the_requested_identity() {
     let (rbac, boss) = (impersonator(), user("boss", &[]));
     let none = rbac
         .impersonate(&boss, &headers(&[("impersonate-user", "")]))
@@ -335,7 +336,7 @@ fn impersonation_refuses_each_part_that_is_not_granted() {
 }
 
 #[test]
-fn nobody_gives_away_what_they_do_not_have() {
+fn escalation_requires_the_permissions_or_the_verb() {
     let rules = json!([
         {"apiGroups": [super::GROUP], "resources": ["*"], "verbs": ["*"]},
         {"apiGroups": [""], "resources": ["pods"], "verbs": ["get"]},
@@ -379,7 +380,7 @@ fn nobody_gives_away_what_they_do_not_have() {
         "{}",
         refused.message
     );
-    // "*" on the RBAC group holds escalate and bind.
+    // "*" on the RBAC group includes `escalate` and `bind`.
     assert!(rbac.check_escalation(&lord, "clusterroles", &more).is_ok());
     let to_lord = bind("", "ClusterRole", "lord", json!([]));
     assert!(

@@ -1,4 +1,4 @@
-//! The authorizer: the index of roles and bindings, kept in step with the store.
+//! The RBAC authorizer, which keeps its index current by watching the store.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use super::{Attributes, Decision, GROUP};
 use crate::follow::{Follower, View};
 use crate::keys;
 
-/// Answers who may do what; cheap to clone.
+/// Makes RBAC decisions. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Authorizer {
     index: Arc<ArcSwap<Index>>,
@@ -24,11 +24,10 @@ pub struct Authorizer {
 }
 
 impl Authorizer {
-    /// Loads the roles and bindings and follows them from then on; when this returns, decisions
-    /// rest on all of them.
+    /// Loads the roles and bindings and starts watching them. All of them apply when this returns.
     ///
     /// # Errors
-    /// Whatever the store answers to a read of its newest revision.
+    /// Any error from reading the store.
     pub fn open(store: Store) -> Result<Authorizer, Error> {
         let index = Arc::new(ArcSwap::from_pointee(Index::default()));
         let view = Rbac {
@@ -42,10 +41,10 @@ impl Authorizer {
         })
     }
 
-    /// Whether `user` may do what is asked.
+    /// Decides whether `user` may make the request.
     #[must_use]
-    pub fn authorize(&self, user: &UserInfo, asked: &Attributes<'_>) -> Decision {
-        Decision::of_masters(user).unwrap_or_else(|| self.index.load().decide(user, asked))
+    pub fn authorize(&self, user: &UserInfo, attributes: &Attributes<'_>) -> Decision {
+        Decision::of_masters(user).unwrap_or_else(|| self.index.load().decide(user, attributes))
     }
 
     /// Every rule of the user in a namespace, cluster-wide ones included.
@@ -54,7 +53,7 @@ impl Authorizer {
         self.index.load().rules_for(user, namespace)
     }
 
-    /// Waits until the write of a role or binding at `revision` is in force.
+    /// Waits until role and binding writes up to `revision` have taken effect.
     pub async fn reached(&self, revision: Revision) {
         if let Some(follower) = &self.follower {
             follower.reached(revision).await;
@@ -74,28 +73,28 @@ impl Authorizer {
     }
 }
 
-/// Where the objects of the RBAC group lie; `<plural>/[<namespace>/]<name>` follows.
+/// The key prefix of the RBAC group, which `<plural>/[<namespace>/]<name>` follows.
 fn prefix() -> String {
     format!("{}{GROUP}/", keys::ROOT)
 }
 
-/// The objects as decoded, and where their index is published.
+/// The decoded objects, and the index that is compiled from them.
 struct Rbac {
     objects: Objects,
     index: Arc<ArcSwap<Index>>,
 }
 
 impl Rbac {
-    /// Takes in one object, or with `None` its absence. An object that cannot be read grants
+    /// Stores an object, or removes it if `value` is `None`. An object that cannot be parsed grants
     /// nothing.
     fn set(&mut self, key: &[u8], value: Option<&[u8]>) {
-        let Some((plural, place)) = place_of(key) else {
+        let Some((plural, id)) = parse_key(key) else {
             return;
         };
         match plural {
-            "roles" | "clusterroles" => put(&mut self.objects.roles, place, value),
+            "roles" | "clusterroles" => put(&mut self.objects.roles, id, value),
             "rolebindings" | "clusterrolebindings" => {
-                put(&mut self.objects.bindings, place, value);
+                put(&mut self.objects.bindings, id, value);
             }
             _ => {}
         }
@@ -126,28 +125,28 @@ impl View for Rbac {
     }
 }
 
-/// Plural, and (namespace, name), of a key under [`prefix`]; the namespace is empty exactly for
-/// cluster-wide kinds.
-fn place_of(key: &[u8]) -> Option<(&str, (String, String))> {
+/// Splits a key under [`prefix`] into its plural and (namespace, name). The namespace is empty for
+/// cluster-scoped kinds.
+fn parse_key(key: &[u8]) -> Option<(&str, (String, String))> {
     let path = std::str::from_utf8(key)
         .ok()?
         .strip_prefix(prefix().as_str())?;
-    let (plural, place) = path.split_once('/')?;
+    let (plural, id) = path.split_once('/')?;
     let (namespace, name) = if plural.starts_with("cluster") {
-        ("", place)
+        ("", id)
     } else {
-        place.split_once('/')?
+        id.split_once('/')?
     };
     Some((plural, (namespace.to_owned(), name.to_owned())))
 }
 
 fn put<T: DeserializeOwned>(
     map: &mut BTreeMap<(String, String), T>,
-    place: (String, String),
+    id: (String, String),
     value: Option<&[u8]>,
 ) {
     match value.and_then(|bytes| serde_json::from_slice(bytes).ok()) {
-        Some(object) => map.insert(place, object),
-        None => map.remove(&place),
+        Some(object) => map.insert(id, object),
+        None => map.remove(&id),
     };
 }

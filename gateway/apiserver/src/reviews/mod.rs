@@ -1,9 +1,9 @@
-//! Questions about who one is and who may do what, asked by creating an object that is answered and
-//! not stored.
+//! The review APIs, such as SubjectAccessReview. A review is created like an object but never
+//! stored.
 //!
-//! Access reviews are answered by the same evaluator that guards every request. Selectors in them
-//! are not looked at: RBAC knows none. A token review is answered "not authenticated": tokens are
-//! not issued here, and what another party's authenticator knows is not asked.
+//! Access reviews use the same RBAC evaluator as requests, so selectors in them are ignored. A
+//! TokenReview always reports "not authenticated", because this server neither issues nor verifies
+//! tokens.
 
 use http::StatusCode;
 use serde::Deserialize;
@@ -19,25 +19,25 @@ use super::rbac::{Attributes, Authorizer, Decision};
 const AUTHENTICATION: &str = "authentication.k8s.io";
 const AUTHORIZATION: &str = "authorization.k8s.io";
 
-/// Which question.
+/// A kind of review.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Review {
-    /// Who am I?
+    /// SelfSubjectReview: returns the caller's identity.
     SelfSubject,
-    /// May I?
+    /// SelfSubjectAccessReview: checks the caller's access.
     SelfAccess,
-    /// May they?
+    /// SubjectAccessReview: checks another user's access.
     Access,
-    /// May they, in this namespace?
+    /// LocalSubjectAccessReview: checks another user's access in one namespace.
     LocalAccess,
-    /// What may I do in a namespace?
+    /// SelfSubjectRulesReview: lists the caller's rules in a namespace.
     SelfRules,
-    /// Whose token is this?
+    /// TokenReview: authenticates a token.
     Token,
 }
 
 impl Review {
-    /// The question a path asks, if it asks one.
+    /// The review that a resource path names, if any.
     #[must_use]
     pub fn of(group: &str, version: &str, plural: &str) -> Option<Review> {
         if version != "v1" {
@@ -72,7 +72,7 @@ impl Review {
         }
     }
 
-    /// What an object that asks says it is.
+    /// The review's `apiVersion` and `kind`.
     pub(crate) fn type_meta(self) -> TypeMeta<'static> {
         let api_version = match self.group() {
             AUTHENTICATION => "authentication.k8s.io/v1",
@@ -86,12 +86,11 @@ impl Review {
         errors::invalid_as(self.group(), self.kind(), "", &[cause])
     }
 
-    /// Answers the question `object`, asked by `user`; the caller has authorised its creation and
-    /// answers 201 with what comes back.
+    /// Evaluates the review `object` that `user` sent, and returns it with its status. The caller
+    /// must have authorized the request.
     ///
     /// # Errors
-    /// 400 for an object of another kind or one that cannot be read, 422 for a question that asks
-    /// nothing, 405 for anything but a creation.
+    /// 400 for an object that has another kind or cannot be parsed. 422 for an invalid spec.
     pub fn answer(
         self,
         rbac: &Authorizer,
@@ -104,20 +103,20 @@ impl Review {
             .and_then(Value::as_str)
             .unwrap_or_default();
         if !matches!(kind, "" | "Status") && kind != self.kind() {
-            let wanted = self.kind();
+            let expected = self.kind();
             return Err(errors::bad_request(format!(
-                "the object is of kind \"{kind}\", not \"{wanted}\""
+                "the object is of kind \"{kind}\", not \"{expected}\""
             )));
         }
         let spec = object.get("spec").cloned().unwrap_or_else(|| json!({}));
         let status = match self {
-            Review::SelfSubject => json!({"userInfo": described(user)}),
+            Review::SelfSubject => json!({"userInfo": user_info_json(user)}),
             Review::SelfAccess => self.access(rbac, user, &read(&spec)?)?,
             Review::Access | Review::LocalAccess => {
-                let asked: AccessSpec = read(&spec)?;
-                self.check_subject(&asked, info)?;
-                let subject = asked.subject();
-                self.access(rbac, &subject, &asked)?
+                let access_spec: AccessSpec = read(&spec)?;
+                self.check_subject(&access_spec, info)?;
+                let subject = access_spec.subject();
+                self.access(rbac, &subject, &access_spec)?
             }
             Review::SelfRules => self.rules(rbac, user, &spec)?,
             Review::Token => json!({
@@ -134,14 +133,14 @@ impl Review {
         if self == Review::Token
             && let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut)
         {
-            // A secret has no business in an answer.
+            // Never echo the token.
             spec.remove("token");
         }
         Ok(Value::Object(object))
     }
 
-    fn check_subject(self, asked: &AccessSpec, info: &RequestInfo) -> Result<(), Refusal> {
-        if asked.user.is_empty() && asked.groups.is_empty() {
+    fn check_subject(self, access_spec: &AccessSpec, info: &RequestInfo) -> Result<(), Refusal> {
+        if access_spec.user.is_empty() && access_spec.groups.is_empty() {
             let cause = Cause::invalid(
                 "spec.user",
                 "",
@@ -150,7 +149,7 @@ impl Review {
             return Err(self.refuse(cause));
         }
         if self == Review::LocalAccess {
-            let namespace = asked
+            let namespace = access_spec
                 .resource_attributes
                 .as_ref()
                 .map(|a| a.namespace.as_str());
@@ -168,9 +167,12 @@ impl Review {
         self,
         rbac: &Authorizer,
         user: &UserInfo,
-        asked: &AccessSpec,
+        access_spec: &AccessSpec,
     ) -> Result<Value, Refusal> {
-        let attributes = match (&asked.resource_attributes, &asked.non_resource_attributes) {
+        let attributes = match (
+            &access_spec.resource_attributes,
+            &access_spec.non_resource_attributes,
+        ) {
             (Some(resource), None) => resource.attributes(),
             (None, Some(path)) => Attributes {
                 verb: &path.verb,
@@ -260,7 +262,8 @@ impl ResourceAttributes {
         Attributes {
             verb: &self.verb,
             group: &self.group,
-            // An empty resource would be taken for a path; nothing but "*" covers it either way.
+            // An empty resource would be treated as a non-resource request. Only "*" matches this
+            // placeholder.
             resource: if self.resource.is_empty() {
                 "\0"
             } else {
@@ -286,7 +289,7 @@ fn read<T: serde::de::DeserializeOwned>(spec: &Value) -> Result<T, Refusal> {
         .map_err(|error| errors::bad_request(format!("spec cannot be read: {error}")))
 }
 
-fn described(user: &UserInfo) -> Value {
+fn user_info_json(user: &UserInfo) -> Value {
     let mut shown = Map::new();
     shown.insert("username".to_owned(), json!(user.name));
     if !user.uid.is_empty() {
@@ -304,5 +307,5 @@ fn described(user: &UserInfo) -> Value {
     Value::Object(shown)
 }
 
-/// The code of an answered question.
+/// The status code of a review response.
 pub const ANSWERED: StatusCode = StatusCode::CREATED;

@@ -1,4 +1,4 @@
-//! Request bodies: JSON, YAML and protobuf into one object.
+//! Decodes JSON, YAML and protobuf request bodies.
 
 use std::time::Duration;
 
@@ -15,14 +15,14 @@ use crate::protobuf::{self, TypeMeta};
 use crate::resource::ResourceKind;
 use crate::storage::Object;
 
-/// The greatest body taken, as in a kube-apiserver.
+/// The request body limit, as in kube-apiserver.
 pub(crate) const BODY_BYTES_MAX: usize = 3 << 20;
 
-/// A body may take as long as a kube-apiserver gives a request.
+/// The timeout for reading a body, which is kube-apiserver's request timeout.
 const BODY_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// What is done about fields given twice, and about those that the schema of a custom kind does not
-/// know; built-in kinds have no schema here.
+/// The `fieldValidation` parameter: how to treat duplicate fields, and unknown fields in custom
+/// resources. Built-in kinds have no schema here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FieldValidation {
     Ignore,
@@ -43,17 +43,17 @@ impl FieldValidation {
     }
 }
 
-/// What a body is to hold.
+/// The type that a body should contain.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Expected<'a> {
-    /// An object of a kind served.
+    /// An object of a served kind.
     Object(&'a ResourceKind),
-    /// What is no object: options, a question.
+    /// A type that is not stored, such as DeleteOptions or a review.
     Other(TypeMeta<'a>),
 }
 
 impl Expected<'_> {
-    /// Custom kinds have no form in protobuf.
+    /// Custom resources have no protobuf encoding.
     fn has_protobuf(self) -> bool {
         !matches!(self, Expected::Object(kind) if kind.is_custom)
     }
@@ -70,18 +70,18 @@ impl Expected<'_> {
             }
             Expected::Other(types) => types,
         };
-        protobuf::decode(bytes, types).map_err(|fault| errors::bad_request(fault.to_string()))
+        protobuf::decode(bytes, types).map_err(|error| errors::bad_request(error.to_string()))
     }
 }
 
-/// An object as sent, and the warnings it earned.
+/// A decoded object, with its validation warnings.
 #[derive(Debug)]
 pub(crate) struct Decoded {
     pub(crate) object: Object,
     pub(crate) warnings: Vec<String>,
 }
 
-/// Reads a body whole, within [`BODY_TIME_MAX`].
+/// Buffers a body, with a timeout of [`BODY_TIME_MAX`].
 pub(crate) async fn collect(body: Body) -> Result<Bytes, Refusal> {
     let collecting = body.collect_up_to(BODY_BYTES_MAX);
     let Ok(collected) = tokio::time::timeout(BODY_TIME_MAX, collecting).await else {
@@ -89,16 +89,16 @@ pub(crate) async fn collect(body: Body) -> Result<Bytes, Refusal> {
     };
     collected.map_err(|error| match error {
         BodyError::Cut(_) => errors::too_large(BODY_BYTES_MAX),
-        BodyError::Transport(error) => unread(&error),
-        error @ (BodyError::Reset(_) | BodyError::Broken(_)) => unread(&error),
+        BodyError::Transport(error) => read_error(&error),
+        error @ (BodyError::Reset(_) | BodyError::Broken(_)) => read_error(&error),
     })
 }
 
-fn unread(why: &dyn std::fmt::Display) -> Refusal {
+fn read_error(why: &dyn std::fmt::Display) -> Refusal {
     errors::bad_request(format!("request body could not be read: {why}"))
 }
 
-/// The media type of a body, without parameters; JSON when it is not said.
+/// The body's media type without parameters. Defaults to JSON.
 pub(crate) fn media_type(headers: &HeaderMap) -> &str {
     let value = headers.get(CONTENT_TYPE).and_then(|v| v.to_str().ok());
     let media = value
@@ -112,10 +112,11 @@ pub(crate) fn media_type(headers: &HeaderMap) -> &str {
     }
 }
 
-/// Reads an object of a body.
+/// Decodes a body into an object.
 ///
 /// # Errors
-/// 415 for a type that is not read, 400 for what is no object, or has duplicates where they matter.
+/// 415 for an unsupported media type. 400 if the body is not an object, or has duplicate fields
+/// under strict validation.
 pub(crate) fn decode(
     headers: &HeaderMap,
     bytes: &[u8],
@@ -193,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn duplicates_are_named() {
+    fn duplicate_fields_are_reported_by_path() {
         let twice = br#"{"a":{"b":1,"b":2},"l":[{"x":1,"x":1}]}"#;
         let json = headers("application/json; charset=utf-8");
         let warned = decode(&json, twice, FieldValidation::Warn, OPTIONS).unwrap();

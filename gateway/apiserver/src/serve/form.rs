@@ -1,4 +1,4 @@
-//! The form in which objects leave: as they are, as a table, or as bare metadata.
+//! Response formats: the full object, a Table, or PartialObjectMetadata.
 
 use std::sync::Arc;
 
@@ -14,22 +14,22 @@ use crate::storage::Stored;
 use crate::table::{self, Columns, Head, Include, MetaVersion, Output, Shape, Style};
 use crate::view::View;
 
-/// The types an answer can have.
+/// The media type listed in a 406 response.
 const ACCEPTED: &str = "application/json";
 
-/// How a client wants objects.
+/// The response format that a client requested.
 #[derive(Clone, Debug)]
 pub(crate) enum Form {
-    /// Themselves.
+    /// Full objects.
     Plain,
-    /// Rows for people.
+    /// A Table, as `kubectl get` prints.
     Table(Style),
-    /// Metadata alone.
+    /// PartialObjectMetadata.
     Partial(MetaVersion),
 }
 
 impl Form {
-    /// The form of an answer of this shape.
+    /// Negotiates the format from the `Accept` header.
     pub(crate) fn of(call: &Call<'_>, shape: Shape) -> Result<Form, Refusal> {
         match table::negotiate(call.headers, shape) {
             Output::Json => Ok(Form::Plain),
@@ -48,18 +48,18 @@ impl Form {
         }
     }
 
-    /// One object in this form.
+    /// Renders one object.
     pub(crate) fn object(&self, head: Head, raw: Bytes) -> Result<Bytes, Refusal> {
-        let made = match self {
+        let rendered = match self {
             Form::Plain => return Ok(raw),
             Form::Table(style) => table::render_watch_object(style, head, &raw),
             Form::Partial(version) => table::render_partial(*version, &raw),
         };
-        made.map_err(|error| errors::internal(format!("object could not be rendered: {error}")))
+        rendered.map_err(|error| errors::internal(format!("object could not be rendered: {error}")))
     }
 }
 
-/// An object as an answer.
+/// Builds the response for one object.
 pub(crate) fn object(
     call: &Call<'_>,
     code: StatusCode,
@@ -71,12 +71,12 @@ pub(crate) fn object(
     let raw = raw.ok_or_else(|| errors::internal("stored value is not an object of this API"))?;
     let mut bytes = form.object(Head::Named, raw)?;
     if matches!(form, Form::Plain) {
-        bytes = ended(bytes);
+        bytes = with_newline(bytes);
     }
     Ok(json(code, Body::from(bytes)))
 }
 
-/// A JSON answer.
+/// Builds a JSON response.
 pub(crate) fn json(code: StatusCode, body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     *response.status_mut() = code;
@@ -97,8 +97,8 @@ pub(crate) fn warn(response: &mut Response<Body>, warnings: &[String]) {
     }
 }
 
-/// Objects end in a new line, as people who use curl expect.
-fn ended(bytes: Bytes) -> Bytes {
+/// Appends a newline, for readable output in curl.
+fn with_newline(bytes: Bytes) -> Bytes {
     let mut out = Vec::with_capacity(bytes.len() + 1);
     out.extend_from_slice(&bytes);
     out.push(b'\n');

@@ -1,4 +1,4 @@
-//! Requests for objects, and the answers to them: what lies between HTTP and [`super::storage`].
+//! HTTP handlers for resource requests, on top of [`super::storage`].
 
 pub(crate) mod websocket;
 
@@ -32,7 +32,7 @@ use super::reviews::Review;
 use super::server::ApiServer;
 use super::storage::{Object, Part, Target};
 
-/// One request for objects of one kind.
+/// A resource request whose kind has been resolved.
 #[derive(Clone, Copy)]
 pub(crate) struct Call<'a> {
     pub(crate) server: &'a ApiServer,
@@ -44,7 +44,8 @@ pub(crate) struct Call<'a> {
 }
 
 impl<'a> Call<'a> {
-    /// The path's namespace; empty for cluster-wide kinds, whatever the attribute says.
+    /// The request's namespace. Always empty for cluster-scoped kinds, although request info gives
+    /// a Namespace its own name there.
     fn namespace(&self) -> &'a str {
         if self.kind.is_namespaced() {
             self.info.namespace()
@@ -66,8 +67,8 @@ impl<'a> Call<'a> {
     }
 }
 
-/// Reads a question of a body; it is answered and not stored.
-pub(crate) async fn read_question(
+/// Reads a review object from a request body.
+pub(crate) async fn read_review(
     review: Review,
     headers: &HeaderMap,
     body: Body,
@@ -78,7 +79,7 @@ pub(crate) async fn read_question(
     Ok(decoded.object)
 }
 
-/// A request's attributes in the words rules are written in.
+/// A request's RBAC attributes.
 pub(crate) fn attributes(info: &RequestInfo) -> Attributes<'_> {
     Attributes {
         verb: info.verb_name(),

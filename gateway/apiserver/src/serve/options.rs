@@ -12,32 +12,32 @@ use crate::errors::{self, Cause};
 use crate::selectors::Selectors;
 use crate::storage::{ListOptions, VersionMatch};
 
-/// The longest a watch is asked to last: far beyond any connection's life, and near enough for a
-/// clock to add. A client may name any number of seconds.
-const LAST_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
+/// The cap on `timeoutSeconds`. It exceeds any connection's lifetime, but cannot overflow an
+/// `Instant`.
+const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
-/// What a client asks of a watch, validated.
+/// The validated options of a watch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct WatchOptions {
-    /// Events after this one; none is the present.
+    /// The revision to start after, or `None` for the current one.
     pub(crate) version: Option<Revision>,
-    /// Whether the present objects come first.
+    /// Whether to send the existing objects first.
     pub(crate) initial: bool,
-    /// Whether their end is marked.
+    /// Whether a bookmark marks the end of those initial events.
     pub(crate) marks_end: bool,
-    /// Whether bookmarks are wanted.
+    /// Whether the client allows bookmarks.
     pub(crate) bookmarks: bool,
-    /// When it ends, if the client says so.
+    /// The client's `timeoutSeconds`.
     pub(crate) timeout: Option<Duration>,
 }
 
-/// Both selectors.
+/// Parses the label and field selectors.
 pub(crate) fn selectors(call: &Call<'_>) -> Result<Selectors, Refusal> {
     let (labels, fields) = (call.query("labelSelector"), call.query("fieldSelector"));
     Selectors::parse(call.kind, &labels, &fields)
 }
 
-/// `dryRun`: nothing or `All`.
+/// Parses `dryRun`, which must be empty or `All`.
 pub(crate) fn dry_run(value: &str) -> Result<bool, Refusal> {
     match value {
         "" => Ok(false),
@@ -48,16 +48,16 @@ pub(crate) fn dry_run(value: &str) -> Result<bool, Refusal> {
     }
 }
 
-/// A single object's version: none and 0 are the present.
+/// The minimum resource version for a get. `None` if it is unset or 0.
 pub(crate) fn get_version(info: &RequestInfo) -> Result<Option<Revision>, Refusal> {
-    let version = number(info.resource_version())?;
+    let version = parse_version(info.resource_version())?;
     Ok(version.filter(|v| *v != Revision::ZERO))
 }
 
 /// A list's options.
 pub(crate) fn list(info: &RequestInfo) -> Result<ListOptions, Refusal> {
-    if let Some(fault) = info.query_fault() {
-        return Err(errors::bad_request(fault));
+    if let Some(error) = info.query_fault() {
+        return Err(errors::bad_request(error));
     }
     let version = info.resource_version();
     let token = info.continue_token();
@@ -88,7 +88,7 @@ pub(crate) fn list(info: &RequestInfo) -> Result<ListOptions, Refusal> {
     }
     refuse(&causes)?;
     Ok(ListOptions {
-        version: number(version)?,
+        version: parse_version(version)?,
         version_match: match matching {
             "Exact" => VersionMatch::Exact,
             "NotOlderThan" => VersionMatch::NotOlderThan,
@@ -104,13 +104,13 @@ pub(crate) fn list(info: &RequestInfo) -> Result<ListOptions, Refusal> {
 
 /// A watch's options.
 pub(crate) fn watch(info: &RequestInfo) -> Result<WatchOptions, Refusal> {
-    if let Some(fault) = info.query_fault() {
-        return Err(errors::bad_request(fault));
+    if let Some(error) = info.query_fault() {
+        return Err(errors::bad_request(error));
     }
     let matching = info.resource_version_match();
-    let asked = info.send_initial_events();
+    let send_initial = info.send_initial_events();
     let mut causes = Vec::new();
-    match (asked, matching) {
+    match (send_initial, matching) {
         (None, "") | (Some(_), "NotOlderThan") => {}
         (None, _) => {
             let why =
@@ -123,12 +123,12 @@ pub(crate) fn watch(info: &RequestInfo) -> Result<WatchOptions, Refusal> {
         }
         (Some(_), other) => causes.push(unsupported_match(other, "\"NotOlderThan\"")),
     }
-    if asked.is_some() && !info.continue_token().is_empty() {
+    if send_initial.is_some() && !info.continue_token().is_empty() {
         let why = "continue is forbidden when sendInitialEvents is provided";
         causes.push(Cause::forbidden("continue", why));
     }
     let text = info.resource_version();
-    let Ok(version) = number(text) else {
+    let Ok(version) = parse_version(text) else {
         causes.push(Cause::invalid("resourceVersion", text, "must be a number"));
         return Err(errors::invalid_as(
             "meta.k8s.io",
@@ -141,20 +141,21 @@ pub(crate) fn watch(info: &RequestInfo) -> Result<WatchOptions, Refusal> {
     let version = version.filter(|v| *v != Revision::ZERO);
     Ok(WatchOptions {
         version,
-        initial: asked.unwrap_or(version.is_none()),
-        marks_end: asked == Some(true) && info.allow_watch_bookmarks(),
+        initial: send_initial.unwrap_or(version.is_none()),
+        marks_end: send_initial == Some(true) && info.allow_watch_bookmarks(),
         bookmarks: info.allow_watch_bookmarks(),
         timeout: info
             .timeout_seconds()
             .filter(|s| *s > 0)
-            .map(|s| Duration::from_secs(s).min(LAST_MAX)),
+            .map(|s| Duration::from_secs(s).min(TIMEOUT_MAX)),
     })
 }
 
-fn number(text: &str) -> Result<Option<Revision>, Refusal> {
+fn parse_version(text: &str) -> Result<Option<Revision>, Refusal> {
     if text.is_empty() {
         return Ok(None);
     }
+    // `parse` alone would accept a leading `+`.
     let is_plain = text.bytes().all(|b| b.is_ascii_digit());
     match text.parse() {
         Ok(number) if is_plain => Ok(Some(Revision::new(number))),
@@ -217,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn watch_options_follow_the_matrix() {
+    fn watch_options_follow_kubernetes_semantics() {
         for query in [
             "watch=1&sendInitialEvents=true",
             "watch=1&resourceVersionMatch=NotOlderThan",

@@ -1,4 +1,4 @@
-//! The three patch formats that are understood, and the text for the one that is not.
+//! JSON patch, merge patch and strategic merge patch. Server-side apply is rejected.
 
 use http::StatusCode;
 use json_patch::PatchOperation;
@@ -13,35 +13,35 @@ use crate::object::{self, DEPTH_MAX};
 use crate::resource::ResourceKind;
 use crate::storage::{Object, Target};
 
-/// Operations of one JSON patch, as in a kube-apiserver.
+/// The most operations in one JSON patch, as in kube-apiserver.
 const OPERATIONS_MAX: usize = 10_000;
 
-/// Levels an object may pass through while a patch is applied; what comes out is held to
-/// [`DEPTH_MAX`] like any object.
-const REACH_MAX: usize = 4 * DEPTH_MAX;
+/// The nesting limit while a patch is applied. The result is still limited to [`DEPTH_MAX`].
+const WORKING_DEPTH_MAX: usize = 4 * DEPTH_MAX;
 
-/// Elements of lists that one JSON patch may shift, a gigabyte; it runs on a thread that serves.
+/// The most array elements that one JSON patch can shift, about 1 GiB. Patching blocks a request
+/// thread.
 const SHIFTED_MAX: usize = 32 << 20;
 
-/// How often one may have the whole object measured again.
+/// How often one patch can cause the object's depth to be recomputed.
 const MEASURED_MAX: usize = 256;
 
-/// A patch, read once and applied to each state that it meets.
+/// A parsed patch. It is applied again if the write conflicts.
 #[derive(Debug)]
 pub(crate) enum Patch {
     /// RFC 6902.
     Json(json_patch::Patch),
     /// RFC 7386.
     Merge(Value),
-    /// Kubernetes' own, by the kind's merge keys.
+    /// Strategic merge patch, with the kind's merge keys.
     Strategic(Object, &'static Shape),
 }
 
 impl Patch {
-    /// Reads a patch of the media type given.
+    /// Parses a patch of the given media type.
     ///
     /// # Errors
-    /// 415 for a type that the kind cannot be patched by, 400 for what cannot be read.
+    /// 415 for a patch type that the kind does not support. 400 for a malformed patch.
     pub(crate) fn read(kind: &ResourceKind, media: &str, bytes: &[u8]) -> Result<Self, Refusal> {
         match media {
             "application/json-patch+json" => {
@@ -70,20 +70,18 @@ impl Patch {
         }
     }
 
-    /// What the patch makes of an object.
+    /// Returns the patched object.
     ///
     /// # Errors
-    /// 422 when it does not fit the object.
+    /// 422 if the patch cannot be applied.
     pub(crate) fn apply(&self, target: Target<'_>, old: &Object) -> Result<Object, Refusal> {
         let mut new = Value::Object(old.clone());
         match self {
-            Patch::Json(patch) => {
-                apply_json(&mut new, patch).map_err(|why| refuse(target, &why))?
-            }
+            Patch::Json(patch) => apply_json(&mut new, patch).map_err(|why| refuse(target, why))?,
             Patch::Merge(patch) => json_patch::merge(&mut new, patch),
             Patch::Strategic(patch, shape) => {
                 let mut merged = old.clone();
-                strategic::merge(&mut merged, patch, shape).map_err(|why| refuse(target, &why))?;
+                strategic::merge(&mut merged, patch, shape).map_err(|why| refuse(target, why))?;
                 new = Value::Object(merged);
             }
         }
@@ -100,40 +98,53 @@ fn parse<T: serde::de::DeserializeOwned>(bytes: &[u8]) -> Result<T, Refusal> {
         .map_err(|error| errors::bad_request(format!("error decoding patch: {error}")))
 }
 
-/// Applies all operations or none. Copies are counted, since a few of them double an object again
-/// and again; so is depth, since a value is taken apart by recursion, on a stack.
-fn apply_json(object: &mut Value, patch: &json_patch::Patch) -> Result<(), String> {
+/// Why a JSON patch cannot be applied.
+#[derive(Debug, thiserror::Error)]
+enum JsonPatchError {
+    #[error("the patch nests too deeply: the limit is {} levels", DEPTH_MAX)]
+    TooDeep,
+    #[error("the patch moves too much data: split it, or replace the object")]
+    TooManyMoves,
+    #[error("the patch's copies are too large")]
+    CopiesTooLarge,
+    #[error(transparent)]
+    Operation(#[from] json_patch::PatchError),
+}
+
+/// Applies a JSON patch within resource limits. On error, `object` may be partly patched.
+///
+/// Copied bytes are limited because each copy can double the object. Depth is limited because
+/// dropping a value recurses on the stack.
+fn apply_json(object: &mut Value, patch: &json_patch::Patch) -> Result<(), JsonPatchError> {
     let (mut copied, mut shifted, mut measured) = (0, 0, 0);
-    let mut reach = object::depth(object);
+    let mut depth_bound = object::depth(object);
     for operation in patch.iter() {
-        reach = reach.max(reach_of(operation, reach));
-        if reach > REACH_MAX {
-            // Moves back and forth make it seem deeper than it is.
-            reach = reach_of(operation, object::depth(object));
+        depth_bound = depth_bound.max(depth_after(operation, depth_bound));
+        if depth_bound > WORKING_DEPTH_MAX {
+            // Moves inflate the estimate, so measure the real depth.
+            depth_bound = depth_after(operation, object::depth(object));
             measured += 1;
         }
-        if reach > REACH_MAX {
-            return Err(format!(
-                "the patch nests too deeply: the limit is {DEPTH_MAX} levels"
-            ));
+        if depth_bound > WORKING_DEPTH_MAX {
+            return Err(JsonPatchError::TooDeep);
         }
         shifted += shifts(object, operation);
         if shifted > SHIFTED_MAX || measured > MEASURED_MAX {
-            return Err("the patch moves too much data: split it, or replace the object".into());
+            return Err(JsonPatchError::TooManyMoves);
         }
         if let PatchOperation::Copy(copy) = operation {
             let from = object.pointer(copy.from.as_str());
             copied += from.map_or(0, |value| value.to_string().len());
             if copied > BODY_BYTES_MAX {
-                return Err("the patch's copies are too large".into());
+                return Err(JsonPatchError::CopiesTooLarge);
             }
         }
-        json_patch::patch(object, std::slice::from_ref(operation)).map_err(|e| e.to_string())?;
+        json_patch::patch(object, std::slice::from_ref(operation))?;
     }
     Ok(())
 }
 
-/// Elements behind the places in lists at which an operation puts in or takes out.
+/// How many array elements an operation shifts by inserting or removing.
 fn shifts(object: &Value, operation: &PatchOperation) -> usize {
     let behind = |path: &str| {
         let (list, index) = path.rsplit_once('/')?;
@@ -151,8 +162,8 @@ fn shifts(object: &Value, operation: &PatchOperation) -> usize {
     from.unwrap_or(0) + behind(operation.path().as_str()).unwrap_or(0)
 }
 
-/// How deep an operation may leave an object that is no deeper than `depth`.
-fn reach_of(operation: &PatchOperation, depth: usize) -> usize {
+/// An upper bound on the depth after an operation, given the bound `depth` before it.
+fn depth_after(operation: &PatchOperation, depth: usize) -> usize {
     let inside = match operation {
         PatchOperation::Add(add) => object::depth(&add.value),
         PatchOperation::Replace(replace) => object::depth(&replace.value),
@@ -162,7 +173,7 @@ fn reach_of(operation: &PatchOperation, depth: usize) -> usize {
     depth.max(operation.path().count() + inside)
 }
 
-fn refuse(target: Target<'_>, why: &str) -> Refusal {
+fn refuse(target: Target<'_>, why: impl std::fmt::Display) -> Refusal {
     let message = format!(
         "{} \"{}\" could not be patched: {why}",
         target.kind.qualified(),
@@ -183,7 +194,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn formats_are_told_apart() {
+    fn unsupported_patch_types_get_415() {
         let registry = Registry::new();
         let kind = registry.resolve("", "v1", "configmaps").unwrap();
         let mut custom = ResourceKind::clone(&kind);
@@ -207,10 +218,7 @@ mod tests {
         let copy = json!({"op": "copy", "from": "/a", "path": "/a/b"});
         let patch: json_patch::Patch = serde_json::from_value(json!(vec![copy; 200])).unwrap();
         let mut object = json!({"a": {"x": "y".repeat(1000)}});
-        assert!(
-            apply_json(&mut object, &patch)
-                .unwrap_err()
-                .contains("copies")
-        );
+        let result = apply_json(&mut object, &patch);
+        assert!(matches!(result, Err(JsonPatchError::CopiesTooLarge)));
     }
 }

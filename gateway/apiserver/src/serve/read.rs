@@ -20,11 +20,11 @@ use crate::object::{self, Opening};
 use crate::storage::Listed;
 use crate::table::{self, Shape};
 
-/// Bytes made at a time while a list goes out: large enough to keep a connection busy, small
-/// enough that many lists at once cost little. A shorter list is one piece with its length known.
-const PIECE_BYTES: usize = 64 << 10;
+/// The chunk size of a streamed list: large enough to keep a connection busy, and small enough for
+/// many concurrent lists. A shorter list is sent whole, with a `Content-Length`.
+const CHUNK_BYTES: usize = 64 << 10;
 
-/// One object.
+/// Handles a get.
 pub(crate) async fn get(call: Call<'_>) -> Result<Response<Body>, Refusal> {
     if let Some(version) = options::get_version(call.info)? {
         call.server.storage().reach(version).await?;
@@ -33,7 +33,7 @@ pub(crate) async fn get(call: Call<'_>) -> Result<Response<Body>, Refusal> {
     form::object(&call, StatusCode::OK, &stored)
 }
 
-/// A collection.
+/// Handles a list.
 pub(crate) async fn list(call: Call<'_>) -> Result<Response<Body>, Refusal> {
     let form = Form::of(&call, Shape::List)?;
     let selectors = options::selectors(&call)?;
@@ -46,9 +46,9 @@ pub(crate) async fn list(call: Call<'_>) -> Result<Response<Body>, Refusal> {
     Ok(form::json(StatusCode::OK, body))
 }
 
-/// A list in the form asked for.
+/// Renders a list in the requested format.
 pub(super) fn body(call: &Call<'_>, form: &Form, listed: Listed) -> Result<Body, Refusal> {
-    // Nothing may go wrong once the answer has begun.
+    // Check every record first, because errors cannot be reported once streaming starts.
     for record in &listed.records {
         if object::metadata_at(record.value()).is_none() {
             let key = String::from_utf8_lossy(record.key());
@@ -76,12 +76,13 @@ pub(super) fn body(call: &Call<'_>, form: &Form, listed: Listed) -> Result<Body,
         .filter_map(|r| view.object(r.value(), r.mod_revision()))
         .collect();
     let items = objects.iter().map(AsRef::as_ref);
-    let made = match form {
+    let rendered = match form {
         Form::Table(style) => table::render_list(style, &metadata, items),
         Form::Partial(version) => table::render_partial_list(*version, &metadata, items),
         Form::Plain => return Err(errors::internal("plain lists are not rendered")),
     };
-    made.map(Body::from)
+    rendered
+        .map(Body::from)
         .map_err(|error| errors::internal(format!("list could not be rendered: {error}")))
 }
 
@@ -91,12 +92,12 @@ fn plain(call: &Call<'_>, metadata: &str, records: Vec<Record>) -> Body {
         call.kind.list_kind,
         call.kind.api_version()
     );
-    let mut list = Pieces {
+    let mut list = ListEncoder {
         opening: Opening::item(call.kind),
         head: Some(head),
         records: records.into(),
     };
-    let first = list.piece().unwrap_or_default();
+    let first = list.chunk().unwrap_or_default();
     if list.records.is_empty() && list.head.is_none() && first.ends_with(b"\n") {
         return Body::from(first);
     }
@@ -106,17 +107,17 @@ fn plain(call: &Call<'_>, metadata: &str, records: Vec<Record>) -> Body {
     })
 }
 
-/// A list on its way out: the stored values themselves, spliced a piece at a time.
-struct Pieces {
+/// Encodes a list in chunks, directly from the stored values.
+struct ListEncoder {
     opening: Opening,
     head: Option<String>,
     records: VecDeque<Record>,
 }
 
-impl Pieces {
-    /// The next piece; the last one ends in a new line.
-    fn piece(&mut self) -> Option<Bytes> {
-        let mut out = Vec::with_capacity(PIECE_BYTES / 4);
+impl ListEncoder {
+    /// The next chunk. Only the last one ends with a newline.
+    fn chunk(&mut self) -> Option<Bytes> {
+        let mut out = Vec::with_capacity(CHUNK_BYTES / 4);
         let mut is_first = false;
         if let Some(head) = self.head.take() {
             out.extend_from_slice(head.as_bytes());
@@ -130,7 +131,7 @@ impl Pieces {
             }
             self.opening
                 .splice(&mut out, record.value(), record.mod_revision());
-            if out.len() >= PIECE_BYTES && !self.records.is_empty() {
+            if out.len() >= CHUNK_BYTES && !self.records.is_empty() {
                 return Some(Bytes::from(out));
             }
         }
@@ -141,7 +142,7 @@ impl Pieces {
 
 struct Streamed {
     first: Option<Bytes>,
-    list: Pieces,
+    list: ListEncoder,
 }
 
 impl http_body::Body for Streamed {
@@ -153,12 +154,12 @@ impl http_body::Body for Streamed {
         _: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Never>>> {
         let this = self.get_mut();
-        let piece = this.first.take().or_else(|| this.list.piece());
-        Poll::Ready(piece.map(|bytes| Ok(Frame::data(bytes))))
+        let chunk = this.first.take().or_else(|| this.list.chunk());
+        Poll::Ready(chunk.map(|bytes| Ok(Frame::data(bytes))))
     }
 }
 
-/// The error of a body that has none.
+/// The error type of a body that cannot fail.
 #[derive(Debug)]
 pub(super) struct Never(Infallible);
 

@@ -1,4 +1,4 @@
-//! The scale subresource: one number of an object, as an `autoscaling/v1` Scale.
+//! The `scale` subresource: an object's replica count as an `autoscaling/v1` Scale.
 
 use http::{Response, StatusCode};
 use serde_json::{Value, json};
@@ -22,7 +22,7 @@ const SCALE: Expected<'static> = Expected::Other(TypeMeta {
     kind: "Scale",
 });
 
-/// Get, update or patch of a scale.
+/// Handles get, update and patch.
 pub(crate) async fn serve(call: Call<'_>, body: Body) -> Result<Response<Body>, Refusal> {
     let Some(scale) = &call.kind.scale else {
         return Err(errors::no_such_path());
@@ -38,14 +38,14 @@ pub(crate) async fn serve(call: Call<'_>, body: Body) -> Result<Response<Body>, 
         Verb::Patch => {
             let bytes = body::collect(body).await?;
             let patch = Patch::read(call.kind, body::media_type(call.headers), &bytes)?;
-            write(&call, scale, |shown| patch.apply(call.target(), shown)).await?
+            write(&call, scale, |current| patch.apply(call.target(), current)).await?
         }
         _ => return Err(errors::method_not_allowed(call.kind, call.info.verb_name())),
     };
     let whole = object::decode(call.kind, &stored.value, stored.revision);
     let whole = whole.ok_or_else(|| errors::internal("stored value is not an object"))?;
-    let shown = Value::Object(show(scale, &whole)).to_string();
-    Ok(form::json(StatusCode::OK, Body::from(shown.into_bytes())))
+    let current = Value::Object(to_scale(scale, &whole)).to_string();
+    Ok(form::json(StatusCode::OK, Body::from(current.into_bytes())))
 }
 
 async fn write(
@@ -56,9 +56,9 @@ async fn write(
     let check = |_: &Object| Ok(());
     let options = call.write_options(&check)?;
     let change = |old: &Object| {
-        let wanted = next(&show(scale, old))?;
+        let wanted = next(&to_scale(scale, old))?;
         let mut new = old.clone();
-        // An empty version is "whatever is there"; the present one is never refused.
+        // Without a resource version, the update is unconditional.
         let version = meta::text(&wanted, "resourceVersion");
         if !version.is_empty() {
             meta::set(&mut new, "resourceVersion", version);
@@ -80,8 +80,8 @@ async fn write(
         .await
 }
 
-/// The scale of an object.
-fn show(scale: &Scale, object: &Object) -> Object {
+/// Builds an object's Scale.
+fn to_scale(scale: &Scale, object: &Object) -> Object {
     let count = |path: &str| {
         seek::value(object, path)
             .and_then(Value::as_i64)
@@ -105,17 +105,17 @@ fn show(scale: &Scale, object: &Object) -> Object {
     if let (Some(map), Some(text)) = (status.as_object_mut(), selector) {
         map.insert("selector".into(), text.into());
     }
-    let shown = json!({
+    let current = json!({
         "kind": "Scale",
         "apiVersion": "autoscaling/v1",
         "metadata": metadata,
         "spec": {"replicas": count(&scale.spec_replicas)},
         "status": status,
     });
-    shown.as_object().cloned().unwrap_or_default()
+    current.as_object().cloned().unwrap_or_default()
 }
 
-/// A selector as text: as it is, or made of a label selector object or a plain map.
+/// Formats a selector that is a string, a LabelSelector or a plain map of labels.
 fn selector_text(selector: &Value) -> String {
     let Some(map) = selector.as_object() else {
         return selector.as_str().unwrap_or_default().to_owned();

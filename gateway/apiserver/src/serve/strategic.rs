@@ -16,18 +16,36 @@ const ORDER: &str = "$setElementOrder/";
 /// Shape of objects without rules.
 const PLAIN: Shape = Shape { fields: &[] };
 
-/// Comparisons of elements for one patch: two lists of some thousands. It runs on a thread that serves.
+/// The most element comparisons for one patch, enough for two lists of a few thousand. Merging
+/// blocks a request thread.
 const COMPARISONS_MAX: usize = 32 << 20;
 
-/// Comparisons so far.
-struct Work(usize);
+/// Why a strategic merge patch cannot be applied.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum MergeError {
+    #[error("its lists are too long to merge: replace them by a merge patch")]
+    TooLong,
+    #[error("unknown $patch directive \"{0}\"")]
+    UnknownDirective(String),
+    #[error("{0} is not a list")]
+    NotAList(&'static str),
+    #[error("an element of a keyed list is not an object")]
+    ElementNotAnObject,
+    #[error("an element has no merge key \"{0}\"")]
+    MissingKey(String),
+    #[error("lists and objects cannot name the elements of a list")]
+    KeyNotScalar,
+}
 
-impl Work {
-    /// Before each of so many elements is looked for among so many.
-    fn charge(&mut self, each: usize, among: usize) -> Result<(), String> {
+/// Counts comparisons.
+struct Budget(usize);
+
+impl Budget {
+    /// Charges for searching `each` elements in a list of `among`.
+    fn charge(&mut self, each: usize, among: usize) -> Result<(), MergeError> {
         self.0 = self.0.saturating_add((each + 1).saturating_mul(among + 1));
         if self.0 > COMPARISONS_MAX {
-            return Err("its lists are too long to merge: replace them by a merge patch".into());
+            return Err(MergeError::TooLong);
         }
         Ok(())
     }
@@ -36,17 +54,18 @@ impl Work {
 /// Merges `patch` into `target`.
 ///
 /// # Errors
-/// Says which directive or merge key is wrong; `target` is then half merged.
-pub(crate) fn merge(target: &mut Object, patch: &Object, shape: &Shape) -> Result<(), String> {
-    merge_object(target, patch, shape, &mut Work(0))
+/// An invalid directive or merge key, or lists that are too long. `target` may then be partly
+/// merged.
+pub(crate) fn merge(target: &mut Object, patch: &Object, shape: &Shape) -> Result<(), MergeError> {
+    merge_object(target, patch, shape, &mut Budget(0))
 }
 
 fn merge_object(
     target: &mut Object,
     patch: &Object,
     shape: &Shape,
-    work: &mut Work,
-) -> Result<(), String> {
+    budget: &mut Budget,
+) -> Result<(), MergeError> {
     match patch.get(PATCH).and_then(Value::as_str) {
         None | Some("merge") => {}
         Some("replace") => {
@@ -58,30 +77,30 @@ fn merge_object(
             target.clear();
             return Ok(());
         }
-        Some(other) => return Err(format!("unknown $patch directive \"{other}\"")),
+        Some(other) => return Err(MergeError::UnknownDirective(other.to_owned())),
     }
     for (field, value) in patch {
         if let Some(list) = field.strip_prefix(DELETE_FROM) {
-            remove_plain(target, list, value, work)?;
+            remove_scalars(target, list, value, budget)?;
         }
     }
     for (field, value) in plain_fields(patch) {
-        merge_field(target, field, value, shape, work)?;
+        merge_field(target, field, value, shape, budget)?;
     }
     for (field, value) in patch {
         if let Some(list) = field.strip_prefix(ORDER) {
-            order(target, list, value, shape, work)?;
+            order(target, list, value, shape, budget)?;
         }
     }
     if let Some(kept) = patch.get(RETAIN) {
-        let kept = kept.as_array().ok_or("$retainKeys is not a list")?;
-        work.charge(target.len(), kept.len())?;
+        let kept = kept.as_array().ok_or(MergeError::NotAList(RETAIN))?;
+        budget.charge(target.len(), kept.len())?;
         target.retain(|field, _| kept.iter().any(|k| k.as_str() == Some(field)));
     }
     Ok(())
 }
 
-/// The fields of a patch that are no directives.
+/// The fields of a patch, without its directives.
 fn plain_fields(patch: &Object) -> impl Iterator<Item = (&String, &Value)> {
     patch.iter().filter(|(field, _)| {
         let field = field.as_str();
@@ -97,8 +116,8 @@ fn merge_field(
     field: &str,
     value: &Value,
     shape: &Shape,
-    work: &mut Work,
-) -> Result<(), String> {
+    budget: &mut Budget,
+) -> Result<(), MergeError> {
     match (value, shape.rule(field)) {
         (Value::Null, _) => {
             target.remove(field);
@@ -116,18 +135,18 @@ fn merge_field(
                 Some(Value::Object(old)) => old,
                 _ => Map::new(),
             };
-            merge_object(&mut merged, patch, inner, work)?;
+            merge_object(&mut merged, patch, inner, budget)?;
             target.insert(field.to_owned(), merged.into());
         }
         (Value::Array(patch), Some(Rule::Keyed(key, inner))) => {
             let mut list = take_list(target, field);
-            merge_keyed(&mut list, patch, key, inner, work)?;
+            merge_keyed(&mut list, patch, key, inner, budget)?;
             target.insert(field.to_owned(), list.into());
         }
         (Value::Array(patch), Some(Rule::Set)) => {
             let mut list = take_list(target, field);
-            work.charge(patch.len(), list.len() + patch.len())?;
-            check_plain(patch)?;
+            budget.charge(patch.len(), list.len() + patch.len())?;
+            check_scalars(patch)?;
             for value in patch {
                 if !list.contains(value) {
                     list.push(value.clone());
@@ -154,8 +173,8 @@ fn merge_keyed(
     patch: &[Value],
     key: &str,
     shape: &Shape,
-    work: &mut Work,
-) -> Result<(), String> {
+    budget: &mut Budget,
+) -> Result<(), MergeError> {
     let directive = |element: &Value| {
         element
             .get(PATCH)
@@ -168,14 +187,12 @@ fn merge_keyed(
         *list = plain.cloned().collect();
         return Ok(());
     }
-    work.charge(patch.len(), list.len() + patch.len())?;
+    budget.charge(patch.len(), list.len() + patch.len())?;
     for element in patch {
-        let element = element
-            .as_object()
-            .ok_or("an element of a keyed list is not an object")?;
+        let element = element.as_object().ok_or(MergeError::ElementNotAnObject)?;
         let id = element.get(key);
-        let id = id.ok_or_else(|| format!("an element has no merge key \"{key}\""))?;
-        check_plain([id])?;
+        let id = id.ok_or_else(|| MergeError::MissingKey(key.to_owned()))?;
+        check_scalars([id])?;
         let is_same = |other: &Value| other.get(key) == Some(id);
         match element.get(PATCH).and_then(Value::as_str) {
             Some("delete") => list.retain(|other| !is_same(other)),
@@ -185,47 +202,49 @@ fn merge_keyed(
                     .and_then(|at| list.get_mut(at))
                     .and_then(Value::as_object_mut)
                 {
-                    Some(old) => merge_object(old, element, shape, work)?,
+                    Some(old) => merge_object(old, element, shape, budget)?,
                     None => {
                         let mut new = Map::new();
-                        merge_object(&mut new, element, shape, work)?;
+                        merge_object(&mut new, element, shape, budget)?;
                         list.push(new.into());
                     }
                 }
             }
-            Some(other) => return Err(format!("unknown $patch directive \"{other}\"")),
+            Some(other) => return Err(MergeError::UnknownDirective(other.to_owned())),
         }
     }
     Ok(())
 }
 
-fn remove_plain(
+fn remove_scalars(
     target: &mut Object,
     field: &str,
     values: &Value,
-    work: &mut Work,
-) -> Result<(), String> {
+    budget: &mut Budget,
+) -> Result<(), MergeError> {
     let values = values
         .as_array()
-        .ok_or("$deleteFromPrimitiveList is not a list")?;
+        .ok_or(MergeError::NotAList("$deleteFromPrimitiveList"))?;
     if let Some(list) = target.get_mut(field).and_then(Value::as_array_mut) {
-        work.charge(list.len(), values.len())?;
-        check_plain(values)?;
+        budget.charge(list.len(), values.len())?;
+        check_scalars(values)?;
         list.retain(|value| !values.contains(value));
     }
     Ok(())
 }
 
-/// Brings a list's elements into the order given. Elements that the order does not name stay in
-/// front of the named one that they were in front of.
+/// Applies `$setElementOrder`. An unlisted element stays before the listed element that followed
+/// it.
 fn order(
     target: &mut Object,
     field: &str,
     wanted: &Value,
     shape: &Shape,
-    work: &mut Work,
-) -> Result<(), String> {
-    let wanted = wanted.as_array().ok_or("$setElementOrder is not a list")?;
+    budget: &mut Budget,
+) -> Result<(), MergeError> {
+    let wanted = wanted
+        .as_array()
+        .ok_or(MergeError::NotAList("$setElementOrder"))?;
     let key = match shape.rule(field) {
         Some(Rule::Keyed(key, _)) => Some(*key),
         _ => None,
@@ -233,16 +252,16 @@ fn order(
     let Some(list) = target.get_mut(field).and_then(Value::as_array_mut) else {
         return Ok(());
     };
-    work.charge(list.len(), wanted.len())?;
+    budget.charge(list.len(), wanted.len())?;
     let ranks: Vec<_> = wanted
         .iter()
-        .map(|element| id(element, key).filter(|id| is_plain(id)))
+        .map(|element| id(element, key).filter(|id| is_scalar(id)))
         .collect();
     let rank = |element: &Value| {
         let own = id(element, key)?;
         ranks.iter().position(|r| *r == Some(own))
     };
-    // From the back, so that each unnamed element knows which named one follows it.
+    // Iterate backwards, so that each unlisted element takes the rank of the next listed one.
     let mut follower = ranks.len();
     let mut placed: Vec<(usize, bool, usize, Value)> = Vec::with_capacity(list.len());
     for (index, element) in list.drain(..).enumerate().rev() {
@@ -257,15 +276,15 @@ fn order(
     Ok(())
 }
 
-/// What is looked for in a list is plain, so that each comparison is one.
-fn check_plain<'v>(ids: impl IntoIterator<Item = &'v Value>) -> Result<(), String> {
-    if !ids.into_iter().all(is_plain) {
-        return Err("lists and objects cannot name the elements of a list".into());
+/// List elements must be identified by scalars, so that each comparison is cheap.
+fn check_scalars<'v>(ids: impl IntoIterator<Item = &'v Value>) -> Result<(), MergeError> {
+    if !ids.into_iter().all(is_scalar) {
+        return Err(MergeError::KeyNotScalar);
     }
     Ok(())
 }
 
-fn is_plain(value: &Value) -> bool {
+fn is_scalar(value: &Value) -> bool {
     !value.is_array() && !value.is_object()
 }
 
@@ -332,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn plain_lists_merge_as_sets_only_where_the_shape_says_so() {
+    fn scalar_lists_merge_only_if_declared_as_sets() {
         check(
             &METADATA_ONLY,
             json!({"metadata": {"finalizers": ["a", "b"]}, "list": [1]}),
@@ -347,6 +366,6 @@ mod tests {
         let mut target = Map::new();
         let patch = pods(json!([{"image": "x"}]));
         let merged = merge(&mut target, patch.as_object().unwrap(), &TEMPLATED);
-        assert!(merged.unwrap_err().contains("merge key"));
+        assert_eq!(merged, Err(MergeError::MissingKey("name".into())));
     }
 }

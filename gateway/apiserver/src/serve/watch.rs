@@ -1,12 +1,12 @@
-//! Watches: the present objects if wanted, then every change, bookmarks, and a clean end.
+//! Watches: optional initial events, then changes and bookmarks.
 //!
 //! ```text
-//!   initial --all sent, end marked--> live --time, drain, store stopped--> over
-//!      |                               |
-//!      +------- history lost ----------+--> ERROR event --> over
+//!   initial --all sent, bookmark--> live --timeout, drain, store stopped--> closed
+//!      |                             |
+//!      +-------- compacted ----------+--> ERROR event --> closed
 //! ```
-//! A watch holds a cursor into the store's events and no queue: a slow client is told of every
-//! change when it gets there, or of lost history by 410 when compaction was faster.
+//! A watch is a cursor into the store's history and has no queue. A slow client gets every change,
+//! or a 410 if compaction overtakes it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -35,25 +35,25 @@ use crate::keys;
 use crate::resource::{Registry, ResourceKind};
 use crate::selectors::Selectors;
 use crate::storage::Storage;
-use crate::storage::watch::{HistoryLost, Telling, Told, selected};
+use crate::storage::watch::{EventType, HistoryLost, WatchEvent, selected};
 use crate::table::{Head, Shape};
 use crate::view::{View, frame_of};
 
-/// Bytes sent at once; events beyond it wait for the next write.
-const PIECE_BYTES: usize = 64 << 10;
-/// Between bookmarks, as a kube-apiserver has it.
-const BOOKMARK_EVERY: Duration = Duration::from_secs(60);
-/// How long before its end a watch sends its last bookmark.
+/// The target size of one write. Further events wait for the next.
+const CHUNK_BYTES: usize = 64 << 10;
+/// The bookmark interval, as in kube-apiserver.
+const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
+/// How long before its timeout a watch sends its last bookmark.
 const BOOKMARK_BEFORE_END: Duration = Duration::from_secs(2);
-/// The least a watch lasts whose client names no time; at most twice that.
-const LAST_MIN: Duration = Duration::from_secs(1800);
+/// A watch without `timeoutSeconds` lasts a random time between this and twice this.
+const DEFAULT_TIMEOUT_MIN: Duration = Duration::from_secs(1800);
 
-/// Follows a collection.
+/// Handles a watch over HTTP.
 pub(crate) async fn serve(call: Call<'_>) -> Result<Response<Body>, Refusal> {
-    let watching = Watching::open(call, Batching::Chunks).await?;
-    let frames = stream::unfold(watching, |mut watching| async move {
-        let piece = watching.next().await?;
-        Some((Ok::<_, BodyError>(Frame::data(piece)), watching))
+    let watch_stream = WatchStream::open(call, Batching::Chunks).await?;
+    let frames = stream::unfold(watch_stream, |mut watch_stream| async move {
+        let chunk = watch_stream.next().await?;
+        Some((Ok::<_, BodyError>(Frame::data(chunk)), watch_stream))
     });
     Ok(form::json(
         StatusCode::OK,
@@ -61,34 +61,34 @@ pub(crate) async fn serve(call: Call<'_>) -> Result<Response<Body>, Refusal> {
     ))
 }
 
-/// How many events [`Watching::next`] returns at once.
+/// How many events [`WatchStream::next`] returns at once.
 #[derive(Clone, Copy)]
 pub(super) enum Batching {
-    /// All that are available, up to about [`PIECE_BYTES`].
+    /// All that are available, up to about [`CHUNK_BYTES`].
     Chunks,
     /// Exactly one.
     SingleEvents,
 }
 
-pub(super) struct Watching {
+pub(super) struct WatchStream {
     storage: Storage,
     registry: Arc<Registry>,
     view: Arc<View>,
     kind: Arc<ResourceKind>,
-    /// Before every object of the kind.
+    /// The kind's key prefix.
     prefix: String,
     selectors: Selectors,
     batching: Batching,
     form: Form,
     head: Head,
-    /// Objects still to be shown, with the revision their end is marked with.
+    /// Existing objects that have not been sent yet.
     initial: VecDeque<Record>,
     end_mark: Option<Revision>,
     watcher: Option<Watcher>,
-    /// Events taken from the store, not yet told.
+    /// Events read from the store but not yet sent.
     pending: VecDeque<Event>,
     failed: Option<Refusal>,
-    is_over: bool,
+    is_closed: bool,
     bookmarks: bool,
     bookmark_at: Instant,
     ends_at: Instant,
@@ -96,25 +96,26 @@ pub(super) struct Watching {
 }
 
 /// Why the wait for events ended.
-enum Woken {
+enum Wakeup {
     Events(Result<EventBatch, Error>),
     Bookmark,
     End,
 }
 
-impl Watching {
-    pub(super) async fn open(call: Call<'_>, batching: Batching) -> Result<Watching, Refusal> {
+impl WatchStream {
+    pub(super) async fn open(call: Call<'_>, batching: Batching) -> Result<WatchStream, Refusal> {
         let form = Form::of(&call, Shape::Watch)?;
         let selectors = options::selectors(&call)?;
         let options = options::watch(call.info)?;
         let server = call.server;
+        // Random timeouts keep clients from all reconnecting together.
         let random = (server.storage().sources().random)();
-        let spread = u64::try_from(random % u128::from(LAST_MIN.as_secs())).unwrap_or(0);
+        let jitter = u64::try_from(random % u128::from(DEFAULT_TIMEOUT_MIN.as_secs())).unwrap_or(0);
         let last = options
             .timeout
-            .unwrap_or(LAST_MIN + Duration::from_secs(spread));
+            .unwrap_or(DEFAULT_TIMEOUT_MIN + Duration::from_secs(jitter));
         let now = Instant::now();
-        let mut watching = Watching {
+        let mut watch_stream = WatchStream {
             storage: server.storage().clone(),
             registry: Arc::clone(server.registry()),
             view: server.views().of(call.kind),
@@ -129,17 +130,17 @@ impl Watching {
             watcher: None,
             pending: VecDeque::new(),
             failed: None,
-            is_over: false,
+            is_closed: false,
             bookmarks: options.bookmarks,
-            bookmark_at: now + BOOKMARK_EVERY.min(last.saturating_sub(BOOKMARK_BEFORE_END)),
+            bookmark_at: now + BOOKMARK_INTERVAL.min(last.saturating_sub(BOOKMARK_BEFORE_END)),
             ends_at: now + last,
             drain: call.ctx.ending(),
         };
-        if let Err(refusal) = watching.start(&call, options).await {
-            // From here on a refusal is an event: the client knows by it that it watched.
-            watching.failed = Some(refusal);
+        if let Err(refusal) = watch_stream.start(&call, options).await {
+            // Report this as an ERROR event in a 200 response, like any later failure.
+            watch_stream.failed = Some(refusal);
         }
-        Ok(watching)
+        Ok(watch_stream)
     }
 
     /// When the watch times out.
@@ -154,11 +155,11 @@ impl Watching {
             if let Some(version) = options.version {
                 self.storage.reach(version).await?;
             }
-            let answer = store.read(&Range::of(range.clone())).await;
-            let answer = answer.map_err(|e| errors::from_store(&e))?;
-            self.initial = answer.records.into();
-            self.end_mark = options.marks_end.then_some(answer.revision);
-            answer.revision
+            let result = store.read(&Range::of(range.clone())).await;
+            let result = result.map_err(|e| errors::from_store(&e))?;
+            self.initial = result.records.into();
+            self.end_mark = options.marks_end.then_some(result.revision);
+            result.revision
         } else {
             options.version.unwrap_or_else(|| store.revision())
         };
@@ -177,11 +178,11 @@ impl Watching {
     /// The next bytes to send; `None` when the watch is over. Cancel safe.
     pub(super) async fn next(&mut self) -> Option<Bytes> {
         loop {
-            if self.is_over {
+            if self.is_closed {
                 return None;
             }
             if let Some(refusal) = self.failed.take() {
-                self.is_over = true;
+                self.is_closed = true;
                 return Some(frame_of("ERROR", &refusal.encode_json()));
             }
             let mut out = BytesMut::new();
@@ -195,41 +196,41 @@ impl Watching {
                 continue;
             }
             match self.wait().await {
-                Woken::Events(Ok(batch)) => self.pending.extend(batch.events),
-                Woken::Events(Err(error)) => self.lose(&error),
-                Woken::Bookmark => {
+                Wakeup::Events(Ok(batch)) => self.pending.extend(batch.events),
+                Wakeup::Events(Err(error)) => self.handle_error(&error),
+                Wakeup::Bookmark => {
                     if let Some(bookmark) = self.bookmark() {
                         return Some(bookmark);
                     }
                 }
-                Woken::End => self.is_over = true,
+                Wakeup::End => self.is_closed = true,
             }
         }
     }
 
-    async fn wait(&mut self) -> Woken {
+    async fn wait(&mut self) -> Wakeup {
         let Some(watcher) = &mut self.watcher else {
-            return Woken::End;
+            return Wakeup::End;
         };
         tokio::select! {
-            // Ends and bookmarks must not starve behind a busy kind.
+            // Biased, so that a steady stream of events cannot starve timeouts and bookmarks.
             biased;
-            () = self.drain.cancelled() => Woken::End,
-            () = tokio::time::sleep_until(self.ends_at) => Woken::End,
-            () = tokio::time::sleep_until(self.bookmark_at) => Woken::Bookmark,
-            batch = watcher.next() => Woken::Events(batch),
+            () = self.drain.cancelled() => Wakeup::End,
+            () = tokio::time::sleep_until(self.ends_at) => Wakeup::End,
+            () = tokio::time::sleep_until(self.bookmark_at) => Wakeup::Bookmark,
+            batch = watcher.next() => Wakeup::Events(batch),
         }
     }
 
-    /// Appends what is at hand, up to a piece.
+    /// Appends the available events, up to the batch size.
     fn fill(&mut self, out: &mut BytesMut) -> Result<(), Refusal> {
         let enough = match self.batching {
-            Batching::Chunks => PIECE_BYTES,
+            Batching::Chunks => CHUNK_BYTES,
             Batching::SingleEvents => 1,
         };
         while out.len() < enough {
             if let Some(record) = self.initial.pop_front() {
-                self.show(&record, out)?;
+                self.write_initial(&record, out)?;
             } else if let Some(revision) = self.end_mark.take() {
                 let mark = json!({"k8s.io/initial-events-end": "true"});
                 let frame = self.bookmark_frame(revision, Some(mark))?;
@@ -239,8 +240,8 @@ impl Watching {
                 let revision = event.change.revision();
                 let told = told
                     .map_err(|HistoryLost| expired(revision, self.storage.store().compacted()))?;
-                if let Some(telling) = told {
-                    self.tell(&telling, out)?;
+                if let Some(watch_event) = told {
+                    self.write_event(&watch_event, out)?;
                 }
             } else {
                 break;
@@ -249,42 +250,43 @@ impl Watching {
         Ok(())
     }
 
-    fn show(&mut self, record: &Record, out: &mut BytesMut) -> Result<(), Refusal> {
+    fn write_initial(&mut self, record: &Record, out: &mut BytesMut) -> Result<(), Refusal> {
         let place = keys::parse(&self.kind, &self.prefix, record.key());
         if !place.is_some_and(|place| self.selectors.select(place, record.value())) {
             return Ok(());
         }
-        let telling = Telling {
-            told: Told::Added,
+        let watch_event = WatchEvent {
+            told: EventType::Added,
             value: record.value_bytes(),
             revision: record.mod_revision(),
             key: record.key_bytes(),
         };
         let Form::Plain = self.form else {
-            return self.tell(&telling, out);
+            return self.write_event(&watch_event, out);
         };
-        let frame = self.view.encode(&telling).ok_or_else(foreign)?;
+        let frame = self.view.encode(&watch_event).ok_or_else(undecodable)?;
         out.extend_from_slice(&frame);
         Ok(())
     }
 
-    fn tell(&mut self, telling: &Telling, out: &mut BytesMut) -> Result<(), Refusal> {
+    fn write_event(&mut self, watch_event: &WatchEvent, out: &mut BytesMut) -> Result<(), Refusal> {
         if let Form::Plain = self.form {
-            out.extend_from_slice(&self.view.frame(telling).ok_or_else(foreign)?);
+            out.extend_from_slice(&self.view.frame(watch_event).ok_or_else(undecodable)?);
             return Ok(());
         }
         let raw = self
             .view
-            .object(&telling.value, telling.revision)
-            .ok_or_else(foreign)?;
+            .object(&watch_event.value, watch_event.revision)
+            .ok_or_else(undecodable)?;
         let object = self.form.object(self.head, raw)?;
+        // Only the first Table event carries column definitions.
         self.head = Head::Bare;
-        out.extend_from_slice(&frame_of(telling.told.as_str(), &object));
+        out.extend_from_slice(&frame_of(watch_event.told.as_str(), &object));
         Ok(())
     }
 
-    /// A bookmark, after whatever events are there already; `None` when there are some, or none is
-    /// wanted.
+    /// Schedules the next bookmark and returns this one. Returns `None` if bookmarks are off or
+    /// events must be sent first.
     fn bookmark(&mut self) -> Option<Bytes> {
         let now = Instant::now();
         let last = self
@@ -292,16 +294,17 @@ impl Watching {
             .checked_sub(BOOKMARK_BEFORE_END)
             .filter(|last| *last > now);
         self.bookmark_at = match last {
-            Some(last) => last.min(now + BOOKMARK_EVERY),
-            None => self.ends_at + BOOKMARK_EVERY,
+            Some(last) => last.min(now + BOOKMARK_INTERVAL),
+            None => self.ends_at + BOOKMARK_INTERVAL,
         };
+        // Close the watch if its CRD has been deleted.
         let kind = &self.kind;
         if self
             .registry
             .resolve(&kind.group, &kind.version, &kind.plural)
             .is_none()
         {
-            self.is_over = true;
+            self.is_closed = true;
             return None;
         }
         let polled = self.watcher.as_mut()?.poll_now();
@@ -311,18 +314,18 @@ impl Watching {
             Ok(Some(batch)) => {
                 self.pending.extend(batch.events);
                 if self.bookmarks {
-                    // Right after them.
+                    // Send the bookmark right after these events.
                     self.bookmark_at = now;
                 }
                 return None;
             }
             Err(error) => {
-                self.lose(&error);
+                self.handle_error(&error);
                 return None;
             }
         }
         let through = self.watcher.as_ref()?.through();
-        // A watch that starts in the future has nothing to say yet.
+        // The watch started at a future revision, which must not be reported as reached.
         if through > self.storage.store().revision() {
             return None;
         }
@@ -349,30 +352,29 @@ impl Watching {
         Ok(frame_of("BOOKMARK", &object))
     }
 
-    fn lose(&mut self, error: &Error) {
+    fn handle_error(&mut self, error: &Error) {
         match error {
             Error::Compacted { requested, .. } => {
                 self.failed = Some(self.too_old(requested.prev(), error));
             }
-            // The store is going: end cleanly, the client comes back to another one or to this
-            // one's next life.
-            Error::Stopped { .. } => self.is_over = true,
+            // The store is shutting down. Close without an error, so that the client reconnects.
+            Error::Stopped { .. } => self.is_closed = true,
             other => self.failed = Some(errors::from_store(other)),
         }
     }
 
-    fn too_old(&self, asked: Revision, error: &Error) -> Refusal {
+    fn too_old(&self, requested: Revision, error: &Error) -> Refusal {
         match error {
-            Error::Compacted { compacted, .. } => expired(asked, *compacted),
+            Error::Compacted { compacted, .. } => expired(requested, *compacted),
             other => errors::from_store(other),
         }
     }
 }
 
-fn expired(asked: Revision, oldest: Revision) -> Refusal {
-    errors::expired(format!("too old resource version: {asked} ({oldest})"))
+fn expired(requested: Revision, oldest: Revision) -> Refusal {
+    errors::expired(format!("too old resource version: {requested} ({oldest})"))
 }
 
-fn foreign() -> Refusal {
+fn undecodable() -> Refusal {
     errors::internal("unable to decode: a stored value is not an object of this API")
 }

@@ -27,7 +27,7 @@ use tokio_tungstenite::tungstenite::{self, Message};
 use tokio_util::sync::CancellationToken;
 
 use super::Call;
-use super::watch::{Batching, Watching};
+use super::watch::{Batching, WatchStream};
 
 /// From the 101 response until the listener hands over the connection.
 const UPGRADE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -64,7 +64,7 @@ pub(crate) async fn watch(call: Call<'_>, parts: &Parts) -> Result<Response<Body
         }
     };
     let session = Session {
-        watch: Watching::open(call, Batching::SingleEvents).await?,
+        watch: WatchStream::open(call, Batching::SingleEvents).await?,
         tenure: Tenure::default(),
         ending: call.ctx.ending(),
         tether: call.ctx.tether.clone(),
@@ -75,20 +75,27 @@ pub(crate) async fn watch(call: Call<'_>, parts: &Parts) -> Result<Response<Body
     Ok(response)
 }
 
-fn handshake(parts: &Parts) -> Result<(OnUpgrade, Response<Body>), String> {
+#[derive(Debug, thiserror::Error)]
+enum HandshakeError {
+    #[error(transparent)]
+    Invalid(#[from] tungstenite::Error),
+    #[error("this connection cannot be upgraded; use HTTP/1.1")]
+    NotUpgradable,
+}
+
+fn handshake(parts: &Parts) -> Result<(OnUpgrade, Response<Body>), HandshakeError> {
     let mut request = Request::from_parts(parts.clone(), ());
     // Already checked, on every header line; tungstenite reads only the first.
     let connection = HeaderValue::from_static("Upgrade");
     request.headers_mut().insert(CONNECTION, connection);
-    let mut response =
-        create_response_with_body(&request, || Body::Empty).map_err(|error| error.to_string())?;
+    let mut response = create_response_with_body(&request, || Body::Empty)?;
     if let Some(protocol) = subprotocol(&parts.headers) {
         response
             .headers_mut()
             .insert(SEC_WEBSOCKET_PROTOCOL, protocol);
     }
     let upgrade = request.extensions_mut().remove::<OnUpgrade>();
-    let upgrade = upgrade.ok_or("this connection cannot be upgraded; use HTTP/1.1")?;
+    let upgrade = upgrade.ok_or(HandshakeError::NotUpgradable)?;
     Ok((upgrade, response))
 }
 
@@ -141,7 +148,7 @@ impl End {
 }
 
 struct Session {
-    watch: Watching,
+    watch: WatchStream,
     /// Keeps the request's permits, re-authentication and audit record until the session ends.
     tenure: Tenure,
     ending: CancellationToken,
@@ -185,7 +192,7 @@ impl Session {
 
 /// Sends events until the watch ends or the client closes the connection.
 async fn send_events(
-    watch: &mut Watching,
+    watch: &mut WatchStream,
     socket: &mut Socket,
     traffic: &Traffic,
 ) -> Result<(), tungstenite::Error> {

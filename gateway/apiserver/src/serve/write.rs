@@ -1,4 +1,4 @@
-//! Create, update, patch, delete, and deletes of collections.
+//! Handlers for create, update, patch, delete and deletecollection.
 
 use http::{Response, StatusCode};
 use serde::Deserialize;
@@ -22,7 +22,7 @@ const DELETE_OPTIONS: Expected<'static> = Expected::Other(TypeMeta {
     kind: "DeleteOptions",
 });
 
-/// Makes an object.
+/// Creates an object.
 pub(crate) async fn create(call: Call<'_>, body: Body) -> Result<Response<Body>, Refusal> {
     let Decoded { object, warnings } = decode(&call, body).await?;
     check_identity(&call, &object, "")?;
@@ -42,7 +42,7 @@ pub(crate) async fn create(call: Call<'_>, body: Body) -> Result<Response<Body>,
     Ok(response)
 }
 
-/// Replaces an object, or a part of it.
+/// Replaces an object or subresource.
 pub(crate) async fn update(call: Call<'_>, body: Body) -> Result<Response<Body>, Refusal> {
     let Decoded { object, warnings } = decode(&call, body).await?;
     check_identity(&call, &object, call.info.name())?;
@@ -58,7 +58,7 @@ pub(crate) async fn update(call: Call<'_>, body: Body) -> Result<Response<Body>,
     Ok(response)
 }
 
-/// Changes an object, or a part of it, by a patch.
+/// Patches an object or subresource.
 pub(crate) async fn patch(call: Call<'_>, body: Body) -> Result<Response<Body>, Refusal> {
     let bytes = body::collect(body).await?;
     let validation = FieldValidation::parse(&call.query("fieldValidation"))?;
@@ -91,22 +91,22 @@ pub(crate) async fn delete(call: Call<'_>, body: Body) -> Result<Response<Body>,
     let target = call.target();
     match call.server.storage().delete(target, &options).await? {
         Deleted::Marked(stored) => form::object(&call, StatusCode::OK, &stored),
-        Deleted::Gone(stored) => Ok(form::json(StatusCode::OK, gone(target, &stored))),
+        Deleted::Gone(stored) => Ok(form::json(StatusCode::OK, success_status(target, &stored))),
     }
 }
 
-/// Deletes the objects that a list with the same options shows, one by one; what is gone already is
-/// passed over. Options that cannot be read delete nothing.
+/// Deletes, one at a time, the objects that a list with the same options returns. Objects that are
+/// already gone are skipped. Invalid options delete nothing.
 pub(crate) async fn delete_collection(
     call: Call<'_>,
     body: Body,
 ) -> Result<Response<Body>, Refusal> {
     let selectors = options::selectors(&call)?;
-    let shown = options::list(call.info)?;
+    let list_options = options::list(call.info)?;
     let options = delete_options(&call, body).await?;
     let storage = call.server.storage();
     let listed = storage
-        .list(call.kind, call.namespace(), &selectors, &shown)
+        .list(call.kind, call.namespace(), &selectors, &list_options)
         .await?;
     let prefix = keys::prefix(call.kind);
     for record in &listed.records {
@@ -147,8 +147,7 @@ async fn decode(call: &Call<'_>, body: Body) -> Result<Decoded, Refusal> {
     Ok(decoded)
 }
 
-/// The fields that the schema of a custom kind does not know and that are about to be dropped;
-/// built-in kinds have no schema here.
+/// A warning for each field that the CRD's schema will prune. Built-in kinds have no schema here.
 fn unknown_fields(call: &Call<'_>, validation: FieldValidation, object: &Object) -> Vec<String> {
     if !call.kind.is_custom || validation == FieldValidation::Ignore {
         return Vec::new();
@@ -161,7 +160,7 @@ fn unknown_fields(call: &Call<'_>, validation: FieldValidation, object: &Object)
         .collect()
 }
 
-/// 400 when an object is not what its path says.
+/// Returns 400 if the object's type, name or namespace differs from the URL's.
 fn check_identity(call: &Call<'_>, object: &Object, name: &str) -> Result<(), Refusal> {
     let kind = call.kind;
     let text = |field: &str| {
@@ -199,11 +198,11 @@ fn check_identity(call: &Call<'_>, object: &Object, name: &str) -> Result<(), Re
     Ok(())
 }
 
-/// What of a `DeleteOptions` counts here. A field of another type is refused: passed over, it would
-/// turn a guarded deletion into an unguarded one.
+/// The supported fields of `DeleteOptions`. A field of the wrong type is an error, because ignoring
+/// it could drop a precondition or a dry run.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct GivenOptions {
+struct RawDeleteOptions {
     dry_run: Option<Vec<String>>,
     propagation_policy: Option<String>,
     preconditions: Option<Preconditions>,
@@ -229,15 +228,15 @@ async fn delete_options(call: &Call<'_>, body: Body) -> Result<DeleteOptions, Re
         )?
         .object
     };
-    let given = GivenOptions::deserialize(Value::Object(given))
+    let given = RawDeleteOptions::deserialize(Value::Object(given))
         .map_err(|error| errors::bad_request(format!("DeleteOptions cannot be read: {error}")))?;
     let mut dry_run = options::dry_run(&call.query("dryRun"))?;
     for word in given.dry_run.unwrap_or_default() {
         dry_run |= options::dry_run(&word)?;
     }
-    let asked = call.query("propagationPolicy");
+    let query_policy = call.query("propagationPolicy");
     let policy = given.propagation_policy.unwrap_or_default();
-    for policy in [policy.as_str(), asked.as_str()] {
+    for policy in [policy.as_str(), query_policy.as_str()] {
         if !matches!(policy, "" | "Background" | "Foreground" | "Orphan") {
             let why = "use Background, Foreground or Orphan";
             let cause = Cause::invalid("propagationPolicy", policy, why);
@@ -258,7 +257,7 @@ async fn delete_options(call: &Call<'_>, body: Body) -> Result<DeleteOptions, Re
     })
 }
 
-fn gone(target: Target<'_>, stored: &Stored) -> Body {
+fn success_status(target: Target<'_>, stored: &Stored) -> Body {
     let kind = target.kind;
     let uid = meta::Peek::of(&stored.value).map(|peek| peek.uid.into_owned());
     let mut details = json!({"name": target.name, "kind": kind.plural});
@@ -289,7 +288,7 @@ impl<'a> Call<'a> {
         Ok(WriteOptions { dry_run, check })
     }
 
-    /// Nobody gives away rights that they do not have.
+    /// Rejects a role or binding that would escalate the user's privileges.
     pub(super) fn check_grant(&self, object: &Object) -> Result<(), Refusal> {
         if self.kind.group != crate::rbac::GROUP || self.part != Part::Main {
             return Ok(());

@@ -1,4 +1,4 @@
-//! Creation: name, identity, and a namespace that is there and stays.
+//! Object creation, including name generation and the checks of the namespace and CRD.
 
 use bytes::Bytes;
 use serde_json::json;
@@ -13,16 +13,16 @@ use crate::names;
 use crate::object;
 use crate::resource::ResourceKind;
 
-/// Names tried for one `generateName`: with 14 million suffixes, eight collisions in a row mean
-/// that the base is used up.
+/// The most names tried for one `generateName`. With 14 million suffixes, eight collisions in a row
+/// mean that the prefix is exhausted.
 const NAMES_MAX: usize = 8;
 
 impl Storage {
-    /// Makes an object. With an empty `target.name` the object's own name or `generateName` counts.
+    /// Creates an object, named by its own `name` or `generateName`.
     ///
     /// # Errors
-    /// 409 when the name is taken, 404 or 403 for the namespace, 422 for wrong fields, or what the
-    /// check or the store refuses.
+    /// 409 if the name is taken, 404 or 403 for a missing or terminating namespace, 422 for invalid
+    /// fields, or any error from the check or the store.
     pub async fn create(
         &self,
         target: Target<'_>,
@@ -52,7 +52,7 @@ impl Storage {
             match self.insert(named, value, options.dry_run).await? {
                 Inserted::Done(stored) => return Ok(stored),
                 Inserted::Taken(_) if is_generated => {}
-                Inserted::Taken(record) => return Err(taken(named, &record)),
+                Inserted::Taken(record) => return Err(name_taken(named, &record)),
             }
         }
         let mut refusal = errors::already_exists(kind, &base);
@@ -68,6 +68,8 @@ impl Storage {
     ) -> Result<Inserted, Refusal> {
         let key = keys::object(target.kind, target.namespace, target.name);
         for _ in 0..super::ATTEMPTS_MAX {
+            // The transaction fails if the key exists, or if the namespace or CRD changed since it
+            // was checked.
             let mut compares = vec![at_revision(&key, Revision::ZERO)];
             if target.kind.is_namespaced() {
                 let key = keys::namespace(target.namespace);
@@ -88,9 +90,9 @@ impl Storage {
                 return Ok(Inserted::Done(Stored { value, revision }));
             }
             let put = self.put(target.kind, &key, value.clone()).await?;
-            let answer = self.commit(compares, put).await?;
-            if answer.succeeded {
-                let revision = answer.revision;
+            let result = self.commit(compares, put).await?;
+            if result.succeeded {
+                let revision = result.revision;
                 return Ok(Inserted::Done(Stored { value, revision }));
             }
         }
@@ -99,7 +101,7 @@ impl Storage {
         ))
     }
 
-    /// The revision of the target's namespace, which must be there and not ending.
+    /// The revision of the target's namespace, which must exist and not be terminating.
     fn usable_namespace(&self, target: Target<'_>) -> Result<Revision, Refusal> {
         let namespace = target.namespace;
         let Some(record) = self.record(&keys::namespace(namespace))? else {
@@ -107,13 +109,13 @@ impl Storage {
         };
         let peek = meta::Peek::of(record.value());
         if peek.is_none_or(|p| p.deletion_timestamp.is_some()) {
-            return Err(namespace_ending(target.kind, target.name, namespace));
+            return Err(namespace_terminating(target.kind, target.name, namespace));
         }
         Ok(record.mod_revision())
     }
 
-    /// The revision of a custom kind's definition, which must be there and not ending: what came into
-    /// being after its instances were cleared away would be there again when the definition is.
+    /// The revision of a custom kind's CRD, which must exist and not be terminating. An object
+    /// created after cleanup would reappear if the CRD were created again.
     fn usable_definition(&self, kind: &ResourceKind, key: &Bytes) -> Result<Revision, Refusal> {
         let record = self.record(key)?.ok_or_else(errors::no_such_path)?;
         let peek = meta::Peek::of(record.value());
@@ -132,7 +134,7 @@ enum Inserted {
     Taken(Record),
 }
 
-fn taken(target: Target<'_>, record: &Record) -> Refusal {
+fn name_taken(target: Target<'_>, record: &Record) -> Refusal {
     let mut refusal = errors::already_exists(target.kind, target.name);
     let is_deleting = decoded(target, record).is_ok_and(|o| meta::is_deleting(&o));
     if is_deleting {
@@ -148,7 +150,7 @@ fn namespace_not_found(namespace: &str) -> Refusal {
     refusal
 }
 
-fn namespace_ending(kind: &ResourceKind, name: &str, namespace: &str) -> Refusal {
+fn namespace_terminating(kind: &ResourceKind, name: &str, namespace: &str) -> Refusal {
     let why = format!(
         "unable to create new content in namespace {namespace} because it is being terminated"
     );

@@ -1,12 +1,12 @@
-//! Deletion: at once, or marked and left to those who hold it up.
+//! Object deletion, which is immediate unless the object has finalizers.
 //!
-//! There is no garbage collector here, so a propagation policy is accepted and dependents stay;
-//! nothing would ever take an `orphan` or `foregroundDeletion` finalizer off again, so none is set.
+//! There is no garbage collector, so a propagation policy is accepted but dependents stay. The
+//! `orphan` and `foregroundDeletion` finalizers are never set, because nothing would remove them.
 
 use serde_json::json;
 use sluice_core::status::Refusal;
 
-use super::update::{check_uid, is_held};
+use super::update::{check_uid, has_finalizers};
 use super::{ATTEMPTS_MAX, Storage, Stored, Target, decoded, prepare};
 use crate::errors;
 use crate::keys;
@@ -14,31 +14,31 @@ use crate::meta;
 use crate::object;
 use crate::seek;
 
-/// Namespaces that the cluster cannot be without.
-const NAMESPACES_KEPT: [&str; 3] = ["default", "kube-system", "kube-public"];
+/// Namespaces that cannot be deleted.
+const PROTECTED_NAMESPACES: [&str; 3] = ["default", "kube-system", "kube-public"];
 
-/// What a client asks of a deletion.
+/// The options of a delete request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DeleteOptions {
-    /// Everything but the deletion.
+    /// Run all checks, but delete nothing.
     pub dry_run: bool,
-    /// Only an object of this uid; empty for any.
+    /// The UID precondition, or empty for none.
     pub uid: String,
-    /// Only an object of this resource version; empty for any.
+    /// The resource version precondition, or empty for none.
     pub resource_version: String,
 }
 
-/// What became of the object.
+/// The result of a delete.
 #[derive(Clone, Debug)]
 pub enum Deleted {
-    /// It is gone; this was its last state, at the deletion's revision.
+    /// The object was removed. This is its last state, at the deletion's revision.
     Gone(Stored),
-    /// It is marked, and goes when nothing holds it up.
+    /// The object has a deletion timestamp, and is removed with its last finalizer.
     Marked(Stored),
 }
 
 impl Deleted {
-    /// Whether it is gone.
+    /// Whether the object was removed.
     #[must_use]
     pub fn is_gone(&self) -> bool {
         matches!(self, Deleted::Gone(_))
@@ -46,11 +46,11 @@ impl Deleted {
 }
 
 impl Storage {
-    /// Deletes an object, or marks it if something holds it up.
+    /// Deletes an object, or sets its deletion timestamp if it has finalizers.
     ///
     /// # Errors
-    /// 404, 409 for a precondition, 403 for a namespace that has to stay, or what the store
-    /// refuses.
+    /// 404, 409 for a failed precondition, 403 for a protected namespace, or any error from the
+    /// store.
     pub async fn delete(
         &self,
         target: Target<'_>,
@@ -58,7 +58,7 @@ impl Storage {
     ) -> Result<Deleted, Refusal> {
         let Target { kind, name, .. } = target;
         let is_namespace = prepare::is(kind, "", "namespaces");
-        if is_namespace && NAMESPACES_KEPT.contains(&name) {
+        if is_namespace && PROTECTED_NAMESPACES.contains(&name) {
             return Err(errors::forbidden(
                 kind,
                 name,
@@ -76,25 +76,25 @@ impl Storage {
                 return Err(errors::modified(kind, name));
             }
             let mut stored = Stored::from(&record);
-            let is_marking = is_held(kind, &object);
+            let is_marking = has_finalizers(kind, &object);
             if is_marking {
                 if meta::is_deleting(&object) {
                     return Ok(Deleted::Marked(stored));
                 }
-                self.mark(is_namespace, &mut object);
+                self.mark_deleted(is_namespace, &mut object);
                 stored.value = object::encode(kind, &object);
             }
             if !options.dry_run {
-                let answer = if is_marking {
+                let result = if is_marking {
                     self.swap(kind, &key, record.mod_revision(), stored.value.clone())
                         .await?
                 } else {
                     self.remove(target, record.mod_revision()).await?
                 };
-                if !answer.succeeded {
+                if !result.succeeded {
                     continue;
                 }
-                stored.revision = answer.revision;
+                stored.revision = result.revision;
             }
             return Ok(if is_marking {
                 Deleted::Marked(stored)
@@ -105,7 +105,7 @@ impl Storage {
         Err(errors::modified(kind, name))
     }
 
-    fn mark(&self, is_namespace: bool, object: &mut super::Object) {
+    fn mark_deleted(&self, is_namespace: bool, object: &mut super::Object) {
         meta::set(object, "deletionTimestamp", self.sources.timestamp());
         if is_namespace {
             seek::put(object, "status.phase", json!("Terminating"));

@@ -1,8 +1,8 @@
-//! Objects that go by themselves: core events, an hour after they were last written.
+//! Expiry of core Events, an hour after their last write.
 //!
-//! Each hangs on a lease of the store. A lease is shared by what is written within a minute, up to
-//! a bound, as a kube-apiserver shares them: a storm of events makes few leases, and the end of one
-//! deletes a bounded number of objects at once.
+//! Each Event is attached to a store lease. As in kube-apiserver, a bounded number of Events
+//! written within a minute share one. A burst therefore creates few leases, and one expiry deletes
+//! a bounded number of objects.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,14 +16,14 @@ use super::prepare;
 use crate::errors;
 use crate::resource::ResourceKind;
 
-/// How long an event lives: a kube-apiserver's default.
+/// kube-apiserver's default `--event-ttl`.
 const EVENT_TTL: Duration = Duration::from_secs(3600);
-/// How long a lease is handed out, and so how much longer than asked an object may live.
+/// How long a lease is reused. An Event can outlive its TTL by this much.
 const SHARED_FOR: Duration = Duration::from_secs(60);
-/// Objects on one lease: what one revision deletes when it ends.
+/// The most objects on one lease, all of which are deleted in one revision.
 const SHARED_BY_MAX: usize = 1000;
 
-/// The lease being handed out; cheap to clone.
+/// The lease that is currently being reused. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Leases {
     current: Arc<Mutex<Option<Current>>>,
@@ -37,7 +37,7 @@ struct Current {
 }
 
 impl Leases {
-    /// The lease for an object of a kind; [`LeaseId::NONE`] for kinds whose objects stay.
+    /// The lease for a new write of `kind`, or [`LeaseId::NONE`] if the kind does not expire.
     pub(super) async fn of(&self, kind: &ResourceKind, store: &Store) -> Result<LeaseId, Refusal> {
         if !prepare::is(kind, "", "events") {
             return Ok(LeaseId::NONE);
@@ -46,7 +46,8 @@ impl Leases {
         if let Some(id) = self.take(now) {
             return Ok(id);
         }
-        // Two at once may each be granted one; the other's is used once and ends like any other.
+        // Concurrent callers may each get a new lease. The extra ones are used once and expire
+        // normally.
         let granted = store
             .lease_grant(LeaseId::NONE, EVENT_TTL + SHARED_FOR)
             .await;

@@ -1,14 +1,14 @@
-//! Lists: which revision, from which key, how many.
+//! Lists and pagination. The options select the revision as follows.
 //!
-//! | version asked | match | limit | what is read |
+//! | resourceVersion | resourceVersionMatch | limit | revision read |
 //! | --- | --- | --- | --- |
-//! | none | - | any | the newest state; further pages exactly that one |
-//! | 0 | - or not older | any | the newest state, whole: the limit is not looked at |
-//! | N | - | none | the newest state, once it has reached N |
-//! | N | - | some | exactly N |
-//! | N | not older | any | the newest state, once it has reached N |
-//! | N | exact | any | exactly N |
-//! | continue token of N | - | any | exactly N; of -1 the newest state |
+//! | unset | - | any | the latest; later pages use the same one |
+//! | 0 | - or NotOlderThan | any | the latest; the limit is ignored |
+//! | N | - | unset | the latest, once it has reached N |
+//! | N | - | set | exactly N |
+//! | N | NotOlderThan | any | the latest, once it has reached N |
+//! | N | Exact | any | exactly N |
+//! | continue token at N | - | any | exactly N, or the latest if N is -1 |
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -25,14 +25,14 @@ use crate::keys;
 use crate::resource::ResourceKind;
 use crate::selectors::Selectors;
 
-/// Records looked at in one go while searching for matches: some milliseconds' work, after which
-/// others on the same thread have their turn.
+/// Records scanned per read when filtering. That takes a few milliseconds, after which the task
+/// yields.
 const CHUNK: usize = 2000;
 
-/// How a list's resource version is meant.
+/// The `resourceVersionMatch` parameter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum VersionMatch {
-    /// Not said: exact with a limit, else not older.
+    /// Exact if there is a limit, otherwise not older than.
     #[default]
     Unset,
     /// The state at that version.
@@ -41,16 +41,16 @@ pub enum VersionMatch {
     NotOlderThan,
 }
 
-/// What a client asks of a list, validated.
+/// The validated options of a list.
 #[derive(Clone, Debug, Default)]
 pub struct ListOptions {
-    /// The version asked for: none, 0 for any, or a number.
+    /// The requested resource version. 0 accepts any.
     pub version: Option<Revision>,
-    /// How it is meant.
+    /// How `version` is matched.
     pub version_match: VersionMatch,
     /// The most objects in one page.
     pub limit: Option<usize>,
-    /// The token of the page before, empty for the first.
+    /// The continue token, or empty for the first page.
     pub token: String,
 }
 
@@ -59,15 +59,15 @@ pub struct ListOptions {
 pub struct Listed {
     /// The objects, in key order.
     pub records: Vec<Record>,
-    /// The revision at which the list is true.
+    /// The revision at which the list was read.
     pub revision: Revision,
-    /// For the next page; empty after the last.
+    /// The continue token, or empty on the last page.
     pub token: String,
     /// How many objects are left, where that is known.
     pub remaining: Option<u64>,
 }
 
-/// A continue token's content: the same form and key layout as a kube-apiserver's.
+/// A decoded continue token, in kube-apiserver's format.
 #[derive(Debug, Serialize, Deserialize)]
 struct Token {
     v: String,
@@ -79,16 +79,16 @@ struct Token {
 struct Cursor {
     range: KeyRange,
     at: At,
-    /// A page's limit, if it is to be looked at.
+    /// The page size, if a limit applies.
     limit: Option<usize>,
 }
 
 impl Storage {
-    /// Reads one page of the objects of a kind; of all namespaces when `namespace` is empty.
+    /// Reads one page of a kind's objects in `namespace`, or in all namespaces if that is empty.
     ///
     /// # Errors
-    /// 400 for a bad token, 410 for a version or token whose history is gone, 504 for a version
-    /// that the store does not reach in time.
+    /// 400 for an invalid token, 410 for a compacted version or token, and 504 for a version that
+    /// the store does not reach in time.
     pub async fn list(
         &self,
         kind: &ResourceKind,
@@ -96,7 +96,7 @@ impl Storage {
         selectors: &Selectors,
         options: &ListOptions,
     ) -> Result<Listed, Refusal> {
-        // Tokens are laid out from the path's scope, whatever the selectors narrow it to.
+        // Tokens are relative to the URL's scope, even if a selector narrows the range.
         let prefix = keys::prefix_in(kind, namespace);
         let range = selectors.range(kind, namespace);
         let cursor = self.cursor(range, &prefix, options).await?;
@@ -155,7 +155,7 @@ impl Storage {
         selectors: &Selectors,
         mut cursor: Cursor,
     ) -> Result<Listed, Error> {
-        // Without selectors every record counts, and handles to them are cheap.
+        // Without selectors, read the whole page at once: records are cheap handles.
         let chunk = if selectors.is_empty() {
             cursor.limit
         } else {
@@ -169,31 +169,32 @@ impl Storage {
         let mut records = Vec::new();
         loop {
             let range = self.range(cursor.range.clone(), cursor.at, chunk);
-            let answer = self.store.read(&range).await?;
+            let result = self.store.read(&range).await?;
             let revision = match cursor.at {
-                At::Latest => answer.revision,
+                At::Latest => result.revision,
                 At::Exactly(revision) => revision,
             };
             let wanted = cursor.limit.map(|limit| limit - records.len());
-            let mut unseen = remaining(&answer);
-            let last_read = answer.records.last().map(Record::key_bytes);
+            let mut unread = remaining(&result);
+            let last_read = result.records.last().map(Record::key_bytes);
             if selectors.is_empty() {
-                records = answer.records;
+                records = result.records;
             } else {
-                unseen += take(&mut records, answer.records, wanted, is_selected);
+                unread += take(&mut records, result.records, wanted, is_selected);
             }
             let is_full = cursor.limit.is_some_and(|limit| records.len() >= limit);
-            let Some(last_read) = last_read.filter(|_| unseen > 0 && !is_full) else {
-                return Ok(listed(prefix, records, revision, unseen, selectors));
+            let Some(last_read) = last_read.filter(|_| unread > 0 && !is_full) else {
+                return Ok(listed(prefix, records, revision, unread, selectors));
             };
             cursor.range = keys::after(cursor.range, &last_read);
+            // Pin the revision, so that all chunks come from one snapshot.
             cursor.at = At::Exactly(revision);
             tokio::task::yield_now().await;
         }
     }
 }
 
-/// Moves selected records over until there are `wanted` more; answers how many were not looked at.
+/// Appends up to `wanted` matching records, and returns how many were not examined.
 fn take(
     records: &mut Vec<Record>,
     read: Vec<Record>,
@@ -216,23 +217,23 @@ fn listed(
     prefix: &str,
     records: Vec<Record>,
     revision: Revision,
-    unseen: u64,
+    unread: u64,
     selectors: &Selectors,
 ) -> Listed {
-    let last = records.last().filter(|_| unseen > 0);
+    let last = records.last().filter(|_| unread > 0);
     Listed {
         token: last.map_or_else(String::new, |last| {
             token_after(prefix, last.key(), revision)
         }),
-        remaining: last.filter(|_| selectors.is_empty()).map(|_| unseen),
+        remaining: last.filter(|_| selectors.is_empty()).map(|_| unread),
         revision,
         records,
     }
 }
 
-fn remaining(answer: &RangeAnswer) -> u64 {
-    if answer.more {
-        answer.count.saturating_sub(answer.records.len() as u64)
+fn remaining(result: &RangeAnswer) -> u64 {
+    if result.more {
+        result.count.saturating_sub(result.records.len() as u64)
     } else {
         0
     }
@@ -242,6 +243,7 @@ fn refuse(token: &str, error: &Error) -> Refusal {
     let mut refusal = errors::from_store(error);
     if let (Error::Compacted { .. }, Ok(old)) = (error, read_token(token)) {
         refusal.message = "the continue token has expired: restart the list, or continue with the token in this response, which reads the latest state and may miss or repeat objects that changed in between".into();
+        // Revision -1 continues from the same key at the latest revision.
         let token = write_token(-1, old.start);
         refusal.metadata = Some(Box::new(json!({"continue": token})));
     }
@@ -290,7 +292,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tokens_are_a_kube_apiservers() {
+    fn continue_tokens_use_the_kube_apiserver_format() {
         let token = token_after(
             "/registry/core/pods/",
             &Bytes::from("/registry/core/pods/a/b"),

@@ -1,12 +1,10 @@
-//! What can be done to stored objects, by values and without HTTP.
+//! Create, read, update and delete of stored objects, independent of HTTP.
 //!
-//! Each write is one compare-and-swap transaction against the revision it was worked out from; a
-//! lost race is tried anew from the present state, a bounded number of times. Creation also
-//! compares its namespace's revision, so that nothing comes into being in a namespace that has
-//! begun to end. Reads are of the store's published state and wait for nothing.
+//! Each write is one compare-and-swap on the revision that it read, retried a bounded number of
+//! times on conflict. A create also compares its namespace's revision, so it cannot succeed in a
+//! terminating namespace. Reads use the store's published state.
 //!
-//! It does not know who asks: the caller has authorised, and hands in a check of what may be
-//! written.
+//! Callers authorize requests, and can pass a check that runs before each write.
 
 mod create;
 mod delete;
@@ -39,19 +37,18 @@ use super::keys;
 use super::object;
 use super::resource::ResourceKind;
 
-/// Attempts of one write before its client is told of a conflict: as many as a kube-apiserver
-/// makes of a patch.
+/// Attempts at a write before the client gets a conflict, as for a patch in kube-apiserver.
 const ATTEMPTS_MAX: usize = 5;
 
-/// An object as it came or as it will go: the whole JSON.
+/// A Kubernetes object as JSON.
 pub type Object = Map<String, Value>;
 
-/// Where time and random numbers come from.
+/// The clock and the random number source, which tests can replace.
 #[derive(Clone)]
 pub struct Sources {
     /// The wall clock.
     pub now: Arc<dyn Fn() -> Timestamp + Send + Sync>,
-    /// 128 random bits, for identities and suffixes.
+    /// Returns 128 random bits, for UIDs and name suffixes.
     pub random: Arc<dyn Fn() -> u128 + Send + Sync>,
 }
 
@@ -69,7 +66,7 @@ impl Default for Sources {
 }
 
 impl Sources {
-    /// The present in Kubernetes' form, to the second.
+    /// The current time in RFC 3339, in whole seconds.
     fn timestamp(&self) -> String {
         let now = (self.now)();
         let whole = Timestamp::from_second(now.as_second()).unwrap_or(now);
@@ -89,28 +86,28 @@ impl Sources {
     }
 }
 
-/// The object of an operation.
+/// Identifies the object to operate on.
 #[derive(Clone, Copy, Debug)]
 pub struct Target<'a> {
-    /// Its kind, in the version asked for.
+    /// The kind, in the requested version.
     pub kind: &'a ResourceKind,
-    /// Empty for cluster-wide kinds.
+    /// Empty for cluster-scoped kinds.
     pub namespace: &'a str,
-    /// Empty when it is yet to be generated.
+    /// Empty on create, where the name comes from the object.
     pub name: &'a str,
 }
 
-/// How a write is done.
+/// The options of a create or update.
 #[derive(Clone, Copy)]
 pub struct WriteOptions<'a> {
-    /// Everything but the write itself.
+    /// Run all checks, but write nothing.
     pub dry_run: bool,
-    /// Asked of each object before it is stored.
+    /// Called with the final object before it is stored.
     pub check: &'a (dyn Fn(&Object) -> Result<(), Refusal> + Send + Sync),
 }
 
 impl WriteOptions<'_> {
-    /// Plain, for writes of the server itself.
+    /// Options for the server's own writes: no dry run and no check.
     #[must_use]
     pub fn internal() -> WriteOptions<'static> {
         WriteOptions {
@@ -120,7 +117,7 @@ impl WriteOptions<'_> {
     }
 }
 
-/// A stored value and the revision that made it.
+/// A stored value and its revision.
 #[derive(Clone, Debug)]
 pub struct Stored {
     /// As [`object::encode`] writes it.
@@ -147,7 +144,7 @@ pub struct Storage {
 }
 
 impl Storage {
-    /// The objects of a store.
+    /// Wraps a store.
     #[must_use]
     pub fn new(store: Store, sources: Sources) -> Self {
         Storage {
@@ -157,13 +154,13 @@ impl Storage {
         }
     }
 
-    /// The store itself.
+    /// The underlying store.
     #[must_use]
     pub fn store(&self) -> &Store {
         &self.store
     }
 
-    /// Where it takes time and random numbers from.
+    /// The clock and the random number source.
     #[must_use]
     pub fn sources(&self) -> &Sources {
         &self.sources
@@ -172,7 +169,7 @@ impl Storage {
     /// The newest version of an object.
     ///
     /// # Errors
-    /// 404 when it is not there, or what the store refuses.
+    /// 404 if it does not exist, or any error from the store.
     pub fn get(&self, target: Target<'_>) -> Result<Stored, Refusal> {
         let record = self.record(&keys::object(target.kind, target.namespace, target.name))?;
         let record = record.ok_or_else(|| errors::not_found(target.kind, target.name))?;
@@ -182,11 +179,11 @@ impl Storage {
     /// The newest record at a key.
     fn record(&self, key: &Bytes) -> Result<Option<Record>, Refusal> {
         let range = Range::of(KeyRange::Key(key.clone()));
-        let answer = self
+        let result = self
             .store
             .range(&range)
             .map_err(|e| errors::from_store(&e))?;
-        Ok(answer.records.into_iter().next())
+        Ok(result.records.into_iter().next())
     }
 
     fn range(&self, range: KeyRange, at: At, limit: Option<usize>) -> Range {
@@ -197,7 +194,8 @@ impl Storage {
         }
     }
 
-    /// Puts a value where the key is still at `expected` (zero: absent).
+    /// Writes `value` if the key's revision is still `expected`. Zero requires that the key is
+    /// absent.
     async fn swap(
         &self,
         kind: &ResourceKind,
@@ -209,7 +207,7 @@ impl Storage {
         self.commit(vec![at_revision(key, expected)], put).await
     }
 
-    /// The write of an object's value, on a lease if the kind's objects go by themselves.
+    /// Builds the put operation, with a lease if the kind expires.
     async fn put(&self, kind: &ResourceKind, key: &Bytes, value: Bytes) -> Result<Op, Refusal> {
         let lease = self.leases.of(kind, &self.store).await?;
         Ok(Op::Put(Put {
@@ -233,7 +231,7 @@ impl Storage {
     }
 }
 
-/// Holds while a key's newest change is `revision`; zero is absence.
+/// A comparison that succeeds if the key's mod revision is `revision`. Zero matches an absent key.
 fn at_revision(key: &Bytes, revision: Revision) -> Compare {
     Compare {
         range: KeyRange::Key(key.clone()),
@@ -242,7 +240,7 @@ fn at_revision(key: &Bytes, revision: Revision) -> Compare {
     }
 }
 
-/// Reads a record whole.
+/// Parses a record into an object.
 fn decoded(target: Target<'_>, record: &Record) -> Result<Object, Refusal> {
     object::decode(target.kind, record.value(), record.mod_revision()).ok_or_else(|| {
         let key = String::from_utf8_lossy(record.key()).into_owned();

@@ -1,9 +1,8 @@
-//! What the server itself writes into an object, and what it does not let a client change.
+//! Sets server-managed fields and validates objects before they are stored.
 //!
-//! These are the rules that hold for every kind, and the few that the built-in kinds need to be of
-//! use as plain storage: a secret's `stringData`, a namespace's finalizer, phases. Everything else
-//! that a kube-apiserver fills in or checks in the built-in kinds' specs is left as the client
-//! wrote it.
+//! Besides the rules for all kinds, only the few that built-in kinds need as plain storage apply: a
+//! Secret's `stringData`, a Namespace's finalizer, and initial phases. kube-apiserver's other
+//! defaulting and validation of built-in kinds is not done.
 
 use std::collections::HashSet;
 
@@ -21,11 +20,11 @@ use crate::object::{DEPTH_MAX, depth_of};
 use crate::resource::{Generation, ResourceKind};
 use crate::seek;
 
-/// What a namespace holds on to until its content is gone.
+/// The finalizer that keeps a namespace until it is empty.
 pub(crate) const NAMESPACE_FINALIZER: &str = "kubernetes";
-/// The label every namespace has its name in.
+/// The label that contains a namespace's name.
 const NAMESPACE_LABEL: &str = "kubernetes.io/metadata.name";
-/// What the server alone writes into `metadata`.
+/// The `metadata` fields that an update cannot change.
 const SYSTEM_METADATA: [&str; 6] = [
     "name",
     "namespace",
@@ -35,7 +34,7 @@ const SYSTEM_METADATA: [&str; 6] = [
     "deletionGracePeriodSeconds",
 ];
 
-/// Whether it is the kind of that group and plural.
+/// Whether `kind` has this group and plural.
 pub(crate) fn is(kind: &ResourceKind, group: &str, plural: &str) -> bool {
     kind.group == group && kind.plural == plural
 }
@@ -44,7 +43,7 @@ fn is_namespace(kind: &ResourceKind) -> bool {
     is(kind, "", "namespaces")
 }
 
-/// Makes a new object of what a client sent; its name comes in [`finish_create`].
+/// Prepares a client's object for creation. [`finish_create`] runs once the name is known.
 pub(super) fn create(
     target: Target<'_>,
     mut object: Object,
@@ -62,6 +61,7 @@ pub(super) fn create(
     }
     let metadata = meta::of_mut(&mut object);
     drop_nulls(metadata);
+    // Skip `name`, which the client chooses.
     for field in SYSTEM_METADATA.iter().skip(1).chain(&["generation"]) {
         metadata.remove(*field);
     }
@@ -79,7 +79,7 @@ pub(super) fn create(
     Ok(object)
 }
 
-/// The kind's own touches on a new object that has its name, and its checks.
+/// Applies kind-specific defaults to a new, named object, and validates it.
 pub(super) fn finish_create(
     kind: &ResourceKind,
     name: &str,
@@ -91,14 +91,14 @@ pub(super) fn finish_create(
     } else if is(kind, "", "pods") {
         object.insert("status".into(), json!({"phase": "Pending"}));
     }
-    settle(kind, name, object);
+    apply_defaults(kind, name, object);
     let mut causes: Vec<Cause> = names::check(kind, name).into_iter().collect();
     validate(kind, object, &mut causes);
     refuse(kind, name, &causes)?;
     check_readable(object)
 }
 
-/// Makes `new` what may follow on `old`.
+/// Validates `new` as an update of `old`, and restores the fields that this write cannot change.
 pub(super) fn update(
     target: Target<'_>,
     part: Part,
@@ -113,10 +113,13 @@ pub(super) fn update(
         keep(meta::of(old), meta::of_mut(new), field);
     }
     keep(meta::of(old), meta::of_mut(new), "generation");
-    settle(kind, target.name, new);
+    apply_defaults(kind, target.name, new);
     if meta::is_deleting(old) {
-        let held: HashSet<_> = meta::finalizers(old).into_iter().collect();
-        if meta::finalizers(new).iter().any(|f| !held.contains(f)) {
+        let old_finalizers: HashSet<_> = meta::finalizers(old).into_iter().collect();
+        if meta::finalizers(new)
+            .iter()
+            .any(|f| !old_finalizers.contains(f))
+        {
             let why = "no new finalizers can be added if the object is being deleted";
             causes.push(Cause::forbidden("metadata.finalizers", why));
         }
@@ -131,7 +134,7 @@ pub(super) fn update(
     Ok(())
 }
 
-/// One more.
+/// Increments `metadata.generation`.
 pub(super) fn raise_generation(object: &mut Object) {
     let metadata = meta::of_mut(object);
     let now = metadata.get("generation").and_then(Value::as_i64);
@@ -141,8 +144,8 @@ pub(super) fn raise_generation(object: &mut Object) {
     );
 }
 
-/// The last word on what is about to be stored: nobody could read an object beyond the bound, or with
-/// a reserved key, again, whichever way (a patch, a default of a schema) it became one.
+/// Rejects an object that could not be parsed again, because it is too deep or has a reserved key.
+/// This runs last, since a patch or a schema default can cause either.
 fn check_readable(object: &Object) -> Result<(), Refusal> {
     if depth_of(object) > DEPTH_MAX {
         let message = format!("the object is nested too deeply: the limit is {DEPTH_MAX} levels");
@@ -171,12 +174,12 @@ fn keep(old: Option<&Map<String, Value>>, new: &mut Map<String, Value>, field: &
     };
 }
 
-/// A null is an absent field, as `labels:` with nothing behind it is in many a manifest.
+/// Treats null as absent, since manifests often contain an empty `labels:`.
 fn drop_nulls(metadata: &mut Map<String, Value>) {
     metadata.retain(|_, value| !value.is_null());
 }
 
-/// Takes from the old object what a write of this part does not reach.
+/// Restores from `old` everything outside the part that is being written.
 fn keep_other_parts(kind: &ResourceKind, part: Part, old: &Object, new: &mut Object) {
     match part {
         Part::Main => {
@@ -191,7 +194,7 @@ fn keep_other_parts(kind: &ResourceKind, part: Part, old: &Object, new: &mut Obj
             let status = new.remove("status");
             let metadata = new.remove("metadata");
             *new = old.clone();
-            // The core kinds' agents write labels and annotations along with the status.
+            // Controllers of core kinds update labels and annotations together with the status.
             if let (true, Some(metadata)) = (kind.group.is_empty(), metadata) {
                 new.insert("metadata".into(), metadata);
             }
@@ -213,8 +216,8 @@ fn keep_other_parts(kind: &ResourceKind, part: Part, old: &Object, new: &mut Obj
     }
 }
 
-/// Conversions of what is written for convenience into what is stored.
-fn settle(kind: &ResourceKind, name: &str, object: &mut Object) {
+/// Applies kind-specific defaults, and converts a Secret's `stringData` to `data`.
+fn apply_defaults(kind: &ResourceKind, name: &str, object: &mut Object) {
     if is(kind, "", "secrets") {
         if let Some(Value::Object(texts)) = object.remove("stringData") {
             let data = object.entry("data").or_insert_with(|| json!({}));
@@ -256,13 +259,14 @@ fn validate(kind: &ResourceKind, object: &mut Object, causes: &mut Vec<Cause>) {
     }
 }
 
-/// Keys are file names; values are texts, in base64 where they stand for bytes.
+/// Validates ConfigMap and Secret data. Keys must be valid file names, and values strings, in
+/// base64 if they are binary.
 fn check_data(kind: &ResourceKind, object: &Object, causes: &mut Vec<Cause>) {
     for (field, is_bytes) in [("data", kind.plural == "secrets"), ("binaryData", true)] {
         let map = match object.get(field) {
             None | Some(Value::Null) => continue,
             Some(Value::Object(map)) => map,
-            // Typed clients could not read it, nor any list that it is in.
+            // Typed clients could not decode this object, or any list that contains it.
             Some(other) => {
                 causes.push(Cause::invalid(field, &other.to_string(), "must be a map"));
                 continue;
@@ -302,8 +306,8 @@ fn check_immutable(kind: &ResourceKind, old: &Object, new: &Object, causes: &mut
     if kind.group == "rbac.authorization.k8s.io" {
         fixed.push(("roleRef", "cannot change roleRef"));
     }
-    let is_sealed = old.get("immutable") == Some(&Value::Bool(true));
-    if is_sealed && (is(kind, "", "secrets") || is(kind, "", "configmaps")) {
+    let is_immutable = old.get("immutable") == Some(&Value::Bool(true));
+    if is_immutable && (is(kind, "", "secrets") || is(kind, "", "configmaps")) {
         let why = "field is immutable when `immutable` is set";
         fixed.extend([("data", why), ("binaryData", why), ("immutable", why)]);
     }
@@ -314,7 +318,7 @@ fn check_immutable(kind: &ResourceKind, old: &Object, new: &Object, causes: &mut
     }
 }
 
-/// Whether everything but metadata, and status where it is a part of its own, is the same.
+/// Whether the objects are equal apart from metadata and, if it is a subresource, status.
 fn same_spec(kind: &ResourceKind, old: &Object, new: &Object) -> bool {
     let outside = |name: &str| {
         matches!(name, "metadata" | "kind" | "apiVersion") || (kind.has_status && name == "status")

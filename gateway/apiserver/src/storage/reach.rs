@@ -1,4 +1,4 @@
-//! Waiting until the store has reached a version that a client has seen elsewhere.
+//! Waits for the store to reach a resource version that a client has already seen.
 
 use std::time::Duration;
 
@@ -8,14 +8,14 @@ use sluice_metastore::Revision;
 use super::Storage;
 use crate::errors;
 
-/// How long a read waits: as long as a kube-apiserver's cache does.
+/// How long a read waits, as in kube-apiserver's watch cache.
 const WAIT_MAX: Duration = Duration::from_secs(3);
 
 impl Storage {
     /// Waits until everything up to `version` is visible here.
     ///
     /// # Errors
-    /// 504, to be tried again, when it does not come in time.
+    /// A retryable 504 if the version is not reached in time.
     pub async fn reach(&self, version: Revision) -> Result<(), Refusal> {
         if self.store.revision() >= version {
             return Ok(());

@@ -1,4 +1,4 @@
-//! Changing what is there: a replacement, a patch, or a part.
+//! Updates of an object or its subresources, for both replace and patch.
 
 use sluice_core::status::Refusal;
 use sluice_metastore::txn::{Delete, Op};
@@ -14,26 +14,26 @@ use crate::object;
 use crate::resource::ResourceKind;
 use crate::seek;
 
-/// Which part of an object a write reaches.
+/// The part of an object that a write can change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Part {
     /// Everything but the status, for kinds that have one.
     Main,
-    /// The status alone.
+    /// Only the status.
     Status,
-    /// A namespace's `spec.finalizers` alone.
+    /// Only a namespace's `spec.finalizers`.
     Finalizers,
-    /// All of it: the server's own writes.
+    /// Everything. For the server's own writes.
     Internal,
 }
 
 impl Storage {
-    /// Changes an object by `change`, which is given the present state and answers the next; it
-    /// may be asked again when another write came first. A state that names another
-    /// `resourceVersion` than the present one is a conflict. What changes nothing is not written.
+    /// Updates an object. `change` maps the current state to the new one, and is called again if
+    /// another write wins the race. A stale `resourceVersion` in its result is a conflict. An
+    /// update that changes nothing is not written.
     ///
     /// # Errors
-    /// 404, 409, 422, or what `change`, the check or the store refuses.
+    /// 404, 409, 422, or any error from `change`, the check or the store.
     pub async fn update(
         &self,
         target: Target<'_>,
@@ -56,21 +56,22 @@ impl Storage {
                 let revision = expected;
                 return Ok(Stored { value, revision });
             }
-            let answer = if is_done(target.kind, &new) {
+            // Removing the last finalizer from a terminating object deletes it.
+            let result = if is_finalized(target.kind, &new) {
                 self.remove(target, expected).await?
             } else {
                 self.swap(target.kind, &key, expected, value.clone())
                     .await?
             };
-            if answer.succeeded {
-                let revision = answer.revision;
+            if result.succeeded {
+                let revision = result.revision;
                 return Ok(Stored { value, revision });
             }
         }
         Err(errors::modified(target.kind, target.name))
     }
 
-    /// Deletes an object that is still at `expected`.
+    /// Deletes an object if its revision is still `expected`.
     pub(super) async fn remove(
         &self,
         target: Target<'_>,
@@ -86,16 +87,17 @@ impl Storage {
     }
 }
 
-/// Whether its deletion began and nothing holds it up any more.
-pub(super) fn is_done(kind: &ResourceKind, object: &Object) -> bool {
-    meta::is_deleting(object) && !is_held(kind, object)
+/// Whether the object is terminating and has no finalizers left.
+pub(super) fn is_finalized(kind: &ResourceKind, object: &Object) -> bool {
+    meta::is_deleting(object) && !has_finalizers(kind, object)
 }
 
-/// Whether something must happen before it may go.
-pub(super) fn is_held(kind: &ResourceKind, object: &Object) -> bool {
-    let held = seek::value(object, "spec.finalizers").and_then(|f| f.as_array());
+/// Whether the object has finalizers, including a namespace's `spec.finalizers`.
+pub(super) fn has_finalizers(kind: &ResourceKind, object: &Object) -> bool {
+    let spec_finalizers = seek::value(object, "spec.finalizers").and_then(|f| f.as_array());
     let is_namespace = prepare::is(kind, "", "namespaces");
-    !meta::finalizers(object).is_empty() || (is_namespace && held.is_some_and(|f| !f.is_empty()))
+    !meta::finalizers(object).is_empty()
+        || (is_namespace && spec_finalizers.is_some_and(|f| !f.is_empty()))
 }
 
 fn check_preconditions(
@@ -107,11 +109,11 @@ fn check_preconditions(
     let Target { kind, name, .. } = target;
     let version = meta::text(new, "resourceVersion");
     if matches!(version, "" | "0") {
-        // Kinds whose writers must never win by being last.
-        let must_name = kind.is_custom
+        // These kinds do not allow unconditional updates.
+        let needs_version = kind.is_custom
             || prepare::is(kind, "coordination.k8s.io", "leases")
             || prepare::is(kind, "apiextensions.k8s.io", "customresourcedefinitions");
-        if must_name && part != Part::Internal {
+        if needs_version && part != Part::Internal {
             let why = "must be specified for an update";
             let cause = Cause::invalid("metadata.resourceVersion", version, why);
             return Err(errors::invalid(kind, name, &[cause]));
@@ -122,12 +124,13 @@ fn check_preconditions(
     check_uid(target, meta::text(new, "uid"), meta::text(old, "uid"))
 }
 
-/// 409 when the object is another one of the same name.
-pub(super) fn check_uid(target: Target<'_>, asked: &str, have: &str) -> Result<(), Refusal> {
-    if asked.is_empty() || asked == have {
+/// Returns 409 if a UID precondition is set and does not match.
+pub(super) fn check_uid(target: Target<'_>, required: &str, actual: &str) -> Result<(), Refusal> {
+    if required.is_empty() || required == actual {
         return Ok(());
     }
-    let why =
-        format!("Precondition failed: UID in precondition: {asked}, UID in object meta: {have}");
+    let why = format!(
+        "Precondition failed: UID in precondition: {required}, UID in object meta: {actual}"
+    );
     Err(errors::conflict(target.kind, target.name, &why))
 }

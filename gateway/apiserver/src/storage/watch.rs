@@ -1,11 +1,11 @@
-//! What a change in the store means to one who watches a selection of objects.
+//! Converts store changes to watch events, taking selectors into account.
 //!
-//! | matched before | matches now | told |
+//! | matched before | matches now | event |
 //! | --- | --- | --- |
-//! | no | yes | added, as it is now |
-//! | yes | yes | modified, as it is now |
-//! | yes | no | deleted, as it was before, at the change's revision |
-//! | yes | gone | deleted, as it last was, at the deletion's revision |
+//! | no | yes | ADDED, with the new state |
+//! | yes | yes | MODIFIED, with the new state |
+//! | yes | no | DELETED, with the previous state at the change's revision |
+//! | yes | deleted | DELETED, with the last state at the deletion's revision |
 
 use bytes::Bytes;
 use sluice_metastore::Revision;
@@ -15,57 +15,62 @@ use crate::keys;
 use crate::resource::ResourceKind;
 use crate::selectors::Selectors;
 
-/// What a watcher is told of an object.
+/// The type of a watch event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Told {
-    /// It came into the selection.
+pub enum EventType {
+    /// The object was created, or began to match.
     Added,
-    /// It changed.
+    /// The object changed.
     Modified,
-    /// It left the selection, or is gone.
+    /// The object was deleted, or no longer matches.
     Deleted,
 }
 
-impl Told {
-    /// The word on the wire.
+impl EventType {
+    /// The event's `type` field.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
-            Told::Added => "ADDED",
-            Told::Modified => "MODIFIED",
-            Told::Deleted => "DELETED",
+            EventType::Added => "ADDED",
+            EventType::Modified => "MODIFIED",
+            EventType::Deleted => "DELETED",
         }
     }
 }
 
-/// One thing to tell a watcher.
+/// A watch event that has not been encoded yet.
 #[derive(Clone, Debug)]
-pub struct Telling {
-    /// What.
-    pub told: Told,
-    /// The stored bytes of the object shown.
+pub struct WatchEvent {
+    /// The event type.
+    pub told: EventType,
+    /// The object's stored bytes.
     pub value: Bytes,
-    /// The version it is shown at.
+    /// The resource version to report.
     pub revision: Revision,
-    /// Its key.
+    /// The object's key.
     pub key: Bytes,
 }
 
-/// The state before a change is needed to judge it and is no longer there.
+/// The former name of [`EventType`].
+pub use EventType as Told;
+/// The former name of [`WatchEvent`].
+pub use WatchEvent as Telling;
+
+/// An event needs the object's previous state, which has been compacted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HistoryLost;
 
-/// What an event means to those who see everything.
+/// Converts an event for a watch without selectors.
 ///
 /// # Errors
-/// [`HistoryLost`] for a deletion whose object is not known.
-pub fn whole(event: &Event) -> Result<Telling, HistoryLost> {
+/// [`HistoryLost`] for a deletion whose previous state is unavailable.
+pub fn whole(event: &Event) -> Result<WatchEvent, HistoryLost> {
     match &event.change {
-        Change::Put(record) => Ok(Telling {
+        Change::Put(record) => Ok(WatchEvent {
             told: if record.is_create() {
-                Told::Added
+                EventType::Added
             } else {
-                Told::Modified
+                EventType::Modified
             },
             value: record.value_bytes(),
             revision: record.mod_revision(),
@@ -73,8 +78,8 @@ pub fn whole(event: &Event) -> Result<Telling, HistoryLost> {
         }),
         Change::Delete { key, revision } => {
             let last = event.previous.as_ref().ok_or(HistoryLost)?;
-            Ok(Telling {
-                told: Told::Deleted,
+            Ok(WatchEvent {
+                told: EventType::Deleted,
                 value: last.value_bytes(),
                 revision: *revision,
                 key: key.clone(),
@@ -83,37 +88,39 @@ pub fn whole(event: &Event) -> Result<Telling, HistoryLost> {
     }
 }
 
-/// What an event means to those who see a selection; nothing if it was and is outside.
+/// Converts an event for a watch with selectors. Returns `None` if the object matches neither
+/// before nor after.
 ///
 /// # Errors
-/// [`HistoryLost`] when the state before the change is needed and not known.
+/// [`HistoryLost`] if the previous state is needed but unavailable.
 pub fn selected(
     kind: &ResourceKind,
     prefix: &str,
     selectors: &Selectors,
     event: &Event,
-) -> Result<Option<Telling>, HistoryLost> {
-    let mut telling = whole(event)?;
+) -> Result<Option<WatchEvent>, HistoryLost> {
+    let mut watch_event = whole(event)?;
     if selectors.is_empty() {
-        return Ok(Some(telling));
+        return Ok(Some(watch_event));
     }
     let Some(place) = keys::parse(kind, prefix, event.change.key()) else {
         return Ok(None);
     };
-    let is_in = telling.told != Told::Deleted && selectors.select(place, &telling.value);
-    let was_in = match (&event.previous, telling.told) {
-        (_, Told::Added) => false,
+    let is_in =
+        watch_event.told != EventType::Deleted && selectors.select(place, &watch_event.value);
+    let was_in = match (&event.previous, watch_event.told) {
+        (_, EventType::Added) => false,
         (None, _) => return Err(HistoryLost),
         (Some(before), _) => selectors.select(place, before.value()),
     };
-    telling.told = match (was_in, is_in) {
+    watch_event.told = match (was_in, is_in) {
         (false, false) => return Ok(None),
-        (false, true) => Told::Added,
-        (true, true) => Told::Modified,
-        (true, false) => Told::Deleted,
+        (false, true) => EventType::Added,
+        (true, true) => EventType::Modified,
+        (true, false) => EventType::Deleted,
     };
-    if let (Told::Deleted, Some(before)) = (telling.told, &event.previous) {
-        telling.value = before.value_bytes();
+    if let (EventType::Deleted, Some(before)) = (watch_event.told, &event.previous) {
+        watch_event.value = before.value_bytes();
     }
-    Ok(Some(telling.clone()))
+    Ok(Some(watch_event.clone()))
 }

@@ -1,38 +1,38 @@
-//! One object: made, read, changed, held up, gone, and every way to be refused.
+//! Tests of create, get, update and delete, and of their errors.
 
 use super::*;
 
 #[tokio::test]
-async fn object_lives_from_create_to_delete() {
+async fn object_can_be_created_updated_and_deleted() {
     let client = Client::new().await;
-    let made = client.make(CONFIGMAPS, json!({
+    let created = client.create(CONFIGMAPS, json!({
         "apiVersion": "v1", "kind": "ConfigMap",
         "metadata": {"name": "a", "managedFields": [{}], "uid": "mine", "creationTimestamp": "x"},
         "data": {"k": "v"},
     })).await;
-    let meta = &made["metadata"];
-    assert_eq!(made["kind"], "ConfigMap");
-    assert_eq!(made["data"]["k"], "v");
+    let meta = &created["metadata"];
+    assert_eq!(created["kind"], "ConfigMap");
+    assert_eq!(created["data"]["k"], "v");
     assert_eq!(meta["namespace"], "default");
     assert!(meta["managedFields"].is_null());
     assert_eq!(meta["uid"].as_str().unwrap().len(), 36);
     assert!(meta["creationTimestamp"].as_str().unwrap().ends_with('Z'));
     let one = format!("{CONFIGMAPS}/a");
     let got = client.get(&one).await;
-    assert_eq!((got.code, &got.json), (StatusCode::OK, &made));
+    assert_eq!((got.code, &got.json), (StatusCode::OK, &created));
 
-    let mut changed = made.clone();
+    let mut changed = created.clone();
     changed["data"]["k"] = "w".into();
     let put = client.put(&one, changed.clone()).await;
     assert_eq!(put.code, 200);
-    assert!(version(&put.json) > version(&made));
-    // The old version is no longer the present one.
+    assert!(version(&put.json) > version(&created));
+    // The resource version is now stale.
     let stale = client.put(&one, changed).await;
     assert_eq!(
         (stale.code.as_u16(), stale.json["reason"].as_str()),
         (409, Some("Conflict"))
     );
-    // What changes nothing takes no version.
+    // A no-op update keeps the resource version.
     let same = client.put(&one, put.json.clone()).await;
     assert_eq!(same.json, put.json);
 
@@ -52,9 +52,9 @@ async fn object_lives_from_create_to_delete() {
 }
 
 #[tokio::test]
-async fn wrong_requests_are_refused_in_kubernetes_words() {
+async fn invalid_requests_get_kubernetes_status_reasons() {
     let client = Client::new().await;
-    client.make(CONFIGMAPS, named("a")).await;
+    client.create(CONFIGMAPS, named("a")).await;
     let cases = [
         (CONFIGMAPS, named("a"), 409, "AlreadyExists"),
         (CONFIGMAPS, json!({"metadata": {}}), 422, "Invalid"),
@@ -105,11 +105,8 @@ async fn wrong_requests_are_refused_in_kubernetes_words() {
         ),
     ];
     for (uri, object, code, reason) in cases {
-        let answer = client.post(uri, object.clone()).await;
-        let got = (
-            answer.code.as_u16(),
-            answer.json["reason"].as_str().unwrap(),
-        );
+        let reply = client.post(uri, object.clone()).await;
+        let got = (reply.code.as_u16(), reply.json["reason"].as_str().unwrap());
         assert_eq!(got, (code, reason), "{uri} {object}");
     }
     let other = client.put(&format!("{CONFIGMAPS}/a"), named("b")).await;
@@ -122,9 +119,9 @@ async fn wrong_requests_are_refused_in_kubernetes_words() {
 async fn every_refused_field_is_a_cause() {
     let client = Client::new().await;
     let bad = json!({"metadata": {"name": "B", "labels": {"x": "-"}}, "data": {"/": "v"}});
-    let answer = client.post(CONFIGMAPS, bad).await;
-    assert_eq!(answer.code, 422);
-    let causes = answer.json["details"]["causes"].as_array().unwrap();
+    let reply = client.post(CONFIGMAPS, bad).await;
+    assert_eq!(reply.code, 422);
+    let causes = reply.json["details"]["causes"].as_array().unwrap();
     let fields: Vec<_> = causes
         .iter()
         .map(|c| c["field"].as_str().unwrap())
@@ -136,8 +133,8 @@ async fn every_refused_field_is_a_cause() {
 async fn generated_names_differ() {
     let client = Client::new().await;
     let base = json!({"metadata": {"generateName": "job-"}});
-    let one = client.make(CONFIGMAPS, base.clone()).await;
-    let two = client.make(CONFIGMAPS, base).await;
+    let one = client.create(CONFIGMAPS, base.clone()).await;
+    let two = client.create(CONFIGMAPS, base).await;
     let name = one["metadata"]["name"].as_str().unwrap();
     assert!(name.starts_with("job-") && name.len() == 9, "{name}");
     assert_ne!(one["metadata"]["name"], two["metadata"]["name"]);
@@ -147,14 +144,14 @@ async fn generated_names_differ() {
 async fn dry_run_writes_nothing() {
     let client = Client::new().await;
     let before = client.server.storage().store().revision();
-    let made = client
-        .make(&format!("{CONFIGMAPS}?dryRun=All"), named("a"))
+    let created = client
+        .create(&format!("{CONFIGMAPS}?dryRun=All"), named("a"))
         .await;
-    assert!(made["metadata"]["resourceVersion"].is_null());
+    assert!(created["metadata"]["resourceVersion"].is_null());
     assert_eq!(client.get(&format!("{CONFIGMAPS}/a")).await.code, 404);
     assert_eq!(client.server.storage().store().revision(), before);
 
-    client.make(CONFIGMAPS, named("a")).await;
+    client.create(CONFIGMAPS, named("a")).await;
     let before = client.server.storage().store().revision();
     let one = format!("{CONFIGMAPS}/a?dryRun=All");
     let put = client
@@ -180,10 +177,10 @@ async fn dry_run_writes_nothing() {
 }
 
 #[tokio::test]
-async fn finalizers_hold_an_object_until_the_last_is_off() {
+async fn finalizers_delay_deletion_until_removed() {
     let client = Client::new().await;
     let held = json!({"metadata": {"name": "a", "finalizers": ["x.io/a"]}});
-    client.make(CONFIGMAPS, held).await;
+    client.create(CONFIGMAPS, held).await;
     let one = format!("{CONFIGMAPS}/a");
     let marked = client.delete(&one).await;
     assert_eq!(
@@ -210,16 +207,16 @@ async fn finalizers_hold_an_object_until_the_last_is_off() {
 #[tokio::test]
 async fn generation_counts_changes_of_the_spec_alone() {
     let client = Client::new().await;
-    let made = client
-        .make(
+    let created = client
+        .create(
             DEPLOYMENTS,
             json!({
                 "metadata": {"name": "web"}, "spec": {"replicas": 1}, "status": {"replicas": 9},
             }),
         )
         .await;
-    assert_eq!(made["metadata"]["generation"], 1);
-    assert!(made["status"].is_null(), "status is not the creator's");
+    assert_eq!(created["metadata"]["generation"], 1);
+    assert!(created["status"].is_null(), "status is not the creator's");
     let one = format!("{DEPLOYMENTS}/web");
     let label = client
         .patch("merge", &one, json!({"metadata": {"labels": {"a": "b"}}}))
@@ -265,7 +262,7 @@ async fn collection_is_deleted_by_selector() {
     let client = Client::new().await;
     for name in ["a", "b", "c"] {
         client
-            .make(CONFIGMAPS, labelled(name, json!({"n": name})))
+            .create(CONFIGMAPS, labelled(name, json!({"n": name})))
             .await;
     }
     let gone = client
@@ -278,9 +275,9 @@ async fn collection_is_deleted_by_selector() {
 }
 
 #[tokio::test]
-async fn preconditions_of_a_delete_hold() {
+async fn delete_checks_preconditions() {
     let client = Client::new().await;
-    let made = client.make(CONFIGMAPS, named("a")).await;
+    let created = client.create(CONFIGMAPS, named("a")).await;
     let one = format!("{CONFIGMAPS}/a");
     let send = |given: Value| {
         let body = json!({"kind": "DeleteOptions", "apiVersion": "v1", "preconditions": given});
@@ -293,17 +290,17 @@ async fn preconditions_of_a_delete_hold() {
     assert_eq!(send(json!({"uid": "other"})).await.code, 409);
     assert_eq!(send(json!({"resourceVersion": "1"})).await.code, 409);
     assert_eq!(
-        send(json!({"uid": made["metadata"]["uid"]})).await.code,
+        send(json!({"uid": created["metadata"]["uid"]})).await.code,
         200
     );
 }
 
 #[tokio::test]
-async fn secrets_take_texts_and_keep_bytes() {
+async fn secret_string_data_is_stored_as_base64() {
     let client = Client::new().await;
     let secrets = "/api/v1/namespaces/default/secrets";
-    let made = client
-        .make(
+    let created = client
+        .create(
             secrets,
             json!({
                 "metadata": {"name": "s"}, "stringData": {"a": "text"}, "immutable": true,
@@ -311,10 +308,10 @@ async fn secrets_take_texts_and_keep_bytes() {
         )
         .await;
     assert_eq!(
-        (&made["data"]["a"], &made["type"]),
+        (&created["data"]["a"], &created["type"]),
         (&"dGV4dA==".into(), &"Opaque".into())
     );
-    assert!(made["stringData"].is_null());
+    assert!(created["stringData"].is_null());
     let bad = json!({"metadata": {"name": "t"}, "data": {"a": "!"}});
     assert_eq!(client.post(secrets, bad).await.code, 422);
     let change = client
@@ -328,7 +325,7 @@ async fn secrets_take_texts_and_keep_bytes() {
 }
 
 #[tokio::test]
-async fn who_is_no_master_is_refused_by_default() {
+async fn user_without_bindings_is_forbidden() {
     let client = Client::new().await;
     let request = Request::get("/api/v1/nodes").body(Body::Empty).unwrap();
     let info = RequestInfo::parse(request.method(), request.uri(), request.headers()).unwrap();
@@ -350,27 +347,27 @@ async fn who_is_no_master_is_refused_by_default() {
 }
 
 #[tokio::test]
-async fn events_hang_on_a_shared_lease_and_others_on_none() {
+async fn only_events_get_a_shared_lease() {
     let client = Client::new().await;
     let events = "/api/v1/namespaces/default/events";
     for name in ["a", "b"] {
-        client.make(events, named(name)).await;
+        client.create(events, named(name)).await;
     }
-    client.make(CONFIGMAPS, named("c")).await;
+    client.create(CONFIGMAPS, named("c")).await;
     let store = client.server.storage().store();
     let leases = store.leases();
     assert_eq!(leases.len(), 1);
     let lease = store.lease_remaining(leases[0]).unwrap();
     assert_eq!(lease.keys.len(), 2);
     assert_eq!(lease.granted, Duration::from_secs(3660));
-    // When it ends, watchers are told of both.
+    // Revoking the lease sends a DELETED event for each.
     let mut stream = client.watch(&format!("{events}?watch=1")).await;
     store.lease_revoke(leases[0]).await.unwrap();
-    let told: Vec<_> = [
-        stream.told().await,
-        stream.told().await,
-        stream.told().await,
-        stream.told().await,
+    let summary: Vec<_> = [
+        stream.summary().await,
+        stream.summary().await,
+        stream.summary().await,
+        stream.summary().await,
     ]
     .into_iter()
     .map(|(kind, name, _)| (kind, name))
@@ -381,26 +378,26 @@ async fn events_hang_on_a_shared_lease_and_others_on_none() {
         ("DELETED", "a"),
         ("DELETED", "b"),
     ];
-    assert_eq!(told, expected.map(|(k, n)| (k.to_owned(), n.to_owned())));
+    assert_eq!(summary, expected.map(|(k, n)| (k.to_owned(), n.to_owned())));
 }
 
 #[tokio::test]
 async fn a_null_in_metadata_is_an_absent_field() {
     let client = Client::new().await;
     let nulls = json!({"name": "shop", "labels": null, "annotations": null, "finalizers": null});
-    let made = client
-        .make("/api/v1/namespaces", json!({"metadata": nulls}))
+    let created = client
+        .create("/api/v1/namespaces", json!({"metadata": nulls}))
         .await;
     assert_eq!(
-        made["metadata"]["labels"]["kubernetes.io/metadata.name"],
+        created["metadata"]["labels"]["kubernetes.io/metadata.name"],
         "shop"
     );
-    // It is a namespace like any other, and what is in it is found by selectors.
+    // The namespace is usable, and selectors match its objects.
     let uri = "/api/v1/namespaces/shop/configmaps";
     let mut object = json!({"metadata": nulls});
     object["metadata"]["name"] = "a".into();
-    let made = client.make(uri, object.clone()).await;
-    assert!(made["metadata"].get("labels").is_none());
+    let created = client.create(uri, object.clone()).await;
+    assert!(created["metadata"].get("labels").is_none());
     let found = client.get(&format!("{uri}?labelSelector=!x")).await;
     assert_eq!(names(&found.json), ["a"]);
     client.put(&format!("{uri}/a"), object).await;
@@ -409,9 +406,9 @@ async fn a_null_in_metadata_is_an_absent_field() {
 }
 
 #[tokio::test]
-async fn a_guard_of_a_deletion_that_cannot_be_read_deletes_nothing() {
+async fn malformed_delete_options_delete_nothing() {
     let client = Client::new().await;
-    client.make(CONFIGMAPS, named("a")).await;
+    client.create(CONFIGMAPS, named("a")).await;
     let one = format!("{CONFIGMAPS}/a");
     for given in [
         json!({"preconditions": {"uid": 5}}),
@@ -441,14 +438,14 @@ async fn data_that_no_typed_client_could_read_is_refused() {
         assert_eq!(client.post(CONFIGMAPS, object).await.code, 422, "{field}");
     }
     let null = json!({"metadata": {"name": "a"}, "data": null});
-    client.make(CONFIGMAPS, null).await;
+    client.create(CONFIGMAPS, null).await;
 }
 
 #[tokio::test]
-async fn collection_is_deleted_no_further_than_it_was_asked_for() {
+async fn delete_collection_honors_list_options() {
     let client = Client::new().await;
     for name in ["a", "b", "c"] {
-        client.make(CONFIGMAPS, named(name)).await;
+        client.create(CONFIGMAPS, named(name)).await;
     }
     for query in ["limit=x", "resourceVersion=x", "resourceVersionMatch=Exact"] {
         let refused = client.delete(&format!("{CONFIGMAPS}?{query}")).await;

@@ -1,20 +1,20 @@
-//! Small requests that would reach beyond their sender's rights, or take all memory, stack or time.
+//! Tests of small requests that try to escalate privileges or exhaust memory, stack or CPU.
 
 use sluice_core::json::abyss;
 
-use super::access::{RBAC, ask, get_as};
+use super::access::{RBAC, get_as, send_as};
 use super::*;
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 
-/// Gives ann a cluster role in `default`, naming her so many times.
-async fn ann_is(role: &str, times: usize) -> Client {
+/// Binds a ClusterRole to ann in `default`, listing her as a subject `times` times.
+async fn client_with_binding(role: &str, times: usize) -> Client {
     let client = Client::new().await;
     let mut binding = named("ann");
     binding["roleRef"] = json!({"kind": "ClusterRole", "name": role});
     binding["subjects"] = vec![json!({"kind": "User", "name": "ann"}); times].into();
     client
-        .make(&format!("{RBAC}/namespaces/default/rolebindings"), binding)
+        .create(&format!("{RBAC}/namespaces/default/rolebindings"), binding)
         .await;
     client
 }
@@ -32,20 +32,21 @@ fn definition(name: &str, field: &Value) -> Value {
 }
 
 #[track_caller]
-fn is_refused(answer: &Answer, code: u16, why: &str) {
-    let message = answer.json["message"].to_string();
+fn assert_rejected(reply: &TestResponse, code: u16, why: &str) {
+    let message = reply.json["message"].to_string();
     assert!(
-        answer.code == code && message.contains(why),
+        reply.code == code && message.contains(why),
         "{}: {message:.300}",
-        answer.code
+        reply.code
     );
 }
 
-/// Stored, a rule of this form would be empty when it is checked, and anything when it is read back.
+/// An object with serde_json's reserved key would pass validation, then expand to arbitrary JSON
+/// when read back.
 #[tokio::test]
-async fn no_text_becomes_json_behind_the_checks() {
+async fn reserved_json_key_is_rejected() {
     let (client, one) = (Client::new().await, format!("{CONFIGMAPS}/a"));
-    client.make(CONFIGMAPS, named("a")).await;
+    client.create(CONFIGMAPS, named("a")).await;
     let deep = format!(r#"{{"metadata":{{"name":"a"}},"x":{}}}"#, abyss(200));
     for (method, media) in [
         (Method::PUT, "application/json"),
@@ -53,7 +54,7 @@ async fn no_text_becomes_json_behind_the_checks() {
         (Method::PATCH, "application/merge-patch+json"),
         (Method::PATCH, "application/strategic-merge-patch+json"),
     ] {
-        is_refused(
+        assert_rejected(
             &client.call(method, &one, Some((media, deep.clone()))).await,
             400,
             "is reserved",
@@ -63,7 +64,7 @@ async fn no_text_becomes_json_behind_the_checks() {
         {"op": "add", "path": "/x", "value": [{}]},
         {"op": "add", "path": "/x/0/$serde_json::private::RawValue", "value": "!"},
     ]);
-    is_refused(
+    assert_rejected(
         &client.patch("json", &one, built).await,
         400,
         "may begin with",
@@ -72,10 +73,10 @@ async fn no_text_becomes_json_behind_the_checks() {
 }
 
 #[tokio::test]
-async fn a_namespace_holds_no_others() {
-    let client = ann_is("cluster-admin", 1).await;
+async fn namespace_role_does_not_reach_other_namespaces() {
+    let client = client_with_binding("cluster-admin", 1).await;
     for name in ["victim", "namespaces"] {
-        client.make("/api/v1/namespaces", named(name)).await;
+        client.create("/api/v1/namespaces", named(name)).await;
         assert_eq!(
             client.get(&format!("/api/v1/namespaces/{name}")).await.code,
             200
@@ -90,16 +91,16 @@ async fn a_namespace_holds_no_others() {
         (Method::PUT, "namespaces/victim/finalize"),
         (Method::DELETE, "namespaces/victim"),
     ] {
-        let answer = ask(&client, "ann", method, &format!("{own}/{rest}"), json!({})).await;
-        assert_eq!(answer.code, 404, "{rest}");
+        let reply = send_as(&client, "ann", method, &format!("{own}/{rest}"), json!({})).await;
+        assert_eq!(reply.code, 404, "{rest}");
     }
 }
 
-/// Its end would delete them all.
+/// Deleting such a CRD would delete all objects of the built-in kind.
 #[tokio::test]
-async fn no_definition_takes_the_objects_of_a_built_in_kind() {
+async fn definition_cannot_shadow_a_built_in_kind() {
     let taken = definition("clusterrolebindings.rbac.authorization.k8s.io", &json!({}));
-    is_refused(
+    assert_rejected(
         &Client::new().await.post(DEFINITIONS, taken).await,
         422,
         "built-in",
@@ -107,13 +108,16 @@ async fn no_definition_takes_the_objects_of_a_built_in_kind() {
 }
 
 #[tokio::test]
-async fn roles_and_bindings_do_not_multiply() {
-    let (once, often) = (ann_is("admin", 1).await, ann_is("admin", 1_000).await);
+async fn rbac_expansion_is_bounded() {
+    let (once, often) = (
+        client_with_binding("admin", 1).await,
+        client_with_binding("admin", 1_000).await,
+    );
     let review = "/apis/authorization.k8s.io/v1/selfsubjectrulesreviews";
     let rules = async |client| {
         let asked = json!({"spec": {"namespace": "default"}});
-        let answer = ask(client, "ann", Method::POST, review, asked).await;
-        answer.json["status"]["resourceRules"]
+        let reply = send_as(client, "ann", Method::POST, review, asked).await;
+        reply.json["status"]["resourceRules"]
             .as_array()
             .unwrap()
             .len()
@@ -123,15 +127,15 @@ async fn roles_and_bindings_do_not_multiply() {
     role["rules"] =
         json!([{"verbs": many, "apiGroups": many, "resources": many, "resourceNames": many}]);
     let roles = format!("{RBAC}/namespaces/default/roles");
-    is_refused(
-        &ask(&once, "ann", Method::POST, &roles, role).await,
+    assert_rejected(
+        &send_as(&once, "ann", Method::POST, &roles, role).await,
         403,
         "too many",
     );
 }
 
 #[tokio::test]
-async fn long_lists_make_short_work() {
+async fn work_on_long_lists_is_bounded() {
     let client = Client::new().await;
     let many: Vec<_> = (0..20_000).collect();
     let owned = json!({"metadata": {"name": "a", "ownerReferences": many}});
@@ -140,23 +144,23 @@ async fn long_lists_make_short_work() {
         refused.json["details"]["causes"].as_array().unwrap().len(),
         64
     );
-    client.make(CONFIGMAPS, named("a")).await;
+    client.create(CONFIGMAPS, named("a")).await;
     let mut steps = vec![json!({"op": "remove", "path": "/x/0"}); 5_000];
     steps[0] = json!({"op": "add", "path": "/x", "value": many});
     let one = format!("{CONFIGMAPS}/a");
-    is_refused(
+    assert_rejected(
         &client.patch("json", &one, steps.into()).await,
         422,
         "moves too much",
     );
     let nested = json!({"metadata": {"finalizers": [[0]]}});
-    is_refused(
+    assert_rejected(
         &client.patch("strategic-merge", &one, nested).await,
         422,
         "cannot name",
     );
     let patch = json!({"metadata": {"finalizers": many}});
-    is_refused(
+    assert_rejected(
         &client.patch("strategic-merge", &one, patch).await,
         422,
         "too long to merge",
@@ -164,15 +168,15 @@ async fn long_lists_make_short_work() {
 }
 
 #[tokio::test]
-async fn no_definition_makes_objects_without_end() {
+async fn schema_defaults_and_scale_paths_are_bounded() {
     let client = Client::new().await;
     let tenfold = (0..10).fold(json!({"default": "x".repeat(100)}), |inner, _| {
         json!({"type": "array", "default": vec![json!({}); 10], "items": {"properties": {"a": inner}}})
     });
     client
-        .make(DEFINITIONS, definition("things.example.com", &tenfold))
+        .create(DEFINITIONS, definition("things.example.com", &tenfold))
         .await;
-    is_refused(
+    assert_rejected(
         &client.post("/apis/example.com/v2/things", named("a")).await,
         422,
         "too large",
@@ -181,11 +185,11 @@ async fn no_definition_makes_objects_without_end() {
     let scale =
         json!({"specReplicasPath": ".spec".repeat(50_000), "statusReplicasPath": ".status.a"});
     deep["spec"]["versions"][0]["subresources"] = json!({"scale": scale});
-    is_refused(&client.post(DEFINITIONS, deep).await, 422, "field names");
+    assert_rejected(&client.post(DEFINITIONS, deep).await, 422, "field names");
 }
 
 #[tokio::test]
-async fn a_cell_is_not_made_of_every_pair() {
+async fn endpoints_table_cell_is_truncated() {
     let (mut object, many) = (named("a"), vec![json!({}); 50_000]);
     object["subsets"] = json!([{"addresses": many, "ports": many}]);
     let request = Request::post("/api/v1/namespaces/default/endpoints")
@@ -197,23 +201,23 @@ async fn a_cell_is_not_made_of_every_pair() {
 }
 
 #[tokio::test]
-async fn what_is_repeated_has_a_bound() {
+async fn repeated_input_is_bounded() {
     let client = Client::new().await;
     let terms = format!(
         "/api/v1/pods?fieldSelector={}",
         "status.phase!%3Dx,".repeat(33)
     );
-    is_refused(&client.get(&terms).await, 400, "32 terms");
+    assert_rejected(&client.get(&terms).await, 400, "32 terms");
     let objects = json!({"x": vec![json!({"": 0}); 200_000]});
-    is_refused(
+    assert_rejected(
         &client.post(CONFIGMAPS, objects).await,
         400,
         "too many fields and items",
     );
     let mut names = definition("things.example.com", &json!({}));
     names["spec"]["names"]["shortNames"] = vec!["a"; 65].into();
-    is_refused(&client.post(DEFINITIONS, names).await, 422, "64 entries");
+    assert_rejected(&client.post(DEFINITIONS, names).await, 422, "64 entries");
     let quoted = format!("{CONFIGMAPS}/{}", "&".repeat(60_000));
-    let refused = ask(&client, "ann", Method::GET, &quoted, json!({})).await;
+    let refused = send_as(&client, "ann", Method::GET, &quoted, json!({})).await;
     assert!(refused.code == 403 && refused.json.to_string().len() < 4096);
 }

@@ -1,11 +1,11 @@
-//! Lists: order, pages, selectors, versions, forms.
+//! Tests of list order, pagination, selectors, resource versions and formats.
 
 use super::*;
 
 async fn filled() -> Client {
     let client = Client::new().await;
-    client.make("/api/v1/namespaces", named("a-b")).await;
-    client.make("/api/v1/namespaces", named("a")).await;
+    client.create("/api/v1/namespaces", named("a-b")).await;
+    client.create("/api/v1/namespaces", named("a")).await;
     for (namespace, name) in [
         ("default", "x"),
         ("a", "y"),
@@ -15,7 +15,7 @@ async fn filled() -> Client {
     ] {
         let uri = format!("/api/v1/namespaces/{namespace}/configmaps");
         client
-            .make(&uri, labelled(name, json!({"name": name})))
+            .create(&uri, labelled(name, json!({"name": name})))
             .await;
     }
     client
@@ -55,7 +55,7 @@ async fn items_come_in_key_order_with_their_versions() {
 }
 
 #[tokio::test]
-async fn pages_are_of_one_version() {
+async fn pages_share_one_resource_version() {
     let client = filled().await;
     let first = client
         .get("/api/v1/namespaces/a/configmaps?limit=2")
@@ -64,7 +64,7 @@ async fn pages_are_of_one_version() {
     assert_eq!(names(&first), ["x", "y"]);
     assert_eq!(first["metadata"]["remainingItemCount"], 1);
     client
-        .make("/api/v1/namespaces/a/configmaps", named("zz"))
+        .create("/api/v1/namespaces/a/configmaps", named("zz"))
         .await;
     client.delete("/api/v1/namespaces/a/configmaps/z").await;
     let token = first["metadata"]["continue"].as_str().unwrap();
@@ -126,15 +126,15 @@ async fn selectors_narrow_and_pages_count_matches() {
 }
 
 #[tokio::test]
-async fn versions_mean_what_the_matrix_says() {
+async fn resource_version_options_select_the_revision() {
     let client = filled().await;
     let list = "/api/v1/namespaces/a/configmaps";
     let then = version(&client.get(list).await.json);
-    client.make(list, named("later")).await;
+    client.create(list, named("later")).await;
     let count = async |query: &str| {
-        let answer = client.get(&format!("{list}?{query}")).await;
-        assert_eq!(answer.code, 200, "{query} {}", answer.json);
-        (names(&answer.json).len(), version(&answer.json))
+        let reply = client.get(&format!("{list}?{query}")).await;
+        assert_eq!(reply.code, 200, "{query} {}", reply.json);
+        (names(&reply.json).len(), version(&reply.json))
     };
     let now = then + 1;
     assert_eq!(count("").await, (4, now));
@@ -151,7 +151,7 @@ async fn versions_mean_what_the_matrix_says() {
 }
 
 #[tokio::test]
-async fn version_that_never_comes_is_a_timeout_to_retry() {
+async fn future_version_gets_a_retryable_timeout() {
     let client = filled().await;
     tokio::time::pause();
     for uri in [
@@ -169,12 +169,12 @@ async fn version_that_never_comes_is_a_timeout_to_retry() {
 }
 
 #[tokio::test]
-async fn long_list_goes_out_in_pieces() {
+async fn long_list_is_streamed_in_chunks() {
     let client = Client::new().await;
     for n in 0..200 {
         let big =
             json!({"metadata": {"name": format!("n{n:03}")}, "data": {"k": "v".repeat(2000)}});
-        client.make(CONFIGMAPS, big).await;
+        client.create(CONFIGMAPS, big).await;
     }
     let request = Request::get(CONFIGMAPS).body(Body::Empty).unwrap();
     let mut body = client.send(request).await.into_body();
@@ -191,18 +191,18 @@ async fn long_list_goes_out_in_pieces() {
 }
 
 #[tokio::test]
-async fn list_of_rows_and_of_metadata() {
+async fn list_is_served_as_table_or_metadata() {
     let client = filled().await;
-    let ask = async |accept: &str| {
+    let send_as = async |accept: &str| {
         let request = Request::get("/api/v1/configmaps").header("accept", accept);
         let response = client.send(request.body(Body::Empty).unwrap()).await;
         let bytes = response.into_body().collect().await.unwrap().to_bytes();
         serde_json::from_slice::<Value>(&bytes).unwrap()
     };
-    let table = ask("application/json;as=Table;v=v1;g=meta.k8s.io").await;
+    let table = send_as("application/json;as=Table;v=v1;g=meta.k8s.io").await;
     assert_eq!(table["kind"], "Table");
     assert_eq!(table["rows"].as_array().unwrap().len(), 5);
-    let partial = ask("application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io").await;
+    let partial = send_as("application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io").await;
     assert_eq!(partial["kind"], "PartialObjectMetadataList");
     assert_eq!(names(&partial).len(), 5);
     let request = Request::get("/api/v1/configmaps");
@@ -212,11 +212,11 @@ async fn list_of_rows_and_of_metadata() {
 }
 
 #[tokio::test]
-async fn page_of_a_forgotten_version_offers_to_go_on() {
+async fn expired_continue_token_gets_a_replacement() {
     let client = filled().await;
     let first = client.get("/api/v1/configmaps?limit=2").await.json;
     let token = first["metadata"]["continue"].as_str().unwrap();
-    client.make(CONFIGMAPS, named("more")).await;
+    client.create(CONFIGMAPS, named("more")).await;
     let store = client.server.storage().store();
     store.compact(store.revision()).await.unwrap();
     let gone = client

@@ -1,4 +1,4 @@
-//! The API through its own door, over a store in memory: requests in, answers out.
+//! Request-level tests of the server on an in-memory store.
 
 mod access;
 mod crud;
@@ -27,8 +27,9 @@ use sluice_metastore::store::{Store, StoreOptions};
 
 use super::{ApiOptions, ApiServer};
 
-/// How long a test waits for what must come; longer than a bookmark takes on a paused clock.
-const PATIENCE: Duration = Duration::from_secs(90);
+/// How long a test waits for an event. It exceeds the bookmark interval, for tests on a paused
+/// clock.
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 struct Client {
     server: Arc<ApiServer>,
@@ -36,23 +37,19 @@ struct Client {
     tether: Option<Arc<Tether>>,
 }
 
-/// An answer, read to its end.
+/// A fully read response.
 #[derive(Debug)]
-struct Answer {
+struct TestResponse {
     code: StatusCode,
     headers: HeaderMap,
     json: Value,
 }
 
 impl Client {
-    /// A server of its own, with what a cluster starts with in it.
+    /// A client of a new, bootstrapped server.
     async fn new() -> Client {
         let client = Client::over(store());
-        client
-            .server
-            .start()
-            .await
-            .expect("what a cluster starts with");
+        client.server.start().await.expect("bootstrap succeeds");
         client
     }
 
@@ -90,7 +87,7 @@ impl Client {
         self.server.serve(&ctx, &info, request).await
     }
 
-    async fn call(&self, method: Method, uri: &str, body: Option<(&str, String)>) -> Answer {
+    async fn call(&self, method: Method, uri: &str, body: Option<(&str, String)>) -> TestResponse {
         let mut request = Request::builder().method(method).uri(uri);
         if let Some((media, _)) = &body {
             request = request.header("content-type", *media);
@@ -99,42 +96,42 @@ impl Client {
         let response = self.send(request.body(body).expect("a request")).await;
         let (parts, body) = response.into_parts();
         let bytes = body.collect().await.expect("a whole body").to_bytes();
-        Answer {
+        TestResponse {
             code: parts.status,
             headers: parts.headers,
             json: serde_json::from_slice(&bytes).expect("JSON"),
         }
     }
 
-    async fn get(&self, uri: &str) -> Answer {
+    async fn get(&self, uri: &str) -> TestResponse {
         self.call(Method::GET, uri, None).await
     }
 
-    async fn post(&self, uri: &str, object: Value) -> Answer {
+    async fn post(&self, uri: &str, object: Value) -> TestResponse {
         let body = ("application/json", object.to_string());
         self.call(Method::POST, uri, Some(body)).await
     }
 
-    async fn put(&self, uri: &str, object: Value) -> Answer {
+    async fn put(&self, uri: &str, object: Value) -> TestResponse {
         let body = ("application/json", object.to_string());
         self.call(Method::PUT, uri, Some(body)).await
     }
 
-    async fn patch(&self, kind: &str, uri: &str, patch: Value) -> Answer {
+    async fn patch(&self, kind: &str, uri: &str, patch: Value) -> TestResponse {
         let media = format!("application/{kind}-patch+json");
         self.call(Method::PATCH, uri, Some((&media, patch.to_string())))
             .await
     }
 
-    async fn delete(&self, uri: &str) -> Answer {
+    async fn delete(&self, uri: &str) -> TestResponse {
         self.call(Method::DELETE, uri, None).await
     }
 
-    /// Creates what must be creatable.
-    async fn make(&self, uri: &str, object: Value) -> Value {
-        let answer = self.post(uri, object).await;
-        assert_eq!(answer.code, 201, "{:?}", answer.json);
-        answer.json
+    /// Creates an object, and asserts success.
+    async fn create(&self, uri: &str, object: Value) -> Value {
+        let reply = self.post(uri, object).await;
+        assert_eq!(reply.code, 201, "{:?}", reply.json);
+        reply.json
     }
 
     async fn watch(&self, uri: &str) -> Stream {
@@ -155,22 +152,22 @@ struct Stream {
 }
 
 impl Stream {
-    /// The next event; `None` at the stream's clean end.
+    /// The next event, or `None` if the stream closes cleanly.
     async fn next(&mut self) -> Option<Value> {
         loop {
             if let Some(at) = self.rest.iter().position(|b| *b == b'\n') {
                 let line: Vec<u8> = self.rest.drain(..=at).collect();
                 return Some(serde_json::from_slice(&line).expect("a frame is a line of JSON"));
             }
-            let frame = tokio::time::timeout(PATIENCE, self.body.frame()).await;
-            let frame = frame.expect("an event within the test's patience")?;
+            let frame = tokio::time::timeout(TIMEOUT, self.body.frame()).await;
+            let frame = frame.expect("an event before the timeout")?;
             let data = frame.expect("no break").into_data().expect("data");
             self.rest.extend_from_slice(&data);
         }
     }
 
     /// The next event as type, name and resource version.
-    async fn told(&mut self) -> (String, String, u64) {
+    async fn summary(&mut self) -> (String, String, u64) {
         let event = self.next().await.expect("an event");
         let text = |at: &str| {
             event

@@ -1,4 +1,4 @@
-//! How namespaces begin and end.
+//! Tests of namespace creation and deletion.
 
 use super::*;
 
@@ -9,24 +9,24 @@ async fn gone(client: &Client, name: &str) {
     if client.get(&format!("/api/v1/namespaces/{name}")).await.code == 404 {
         return;
     }
-    while stream.told().await.0 != "DELETED" {}
+    while stream.summary().await.0 != "DELETED" {}
 }
 
 #[tokio::test]
-async fn namespace_takes_its_content_along() {
+async fn deleting_a_namespace_deletes_its_objects() {
     let client = Client::new().await;
-    let made = client.make("/api/v1/namespaces", named("shop")).await;
-    assert_eq!(made["status"]["phase"], "Active");
-    assert_eq!(made["spec"]["finalizers"], json!(["kubernetes"]));
+    let created = client.create("/api/v1/namespaces", named("shop")).await;
+    assert_eq!(created["status"]["phase"], "Active");
+    assert_eq!(created["spec"]["finalizers"], json!(["kubernetes"]));
     assert_eq!(
-        made["metadata"]["labels"]["kubernetes.io/metadata.name"],
+        created["metadata"]["labels"]["kubernetes.io/metadata.name"],
         "shop"
     );
     client
-        .make("/api/v1/namespaces/shop/configmaps", named("a"))
+        .create("/api/v1/namespaces/shop/configmaps", named("a"))
         .await;
     client
-        .make("/apis/apps/v1/namespaces/shop/deployments", named("d"))
+        .create("/apis/apps/v1/namespaces/shop/deployments", named("d"))
         .await;
     let ending = client.delete("/api/v1/namespaces/shop").await.json;
     assert_eq!(ending["status"]["phase"], "Terminating");
@@ -39,12 +39,12 @@ async fn namespace_takes_its_content_along() {
 }
 
 #[tokio::test]
-async fn held_object_holds_its_namespace_and_nothing_new_comes_in() {
+async fn terminating_namespace_waits_for_finalizers_and_rejects_creates() {
     let client = Client::new().await;
-    client.make("/api/v1/namespaces", named("shop")).await;
+    client.create("/api/v1/namespaces", named("shop")).await;
     let configmaps = "/api/v1/namespaces/shop/configmaps";
     client
-        .make(
+        .create(
             configmaps,
             json!({"metadata": {"name": "a", "finalizers": ["x.io/a"]}}),
         )
@@ -56,7 +56,7 @@ async fn held_object_holds_its_namespace_and_nothing_new_comes_in() {
         refused.json["details"]["causes"][0]["reason"],
         "NamespaceTerminating"
     );
-    // The object is marked before it is let go.
+    // Wait for the deletion timestamp before removing the finalizer.
     let mut stream = client.watch(&format!("{configmaps}?watch=1")).await;
     loop {
         let event = stream.next().await.unwrap();
@@ -71,9 +71,9 @@ async fn held_object_holds_its_namespace_and_nothing_new_comes_in() {
 }
 
 #[tokio::test]
-async fn ending_goes_on_after_a_restart() {
+async fn namespace_deletion_resumes_after_a_restart() {
     let store = store();
-    // Nothing runs on a runtime that is gone: the first server never gets to ending it.
+    // Dropping the first server's runtime stops its controller before it finishes.
     let first = tokio::task::spawn_blocking({
         let store = store.clone();
         move || {
@@ -82,7 +82,7 @@ async fn ending_goes_on_after_a_restart() {
                 .build();
             runtime.expect("a runtime").block_on(async {
                 let client = Client::over(store);
-                client.make("/api/v1/namespaces", named("shop")).await;
+                client.create("/api/v1/namespaces", named("shop")).await;
                 client.delete("/api/v1/namespaces/shop").await.json
             })
         }
@@ -93,11 +93,11 @@ async fn ending_goes_on_after_a_restart() {
 }
 
 #[tokio::test]
-async fn namespaces_that_must_stay_stay() {
+async fn default_namespace_cannot_be_deleted() {
     let client = Client::new().await;
     let refused = client.delete("/api/v1/namespaces/default").await;
     assert_eq!(refused.code, 403);
-    // Neither does an ordinary write take the finalizer off.
+    // A normal update cannot remove the finalizer either.
     let patch = json!({"spec": {"finalizers": []}});
     let patched = client
         .patch("merge", "/api/v1/namespaces/default", patch)

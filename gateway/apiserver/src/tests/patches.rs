@@ -1,4 +1,4 @@
-//! The patch formats, and what a patch may not do.
+//! Tests of the patch formats and their limits.
 
 use super::*;
 
@@ -6,7 +6,7 @@ use super::*;
 async fn each_format_changes_an_object() {
     let client = Client::new().await;
     client
-        .make(
+        .create(
             CONFIGMAPS,
             json!({"metadata": {"name": "a"}, "data": {"x": "1", "y": "2"}}),
         )
@@ -48,16 +48,16 @@ async fn each_format_changes_an_object() {
 }
 
 #[tokio::test]
-async fn patch_cannot_rename_or_go_back_in_time() {
+async fn patch_rejects_changed_name_uid_or_stale_version() {
     let client = Client::new().await;
-    let made = client.make(CONFIGMAPS, named("a")).await;
+    let created = client.create(CONFIGMAPS, named("a")).await;
     let one = format!("{CONFIGMAPS}/a");
     let rename = client.patch("merge", &one, named("b")).await;
     assert_eq!(rename.code, 400);
     client
         .patch("merge", &one, json!({"data": {"x": "1"}}))
         .await;
-    let stale = json!({"metadata": {"resourceVersion": made["metadata"]["resourceVersion"]}});
+    let stale = json!({"metadata": {"resourceVersion": created["metadata"]["resourceVersion"]}});
     assert_eq!(client.patch("merge", &one, stale).await.code, 409);
     let uid = client
         .patch("merge", &one, json!({"metadata": {"uid": "x"}}))
@@ -66,9 +66,9 @@ async fn patch_cannot_rename_or_go_back_in_time() {
 }
 
 #[tokio::test]
-async fn server_side_apply_is_refused_with_a_way_out() {
+async fn server_side_apply_is_rejected_with_advice() {
     let client = Client::new().await;
-    client.make(CONFIGMAPS, named("a")).await;
+    client.create(CONFIGMAPS, named("a")).await;
     let body = ("application/apply-patch+yaml", "{}".to_owned());
     let one = format!("{CONFIGMAPS}/a");
     let refused = client.call(Method::PATCH, &one, Some(body)).await;
@@ -84,28 +84,29 @@ async fn server_side_apply_is_refused_with_a_way_out() {
 #[tokio::test]
 async fn racing_patches_all_take_effect() {
     let client = Client::new().await;
-    client.make(CONFIGMAPS, named("a")).await;
+    client.create(CONFIGMAPS, named("a")).await;
     let one = format!("{CONFIGMAPS}/a");
     let patch = |n: usize| client.patch("merge", &one, json!({"data": {format!("k{n}"): "v"}}));
-    let answers = tokio::join!(patch(1), patch(2), patch(3));
-    for answer in [answers.0, answers.1, answers.2] {
-        assert_eq!(answer.code, 200);
+    let replies = tokio::join!(patch(1), patch(2), patch(3));
+    for reply in [replies.0, replies.1, replies.2] {
+        assert_eq!(reply.code, 200);
     }
     let data = client.get(&one).await.json["data"].clone();
     assert_eq!(data.as_object().unwrap().len(), 3);
 }
 
 #[tokio::test]
-async fn no_patch_makes_an_object_too_deep_to_read_or_to_drop() {
+async fn patch_depth_is_bounded() {
     let client = Client::new().await;
     client
-        .make(
+        .create(
             CONFIGMAPS,
             json!({"metadata": {"name": "a"}, "x": {"a": {}}}),
         )
         .await;
     let one = format!("{CONFIGMAPS}/a");
-    // Each copy of the whole to its own bottom doubles the depth; seventeen overflow any stack.
+    // Copying the object into its deepest field doubles its depth. Seventeen copies would overflow
+    // the stack.
     let mut copies = Vec::new();
     let mut depth = 1;
     while depth < 100_000 {
@@ -114,7 +115,7 @@ async fn no_patch_makes_an_object_too_deep_to_read_or_to_drop() {
         depth = 2 * depth + 1;
     }
     assert_eq!(client.patch("json", &one, json!(copies)).await.code, 422);
-    // Twice what the parser reads, in two steps that it reads.
+    // Each step is within the parser's depth limit, but their sum is not.
     let mut inner = json!({});
     for _ in 0..100 {
         inner = json!({ "a": inner });
@@ -124,7 +125,7 @@ async fn no_patch_makes_an_object_too_deep_to_read_or_to_drop() {
         {"op": "add", "path": format!("/x/b{}/c", "/a".repeat(100)), "value": inner},
     ]);
     assert_eq!(client.patch("json", &one, steps).await.code, 400);
-    // Moving to and fro is not deep, however often it is done.
+    // Moving a value back and forth adds no depth.
     let to_and_fro = [
         json!({"op": "move", "from": "/x/a", "path": "/y"}),
         json!({"op": "move", "from": "/y", "path": "/x/a"}),

@@ -1,11 +1,11 @@
-//! Bodies in protobuf: objects, questions and options; custom kinds have none.
+//! Tests of protobuf request bodies.
 
 use super::*;
 
 const MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf";
 
-/// Sends what Kubernetes' own encoder wrote, as a typed client does. A refusal comes in the encoding
-/// that such a client likes best, and is handed out as the text it is.
+/// Sends a fixture written by the Kubernetes encoder, as a typed client would. An error arrives in
+/// protobuf, and is returned as lossy text.
 async fn send(client: &Client, method: Method, uri: &str, sample: &str) -> (StatusCode, Value) {
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../objects/fixtures/protobuf");
     let bytes = std::fs::read(format!("{folder}/{sample}.pb")).expect("a sample");
@@ -29,9 +29,9 @@ async fn send(client: &Client, method: Method, uri: &str, sample: &str) -> (Stat
 #[tokio::test]
 async fn objects_are_stored_and_shown_as_json() {
     let client = Client::new().await;
-    let (code, made) = send(&client, Method::POST, "/api/v1/namespaces", "namespace").await;
+    let (code, created) = send(&client, Method::POST, "/api/v1/namespaces", "namespace").await;
     assert_eq!(
-        (code, &made["kind"]),
+        (code, &created["kind"]),
         (StatusCode::CREATED, &json!("Namespace"))
     );
     let of = |plural: &str| format!("/api/v1/namespaces/shop/{plural}");
@@ -43,18 +43,18 @@ async fn objects_are_stored_and_shown_as_json() {
             "deployment",
         ),
     ] {
-        let (code, made) = send(&client, Method::POST, &uri, sample).await;
-        assert_eq!(code, StatusCode::CREATED, "{sample}: {made}");
+        let (code, created) = send(&client, Method::POST, &uri, sample).await;
+        assert_eq!(code, StatusCode::CREATED, "{sample}: {created}");
     }
     let kept = client.get(&format!("{}/settings", of("configmaps"))).await;
     assert_eq!(kept.json["data"]["text"], "line\nline\n");
     assert_eq!(kept.json["binaryData"]["blob"], "AAH/gA==");
 
-    let (code, answer) = send(&client, Method::POST, &of("secrets"), "configmap").await;
-    assert_eq!(code, StatusCode::BAD_REQUEST, "{answer}");
+    let (code, reply) = send(&client, Method::POST, &of("secrets"), "configmap").await;
+    assert_eq!(code, StatusCode::BAD_REQUEST, "{reply}");
     let uri = format!("{}/settings", of("configmaps"));
-    let (code, answer) = send(&client, Method::PATCH, &uri, "configmap").await;
-    assert_eq!(code, StatusCode::UNSUPPORTED_MEDIA_TYPE, "{answer}");
+    let (code, reply) = send(&client, Method::PATCH, &uri, "configmap").await;
+    assert_eq!(code, StatusCode::UNSUPPORTED_MEDIA_TYPE, "{reply}");
 }
 
 #[tokio::test]
@@ -62,15 +62,15 @@ async fn custom_kinds_have_no_protobuf_but_their_deletes_do() {
     let client = Client::new().await;
     let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
     let sample = "customresourcedefinition";
-    let (code, made) = send(&client, Method::POST, definitions, sample).await;
-    assert_eq!(code, StatusCode::CREATED, "{made}");
+    let (code, created) = send(&client, Method::POST, definitions, sample).await;
+    assert_eq!(code, StatusCode::CREATED, "{created}");
     let uri = "/apis/stable.example.com/v1/namespaces/default/crontabs";
-    let (code, answer) = send(&client, Method::POST, uri, "configmap").await;
+    let (code, reply) = send(&client, Method::POST, uri, "configmap").await;
     assert_eq!(code, StatusCode::UNSUPPORTED_MEDIA_TYPE);
-    let message = answer.as_str().expect("a text");
+    let message = reply.as_str().expect("a text");
     let (_, accepted) = message.split_once("include: ").expect("what is taken");
     assert!(!accepted.contains("protobuf"), "{accepted}");
-    let made = client
+    let created = client
         .post(
             uri,
             json!({
@@ -79,25 +79,25 @@ async fn custom_kinds_have_no_protobuf_but_their_deletes_do() {
             }),
         )
         .await;
-    assert_eq!(made.code, StatusCode::CREATED, "{}", made.json);
-    // The options ask for another object of that name.
+    assert_eq!(created.code, StatusCode::CREATED, "{}", created.json);
+    // The fixture's preconditions do not match this object.
     let one = format!("{uri}/one");
-    let (code, answer) = send(&client, Method::DELETE, &one, "deleteoptions").await;
-    assert_eq!(code, StatusCode::CONFLICT, "{answer}");
+    let (code, reply) = send(&client, Method::DELETE, &one, "deleteoptions").await;
+    assert_eq!(code, StatusCode::CONFLICT, "{reply}");
 }
 
 #[tokio::test]
-async fn questions_are_answered() {
+async fn reviews_accept_protobuf() {
     let client = Client::new().await;
     let uri = "/apis/authorization.k8s.io/v1/subjectaccessreviews";
-    let (code, answer) = send(&client, Method::POST, uri, "subjectaccessreview").await;
+    let (code, reply) = send(&client, Method::POST, uri, "subjectaccessreview").await;
     assert_eq!(code, StatusCode::CREATED);
-    assert_eq!(answer["status"]["allowed"], false);
+    assert_eq!(reply["status"]["allowed"], false);
     assert_eq!(
-        answer["spec"]["extra"]["scopes.example.com"],
+        reply["spec"]["extra"]["scopes.example.com"],
         json!(["read", ""])
     );
     let uri = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
-    let (code, answer) = send(&client, Method::POST, uri, "subjectaccessreview").await;
-    assert_eq!(code, StatusCode::BAD_REQUEST, "{answer}");
+    let (code, reply) = send(&client, Method::POST, uri, "subjectaccessreview").await;
+    assert_eq!(code, StatusCode::BAD_REQUEST, "{reply}");
 }

@@ -14,35 +14,39 @@ async fn events_are_ordered_and_resumable() {
         .watch(&watch_uri(&format!("resourceVersion={start}")))
         .await;
     let one = format!("{CONFIGMAPS}/a");
-    client.make(CONFIGMAPS, named("a")).await;
+    client.create(CONFIGMAPS, named("a")).await;
     client
         .patch("merge", &one, json!({"data": {"x": "1"}}))
         .await;
     client.delete(&one).await;
-    let told = [live.told().await, live.told().await, live.told().await];
+    let summary = [
+        live.summary().await,
+        live.summary().await,
+        live.summary().await,
+    ];
     let expected = [
         ("ADDED", start + 1),
         ("MODIFIED", start + 2),
         ("DELETED", start + 3),
     ];
-    for (told, (kind, version)) in told.iter().zip(expected) {
-        assert_eq!(told, &(kind.to_owned(), "a".to_owned(), version));
+    for (summary, (kind, version)) in summary.iter().zip(expected) {
+        assert_eq!(summary, &(kind.to_owned(), "a".to_owned(), version));
     }
-    // From the middle again: what came after, and nothing else.
+    // A watch from the middle gets only the later events.
     let mut again = client
         .watch(&watch_uri(&format!("resourceVersion={}", start + 1)))
         .await;
-    assert_eq!(again.told().await, told[1]);
-    assert_eq!(again.told().await, told[2]);
+    assert_eq!(again.summary().await, summary[1]);
+    assert_eq!(again.summary().await, summary[2]);
 }
 
 #[tokio::test]
-async fn selection_turns_changes_into_comings_and_goings() {
+async fn selector_turns_updates_into_added_and_deleted() {
     let client = Client::new().await;
     let mut stream = client.watch(&watch_uri("labelSelector=on")).await;
     let one = format!("{CONFIGMAPS}/a");
     let label = |value: Value| json!({"metadata": {"labels": value}});
-    client.make(CONFIGMAPS, named("a")).await;
+    client.create(CONFIGMAPS, named("a")).await;
     let on = client
         .patch("merge", &one, label(json!({"on": "1"})))
         .await
@@ -57,16 +61,16 @@ async fn selection_turns_changes_into_comings_and_goings() {
         .json;
     client.delete(&one).await;
     client
-        .make(CONFIGMAPS, labelled("b", json!({"on": "1"})))
+        .create(CONFIGMAPS, labelled("b", json!({"on": "1"})))
         .await;
     client.delete(&format!("{CONFIGMAPS}/b")).await;
 
     assert_eq!(
-        stream.told().await,
+        stream.summary().await,
         ("ADDED".into(), "a".into(), version(&on))
     );
     assert_eq!(
-        stream.told().await,
+        stream.summary().await,
         ("MODIFIED".into(), "a".into(), version(&more))
     );
     let left = stream.next().await.unwrap();
@@ -74,23 +78,23 @@ async fn selection_turns_changes_into_comings_and_goings() {
         (&left["type"], version(&left["object"])),
         (&"DELETED".into(), version(&off))
     );
-    // The state before it left, at the version at which it left.
+    // The event has the previous state, with the revision of the change.
     assert_eq!(left["object"]["metadata"]["labels"]["on"], "2");
-    assert_eq!(stream.told().await.0, "ADDED");
-    assert_eq!(stream.told().await.0, "DELETED");
+    assert_eq!(stream.summary().await.0, "ADDED");
+    assert_eq!(stream.summary().await.0, "DELETED");
 }
 
 #[tokio::test]
-async fn streamed_list_ends_in_its_mark() {
+async fn initial_events_end_with_a_bookmark() {
     let client = Client::new().await;
     for name in ["a", "b"] {
-        client.make(CONFIGMAPS, named(name)).await;
+        client.create(CONFIGMAPS, named(name)).await;
     }
     let now = version(&client.get(CONFIGMAPS).await.json);
     let query = "sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
     let mut stream = client.watch(&watch_uri(query)).await;
-    assert_eq!(stream.told().await.1, "a");
-    assert_eq!(stream.told().await.1, "b");
+    assert_eq!(stream.summary().await.1, "a");
+    assert_eq!(stream.summary().await.1, "b");
     let mark = stream.next().await.unwrap();
     assert_eq!(mark["type"], "BOOKMARK");
     assert_eq!(mark["object"]["kind"], "ConfigMap");
@@ -99,21 +103,24 @@ async fn streamed_list_ends_in_its_mark() {
         "true"
     );
     assert_eq!(version(&mark["object"]), now);
-    client.make(CONFIGMAPS, named("c")).await;
-    assert_eq!(stream.told().await, ("ADDED".into(), "c".into(), now + 1));
+    client.create(CONFIGMAPS, named("c")).await;
+    assert_eq!(
+        stream.summary().await,
+        ("ADDED".into(), "c".into(), now + 1)
+    );
 }
 
 #[tokio::test]
-async fn bookmarks_move_on_and_time_ends_the_watch() {
+async fn bookmarks_advance_until_the_timeout() {
     let client = Client::new().await;
     let query = "allowWatchBookmarks=true&timeoutSeconds=100";
     let mut stream = client.watch(&watch_uri(query)).await;
     // A change of another kind moves the bookmark too.
     client
-        .make("/api/v1/namespaces/default/secrets", named("s"))
+        .create("/api/v1/namespaces/default/secrets", named("s"))
         .await;
     let now = client.server.storage().store().revision().get();
-    // Only now: a paused clock runs ahead while the store's own thread works.
+    // Pause only now, because a paused clock jumps ahead while the store's thread works.
     tokio::time::pause();
     for _ in 0..2 {
         let mark = stream.next().await.unwrap();
@@ -129,7 +136,7 @@ async fn bookmarks_move_on_and_time_ends_the_watch() {
 }
 
 #[tokio::test]
-async fn watch_at_a_version_that_never_comes_is_told_so() {
+async fn watch_at_a_future_version_gets_a_504_event() {
     let client = Client::new().await;
     tokio::time::pause();
     let query = "resourceVersion=900&sendInitialEvents=true&resourceVersionMatch=NotOlderThan";
@@ -153,8 +160,8 @@ async fn drain_ends_watches_cleanly() {
 #[tokio::test]
 async fn table_watch_names_its_columns_once() {
     let client = Client::new().await;
-    client.make(CONFIGMAPS, named("a")).await;
-    client.make(CONFIGMAPS, named("b")).await;
+    client.create(CONFIGMAPS, named("a")).await;
+    client.create(CONFIGMAPS, named("b")).await;
     let request = Request::get(watch_uri(""))
         .header("accept", "application/json;as=Table;v=v1;g=meta.k8s.io")
         .body(Body::Empty);
@@ -171,11 +178,11 @@ async fn table_watch_names_its_columns_once() {
 }
 
 #[tokio::test]
-async fn forgotten_history_is_told_in_the_stream() {
+async fn watch_at_a_compacted_version_gets_a_410_event() {
     let client = Client::new().await;
     let old = version(&client.get(CONFIGMAPS).await.json);
     for name in ["a", "b", "c"] {
-        client.make(CONFIGMAPS, named(name)).await;
+        client.create(CONFIGMAPS, named(name)).await;
     }
     let store = client.server.storage().store();
     store.compact(store.revision()).await.unwrap();
@@ -191,10 +198,10 @@ async fn forgotten_history_is_told_in_the_stream() {
 }
 
 #[tokio::test]
-async fn watch_that_would_outlast_the_clock_is_served() {
+async fn huge_timeout_does_not_overflow() {
     let client = Client::new().await;
     let uri = watch_uri("resourceVersion=0&timeoutSeconds=9223372036854775807");
     let mut stream = client.watch(&uri).await;
-    client.make(CONFIGMAPS, named("a")).await;
-    assert_eq!(stream.told().await.0, "ADDED");
+    client.create(CONFIGMAPS, named("a")).await;
+    assert_eq!(stream.summary().await.0, "ADDED");
 }

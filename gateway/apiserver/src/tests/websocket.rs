@@ -50,7 +50,7 @@ async fn open(client: &Arc<Client>, query: &str) -> Socket {
 }
 
 async fn message(socket: &mut Socket) -> Message {
-    let next = tokio::time::timeout(PATIENCE, socket.next()).await;
+    let next = tokio::time::timeout(TIMEOUT, socket.next()).await;
     next.expect("a message in time").unwrap().unwrap()
 }
 
@@ -72,16 +72,16 @@ async fn close_code(socket: &mut Socket) -> CloseCode {
 async fn sessions_end(client: &Client) {
     let tracker = &client.connection.drain.tracker;
     tracker.close();
-    let ended = tokio::time::timeout(PATIENCE, tracker.wait()).await;
+    let ended = tokio::time::timeout(TIMEOUT, tracker.wait()).await;
     ended.expect("the session ends");
 }
 
 #[tokio::test]
 async fn each_event_of_the_http_watch_is_one_text_message() {
     let client = Arc::new(Client::new().await);
-    client.make(CONFIGMAPS, named("a")).await;
+    client.create(CONFIGMAPS, named("a")).await;
     let large = json!({"metadata": {"name": "b"}, "data": {"k": "line\n".repeat(50_000)}});
-    client.make(CONFIGMAPS, large).await;
+    client.create(CONFIGMAPS, large).await;
     let query = "sendInitialEvents=true&resourceVersionMatch=NotOlderThan&allowWatchBookmarks=true";
     let mut socket = open(&client, query).await;
     let mut http = client.watch(&format!("{CONFIGMAPS}?watch=1&{query}")).await;
@@ -102,7 +102,7 @@ async fn pings_get_pongs_and_a_close_frame_ends_the_watch() {
     socket.send(Message::text("ignored")).await.unwrap();
     socket.send(Message::Ping("1".into())).await.unwrap();
     assert_eq!(message(&mut socket).await, Message::Pong("1".into()));
-    client.make(CONFIGMAPS, named("a")).await;
+    client.create(CONFIGMAPS, named("a")).await;
     assert_eq!(event(&mut socket).await["type"], "ADDED");
     socket.close(None).await.unwrap();
     assert_eq!(message(&mut socket).await, Message::Close(None));
@@ -141,7 +141,7 @@ async fn the_close_code_gives_the_reason() {
 async fn a_client_that_does_not_read_is_still_timed_out() {
     let client = Arc::new(Client::new().await);
     let large = json!({"metadata": {"name": "a"}, "data": {"k": "x".repeat(100 * PIPE_BYTES)}});
-    client.make(CONFIGMAPS, large).await;
+    client.create(CONFIGMAPS, large).await;
     let _socket = open(&client, "timeoutSeconds=1").await;
     assert_eq!(client.connection.drain.tracker.len(), 1);
     sessions_end(&client).await;
