@@ -1,7 +1,7 @@
-//! Rough cost of one decision, in nanoseconds: `cargo bench -p sluice-ratelimit`.
+//! Measures the cost of one decision, in nanoseconds: `cargo bench -p sluice-ratelimit`.
 //!
-//! A plain program without a harness: the least of several rounds, so that a busy machine
-//! matters little. The figures are for eyes; nothing fails on them.
+//! It prints the fastest of several rounds, which reduces noise on a busy machine. It asserts
+//! nothing.
 
 use std::hint::black_box;
 use std::num::NonZeroU32;

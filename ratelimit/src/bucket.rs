@@ -1,19 +1,17 @@
-//! A token bucket: how often, by `governor`'s generic cell rate algorithm.
+//! A token bucket, using `governor`'s generic cell rate algorithm (GCRA).
 //!
-//! The bucket keeps one word, the moment at which it will be full again, and the quota by which
-//! that word is to be read. `governor`'s limiters cannot change their quota, and re-anchor their
-//! time when they are made anew. Here each question makes a direct limiter on the stack (a few
-//! instructions) over the kept word, with a clock that reads zero on the one call that
-//! `RateLimiter::new` makes, and the caller's present thereafter: time and quota
-//! are arguments, and all of a process counts from one epoch.
+//! The state is one word, the time at which the bucket will be full, plus the quota that it was
+//! computed with. A `governor` limiter cannot change its quota, and measures time from its own
+//! creation. Each decision therefore builds a limiter on the stack over the stored word. Its clock
+//! returns zero to `RateLimiter::new` and the caller's time afterwards, so time and quota are
+//! arguments and all buckets share one epoch.
 //!
-//! When the quota differs from the last one, the word is rewritten first: what was left in the
-//! bucket stays, in admissions, cut to the new burst. Raising a quota hence grants nothing at
-//! once, and switching it to and fro grants nothing at all. A bucket learns of a new quota when it
-//! is next asked; the time until then still counts at the old rate, up to the new burst.
+//! When the quota changes, the remaining tokens carry over, capped at the new burst. Raising a
+//! quota grants nothing immediately, and switching back and forth grants nothing at all. The change
+//! takes effect at the next decision; until then the bucket refills at the old rate.
 //!
-//! A decision that races with a change of quota may read the new word by the old rate. That can
-//! admit one request too many for each such caller. A rejection is confirmed under the lock.
+//! A decision that races with a change of quota may use the old rate, which can admit one extra
+//! request per such caller. Rejections are confirmed under the lock.
 
 use std::cell::Cell;
 use std::num::NonZeroU32;
@@ -33,20 +31,20 @@ use crate::moment::{Moment, nanos};
 use crate::quota::Quota;
 use crate::spread::Spread;
 
-/// The longest that others' word keeps a bucket empty, whatever they say: clients give up after it.
+/// The longest that reports from other processes can keep a bucket empty. Clients time out by then.
 const OWED_MAX: Duration = Duration::from_secs(60);
 
-/// A token bucket without its quota.
+/// The state of a token bucket. The quota is passed to each call.
 #[derive(Debug)]
 pub struct Bucket {
-    /// When the bucket is full again, in nanoseconds since the epoch; zero means never touched.
+    /// When the bucket will be full, in nanoseconds since the epoch. Zero means unused.
     full_at: InMemoryState,
-    /// The quota by which `full_at` was written, in two words; a torn read equals no quota in use
-    /// and so takes the lock.
+    /// With `burst`, the quota that `full_at` was computed with. A torn read matches no quota in
+    /// use, and so leads to the lock.
     interval_nanos: AtomicU64,
     burst: AtomicU32,
-    /// Held while the quota is exchanged, and while a rejection is confirmed.
-    exchange: Mutex<()>,
+    /// Held while the quota changes, and while a rejection is confirmed.
+    quota_lock: Mutex<()>,
     spread: Spread,
 }
 
@@ -58,26 +56,28 @@ impl Bucket {
             full_at: InMemoryState::default(),
             interval_nanos: AtomicU64::new(quota.interval_nanos()),
             burst: AtomicU32::new(quota.burst().get()),
-            exchange: Mutex::new(()),
+            quota_lock: Mutex::new(()),
             spread: Spread::default(),
         }
     }
 
-    /// Takes one admission out.
+    /// Takes one token.
     ///
     /// # Errors
-    /// A [`Rejection`] when the bucket is empty; `noise` spreads its hint.
+    /// A [`Rejection`] if the bucket is empty. `noise` adds jitter to its retry delay.
     pub fn check(&self, quota: &Quota, now: Moment, noise: u64) -> Result<(), Rejection> {
         self.decide(quota, now, noise, |limiter| {
-            limiter.check().map_err(|it| it.wait_time_from(word(now)))
+            limiter
+                .check()
+                .map_err(|it| it.wait_time_from(to_nanos(now)))
         })
     }
 
-    /// Takes several admissions out at once. A cost above the burst counts as the burst: it
-    /// would otherwise never pass.
+    /// Takes several tokens at once. A cost above the burst could never pass, so it counts as the
+    /// burst.
     ///
     /// # Errors
-    /// A [`Rejection`] when there are not as many, and then takes none.
+    /// A [`Rejection`] if there are too few tokens. None are taken then.
     pub fn check_cost(
         &self,
         quota: &Quota,
@@ -88,7 +88,7 @@ impl Bucket {
         self.decide(quota, now, noise, |limiter| {
             match limiter.check_n(cost.min(quota.burst())) {
                 Ok(Ok(())) | Err(_) => Ok(()),
-                Ok(Err(until)) => Err(until.wait_time_from(word(now))),
+                Ok(Err(until)) => Err(until.wait_time_from(to_nanos(now))),
             }
         })
     }
@@ -102,12 +102,13 @@ impl Bucket {
         take: impl Fn(&Limiter<'_>) -> Result<(), Duration>,
     ) -> Result<(), Rejection> {
         let limiter = self.limiter(quota, now);
-        if self.holds(quota) && take(&limiter).is_ok() {
+        if self.uses_quota(quota) && take(&limiter).is_ok() {
             return Ok(());
         }
-        // By a smaller burst, a bucket that a reload has just enlarged would look empty.
-        let held = self.exchange.lock();
-        if !self.holds(quota) {
+        // Retry under the lock: measured by the old burst, a bucket that a reload has just enlarged
+        // would look empty.
+        let held = self.quota_lock.lock();
+        if !self.uses_quota(quota) {
             self.adopt(quota, now);
         }
         let taken = take(&limiter);
@@ -115,37 +116,41 @@ impl Bucket {
         taken.map_err(|wait| self.reject(quota, wait, now, noise))
     }
 
-    /// Takes out what was admitted elsewhere, as the nanoseconds in which it comes back, whether or
-    /// not it is there: the rest is owed. At most `bursts` of its own quota are, and [`OWED_MAX`].
+    /// Deducts tokens that another process used, given as their refill time in nanoseconds. The
+    /// bucket can go into debt by up to `bursts` bursts, and at most [`OWED_MAX`].
     pub(crate) fn charge(&self, spent: u64, bursts: u64, now: Moment) {
-        let fill = self.filling().fill;
-        let most = fill.saturating_add(fill.saturating_mul(bursts).min(nanos(OWED_MAX)));
+        let fill = self.refill_times().fill;
+        let ceiling = fill.saturating_add(fill.saturating_mul(bursts).min(nanos(OWED_MAX)));
         let now = now.as_nanos();
         let take = |at: Option<Nanos>| {
             let at = at.map_or(0, Nanos::as_u64).max(now);
-            let charged = at.saturating_add(spent).min(now.saturating_add(most));
+            let charged = at.saturating_add(spent).min(now.saturating_add(ceiling));
             Ok::<_, ()>(((), Nanos::from(charged.max(at))))
         };
-        // The closure never fails, so neither does the charge.
+        // The closure never fails.
         let _ = self.full_at.measure_and_replace(&NotKeyed::NonKey, take);
     }
 
-    /// How many admissions are left. Takes none.
+    /// The number of tokens left.
     #[must_use]
     pub fn available(&self, now: Moment) -> u64 {
-        let Filling { interval, fill } = self.filling();
+        let RefillTimes { interval, fill } = self.refill_times();
         let missing = self.full_at().saturating_sub(now.as_nanos());
         fill.saturating_sub(missing) / interval.max(1)
     }
 
-    /// Whether nothing would be lost by forgetting the bucket.
+    /// Whether the bucket is full, and so can be dropped without losing state.
     #[must_use]
     pub fn is_full(&self, now: Moment) -> bool {
         self.full_at() <= now.as_nanos()
     }
 
     fn limiter<'a>(&'a self, quota: &Quota, now: Moment) -> Limiter<'a> {
-        RateLimiter::new(quota.gcra(), Kept(&self.full_at), CallClock::at(now))
+        RateLimiter::new(
+            quota.gcra(),
+            BorrowedState(&self.full_at),
+            CallClock::at(now),
+        )
     }
 
     fn reject(&self, quota: &Quota, wait: Duration, now: Moment, noise: u64) -> Rejection {
@@ -156,6 +161,7 @@ impl Bucket {
     }
 
     fn full_at(&self) -> u64 {
+        // The store has no getter, so read it through an update that fails.
         let peek = |at: Option<Nanos>| Err::<((), Nanos), _>(at);
         match self.full_at.measure_and_replace(&NotKeyed::NonKey, peek) {
             Ok(()) | Err(None) => 0,
@@ -163,24 +169,24 @@ impl Bucket {
         }
     }
 
-    fn filling(&self) -> Filling {
+    fn refill_times(&self) -> RefillTimes {
         let interval = self.interval_nanos.load(Ordering::Acquire);
-        Filling {
+        RefillTimes {
             interval,
             fill: interval.saturating_mul(u64::from(self.burst.load(Ordering::Acquire))),
         }
     }
 
-    fn holds(&self, quota: &Quota) -> bool {
+    fn uses_quota(&self, quota: &Quota) -> bool {
         self.interval_nanos.load(Ordering::Acquire) == quota.interval_nanos()
             && self.burst.load(Ordering::Acquire) == quota.burst().get()
     }
 
-    /// The caller holds the lock.
+    /// Converts the state to a new quota. The caller holds the lock.
     #[cold]
     fn adopt(&self, quota: &Quota, now: Moment) {
-        let old = self.filling();
-        let new = Filling {
+        let old = self.refill_times();
+        let new = RefillTimes {
             interval: quota.interval_nanos(),
             fill: quota.fill_nanos(),
         };
@@ -188,24 +194,24 @@ impl Bucket {
             let at = at.map_or(0, Nanos::as_u64);
             Ok::<_, ()>(((), Nanos::from(convert(at, old, new, now.as_nanos()))))
         };
-        // The closure never fails, so neither does the exchange.
+        // The closure never fails.
         let _ = self.full_at.measure_and_replace(&NotKeyed::NonKey, rewrite);
         self.interval_nanos.store(new.interval, Ordering::Release);
         self.burst.store(quota.burst().get(), Ordering::Release);
     }
 }
 
-/// A quota in nanoseconds: for one admission, and for all of the burst.
+/// A quota as refill times in nanoseconds: for one token, and for the whole burst.
 #[derive(Clone, Copy)]
-struct Filling {
+struct RefillTimes {
     interval: u64,
     fill: u64,
 }
 
-/// The moment of being full under `new`, where it was `full_at` under `old`: the admissions left
-/// stay the same, rounded down, but for those above the new burst. What is owed stays owed, and
-/// takes no longer than it would have.
-fn convert(full_at: u64, old: Filling, new: Filling, now: u64) -> u64 {
+/// Converts `full_at` from the `old` quota to the `new` one. The remaining tokens carry over,
+/// rounded down and capped at the new burst. Debt carries over too, but never takes longer to
+/// repay.
+fn convert(full_at: u64, old: RefillTimes, new: RefillTimes, now: u64) -> u64 {
     let scale = |nanos: u64| {
         let scaled = u128::from(nanos) * u128::from(new.interval) / u128::from(old.interval.max(1));
         u64::try_from(scaled).unwrap_or(u64::MAX)
@@ -217,12 +223,12 @@ fn convert(full_at: u64, old: Filling, new: Filling, now: u64) -> u64 {
         .saturating_add(scale(owed).min(owed))
 }
 
-type Limiter<'a> = RateLimiter<NotKeyed, Kept<'a>, CallClock, NoOpMiddleware<Nanos>>;
+type Limiter<'a> = RateLimiter<NotKeyed, BorrowedState<'a>, CallClock, NoOpMiddleware<Nanos>>;
 
-/// The bucket's word, lent to a limiter for one decision.
-struct Kept<'a>(&'a InMemoryState);
+/// Lends the bucket's state to a limiter for one decision.
+struct BorrowedState<'a>(&'a InMemoryState);
 
-impl StateStore for Kept<'_> {
+impl StateStore for BorrowedState<'_> {
     type Key = NotKeyed;
 
     fn measure_and_replace<T, F, E>(&self, key: &NotKeyed, decide: F) -> Result<T, E>
@@ -233,17 +239,17 @@ impl StateStore for Kept<'_> {
     }
 }
 
-/// Reads zero once, for the limiter's birth, and the caller's present from then on.
+/// Returns zero to the limiter's constructor, and the caller's time afterwards.
 struct CallClock {
-    born: Cell<bool>,
+    was_read: Cell<bool>,
     now: Nanos,
 }
 
 impl CallClock {
     fn at(now: Moment) -> Self {
         CallClock {
-            born: Cell::new(false),
-            now: word(now),
+            was_read: Cell::new(false),
+            now: to_nanos(now),
         }
     }
 }
@@ -252,7 +258,7 @@ impl Clock for CallClock {
     type Instant = Nanos;
 
     fn now(&self) -> Nanos {
-        if self.born.replace(true) {
+        if self.was_read.replace(true) {
             self.now
         } else {
             Nanos::new(0)
@@ -260,7 +266,7 @@ impl Clock for CallClock {
     }
 }
 
-fn word(at: Moment) -> Nanos {
+fn to_nanos(at: Moment) -> Nanos {
     Nanos::new(at.as_nanos())
 }
 
@@ -268,10 +274,9 @@ fn word(at: Moment) -> Nanos {
 mod tests {
     use super::*;
 
-    /// The recipe above leans on this; a release of governor that reads the clock more often, or
-    /// less, fails here and not in production.
+    /// `CallClock` depends on this, so a `governor` release that changes it must fail here.
     #[test]
-    fn a_limiter_reads_its_clock_once_when_made_and_once_a_check() {
+    fn limiter_reads_its_clock_once_on_creation_and_once_per_check() {
         struct Counting(Cell<u32>);
         impl Clock for &Counting {
             type Instant = Nanos;

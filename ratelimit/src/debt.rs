@@ -1,8 +1,8 @@
-//! A bucket charged afterwards: for bytes and other costs known only when the work is done.
+//! A bucket for costs that are known only afterwards, such as response bytes.
 //!
-//! One is admitted while the bucket is not overdrawn, and charged whatever it cost; the next wait
-//! until that is paid back. `governor` has neither debits nor refunds. The state is one word: the
-//! moment at which all that was charged will be paid.
+//! A request is admitted while the bucket is not overdrawn, and is then charged its cost. Later
+//! requests wait until the debt is repaid. `governor` supports neither debits nor refunds. The
+//! state is one word: the time at which all charges will be repaid.
 
 use std::num::NonZeroU64;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,8 +11,8 @@ use std::time::Duration;
 use crate::decision::{Reason, Rejection};
 use crate::moment::{Moment, nanos};
 
-/// The most that is owed beyond the burst: one enormous answer should calm its maker, not shut
-/// him out for longer than an operator looks at a graph.
+/// The largest debt beyond the burst. One huge response should slow its client down, not lock it
+/// out.
 const DEBT_MAX: Duration = Duration::from_secs(60);
 
 const SECOND_NANOS: u128 = 1_000_000_000;
@@ -24,10 +24,10 @@ pub struct Debt {
 }
 
 impl Debt {
-    /// Whether one may go on: what is owed fits in `burst` units at `per_second` units.
+    /// Admits a request if the debt is at most `burst` units, repaid at `per_second`.
     ///
     /// # Errors
-    /// A [`Rejection`] with the time until it does.
+    /// A [`Rejection`] with the time until it is.
     pub fn check(&self, per_second: NonZeroU64, burst: u64, now: Moment) -> Result<(), Rejection> {
         let owed = self.owed(now);
         let free = Duration::from_nanos(cost_nanos(burst, per_second));
@@ -40,7 +40,7 @@ impl Debt {
         })
     }
 
-    /// Charges what it cost, in units.
+    /// Charges `cost` units.
     pub fn charge(&self, cost: u64, per_second: NonZeroU64, burst: u64, now: Moment) {
         self.reserve(cost, per_second, burst, now);
     }
@@ -56,7 +56,7 @@ impl Debt {
             added = price.min(ceiling - start);
             Some(start + added)
         };
-        // The closure always answers, so the update cannot fail.
+        // The closure always returns a value, so the update cannot fail.
         let _ = self
             .paid_at
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, pay);
@@ -71,7 +71,7 @@ impl Debt {
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, refund);
     }
 
-    /// The time in which all will be paid.
+    /// The time until the debt is repaid.
     #[must_use]
     pub fn owed(&self, now: Moment) -> Duration {
         Moment::from_nanos(self.paid_at.load(Ordering::Relaxed)).since(now)

@@ -1,4 +1,4 @@
-//! The outcome of asking: a permit, or when to come back and why.
+//! The result of an admission check: a permit, or a rejection with a retry delay.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,20 +6,20 @@ use std::time::Duration;
 use crate::inflight::{InFlight, Permit};
 use crate::moment::Moment;
 
-/// Which limit rejected; a closed set, fit for labels.
+/// Which limit rejected a request. The set is fixed, so it can be a metric label.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Reason {
-    /// Too often.
+    /// The rate limit.
     Rate,
-    /// Too many at once.
+    /// The concurrency limit.
     InFlight,
-    /// Too much was used before.
+    /// The debt from earlier requests.
     Debt,
     /// A breaker is open.
     BreakerOpen,
-    /// A breaker is half-open and its probes are under way.
+    /// A breaker is half-open, and all its probes are taken.
     BreakerHalfOpen,
-    /// A breaker is ramping up, and the lot fell on this one.
+    /// A breaker is ramping up, and did not select this request.
     BreakerRamp,
 }
 
@@ -38,26 +38,26 @@ impl Reason {
     }
 }
 
-/// Not now.
+/// A rejected request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rejection {
-    /// When to come back: no promise, but spread over those who were refused.
+    /// When to retry. The delays of rejected requests are staggered, and guarantee nothing.
     pub retry_after: Duration,
-    /// What was short.
+    /// The limit that rejected it.
     pub reason: Reason,
 }
 
-/// What was decided.
+/// The result of [`decide`].
 #[derive(Debug)]
 pub enum Decision {
-    /// Go on; hold the permit while at it.
+    /// The request is admitted. Hold the permit while it runs.
     Admit(Permit),
-    /// Come back later.
+    /// The request is rejected.
     Reject(Rejection),
 }
 
-/// Asks a bound on how many at once, if there is one, and then `rate`. The permit comes first, since
-/// it can be given back: nothing is taken out of a bucket for one who is rejected.
+/// Checks the concurrency limit, if any, and then `rate`. The permit is taken first because it can
+/// be returned, so a rejected request uses no token.
 #[must_use]
 pub fn decide(
     in_flight: Option<(&Arc<InFlight>, u32)>,

@@ -1,15 +1,15 @@
-//! Rates that hold over several processes together.
+//! Rate limits that several processes enforce together.
 //!
-//! Each process keeps the *whole* bucket of a key and decides by itself, at once. It tells the others
-//! what it has admitted, and takes out of its own bucket what they tell, below empty if need be. So
-//! nothing is allotted and nobody is asked: a client of one process has the whole rate there from its
-//! first request, and over time the sum is the rate. What several admit before they have heard of
-//! each other (a burst each at most) is owed, and refused afterwards.
+//! Each process keeps the *whole* bucket of a key and decides locally. It reports what it admitted
+//! to its peers, and deducts what they report, going into debt if necessary. A client of one
+//! process thus gets the full rate from its first request, and over time the total matches the
+//! rate. Before their reports arrive, the processes can admit up to a burst each, which is repaid
+//! by later rejections.
 //!
-//! A process that is out of touch keeps to an equal part of each quota.
+//! A process that has lost contact with its peers uses an equal share of each quota.
 //!
-//! Bounds: buckets as [`Keyed`]; what is untold is noted only while in touch, and whoever renews that
-//! takes it away. It does not know how anything is told.
+//! [`Keyed`] limits the number of buckets. Unreported usage is recorded only while in contact, and
+//! the caller that renews the contact also collects it. The transport is up to the caller.
 
 use std::cmp::Reverse;
 use std::num::NonZeroU32;
@@ -25,16 +25,16 @@ use crate::keyed::Keyed;
 use crate::moment::Moment;
 use crate::quota::Quota;
 
-/// Bursts that a bucket may owe, for each process: its own, and as much again that came back while
-/// word of it was on its way. More is a backlog or a fault, and must not lock a client out for long.
+/// A bucket's debt limit, in bursts per process: one, and another that refilled while the report
+/// was in transit. More means a backlog or a bug, and must not lock a client out for long.
 const BURSTS_OWED_MAX: u64 = 2;
 
-/// The name of a bucket, the same in every process.
+/// Identifies a bucket across processes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct GlobalKey {
-    /// Stands for the rule.
+    /// Identifies the rule.
     pub rule: u64,
-    /// Stands for the values of its key fields.
+    /// Identifies the values of its key fields.
     pub fields: u128,
 }
 
@@ -46,42 +46,43 @@ impl GlobalKey {
     }
 }
 
-/// What one process has admitted under one key since it last told.
+/// What one process has admitted for one key since its last report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Spent {
-    /// Of which bucket.
+    /// The bucket.
     pub key: GlobalKey,
-    /// By which quota: who hears of it need not have the rule yet.
+    /// The quota, included because the receiver may not have the rule yet.
     pub quota: Quota,
-    /// How many.
+    /// The number of admissions.
     pub count: u32,
 }
 
-/// One process's buckets of all such rates.
+/// One process's buckets for all shared rate limits.
 #[derive(Debug)]
 pub struct Global {
     processes: NonZeroU32,
     buckets: Keyed<Bucket>,
-    untold: DashMap<GlobalKey, (Quota, u32), RandomState>,
+    unreported: DashMap<GlobalKey, (Quota, u32), RandomState>,
     in_touch_until: AtomicU64,
 }
 
 impl Global {
-    /// One of so many `processes`, out of touch, with room for `keys_max` keys.
+    /// Creates the state for one of `processes`, with up to `keys_max` keys. It starts out of
+    /// contact.
     #[must_use]
     pub fn new(processes: NonZeroU32, keys_max: usize) -> Self {
         Global {
             processes,
             buckets: Keyed::new(keys_max),
-            untold: DashMap::default(),
+            unreported: DashMap::default(),
             in_touch_until: AtomicU64::new(0),
         }
     }
 
-    /// Takes one admission out.
+    /// Takes one token.
     ///
     /// # Errors
-    /// A [`Rejection`] when the bucket is empty; `noise` spreads its hint.
+    /// A [`Rejection`] if the bucket is empty. `noise` adds jitter to its retry delay.
     pub fn check(
         &self,
         key: GlobalKey,
@@ -94,12 +95,12 @@ impl Global {
             return bucket.check(&quota.part(self.processes), now, noise);
         }
         bucket.check(quota, now, noise)?;
-        let mut untold = self.untold.entry(key).or_insert((*quota, 0));
-        *untold = (*quota, untold.1.saturating_add(1));
+        let mut unreported = self.unreported.entry(key).or_insert((*quota, 0));
+        *unreported = (*quota, unreported.1.saturating_add(1));
         Ok(())
     }
 
-    /// How many admissions this process has left for a key. Takes none.
+    /// The number of tokens that this process has left for a key.
     #[must_use]
     pub fn available(&self, key: GlobalKey, quota: &Quota, now: Moment) -> u64 {
         match self.buckets.peek(&key.local()) {
@@ -109,11 +110,11 @@ impl Global {
         }
     }
 
-    /// Takes away what was admitted since the last call: the `most` keys that have spent the greatest
-    /// part of their rate. The others have counted here alone.
+    /// Returns and clears the usage since the last call. Only the `most` keys that used the largest
+    /// share of their rate are returned; the others count only locally.
     pub fn tell(&self, most: usize) -> Vec<Spent> {
         let mut all = Vec::new();
-        self.untold.retain(|&key, &mut (quota, count)| {
+        self.unreported.retain(|&key, &mut (quota, count)| {
             all.push(Spent { key, quota, count });
             false
         });
@@ -124,29 +125,29 @@ impl Global {
         all
     }
 
-    /// Takes out what another process has told.
+    /// Deducts the usage that a peer reported.
     pub fn hear(&self, spent: &Spent, now: Moment) {
         let make = || Bucket::new(&spent.quota);
-        // Without room it is not heard: a shared bucket for each rule of others' would have no bound.
+        // Drop the report if the map is full. Overflow buckets for peers' rules would be unbounded.
         if let Ok(bucket) = self.buckets.own(&spent.key.local(), now, make) {
             let bursts = BURSTS_OWED_MAX * u64::from(self.processes.get());
             bucket.charge(spent.nanos(), bursts, now);
         }
     }
 
-    /// Says until when this process may count on hearing the others, and on being heard.
+    /// Sets until when this process counts as in contact with its peers.
     pub fn keep_in_touch(&self, until: Moment) {
         self.in_touch_until
             .store(until.as_nanos(), Ordering::Relaxed);
     }
 
-    /// Whether whole quotas hold, and not parts.
+    /// Whether it is in contact, and so uses whole quotas instead of its share.
     #[must_use]
     pub fn is_in_touch(&self, now: Moment) -> bool {
         now.as_nanos() < self.in_touch_until.load(Ordering::Relaxed)
     }
 
-    /// The buckets, to be counted and swept.
+    /// The buckets, for counting and sweeping.
     #[must_use]
     pub fn buckets(&self) -> &Keyed<Bucket> {
         &self.buckets
@@ -154,7 +155,7 @@ impl Global {
 }
 
 impl Spent {
-    /// The time in which it comes back.
+    /// The time that these tokens take to refill.
     fn nanos(&self) -> u64 {
         self.quota
             .interval_nanos()

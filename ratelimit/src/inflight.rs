@@ -1,13 +1,12 @@
-//! How many at once: a count of held permits, each given back when it is dropped, and the line of
-//! those who wait for one.
+//! A concurrency limit: counts the permits in use, and queues requests that wait for one.
 //!
-//! The maximum is an argument, so that a reload moves it with every permit still counted. A lower
-//! one takes none back: it admits nobody until enough have finished.
+//! The maximum is an argument, so a reload can change it while permits are held. Lowering it
+//! revokes none; it admits nothing until enough have been released.
 //!
-//! Permits held and places taken in the line are one number, changed in one step: whoever gives a
-//! permit back sees who waits, and nobody begins to wait beside a free permit. The line is served
-//! in the order of arrival, by whoever gives a permit back; newcomers do not overtake it. A line
-//! exists once somebody has waited in it, and holds at most what whoever joins allows.
+//! Permits and queue entries are counted in one atomic word, so a release always sees the waiters,
+//! and no request waits while a permit is free. The releasing thread serves the queue in arrival
+//! order, and `join` does not overtake it. The queue is allocated on first use, and each caller
+//! passes its length limit.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -21,25 +20,25 @@ use crate::decision::{Reason, Rejection};
 use crate::moment::Moment;
 use crate::spread::Spread;
 
-/// How long one permit is taken to be held when a refused caller is told to come back: there is
-/// no measure of it here, and Retry-After counts in seconds anyway.
-const TURN_NANOS: u64 = 1_000_000_000;
+/// The assumed duration of a request, for retry delays. It is not measured here, and `Retry-After`
+/// is in whole seconds anyway.
+const ASSUMED_HOLD_NANOS: u64 = 1_000_000_000;
 
-/// One place in the line; permits held are counted below it.
-const PLACE: u64 = 1 << 32;
+/// One waiter in `counts`. The lower bits count permits.
+const ONE_WAITER: u64 = 1 << 32;
 
-/// A count of permits held, and a line.
+/// The state of a concurrency limit: its permits and its queue.
 #[derive(Debug, Default)]
 pub struct InFlight {
-    /// Permits in the lower half, places in the upper.
+    /// Permits in the lower 32 bits, and waiters in the upper.
     counts: AtomicU64,
     spread: Spread,
-    line: OnceLock<Box<Mutex<Line>>>,
+    queue: OnceLock<Box<Mutex<WaitQueue>>>,
 }
 
-/// Those who wait, the longest first.
+/// The waiters, oldest first.
 #[derive(Debug, Default)]
-struct Line {
+struct WaitQueue {
     next: u64,
     waiting: VecDeque<Waiter>,
 }
@@ -56,20 +55,20 @@ impl fmt::Debug for Waiter {
     }
 }
 
-/// What came of joining.
+/// The result of [`InFlight::join`].
 #[derive(Debug)]
 pub enum Joined {
-    /// Go on.
+    /// A permit was free.
     Now(Permit),
-    /// Wait to be called.
+    /// The request is queued, and its callback will receive the permit.
     Later(Place),
 }
 
 impl InFlight {
-    /// Takes a permit, if fewer than `max` are held. With a `max` of zero nobody is admitted.
+    /// Takes a permit if fewer than `max` are held. A `max` of zero admits nothing.
     ///
     /// # Errors
-    /// A [`Rejection`] when they are; `noise` spreads its hint.
+    /// A [`Rejection`] at the limit. `noise` adds jitter to its retry delay.
     pub fn acquire(
         self: &Arc<Self>,
         max: u32,
@@ -83,12 +82,14 @@ impl InFlight {
         }
     }
 
-    /// Takes a permit if one is free and nobody waits, else a place in the line, where fewer than
-    /// `places` are taken. Whoever has a place is handed the permit by what `call` makes, once, by
-    /// whichever thread gives one back; it must not wait. Nothing is made for who is let in at once.
+    /// Takes a permit if one is free and the queue is empty. Otherwise joins the queue, which holds
+    /// at most `places` waiters.
+    ///
+    /// `call` builds the callback, and runs only if the request is queued. The callback receives
+    /// the permit on the thread that releases one, and must not block.
     ///
     /// # Errors
-    /// A [`Rejection`] when the line is full.
+    /// A [`Rejection`] if the queue is full.
     pub fn join<C: FnOnce(Permit) + Send + 'static>(
         self: &Arc<Self>,
         (max, places): (u32, u32),
@@ -101,33 +102,33 @@ impl InFlight {
         if self.update(take).is_ok() {
             return Ok(Joined::Now(Permit(Some(Arc::clone(self)))));
         }
-        let mut line = self.line.get_or_init(Box::default).lock();
-        // Whoever gives a permit back from here on waits for the lock and finds the place taken.
+        let mut queue = self.queue.get_or_init(Box::default).lock();
+        // From here on, a release waits for the lock and then finds this waiter.
         let step = |counts: u64| {
             if is_free(counts) {
                 Some(counts + 1)
             } else if waiting(counts) < places {
-                Some(counts + PLACE)
+                Some(counts + ONE_WAITER)
             } else {
                 None
             }
         };
         let Ok(before) = self.update(step) else {
-            drop(line);
+            drop(queue);
             return Err(self.reject(max, now, noise));
         };
         if is_free(before) {
             return Ok(Joined::Now(Permit(Some(Arc::clone(self)))));
         }
-        let number = line.next;
-        line.next += 1;
-        line.waiting.push_back(Waiter {
+        let number = queue.next;
+        queue.next += 1;
+        queue.waiting.push_back(Waiter {
             number,
             max,
             call: Box::new(call()),
         });
-        drop(line);
-        // A raised maximum is noticed by whoever comes next.
+        drop(queue);
+        // The maximum may have been raised, which only a new request can notice.
         if held(before) < max {
             self.serve();
         }
@@ -137,13 +138,13 @@ impl InFlight {
         }))
     }
 
-    /// The answer to one for whom there is no permit, or none in time.
+    /// The rejection for a request that got no permit, or none in time.
     pub fn reject(&self, max: u32, now: Moment, noise: u64) -> Rejection {
         Rejection {
             retry_after: self.spread.next(
                 now,
-                Duration::from_nanos(TURN_NANOS),
-                TURN_NANOS / u64::from(max.max(1)),
+                Duration::from_nanos(ASSUMED_HOLD_NANOS),
+                ASSUMED_HOLD_NANOS / u64::from(max.max(1)),
                 noise,
             ),
             reason: Reason::InFlight,
@@ -156,7 +157,7 @@ impl InFlight {
         held(self.counts.load(Ordering::Relaxed))
     }
 
-    /// How many wait.
+    /// How many requests are queued.
     #[must_use]
     pub fn waiting(&self) -> u32 {
         waiting(self.counts.load(Ordering::Relaxed))
@@ -167,45 +168,45 @@ impl InFlight {
             .fetch_update(Ordering::AcqRel, Ordering::Acquire, step)
     }
 
-    fn give_back(self: &Arc<Self>) {
+    fn release(self: &Arc<Self>) {
         let before = self.counts.fetch_sub(1, Ordering::AcqRel);
         if waiting(before) > 0 {
             self.serve();
         }
     }
 
-    /// Hands out what is free to those who wait.
+    /// Gives free permits to the waiters.
     #[cold]
     fn serve(self: &Arc<Self>) {
         while let Some(call) = self.next_served() {
-            // Not under the lock: a permit that nobody takes any more comes back at once.
+            // Outside the lock: if the waiter is gone, the permit is released at once.
             call(Permit(Some(Arc::clone(self))));
         }
     }
 
     fn next_served(&self) -> Option<Box<dyn FnOnce(Permit) + Send>> {
-        let mut line = self.line.get()?.lock();
-        let max = line.waiting.front()?.max;
-        let take = |counts: u64| (held(counts) < max).then(|| counts + 1 - PLACE);
+        let mut queue = self.queue.get()?.lock();
+        let max = queue.waiting.front()?.max;
+        let take = |counts: u64| (held(counts) < max).then(|| counts + 1 - ONE_WAITER);
         self.update(take).ok()?;
-        line.waiting.pop_front().map(|first| first.call)
+        queue.waiting.pop_front().map(|first| first.call)
     }
 }
 
 fn held(counts: u64) -> u32 {
-    u32::try_from(counts % PLACE).unwrap_or(u32::MAX)
+    u32::try_from(counts % ONE_WAITER).unwrap_or(u32::MAX)
 }
 
 fn waiting(counts: u64) -> u32 {
-    u32::try_from(counts / PLACE).unwrap_or(u32::MAX)
+    u32::try_from(counts / ONE_WAITER).unwrap_or(u32::MAX)
 }
 
-/// The right to be in flight; dropping it gives it back. Not `Clone`: it is counted once.
+/// The right to run one request, released on drop.
 #[derive(Debug)]
 pub struct Permit(Option<Arc<InFlight>>);
 
 impl Permit {
-    /// A permit of what has no limit.
+    /// A permit that counts against no limit.
     #[must_use]
     pub const fn unlimited() -> Self {
         Permit(None)
@@ -215,12 +216,12 @@ impl Permit {
 impl Drop for Permit {
     fn drop(&mut self) {
         if let Some(counted) = &self.0 {
-            counted.give_back();
+            counted.release();
         }
     }
 }
 
-/// A place in a line; dropping it leaves the line. Whoever was called already has left it.
+/// A position in the queue. Dropping it leaves the queue, unless the callback has already run.
 #[derive(Debug)]
 pub struct Place {
     of: Arc<InFlight>,
@@ -229,19 +230,19 @@ pub struct Place {
 
 impl Drop for Place {
     fn drop(&mut self) {
-        let Some(line) = self.of.line.get() else {
+        let Some(queue) = self.of.queue.get() else {
             return;
         };
-        let mut line = line.lock();
+        let mut queue = queue.lock();
         let numbered = |waiter: &Waiter| waiter.number;
-        let Ok(at) = line.waiting.binary_search_by_key(&self.number, numbered) else {
+        let Ok(at) = queue.waiting.binary_search_by_key(&self.number, numbered) else {
             return;
         };
-        let left = line.waiting.remove(at);
-        self.of.counts.fetch_sub(PLACE, Ordering::AcqRel);
-        drop(line);
-        drop(left); // what its call holds may have a drop of its own
-        // Who is first now may have a higher maximum.
+        let left = queue.waiting.remove(at);
+        self.of.counts.fetch_sub(ONE_WAITER, Ordering::AcqRel);
+        drop(queue);
+        drop(left); // Outside the lock, because dropping the callback runs the caller's code.
+        // The new first waiter may have a higher maximum.
         if at == 0 && self.of.waiting() > 0 {
             self.of.serve();
         }

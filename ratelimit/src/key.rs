@@ -1,22 +1,22 @@
-//! The name of one counted thing: a rule and the values of its key fields, as bytes.
+//! The key of one counter: a rule and the values of its key fields, as bytes.
 //!
-//! Each field is preceded by its length, so that `("ab", "c")` and `("a", "bc")` differ. Keys are
-//! built on the stack; only those longer than [`INLINE`] bytes (a few names) allocate.
+//! Each field is prefixed with its length, so that `("ab", "c")` and `("a", "bc")` differ. Keys of
+//! up to [`INLINE`] bytes are built on the stack.
 
 use std::fmt;
 
-/// The room of a key without allocation: a service account's name, a namespace, a resource.
+/// Enough for a service account's name, a namespace and a resource without allocating.
 const INLINE: usize = 184;
 
-/// A rule's number, stable over reloads; its owner gives them out.
+/// A rule's ID, assigned by the caller and stable across reloads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct RuleId(u64);
 
 impl RuleId {
-    /// Bytes that a key spends on its rule.
+    /// The bytes that the ID takes in a key.
     pub(crate) const LEN: usize = 8;
 
-    /// The rule of that number.
+    /// Wraps a number.
     #[must_use]
     pub const fn new(number: u64) -> Self {
         RuleId(number)
@@ -28,7 +28,7 @@ impl RuleId {
         self.0
     }
 
-    /// The rule that a key's bytes begin with.
+    /// Reads the ID from the start of a key.
     pub(crate) fn of(bytes: &[u8]) -> Self {
         let number = bytes.first_chunk().copied().unwrap_or_default();
         RuleId(u64::from_be_bytes(number))
@@ -37,19 +37,19 @@ impl RuleId {
 
 /// A rule and the values of its key fields.
 #[derive(Clone)]
-pub struct Key(Room);
+pub struct Key(Storage);
 
 #[derive(Clone)]
-enum Room {
+enum Storage {
     Inline { bytes: [u8; INLINE], len: usize },
     Heap(Vec<u8>),
 }
 
 impl Key {
-    /// The rule's one key without fields.
+    /// Starts a key with no fields.
     #[must_use]
     pub fn new(rule: RuleId) -> Self {
-        let mut key = Key(Room::Inline {
+        let mut key = Key(Storage::Inline {
             bytes: [0; INLINE],
             len: 0,
         });
@@ -74,25 +74,25 @@ impl Key {
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         match &self.0 {
-            Room::Inline { bytes, len } => bytes.get(..*len).unwrap_or_default(),
-            Room::Heap(bytes) => bytes,
+            Storage::Inline { bytes, len } => bytes.get(..*len).unwrap_or_default(),
+            Storage::Heap(bytes) => bytes,
         }
     }
 
     fn put(&mut self, part: &[u8]) {
         match &mut self.0 {
-            Room::Heap(bytes) => bytes.extend_from_slice(part),
-            Room::Inline { bytes, len } => {
+            Storage::Heap(bytes) => bytes.extend_from_slice(part),
+            Storage::Inline { bytes, len } => {
                 let end = *len + part.len();
-                if let Some(room) = bytes.get_mut(*len..end) {
-                    room.copy_from_slice(part);
+                if let Some(target) = bytes.get_mut(*len..end) {
+                    target.copy_from_slice(part);
                     *len = end;
                     return;
                 }
                 let mut heap = Vec::with_capacity(2 * end);
                 heap.extend_from_slice(self.as_bytes());
                 heap.extend_from_slice(part);
-                self.0 = Room::Heap(heap);
+                self.0 = Storage::Heap(heap);
             }
         }
     }

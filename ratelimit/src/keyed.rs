@@ -1,13 +1,12 @@
-//! From (rule, key) to what is counted for it, with a bound on the number of keys.
+//! A bounded map from keys to buckets or other counters.
 //!
-//! An entry may be forgotten only when nothing is lost by it: it is idle (a full bucket, no permit
-//! held) and nobody else holds its `Arc`. Evicting a client's half-empty bucket would hand him a
-//! fresh burst. So when the map is full of entries in use, a new key shares one entry with all
-//! other such keys of its rule: they are limited together, and nobody is limited less.
+//! An entry is removed only if it is idle (a full bucket, no permits held) and unreferenced,
+//! because evicting a half-empty bucket would give its client a fresh burst. When the map is full
+//! of active entries, the new keys of a rule share one overflow entry and are limited together.
 //!
-//! Callers may keep an entry's `Arc` (for a connection, say) and skip the look-up; the entry stays
-//! in the map meanwhile, so that whoever looks it up finds the same. [`Keyed::sweep`] is for a
-//! timer; a full map also sweeps itself, at most once in [`SWEEP_PAUSE`].
+//! A caller may keep an entry's `Arc`, for example per connection, to skip the lookup. The entry
+//! stays in the map meanwhile. Call [`Keyed::sweep`] from a timer; a full map also sweeps itself,
+//! at most once per [`SWEEP_PAUSE`].
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -23,18 +22,18 @@ use crate::inflight::InFlight;
 use crate::key::{Key, RuleId};
 use crate::moment::{Moment, nanos};
 
-/// Keys kept at once: 50,000 nodes under five keyed rules. At some 250 bytes each, 64 MiB.
+/// The default limit: 50,000 nodes under five keyed rules. At about 250 bytes each, that is 64 MiB.
 pub const KEYS_MAX_DEFAULT: usize = 262_144;
 
-/// Between two sweeps that a full map makes by itself: one takes milliseconds.
+/// The minimum time between a full map's own sweeps, each of which takes milliseconds.
 const SWEEP_PAUSE: Duration = Duration::from_secs(1);
 
 /// Shards: a sweep locks one at a time, for about 4,096 entries of a full map (0.2 ms).
 const SHARDS: usize = 64;
 
-/// What may be kept by key.
+/// A value that a [`Keyed`] map can hold.
 pub trait Idle {
-    /// Whether a new one would answer everything the same from now on.
+    /// Whether a new value would behave the same from now on.
     fn is_idle(&self, now: Moment) -> bool;
 }
 
@@ -56,14 +55,14 @@ impl Idle for Debt {
     }
 }
 
-/// (rule, key) to `V`, bounded.
+/// A bounded map from a [`Key`] to `V`.
 #[derive(Debug)]
 pub struct Keyed<V> {
     entries: DashMap<Box<[u8]>, Arc<V>, RandomState>,
-    /// Entries, counted here since the map's own count locks every shard. At most `keys_max`.
+    /// The number of entries. The map's own `len` would lock every shard.
     keys: AtomicUsize,
     keys_max: usize,
-    /// One a rule, for keys beyond the bound; bounded by the number of rules.
+    /// One overflow entry per rule, for keys that do not fit.
     shared: DashMap<RuleId, Arc<V>, RandomState>,
     shared_hits: AtomicU64,
     swept_at: AtomicU64,
@@ -83,8 +82,8 @@ impl<V: Idle> Keyed<V> {
         }
     }
 
-    /// The key's entry, made by `make` if there is none; the rule's shared entry when there is no
-    /// room for one.
+    /// Returns the key's entry, creating it with `make` if necessary. If the map is full, returns
+    /// the rule's overflow entry.
     pub fn get(&self, key: &Key, now: Moment, make: impl FnOnce() -> V) -> Arc<V> {
         self.own(key, now, make).unwrap_or_else(|make| {
             self.shared_hits.fetch_add(1, Ordering::Relaxed);
@@ -93,7 +92,7 @@ impl<V: Idle> Keyed<V> {
         })
     }
 
-    /// The entry that [`Keyed::get`] would find, without making one.
+    /// Returns the entry that [`Keyed::get`] would find, without creating one.
     #[must_use]
     pub fn peek(&self, key: &Key) -> Option<Arc<V>> {
         let own = self.entries.get(key.as_bytes()).map(|it| Arc::clone(&it));
@@ -103,7 +102,7 @@ impl<V: Idle> Keyed<V> {
         })
     }
 
-    /// The key's own entry; `make` back when there is no room for one.
+    /// Returns the key's own entry, or gives `make` back if the map is full.
     pub(crate) fn own<F: FnOnce() -> V>(
         &self,
         key: &Key,
@@ -118,16 +117,17 @@ impl<V: Idle> Keyed<V> {
 
     #[cold]
     fn insert<F: FnOnce() -> V>(&self, key: &Key, now: Moment, make: F) -> Result<Arc<V>, F> {
-        let has_room = self.reserve() || (self.sweep_if_due(now) && self.reserve());
-        if !has_room {
+        let has_capacity = self.reserve() || (self.sweep_if_due(now) && self.reserve());
+        if !has_capacity {
             return Err(make);
         }
         Ok(match self.entries.entry(key.as_bytes().into()) {
             Entry::Occupied(found) => {
+                // Another thread inserted it first, so return the reservation.
                 self.keys.fetch_sub(1, Ordering::Relaxed);
                 Arc::clone(found.get())
             }
-            Entry::Vacant(room) => Arc::clone(&room.insert(Arc::new(make()))),
+            Entry::Vacant(vacant) => Arc::clone(&vacant.insert(Arc::new(make()))),
         })
     }
 
@@ -150,11 +150,11 @@ impl<V: Idle> Keyed<V> {
         is_due && self.sweep(now, |_| false) > 0
     }
 
-    /// Forgets idle entries, and those of rules that are `gone` whether idle or not, unless
-    /// somebody holds them. Answers how many.
+    /// Removes unreferenced entries that are idle or whose rule is `gone`, and returns their
+    /// number.
     pub fn sweep(&self, now: Moment, gone: impl Fn(RuleId) -> bool) -> usize {
         let keeps = |rule: RuleId, entry: &Arc<V>| {
-            // Nobody can take the Arc out meanwhile: its shard is locked.
+            // The shard is locked, so the `Arc` cannot be cloned from the map meanwhile.
             Arc::strong_count(entry) > 1 || !(gone(rule) || entry.is_idle(now))
         };
         let mut swept = 0;
@@ -177,13 +177,13 @@ impl<V: Idle> Keyed<V> {
         self.keys.load(Ordering::Relaxed)
     }
 
-    /// Whether no key has.
+    /// Whether no key has an entry of its own.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// How many look-ups ended at a shared entry for want of room.
+    /// How many lookups used an overflow entry because the map was full.
     #[must_use]
     pub fn shared_hits(&self) -> u64 {
         self.shared_hits.load(Ordering::Relaxed)

@@ -1,20 +1,19 @@
-//! Admission decisions: quotas, keys, costs and time.
+//! Rate limits, concurrency limits and a circuit breaker.
 //!
-//! Every function here takes the present ([`Moment`]) and its randomness as arguments, answers at
-//! once, and holds no configuration: a quota, a maximum or a breaker's policy is handed in with
-//! each question, while only what has happened is kept. So a reload needs no hand-over, and
-//! can neither refill a bucket nor forget a permit or an open breaker.
+//! Time ([`Moment`]), randomness and configuration are arguments of each call, and the types store
+//! only usage. A reload therefore needs no handover, and cannot refill a bucket, lose a permit or
+//! close a breaker.
 //!
-//! | question | answered by |
+//! | Limit | Type |
 //! | --- | --- |
-//! | how often | [`Bucket`], by GCRA |
-//! | how often, over several processes | [`Global`], told what the others have [`Spent`] |
-//! | how many at once, and who is next | [`InFlight`], handing out [`Permit`]s and [`Place`]s |
-//! | how much, known only afterwards | [`Debt`] |
-//! | whether at all | [`Breaker`] |
-//! | for whom | [`Keyed`], (rule, key) to any of these, bounded |
+//! | Request rate | [`Bucket`] |
+//! | Request rate across processes | [`Global`], which exchanges [`Spent`] reports |
+//! | Concurrency, with a queue | [`InFlight`], which issues [`Permit`]s and [`Place`]s |
+//! | Costs known only afterwards | [`Debt`] |
+//! | Circuit breaker | [`Breaker`] |
+//! | A limit per key | [`Keyed`], a bounded map |
 //!
-//! It knows neither HTTP nor who a user is, and nothing in it is `async`.
+//! The crate knows nothing of HTTP or users, and has no `async` code.
 
 mod breaker;
 mod bucket;

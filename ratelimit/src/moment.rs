@@ -1,12 +1,12 @@
-//! Points in time as one word: nanoseconds since the process's epoch.
+//! Monotonic time as a `u64`: nanoseconds since the process's epoch, enough for 584 years.
 //!
-//! Buckets keep such words in atomics over reloads, so all of a process must count from one
-//! [`Epoch`]. A word lasts 584 years. Wall-clock time does not appear.
+//! Buckets store these values in atomics and keep them across reloads, so a process must use a
+//! single [`Epoch`].
 
 use std::ops::Add;
 use std::time::{Duration, Instant};
 
-/// Where a process counts its [`Moment`]s from; made once, then copied.
+/// The origin of a process's [`Moment`]s. Create it once and copy it.
 #[derive(Clone, Copy, Debug)]
 pub struct Epoch(Instant);
 
@@ -23,7 +23,7 @@ impl Epoch {
         Moment::ZERO + at.saturating_duration_since(self.0)
     }
 
-    /// The instant of a moment, where the platform's clock reaches so far.
+    /// Converts a moment to an instant, or `None` if the platform cannot represent it.
     #[must_use]
     pub fn instant(self, at: Moment) -> Option<Instant> {
         self.0.checked_add(Duration::from_nanos(at.0))
@@ -38,7 +38,7 @@ impl Moment {
     /// The epoch itself.
     pub const ZERO: Moment = Moment(0);
 
-    /// So many nanoseconds after the epoch.
+    /// The moment `nanos` after the epoch.
     #[must_use]
     pub const fn from_nanos(nanos: u64) -> Self {
         Moment(nanos)
@@ -50,7 +50,7 @@ impl Moment {
         self.0
     }
 
-    /// How long after `earlier` this is; zero when it is not.
+    /// The time since `earlier`, or zero if that is later.
     #[must_use]
     pub fn since(self, earlier: Moment) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
@@ -60,7 +60,7 @@ impl Moment {
 impl Add<Duration> for Moment {
     type Output = Moment;
 
-    /// Saturates at the end of the word.
+    /// Saturates at `u64::MAX` nanoseconds.
     fn add(self, span: Duration) -> Moment {
         Moment(self.0.saturating_add(nanos(span)))
     }

@@ -1,31 +1,29 @@
-//! How often something may happen: a rate, and how much of it may be saved up.
+//! A rate with a burst.
 //!
-//! `Quota::new(10, 1 s, 20)` lets ten a second pass in the long run, and twenty at once after a
-//! pause of two seconds. The same average with a burst of one spaces them 100 ms apart. Rates are
-//! kept as the whole nanoseconds between two admissions, so a rate that does not divide a second
-//! (three a second) is met to a part in 10^8; [`Quota::new`] refuses those met to less than one
-//! in a hundred.
+//! `Quota::new(10, 1 s, 20)` admits ten requests per second on average, and twenty at once after a
+//! pause of two seconds. With a burst of one, it spaces them 100 ms apart. The interval between
+//! tokens is stored in whole nanoseconds, and [`Quota::new`] rejects rates for which that rounding
+//! could exceed 1 %.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
 
 use crate::moment::nanos;
 
-/// The shortest time between two admissions: below it, rounding to nanoseconds would cost more
-/// than one per cent of accuracy.
+/// The shortest interval between tokens. Below it, rounding could cost more than 1 %.
 const INTERVAL_MIN: Duration = Duration::from_nanos(100);
 
-/// The longest time an empty bucket may take to fill: a month. Longer ones are a mistake in a
-/// unit, and the bound keeps every sum of nanoseconds far from the end of its word.
+/// The longest time for an empty bucket to fill. More is probably a mistaken unit, and the limit
+/// keeps sums of nanoseconds from overflowing.
 const FILL_MAX: Duration = Duration::from_secs(31 * 24 * 60 * 60);
 
-/// Why a quota is not one.
+/// Why a quota is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum QuotaError {
     /// More than ten million a second.
     #[error("rate is above 10 million a second: give a smaller one, or no limit")]
     TooFast,
-    /// Filling the burst would take more than a month, or the period is none.
+    /// Filling the burst would take more than 31 days.
     #[error("burst takes more than 31 days to fill: give a higher rate or a smaller burst")]
     TooSlow,
 }
@@ -38,18 +36,18 @@ pub struct Quota {
 }
 
 impl Quota {
-    /// `count` in each `period` in the long run, at most `burst` at once.
+    /// `count` per `period` on average, and at most `burst` at once.
     ///
     /// # Errors
-    /// [`QuotaError`] when the rate lies outside what the arithmetic keeps exact.
+    /// [`QuotaError`] if the rate is out of range.
     pub fn new(count: NonZeroU32, period: Duration, burst: NonZeroU32) -> Result<Self, QuotaError> {
         Quota::every(period / count.get(), burst)
     }
 
-    /// One each `interval` in the long run, at most `burst` at once.
+    /// One per `interval` on average, and at most `burst` at once.
     ///
     /// # Errors
-    /// As [`Quota::new`].
+    /// As for [`Quota::new`].
     pub fn every(interval: Duration, burst: NonZeroU32) -> Result<Self, QuotaError> {
         if interval < INTERVAL_MIN {
             return Err(QuotaError::TooFast);
@@ -66,15 +64,15 @@ impl Quota {
         })
     }
 
-    /// `count` a second in the long run, at most `burst` at once.
+    /// `count` per second on average, and at most `burst` at once.
     ///
     /// # Errors
-    /// As [`Quota::new`].
+    /// As for [`Quota::new`].
     pub fn per_second(count: NonZeroU32, burst: NonZeroU32) -> Result<Self, QuotaError> {
         Quota::new(count, Duration::from_secs(1), burst)
     }
 
-    /// The time in which one admission comes back.
+    /// The time that one token takes to refill.
     #[must_use]
     pub fn interval(&self) -> Duration {
         self.gcra.replenish_interval()
@@ -86,8 +84,8 @@ impl Quota {
         self.gcra.burst_size()
     }
 
-    /// One of so many equal parts, with a burst of one at least; the whole where a part would take
-    /// more than a month to fill.
+    /// One of `of` equal shares, with a burst of at least one. Returns the whole quota if the share
+    /// would take too long to fill.
     pub(crate) fn part(&self, of: NonZeroU32) -> Quota {
         let burst = NonZeroU32::new(self.burst().get() / of).unwrap_or(NonZeroU32::MIN);
         Quota::every(self.interval().saturating_mul(of.get()), burst).unwrap_or(*self)
@@ -98,7 +96,8 @@ impl Quota {
         nanos(self.interval())
     }
 
-    /// Nanoseconds in which an empty bucket fills; the constructor keeps it in its word.
+    /// Nanoseconds for an empty bucket to fill. The constructor ensures that this does not
+    /// overflow.
     pub(crate) fn fill_nanos(&self) -> u64 {
         self.interval_nanos() * u64::from(self.burst().get())
     }

@@ -1,21 +1,18 @@
-//! A circuit breaker: whether requests pass at all.
+//! A circuit breaker.
 //!
 //! ```text
-//!              trip by hand, or by outcome
-//!    Closed ------------------------------> Open <------------------+
-//!       ^ ^                                  |  |                   |
-//!       | |      time of a trip by hand ran  |  | time ran out,     | a probe, or the
-//!       | |      out                         |  | tripped by        | ramp, failed
-//!       | |                                  v  v outcome           |
-//!       | +------------------------------- Ramp <--- HalfOpen ------+
-//!       |           all of it passes             probes succeeded
-//!       +--- reset, from anywhere                      ramp by hand, from anywhere
+//! Closed, Ramp -> Open       too many failures
+//! Open         -> HalfOpen   an automatic trip expires
+//! Open         -> Ramp       a manual trip expires
+//! HalfOpen     -> Ramp       all probes succeed
+//! HalfOpen     -> Open       a probe fails
+//! Ramp         -> Closed     the admitted share reaches 100 %
 //! ```
 //!
-//! Closed costs one atomic read. Only passes of the present phase are judged: an answer to a
-//! request that was let through before the trip moves nothing afterwards. The policy is an
-//! argument, so a reload changes it and forgets nothing. Outcomes are reported by whoever
-//! forwards; a breaker tripped by hand alone never needs any.
+//! An operator can trip, ramp or reset it in any phase. While it is closed, admission takes no
+//! lock. The outcome of a request that was admitted in an earlier phase is ignored. The policy is
+//! an argument, so a reload changes it without losing state. A breaker that is only tripped
+//! manually needs no outcomes.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
@@ -31,49 +28,48 @@ mod window;
 pub use policy::{BreakerPolicy, FailureRatio, Percent, Ramp};
 use window::Window;
 
-/// What the refused are told when nobody can say when it will close: soon enough to notice a
-/// reset, which no client is told of.
-const HINT: Duration = Duration::from_secs(5);
+/// The retry delay while a trip has no end time. It is short, so that clients notice a reset.
+const RETRY_AFTER_INDEFINITE: Duration = Duration::from_secs(5);
 
 const ALL: u64 = Percent::ALL.basis_points();
 
 /// Why a breaker is open.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// Somebody tripped it, and said why.
+    /// Tripped manually, with the operator's reason.
     Hand(String),
-    /// So many failures came in a row.
+    /// This many consecutive requests failed.
     Consecutive(u32),
     /// Too large a share of requests failed.
     Ratio,
-    /// A probe failed, half-open.
+    /// A probe failed while the breaker was half-open.
     Probe,
 }
 
-/// What came of a request that was let through.
+/// The result of an admitted request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It worked, as far as the breaker is concerned.
+    /// The request succeeded.
     Success,
-    /// It did not.
+    /// The request failed.
     Failure,
 }
 
-/// Let through; hand it back with the [`Outcome`]. Dropping it is no outcome: a probe that is
-/// never reported is given up after the policy's `open_for`.
+/// Proof of admission, to be passed to [`Breaker::report`]. Dropping it reports nothing; an
+/// unreported probe times out after the policy's `open_for`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
 pub struct Pass {
-    /// The phase it was let through in, as a number that grows with each change.
+    /// The number of the phase in which it was issued.
     phase: u64,
 }
 
-/// See the module's diagram; each arm names its successors.
+/// The states in the module's table.
 #[derive(Clone, Debug)]
 enum Phase {
-    /// Next: `Open` (trip), `Ramp` (by hand).
+    /// Next: `Open` on a trip, or `Ramp` manually.
     Closed,
-    /// Next: `HalfOpen` or, tripped by hand, `Ramp` at `until`; `Closed` (reset).
+    /// Next: `HalfOpen` at `until`, or `Ramp` after a manual trip; `Closed` on a reset.
     Open { cause: Cause, until: Option<Moment> },
     /// Next: `Ramp` when all probes succeeded, `Open` when one failed.
     HalfOpen {
@@ -85,37 +81,37 @@ enum Phase {
     Ramp(Ramp),
 }
 
-/// The breaker's phase as it is shown.
+/// A breaker's phase, for display.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PhaseView {
-    /// All pass.
+    /// All requests are admitted.
     Closed,
-    /// None pass.
+    /// All requests are rejected.
     Open {
-        /// Why.
+        /// Why it tripped.
         cause: Cause,
-        /// For how long from now; `None` until it is reset.
+        /// The time left, or `None` if it stays open until it is reset.
         remaining: Option<Duration>,
     },
-    /// Probes pass.
+    /// Only probes are admitted.
     HalfOpen,
-    /// A share passes.
+    /// A growing share of requests is admitted.
     Ramp {
-        /// The share at present.
+        /// The current share.
         admitting: Percent,
-        /// Until all pass.
+        /// The time until all requests are admitted.
         remaining: Duration,
     },
 }
 
-/// A breaker as it is shown.
+/// A breaker's state, for display.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BreakerView {
     /// Its phase.
     pub phase: PhaseView,
-    /// For how long it has been in it.
+    /// The time spent in this phase.
     pub since: Duration,
-    /// How many it refused since it was made.
+    /// The number of requests rejected since it was created.
     pub refused: u64,
 }
 
@@ -126,14 +122,14 @@ struct State {
     window: Window,
 }
 
-/// A breaker, without its policy.
+/// The state of a circuit breaker. The policy is passed to each call.
 #[derive(Debug)]
 pub struct Breaker {
     /// Whether `state.phase` is `Closed`; written under the lock, read without.
     is_closed: AtomicBool,
-    /// Grows with each change of phase; written under the lock.
+    /// Incremented under the lock on each change of phase.
     phase_number: AtomicU64,
-    /// Failures without a success between them.
+    /// The number of consecutive failures.
     consecutive: AtomicU32,
     refused: AtomicU64,
     state: Mutex<State>,
@@ -162,10 +158,11 @@ impl Breaker {
         }
     }
 
-    /// Asks to pass. `noise` draws the lot of a ramp.
+    /// Decides whether to admit a request. During a ramp, the random `noise` selects which ones.
     ///
     /// # Errors
-    /// A [`Rejection`] while it is open, its probes are under way, or the lot fell so.
+    /// A [`Rejection`] if it is open, all probes are taken, or the ramp did not select this
+    /// request.
     pub fn admit(
         &self,
         policy: &BreakerPolicy,
@@ -175,14 +172,14 @@ impl Breaker {
         if let Some(pass) = self.pass_if_closed() {
             return Ok(pass);
         }
-        let decided = self.admit_slowly(policy, now, noise);
+        let decided = self.admit_with_lock(policy, now, noise);
         if decided.is_err() {
             self.refused.fetch_add(1, Ordering::Relaxed);
         }
         decided
     }
 
-    /// A pass while it is closed; never a probe.
+    /// Returns a pass if the breaker is closed. Never takes a probe.
     #[doc(hidden)]
     #[must_use]
     pub fn pass_if_closed(&self) -> Option<Pass> {
@@ -190,14 +187,14 @@ impl Breaker {
         self.is_closed().then_some(Pass { phase })
     }
 
-    fn admit_slowly(
+    fn admit_with_lock(
         &self,
         policy: &BreakerPolicy,
         now: Moment,
         noise: u64,
     ) -> Result<Pass, Rejection> {
         let mut state = self.state.lock();
-        self.settle_locked(&mut state, policy, now);
+        self.advance_locked(&mut state, policy, now);
         let since = state.since;
         let reject = |retry_after, reason| {
             Err(Rejection {
@@ -208,7 +205,7 @@ impl Breaker {
         match &mut state.phase {
             Phase::Closed => {}
             Phase::Open { until, .. } => {
-                let wait = until.map_or(HINT, |until| until.since(now));
+                let wait = until.map_or(RETRY_AFTER_INDEFINITE, |until| until.since(now));
                 return reject(wait, Reason::BreakerOpen);
             }
             Phase::HalfOpen {
@@ -233,26 +230,28 @@ impl Breaker {
         })
     }
 
-    /// Says what came of a request that passed.
+    /// Reports the outcome of an admitted request.
     pub fn report(&self, policy: &BreakerPolicy, pass: Pass, outcome: Outcome, now: Moment) {
         let is_current = self.phase_number.load(Ordering::Acquire) == pass.phase;
         if !is_current {
             return;
         }
-        let is_quiet = outcome == Outcome::Success && policy.ratio.is_none();
-        if is_quiet && self.is_closed.load(Ordering::Acquire) {
+        let needs_no_counting = outcome == Outcome::Success && policy.ratio.is_none();
+        if needs_no_counting && self.is_closed.load(Ordering::Acquire) {
+            // Read first, so that successes do not contend for the cache line.
             if self.consecutive.load(Ordering::Relaxed) != 0 {
                 self.consecutive.store(0, Ordering::Relaxed);
             }
             return;
         }
         let mut state = self.state.lock();
+        // The phase may have changed before the lock was taken.
         if self.phase_number.load(Ordering::Acquire) == pass.phase {
-            self.judge_locked(&mut state, policy, outcome, now);
+            self.record_outcome_locked(&mut state, policy, outcome, now);
         }
     }
 
-    fn judge_locked(
+    fn record_outcome_locked(
         &self,
         state: &mut State,
         policy: &BreakerPolicy,
@@ -302,7 +301,7 @@ impl Breaker {
         by_ratio.then_some(Cause::Ratio)
     }
 
-    /// Opens it by hand: for some time, or until it is reset or ramped.
+    /// Opens the breaker manually, for `lasting` or until it is reset or ramped.
     pub fn trip(&self, reason: String, lasting: Option<Duration>, now: Moment) {
         let phase = Phase::Open {
             cause: Cause::Hand(reason),
@@ -326,7 +325,7 @@ impl Breaker {
             return true;
         }
         let mut state = self.state.lock();
-        self.settle_locked(&mut state, policy, now);
+        self.advance_locked(&mut state, policy, now);
         match state.phase {
             Phase::Closed | Phase::Ramp(_) => true,
             Phase::Open { .. } => false,
@@ -340,21 +339,21 @@ impl Breaker {
         self.state.lock().window = Window::default();
     }
 
-    /// Closes it by hand, at once.
+    /// Closes the breaker immediately.
     pub fn reset(&self, now: Moment) {
         self.enter_locked(&mut self.state.lock(), Phase::Closed, now);
     }
 
-    /// Lets a growing share pass, from now on.
+    /// Starts admitting a growing share of requests.
     pub fn ramp(&self, ramp: Ramp, now: Moment) {
         self.enter_locked(&mut self.state.lock(), Phase::Ramp(ramp), now);
     }
 
-    /// How it stands.
+    /// The current state.
     #[must_use]
     pub fn view(&self, policy: &BreakerPolicy, now: Moment) -> BreakerView {
         let mut state = self.state.lock();
-        self.settle_locked(&mut state, policy, now);
+        self.advance_locked(&mut state, policy, now);
         let since = now.since(state.since);
         let phase = match &state.phase {
             Phase::Closed => PhaseView::Closed,
@@ -378,14 +377,14 @@ impl Breaker {
         }
     }
 
-    /// Whether all pass, as of the last time anybody asked.
+    /// Whether the breaker is closed. A ramp that has ended counts only after the next other call.
     #[must_use]
     pub fn is_closed(&self) -> bool {
         self.is_closed.load(Ordering::Acquire)
     }
 
-    /// Takes the steps that time alone brings, each at the moment it was due.
-    fn settle_locked(&self, state: &mut State, policy: &BreakerPolicy, now: Moment) {
+    /// Applies the transitions that are due by time, each dated to when it was due.
+    fn advance_locked(&self, state: &mut State, policy: &BreakerPolicy, now: Moment) {
         if let Phase::Open {
             cause,
             until: Some(until),
@@ -409,7 +408,7 @@ impl Breaker {
                 succeeded,
                 last_granted,
             } => {
-                // Probes that nobody reported on must not keep it half-open for ever.
+                // Unreported probes must not keep the breaker half-open forever.
                 if *granted > *succeeded && now.since(*last_granted) >= policy.open_for {
                     *granted = *succeeded;
                     state.since = now;
@@ -434,7 +433,7 @@ impl Breaker {
     }
 }
 
-/// The share let through, in hundredths of a per cent, so long after the ramp began.
+/// The admitted share in basis points, `elapsed` after the start of the ramp.
 fn admitting(ramp: &Ramp, elapsed: Duration) -> u64 {
     let from = ramp.from.basis_points();
     let (elapsed, over) = (nanos(elapsed), nanos(ramp.over));

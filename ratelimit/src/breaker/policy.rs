@@ -1,19 +1,19 @@
-//! By what a breaker trips, and how it lets go. Plain values; any combination is valid.
+//! When a breaker trips, and how it recovers. Every combination of values is valid.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-/// A share in per cent, from 0 to 100.
+/// A percentage from 0 to 100.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Percent(u8);
 
 impl Percent {
-    /// None of it.
+    /// Zero percent.
     pub const NONE: Percent = Percent(0);
-    /// All of it.
+    /// One hundred percent.
     pub const ALL: Percent = Percent(100);
 
-    /// The share, unless it is above 100.
+    /// Returns `None` above 100.
     #[must_use]
     pub const fn new(percent: u8) -> Option<Self> {
         if percent <= 100 {
@@ -29,50 +29,49 @@ impl Percent {
         self.0
     }
 
-    /// In hundredths of a per cent.
+    /// The value in hundredths of a percent.
     pub(super) const fn basis_points(self) -> u64 {
         self.0 as u64 * 100
     }
 }
 
-/// How a breaker closes: a share of requests passes at first, growing evenly to all of them.
+/// How a breaker closes: the admitted share of requests grows linearly to 100 %.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ramp {
     /// The share at the start.
     pub from: Percent,
-    /// Until all pass; zero closes at once.
+    /// The length of the ramp. Zero closes the breaker at once.
     pub over: Duration,
 }
 
-/// Too many failures among enough requests.
+/// A condition that trips a breaker by the share of failed requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FailureRatio {
-    /// The share of failures that trips.
+    /// The share of failures that trips the breaker.
     pub percent: Percent,
-    /// Fewer requests in the window than this say nothing.
+    /// The ratio is ignored below this number of requests.
     pub requests_min: NonZeroU32,
-    /// What is looked back upon: the running window of this length and the one before, so
-    /// between one and two lengths.
+    /// The length of a window. The current and the previous window are counted together.
     pub window: Duration,
 }
 
-/// When a breaker trips by itself, and how it lets go.
+/// When a breaker trips automatically, and how it recovers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BreakerPolicy {
-    /// Trips after so many failures without a success between them; `None` does not.
+    /// Trips after this many consecutive failures, if set.
     pub consecutive: Option<NonZeroU32>,
-    /// Trips by the share of failures; `None` does not.
+    /// Trips by the share of failures, if set.
     pub ratio: Option<FailureRatio>,
-    /// How long it stays open when it tripped by itself.
+    /// How long the breaker stays open after an automatic trip.
     pub open_for: Duration,
-    /// Half-open, so many probes must succeed.
+    /// How many probes must succeed while it is half-open.
     pub probes: NonZeroU32,
-    /// The way from half-open to closed, and from a trip by hand that ran out.
+    /// The ramp after successful probes, or after a manual trip expires.
     pub ramp: Ramp,
 }
 
 impl BreakerPolicy {
-    /// Trips by hand only, and closes at once when that runs out.
+    /// Never trips automatically, and closes at once when a manual trip expires.
     pub const BY_HAND: BreakerPolicy = BreakerPolicy {
         consecutive: None,
         ratio: None,

@@ -1,50 +1,50 @@
-//! Successes and failures of late: the running window and the one before it.
+//! Counts recent requests and failures in two fixed windows.
 
 use std::time::Duration;
 
 use super::policy::FailureRatio;
 use crate::moment::{Moment, nanos};
 
-/// What came of the requests of one window.
+/// The counts of one window.
 #[derive(Clone, Copy, Debug, Default)]
 struct Tally {
     requests: u64,
     failures: u64,
 }
 
-/// Two windows of outcomes.
+/// The current and the previous window.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Window {
-    /// Which multiple of the window's length `running` covers.
+    /// The index of the current window since the epoch.
     number: u64,
-    running: Tally,
-    last: Tally,
+    current: Tally,
+    previous: Tally,
 }
 
 impl Window {
-    /// Counts one outcome; answers whether the share of failures is now too high.
+    /// Records an outcome, and returns whether the failure ratio now trips the breaker.
     pub(super) fn count(&mut self, rule: &FailureRatio, is_failure: bool, now: Moment) -> bool {
-        self.turn(rule.window, now);
-        self.running.requests += 1;
-        self.running.failures += u64::from(is_failure);
-        let requests = self.running.requests + self.last.requests;
-        let failures = self.running.failures + self.last.failures;
+        self.rotate(rule.window, now);
+        self.current.requests += 1;
+        self.current.failures += u64::from(is_failure);
+        let requests = self.current.requests + self.previous.requests;
+        let failures = self.current.failures + self.previous.failures;
         is_failure
             && requests >= u64::from(rule.requests_min.get())
             && failures * 100 >= requests * u64::from(rule.percent.get())
     }
 
-    fn turn(&mut self, length: Duration, now: Moment) {
+    fn rotate(&mut self, length: Duration, now: Moment) {
         let number = now.as_nanos() / nanos(length).max(1);
         if number <= self.number {
-            return; // a caller whose present was read a little earlier
+            return; // The same window, or a caller that read the clock slightly earlier.
         }
-        self.last = if number == self.number + 1 {
-            self.running
+        self.previous = if number == self.number + 1 {
+            self.current
         } else {
             Tally::default()
         };
-        self.running = Tally::default();
+        self.current = Tally::default();
         self.number = number;
     }
 }

@@ -42,7 +42,7 @@ fn phase(breaker: &Breaker, now: Moment) -> PhaseView {
     breaker.view(&POLICY, now).phase
 }
 
-/// How many of 10,000 evenly spread lots pass.
+/// How many of 10,000 requests with evenly spread noise are admitted.
 fn passing(breaker: &Breaker, now: Moment) -> usize {
     (0..10_000)
         .filter(|noise| breaker.admit(&POLICY, now, *noise).is_ok())
@@ -92,7 +92,7 @@ fn a_failed_probe_opens_it_again() {
 }
 
 #[test]
-fn probes_nobody_reports_on_are_given_up() {
+fn unreported_probes_time_out() {
     let breaker = Breaker::new();
     (0..3).for_each(|_| fail(&breaker, &POLICY, at(0)));
     let _ = breaker.admit(&POLICY, at(10), 0).unwrap();
@@ -102,7 +102,7 @@ fn probes_nobody_reports_on_are_given_up() {
 }
 
 #[test]
-fn answers_to_requests_from_before_the_trip_move_nothing() {
+fn outcomes_from_before_the_trip_are_ignored() {
     let breaker = Breaker::new();
     let old: Vec<_> = (0..10)
         .map(|_| breaker.admit(&POLICY, at(0), 0).unwrap())
@@ -158,7 +158,7 @@ fn a_share_of_failures_opens_it() {
 }
 
 #[test]
-fn by_hand_it_opens_for_a_time_or_until_reset() {
+fn manual_trip_lasts_until_expiry_or_reset() {
     let breaker = Breaker::new();
     breaker.trip("runaway".to_owned(), Some(60 * SECOND), at(0));
     assert_eq!(passing(&breaker, at(59)), 0);
@@ -187,7 +187,7 @@ fn by_hand_it_opens_for_a_time_or_until_reset() {
 }
 
 #[test]
-fn debt_is_paid_before_the_next_and_ends_somewhere() {
+fn debt_delays_requests_for_a_minute_at_most() {
     let rate = NonZeroU64::new(1000).unwrap();
     let debt = Debt::default();
     debt.charge(2500, rate, 500, at(0));
@@ -201,7 +201,7 @@ fn debt_is_paid_before_the_next_and_ends_somewhere() {
 }
 
 proptest! {
-    /// The debt is what was charged less what time has paid, never below nothing.
+    /// The debt equals the charges minus the elapsed time, and is never negative.
     #[test]
     fn debt_is_integer_arithmetic(steps in prop::collection::vec((0_u64..2_000, 0_u64..3_000), 1..100)) {
         let rate = NonZeroU64::new(1000).unwrap();
@@ -218,10 +218,10 @@ proptest! {
         }
     }
 
-    /// Whatever happens, an open breaker lets nobody through before its time, and one left
-    /// alone for long enough, without failures, closes.
+    /// An open breaker admits nothing before its time, and any breaker closes after enough time
+    /// without failures.
     #[test]
-    fn left_alone_it_closes(script in prop::collection::vec((0_u64..15, 0_u8..4), 1..100)) {
+    fn breaker_closes_without_failures(script in prop::collection::vec((0_u64..15, 0_u8..4), 1..100)) {
         let breaker = Breaker::new();
         let mut now = at(0);
         let mut closed_until = None;

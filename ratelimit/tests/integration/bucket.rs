@@ -1,4 +1,4 @@
-//! The bucket against integer arithmetic: admissions left, counted in nanoseconds of refill.
+//! The token bucket, including a comparison with a simple integer model.
 
 #![expect(clippy::unwrap_used, reason = "tests fail loudly")]
 
@@ -48,7 +48,7 @@ fn a_raised_and_cut_quota_keeps_the_spent_bucket() {
 
 #[test]
 fn a_rate_cut_to_a_thousandth_grants_nothing() {
-    // By time alone, one second owed would be one admission of ten at the new rate.
+    // If only the refill time carried over, the bucket would have nine tokens at the new rate.
     let fast = per_second(1000, 1000);
     let bucket = Bucket::new(&fast);
     assert_eq!(passing(&bucket, &fast, at_ms(5), 2000), 1000);
@@ -57,7 +57,7 @@ fn a_rate_cut_to_a_thousandth_grants_nothing() {
 
 #[test]
 fn resizing_every_two_seconds_adds_no_bursts() {
-    // kubegateway.md A15: 1,000 offered a second, the limit moves between 100 and 101.
+    // 1,000 requests arrive per second while the limit alternates between 100 and 101.
     let quotas = [per_second(100, 100), per_second(101, 101)];
     let bucket = Bucket::new(&quotas[0]);
     let mut passed = 0;
@@ -96,13 +96,13 @@ fn a_changing_burst_rejects_nobody_while_admissions_are_left() {
 }
 
 #[test]
-fn a_quota_moved_to_and_fro_grants_nothing() {
+fn alternating_quotas_grant_no_tokens() {
     let quotas = [per_second(10, 1000), per_second(700, 1000)];
     let bucket = Bucket::new(&quotas[0]);
     let passed: u32 = (0..8000)
         .map(|n| passing(&bucket, &quotas[usize::from(n % 5 == 0)], at_ms(7), 1))
         .sum();
-    // Each move may cost the fraction of an admission that the other rate cannot hold.
+    // Each change may round away a fraction of a token.
     assert!((990..=1000).contains(&passed), "{passed}");
 }
 
@@ -118,7 +118,7 @@ fn a_cost_above_the_burst_counts_as_the_burst() {
 }
 
 #[test]
-fn quotas_beyond_the_arithmetic_are_refused() {
+fn out_of_range_quotas_are_rejected() {
     let one = NonZeroU32::MIN;
     let max = NonZeroU32::MAX;
     assert_eq!(Quota::per_second(max, one), Err(QuotaError::TooFast));
@@ -128,7 +128,7 @@ fn quotas_beyond_the_arithmetic_are_refused() {
 }
 
 #[test]
-fn a_herd_is_gone_within_a_minute() {
+fn thundering_herd_is_served_within_a_minute() {
     // kubernetes/kubernetes#79805: 1,000 clients start together where 100 a second are served.
     // Hints are whole seconds, so a burst of less than a second's worth would idle in between.
     let quota = per_second(100, 100);
@@ -225,7 +225,7 @@ proptest! {
                     model.pass(span);
                 }
                 Step::Resize(rate, burst) => {
-                    // The bucket learns of a quota when it is asked by it.
+                    // The bucket adopts a new quota at its next check.
                     model.resize(per_second(rate, burst));
                     let decided = bucket.check(&model.quota, now, 0);
                     prop_assert_eq!(decided.is_ok(), model.check().is_ok());
@@ -233,7 +233,7 @@ proptest! {
                 Step::Check => match (bucket.check(&model.quota, now, 0), model.check()) {
                     (Ok(()), Ok(())) => {}
                     (Err(rejection), Err(wait)) => {
-                        // The first refused is told the wait, those after him more.
+                        // The first rejection gets the exact wait, and later ones get more.
                         prop_assert!(rejection.retry_after >= wait);
                         let most = wait + Duration::from_secs(32);
                         prop_assert!(rejection.retry_after <= most + most / 4);
@@ -247,7 +247,7 @@ proptest! {
     }
 
     #[test]
-    fn the_wait_it_tells_is_exact(rate in 1_u32..1000, burst in 1_u32..50) {
+    fn retry_delay_is_exact(rate in 1_u32..1000, burst in 1_u32..50) {
         let quota = per_second(rate, burst);
         let bucket = Bucket::new(&quota);
         let now = Moment::from_nanos(77);

@@ -1,4 +1,4 @@
-//! Three processes under one rate, in simulated time: each tells the others five times a second.
+//! Three processes share one rate in simulated time, each reporting five times per second.
 
 #![expect(clippy::unwrap_used, reason = "tests fail loudly")]
 
@@ -27,7 +27,7 @@ fn three() -> [Global; 3] {
     })
 }
 
-/// What each admits of so many requests a second, in these milliseconds.
+/// Offers each process a request rate during `time` (in ms), and returns what each admits.
 fn offer(all: &[Global; 3], quota: Quota, offered: [u64; 3], time: Range<u64>) -> [u64; 3] {
     let mut admitted = [0; 3];
     for ms in time {
@@ -55,13 +55,13 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
     #[test]
-    fn the_sum_is_the_rate_however_it_is_asked_for(a in 110..600u64, b in 0..600u64, c in 0..50u64) {
+    fn total_matches_the_rate_for_any_distribution(a in 110..600u64, b in 0..600u64, c in 0..50u64) {
         let admitted = sum(offer(&three(), quota(100), [a, b, c], 0..60_000));
         prop_assert!(admitted.abs_diff(6_100) <= 60, "{admitted}");
     }
 
     #[test]
-    fn who_keeps_below_the_rate_is_never_refused(a in 0..=50u64, b in 0..=49u64) {
+    fn traffic_below_the_rate_is_never_rejected(a in 0..=50u64, b in 0..=49u64) {
         let offered = [a, b, 99 - a - b];
         let admitted = offer(&three(), quota(100), offered, 0..20_000);
         prop_assert_eq!(admitted, offered.map(|each| each * 20));
@@ -69,7 +69,7 @@ proptest! {
 }
 
 #[test]
-fn a_client_that_moves_takes_its_whole_rate_and_its_empty_bucket_along() {
+fn moving_client_keeps_its_rate_and_its_empty_bucket() {
     let all = three();
     assert_eq!(
         offer(&all, quota(100), [1_000, 0, 0], 0..5_001),
@@ -87,7 +87,7 @@ fn no_process_is_starved_by_the_others() {
 }
 
 #[test]
-fn out_of_touch_each_keeps_to_its_part_and_notes_nothing() {
+fn isolated_process_uses_its_share_and_reports_nothing() {
     let all = three();
     all.iter().for_each(|one| one.keep_in_touch(at(0)));
     assert_eq!(
@@ -110,7 +110,7 @@ fn a_new_quota_forgives_nothing_that_is_owed() {
 }
 
 #[test]
-fn no_word_of_another_locks_a_client_out_for_long() {
+fn peer_report_cannot_lock_a_client_out_for_long() {
     let weeks = Quota::per_second(
         NonZeroU32::new(100).unwrap(),
         NonZeroU32::new(200_000_000).unwrap(),
@@ -131,7 +131,7 @@ fn no_word_of_another_locks_a_client_out_for_long() {
 }
 
 #[test]
-fn rules_of_others_take_no_more_room_than_there_is() {
+fn peer_reports_respect_the_key_limit() {
     let [one, ..] = three();
     for rule in 0..100 {
         let (key, quota, count) = (GlobalKey { rule, ..KEY }, quota(100), 1);
@@ -141,7 +141,7 @@ fn rules_of_others_take_no_more_room_than_there_is() {
 }
 
 #[test]
-fn of_too_many_keys_the_heaviest_are_told() {
+fn report_keeps_the_heaviest_keys() {
     let [one, ..] = three();
     for fields in [1, 2, 2, 2, 3, 3] {
         one.check(GlobalKey { fields, ..KEY }, &quota(100), at(0), 0)

@@ -1,4 +1,4 @@
-//! The keyed map: bounded, and never generous to whoever it forgets.
+//! The keyed map: it stays within its limit, and eviction never grants a fresh burst.
 
 #![expect(clippy::unwrap_used, reason = "tests fail loudly")]
 
@@ -63,7 +63,7 @@ fn a_full_map_limits_new_keys_together() {
 }
 
 #[test]
-fn idle_keys_make_room_and_busy_ones_do_not() {
+fn only_idle_keys_are_evicted() {
     let quota = quota(1, 2);
     let map = Keyed::new(2);
     let bucket = |user: &str, now| map.get(&key(RULE, user), now, || Bucket::new(&quota));
@@ -120,7 +120,7 @@ fn entries_of_gone_rules_are_swept_before_they_are_idle() {
 }
 
 #[test]
-fn who_is_refused_by_the_one_limit_pays_nothing_at_the_other() {
+fn rejection_by_one_limit_does_not_charge_the_other() {
     let quota = quota(1, 1);
     let bucket = Bucket::new(&quota);
     let in_flight = Arc::new(InFlight::default());
@@ -162,8 +162,8 @@ fn a_lowered_maximum_waits_for_its_permits() {
 }
 
 proptest! {
-    /// Users come, finish and are swept in any order: each holds at most his maximum, the map
-    /// never outgrows its bound, and no permit is lost or made up.
+    /// Users acquire, release and are swept in any order. The permits and the map stay within their
+    /// limits, and no permit leaks.
     #[test]
     fn permits_add_up(steps in prop::collection::vec((0_usize..8, 0_u8..4), 1..300)) {
         const KEYS_MAX: usize = 4;

@@ -4,4 +4,4 @@ mod breaker;
 mod bucket;
 mod global;
 mod keyed;
-mod line;
+mod queue;

@@ -1,4 +1,4 @@
-//! Waiting for a permit: in order, without a lost one, and with a bound.
+//! The queue of a concurrency limit: ordered, bounded, and without lost permits.
 #![expect(clippy::unwrap_used, reason = "tests fail loudly")]
 
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -25,7 +25,7 @@ fn take(in_flight: &Arc<InFlight>, max: u32) -> Permit {
 }
 
 #[test]
-fn permits_go_to_those_who_wait_in_the_order_of_arrival() {
+fn waiters_get_permits_in_arrival_order() {
     let in_flight = Arc::<InFlight>::default();
     let held = take(&in_flight, 1);
     let (_first, first) = join(&in_flight, 1, 2);
@@ -43,9 +43,9 @@ fn permits_go_to_those_who_wait_in_the_order_of_arrival() {
     assert_eq!((in_flight.held(), in_flight.waiting()), (0, 0));
 }
 
-/// Most are let in at once, so that what waiting takes is made by nobody else.
+/// Most requests are admitted at once, and should not pay for a callback.
 #[test]
-fn whoever_need_not_wait_makes_nothing_to_be_called_by() {
+fn callback_is_built_only_for_queued_requests() {
     let in_flight = Arc::<InFlight>::default();
     let made = AtomicU32::new(0);
     let call = || {
@@ -66,7 +66,7 @@ fn newcomers_do_not_overtake() {
     let in_flight = Arc::<InFlight>::default();
     let held = take(&in_flight, 1);
     let (_first, first) = join(&in_flight, 1, 9);
-    // The maximum is raised; nobody has given a permit back since.
+    // The maximum is raised, and no permit has been released since.
     let (_second, second) = join(&in_flight, 2, 9);
     assert!(first.try_recv().is_err(), "its own maximum is full");
     assert!(second.try_recv().is_err(), "and the line is a line");
@@ -76,7 +76,7 @@ fn newcomers_do_not_overtake() {
 }
 
 #[test]
-fn whoever_leaves_gives_the_place_up_and_holds_nobody_back() {
+fn cancelled_waiter_does_not_block_the_next() {
     let in_flight = Arc::<InFlight>::default();
     let held = take(&in_flight, 1);
     let (first, called) = join(&in_flight, 1, 9);
@@ -89,7 +89,7 @@ fn whoever_leaves_gives_the_place_up_and_holds_nobody_back() {
 }
 
 #[test]
-fn a_permit_for_one_who_is_gone_goes_to_the_next() {
+fn unclaimed_permit_goes_to_the_next_waiter() {
     let in_flight = Arc::<InFlight>::default();
     let held = take(&in_flight, 1);
     let (gone, called) = join(&in_flight, 1, 9);
@@ -101,7 +101,7 @@ fn a_permit_for_one_who_is_gone_goes_to_the_next() {
     assert_eq!((in_flight.held(), in_flight.waiting()), (0, 0));
 }
 
-/// Threads that take, wait, give back and give up: all end, and never are too many inside.
+/// Threads acquire, wait, release and cancel. All finish, and the limit is never exceeded.
 #[test]
 fn no_wake_up_is_lost_between_threads() {
     const MAX: u32 = 3;
@@ -136,9 +136,9 @@ fn no_wake_up_is_lost_between_threads() {
 }
 
 proptest! {
-    /// Against a list and a number: who is called, in which order, and how many are held.
+    /// Compares the queue's order and counts with a simple model.
     #[test]
-    fn line_is_a_queue(steps in prop::collection::vec((0..4u8, 0..8usize), 0..200)) {
+    fn queue_matches_the_model(steps in prop::collection::vec((0..4u8, 0..8usize), 0..200)) {
         const MAX: u32 = 2;
         let in_flight = Arc::<InFlight>::default();
         let mut held: Vec<Permit> = Vec::new();
