@@ -10,7 +10,7 @@ use std::path::Path;
 /// # Errors
 /// The file could not be written or synced.
 pub fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    // Two processes write at once while one takes over from the other.
+    // The PID keeps the name unique during a handover, when two processes can write at once.
     let mut name = path.as_os_str().to_owned();
     name.push(format!(".{}.new", std::process::id()));
     let new = Path::new(&name);
@@ -27,13 +27,14 @@ pub fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
         file.write_all(bytes)?;
         file.sync_all()?;
         fs::rename(new, path)?;
+        // The rename is durable only after the directory is synced.
         match path.parent() {
             Some(folder) if !folder.as_os_str().is_empty() => File::open(folder)?.sync_all(),
             _ => Ok(()),
         }
     })();
     if written.is_err() {
-        // Half of it is of use to nobody, and on a full disk in the way.
+        // A partial file is useless, and takes space on what may be a full disk.
         let _ = fs::remove_file(new);
     }
     written

@@ -1,5 +1,5 @@
-//! One body type for every request and response, so that the phases need no type parameters and
-//! the common bodies need no allocation.
+//! The body type of all requests and responses. It is an enum so that pipeline stages need no type
+//! parameters and common bodies need no allocation.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -13,65 +13,64 @@ use hyper::body::Incoming;
 #[expect(deprecated, reason = "its released path")]
 pub use crate::compat::Paced;
 
-/// Why a body ended before its end; the transport then resets the stream instead of ending it.
+/// Why a body ended early. The transport then resets the stream instead of closing it cleanly.
 #[derive(Debug, thiserror::Error)]
 pub enum BodyError {
-    /// The peer's stream broke.
+    /// The peer's stream failed.
     #[error("body stream failed: {0}")]
     Transport(#[from] hyper::Error),
     /// The client's HTTP/2 stream was reset, with this code (RFC 9113, section 7).
     #[error("body stream was reset: code {0}")]
     Reset(u32),
-    /// The upstream's HTTP/2 stream broke otherwise, and how.
+    /// The upstream's HTTP/2 stream failed for another reason.
     #[error("body stream failed: {0}")]
     Broken(String),
-    /// A bound was exceeded or the gateway gave the body up.
+    /// A limit was exceeded, or the gateway aborted the body.
     #[error("body was aborted: {0}")]
     Cut(&'static str),
 }
 
-/// A stream of bytes of a request or a response.
+/// A request or response body.
 #[derive(Debug, Default)]
 pub enum Body {
-    /// No content.
+    /// No data.
     #[default]
     Empty,
-    /// Content at hand; taken once.
+    /// Buffered data, which is yielded as one frame.
     Full(Bytes),
-    /// Straight from a connection.
+    /// A stream from a hyper connection.
     Incoming(Incoming),
     /// Read like [`Body::Boxed`].
     #[deprecated(note = "the listener does not pace bodies; use `Body::boxed`")]
     #[expect(deprecated, reason = "the variant is deprecated with its trait")]
     Paced(Box<dyn Paced>),
-    /// Anything else.
+    /// Any other body.
     Boxed(UnsyncBoxBody<Bytes, BodyError>),
-    /// Another body, with somebody who is told how it went.
+    /// A body whose progress is reported to a [`Witness`].
     Watched(Box<Watched<dyn Witness>>),
 }
 
-/// Among a response's extensions: its client may leave it unread as long as it likes, as one does
-/// who pages through a log.
+/// A response extension that lets the client pause reading indefinitely, as a pager on a log does.
 #[derive(Clone, Copy, Debug)]
 pub struct Endless;
 
-/// Among a request's extensions: the listener has waited for its content as long as anybody should.
+/// A request extension that marks a request whose body the listener timed out waiting for.
 #[derive(Clone, Copy, Debug)]
 pub struct Overdue;
 
-/// Is told how a body went, from its first byte to its end.
+/// Observes a body's progress.
 pub trait Witness: Send {
-    /// Some bytes of it were handed on. Not told once it is over.
+    /// Called for each data frame that is yielded before the body ends.
     fn passed(&mut self, bytes: usize);
-    /// It is over: whole, or broken off. Told at most once; a body that is dropped before its end
-    /// tells nobody, and the witness is dropped with it.
+    /// Called at most once, when the body completes (`whole`) or fails. It is not called if the
+    /// body is dropped early; the witness is then just dropped.
     fn ended(&mut self, whole: bool);
 }
 
 /// A body and its witness in one allocation.
 pub struct Watched<W: Witness + ?Sized> {
     pub(crate) inner: Body,
-    over: bool,
+    has_ended: bool,
     witness: W,
 }
 
@@ -88,14 +87,14 @@ impl<W: Witness + ?Sized> Watched<W> {
         let polled = Pin::new(&mut self.inner).poll_frame(cx);
         match &polled {
             Poll::Ready(Some(Ok(frame))) => {
-                // Past the end comes what carries nothing: the frame that ends the stream.
+                // An empty final frame can follow the last byte, and is not reported.
                 if let Some(data) = frame.data_ref()
-                    && !self.over
+                    && !self.has_ended
                 {
                     self.witness.passed(data.len());
                 }
-                // A transport that knows this to be the end does not ask again: by the stream's
-                // end, or over HTTP/1.1 by the length it was told.
+                // The transport does not poll again once it sees the end of the stream or, in
+                // HTTP/1.1, has `Content-Length` bytes. So report the end now.
                 if self.inner.is_end_stream() || self.inner.size_hint().exact() == Some(0) {
                     self.end(true);
                 }
@@ -108,7 +107,7 @@ impl<W: Witness + ?Sized> Watched<W> {
     }
 
     fn end(&mut self, whole: bool) {
-        if !std::mem::replace(&mut self.over, true) {
+        if !std::mem::replace(&mut self.has_ended, true) {
             self.witness.ended(whole);
         }
     }
@@ -124,11 +123,11 @@ impl Body {
         Body::Boxed(body.map_err(Into::into).boxed_unsync())
     }
 
-    /// The same body, with somebody who is told how it goes. An empty one is over at once.
+    /// Reports this body's progress to `witness`. An empty body ends immediately.
     pub fn watched(self, witness: impl Witness + 'static) -> Self {
         let mut watched = Watched {
             inner: self,
-            over: false,
+            has_ended: false,
             witness,
         };
         if watched.inner.is_end_stream() {
@@ -138,10 +137,10 @@ impl Body {
         Body::Watched(Box::new(watched))
     }
 
-    /// Reads all of it, up to `limit` bytes.
+    /// Buffers the whole body, up to `limit` bytes.
     ///
     /// # Errors
-    /// [`BodyError::Cut`] when it is longer, [`BodyError::Transport`] when the peer broke off.
+    /// [`BodyError::Cut`] if it is longer, or the error of the underlying stream.
     pub async fn collect_up_to(self, limit: usize) -> Result<Bytes, BodyError> {
         if let Body::Full(bytes) = self {
             return if bytes.len() > limit {
@@ -186,9 +185,9 @@ impl From<Incoming> for Body {
     }
 }
 
-/// hyper hands out parts of its buffer, and takes a new buffer while one is held: who keeps what came
-/// byte by byte would keep 8 KiB for each.
-fn own(part: Bytes) -> Bytes {
+/// Copies a frame out of hyper's read buffer. A frame pins that whole buffer, so keeping a body
+/// that arrives byte by byte would cost 8 KiB per byte.
+fn copy_frame(part: Bytes) -> Bytes {
     Bytes::copy_from_slice(&part)
 }
 
@@ -211,7 +210,7 @@ impl HttpBody for Body {
             }
             Body::Incoming(incoming) => Pin::new(incoming)
                 .poll_frame(cx)
-                .map(|f| f.map(|r| Ok(r?.map_data(own)))),
+                .map(|f| f.map(|r| Ok(r?.map_data(copy_frame)))),
             Body::Paced(paced) => Pin::new(&mut **paced).poll_frame(cx),
             Body::Boxed(boxed) => Pin::new(boxed).poll_frame(cx),
             Body::Watched(watched) => watched.poll(cx),

@@ -1,6 +1,6 @@
-//! An error with its causes in one line: the texts of hyper and tonic name none.
+//! Formats an error with its causes, which the messages of hyper and tonic omit.
 
-/// Each cause once, outermost first.
+/// Joins the error and its sources on one line, outermost first, skipping repeats.
 pub fn causes(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

@@ -1,4 +1,4 @@
-//! What the phases know of one request, handed on from one to the next.
+//! Per-connection and per-request state that the pipeline stages share.
 
 use std::net::SocketAddr;
 use std::num::NonZeroU128;
@@ -16,63 +16,63 @@ use crate::identity::{RequestHeaders, UserInfo};
 use crate::net::networks::Networks;
 use crate::runtime::drain::ConnectionDrain;
 
-/// What a listener knows of a connection; shared by all its requests.
+/// A client connection's state, shared by all its requests.
 #[derive(Debug)]
 pub struct Connection {
-    /// The client's address: what the balancer said in front of the connection, where one speaks.
+    /// The client's address, from the PROXY protocol header if there is one.
     pub peer: SocketAddr,
-    /// The proxies whose word on where a request comes from counts; none unless the peer is one.
+    /// The proxies whose forwarding headers are trusted. `None` unless the peer is one of them.
     pub forwarders: Option<Arc<Networks>>,
-    /// The address it reached.
+    /// The local address that the client connected to.
     pub local: SocketAddr,
-    /// The server name of the TLS handshake, lower-case.
+    /// The TLS server name (SNI), in lower case.
     pub server_name: Option<String>,
-    /// The client's certificate chain, leaf first; not yet judged by any cluster's CA.
+    /// The client's certificate chain, leaf first. It has not been verified against any CA.
     pub client_chain: Vec<CertificateDer<'static>>,
     /// When it was accepted.
     pub accepted: Instant,
-    /// What ends its watches and tunnels, and counts them.
+    /// Tracks the connection's watches and tunnels, and closes them on shutdown.
     pub drain: ConnectionDrain,
-    /// The header lines last made for a user of this connection: nearly all connections have one
-    /// user, who is then spelt out once and not once a request.
+    /// The identity headers last built on this connection. Most connections have one user, so they
+    /// are built once instead of per request.
     pub lines: ArcSwapOption<HeaderLines>,
-    /// Whom the certificate was last found to stand for.
+    /// The cached result of verifying the certificate as a client's.
     pub known: ArcSwapOption<KnownCaller>,
-    /// What was last found of it as a front proxy's.
+    /// The cached result of verifying the certificate as a front proxy's.
     pub known_proxy: ArcSwapOption<KnownCaller>,
     /// Unused; always `u64::MAX`.
     #[deprecated(note = "the listener does not pace bodies")]
     pub room: AtomicU64,
 }
 
-/// The verdict on a connection's client certificate.
+/// The result of verifying a client certificate.
 #[derive(Debug)]
 pub struct KnownCaller {
-    /// Which loaded authority judged it.
+    /// Identifies the loaded CA bundle that verified it.
     pub authority: u64,
-    /// Until when that is so, as time since the Unix epoch: the certificate's end, if it holds.
+    /// When this result expires, as time since the Unix epoch. For a valid certificate, its expiry.
     pub until: Duration,
-    /// Whom it stands for, or why it does not hold.
+    /// The authenticated user, or why the certificate is invalid.
     pub verdict: Result<Arc<UserInfo>, Arc<str>>,
 }
 
-/// Header lines made for one user, ready to be copied into a request.
+/// Identity headers for one user, ready to copy into an upstream request.
 #[derive(Debug)]
 pub struct HeaderLines {
-    /// Whom they stand for; compared by address.
+    /// The user. Compared by pointer.
     pub user: Arc<UserInfo>,
-    /// From where.
+    /// The client's address.
     pub client: SocketAddr,
-    /// In which of the forwarder's styles.
+    /// The forwarder's identity style.
     pub style: u8,
-    /// By which names; compared by address.
+    /// The header names in use. Compared by pointer.
     pub names: Arc<RequestHeaders>,
-    /// The lines, in order.
+    /// The header fields, in order.
     pub lines: Vec<(HeaderName, HeaderValue)>,
 }
 
 impl Connection {
-    /// A connection without TLS facts and without a drain; add what is known to it.
+    /// A connection with no TLS details and no drain. Set those fields afterwards.
     #[must_use]
     pub fn new(peer: SocketAddr, local: SocketAddr, accepted: Instant) -> Self {
         Connection {
@@ -92,30 +92,30 @@ impl Connection {
     }
 }
 
-/// The facts of one request that more than one phase needs. The request's attributes are in
-/// `crate::request::RequestInfo`, handed beside it.
+/// The request state that several stages need. The parsed attributes are passed separately, in
+/// `crate::request::RequestInfo`.
 #[derive(Clone, Debug)]
 pub struct RequestContext {
-    /// The connection it came on.
+    /// The connection that it arrived on.
     pub connection: Arc<Connection>,
-    /// Where it really comes from; see `crate::net::forwarded`.
+    /// The original client's address; see `crate::net::forwarded`.
     pub client: SocketAddr,
-    /// Unique to the request; also its audit id.
+    /// The request's unique ID, which is also its audit ID.
     pub id: RequestId,
-    /// Of which trace it is a part, where it is traced.
+    /// The trace ID, if the request is traced.
     pub trace: Option<TraceId>,
-    /// When its head had been read.
+    /// When its headers had been read.
     pub received: Instant,
-    /// Who makes it. With `--as`, whom it is made as.
+    /// The effective user, after impersonation.
     pub user: Arc<UserInfo>,
-    /// With `--as`, who really makes it.
+    /// The real caller, if the request uses impersonation.
     pub impersonator: Option<Arc<UserInfo>>,
-    /// What ends it apart from others of its connection; long-running ones have one.
+    /// Cancels this request independently of its connection. Set for long-running requests.
     pub tether: Option<Arc<Tether>>,
 }
 
 impl RequestContext {
-    /// How log lines name it.
+    /// The IDs that identify this request in logs.
     #[must_use]
     pub fn names(&self) -> Names {
         Names {
@@ -124,14 +124,14 @@ impl RequestContext {
         }
     }
 
-    /// Cancelled when a watch or a tunnel has to end.
+    /// Cancelled when a watch or tunnel should close gracefully.
     #[must_use]
     pub fn ending(&self) -> CancellationToken {
         let tether = self.tether.as_ref().map(|tether| &tether.ending);
         tether.unwrap_or(&self.connection.drain.ending).clone()
     }
 
-    /// Cancelled when what has no end of its own has to be given up.
+    /// Cancelled when a request that is still running must be aborted.
     #[must_use]
     pub fn closing(&self) -> CancellationToken {
         let tether = self.tether.as_ref().map(|tether| &tether.closing);
@@ -139,8 +139,8 @@ impl RequestContext {
     }
 }
 
-/// What ends one long-running request: the end of its connection, or that its caller is nobody any
-/// more.
+/// Cancels one long-running request, when its connection drains or its caller fails
+/// re-authentication.
 #[derive(Debug)]
 pub struct Tether {
     ending: CancellationToken,
@@ -149,7 +149,7 @@ pub struct Tether {
 }
 
 impl Tether {
-    /// One that ends with the connection.
+    /// A tether that is cancelled with the connection.
     #[must_use]
     pub fn new(drain: &ConnectionDrain) -> Arc<Self> {
         Arc::new(Tether {
@@ -159,7 +159,7 @@ impl Tether {
         })
     }
 
-    /// One for a watch, which a drain ends by [`Tether::end_watch_on_drain`].
+    /// A tether for a watch, which a drain closes through [`Tether::end_watch_on_drain`].
     #[doc(hidden)]
     #[must_use]
     pub fn for_watch(drain: &ConnectionDrain) -> Arc<Self> {
@@ -170,28 +170,28 @@ impl Tether {
         })
     }
 
-    /// Ends the watch when its turn in the drain of its connection has come.
+    /// Closes the watch at its scheduled point in the connection's drain.
     #[doc(hidden)]
     pub async fn end_watch_on_drain(&self, drain: &ConnectionDrain) {
         drain.watch_ending().await;
         self.ending.cancel();
     }
 
-    /// Ends the request, whose caller is nobody any more.
+    /// Cancels the request because its caller's credential or permission is no longer valid.
     pub fn disown(&self) {
         self.is_disowned.store(true, Ordering::Release);
         self.ending.cancel();
         self.closing.cancel();
     }
 
-    /// Whether that is why it ends.
+    /// Whether [`Tether::disown`] was called.
     #[must_use]
     pub fn is_disowned(&self) -> bool {
         self.is_disowned.load(Ordering::Acquire)
     }
 }
 
-/// A request's number, unique over restarts: it is a random UUID in practice.
+/// A request ID: a random UUID, so it is unique across restarts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct RequestId(pub u128);
 
@@ -201,7 +201,7 @@ impl std::fmt::Display for RequestId {
     }
 }
 
-/// The number of a trace (W3C Trace Context), which several requests may be parts of.
+/// A W3C Trace Context trace ID, which several requests can share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct TraceId(pub NonZeroU128);
 
@@ -211,18 +211,17 @@ impl std::fmt::Display for TraceId {
     }
 }
 
-/// By what a log line says which request it is about: by the audit's id, as `request`, and where it
-/// is traced by its trace's, as `trace_id`.
+/// The IDs that a log line uses for a request: `request` and, if it is traced, `trace_id`.
 #[derive(Clone, Copy, Debug)]
 pub struct Names {
-    /// The request's number.
+    /// The request ID.
     pub id: RequestId,
-    /// Its trace's.
+    /// The trace ID.
     pub trace: Option<TraceId>,
 }
 
 impl Names {
-    /// The value of `trace_id`, which is left out where there is none.
+    /// The `trace_id` log field, which is omitted if `None`.
     #[must_use]
     pub fn trace_id(&self) -> Option<tracing::field::DisplayValue<TraceId>> {
         self.trace.map(tracing::field::display)

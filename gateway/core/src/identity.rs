@@ -1,4 +1,4 @@
-//! Who a request is made by, as Kubernetes names people: a value, made by `authn` alone.
+//! User identities, and the headers that carry them.
 
 use http::HeaderName;
 
@@ -11,24 +11,23 @@ pub struct UserInfo {
     pub name: String,
     /// Opaque; often empty.
     pub uid: String,
-    /// In the order the source gave them; `system:authenticated` is among them for all but
-    /// anonymous callers.
+    /// In the authenticator's order. Includes `system:authenticated`, except for anonymous callers.
     pub groups: Vec<String>,
     /// Keys, which are case-sensitive, with their values.
     pub extra: Vec<(String, Vec<String>)>,
 }
 
-/// The name of a caller who showed nothing.
+/// The user name of a caller without credentials.
 pub const ANONYMOUS: &str = "system:anonymous";
-/// The group of callers who showed nothing.
+/// The group of callers without credentials.
 pub const UNAUTHENTICATED: &str = "system:unauthenticated";
-/// The group of callers who showed something that held.
+/// The group of callers with valid credentials.
 pub const AUTHENTICATED: &str = "system:authenticated";
-/// The group that may do everything.
+/// The superuser group.
 pub const MASTERS: &str = "system:masters";
 
 impl UserInfo {
-    /// The caller who showed nothing.
+    /// The anonymous user.
     #[must_use]
     pub fn anonymous() -> Self {
         UserInfo {
@@ -45,14 +44,15 @@ impl UserInfo {
     }
 }
 
-/// Namespace and name of a service account's user name; with a name that none can have it is a user's.
+/// Splits a service account's user name into namespace and name. If either is invalid, the name
+/// belongs to an ordinary user.
 pub fn service_account(name: &str) -> Option<(&str, &str)> {
     name.strip_prefix("system:serviceaccount:")?
         .split_once(':')
         .filter(|(namespace, name)| is_label(namespace) && is_subdomain(name))
 }
 
-/// Adds the groups that an impersonated user has by its name.
+/// Adds the groups that kube-apiserver derives from an impersonated user's name.
 pub fn add_implied_groups(name: &str, groups: &mut Vec<String>) {
     if groups.is_empty()
         && let Some((namespace, _)) = service_account(name)
@@ -78,32 +78,33 @@ pub fn add_authenticated_group(name: &str, groups: &mut Vec<String>) {
     }
 }
 
-/// The headers in which front proxies tell who calls.
+/// The headers in which a front proxy passes the caller's identity.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RequestHeaders {
-    /// The user's name; at least one. The first is said, all are heard.
+    /// User name headers, at least one. The first is sent, and all are accepted.
     pub user: Vec<HeaderName>,
-    /// The user's uid; likewise, or none.
+    /// UID headers, used in the same way. May be empty.
     pub uid: Vec<HeaderName>,
-    /// A group, one line each; at least one.
+    /// Group headers, at least one. Each group is a separate field.
     pub group: Vec<HeaderName>,
-    /// What names of extra headers begin with, lower-case; or none.
+    /// Lower-case prefixes of extra headers. May be empty.
     pub extra_prefixes: Vec<String>,
-    /// Those that do not begin as the usual ones do, and are looked for by themselves.
-    unusual: Vec<Unusual>,
+    /// The names and prefixes that [`REMOTE_PREFIX`] does not cover, which are matched
+    /// individually.
+    custom: Vec<CustomName>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Unusual {
+struct CustomName {
     text: String,
     is_prefix: bool,
 }
 
-/// What the usual names begin with; a client's own never survive.
+/// The prefix of the standard identity headers. A client's own are always removed.
 pub const REMOTE_PREFIX: &str = "x-remote-";
 
 impl RequestHeaders {
-    /// Headers of these names; the first of each is said.
+    /// Creates the set. The first name in each list is the one that is sent.
     #[must_use]
     pub fn new(
         user: Vec<HeaderName>,
@@ -114,10 +115,10 @@ impl RequestHeaders {
         let names = user.iter().chain(&uid).chain(&group);
         let names = names.map(|name| (name.as_str(), false));
         let prefixes = extra_prefixes.iter().map(|prefix| (prefix.as_str(), true));
-        let unusual = names
+        let custom = names
             .chain(prefixes)
             .filter(|(text, _)| !begins(text, REMOTE_PREFIX))
-            .map(|(text, is_prefix)| Unusual {
+            .map(|(text, is_prefix)| CustomName {
                 text: text.replace('_', "-"),
                 is_prefix,
             })
@@ -127,16 +128,16 @@ impl RequestHeaders {
             uid,
             group,
             extra_prefixes,
-            unusual,
+            custom,
         }
     }
 
-    /// Whether a header is one of these and not one of the usual names.
+    /// Whether `name` is one of these headers but lacks [`REMOTE_PREFIX`].
     #[must_use]
     pub fn is_unusual(&self, name: &HeaderName) -> bool {
-        self.unusual.iter().any(|unusual| {
+        self.custom.iter().any(|custom| {
             let text = name.as_str();
-            begins(text, &unusual.text) && (unusual.is_prefix || text.len() == unusual.text.len())
+            begins(text, &custom.text) && (custom.is_prefix || text.len() == custom.text.len())
         })
     }
 }
@@ -153,8 +154,8 @@ impl Default for RequestHeaders {
     }
 }
 
-/// Whether `text` begins with `prefix`, an underscore being as good as a dash: some receivers
-/// fold them.
+/// Whether `text` starts with `prefix`. An underscore matches a dash, because some servers treat
+/// them alike.
 pub fn begins(text: &str, prefix: &str) -> bool {
     let mut pairs = text.bytes().zip(prefix.bytes());
     text.len() >= prefix.len() && pairs.all(|(t, p)| t == p || (t == b'_' && p == b'-'))

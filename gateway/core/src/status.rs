@@ -1,7 +1,7 @@
-//! Refusals of the gateway's own making, and the one place where they become HTTP.
+//! The gateway's own errors, and their conversion to HTTP responses.
 //!
-//! Each is a Kubernetes `Status`, in JSON or in protobuf as the client accepts, and is marked by
-//! the [`ORIGIN_HEADER`], so that nobody takes it for an upstream's answer.
+//! Each becomes a Kubernetes `Status`, in JSON or protobuf as the client prefers. [`ORIGIN_HEADER`]
+//! distinguishes it from an upstream response.
 
 use bytes::Bytes;
 use http::header::{ACCEPT, CONTENT_TYPE, HeaderName, HeaderValue, RETRY_AFTER};
@@ -10,31 +10,31 @@ use serde_json::Value;
 
 use crate::body::Body;
 
-/// Marks an answer as made by the gateway; its value is the phase that made it.
+/// Marks a response that the gateway generated. Its value is the stage.
 pub const ORIGIN_HEADER: HeaderName = HeaderName::from_static("x-sluice-origin");
 
-/// Which phase refused; a closed set, shared with metrics and audit.
+/// The stage that rejected a request. It is also a metric label and an audit field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Stage {
-    /// Reading what was asked.
+    /// Request parsing.
     Request,
-    /// Finding out who asks.
+    /// Authentication.
     Authn,
-    /// Whether they may (the Kubernetes API of our own).
+    /// Authorization.
     Authz,
     /// A circuit breaker.
     Breaker,
-    /// A limit.
+    /// A rate or concurrency limit.
     Limit,
-    /// The memory, of which too little is left.
+    /// Load shedding under memory pressure.
     Memory,
-    /// The audit, which cannot be written.
+    /// The audit log, when it cannot be written.
     Audit,
-    /// Choosing where to send it.
+    /// Routing.
     Route,
-    /// Sending it.
+    /// Forwarding to an apiserver.
     Forward,
-    /// The Kubernetes API of our own.
+    /// The embedded API server.
     Api,
     /// The admin API.
     Admin,
@@ -60,29 +60,30 @@ impl Stage {
     }
 }
 
-/// Why a request was not served, as the client is told it.
+/// An error response that the gateway generates.
 #[derive(Clone, Debug)]
 pub struct Refusal {
-    /// Who refused.
+    /// The stage that rejected the request.
     pub stage: Stage,
-    /// The HTTP code; never a success.
+    /// The HTTP status. Never a success.
     pub code: StatusCode,
-    /// Kubernetes' machine-readable word: `TooManyRequests`, `Unauthorized`, ...
+    /// The `Status` reason, such as `TooManyRequests`.
     pub reason: &'static str,
-    /// For a person; no secret in it.
+    /// The human-readable message. It must contain no secrets.
     pub message: String,
-    /// Whole seconds after which the client may try again.
+    /// The `Retry-After` value, in seconds.
     pub retry_after: Option<u32>,
-    /// The rule, breaker or limit that refused.
+    /// The rule, breaker or limit that rejected the request.
     pub rule: Option<String>,
-    /// `Status.details`, already JSON, where Kubernetes' clients look into it.
+    /// `Status.details`.
     pub details: Option<Value>,
-    /// `Status.metadata`, already JSON; boxed, for only a list whose version is gone has one.
+    /// `Status.metadata`. Boxed, because only an expired list has it.
     pub metadata: Option<Box<Value>>,
 }
 
 impl Refusal {
-    /// Cuts one that quotes its request at length: it is held until it is read, whoever has asked.
+    /// Truncates a long message. Messages can quote the request, and stay in memory until the
+    /// client reads them.
     pub fn shorten(&mut self) {
         const BYTES_MAX: usize = 2048;
         if self.message.len() > BYTES_MAX {
@@ -92,7 +93,7 @@ impl Refusal {
         }
     }
 
-    /// A refusal without extras.
+    /// An error with no retry delay, rule or details.
     #[must_use]
     pub fn new(
         stage: Stage,
@@ -112,13 +113,13 @@ impl Refusal {
         }
     }
 
-    /// 400: the request cannot be read one way only.
+    /// A 400 for a malformed or ambiguous request.
     #[must_use]
     pub fn bad_request(stage: Stage, message: impl Into<String>) -> Self {
         Refusal::new(stage, StatusCode::BAD_REQUEST, "BadRequest", message)
     }
 
-    /// 503 with a short wait: something behind the gateway is out.
+    /// A 503 with `Retry-After: 1`, for an unavailable backend.
     #[must_use]
     pub fn unavailable(stage: Stage, message: impl Into<String>) -> Self {
         let mut refusal = Refusal::new(
@@ -131,7 +132,7 @@ impl Refusal {
         refusal
     }
 
-    /// The answer, in the encoding that the request's headers accept.
+    /// Builds the response, in the encoding that the request accepts.
     #[must_use]
     pub fn into_response(self, request_headers: &HeaderMap) -> Response<Body> {
         let protobuf = prefers_protobuf(request_headers);
@@ -188,7 +189,7 @@ impl Refusal {
         Bytes::from(status.to_string())
     }
 
-    /// `runtime.Unknown` around `meta/v1.Status`: magic, then fields.
+    /// Encodes the `k8s\0` magic, then a `runtime.Unknown` that wraps a `meta/v1.Status`.
     fn encode_protobuf(&self) -> Bytes {
         let mut status = Vec::new();
         put_field(&mut status, 1, &metadata_protobuf(self.metadata.as_deref()));
@@ -224,7 +225,8 @@ fn metadata_protobuf(metadata: Option<&Value>) -> Vec<u8> {
     out
 }
 
-/// `meta/v1.StatusDetails`: clients find in its causes what a code does not say.
+/// Encodes `meta/v1.StatusDetails`. Clients need its causes to tell errors with the same code
+/// apart.
 fn details_protobuf(details: &Value) -> Vec<u8> {
     let mut out = Vec::new();
     put_texts(&mut out, details, &[(1, "name"), (2, "group"), (3, "kind")]);
@@ -234,13 +236,13 @@ fn details_protobuf(details: &Value) -> Vec<u8> {
         .into_iter()
         .flatten()
     {
-        let mut told = Vec::new();
+        let mut encoded = Vec::new();
         put_texts(
-            &mut told,
+            &mut encoded,
             cause,
             &[(1, "reason"), (2, "message"), (3, "field")],
         );
-        put_field(&mut out, 4, &told);
+        put_field(&mut out, 4, &encoded);
     }
     if let Some(seconds) = details.get("retryAfterSeconds").and_then(Value::as_u64) {
         put_number(&mut out, 5, seconds);
@@ -249,7 +251,7 @@ fn details_protobuf(details: &Value) -> Vec<u8> {
     out
 }
 
-/// The text fields that `object` has, by their numbers.
+/// Encodes the string fields that `object` has, given as (field number, JSON name).
 fn put_texts(buf: &mut Vec<u8>, object: &Value, fields: &[(u8, &str)]) {
     for (number, field) in fields {
         if let Some(text) = object.get(field).and_then(Value::as_str) {
@@ -258,7 +260,7 @@ fn put_texts(buf: &mut Vec<u8>, object: &Value, fields: &[(u8, &str)]) {
     }
 }
 
-/// Whether the first media type the client names, that we can make, is protobuf.
+/// Whether the first supported media type in `Accept` is protobuf.
 fn prefers_protobuf(headers: &HeaderMap) -> bool {
     let Some(accept) = headers.get(ACCEPT).and_then(|v| v.to_str().ok()) else {
         return false;
@@ -275,6 +277,7 @@ fn prefers_protobuf(headers: &HeaderMap) -> bool {
 }
 
 fn put_field(buf: &mut Vec<u8>, number: u8, content: &[u8]) {
+    // Wire type 2 is length-delimited.
     buf.push((number << 3) | 2);
     put_varint(buf, content.len() as u64);
     buf.extend_from_slice(content);
@@ -330,7 +333,7 @@ mod tests {
         assert_eq!(response.headers()[ORIGIN_HEADER], "limit");
     }
 
-    /// Both encodings of refusals, with everything that one can say.
+    /// Sample errors that together use every field.
     fn samples() -> Vec<(&'static str, Refusal)> {
         let slow = "too many requests: rule a/noisy admits one each 1s, 1 in a burst";
         let code = StatusCode::TOO_MANY_REQUESTS;
@@ -365,9 +368,9 @@ mod tests {
         ]
     }
 
-    /// The fixtures are read by Kubernetes' own decoder in the suite `protobuf`.
+    /// The `protobuf` suite checks these fixtures with the Kubernetes decoder.
     #[test]
-    fn protobuf_says_all_that_json_says() {
+    fn json_and_protobuf_match_the_fixtures() {
         let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/status");
         for (name, refusal) in samples() {
             let fixture = |kind| std::fs::read(format!("{folder}/{name}.{kind}")).unwrap();

@@ -1,22 +1,21 @@
-//! What a tunnel holds for others until it ends, and how much has passed through it.
+//! Keeps a request's resources alive for the duration of its tunnel, and counts the tunnel's bytes.
 //!
-//! A tunnel outlives its request: the answer is a head, and the bytes pass elsewhere. Whoever has
-//! lent the request something for its time (a limit's permit, an account) puts it in here, and the
-//! tunnel's end lets go of it. Knows nothing of what it holds.
+//! A tunnel outlives its 101 response. Guards such as a limit's permit are stored here, and are
+//! dropped when the tunnel closes.
 
 use std::any::Any;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-/// An extension of a 101; the tunnel has the other half. What is put in after the tunnel has
-/// ended goes with this half.
+/// An extension on a 101 response, of which the tunnel keeps a clone. The stored value is dropped
+/// with the last clone.
 #[derive(Clone, Default)]
 pub struct Tenure {
     held: Arc<OnceLock<Box<dyn Any + Send + Sync>>>,
     traffic: Arc<Traffic>,
 }
 
-/// Bytes that have passed a tunnel so far.
+/// A tunnel's byte counts, and why it closed.
 #[derive(Debug, Default)]
 pub struct Traffic {
     #[doc(hidden)]
@@ -27,25 +26,25 @@ pub struct Traffic {
 }
 
 impl Traffic {
-    /// From the client.
+    /// Bytes received from the client.
     #[must_use]
     pub fn up(&self) -> u64 {
         self.up.load(Ordering::Relaxed)
     }
 
-    /// To the client.
+    /// Bytes sent to the client.
     #[must_use]
     pub fn down(&self) -> u64 {
         self.down.load(Ordering::Relaxed)
     }
 
-    /// How the tunnel has ended, in a word; nothing while it stands.
+    /// Why the tunnel closed, or `None` while it is open.
     #[must_use]
     pub fn end(&self) -> Option<&'static str> {
         self.end.get().copied()
     }
 
-    /// It has ended so; the first word counts.
+    /// Records why the tunnel closed. Only the first call has an effect.
     #[doc(hidden)]
     pub fn over(&self, how: &'static str) {
         let _ = self.end.set(how);
@@ -53,13 +52,13 @@ impl Traffic {
 }
 
 impl Tenure {
-    /// Keeps `what` until the tunnel has ended; the first one counts.
+    /// Keeps `what` alive until the tunnel closes. Only the first call has an effect.
     pub fn hold(self, what: impl Send + Sync + 'static) {
-        // Only the pipeline puts something in, and once.
+        // Only the pipeline calls this, and only once.
         let _ = self.held.set(Box::new(what));
     }
 
-    /// What passes through the tunnel.
+    /// The tunnel's byte counts.
     #[must_use]
     pub fn traffic(&self) -> Arc<Traffic> {
         Arc::clone(&self.traffic)

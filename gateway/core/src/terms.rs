@@ -1,8 +1,8 @@
-//! The lists in a `match` of rules and guards: wanted and excluded values, with `*` wildcards.
+//! The lists in the `match` of a rule or guard: included and excluded values, with `*` wildcards.
 //!
-//! Exclusion always wins, and a list that only excludes wants everything else.
+//! Exclusion always wins, and a list with only exclusions matches everything else.
 
-/// A text with `*` in it, which stands for any text.
+/// A pattern in which `*` matches any string.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Glob {
     prefix: Box<str>,
@@ -23,13 +23,13 @@ impl Glob {
         })
     }
 
-    /// Whether the text fits the pattern.
+    /// Whether `text` matches the pattern.
     pub fn matches(&self, text: &str) -> bool {
         let rest = text.strip_prefix(&*self.prefix);
         let Some(mut rest) = rest.and_then(|rest| rest.strip_suffix(&*self.suffix)) else {
             return false;
         };
-        // The leftmost place of each middle leaves the most for those after it.
+        // Taking the leftmost match of each part leaves the most room for later parts.
         for middle in &self.middles {
             match rest.split_once(&**middle) {
                 Some((_, after)) => rest = after,
@@ -40,7 +40,7 @@ impl Glob {
     }
 }
 
-/// Several texts and globs.
+/// A set of exact strings and globs.
 #[derive(Clone, Debug, Default)]
 struct Set {
     exact: Vec<Box<str>>,
@@ -60,9 +60,9 @@ impl Set {
     }
 
     fn cost(&self) -> usize {
-        // Exact ones are found by halving.
-        let halvings = usize::BITS - self.exact.len().leading_zeros();
-        self.globs.len() + usize::try_from(halvings).unwrap_or(0)
+        // Exact entries use binary search.
+        let search_steps = usize::BITS - self.exact.len().leading_zeros();
+        self.globs.len() + usize::try_from(search_steps).unwrap_or(0)
     }
 
     fn contains(&self, text: &str) -> bool {
@@ -73,55 +73,55 @@ impl Set {
     }
 }
 
-/// One list of a match: what is wanted, and what is excluded.
+/// One compiled list of a `match`.
 #[derive(Clone, Debug, Default)]
 pub struct Terms {
-    wanted: Set,
+    included: Set,
     excluded: Set,
 }
 
 impl Terms {
-    /// Compiles a list; `None` for an empty one, which admits everything.
+    /// Compiles a list. Returns `None` for an empty one, which matches everything.
     ///
     /// # Errors
-    /// The place and the fault of an entry that can admit nothing.
+    /// The index of an invalid entry, and the reason.
     pub fn compile(entries: &[String]) -> Result<Option<Self>, (usize, String)> {
         if entries.is_empty() {
             return Ok(None);
         }
         let mut terms = Terms::default();
-        for (place, entry) in entries.iter().enumerate() {
+        for (index, entry) in entries.iter().enumerate() {
             match excluding(entry) {
-                Some("") => return Err((place, "excludes nothing: name what to exclude".into())),
-                Some("*") => return Err((place, "excludes everything: remove it".into())),
+                Some("") => return Err((index, "excludes nothing: name what to exclude".into())),
+                Some("*") => return Err((index, "excludes everything: remove it".into())),
                 Some(excluded) => terms.excluded.add(excluded),
-                None => terms.wanted.add(entry),
+                None => terms.included.add(entry),
             }
         }
-        terms.wanted.exact.sort_unstable();
+        terms.included.exact.sort_unstable();
         terms.excluded.exact.sort_unstable();
         Ok(Some(terms))
     }
 
-    /// About how many comparisons it takes to say no.
+    /// The approximate number of comparisons in the worst case.
     pub fn cost(&self) -> usize {
-        self.wanted.cost() + self.excluded.cost()
+        self.included.cost() + self.excluded.cost()
     }
 
-    /// Whether the text is wanted and not excluded.
+    /// Whether `text` is included and not excluded.
     pub fn admits(&self, text: &str) -> bool {
-        (self.wanted.is_empty() || self.wanted.contains(text)) && !self.excluded.contains(text)
+        (self.included.is_empty() || self.included.contains(text)) && !self.excluded.contains(text)
     }
 
-    /// For what has several values at once: one must be wanted, and none excluded.
+    /// Matches a multi-valued attribute: at least one value must be included, and none excluded.
     pub fn admits_all(&self, texts: &[String]) -> bool {
-        let is_wanted =
-            self.wanted.is_empty() || texts.iter().any(|text| self.wanted.contains(text));
-        is_wanted && !texts.iter().any(|text| self.excluded.contains(text))
+        let is_included =
+            self.included.is_empty() || texts.iter().any(|text| self.included.contains(text));
+        is_included && !texts.iter().any(|text| self.excluded.contains(text))
     }
 }
 
-/// What an inverted entry excludes.
+/// The value that an entry excludes, if it starts with `-` or `!`.
 pub fn excluding(entry: &str) -> Option<&str> {
     entry.strip_prefix(['-', '!'])
 }

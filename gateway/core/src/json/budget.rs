@@ -39,7 +39,7 @@ pub struct OverBudget {
 }
 
 impl Budget {
-    /// A budget of so many bytes.
+    /// A budget of `limit` bytes.
     #[must_use]
     pub fn new(limit: usize) -> Self {
         let used = Cell::new(0);

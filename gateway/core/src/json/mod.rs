@@ -1,8 +1,8 @@
 //! Reads untrusted JSON and YAML into a [`Value`], within a depth and a memory [`Budget`].
 //!
-//! `Value`'s own reader takes the text under the key [`RESERVED`] for more JSON, and counts depth anew
-//! in it: by that a caller could overflow the stack, or have an object mean one thing when it is checked
-//! and another when it is read back. Here that key is refused. Depth is bounded by the parser's limit.
+//! `Value`'s own deserializer parses the string under a [`RESERVED`] key as more JSON, with a fresh
+//! depth limit. A client could use that to overflow the stack, or to make an object change between
+//! validation and a later read. This module rejects such keys.
 
 mod budget;
 mod share;
@@ -17,24 +17,24 @@ use serde_json::{Map, Number, Value};
 pub use budget::{Budget, OverBudget};
 pub use share::{Busy, Share};
 
-/// How the keys begin to which `serde_json` gives a meaning.
+/// The prefix of the keys that `serde_json` treats specially.
 pub const RESERVED: &str = "$serde_json::private::";
 
-/// Duplicates named to a client; more teach it nothing.
+/// The most duplicate fields reported to a client.
 const DUPLICATES_MAX: usize = 16;
 
-/// Characters of a name in a path: as many as the longest key of a label has.
+/// Field names in a path are truncated to this, the length of the longest label key.
 const NAME_MAX: usize = 317;
 
-/// A value as written. It is deserialized within the budget of a request body.
+/// A value with its duplicate fields. It is deserialized within the budget of a request body.
 pub struct Written {
     /// The parsed value.
     pub value: Value,
-    /// Paths of fields that occur twice in it; the last one counts.
+    /// The paths of duplicate fields. The last occurrence wins.
     pub duplicates: Vec<String>,
 }
 
-/// Reads JSON, where duplicates do not matter.
+/// Parses JSON, ignoring duplicate fields.
 ///
 /// # Errors
 /// `bytes` is not valid JSON, or exceeds [`Budget::for_input`].
@@ -61,7 +61,8 @@ pub fn read_written(bytes: &[u8], budget: &Budget) -> serde_json::Result<Written
     Ok(written)
 }
 
-/// Whether an object that was put together otherwise has a [`RESERVED`] key, at any depth.
+/// Whether an object has a [`RESERVED`] key at any depth. For objects that this module did not
+/// parse.
 pub fn has_reserved(object: &Map<String, Value>) -> bool {
     fn within(value: &Value) -> bool {
         match value {
@@ -83,21 +84,21 @@ impl<'de> Deserialize<'de> for Written {
 
 impl Written {
     fn within<'de, D: Deserializer<'de>>(reader: D, budget: &Budget) -> Result<Self, D::Error> {
-        let found = RefCell::default();
-        let value = Watchful {
+        let duplicates_seen = RefCell::default();
+        let value = ValueBuilder {
             path: Path::Root,
-            found: &found,
+            duplicates_seen: &duplicates_seen,
             budget,
         }
         .deserialize(reader)?;
         Ok(Written {
             value,
-            duplicates: found.into_inner(),
+            duplicates: duplicates_seen.into_inner(),
         })
     }
 }
 
-/// Where a value lies; spelt out for duplicates alone.
+/// The path to a value. It is formatted only for duplicates and errors.
 #[derive(Clone, Copy)]
 enum Path<'a> {
     Root,
@@ -110,20 +111,20 @@ impl fmt::Display for Path<'_> {
         match self {
             Path::Root => Ok(()),
             Path::Field(Path::Root, name) => write!(f, "{name:.NAME_MAX$}"),
-            Path::Field(above, name) => write!(f, "{above}.{name:.NAME_MAX$}"),
-            Path::Item(above, index) => write!(f, "{above}[{index}]"),
+            Path::Field(parent, name) => write!(f, "{parent}.{name:.NAME_MAX$}"),
+            Path::Item(parent, index) => write!(f, "{parent}[{index}]"),
         }
     }
 }
 
-/// Builds a value and notes duplicate fields on the way.
-struct Watchful<'a> {
+/// Builds a value and records duplicate fields.
+struct ValueBuilder<'a> {
     path: Path<'a>,
-    found: &'a RefCell<Vec<String>>,
+    duplicates_seen: &'a RefCell<Vec<String>>,
     budget: &'a Budget,
 }
 
-impl<'de> DeserializeSeed<'de> for Watchful<'_> {
+impl<'de> DeserializeSeed<'de> for ValueBuilder<'_> {
     type Value = Value;
 
     fn deserialize<D: Deserializer<'de>>(self, reader: D) -> Result<Value, D::Error> {
@@ -131,7 +132,7 @@ impl<'de> DeserializeSeed<'de> for Watchful<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for Watchful<'_> {
+impl<'de> Visitor<'de> for ValueBuilder<'_> {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -174,7 +175,7 @@ impl<'de> Visitor<'de> for Watchful<'_> {
         let mut list = Vec::new();
         loop {
             let path = Path::Item(&self.path, list.len());
-            match seq.next_element_seed(Watchful { path, ..self })? {
+            match seq.next_element_seed(ValueBuilder { path, ..self })? {
                 Some(value) => (self.budget.push(&mut list, value)).map_err(A::Error::custom)?,
                 None => return Ok(Value::Array(list)),
             }
@@ -190,11 +191,14 @@ impl<'de> Visitor<'de> for Watchful<'_> {
                     "the name of field {path} is reserved"
                 )));
             }
-            let value = map.next_value_seed(Watchful { path, ..self })?;
+            let value = map.next_value_seed(ValueBuilder { path, ..self })?;
             if object.contains_key(&key) {
-                let mut found = self.found.try_borrow_mut().map_err(A::Error::custom)?;
-                if found.len() < DUPLICATES_MAX {
-                    found.push(path.to_string());
+                let mut duplicates_seen = self
+                    .duplicates_seen
+                    .try_borrow_mut()
+                    .map_err(A::Error::custom)?;
+                if duplicates_seen.len() < DUPLICATES_MAX {
+                    duplicates_seen.push(path.to_string());
                 }
             }
             (self.budget.insert(&mut object, key, value)).map_err(A::Error::custom)?;
@@ -203,7 +207,7 @@ impl<'de> Visitor<'de> for Watchful<'_> {
     }
 }
 
-/// For tests of parsers: JSON that `Value`'s own reader follows `120 * rounds` levels deep.
+/// Test input that `Value`'s own deserializer nests `120 * rounds` levels deep.
 #[doc(hidden)]
 pub fn abyss(rounds: usize) -> String {
     (0..rounds).fold(String::new(), |inner, _| {
@@ -217,7 +221,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn yaml_is_read_as_a_value_reads_it() {
+    fn yaml_parses_to_the_same_value_as_with_serde_json() {
         let text = "1: a\ntrue: ~\nb:\nc: [1, -1, 1.5, no, '2', null, {}]\nd: &x {e: 0x10}\nf: {<<: *x, 2.5: g}\n";
         let written: Written = serde_saphyr::from_str(text).unwrap();
         assert_eq!(

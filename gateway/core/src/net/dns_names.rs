@@ -1,8 +1,8 @@
-//! Names by RFC 1123, as Kubernetes demands them of objects, nodes and service accounts.
+//! Validates RFC 1123 names, which Kubernetes requires for most objects.
 
-/// DNS names.
+/// The longest DNS name.
 const SUBDOMAIN_MAX: usize = 253;
-/// DNS labels, label values and the name part of a label's key.
+/// The longest DNS label, label value, or name part of a label key.
 pub const LABEL_MAX: usize = 63;
 
 /// RFC 1123 subdomain.

@@ -1,9 +1,9 @@
-//! Which client a proxy in front, that ends TLS itself, says a request is from.
+//! Finds the original client of a request that came through a TLS-terminating proxy.
 //!
-//! Believed of peers in the networks an operator has named, and of nobody else. `X-Forwarded-For` is
-//! read from its end, where the nearest proxy has written: named ones are passed over, and the first
-//! other address is the client. What is before that a client may have made up, and what cannot be
-//! read ends the walk. `X-Real-IP` counts where there is no `X-Forwarded-For`.
+//! Forwarding headers are trusted only from peers in the configured networks. `X-Forwarded-For` is
+//! read from the right, skipping trusted proxies, and the first other address is the client.
+//! Anything further left could be forged. An invalid entry ends the search. `X-Real-IP` is used
+//! only if there is no `X-Forwarded-For`.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -14,10 +14,10 @@ use crate::context::Connection;
 const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const X_REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 
-/// Entries looked at: nobody has more proxies of their own in a row, and the list may be long.
+/// The most entries examined. Real proxy chains are shorter, and a client can send a long list.
 const HOPS_MAX: usize = 16;
 
-/// Where a request really comes from; the port is 0 when only an address is known.
+/// The original client's address. The port is 0 if the address came from a header.
 #[must_use]
 pub fn client(connection: &Connection, headers: &HeaderMap) -> SocketAddr {
     let Some(proxies) = &connection.forwarders else {
@@ -30,7 +30,9 @@ pub fn client(connection: &Connection, headers: &HeaderMap) -> SocketAddr {
         .rev()
         .flat_map(|line| line.as_bytes().rsplit(|&byte| byte == b','));
     for entry in entries.take(HOPS_MAX) {
-        let Some(address) = read(entry) else { break };
+        let Some(address) = parse_address(entry) else {
+            break;
+        };
         client = Some(address);
         if !proxies.contains(address) {
             break;
@@ -38,7 +40,7 @@ pub fn client(connection: &Connection, headers: &HeaderMap) -> SocketAddr {
     }
     if client.is_none() && !headers.contains_key(X_FORWARDED_FOR) {
         let real = headers.get(X_REAL_IP);
-        client = real.and_then(|value| read(value.as_bytes()));
+        client = real.and_then(|value| parse_address(value.as_bytes()));
     }
     client.map_or(connection.peer, |address| SocketAddr::new(address, 0))
 }
@@ -51,8 +53,8 @@ pub fn proxy(connection: &Connection, client: SocketAddr) -> Option<IpAddr> {
     (peer != client.ip().to_canonical()).then_some(peer)
 }
 
-/// An address as proxies write it: bare, or with a port, an IPv6 one then in brackets.
-fn read(entry: &[u8]) -> Option<IpAddr> {
+/// Parses an address with an optional port. IPv6 addresses may be in brackets.
+fn parse_address(entry: &[u8]) -> Option<IpAddr> {
     let text = std::str::from_utf8(entry).ok()?.trim();
     let bare = text.parse::<IpAddr>().ok();
     let with_port = || text.parse::<SocketAddr>().ok().map(|address| address.ip());
@@ -85,11 +87,11 @@ mod tests {
     }
 
     #[test]
-    fn only_named_proxies_are_believed_and_only_as_far_as_they_reach() {
+    fn client_is_the_first_untrusted_hop() {
         const FOR: &str = "x-forwarded-for";
         const REAL: &str = "x-real-ip";
         const PROXY: &str = "10.0.0.1:7";
-        // The peer, what it sends, and who is found.
+        // (peer, headers, expected client)
         type Case = (
             &'static str,
             &'static [(&'static str, &'static str)],
@@ -134,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_of_any_length_is_looked_at_no_further_than_its_end() {
+    fn long_list_is_read_only_up_to_the_hop_limit() {
         let long = vec!["10.0.0.2"; 10_000].join(",");
         assert_eq!(
             of("10.0.0.1:7", &[("x-forwarded-for", &long)]),

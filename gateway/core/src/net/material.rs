@@ -1,13 +1,13 @@
-//! Keys, certificates and tokens as operators give them: in a file that may be renewed in place, or
-//! as text that stood in the configuration itself.
+//! Keys, certificates and tokens, either in a file that may be rotated or inline in the
+//! configuration.
 //!
-//! Says nothing on what is inside. Its `Debug` shows where it is from and never what it holds.
+//! The contents are opaque here. `Debug` shows only the source, so that secrets stay out of logs.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-/// PEM text or a token, and where it is from.
+/// PEM text or a token, with its source.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Material {
     place: PathBuf,
@@ -15,7 +15,7 @@ pub struct Material {
 }
 
 impl Material {
-    /// Text that stood in the configuration at `place`.
+    /// Inline text. `place` names its location in the configuration.
     #[must_use]
     pub fn inline(place: PathBuf, text: Arc<[u8]>) -> Self {
         Material {
@@ -24,19 +24,19 @@ impl Material {
         }
     }
 
-    /// The file, or what messages call the text.
+    /// The file's path, or the inline text's location, for messages.
     #[must_use]
     pub fn place(&self) -> &Path {
         &self.place
     }
 
-    /// The file, where there is one.
+    /// The file's path, or `None` for inline text.
     #[must_use]
     pub fn file(&self) -> Option<&Path> {
         self.inline.is_none().then_some(&*self.place)
     }
 
-    /// The content now. Blocking.
+    /// Reads the current contents. Blocking.
     ///
     /// # Errors
     /// The file cannot be read.

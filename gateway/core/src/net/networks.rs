@@ -1,29 +1,29 @@
-//! Named networks: whom to believe what they say of others.
+//! Sets of IP networks, such as those of trusted proxies.
 
 use std::net::IpAddr;
 
 use ipnet::IpNet;
 
-/// A few networks, as an operator has named them; tried one after the other.
+/// A short list of networks, searched linearly.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Networks(Box<[IpNet]>);
 
 impl Networks {
-    /// These networks; none contain nobody.
+    /// Creates the set. An empty set contains no address.
     #[must_use]
     pub fn new(networks: impl IntoIterator<Item = IpNet>) -> Self {
         Networks(networks.into_iter().collect())
     }
 
-    /// Whether the address is in one of them. An IPv4 address that is written as an IPv6 one, as a
-    /// listener on `[::]` sees it, is the IPv4 address.
+    /// Whether any network contains `address`. An IPv4-mapped address, as a listener on `[::]` sees
+    /// it, is treated as IPv4.
     #[must_use]
     pub fn contains(&self, address: IpAddr) -> bool {
         let address = address.to_canonical();
         self.0.iter().any(|network| network.contains(&address))
     }
 
-    /// Whether there are none.
+    /// Whether the set is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_is_in_a_network_in_either_spelling() {
+    fn ipv4_mapped_addresses_match_ipv4_networks() {
         let networks = Networks::new(["10.0.0.0/8", "fd00::/8"].map(|text| text.parse().unwrap()));
         for (address, is_in) in [
             ("10.1.2.3", true),

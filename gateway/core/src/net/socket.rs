@@ -1,45 +1,45 @@
-//! TCP options of both sides of the gateway: small writes leave at once, and a peer that is gone
-//! without a word is noticed by the kernel, too.
+//! TCP options for client and upstream sockets: no Nagle delay, and detection of dead peers.
 
 use std::time::Duration;
 
 use rustix::net::sockopt;
 use tokio::net::TcpStream;
 
-/// A silent peer is asked after this long; HTTP/2 pings ask sooner, tunnels have only this.
+/// The idle time before keepalive probes. HTTP/2 pings come sooner, but tunnels have only this.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEPALIVE_PROBES: u32 = 3;
 
-/// Bytes that wait in the kernel for their turn to be sent. What was sent and is not acknowledged
-/// comes on top, so that a long way takes no less; a client that does not read would else have the
-/// kernel grow its buffer to megabytes, which count as memory of the gateway's.
+/// `TCP_NOTSENT_LOWAT`. Without it, a client that does not read makes the kernel buffer megabytes,
+/// which count as the gateway's memory. Bytes in flight are not limited, so throughput over slow
+/// links is unaffected.
 const UNSENT_MAX: u32 = 128 * 1024;
 
-/// Sets the options. `unacknowledged_max` is how long sent bytes may stay unacknowledged.
+/// Sets the options. `unacknowledged_max` is `TCP_USER_TIMEOUT`.
 ///
-/// A socket that refuses an option still carries bytes, so that is logged and no error.
+/// A failure is only logged, because the socket still works.
 pub fn tune(socket: &TcpStream, unacknowledged_max: Duration) {
     if let Err(error) = try_tune(socket, unacknowledged_max) {
         tracing::debug!(%error, "socket option not set");
     }
 }
 
-/// Lets the peer of a tunnel take its time.
+/// Disables `TCP_USER_TIMEOUT`, so that a tunnel's peer can stop reading.
 ///
-/// Linux counts a window that stays shut as bytes that are not acknowledged, though the peer answers
-/// each probe of it: a container or a pager that pauses would end its session. A peer that is gone is
-/// then found by keepalive, or, with bytes on their way, when the kernel stops sending them again.
+/// Linux applies that timeout to a zero receive window even if the peer answers the probes, so a
+/// paused container or pager would lose its session. Keepalive and the retransmission limit still
+/// detect a dead peer.
 pub fn allow_pauses(socket: &TcpStream) {
     if let Err(error) = set_unacknowledged_max(socket, Duration::ZERO) {
         tracing::debug!(%error, "socket option not set");
     }
 }
 
-/// Has the close of a connection that is given up be a reset.
+/// Makes closing the socket send a reset.
 ///
-/// A client that writes behind an orderly close meets "broken pipe", for which client-go's informers
-/// list again; after "connection reset by peer" they go on (apimachinery's `IsProbableEOF`).
+/// A client that writes after a normal close gets "broken pipe", which makes client-go informers
+/// relist. After "connection reset by peer" they resume their watch (apimachinery's
+/// `IsProbableEOF`).
 pub fn reset_on_close(socket: &TcpStream) {
     if let Err(error) = sockopt::set_socket_linger(socket, Some(Duration::ZERO)) {
         tracing::debug!(%error, "socket option not set");
@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn who_may_pause_is_still_asked_whether_it_is_there() {
+    async fn allow_pauses_keeps_keepalive_on() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let socket = TcpStream::connect(listener.local_addr().unwrap()).await;
         let socket = socket.unwrap();

@@ -1,7 +1,7 @@
-//! This process's entry in `Via` (RFC 9110, section 7.6.3), by which it knows what comes back to it.
+//! Detects proxy loops with this process's `Via` entry (RFC 9110, section 7.6.3).
 //!
-//! All that goes upstream carries it, probes and reviews too: in a loop these come back first. It
-//! knows no clusters.
+//! Every upstream request carries the entry, including health probes and reviews, which are the
+//! first to come back in a loop.
 
 use std::sync::LazyLock;
 
@@ -15,12 +15,12 @@ static OWN: LazyLock<HeaderValue> = LazyLock::new(|| {
     HeaderValue::from_str(&format!("2.0 sluice-{id}")).expect("a UUID is plain text")
 });
 
-/// The entry.
+/// This process's `Via` entry.
 pub fn own() -> HeaderValue {
     OWN.clone()
 }
 
-/// Refuses a request that shows the entry.
+/// Rejects a request that already carries the entry.
 ///
 /// # Errors
 /// 508 when the request has already passed this gateway.

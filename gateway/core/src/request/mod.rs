@@ -1,9 +1,9 @@
-//! What a request asks for, read as a kube-apiserver reads it.
+//! Derives a request's verb, resource and name exactly as kube-apiserver does.
 //!
-//! One parse feeds classification, authorization, audit and routing; the URI itself goes upstream
-//! byte for byte. Where gateway and apiserver could read a URI differently, the request is refused
-//! rather than guessed at. An ordinary request costs no allocation: attributes are places in the
-//! URI, whose bytes are shared. Knows no resource kinds: `/api/v1/anything` is a resource request.
+//! Rules, authorization, audit and routing share this one parse, and the URI goes upstream
+//! unchanged. A URI that the gateway and the apiserver could interpret differently is rejected.
+//! Attributes are offsets into the URI, so a typical request needs no allocation. Resource names
+//! are not validated: `/api/v1/anything` is a resource request.
 
 mod path;
 mod query;
@@ -29,16 +29,16 @@ use crate::status::{Refusal, Stage};
 pub use self::shape::ListShape;
 pub use self::verb::Verb;
 
-/// Twice the longest method there is, and a DNS name with a port: both are repeated in answers, keys
-/// and spans before anybody is known.
+/// Twice the longest registered method, and a DNS name with a port. Both values are copied into
+/// responses, keys and spans before authentication.
 const METHOD_BYTES_MAX: usize = 34;
 const HOST_BYTES_MAX: usize = 260;
 
-/// The attributes of one request. Texts are empty where an attribute is absent.
+/// The attributes of one request. An absent attribute is an empty string.
 #[derive(Clone, Debug)]
 pub struct RequestInfo {
     uri: PathAndQuery,
-    /// The path after percent-decoding, where that changes it; `parts` point into it then.
+    /// The percent-decoded path, if it differs. `parts` then refers to this instead of `uri`.
     decoded: Option<Box<str>>,
     parts: Parts,
     verb: Verb,
@@ -51,16 +51,15 @@ pub struct RequestInfo {
 }
 
 impl RequestInfo {
-    /// Reads a request's head.
+    /// Parses a request line and its headers.
     ///
     /// # Errors
-    /// 400 when host, length, path or query can be read in more than one way, or the path names a verb and
-    /// no resource.
+    /// 400 if the host, length, path or query is ambiguous, or the path has a verb but no resource.
     pub fn parse(method: &Method, uri: &Uri, headers: &HeaderMap) -> Result<Self, Refusal> {
         if method.as_str().len() > METHOD_BYTES_MAX {
             return Err(refuse("method", "it is too long"));
         }
-        check_host(uri, headers).map_err(|fault| refuse("host", fault))?;
+        check_host(uri, headers).map_err(|error| refuse("host", error))?;
         if headers.get_all(CONTENT_LENGTH).iter().nth(1).is_some() {
             return Err(refuse("content-length", "more than one is given"));
         }
@@ -69,13 +68,13 @@ impl RequestInfo {
             .filter(|uri| uri.path().starts_with('/'))
             .cloned()
             .ok_or_else(|| refuse("path", "it does not begin with a slash"))?;
-        let decoded = path::decode(uri.path()).map_err(|fault| refuse("path", fault))?;
+        let decoded = path::decode(uri.path()).map_err(|error| refuse("path", error))?;
         let text = decoded.path.as_deref().unwrap_or(uri.path());
-        let parts = path::resolve(method, text, &decoded).map_err(|fault| refuse("path", fault))?;
-        // The query of a proxied request belongs to the server behind, like the path's remainder.
+        let parts = path::resolve(method, text, &decoded).map_err(|error| refuse("path", error))?;
+        // The query of a `proxy` subresource is for the proxied server, so it is not parsed.
         let query = match uri.query() {
             Some(raw) if parts.proxied_from.is_none() => {
-                query::parse(raw).map_err(|fault| refuse("query", fault))?
+                query::parse(raw).map_err(|error| refuse("query", error))?
             }
             _ => Query::default(),
         };
@@ -91,13 +90,13 @@ impl RequestInfo {
             query,
         };
         if info.parts.is_resource && info.name().is_empty() {
-            info.settle_collection();
+            info.resolve_collection();
         }
         Ok(info)
     }
 
-    /// A request without a name asks for a collection.
-    fn settle_collection(&mut self) {
+    /// Adjusts the verb and name of a request whose path has no object name.
+    fn resolve_collection(&mut self) {
         match self.verb {
             Verb::Get => {
                 self.verb = if self.query.watch == Some(true) {
@@ -105,8 +104,8 @@ impl RequestInfo {
                 } else {
                     Verb::List
                 };
-                // The server takes no name out of options that it could not decode.
-                if self.query.fault.is_none() {
+                // kube-apiserver takes no name from list options that it cannot decode.
+                if self.query.error.is_none() {
                     let selector = self.query.field_selector.of(self.raw_query());
                     self.selected_name =
                         selector::required_name(selector).map(String::into_boxed_str);
@@ -117,13 +116,13 @@ impl RequestInfo {
         }
     }
 
-    /// What it does.
+    /// The Kubernetes verb.
     #[must_use]
     pub fn verb(&self) -> Verb {
         self.verb
     }
 
-    /// The verb's exact word, that of an unusual method included.
+    /// The verb as a string, including that of a nonstandard method.
     #[must_use]
     pub fn verb_name(&self) -> &str {
         self.other_verb
@@ -131,7 +130,7 @@ impl RequestInfo {
             .unwrap_or_else(|| self.verb.as_str())
     }
 
-    /// The API group, empty for the core group and for what is no resource.
+    /// The API group. Empty for the core group and for non-resource requests.
     #[must_use]
     pub fn group(&self) -> &str {
         self.parts.group.of(self.path())
@@ -143,7 +142,7 @@ impl RequestInfo {
         self.parts.version.of(self.path())
     }
 
-    /// The resource in plural, as in the path.
+    /// The plural resource name, as in the path.
     #[must_use]
     pub fn resource(&self) -> &str {
         self.parts.resource.of(self.path())
@@ -155,7 +154,7 @@ impl RequestInfo {
         self.parts.subresource.of(self.path())
     }
 
-    /// The namespace; of a Namespace object, its own name.
+    /// The namespace. For a Namespace object, its own name.
     #[must_use]
     pub fn namespace(&self) -> &str {
         self.parts.namespace.of(self.path())
@@ -176,31 +175,32 @@ impl RequestInfo {
         self.decoded.as_deref().unwrap_or_else(|| self.uri.path())
     }
 
-    /// Path and query as they came.
+    /// The original path and query.
     #[must_use]
     pub fn uri(&self) -> &PathAndQuery {
         &self.uri
     }
 
-    /// Whether it is about an API resource, and not about another path.
+    /// Whether this is a resource request.
     #[must_use]
     pub fn is_resource(&self) -> bool {
         self.parts.is_resource
     }
 
-    /// Whether it follows a collection.
+    /// Whether this is a watch.
     #[must_use]
     pub fn is_watch(&self) -> bool {
         self.verb == Verb::Watch
     }
 
-    /// Whether it reads a collection.
+    /// Whether this is a list.
     #[must_use]
     pub fn is_list(&self) -> bool {
         self.verb == Verb::List
     }
 
-    /// Whether it asks to leave HTTP: `Connection: upgrade` with an `Upgrade` header, or CONNECT.
+    /// Whether this is a protocol upgrade: `Connection: upgrade` with an `Upgrade` header, or
+    /// CONNECT.
     #[must_use]
     pub fn is_upgrade(&self) -> bool {
         self.is_upgrade
@@ -219,82 +219,82 @@ impl RequestInfo {
             )
     }
 
-    /// Whether a server behind an apiserver answers (subresource `proxy`); the rest of the path and
-    /// the query are then that server's own and were not looked at.
+    /// Whether this uses a `proxy` subresource. The rest of the path and the query are then for the
+    /// proxied server, and are not parsed.
     #[must_use]
     pub fn is_proxied(&self) -> bool {
         self.parts.proxied_from.is_some()
     }
 
-    /// The raw label selector, where it is a request attribute: list, watch and deletecollection
-    /// whose verb is not a word of the path.
+    /// The unparsed label selector. Set only for list, watch and deletecollection, and not if the
+    /// verb is a path segment.
     #[must_use]
     pub fn label_selector(&self) -> &str {
         self.selector(&self.query.label_selector)
     }
 
-    /// The raw field selector, with the same bounds as [`Self::label_selector`].
+    /// The unparsed field selector, set in the same cases as [`Self::label_selector`].
     #[must_use]
     pub fn field_selector(&self) -> &str {
         self.selector(&self.query.field_selector)
     }
 
-    /// The most objects a list may answer; `None` without a limit, or with zero or less.
+    /// The `limit` parameter, or `None` if it is absent or not positive.
     #[must_use]
     pub fn limit(&self) -> Option<NonZeroU64> {
         self.query.limit
     }
 
-    /// The token of a list's next page.
+    /// The `continue` parameter.
     #[must_use]
     pub fn continue_token(&self) -> &str {
         self.query.continue_token.of(self.raw_query())
     }
 
-    /// The resource version asked for.
+    /// The `resourceVersion` parameter.
     #[must_use]
     pub fn resource_version(&self) -> &str {
         self.query.resource_version.of(self.raw_query())
     }
 
-    /// How the resource version is meant: `Exact`, `NotOlderThan` or not said.
+    /// The `resourceVersionMatch` parameter.
     #[must_use]
     pub fn resource_version_match(&self) -> &str {
         self.query.resource_version_match.of(self.raw_query())
     }
 
-    /// Whether it says after how long the apiserver is to give it up.
+    /// Whether the `timeout` parameter is present.
     #[must_use]
     pub fn has_timeout(&self) -> bool {
         self.query.has_timeout
     }
 
-    /// How long a watch may last.
+    /// The `timeoutSeconds` parameter.
     #[must_use]
     pub fn timeout_seconds(&self) -> Option<u64> {
         self.query.timeout_seconds
     }
 
-    /// Whether a watch wants bookmarks.
+    /// The `allowWatchBookmarks` parameter.
     #[must_use]
     pub fn allow_watch_bookmarks(&self) -> bool {
         self.query.allow_watch_bookmarks == Some(true)
     }
 
-    /// Whether a watch wants the present objects first; `None` when not said.
+    /// The `sendInitialEvents` parameter, if present.
     #[must_use]
     pub fn send_initial_events(&self) -> Option<bool> {
         self.query.send_initial_events
     }
 
-    /// What the server's decoder of list options will refuse, if anything. The request is still
-    /// forwarded: the answer is the upstream's.
+    /// Why kube-apiserver will fail to decode the list options, if it will. The request is still
+    /// forwarded, so that the client gets the apiserver's own error.
     #[must_use]
     pub fn query_fault(&self) -> Option<&'static str> {
-        self.query.fault
+        self.query.error
     }
 
-    /// The first value of any query parameter, decoded; looked up anew at each call.
+    /// The decoded first value of a query parameter. Each call scans the query.
     #[must_use]
     pub fn query_value(&self, key: &str) -> Option<Cow<'_, str>> {
         query::value(self.raw_query(), key)
@@ -314,11 +314,11 @@ impl RequestInfo {
     }
 }
 
-fn refuse(part: &str, fault: &str) -> Refusal {
-    Refusal::bad_request(Stage::Request, format!("ambiguous {part}: {fault}"))
+fn refuse(part: &str, error: &str) -> Refusal {
+    Refusal::bad_request(Stage::Request, format!("ambiguous {part}: {error}"))
 }
 
-/// Whether the request names one host, in its first line, in its header, or the same in both.
+/// Checks that the request names one host: the URI's authority and `Host` must agree.
 fn check_host(uri: &Uri, headers: &HeaderMap) -> Result<(), &'static str> {
     let mut hosts = headers.get_all(HOST).iter();
     let (host, authority) = (hosts.next(), uri.authority());

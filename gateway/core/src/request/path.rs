@@ -1,26 +1,25 @@
-//! From a path to request attributes, by kube-apiserver's own algorithm.
+//! Derives request attributes from a path, with kube-apiserver's algorithm.
 //!
-//! The text that is parsed is the percent-decoded path; what goes upstream is the raw one. Where
-//! the two could be read apart (an encoded slash, an empty or dot segment, a second layer of
-//! escapes, a control byte), the path is refused, since a rule might then see another object than
-//! the apiserver. What follows a `proxy` subresource belongs to somebody else's server and is left
-//! alone, as long as it does not climb out of the proxied root.
+//! The decoded path is parsed, but the raw path goes upstream. A path is rejected if the two could
+//! be interpreted differently, because a rule might then match another object than the apiserver
+//! serves. That covers encoded slashes, empty and dot segments, double encoding and control bytes.
+//! The part after a `proxy` subresource is only checked not to escape the proxied root.
 
 use http::Method;
 
 use super::text::{Span, percent_decode};
 use super::verb::Verb;
 
-/// The longest path that means something: apis, group, version, watch, namespaces, namespace,
-/// resource, name, subresource.
+/// The most segments that affect attributes: apis, group, version, watch, namespaces, namespace,
+/// resource, name and subresource.
 const SEGMENTS_MAX: usize = 9;
 
-/// A path's attributes, as places in the decoded path.
+/// A path's attributes, as spans of the decoded path.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Parts {
     pub(super) verb: Verb,
     pub(super) is_resource: bool,
-    /// The verb is a word of the path; selectors are then no attributes.
+    /// Whether the verb is a path segment, as in `/watch/`. Selectors are then not attributes.
     pub(super) verb_in_path: bool,
     pub(super) group: Span,
     pub(super) version: Span,
@@ -32,27 +31,27 @@ pub(super) struct Parts {
     pub(super) proxied_from: Option<usize>,
 }
 
-/// The decoded path and where it first differs in shape from the raw one.
+/// A percent-decoded path.
 pub(super) struct Decoded {
     /// `None` when decoding changes nothing.
     pub(super) path: Option<Box<str>>,
     /// The first raw segment with an encoded slash or with bytes that are not UTF-8.
-    first_odd: Option<usize>,
+    first_ambiguous: Option<usize>,
 }
 
-/// Decodes segment by segment.
+/// Percent-decodes each segment.
 ///
 /// # Errors
-/// Says what is wrong with an escape.
+/// An escape is malformed.
 pub(super) fn decode(raw: &str) -> Result<Decoded, &'static str> {
     if !raw.contains('%') {
         return Ok(Decoded {
             path: None,
-            first_odd: None,
+            first_ambiguous: None,
         });
     }
     let mut out = String::with_capacity(raw.len());
-    let mut first_odd = None;
+    let mut first_ambiguous = None;
     for (index, segment) in raw.strip_prefix('/').unwrap_or(raw).split('/').enumerate() {
         out.push('/');
         let bytes =
@@ -60,26 +59,26 @@ pub(super) fn decode(raw: &str) -> Result<Decoded, &'static str> {
         match String::from_utf8(bytes) {
             Ok(text) => {
                 if text.contains('/') {
-                    first_odd.get_or_insert(index);
+                    first_ambiguous.get_or_insert(index);
                 }
                 out.push_str(&text);
             }
             Err(error) => {
-                first_odd.get_or_insert(index);
+                first_ambiguous.get_or_insert(index);
                 out.push_str(&String::from_utf8_lossy(error.as_bytes()));
             }
         }
     }
     Ok(Decoded {
         path: Some(out.into_boxed_str()),
-        first_odd,
+        first_ambiguous,
     })
 }
 
 /// Resolves a decoded path that begins with a slash.
 ///
 /// # Errors
-/// Says why the path is refused.
+/// The reason why the path is rejected.
 pub(super) fn resolve(
     method: &Method,
     path: &str,
@@ -90,7 +89,7 @@ pub(super) fn resolve(
     let mut at = 1;
     for segment in path.get(1..).unwrap_or_default().split('/') {
         let end = at + segment.len();
-        // A slash at the end opens no segment.
+        // A trailing slash does not start a segment.
         if !(segment.is_empty() && end == path.len()) {
             if let Some(slot) = found.get_mut(count) {
                 *slot = Span::new(at, end).ok_or("the URI is too long")?;
@@ -102,9 +101,9 @@ pub(super) fn resolve(
     let segments = found.get(..count.min(SEGMENTS_MAX)).unwrap_or_default();
     let parts = attributes(method, path, segments)?;
     check_segments(path, parts.name.of(path), parts.proxied_from)?;
-    match (decoded.first_odd, parts.proxied_from) {
+    match (decoded.first_ambiguous, parts.proxied_from) {
         (None, _) => Ok(parts),
-        (Some(odd), Some(from)) if odd >= from => Ok(parts),
+        (Some(ambiguous), Some(from)) if ambiguous >= from => Ok(parts),
         (Some(_), _) => Err("an encoded slash or a byte that is not UTF-8"),
     }
 }
@@ -153,7 +152,7 @@ fn attributes(method: &Method, path: &str, segments: &[Span]) -> Result<Parts, &
         && text(word) == "namespaces"
     {
         parts.namespace = *namespace;
-        // Only these two are subresources of a Namespace; everything else lies within it.
+        // These are the only subresources of a Namespace. Anything else is a resource inside it.
         if let Some(next) = after.first()
             && !matches!(text(next), "status" | "finalize")
         {
@@ -167,6 +166,7 @@ fn attributes(method: &Method, path: &str, segments: &[Span]) -> Result<Parts, &
     {
         parts.subresource = *subresource;
         if text(subresource) == "proxy" && !parts.verb_in_path {
+            // Skip the resource, the name and `proxy` itself.
             let before = segments.len() - rest.len();
             parts.proxied_from = Some(before + 3);
         }
@@ -182,16 +182,16 @@ fn verb_word(segment: &str) -> Option<Verb> {
     }
 }
 
-/// Refuses what two readers could read in two ways. `name` is the object's name within `path`.
+/// Rejects ambiguous segments. `name` is the object's name, as a slice of `path`.
 fn check_segments(path: &str, name: &str, proxied_from: Option<usize>) -> Result<(), &'static str> {
     let body = path.get(1..).unwrap_or_default();
     let last = body.bytes().filter(|byte| *byte == b'/').count();
-    let own = proxied_from.unwrap_or(usize::MAX);
+    let proxied_start = proxied_from.unwrap_or(usize::MAX);
     let mut depth = 0_usize;
     for (index, segment) in body.split('/').enumerate() {
-        // Some servers take what follows a semicolon for a parameter and drop it.
+        // Some servers drop everything after a semicolon as a path parameter.
         let bare = segment.split(';').next().unwrap_or_default();
-        if index >= own {
+        if index >= proxied_start {
             match bare {
                 ".." => depth = depth.checked_sub(1).ok_or("it escapes the proxied root")?,
                 "" | "." => {}
@@ -211,10 +211,10 @@ fn check_segments(path: &str, name: &str, proxied_from: Option<usize>) -> Result
         // RBAC objects have names like `CORP\alice`, and kube-apiserver gives a backslash no meaning.
         let may_have_backslash = std::ptr::eq(segment, name)
             && !segment.split('\\').any(|part| matches!(part, "." | ".."));
-        if let Some(odd) = segment.bytes().find(|byte| {
+        if let Some(invalid) = segment.bytes().find(|byte| {
             byte.is_ascii_control() || *byte == b'%' || (*byte == b'\\' && !may_have_backslash)
         }) {
-            return Err(match odd {
+            return Err(match invalid {
                 b'\\' => "a backslash",
                 b'%' => "double percent-encoding",
                 _ => "a control character",

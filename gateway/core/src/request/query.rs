@@ -1,18 +1,19 @@
-//! The query of a request, converted as Kubernetes converts `ListOptions`: the first value of a
-//! key counts, a boolean is true unless it is "0" or "false", a number is a decimal `i64`.
+//! Parses a query as Kubernetes parses `ListOptions`: the first value of a key wins, a boolean is
+//! true unless it is "0" or "false", and a number is a decimal `i64`.
 //!
-//! A pair with a bare semicolon or a broken escape is dropped by Go and split or kept by others;
-//! such a query is refused.
+//! A bare semicolon or a malformed escape is rejected, because Go drops such a pair and other
+//! parsers do not.
 
 use std::borrow::Cow;
 use std::num::NonZeroU64;
 
 use super::text::{Span, Text, percent_decode};
 
-/// With more, empty ones included, Go drops the whole query (`urlmaxqueryparams`), selectors and all.
+/// With more pairs, counting empty ones, Go drops the whole query and its selectors
+/// (`urlmaxqueryparams`).
 const PAIRS_MAX: usize = 10_000;
 
-/// The parameters of reads that the gateway itself looks at.
+/// The list and watch parameters that the gateway uses.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Query {
     pub(super) label_selector: Text,
@@ -26,21 +27,21 @@ pub(super) struct Query {
     pub(super) limit: Option<NonZeroU64>,
     pub(super) timeout_seconds: Option<u64>,
     pub(super) has_timeout: bool,
-    /// A parameter that the server's own decoder will not take.
-    pub(super) fault: Option<&'static str>,
+    /// Set if kube-apiserver will fail to decode a parameter.
+    pub(super) error: Option<&'static str>,
 }
 
-/// Reads a raw query.
+/// Parses a raw query.
 ///
 /// # Errors
-/// Says why the query is refused.
+/// The reason why the query is rejected.
 pub(super) fn parse(raw: &str) -> Result<Query, &'static str> {
     let mut query = Query::default();
-    // Absent and given twice are told apart for numbers, whose zero looks like absence.
+    // A first value of 0 leaves the field unset, so track separately whether there was one.
     let (mut limit_seen, mut timeout_seen) = (false, false);
     let mut start = 0;
-    for (before, pair) in raw.split('&').enumerate() {
-        if before == PAIRS_MAX {
+    for (index, pair) in raw.split('&').enumerate() {
+        if index == PAIRS_MAX {
             return Err("more than 10,000 parameters");
         }
         let at = start;
@@ -52,21 +53,21 @@ pub(super) fn parse(raw: &str) -> Result<Query, &'static str> {
         let key = decode(raw_key)?;
         let value_at = at + pair.len() - raw_value.len();
         match key.as_ref() {
-            "labelSelector" => keep(&mut query.label_selector, raw_value, value_at)?,
-            "fieldSelector" => keep(&mut query.field_selector, raw_value, value_at)?,
-            "resourceVersion" => keep(&mut query.resource_version, raw_value, value_at)?,
+            "labelSelector" => set_first(&mut query.label_selector, raw_value, value_at)?,
+            "fieldSelector" => set_first(&mut query.field_selector, raw_value, value_at)?,
+            "resourceVersion" => set_first(&mut query.resource_version, raw_value, value_at)?,
             "resourceVersionMatch" => {
-                keep(&mut query.resource_version_match, raw_value, value_at)?;
+                set_first(&mut query.resource_version_match, raw_value, value_at)?;
             }
-            "continue" => keep(&mut query.continue_token, raw_value, value_at)?,
-            "watch" => keep_bool(&mut query.watch, raw_value)?,
-            "allowWatchBookmarks" => keep_bool(&mut query.allow_watch_bookmarks, raw_value)?,
-            "sendInitialEvents" => keep_bool(&mut query.send_initial_events, raw_value)?,
+            "continue" => set_first(&mut query.continue_token, raw_value, value_at)?,
+            "watch" => set_first_bool(&mut query.watch, raw_value)?,
+            "allowWatchBookmarks" => set_first_bool(&mut query.allow_watch_bookmarks, raw_value)?,
+            "sendInitialEvents" => set_first_bool(&mut query.send_initial_events, raw_value)?,
             "limit" if !std::mem::replace(&mut limit_seen, true) => {
                 match decode(raw_value)?.parse::<i64>() {
-                    // A negative limit means none to most of the server, as zero does.
+                    // kube-apiserver treats a negative limit like zero, which is no limit.
                     Ok(limit) => query.limit = u64::try_from(limit).ok().and_then(NonZeroU64::new),
-                    Err(_) => query.fault = Some("limit is not a number"),
+                    Err(_) => query.error = Some("limit is not a number"),
                 }
             }
             "timeoutSeconds" if !std::mem::replace(&mut timeout_seen, true) => {
@@ -74,7 +75,7 @@ pub(super) fn parse(raw: &str) -> Result<Query, &'static str> {
                     Ok(seconds) => {
                         query.timeout_seconds = Some(u64::try_from(seconds).unwrap_or(0))
                     }
-                    Err(_) => query.fault = Some("timeoutSeconds is not a number"),
+                    Err(_) => query.error = Some("timeoutSeconds is not a number"),
                 }
             }
             other => {
@@ -94,7 +95,7 @@ pub(super) fn value<'a>(raw: &'a str, key: &str) -> Option<Cow<'a, str>> {
     })
 }
 
-fn keep(slot: &mut Text, raw: &str, at: usize) -> Result<(), &'static str> {
+fn set_first(slot: &mut Text, raw: &str, at: usize) -> Result<(), &'static str> {
     if slot.is_absent() {
         *slot = match decode(raw)? {
             Cow::Borrowed(_) => {
@@ -106,10 +107,10 @@ fn keep(slot: &mut Text, raw: &str, at: usize) -> Result<(), &'static str> {
     Ok(())
 }
 
-fn keep_bool(slot: &mut Option<bool>, raw: &str) -> Result<(), &'static str> {
+fn set_first_bool(slot: &mut Option<bool>, raw: &str) -> Result<(), &'static str> {
     if slot.is_none() {
         let value = decode(raw)?;
-        // Go folds a long s (U+017F) to that of "false".
+        // Go's case folding matches a long s (U+017F) with the s in "false".
         if !value.is_ascii() {
             return Err("a boolean that is not ASCII");
         }

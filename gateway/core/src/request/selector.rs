@@ -1,9 +1,8 @@
-//! The one thing of a field selector that is a request attribute: the object name it requires.
+//! Extracts the object name that a field selector requires, which is a request attribute.
 
-/// The name that `selector` requires of `metadata.name`, if it is a selector at all and requires
-/// one that could stand in a path.
+/// The required `metadata.name`, if the selector is valid and the name is a valid path segment.
 ///
-/// Terms are taken in byte order, as the server sorts them before it looks; the first one counts.
+/// If several terms match, the first in byte order wins, because kube-apiserver sorts them.
 pub(super) fn required_name(selector: &str) -> Option<String> {
     let mut first: Option<(&str, String)> = None;
     for term in terms(selector) {
@@ -24,7 +23,7 @@ pub(super) fn required_name(selector: &str) -> Option<String> {
     fits.then_some(name)
 }
 
-/// Splits at commas that no backslash precedes.
+/// Splits at unescaped commas.
 fn terms(selector: &str) -> impl Iterator<Item = &str> {
     let mut escaped = false;
     selector.split(move |c| {
@@ -34,7 +33,7 @@ fn terms(selector: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Field, whether the operator asks for equality, and the value as written.
+/// Splits a term into its field, whether it tests equality, and its still escaped value.
 fn split_term(term: &str) -> Option<(&str, bool, &str)> {
     let equals = term.find('=')?;
     let (field, rest) = term.split_at_checked(equals)?;

@@ -1,4 +1,4 @@
-//! The resolver against a table of paths, and the shape of lists.
+//! Tests of request parsing, including the table in `paths.txt`.
 
 use http::header::{CONNECTION, HeaderValue, UPGRADE};
 use proptest::prelude::*;
@@ -181,7 +181,7 @@ fn upgrades_need_both_headers() {
     assert_eq!(info.verb(), Verb::Empty);
 }
 
-/// Pieces that paths are made of, the awkward ones included.
+/// Path fragments, including ambiguous ones.
 fn piece() -> impl Strategy<Value = String> {
     let words = [
         "/",
@@ -222,7 +222,7 @@ fn piece() -> impl Strategy<Value = String> {
 }
 
 proptest! {
-    /// Whatever is accepted has attributes that no second reading could take apart.
+    /// No attribute of an accepted request contains a separator or an escape.
     #[test]
     fn accepted_attributes_are_single_segments(pieces in proptest::collection::vec(piece(), 0..24)) {
         let Ok(uri) = format!("/{}", pieces.concat()).parse::<Uri>() else {
@@ -246,7 +246,7 @@ proptest! {
 }
 
 #[test]
-fn what_only_an_attacker_says_is_refused() {
+fn oversized_or_non_ascii_input_is_rejected() {
     let long = "a".repeat(300);
     for (method, uri, host) in [
         ("GET", "/api/v1/pods?watch=fal%C5%BFe", None),

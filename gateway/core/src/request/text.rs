@@ -1,4 +1,4 @@
-//! Pieces of a URI, kept as places in it, so that reading one request allocates nothing.
+//! Parts of a URI, stored as offsets so that parsing needs no allocation.
 
 /// A half-open range of bytes. The `http` crate bounds a URI at 65,534 bytes, so `u16` holds it.
 #[derive(Clone, Copy, Debug, Default)]
@@ -8,7 +8,7 @@ pub(super) struct Span {
 }
 
 impl Span {
-    /// `None` beyond what a URI can be.
+    /// `None` if an offset exceeds the maximum URI length.
     pub(super) fn new(start: usize, end: usize) -> Option<Self> {
         Some(Span {
             start: u16::try_from(start).ok()?,
@@ -16,22 +16,22 @@ impl Span {
         })
     }
 
-    /// The piece of `text`; empty when `text` is not what the span was made of.
+    /// The span's slice of `text`, or empty if it is out of range.
     pub(super) fn of(self, text: &str) -> &str {
         text.get(usize::from(self.start)..usize::from(self.end))
             .unwrap_or_default()
     }
 }
 
-/// A value of the query: absent, as it stands, or decoded.
+/// A query parameter's value.
 #[derive(Clone, Debug, Default)]
 pub(super) enum Text {
     /// Not given.
     #[default]
     Absent,
-    /// These bytes of the raw query.
+    /// A span of the raw query that needs no decoding.
     Raw(Span),
-    /// Percent-decoding changed it.
+    /// A value that was percent-decoded.
     Owned(Box<str>),
 }
 

@@ -3,46 +3,46 @@
 
 use http::Method;
 
-/// What a request does, in the words that RBAC and audit use.
+/// A request's verb, as RBAC and the audit log name it.
 ///
-/// The first group belongs to resources, the second (lower-cased methods) to all other paths;
+/// Resource requests use the Kubernetes verbs, and other paths use the lower-case HTTP method.
 /// `get`, `patch` and `delete` occur in both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Verb {
-    /// Read one object, or a path that is no resource.
+    /// Read one object, or a non-resource path.
     Get,
     /// Read a collection.
     List,
-    /// Follow a collection.
+    /// Watch a collection.
     Watch,
-    /// Make an object, or POST to a subresource.
+    /// Create an object, or POST to a subresource.
     Create,
     /// Replace an object.
     Update,
-    /// Change an object in part.
+    /// Patch an object.
     Patch,
     /// Remove one object.
     Delete,
     /// Remove a collection.
     DeleteCollection,
-    /// The path form `/api/v1/proxy/...`, long gone from the server but still parsed.
+    /// The `/api/v1/proxy/...` path form, which kube-apiserver still parses but no longer serves.
     Proxy,
-    /// A resource with a method that has no verb; only `*` authorises it.
+    /// A resource request whose method has no verb. Only `*` authorizes it.
     Empty,
-    /// HEAD of a path that is no resource.
+    /// HEAD on a non-resource path.
     Head,
-    /// OPTIONS of a path that is no resource.
+    /// OPTIONS on a non-resource path.
     Options,
-    /// POST to a path that is no resource.
+    /// POST on a non-resource path.
     Post,
-    /// PUT to a path that is no resource.
+    /// PUT on a non-resource path.
     Put,
-    /// Another method on a path that is no resource; the request keeps its name.
+    /// Any other method on a non-resource path. The request info keeps its name.
     Other,
 }
 
 impl Verb {
-    /// The verb's word; `other` for [`Verb::Other`], whose own word only the request knows.
+    /// The verb as a string. [`Verb::Other`] gives `other`.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -64,14 +64,14 @@ impl Verb {
         }
     }
 
-    /// Whether Kubernetes' own in-flight limits count it as reading: get, list and watch do,
-    /// everything else mutates. Says nothing on whether a retry is safe; the method does.
+    /// Whether kube-apiserver's in-flight limits count it as read-only. Whether a retry is safe
+    /// depends on the method instead.
     #[must_use]
     pub fn is_read_only(self) -> bool {
         matches!(self, Verb::Get | Verb::List | Verb::Watch)
     }
 
-    /// The verb of a resource request, before the absence of a name turns it into another.
+    /// The verb of a resource request, before it is adjusted for collections.
     pub(super) fn of_resource(method: &Method) -> Self {
         match *method {
             Method::GET | Method::HEAD => Verb::Get,
@@ -83,7 +83,7 @@ impl Verb {
         }
     }
 
-    /// The verb of any other request: the method in lower case.
+    /// The verb of a non-resource request.
     pub(super) fn of_path(method: &Method) -> Self {
         match *method {
             Method::GET => Verb::Get,

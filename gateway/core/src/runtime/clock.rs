@@ -1,11 +1,11 @@
-//! The only reader of clocks in this crate besides the shells that start tasks.
+//! Reads the system clocks.
 //!
-//! Everything else takes `now` as an argument, so that tests move time by hand.
+//! Core logic takes `now` as an argument instead, so that tests can control time.
 
 use std::sync::LazyLock;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// The monotonic present.
+/// The monotonic clock.
 #[must_use]
 pub fn now() -> Instant {
     Instant::now()

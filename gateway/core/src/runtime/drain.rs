@@ -1,14 +1,14 @@
-//! How everything that lives on connections comes to its end when the process stops.
+//! Graceful shutdown of connections, watches and tunnels.
 //!
 //! ```text
-//!   running --leave--> leaving --start(budget)--> draining --end--> ending --cut--> gone
-//!              not ready,           no new             watches end     what is left
-//!              all is served        connections,       at a frame      is dropped
+//!   running --leave--> leaving --start(budget)--> draining --timeout--> ending --grace--> cut
+//!              not ready,           no new                watches close      the rest is
+//!              still serving        connections,          between events     dropped
 //!                                   GOAWAY, paced      boundary
 //! ```
-//! The listener starts it and counts connections; tunnels and watches hold a [`ConnectionDrain`].
-//! Ends are spread over the budget by connection and by watch, so that a thousand informers do not come
-//! back to the next replica in one instant. It knows nothing of HTTP.
+//! The listener starts the drain and tracks connections. Tunnels and watches keep a
+//! [`ConnectionDrain`]. Closes are spread over the budget, which is the drain timeout, so that
+//! informers do not all reconnect to the next replica at once.
 
 use std::sync::Arc;
 use std::sync::OnceLock;
@@ -18,11 +18,11 @@ use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// How long after the budget watches and tunnels have to say goodbye before they are cut: one
-/// frame and a close notice need milliseconds, a slow client's window up to a second.
+/// How long after the budget watches and tunnels get to close cleanly. A close frame takes
+/// milliseconds, but a slow client's flow control can take up to a second.
 const END_GRACE: Duration = Duration::from_secs(1);
 
-/// The process's wish to stop; cheap to clone.
+/// The process's shutdown state. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Drain {
     inner: Arc<Inner>,
@@ -40,22 +40,21 @@ struct Inner {
     connections: AtomicU32,
 }
 
-/// One connection's part of a [`Drain`].
+/// One connection's handle on a [`Drain`].
 #[derive(Clone, Debug, Default)]
 pub struct ConnectionDrain {
-    /// Cancelled when the connection's watches and tunnels have to end.
+    /// Cancelled when the connection's watches and tunnels should close.
     pub ending: CancellationToken,
-    /// Cancelled for all connections at once, when what has no end of its own has to be given up:
-    /// the budget is spent.
+    /// Cancelled for all connections at once, when the budget has run out.
     pub closing: CancellationToken,
-    /// Counts what lives longer than a request: connections and tunnels.
+    /// Tracks connections and tunnels, which outlive requests.
     pub tracker: TaskTracker,
-    /// Where in the spread this connection's end lies, 0 to 1.
+    /// This connection's position in the drain schedule, from 0 to 1.
     share: f64,
     watches: Arc<WatchSpread>,
 }
 
-/// Spreads the ends of one connection's watches.
+/// Staggers the closing of one connection's watches.
 #[derive(Debug, Default)]
 struct WatchSpread {
     /// Set before the connection's `ending` is cancelled.
@@ -64,7 +63,7 @@ struct WatchSpread {
 }
 
 impl ConnectionDrain {
-    /// Completes when one more of the connection's watches has to end.
+    /// Completes when the calling watch should close. Each call gets a different delay.
     pub(crate) async fn watch_ending(&self) {
         self.ending.cancelled().await;
         let width = self.watches.width.get().copied().unwrap_or_default();
@@ -73,30 +72,30 @@ impl ConnectionDrain {
     }
 }
 
-/// What may go on for long on a connection.
+/// The long-running requests on a connection.
 #[derive(Clone, Copy, Debug)]
 pub enum Carries {
-    /// They go on elsewhere, and there may be very many: their ends take nearly all of the budget.
+    /// Watches resume elsewhere and can be numerous, so they close over nearly the whole budget.
     Watches,
-    /// These cannot, and get half of the budget at least to finish in.
+    /// Sessions cannot resume, so they get at least half of the budget to finish.
     Sessions,
 }
 
-/// What a drain left behind.
+/// The result of a drain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Drained {
-    /// Connections and tunnels that had to be cut.
+    /// The number of connections and tunnels that were closed forcibly.
     pub cut: usize,
 }
 
 impl Drain {
-    /// A drain that has not been asked for.
+    /// A drain that has not started.
     #[must_use]
     pub fn new() -> Self {
         Drain::default()
     }
 
-    /// A new connection's part.
+    /// Creates the handle for a new connection.
     #[must_use]
     pub fn connection(&self) -> ConnectionDrain {
         let number = self.inner.connections.fetch_add(1, Ordering::Relaxed);
@@ -109,58 +108,59 @@ impl Drain {
         }
     }
 
-    /// Says that the end is near, so that nobody is sent here any more; all is served as before.
+    /// Announces shutdown, so that readiness fails. Requests are still served.
     pub fn leave(&self) {
         self.inner.leaving.store(true, Ordering::Relaxed);
     }
 
-    /// Whether the end is near, or under way.
+    /// Whether shutdown has been announced or has started.
     #[must_use]
     pub fn is_leaving(&self) -> bool {
         self.inner.leaving.load(Ordering::Relaxed) || self.is_started()
     }
 
-    /// Asks for the end: nothing new is accepted from now on. Later calls change nothing.
+    /// Starts the drain, which stops new connections. Later calls have no effect.
     pub fn start(&self, budget: Duration) {
         self.inner.budget.get_or_init(|| budget);
         self.inner.started.cancel();
     }
 
-    /// As [`Drain::start`], where another process accepts from now on: what waits is its.
+    /// As [`Drain::start`], when a successor process takes over the listening sockets and their
+    /// queued connections.
     pub fn hand_over(&self, budget: Duration) {
         self.inner.handed_over.store(true, Ordering::Relaxed);
         self.start(budget);
     }
 
-    /// Whether another process accepts what comes.
+    /// Whether a successor accepts new connections.
     #[must_use]
     pub fn is_handed_over(&self) -> bool {
         self.inner.handed_over.load(Ordering::Relaxed)
     }
 
-    /// Whether the end has been asked for.
+    /// Whether the drain has started.
     #[must_use]
     pub fn is_started(&self) -> bool {
         self.inner.started.is_cancelled()
     }
 
-    /// Waits until the end is asked for.
+    /// Waits until the drain starts.
     pub async fn started(&self) {
         self.inner.started.cancelled().await;
     }
 
-    /// Waits until what is left has to be dropped.
+    /// Waits until the remaining connections must be dropped.
     pub async fn cut(&self) {
         self.inner.cut.cancelled().await;
     }
 
-    /// Connections and tunnels alive.
+    /// The number of open connections and tunnels.
     #[must_use]
     pub fn alive(&self) -> usize {
         self.inner.tracker.len()
     }
 
-    /// Starts, waits for everything to end, and cuts what outlives the budget.
+    /// Starts the drain, waits for connections to close, and drops those that outlast the budget.
     pub async fn finish(&self, budget: Duration) -> Drained {
         self.start(budget);
         self.inner.tracker.close();
@@ -182,7 +182,7 @@ impl Drain {
         Drained { cut }
     }
 
-    /// Drops everything at once: whoever asks twice does not want to wait.
+    /// Drops everything immediately, as on a second shutdown signal.
     pub fn cut_now(&self) {
         self.start(Duration::ZERO);
         self.inner.tracker.close();
@@ -194,7 +194,8 @@ impl Drain {
         self.inner.budget.get().copied().unwrap_or_default()
     }
 
-    /// Ends when a connection has to be told to leave; afterwards what it carries is ended, too.
+    /// Completes when the connection should send GOAWAY, and schedules the closing of its watches
+    /// and sessions.
     pub async fn paced(&self, part: &ConnectionDrain, carries: Carries) {
         self.started().await;
         part.watches
@@ -203,7 +204,7 @@ impl Drain {
         tokio::time::sleep(self.goaway_after(part)).await;
         let rest = self.ending_after(part, carries) - self.goaway_after(part);
         let ending = part.ending.clone();
-        // A task of its own: it outlives the connection's HTTP/1.1 half when that was upgraded.
+        // Spawned, because an upgraded connection outlives the HTTP/1.1 task that calls this.
         tokio::spawn(async move {
             tokio::select! {
                 () = ending.cancelled() => {}
@@ -212,8 +213,8 @@ impl Drain {
         });
     }
 
-    /// Over how long a connection's watches end: until the next connection's turn, a twentieth of the
-    /// budget at least, and never into its last twentieth.
+    /// The period over which a connection's watches close: the gap to the next connection, but at
+    /// least 5 % of the budget, and ending before its last 5 %.
     fn watch_spread(&self, connection: &ConnectionDrain, carries: Carries) -> Duration {
         let alive = u32::try_from(self.alive().max(1)).unwrap_or(u32::MAX);
         let turn = (self.budget().mul_f64(0.85) / alive).max(self.budget() / 20);
@@ -221,12 +222,12 @@ impl Drain {
         turn.min(last.saturating_sub(self.ending_after(connection, carries)))
     }
 
-    /// When a connection is told to leave: within the first half of the budget.
+    /// When the connection gets its GOAWAY, which is in the first half of the budget.
     fn goaway_after(&self, connection: &ConnectionDrain) -> Duration {
         self.budget().mul_f64(connection.share * 0.5)
     }
 
-    /// When what it carries ends: after it was told, with a rest left for the ending itself.
+    /// When its watches or sessions close: after the GOAWAY, and by 90 % of the budget.
     fn ending_after(&self, connection: &ConnectionDrain, carries: Carries) -> Duration {
         let from = match carries {
             Carries::Watches => 0.05,
@@ -237,7 +238,7 @@ impl Drain {
     }
 }
 
-/// Numbers in a row land far from each other and evenly over 0 to 1: the bits, mirrored.
+/// Maps consecutive numbers evenly over 0 to 1 by reversing their bits.
 fn spread(number: u32) -> f64 {
     f64::from(number.reverse_bits()) / (f64::from(u32::MAX) + 1.0)
 }
@@ -247,7 +248,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn neighbours_end_apart() {
+    fn consecutive_connections_close_far_apart() {
         let shares: Vec<f64> = (0..4).map(spread).collect();
         assert_eq!(shares, [0.0, 0.5, 0.25, 0.75]);
     }
@@ -256,17 +257,17 @@ mod tests {
     fn drain_closes_100_000_watches_at_2_000_per_second() {
         let drain = Drain::new();
         drain.start(Duration::from_secs(60));
-        let (mut told, mut ends) = ([0; 60], [0; 60]);
-        // Ten a connection, as a kubelet's.
+        let (mut goaways, mut ends) = ([0; 60], [0; 60]);
+        // Ten watches per connection, as a kubelet has.
         for part in (0..10_000).map(|_| drain.connection()) {
             let goaway = drain.goaway_after(&part);
             let end = drain.ending_after(&part, Carries::Watches);
             let session = drain.ending_after(&part, Carries::Sessions);
             assert!(goaway < end && (30..54).contains(&session.as_secs()));
-            told[usize::try_from(goaway.as_secs()).unwrap()] += 1;
+            goaways[usize::try_from(goaway.as_secs()).unwrap()] += 1;
             ends[usize::try_from(end.as_secs()).unwrap()] += 10;
         }
-        assert!(told.iter().all(|&count| count <= 340), "{told:?}");
+        assert!(goaways.iter().all(|&count| count <= 340), "{goaways:?}");
         assert!(ends.iter().all(|&count| count <= 2_000), "{ends:?}");
     }
 
@@ -288,7 +289,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_ends_by_itself_is_not_cut() {
+    async fn task_that_closes_in_time_is_not_cut() {
         let drain = Drain::new();
         let part = drain.connection();
         let ending = part.ending.clone();
@@ -298,7 +299,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_leaves_still_serves() {
+    async fn leaving_does_not_start_the_drain() {
         let drain = Drain::new();
         drain.leave();
         assert!(drain.is_leaving() && !drain.is_started());
@@ -311,7 +312,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_stays_is_cut_and_counted() {
+    async fn task_that_outlasts_the_budget_is_cut_and_counted() {
         let drain = Drain::new();
         let part = drain.connection();
         let whole = drain.clone();

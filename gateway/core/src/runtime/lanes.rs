@@ -1,39 +1,40 @@
-//! A thread a core, each with a runtime of its own, on which clients' connections stay.
+//! Lanes: one single-threaded runtime per core, on which client connections stay.
 //!
-//! A forwarded request is some microseconds of work between two sockets. On a work-stealing runtime
-//! these are served by different threads, and waking and contending costs about as much again. In a
-//! *lane* a client's connection, its requests and the upstream connections that it opens are all one
-//! thread's. Nothing depends on that but speed: any task may use what another lane has made.
+//! Forwarding a request takes a few microseconds. A work-stealing runtime doubles that, by waking
+//! other threads for the two sockets. A lane keeps a client connection, its requests and the
+//! upstream connections that it opens on one thread. This affects only speed: any task can use
+//! another lane's connections.
 //!
-//! Lanes are the process's, and last as long as it does; without them connections are tasks of the
-//! runtime that accepts. Bound: `LANES_MAX`. It knows no sockets and no requests.
+//! Lanes last as long as the process. If none are opened, connections run on the runtime that
+//! accepts them.
 
 use std::cell::Cell;
 use std::sync::{Arc, OnceLock};
 
 use tokio::runtime::{Builder, Handle};
 
-/// Each serves tens of thousands of requests a second, and keeps connections to every endpoint: more
-/// would add those and serve nothing that a control plane could answer.
+/// Each lane serves tens of thousands of requests per second and keeps its own upstream
+/// connections. More would add connections, and exceed what a control plane can handle.
 const LANES_MAX: usize = 16;
 
-/// Each is held once more by every task that [`spawn`] has put on it.
+/// Each task from [`spawn`] keeps a clone of its lane's `Arc`, so the strong count is the lane's
+/// load.
 static LANES: OnceLock<Vec<Arc<Handle>>> = OnceLock::new();
 
 thread_local! {
     static HERE: Cell<Lane> = const { Cell::new(Lane(None)) };
 }
 
-/// One of the lanes, or all other threads together.
+/// Identifies a lane. All other threads share one value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lane(Option<usize>);
 
-/// That of the calling thread.
+/// The calling thread's lane.
 pub fn here() -> Lane {
     HERE.get()
 }
 
-/// Opens one for each of so many cores; once, before anything is accepted.
+/// Starts one lane per core. Call this once, before accepting connections.
 ///
 /// # Errors
 /// When a runtime or its thread cannot be started.
@@ -57,12 +58,12 @@ pub fn all() -> &'static [Arc<Handle>] {
     LANES.get().map_or(&[], Vec::as_slice)
 }
 
-/// Runs what `begin` makes on the lane with the fewest such tasks. It is made there, since a socket
-/// belongs to the runtime in which it is registered.
+/// Runs the future from `begin` on the least loaded lane. `begin` runs there too, because a socket
+/// belongs to the runtime that registered it.
 pub fn spawn<F: Future<Output = ()> + Send>(begin: impl FnOnce() -> F + Send + 'static) {
     let lane = all().iter().min_by_key(|lane| Arc::strong_count(lane));
     let counted = lane.cloned();
-    // Boxed, or a connection at rest would keep room for what it was made of.
+    // Boxed, so that the closure's captures take no space in the task of an idle connection.
     let begin = Box::new(begin);
     let task = async move {
         let _counted = counted;

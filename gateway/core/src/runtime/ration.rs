@@ -1,7 +1,7 @@
-//! How much strangers may have written down: lines of the log, bytes of the audit.
+//! Rate limits for the log lines and audit bytes that unauthenticated clients can cause.
 //!
-//! The log is written by the threads that serve, and both have only so much disk: a flood of refusals
-//! must neither stall the one nor rotate history out of the other. Metrics count every request still.
+//! Request threads write the log, and disk space is limited, so a flood of rejections must neither
+//! stall requests nor rotate out audit history. Metrics still count every request.
 
 use std::num::NonZeroU64;
 use std::sync::LazyLock;
@@ -10,13 +10,13 @@ use sluice_ratelimit::{Debt, Epoch};
 
 use crate::runtime::clock;
 
-/// Seconds' worth that are granted at once.
+/// The burst size, in seconds of the rate.
 const BURST_SECONDS: u64 = 120;
 
-/// Of warnings about single requests and connections.
+/// The limit on warnings about individual requests and connections.
 static WARNINGS: LazyLock<Ration> = LazyLock::new(|| Ration::per_second(10));
 
-/// So many units a second.
+/// A rate limit on log output.
 pub struct Ration {
     epoch: Epoch,
     debt: Debt,
@@ -33,7 +33,7 @@ impl Ration {
         }
     }
 
-    /// Takes so many, unless none are left.
+    /// Takes `units` and returns `true`, unless the limit is exhausted.
     pub fn take(&self, units: u64) -> bool {
         let (now, burst) = (
             self.epoch.moment(clock::now()),
@@ -47,7 +47,7 @@ impl Ration {
     }
 }
 
-/// Whether one more warning may be written that any client can cause.
+/// Whether a warning that any client can trigger may be logged now.
 pub fn may_warn() -> bool {
     WARNINGS.take(1)
 }

@@ -1,31 +1,31 @@
-//! From how much memory is used to how much has to be refused; pure.
+//! Maps memory usage to a pressure level, with hysteresis.
 //!
 //! ```text
 //!   calm --75 %--> tight --85 %--> scarce --95 %--> spent
-//!        <-70 %--        <-80 %--         <-90 %--          each after half a second below
+//!        <-70 %--        <-80 %--         <-90 %--          each after 500 ms below
 //! ```
-//! A level is entered at the first reading that is up there, for memory fills within moments, and
-//! left when readings have stayed well below it.
+//! A level starts at the first sample that reaches it, because memory can fill very quickly. It
+//! ends only after samples have stayed well below it.
 
 use std::time::{Duration, Instant};
 
-/// How much memory is left.
+/// The memory pressure level.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Level {
-    /// Enough.
+    /// No pressure.
     #[default]
     Calm,
-    /// Not for what needs much, or for long.
+    /// Lists and long-running requests are rejected.
     Tight,
-    /// For what is essential.
+    /// Only essential requests are admitted.
     Scarce,
-    /// As before, and not for a crowd of new connections either.
+    /// As `Scarce`, and new connections are also throttled.
     Spent,
 }
 
 impl Level {
-    /// The level's word.
+    /// The level's name in logs and metrics.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -46,21 +46,20 @@ impl Level {
     }
 }
 
-/// Where levels begin, in per cent of the limit. What is under way when one begins still grows, by
-/// at most what connections may hold; each tenth is the room for that.
-const BEGINS: [(u64, Level); 3] = [(95, Level::Spent), (85, Level::Scarce), (75, Level::Tight)];
+/// The usage at which each level starts, in percent of the limit. The 10 % steps leave headroom for
+/// admitted requests to keep growing.
+const THRESHOLDS: [(u64, Level); 3] = [(95, Level::Spent), (85, Level::Scarce), (75, Level::Tight)];
 
-/// Up to where requests that were just let in may fill it, in per cent of the limit: where
-/// everything would be refused that is not essential.
-const FILLS: u64 = 85;
+/// The usage that reservations can fill up to, in percent of the limit. `Scarce` starts there.
+const RESERVABLE_PERCENT: u64 = 85;
 
-/// How far below its beginning a level ends, in per cent of the limit.
-const SLACK: u64 = 5;
+/// How far below its threshold a level ends, in percent of the limit.
+const HYSTERESIS_PERCENT: u64 = 5;
 
-/// How long readings have to be below a level before it ends: answers end in bursts.
-const ENDS_AFTER: Duration = Duration::from_millis(500);
+/// How long usage must stay that low, because responses finish in bursts.
+const RECOVERY_DELAY: Duration = Duration::from_millis(500);
 
-/// The level by the readings so far.
+/// Tracks the level across samples.
 #[derive(Debug)]
 pub(super) struct Levels {
     limit: u64,
@@ -77,43 +76,47 @@ impl Levels {
         }
     }
 
-    /// The level once `used` bytes were read at `now`.
+    /// Records a sample and returns the new level.
     pub(super) fn read(&mut self, used: u64, now: Instant) -> Level {
-        let share = self.share(used);
-        let reached = at(share);
-        // What the reading still holds up.
-        let held = at(share.saturating_add(SLACK));
+        let percent = self.percent(used);
+        let reached = level_at(percent);
+        // The highest level that this sample would sustain.
+        let sustained = level_at(percent.saturating_add(HYSTERESIS_PERCENT));
         if reached >= self.level {
             self.level = reached;
             self.below_since = None;
-        } else if held >= self.level {
+        } else if sustained >= self.level {
             self.below_since = None;
         } else {
             let since = *self.below_since.get_or_insert(now);
-            if now.saturating_duration_since(since) >= ENDS_AFTER {
-                self.level = held;
+            if now.saturating_duration_since(since) >= RECOVERY_DELAY {
+                self.level = sustained;
                 self.below_since = None;
             }
         }
         self.level
     }
 
-    /// Whether so much is used that the next reading should come soon.
+    /// Whether usage is high enough to sample more often.
     pub(super) fn is_near(&self, used: u64) -> bool {
-        self.share(used) >= 50
+        self.percent(used) >= 50
     }
 
-    fn share(&self, used: u64) -> u64 {
+    fn percent(&self, used: u64) -> u64 {
         used.saturating_mul(100) / self.limit
     }
 }
 
-/// Bytes that what was just let in may take in all, once `used` bytes were read.
+/// The bytes available for reservations when `used` bytes are in use.
 pub(super) fn room(limit: u64, used: u64) -> u64 {
-    (limit / 100).saturating_mul(FILLS).saturating_sub(used)
+    (limit / 100)
+        .saturating_mul(RESERVABLE_PERCENT)
+        .saturating_sub(used)
 }
 
-fn at(share: u64) -> Level {
-    let reached = BEGINS.iter().find(|(begins, _)| share >= *begins);
+fn level_at(percent: u64) -> Level {
+    let reached = THRESHOLDS
+        .iter()
+        .find(|(threshold, _)| percent >= *threshold);
     reached.map_or(Level::Calm, |(_, level)| *level)
 }

@@ -1,30 +1,28 @@
-//! Refuses requests before the memory is spent, since the system ends a process that takes more than
-//! it is given, with everything that it serves.
+//! Sheds load under memory pressure, before the OOM killer ends the process and all its requests.
 //!
-//! A thread of its own reads how much is used and sets the level; a request looks at the level, which
-//! is one relaxed load, and does nothing else while there is enough. What is refused at which level:
+//! A dedicated thread samples memory usage and sets the level, which a request reads with one
+//! relaxed load.
 //!
-//! | level | refused |
+//! | level | rejected |
 //! | --- | --- |
-//! | tight | lists, and what runs long: watches, logs, sessions |
+//! | tight | lists and long-running requests: watches, logs, sessions |
 //! | scarce | everything that is not essential |
-//! | spent | the same; new connections come in one by one |
+//! | spent | the same, and new connections are accepted one at a time |
 //!
-//! Essential are probes, leases and the status of nodes, and what a rule exempts: without them nodes
-//! are taken for dead, and the load grows. Refusals are 429 with a `Retry-After`. While the level is
-//! tight and use hardly grows, some of the refused kinds pass with each reading, by what room there
-//! is: memory may be tight for a reason that no refusal mends, such as a large store, and clients
-//! must not starve.
+//! Health probes, leases, node status updates and requests that a rule exempts are essential:
+//! without them nodes are marked NotReady, which adds load. Rejections are 429 with `Retry-After`.
+//! While the level is tight but usage is stable, a few lists and watches pass after each sample.
+//! The cause may be one that shedding cannot fix, such as a large store, and clients must not
+//! starve.
 //!
-//! Reading use does not see what requests that were just let in will take: of those that may take
-//! much, no more are let in than still have room (see `crowd.rs`), at whatever level.
+//! Samples lag behind admissions, so large requests also reserve memory; see `reservations.rs`.
 
-mod crowd;
 mod level;
+mod monitor;
+mod reclaim;
+mod reservations;
 mod shed;
 mod source;
-mod watch;
-mod workers;
 
 #[cfg(test)]
 mod tests;
@@ -36,54 +34,54 @@ use crate::identity::UserInfo;
 use crate::request::RequestInfo;
 use crate::status::Refusal;
 
-use crowd::Crowd;
+use reservations::Reservations;
 
-pub use crowd::Newcomer;
 pub use level::Level;
 #[doc(hidden)]
+pub use monitor::watch;
+#[doc(hidden)]
+pub use reclaim::give_back;
+pub use reclaim::stir;
+pub use reservations::Newcomer;
+#[doc(hidden)]
 pub use source::Source;
-#[doc(hidden)]
-pub use watch::watch;
-#[doc(hidden)]
-pub use workers::give_back;
-pub use workers::stir;
 
-/// Of those that have room when memory is tight, which share passes with a reading at which use has
-/// hardly grown: if they all stay, use grows, and none pass with the next.
-const PASSING_SHARE: u32 = 8;
+/// When memory is tight but stable, one in this many of the requests that would fit pass per
+/// sample. If they make usage grow, none pass after the next sample.
+const PASSING_DIVISOR: u32 = 8;
 
-/// How many pass at the least: some tens a second.
+/// The minimum that pass per sample, which is a few dozen per second.
 const PASSING_MIN: u32 = 2;
 
-/// Use hardly grows while it does by at most this share of the room in a reading: a store that is
-/// written to always grows.
-const GROWTH_SHARE: u64 = 64;
+/// Usage is stable if one sample adds at most 1/64 of the headroom. Zero would not do, because a
+/// store under writes always grows.
+const GROWTH_DIVISOR: u64 = 64;
 
-/// How much memory the process has, how much of it is used, and what that means for requests.
+/// The process's memory limit, usage and admission state.
 #[derive(Debug, Default)]
 pub struct Memory {
-    /// `None` for no limit; nothing is read then.
+    /// `None` means no limit, and no sampling.
     limit: Option<u64>,
     used: AtomicU64,
     level: AtomicU8,
     passing: AtomicU32,
-    crowd: Crowd,
+    reservations: Reservations,
     shed: [AtomicU64; 4],
 }
 
 impl Memory {
-    /// Without a limit: everything passes.
+    /// No limit: every request is admitted.
     #[must_use]
     pub fn boundless() -> Arc<Self> {
         Arc::default()
     }
 
-    /// Of so many bytes; calm until it is told a reading.
+    /// A limit of `limit` bytes. The level is calm until the first sample.
     #[must_use]
     pub fn of(limit: u64) -> Arc<Self> {
         Arc::new(Memory {
             limit: Some(limit),
-            crowd: Crowd::new(level::room(limit, 0)),
+            reservations: Reservations::new(level::room(limit, 0)),
             ..Memory::default()
         })
     }
@@ -94,36 +92,35 @@ impl Memory {
         self.limit
     }
 
-    /// Bytes used when last read.
+    /// The bytes in use at the last sample.
     #[must_use]
     pub fn used(&self) -> u64 {
         self.used.load(Ordering::Relaxed)
     }
 
-    /// How much is left.
+    /// The current pressure level.
     #[must_use]
     pub fn level(&self) -> Level {
         Level::from_number(self.level.load(Ordering::Relaxed))
     }
 
-    /// How many requests were refused at each level; while it was calm, for the others they came
-    /// with.
+    /// The number of requests rejected at each level. Those at `Calm` could not get a reservation.
     pub fn shed(&self) -> impl Iterator<Item = (Level, u64)> {
         let levels = [Level::Calm, Level::Tight, Level::Scarce, Level::Spent];
         let counts = self.shed.iter().map(|count| count.load(Ordering::Relaxed));
         levels.into_iter().zip(counts)
     }
 
-    /// Notes a reading and the level that it leads to.
+    /// Records a sample and its level.
     #[doc(hidden)]
     pub fn note(&self, used: u64, level: Level) {
         let before = self.used.swap(used, Ordering::Relaxed);
         if let Some(limit) = self.limit {
             let room = level::room(limit, used);
-            let most = self.crowd.read(room);
-            let is_still = used.saturating_sub(before) <= room / GROWTH_SHARE;
-            let passing = if level == Level::Tight && is_still {
-                PASSING_MIN.max(most / PASSING_SHARE)
+            let capacity = self.reservations.on_sample(room);
+            let is_stable = used.saturating_sub(before) <= room / GROWTH_DIVISOR;
+            let passing = if level == Level::Tight && is_stable {
+                PASSING_MIN.max(capacity / PASSING_DIVISOR)
             } else {
                 0
             };
@@ -132,11 +129,12 @@ impl Memory {
         self.level.store(level as u8, Ordering::Relaxed);
     }
 
-    /// Lets a request in, or not; not asked for what a rule exempts. What is returned is to be kept
-    /// until the request has ended. `noise` spreads the times after which clients come back.
+    /// Admits or rejects a request. Callers skip this for requests that a rule exempts, and keep
+    /// the returned reservation until the request ends. `noise` is a random number that jitters
+    /// `Retry-After`.
     ///
     /// # Errors
-    /// The refusal to answer with, when too little memory is left for it.
+    /// 429 if too little memory is left.
     pub fn enter(
         self: &Arc<Self>,
         info: &RequestInfo,
@@ -152,10 +150,10 @@ impl Memory {
         if !shed::needs_room(info) {
             return Ok(None);
         }
-        match self.crowd.enter() {
-            Some(reading) => Ok(Some(Newcomer::of(self, reading))),
+        match self.reservations.reserve() {
+            Some(sample) => Ok(Some(Newcomer::of(self, sample))),
             None if level == Level::Calm => Err(self.refuse(level, noise)),
-            // Those few that pass when it is tight.
+            // The few that pass while memory is tight need no reservation.
             None => Ok(None),
         }
     }

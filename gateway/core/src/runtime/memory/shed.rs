@@ -1,4 +1,4 @@
-//! Which requests are refused when memory is short, and in which words.
+//! Decides which requests to reject under memory pressure, and builds the error.
 
 use http::StatusCode;
 
@@ -8,17 +8,18 @@ use crate::priority;
 use crate::request::{RequestInfo, Verb};
 use crate::status::{Refusal, Stage};
 
-/// The least wait: memory is given back within moments of a burst, and clients that were told to
-/// wait must not be what keeps the service down after it.
-const WAIT_SECONDS: u32 = 1;
+/// The minimum `Retry-After`. Memory is freed soon after a burst, so a long delay would only
+/// prolong the outage.
+const RETRY_AFTER_SECONDS: u32 = 1;
 
-/// Over how many seconds clients are spread beyond that, so that they do not come back in step.
-const WAIT_SPREAD: u128 = 3;
+/// The range of the jitter in seconds, so that clients do not retry together.
+const RETRY_JITTER_SECONDS: u128 = 3;
 
-/// Where a kube-apiserver answers how it is, itself and below.
+/// kube-apiserver's health endpoints. Their subpaths count too.
 const PROBES: [&str; 3] = ["/livez", "/readyz", "/healthz"];
 
-/// Of what is never refused: twice that of a lease with the longest names, and its options.
+/// The longest URI of an essential request: twice that of a lease with the longest names and its
+/// options.
 const ESSENTIAL_URI_BYTES_MAX: usize = 1024;
 
 pub(super) fn is_refused(level: Level, info: &RequestInfo) -> bool {
@@ -29,19 +30,19 @@ pub(super) fn is_refused(level: Level, info: &RequestInfo) -> bool {
     }
 }
 
-/// Whether it may take much, and can wait.
+/// Whether the request can use much memory and is not essential.
 pub(super) fn needs_room(info: &RequestInfo) -> bool {
     is_heavy(info) && !is_essential(info)
 }
 
-/// Whether its answer may be of any size, or it stays.
+/// Whether the response has no size limit, or the request is long-running.
 fn is_heavy(info: &RequestInfo) -> bool {
     let is_collection = matches!(info.verb(), Verb::List | Verb::DeleteCollection);
-    // A list by its name is one object.
+    // A list that selects by name returns one object.
     (is_collection && info.name().is_empty()) || info.is_long_running() || info.is_upgrade()
 }
 
-/// Whether others would take the gateway, a node or a leader for dead without it.
+/// Whether rejecting the request would make the gateway, a node or a leader appear dead.
 fn is_essential(info: &RequestInfo) -> bool {
     if info.uri().as_str().len() > ESSENTIAL_URI_BYTES_MAX {
         return false;
@@ -64,7 +65,7 @@ fn is_essential(info: &RequestInfo) -> bool {
         )
 }
 
-/// Whether it is essential because of who sends it.
+/// Whether the request is essential because of its user.
 pub(super) fn is_essential_from(info: &RequestInfo, user: &UserInfo) -> bool {
     info.uri().as_str().len() <= ESSENTIAL_URI_BYTES_MAX
         && (priority::is_heartbeat(info, user) || priority::is_node_monitoring(info, user))
@@ -92,7 +93,7 @@ pub(super) fn refusal(level: Level, noise: u128) -> Refusal {
         "TooManyRequests",
         message,
     );
-    let spread = u32::try_from(noise % WAIT_SPREAD).unwrap_or(0);
-    refusal.retry_after = Some(WAIT_SECONDS + spread);
+    let jitter = u32::try_from(noise % RETRY_JITTER_SECONDS).unwrap_or(0);
+    refusal.retry_after = Some(RETRY_AFTER_SECONDS + jitter);
     refusal
 }

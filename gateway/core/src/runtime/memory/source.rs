@@ -1,27 +1,27 @@
-//! Where the limit stands, and where it is read how much is used.
+//! Finds the memory limit and reads the current usage.
 //!
-//! With a limit of the process file it is the process's own pages. Otherwise it is the control group
-//! that the process is in, whose limit is what the system ends processes by: all that is charged to
-//! it, sockets and neighbours included, without files that are only kept in case somebody reads them
-//! again. Both versions of control groups are known; of nested ones the tightest counts.
+//! With a limit from the configuration file, usage is the process's resident anonymous and shared
+//! memory. Otherwise both come from its cgroup (v1 or v2), whose limit the OOM killer enforces.
+//! Usage is then everything charged to the cgroup, including sockets and other processes, minus the
+//! reclaimable page cache. Among nested cgroups, the lowest limit applies.
 //!
-//! Files stay open, so that they can be read when descriptors have run out.
+//! The files stay open, so that they can be read even when file descriptors run out.
 
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Component, Path, PathBuf};
 
-/// Where the system shows its control groups.
-const GROUPS: &str = "/sys/fs/cgroup";
+/// The cgroup mount point.
+const CGROUP_MOUNT: &str = "/sys/fs/cgroup";
 
-/// More than any of the files has.
+/// Larger than any file that is read.
 const FILE_MAX: usize = 16 * 1024;
 
-/// From here on a limit of version 1 stands for none: it is the largest multiple of a page.
-const BOUNDLESS: u64 = 1 << 60;
+/// cgroup v1 reports "no limit" as a huge number. Anything from here up is treated as that.
+const UNLIMITED: u64 = 1 << 60;
 
-/// Something that says how much is used.
+/// A memory limit, and the files that report usage against it.
 #[derive(Debug)]
 pub struct Source {
     limit: u64,
@@ -33,39 +33,39 @@ pub struct Source {
 enum Kind {
     /// `/proc/self/status`.
     Process(File),
-    /// All that is charged, and what of it can be given up.
+    /// A cgroup's usage file and its `memory.stat`.
     Group {
         used: File,
         stat: File,
-        spare: [&'static str; 2],
+        reclaimable: [&'static str; 2],
     },
 }
 
-/// The files of a version of control groups.
-struct Names {
+/// The file names of one cgroup version.
+struct CgroupFiles {
     limit: &'static str,
     used: &'static str,
-    /// Lines of `memory.stat`: pages of files, which the system takes back before it ends anybody.
-    spare: [&'static str; 2],
+    /// The `memory.stat` entries for page cache, which the kernel reclaims before an OOM kill.
+    reclaimable: [&'static str; 2],
 }
 
-const VERSION_1: Names = Names {
+const VERSION_1: CgroupFiles = CgroupFiles {
     limit: "memory.limit_in_bytes",
     used: "memory.usage_in_bytes",
-    spare: ["total_inactive_file", "total_active_file"],
+    reclaimable: ["total_inactive_file", "total_active_file"],
 };
 
-const VERSION_2: Names = Names {
+const VERSION_2: CgroupFiles = CgroupFiles {
     limit: "memory.max",
     used: "memory.current",
-    spare: ["inactive_file", "active_file"],
+    reclaimable: ["inactive_file", "active_file"],
 };
 
 impl Source {
-    /// The process's own pages, under a limit that somebody chose.
+    /// Measures the process's own memory against a configured limit.
     ///
     /// # Errors
-    /// Where the system does not tell.
+    /// `/proc/self/status` cannot be read.
     pub fn process(limit: u64) -> io::Result<Self> {
         let mut source = Source {
             limit,
@@ -76,15 +76,15 @@ impl Source {
         Ok(source)
     }
 
-    /// The control group that the process is in; `None` where none has a limit.
+    /// Measures the process's cgroup. `None` if no cgroup has a limit.
     pub fn group() -> Option<Self> {
         let own = std::fs::read_to_string("/proc/self/cgroup").ok()?;
-        Source::group_of(&own, Path::new(GROUPS))
+        Source::group_of(&own, Path::new(CGROUP_MOUNT))
     }
 
-    /// As [`Source::group`], for what `/proc/self/cgroup` says and where groups are shown.
-    pub(super) fn group_of(own: &str, shown: &Path) -> Option<Self> {
-        let mut tightest: Option<(u64, PathBuf, Names)> = None;
+    /// As [`Source::group`], given the contents of `/proc/self/cgroup` and the mount point.
+    pub(super) fn group_of(own: &str, mount: &Path) -> Option<Self> {
+        let mut tightest: Option<(u64, PathBuf, CgroupFiles)> = None;
         for line in own.lines() {
             let mut fields = line.splitn(3, ':');
             let (Some(_), Some(controllers), Some(path)) =
@@ -92,9 +92,10 @@ impl Source {
             else {
                 continue;
             };
+            // The cgroup v2 line lists no controllers.
             let (root, names) = match controllers {
-                "" => (shown.to_owned(), VERSION_2),
-                all if all.split(',').any(|it| it == "memory") => (shown.join("memory"), VERSION_1),
+                "" => (mount.to_owned(), VERSION_2),
+                all if all.split(',').any(|it| it == "memory") => (mount.join("memory"), VERSION_1),
                 _ => continue,
             };
             if let Some((limit, folder)) = tightest_of(&root, path, names.limit)
@@ -109,7 +110,7 @@ impl Source {
             kind: Kind::Group {
                 used: File::open(folder.join(names.used)).ok()?,
                 stat: File::open(folder.join("memory.stat")).ok()?,
-                spare: names.spare,
+                reclaimable: names.reclaimable,
             },
             text: Vec::new(),
         };
@@ -122,7 +123,7 @@ impl Source {
         self.limit
     }
 
-    /// What it is that is read, for people.
+    /// What is measured, for logs.
     pub fn name(&self) -> &'static str {
         match self.kind {
             Kind::Process(_) => "process",
@@ -130,32 +131,36 @@ impl Source {
         }
     }
 
-    /// Bytes that are used now.
+    /// The bytes currently in use.
     ///
     /// # Errors
-    /// When the file cannot be read, or does not say it.
+    /// The file cannot be read or parsed.
     pub fn read(&mut self) -> io::Result<u64> {
-        let silent = |what| io::Error::new(io::ErrorKind::InvalidData, what);
+        let invalid_data = |what| io::Error::new(io::ErrorKind::InvalidData, what);
         match &self.kind {
             Kind::Process(status) => {
                 let text = read_whole(status, &mut self.text)?;
                 let kib = sum(text, &["RssAnon:", "RssShmem:"]);
-                let kib = kib.ok_or_else(|| silent("no RssAnon"))?;
+                let kib = kib.ok_or_else(|| invalid_data("no RssAnon"))?;
                 Ok(kib.saturating_mul(1024))
             }
-            Kind::Group { used, stat, spare } => {
+            Kind::Group {
+                used,
+                stat,
+                reclaimable,
+            } => {
                 let text = read_whole(used, &mut self.text)?;
                 let used = text.trim().parse::<u64>();
-                let used = used.map_err(|_| silent("memory usage is not a number"))?;
+                let used = used.map_err(|_| invalid_data("memory usage is not a number"))?;
                 let text = read_whole(stat, &mut self.text)?;
-                Ok(used.saturating_sub(sum(text, spare).unwrap_or(0)))
+                Ok(used.saturating_sub(sum(text, reclaimable).unwrap_or(0)))
             }
         }
     }
 }
 
-/// The least limit on the way from a group up to the root, and the folder that has it. A path that
-/// is not below the root is another name space's: the root is the group then.
+/// The lowest limit between a cgroup and the root, with its directory. In a container the path can
+/// be the host's and not exist; then only the root matches.
 fn tightest_of(root: &Path, path: &str, limit_file: &str) -> Option<(u64, PathBuf)> {
     let below: PathBuf = Path::new(path)
         .components()
@@ -165,7 +170,7 @@ fn tightest_of(root: &Path, path: &str, limit_file: &str) -> Option<(u64, PathBu
     for folder in below.ancestors().map(|below| root.join(below)) {
         let limit = std::fs::read_to_string(folder.join(limit_file));
         let limit = limit.ok().and_then(|text| text.trim().parse::<u64>().ok());
-        let Some(limit) = limit.filter(|limit| *limit < BOUNDLESS) else {
+        let Some(limit) = limit.filter(|limit| *limit < UNLIMITED) else {
             continue;
         };
         if found.as_ref().is_none_or(|(least, _)| limit < *least) {
@@ -189,7 +194,7 @@ fn read_whole<'a>(file: &File, text: &'a mut Vec<u8>) -> io::Result<&'a str> {
     std::str::from_utf8(text).map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e))
 }
 
-/// The sum of the numbers in the lines that begin with these words; `None` without any of them.
+/// Sums the values of the lines with these names. `None` if there are none.
 fn sum(text: &str, names: &[&str]) -> Option<u64> {
     let mut all = None;
     for line in text.lines() {

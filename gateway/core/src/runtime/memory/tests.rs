@@ -1,4 +1,4 @@
-//! Levels over readings that are made up, what each refuses, and where limits are found.
+//! Tests of pressure levels, shedding and cgroup discovery, with simulated samples.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -12,21 +12,21 @@ const MIB: u64 = 1 << 20;
 
 const LIMIT: u64 = 1000 * MIB;
 
-fn asked(method: &str, uri: &'static str) -> RequestInfo {
+fn request(method: &str, uri: &'static str) -> RequestInfo {
     let method: Method = method.parse().unwrap();
     RequestInfo::parse(&method, &Uri::from_static(uri), &HeaderMap::new()).unwrap()
 }
 
-/// A reading is told as the watching thread tells it.
-struct Told {
+/// Feeds samples to a [`Memory`] as the monitor thread does.
+struct Fixture {
     memory: Arc<Memory>,
     levels: Levels,
     now: Instant,
 }
 
-impl Told {
+impl Fixture {
     fn new() -> Self {
-        Told {
+        Fixture {
             memory: Memory::of(LIMIT),
             levels: Levels::new(LIMIT),
             now: clock_start(),
@@ -42,7 +42,7 @@ impl Told {
     }
 
     fn refuses(&self, method: &str, uri: &'static str) -> bool {
-        self.memory.enter(&asked(method, uri), 0).is_err()
+        self.memory.enter(&request(method, uri), 0).is_err()
     }
 }
 
@@ -51,34 +51,38 @@ fn clock_start() -> Instant {
 }
 
 #[test]
-fn levels_begin_at_once_and_end_late() {
-    let mut told = Told::new();
-    assert_eq!(told.read(749, 0), Level::Calm);
-    assert_eq!(told.read(750, 25), Level::Tight);
-    assert_eq!(told.read(960, 25), Level::Spent, "over one level");
-    assert_eq!(told.read(940, 1000), Level::Spent, "within the slack");
-    assert_eq!(told.read(899, 25), Level::Spent, "only just below");
-    assert_eq!(told.read(899, 499), Level::Spent);
-    assert_eq!(told.read(901, 1), Level::Spent, "up again");
-    assert_eq!(told.read(100, 25), Level::Spent);
-    assert_eq!(told.read(100, 500), Level::Calm, "over all levels");
-    told.read(870, 25);
-    told.read(760, 25);
-    assert_eq!(told.read(760, 500), Level::Tight, "to the one that holds");
+fn levels_rise_immediately_and_fall_after_a_delay() {
+    let mut fixture = Fixture::new();
+    assert_eq!(fixture.read(749, 0), Level::Calm);
+    assert_eq!(fixture.read(750, 25), Level::Tight);
+    assert_eq!(fixture.read(960, 25), Level::Spent, "over one level");
+    assert_eq!(fixture.read(940, 1000), Level::Spent, "within the slack");
+    assert_eq!(fixture.read(899, 25), Level::Spent, "only just below");
+    assert_eq!(fixture.read(899, 499), Level::Spent);
+    assert_eq!(fixture.read(901, 1), Level::Spent, "up again");
+    assert_eq!(fixture.read(100, 25), Level::Spent);
+    assert_eq!(fixture.read(100, 500), Level::Calm, "over all levels");
+    fixture.read(870, 25);
+    fixture.read(760, 25);
+    assert_eq!(
+        fixture.read(760, 500),
+        Level::Tight,
+        "to the one that holds"
+    );
 }
 
 #[test]
-fn use_that_swings_around_a_beginning_does_not_flap() {
-    let mut told = Told::new();
-    told.read(760, 25);
+fn usage_near_a_threshold_does_not_flap() {
+    let mut fixture = Fixture::new();
+    fixture.read(760, 25);
     for _ in 0..100 {
-        assert_eq!(told.read(740, 25), Level::Tight);
-        assert_eq!(told.read(760, 25), Level::Tight);
+        assert_eq!(fixture.read(740, 25), Level::Tight);
+        assert_eq!(fixture.read(760, 25), Level::Tight);
     }
 }
 
 #[test]
-fn what_needs_much_or_stays_goes_first_and_the_essential_never() {
+fn heavy_requests_are_shed_first_and_essential_ones_never() {
     let heavy = [
         ("GET", "/api/v1/pods"),
         ("GET", "/api/v1/pods?watch=1"),
@@ -101,128 +105,139 @@ fn what_needs_much_or_stays_goes_first_and_the_essential_never() {
         ("PUT", "/apis/coordination.k8s.io/v1/namespaces/n/leases/l"),
         ("PATCH", "/api/v1/nodes/n/status"),
     ];
-    let mut told = Told::new();
+    let mut fixture = Fixture::new();
     for (used, level, refused) in [
         (100, Level::Calm, [false, false]),
         (800, Level::Tight, [true, false]),
         (900, Level::Scarce, [true, true]),
         (999, Level::Spent, [true, true]),
     ] {
-        assert_eq!(told.read(used, 25), level);
+        assert_eq!(fixture.read(used, 25), level);
         for (kind, is_refused) in [(&heavy[..], refused[0]), (&light[..], refused[1])] {
             for (method, uri) in kind {
                 assert_eq!(
-                    told.refuses(method, uri),
+                    fixture.refuses(method, uri),
                     is_refused,
                     "{level:?} {method} {uri}"
                 );
             }
         }
         for (method, uri) in essential {
-            assert!(!told.refuses(method, uri), "{level:?} {method} {uri}");
+            assert!(!fixture.refuses(method, uri), "{level:?} {method} {uri}");
         }
     }
-    let counts: Vec<u64> = told.memory.shed().map(|(_, count)| count).collect();
+    let counts: Vec<u64> = fixture.memory.shed().map(|(_, count)| count).collect();
     let all = (heavy.len() + light.len()) as u64;
     assert_eq!(counts, [0, heavy.len() as u64, all, all]);
 }
 
 #[test]
-fn refusals_say_when_to_come_back() {
-    let mut told = Told::new();
-    told.read(800, 0);
-    let list = asked("GET", "/api/v1/pods");
-    let waits = (0..6).map(|noise| told.memory.enter(&list, noise).unwrap_err().retry_after);
+fn rejections_have_a_jittered_retry_after() {
+    let mut fixture = Fixture::new();
+    fixture.read(800, 0);
+    let list = request("GET", "/api/v1/pods");
+    let waits = (0..6).map(|noise| fixture.memory.enter(&list, noise).unwrap_err().retry_after);
     let waits: Vec<u32> = waits.map(Option::unwrap).collect();
     assert_eq!(waits, [1, 2, 3, 1, 2, 3]);
-    let refusal = told.memory.enter(&list, 0).unwrap_err();
+    let refusal = fixture.memory.enter(&list, 0).unwrap_err();
     assert_eq!(refusal.code, http::StatusCode::TOO_MANY_REQUESTS);
     assert_eq!(refusal.stage.as_str(), "memory");
     assert!(refusal.message.contains("memory is tight"), "{refusal:?}");
 }
 
 #[test]
-fn some_pass_while_use_hardly_grows() {
-    let passed = |told: &Told| {
+fn some_lists_pass_while_usage_is_stable() {
+    let passed = |fixture: &Fixture| {
         (0..1000)
-            .filter(|_| !told.refuses("GET", "/api/v1/pods"))
+            .filter(|_| !fixture.refuses("GET", "/api/v1/pods"))
             .count()
     };
-    let mut told = Told::new();
-    told.read(800, 25);
-    assert_eq!(passed(&told), 0, "it has grown");
-    told.read(800, 25);
-    // An eighth of what has room in 50 MiB.
-    assert_eq!(passed(&told), 12);
-    assert_eq!(passed(&told), 0, "until the next reading");
-    told.read(802, 25);
-    assert_eq!(passed(&told), 0, "it has grown");
-    told.now += Duration::from_millis(25);
-    told.memory.note(802 * MIB + MIB / 2, Level::Tight);
-    assert_eq!(passed(&told), 11, "as a store does that is written to");
-    told.read(849, 25);
-    told.read(849, 25);
-    assert_eq!(passed(&told), 2, "never nobody");
-    told.read(900, 25);
-    told.read(899, 25);
-    assert_eq!(passed(&told), 0, "scarce is scarce");
+    let mut fixture = Fixture::new();
+    fixture.read(800, 25);
+    assert_eq!(passed(&fixture), 0, "it has grown");
+    fixture.read(800, 25);
+    // An eighth of the reservations that fit in 50 MiB.
+    assert_eq!(passed(&fixture), 12);
+    assert_eq!(passed(&fixture), 0, "until the next reading");
+    fixture.read(802, 25);
+    assert_eq!(passed(&fixture), 0, "it has grown");
+    fixture.now += Duration::from_millis(25);
+    fixture.memory.note(802 * MIB + MIB / 2, Level::Tight);
+    assert_eq!(passed(&fixture), 11, "as a store does that is written to");
+    fixture.read(849, 25);
+    fixture.read(849, 25);
+    assert_eq!(passed(&fixture), 2, "never nobody");
+    fixture.read(900, 25);
+    fixture.read(899, 25);
+    assert_eq!(passed(&fixture), 0, "scarce is scarce");
 }
 
-/// How many of a crowd that comes at once are let in; they stay.
-fn let_in(told: &Told) -> Vec<Newcomer> {
-    let list = asked("GET", "/api/v1/pods");
-    let all = (0..10_000).map(|_| told.memory.enter(&list, 0));
+/// Admits lists until one is rejected, and returns their reservations.
+fn admit_burst(fixture: &Fixture) -> Vec<Newcomer> {
+    let list = request("GET", "/api/v1/pods");
+    let all = (0..10_000).map(|_| fixture.memory.enter(&list, 0));
     all.map_while(Result::ok).flatten().collect()
 }
 
 #[test]
-fn no_more_come_at_once_than_have_room() {
-    let mut told = Told::new();
-    told.read(600, 0);
-    let crowd = let_in(&told);
-    // Up to 850 MiB, by 512 KiB each.
-    assert_eq!(crowd.len(), 500);
-    let refusal = told.memory.enter(&asked("GET", "/api/v1/pods"), 0);
+fn burst_is_limited_by_reservations() {
+    let mut fixture = Fixture::new();
+    fixture.read(600, 0);
+    let burst = admit_burst(&fixture);
+    // 250 MiB of headroom, at 512 KiB each.
+    assert_eq!(burst.len(), 500);
+    let refusal = fixture.memory.enter(&request("GET", "/api/v1/pods"), 0);
     let refusal = refusal.unwrap_err();
     assert!(
         refusal.message.contains("too many concurrent"),
         "{refusal:?}"
     );
-    assert_eq!(told.memory.shed().next().unwrap(), (Level::Calm, 2));
-    assert!(!told.refuses("GET", "/api/v1/namespaces/n/pods/p"), "light");
-    told.read(600, 100);
-    assert_eq!(let_in(&told).len(), 0, "a reading may not show them yet");
-    drop(crowd);
-    assert_eq!(let_in(&told).len(), 500, "they have ended");
+    assert_eq!(fixture.memory.shed().next().unwrap(), (Level::Calm, 2));
+    assert!(
+        !fixture.refuses("GET", "/api/v1/namespaces/n/pods/p"),
+        "light"
+    );
+    fixture.read(600, 100);
+    assert_eq!(
+        admit_burst(&fixture).len(),
+        0,
+        "a reading may not show them yet"
+    );
+    drop(burst);
+    assert_eq!(admit_burst(&fixture).len(), 500, "they have ended");
 }
 
 #[test]
-fn what_came_some_readings_ago_is_what_is_read() {
-    let mut told = Told::new();
-    told.read(600, 0);
-    let first = let_in(&told);
+fn reservations_expire_after_eight_samples() {
+    let mut fixture = Fixture::new();
+    fixture.read(600, 0);
+    let first = admit_burst(&fixture);
     for _ in 0..7 {
-        told.read(650, 25);
-        assert_eq!(let_in(&told).len(), 0);
+        fixture.read(650, 25);
+        assert_eq!(admit_burst(&fixture).len(), 0);
     }
-    told.read(700, 25);
-    let second = let_in(&told);
+    fixture.read(700, 25);
+    let second = admit_burst(&fixture);
     assert_eq!(second.len(), 300, "beside what the first have taken");
     drop(first);
-    assert_eq!(let_in(&told).len(), 0, "those are no longer counted");
+    assert_eq!(
+        admit_burst(&fixture).len(),
+        0,
+        "those are no longer counted"
+    );
     drop(second);
-    assert_eq!(let_in(&told).len(), 300);
+    assert_eq!(admit_burst(&fixture).len(), 300);
 }
 
 #[test]
 fn without_a_limit_nothing_is_refused() {
     let memory = Memory::boundless();
     assert_eq!((memory.level(), memory.limit()), (Level::Calm, None));
-    assert!(memory.enter(&asked("GET", "/api/v1/pods"), 0).is_ok());
+    assert!(memory.enter(&request("GET", "/api/v1/pods"), 0).is_ok());
 }
 
-/// Files below a folder, as the system would show them.
-fn shown(files: &[(&str, &str)]) -> tempfile::TempDir {
+/// Creates a fake cgroup file system.
+fn cgroup_tree(files: &[(&str, &str)]) -> tempfile::TempDir {
     let root = tempfile::tempdir().unwrap();
     for (path, text) in files {
         let path = root.path().join(path);
@@ -233,8 +248,8 @@ fn shown(files: &[(&str, &str)]) -> tempfile::TempDir {
 }
 
 #[test]
-fn the_tightest_group_counts_without_what_can_be_given_up() {
-    let root = shown(&[
+fn lowest_cgroup_limit_applies_and_page_cache_is_excluded() {
+    let root = cgroup_tree(&[
         ("a/memory.max", "700\n"),
         ("a/memory.current", "500\n"),
         (
@@ -255,9 +270,9 @@ fn the_tightest_group_counts_without_what_can_be_given_up() {
 }
 
 #[test]
-fn groups_of_the_first_version_are_known_and_what_is_no_limit() {
+fn cgroup_v1_is_read_and_its_unlimited_value_ignored() {
     let stat = "inactive_file 1\ntotal_inactive_file 100\ntotal_active_file 11\n";
-    let root = shown(&[
+    let root = cgroup_tree(&[
         ("memory/memory.limit_in_bytes", "9223372036854771712\n"),
         ("memory/x/memory.limit_in_bytes", "536870912\n"),
         ("memory/x/memory.usage_in_bytes", "1111\n"),
@@ -273,10 +288,10 @@ fn groups_of_the_first_version_are_known_and_what_is_no_limit() {
     }
 }
 
-/// In a container the path is the host's, and what is shown begins at the container's own group.
+/// In a container, the path is the host's, but the mount starts at the container's own cgroup.
 #[test]
-fn a_path_of_another_name_space_means_the_root() {
-    let root = shown(&[
+fn host_cgroup_path_falls_back_to_the_mount_root() {
+    let root = cgroup_tree(&[
         ("memory.max", "4096\n"),
         ("memory.current", "5\n"),
         ("memory.stat", ""),
@@ -286,7 +301,7 @@ fn a_path_of_another_name_space_means_the_root() {
 }
 
 #[test]
-fn the_process_is_read_by_its_own_pages() {
+fn process_source_measures_resident_memory() {
     let mut source = Source::process(1 << 30).unwrap();
     let before = source.read().unwrap();
     let more = vec![1_u8; 32 << 20];
@@ -299,14 +314,14 @@ fn the_process_is_read_by_its_own_pages() {
 }
 
 #[test]
-fn no_lease_is_essential_whose_name_is_longer_than_any() {
+fn lease_with_an_oversized_name_is_not_essential() {
     for (bytes, is_refused) in [(253, false), (60_000, true)] {
         let uri = format!(
             "/apis/coordination.k8s.io/v1/namespaces/n/leases/{}",
             "a".repeat(bytes)
         );
         assert_eq!(
-            super::shed::is_refused(Level::Scarce, &asked("GET", uri.leak())),
+            super::shed::is_refused(Level::Scarce, &request("GET", uri.leak())),
             is_refused
         );
     }
@@ -324,7 +339,7 @@ fn the_control_plane_reads_heartbeats_at_every_level() {
         memory.note(LIMIT, level);
         let passes = |uri, user, impersonator| {
             memory
-                .enter_as(&asked("GET", uri), user, impersonator, 0)
+                .enter_as(&request("GET", uri), user, impersonator, 0)
                 .is_ok()
         };
         for uri in [
