@@ -1,4 +1,4 @@
-//! Addresses: where the gateway listens, the hosts it answers for, the endpoints it calls.
+//! Listen addresses, networks, host names and endpoint URLs.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -18,7 +18,7 @@ pub struct ListenAddress {
 }
 
 impl ListenAddress {
-    /// The plain value; `0.0.0.0` if only a port was written.
+    /// The address. Its IP is `0.0.0.0` if only a port was given.
     #[must_use]
     pub fn get(self) -> SocketAddr {
         self.address
@@ -58,12 +58,12 @@ impl FromStr for ListenAddress {
     }
 }
 
-/// A network such as `10.0.0.0/8`, or one address; never all there are.
+/// A network such as `10.0.0.0/8`, or a single address. `/0` is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Network(IpNet);
 
 impl Network {
-    /// The plain value.
+    /// The network.
     #[must_use]
     pub fn get(self) -> IpNet {
         self.0
@@ -98,7 +98,7 @@ impl FromStr for Network {
 pub struct SourceNetwork(Vec<IpNet>);
 
 impl SourceNetwork {
-    /// The networks that it stands for.
+    /// The networks that it matches.
     #[must_use]
     pub fn networks(&self) -> &[IpNet] {
         &self.0
@@ -125,8 +125,8 @@ impl fmt::Display for Network {
     }
 }
 
-/// A name under which clients reach a cluster, lower-case and without port: a DNS name, an IP
-/// address, or `*.` and a DNS name for every name one label longer.
+/// A host name of a cluster, in lower case and without a port: a DNS name, an IP address, or a
+/// wildcard such as `*.example.com`, which matches one label.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct HostPattern(String);
 
@@ -170,16 +170,16 @@ impl fmt::Display for HostPattern {
     }
 }
 
-/// How an endpoint is spoken to.
+/// The scheme of an endpoint URL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Scheme {
-    /// Without TLS; accepted for loopback addresses only, since credentials travel on it.
+    /// Plain HTTP. Allowed only for loopback addresses, because requests carry credentials.
     Http,
-    /// With TLS, verified.
+    /// HTTPS, with certificate verification.
     Https,
 }
 
-/// An endpoint's base: scheme, host and port, and nothing else.
+/// An endpoint's URL, which has only a scheme, host and port.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct EndpointUrl {
     scheme: Scheme,
@@ -200,7 +200,7 @@ impl EndpointUrl {
         &self.host
     }
 
-    /// The port, the scheme's own when none was written.
+    /// The port, which defaults to the scheme's.
     #[must_use]
     pub fn port(&self) -> u16 {
         self.port
@@ -259,7 +259,7 @@ impl fmt::Display for EndpointUrl {
     }
 }
 
-/// Host, without brackets, and port; `None` when the host is neither a name nor an address.
+/// Splits an authority into its host, without brackets, and port. `None` if the host is invalid.
 fn split_port(authority: &str) -> Option<(&str, Option<&str>)> {
     if let Some(rest) = authority.strip_prefix('[') {
         let (host, after) = rest.split_once(']')?;
@@ -276,7 +276,7 @@ fn split_port(authority: &str) -> Option<(&str, Option<&str>)> {
     (host.parse::<std::net::Ipv4Addr>().is_ok() || is_dns_name(host)).then_some((host, port))
 }
 
-/// Whether `name` is labels of letters, digits and inner hyphens, joined by dots.
+/// Whether `name` is a valid DNS name, in any case.
 pub(crate) fn is_dns_name(name: &str) -> bool {
     name.len() <= 253
         && name.split('.').all(|label| {
@@ -372,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn networks_are_some_and_never_all_addresses() {
+    fn networks_reject_host_bits_and_zero_prefixes() {
         for (text, shown) in [
             ("10.0.0.0/8", "10.0.0.0/8"),
             ("192.0.2.7", "192.0.2.7/32"),

@@ -1,4 +1,4 @@
-//! Parts of a cluster's endpoints, and how requests are spread over all of them.
+//! Endpoint subsets and load balancing settings.
 
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -7,30 +7,29 @@ use crate::address::EndpointUrl;
 use crate::located::Located;
 use crate::units::TimeSpan;
 
-/// Some of a cluster's endpoints, under a name that rules send requests to: those that are listed,
-/// or those with all of the labels.
+/// A named group of a cluster's endpoints that rules can route to, selected by URL or by labels.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Subset {
     /// Unique within the cluster.
     pub name: Located<String>,
-    /// Their URLs, as `spec.endpoints` gives them; not beside `labels`.
+    /// Endpoint URLs from `spec.endpoints`. Mutually exclusive with `labels`.
     #[serde(default)]
     pub endpoints: Vec<Located<EndpointUrl>>,
-    /// Labels that each of them has, all of these; not beside `endpoints`.
+    /// Selects the endpoints that have all of these labels. Mutually exclusive with `endpoints`.
     #[serde(default)]
     pub labels: Vec<Located<String>>,
-    /// Whether its requests stay in it when none of its endpoints is in good standing. Without
-    /// that they go to the cluster's others then.
+    /// Keeps requests in the subset even if none of its endpoints is healthy. By default, they fall
+    /// back to the other endpoints.
     #[serde(default)]
     pub strict: bool,
 }
 
-/// How requests are spread over a cluster's endpoints.
+/// Load balancing settings.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase", default)]
 pub struct Balance {
-    /// How long an endpoint that has come back takes to its full share; `0s` gives it at once.
+    /// How long a recovered endpoint takes to reach its full weight. `0s` disables slow start.
     pub slow_start: TimeSpan,
 }
 

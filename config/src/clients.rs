@@ -1,4 +1,4 @@
-//! Who may come in to a cluster, and how they are known.
+//! `spec.clients` of a cluster: how clients are authenticated.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer};
@@ -7,7 +7,7 @@ use crate::located::Located;
 use crate::path::FilePath;
 use crate::units::{Count, TimeSpan};
 
-/// Who may come in; at least one way must be open.
+/// The authentication methods, of which at least one must be enabled.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Clients {
@@ -22,18 +22,18 @@ pub struct Clients {
     /// CAs with which clients verify the gateway, PEM; for `check --live`.
     #[serde(rename = "servingCAFile")]
     pub serving_ca_file: Option<FilePath>,
-    /// Front proxies that say who calls, in the headers of `identity.requestHeaders`.
+    /// Front proxies that pass the caller's identity in `identity.requestHeaders`.
     pub front_proxy: Option<FrontProxy>,
-    /// Bearer tokens, judged by the cluster's TokenReview, unless one of the issuers below has
-    /// signed them.
+    /// Authenticates bearer tokens with the cluster's TokenReview API, except those of the issuers
+    /// below.
     #[serde(default, deserialize_with = "token_review")]
     pub token_review: Option<TokenReview>,
-    /// The cluster's own service-account tokens, judged by their signature.
+    /// Verifies the cluster's service account tokens by their signature.
     pub service_accounts: Option<Located<ServiceAccounts>>,
-    /// Issuers of OpenID Connect tokens, judged by their signature; an empty list means none.
+    /// OpenID Connect issuers, whose tokens are verified by their signature.
     #[serde(default)]
     pub oidc: Vec<Located<Oidc>>,
-    /// Whether callers who show nothing go on as `system:anonymous`.
+    /// Whether requests without credentials proceed as `system:anonymous`.
     #[serde(default)]
     pub anonymous: bool,
     /// Whether the apiservers have the feature gate `ConstrainedImpersonation` on.
@@ -42,7 +42,7 @@ pub struct Clients {
     /// Whether streams are closed once their credential has expired or was revoked.
     #[serde(default = "default_reauthenticate")]
     pub reauthenticate: bool,
-    /// Whether the cluster is asked if streams that run are still allowed.
+    /// Periodically checks that open streams are still authorized.
     pub reauthorize: Option<Reauthorize>,
 }
 
@@ -70,31 +70,30 @@ pub struct ClientCaProbe {
     pub key_file: FilePath,
 }
 
-/// How often the cluster is asked about streams that run, and about whose.
+/// Periodic authorization of open streams.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Reauthorize {
-    /// SubjectAccessReviews a second; more streams than that covers take turns.
+    /// The most SubjectAccessReviews per second. With more streams, each is checked less often.
     #[serde(default = "default_max_per_second")]
     pub max_per_second: Count,
-    /// Groups whose members are not asked about. Exact text: no `*`, no negation; an empty list
-    /// excepts nobody.
+    /// Groups whose members are not rechecked. Exact names, without wildcards or negation.
     #[serde(default)]
     pub except_groups: Vec<String>,
 }
 
-/// Front proxies before the gateway.
+/// Authenticating proxies in front of the gateway.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct FrontProxy {
     /// CAs of their client certificates, PEM.
     pub ca_file: FilePath,
-    /// Common names of certificates that may speak for others. Exact text: no `*`, no negation; an
-    /// empty list lets every certificate of the CAs do so.
+    /// The allowed common names, without wildcards or negation. An empty list allows every
+    /// certificate from the CAs.
     pub allowed_names: Vec<String>,
 }
 
-/// Which tokens the cluster is asked about, how often, and how long its verdicts are kept.
+/// Which tokens are sent for review, at what rate, and how long results are cached.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct TokenReview {
@@ -105,46 +104,47 @@ pub struct TokenReview {
     /// The configured `cacheTTL`, or the default for open streams.
     #[serde(skip, default = "default_cache_ttl")]
     pub cache_ttl: TimeSpan,
-    /// For tokens that did not.
+    /// How long a rejected token is cached.
     #[serde(rename = "negativeTTL", default = "default_negative_ttl")]
     pub negative_ttl: TimeSpan,
-    /// How much longer than `cacheTTL` a token that held is good while nobody can be asked; never
-    /// beyond its own end.
+    /// How long past `cacheTTL` an accepted token stays valid while no apiserver is reachable. It
+    /// never outlives its own expiry.
     #[serde(rename = "staleTTL", default = "default_stale_ttl")]
     pub stale_ttl: TimeSpan,
-    /// Whether tokens are asked about that are not signed ones (JWT).
+    /// Whether tokens that are not JWTs are reviewed.
     #[serde(default = "default_opaque_tokens")]
     pub opaque_tokens: bool,
-    /// Issuers whose signed tokens are asked about. Exact text: no `*`, no negation; an empty list
-    /// means any.
+    /// The issuers whose JWTs are reviewed, without wildcards or negation. An empty list allows
+    /// any.
     #[serde(default)]
     pub issuers: Vec<String>,
-    /// Questions a second about tokens that were not accepted before.
+    /// The most reviews per second of tokens that have not been accepted before.
     #[serde(default = "default_max_per_second")]
     pub max_per_second: Count,
-    /// Refused tokens a second of one client address.
+    /// The most rejected tokens per second from one client address.
     #[serde(default = "default_max_failures_per_second")]
     pub max_failures_per_second: Count,
 }
 
-/// Service-account tokens, judged by their signature.
+/// Local verification of service account tokens.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct ServiceAccounts {
-    /// What the tokens say in `iss`: each `--service-account-issuer` of the apiservers. Exact text.
+    /// The accepted `iss` values: the apiservers' `--service-account-issuer` flags.
     pub issuers: Vec<Located<String>>,
-    /// Tokens must be meant for one of these: the apiservers' `--api-audiences`. Empty: the
-    /// issuers, as there.
+    /// The accepted audiences: the apiservers' `--api-audiences`. Defaults to the issuers, as that
+    /// flag does.
     #[serde(default)]
     pub audiences: Vec<String>,
-    /// Public keys, as PEM or JSON key sets. Empty: the cluster's own `/openid/v1/jwks`.
+    /// Public keys, as PEM or JWKS. By default, they are fetched from the cluster's
+    /// `/openid/v1/jwks`.
     #[serde(default)]
     pub key_files: Vec<FilePath>,
-    /// Whether a TokenReview confirms each token once in `tokenReview.cacheTTL`. Without this a
-    /// token of a deleted pod holds until it runs out.
+    /// Whether a TokenReview confirms each token once per `tokenReview.cacheTTL`. Otherwise a
+    /// deleted pod's token stays valid until it expires.
     #[serde(default = "default_confirm")]
     pub confirm: Located<bool>,
-    /// How long the cluster's keys stay good while they cannot be fetched again.
+    /// How long the cluster's keys stay valid while they cannot be refreshed.
     #[serde(default = "default_keys_stale_for")]
     pub keys_stale_for: Located<TimeSpan>,
 }
@@ -153,43 +153,43 @@ pub struct ServiceAccounts {
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Oidc {
-    /// What the tokens say in `iss`, and where `/.well-known/openid-configuration` is below.
+    /// The `iss` value, which is also the base URL of `/.well-known/openid-configuration`.
     pub issuer: Located<String>,
-    /// Tokens must be meant for one of these.
+    /// The accepted audiences.
     pub audiences: Located<Vec<String>>,
-    /// CAs of the issuer's certificate, PEM; its keys are found by discovery then.
+    /// CAs of the issuer's certificate, PEM. Enables key discovery.
     pub ca_file: Option<FilePath>,
-    /// Its public keys, as PEM or a JSON key set, instead of discovery.
+    /// The issuer's public keys, as PEM or JWKS, instead of discovery.
     pub key_file: Option<FilePath>,
-    /// How long the issuer's keys stay good while they cannot be fetched again.
+    /// How long the issuer's keys stay valid while they cannot be refreshed.
     #[serde(default = "default_keys_stale_for")]
     pub keys_stale_for: Located<TimeSpan>,
-    /// Where the user's name is.
+    /// The claim with the user name.
     pub username: ClaimName,
-    /// Where the user's groups are; without it there are none.
+    /// The claim with the user's groups. By default, users have no groups.
     pub groups: Option<ClaimName>,
-    /// Claims that must be there with their values; an empty list asks for none.
+    /// Claims that every token must have.
     #[serde(default)]
     pub required_claims: Vec<RequiredClaim>,
 }
 
-/// A claim that becomes a name.
+/// Maps a claim to a user or group name.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct ClaimName {
     /// The claim.
     pub claim: Located<String>,
-    /// Put before its value; may be empty, and has to be written.
+    /// Prepended to the claim's value. Required, but may be empty.
     pub prefix: String,
 }
 
-/// A claim that must be there.
+/// A claim that every token must have.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct RequiredClaim {
     /// The claim.
     pub claim: String,
-    /// Its value, text. Exact: no `*`, no negation.
+    /// The exact string value.
     pub value: String,
 }
 
@@ -208,7 +208,7 @@ impl Default for TokenReview {
     }
 }
 
-/// As long as kube-apiserver's own default for webhook token verdicts.
+/// kube-apiserver's default for webhook token results.
 fn default_cache_ttl() -> TimeSpan {
     TimeSpan::from_secs(120)
 }
@@ -217,7 +217,7 @@ fn default_negative_ttl() -> TimeSpan {
     TimeSpan::from_secs(10)
 }
 
-/// Longer than a restart of the apiservers, shorter than somebody's anger at a revoked token.
+/// Long enough to cover an apiserver restart, and short enough to limit the use of a revoked token.
 fn default_stale_ttl() -> TimeSpan {
     TimeSpan::from_secs(300)
 }
@@ -226,12 +226,12 @@ fn default_opaque_tokens() -> bool {
     true
 }
 
-/// As many pods as start anew in a second on a large cluster.
+/// About the rate at which pods start in a large cluster.
 fn default_max_per_second() -> Count {
     const { Count::of(200) }
 }
 
-/// Many clients may be behind one address, and some of them have tokens that ran out.
+/// Many clients can share one address, and some of them have expired tokens.
 fn default_max_failures_per_second() -> Count {
     const { Count::of(10) }
 }
@@ -240,13 +240,13 @@ fn default_confirm() -> Located<bool> {
     Located::unwritten(true)
 }
 
-/// Longer than an issuer's outage, shorter than a night.
+/// Long enough to cover a typical outage of the issuer.
 fn default_keys_stale_for() -> Located<TimeSpan> {
     Located::unwritten(TimeSpan::from_secs(3600))
 }
 
 impl Clients {
-    /// Every path with its key, and whether it must exist.
+    /// Visits each path, with its key and whether the file must exist.
     pub(crate) fn each_path(&mut self, visit: &mut dyn FnMut(&str, &mut FilePath, bool)) {
         if let Some(path) = &mut self.client_ca_file {
             visit("spec.clients.clientCAFile", path, true);

@@ -1,4 +1,4 @@
-//! `kind: UpstreamCluster`: a set of equal kube-apiservers, who may reach them, and how.
+//! `kind: UpstreamCluster`: a set of equivalent kube-apiservers, and how clients reach them.
 
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -19,7 +19,7 @@ pub struct Metadata {
     pub name: Located<String>,
 }
 
-/// A set of equal kube-apiservers.
+/// A set of equivalent kube-apiservers.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct UpstreamCluster {
@@ -27,60 +27,59 @@ pub struct UpstreamCluster {
     pub api_version: String,
     /// Always `UpstreamCluster`.
     pub kind: String,
-    /// Its name, by which rules, metrics and audit know it.
+    /// The name that identifies it in rules, metrics and the audit log.
     #[serde(deserialize_with = "crate::ignored::metadata")]
     pub metadata: Metadata,
-    /// What it is.
+    /// The settings.
     pub spec: ClusterSpec,
 }
 
-/// What a cluster is.
+/// A cluster's settings.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct ClusterSpec {
-    /// The hosts under which clients reach it, by SNI and by Host. `*.` and a name stands for every
-    /// name one label longer; an empty list leaves only the default; there is no negation.
+    /// The host names that select this cluster, by SNI and `Host`. A leading `*.` matches one
+    /// label.
     #[serde(default)]
     pub hosts: Vec<Located<HostPattern>>,
-    /// Whether it serves requests for hosts that nobody names; one cluster at most.
+    /// Whether it serves requests for all other hosts. At most one cluster can.
     #[serde(default)]
     pub default: Located<bool>,
-    /// The certificate shown to clients who name one of the hosts in their handshake; the listener's
-    /// own without it.
+    /// The certificate presented for these hosts. Defaults to the listener's.
     pub serving: Option<Located<Serving>>,
-    /// Its apiservers; at least one, unless DNS knows them.
+    /// The apiservers. At least one is required, unless they are discovered through DNS.
     #[serde(default)]
     pub endpoints: Located<Vec<Endpoint>>,
-    /// Who else knows its apiservers.
+    /// Discovers further apiservers.
     pub discovery: Option<Located<Discovery>>,
-    /// Parts of the endpoints, to which rules may send requests.
+    /// Named groups of endpoints that rules can route to.
     #[serde(default)]
     pub subsets: Vec<Subset>,
-    /// How requests are spread over the endpoints.
+    /// Load balancing settings.
     #[serde(default)]
     pub balance: Balance,
-    /// How the endpoints' certificates are verified; needed for https.
+    /// How the endpoints' certificates are verified. Required for `https`.
     pub tls: Option<UpstreamTls>,
-    /// The gateway's own credential there.
+    /// The gateway's own credential for this cluster.
     pub credentials: Option<Located<Credentials>>,
-    /// How it is told who the client is.
+    /// How the client's identity is passed to the apiservers.
     #[serde(default)]
     pub identity: Identity,
-    /// Who may come in, and how they are known.
+    /// How clients are authenticated.
     pub clients: Located<Clients>,
-    /// How endpoints are probed.
+    /// Active health checks.
     #[serde(default)]
     pub health: Health,
-    /// When an endpoint that fails requests is left out for a while.
+    /// Ejects an endpoint after consecutive failures.
     #[serde(default)]
     pub ejection: Ejection,
-    /// When an endpoint whose share of failures is high is left out.
+    /// Ejects an endpoint that has a high failure rate.
     #[serde(default)]
     pub breaker: Breaker,
-    /// How long the gateway waits.
+    /// Upstream timeouts.
     #[serde(default)]
     pub timeouts: Timeouts,
-    /// Bounds of exec, attach, port-forward and proxied sockets.
+    /// Limits on exec, attach, port-forward and proxied connections.
     #[serde(default)]
     pub tunnels: Tunnels,
     /// Whether the subresource `proxy` may name a loopback, link-local or metadata address.
@@ -88,7 +87,7 @@ pub struct ClusterSpec {
     pub allow_local_proxy: bool,
 }
 
-/// A certificate shown to the clients of one cluster.
+/// The serving certificate for one cluster's hosts.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Serving {
@@ -104,14 +103,13 @@ pub struct Serving {
 pub struct Endpoint {
     /// `https://host:port`.
     pub url: Located<EndpointUrl>,
-    /// Its share of requests relative to the others'.
+    /// Its relative share of requests.
     #[serde(default = "default_weight")]
     pub weight: Count,
-    /// Where it stands. Requests stay in the gateway's own zone, the process file's `zone`, while
-    /// half of its endpoints are in good standing; without either, zones do not matter.
+    /// Its zone. Requests stay in the gateway's own `zone` while half of the endpoints there are
+    /// healthy.
     pub zone: Option<Located<String>>,
-    /// Words by which subsets know it, such as `tier=big`. Exact text: no `*`, no negation; empty:
-    /// known by its URL only.
+    /// Labels that subsets select by, such as `tier=big`. They are matched exactly.
     #[serde(default)]
     pub labels: Vec<Located<String>>,
 }
@@ -122,7 +120,7 @@ pub struct Endpoint {
 pub struct UpstreamTls {
     /// CAs of their certificates, PEM.
     pub ca_file: FilePath,
-    /// The name their certificates must bear; each endpoint's own host without it.
+    /// The name that their certificates must have. Defaults to each endpoint's host.
     pub server_name: Option<String>,
 }
 
@@ -134,38 +132,38 @@ pub struct Credentials {
     pub client_cert_file: Option<FilePath>,
     /// Its private key, PEM.
     pub client_key_file: Option<FilePath>,
-    /// A file that holds a bearer token; read anew when it changes.
+    /// A file with a bearer token, which is reloaded when it changes.
     pub token_file: Option<FilePath>,
 }
 
-/// How a cluster is told who the client is.
+/// How the client's identity is passed to the apiservers.
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Identity {
-    /// The way.
+    /// The mechanism.
     #[serde(default)]
     pub mode: Located<IdentityMode>,
     /// Whether a client's bearer token is forwarded, so that `mode` applies only to other clients.
     #[serde(default)]
     pub pass_tokens: bool,
-    /// The headers of front proxies: what this one says, and what it hears from others. A client's
-    /// own copies of all of them are taken out in every mode.
+    /// The front proxy headers that the gateway sends and accepts. A client's own copies are
+    /// removed in every mode.
     #[serde(default)]
     pub request_headers: RequestHeaders,
 }
 
-/// The headers in which front proxies tell who calls: the apiservers' `--requestheader-*` flags.
-/// The first of each list is said, all are heard and taken out. Exact names: no `*`, no negation.
+/// The identity headers of front proxies, as in the apiservers' `--requestheader-*` flags. The
+/// first of each list is sent, and all are accepted. Names are matched exactly.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase", default)]
 pub struct RequestHeaders {
-    /// The user's name; an empty list is a fault.
+    /// User name headers. Must not be empty.
     pub username: Vec<Located<String>>,
-    /// The user's uid; an empty list tells none.
+    /// UID headers. If empty, no UID is sent.
     pub uid: Vec<Located<String>>,
-    /// A group, one line each; an empty list is a fault.
+    /// Group headers. Must not be empty.
     pub group: Vec<Located<String>>,
-    /// What names of extra headers begin with; an empty list tells none.
+    /// Prefixes of extra headers. If empty, no extras are sent.
     pub extra_prefixes: Vec<Located<String>>,
 }
 
@@ -181,32 +179,32 @@ impl Default for RequestHeaders {
     }
 }
 
-/// Ways to tell a cluster who the client is.
+/// The mechanisms for passing a client's identity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum IdentityMode {
     /// `Impersonate-*` headers; the gateway's credential needs the right to impersonate.
     #[default]
     Impersonate,
-    /// `X-Remote-*` headers; the gateway's certificate must be of the request-header CA.
+    /// `X-Remote-*` headers. The gateway's certificate must come from the request header CA.
     FrontProxy,
     /// The client's own bearer token.
     PassThrough,
 }
 
-/// How endpoints are probed.
+/// Active health checks of endpoints.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase", default)]
 pub struct Health {
-    /// The path asked for; it must begin with a slash.
+    /// The path to probe. It must start with a slash.
     pub path: Located<String>,
-    /// The time from one probe to the next.
+    /// The time between probes.
     pub interval: Located<TimeSpan>,
-    /// How long an answer may take.
+    /// The timeout of one probe.
     pub timeout: Located<TimeSpan>,
-    /// How many good answers in a row make an endpoint ready.
+    /// The consecutive successes that make an endpoint ready.
     pub rise: Count,
-    /// How many bad ones make it unready.
+    /// The consecutive failures that make it unready.
     pub fall: Count,
 }
 
@@ -222,13 +220,13 @@ impl Default for Health {
     }
 }
 
-/// When an endpoint that fails requests is left out for a while.
+/// Outlier detection by consecutive failures.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase", default)]
 pub struct Ejection {
-    /// How many failures in a row eject it.
+    /// The consecutive failures that eject an endpoint.
     pub consecutive_failures: Count,
-    /// For how long the first time; each further time is twice as long, up to a minute.
+    /// The duration of the first ejection. It doubles each time, up to a minute.
     pub base_time: Located<TimeSpan>,
 }
 
@@ -241,13 +239,13 @@ impl Default for Ejection {
     }
 }
 
-/// When an endpoint whose share of failures is high is left out, as an ejection is.
+/// Outlier detection by failure rate.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase", default)]
 pub struct Breaker {
-    /// The share of failures within a second, in percent, from which it opens; 0 switches it off.
+    /// The percentage of failures in one second that ejects an endpoint. 0 disables this.
     pub failure_percent: Located<u8>,
-    /// With fewer requests than this in that second it stays closed.
+    /// The fewest requests in that second for the percentage to count.
     pub minimum_requests: Count,
 }
 
@@ -260,15 +258,15 @@ impl Default for Breaker {
     }
 }
 
-/// How long the gateway waits.
+/// Upstream timeouts.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase", default)]
 pub struct Timeouts {
-    /// For a connection to an endpoint.
+    /// The timeout for connecting to an endpoint.
     pub connect: Located<TimeSpan>,
-    /// For the head of the answer to a request that is not long-running, and for each further part
-    /// of that answer. Longer than the minute
-    /// after which a kube-apiserver itself gives up, so that the client gets the server's answer.
+    /// The timeout for the response headers, and for each later part of the body, unless the
+    /// request is long-running. The default exceeds kube-apiserver's own 60 s, so that clients get
+    /// its error.
     pub head: Located<TimeSpan>,
     /// How long a connection to an endpoint may be silent before it is pinged.
     pub ping_interval: Located<TimeSpan>,
@@ -287,13 +285,13 @@ impl Default for Timeouts {
     }
 }
 
-/// Bounds of exec, attach, port-forward and proxied sockets.
+/// Limits on exec, attach, port-forward and proxied connections.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase", default)]
 pub struct Tunnels {
-    /// How many may stand at once; those beyond are answered with 429.
+    /// The most open tunnels. Further requests get 429.
     pub max: Count,
-    /// After how long one is closed through which nothing but pings has passed; never without it.
+    /// Closes a tunnel that has carried only pings for this long. Disabled by default.
     pub idle_timeout: Option<Located<TimeSpan>>,
 }
 
@@ -311,7 +309,7 @@ pub(crate) fn default_weight() -> Count {
 }
 
 impl UpstreamCluster {
-    /// Every path with its key; all of them must be there already.
+    /// Visits each path, with its key and whether the file must exist.
     pub(crate) fn each_path(&mut self, visit: &mut dyn FnMut(&str, &mut FilePath, bool)) {
         let spec = &mut self.spec;
         if let Some(serving) = &mut spec.serving {

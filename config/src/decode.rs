@@ -1,9 +1,9 @@
-//! From YAML text to typed objects, strictly: unknown fields, repeated keys, wrong types and
-//! booleans other than `true` and `false` are faults with a place.
+//! Strict decoding of YAML into typed objects. Unknown fields, duplicate keys, wrong types and
+//! booleans other than `true` and `false` are errors with a position.
 //!
-//! A file may hold several documents, and a document may be a `List` of objects.
-//! Decoding stops at a document's first fault and goes on with
-//! the next document, so that one mistake does not hide those of other objects.
+//! A file can have several documents, and a document can be a `List`. Decoding stops at a
+//! document's first error and continues with the next document, so that one mistake does not hide
+//! others.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -17,7 +17,7 @@ use crate::cluster::UpstreamCluster;
 use crate::diagnostic::Diagnostic;
 use crate::guards::Guards;
 use crate::ignored;
-use crate::kubegateway::{self, PEER_API_VERSION, PeerCluster, Translation};
+use crate::kubegateway::{self, KUBEGATEWAY_API_VERSION, KubeGatewayCluster, Translation};
 use crate::located::{Located, Position};
 use crate::overload::OverloadPolicy;
 use crate::process::GatewayConfig;
@@ -28,20 +28,20 @@ use crate::suggest::nearest;
 /// The only version so far.
 pub const API_VERSION: &str = "sluice.io/v1alpha1";
 
-/// Kinds that may stand in a file.
+/// The type of a file, which determines the kinds that it may contain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Place {
-    /// The process file.
+pub(crate) enum FileType {
+    /// The configuration file.
     Process,
-    /// A file of the rules folder.
+    /// A file in the rules directory.
     Rules,
 }
 
-impl Place {
+impl FileType {
     pub(crate) fn kinds(self) -> &'static [&'static str] {
         match self {
-            Place::Process => &["GatewayConfig"],
-            Place::Rules => &[
+            FileType::Process => &["GatewayConfig"],
+            FileType::Rules => &[
                 "UpstreamCluster",
                 "RateRules",
                 "CachePolicy",
@@ -56,7 +56,7 @@ impl Place {
 /// One decoded object.
 #[derive(Clone, Debug)]
 pub(crate) enum Object {
-    /// One of a peer's, made into ours.
+    /// A KubeGateway object, translated to native ones.
     Translated(Box<Translation>),
     Process(Box<GatewayConfig>),
     Cluster(Box<UpstreamCluster>),
@@ -91,11 +91,11 @@ impl Source {
             help,
             ..Diagnostic::of_file(&self.file, message)
         };
-        fault.shown(line)
+        fault.with_line(line)
     }
 }
 
-/// What a document says it is; everything else is passed over.
+/// A document's type fields. All others are ignored.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Header {
@@ -105,17 +105,21 @@ struct Header {
 }
 
 /// Decodes every document of a file.
-pub(crate) fn objects(source: &Source, place: Place, faults: &mut Vec<Diagnostic>) -> Vec<Object> {
+pub(crate) fn objects(
+    source: &Source,
+    file_type: FileType,
+    faults: &mut Vec<Diagnostic>,
+) -> Vec<Object> {
     let mut found = Vec::new();
     for document in documents(&source.text) {
-        let decoded = decode(source, &document, place).unwrap_or_else(|fault| {
+        let decoded = decode(source, &document, file_type).unwrap_or_else(|fault| {
             faults.push(*fault);
             Vec::new()
         });
         for object in decoded {
             match object {
                 Decoded::Own(object) => found.push(object),
-                Decoded::Peer(cluster) => match kubegateway::translate(source, &cluster) {
+                Decoded::KubeGateway(cluster) => match kubegateway::translate(source, &cluster) {
                     Ok(translation) => found.push(Object::Translated(translation)),
                     Err(mut of_object) => faults.append(&mut of_object),
                 },
@@ -126,22 +130,27 @@ pub(crate) fn objects(source: &Source, place: Place, faults: &mut Vec<Diagnostic
 }
 
 /// Reads a document twice: first for the kinds of its objects, then as those kinds.
-fn decode(source: &Source, document: &str, place: Place) -> Result<Vec<Decoded>, Box<Diagnostic>> {
-    let header: Header = typed(source, document, PhantomData)?;
+fn decode(
+    source: &Source,
+    document: &str,
+    file_type: FileType,
+) -> Result<Vec<Decoded>, Box<Diagnostic>> {
+    let header: Header = deserialize_document(source, document, PhantomData)?;
     let is_list = header.kind.as_ref().is_some_and(|it| it.ends_with("List"));
     if let (true, Some(items)) = (is_list, &header.items) {
         let kinds = items
             .iter()
-            .map(|item| kind_of(source, item, item.at, place));
+            .map(|item| kind_of(source, item, item.at, file_type));
         let kinds: Vec<Kind> = kinds.collect::<Result<_, _>>()?;
-        return typed(source, document, List(&kinds));
+        return deserialize_document(source, document, List(&kinds));
     }
+    // Errors about missing fields have no position of their own, so point at the document.
     let start = Position {
         line: first_line(document),
         column: 1,
     };
-    let kind = kind_of(source, &header, start, place)?;
-    Ok(vec![typed(source, document, kind)?])
+    let kind = kind_of(source, &header, start, file_type)?;
+    Ok(vec![deserialize_document(source, document, kind)?])
 }
 
 #[derive(Clone, Copy)]
@@ -153,12 +162,12 @@ enum Kind {
     Guards,
     Overload,
     Bin,
-    Peer,
+    KubeGateway,
 }
 
 enum Decoded {
     Own(Object),
-    Peer(Box<PeerCluster>),
+    KubeGateway(Box<KubeGatewayCluster>),
 }
 
 impl<'de> DeserializeSeed<'de> for Kind {
@@ -173,7 +182,7 @@ impl<'de> DeserializeSeed<'de> for Kind {
             Kind::Guards => Decoded::Own(Object::Guards(ignored::object(from)?)),
             Kind::Overload => Decoded::Own(Object::Overload(ignored::object(from)?)),
             Kind::Bin => Decoded::Own(Object::Bin(ignored::object(from)?)),
-            Kind::Peer => Decoded::Peer(ignored::object(from)?),
+            Kind::KubeGateway => Decoded::KubeGateway(ignored::object(from)?),
         })
     }
 }
@@ -250,12 +259,13 @@ fn kind_of(
     source: &Source,
     header: &Header,
     start: Position,
-    place: Place,
+    file_type: FileType,
 ) -> Result<Kind, Box<Diagnostic>> {
-    if let (Some(version), Some(kind), Place::Rules) = (&header.api_version, &header.kind, place)
-        && version.as_str() == PEER_API_VERSION
+    if let (Some(version), Some(kind), FileType::Rules) =
+        (&header.api_version, &header.kind, file_type)
+        && version.as_str() == KUBEGATEWAY_API_VERSION
     {
-        return kubegateway::check_kind(source, kind).map(|()| Kind::Peer);
+        return kubegateway::check_kind(source, kind).map(|()| Kind::KubeGateway);
     }
     match &header.api_version {
         Some(version) if **version == API_VERSION => {}
@@ -272,34 +282,34 @@ fn kind_of(
     let Some(kind) = &header.kind else {
         let help = Some(format!(
             "add `kind: {}`",
-            place.kinds().join("` or `kind: ")
+            file_type.kinds().join("` or `kind: ")
         ));
         return Err(Box::new(source.fault(start, "kind is missing", help)));
     };
-    match (kind.as_str(), place) {
-        ("GatewayConfig", Place::Process) => Ok(Kind::Process),
-        ("UpstreamCluster", Place::Rules) => Ok(Kind::Cluster),
-        ("RateRules", Place::Rules) => Ok(Kind::Rates),
-        ("CachePolicy", Place::Rules) => Ok(Kind::Cache),
-        ("Guards", Place::Rules) => Ok(Kind::Guards),
-        ("OverloadPolicy", Place::Rules) => Ok(Kind::Overload),
-        ("RecycleBin", Place::Rules) => Ok(Kind::Bin),
-        _ => Err(Box::new(misplaced(source, kind, place))),
+    match (kind.as_str(), file_type) {
+        ("GatewayConfig", FileType::Process) => Ok(Kind::Process),
+        ("UpstreamCluster", FileType::Rules) => Ok(Kind::Cluster),
+        ("RateRules", FileType::Rules) => Ok(Kind::Rates),
+        ("CachePolicy", FileType::Rules) => Ok(Kind::Cache),
+        ("Guards", FileType::Rules) => Ok(Kind::Guards),
+        ("OverloadPolicy", FileType::Rules) => Ok(Kind::Overload),
+        ("RecycleBin", FileType::Rules) => Ok(Kind::Bin),
+        _ => Err(Box::new(misplaced(source, kind, file_type))),
     }
 }
 
-fn misplaced(source: &Source, kind: &Located<String>, place: Place) -> Diagnostic {
+fn misplaced(source: &Source, kind: &Located<String>, file_type: FileType) -> Diagnostic {
     let (message, help) = match kind.as_str() {
         "GatewayConfig" => (
             "kind GatewayConfig does not belong in the rules directory".to_owned(),
             "pass the configuration file with --config; move it out of this directory".to_owned(),
         ),
-        rules if Place::Rules.kinds().contains(&rules) => (
+        rules if FileType::Rules.kinds().contains(&rules) => (
             format!("kind {rules} does not belong in the configuration file"),
             "move it to a file in rulesDir".to_owned(),
         ),
         other => {
-            let known = place.kinds();
+            let known = file_type.kinds();
             let advice = nearest(other, known.iter().copied()).map_or_else(
                 || format!("known kinds here: {}", known.join(", ")),
                 |near| format!("did you mean `{near}`?"),
@@ -310,7 +320,7 @@ fn misplaced(source: &Source, kind: &Located<String>, place: Place) -> Diagnosti
     source.fault(kind.at, message, Some(help))
 }
 
-fn typed<'de, S: DeserializeSeed<'de>>(
+fn deserialize_document<'de, S: DeserializeSeed<'de>>(
     source: &Source,
     document: &'de str,
     seed: S,
@@ -333,8 +343,8 @@ fn options() -> Options {
     }
 }
 
-/// Cuts a file at its document markers. Each document keeps its lines' numbers by empty lines
-/// before it; documents of nothing but comments are left out.
+/// Splits a file at its document markers, and drops documents that have only comments. Each
+/// document is padded with empty lines, so that errors have the file's line numbers.
 pub(crate) fn documents(text: &str) -> Vec<String> {
     let mut documents = Vec::new();
     let mut current = String::new();
@@ -375,7 +385,7 @@ fn first_line(document: &str) -> u64 {
     index.map_or(1, |index| index as u64 + 1)
 }
 
-/// Puts a decoding error into words. Columns count characters, as the decoder does.
+/// Converts a decoder error to a diagnostic. Columns count characters, as in the decoder.
 fn diagnose(source: &Source, error: &Error) -> Diagnostic {
     let location = error.location().unwrap_or(Location::UNKNOWN);
     let at = Position::from(location);
@@ -417,12 +427,13 @@ fn diagnose(source: &Source, error: &Error) -> Diagnostic {
         ),
         Error::Unexpected { expected, .. } if written() == ":" => (
             "a value is missing".to_owned(),
-            Some(format!("expected {}", shape(expected))),
+            Some(format!("expected {}", describe_expected(expected))),
         ),
         Error::Unexpected { expected, .. } => (
             format!("`{}` has the wrong type", written()),
-            Some(format!("expected {}", shape(expected))),
+            Some(format!("expected {}", describe_expected(expected))),
         ),
+        // `FromStr` errors have the form "message; advice".
         Error::Message { msg, .. } => match msg.split_once("; ") {
             Some((message, help)) => (message.to_owned(), Some(help.to_owned())),
             None => (msg.clone(), None),
@@ -431,7 +442,7 @@ fn diagnose(source: &Source, error: &Error) -> Diagnostic {
             "a value is missing".to_owned(),
             Some("write one, in quotes if it starts with `!`, `#` or `&`".to_owned()),
         ),
-        other => (plain(other), None),
+        other => (bare_message(other), None),
     };
     let help = syntax_help(source, at).map(str::to_owned).or(help);
     source.fault(at, message, help)
@@ -444,15 +455,15 @@ fn syntax_help(source: &Source, at: Position) -> Option<&'static str> {
         .lines()
         .nth(usize::try_from(at.line).ok()?.checked_sub(1)?)?;
     let line = line.split(" #").next()?;
-    let mut from_place = line
+    let mut from_column = line
         .chars()
         .skip(usize::try_from(at.column).ok()?.checked_sub(1)?);
     if line.contains('\u{a0}') {
         Some("the line contains a no-break space (U+00A0); replace it with a normal space")
     } else if line.starts_with("```") {
         Some("remove the Markdown code fence")
-    } else if from_place.next() == Some('*')
-        && !from_place.next().is_some_and(char::is_alphanumeric)
+    } else if from_column.next() == Some('*')
+        && !from_column.next().is_some_and(char::is_alphanumeric)
     {
         Some("put a value that starts with `*` in quotes")
     } else {
@@ -460,8 +471,8 @@ fn syntax_help(source: &Source, at: Position) -> Option<&'static str> {
     }
 }
 
-/// The decoder's own words, without the place it appends.
-fn plain(error: &Error) -> String {
+/// The decoder's message, without the position that it appends.
+fn bare_message(error: &Error) -> String {
     let text = error.to_string();
     match text.rfind(" at line ") {
         Some(end) => text.get(..end).unwrap_or(&text).to_owned(),
@@ -469,8 +480,8 @@ fn plain(error: &Error) -> String {
     }
 }
 
-/// What the decoder waited for, in words that people who write YAML use.
-fn shape(expected: &str) -> &str {
+/// Translates the decoder's name for an expected token into YAML users' terms.
+fn describe_expected(expected: &str) -> &str {
     match expected {
         "sequence start" => "a list",
         "mapping start" => "a mapping of fields",
@@ -487,7 +498,7 @@ fn advise(word: &str, known: &[&'static str]) -> String {
     }
 }
 
-/// The value that begins at a place, as far as one line tells.
+/// The value that starts at `at`, limited to that line.
 fn scalar_at(source: &Source, at: Position) -> String {
     let index = |number: u64| usize::try_from(number).unwrap_or(0).saturating_sub(1);
     let line = source.text.lines().nth(index(at.line)).unwrap_or_default();

@@ -1,37 +1,36 @@
-//! Faults in what operators wrote: place, what is wrong, what to do instead.
+//! Configuration errors, with their position, an excerpt and advice.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
 
 use crate::located::Position;
 
-/// One fault.
+/// One error or warning.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Diagnostic {
     /// The file.
     pub file: PathBuf,
-    /// The place in it; line zero when the fault is about the file as a whole.
+    /// The position. The line is zero if the error concerns the whole file.
     pub at: Position,
     /// What is wrong, with the value.
     pub message: String,
     /// What to write instead.
     pub help: Option<String>,
-    /// The line at fault as written, or the part of a long one around the place; empty when there is
-    /// none.
+    /// The source line, shortened around the position if it is long. May be empty.
     pub line: String,
-    /// Characters of `line` before the place.
+    /// The number of characters in `line` before the position.
     pub before: usize,
 }
 
-/// Characters of a line that are shown: what a terminal shows in two lines or less. A file may be one
-/// line of megabytes, and have thousands of faults.
-const SHOWN_MAX: usize = 160;
+/// The longest excerpt, about two terminal lines. A file can be a single line of megabytes, with
+/// thousands of errors.
+const EXCERPT_MAX: usize = 160;
 
-/// Those of them before the place.
-const SHOWN_BEFORE: usize = 60;
+/// How much of a shortened excerpt precedes the position.
+const CONTEXT_BEFORE: usize = 60;
 
-/// Stands for what is left out.
-const LEFT_OUT: &str = "...";
+/// Marks omitted text.
+const ELLIPSIS: &str = "...";
 
 /// How far beyond an excerpt to look for the ends of a URL that it cuts.
 const URL_MAX: usize = 512;
@@ -58,7 +57,7 @@ fn without_passwords(text: &str) -> String {
 }
 
 impl Diagnostic {
-    /// A fault of a whole file.
+    /// An error about a whole file.
     pub(crate) fn of_file(file: &Path, message: impl Into<String>) -> Self {
         Diagnostic {
             file: file.to_owned(),
@@ -70,25 +69,26 @@ impl Diagnostic {
         }
     }
 
-    /// Shows `line`, or the part of it around the place.
-    pub(crate) fn shown(mut self, line: &str) -> Self {
+    /// Attaches `line` as the excerpt, with passwords masked.
+    pub(crate) fn with_line(mut self, line: &str) -> Self {
         let column = usize::try_from(self.at.column).unwrap_or(1);
         let before = column.saturating_sub(1);
         self.message = without_passwords(&self.message);
-        if line.chars().nth(SHOWN_MAX).is_none() {
+        if line.chars().nth(EXCERPT_MAX).is_none() {
             self.line = without_passwords(line);
             self.before = before;
             return self;
         }
-        let skipped = before.saturating_sub(SHOWN_BEFORE);
+        let skipped = before.saturating_sub(CONTEXT_BEFORE);
+        // Mask a wider slice first, or a URL that the excerpt cuts would keep its password.
         let margin = skipped.min(URL_MAX);
         let around = line.chars().skip(skipped - margin);
-        let around: String = around.take(margin + SHOWN_MAX + URL_MAX).collect();
+        let around: String = around.take(margin + EXCERPT_MAX + URL_MAX).collect();
         let around = without_passwords(&around);
         let mut rest = around.chars().skip(margin);
-        let part: String = rest.by_ref().take(SHOWN_MAX).collect();
-        let opening = if skipped > 0 { LEFT_OUT } else { "" };
-        let ending = if rest.next().is_some() { LEFT_OUT } else { "" };
+        let part: String = rest.by_ref().take(EXCERPT_MAX).collect();
+        let opening = if skipped > 0 { ELLIPSIS } else { "" };
+        let ending = if rest.next().is_some() { ELLIPSIS } else { "" };
         self.line = format!("{opening}{part}{ending}");
         self.before = before - skipped + opening.len();
         self
@@ -121,13 +121,13 @@ impl fmt::Display for Diagnostic {
     }
 }
 
-/// Every fault that was found; at least one.
+/// All errors that were found. Never empty.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub struct Diagnostics(Vec<Diagnostic>);
 
 impl Diagnostics {
-    /// `Ok` when there is no fault.
-    pub(crate) fn settle(mut faults: Vec<Diagnostic>) -> Result<(), Diagnostics> {
+    /// Sorts the errors by position, or returns `Ok` if there are none.
+    pub(crate) fn into_result(mut faults: Vec<Diagnostic>) -> Result<(), Diagnostics> {
         if faults.is_empty() {
             return Ok(());
         }
@@ -135,27 +135,27 @@ impl Diagnostics {
         Err(Diagnostics(faults))
     }
 
-    /// Faults that are known to be at least one.
+    /// Wraps a list that the caller knows is not empty.
     pub(crate) fn of(faults: Vec<Diagnostic>) -> Self {
-        match Diagnostics::settle(faults) {
+        match Diagnostics::into_result(faults) {
             Err(faults) => faults,
             Ok(()) => Diagnostics(Vec::new()),
         }
     }
 
-    /// The faults, by file and place.
+    /// The errors, sorted by file and position.
     pub fn iter(&self) -> impl Iterator<Item = &Diagnostic> {
         self.0.iter()
     }
 
-    /// How many there are.
+    /// The number of errors.
     #[expect(clippy::len_without_is_empty, reason = "it is never empty")]
     #[must_use]
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// All of them with excerpts, for a terminal.
+    /// Formats all errors with their excerpts, for a terminal.
     #[must_use]
     pub fn render(&self) -> String {
         let parts: Vec<String> = self.0.iter().map(Diagnostic::excerpt).collect();
@@ -189,7 +189,7 @@ mod tests {
     fn excerpt(line: &str, column: u64) -> String {
         let mut fault = Diagnostic::of_file(Path::new("f"), "bad");
         fault.at = Position { line: 7, column };
-        fault.shown(line).excerpt()
+        fault.with_line(line).excerpt()
     }
 
     #[test]
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_shown_around_the_place() {
+    fn long_lines_are_shortened_around_the_column() {
         assert_eq!(excerpt("a: b", 4), "f:7:4: bad\n  7 | a: b\n    |    ^");
         let digits = |from: usize, to: usize| -> String {
             let digits = "0123456789".chars().cycle();
@@ -229,7 +229,7 @@ mod tests {
             digits(999_939, 1_000_000)
         );
         assert_eq!(shown(1_000_000), end);
-        // A column beyond the line, as decoders give for its end.
+        // The decoder can report a column past the end of the line.
         assert!(shown(2_000_000).starts_with("f:7:2000000: bad\n  7 | "));
     }
 

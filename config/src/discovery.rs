@@ -1,4 +1,4 @@
-//! Where a cluster's endpoints are asked for, beside the list that is written.
+//! Discovery of a cluster's endpoints, in addition to the configured ones.
 
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -7,43 +7,43 @@ use crate::address::EndpointUrl;
 use crate::located::Located;
 use crate::units::TimeSpan;
 
-/// Who knows the endpoints: one of these. Those that are written are kept for when none of the
-/// found ones can be used.
+/// The source of endpoints. Exactly one must be set. Configured endpoints are the fallback when no
+/// discovered one is usable.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Discovery {
-    /// The addresses of a name.
+    /// Resolves a DNS name.
     pub dns: Option<Dns>,
-    /// The cluster itself: its EndpointSlice `kubernetes` in the namespace `default`.
+    /// Reads the cluster's own `default/kubernetes` EndpointSlice.
     pub kubernetes: Option<Slice>,
 }
 
-/// The addresses of a name, each an endpoint.
+/// DNS discovery. Each address becomes an endpoint.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Dns {
-    /// `https://name:port`; certificates must bear the name, or `tls.serverName`.
+    /// `https://name:port`. Certificates must be valid for that name, or for `tls.serverName`.
     pub url: Located<EndpointUrl>,
-    /// From one question to the next, a tenth more or less.
+    /// The time between lookups, with 10 % jitter.
     #[serde(default = "default_dns_interval")]
     pub interval: Located<TimeSpan>,
 }
 
-/// The EndpointSlice that kube-apiservers keep of themselves.
+/// Discovery through the EndpointSlice that kube-apiservers maintain.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Slice {
-    /// From one question to the next, where the slice may not be watched.
+    /// The polling interval, if the slice cannot be watched.
     #[serde(default = "default_slice_interval")]
     pub interval: Located<TimeSpan>,
 }
 
-/// As long as resolvers in a cluster keep an answer.
+/// The usual TTL of cluster DNS.
 fn default_dns_interval() -> Located<TimeSpan> {
     Located::unwritten(TimeSpan::from_secs(30))
 }
 
-/// An apiserver that has gone leaves the slice after fifteen seconds.
+/// A stopped apiserver leaves the slice after 15 seconds.
 fn default_slice_interval() -> Located<TimeSpan> {
     Located::unwritten(TimeSpan::from_secs(5))
 }

@@ -1,4 +1,4 @@
-//! `globalLimits` of the process file: where replicas tell each other what they have admitted.
+//! `globalLimits` of the configuration file: the store through which replicas share rate limits.
 
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -12,21 +12,21 @@ use crate::units::Count;
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct GlobalLimits {
-    /// Members of one etcd, or a Sluice's etcd listener, tried in turn; at least one.
+    /// The members of one etcd cluster, or a Sluice etcd listener, tried in order. At least one.
     pub endpoints: Located<Vec<Located<EndpointUrl>>>,
-    /// For `https`.
+    /// Required for `https` endpoints.
     pub tls: Option<ClientTls>,
-    /// The one key that is written and watched; replicas with the same count together.
+    /// The key that replicas write and watch. Replicas with the same key share their limits.
     #[serde(default = "default_key")]
     pub key: Located<String>,
-    /// How many replicas run: while the store is out, each admits one part in so many.
+    /// The number of replicas. While the store is unreachable, each admits that fraction of a rate.
     pub replicas: Count,
     /// Whether a breaker that is tripped, ramped or reset on one replica changes on all.
     #[serde(default)]
     pub share_breakers: bool,
 }
 
-/// A client's side of mutual TLS.
+/// TLS settings for a client that presents a certificate.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct ClientTls {

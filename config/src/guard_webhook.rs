@@ -6,7 +6,7 @@ use serde::Deserialize;
 use crate::address::ListenAddress;
 use crate::process::MutualTls;
 
-/// The listener on which guards answer as a validating admission webhook.
+/// The listener that serves guards as a validating admission webhook.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 #[non_exhaustive]

@@ -1,10 +1,13 @@
-//! What operators write: types, parsing, validation with line and column, defaults.
+//! Sluice's configuration: types, defaults, parsing and validation.
 //!
-//! One process file (`kind: GatewayConfig`) and a folder of rule files (`kind: UpstreamCluster`,
-//! `kind: RateRules`, `kind: CachePolicy`, `kind: Guards`, `kind: OverloadPolicy`, `kind: RecycleBin`), all `apiVersion: sluice.io/v1alpha1`. Decoding is strict and validation
-//! lists every fault it finds, each with its place. `REFERENCE.md` beside the manifest lists every
-//! key. Beside its own the rules folder may hold KubeGateway's `UpstreamCluster`s. Inert: it reads the files it is told to, opens no socket, spawns nothing and reads no
-//! clock. Nothing of a request's path may name these types; they are lowered first.
+//! There is one configuration file (`GatewayConfig`) and a directory of rule files
+//! (`UpstreamCluster`, `RateRules`, `CachePolicy`, `Guards`, `OverloadPolicy` and `RecycleBin`),
+//! all with `apiVersion: sluice.io/v1alpha1`. Rule files can also contain KubeGateway's
+//! `UpstreamCluster`. Decoding is strict, and validation reports every error with its line and
+//! column. `REFERENCE.md` lists every key.
+//!
+//! This crate only reads files: it opens no sockets, spawns no tasks and reads no clock. The
+//! request path does not use these types, but values compiled from them.
 
 mod address;
 mod balance;
@@ -19,9 +22,9 @@ mod global;
 mod guard_webhook;
 mod guards;
 mod ignored;
-mod kept;
 mod kubegateway;
 mod kubernetes_service;
+mod last_good;
 mod load;
 mod located;
 mod moment;
@@ -61,9 +64,9 @@ pub use guards::{
     Cel, ChangeWindow, DeletionLimit, ExplicitReplicas, Guard, GuardMatch, GuardedOperation,
     Guards, GuardsSpec, Label, NoSettings, TimeOfDay, Weekday, Window,
 };
-pub use kept::{KeptError, load_kept, load_kept_rules, pack};
 pub use kubegateway::{Imported, import, import_global};
 pub use kubernetes_service::KubernetesService;
+pub use last_good::{KeptError, load_kept, load_kept_rules, pack};
 pub use load::{
     Loaded, RuleSet, Sourced, lint_rules, load, load_process, load_rules, load_rules_of, rule_files,
 };

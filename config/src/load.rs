@@ -1,8 +1,8 @@
-//! From files to validated objects.
+//! Loads and validates the configuration file and the rules directory.
 //!
-//! A rules folder is read flat: every `*.yaml` and `*.yml` that is a file after following links, in
-//! the order of names. Names that begin with a dot are left out, and with them the `..data` link
-//! and the dated folders by which Kubernetes swaps a ConfigMap.
+//! Every `*.yaml` and `*.yml` file directly in the directory is read, in name order and following
+//! links. Names that start with a dot are skipped, which excludes the `..data` link and the
+//! timestamped directories of a mounted ConfigMap.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use crate::cache::CachePolicy;
 use crate::cluster::UpstreamCluster;
-use crate::decode::{self, Object, Place, Source};
+use crate::decode::{self, FileType, Object, Source};
 use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::guards::Guards;
 use crate::kubegateway::{GlobalSchema, Translation};
@@ -22,13 +22,13 @@ use crate::rate::RateRules;
 use crate::recycle_bin::RecycleBin;
 use crate::validate;
 
-/// The largest file read: a thousand times an ordinary one, and still decoded in a second.
+/// The file size limit: a thousand times a typical file, and still decoded within a second.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
-/// The most rule files: more than one a tenant of the largest platforms known.
+/// The most rule files, enough for one per tenant on a very large platform.
 const FILES_MAX: usize = 4096;
 
-/// An object and the file it stands in.
+/// An object and the file that it came from.
 #[derive(Clone, Debug)]
 pub struct Sourced<T> {
     /// The object.
@@ -59,7 +59,7 @@ impl<T> std::ops::Deref for Sourced<T> {
     }
 }
 
-/// Everything in a rules folder, in order.
+/// The objects in a rules directory, in order.
 #[derive(Clone, Debug, Default)]
 pub struct RuleSet {
     /// The clusters.
@@ -74,7 +74,7 @@ pub struct RuleSet {
     pub overloads: Vec<Sourced<OverloadPolicy>>,
     /// The recycle bins.
     pub bins: Vec<Sourced<RecycleBin>>,
-    /// What objects of a peer's form mean otherwise here.
+    /// Where translated KubeGateway objects behave differently.
     pub differences: Vec<Diagnostic>,
     /// Entries that are valid but probably mistakes.
     pub warnings: Vec<Diagnostic>,
@@ -100,26 +100,26 @@ impl RuleSet {
     }
 }
 
-/// A process file and its rules, valid together.
+/// A configuration file and its rules, validated together.
 #[derive(Clone, Debug)]
 pub struct Loaded {
-    /// The process file.
+    /// The configuration file.
     pub process: Sourced<GatewayConfig>,
-    /// The rules; empty without a rules folder.
+    /// The rules. Empty if there is no rules directory.
     pub rules: RuleSet,
 }
 
-/// Reads the process file and the rules it names, and checks them together.
+/// Loads the configuration file and its rules.
 ///
 /// # Errors
-/// Every fault of every file.
+/// All errors in all files.
 pub fn load(path: &Path) -> Result<Loaded, Diagnostics> {
     match read_process(path) {
         Ok(process) => load_rules_of(&process).map(|rules| Loaded { process, rules }),
         Err(faults) => {
             let mut faults = faults.into_vec();
-            // The rules can be read all the same when their folder is known.
-            if let Some(Err(more)) = faulty_rules_dir(path).map(|dir| load_rules(&dir)) {
+            // Report errors in the rules too, if their directory is known.
+            if let Some(Err(more)) = rules_dir_of_invalid(path).map(|dir| load_rules(&dir)) {
                 faults.extend(more.into_vec());
             }
             Err(Diagnostics::of(faults))
@@ -127,10 +127,10 @@ pub fn load(path: &Path) -> Result<Loaded, Diagnostics> {
     }
 }
 
-/// Reads the rules that a process file names, anew, and checks them together with it.
+/// Reloads the rules, and validates them against the configuration file.
 ///
 /// # Errors
-/// Every fault of every rule file, and what contradicts the process file.
+/// All errors in the rule files, and conflicts with the configuration file.
 pub fn load_rules_of(process: &Sourced<GatewayConfig>) -> Result<RuleSet, Diagnostics> {
     let mut rules = match &process.rules_dir {
         Some(dir) => load_rules(dir.as_path())?,
@@ -139,13 +139,13 @@ pub fn load_rules_of(process: &Sourced<GatewayConfig>) -> Result<RuleSet, Diagno
     rules.fit(process);
     let mut faults = Vec::new();
     validate::together(process, &rules, &mut faults);
-    Diagnostics::settle(faults).map(|()| rules)
+    Diagnostics::into_result(faults).map(|()| rules)
 }
 
-/// The rules folder of a process file that has other faults, where it is there.
-fn faulty_rules_dir(path: &Path) -> Option<PathBuf> {
+/// The rules directory of an invalid configuration file, if it can be determined and exists.
+fn rules_dir_of_invalid(path: &Path) -> Option<PathBuf> {
     let source = read(path, &mut Vec::new())?;
-    let objects = decode::objects(&source, Place::Process, &mut Vec::new());
+    let objects = decode::objects(&source, FileType::Process, &mut Vec::new());
     objects.into_iter().find_map(|object| match object {
         Object::Process(mut process) => {
             let dir = process.rules_dir.as_mut()?;
@@ -156,10 +156,10 @@ fn faulty_rules_dir(path: &Path) -> Option<PathBuf> {
     })
 }
 
-/// Reads and checks the process file; paths in it are relative to its folder.
+/// Loads only the configuration file. Paths in it are relative to its directory.
 ///
 /// # Errors
-/// Every fault that was found in it.
+/// All errors in the file.
 pub fn load_process(path: &Path) -> Result<GatewayConfig, Diagnostics> {
     read_process(path).map(|sourced| sourced.value)
 }
@@ -168,10 +168,10 @@ pub(crate) fn read_process(path: &Path) -> Result<Sourced<GatewayConfig>, Diagno
     let mut faults = Vec::new();
     let mut found = Vec::new();
     if let Some(source) = read(path, &mut faults) {
-        for object in decode::objects(&source, Place::Process, &mut faults) {
+        for object in decode::objects(&source, FileType::Process, &mut faults) {
             if let Object::Process(mut process) = object {
                 let mut paths = Paths::new(&source);
-                process.each_path(&mut |key, path, must| paths.settle(key, path, must));
+                process.each_path(&mut |key, path, must| paths.resolve(key, path, must));
                 faults.append(&mut paths.faults);
                 validate::process(&process, &source, &mut faults);
                 found.push(Sourced {
@@ -188,7 +188,7 @@ pub(crate) fn read_process(path: &Path) -> Result<Sourced<GatewayConfig>, Diagno
         ));
     }
     match found.pop() {
-        Some(process) => Diagnostics::settle(faults).map(|()| process),
+        Some(process) => Diagnostics::into_result(faults).map(|()| process),
         None => {
             if faults.is_empty() {
                 faults.push(Diagnostic::of_file(
@@ -201,10 +201,10 @@ pub(crate) fn read_process(path: &Path) -> Result<Sourced<GatewayConfig>, Diagno
     }
 }
 
-/// Reads and checks a rules folder; paths in a file are relative to its folder.
+/// Loads only a rules directory. Paths in a file are relative to that directory.
 ///
 /// # Errors
-/// Every fault that was found in any file.
+/// All errors in all files.
 pub fn load_rules(dir: &Path) -> Result<RuleSet, Diagnostics> {
     read_rules(dir, Clusters::Here)
 }
@@ -248,7 +248,7 @@ fn read_rules(dir: &Path, clusters: Clusters) -> Result<RuleSet, Diagnostics> {
     rules_of(sources, files, faults, clusters)
 }
 
-/// Decodes and checks what rule files hold; `faults` are those of reading them.
+/// Decodes and validates rule files, adding to the errors from reading them.
 pub(crate) fn rules_of(
     sources: Vec<Arc<Source>>,
     files: Vec<PathBuf>,
@@ -258,16 +258,16 @@ pub(crate) fn rules_of(
     let mut rules = RuleSet::default();
     let mut named = Vec::new();
     for source in &sources {
-        if has_nothing(&source.text) {
-            faults.push(emptied(source));
+        if is_blank(&source.text) {
+            faults.push(empty_file_error(source));
             continue;
         }
-        for object in decode::objects(source, Place::Rules, &mut faults) {
+        for object in decode::objects(source, FileType::Rules, &mut faults) {
             let source = Arc::clone(source);
             match object {
                 Object::Cluster(mut cluster) => {
                     let mut paths = Paths::new(&source);
-                    cluster.each_path(&mut |key, path, must| paths.settle(key, path, must));
+                    cluster.each_path(&mut |key, path, must| paths.resolve(key, path, must));
                     faults.append(&mut paths.faults);
                     named.append(&mut paths.seen);
                     let value = *cluster;
@@ -288,7 +288,7 @@ pub(crate) fn rules_of(
                 Object::Bin(mut bin) => {
                     let mut paths = Paths::new(&source);
                     if let Some(key) = &mut bin.spec.secrets_key_file {
-                        paths.settle("secretsKeyFile", key, true);
+                        paths.resolve("secretsKeyFile", key, true);
                     }
                     faults.append(&mut paths.faults);
                     named.append(&mut paths.seen);
@@ -326,29 +326,30 @@ pub(crate) fn rules_of(
     rules
         .warnings
         .extend(validate::cache_warnings(&rules.caches));
-    // Cross-checks on half a set would complain of what the broken half holds.
+    // If a file failed to decode, references to its objects would be reported as unknown too.
     let is_whole = faults.is_empty() && (clusters == Clusters::Here || !rules.clusters.is_empty());
     validate::rules(&rules, is_whole, &mut faults);
-    Diagnostics::settle(faults).map(|()| rules)
+    Diagnostics::into_result(faults).map(|()| rules)
 }
 
-/// A byte order mark is none of a file's content, and may be all that is written yet.
-fn has_nothing(text: &str) -> bool {
+/// Whether a file is blank. A partly written file may have only its byte order mark so far.
+fn is_blank(text: &str) -> bool {
     text.trim_start_matches('\u{feff}').trim().is_empty()
 }
 
-/// Whoever writes a file in place empties it first, and what it held is not meant to end with that.
-fn emptied(source: &Source) -> Diagnostic {
+/// The error for an empty file. Editors truncate a file before writing it, which must not remove
+/// its rules.
+fn empty_file_error(source: &Source) -> Diagnostic {
     Diagnostic {
         help: Some("it may be partly written; to remove its rules, delete the file".to_owned()),
         ..Diagnostic::of_file(&source.file, "is empty")
     }
 }
 
-/// The rule files of a folder, by name.
+/// The rule files in a directory, sorted by name.
 ///
 /// # Errors
-/// The folder cannot be read.
+/// The directory cannot be read.
 pub fn rule_files(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for entry in fs::read_dir(dir)? {
@@ -359,7 +360,7 @@ pub fn rule_files(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
         let is_yaml = path
             .extension()
             .is_some_and(|extension| extension == "yaml" || extension == "yml");
-        // A link that leads nowhere is kept: reading it will say so.
+        // Keep a dangling link, so that reading it reports the error.
         if !is_hidden && is_yaml && !path.is_dir() {
             files.push(path);
         }
@@ -408,7 +409,7 @@ fn with_line_feeds(text: String) -> String {
     text
 }
 
-/// Makes paths independent of the working directory and checks that they are there.
+/// Resolves an object's paths and checks that the files exist.
 struct Paths<'a> {
     source: &'a Source,
     faults: Vec<Diagnostic>,
@@ -424,7 +425,7 @@ impl<'a> Paths<'a> {
         }
     }
 
-    fn settle(&mut self, key: &str, path: &mut FilePath, must_exist: bool) {
+    fn resolve(&mut self, key: &str, path: &mut FilePath, must_exist: bool) {
         if path.as_inline().is_some() {
             return;
         }

@@ -1,9 +1,9 @@
-//! A value and where it was written, so that a fault found later can still point at it.
+//! Values with their source position, so that later validation errors can point at them.
 
 use serde::{Deserialize, Deserializer};
 use serde_saphyr::Spanned;
 
-/// A place in a file, counted from one; zero where the place is unknown.
+/// A position in a file, counted from one. Zero means unknown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position {
     /// The line.
@@ -21,12 +21,12 @@ impl From<serde_saphyr::Location> for Position {
     }
 }
 
-/// A value with its place; two are equal when their values are.
+/// A value with its position. Equality ignores the position.
 #[derive(Clone, Debug)]
 pub struct Located<T> {
-    /// What was written.
+    /// The value.
     pub value: T,
-    /// Where.
+    /// Its position.
     pub at: Position,
 }
 
@@ -55,7 +55,7 @@ impl<'de, T: Deserialize<'de>> Deserialize<'de> for Located<T> {
 }
 
 impl<T> Located<T> {
-    /// A value that nobody wrote: a default.
+    /// A default value, which has no position.
     pub(crate) fn unwritten(value: T) -> Self {
         Located {
             value,

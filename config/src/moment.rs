@@ -1,22 +1,22 @@
-//! A moment, written as `2026-01-31T12:00:00Z`: in UTC, so that it means the same to whoever reads
-//! the file.
+//! A timestamp such as `2026-01-31T12:00:00Z`. Only UTC is accepted, so that it is unambiguous.
 
 use std::fmt;
 use std::str::FromStr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use jiff::civil::DateTime;
 use serde::de::{Deserialize, Deserializer};
 
 use crate::units::from_text;
 
-const DAY_SECONDS: u64 = 24 * 3600;
+const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 
-/// Seconds since the beginning of 1970.
+/// Seconds since the Unix epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Moment(u64);
 
 impl Moment {
-    /// The plain value.
+    /// The timestamp as a `SystemTime`.
     #[must_use]
     pub fn get(self) -> SystemTime {
         UNIX_EPOCH + Duration::from_secs(self.0)
@@ -34,40 +34,14 @@ impl FromStr for Moment {
 }
 
 fn read(text: &str) -> Option<u64> {
-    let (date, time) = text.strip_suffix('Z')?.split_once('T')?;
-    let [year, month, day] = numbers(date, '-', [4, 2, 2])?;
-    let [hour, minute, second] = numbers(time, ':', [2, 2, 2])?;
-    let is_leap = |year: u64| {
-        year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400))
-    };
-    let days_of = |year: u64, month: u64| match month {
-        2 => 28 + u64::from(is_leap(year)),
-        4 | 6 | 9 | 11 => 30,
-        _ => 31,
-    };
-    let is_date =
-        year >= 1970 && (1..=12).contains(&month) && (1..=days_of(year, month)).contains(&day);
-    if !is_date || hour > 23 || minute > 59 || second > 59 {
+    let text = text.strip_suffix('Z')?;
+    // Not a `Timestamp`, whose range ends before 9999-12-31.
+    let time: DateTime = text.parse().ok()?;
+    // jiff also accepts offsets, fractions, leap seconds and shorter forms.
+    if time.subsec_nanosecond() != 0 || time.to_string() != text {
         return None;
     }
-    let years: u64 = (1970..year)
-        .map(|year| 365 + u64::from(is_leap(year)))
-        .sum();
-    let months: u64 = (1..month).map(|month| days_of(year, month)).sum();
-    let days = years + months + day - 1;
-    Some(days * DAY_SECONDS + hour * 3600 + minute * 60 + second)
-}
-
-/// Three numbers of exactly so many digits.
-fn numbers(text: &str, between: char, digits: [usize; 3]) -> Option<[u64; 3]> {
-    let parts: Vec<&str> = text.split(between).collect();
-    let parts: [&str; 3] = parts.try_into().ok()?;
-    let mut read = [0; 3];
-    for ((number, part), digits) in read.iter_mut().zip(parts).zip(digits) {
-        let is_plain = part.len() == digits && part.bytes().all(|byte| byte.is_ascii_digit());
-        *number = is_plain.then(|| part.parse().ok())??;
-    }
-    Some(read)
+    u64::try_from(time.duration_since(EPOCH).as_secs()).ok()
 }
 
 impl fmt::Display for Moment {
@@ -87,12 +61,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn moments_are_counted_from_1970() {
+    fn only_utc_timestamps_since_1970_parse() {
         for (text, seconds) in [
             ("1970-01-01T00:00:00Z", 0),
             ("2000-02-29T00:00:00Z", 951_782_400),
             ("2026-11-30T12:00:00Z", 1_796_040_000),
             ("2100-03-01T00:00:01Z", 4_107_542_401),
+            ("9999-12-31T23:59:59Z", 253_402_300_799),
         ] {
             assert_eq!(text.parse(), Ok(Moment(seconds)), "{text}");
         }
@@ -104,6 +79,10 @@ mod tests {
             "2026-13-01T00:00:00Z",
             "2026-02-29T00:00:00Z",
             "2026-11-30T24:00:00Z",
+            "2026-11-30T23:59:60Z",
+            "2026-11-30T12:00:00.5Z",
+            "2026-11-30T12:00:00+01:00Z",
+            "2026-11-30 12:00:00Z",
             "1969-12-31T00:00:00Z",
             "2026-1-30T12:00:00Z",
             "+026-11-30T12:00:00Z",

@@ -1,5 +1,4 @@
-//! What files name: paths, relative to the file that names them, or the text itself where a foreign
-//! format carries keys and certificates inside.
+//! File paths in the configuration, and the inline keys and certificates of KubeGateway objects.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -8,8 +7,8 @@ use serde::{Deserialize, Deserializer};
 
 use crate::located::{Located, Position};
 
-/// A file that is named, or what such a file would hold. After loading, a path no longer depends on
-/// the working directory.
+/// A file's path, or its inline contents. Loading resolves a relative path against the file that
+/// names it.
 #[derive(Clone)]
 pub struct FilePath {
     path: PathBuf,
@@ -18,7 +17,7 @@ pub struct FilePath {
 }
 
 impl FilePath {
-    /// What a file would hold, written at `at` of the configuration; `place` is what it is called.
+    /// Inline contents from position `at`. `place` names them in messages.
     pub(crate) fn inline(place: PathBuf, at: Position, bytes: Vec<u8>) -> Self {
         FilePath {
             path: place,
@@ -27,13 +26,13 @@ impl FilePath {
         }
     }
 
-    /// The path, or what the text is called.
+    /// The path, or the name of inline contents.
     #[must_use]
     pub fn as_path(&self) -> &Path {
         &self.path
     }
 
-    /// The text itself, where there is no file.
+    /// The inline contents, if there is no file.
     #[must_use]
     pub fn as_inline(&self) -> Option<&Arc<[u8]>> {
         self.inline.as_ref()
@@ -45,10 +44,11 @@ impl FilePath {
         self.at
     }
 
-    /// Makes it relative to `base`; an absolute path stays.
+    /// Joins a relative path to `base`.
     pub(crate) fn resolve(&mut self, base: &Path) {
         let (mut base, mut rest) = (base, self.path.as_path());
-        // No way leads up out of a folder that is gone, as that of the rules last in force may be.
+        // The OS cannot resolve `..` through a missing directory, so do it here. The directory of
+        // the last known good rules may be gone.
         while let (Ok(above), Some(parent)) = (rest.strip_prefix(".."), base.parent())
             && base.file_name().is_some()
             && !base.exists()
@@ -65,7 +65,7 @@ impl AsRef<Path> for FilePath {
     }
 }
 
-/// Without the text: it may be a key.
+/// Omits inline contents, which may be a key.
 impl std::fmt::Debug for FilePath {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_tuple("FilePath").field(&self.path).finish()

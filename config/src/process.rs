@@ -1,6 +1,7 @@
-//! The process file, `kind: GatewayConfig`: what one process is, apart from the rules it serves by.
+//! The configuration file, `kind: GatewayConfig`: the settings of one process, apart from its
+//! rules.
 //!
-//! Everything here but the contents of certificate files takes effect at a restart.
+//! Changes take effect on restart, except for the contents of certificate files.
 
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -17,7 +18,7 @@ use crate::replica::{Engine, Replica};
 use crate::shared_guard_state::SharedGuardState;
 use crate::units::{ByteSize, Count, TimeSpan};
 
-/// The process file.
+/// The configuration file.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct GatewayConfig {
@@ -25,48 +26,48 @@ pub struct GatewayConfig {
     pub api_version: String,
     /// Always `GatewayConfig`.
     pub kind: String,
-    /// Where clients of Kubernetes come in.
+    /// The listener for Kubernetes clients.
     pub listen: Listen,
-    /// Where operators come in; without it there is no admin API.
+    /// The admin listener. Disabled by default.
     pub admin: Option<Admin>,
-    /// The store in this process; without it the gateway only forwards.
+    /// The metastore. Without it, the gateway only proxies.
     pub metastore: Option<Located<Metastore>>,
-    /// The Kubernetes API served from the metastore.
+    /// The embedded API server.
     pub api: Option<Located<Api>>,
-    /// The folder of rule files.
+    /// The directory of rule files.
     pub rules_dir: Option<FilePath>,
-    /// The file that holds the rules that were last in force, written by the process itself: it
-    /// starts by them when the rules folder is faulty. Without it such a start is refused.
+    /// Where the gateway saves its last known good rules, to start from if the rules directory is
+    /// invalid. Without it, such a start fails.
     pub last_good_file: Option<FilePath>,
-    /// Where this process stands, in the words of the endpoints' `zone`.
+    /// This process's zone, which is compared with the endpoints' `zone`.
     pub zone: Option<Located<String>>,
-    /// Where audit events go; without it they go nowhere.
+    /// The audit log. Disabled by default.
     pub audit: Option<Audit>,
     /// Client profiles.
     #[serde(default)]
     pub profiles: Profiles,
-    /// The memory that this process may take: when little of it is left, requests are refused. Without
-    /// it the limit of the control group that it runs in counts, where that has one.
+    /// The memory limit near which requests are shed. Defaults to the cgroup's limit, if there is
+    /// one.
     pub memory_limit: Option<Located<ByteSize>>,
-    /// The Unix socket by which the next process takes over from this one; without it none can.
+    /// The Unix socket through which a new process takes over from this one. Disabled by default.
     pub upgrade_socket: Option<FilePath>,
-    /// How long the process goes on serving once it was asked to end and says that it is not ready
-    /// any more: as long as load balancers take to notice.
+    /// How long the process keeps serving after it turns unready on shutdown, so that load
+    /// balancers can notice.
     #[serde(default = "default_shutdown_delay")]
     pub shutdown_delay: TimeSpan,
-    /// How long requests in flight may take to finish at the end.
+    /// How long requests in flight get to finish on shutdown.
     #[serde(default = "default_drain_timeout")]
     pub drain_timeout: TimeSpan,
     /// The process's own log, on standard error.
     #[serde(default)]
     pub log: Log,
-    /// Where traces of requests go; without it none are made.
+    /// Request tracing. Disabled by default.
     pub tracing: Option<Tracing>,
-    /// Where replicas count together; without it no rate may be `global`.
+    /// The store for limits that replicas share. Required for `global` rates.
     pub global_limits: Option<GlobalLimits>,
     /// The directory for state that must survive a restart, created when absent.
     pub state_dir: Option<FilePath>,
-    /// The listener on which guards answer as an admission webhook.
+    /// The listener that serves guards as an admission webhook.
     pub guard_webhook: Option<GuardWebhook>,
     /// Publishes this replica as an endpoint of the `kubernetes` Service.
     pub kubernetes_service: Option<KubernetesService>,
@@ -74,7 +75,7 @@ pub struct GatewayConfig {
     pub shared_guard_state: Option<SharedGuardState>,
 }
 
-/// The listener of the Kubernetes side.
+/// The listener for Kubernetes clients.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Listen {
@@ -82,12 +83,11 @@ pub struct Listen {
     pub address: ListenAddress,
     /// Its certificate.
     pub tls: ServerTls,
-    /// Networks of load balancers that begin each connection with a PROXY header; nobody else may.
-    /// Networks or addresses, no negation; an empty list is nobody.
+    /// The networks or addresses of load balancers that start each connection with a PROXY protocol
+    /// header. No other peer may send one.
     #[serde(default)]
     pub proxy_protocol_from: Vec<Located<Network>>,
-    /// Networks of proxies whose `X-Forwarded-For` and `X-Real-IP` say where a request comes from.
-    /// Networks or addresses, no negation; an empty list is nobody.
+    /// The networks or addresses of proxies whose `X-Forwarded-For` and `X-Real-IP` are trusted.
     #[serde(default)]
     pub forwarded_for_from: Vec<Located<Network>>,
     /// The size of a request's headers; larger requests get 431.
@@ -133,12 +133,12 @@ pub struct ServerTls {
     pub cert_file: FilePath,
     /// Private key, PEM.
     pub key_file: FilePath,
-    /// CAs of client certificates, PEM, beside those that clusters name.
+    /// CAs of client certificates, PEM, in addition to those of the clusters.
     #[serde(rename = "clientCAFile")]
     pub client_ca_file: Option<FilePath>,
 }
 
-/// A server's certificate, where clients must show one too.
+/// TLS settings for a listener that requires client certificates.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct MutualTls {
@@ -159,12 +159,12 @@ pub struct Admin {
     pub address: ListenAddress,
     /// Its certificate and the CA of its users.
     pub tls: MutualTls,
-    /// Groups (organizations of the certificate) whose members may use it. Exact text: no `*`, no
-    /// negation; an empty list admits no group.
+    /// The allowed groups, which are a certificate's organizations. Exact names, without wildcards
+    /// or negation.
     #[serde(default = "default_admin_groups")]
     pub allowed_groups: Vec<String>,
-    /// Users (common name of the certificate) who may use it. Exact text: no `*`, no negation; an
-    /// empty list admits no user.
+    /// The allowed users, by a certificate's common name. Exact names, without wildcards or
+    /// negation.
     #[serde(default)]
     pub allowed_users: Vec<String>,
     /// Groups whose members may only read metrics and status.
@@ -186,21 +186,21 @@ pub struct AdminTokenReview {
     pub cluster: Located<String>,
 }
 
-/// The store in this process.
+/// The metastore's settings.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Metastore {
-    /// Its folder, made when absent.
+    /// The data directory, which is created if missing.
     pub data_dir: FilePath,
     /// The size at which it refuses writes.
     #[serde(default = "default_quota")]
     pub quota_bytes: ByteSize,
-    /// What its values may take of the memory: the others are read back from the disk when they are
-    /// wanted. Without it all stay in memory. Keys and requests come on top.
+    /// The memory limit for values, beyond which they are read from disk on demand. Keys and
+    /// requests are not counted. By default, all values stay in memory.
     pub memory_limit: Option<ByteSize>,
     /// The etcd v3 listener.
     pub etcd: Option<Located<Etcd>>,
-    /// Snapshots on a schedule; without it none are taken.
+    /// Scheduled snapshots. Disabled by default.
     pub snapshots: Option<Snapshots>,
     /// An external engine, which makes this process one of several replicas.
     pub engine: Option<Located<Engine>>,
@@ -212,12 +212,12 @@ pub struct Metastore {
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Snapshots {
-    /// Their folder, made when absent; best on another disk than the store's.
+    /// The directory, which is created if missing. It should be on another disk than the store.
     pub dir: FilePath,
-    /// From one to the next.
+    /// The time between snapshots.
     #[serde(default = "default_snapshot_interval")]
     pub interval: Located<TimeSpan>,
-    /// How many stay.
+    /// How many snapshots are kept.
     #[serde(default = "default_snapshots_kept")]
     pub keep: Count,
 }
@@ -233,51 +233,49 @@ pub struct Etcd {
     /// Serve without TLS, on a loopback address only.
     #[serde(default)]
     pub insecure_loopback: bool,
-    /// How often idle watches that asked for it hear of progress.
+    /// How often idle watches get a progress notification, if they requested them.
     #[serde(default = "default_progress")]
     pub watch_progress_notify_interval: Located<TimeSpan>,
-    /// Who may do what; without it every certificate of the CA may read and write.
+    /// Access control. By default, every certificate from the CA can read and write.
     pub access: Option<Located<EtcdAccess>>,
 }
 
-/// Who may do what to the store over the etcd API, by the common name of the certificate. Whoever
-/// is not named may do nothing.
+/// Access control for the etcd API, by a certificate's common name. Other names have no access.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct EtcdAccess {
-    /// Names that may read and write. Exact text: no `*`, no negation; an empty list admits nobody.
+    /// Names that can read and write. Exact names, without wildcards or negation.
     #[serde(default)]
     pub writers: Vec<Located<String>>,
-    /// Names that may read, snapshots included. Exact text: no `*`, no negation; an empty list
-    /// admits nobody.
+    /// Names that can only read, which includes snapshots. Exact names, without wildcards or
+    /// negation.
     #[serde(default)]
     pub readers: Vec<Located<String>>,
-    /// Lets every certificate of the CA write, and writes down who does.
+    /// Lets every certificate from the CA write, and records who does in the audit log.
     pub break_glass: Option<BreakGlass>,
 }
 
-/// Everybody with a certificate may write, for a reason.
+/// Emergency write access for every certificate from the CA.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct BreakGlass {
-    /// Why, for the audit.
+    /// The reason, for the audit log.
     pub reason: Located<String>,
-    /// Until when; without it until the process ends.
+    /// When it expires. By default, it lasts until the process exits.
     pub until: Option<Moment>,
 }
 
-/// The Kubernetes API served from the metastore; to the rules it is the cluster `local`.
+/// The embedded API server. Rules refer to it as the cluster `local`.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Api {
-    /// The hosts under which it is reached. `*.` and a name stands for every name one label longer;
-    /// an empty list leaves only the default; there is no negation.
+    /// The host names that select it. A leading `*.` matches one label.
     #[serde(default)]
     pub hosts: Vec<Located<HostPattern>>,
-    /// Serve requests for hosts that nobody names.
+    /// Whether it serves requests for all other hosts.
     #[serde(default)]
     pub default: Located<bool>,
-    /// CAs of its users' certificates, PEM; the listener's own without it.
+    /// CAs of its clients' certificates, PEM. Defaults to the listener's.
     #[serde(rename = "clientCAFile")]
     pub client_ca_file: Option<FilePath>,
 }
@@ -290,13 +288,13 @@ pub struct Audit {
     pub path: FilePath,
     /// An `audit.k8s.io/v1` `Policy` that chooses the events.
     pub policy_file: Option<FilePath>,
-    /// The size at which a new file is begun.
+    /// The size at which the file is rotated.
     #[serde(default = "default_audit_size")]
     pub max_size: Located<ByteSize>,
-    /// How many finished files are kept; the oldest goes first.
+    /// How many rotated files are kept.
     #[serde(default = "default_audit_backups")]
     pub max_backups: u16,
-    /// What becomes of requests while events cannot be written.
+    /// What happens to requests while the audit log cannot be written.
     #[serde(default)]
     pub on_failure: AuditFailure,
 }
@@ -309,7 +307,7 @@ impl Audit {
     }
 }
 
-/// What becomes of requests while their events cannot be written.
+/// What happens to requests while the audit log cannot be written.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum AuditFailure {
@@ -324,11 +322,11 @@ pub enum AuditFailure {
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Tracing {
-    /// The collector's URL with the path that takes traces.
+    /// The collector's URL, including the path for traces.
     pub endpoint: Located<String>,
     /// CAs of the collector's certificate, PEM; needed for `https`.
     pub ca_file: Option<FilePath>,
-    /// Of a million requests whose callers do not say whether they are traced, so many are.
+    /// The sampling rate for requests that carry no sampling decision, per million.
     pub samples_per_million: Located<u32>,
 }
 
@@ -336,33 +334,33 @@ pub struct Tracing {
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Log {
-    /// The least severity written.
+    /// The minimum level.
     #[serde(default)]
     pub level: LogLevel,
-    /// Its form.
+    /// The output format.
     #[serde(default)]
     pub format: LogFormat,
 }
 
-/// Severities of the log.
+/// A log level.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum LogLevel {
-    /// What stopped something.
+    /// Failures.
     Error,
     /// What an operator should look at.
     Warn,
-    /// What changed.
+    /// State changes.
     #[default]
     Info,
-    /// What a developer asks for.
+    /// Details for debugging.
     Debug,
     /// Everything.
     Trace,
 }
 
 impl LogLevel {
-    /// The level's word.
+    /// The level's name.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -375,18 +373,18 @@ impl LogLevel {
     }
 }
 
-/// Forms of the log.
+/// A log format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum LogFormat {
-    /// One JSON object a line.
+    /// One JSON object per line.
     #[default]
     Json,
-    /// Lines for people.
+    /// Human-readable text.
     Text,
 }
 
-/// As kube-apiserver's own: whoever has no balancer in front waits for nothing.
+/// As in kube-apiserver. Without a load balancer, there is no reason to wait.
 fn default_shutdown_delay() -> TimeSpan {
     TimeSpan::from_secs(0)
 }
@@ -399,7 +397,7 @@ fn default_admin_groups() -> Vec<String> {
     vec!["system:masters".to_owned()]
 }
 
-/// What etcd's own documentation recommends as the most for a cluster of normal size.
+/// The maximum that etcd's documentation recommends.
 fn default_quota() -> ByteSize {
     ByteSize::from_mib(8 * 1024)
 }
@@ -426,7 +424,7 @@ fn default_audit_backups() -> u16 {
 }
 
 impl GatewayConfig {
-    /// Every path with its key; the flag says whether the file must be there already.
+    /// Visits each path, with its key and whether the file must exist.
     pub(crate) fn each_path(&mut self, visit: &mut dyn FnMut(&str, &mut FilePath, bool)) {
         let server = &mut self.listen.tls;
         visit("listen.tls.certFile", &mut server.cert_file, true);
@@ -465,7 +463,8 @@ impl GatewayConfig {
             visit("api.clientCAFile", path, true);
         }
         if let Some(path) = &mut self.rules_dir {
-            // Where rules are kept, its absence is a fault of the rules, for which they stand in.
+            // With `lastGoodFile`, a missing directory is an error in the rules, so the saved ones
+            // are used.
             visit("rulesDir", path, self.last_good_file.is_none());
         }
         if let Some(path) = &mut self.last_good_file {

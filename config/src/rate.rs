@@ -1,7 +1,7 @@
-//! `kind: RateRules`: limits on who may ask for what how often, and how much of it at once.
+//! `kind: RateRules`: rate and concurrency limits.
 //!
-//! Rules are tried in order (files by name, then as written) and the first that matches a request
-//! decides about it. What every list of [`Match`] means is said in the module of selectors.
+//! Rules are tried in order, by file name and then by position, and the first match applies. The
+//! `selector` module describes the lists in a [`Match`].
 
 use schemars::JsonSchema;
 use serde::Deserialize;
@@ -20,18 +20,18 @@ pub struct RateRules {
     pub api_version: String,
     /// Always `RateRules`.
     pub kind: String,
-    /// Their name; with a rule's name it is the limit's id, under which its state survives reloads.
+    /// With a rule's name, this name is the ID under which a limit's state survives reloads.
     #[serde(deserialize_with = "crate::ignored::metadata")]
     pub metadata: Metadata,
     /// The rules.
     pub spec: RateRulesSpec,
 }
 
-/// Rules and where they hold.
+/// Rules and their cluster.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct RateRulesSpec {
-    /// A cluster's name, `local` for the API of the metastore, or `*` for all of them.
+    /// A cluster's name, `local` for the embedded API server, or `*` for all of them.
     pub cluster: Located<String>,
     /// In the order in which they are tried; at least one.
     pub rules: Located<Vec<RateRule>>,
@@ -43,76 +43,74 @@ pub struct RateRulesSpec {
 pub struct RateRule {
     /// Unique within its object.
     pub name: Located<String>,
-    /// Which requests it is about; all of them without it.
+    /// The requests that it applies to. Defaults to all.
     #[serde(default, rename = "match")]
     pub matches: Match,
-    /// Whether it refuses.
+    /// Whether it is enforced.
     #[serde(default)]
     pub mode: Mode,
-    /// Matching requests pass with no limit at all, and no later rule looks at them.
+    /// Admits matching requests without a limit, and skips later rules.
     #[serde(default)]
     pub exempt: Located<bool>,
-    /// Matching requests are refused, whatever else runs.
+    /// Rejects all matching requests.
     pub refuse: Option<Located<Refuse>>,
-    /// What `refuse` tells the client.
+    /// The error message for `refuse`.
     pub message: Option<Located<String>>,
-    /// Rules of one object that bear the same name here count together; their limits are equal.
+    /// Rules in one object with the same `share` use one set of counters. Their limits must be
+    /// equal.
     pub share: Option<Located<String>>,
-    /// How often.
+    /// A limit on the request rate.
     pub rate: Option<Rate>,
-    /// How much work for the apiservers.
+    /// A limit on the work caused in the apiservers.
     pub cost: Option<CostRate>,
-    /// How many response bytes.
+    /// A limit on response bytes.
     pub bytes: Option<ByteRate>,
-    /// How many short requests at once.
+    /// A limit on concurrent short requests.
     pub in_flight: Option<InFlight>,
-    /// How many watches, logs and tunnels at once.
+    /// A limit on concurrent watches, logs and tunnels.
     pub long_running: Option<LongRunning>,
-    /// To which of the cluster's subsets its requests go; to all endpoints without it. Several
-    /// share them by weight.
+    /// The subsets to route requests to, by weight. Defaults to all endpoints.
     #[serde(default)]
     pub send_to: Located<Vec<SendTo>>,
 }
 
-/// A share of a rule's requests, and where it goes.
+/// A weighted route to a subset.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct SendTo {
     /// A subset's name.
     pub subset: Located<String>,
-    /// Its share relative to the others'.
+    /// Its relative share of the requests.
     #[serde(default = "default_weight")]
     pub weight: Count,
 }
 
-/// Which requests a rule is about: those that every given field selects.
+/// Selects requests. Every field that is set must match, and an absent field matches anything. In a
+/// list, `*` is a wildcard and `-x` excludes `x`.
 #[derive(Clone, Debug, Default, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Match {
-    /// User names. `*` stands for any run of characters; absent: any user; `-x` excludes.
+    /// User names.
     pub users: Option<Located<Terms<Glob>>>,
-    /// Groups. `*` stands for any run of characters; absent: any; `-x` excludes every member of x,
-    /// whatever other groups they have.
+    /// Groups. `-x` excludes every member of `x`, whatever their other groups.
     pub groups: Option<Located<Terms<Glob>>>,
-    /// Verbs. `*` is every verb; absent: any; `-x` excludes.
+    /// Verbs.
     pub verbs: Option<Located<Terms<VerbName>>>,
-    /// Resources as `resource[.group][/subresource]`. `*` is every resource and subresource; absent:
-    /// any, unless there are `nonResourcePaths`, then none; `-x` excludes.
+    /// Resources, as `resource[.group][/subresource]`. `*` includes subresources. If only
+    /// `nonResourcePaths` is set, no resource matches.
     pub resources: Option<Located<Terms<ResourceName>>>,
-    /// Namespaces. `*` stands for any run of characters; `""` is that of requests across or without
-    /// namespaces; absent: any; `-x` excludes.
+    /// Namespaces. `""` matches cluster-scoped and all-namespace requests.
     pub namespaces: Option<Located<Terms<Glob>>>,
-    /// Object names. `*` stands for any run of characters; `""` is that of requests without a name;
-    /// absent: any; `-x` excludes.
+    /// Object names. `""` matches requests without a name.
     pub names: Option<Located<Terms<Glob>>>,
-    /// User agents. `*` stands for any run of characters; `""` is none; absent: any; `-x` excludes.
+    /// User agents. `""` matches requests without one.
     pub user_agents: Option<Located<Terms<Glob>>>,
-    /// Paths that are no resource. `*` stands for any run of characters, slashes included; absent:
-    /// any, unless there are `resources`, then none; `-x` excludes.
+    /// Non-resource paths, in which `*` also matches slashes. If only `resources` is set, no path
+    /// matches.
     pub non_resource_paths: Option<Located<Terms<Glob>>>,
-    /// Only lists and streaming lists of this shape; absent: any request.
+    /// Matches only lists and streaming lists of this shape.
     pub list_shape: Option<ListShape>,
-    /// Client addresses. Absent: any; `-x` excludes.
+    /// Client addresses.
     pub source_networks: Option<Located<Terms<SourceNetwork>>>,
 }
 
@@ -140,7 +138,7 @@ pub struct CostRate {
     pub per_second: Count,
     /// Units that may be owed; ten seconds' worth without it.
     pub burst: Option<Count>,
-    /// What has a bucket of its own: each user without it, all requests together when empty.
+    /// The fields that select a bucket. Defaults to the user; empty means one bucket for all.
     #[serde(default = "default_key")]
     pub key: Located<Vec<KeyField>>,
 }
@@ -154,7 +152,7 @@ pub struct ByteRate {
     pub per_second: Located<ByteSize>,
     /// Bytes that may be owed; ten seconds' worth without it.
     pub burst: Option<ByteSize>,
-    /// What has a bucket of its own: each user without it, all requests together when empty.
+    /// The fields that select a bucket. Defaults to the user; empty means one bucket for all.
     #[serde(default = "default_key")]
     pub key: Located<Vec<KeyField>>,
 }
@@ -172,29 +170,29 @@ pub enum Mode {
     Off,
 }
 
-/// As what a request is refused that may not be made at all.
+/// The error for requests that a rule always rejects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum Refuse {
-    /// As one for later: 429 with a wait, as an open breaker refuses.
+    /// 429 with `Retry-After`, as from an open breaker.
     Busy,
-    /// As one that nobody may make: 403.
+    /// 403.
     Forbidden,
 }
 
-/// A token bucket a key.
+/// A request rate limit, with one token bucket per key.
 #[derive(Clone, Debug, PartialEq, Deserialize, JsonSchema)]
-#[serde(from = "WrittenRate")]
+#[serde(from = "RawRate")]
 pub struct Rate {
     /// Sustained requests per `period`.
     pub per_second: Count,
     /// One second, unless `perSecond` was written with decimals: 0.2 is one request in five seconds.
     pub period: TimeSpan,
-    /// Requests at once after a pause; [`Rate::default_burst`] without it.
+    /// The bucket's size. Defaults to [`Rate::default_burst`].
     pub burst: Option<Count>,
-    /// Whether it holds for all replicas together, and not for each.
+    /// Whether all replicas share the limit.
     pub global: Located<bool>,
-    /// What has a bucket of its own: each user without it, all requests together when empty.
+    /// The fields that select a bucket. Defaults to the user; empty means one bucket for all.
     pub key: Located<Vec<KeyField>>,
 }
 
@@ -210,7 +208,7 @@ impl Rate {
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
-struct WrittenRate {
+struct RawRate {
     per_second: PerSecond,
     burst: Option<Count>,
     #[serde(default)]
@@ -219,8 +217,8 @@ struct WrittenRate {
     key: Located<Vec<KeyField>>,
 }
 
-impl From<WrittenRate> for Rate {
-    fn from(written: WrittenRate) -> Self {
+impl From<RawRate> for Rate {
+    fn from(written: RawRate) -> Self {
         Rate {
             per_second: written.per_second.count,
             period: written.per_second.period,
@@ -231,41 +229,42 @@ impl From<WrittenRate> for Rate {
     }
 }
 
-/// A bound on short requests at once, a key.
+/// A limit on concurrent short requests, per key.
 #[derive(Clone, Debug, PartialEq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct InFlight {
-    /// Requests at once.
+    /// The most concurrent requests.
     pub max: Count,
-    /// What has a bound of its own: each user without it, all requests together when empty.
+    /// The fields that select a counter. Defaults to the user; empty means one counter for all.
     #[serde(default = "default_key")]
     pub key: Located<Vec<KeyField>>,
-    /// Requests beyond it that wait for their turn; refused at once without it.
+    /// A queue for requests over the limit. By default, they are rejected immediately.
     pub queue: Option<Located<Queue>>,
 }
 
-/// A bound on long-running requests at once, a key. Nobody waits for it: its turns come after hours.
+/// A limit on concurrent long-running requests, per key. It has no queue, because a permit can take
+/// hours to free up.
 #[derive(Clone, Debug, PartialEq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct LongRunning {
-    /// Requests at once.
+    /// The most concurrent requests.
     pub max: Count,
-    /// What has a bound of its own: each user without it, all requests together when empty.
+    /// The fields that select a counter. Defaults to the user; empty means one counter for all.
     #[serde(default = "default_key")]
     pub key: Located<Vec<KeyField>>,
 }
 
-/// A line before a limit.
+/// The queue of a concurrency limit.
 #[derive(Clone, Debug, PartialEq, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct Queue {
-    /// Requests that may wait at once, a key.
+    /// The most waiting requests per key.
     pub max: Located<Count>,
-    /// How long one waits before it is refused.
+    /// How long a request waits before it is rejected.
     pub wait: Located<TimeSpan>,
 }
 
-/// What a limit is kept by.
+/// A request field that a limit is keyed by.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum KeyField {
@@ -284,7 +283,7 @@ pub enum KeyField {
 }
 
 impl KeyField {
-    /// The field's word.
+    /// The field's name in configuration files.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {

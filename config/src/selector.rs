@@ -1,9 +1,9 @@
-//! Lists that select requests.
+//! The lists that select requests.
 //!
-//! One meaning for every list: a field that is absent is not looked at; an entry that begins with
-//! `-` (or `!`) excludes; a value is selected when no entry excludes it and, if there are entries
-//! that include, one of them includes it. Exclusion wins whatever the order. A user has several
-//! groups: one excluded group excludes the user. A list that can select nothing is an error.
+//! All lists work alike. An absent list matches anything. An entry that starts with `-` or `!`
+//! excludes. A value matches if no entry excludes it and, if there are including entries, one of
+//! them matches. Order does not matter. One excluded group excludes the user. A list that can match
+//! nothing is an error.
 
 use std::fmt;
 use std::str::FromStr;
@@ -15,15 +15,15 @@ use crate::located::Located;
 use crate::suggest::nearest;
 use crate::units::from_text;
 
-/// A list of one selector field.
+/// The entries of one selector field.
 pub type Terms<T> = Vec<Located<Term<T>>>;
 
 /// One entry of a list.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Term<T> {
-    /// Whether what it matches is left out.
+    /// Whether the entry excludes what it matches.
     pub excludes: bool,
-    /// What it matches. A [`Glob`] is text in which each `*` stands for any run of characters.
+    /// The pattern.
     pub pattern: T,
 }
 
@@ -49,7 +49,7 @@ impl<T: fmt::Display> fmt::Display for Term<T> {
     }
 }
 
-/// Text with `*`; empty text is that of requests which lack what is looked at.
+/// A pattern in which `*` matches any string. An empty one matches requests that lack the field.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Glob(String);
 
@@ -79,7 +79,7 @@ impl fmt::Display for Glob {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct VerbName(&'static str);
 
-/// Verbs of resources, of other paths, and of both, in this order.
+/// Each verb, with whether it applies to resources and whether it applies to non-resource paths.
 const VERBS: [(&str, bool, bool); 13] = [
     ("*", true, true),
     ("get", true, true),
@@ -97,13 +97,13 @@ const VERBS: [(&str, bool, bool); 13] = [
 ];
 
 impl VerbName {
-    /// The word, `*` included.
+    /// The verb, or `*`.
     #[must_use]
     pub fn as_str(&self) -> &'static str {
         self.0
     }
 
-    /// Whether requests for resources can have it.
+    /// Whether resource requests can have this verb.
     #[must_use]
     pub fn is_for_resources(&self) -> bool {
         VERBS
@@ -111,7 +111,7 @@ impl VerbName {
             .any(|(verb, resource, _)| *verb == self.0 && *resource)
     }
 
-    /// Whether requests for other paths can have it.
+    /// Whether non-resource requests can have this verb.
     #[must_use]
     pub fn is_for_paths(&self) -> bool {
         VERBS.iter().any(|(verb, _, path)| *verb == self.0 && *path)
@@ -143,9 +143,9 @@ impl fmt::Display for VerbName {
 /// One part of a resource's name.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Part {
-    /// Anything, the empty text included.
+    /// Matches anything, including the empty string.
     Any,
-    /// This text; empty for the core group, and for no subresource.
+    /// Matches this string, which is empty for the core group or for no subresource.
     Is(String),
 }
 
@@ -156,11 +156,11 @@ impl Part {
     }
 }
 
-/// A resource as `resource[.group][/subresource]`.
+/// A resource pattern, as `resource[.group][/subresource]`.
 ///
-/// `pods` is a resource of that name in any group, and not its subresources; `deployments.apps` is
-/// of a named group, `pods.` of the core group; `pods/log` is one subresource, `*/scale` that of
-/// every resource; `*.apps` is everything of a group and `*` everything, subresources included.
+/// `pods` matches that resource in any group, without its subresources. `deployments.apps` names a
+/// group, and `pods.` the core group. `pods/log` is one subresource, and `*/scale` that subresource
+/// of every resource. `*.apps` and `*` include subresources.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ResourceName {
     /// The plural name.
@@ -245,9 +245,9 @@ impl<'de, T: FromStr<Err = String>> Deserialize<'de> for Term<T> {
     }
 }
 
-/// What can be said of two patterns without looking at a request.
+/// Static comparison of patterns, for finding unreachable rules.
 pub(crate) trait Covers {
-    /// Whether this certainly matches all that `other` matches; `false` when that is not known.
+    /// Whether this is known to match everything that `other` matches.
     fn covers(&self, other: &Self) -> bool;
     /// Whether this matches one value only.
     fn is_exact(&self) -> bool;
@@ -255,7 +255,7 @@ pub(crate) trait Covers {
 
 impl Covers for Glob {
     fn covers(&self, other: &Self) -> bool {
-        // A star of `other` is met by a star of this only, hence a letter no pattern has.
+        // Replace the stars in `other` with a character that only a star in `self` can match.
         glob_matches(&self.0, &other.0.replace('*', "\u{0}"))
     }
 
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn covering_is_certain_or_denied() {
+    fn covers_is_true_only_when_certain() {
         let glob = |text: &str| text.parse::<Glob>().unwrap();
         for (wide, narrow, expected) in [
             ("*", "system:node:*", true),

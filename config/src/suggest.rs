@@ -1,8 +1,8 @@
-//! The nearest known word to a misspelt one.
+//! "Did you mean" suggestions for misspelled names.
 
-/// The one of `known` that `word` most likely was meant to be, if any is near.
+/// The candidate that is closest to `word`, if any is close enough to be a typo.
 pub(crate) fn nearest<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
-    // Farther than a third of the word is another word, not a slip.
+    // More edits than a third of the word make it a different word.
     let bound = (word.chars().count() / 3).max(1);
     known
         .into_iter()
@@ -12,30 +12,9 @@ pub(crate) fn nearest<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) 
         .map(|(_, candidate)| candidate)
 }
 
-/// How many letters must be put in, left out, changed or swapped, ignoring case.
+/// The edit distance, ignoring ASCII case. Swapping two adjacent letters counts as one edit.
 fn distance(left: &str, right: &str) -> usize {
-    let left: Vec<char> = left.to_ascii_lowercase().chars().collect();
-    let right: Vec<char> = right.to_ascii_lowercase().chars().collect();
-    let mut before: Vec<usize> = Vec::new();
-    let mut last: Vec<usize> = (0..=right.len()).collect();
-    for (i, l) in left.iter().enumerate() {
-        let mut row = vec![i + 1];
-        for (j, r) in right.iter().enumerate() {
-            let at =
-                |row: &[usize], index: usize| row.get(index).copied().unwrap_or(usize::MAX / 2);
-            let mut best = (at(&last, j) + usize::from(l != r))
-                .min(at(&last, j + 1) + 1)
-                .min(at(&row, j) + 1);
-            let is_swap =
-                i > 0 && j > 0 && left.get(i - 1) == Some(r) && right.get(j - 1) == Some(l);
-            if is_swap {
-                best = best.min(at(&before, j - 1) + 1);
-            }
-            row.push(best);
-        }
-        before = std::mem::replace(&mut last, row);
-    }
-    last.last().copied().unwrap_or_default()
+    strsim::osa_distance(&left.to_ascii_lowercase(), &right.to_ascii_lowercase())
 }
 
 #[cfg(test)]
@@ -43,7 +22,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn slips_are_found_and_other_words_are_not() {
+    fn only_typos_get_a_suggestion() {
         let known = ["perSecond", "burst", "key", "clientCAFile", "endpoints"];
         for (word, expected) in [
             ("perSecnd", Some("perSecond")),

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::decode::{self, Object, Place, Source};
+use crate::decode::{self, FileType, Object, Source};
 use crate::kubegateway;
 use crate::load::RuleSet;
 
@@ -47,7 +47,7 @@ impl RuleTexts {
         for text in decode::documents(&source.text) {
             let file = source.file.clone();
             let document = Source { file, text };
-            let objects = decode::objects(&document, Place::Rules, &mut Vec::new());
+            let objects = decode::objects(&document, FileType::Rules, &mut Vec::new());
             let translations = objects.into_iter().filter_map(|object| match object {
                 Object::Translated(translation) => Some(*translation),
                 _ => None,

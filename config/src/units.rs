@@ -12,13 +12,13 @@ use serde::de::{Deserialize, Deserializer, Error, Visitor};
 pub struct TimeSpan(Duration);
 
 impl TimeSpan {
-    /// So many seconds.
+    /// A span of `seconds`.
     #[must_use]
     pub const fn from_secs(seconds: u64) -> Self {
         TimeSpan(Duration::from_secs(seconds))
     }
 
-    /// The plain value.
+    /// The span as a `Duration`.
     #[must_use]
     pub const fn get(self) -> Duration {
         self.0
@@ -51,7 +51,7 @@ impl FromStr for TimeSpan {
         if text.is_empty() {
             return Err(fault());
         }
-        // A cache panics at a hundred times that.
+        // The `moka` caches panic on a lifetime of a thousand years.
         if total > Duration::from_hours(87_600) {
             return Err(format!(
                 "`{text}` is longer than ten years; write 87600h at most"
@@ -73,13 +73,13 @@ impl fmt::Display for TimeSpan {
 pub struct ByteSize(u64);
 
 impl ByteSize {
-    /// So many mebibytes.
+    /// A size of `mib` mebibytes.
     #[must_use]
     pub const fn from_mib(mib: u32) -> Self {
         ByteSize((mib as u64) << 20)
     }
 
-    /// The plain value.
+    /// The size in bytes.
     #[must_use]
     pub const fn bytes(self) -> u64 {
         self.0
@@ -150,6 +150,7 @@ impl FromStr for PerSecond {
         let nanos = fixed.ok_or_else(invalid)?.as_nanos();
         let mut count = u64::try_from((nanos + 500) / 1000).map_err(|_| invalid())?;
         let mut seconds = 1_000_000;
+        // Reduce the fraction. 2 and 5 are the only prime factors of a million.
         for prime in [2, 5] {
             while count % prime == 0 && seconds % prime == 0 {
                 (count, seconds) = (count / prime, seconds / prime);
@@ -171,18 +172,18 @@ impl<'de> Deserialize<'de> for PerSecond {
     }
 }
 
-/// A number of things, at least one.
+/// A positive integer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Count(NonZeroU32);
 
 impl Count {
-    /// The plain value.
+    /// The number.
     #[must_use]
     pub const fn get(self) -> NonZeroU32 {
         self.0
     }
 
-    /// So many; none for zero.
+    /// Returns `None` for zero.
     pub(crate) const fn new(number: u32) -> Option<Self> {
         match NonZeroU32::new(number) {
             Some(number) => Some(Count(number)),
@@ -190,7 +191,7 @@ impl Count {
         }
     }
 
-    /// A default; for constants, since it refuses zero when compiled.
+    /// For defaults. Panics on zero, at compile time if used in a `const` block.
     pub(crate) const fn of(number: u32) -> Self {
         Count(NonZeroU32::new(number).expect("a default is not zero"))
     }
@@ -206,7 +207,7 @@ impl FromStr for Count {
     }
 }
 
-/// A number, its unit, and what follows them.
+/// Splits off a leading number and its unit, and returns them with the rest.
 fn split_quantity(text: &str) -> Option<(u64, &str, &str)> {
     let digits = text.find(|c: char| !c.is_ascii_digit())?;
     let (number, rest) = text.split_at_checked(digits)?;
@@ -219,7 +220,7 @@ fn split_quantity(text: &str) -> Option<(u64, &str, &str)> {
 
 struct FromText<T> {
     what: &'static str,
-    made: std::marker::PhantomData<T>,
+    target: std::marker::PhantomData<T>,
 }
 
 impl<T: FromStr<Err = String>> Visitor<'_> for FromText<T> {
@@ -234,7 +235,7 @@ impl<T: FromStr<Err = String>> Visitor<'_> for FromText<T> {
     }
 }
 
-/// Decodes a scalar by its `FromStr`; `what` is what a reader is told to write.
+/// Deserializes a scalar through its `FromStr`. `what` describes the expected value in errors.
 pub(crate) fn from_text<'de, T, D>(deserializer: D, what: &'static str) -> Result<T, D::Error>
 where
     T: FromStr<Err = String>,
@@ -242,7 +243,7 @@ where
 {
     deserializer.deserialize_str(FromText {
         what,
-        made: std::marker::PhantomData,
+        target: std::marker::PhantomData,
     })
 }
 
@@ -269,7 +270,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_say_their_unit() {
+    fn durations_require_a_unit() {
         for (text, millis) in [
             ("200ms", 200),
             ("1s", 1000),
@@ -322,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_say_their_unit() {
+    fn sizes_parse_as_kubernetes_quantities() {
         for (text, bytes) in [
             ("1B", 1),
             ("1KiB", 1024),

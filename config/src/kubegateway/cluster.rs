@@ -1,12 +1,12 @@
-//! Whom the peer's cluster calls, how, and whom it lets in.
+//! Translates a KubeGateway cluster's servers, credentials and client authentication.
 
 use std::path::PathBuf;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 
-use super::Said;
-use super::shape::{self, ClientConfig, SecureServing, Text};
+use super::Findings;
+use super::input::{self, ClientConfig, SecureServing, Text};
 use crate::address::{EndpointUrl, HostPattern, Scheme};
 use crate::balance::Balance;
 use crate::clients::{Clients, TokenReview};
@@ -18,33 +18,38 @@ use crate::located::{Located, Position};
 use crate::path::FilePath;
 use crate::units::Count;
 
-/// `None` when it cannot be one of ours; why is said.
-pub(super) fn translate(shape: &shape::Cluster, said: &mut Said<'_>) -> Option<UpstreamCluster> {
-    let name = &shape.metadata.name;
-    let nothing = ClientConfig::default();
+/// Returns `None`, after reporting why, if the cluster cannot be translated.
+pub(super) fn translate(
+    input: &input::Cluster,
+    findings: &mut Findings<'_>,
+) -> Option<UpstreamCluster> {
+    let name = &input.metadata.name;
+    let no_client_config = ClientConfig::default();
     let no_serving = SecureServing::default();
-    let calls = shape.spec.client_config.as_ref();
-    let (calls, calls_at) = calls.map_or((&nothing, name.at), |it| (&it.value, it.at));
-    let serving = shape.spec.secure_serving.as_ref();
-    let (shown, shown_at) = serving.map_or((&no_serving, name.at), |it| (&it.value, it.at));
-    let endpoints = endpoints(shape, said);
+    let client_config = input.spec.client_config.as_ref();
+    let (client_config, client_config_at) =
+        client_config.map_or((&no_client_config, name.at), |it| (&it.value, it.at));
+    let serving = input.spec.secure_serving.as_ref();
+    let (secure_serving, serving_at) =
+        serving.map_or((&no_serving, name.at), |it| (&it.value, it.at));
+    let endpoints = endpoints(input, findings);
     let has_https = endpoints
         .iter()
         .flat_map(|list| list.iter())
         .any(|endpoint| endpoint.url.scheme() == Scheme::Https);
-    let tls = has_https.then(|| upstream_tls(calls, (name, calls_at), said));
+    let tls = has_https.then(|| upstream_tls(client_config, (name, client_config_at), findings));
     let spec = ClusterSpec {
-        hosts: hosts(name, shown, said),
+        hosts: hosts(name, secure_serving, findings),
         default: Located::unwritten(false),
         endpoints: endpoints?,
         discovery: None,
         subsets: Vec::new(),
         balance: Balance::default(),
         tls: tls.flatten(),
-        credentials: credentials(calls, calls_at, said),
+        credentials: credentials(client_config, client_config_at, findings),
         identity: Identity::default(),
-        clients: clients(shown, shown_at, said),
-        serving: own_certificate(shown, shown_at, said),
+        clients: clients(secure_serving, serving_at, findings),
+        serving: serving_certificate(secure_serving, serving_at, findings),
         health: Health::default(),
         ejection: Ejection::default(),
         breaker: Breaker::default(),
@@ -52,8 +57,8 @@ pub(super) fn translate(shape: &shape::Cluster, said: &mut Said<'_>) -> Option<U
         tunnels: Tunnels::default(),
         allow_local_proxy: false,
     };
-    own_calls(calls, said);
-    said.differs(
+    note_client_limits(client_config, findings);
+    findings.differs(
         spec.endpoints.at,
         "servers are probed at /readyz every second, and two results in a row change their state",
         "KubeGateway probes /healthz every 5s, so a draining server keeps its traffic",
@@ -66,20 +71,20 @@ pub(super) fn translate(shape: &shape::Cluster, said: &mut Said<'_>) -> Option<U
     })
 }
 
-/// Its name and its server names.
+/// The cluster's name and its `serverNames`.
 fn hosts(
     name: &Located<String>,
-    shown: &SecureServing,
-    said: &mut Said<'_>,
+    secure_serving: &SecureServing,
+    findings: &mut Findings<'_>,
 ) -> Vec<Located<HostPattern>> {
     let own = name.to_ascii_lowercase();
-    let more = shown.server_names.iter().flatten();
+    let more = secure_serving.server_names.iter().flatten();
     let more = more.filter(|host| host.to_ascii_lowercase() != own);
     let mut hosts = Vec::new();
     for host in std::iter::once(name).chain(more) {
         match host.parse() {
             Ok(value) => hosts.push(Located { value, at: host.at }),
-            Err(why) => said.fault(
+            Err(why) => findings.fault(
                 host.at,
                 why,
                 "clients name a cluster by DNS name or address",
@@ -90,10 +95,13 @@ fn hosts(
 }
 
 /// The servers that are not disabled.
-fn endpoints(shape: &shape::Cluster, said: &mut Said<'_>) -> Option<Located<Vec<Endpoint>>> {
-    let Some(servers) = &shape.spec.servers else {
+fn endpoints(
+    input: &input::Cluster,
+    findings: &mut Findings<'_>,
+) -> Option<Located<Vec<Endpoint>>> {
+    let Some(servers) = &input.spec.servers else {
         let help = "give at least one `endpoint`";
-        said.fault(shape.metadata.name.at, "spec.servers is missing", help);
+        findings.fault(input.metadata.name.at, "spec.servers is missing", help);
         return None;
     };
     let mut endpoints = Vec::new();
@@ -109,13 +117,13 @@ fn endpoints(shape: &shape::Cluster, said: &mut Said<'_>) -> Option<Located<Vec<
             }),
             Err(why) => {
                 let (message, help) = why.split_once("; ").unwrap_or((&why, ""));
-                said.fault(at, message, help);
+                findings.fault(at, message, help);
             }
         }
     }
-    if endpoints.is_empty() && said.faults.is_empty() {
+    if endpoints.is_empty() && findings.faults.is_empty() {
         let help = "enable one, or remove the object";
-        said.fault(servers.at, "spec.servers has no enabled server", help);
+        findings.fault(servers.at, "spec.servers has no enabled server", help);
     }
     Some(Located {
         value: endpoints,
@@ -124,18 +132,18 @@ fn endpoints(shape: &shape::Cluster, said: &mut Said<'_>) -> Option<Located<Vec<
 }
 
 fn upstream_tls(
-    calls: &ClientConfig,
+    client_config: &ClientConfig,
     (name, at): (&Located<String>, Position),
-    said: &mut Said<'_>,
+    findings: &mut Findings<'_>,
 ) -> Option<UpstreamTls> {
-    let is_insecure = calls.insecure.as_ref().filter(|it| it.value);
+    let is_insecure = client_config.insecure.as_ref().filter(|it| it.value);
     if let Some(insecure) = is_insecure {
         let why = "this gateway never sends a credential to a server that it has not verified";
-        match given(&calls.ca_data) {
-            Some(_) => said.differs(insecure.at, "insecure is ignored", why),
+        match non_empty(&client_config.ca_data) {
+            Some(_) => findings.differs(insecure.at, "insecure is ignored", why),
             None => {
                 let help = "give `caData`, the CA of the servers' certificates";
-                said.fault(
+                findings.fault(
                     insecure.at,
                     "clientConfig.insecure would trust any server",
                     help,
@@ -144,39 +152,43 @@ fn upstream_tls(
             }
         }
     }
-    let Some(ca) = given(&calls.ca_data) else {
+    let Some(ca) = non_empty(&client_config.ca_data) else {
         let help = "add the CA of the servers' certificates";
-        said.fault(at, "clientConfig.caData is missing for https servers", help);
+        findings.fault(at, "clientConfig.caData is missing for https servers", help);
         return None;
     };
-    let server_name = given(&calls.server_name).unwrap_or(name);
+    let server_name = non_empty(&client_config.server_name).unwrap_or(name);
     Some(UpstreamTls {
-        ca_file: data("clientConfig.caData", ca, said)?,
+        ca_file: data("clientConfig.caData", ca, findings)?,
         server_name: Some(server_name.value.clone()),
     })
 }
 
 fn credentials(
-    calls: &ClientConfig,
+    client_config: &ClientConfig,
     at: Position,
-    said: &mut Said<'_>,
+    findings: &mut Findings<'_>,
 ) -> Option<Located<Credentials>> {
-    let cert = text_data("clientConfig.certData", &calls.cert_data, said);
-    let key = text_data("clientConfig.keyData", &calls.key_data, said);
-    let token = text_data("clientConfig.bearerToken", &calls.bearer_token, said);
-    let wrote = |text: &Text| given(text).is_some();
-    if wrote(&calls.cert_data) != wrote(&calls.key_data) {
+    let cert = text_data("clientConfig.certData", &client_config.cert_data, findings);
+    let key = text_data("clientConfig.keyData", &client_config.key_data, findings);
+    let token = text_data(
+        "clientConfig.bearerToken",
+        &client_config.bearer_token,
+        findings,
+    );
+    let is_set = |text: &Text| non_empty(text).is_some();
+    if is_set(&client_config.cert_data) != is_set(&client_config.key_data) {
         let help = "give both, or neither";
-        said.fault(at, "clientConfig has one of certData and keyData", help);
+        findings.fault(at, "clientConfig has one of certData and keyData", help);
         return None;
     }
-    if !wrote(&calls.cert_data) && !wrote(&calls.bearer_token) {
+    if !is_set(&client_config.cert_data) && !is_set(&client_config.bearer_token) {
         let help = "give `certData` and `keyData`, or `bearerToken`, of a user who may impersonate";
-        said.fault(at, "clientConfig has no gateway credentials", help);
+        findings.fault(at, "clientConfig has no gateway credentials", help);
         return None;
     }
     if let (Some(_), Some(token)) = (&cert, &token) {
-        said.differs(
+        findings.differs(
             token.at(),
             "bearerToken is ignored because there is a certificate",
             "kube-apiserver checks the certificate first",
@@ -190,16 +202,24 @@ fn credentials(
     Some(Located { value, at })
 }
 
-fn clients(shown: &SecureServing, at: Position, said: &mut Said<'_>) -> Located<Clients> {
-    let client_ca_file = text_data("secureServing.clientCAData", &shown.client_ca_data, said);
+fn clients(
+    secure_serving: &SecureServing,
+    at: Position,
+    findings: &mut Findings<'_>,
+) -> Located<Clients> {
+    let client_ca_file = text_data(
+        "secureServing.clientCAData",
+        &secure_serving.client_ca_data,
+        findings,
+    );
     if client_ca_file.is_none() {
-        said.differs(
+        findings.differs(
             at,
             "without clientCAData no client certificate is accepted",
             "KubeGateway falls back to its own client CA",
         );
     }
-    said.differs(
+    findings.differs(
         at,
         "a valid token is reviewed again after 4s",
         "KubeGateway accepts a revoked token for up to 10m",
@@ -221,13 +241,17 @@ fn clients(shown: &SecureServing, at: Position, said: &mut Said<'_>) -> Located<
     Located { value, at }
 }
 
-fn own_certificate(
-    shown: &SecureServing,
+fn serving_certificate(
+    secure_serving: &SecureServing,
     at: Position,
-    said: &mut Said<'_>,
+    findings: &mut Findings<'_>,
 ) -> Option<Located<Serving>> {
-    let cert = text_data("secureServing.certData", &shown.cert_data, said);
-    let key = text_data("secureServing.keyData", &shown.key_data, said);
+    let cert = text_data(
+        "secureServing.certData",
+        &secure_serving.cert_data,
+        findings,
+    );
+    let key = text_data("secureServing.keyData", &secure_serving.key_data, findings);
     match (cert, key) {
         (Some(cert_file), Some(key_file)) => Some(Located {
             value: Serving {
@@ -239,17 +263,21 @@ fn own_certificate(
         (None, None) => None,
         _ => {
             let help = "give both, or neither for the listener's own certificate";
-            said.fault(at, "secureServing has one of certData and keyData", help);
+            findings.fault(at, "secureServing has one of certData and keyData", help);
             None
         }
     }
 }
 
-/// Limits on the gateway's own calls.
-fn own_calls(calls: &ClientConfig, said: &mut Said<'_>) {
-    let limits = [&calls.qps, &calls.burst, &calls.qps_divisor];
+/// Notes that KubeGateway's limits on its own requests are ignored.
+fn note_client_limits(client_config: &ClientConfig, findings: &mut Findings<'_>) {
+    let limits = [
+        &client_config.qps,
+        &client_config.burst,
+        &client_config.qps_divisor,
+    ];
     if let Some(first) = limits.into_iter().flatten().next() {
-        said.differs(
+        findings.differs(
             first.at,
             "qps, burst and qpsDivisor are ignored",
             "they throttle KubeGateway's own requests; Sluice caches and deduplicates its own",
@@ -257,28 +285,29 @@ fn own_calls(calls: &ClientConfig, said: &mut Said<'_>) {
     }
 }
 
-fn text_data(key: &str, text: &Text, said: &mut Said<'_>) -> Option<FilePath> {
-    data(key, given(text)?, said)
+fn text_data(key: &str, text: &Text, findings: &mut Findings<'_>) -> Option<FilePath> {
+    data(key, non_empty(text)?, findings)
 }
 
-/// What is written and not empty: its server makes empty text of what is absent.
-fn given(text: &Text) -> Option<&Located<String>> {
+/// The value, unless it is absent or empty. KubeGateway's API server writes absent fields as empty
+/// strings.
+fn non_empty(text: &Text) -> Option<&Located<String>> {
     text.as_ref().filter(|text| !text.is_empty())
 }
 
-/// What stands in the object as base64.
-fn data(key: &str, text: &Located<String>, said: &mut Said<'_>) -> Option<FilePath> {
+/// Decodes an inline base64 value.
+fn data(key: &str, text: &Located<String>, findings: &mut Findings<'_>) -> Option<FilePath> {
     let bare: String = text.split_ascii_whitespace().collect();
     match STANDARD.decode(bare) {
         Ok(bytes) => {
-            let file = said.source.file.display();
-            let place = format!("{file}:{}:{}", text.at.line, text.at.column);
-            Some(FilePath::inline(PathBuf::from(place), text.at, bytes))
+            let file = findings.source.file.display();
+            let location = format!("{file}:{}:{}", text.at.line, text.at.column);
+            Some(FilePath::inline(PathBuf::from(location), text.at, bytes))
         }
-        // Without the text: it may be a key.
+        // Do not quote the value, which may be a key.
         Err(_) => {
             let help = "write the output of `base64 -w0 FILE`";
-            said.fault(text.at, format!("{key} is not base64"), help);
+            findings.fault(text.at, format!("{key} is not base64"), help);
             None
         }
     }

@@ -1,39 +1,44 @@
-//! Its flow-control schemas: what a policy that names one is held to.
+//! Translates KubeGateway's flow control schemas to limits.
 
 use std::collections::HashMap;
 
-use super::Said;
+use super::Findings;
 use super::global::GlobalSchema;
+use super::input::{Bucket, Cluster, Max, Schema};
 use super::policies::share_name;
-use super::shape::{Bucket, Cluster, Max, Schema};
 use crate::located::{Located, Position};
 use crate::rate::{InFlight, Rate, Refuse};
 use crate::suggest::nearest;
 use crate::units::{Count, TimeSpan};
 
-/// What requests under a schema are held to.
+/// The limit that a schema imposes.
 #[derive(Clone, Debug)]
 pub(super) enum Limit {
-    /// Nothing.
+    /// No limit.
     Exempt,
-    /// They are not served.
+    /// All requests are rejected.
     Refuse(Refuse),
-    /// So many at once, all together.
-    AtOnce(InFlight),
-    /// So often, all together.
+    /// One concurrency limit for all requests.
+    InFlight(InFlight),
+    /// One rate limit for all requests.
     Rate(Rate),
 }
 
-/// The longest name of a schema: it becomes part of a DNS name, spelt out at worst.
+/// The longest schema name. It may be hex-encoded into a DNS name, which doubles its length.
 const NAME_BYTES_MAX: usize = 100;
 
-/// All of them by name.
+/// The schemas by name. An invalid one is `None`.
 #[derive(Debug, Default)]
 pub(super) struct Schemas(HashMap<String, Option<Limit>>);
 
 impl Schemas {
-    /// That of a name; none when there is no such schema or it is faulty, which is said.
-    pub(super) fn find(&self, name: &Located<String>, said: &mut Said<'_>) -> Option<Limit> {
+    /// The limit of a schema. Returns `None` if it is invalid, or if it is unknown, which is
+    /// reported here.
+    pub(super) fn find(
+        &self,
+        name: &Located<String>,
+        findings: &mut Findings<'_>,
+    ) -> Option<Limit> {
         if let Some(found) = self.0.get(name.as_str()) {
             return found.clone();
         }
@@ -42,7 +47,7 @@ impl Schemas {
             Some(near) => format!("did you mean `{near}`?"),
             None => "name a schema of spec.flowControl".to_owned(),
         };
-        said.fault(
+        findings.fault(
             name.at,
             format!("flowControlSchemaName `{}` is not a defined schema", **name),
             &help,
@@ -51,26 +56,29 @@ impl Schemas {
     }
 }
 
-pub(super) fn translate(cluster: &Cluster, said: &mut Said<'_>) -> (Schemas, Vec<GlobalSchema>) {
+pub(super) fn translate(
+    cluster: &Cluster,
+    findings: &mut Findings<'_>,
+) -> (Schemas, Vec<GlobalSchema>) {
     let (mut schemas, mut globals) = (Schemas::default(), Vec::new());
     let flow = cluster.spec.flow_control.as_ref();
     let written = flow.and_then(|flow| flow.flow_control_schemas.as_ref());
     for schema in written.into_iter().flatten() {
-        globals.extend(global(&cluster.metadata.name, schema, said));
-        let limit = limit(schema, said);
+        globals.extend(global(&cluster.metadata.name, schema, findings));
+        let limit = limit(schema, findings);
         let name = &schema.name;
         if name.is_empty() || name.len() > NAME_BYTES_MAX {
             let message = format!("a schema whose name has {} bytes", name.len());
-            said.fault(name.at, message, "name it with 1 to 100 bytes");
+            findings.fault(name.at, message, "name it with 1 to 100 bytes");
         } else if schemas.0.insert(name.value.clone(), limit).is_some() {
             let message = format!("schema `{}` is given twice", **name);
-            said.fault(name.at, message, "keep one");
+            findings.fault(name.at, message, "keep one");
         }
     }
     (schemas, globals)
 }
 
-fn limit(schema: &Located<Schema>, said: &mut Said<'_>) -> Option<Limit> {
+fn limit(schema: &Located<Schema>, findings: &mut Findings<'_>) -> Option<Limit> {
     let name = &*schema.name;
     let given = [
         schema.exempt.is_some(),
@@ -84,14 +92,14 @@ fn limit(schema: &Located<Schema>, said: &mut Said<'_>) -> Option<Limit> {
             "give one of `exempt`, `maxRequestsInflight` and `tokenBucket`"
         };
         let message = format!("schema `{name}` must have exactly one limit");
-        said.fault(schema.at, message, help);
+        findings.fault(schema.at, message, help);
         return None;
     }
     if let Some(max) = &schema.max_requests_inflight {
-        return at_once(max, said);
+        return in_flight(max, findings);
     }
     match &schema.token_bucket {
-        Some(bucket) => rate(bucket, said),
+        Some(bucket) => rate(bucket, findings),
         None => Some(Limit::Exempt),
     }
 }
@@ -100,8 +108,8 @@ fn has_global(schema: &Schema) -> bool {
     schema.global_max_requests_inflight.is_some() || schema.global_token_bucket.is_some()
 }
 
-/// The forms that count over several gateways. Only a rate can be shared here.
-fn global(object: &str, schema: &Schema, said: &mut Said<'_>) -> Option<GlobalSchema> {
+/// Translates a schema that is counted across replicas. Only rates can be shared in Sluice.
+fn global(object: &str, schema: &Schema, findings: &mut Findings<'_>) -> Option<GlobalSchema> {
     let is_global = match schema.strategy.as_ref().map(|it| it.as_str()) {
         None | Some("" | "local") => false,
         Some("globalAllocate" | "globalCount") => true,
@@ -109,7 +117,7 @@ fn global(object: &str, schema: &Schema, said: &mut Said<'_>) -> Option<GlobalSc
             let at = schema.strategy.as_ref().map_or(schema.name.at, |it| it.at);
             let message = format!("unknown schema strategy `{other}`");
             let help = "write `local`, `globalAllocate` or `globalCount`";
-            said.fault(at, message, help);
+            findings.fault(at, message, help);
             false
         }
     };
@@ -125,15 +133,15 @@ fn global(object: &str, schema: &Schema, said: &mut Said<'_>) -> Option<GlobalSc
         Some(_) => "its global bucket applies only if the configuration file has `globalLimits`",
         None => "its local limit applies, and no limiter service is called",
     };
-    said.differs(at, format!("schema `{name}` is counted per replica"), why);
+    findings.differs(at, format!("schema `{name}` is counted per replica"), why);
     let message = format!("schema `{name}` is shared through `globalLimits`");
     let why = "without the store, each replica admits its part of the global rate, not tokenBucket";
     Some(GlobalSchema {
         object: object.to_owned(),
         share: share_name(name),
         rate: rate?,
-        local_note: said.differences.last()?.clone(),
-        global_note: said.source.fault(at, message, Some(why.to_owned())),
+        local_note: findings.differences.last()?.clone(),
+        global_note: findings.source.fault(at, message, Some(why.to_owned())),
     })
 }
 
@@ -141,27 +149,27 @@ fn global(object: &str, schema: &Schema, said: &mut Said<'_>) -> Option<GlobalSc
 fn global_rate(bucket: &Located<Bucket>) -> Option<Rate> {
     let count = |number: i32| u32::try_from(number).ok().and_then(Count::new);
     let (per_second, burst) = (count(bucket.qps)?, count(bucket.burst)?);
-    let mut rate = for_all(per_second, burst.max(per_second), bucket.at);
+    let mut rate = unkeyed_rate(per_second, burst.max(per_second), bucket.at);
     rate.global.value = true;
     Some(rate)
 }
 
-fn at_once(max: &Located<Max>, said: &mut Said<'_>) -> Option<Limit> {
+fn in_flight(max: &Located<Max>, findings: &mut Findings<'_>) -> Option<Limit> {
     if max.max == 0 {
-        said.differs(
+        findings.differs(
             max.at,
             "max: 0 rejects with 429 and Retry-After",
             "KubeGateway sends no Retry-After, so clients do not retry",
         );
         return Some(Limit::Refuse(Refuse::Busy));
     }
-    let count = count("maxRequestsInflight.max", max.max, max.at, said)?;
-    said.differs(
+    let count = count("maxRequestsInflight.max", max.max, max.at, findings)?;
+    findings.differs(
         max.at,
         "watches, logs and tunnels have a separate limit of the same size",
         "in KubeGateway they occupy the permits of short requests",
     );
-    Some(Limit::AtOnce(InFlight {
+    Some(Limit::InFlight(InFlight {
         queue: None,
         max: count,
         key: Located {
@@ -171,26 +179,26 @@ fn at_once(max: &Located<Max>, said: &mut Said<'_>) -> Option<Limit> {
     }))
 }
 
-fn rate(bucket: &Located<Bucket>, said: &mut Said<'_>) -> Option<Limit> {
+fn rate(bucket: &Located<Bucket>, findings: &mut Findings<'_>) -> Option<Limit> {
     if bucket.qps == 0 {
         let help = "to refuse all, write `maxRequestsInflight: { max: 0 }`";
-        said.fault(bucket.at, "tokenBucket.qps is zero", help);
+        findings.fault(bucket.at, "tokenBucket.qps is zero", help);
         return None;
     }
-    let per_second = count("tokenBucket.qps", bucket.qps, bucket.at, said)?;
-    let burst = count("tokenBucket.burst", bucket.burst, bucket.at, said)?;
+    let per_second = count("tokenBucket.qps", bucket.qps, bucket.at, findings)?;
+    let burst = count("tokenBucket.burst", bucket.burst, bucket.at, findings)?;
     if burst < per_second {
         let message = format!(
             "tokenBucket.burst {} is below qps {}",
             bucket.burst, bucket.qps
         );
-        said.fault(bucket.at, message, "write a burst of at least qps");
+        findings.fault(bucket.at, message, "write a burst of at least qps");
         return None;
     }
-    Some(Limit::Rate(for_all(per_second, burst, bucket.at)))
+    Some(Limit::Rate(unkeyed_rate(per_second, burst, bucket.at)))
 }
 
-fn for_all(per_second: Count, burst: Count, at: Position) -> Rate {
+fn unkeyed_rate(per_second: Count, burst: Count, at: Position) -> Rate {
     Rate {
         per_second,
         period: TimeSpan::from_secs(1),
@@ -203,10 +211,10 @@ fn for_all(per_second: Count, burst: Count, at: Position) -> Rate {
     }
 }
 
-fn count(key: &str, number: i32, at: Position, said: &mut Said<'_>) -> Option<Count> {
+fn count(key: &str, number: i32, at: Position, findings: &mut Findings<'_>) -> Option<Count> {
     let count = u32::try_from(number).ok().and_then(Count::new);
     if count.is_none() {
-        said.fault(at, format!("{key} is {number}"), "write one or more");
+        findings.fault(at, format!("{key} is {number}"), "write one or more");
     }
     count
 }

@@ -1,27 +1,26 @@
-//! KubeGateway's `UpstreamCluster` (`proxy.kubegateway.io/v1alpha1`), read as it is and made into
-//! this gateway's own objects: one cluster and one list of rules.
+//! Translates KubeGateway's `UpstreamCluster` (`proxy.kubegateway.io/v1alpha1`) to a native cluster
+//! and its rate rules.
 //!
-//! What it means there is kept where it can be, and made right where it is wrong (inverted entries
-//! exclude, a schema that does not exist is no licence); each difference is told with its place.
-//! What has no counterpart is a fault. Bounded by the file that is read; knows no more of the peer
-//! than the form of this object.
+//! Behavior is preserved except where KubeGateway's is a bug: here inverted entries exclude, and an
+//! unknown schema is an error instead of no limit. Each difference is reported with its position.
+//! Settings with no equivalent are errors.
 //!
-//! `shape` is the form, `cluster` whom it calls and lets in, `limits` its schemas, `policies` its
-//! rules made of `terms`, `print` the native text.
+//! `input` has KubeGateway's types. `cluster`, `limits`, `policies` and `terms` translate their
+//! parts, and `print` writes native YAML.
 
 mod cluster;
 mod global;
+mod input;
 mod limits;
 mod policies;
 mod print;
-mod shape;
 mod terms;
 
 use std::path::Path;
 use std::sync::Arc;
 
 use crate::cluster::UpstreamCluster;
-use crate::decode::{self, Object, Place, Source};
+use crate::decode::{self, FileType, Object, Source};
 use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::load::{self, RuleSet, Sourced};
 use crate::located::{Located, Position};
@@ -29,15 +28,15 @@ use crate::rate::RateRules;
 use crate::validate;
 
 pub(crate) use global::GlobalSchema;
-pub(crate) use shape::Cluster as PeerCluster;
+pub(crate) use input::Cluster as KubeGatewayCluster;
 
-/// The peer's group and version.
-pub(crate) const PEER_API_VERSION: &str = "proxy.kubegateway.io/v1alpha1";
+/// KubeGateway's API group and version.
+pub(crate) const KUBEGATEWAY_API_VERSION: &str = "proxy.kubegateway.io/v1alpha1";
 
-/// The kinds of that group which are not configuration.
-const PEER_STATE: [&str; 1] = ["RateLimitCondition"];
+/// The kinds in that group that are not configuration.
+const STATE_KINDS: [&str; 1] = ["RateLimitCondition"];
 
-/// One of the peer's objects as ours.
+/// The native objects for one KubeGateway object.
 #[derive(Clone, Debug)]
 pub(crate) struct Translation {
     pub(crate) cluster: UpstreamCluster,
@@ -46,23 +45,23 @@ pub(crate) struct Translation {
     pub(crate) global_schemas: Vec<GlobalSchema>,
 }
 
-/// What the peer's files are in this gateway's own form.
+/// The result of importing KubeGateway files.
 #[derive(Clone, Debug)]
 pub struct Imported {
-    /// The objects as YAML; what differs stands above each as comments.
+    /// The native objects as YAML, each preceded by comments that list its differences.
     pub text: String,
-    /// Keys, certificates and tokens that the objects name as files: the name below the folder that
-    /// was asked for, and the content.
+    /// The extracted keys, certificates and tokens, as (file name in the secrets directory,
+    /// contents).
     pub secrets: Vec<(String, Arc<[u8]>)>,
-    /// What is not as it was, and why.
+    /// The differences from KubeGateway's behavior, with reasons.
     pub differences: Vec<Diagnostic>,
 }
 
-/// Reads files of the peer's objects; `secrets` is the folder that the native objects name for what
-/// the peer has inside. Reads and writes nothing else.
+/// Converts files of KubeGateway objects. The output refers to embedded keys by paths under
+/// `secrets`. No file is written.
 ///
 /// # Errors
-/// Every fault of every file, and what the objects are to each other.
+/// All errors in all files, including conflicts between objects.
 pub fn import(files: &[&Path], secrets: &Path) -> Result<Imported, Diagnostics> {
     Ok(print_all(read(files)?, secrets, false))
 }
@@ -88,11 +87,13 @@ fn read(files: &[&Path]) -> Result<Vec<Translation>, Diagnostics> {
         let Some(source) = load::read(file, &mut faults) else {
             continue;
         };
-        for object in decode::objects(&source, Place::Rules, &mut faults) {
+        for object in decode::objects(&source, FileType::Rules, &mut faults) {
             let Object::Translated(translation) = object else {
                 let message = "contains an object that is already in Sluice's format";
                 let mut fault = Diagnostic::of_file(file, message);
-                fault.help = Some(format!("give files of `apiVersion: {PEER_API_VERSION}`"));
+                fault.help = Some(format!(
+                    "give files of `apiVersion: {KUBEGATEWAY_API_VERSION}`"
+                ));
                 faults.push(fault);
                 continue;
             };
@@ -105,7 +106,7 @@ fn read(files: &[&Path]) -> Result<Vec<Translation>, Diagnostics> {
     }
     let is_whole = faults.is_empty();
     validate::rules(&rules, is_whole, &mut faults);
-    Diagnostics::settle(faults).map(|()| found)
+    Diagnostics::into_result(faults).map(|()| found)
 }
 
 fn print_all(
@@ -138,12 +139,15 @@ pub(crate) fn check_kind(source: &Source, kind: &Located<String>) -> Result<(), 
     if kind.as_str() == "UpstreamCluster" {
         return Ok(());
     }
-    let help = if PEER_STATE.contains(&kind.as_str()) {
+    let help = if STATE_KINDS.contains(&kind.as_str()) {
         "it is internal state of KubeGateway's rate limiter; remove it"
     } else {
         "only UpstreamCluster is supported"
     };
-    let message = format!("kind `{}` of {PEER_API_VERSION} is not supported", **kind);
+    let message = format!(
+        "kind `{}` of {KUBEGATEWAY_API_VERSION} is not supported",
+        **kind
+    );
     Err(Box::new(source.fault(
         kind.at,
         message,
@@ -153,21 +157,21 @@ pub(crate) fn check_kind(source: &Source, kind: &Located<String>) -> Result<(), 
 
 pub(crate) fn translate(
     source: &Source,
-    shape: &PeerCluster,
+    input: &KubeGatewayCluster,
 ) -> Result<Box<Translation>, Vec<Diagnostic>> {
-    let mut said = Said {
+    let mut findings = Findings {
         source,
         faults: Vec::new(),
         differences: Vec::new(),
     };
-    let cluster = cluster::translate(shape, &mut said);
-    let (limits, global_schemas) = limits::translate(shape, &mut said);
-    let (rates, mut subsets) = policies::translate(shape, &limits, &mut said);
-    let Said {
+    let cluster = cluster::translate(input, &mut findings);
+    let (limits, global_schemas) = limits::translate(input, &mut findings);
+    let (rates, mut subsets) = policies::translate(input, &limits, &mut findings);
+    let Findings {
         faults,
         differences,
         ..
-    } = said;
+    } = findings;
     match cluster {
         Some(mut cluster) if faults.is_empty() => {
             cluster.spec.subsets.append(&mut subsets);
@@ -182,20 +186,20 @@ pub(crate) fn translate(
     }
 }
 
-/// What a translation has to say.
-struct Said<'a> {
+/// Collects a translation's errors and differences.
+struct Findings<'a> {
     source: &'a Source,
     faults: Vec<Diagnostic>,
     differences: Vec<Diagnostic>,
 }
 
-impl Said<'_> {
+impl Findings<'_> {
     fn fault(&mut self, at: Position, message: impl Into<String>, help: &str) {
         let help = (!help.is_empty()).then(|| help.to_owned());
         self.faults.push(self.source.fault(at, message, help));
     }
 
-    /// What is not as it was there, and why.
+    /// Records a difference from KubeGateway's behavior.
     fn differs(&mut self, at: Position, message: impl Into<String>, why: &str) {
         let why = Some(why.to_owned());
         self.differences.push(self.source.fault(at, message, why));

@@ -1,7 +1,7 @@
-//! Its dispatch policies as rules: in their order, the first that matches decides.
+//! Translates KubeGateway's dispatch policies to rate rules. In both, the first match wins.
 //!
-//! One rule there may be up to four here: what is about resources and about other paths at once,
-//! and what names users or service accounts. Rules of policies under one schema count together.
+//! One KubeGateway rule can become up to four: it is split by resources and non-resource URLs, and
+//! by users and service accounts. Rules with the same schema share one limit.
 
 use crate::address::is_dns_name;
 use crate::balance::Subset;
@@ -14,12 +14,12 @@ use crate::suggest::nearest;
 use crate::units::Count;
 use crate::validate::covers;
 
-use super::Said;
+use super::Findings;
+use super::input::{Cluster, Endpoint, Policy, Rule, Text};
 use super::limits::{Limit, Schemas};
-use super::shape::{Cluster, Endpoint, Policy, Rule, Text};
-use super::terms::{self, Made, Verbs};
+use super::terms::{self, MatchList, Verbs};
 
-/// The annotation of its switches.
+/// The annotation with KubeGateway's feature gates.
 const GATES: &str = "proxy.kubegateway.io/feature-gates";
 const GATE_NAMES: [&str; 4] = [
     "CloseConnectionWhenIdle",
@@ -28,17 +28,17 @@ const GATE_NAMES: [&str; 4] = [
     "Tracing",
 ];
 
-/// Bytes of a name that are spelt out in one label.
+/// The bytes of a name that are hex-encoded into one DNS label.
 const LABEL_BYTES: usize = 30;
 
-/// The rules, and the parts of the endpoints that they send to.
+/// Returns the rules, and the endpoint subsets that they route to.
 pub(super) fn translate(
     cluster: &Cluster,
     schemas: &Schemas,
-    said: &mut Said<'_>,
+    findings: &mut Findings<'_>,
 ) -> (RateRules, Vec<Subset>) {
     let name = &cluster.metadata.name;
-    let is_denied = gates(cluster, said);
+    let is_denied = gates(cluster, findings);
     log_mode(
         "logging.mode",
         cluster
@@ -46,29 +46,29 @@ pub(super) fn translate(
             .logging
             .as_ref()
             .and_then(|it| it.mode.as_ref()),
-        said,
+        findings,
     );
     let mut rules = Vec::new();
     let policies = cluster.spec.dispatch_policies.as_ref();
     let at = policies.map_or(name.at, |policies| policies.at);
     let policies = policies.iter().flat_map(|policies| policies.iter());
     let mut subsets = Vec::new();
-    let mut made = Maker {
+    let mut builder = RuleBuilder {
         rules: &mut rules,
         subsets: &mut subsets,
         servers: cluster,
         schemas,
     };
     for (number, policy) in policies.enumerate() {
-        made.policy(number + 1, policy, said);
+        builder.policy(number + 1, policy, findings);
     }
-    if rules.is_empty() && said.faults.is_empty() {
-        said.fault(at, "spec.dispatchPolicies has no rule", "give at least one");
+    if rules.is_empty() && findings.faults.is_empty() {
+        findings.fault(at, "spec.dispatchPolicies has no rule", "give at least one");
     }
     if let Some(at) = is_denied {
         rules = vec![refusing("deny-all", Refuse::Busy, at)];
-    } else if !leaves_nothing(&rules) {
-        said.differs(
+    } else if !matches_everything(&rules) {
+        findings.differs(
             at,
             "requests that match no policy are rejected with 403",
             "KubeGateway returns 500, which clients retry",
@@ -87,21 +87,21 @@ pub(super) fn translate(
     (rates, subsets)
 }
 
-/// Its switches; where the one that denies all is on.
-fn gates(cluster: &Cluster, said: &mut Said<'_>) -> Option<Position> {
+/// Checks the feature gates. Returns the position of `DenyAllRequests` if it is on.
+fn gates(cluster: &Cluster, findings: &mut Findings<'_>) -> Option<Position> {
     let annotations = cluster.metadata.annotations.as_ref();
     let mut denied = None;
     for (key, text) in annotations.into_iter().flatten() {
         if key != GATES {
             if key.starts_with("proxy.kubegateway.io/") {
                 let message = format!("annotation `{key}` is not known");
-                said.fault(text.at, message, &format!("known: {GATES}"));
+                findings.fault(text.at, message, &format!("known: {GATES}"));
             }
             continue;
         }
         for gate in text.split(',').map(str::trim).filter(|it| !it.is_empty()) {
-            if let Some((name, true)) = switch(gate, text.at, said) {
-                tell_gate(name, text.at, said);
+            if let Some((name, true)) = parse_gate(gate, text.at, findings) {
+                report_gate(name, text.at, findings);
                 if name == "DenyAllRequests" {
                     denied = Some(text.at);
                 }
@@ -111,14 +111,18 @@ fn gates(cluster: &Cluster, said: &mut Said<'_>) -> Option<Position> {
     denied
 }
 
-fn switch(gate: &str, at: Position, said: &mut Said<'_>) -> Option<(&'static str, bool)> {
+fn parse_gate(
+    gate: &str,
+    at: Position,
+    findings: &mut Findings<'_>,
+) -> Option<(&'static str, bool)> {
     let (name, value) = gate.split_once('=').unwrap_or((gate, ""));
     let Some(known) = GATE_NAMES.into_iter().find(|known| *known == name) else {
         let help = nearest(name, GATE_NAMES).map_or_else(
             || format!("known: {}", GATE_NAMES.join(", ")),
             |near| format!("did you mean `{near}`?"),
         );
-        said.fault(at, format!("unknown feature gate `{name}`"), &help);
+        findings.fault(at, format!("unknown feature gate `{name}`"), &help);
         return None;
     };
     match value {
@@ -126,13 +130,13 @@ fn switch(gate: &str, at: Position, said: &mut Said<'_>) -> Option<(&'static str
         "false" | "False" | "FALSE" | "f" | "F" | "0" => Some((known, false)),
         _ => {
             let message = format!("feature gate `{gate}` has no valid value");
-            said.fault(at, message, "write NAME=true or NAME=false");
+            findings.fault(at, message, "write NAME=true or NAME=false");
             None
         }
     }
 }
 
-fn tell_gate(name: &str, at: Position, said: &mut Said<'_>) {
+fn report_gate(name: &str, at: Position, findings: &mut Findings<'_>) {
     let (message, why) = match name {
         "DenyAllRequests" => (
             "DenyAllRequests rejects authenticated clients with 429 and Retry-After",
@@ -151,19 +155,19 @@ fn tell_gate(name: &str, at: Position, said: &mut Said<'_>) {
             "the audit log and metrics report request durations for all clusters",
         ),
     };
-    said.differs(at, message, why);
+    findings.differs(at, message, why);
 }
 
-fn log_mode(field: &str, mode: Option<&Located<String>>, said: &mut Said<'_>) {
+fn log_mode(field: &str, mode: Option<&Located<String>>, findings: &mut Findings<'_>) {
     match mode.map(|mode| (mode.as_str(), mode.at)) {
         None | Some(("", _)) => {}
-        Some(("on" | "off", at)) => said.differs(
+        Some(("on" | "off", at)) => findings.differs(
             at,
             format!("{field} is ignored"),
             "`audit` in the configuration file logs all requests or none",
         ),
         Some((other, at)) => {
-            said.fault(
+            findings.fault(
                 at,
                 format!("unknown {field} `{other}`"),
                 "write `on` or `off`",
@@ -179,7 +183,7 @@ fn refusing(name: &str, refuse: Refuse, at: Position) -> RateRule {
     }
 }
 
-/// A rule that limits nothing yet.
+/// A rule without limits.
 fn rule(name: String, matches: Match, at: Position) -> RateRule {
     RateRule {
         name: Located { value: name, at },
@@ -198,8 +202,8 @@ fn rule(name: String, matches: Match, at: Position) -> RateRule {
     }
 }
 
-/// Whether some rule takes all resources and some rule all other paths.
-fn leaves_nothing(rules: &[RateRule]) -> bool {
+/// Whether the rules match every resource request and every non-resource request.
+fn matches_everything(rules: &[RateRule]) -> bool {
     let all = |is_paths: bool| {
         let text = |matches: &Match| match (&matches.resources, &matches.non_resource_paths) {
             (Some(list), None) if !is_paths => list.iter().map(|it| it.to_string()).collect(),
@@ -218,37 +222,37 @@ fn leaves_nothing(rules: &[RateRule]) -> bool {
     all(false) && all(true)
 }
 
-/// Where requests go.
-enum To {
+/// Where a policy routes its requests.
+enum Destination {
     Anywhere,
     Subset(Located<String>),
-    /// There is no server for them.
-    Nobody,
+    /// All servers in its subset are disabled.
+    Unavailable,
 }
 
-struct Maker<'a> {
+struct RuleBuilder<'a> {
     rules: &'a mut Vec<RateRule>,
     subsets: &'a mut Vec<Subset>,
     servers: &'a Cluster,
     schemas: &'a Schemas,
 }
 
-impl Maker<'_> {
-    fn policy(&mut self, number: usize, policy: &Located<Policy>, said: &mut Said<'_>) {
-        strategy(&policy.strategy, said);
-        log_mode("logMode", policy.log_mode.as_ref(), said);
-        let to = self.subset(number, policy, said);
+impl RuleBuilder<'_> {
+    fn policy(&mut self, number: usize, policy: &Located<Policy>, findings: &mut Findings<'_>) {
+        strategy(&policy.strategy, findings);
+        log_mode("logMode", policy.log_mode.as_ref(), findings);
+        let to = self.subset(number, policy, findings);
         let schema = policy.flow_control_schema_name.as_ref();
         let schema = schema.filter(|name| !name.is_empty());
         let limit = match (schema, &to) {
-            (_, To::Nobody) => Some(Limit::Refuse(Refuse::Busy)),
+            (_, Destination::Unavailable) => Some(Limit::Refuse(Refuse::Busy)),
             (None, _) => Some(Limit::Exempt),
-            (Some(name), _) => self.schemas.find(name, said),
+            (Some(name), _) => self.schemas.find(name, findings),
         };
         let written = policy.rules.as_ref().map(|rules| &rules.value);
         let written = written.map(Vec::as_slice).unwrap_or_default();
         if written.is_empty() {
-            said.fault(
+            findings.fault(
                 policy.at,
                 "a policy without rules matches nothing",
                 "give it rules",
@@ -256,23 +260,28 @@ impl Maker<'_> {
         }
         for (index, rule) in written.iter().enumerate() {
             let name = format!("policy-{number}-rule-{}", index + 1);
-            for (name, matches) in matches(&name, rule, said) {
+            for (name, matches) in matches(&name, rule, findings) {
                 let share = schema.map(|schema| share_name(schema));
                 if let Some(limit) = &limit {
-                    self.push((name, matches), (limit, share, &to), rule.at, said);
+                    self.push((name, matches), (limit, share, &to), rule.at, findings);
                 }
             }
         }
     }
 
-    /// Where a policy sends its requests.
-    fn subset(&mut self, number: usize, policy: &Policy, said: &mut Said<'_>) -> To {
+    /// Resolves a policy's `upstreamSubset`.
+    fn subset(
+        &mut self,
+        number: usize,
+        policy: &Policy,
+        findings: &mut Findings<'_>,
+    ) -> Destination {
         let Some(subset) = policy.upstream_subset.as_ref().filter(|it| !it.is_empty()) else {
-            return To::Anywhere;
+            return Destination::Anywhere;
         };
         let servers = self.servers.spec.servers.as_ref();
         let servers = || servers.iter().flat_map(|servers| servers.iter());
-        let known = said.faults.len();
+        let known = findings.faults.len();
         for url in subset.iter() {
             if !servers().any(|server| server.endpoint.value == url.value) {
                 let known = servers().map(|server| server.endpoint.as_str());
@@ -284,11 +293,11 @@ impl Maker<'_> {
                     "upstreamSubset names `{}`, which is not in spec.servers",
                     **url
                 );
-                said.fault(url.at, message, &help);
+                findings.fault(url.at, message, &help);
             }
         }
-        if said.faults.len() > known {
-            return To::Anywhere;
+        if findings.faults.len() > known {
+            return Destination::Anywhere;
         }
         let is_in = |server: &&Endpoint| {
             let endpoint = &server.endpoint.value;
@@ -304,12 +313,12 @@ impl Maker<'_> {
             .collect();
         if endpoints.is_empty() {
             let why = "all its servers are disabled; KubeGateway returns 503";
-            said.differs(
+            findings.differs(
                 subset.at,
                 format!("policy {number} is refused with 429"),
                 why,
             );
-            return To::Nobody;
+            return Destination::Unavailable;
         }
         let name = Located {
             value: format!("policy-{number}"),
@@ -321,102 +330,102 @@ impl Maker<'_> {
             labels: Vec::new(),
             strict: true,
         });
-        To::Subset(name)
+        Destination::Subset(name)
     }
 
     fn push(
         &mut self,
         (name, matches): (String, Match),
-        (limit, share, to): (&Limit, Option<String>, &To),
+        (limit, share, to): (&Limit, Option<String>, &Destination),
         at: Position,
-        said: &mut Said<'_>,
+        findings: &mut Findings<'_>,
     ) {
         if self.rules.iter().any(|it| covers(&it.matches, &matches)) {
             let message = format!("{name} is omitted: earlier rules match all its requests");
-            said.differs(at, message, "KubeGateway never reaches it either");
+            findings.differs(at, message, "KubeGateway never reaches it either");
             return;
         }
-        let mut made = rule(name, matches, at);
+        let mut native = rule(name, matches, at);
         let share = share.map(|value| Located { value, at });
         match limit {
-            Limit::Exempt => made.exempt = Located { value: true, at },
-            Limit::Refuse(refuse) => made.refuse = Some(Located { value: *refuse, at }),
-            Limit::AtOnce(limit) => {
-                made.in_flight = Some(limit.clone());
-                made.long_running = Some(LongRunning {
+            Limit::Exempt => native.exempt = Located { value: true, at },
+            Limit::Refuse(refuse) => native.refuse = Some(Located { value: *refuse, at }),
+            Limit::InFlight(limit) => {
+                native.in_flight = Some(limit.clone());
+                native.long_running = Some(LongRunning {
                     max: limit.max,
                     key: limit.key.clone(),
                 });
-                made.share = share;
+                native.share = share;
             }
             Limit::Rate(rate) => {
-                made.rate = Some(rate.clone());
-                made.share = share;
+                native.rate = Some(rate.clone());
+                native.share = share;
             }
         }
-        if let (To::Subset(subset), None) = (to, &made.refuse) {
+        if let (Destination::Subset(subset), None) = (to, &native.refuse) {
             let send = SendTo {
                 subset: subset.clone(),
                 weight: const { Count::of(1) },
             };
-            made.send_to = Located {
+            native.send_to = Located {
                 value: vec![send],
                 at: subset.at,
             };
         }
-        self.rules.push(made);
+        self.rules.push(native);
     }
 }
 
-fn strategy(strategy: &Text, said: &mut Said<'_>) {
+fn strategy(strategy: &Text, findings: &mut Findings<'_>) {
     match strategy.as_ref().map(|it| (it.as_str(), it.at)) {
         None | Some(("", _)) => {}
-        Some(("RoundRobin", at)) => said.differs(
+        Some(("RoundRobin", at)) => findings.differs(
             at,
             "servers are picked by load: the less busy of two random ones",
             "KubeGateway uses round robin, regardless of load",
         ),
         Some((other, at)) => {
             let message = format!("unknown strategy `{other}`");
-            said.fault(at, message, "write `RoundRobin` or leave it out");
+            findings.fault(at, message, "write `RoundRobin` or leave it out");
         }
     }
 }
 
-/// A schema's name, or its bytes spelt out where no rule may be called that.
+/// The `share` name for a schema: its own name if that is valid, otherwise its hex encoding.
 pub(super) fn share_name(schema: &str) -> String {
     let is_lower = !schema.bytes().any(|byte| byte.is_ascii_uppercase());
     if is_lower && is_dns_name(schema) {
         return schema.to_owned();
     }
-    let spelt: Vec<String> = schema
+    let labels: Vec<String> = schema
         .as_bytes()
         .chunks(LABEL_BYTES)
         .map(|chunk| chunk.iter().map(|byte| format!("{byte:02x}")).collect())
         .collect();
-    format!("schema.{}", spelt.join("."))
+    format!("schema.{}", labels.join("."))
 }
 
-/// The matches of one rule, each with a name; none when it is faulty.
-fn matches(name: &str, rule: &Located<Rule>, said: &mut Said<'_>) -> Vec<(String, Match)> {
+/// Splits one KubeGateway rule into named matches.
+fn matches(name: &str, rule: &Located<Rule>, findings: &mut Findings<'_>) -> Vec<(String, Match)> {
     let has_resources = [&rule.api_groups, &rule.resources]
         .into_iter()
         .flatten()
         .any(|list| !list.is_empty());
-    let paths = terms::globs("nonResourceURLs", &rule.non_resource_urls, said);
+    let paths = terms::globs("nonResourceURLs", &rule.non_resource_urls, findings);
     if !has_resources && paths.is_none() {
         let help = "give `apiGroups` and `resources`, or `nonResourceURLs`";
-        said.fault(
+        findings.fault(
             rule.at,
             "a rule has neither resources nor nonResourceURLs",
             help,
         );
     }
-    let [on_resources, on_paths] = terms::verbs(&rule.verbs, rule.at, said);
+    let [on_resources, on_paths] = terms::verbs(&rule.verbs, rule.at, findings);
     let mut targets = Vec::new();
     if has_resources {
-        let resources = terms::resources(&rule.api_groups, &rule.resources, rule.at, said);
-        let names = terms::globs("resourceNames", &rule.resource_names, said);
+        let resources = terms::resources(&rule.api_groups, &rule.resources, rule.at, findings);
+        let names = terms::globs("resourceNames", &rule.resource_names, findings);
         let target = Match {
             resources,
             names,
@@ -432,9 +441,9 @@ fn matches(name: &str, rule: &Located<Rule>, said: &mut Said<'_>) -> Vec<(String
         let suffix = if has_resources { "-paths" } else { "" };
         targets.push((on_paths, target, format!("{name}{suffix}")));
     }
-    let groups = terms::globs("userGroups", &rule.user_groups, said);
-    let users = users(rule, said);
-    let mut made = Vec::new();
+    let groups = terms::globs("userGroups", &rule.user_groups, findings);
+    let users = users(rule, findings);
+    let mut named = Vec::new();
     for (verbs, target, name) in targets {
         let verbs = match verbs {
             Verbs::Any => None,
@@ -442,7 +451,7 @@ fn matches(name: &str, rule: &Located<Rule>, said: &mut Said<'_>) -> Vec<(String
             Verbs::None => {
                 let message =
                     format!("{name} is omitted: its verbs do not apply to its resources or URLs");
-                said.differs(rule.at, message, "it matches nothing in KubeGateway either");
+                findings.differs(rule.at, message, "it matches nothing in KubeGateway either");
                 continue;
             }
         };
@@ -453,23 +462,27 @@ fn matches(name: &str, rule: &Located<Rule>, said: &mut Said<'_>) -> Vec<(String
                 verbs: verbs.clone(),
                 ..target.clone()
             };
-            made.push((format!("{name}{suffix}"), matches));
+            named.push((format!("{name}{suffix}"), matches));
         }
     }
-    made
+    named
 }
 
-/// Whom a rule is about, users or service accounts; each way with what is added to its name.
-fn users(rule: &Located<Rule>, said: &mut Said<'_>) -> Vec<(&'static str, Made<Glob>)> {
+/// The user lists for a rule's users and service accounts, each with a suffix for the rule's name.
+fn users(
+    rule: &Located<Rule>,
+    findings: &mut Findings<'_>,
+) -> Vec<(&'static str, MatchList<Glob>)> {
     let has_users = rule.users.as_ref().is_some_and(|list| !list.is_empty());
-    let users = terms::globs("users", &rule.users, said);
-    let accounts = accounts(rule, said);
+    let users = terms::globs("users", &rule.users, findings);
+    let accounts = accounts(rule, findings);
     match (has_users, users, accounts) {
         (_, users, None) => vec![("", users)],
         (false, _, accounts) => vec![("", accounts)],
-        // Anybody, accounts among them.
+        // Any user, which includes the service accounts.
         (true, None, Some(_)) => vec![("", None)],
         (true, Some(mut users), Some(accounts)) => {
+            // An exclusion in one list must not apply to the other, so use two rules.
             if users.iter().any(|term| term.excludes) {
                 return vec![("", Some(users)), ("-accounts", Some(accounts))];
             }
@@ -479,7 +492,7 @@ fn users(rule: &Located<Rule>, said: &mut Said<'_>) -> Vec<(&'static str, Made<G
     }
 }
 
-fn accounts(rule: &Located<Rule>, said: &mut Said<'_>) -> Made<Glob> {
+fn accounts(rule: &Located<Rule>, findings: &mut Findings<'_>) -> MatchList<Glob> {
     let list = rule.service_accounts.as_ref();
     let list = list.filter(|list| !list.is_empty())?;
     let mut terms = Vec::new();
@@ -487,7 +500,7 @@ fn accounts(rule: &Located<Rule>, said: &mut Said<'_>) -> Made<Glob> {
         let (namespace, name) = (&account.namespace, &account.name);
         if ![namespace, name].into_iter().all(|text| is_dns_name(text)) {
             let message = format!("service account `{namespace}/{name}` is invalid");
-            said.fault(
+            findings.fault(
                 account.at,
                 message,
                 "write both `namespace` and `name` in full",

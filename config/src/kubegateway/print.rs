@@ -1,4 +1,4 @@
-//! Native objects as YAML: what `sluice import` shows, and what loads as the peer's object does.
+//! Prints translated objects as native YAML, for `sluice import`.
 
 use std::fmt::{Display, Write as _};
 use std::path::Path;
@@ -11,7 +11,7 @@ use crate::rate::{RateRule, Refuse};
 use crate::selector::Terms;
 use crate::units::Count;
 
-/// Puts one object behind what was imported before it, and its keys beside.
+/// Appends one translation's YAML and secrets to `imported`.
 pub(super) fn object(translation: &Translation, secrets: &Path, imported: &mut Imported) {
     let mut out = Printer {
         text: String::new(),
@@ -45,7 +45,7 @@ pub(super) fn object(translation: &Translation, secrets: &Path, imported: &mut I
     imported.text += &out.text;
 }
 
-/// As a double-quoted scalar.
+/// Formats a double-quoted YAML scalar.
 fn quoted(text: impl Display) -> String {
     let mut out = "\"".to_owned();
     for letter in text.to_string().chars() {
@@ -62,7 +62,7 @@ fn quoted(text: impl Display) -> String {
     out
 }
 
-/// A list on one line.
+/// Formats a YAML flow sequence.
 fn list<T: Display>(items: impl Iterator<Item = T>) -> String {
     let items: Vec<String> = items.map(quoted).collect();
     format!("[{}]", items.join(", "))
@@ -88,7 +88,7 @@ impl Printer<'_> {
         self.line(&format!("metadata: {{ name: {name} }}"));
     }
 
-    /// The path of a file, whose content is kept where it is not one yet.
+    /// The quoted path of a file. Inline contents are added to the secrets.
     fn file(&mut self, file: &FilePath, what: &str) -> String {
         let Some(content) = file.as_inline() else {
             return quoted(file.as_path().display());

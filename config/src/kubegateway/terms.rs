@@ -1,33 +1,33 @@
-//! Its selector lists as ours.
+//! Translates KubeGateway's selector lists.
 //!
-//! There a `*` anywhere takes all and inverted entries count only among themselves, joined by "or";
-//! here whatever an inverted entry names is left out. Where that makes a difference it is told.
+//! In KubeGateway, any `*` matches everything, and inverted entries apply only if there are no
+//! others and are joined by "or". In Sluice, an inverted entry always excludes. Lists whose meaning
+//! changes are reported.
 
-use super::Said;
-use super::shape::Texts;
+use super::Findings;
+use super::input::Texts;
 use crate::address::is_dns_name;
 use crate::located::{Located, Position};
 use crate::selector::{Glob, Part, ResourceName, Term, Terms, VerbName};
 
-/// The most entries that groups times resources may make: a policy on every kind of a large
-/// platform, a hundred times over.
+/// The most combinations of `apiGroups` and `resources` in one rule, far above any real policy.
 const PRODUCT_MAX: usize = 4096;
 
-pub(super) type Made<T> = Option<Located<Terms<T>>>;
+pub(super) type MatchList<T> = Option<Located<Terms<T>>>;
 
-/// The entries of a list, those that include and those that exclude.
+/// A list's entries, split into included and excluded ones.
 #[derive(Debug, Default)]
-struct Halves<'a> {
+struct SplitList<'a> {
     included: Vec<(&'a str, Position)>,
     excluded: Vec<(&'a str, Position)>,
     at: Position,
 }
 
-impl<'a> Halves<'a> {
+impl<'a> SplitList<'a> {
     fn of(list: &'a Located<Vec<Located<String>>>) -> Self {
-        let mut halves = Halves {
+        let mut halves = SplitList {
             at: list.at,
-            ..Halves::default()
+            ..SplitList::default()
         };
         for entry in list.iter() {
             match entry.strip_prefix('-') {
@@ -38,18 +38,18 @@ impl<'a> Halves<'a> {
         halves
     }
 
-    /// Whether an including entry takes all.
-    fn takes_all(&self) -> bool {
+    /// Whether `*` is included.
+    fn has_wildcard(&self) -> bool {
         self.included.iter().any(|(text, _)| *text == "*")
     }
 
-    /// Whether the list says nothing: all, and nothing left out.
+    /// Whether the list matches everything.
     fn is_anything(&self) -> bool {
-        self.excluded.is_empty() && (self.included.is_empty() || self.takes_all())
+        self.excluded.is_empty() && (self.included.is_empty() || self.has_wildcard())
     }
 
-    /// What inverted entries mean that they did not there.
-    fn tell(&self, field: &str, said: &mut Said<'_>) {
+    /// Reports where inverted entries behave differently from KubeGateway.
+    fn report_inverted(&self, field: &str, findings: &mut Findings<'_>) {
         let Some((_, at)) = self.excluded.first() else {
             return;
         };
@@ -67,41 +67,41 @@ impl<'a> Halves<'a> {
             return;
         };
         let message = format!("inverted entries of {field} exclude what they name");
-        said.differs(*at, message, why);
+        findings.differs(*at, message, why);
     }
 }
 
-/// Users, groups, names or paths. `None` for anything.
-pub(super) fn globs(field: &str, list: &Texts, said: &mut Said<'_>) -> Made<Glob> {
+/// Translates a list of users, groups, names or paths. `None` matches everything.
+pub(super) fn globs(field: &str, list: &Texts, findings: &mut Findings<'_>) -> MatchList<Glob> {
     let list = list.as_ref().filter(|list| !list.is_empty())?;
-    let halves = Halves::of(list);
-    halves.tell(field, said);
+    let halves = SplitList::of(list);
+    halves.report_inverted(field, findings);
     let has_stars = matches!(field, "users" | "nonResourceURLs");
     for (text, at) in halves.included.iter().chain(&halves.excluded) {
         if text.is_empty() && field != "resourceNames" {
             let message = format!("an empty entry of {field} matches nothing");
-            said.fault(*at, message, "remove it");
+            findings.fault(*at, message, "remove it");
         } else if text.starts_with('!') {
             let message = format!(
                 "`{text}` of {field} begins with a character that means exclusion in Sluice"
             );
-            said.fault(*at, message, "no Kubernetes name does; remove it");
+            findings.fault(*at, message, "no Kubernetes name does; remove it");
         }
         let stars = text.trim_end_matches(if has_stars { '*' } else { '\0' });
         if *text != "*" && stars.contains('*') {
             let message = format!("the star in `{text}` of {field} stands for any text");
-            said.differs(*at, message, "KubeGateway treats it literally");
+            findings.differs(*at, message, "KubeGateway treats it literally");
         }
     }
     if halves.is_anything() && field != "nonResourceURLs" {
         return None;
     }
     let mut terms = Vec::new();
-    let drops_star = halves.takes_all() && !halves.excluded.is_empty();
+    let drops_star = halves.has_wildcard() && !halves.excluded.is_empty();
     for (excludes, half) in [(false, &halves.included), (true, &halves.excluded)] {
         for (text, at) in half {
             if excludes || !drops_star {
-                terms.extend(term(excludes, text, *at, said));
+                terms.extend(term(excludes, text, *at, findings));
             }
         }
     }
@@ -112,7 +112,7 @@ fn term<T: std::str::FromStr<Err = String>>(
     excludes: bool,
     text: &str,
     at: Position,
-    said: &mut Said<'_>,
+    findings: &mut Findings<'_>,
 ) -> Option<Located<Term<T>>> {
     match text.parse() {
         Ok(pattern) => Some(Located {
@@ -121,7 +121,7 @@ fn term<T: std::str::FromStr<Err = String>>(
         }),
         Err(why) => {
             let (message, help) = why.split_once("; ").unwrap_or((&why, ""));
-            said.fault(at, message, help);
+            findings.fault(at, message, help);
             None
         }
     }
@@ -131,35 +131,35 @@ fn located<T>(value: Vec<T>, at: Position) -> Located<Vec<T>> {
     Located { value, at }
 }
 
-/// What verbs a rule has on one kind of request.
+/// A rule's verbs for either resource or non-resource requests.
 #[derive(Debug)]
 pub(super) enum Verbs {
-    /// Any.
+    /// All verbs.
     Any,
-    /// None that exists there.
+    /// None of the verbs applies to this kind of request.
     None,
-    /// These.
+    /// Only these verbs.
     Some(Located<Terms<VerbName>>),
 }
 
-/// All verbs of a rule, for what is a resource and what is not.
-pub(super) fn verbs(list: &Texts, rule: Position, said: &mut Said<'_>) -> [Verbs; 2] {
+/// A rule's verbs for resource requests and for non-resource requests.
+pub(super) fn verbs(list: &Texts, rule: Position, findings: &mut Findings<'_>) -> [Verbs; 2] {
     let Some(list) = list.as_ref().filter(|list| !list.is_empty()) else {
         let help = "list verbs, or \"*\" for all";
-        said.fault(rule, "a rule without verbs matches nothing", help);
+        findings.fault(rule, "a rule without verbs matches nothing", help);
         return [Verbs::None, Verbs::None];
     };
-    let halves = Halves::of(list);
-    halves.tell("verbs", said);
+    let halves = SplitList::of(list);
+    halves.report_inverted("verbs", findings);
     if halves.is_anything() {
         return [Verbs::Any, Verbs::Any];
     }
-    let drops_star = halves.takes_all();
+    let drops_star = halves.has_wildcard();
     let mut terms: Terms<VerbName> = Vec::new();
     for (excludes, half) in [(false, &halves.included), (true, &halves.excluded)] {
         for (text, at) in half {
             if excludes || !drops_star {
-                terms.extend(term(excludes, text, *at, said));
+                terms.extend(term(excludes, text, *at, findings));
             }
         }
     }
@@ -176,87 +176,87 @@ pub(super) fn verbs(list: &Texts, rule: Position, said: &mut Said<'_>) -> [Verbs
     })
 }
 
-/// Groups times resources. `None` when the rule is faulty.
+/// Combines `apiGroups` and `resources`. Returns `None` if the rule is invalid.
 pub(super) fn resources(
     groups: &Texts,
     resources: &Texts,
     rule: Position,
-    said: &mut Said<'_>,
-) -> Made<ResourceName> {
+    findings: &mut Findings<'_>,
+) -> MatchList<ResourceName> {
     let mut halves = Vec::new();
     for (field, list) in [("apiGroups", groups), ("resources", resources)] {
         let Some(list) = list.as_ref().filter(|list| !list.is_empty()) else {
             let message = format!("a rule on resources without {field} matches nothing");
-            said.fault(rule, message, &format!("list {field}, or \"*\" for all"));
+            findings.fault(rule, message, &format!("list {field}, or \"*\" for all"));
             continue;
         };
-        let half = Halves::of(list);
-        half.tell(field, said);
+        let half = SplitList::of(list);
+        half.report_inverted(field, findings);
         halves.push(half);
     }
-    let [groups, resources] = <[Halves<'_>; 2]>::try_from(halves).ok()?;
+    let [groups, resources] = <[SplitList<'_>; 2]>::try_from(halves).ok()?;
     let product = groups
         .included
         .len()
         .saturating_mul(resources.included.len());
     if product > PRODUCT_MAX {
         let message = format!("apiGroups times resources are more than {PRODUCT_MAX}");
-        said.fault(resources.at, message, "split it into several rules");
+        findings.fault(resources.at, message, "split it into several rules");
         return None;
     }
-    let mut terms = included(&groups, &resources, said);
+    let mut terms = included(&groups, &resources, findings);
     for (text, at) in &resources.excluded {
-        terms.extend(resource(true, text, &Part::Any, *at, said));
+        terms.extend(resource(true, text, &Part::Any, *at, findings));
     }
     for (text, at) in &groups.excluded {
-        let excluded = group(text, *at, said);
-        terms.extend(excluded.and_then(|it| resource(true, "*", &it, *at, said)));
+        let excluded = group(text, *at, findings);
+        terms.extend(excluded.and_then(|it| resource(true, "*", &it, *at, findings)));
     }
     Some(located(terms, resources.at))
 }
 
-/// Each group with each resource.
+/// Pairs each included group with each included resource.
 fn included(
-    groups: &Halves<'_>,
-    resources: &Halves<'_>,
-    said: &mut Said<'_>,
+    groups: &SplitList<'_>,
+    resources: &SplitList<'_>,
+    findings: &mut Findings<'_>,
 ) -> Terms<ResourceName> {
-    let wanted: Vec<Part> = if groups.included.is_empty() || groups.takes_all() {
+    let wanted: Vec<Part> = if groups.included.is_empty() || groups.has_wildcard() {
         vec![Part::Any]
     } else {
         let groups = groups.included.iter();
         groups
-            .filter_map(|(text, at)| group(text, *at, said))
+            .filter_map(|(text, at)| group(text, *at, findings))
             .collect()
     };
-    let takes_all = resources.takes_all() || resources.included.is_empty();
+    let has_wildcard = resources.has_wildcard() || resources.included.is_empty();
     let has_excluded = !(groups.excluded.is_empty() && resources.excluded.is_empty());
     let every = [("*", resources.at)];
-    let texts: &[(&str, Position)] = if takes_all {
+    let texts: &[(&str, Position)] = if has_wildcard {
         &every
     } else {
         &resources.included
     };
     let mut terms = Vec::new();
     for group in &wanted {
-        // Beside what is excluded, "all" need not be said.
-        if *group == Part::Any && takes_all && has_excluded {
+        // A list with only exclusions already matches everything else.
+        if *group == Part::Any && has_wildcard && has_excluded {
             continue;
         }
         for (text, at) in texts {
-            terms.extend(resource(false, text, group, *at, said));
+            terms.extend(resource(false, text, group, *at, findings));
         }
     }
     terms
 }
 
-fn group(text: &str, at: Position, said: &mut Said<'_>) -> Option<Part> {
+fn group(text: &str, at: Position, findings: &mut Findings<'_>) -> Option<Part> {
     if text.is_empty() || is_dns_name(text) {
         return Some(Part::Is(text.to_owned()));
     }
     let message = format!("`{text}` of apiGroups is not a valid group");
     let help = "write a group's name, \"\" for the core group or \"*\"";
-    said.fault(at, message, help);
+    findings.fault(at, message, help);
     None
 }
 
@@ -265,14 +265,14 @@ fn resource(
     text: &str,
     group: &Part,
     at: Position,
-    said: &mut Said<'_>,
+    findings: &mut Findings<'_>,
 ) -> Option<Located<Term<ResourceName>>> {
     if text.contains('.') {
         let message = format!("`{text}` of resources has a dot");
-        said.fault(at, message, "a group belongs in apiGroups");
+        findings.fault(at, message, "a group belongs in apiGroups");
         return None;
     }
-    let mut made: Located<Term<ResourceName>> = term(excludes, text, at, said)?;
-    made.value.pattern.group = group.clone();
-    Some(made)
+    let mut parsed: Located<Term<ResourceName>> = term(excludes, text, at, findings)?;
+    parsed.value.pattern.group = group.clone();
+    Some(parsed)
 }

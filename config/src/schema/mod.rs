@@ -147,13 +147,13 @@ fn set(schema: &mut Value, keyword: &str, value: Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::decode::Place;
+    use crate::decode::FileType;
 
     #[test]
     fn every_kind_that_loads_has_a_schema() {
-        for kind in [Place::Process, Place::Rules]
+        for kind in [FileType::Process, FileType::Rules]
             .into_iter()
-            .flat_map(Place::kinds)
+            .flat_map(FileType::kinds)
         {
             assert!(schema(kind).is_some(), "add {kind} to KINDS");
         }

@@ -1,4 +1,4 @@
-//! Who may come in: at least one way, and each of them whole.
+//! Validates a cluster's client authentication settings.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use crate::located::{Located, Position};
 
 use super::Report;
 
-/// Keys are fetched again each five minutes; one failure must not end them.
+/// Keys are refreshed every five minutes, and must survive one failed refresh.
 const KEYS_STALE_MIN: Duration = Duration::from_secs(600);
 
 pub(super) fn check(clients: &Located<Clients>, has_credentials: bool, report: &mut Report<'_>) {
@@ -52,8 +52,8 @@ pub(super) fn check(clients: &Located<Clients>, has_credentials: bool, report: &
     }
 }
 
-/// Headers that mean something else.
-const TAKEN: [&str; 11] = [
+/// Headers that have another meaning, and so cannot carry an identity.
+const RESERVED_HEADERS: [&str; 11] = [
     "authorization",
     "connection",
     "content-length",
@@ -87,7 +87,7 @@ pub(super) fn check_headers(headers: &RequestHeaders, at: Position, report: &mut
         .chain(extra_prefixes)
     {
         let is_token = !name.is_empty() && name.bytes().all(is_token_byte);
-        if !is_token || TAKEN.contains(&name.to_ascii_lowercase().as_str()) {
+        if !is_token || RESERVED_HEADERS.contains(&name.to_ascii_lowercase().as_str()) {
             let message = format!("`{}` is not a valid identity header", **name);
             report.fault(
                 name.at,
@@ -98,7 +98,7 @@ pub(super) fn check_headers(headers: &RequestHeaders, at: Position, report: &mut
     }
 }
 
-/// What names of headers are made of.
+/// Whether `byte` is valid in a header name.
 fn is_token_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte)
 }

@@ -1,4 +1,4 @@
-//! Clusters, each by itself and all together.
+//! Validates clusters, individually and against each other.
 
 use std::collections::HashMap;
 
@@ -248,7 +248,7 @@ fn check_times(spec: &ClusterSpec, report: &mut Report<'_>) {
     }
 }
 
-/// Names, hosts and the default, over all clusters.
+/// Checks that names, hosts and the default are unique across clusters.
 pub(super) fn check_all(clusters: &[Sourced<UpstreamCluster>], faults: &mut Vec<Diagnostic>) {
     let mut names: HashMap<&str, &Sourced<UpstreamCluster>> = HashMap::new();
     let mut hosts: HashMap<&str, &Sourced<UpstreamCluster>> = HashMap::new();
@@ -283,7 +283,7 @@ pub(super) fn check_all(clusters: &[Sourced<UpstreamCluster>], faults: &mut Vec<
     }
 }
 
-/// Where the first of two stands.
+/// The help text that points at the first of two duplicates.
 pub(super) fn first_at<T, V>(object: &Sourced<T>, value: &Located<V>) -> String {
     format!(
         "the first is at {}:{}:{}",

@@ -1,7 +1,7 @@
-//! Faults that decoding cannot see: contradictions within an object and between objects.
+//! Validation after decoding: contradictions within and between objects.
 //!
-//! Everything is looked at, so that one run lists all there is to mend. Says nothing on whether
-//! files can be read; the loader does.
+//! All checks run, so that one pass reports every error. The loader checks that referenced files
+//! exist.
 
 mod admin;
 mod cache;
@@ -28,10 +28,10 @@ use crate::located::{Located, Position};
 use crate::process::GatewayConfig;
 use crate::units::TimeSpan;
 
-/// The name under which rules know the API served from the metastore; no cluster may bear it.
+/// The reserved cluster name of the embedded API server.
 pub const LOCAL_CLUSTER: &str = "local";
 
-/// Where faults of one file go.
+/// Collects the errors of one file.
 pub(super) struct Report<'a> {
     source: &'a Source,
     faults: &'a mut Vec<Diagnostic>,
@@ -58,13 +58,13 @@ impl<'a> Report<'a> {
     }
 }
 
-/// Checks the process file by itself.
+/// Validates the configuration file alone.
 pub(crate) fn process(config: &GatewayConfig, source: &Source, faults: &mut Vec<Diagnostic>) {
     process::check(config, &mut Report::new(source, faults));
 }
 
-/// Checks a rules folder by itself. With `is_whole` every object of it was decoded, so that a name
-/// that is not found is a fault.
+/// Validates the rules alone. `is_whole` means that every object was decoded, so an unknown name is
+/// an error.
 pub(crate) fn rules(rules: &RuleSet, is_whole: bool, faults: &mut Vec<Diagnostic>) {
     for cluster in &rules.clusters {
         cluster::check(cluster, &mut Report::new(&cluster.source, faults));
@@ -81,7 +81,7 @@ pub(crate) fn rules(rules: &RuleSet, is_whole: bool, faults: &mut Vec<Diagnostic
     recycle_bin::check_all(rules, is_whole, faults);
 }
 
-/// Checks what only shows with both at hand.
+/// Validates the rules against the configuration file.
 pub(crate) fn together(
     process: &Sourced<GatewayConfig>,
     rules: &RuleSet,
@@ -136,7 +136,7 @@ pub(crate) fn together(
     }
 }
 
-/// Whether `name` can be an object's.
+/// Checks that `name` is a valid object name.
 fn check_name(name: &Located<String>, report: &mut Report<'_>) {
     let is_lower = !name.bytes().any(|byte| byte.is_ascii_uppercase());
     if !is_lower || !crate::address::is_dns_name(name) {

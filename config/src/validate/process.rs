@@ -1,4 +1,4 @@
-//! The process file by itself.
+//! Validates the configuration file.
 
 use std::time::Duration;
 

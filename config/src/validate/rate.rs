@@ -1,4 +1,4 @@
-//! Limits, each by itself and all together; what hides what is in the module beside this one.
+//! Validates rate rules. The `shadow` module finds unreachable ones.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -36,7 +36,7 @@ pub(super) fn check(rates: &RateRules, report: &mut Report<'_>) {
             );
         }
         check_limits(rule, report);
-        check_sending(rule, report);
+        check_send_to(rule, report);
         check_match(&rule.matches, rule, report);
     }
     check_shares(rules, report);
@@ -92,7 +92,7 @@ fn check_limits(rule: &RateRule, report: &mut Report<'_>) {
     check_queues(rule, report);
 }
 
-/// For a process that has nobody to count with.
+/// Rejects global rates, for a gateway without `globalLimits`.
 pub(super) fn check_none_global(rates: &RateRules, report: &mut Report<'_>) {
     for rule in rates.spec.rules.iter() {
         if let Some(rate) = rule.rate.as_ref().filter(|rate| *rate.global) {
@@ -106,14 +106,14 @@ pub(super) fn check_none_global(rates: &RateRules, report: &mut Report<'_>) {
     }
 }
 
-/// The longest that a request may be kept waiting: clients give up after about as much.
+/// The longest wait in a queue. Clients time out after about as long.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// The most requests that may wait for one limit: each is held with its head, so that these are some
-/// tens of megabytes.
+/// The longest queue. Waiting requests keep their headers in memory, a few dozen megabytes in
+/// total.
 const QUEUE_MAX: u32 = 10_000;
 
-/// Whether what may wait is short, few and soon done.
+/// Checks a queue's mode, length and wait.
 fn check_queues(rule: &RateRule, report: &mut Report<'_>) {
     let Some(queue) = rule.in_flight.as_ref().and_then(|it| it.queue.as_ref()) else {
         return;
@@ -147,7 +147,7 @@ pub(super) fn check_wait(field: &str, wait: &Located<TimeSpan>, report: &mut Rep
 /// Each rejection repeats the message, and clients log it.
 const MESSAGE_BYTES_MAX: usize = 500;
 
-fn check_sending(rule: &RateRule, report: &mut Report<'_>) {
+fn check_send_to(rule: &RateRule, report: &mut Report<'_>) {
     let name = &rule.name;
     if !rule.send_to.is_empty() && rule.mode == Mode::Observe {
         let message = format!(
@@ -171,7 +171,7 @@ fn check_sending(rule: &RateRule, report: &mut Report<'_>) {
     }
 }
 
-/// Whether every cluster that a rule holds for has the subsets it sends to.
+/// Checks that every cluster that a rule applies to has the subsets that it routes to.
 fn check_subsets(rates: &Sourced<RateRules>, rules: &RuleSet, report: &mut Report<'_>) {
     let cluster = &rates.spec.cluster;
     let sends = rates.spec.rules.iter().flat_map(|rule| rule.send_to.iter());
@@ -182,10 +182,10 @@ fn check_subsets(rates: &Sourced<RateRules>, rules: &RuleSet, report: &mut Repor
             report.fault(subset.at, message, "remove it");
             continue;
         }
-        let held = rules.clusters.iter().filter(|it| {
+        let targets = rules.clusters.iter().filter(|it| {
             matches!(cluster.as_str(), "*") || it.metadata.name.as_str() == cluster.as_str()
         });
-        for it in held {
+        for it in targets {
             let mut names = it.spec.subsets.iter().map(|it| it.name.as_str());
             if names.any(|name| name == subset.as_str()) {
                 continue;
@@ -202,7 +202,7 @@ fn check_subsets(rates: &Sourced<RateRules>, rules: &RuleSet, report: &mut Repor
     }
 }
 
-/// Whether a refusal stands alone, and a shared limit is one.
+/// Checks `refuse`, `message` and `share` against the rule's limits.
 fn check_refusal(rule: &RateRule, has_limit: bool, report: &mut Report<'_>) {
     let name = &*rule.name;
     if let Some(refuse) = &rule.refuse
@@ -229,7 +229,7 @@ fn check_refusal(rule: &RateRule, has_limit: bool, report: &mut Report<'_>) {
     }
 }
 
-/// Whether rules that count together have the same limits.
+/// Checks that rules with the same `share` have equal limits.
 fn check_shares(rules: &[RateRule], report: &mut Report<'_>) {
     let mut first: HashMap<&str, &RateRule> = HashMap::new();
     for rule in rules {
@@ -264,7 +264,7 @@ fn check_key(key: &Located<Vec<KeyField>>, report: &mut Report<'_>) {
     }
 }
 
-/// Whether any request can match.
+/// Checks that some request can match.
 fn check_match(matches: &Match, rule: &RateRule, report: &mut Report<'_>) {
     let Match {
         users,
@@ -322,7 +322,8 @@ fn check_match(matches: &Match, rule: &RateRule, report: &mut Report<'_>) {
             }
         }
     }
-    // Without `resources`, paths alone are meant, and those have neither namespace nor name.
+    // Without `resources`, the rule matches only non-resource paths, which have no namespace or
+    // name.
     let is_paths_only = non_resource_paths.is_some() && resources.is_none();
     for (field, list) in [("namespaces", namespaces), ("names", names)] {
         if let (Some(list), true) = (list, is_paths_only)
@@ -344,7 +345,7 @@ fn check_match(matches: &Match, rule: &RateRule, report: &mut Report<'_>) {
     }
 }
 
-/// Whether a rule that is about one kind of request has a verb of that kind.
+/// Checks that a rule for only resources, or only paths, includes a verb that they can have.
 fn check_verbs(
     verbs: &Located<Terms<VerbName>>,
     rule: &RateRule,
@@ -369,7 +370,7 @@ fn check_verbs(
     report.fault(verbs.at, message, "the verbs are those of RBAC");
 }
 
-/// Whether a list selects anything.
+/// Checks that a list can match something.
 pub(super) fn check_list<T: Covers + std::fmt::Display>(
     field: &str,
     list: Option<&Located<Terms<T>>>,
@@ -402,7 +403,7 @@ pub(super) fn check_list<T: Covers + std::fmt::Display>(
     }
 }
 
-/// Names and references over all objects.
+/// Checks that names are unique and references resolve, across all objects.
 pub(super) fn check_all(rules: &RuleSet, is_whole: bool, faults: &mut Vec<Diagnostic>) {
     let mut names = HashMap::new();
     let clusters: Vec<&str> = rules

@@ -1,11 +1,11 @@
-//! Rules that no request reaches, since an earlier one takes all that they would match.
+//! Finds shadowed rules, which never match because an earlier enforced rule matches all their
+//! requests.
 //!
-//! Certain cases only: where it takes more than comparing entries to know, a rule is let be. Only a
-//! rule that enforces hides others.
+//! Only cases that are certain from comparing list entries are reported.
 //!
-//! Files may hold very many rules, one for each of as many users or namespaces. So a rule is compared
-//! with those before it that can hide it by how their entries of one such list begin, and with those
-//! that have no such list; of the latter there are few, as there are few resources and verbs.
+//! There can be thousands of rules, such as one per user or namespace, so comparing all pairs is
+//! too slow. Earlier rules are indexed by the literal prefixes in one such list. A rule is compared
+//! only with those whose prefix fits, and with the few that have no such list.
 
 use std::collections::HashMap;
 
@@ -18,19 +18,19 @@ use crate::selector::{Covers, Glob, ResourceName, Terms};
 use super::Report;
 
 pub(super) fn check(all: &[Sourced<RateRules>], faults: &mut Vec<Diagnostic>) {
-    let mut earlier = Earlier::default();
+    let mut earlier = RuleIndex::default();
     for rates in all {
         for rule in rates.spec.rules.iter() {
-            let hider = earlier.hiding(rates, rule);
-            if let (Some((owner, hider)), true) = (hider, rule.mode != Mode::Off) {
+            let shadowing = earlier.find_shadowing(rates, rule);
+            if let (Some((owner, shadowing)), true) = (shadowing, rule.mode != Mode::Off) {
                 let message = format!(
                     "rule `{}` can never match: `{}` of `{}` matches all its requests first",
-                    *rule.name, *hider.name, *owner.metadata.name
+                    *rule.name, *shadowing.name, *owner.metadata.name
                 );
                 let help = format!(
                     "put it before {}:{}, or make that one narrower",
                     owner.file().display(),
-                    hider.name.at.line
+                    shadowing.name.at.line
                 );
                 Report::new(&rates.source, faults).fault(rule.name.at, message, &help);
             }
@@ -43,20 +43,21 @@ pub(super) fn check(all: &[Sourced<RateRules>], faults: &mut Vec<Diagnostic>) {
 
 type Owned<'a> = (&'a Sourced<RateRules>, &'a RateRule);
 
-/// Lists by which rules are told apart in great number.
+/// The number of lists that can have many distinct values.
 const INDEXED: usize = 5;
 
-/// The rules so far that may hide others, found by what a rule hidden by them looks like.
+/// The earlier enforced rules, indexed for finding those that could shadow a new one.
 #[derive(Default)]
-struct Earlier<'a> {
+struct RuleIndex<'a> {
     rules: Vec<Owned<'a>>,
-    /// By a list of [`indexed`], and how one of its entries begins up to the first star.
-    by_beginning: [HashMap<&'a str, Vec<usize>>; INDEXED],
-    /// Those with none of these lists.
+    /// For each list of [`indexed`], rule numbers by the part of an entry before its first star.
+    by_prefix: [HashMap<&'a str, Vec<usize>>; INDEXED],
+    /// The rules that include nothing in any of those lists.
     others: Vec<usize>,
 }
 
-/// The lists. What a rule with an entry there hides has an entry that it covers.
+/// The indexed lists. A rule with an entry in one can shadow only rules whose entry there it
+/// covers.
 fn indexed(matches: &Match) -> [&List<Glob>; INDEXED] {
     let Match {
         users,
@@ -73,7 +74,7 @@ fn indexed(matches: &Match) -> [&List<Glob>; INDEXED] {
     [users, namespaces, names, groups, user_agents]
 }
 
-/// What a list includes.
+/// A list's including entries.
 fn included(list: &List<Glob>) -> impl Iterator<Item = &str> {
     let terms = list.iter().flat_map(|list| list.iter());
     terms
@@ -81,51 +82,50 @@ fn included(list: &List<Glob>) -> impl Iterator<Item = &str> {
         .map(|term| term.pattern.as_str())
 }
 
-impl<'a> Earlier<'a> {
+impl<'a> RuleIndex<'a> {
     fn add(&mut self, rates: &'a Sourced<RateRules>, rule: &'a RateRule) {
         let number = self.rules.len();
         self.rules.push((rates, rule));
-        let lists = indexed(&rule.matches)
-            .into_iter()
-            .zip(&mut self.by_beginning);
-        for (list, by_beginning) in lists {
-            let mut is_there = false;
+        let lists = indexed(&rule.matches).into_iter().zip(&mut self.by_prefix);
+        for (list, by_prefix) in lists {
+            let mut is_indexed = false;
             for pattern in included(list) {
-                let beginning = pattern.split('*').next().unwrap_or_default();
-                by_beginning.entry(beginning).or_default().push(number);
-                is_there = true;
+                let prefix = pattern.split('*').next().unwrap_or_default();
+                by_prefix.entry(prefix).or_default().push(number);
+                is_indexed = true;
             }
-            if is_there {
+            // One list is enough, because a shadowing rule must cover all of its lists.
+            if is_indexed {
                 return;
             }
         }
         self.others.push(number);
     }
 
-    /// The first rule that takes everything that `rule` would match.
-    fn hiding(&self, rates: &Sourced<RateRules>, rule: &RateRule) -> Option<Owned<'a>> {
+    /// The first earlier rule that matches every request that `rule` does.
+    fn find_shadowing(&self, rates: &Sourced<RateRules>, rule: &RateRule) -> Option<Owned<'a>> {
         let mut candidates = self.others.clone();
-        let lists = indexed(&rule.matches).into_iter().zip(&self.by_beginning);
-        for (list, by_beginning) in lists {
-            // All that is included has to be covered, and so the first of it.
+        let lists = indexed(&rule.matches).into_iter().zip(&self.by_prefix);
+        for (list, by_prefix) in lists {
+            // Every included entry must be covered, so looking up the first is enough.
             let Some(pattern) = included(list).next() else {
                 continue;
             };
             let ends = pattern.char_indices().map(|(at, _)| at);
             for end in ends.chain([pattern.len()]) {
-                let beginning = pattern.get(..end).unwrap_or_default();
-                candidates.extend(by_beginning.get(beginning).into_iter().flatten());
+                let prefix = pattern.get(..end).unwrap_or_default();
+                candidates.extend(by_prefix.get(prefix).into_iter().flatten());
             }
         }
         candidates.sort_unstable();
         candidates.dedup();
         let mut candidates = candidates.into_iter().filter_map(|at| self.rules.get(at));
-        let hider = candidates.find(|(owner, candidate)| {
+        let shadowing = candidates.find(|(owner, candidate)| {
             let cluster = owner.spec.cluster.as_str();
             (cluster == "*" || cluster == rates.spec.cluster.as_str())
                 && covers(&candidate.matches, &rule.matches)
         });
-        hider.copied()
+        shadowing.copied()
     }
 }
 
@@ -156,8 +156,8 @@ pub(crate) fn covers(wide: &Match, narrow: &Match) -> bool {
 
 type List<T> = Option<Located<Terms<T>>>;
 
-/// Resources and paths: with neither list a rule is about both kinds of requests, with one of them
-/// about that kind only.
+/// Compares resources and paths. A rule with neither list matches both kinds of request, and a rule
+/// with one list only that kind.
 fn targets_cover((resources, paths): (&List<ResourceName>, &List<Glob>), narrow: &Match) -> bool {
     if resources.is_none() && paths.is_none() {
         return true;
@@ -189,7 +189,7 @@ fn list_covers<T: Covers>(wide: &List<T>, narrow: &List<T>, values: Values) -> b
                     .iter()
                     .any(|wide| wide.pattern.covers(&term.pattern))
             }));
-    // What the wide list leaves out must be left out by the narrow one too, or not be in it at all.
+    // Whatever the wide list excludes, the narrow one must exclude too, or never include.
     let none_out = wide_out.iter().all(|out| {
         let is_left_out = narrow_out
             .iter()
@@ -210,9 +210,9 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::decode::{Object, Place, Source, objects};
+    use crate::decode::{FileType, Object, Source, objects};
 
-    /// Rules out of few words, so that many hide others.
+    /// Generates rules from a small vocabulary, so that many shadow each other.
     fn rules(count: usize, seed: u64) -> Sourced<RateRules> {
         const LISTS: [(&str, &[&str]); 6] = [
             ("users", &["a", "ab", "a*", "*b", "-a", "-*b", "*"]),
@@ -250,7 +250,7 @@ mod tests {
         let file = Path::new("r.yaml").to_owned();
         let source = Arc::new(Source { file, text });
         let mut faults = Vec::new();
-        let mut found = objects(&source, Place::Rules, &mut faults);
+        let mut found = objects(&source, FileType::Rules, &mut faults);
         assert!(faults.is_empty(), "{faults:?}");
         let Some(Object::Rates(value)) = found.pop() else {
             panic!("no rules");
@@ -262,21 +262,28 @@ mod tests {
     }
 
     #[test]
-    fn who_hides_whom_is_what_comparing_all_says() {
-        let mut hidden = 0;
+    fn index_agrees_with_comparing_all_pairs() {
+        let mut shadowed = 0;
         for seed in 0..20 {
             let rates = rules(100, seed);
-            let mut earlier = Earlier::default();
+            let mut earlier = RuleIndex::default();
             for (number, rule) in rates.spec.rules.iter().enumerate() {
                 let naive = rates.spec.rules[..number]
                     .iter()
                     .find(|candidate| covers(&candidate.matches, &rule.matches));
-                let found = earlier.hiding(&rates, rule).map(|(_, hider)| &hider.name);
-                assert_eq!(found, naive.map(|hider| &hider.name), "{:?}", rule.matches);
-                hidden += usize::from(found.is_some());
+                let found = earlier
+                    .find_shadowing(&rates, rule)
+                    .map(|(_, shadowing)| &shadowing.name);
+                assert_eq!(
+                    found,
+                    naive.map(|shadowing| &shadowing.name),
+                    "{:?}",
+                    rule.matches
+                );
+                shadowed += usize::from(found.is_some());
                 earlier.add(&rates, rule);
             }
         }
-        assert!(hidden > 100 && hidden < 1_990, "{hidden}");
+        assert!(shadowed > 100 && shadowed < 1_990, "{shadowed}");
     }
 }

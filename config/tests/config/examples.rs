@@ -1,4 +1,4 @@
-//! The examples load, without one word of complaint.
+//! The example configurations load without errors.
 
 #![expect(clippy::unwrap_used, reason = "tests fail loudly")]
 
@@ -7,7 +7,7 @@ use std::path::Path;
 
 use sluice_config::{KeyField, load};
 
-/// Copies an example and makes the certificate files that it names, which are nobody's to publish.
+/// Copies an example, and creates empty stand-ins for its certificate files.
 fn prepare(example: &str) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     copy(
@@ -70,7 +70,7 @@ fn every_example_loads() {
 }
 
 #[test]
-fn front_example_says_what_it_says() {
+fn front_example_has_the_expected_values() {
     let dir = prepare("front");
     let loaded = load(&dir.path().join("gateway.yaml")).unwrap();
     let names: Vec<&str> = loaded
@@ -97,7 +97,7 @@ fn front_example_says_what_it_says() {
     );
     let ca = prod.spec.tls.as_ref().unwrap().ca_file.as_path();
     assert!(ca.is_absolute() && ca.ends_with("tls/prod-ca.crt"));
-    // Files by name, documents as written.
+    // Files are ordered by name, and documents by position.
     let names: Vec<&str> = loaded
         .rules
         .rates

@@ -1,5 +1,5 @@
-//! KubeGateway's `UpstreamCluster` is read as it is, means what its native form means, and every
-//! value that has no counterpart is named with its place.
+//! KubeGateway's `UpstreamCluster` loads unchanged and equals its native translation. Unsupported
+//! values are reported with their position.
 
 #![expect(clippy::unwrap_used, reason = "tests fail loudly")]
 
@@ -8,7 +8,7 @@ use std::path::Path;
 
 use sluice_config::{Located, RateRule, RateRules, RuleSet, Term, import, load_rules};
 
-/// Its documented shape: every field once, most of them twice.
+/// An object that uses every documented field.
 const FULL: &str = r#"
 apiVersion: proxy.kubegateway.io/v1alpha1
 kind: UpstreamCluster
@@ -152,7 +152,7 @@ fn folder(text: &str) -> tempfile::TempDir {
     dir
 }
 
-/// What is printed of an object, without the comments, which are given apart.
+/// Imports an object, and returns the YAML and its comments separately.
 fn printed(text: &str) -> (String, Vec<String>) {
     let dir = folder(text);
     let imported = import(&[&dir.path().join("c.yaml")], Path::new("keys")).unwrap();
@@ -174,8 +174,8 @@ fn terms<T: std::fmt::Display>(list: &Option<Located<Vec<Located<Term<T>>>>>) ->
     list.map(entry).collect::<Vec<_>>().join(" ")
 }
 
-/// Everything that a rule says.
-fn said(rule: &RateRule) -> String {
+/// Formats all of a rule's fields, for comparison.
+fn summary(rule: &RateRule) -> String {
     let matches = &rule.matches;
     let sends = rule.send_to.iter().map(|it| it.subset.value.clone());
     format!(
@@ -197,8 +197,8 @@ fn said(rule: &RateRule) -> String {
     )
 }
 
-fn all_said(rates: &RateRules) -> Vec<String> {
-    rates.spec.rules.iter().map(said).collect()
+fn summaries(rates: &RateRules) -> Vec<String> {
+    rates.spec.rules.iter().map(summary).collect()
 }
 
 #[test]
@@ -220,13 +220,13 @@ fn every_field_has_its_native_form_and_every_difference_its_reason() {
         (60, "logging.mode is ignored"),
     ] {
         let wanted = format!("# - line {line}: {what}");
-        let is_told = comments.iter().any(|comment| comment.starts_with(&wanted));
-        assert!(is_told, "{wanted}\nin\n{}", comments.join("\n"));
+        let is_reported = comments.iter().any(|comment| comment.starts_with(&wanted));
+        assert!(is_reported, "{wanted}\nin\n{}", comments.join("\n"));
     }
 }
 
 #[test]
-fn what_is_printed_loads_and_says_what_the_object_says() {
+fn imported_yaml_loads_to_the_same_rules() {
     let read = folder(FULL);
     let read = rules_of(&read);
     let (native, _) = printed(FULL);
@@ -250,17 +250,17 @@ fn what_is_printed_loads_and_says_what_the_object_says() {
     let expected = expected.map(|(what, text)| (format!("c1.example-{what}"), text.to_owned()));
     assert_eq!(contents, expected);
     let wrote = rules_of(&wrote);
-    assert_eq!(all_said(&read.rates[0]), all_said(&wrote.rates[0]));
+    assert_eq!(summaries(&read.rates[0]), summaries(&wrote.rates[0]));
     let hosts = |set: &RuleSet| format!("{:?}", set.clusters[0].spec.hosts.len());
     assert_eq!(hosts(&read), hosts(&wrote));
     assert!(!read.differences.is_empty() && wrote.differences.is_empty());
-    // The keys of the object stand for files, and no message may show them.
+    // Embedded keys act as files, and are named by position so that no message shows them.
     let ca = &read.clusters[0].spec.tls.as_ref().unwrap().ca_file;
     assert_eq!(ca.as_inline().map(|it| &**it), Some(&b"ca"[..]));
     assert!(ca.as_path().ends_with("c.yaml:18:13"), "{ca:?}");
 }
 
-/// The smallest object, with its policies' rules.
+/// A minimal object with the given policies.
 fn object(rules: &str) -> String {
     format!(
         "apiVersion: proxy.kubegateway.io/v1alpha1\nkind: UpstreamCluster\n\
@@ -280,9 +280,9 @@ fn one(rule: &str) -> String {
 const ALL: &str = "{ verbs: [\"*\"], apiGroups: [\"*\"], resources: [\"*\"] }";
 
 #[test]
-fn lists_are_read_as_they_are_meant() {
+fn inverted_entries_exclude() {
     for (rule, expected) in [
-        // Its own reading of the first two is "everything".
+        // KubeGateway treats the first two as matching everything.
         (
             "{ verbs: ['*'], apiGroups: ['*'], resources: ['-pods', '-secrets'] }",
             "resources=-pods -secrets",
@@ -329,7 +329,7 @@ fn lists_are_read_as_they_are_meant() {
         ),
     ] {
         let dir = folder(&one(rule));
-        let rules = all_said(&rules_of(&dir).rates[0]);
+        let rules = summaries(&rules_of(&dir).rates[0]);
         assert!(rules[0].contains(expected), "{rule}: {rules:?}");
     }
 }
@@ -341,7 +341,7 @@ fn one_rule_becomes_several_where_it_must() {
         let rules = rules.rates[0].spec.rules.iter();
         rules.map(|rule| rule.name.value.clone()).collect()
     };
-    // Anybody but x, and one account whatever its name.
+    // All users except service accounts, plus one service account.
     let text = one(
         "{ verbs: ['*'], apiGroups: ['*'], resources: ['*'], users: ['-system:serviceaccount:*'], \
          serviceAccounts: [{ namespace: a, name: b }] }",
@@ -351,7 +351,7 @@ fn one_rule_becomes_several_where_it_must() {
         names(&text),
         [rule, "policy-1-rule-1-accounts", "no-policy"]
     );
-    // Nothing but paths has the verb, and what an earlier rule takes is left out.
+    // `head` applies only to paths, and shadowed rules are omitted.
     let text = one("{ verbs: [head], apiGroups: ['*'], resources: ['*'], nonResourceURLs: [/x] }");
     assert_eq!(names(&text), ["policy-1-rule-1-paths", "no-policy"]);
     let text = object(&format!("  - rules: [{ALL}]\n  - rules: [{ALL}]\n"));
@@ -377,7 +377,7 @@ fn denying_all_is_a_rule_and_ends_with_the_annotation() {
         let with = format!("name: c1.example, annotations: {{ {text} }} }}");
         let object = one(ALL).replace("name: c1.example }", &with);
         let rules = rules_of(&folder(&object));
-        said(&rules.rates[0].spec.rules[0])
+        summary(&rules.rates[0].spec.rules[0])
     };
     let key = "proxy.kubegateway.io/feature-gates";
     let denied = gates(&format!("{key}: DenyAllRequests=true"));
@@ -573,12 +573,12 @@ fn unsupported_field_is_an_error_with_its_location() {
     ] {
         let dir = folder(&text);
         let prefix = format!("{}/c.yaml:", dir.path().display());
-        let said = match load_rules(dir.path()) {
+        let summary = match load_rules(dir.path()) {
             Ok(_) => "accepted".to_owned(),
             Err(faults) => faults.to_string().replace(&prefix, ""),
         };
-        if said != expected {
-            wrong += &format!("{text}\nsaid   {said}\nwanted {expected}\n\n");
+        if summary != expected {
+            wrong += &format!("{text}\nsaid   {summary}\nwanted {expected}\n\n");
         }
     }
     assert!(wrong.is_empty(), "{wrong}");

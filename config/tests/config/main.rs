@@ -2,8 +2,8 @@
 
 mod cache;
 mod docs;
+mod errors;
 mod examples;
-mod faults;
 mod guards;
 mod kubegateway;
 mod kubernetes_forms;

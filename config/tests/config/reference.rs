@@ -1,7 +1,7 @@
-//! The reference lists the keys that the types have, and no others.
+//! `REFERENCE.md` lists exactly the keys that the types have.
 //!
-//! The keys are had by decoding each kind from a decoder that answers every question with something
-//! acceptable and writes down which fields it was asked for.
+//! The keys are found by deserializing each kind from a fake decoder, which returns a valid value
+//! for every field and records the field names.
 
 #![expect(clippy::unwrap_used, reason = "tests fail loudly")]
 
@@ -37,7 +37,7 @@ impl Tracer<'_> {
     }
 }
 
-/// What a scalar says it would like to be.
+/// A valid value for a scalar, taken from what its visitor expects.
 fn acceptable(visitor: &dyn Expected) -> String {
     let wish = visitor.to_string();
     let example = wish
@@ -160,7 +160,7 @@ impl<'de> SeqAccess<'de> for One<'_> {
     }
 }
 
-/// Plays the YAML decoder's way of handing on a value with its place.
+/// Imitates how the YAML decoder passes a value with its position.
 struct Spanned<'a>(Tracer<'a>);
 
 impl<'de> Deserializer<'de> for Spanned<'_> {

@@ -1,4 +1,4 @@
-//! What is wrong is said with place, value and advice, and all of it at once.
+//! Invalid configuration is reported with its position, value and advice, and all errors at once.
 
 #![expect(clippy::unwrap_used, reason = "tests fail loudly")]
 
@@ -6,7 +6,7 @@ use std::fs;
 
 use sluice_config::{Diagnostics, load, load_process, load_rules};
 
-/// Faults as `file:line:column: message (help)`, without the folder.
+/// Formats errors as `file:line:column: message (help)`, without the directory.
 fn lines(faults: &Diagnostics, dir: &std::path::Path) -> Vec<String> {
     let prefix = format!("{}/", dir.display());
     faults
@@ -18,7 +18,7 @@ fn lines(faults: &Diagnostics, dir: &std::path::Path) -> Vec<String> {
         .collect()
 }
 
-/// A folder with files; `tls/` holds what the snippets name.
+/// A directory with these files, and with the `tls/` files that the snippets name.
 fn folder(files: &[(&str, &str)]) -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
     fs::create_dir(dir.path().join("tls")).unwrap();
@@ -51,7 +51,7 @@ fn check_process(text: &str, expected: &[&str]) {
 
 /// An editor that writes in place leaves the file empty for a moment.
 #[test]
-fn a_file_that_was_emptied_ends_no_rules() {
+fn empty_rule_file_is_an_error() {
     for text in ["", "\n", " \n\t\n", "\u{feff}", "\u{feff}\n"] {
         check_rules(
             text,
@@ -119,7 +119,7 @@ listen:
   tls: { certFile: tls/a.crt, keyFile: tls/a.key }
 ";
 
-/// The cluster with one piece of its text changed.
+/// `CLUSTER` with one substring replaced.
 fn cluster(from: &str, to: &str) -> String {
     assert!(CLUSTER.contains(from), "{from}");
     CLUSTER.replacen(from, to, 1)
@@ -134,14 +134,14 @@ fn two(first: &str, second: &str) -> String {
 }
 
 #[test]
-fn sound_snippets_have_no_fault() {
+fn valid_snippets_load() {
     check_rules(CLUSTER, &[]);
     check_rules(&rates("  - { name: a, rate: { perSecond: 1 } }\n"), &[]);
     check_process(PROCESS, &[]);
 }
 
 #[test]
-fn decoding_faults_have_place_value_and_advice() {
+fn decoding_errors_have_position_value_and_advice() {
     for (text, expected) in [
         (
             cluster("hosts:", "host:"),
@@ -304,7 +304,7 @@ fn decoding_faults_have_place_value_and_advice() {
 }
 
 #[test]
-fn clusters_that_cannot_work_are_faults() {
+fn invalid_clusters_are_rejected() {
     for (text, expected) in [
         (
             cluster(
@@ -483,7 +483,7 @@ fn clusters_that_cannot_work_are_faults() {
 }
 
 #[test]
-fn clusters_that_cannot_stand_together_are_faults() {
+fn conflicting_clusters_are_rejected() {
     for (text, expected) in [
         (
             two(CLUSTER, CLUSTER),
@@ -512,7 +512,7 @@ fn clusters_that_cannot_stand_together_are_faults() {
 }
 
 #[test]
-fn rules_that_cannot_work_are_faults() {
+fn invalid_rules_are_rejected() {
     for (text, expected) in [
         (
             rates(
@@ -732,7 +732,7 @@ fn rules_that_cannot_work_are_faults() {
 }
 
 #[test]
-fn process_files_that_cannot_work_are_faults() {
+fn invalid_configuration_files_are_rejected() {
     for (more, expected) in [
         (
             "api: { default: true }\n",
@@ -900,9 +900,9 @@ fn process_files_that_cannot_work_are_faults() {
     );
 }
 
-/// One fault a document, and every document's.
+/// Decoding stops at a document's first error, but continues with the other documents.
 #[test]
-fn every_document_of_every_file_is_heard() {
+fn errors_are_reported_for_every_document() {
     let dir = folder(&[
         (
             "b.yml",
@@ -988,10 +988,10 @@ fn process_and_rules_are_checked_together() {
     }
 }
 
-/// Two rules in a row: is the second hidden by the first?
+/// Each case is two consecutive rules, and whether the first shadows the second.
 #[test]
-fn hidden_rules_are_faults_and_only_those() {
-    for (first, second, is_hidden) in [
+fn only_shadowed_rules_are_rejected() {
+    for (first, second, is_shadowed) in [
         ("", "", true),
         ("", "users: [a]", true),
         ("users: [a]", "", false),
@@ -1051,13 +1051,13 @@ fn hidden_rules_are_faults_and_only_those() {
         };
         let text = rates(&(rule("one", first) + &rule("two", second)));
         let fault = "r.yaml:8:13: rule `two` can never match: `one` of `r` matches all its requests first (put it before r.yaml:7, or make that one narrower)";
-        let expected: &[&str] = if is_hidden { &[fault] } else { &[] };
+        let expected: &[&str] = if is_shadowed { &[fault] } else { &[] };
         check_rules(&text, expected);
     }
 }
 
 #[test]
-fn only_rules_that_enforce_on_the_same_cluster_hide() {
+fn only_enforced_rules_on_the_same_cluster_shadow() {
     let other = |name: &str| {
         cluster("name: prod", &format!("name: {name}"))
             .replace("prod.example", &format!("{name}.example"))
@@ -1069,7 +1069,7 @@ fn only_rules_that_enforce_on_the_same_cluster_hide() {
         .replace("name: r }", &format!("name: of-{name} }}"))
         .replace("\"*\"", cluster)
     };
-    for (first, first_mode, second, second_mode, is_hidden) in [
+    for (first, first_mode, second, second_mode, is_shadowed) in [
         ("a", "enforce", "a", "enforce", true),
         ("\"*\"", "enforce", "a", "enforce", true),
         ("\"*\"", "enforce", "a", "observe", true),
@@ -1090,7 +1090,7 @@ fn only_rules_that_enforce_on_the_same_cluster_hide() {
             .map_or(0, |faults| faults.len());
         assert_eq!(
             count,
-            usize::from(is_hidden),
+            usize::from(is_shadowed),
             "{first} {first_mode} {second} {second_mode}"
         );
     }
@@ -1117,7 +1117,7 @@ fn global_rates_need_a_store_and_a_burst() {
     );
     let process = format!("{PROCESS}rulesDir: .\n");
     let dir = folder(&[("g", &process), ("c.yaml", CLUSTER), ("r.yaml", &rule)]);
-    let said = load(&dir.path().join("g")).unwrap_err().to_string();
+    let message = load(&dir.path().join("g")).unwrap_err().to_string();
     let fault = "rule `a` is global, but the configuration file has no `globalLimits`";
-    assert!(said.contains(fault), "{said}");
+    assert!(message.contains(fault), "{message}");
 }

@@ -1,10 +1,9 @@
-//! The rules that were last in force, in one file: a process can start by them when the rules
-//! folder holds a fault.
+//! The last known good rules, saved in one file so that the gateway can start when the rules
+//! directory is invalid.
 //!
-//! The file holds the rule files' texts as they were read, under their own names, so that paths in
-//! them and the places of later faults mean what they meant. Certificates and tokens are not in it:
-//! they are read from where the rules name them. Texts of a foreign form may hold keys, so whoever
-//! writes the file keeps it to its owner.
+//! The file has each rule file's text under its original path, so relative paths and error
+//! positions still apply. Certificates and tokens are read from their own files. KubeGateway
+//! objects can embed keys, so the file must be readable only by its owner.
 
 use std::fs;
 use std::io::Read as _;
@@ -19,27 +18,27 @@ use crate::load::{Clusters, Loaded, RuleSet, Sourced, read_process, rules_of};
 use crate::process::GatewayConfig;
 use crate::validate;
 
-/// The only form so far.
-const FORM: &str = "sluice.io/last-good/v1";
+/// The only format so far.
+const FORMAT: &str = "sluice.io/last-good/v1";
 
-/// The largest file written and read: many times the rules of the largest platforms known.
+/// The size limit for writing and reading, far above any known rule set.
 const FILE_BYTES_MAX: u64 = 64 << 20;
 
-/// Why the rules last in force cannot be had.
+/// Why the last known good rules cannot be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum KeptError {
-    /// The process file names no place for them, or is faulty itself: nothing stands in for it.
+    /// The configuration file has no `lastGoodFile`, or is itself invalid.
     #[error("the configuration file has no lastGoodFile to fall back on")]
     NotKept,
-    /// The file is not there, or cannot be read.
+    /// The file is missing or unreadable.
     #[error("the last known good rules cannot be read from {}: {source}", path.display())]
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// Why.
+        /// The I/O error.
         source: std::io::Error,
     },
-    /// The file is not one that a process has written.
+    /// The file does not have the expected format.
     #[error("{} is not a valid lastGoodFile: {why}; remove it", path.display())]
     Foreign {
         /// The file.
@@ -47,48 +46,48 @@ pub enum KeptError {
         /// What is wrong with it.
         why: String,
     },
-    /// What was in force does not fit any more: a file it names is gone, or the process file or this
-    /// version reads it otherwise.
+    /// The saved rules are no longer valid: a file that they name is gone, or the configuration
+    /// file or the Sluice version has changed.
     #[error("the last known good rules are also invalid: {0}")]
     Faulty(#[from] Diagnostics),
 }
 
 #[derive(Serialize)]
-struct Written<'a> {
+struct SavedRulesRef<'a> {
     form: &'a str,
-    files: Vec<WrittenFile<'a>>,
+    files: Vec<SavedFileRef<'a>>,
 }
 
 #[derive(Serialize)]
-struct WrittenFile<'a> {
+struct SavedFileRef<'a> {
     path: &'a Path,
     text: &'a str,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Kept {
+struct SavedRules {
     form: String,
-    files: Vec<KeptFile>,
+    files: Vec<SavedFile>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct KeptFile {
+struct SavedFile {
     path: PathBuf,
     text: String,
 }
 
-/// What the file holds for these rules. `None` when a rule file's name is no text, or all of them are
-/// larger than what is read back.
+/// Encodes `rules` as the file's contents. Returns `None` if a path is not UTF-8 or the result
+/// exceeds the size limit.
 #[must_use]
 pub fn pack(rules: &RuleSet) -> Option<Vec<u8>> {
-    let files = rules.sources.iter().map(|source| WrittenFile {
+    let files = rules.sources.iter().map(|source| SavedFileRef {
         path: &source.file,
         text: &source.text,
     });
-    let written = Written {
-        form: FORM,
+    let written = SavedRulesRef {
+        form: FORMAT,
         files: files.collect(),
     };
     let bytes = serde_json::to_vec(&written).ok()?;
@@ -96,25 +95,26 @@ pub fn pack(rules: &RuleSet) -> Option<Vec<u8>> {
     (length <= FILE_BYTES_MAX).then_some(bytes)
 }
 
-/// Reads a process file, and the rules last in force in place of those in its folder.
+/// Loads a configuration file with its last known good rules, instead of those in its rules
+/// directory.
 ///
 /// # Errors
-/// Why there are none to use.
+/// The saved rules are unavailable or invalid.
 pub fn load_kept(path: &Path) -> Result<Loaded, KeptError> {
     let process = read_process(path).map_err(|_| KeptError::NotKept)?;
     let rules = load_kept_rules(&process)?;
     Ok(Loaded { process, rules })
 }
 
-/// Reads the rules last in force of a process, and checks them as if they stood in its folder.
+/// Loads the last known good rules, and validates them like a rules directory.
 ///
 /// # Errors
-/// Why there are none to use.
+/// The saved rules are unavailable or invalid.
 pub fn load_kept_rules(process: &Sourced<GatewayConfig>) -> Result<RuleSet, KeptError> {
     let Some(path) = process.last_good_file.as_ref().map(|file| file.as_path()) else {
         return Err(KeptError::NotKept);
     };
-    let foreign = |why: String| KeptError::Foreign {
+    let malformed = |why: String| KeptError::Foreign {
         path: path.to_owned(),
         why,
     };
@@ -122,23 +122,24 @@ pub fn load_kept_rules(process: &Sourced<GatewayConfig>) -> Result<RuleSet, Kept
         path: path.to_owned(),
         source,
     })?;
-    let kept: Kept = serde_json::from_slice(&bytes).map_err(|error| foreign(error.to_string()))?;
-    if kept.form != FORM {
-        return Err(foreign(format!(
-            "its format is {:?} and not {FORM:?}",
-            kept.form
+    let saved: SavedRules =
+        serde_json::from_slice(&bytes).map_err(|error| malformed(error.to_string()))?;
+    if saved.form != FORMAT {
+        return Err(malformed(format!(
+            "its format is {:?} and not {FORMAT:?}",
+            saved.form
         )));
     }
-    let files = kept.files.iter().map(|file| file.path.clone()).collect();
-    let sources = kept
+    let files = saved.files.iter().map(|file| file.path.clone()).collect();
+    let sources = saved
         .files
         .into_iter()
-        .map(|KeptFile { path, text }| Arc::new(Source { file: path, text }));
+        .map(|SavedFile { path, text }| Arc::new(Source { file: path, text }));
     let mut rules = rules_of(sources.collect(), files, Vec::new(), Clusters::Here)?;
     rules.fit(process);
     let mut faults = Vec::new();
     validate::together(process, &rules, &mut faults);
-    Diagnostics::settle(faults)?;
+    Diagnostics::into_result(faults)?;
     Ok(rules)
 }
 

@@ -1,8 +1,8 @@
-//! The peer's `UpstreamCluster`, field by field, as people wrote it.
+//! The types of KubeGateway's `UpstreamCluster`.
 //!
-//! Strict as everything here: a field it does not have is a fault. What a server of its API adds to
-//! metadata is passed over, so that the output of `kubectl get -o yaml` can be read. Values are
-//! taken as text and judged by the translation, which lists all their faults at once.
+//! Unknown fields are errors, but server-generated metadata is ignored, so that the output of
+//! `kubectl get -o yaml` loads. Values stay strings until translation, which reports all errors at
+//! once.
 
 use std::collections::BTreeMap;
 
@@ -52,7 +52,7 @@ pub(super) struct Endpoint {
     pub(super) disabled: Option<bool>,
 }
 
-/// How its gateway calls the apiservers. Data is base64 of PEM, the token base64 of itself.
+/// How KubeGateway connects to the apiservers. The data fields and the token are base64.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(super) struct ClientConfig {
@@ -67,7 +67,7 @@ pub(super) struct ClientConfig {
     pub(super) server_name: Text,
 }
 
-/// What clients of the cluster are shown and judged by.
+/// The serving certificate and the client CA.
 #[derive(Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(super) struct SecureServing {
