@@ -211,21 +211,21 @@ impl FromStr for EndpointUrl {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let fault = |why: &str| format!("endpoint `{text}` {why}; write https://host:port");
+        let error = |why: &str| format!("endpoint `{text}` {why}; write https://host:port");
         let (scheme, rest) = match text.split_once("://") {
             Some(("https", rest)) => (Scheme::Https, rest),
             Some(("http", rest)) => (Scheme::Http, rest),
-            _ => return Err(fault("must begin with https://")),
+            _ => return Err(error("must begin with https://")),
         };
         let authority = rest.strip_suffix('/').unwrap_or(rest);
         if authority.contains(['/', '?', '#', '@']) {
-            return Err(fault("must be scheme, host and port only"));
+            return Err(error("must be scheme, host and port only"));
         }
-        let (host, port) = split_port(authority).ok_or_else(|| fault("has no valid host"))?;
+        let (host, port) = split_port(authority).ok_or_else(|| error("has no valid host"))?;
         let port = match port {
             Some(port) => match port.parse() {
                 Ok(port) if port != 0 => port,
-                _ => return Err(fault("has no valid port")),
+                _ => return Err(error("has no valid port")),
             },
             None if scheme == Scheme::Https => 443,
             None => 80,
@@ -235,7 +235,7 @@ impl FromStr for EndpointUrl {
                 .parse::<IpAddr>()
                 .is_ok_and(|address| address.is_loopback());
         if scheme == Scheme::Http && !is_loopback {
-            return Err(fault("would send credentials unencrypted"));
+            return Err(error("would send credentials unencrypted"));
         }
         Ok(EndpointUrl {
             scheme,

@@ -141,7 +141,7 @@ pub(crate) fn warnings(all: &[Sourced<RateRules>]) -> Vec<Diagnostic> {
             if let Some(correct) = correction(&written) {
                 let message = format!("resource `{written}` matches no built-in resource");
                 let help = Some(format!("write `{correct}`"));
-                found.push(rates.source.fault(term.at, message, help));
+                found.push(rates.source.diagnostic(term.at, message, help));
             }
         }
     }

@@ -75,7 +75,7 @@ pub(crate) struct Source {
 }
 
 impl Source {
-    pub(crate) fn fault(
+    pub(crate) fn diagnostic(
         &self,
         at: Position,
         message: impl Into<String>,
@@ -86,12 +86,12 @@ impl Source {
             Some(index) => self.text.lines().nth(index).unwrap_or_default(),
             None => "",
         };
-        let fault = Diagnostic {
+        let error = Diagnostic {
             at,
             help,
             ..Diagnostic::of_file(&self.file, message)
         };
-        fault.with_line(line)
+        error.with_line(line)
     }
 }
 
@@ -108,12 +108,12 @@ struct Header {
 pub(crate) fn objects(
     source: &Source,
     file_type: FileType,
-    faults: &mut Vec<Diagnostic>,
+    errors: &mut Vec<Diagnostic>,
 ) -> Vec<Object> {
     let mut found = Vec::new();
     for document in documents(&source.text) {
-        let decoded = decode(source, &document, file_type).unwrap_or_else(|fault| {
-            faults.push(*fault);
+        let decoded = decode(source, &document, file_type).unwrap_or_else(|error| {
+            errors.push(*error);
             Vec::new()
         });
         for object in decoded {
@@ -121,7 +121,7 @@ pub(crate) fn objects(
                 Decoded::Own(object) => found.push(object),
                 Decoded::KubeGateway(cluster) => match kubegateway::translate(source, &cluster) {
                     Ok(translation) => found.push(Object::Translated(translation)),
-                    Err(mut of_object) => faults.append(&mut of_object),
+                    Err(mut of_object) => errors.append(&mut of_object),
                 },
             }
         }
@@ -272,11 +272,15 @@ fn kind_of(
         Some(version) => {
             let message = format!("unknown apiVersion `{}`", **version);
             let help = Some(format!("write `apiVersion: {API_VERSION}`"));
-            return Err(Box::new(source.fault(version.at, message, help)));
+            return Err(Box::new(source.diagnostic(version.at, message, help)));
         }
         None => {
             let help = Some(format!("add `apiVersion: {API_VERSION}`"));
-            return Err(Box::new(source.fault(start, "apiVersion is missing", help)));
+            return Err(Box::new(source.diagnostic(
+                start,
+                "apiVersion is missing",
+                help,
+            )));
         }
     }
     let Some(kind) = &header.kind else {
@@ -284,7 +288,7 @@ fn kind_of(
             "add `kind: {}`",
             file_type.kinds().join("` or `kind: ")
         ));
-        return Err(Box::new(source.fault(start, "kind is missing", help)));
+        return Err(Box::new(source.diagnostic(start, "kind is missing", help)));
     };
     match (kind.as_str(), file_type) {
         ("GatewayConfig", FileType::Process) => Ok(Kind::Process),
@@ -317,7 +321,7 @@ fn misplaced(source: &Source, kind: &Located<String>, file_type: FileType) -> Di
             (format!("unknown kind `{other}`"), advice)
         }
     };
-    source.fault(kind.at, message, Some(help))
+    source.diagnostic(kind.at, message, Some(help))
 }
 
 fn deserialize_document<'de, S: DeserializeSeed<'de>>(
@@ -445,7 +449,7 @@ fn diagnose(source: &Source, error: &Error) -> Diagnostic {
         other => (bare_message(other), None),
     };
     let help = syntax_help(source, at).map(str::to_owned).or(help);
-    source.fault(at, message, help)
+    source.diagnostic(at, message, help)
 }
 
 /// The likely cause of an error on this line, where the parser's message would not reveal it.

@@ -127,18 +127,18 @@ pub struct Diagnostics(Vec<Diagnostic>);
 
 impl Diagnostics {
     /// Sorts the errors by position, or returns `Ok` if there are none.
-    pub(crate) fn into_result(mut faults: Vec<Diagnostic>) -> Result<(), Diagnostics> {
-        if faults.is_empty() {
+    pub(crate) fn into_result(mut errors: Vec<Diagnostic>) -> Result<(), Diagnostics> {
+        if errors.is_empty() {
             return Ok(());
         }
-        faults.sort_by(|a, b| (&a.file, a.at).cmp(&(&b.file, b.at)));
-        Err(Diagnostics(faults))
+        errors.sort_by(|a, b| (&a.file, a.at).cmp(&(&b.file, b.at)));
+        Err(Diagnostics(errors))
     }
 
     /// Wraps a list that the caller knows is not empty.
-    pub(crate) fn of(faults: Vec<Diagnostic>) -> Self {
-        match Diagnostics::into_result(faults) {
-            Err(faults) => faults,
+    pub(crate) fn of(errors: Vec<Diagnostic>) -> Self {
+        match Diagnostics::into_result(errors) {
+            Err(errors) => errors,
             Ok(()) => Diagnostics(Vec::new()),
         }
     }
@@ -169,12 +169,12 @@ impl Diagnostics {
 
 impl fmt::Display for Diagnostics {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, fault) in self.0.iter().enumerate() {
+        for (index, error) in self.0.iter().enumerate() {
             if index > 0 {
                 f.write_str("; ")?;
             }
-            write!(f, "{fault}")?;
-            if let Some(help) = &fault.help {
+            write!(f, "{error}")?;
+            if let Some(help) = &error.help {
                 write!(f, " ({help})")?;
             }
         }
@@ -187,9 +187,9 @@ mod tests {
     use super::*;
 
     fn excerpt(line: &str, column: u64) -> String {
-        let mut fault = Diagnostic::of_file(Path::new("f"), "bad");
-        fault.at = Position { line: 7, column };
-        fault.with_line(line).excerpt()
+        let mut error = Diagnostic::of_file(Path::new("f"), "bad");
+        error.at = Position { line: 7, column };
+        error.with_line(line).excerpt()
     }
 
     #[test]

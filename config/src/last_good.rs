@@ -137,9 +137,9 @@ pub fn load_kept_rules(process: &Sourced<GatewayConfig>) -> Result<RuleSet, Kept
         .map(|SavedFile { path, text }| Arc::new(Source { file: path, text }));
     let mut rules = rules_of(sources.collect(), files, Vec::new(), Clusters::Here)?;
     rules.fit(process);
-    let mut faults = Vec::new();
-    validate::together(process, &rules, &mut faults);
-    Diagnostics::into_result(faults)?;
+    let mut errors = Vec::new();
+    validate::together(process, &rules, &mut errors);
+    Diagnostics::into_result(errors)?;
     Ok(rules)
 }
 

@@ -47,7 +47,7 @@ impl<T> Sourced<T> {
     #[doc(hidden)]
     #[must_use]
     pub fn error_at(&self, at: Position, message: String) -> Diagnostics {
-        Diagnostics::of(vec![self.source.fault(at, message, None)])
+        Diagnostics::of(vec![self.source.diagnostic(at, message, None)])
     }
 }
 
@@ -116,13 +116,13 @@ pub struct Loaded {
 pub fn load(path: &Path) -> Result<Loaded, Diagnostics> {
     match read_process(path) {
         Ok(process) => load_rules_of(&process).map(|rules| Loaded { process, rules }),
-        Err(faults) => {
-            let mut faults = faults.into_vec();
+        Err(errors) => {
+            let mut errors = errors.into_vec();
             // Report errors in the rules too, if their directory is known.
             if let Some(Err(more)) = rules_dir_of_invalid(path).map(|dir| load_rules(&dir)) {
-                faults.extend(more.into_vec());
+                errors.extend(more.into_vec());
             }
-            Err(Diagnostics::of(faults))
+            Err(Diagnostics::of(errors))
         }
     }
 }
@@ -137,9 +137,9 @@ pub fn load_rules_of(process: &Sourced<GatewayConfig>) -> Result<RuleSet, Diagno
         None => RuleSet::default(),
     };
     rules.fit(process);
-    let mut faults = Vec::new();
-    validate::together(process, &rules, &mut faults);
-    Diagnostics::into_result(faults).map(|()| rules)
+    let mut errors = Vec::new();
+    validate::together(process, &rules, &mut errors);
+    Diagnostics::into_result(errors).map(|()| rules)
 }
 
 /// The rules directory of an invalid configuration file, if it can be determined and exists.
@@ -165,15 +165,15 @@ pub fn load_process(path: &Path) -> Result<GatewayConfig, Diagnostics> {
 }
 
 pub(crate) fn read_process(path: &Path) -> Result<Sourced<GatewayConfig>, Diagnostics> {
-    let mut faults = Vec::new();
+    let mut errors = Vec::new();
     let mut found = Vec::new();
-    if let Some(source) = read(path, &mut faults) {
-        for object in decode::objects(&source, FileType::Process, &mut faults) {
+    if let Some(source) = read(path, &mut errors) {
+        for object in decode::objects(&source, FileType::Process, &mut errors) {
             if let Object::Process(mut process) = object {
                 let mut paths = Paths::new(&source);
                 process.each_path(&mut |key, path, must| paths.resolve(key, path, must));
-                faults.append(&mut paths.faults);
-                validate::process(&process, &source, &mut faults);
+                errors.append(&mut paths.errors);
+                validate::process(&process, &source, &mut errors);
                 found.push(Sourced {
                     value: *process,
                     source: Arc::clone(&source),
@@ -182,21 +182,21 @@ pub(crate) fn read_process(path: &Path) -> Result<Sourced<GatewayConfig>, Diagno
         }
     }
     if found.len() > 1 {
-        faults.push(Diagnostic::of_file(
+        errors.push(Diagnostic::of_file(
             path,
             "more than one GatewayConfig; keep one",
         ));
     }
     match found.pop() {
-        Some(process) => Diagnostics::into_result(faults).map(|()| process),
+        Some(process) => Diagnostics::into_result(errors).map(|()| process),
         None => {
-            if faults.is_empty() {
-                faults.push(Diagnostic::of_file(
+            if errors.is_empty() {
+                errors.push(Diagnostic::of_file(
                     path,
                     "contains no GatewayConfig; add one",
                 ));
             }
-            Err(Diagnostics::of(faults))
+            Err(Diagnostics::of(errors))
         }
     }
 }
@@ -226,11 +226,11 @@ pub(crate) enum Clusters {
 }
 
 fn read_rules(dir: &Path, clusters: Clusters) -> Result<RuleSet, Diagnostics> {
-    let mut faults = Vec::new();
+    let mut errors = Vec::new();
     let files = match rule_files(dir) {
         Ok(files) => files,
         Err(error) => {
-            faults.push(Diagnostic::of_file(
+            errors.push(Diagnostic::of_file(
                 dir,
                 format!("cannot be listed: {error}"),
             ));
@@ -243,32 +243,32 @@ fn read_rules(dir: &Path, clusters: Clusters) -> Result<RuleSet, Diagnostics> {
     }
     let sources: Vec<_> = files
         .iter()
-        .filter_map(|file| read(file, &mut faults))
+        .filter_map(|file| read(file, &mut errors))
         .collect();
-    rules_of(sources, files, faults, clusters)
+    rules_of(sources, files, errors, clusters)
 }
 
 /// Decodes and validates rule files, adding to the errors from reading them.
 pub(crate) fn rules_of(
     sources: Vec<Arc<Source>>,
     files: Vec<PathBuf>,
-    mut faults: Vec<Diagnostic>,
+    mut errors: Vec<Diagnostic>,
     clusters: Clusters,
 ) -> Result<RuleSet, Diagnostics> {
     let mut rules = RuleSet::default();
     let mut named = Vec::new();
     for source in &sources {
         if is_blank(&source.text) {
-            faults.push(empty_file_error(source));
+            errors.push(empty_file_error(source));
             continue;
         }
-        for object in decode::objects(source, FileType::Rules, &mut faults) {
+        for object in decode::objects(source, FileType::Rules, &mut errors) {
             let source = Arc::clone(source);
             match object {
                 Object::Cluster(mut cluster) => {
                     let mut paths = Paths::new(&source);
                     cluster.each_path(&mut |key, path, must| paths.resolve(key, path, must));
-                    faults.append(&mut paths.faults);
+                    errors.append(&mut paths.errors);
                     named.append(&mut paths.seen);
                     let value = *cluster;
                     rules.clusters.push(Sourced { value, source });
@@ -290,7 +290,7 @@ pub(crate) fn rules_of(
                     if let Some(key) = &mut bin.spec.secrets_key_file {
                         paths.resolve("secretsKeyFile", key, true);
                     }
-                    faults.append(&mut paths.faults);
+                    errors.append(&mut paths.errors);
                     named.append(&mut paths.seen);
                     let value = *bin;
                     rules.bins.push(Sourced { value, source });
@@ -327,9 +327,9 @@ pub(crate) fn rules_of(
         .warnings
         .extend(validate::cache_warnings(&rules.caches));
     // If a file failed to decode, references to its objects would be reported as unknown too.
-    let is_whole = faults.is_empty() && (clusters == Clusters::Here || !rules.clusters.is_empty());
-    validate::rules(&rules, is_whole, &mut faults);
-    Diagnostics::into_result(faults).map(|()| rules)
+    let is_whole = errors.is_empty() && (clusters == Clusters::Here || !rules.clusters.is_empty());
+    validate::rules(&rules, is_whole, &mut errors);
+    Diagnostics::into_result(errors).map(|()| rules)
 }
 
 /// Whether a file is blank. A partly written file may have only its byte order mark so far.
@@ -369,11 +369,11 @@ pub fn rule_files(dir: &Path) -> std::io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-pub(crate) fn read(path: &Path, faults: &mut Vec<Diagnostic>) -> Option<Arc<Source>> {
+pub(crate) fn read(path: &Path, errors: &mut Vec<Diagnostic>) -> Option<Arc<Source>> {
     let text = match fs::metadata(path) {
         Ok(meta) if meta.len() > FILE_BYTES_MAX => {
             let message = format!("larger than {FILE_BYTES_MAX} bytes; split it");
-            faults.push(Diagnostic::of_file(path, message));
+            errors.push(Diagnostic::of_file(path, message));
             return None;
         }
         Ok(_) => fs::read_to_string(path),
@@ -385,14 +385,14 @@ pub(crate) fn read(path: &Path, faults: &mut Vec<Diagnostic>) -> Option<Arc<Sour
             text: with_line_feeds(text),
         })),
         Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
-            faults.push(Diagnostic {
+            errors.push(Diagnostic {
                 help: Some("save it as UTF-8; PowerShell's `>` writes UTF-16".to_owned()),
                 ..Diagnostic::of_file(path, "is not valid UTF-8")
             });
             None
         }
         Err(error) => {
-            faults.push(Diagnostic::of_file(
+            errors.push(Diagnostic::of_file(
                 path,
                 format!("cannot be read: {error}"),
             ));
@@ -412,7 +412,7 @@ fn with_line_feeds(text: String) -> String {
 /// Resolves an object's paths and checks that the files exist.
 struct Paths<'a> {
     source: &'a Source,
-    faults: Vec<Diagnostic>,
+    errors: Vec<Diagnostic>,
     seen: Vec<PathBuf>,
 }
 
@@ -420,7 +420,7 @@ impl<'a> Paths<'a> {
     fn new(source: &'a Source) -> Self {
         Paths {
             source,
-            faults: Vec::new(),
+            errors: Vec::new(),
             seen: Vec::new(),
         }
     }
@@ -431,9 +431,9 @@ impl<'a> Paths<'a> {
         }
         let written = path.as_path().display().to_string();
         if written.is_empty() {
-            self.faults.push(
+            self.errors.push(
                 self.source
-                    .fault(path.at(), format!("{key} is empty"), None),
+                    .diagnostic(path.at(), format!("{key} is empty"), None),
             );
             return;
         }
@@ -447,8 +447,8 @@ impl<'a> Paths<'a> {
         if let Err(error) = fs::metadata(path.as_path()) {
             let message = format!("{key} names `{written}`, which cannot be read: {error}");
             let help = format!("looked at {}", path.as_path().display());
-            self.faults
-                .push(self.source.fault(path.at(), message, Some(help)));
+            self.errors
+                .push(self.source.diagnostic(path.at(), message, Some(help)));
         }
     }
 }

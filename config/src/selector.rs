@@ -175,7 +175,7 @@ impl FromStr for ResourceName {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let fault = || match crate::builtin::correction(text) {
+        let error = || match crate::builtin::correction(text) {
             Some(correct) => format!("`{text}` is not a resource; write `{correct}`"),
             None => format!("`{text}` is not a resource; write resource[.group][/subresource]"),
         };
@@ -186,20 +186,20 @@ impl FromStr for ResourceName {
                 ));
             }
             Some((base, word)) if is_word(word) => (base, Some(Part::Is(word.to_owned()))),
-            Some(_) => return Err(fault()),
+            Some(_) => return Err(error()),
             None => (text, None),
         };
         let (resource, group) = match base.split_once('.') {
             Some((resource, group)) if group.is_empty() || crate::address::is_dns_name(group) => {
                 (resource, Part::Is(group.to_owned()))
             }
-            Some(_) => return Err(fault()),
+            Some(_) => return Err(error()),
             None => (base, Part::Any),
         };
         let resource = match resource {
             "*" => Part::Any,
             word if is_word(word) => Part::Is(word.to_owned()),
-            _ => return Err(fault()),
+            _ => return Err(error()),
         };
         Ok(ResourceName {
             subresource: match (subresource, &resource) {

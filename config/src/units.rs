@@ -29,13 +29,13 @@ impl FromStr for TimeSpan {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let fault = || {
+        let error = || {
             format!("`{text}` is not a duration; write a number and ms, s, m or h, such as 200ms")
         };
         let mut total = Duration::ZERO;
         let mut rest = text;
         while !rest.is_empty() {
-            let (number, unit, after) = split_quantity(rest).ok_or_else(fault)?;
+            let (number, unit, after) = split_quantity(rest).ok_or_else(error)?;
             let millis = match unit {
                 "ms" => Some(number),
                 "s" => number.checked_mul(1000),
@@ -45,11 +45,11 @@ impl FromStr for TimeSpan {
             };
             total = millis
                 .and_then(|millis| total.checked_add(Duration::from_millis(millis)))
-                .ok_or_else(fault)?;
+                .ok_or_else(error)?;
             rest = after;
         }
         if text.is_empty() {
-            return Err(fault());
+            return Err(error());
         }
         // The `moka` caches panic on a lifetime of a thousand years.
         if total > Duration::from_hours(87_600) {

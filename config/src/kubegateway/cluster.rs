@@ -84,7 +84,7 @@ fn hosts(
     for host in std::iter::once(name).chain(more) {
         match host.parse() {
             Ok(value) => hosts.push(Located { value, at: host.at }),
-            Err(why) => findings.fault(
+            Err(why) => findings.error(
                 host.at,
                 why,
                 "clients name a cluster by DNS name or address",
@@ -101,7 +101,7 @@ fn endpoints(
 ) -> Option<Located<Vec<Endpoint>>> {
     let Some(servers) = &input.spec.servers else {
         let help = "give at least one `endpoint`";
-        findings.fault(input.metadata.name.at, "spec.servers is missing", help);
+        findings.error(input.metadata.name.at, "spec.servers is missing", help);
         return None;
     };
     let mut endpoints = Vec::new();
@@ -117,13 +117,13 @@ fn endpoints(
             }),
             Err(why) => {
                 let (message, help) = why.split_once("; ").unwrap_or((&why, ""));
-                findings.fault(at, message, help);
+                findings.error(at, message, help);
             }
         }
     }
-    if endpoints.is_empty() && findings.faults.is_empty() {
+    if endpoints.is_empty() && findings.errors.is_empty() {
         let help = "enable one, or remove the object";
-        findings.fault(servers.at, "spec.servers has no enabled server", help);
+        findings.error(servers.at, "spec.servers has no enabled server", help);
     }
     Some(Located {
         value: endpoints,
@@ -143,7 +143,7 @@ fn upstream_tls(
             Some(_) => findings.differs(insecure.at, "insecure is ignored", why),
             None => {
                 let help = "give `caData`, the CA of the servers' certificates";
-                findings.fault(
+                findings.error(
                     insecure.at,
                     "clientConfig.insecure would trust any server",
                     help,
@@ -154,7 +154,7 @@ fn upstream_tls(
     }
     let Some(ca) = non_empty(&client_config.ca_data) else {
         let help = "add the CA of the servers' certificates";
-        findings.fault(at, "clientConfig.caData is missing for https servers", help);
+        findings.error(at, "clientConfig.caData is missing for https servers", help);
         return None;
     };
     let server_name = non_empty(&client_config.server_name).unwrap_or(name);
@@ -179,12 +179,12 @@ fn credentials(
     let is_set = |text: &Text| non_empty(text).is_some();
     if is_set(&client_config.cert_data) != is_set(&client_config.key_data) {
         let help = "give both, or neither";
-        findings.fault(at, "clientConfig has one of certData and keyData", help);
+        findings.error(at, "clientConfig has one of certData and keyData", help);
         return None;
     }
     if !is_set(&client_config.cert_data) && !is_set(&client_config.bearer_token) {
         let help = "give `certData` and `keyData`, or `bearerToken`, of a user who may impersonate";
-        findings.fault(at, "clientConfig has no gateway credentials", help);
+        findings.error(at, "clientConfig has no gateway credentials", help);
         return None;
     }
     if let (Some(_), Some(token)) = (&cert, &token) {
@@ -263,7 +263,7 @@ fn serving_certificate(
         (None, None) => None,
         _ => {
             let help = "give both, or neither for the listener's own certificate";
-            findings.fault(at, "secureServing has one of certData and keyData", help);
+            findings.error(at, "secureServing has one of certData and keyData", help);
             None
         }
     }
@@ -307,7 +307,7 @@ fn data(key: &str, text: &Located<String>, findings: &mut Findings<'_>) -> Optio
         // Do not quote the value, which may be a key.
         Err(_) => {
             let help = "write the output of `base64 -w0 FILE`";
-            findings.fault(text.at, format!("{key} is not base64"), help);
+            findings.error(text.at, format!("{key} is not base64"), help);
             None
         }
     }

@@ -47,7 +47,7 @@ impl Schemas {
             Some(near) => format!("did you mean `{near}`?"),
             None => "name a schema of spec.flowControl".to_owned(),
         };
-        findings.fault(
+        findings.error(
             name.at,
             format!("flowControlSchemaName `{}` is not a defined schema", **name),
             &help,
@@ -69,10 +69,10 @@ pub(super) fn translate(
         let name = &schema.name;
         if name.is_empty() || name.len() > NAME_BYTES_MAX {
             let message = format!("a schema whose name has {} bytes", name.len());
-            findings.fault(name.at, message, "name it with 1 to 100 bytes");
+            findings.error(name.at, message, "name it with 1 to 100 bytes");
         } else if schemas.0.insert(name.value.clone(), limit).is_some() {
             let message = format!("schema `{}` is given twice", **name);
-            findings.fault(name.at, message, "keep one");
+            findings.error(name.at, message, "keep one");
         }
     }
     (schemas, globals)
@@ -92,7 +92,7 @@ fn limit(schema: &Located<Schema>, findings: &mut Findings<'_>) -> Option<Limit>
             "give one of `exempt`, `maxRequestsInflight` and `tokenBucket`"
         };
         let message = format!("schema `{name}` must have exactly one limit");
-        findings.fault(schema.at, message, help);
+        findings.error(schema.at, message, help);
         return None;
     }
     if let Some(max) = &schema.max_requests_inflight {
@@ -117,7 +117,7 @@ fn global(object: &str, schema: &Schema, findings: &mut Findings<'_>) -> Option<
             let at = schema.strategy.as_ref().map_or(schema.name.at, |it| it.at);
             let message = format!("unknown schema strategy `{other}`");
             let help = "write `local`, `globalAllocate` or `globalCount`";
-            findings.fault(at, message, help);
+            findings.error(at, message, help);
             false
         }
     };
@@ -141,7 +141,9 @@ fn global(object: &str, schema: &Schema, findings: &mut Findings<'_>) -> Option<
         share: share_name(name),
         rate: rate?,
         local_note: findings.differences.last()?.clone(),
-        global_note: findings.source.fault(at, message, Some(why.to_owned())),
+        global_note: findings
+            .source
+            .diagnostic(at, message, Some(why.to_owned())),
     })
 }
 
@@ -182,7 +184,7 @@ fn in_flight(max: &Located<Max>, findings: &mut Findings<'_>) -> Option<Limit> {
 fn rate(bucket: &Located<Bucket>, findings: &mut Findings<'_>) -> Option<Limit> {
     if bucket.qps == 0 {
         let help = "to refuse all, write `maxRequestsInflight: { max: 0 }`";
-        findings.fault(bucket.at, "tokenBucket.qps is zero", help);
+        findings.error(bucket.at, "tokenBucket.qps is zero", help);
         return None;
     }
     let per_second = count("tokenBucket.qps", bucket.qps, bucket.at, findings)?;
@@ -192,7 +194,7 @@ fn rate(bucket: &Located<Bucket>, findings: &mut Findings<'_>) -> Option<Limit> 
             "tokenBucket.burst {} is below qps {}",
             bucket.burst, bucket.qps
         );
-        findings.fault(bucket.at, message, "write a burst of at least qps");
+        findings.error(bucket.at, message, "write a burst of at least qps");
         return None;
     }
     Some(Limit::Rate(unkeyed_rate(per_second, burst, bucket.at)))
@@ -214,7 +216,7 @@ fn unkeyed_rate(per_second: Count, burst: Count, at: Position) -> Rate {
 fn count(key: &str, number: i32, at: Position, findings: &mut Findings<'_>) -> Option<Count> {
     let count = u32::try_from(number).ok().and_then(Count::new);
     if count.is_none() {
-        findings.fault(at, format!("{key} is {number}"), "write one or more");
+        findings.error(at, format!("{key} is {number}"), "write one or more");
     }
     count
 }

@@ -80,21 +80,21 @@ pub(crate) fn native(translations: impl Iterator<Item = Translation>, is_global:
 }
 
 fn read(files: &[&Path]) -> Result<Vec<Translation>, Diagnostics> {
-    let mut faults = Vec::new();
+    let mut errors = Vec::new();
     let mut rules = RuleSet::default();
     let mut found = Vec::new();
     for file in files {
-        let Some(source) = load::read(file, &mut faults) else {
+        let Some(source) = load::read(file, &mut errors) else {
             continue;
         };
-        for object in decode::objects(&source, FileType::Rules, &mut faults) {
+        for object in decode::objects(&source, FileType::Rules, &mut errors) {
             let Object::Translated(translation) = object else {
                 let message = "contains an object that is already in Sluice's format";
-                let mut fault = Diagnostic::of_file(file, message);
-                fault.help = Some(format!(
+                let mut error = Diagnostic::of_file(file, message);
+                error.help = Some(format!(
                     "give files of `apiVersion: {KUBEGATEWAY_API_VERSION}`"
                 ));
-                faults.push(fault);
+                errors.push(error);
                 continue;
             };
             let (value, source) = (translation.cluster.clone(), Arc::clone(&source));
@@ -104,9 +104,9 @@ fn read(files: &[&Path]) -> Result<Vec<Translation>, Diagnostics> {
             found.push(*translation);
         }
     }
-    let is_whole = faults.is_empty();
-    validate::rules(&rules, is_whole, &mut faults);
-    Diagnostics::into_result(faults).map(|()| found)
+    let is_whole = errors.is_empty();
+    validate::rules(&rules, is_whole, &mut errors);
+    Diagnostics::into_result(errors).map(|()| found)
 }
 
 fn print_all(
@@ -148,7 +148,7 @@ pub(crate) fn check_kind(source: &Source, kind: &Located<String>) -> Result<(), 
         "kind `{}` of {KUBEGATEWAY_API_VERSION} is not supported",
         **kind
     );
-    Err(Box::new(source.fault(
+    Err(Box::new(source.diagnostic(
         kind.at,
         message,
         Some(help.to_owned()),
@@ -161,19 +161,19 @@ pub(crate) fn translate(
 ) -> Result<Box<Translation>, Vec<Diagnostic>> {
     let mut findings = Findings {
         source,
-        faults: Vec::new(),
+        errors: Vec::new(),
         differences: Vec::new(),
     };
     let cluster = cluster::translate(input, &mut findings);
     let (limits, global_schemas) = limits::translate(input, &mut findings);
     let (rates, mut subsets) = policies::translate(input, &limits, &mut findings);
     let Findings {
-        faults,
+        errors,
         differences,
         ..
     } = findings;
     match cluster {
-        Some(mut cluster) if faults.is_empty() => {
+        Some(mut cluster) if errors.is_empty() => {
             cluster.spec.subsets.append(&mut subsets);
             Ok(Box::new(Translation {
                 cluster,
@@ -182,26 +182,27 @@ pub(crate) fn translate(
                 global_schemas,
             }))
         }
-        _ => Err(faults),
+        _ => Err(errors),
     }
 }
 
 /// Collects a translation's errors and differences.
 struct Findings<'a> {
     source: &'a Source,
-    faults: Vec<Diagnostic>,
+    errors: Vec<Diagnostic>,
     differences: Vec<Diagnostic>,
 }
 
 impl Findings<'_> {
-    fn fault(&mut self, at: Position, message: impl Into<String>, help: &str) {
+    fn error(&mut self, at: Position, message: impl Into<String>, help: &str) {
         let help = (!help.is_empty()).then(|| help.to_owned());
-        self.faults.push(self.source.fault(at, message, help));
+        self.errors.push(self.source.diagnostic(at, message, help));
     }
 
     /// Records a difference from KubeGateway's behavior.
     fn differs(&mut self, at: Position, message: impl Into<String>, why: &str) {
         let why = Some(why.to_owned());
-        self.differences.push(self.source.fault(at, message, why));
+        self.differences
+            .push(self.source.diagnostic(at, message, why));
     }
 }

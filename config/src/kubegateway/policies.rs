@@ -62,8 +62,8 @@ pub(super) fn translate(
     for (number, policy) in policies.enumerate() {
         builder.policy(number + 1, policy, findings);
     }
-    if rules.is_empty() && findings.faults.is_empty() {
-        findings.fault(at, "spec.dispatchPolicies has no rule", "give at least one");
+    if rules.is_empty() && findings.errors.is_empty() {
+        findings.error(at, "spec.dispatchPolicies has no rule", "give at least one");
     }
     if let Some(at) = is_denied {
         rules = vec![refusing("deny-all", Refuse::Busy, at)];
@@ -95,7 +95,7 @@ fn gates(cluster: &Cluster, findings: &mut Findings<'_>) -> Option<Position> {
         if key != GATES {
             if key.starts_with("proxy.kubegateway.io/") {
                 let message = format!("annotation `{key}` is not known");
-                findings.fault(text.at, message, &format!("known: {GATES}"));
+                findings.error(text.at, message, &format!("known: {GATES}"));
             }
             continue;
         }
@@ -122,7 +122,7 @@ fn parse_gate(
             || format!("known: {}", GATE_NAMES.join(", ")),
             |near| format!("did you mean `{near}`?"),
         );
-        findings.fault(at, format!("unknown feature gate `{name}`"), &help);
+        findings.error(at, format!("unknown feature gate `{name}`"), &help);
         return None;
     };
     match value {
@@ -130,7 +130,7 @@ fn parse_gate(
         "false" | "False" | "FALSE" | "f" | "F" | "0" => Some((known, false)),
         _ => {
             let message = format!("feature gate `{gate}` has no valid value");
-            findings.fault(at, message, "write NAME=true or NAME=false");
+            findings.error(at, message, "write NAME=true or NAME=false");
             None
         }
     }
@@ -167,7 +167,7 @@ fn log_mode(field: &str, mode: Option<&Located<String>>, findings: &mut Findings
             "`audit` in the configuration file logs all requests or none",
         ),
         Some((other, at)) => {
-            findings.fault(
+            findings.error(
                 at,
                 format!("unknown {field} `{other}`"),
                 "write `on` or `off`",
@@ -252,7 +252,7 @@ impl RuleBuilder<'_> {
         let written = policy.rules.as_ref().map(|rules| &rules.value);
         let written = written.map(Vec::as_slice).unwrap_or_default();
         if written.is_empty() {
-            findings.fault(
+            findings.error(
                 policy.at,
                 "a policy without rules matches nothing",
                 "give it rules",
@@ -281,7 +281,7 @@ impl RuleBuilder<'_> {
         };
         let servers = self.servers.spec.servers.as_ref();
         let servers = || servers.iter().flat_map(|servers| servers.iter());
-        let known = findings.faults.len();
+        let known = findings.errors.len();
         for url in subset.iter() {
             if !servers().any(|server| server.endpoint.value == url.value) {
                 let known = servers().map(|server| server.endpoint.as_str());
@@ -293,10 +293,10 @@ impl RuleBuilder<'_> {
                     "upstreamSubset names `{}`, which is not in spec.servers",
                     **url
                 );
-                findings.fault(url.at, message, &help);
+                findings.error(url.at, message, &help);
             }
         }
-        if findings.faults.len() > known {
+        if findings.errors.len() > known {
             return Destination::Anywhere;
         }
         let is_in = |server: &&Endpoint| {
@@ -387,7 +387,7 @@ fn strategy(strategy: &Text, findings: &mut Findings<'_>) {
         ),
         Some((other, at)) => {
             let message = format!("unknown strategy `{other}`");
-            findings.fault(at, message, "write `RoundRobin` or leave it out");
+            findings.error(at, message, "write `RoundRobin` or leave it out");
         }
     }
 }
@@ -415,7 +415,7 @@ fn matches(name: &str, rule: &Located<Rule>, findings: &mut Findings<'_>) -> Vec
     let paths = terms::globs("nonResourceURLs", &rule.non_resource_urls, findings);
     if !has_resources && paths.is_none() {
         let help = "give `apiGroups` and `resources`, or `nonResourceURLs`";
-        findings.fault(
+        findings.error(
             rule.at,
             "a rule has neither resources nor nonResourceURLs",
             help,
@@ -500,7 +500,7 @@ fn accounts(rule: &Located<Rule>, findings: &mut Findings<'_>) -> MatchList<Glob
         let (namespace, name) = (&account.namespace, &account.name);
         if ![namespace, name].into_iter().all(|text| is_dns_name(text)) {
             let message = format!("service account `{namespace}/{name}` is invalid");
-            findings.fault(
+            findings.error(
                 account.at,
                 message,
                 "write both `namespace` and `name` in full",

@@ -80,12 +80,12 @@ pub(super) fn globs(field: &str, list: &Texts, findings: &mut Findings<'_>) -> M
     for (text, at) in halves.included.iter().chain(&halves.excluded) {
         if text.is_empty() && field != "resourceNames" {
             let message = format!("an empty entry of {field} matches nothing");
-            findings.fault(*at, message, "remove it");
+            findings.error(*at, message, "remove it");
         } else if text.starts_with('!') {
             let message = format!(
                 "`{text}` of {field} begins with a character that means exclusion in Sluice"
             );
-            findings.fault(*at, message, "no Kubernetes name does; remove it");
+            findings.error(*at, message, "no Kubernetes name does; remove it");
         }
         let stars = text.trim_end_matches(if has_stars { '*' } else { '\0' });
         if *text != "*" && stars.contains('*') {
@@ -121,7 +121,7 @@ fn term<T: std::str::FromStr<Err = String>>(
         }),
         Err(why) => {
             let (message, help) = why.split_once("; ").unwrap_or((&why, ""));
-            findings.fault(at, message, help);
+            findings.error(at, message, help);
             None
         }
     }
@@ -146,7 +146,7 @@ pub(super) enum Verbs {
 pub(super) fn verbs(list: &Texts, rule: Position, findings: &mut Findings<'_>) -> [Verbs; 2] {
     let Some(list) = list.as_ref().filter(|list| !list.is_empty()) else {
         let help = "list verbs, or \"*\" for all";
-        findings.fault(rule, "a rule without verbs matches nothing", help);
+        findings.error(rule, "a rule without verbs matches nothing", help);
         return [Verbs::None, Verbs::None];
     };
     let halves = SplitList::of(list);
@@ -187,7 +187,7 @@ pub(super) fn resources(
     for (field, list) in [("apiGroups", groups), ("resources", resources)] {
         let Some(list) = list.as_ref().filter(|list| !list.is_empty()) else {
             let message = format!("a rule on resources without {field} matches nothing");
-            findings.fault(rule, message, &format!("list {field}, or \"*\" for all"));
+            findings.error(rule, message, &format!("list {field}, or \"*\" for all"));
             continue;
         };
         let half = SplitList::of(list);
@@ -201,7 +201,7 @@ pub(super) fn resources(
         .saturating_mul(resources.included.len());
     if product > PRODUCT_MAX {
         let message = format!("apiGroups times resources are more than {PRODUCT_MAX}");
-        findings.fault(resources.at, message, "split it into several rules");
+        findings.error(resources.at, message, "split it into several rules");
         return None;
     }
     let mut terms = included(&groups, &resources, findings);
@@ -256,7 +256,7 @@ fn group(text: &str, at: Position, findings: &mut Findings<'_>) -> Option<Part> 
     }
     let message = format!("`{text}` of apiGroups is not a valid group");
     let help = "write a group's name, \"\" for the core group or \"*\"";
-    findings.fault(at, message, help);
+    findings.error(at, message, help);
     None
 }
 
@@ -269,7 +269,7 @@ fn resource(
 ) -> Option<Located<Term<ResourceName>>> {
     if text.contains('.') {
         let message = format!("`{text}` of resources has a dot");
-        findings.fault(at, message, "a group belongs in apiGroups");
+        findings.error(at, message, "a group belongs in apiGroups");
         return None;
     }
     let mut parsed: Located<Term<ResourceName>> = term(excludes, text, at, findings)?;

@@ -9,7 +9,7 @@ use super::Report;
 pub(super) fn check_token_review(
     process: &Sourced<GatewayConfig>,
     rules: &RuleSet,
-    faults: &mut Vec<Diagnostic>,
+    errors: &mut Vec<Diagnostic>,
 ) {
     let admin = process.admin.as_ref();
     let Some(review) = admin.and_then(|admin| admin.token_review.as_ref()) else {
@@ -29,5 +29,5 @@ pub(super) fn check_token_review(
         ),
     };
     let message = format!("admin.tokenReview.cluster `{name}` {problem}");
-    Report::new(&process.source, faults).fault(review.cluster.at, message, help);
+    Report::new(&process.source, errors).error(review.cluster.at, message, help);
 }

@@ -16,10 +16,10 @@ use crate::selector::{Part, ResourceName};
 /// Beyond this, the delay matters more than the writes that it saves.
 const BATCH_EVENTS_MAX: Duration = Duration::from_secs(1);
 
-pub(super) fn check_all(rules: &RuleSet, is_whole: bool, faults: &mut Vec<Diagnostic>) {
+pub(super) fn check_all(rules: &RuleSet, is_whole: bool, errors: &mut Vec<Diagnostic>) {
     let mut by_cluster = HashMap::new();
     for policy in &rules.caches {
-        let report = &mut Report::new(&policy.source, faults);
+        let report = &mut Report::new(&policy.source, errors);
         check(policy, report);
         let cluster = &policy.spec.cluster;
         if let Some(first) = by_cluster.insert(cluster.as_str(), policy) {
@@ -27,10 +27,10 @@ pub(super) fn check_all(rules: &RuleSet, is_whole: bool, faults: &mut Vec<Diagno
                 "cluster `{}` has a second CachePolicy; merge the two",
                 **cluster
             );
-            report.fault(cluster.at, message, &first_at(first, &first.spec.cluster));
+            report.error(cluster.at, message, &first_at(first, &first.spec.cluster));
         } else if cluster.as_str() == LOCAL_CLUSTER {
             let message = "the embedded API server already serves reads from memory";
-            report.fault(cluster.at, message, "remove this CachePolicy");
+            report.error(cluster.at, message, "remove this CachePolicy");
         } else if is_whole {
             check_exists(cluster, rules, report);
         }
@@ -43,14 +43,14 @@ fn check(policy: &CachePolicy, report: &mut Report<'_>) {
     check_node_leases(&policy.spec, report);
     if spec.resources.is_empty() {
         let help = "list at least one, such as pods, or remove the object";
-        report.fault(spec.resources.at, "no resources", help);
+        report.error(spec.resources.at, "no resources", help);
     }
     for resource in spec.resources.iter() {
         check_resource(resource, report);
     }
     if spec.memory_limit.bytes() == 0 {
         let help = "write a size such as 1Gi, or remove the object";
-        report.fault(spec.memory_limit.at, "memoryLimit is zero", help);
+        report.error(spec.memory_limit.at, "memoryLimit is zero", help);
     }
     report.not_zero("verifyEvery", &spec.verify_every);
     if let Some(stale_for) = &spec.stale_for {
@@ -62,7 +62,7 @@ fn check(policy: &CachePolicy, report: &mut Report<'_>) {
         .filter(|it| it.get() > BATCH_EVENTS_MAX)
     {
         let help = "write at most 1s, or 0s to send each event at once";
-        report.fault(delay.at, "batchEvents is too long", help);
+        report.error(delay.at, "batchEvents is too long", help);
     }
     if let Some(prefix) = spec
         .metastore_prefix
@@ -70,7 +70,7 @@ fn check(policy: &CachePolicy, report: &mut Report<'_>) {
         .filter(|it| !it.starts_with('/'))
     {
         let help = "write the apiservers' --etcd-prefix, which is /registry by default";
-        report.fault(
+        report.error(
             prefix.at,
             "metastorePrefix does not start with a slash",
             help,
@@ -82,11 +82,11 @@ fn check_node_leases(spec: &CachePolicySpec, report: &mut Report<'_>) {
     let local = &spec.node_leases.local;
     if **local && spec.metastore_prefix.is_none() {
         let help = "set it if the apiservers store in this process, or else remove nodeLeases";
-        report.fault(local.at, "nodeLeases.local needs metastorePrefix", help);
+        report.error(local.at, "nodeLeases.local needs metastorePrefix", help);
     }
     if **local && !spec.authorization.local {
         let help = "set it if only Node and RBAC authorize, or else remove nodeLeases";
-        report.fault(local.at, "nodeLeases.local needs authorization.local", help);
+        report.error(local.at, "nodeLeases.local needs authorization.local", help);
     }
 }
 
@@ -96,30 +96,30 @@ fn check_resource(resource: &Located<String>, report: &mut Report<'_>) {
         Ok(_) => {
             let message = format!("`{}` is not a single resource", **resource);
             let help = "name each resource, without `*` or a subresource";
-            report.fault(resource.at, message, help);
+            report.error(resource.at, message, help);
         }
-        Err(message) => report.fault(resource.at, message.replace("[/subresource]", ""), ""),
+        Err(message) => report.error(resource.at, message.replace("[/subresource]", ""), ""),
     }
 }
 
 pub(super) fn check_metastore(
     process: &GatewayConfig,
     rules: &RuleSet,
-    faults: &mut Vec<Diagnostic>,
+    errors: &mut Vec<Diagnostic>,
 ) {
     let is_replicated = (process.metastore.as_ref()).is_some_and(|it| it.engine.is_some());
     for policy in rules.caches.iter().filter(|_| is_replicated) {
         let local = &policy.spec.node_leases.local;
         if **local {
             let message = "nodeLeases.local does not work with a replicated metastore";
-            Report::new(&policy.source, faults).fault(local.at, message, "remove nodeLeases");
+            Report::new(&policy.source, errors).error(local.at, message, "remove nodeLeases");
         }
     }
     for policy in rules.caches.iter().filter(|_| process.metastore.is_none()) {
         if let Some(prefix) = &policy.spec.metastore_prefix {
             let message = "metastorePrefix is set, but the configuration file has no `metastore`";
             let help = "remove it unless the apiservers store in this process";
-            Report::new(&policy.source, faults).fault(prefix.at, message, help);
+            Report::new(&policy.source, errors).error(prefix.at, message, help);
         }
     }
 }
@@ -141,7 +141,7 @@ pub(crate) fn warnings(policies: &[Sourced<CachePolicy>]) -> Vec<Diagnostic> {
                 ),
                 _ => continue,
             };
-            found.push(policy.source.fault(resource.at, message, Some(help)));
+            found.push(policy.source.diagnostic(resource.at, message, Some(help)));
         }
     }
     found

@@ -20,24 +20,24 @@ pub(super) fn check(clients: &Located<Clients>, has_credentials: bool, report: &
         && !clients.anonymous;
     if is_closed {
         let help = "give `clientCAFile`, `frontProxy`, `tokenReview`, `serviceAccounts` or `oidc`, or allow `anonymous`";
-        report.fault(clients.at, "no authentication method is configured", help);
+        report.error(clients.at, "no authentication method is configured", help);
     }
     if clients.token_review.is_some() && !has_credentials {
         let message = "tokenReview requires gateway credentials";
-        report.fault(clients.at, message, "add `credentials`");
+        report.error(clients.at, message, "add `credentials`");
     }
     if clients.reauthorize.is_some() && !has_credentials {
         let message = "reauthorize requires gateway credentials";
-        report.fault(clients.at, message, "add `credentials`");
+        report.error(clients.at, message, "add `credentials`");
     }
     if let (Some(file), None) = (&clients.crl_file, &clients.client_ca_file) {
         let message = "crlFile has no effect without a client CA";
-        report.fault(file.at(), message, "add `clientCAFile`, or remove it");
+        report.error(file.at(), message, "add `clientCAFile`, or remove it");
     }
     if let (Some(probe), None) = (clients.client_ca_probes.first(), &clients.client_ca_file) {
         let message = "clientCAProbes has no effect without a client CA";
         let help = "add `clientCAFile`, or remove it";
-        report.fault(probe.cert_file.at(), message, help);
+        report.error(probe.cert_file.at(), message, help);
     }
     let mut issuers: Vec<&str> = Vec::new();
     if let Some(accounts) = &clients.service_accounts {
@@ -71,7 +71,7 @@ pub(super) fn check_headers(headers: &RequestHeaders, at: Position, report: &mut
     for (key, names) in [("username", &headers.username), ("group", &headers.group)] {
         if names.is_empty() {
             let message = format!("identity.requestHeaders.{key} is empty");
-            report.fault(at, message, "name at least one header");
+            report.error(at, message, "name at least one header");
         }
     }
     let RequestHeaders {
@@ -89,7 +89,7 @@ pub(super) fn check_headers(headers: &RequestHeaders, at: Position, report: &mut
         let is_token = !name.is_empty() && name.bytes().all(is_token_byte);
         if !is_token || RESERVED_HEADERS.contains(&name.to_ascii_lowercase().as_str()) {
             let message = format!("`{}` is not a valid identity header", **name);
-            report.fault(
+            report.error(
                 name.at,
                 message,
                 "write a header's name, such as X-Remote-User",
@@ -111,11 +111,11 @@ fn check_accounts(
 ) {
     if accounts.issuers.is_empty() {
         let help = "give the apiservers' --service-account-issuer";
-        report.fault(accounts.at, "serviceAccounts.issuers is empty", help);
+        report.error(accounts.at, "serviceAccounts.issuers is empty", help);
     }
     if accounts.key_files.is_empty() && !has_credentials {
         let message = "fetching the cluster's keys requires gateway credentials";
-        report.fault(
+        report.error(
             accounts.at,
             message,
             "add `credentials`, or give `keyFiles`",
@@ -128,7 +128,7 @@ fn check_accounts(
             accounts.confirm.at
         };
         let help = "add `tokenReview`, or write `confirm: false`: tokens of deleted pods then stay valid until they expire";
-        report.fault(at, "confirming tokens requires `tokenReview`", help);
+        report.error(at, "confirming tokens requires `tokenReview`", help);
     }
     check_stale(
         "serviceAccounts.keysStaleFor",
@@ -140,7 +140,7 @@ fn check_accounts(
 fn check_oidc(oidc: &Located<Oidc>, report: &mut Report<'_>) {
     if oidc.audiences.is_empty() {
         let help = "give the cluster's client ID at the issuer";
-        report.fault(oidc.audiences.at, "oidc.audiences is empty", help);
+        report.error(oidc.audiences.at, "oidc.audiences is empty", help);
     }
     match (&oidc.ca_file, &oidc.key_file) {
         (Some(_), None) if !oidc.issuer.starts_with("https://") => {
@@ -148,7 +148,7 @@ fn check_oidc(oidc: &Located<Oidc>, report: &mut Report<'_>) {
                 "issuer `{}` is not a URL from which keys can be fetched",
                 *oidc.issuer
             );
-            report.fault(
+            report.error(
                 oidc.issuer.at,
                 message,
                 "write an https URL, or give `keyFile`",
@@ -157,7 +157,7 @@ fn check_oidc(oidc: &Located<Oidc>, report: &mut Report<'_>) {
         (Some(_), None) | (None, Some(_)) => {}
         _ => {
             let help = "give `caFile` to fetch the keys from the issuer (for a public one the system's bundle), or `keyFile`";
-            report.fault(
+            report.error(
                 oidc.at,
                 "exactly one source of the issuer's keys is required",
                 help,
@@ -169,7 +169,7 @@ fn check_oidc(oidc: &Located<Oidc>, report: &mut Report<'_>) {
         .flatten()
     {
         if claim.claim.is_empty() {
-            report.fault(
+            report.error(
                 claim.claim.at,
                 "the claim has no name",
                 "write one, such as sub",
@@ -181,20 +181,20 @@ fn check_oidc(oidc: &Located<Oidc>, report: &mut Report<'_>) {
 
 fn check_issuer<'a>(issuer: &'a Located<String>, seen: &mut Vec<&'a str>, report: &mut Report<'_>) {
     if issuer.is_empty() {
-        report.fault(
+        report.error(
             issuer.at,
             "an issuer has no name",
             "write the value of the tokens' `iss` claim",
         );
     } else if seen.contains(&issuer.as_str()) {
         let message = format!("issuer `{}` is given twice", **issuer);
-        report.fault(issuer.at, message, "configure each issuer only once");
+        report.error(issuer.at, message, "configure each issuer only once");
     }
     seen.push(issuer.as_str());
 }
 
 fn check_stale(key: &str, span: &Located<crate::units::TimeSpan>, report: &mut Report<'_>) {
     if span.get() < KEYS_STALE_MIN {
-        report.fault(span.at, format!("{key} is {}", **span), "write 10m or more");
+        report.error(span.at, format!("{key} is {}", **span), "write 10m or more");
     }
 }

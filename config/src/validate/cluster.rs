@@ -18,7 +18,7 @@ pub(super) fn check_exists(name: &Located<String>, rules: &RuleSet, report: &mut
     let clusters = || rules.clusters.iter().map(|it| it.metadata.name.as_str());
     if !clusters().any(|it| it == name.as_str()) {
         let help = name_help(name, clusters(), "write the name of an UpstreamCluster");
-        report.fault(name.at, format!("unknown cluster `{}`", **name), &help);
+        report.error(name.at, format!("unknown cluster `{}`", **name), &help);
     }
 }
 
@@ -41,7 +41,7 @@ pub(super) fn check(cluster: &UpstreamCluster, report: &mut Report<'_>) {
     let name = &cluster.metadata.name;
     check_name(name, report);
     if name.as_str() == LOCAL_CLUSTER {
-        report.fault(
+        report.error(
             name.at,
             "the name `local` is reserved for the embedded API server",
             "choose another",
@@ -50,14 +50,14 @@ pub(super) fn check(cluster: &UpstreamCluster, report: &mut Report<'_>) {
     let spec = &cluster.spec;
     if spec.hosts.is_empty() && !*spec.default {
         let help = "give it `hosts`, or `default: true`";
-        report.fault(name.at, "no request can reach the cluster", help);
+        report.error(name.at, "no request can reach the cluster", help);
     }
     if let Some(serving) = &spec.serving
         && spec.hosts.is_empty()
     {
         let help =
             "give it `hosts`, or leave `serving` out: the listener's certificate is then used";
-        report.fault(
+        report.error(
             serving.at,
             "no host name selects the serving certificate",
             help,
@@ -72,7 +72,7 @@ pub(super) fn check(cluster: &UpstreamCluster, report: &mut Report<'_>) {
 fn check_endpoints(spec: &ClusterSpec, report: &mut Report<'_>) {
     let by_dns = spec.discovery.as_ref().is_some_and(|it| it.dns.is_some());
     if spec.endpoints.is_empty() && !by_dns {
-        report.fault(spec.endpoints.at, "no endpoints", "give at least one `url`");
+        report.error(spec.endpoints.at, "no endpoints", "give at least one `url`");
     }
     if let Some(discovery) = &spec.discovery {
         check_discovery(discovery, spec, report);
@@ -81,16 +81,16 @@ fn check_endpoints(spec: &ClusterSpec, report: &mut Report<'_>) {
     for endpoint in spec.endpoints.iter() {
         let url = &endpoint.url;
         if seen.contains(&&url.value) {
-            report.fault(url.at, format!("endpoint `{}` is given twice", **url), "");
+            report.error(url.at, format!("endpoint `{}` is given twice", **url), "");
         }
         if url.scheme() == Scheme::Https && spec.tls.is_none() && seen.is_empty() {
             let help = "add `tls: { caFile: ... }`";
-            report.fault(url.at, "https endpoints require a CA to verify them", help);
+            report.error(url.at, "https endpoints require a CA to verify them", help);
         }
         seen.push(&url.value);
         for word in endpoint.labels.iter().chain(&endpoint.zone) {
             if word.is_empty() {
-                report.fault(word.at, "an empty zone or label", "remove it");
+                report.error(word.at, "an empty zone or label", "remove it");
             }
         }
     }
@@ -100,7 +100,7 @@ fn check_discovery(discovery: &Located<Discovery>, spec: &ClusterSpec, report: &
     let Discovery { dns, kubernetes } = &discovery.value;
     if dns.is_some() == kubernetes.is_some() {
         let message = "discovery requires exactly one source of endpoints";
-        report.fault(
+        report.error(
             discovery.at,
             message,
             "give `dns` or `kubernetes`, not both",
@@ -110,14 +110,14 @@ fn check_discovery(discovery: &Located<Discovery>, spec: &ClusterSpec, report: &
         report.not_zero("discovery.dns.interval", &dns.interval);
         if dns.url.scheme() == Scheme::Https && spec.tls.is_none() {
             let message = "https endpoints require a CA to verify them";
-            report.fault(dns.url.at, message, "add `tls: { caFile: ... }`");
+            report.error(dns.url.at, message, "add `tls: { caFile: ... }`");
         }
     }
     if let Some(kubernetes) = kubernetes {
         report.not_zero("discovery.kubernetes.interval", &kubernetes.interval);
         if spec.credentials.is_none() {
             let message = "discovery.kubernetes requires gateway credentials";
-            report.fault(discovery.at, message, "add `credentials`");
+            report.error(discovery.at, message, "add `credentials`");
         }
     }
 }
@@ -128,7 +128,7 @@ fn check_subsets(spec: &ClusterSpec, report: &mut Report<'_>) {
         let name = &subset.name;
         check_name(name, report);
         if seen.contains(&name.as_str()) {
-            report.fault(name.at, format!("subset `{}` is given twice", **name), "");
+            report.error(name.at, format!("subset `{}` is given twice", **name), "");
         }
         seen.push(name.as_str());
         if subset.endpoints.is_empty() == subset.labels.is_empty() {
@@ -136,19 +136,19 @@ fn check_subsets(spec: &ClusterSpec, report: &mut Report<'_>) {
                 "subset `{}` requires exactly one way to select endpoints",
                 **name
             );
-            report.fault(name.at, message, "give `endpoints` or `labels`, not both");
+            report.error(name.at, message, "give `endpoints` or `labels`, not both");
             continue;
         }
         for url in &subset.endpoints {
             if !spec.endpoints.iter().any(|it| it.url.value == url.value) {
                 let message = format!("subset `{}` has an unknown endpoint `{}`", **name, **url);
-                report.fault(url.at, message, "name one of `spec.endpoints`");
+                report.error(url.at, message, "name one of `spec.endpoints`");
             }
         }
         if !subset.labels.is_empty() && !spec.endpoints.iter().any(|it| has_all(&it.labels, subset))
         {
             let message = format!("no endpoint has all labels of subset `{}`", **name);
-            report.fault(name.at, message, "give the labels to endpoints");
+            report.error(name.at, message, "give the labels to endpoints");
         }
     }
 }
@@ -169,7 +169,7 @@ fn check_identity(spec: &ClusterSpec, report: &mut Report<'_>) {
     if let Some(issuer) = clients.oidc.first().filter(|_| spec.identity.pass_tokens) {
         let message = "passTokens would forward tokens that the apiservers may not know";
         let help = "remove `identity.passTokens`, or use `tokenReview` instead of `oidc`";
-        report.fault(issuer.at, message, help);
+        report.error(issuer.at, message, help);
     }
     let has_certificate = spec
         .credentials
@@ -178,7 +178,7 @@ fn check_identity(spec: &ClusterSpec, report: &mut Report<'_>) {
     match **mode {
         IdentityMode::Impersonate if spec.credentials.is_none() => {
             let help = "add `credentials`, or choose another `identity.mode`";
-            report.fault(
+            report.error(
                 spec.endpoints.at,
                 "impersonation requires gateway credentials",
                 help,
@@ -186,7 +186,7 @@ fn check_identity(spec: &ClusterSpec, report: &mut Report<'_>) {
         }
         IdentityMode::FrontProxy if !has_certificate => {
             let help = "give `credentials.clientCertFile` and `clientKeyFile`";
-            report.fault(
+            report.error(
                 mode.at,
                 "frontProxy requires a gateway client certificate",
                 help,
@@ -195,11 +195,11 @@ fn check_identity(spec: &ClusterSpec, report: &mut Report<'_>) {
         IdentityMode::PassThrough if clients.front_proxy.is_some() => {
             let help =
                 "a front proxy's identity headers cannot be forwarded; remove `clients.frontProxy`";
-            report.fault(mode.at, "passThrough carries bearer tokens only", help);
+            report.error(mode.at, "passThrough carries bearer tokens only", help);
         }
         IdentityMode::PassThrough if clients.client_ca_file.is_some() => {
             let help = "a client certificate cannot be forwarded; remove `clients.clientCAFile`";
-            report.fault(mode.at, "passThrough carries bearer tokens only", help);
+            report.error(mode.at, "passThrough carries bearer tokens only", help);
         }
         _ => {}
     }
@@ -213,13 +213,13 @@ fn check_credentials(credentials: &Located<Credentials>, report: &mut Report<'_>
     );
     let help = "give `clientCertFile` and `clientKeyFile`, or `tokenFile`";
     if has_cert != has_key {
-        report.fault(
+        report.error(
             credentials.at,
             "a certificate needs its key and a key its certificate",
             help,
         );
     } else if has_token == has_cert {
-        report.fault(credentials.at, "exactly one credential is required", help);
+        report.error(credentials.at, "exactly one credential is required", help);
     }
 }
 
@@ -229,7 +229,7 @@ fn check_times(spec: &ClusterSpec, report: &mut Report<'_>) {
     report.not_zero("health.timeout", &health.timeout);
     if !health.path.starts_with('/') {
         let message = format!("health.path `{}` does not begin with a slash", *health.path);
-        report.fault(health.path.at, message, "write a path such as /readyz");
+        report.error(health.path.at, message, "write a path such as /readyz");
     }
     let ejection = &spec.ejection;
     report.not_zero("ejection.baseTime", &ejection.base_time);
@@ -244,27 +244,27 @@ fn check_times(spec: &ClusterSpec, report: &mut Report<'_>) {
     let percent = &spec.breaker.failure_percent;
     if **percent > 100 {
         let message = format!("breaker.failurePercent is {}", **percent);
-        report.fault(percent.at, message, "write 0 (off) to 100");
+        report.error(percent.at, message, "write 0 (off) to 100");
     }
 }
 
 /// Checks that names, hosts and the default are unique across clusters.
-pub(super) fn check_all(clusters: &[Sourced<UpstreamCluster>], faults: &mut Vec<Diagnostic>) {
+pub(super) fn check_all(clusters: &[Sourced<UpstreamCluster>], errors: &mut Vec<Diagnostic>) {
     let mut names: HashMap<&str, &Sourced<UpstreamCluster>> = HashMap::new();
     let mut hosts: HashMap<&str, &Sourced<UpstreamCluster>> = HashMap::new();
     let mut default: Option<&Sourced<UpstreamCluster>> = None;
     for cluster in clusters {
-        let mut report = Report::new(&cluster.source, faults);
+        let mut report = Report::new(&cluster.source, errors);
         let name = &cluster.metadata.name;
         if let Some(first) = names.get(name.as_str()) {
             let message = format!("cluster `{}` is defined twice", **name);
-            report.fault(name.at, message, &first_at(first, &first.metadata.name));
+            report.error(name.at, message, &first_at(first, &first.metadata.name));
         }
         for host in &cluster.spec.hosts {
             if let Some(first) = hosts.get(host.as_str()) {
                 let owner = &*first.metadata.name;
                 let message = format!("host `{}` already belongs to cluster `{owner}`", **host);
-                report.fault(host.at, message, "list each host only once");
+                report.error(host.at, message, "list each host only once");
             }
             hosts.entry(host.as_str()).or_insert(cluster);
         }
@@ -275,7 +275,7 @@ pub(super) fn check_all(clusters: &[Sourced<UpstreamCluster>], faults: &mut Vec<
                     *first.metadata.name
                 );
                 let help = first_at(first, &first.spec.default);
-                report.fault(cluster.spec.default.at, message, &help);
+                report.error(cluster.spec.default.at, message, &help);
             }
             default = default.or(Some(cluster));
         }

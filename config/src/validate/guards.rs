@@ -22,24 +22,24 @@ const CONTAINER_FIELDS: &str = "args command env envFrom image imagePullPolicy l
     livenessProbe ports readinessProbe resizePolicy resources restartPolicy securityContext \
     startupProbe volumeDevices volumeMounts workingDir";
 
-pub(super) fn check_all(rules: &RuleSet, is_whole: bool, faults: &mut Vec<Diagnostic>) {
+pub(super) fn check_all(rules: &RuleSet, is_whole: bool, errors: &mut Vec<Diagnostic>) {
     let mut names = HashMap::new();
     let clusters = || rules.clusters.iter().map(|it| it.metadata.name.as_str());
     for guards in &rules.guards {
-        let report = &mut Report::new(&guards.source, faults);
+        let report = &mut Report::new(&guards.source, errors);
         let name = &guards.metadata.name;
         if let Some(first) = names.insert(name.as_str(), guards) {
             let message = format!("Guards `{}` is defined twice", **name);
-            report.fault(name.at, message, &first_at(first, &first.metadata.name));
+            report.error(name.at, message, &first_at(first, &first.metadata.name));
         }
         let cluster = &guards.spec.cluster;
         if cluster.as_str() == LOCAL_CLUSTER {
             let message = "guards do not apply to the embedded API server";
-            report.fault(cluster.at, message, "name an UpstreamCluster");
+            report.error(cluster.at, message, "name an UpstreamCluster");
         } else if is_whole && **cluster != "*" && !clusters().any(|it| it == **cluster) {
             let advice = "write a cluster's name, or \"*\" for all";
             let help = super::cluster::name_help(cluster, clusters(), advice);
-            report.fault(
+            report.error(
                 cluster.at,
                 format!("unknown cluster `{}`", **cluster),
                 &help,
@@ -53,7 +53,7 @@ fn check(object: &Guards, report: &mut Report<'_>) {
     check_name(&object.metadata.name, report);
     let guards = &object.spec.guards;
     if guards.is_empty() {
-        report.fault(
+        report.error(
             guards.at,
             "no guards",
             "give at least one, or remove the object",
@@ -64,7 +64,7 @@ fn check(object: &Guards, report: &mut Report<'_>) {
         let name = &guard.name;
         check_name(name, report);
         if !seen.insert(name.as_str()) {
-            report.fault(
+            report.error(
                 name.at,
                 format!("guard `{}` is given twice", **name),
                 "rename one",
@@ -90,12 +90,12 @@ fn check_type(guard: &Guard, report: &mut Report<'_>) {
     match types.into_iter().filter(|it| *it).count() {
         0 => {
             let help = "add one, such as `cascadingDelete: {}`, with the braces";
-            report.fault(name.at, format!("guard `{}` has no type", **name), help);
+            report.error(name.at, format!("guard `{}` has no type", **name), help);
         }
         1 => {}
         _ => {
             let message = format!("guard `{}` has more than one type", **name);
-            report.fault(name.at, message, "write a guard for each");
+            report.error(name.at, message, "write a guard for each");
         }
     }
     if let Some(limit) = &guard.deletion_limit {
@@ -106,7 +106,7 @@ fn check_type(guard: &Guard, report: &mut Report<'_>) {
     }
     if let Some(cel) = &guard.cel {
         if cel.operations.is_empty() {
-            report.fault(
+            report.error(
                 cel.operations.at,
                 "`operations` is empty",
                 "list update, delete or both",
@@ -119,7 +119,7 @@ fn check_type(guard: &Guard, report: &mut Report<'_>) {
             .is_some_and(|it| includes_any(it))
         {
             let message = format!("guard `{}` does not say what its expression is for", **name);
-            report.fault(name.at, message, "list resources in `match.resources`");
+            report.error(name.at, message, "list resources in `match.resources`");
         }
     }
 }
@@ -137,19 +137,19 @@ fn check_match(guard: &Guard, report: &mut Report<'_>) {
     if let Some(resources) = &matches.resources {
         if guard.deletion_limit.is_some() {
             let message = "a deletionLimit has its own `resources`";
-            report.fault(resources.at, message, "remove `match.resources`");
+            report.error(resources.at, message, "remove `match.resources`");
         } else if guard.explicit_pod_deletion.is_some() || guard.disruption_budget.is_some() {
             let message = "this guard applies to pods only";
-            report.fault(resources.at, message, "remove `match.resources`");
+            report.error(resources.at, message, "remove `match.resources`");
         }
         check_resources(resources, report);
     }
     if let Some(labels) = &matches.labels {
         if labels.is_empty() {
             let help = "list key=value pairs, or set `allObjects: true`";
-            report.fault(labels.at, "`labels` is empty", help);
+            report.error(labels.at, "`labels` is empty", help);
         } else if *matches.all_objects {
-            report.fault(
+            report.error(
                 labels.at,
                 "`labels` contradicts `allObjects`",
                 "keep one of them",
@@ -169,9 +169,9 @@ fn check_resources(resources: &Located<Terms<ResourceName>>, report: &mut Report
         );
         if matches!(&term.pattern.subresource, Part::Is(it) if !it.is_empty()) {
             let help = "name the resource: a guard covers its subresources";
-            report.fault(term.at, format!("`{written}` is a subresource"), help);
+            report.error(term.at, format!("`{written}` is a subresource"), help);
         } else if is_never_guarded && !term.excludes {
-            report.fault(
+            report.error(
                 term.at,
                 format!("`{written}` are never guarded"),
                 "remove the entry",
@@ -179,7 +179,7 @@ fn check_resources(resources: &Located<Terms<ResourceName>>, report: &mut Report
         } else if let Some(correct) = correction(&written) {
             let message = format!("resource `{written}` matches no built-in resource");
             let help = format!("write `{correct}`, or add the group of a custom resource");
-            report.fault(term.at, message, &help);
+            report.error(term.at, message, &help);
         }
     }
 }
@@ -188,18 +188,18 @@ fn check_limit(limit: &DeletionLimit, report: &mut Report<'_>) {
     check_resources(&limit.resources, report);
     if !limit.resources.is_empty() && !includes_any(&limit.resources) {
         let message = "`resources` only excludes";
-        report.fault(limit.resources.at, message, "list the resources to count");
+        report.error(limit.resources.at, message, "list the resources to count");
     }
     report.not_zero("per", &limit.per);
     report.not_zero("peakWindow", &limit.peak_window);
     if limit.max.get().get() > DELETIONS_MAX {
         let message = format!("max is above {DELETIONS_MAX}");
-        report.fault(limit.max.at, message, "lower it, and shorten `per`");
+        report.error(limit.max.at, message, "lower it, and shorten `per`");
     }
     if let Some(percent) = &limit.keep_percent
         && !(1..=99).contains(&percent.value)
     {
-        report.fault(
+        report.error(
             percent.at,
             "keepPercent is out of range",
             "write 1 to 99, or leave it out",
@@ -209,7 +209,7 @@ fn check_limit(limit: &DeletionLimit, report: &mut Report<'_>) {
 
 fn check_window(schedule: &ChangeWindow, report: &mut Report<'_>) {
     if schedule.fields.is_empty() {
-        report.fault(
+        report.error(
             schedule.fields.at,
             "`fields` is empty",
             "list fields such as image and env",
@@ -239,11 +239,11 @@ fn check_window(schedule: &ChangeWindow, report: &mut Report<'_>) {
                 },
                 |near| format!("did you mean `{near}`?"),
             );
-            report.fault(field.at, format!("`{}` is not a field", **field), &help);
+            report.error(field.at, format!("`{}` is not a field", **field), &help);
         }
     }
     if schedule.windows.is_empty() {
-        report.fault(
+        report.error(
             schedule.windows.at,
             "`windows` is empty",
             "give at least one",
@@ -251,7 +251,7 @@ fn check_window(schedule: &ChangeWindow, report: &mut Report<'_>) {
     }
     for window in schedule.windows.iter() {
         if let Some(days) = window.days.as_ref().filter(|it| it.is_empty()) {
-            report.fault(
+            report.error(
                 days.at,
                 "`days` is empty",
                 "list days, or leave it out for every day",
@@ -259,7 +259,7 @@ fn check_window(schedule: &ChangeWindow, report: &mut Report<'_>) {
         }
         if window.from == window.to {
             let message = "the window closes when it opens";
-            report.fault(
+            report.error(
                 window.to.at,
                 message,
                 "write 00:00 and 24:00 for a whole day",

@@ -17,16 +17,16 @@ pub(super) fn check(process: &GatewayConfig, rules: &RuleSet, report: &mut Repor
     if address.ip().is_loopback() {
         let message = format!("pods cannot reach this replica at {address}");
         let help = "listen on an address of the node, or set kubernetesService.advertiseAddress";
-        report.fault(address_at, message, help);
+        report.error(address_at, message, help);
     }
     let mut clusters = rules.clusters.iter();
     let Some(cluster) = clusters.find(|it| it.metadata.name.as_str() == name) else {
         let message = format!("there is no UpstreamCluster named `{name}`");
-        return report.fault(at, message, "name the cluster that the Service belongs to");
+        return report.error(at, message, "name the cluster that the Service belongs to");
     };
     let clients = &cluster.spec.clients;
     if clients.token_review.is_none() && clients.service_accounts.is_none() {
         let message = format!("cluster `{name}` does not accept the tokens of pods");
-        report.fault(at, message, "add `tokenReview: {}` to its spec.clients");
+        report.error(at, message, "add `tokenReview: {}` to its spec.clients");
     }
 }

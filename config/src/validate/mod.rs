@@ -34,22 +34,22 @@ pub const LOCAL_CLUSTER: &str = "local";
 /// Collects the errors of one file.
 pub(super) struct Report<'a> {
     source: &'a Source,
-    faults: &'a mut Vec<Diagnostic>,
+    errors: &'a mut Vec<Diagnostic>,
 }
 
 impl<'a> Report<'a> {
-    fn new(source: &'a Source, faults: &'a mut Vec<Diagnostic>) -> Self {
-        Report { source, faults }
+    fn new(source: &'a Source, errors: &'a mut Vec<Diagnostic>) -> Self {
+        Report { source, errors }
     }
 
-    fn fault(&mut self, at: Position, message: impl Into<String>, help: &str) {
+    fn error(&mut self, at: Position, message: impl Into<String>, help: &str) {
         let help = (!help.is_empty()).then(|| help.to_owned());
-        self.faults.push(self.source.fault(at, message, help));
+        self.errors.push(self.source.diagnostic(at, message, help));
     }
 
     fn not_zero(&mut self, key: &str, span: &Located<TimeSpan>) {
         if span.get() == Duration::ZERO {
-            self.fault(
+            self.error(
                 span.at,
                 format!("{key} is zero"),
                 "write more than zero, such as 1s",
@@ -59,33 +59,33 @@ impl<'a> Report<'a> {
 }
 
 /// Validates the configuration file alone.
-pub(crate) fn process(config: &GatewayConfig, source: &Source, faults: &mut Vec<Diagnostic>) {
-    process::check(config, &mut Report::new(source, faults));
+pub(crate) fn process(config: &GatewayConfig, source: &Source, errors: &mut Vec<Diagnostic>) {
+    process::check(config, &mut Report::new(source, errors));
 }
 
 /// Validates the rules alone. `is_whole` means that every object was decoded, so an unknown name is
 /// an error.
-pub(crate) fn rules(rules: &RuleSet, is_whole: bool, faults: &mut Vec<Diagnostic>) {
+pub(crate) fn rules(rules: &RuleSet, is_whole: bool, errors: &mut Vec<Diagnostic>) {
     for cluster in &rules.clusters {
-        cluster::check(cluster, &mut Report::new(&cluster.source, faults));
+        cluster::check(cluster, &mut Report::new(&cluster.source, errors));
     }
-    cluster::check_all(&rules.clusters, faults);
+    cluster::check_all(&rules.clusters, errors);
     for rates in &rules.rates {
-        rate::check(rates, &mut Report::new(&rates.source, faults));
+        rate::check(rates, &mut Report::new(&rates.source, errors));
     }
-    rate::check_all(rules, is_whole, faults);
-    shadow::check(&rules.rates, faults);
-    cache::check_all(rules, is_whole, faults);
-    guards::check_all(rules, is_whole, faults);
-    overload::check_all(rules, is_whole, faults);
-    recycle_bin::check_all(rules, is_whole, faults);
+    rate::check_all(rules, is_whole, errors);
+    shadow::check(&rules.rates, errors);
+    cache::check_all(rules, is_whole, errors);
+    guards::check_all(rules, is_whole, errors);
+    overload::check_all(rules, is_whole, errors);
+    recycle_bin::check_all(rules, is_whole, errors);
 }
 
 /// Validates the rules against the configuration file.
 pub(crate) fn together(
     process: &Sourced<GatewayConfig>,
     rules: &RuleSet,
-    faults: &mut Vec<Diagnostic>,
+    errors: &mut Vec<Diagnostic>,
 ) {
     if let Some(api) = &process.api {
         let mut owners: HashMap<&str, &str> = HashMap::new();
@@ -94,45 +94,45 @@ pub(crate) fn together(
                 owners.insert(host.as_str(), cluster.metadata.name.as_str());
             }
         }
-        let mut report = Report::new(&process.source, faults);
+        let mut report = Report::new(&process.source, errors);
         for host in &api.hosts {
             if let Some(owner) = owners.get(host.as_str()) {
                 let message = format!("host `{}` also belongs to cluster `{owner}`", **host);
-                report.fault(host.at, message, "list each host only once");
+                report.error(host.at, message, "list each host only once");
             }
         }
         let other = rules.clusters.iter().find(|cluster| *cluster.spec.default);
         if let (true, Some(other)) = (*api.default, other) {
             let name = &*other.metadata.name;
             let message = format!("both the api and cluster `{name}` are the default");
-            report.fault(api.default.at, message, "keep one default");
+            report.error(api.default.at, message, "keep one default");
         }
     }
     for rates in &rules.rates {
         if process.global_limits.is_none() {
-            rate::check_none_global(rates, &mut Report::new(&rates.source, faults));
+            rate::check_none_global(rates, &mut Report::new(&rates.source, errors));
         }
         let cluster = &rates.spec.cluster;
         if cluster.as_str() == LOCAL_CLUSTER && process.api.is_none() {
             let message = "rules for cluster `local`, but the configuration file has no `api`";
-            let mut report = Report::new(&rates.source, faults);
-            report.fault(
+            let mut report = Report::new(&rates.source, errors);
+            report.error(
                 cluster.at,
                 message,
                 "add `api` to the configuration file or name a cluster",
             );
         }
     }
-    admin::check_token_review(process, rules, faults);
-    cache::check_metastore(process, rules, faults);
-    recycle_bin::check_state_dir(process, rules, faults);
-    kubernetes_service::check(process, rules, &mut Report::new(&process.source, faults));
+    admin::check_token_review(process, rules, errors);
+    cache::check_metastore(process, rules, errors);
+    recycle_bin::check_state_dir(process, rules, errors);
+    kubernetes_service::check(process, rules, &mut Report::new(&process.source, errors));
     if process.api.is_none() && rules.clusters.is_empty() {
         let message = "neither an api nor any UpstreamCluster: there is nothing to serve";
-        let mut fault = Diagnostic::of_file(&process.source.file, message);
-        fault.help =
+        let mut error = Diagnostic::of_file(&process.source.file, message);
+        error.help =
             Some("add an UpstreamCluster to rulesDir, or `metastore` and `api`".to_owned());
-        faults.push(fault);
+        errors.push(error);
     }
 }
 
@@ -140,7 +140,7 @@ pub(crate) fn together(
 fn check_name(name: &Located<String>, report: &mut Report<'_>) {
     let is_lower = !name.bytes().any(|byte| byte.is_ascii_uppercase());
     if !is_lower || !crate::address::is_dns_name(name) {
-        report.fault(
+        report.error(
             name.at,
             format!("name `{}` is not a lower-case DNS name", **name),
             "use letters, digits, hyphens and dots",

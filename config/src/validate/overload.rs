@@ -9,10 +9,10 @@ use crate::diagnostic::Diagnostic;
 use crate::load::RuleSet;
 use crate::overload::OverloadPolicy;
 
-pub(super) fn check_all(rules: &RuleSet, is_whole: bool, faults: &mut Vec<Diagnostic>) {
+pub(super) fn check_all(rules: &RuleSet, is_whole: bool, errors: &mut Vec<Diagnostic>) {
     let mut by_cluster = HashMap::new();
     for policy in &rules.overloads {
-        let report = &mut Report::new(&policy.source, faults);
+        let report = &mut Report::new(&policy.source, errors);
         check(policy, report);
         let cluster = &policy.spec.cluster;
         if let Some(first) = by_cluster.insert(cluster.as_str(), policy) {
@@ -20,10 +20,10 @@ pub(super) fn check_all(rules: &RuleSet, is_whole: bool, faults: &mut Vec<Diagno
                 "cluster `{}` has a second OverloadPolicy; merge the two",
                 **cluster
             );
-            report.fault(cluster.at, message, &first_at(first, &first.spec.cluster));
+            report.error(cluster.at, message, &first_at(first, &first.spec.cluster));
         } else if cluster.as_str() == LOCAL_CLUSTER {
             let message = "an OverloadPolicy protects kube-apiservers, not the embedded API server";
-            report.fault(cluster.at, message, "remove it, and use RateRules");
+            report.error(cluster.at, message, "remove it, and use RateRules");
         } else if is_whole {
             check_exists(cluster, rules, report);
         }

@@ -16,7 +16,7 @@ pub(super) fn check(config: &GatewayConfig, report: &mut Report<'_>) {
     }
     if let Some(metastore) = &config.metastore {
         if metastore.quota_bytes.bytes() == 0 {
-            report.fault(
+            report.error(
                 metastore.at,
                 "metastore.quotaBytes is zero",
                 "write a size such as 8GiB",
@@ -26,7 +26,7 @@ pub(super) fn check(config: &GatewayConfig, report: &mut Report<'_>) {
             .memory_limit
             .is_some_and(|limit| limit.bytes() == 0)
         {
-            report.fault(
+            report.error(
                 metastore.at,
                 "metastore.memoryLimit is zero",
                 "write a size such as 256MiB, or leave it out",
@@ -48,7 +48,7 @@ pub(super) fn check(config: &GatewayConfig, report: &mut Report<'_>) {
     {
         let at = admin.tls.cert_file.at();
         let help = "name a group or a user, or leave out `admin`";
-        report.fault(
+        report.error(
             at,
             "no user or group is allowed to use the admin listener",
             help,
@@ -57,7 +57,7 @@ pub(super) fn check(config: &GatewayConfig, report: &mut Report<'_>) {
     if let Some(audit) = &config.audit
         && audit.max_size.bytes() == 0
     {
-        report.fault(
+        report.error(
             audit.max_size.at,
             "audit.maxSize is zero",
             "write a size such as 100MiB",
@@ -67,12 +67,12 @@ pub(super) fn check(config: &GatewayConfig, report: &mut Report<'_>) {
         && limit.bytes() == 0
     {
         let help = "write a size such as 512MiB, or leave it out";
-        report.fault(limit.at, "memoryLimit is zero", help);
+        report.error(limit.at, "memoryLimit is zero", help);
     }
     if let Some(zone) = &config.zone
         && zone.is_empty()
     {
-        report.fault(zone.at, "zone is empty", "write its name, or leave it out");
+        report.error(zone.at, "zone is empty", "write its name, or leave it out");
     }
     if let Some(tracing) = &config.tracing {
         check_tracing(tracing, report);
@@ -88,7 +88,7 @@ pub(super) fn check(config: &GatewayConfig, report: &mut Report<'_>) {
     report.not_zero("listen.http2.pingTimeout", &listen.http2.ping_timeout);
     if !(16 << 10..=16 << 20).contains(&listen.max_header_size.bytes()) {
         let message = "listen.maxHeaderSize is out of range";
-        report.fault(listen.max_header_size.at, message, "write 16KiB to 16MiB");
+        report.error(listen.max_header_size.at, message, "write 16KiB to 16MiB");
     }
     check_networks(
         "listen.proxyProtocolFrom",
@@ -112,14 +112,14 @@ fn check_shared_guard_state(shared: &SharedGuardState, report: &mut Report<'_>) 
         if !is_label {
             let message = format!("sharedGuardState.{key} `{}` is not a DNS label", **name);
             let help = "use up to 63 lower-case letters, digits and inner hyphens";
-            report.fault(name.at, message, help);
+            report.error(name.at, message, help);
         }
     }
     // An apiserver waits 10 seconds for the webhook, and then admits the request unchecked.
     let allowed = Duration::from_millis(100)..=Duration::from_secs(8);
     if !allowed.contains(&shared.timeout.get()) {
         let message = "sharedGuardState.timeout is out of range";
-        report.fault(shared.timeout.at, message, "write 100ms to 8s");
+        report.error(shared.timeout.at, message, "write 100ms to 8s");
     }
 }
 
@@ -129,23 +129,23 @@ fn check_tracing(tracing: &Tracing, report: &mut Report<'_>) {
     match (rest("https://"), rest("http://"), &tracing.ca_file) {
         (Some(_), _, None) => {
             let message = "tracing.endpoint is https, but there is no CA to verify it";
-            report.fault(endpoint.at, message, "give `caFile`");
+            report.error(endpoint.at, message, "give `caFile`");
         }
         (None, Some(_), Some(file)) => {
             let message = "tracing.caFile has no effect: the endpoint is http";
-            report.fault(file.at(), message, "remove it, or write https");
+            report.error(file.at(), message, "remove it, or write https");
         }
         (Some(_), _, Some(_)) | (None, Some(_), None) => {}
         (None, None, _) => {
             let message = format!("`{}` is not a valid collector URL", **endpoint);
             let help = "write it as https://collector.example.com:4318/v1/traces";
-            report.fault(endpoint.at, message, help);
+            report.error(endpoint.at, message, help);
         }
     }
     let samples = &tracing.samples_per_million;
     if **samples > 1_000_000 {
         let message = format!("`{}` is above the maximum of 1000000", **samples);
-        report.fault(samples.at, message, "write 1000000 to trace every request");
+        report.error(samples.at, message, "write 1000000 to trace every request");
     }
 }
 
@@ -153,13 +153,13 @@ fn check_engine(config: &GatewayConfig, metastore: &Metastore, report: &mut Repo
     let Some(engine) = &metastore.engine else {
         if let Some(replica) = &metastore.replica {
             let help = "add `metastore.engine`, or remove `replica`";
-            report.fault(replica.at, "a replica needs an external engine", help);
+            report.error(replica.at, "a replica needs an external engine", help);
         }
         return;
     };
     if engine.endpoints.is_empty() {
         let help = "name the members of etcd or of PD, or a PostgreSQL database";
-        report.fault(
+        report.error(
             engine.endpoints.at,
             "metastore.engine has no endpoints",
             help,
@@ -167,22 +167,22 @@ fn check_engine(config: &GatewayConfig, metastore: &Metastore, report: &mut Repo
     }
     if metastore.etcd.is_none() {
         let message = "a replica needs the etcd listener, to receive forwarded writes";
-        report.fault(engine.at, message, "add `metastore.etcd`");
+        report.error(engine.at, message, "add `metastore.etcd`");
     }
     if metastore.memory_limit.is_some() {
         let message = "a replica keeps all values in memory";
-        report.fault(engine.at, message, "remove `metastore.memoryLimit`");
+        report.error(engine.at, message, "remove `metastore.memoryLimit`");
     }
     if let Some(api) = &config.api {
         let message = "the embedded API server needs the embedded engine";
-        report.fault(api.at, message, "remove `api` or `metastore.engine`");
+        report.error(api.at, message, "remove `api` or `metastore.engine`");
     }
 }
 
 fn check_global_limits(limits: &GlobalLimits, report: &mut Report<'_>) {
     if limits.endpoints.is_empty() {
         let help = "name an etcd, such as https://10.0.0.1:2379";
-        report.fault(limits.endpoints.at, "globalLimits has no endpoints", help);
+        report.error(limits.endpoints.at, "globalLimits has no endpoints", help);
     }
     for url in limits.endpoints.iter() {
         let (why, help) = match (url.scheme(), &limits.tls) {
@@ -190,12 +190,12 @@ fn check_global_limits(limits: &GlobalLimits, report: &mut Report<'_>) {
             (Scheme::Http, Some(_)) => ("does not use `tls`", "write https, or remove `tls`"),
             (Scheme::Https, Some(_)) | (Scheme::Http, None) => continue,
         };
-        report.fault(url.at, format!("endpoint `{}` {why}", **url), help);
+        report.error(url.at, format!("endpoint `{}` {why}", **url), help);
     }
     let key = &limits.key;
     if key.is_empty() || key.starts_with("/registry/") {
         let message = format!("globalLimits.key `{}` is empty or under /registry/", **key);
-        report.fault(key.at, message, "write one such as /sluice/limits");
+        report.error(key.at, message, "write one such as /sluice/limits");
     }
 }
 
@@ -205,7 +205,7 @@ fn check_networks(key: &str, networks: &[Located<Network>], report: &mut Report<
         let within = seen.iter().find(|seen| seen.get().contains(&network.get()));
         if let Some(within) = within {
             let message = format!("{key}: `{}` is within `{within}`", **network);
-            report.fault(network.at, message, "keep one of them");
+            report.error(network.at, message, "keep one of them");
         }
         seen.push(**network);
     }
@@ -214,15 +214,15 @@ fn check_networks(key: &str, networks: &[Located<Network>], report: &mut Report<
 fn check_api(config: &GatewayConfig, api: &Located<Api>, report: &mut Report<'_>) {
     if config.metastore.is_none() {
         let help = "add `metastore`, or leave out `api`";
-        report.fault(api.at, "api needs a metastore to serve from", help);
+        report.error(api.at, "api needs a metastore to serve from", help);
     }
     if api.hosts.is_empty() && !*api.default {
         let help = "give it `hosts`, or `default: true`";
-        report.fault(api.at, "no request can reach the api", help);
+        report.error(api.at, "no request can reach the api", help);
     }
     if api.client_ca_file.is_none() && config.listen.tls.client_ca_file.is_none() {
         let help = "give `clientCAFile` here or under listen.tls";
-        report.fault(
+        report.error(
             api.at,
             "the api has no client CA, so no client can authenticate",
             help,
@@ -231,7 +231,7 @@ fn check_api(config: &GatewayConfig, api: &Located<Api>, report: &mut Report<'_>
     let mut seen = Vec::new();
     for host in &api.hosts {
         if seen.contains(&host.as_str()) {
-            report.fault(host.at, format!("host `{}` is given twice", **host), "");
+            report.error(host.at, format!("host `{}` is given twice", **host), "");
         }
         seen.push(host.as_str());
     }
@@ -249,11 +249,11 @@ fn check_etcd(etcd: &Located<Etcd>, report: &mut Report<'_>) {
     match (&etcd.tls, etcd.insecure_loopback) {
         (None, false) => {
             let help = "give `tls`, or `insecureLoopback: true` with a loopback address";
-            report.fault(etcd.at, "the etcd listener has no tls", help);
+            report.error(etcd.at, "the etcd listener has no tls", help);
         }
         (None, true) if !is_loopback => {
             let help = "give `tls`, or a loopback address";
-            report.fault(
+            report.error(
                 etcd.address.at,
                 "the etcd listener would be open to the network",
                 help,
@@ -261,7 +261,7 @@ fn check_etcd(etcd: &Located<Etcd>, report: &mut Report<'_>) {
         }
         (Some(_), true) => {
             let help = "keep one of `tls` and `insecureLoopback`";
-            report.fault(
+            report.error(
                 etcd.at,
                 "the etcd listener is both with and without tls",
                 help,
@@ -275,11 +275,11 @@ fn check_access(etcd: &Etcd, access: &Located<EtcdAccess>, report: &mut Report<'
     if etcd.tls.is_none() {
         let help = "give `tls`, or leave out `access`";
         let message = "access by certificate name needs certificates";
-        report.fault(access.at, message, help);
+        report.error(access.at, message, help);
     }
     if access.writers.is_empty() && access.readers.is_empty() {
         let help = "list `writers` or `readers`, or leave out `access`";
-        report.fault(
+        report.error(
             access.at,
             "no client is allowed to use the etcd listener",
             help,
@@ -289,17 +289,17 @@ fn check_access(etcd: &Etcd, access: &Located<EtcdAccess>, report: &mut Report<'
     for name in access.writers.iter().chain(&access.readers) {
         if name.is_empty() {
             let help = "write the common name of a certificate";
-            report.fault(name.at, "a name is empty", help);
+            report.error(name.at, "a name is empty", help);
         } else if seen.contains(&name.as_str()) {
             let help = "writers may read too: keep it once";
-            report.fault(name.at, format!("name `{}` is given twice", **name), help);
+            report.error(name.at, format!("name `{}` is given twice", **name), help);
         }
         seen.push(name.as_str());
     }
     if let Some(glass) = &access.break_glass
         && glass.reason.trim().is_empty()
     {
-        report.fault(
+        report.error(
             glass.reason.at,
             "breakGlass.reason is empty",
             "give a reason for the audit log",
@@ -331,7 +331,7 @@ fn check_addresses(config: &GatewayConfig, report: &mut Report<'_>) {
         let other = seen.iter().find(|(_, other)| other.overlaps(address));
         if let Some((other, _)) = other {
             let message = format!("{key} and {other} listen on the same address");
-            report.fault(at, message, "give each its own port");
+            report.error(at, message, "give each its own port");
         }
         seen.push((key, address));
     }

@@ -18,7 +18,7 @@ pub(super) fn check(rates: &RateRules, report: &mut Report<'_>) {
     check_name(&rates.metadata.name, report);
     let rules = &rates.spec.rules;
     if rules.is_empty() {
-        report.fault(
+        report.error(
             rules.at,
             "no rules",
             "give at least one, or remove the object",
@@ -29,7 +29,7 @@ pub(super) fn check(rates: &RateRules, report: &mut Report<'_>) {
         check_name(&rule.name, report);
         if !seen.insert(&rule.name) {
             let message = format!("rule `{}` is given twice", *rule.name);
-            report.fault(
+            report.error(
                 rule.name.at,
                 message,
                 "rename one: the name identifies a rule's state across reloads",
@@ -52,7 +52,7 @@ fn check_limits(rule: &RateRule, report: &mut Report<'_>) {
     check_refusal(rule, has_limit, report);
     if *rule.exempt && has_limit {
         let help = "keep `exempt` or the limits";
-        report.fault(
+        report.error(
             rule.exempt.at,
             format!("rule `{}` is exempt and has a limit", **name),
             help,
@@ -60,11 +60,11 @@ fn check_limits(rule: &RateRule, report: &mut Report<'_>) {
     }
     if *rule.exempt && rule.mode == Mode::Observe {
         let message = format!("rule `{}` is exempt: there is nothing to observe", **name);
-        report.fault(rule.exempt.at, message, "remove `mode`");
+        report.error(rule.exempt.at, message, "remove `mode`");
     }
     if !*rule.exempt && !has_limit && rule.refuse.is_none() {
         let help = "give `rate`, `cost`, `bytes`, `inFlight` or `longRunning`, or set `exempt: true` or `refuse`";
-        report.fault(name.at, format!("rule `{}` has no limit", **name), help);
+        report.error(name.at, format!("rule `{}` has no limit", **name), help);
     }
     let keys = [
         rule.rate.as_ref().map(|rate| &rate.key),
@@ -75,7 +75,7 @@ fn check_limits(rule: &RateRule, report: &mut Report<'_>) {
     ];
     if let Some(limit) = rule.bytes.as_ref().filter(|it| it.per_second.bytes() == 0) {
         let help = "write a size such as 10Mi, or use `refuse`";
-        report.fault(limit.per_second.at, "bytes.perSecond is zero", help);
+        report.error(limit.per_second.at, "bytes.perSecond is zero", help);
     }
     for key in keys.into_iter().flatten() {
         check_key(key, report);
@@ -87,7 +87,7 @@ fn check_limits(rule: &RateRule, report: &mut Report<'_>) {
         let message = format!("rule `{}` is global with a burst below perSecond", **name);
         let help =
             "raise `burst`: requests admitted by other replicas are deducted from it in batches";
-        report.fault(rate.global.at, message, help);
+        report.error(rate.global.at, message, help);
     }
     check_queues(rule, report);
 }
@@ -101,7 +101,7 @@ pub(super) fn check_none_global(rates: &RateRules, report: &mut Report<'_>) {
                 "rule `{name}` is global, but the configuration file has no `globalLimits`"
             );
             let help = "add it to the configuration file and restart, or remove `global`";
-            report.fault(rate.global.at, message, help);
+            report.error(rate.global.at, message, help);
         }
     }
 }
@@ -123,12 +123,12 @@ fn check_queues(rule: &RateRule, report: &mut Report<'_>) {
             "rule `{}` is in observe mode and cannot have a queue",
             *rule.name
         );
-        report.fault(queue.at, message, "remove `queue`, or let the rule enforce");
+        report.error(queue.at, message, "remove `queue`, or let the rule enforce");
     }
     check_wait("wait", &queue.wait, report);
     if queue.max.get().get() > QUEUE_MAX {
         let message = format!("queue.max is above {QUEUE_MAX}");
-        report.fault(
+        report.error(
             queue.max.at,
             message,
             "lower it: rejected clients retry by themselves",
@@ -140,7 +140,7 @@ pub(super) fn check_wait(field: &str, wait: &Located<TimeSpan>, report: &mut Rep
     report.not_zero(field, wait);
     if wait.get() > WAIT_MAX {
         let message = format!("{field} is longer than {WAIT_MAX:?}");
-        report.fault(wait.at, message, "shorten it: clients time out before then");
+        report.error(wait.at, message, "shorten it: clients time out before then");
     }
 }
 
@@ -154,7 +154,7 @@ fn check_send_to(rule: &RateRule, report: &mut Report<'_>) {
             "rule `{}` is in observe mode and cannot have `sendTo`",
             **name
         );
-        report.fault(
+        report.error(
             rule.send_to.at,
             message,
             "remove `sendTo`, or let the rule enforce",
@@ -165,7 +165,7 @@ fn check_send_to(rule: &RateRule, report: &mut Report<'_>) {
         let subset = &send.subset;
         if seen.contains(&subset.as_str()) {
             let message = format!("subset `{}` is given twice", **subset);
-            report.fault(subset.at, message, "use a weight instead");
+            report.error(subset.at, message, "use a weight instead");
         }
         seen.push(subset.as_str());
     }
@@ -179,7 +179,7 @@ fn check_subsets(rates: &Sourced<RateRules>, rules: &RuleSet, report: &mut Repor
         let subset = &send.subset;
         if cluster.as_str() == LOCAL_CLUSTER {
             let message = "`sendTo`, but the embedded API server has no endpoints";
-            report.fault(subset.at, message, "remove it");
+            report.error(subset.at, message, "remove it");
             continue;
         }
         let targets = rules.clusters.iter().filter(|it| {
@@ -197,7 +197,7 @@ fn check_subsets(rates: &Sourced<RateRules>, rules: &RuleSet, report: &mut Repor
                 || "add it to `spec.subsets` of the cluster".to_owned(),
                 |near| format!("did you mean `{near}`?"),
             );
-            report.fault(subset.at, message, &help);
+            report.error(subset.at, message, &help);
         }
     }
 }
@@ -209,22 +209,22 @@ fn check_refusal(rule: &RateRule, has_limit: bool, report: &mut Report<'_>) {
         && (has_limit || *rule.exempt)
     {
         let message = format!("rule `{name}` combines `refuse` with `exempt` or a limit");
-        report.fault(refuse.at, message, "keep one of them");
+        report.error(refuse.at, message, "keep one of them");
     }
     if let Some(message) = &rule.message {
         if rule.refuse.is_none() {
             let error = format!("rule `{name}` has a `message` but no `refuse`");
-            report.fault(message.at, error, "remove it: a limit describes itself");
+            report.error(message.at, error, "remove it: a limit describes itself");
         } else if message.len() > MESSAGE_BYTES_MAX {
             let error = format!("the message is longer than {MESSAGE_BYTES_MAX} bytes");
-            report.fault(message.at, error, "shorten it, or link to a page");
+            report.error(message.at, error, "shorten it, or link to a page");
         }
     }
     if let Some(share) = &rule.share {
         check_name(share, report);
         if !has_limit {
             let message = format!("rule `{name}` has no limit to share");
-            report.fault(share.at, message, "remove `share`, or give a limit");
+            report.error(share.at, message, "remove `share`, or give a limit");
         }
     }
 }
@@ -245,7 +245,7 @@ fn check_shares(rules: &[RateRule], report: &mut Report<'_>) {
                 "rules `{}` and `{}` share `{}` and have different limits",
                 *other.name, *rule.name, **share
             );
-            report.fault(share.at, message, "write the same limits in both");
+            report.error(share.at, message, "write the same limits in both");
         }
     }
 }
@@ -254,7 +254,7 @@ fn check_key(key: &Located<Vec<KeyField>>, report: &mut Report<'_>) {
     let mut seen: Vec<KeyField> = Vec::new();
     for field in key.iter() {
         if seen.contains(field) {
-            report.fault(
+            report.error(
                 key.at,
                 format!("key field `{}` is given twice", field.as_str()),
                 "",
@@ -280,7 +280,7 @@ fn check_match(matches: &Match, rule: &RateRule, report: &mut Report<'_>) {
     } = matches;
     if let Some(networks) = source_networks.as_ref().filter(|it| it.is_empty()) {
         let help = "remove the field to match any address, or list networks";
-        report.fault(
+        report.error(
             networks.at,
             "`sourceNetworks` is empty and matches nothing",
             help,
@@ -295,7 +295,7 @@ fn check_match(matches: &Match, rule: &RateRule, report: &mut Report<'_>) {
                 "rule `{}` can never match: `listShape` applies only to lists",
                 *rule.name
             );
-            report.fault(verbs.at, message, "add `list`, or remove `verbs`");
+            report.error(verbs.at, message, "add `list`, or remove `verbs`");
         }
     }
     check_list("users", users.as_ref(), report);
@@ -314,7 +314,7 @@ fn check_match(matches: &Match, rule: &RateRule, report: &mut Report<'_>) {
     ] {
         for term in list.iter().flat_map(|list| list.iter()) {
             if term.pattern.as_str().is_empty() {
-                report.fault(
+                report.error(
                     term.at,
                     format!("an empty entry of `{field}` matches nothing"),
                     "",
@@ -336,7 +336,7 @@ fn check_match(matches: &Match, rule: &RateRule, report: &mut Report<'_>) {
                 "rule `{}` can never match: `{field}` applies only to resources, not to `nonResourcePaths`",
                 *rule.name
             );
-            report.fault(list.at, message, "split it into two rules");
+            report.error(list.at, message, "split it into two rules");
         }
     }
     if let Some(verbs) = verbs {
@@ -367,7 +367,7 @@ fn check_verbs(
         "rule `{}` can never match: no such verb on {kind}",
         *rule.name
     );
-    report.fault(verbs.at, message, "the verbs are those of RBAC");
+    report.error(verbs.at, message, "the verbs are those of RBAC");
 }
 
 /// Checks that a list can match something.
@@ -379,7 +379,7 @@ pub(super) fn check_list<T: Covers + std::fmt::Display>(
     let Some(list) = list else { return };
     if list.is_empty() {
         let help = "remove the field to match any, or write what it should match";
-        report.fault(
+        report.error(
             list.at,
             format!("`{field}` is empty and matches nothing"),
             help,
@@ -395,7 +395,7 @@ pub(super) fn check_list<T: Covers + std::fmt::Display>(
     };
     if is_nothing {
         let help = "an excluding entry wins over an including one";
-        report.fault(
+        report.error(
             list.at,
             format!("`{field}` excludes all that it includes"),
             help,
@@ -404,7 +404,7 @@ pub(super) fn check_list<T: Covers + std::fmt::Display>(
 }
 
 /// Checks that names are unique and references resolve, across all objects.
-pub(super) fn check_all(rules: &RuleSet, is_whole: bool, faults: &mut Vec<Diagnostic>) {
+pub(super) fn check_all(rules: &RuleSet, is_whole: bool, errors: &mut Vec<Diagnostic>) {
     let mut names = HashMap::new();
     let clusters: Vec<&str> = rules
         .clusters
@@ -412,11 +412,11 @@ pub(super) fn check_all(rules: &RuleSet, is_whole: bool, faults: &mut Vec<Diagno
         .map(|cluster| cluster.metadata.name.as_str())
         .collect();
     for rates in &rules.rates {
-        let mut report = Report::new(&rates.source, faults);
+        let mut report = Report::new(&rates.source, errors);
         let name = &rates.metadata.name;
         if let Some(first) = names.insert(name.as_str(), rates) {
             let message = format!("RateRules `{}` is defined twice", **name);
-            report.fault(name.at, message, &first_at(first, &first.metadata.name));
+            report.error(name.at, message, &first_at(first, &first.metadata.name));
         }
         let cluster = &rates.spec.cluster;
         let is_known =
@@ -424,7 +424,7 @@ pub(super) fn check_all(rules: &RuleSet, is_whole: bool, faults: &mut Vec<Diagno
         if is_whole && !is_known {
             let advice = "write a cluster's name, `local`, or \"*\" for all";
             let help = super::cluster::name_help(cluster, clusters.iter().copied(), advice);
-            report.fault(
+            report.error(
                 cluster.at,
                 format!("unknown cluster `{}`", **cluster),
                 &help,

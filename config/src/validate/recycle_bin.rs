@@ -15,18 +15,18 @@ use crate::selector::Part;
 /// Anything less could not hold one large object.
 const SIZE_MIN: u64 = 1 << 20;
 
-pub(super) fn check_all(rules: &RuleSet, is_whole: bool, faults: &mut Vec<Diagnostic>) {
+pub(super) fn check_all(rules: &RuleSet, is_whole: bool, errors: &mut Vec<Diagnostic>) {
     let mut by_cluster = HashMap::new();
     for bin in &rules.bins {
-        let report = &mut Report::new(&bin.source, faults);
+        let report = &mut Report::new(&bin.source, errors);
         check(bin, report);
         let cluster = &bin.spec.cluster;
         if let Some(first) = by_cluster.insert(cluster.as_str(), bin) {
             let message = format!("cluster `{}` has a second RecycleBin; keep one", **cluster);
-            report.fault(cluster.at, message, &first_at(first, &first.spec.cluster));
+            report.error(cluster.at, message, &first_at(first, &first.spec.cluster));
         } else if cluster.as_str() == LOCAL_CLUSTER {
             let message = "a RecycleBin does not apply to the embedded API server";
-            report.fault(cluster.at, message, "name an UpstreamCluster");
+            report.error(cluster.at, message, "name an UpstreamCluster");
         } else if is_whole && cluster.as_str() != "*" {
             check_exists(cluster, rules, report);
         }
@@ -36,10 +36,10 @@ pub(super) fn check_all(rules: &RuleSet, is_whole: bool, faults: &mut Vec<Diagno
 pub(super) fn check_state_dir(
     process: &GatewayConfig,
     rules: &RuleSet,
-    faults: &mut Vec<Diagnostic>,
+    errors: &mut Vec<Diagnostic>,
 ) {
     for bin in rules.bins.iter().filter(|_| process.state_dir.is_none()) {
-        Report::new(&bin.source, faults).fault(
+        Report::new(&bin.source, errors).error(
             bin.metadata.name.at,
             "a RecycleBin needs a directory, but the configuration file has no `stateDir`",
             "set `stateDir` in the configuration file, and restart",
@@ -54,7 +54,7 @@ fn check(bin: &RecycleBin, report: &mut Report<'_>) {
     check_wait("maxWait", &spec.max_wait, report);
     if spec.max_size.bytes() < SIZE_MIN {
         let help = "write at least 1Mi; the default is 1Gi";
-        report.fault(spec.max_size.at, "maxSize is too small", help);
+        report.error(spec.max_size.at, "maxSize is too small", help);
     }
     check_list("users", matches.users.as_ref(), report);
     check_list("groups", matches.groups.as_ref(), report);
@@ -65,11 +65,11 @@ fn check(bin: &RecycleBin, report: &mut Report<'_>) {
         let written = term.pattern.to_string();
         if matches!(&term.pattern.subresource, Part::Is(it) if !it.is_empty()) {
             let message = format!("`{written}` is a subresource");
-            report.fault(term.at, message, "name the resource");
+            report.error(term.at, message, "name the resource");
         } else if let Some(correct) = correction(&written) {
             let message = format!("resource `{written}` matches no built-in resource");
             let help = format!("write `{correct}`, or add the group of a custom resource");
-            report.fault(term.at, message, &help);
+            report.error(term.at, message, &help);
         }
     }
 }

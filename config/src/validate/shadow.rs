@@ -17,7 +17,7 @@ use crate::selector::{Covers, Glob, ResourceName, Terms};
 
 use super::Report;
 
-pub(super) fn check(all: &[Sourced<RateRules>], faults: &mut Vec<Diagnostic>) {
+pub(super) fn check(all: &[Sourced<RateRules>], errors: &mut Vec<Diagnostic>) {
     let mut earlier = RuleIndex::default();
     for rates in all {
         for rule in rates.spec.rules.iter() {
@@ -32,7 +32,7 @@ pub(super) fn check(all: &[Sourced<RateRules>], faults: &mut Vec<Diagnostic>) {
                     owner.file().display(),
                     shadowing.name.at.line
                 );
-                Report::new(&rates.source, faults).fault(rule.name.at, message, &help);
+                Report::new(&rates.source, errors).error(rule.name.at, message, &help);
             }
             if rule.mode == Mode::Enforce {
                 earlier.add(rates, rule);
@@ -249,9 +249,9 @@ mod tests {
         }
         let file = Path::new("r.yaml").to_owned();
         let source = Arc::new(Source { file, text });
-        let mut faults = Vec::new();
-        let mut found = objects(&source, FileType::Rules, &mut faults);
-        assert!(faults.is_empty(), "{faults:?}");
+        let mut errors = Vec::new();
+        let mut found = objects(&source, FileType::Rules, &mut errors);
+        assert!(errors.is_empty(), "{errors:?}");
         let Some(Object::Rates(value)) = found.pop() else {
             panic!("no rules");
         };

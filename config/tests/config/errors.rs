@@ -7,13 +7,13 @@ use std::fs;
 use sluice_config::{Diagnostics, load, load_process, load_rules};
 
 /// Formats errors as `file:line:column: message (help)`, without the directory.
-fn lines(faults: &Diagnostics, dir: &std::path::Path) -> Vec<String> {
+fn lines(errors: &Diagnostics, dir: &std::path::Path) -> Vec<String> {
     let prefix = format!("{}/", dir.display());
-    faults
+    errors
         .iter()
-        .map(|fault| {
-            let help = fault.help.as_deref().map(|help| format!(" ({help})"));
-            format!("{fault}{}", help.unwrap_or_default()).replace(&prefix, "")
+        .map(|error| {
+            let help = error.help.as_deref().map(|help| format!(" ({help})"));
+            format!("{error}{}", help.unwrap_or_default()).replace(&prefix, "")
         })
         .collect()
 }
@@ -33,20 +33,20 @@ fn folder(files: &[(&str, &str)]) -> tempfile::TempDir {
 
 fn check_rules(text: &str, expected: &[&str]) {
     let dir = folder(&[("r.yaml", text)]);
-    let faults = match load_rules(dir.path()) {
+    let errors = match load_rules(dir.path()) {
         Ok(_) => Vec::new(),
-        Err(faults) => lines(&faults, dir.path()),
+        Err(errors) => lines(&errors, dir.path()),
     };
-    assert_eq!(faults, expected, "of\n{text}");
+    assert_eq!(errors, expected, "of\n{text}");
 }
 
 fn check_process(text: &str, expected: &[&str]) {
     let dir = folder(&[("g.yaml", text)]);
-    let faults = match load_process(&dir.path().join("g.yaml")) {
+    let errors = match load_process(&dir.path().join("g.yaml")) {
         Ok(_) => Vec::new(),
-        Err(faults) => lines(&faults, dir.path()),
+        Err(errors) => lines(&errors, dir.path()),
     };
-    assert_eq!(faults, expected, "of\n{text}");
+    assert_eq!(errors, expected, "of\n{text}");
 }
 
 /// An editor that writes in place leaves the file empty for a moment.
@@ -915,9 +915,9 @@ fn errors_are_reported_for_every_document() {
         ("c.txt", "not: ours"),
         (".hidden.yaml", "not: ours"),
     ]);
-    let faults = load_rules(dir.path()).unwrap_err();
+    let errors = load_rules(dir.path()).unwrap_err();
     assert_eq!(
-        lines(&faults, dir.path()),
+        lines(&errors, dir.path()),
         [
             "a.yaml:7:11: host `x:1` must be a name without port",
             "b.yml:5:3: unknown field `host` (did you mean `hosts`? known: hosts, default, serving, endpoints, discovery, subsets, balance, tls, credentials, identity, clients, health, ejection, breaker, timeouts, tunnels, allowLocalProxy)",
@@ -929,8 +929,8 @@ fn errors_are_reported_for_every_document() {
 #[test]
 fn excerpts_point_at_the_column() {
     let dir = folder(&[("r.yaml", &cluster("hosts", "host"))]);
-    let faults = load_rules(dir.path()).unwrap_err();
-    let shown = faults.render();
+    let errors = load_rules(dir.path()).unwrap_err();
+    let shown = errors.render();
     assert!(
         shown.contains(
             "\n  5 |   host: [prod.example.com]\n    |   ^\n  help: did you mean `hosts`?"
@@ -983,8 +983,8 @@ fn process_and_rules_are_checked_together() {
         let process = process.replace("rulesDir: .", "rulesDir: ..");
         let process = format!("{PROCESS}{process}").replace("tls/", "../tls/");
         fs::write(dir.path().join("conf/g.conf"), process).unwrap();
-        let faults = load(&dir.path().join("conf/g.conf")).unwrap_err();
-        assert_eq!(lines(&faults, dir.path()), expected);
+        let errors = load(&dir.path().join("conf/g.conf")).unwrap_err();
+        assert_eq!(lines(&errors, dir.path()), expected);
     }
 }
 
@@ -1050,8 +1050,8 @@ fn only_shadowed_rules_are_rejected() {
             format!("  - {{ name: {name}, match: {{ {matches} }}, rate: {{ perSecond: 1 }} }}\n")
         };
         let text = rates(&(rule("one", first) + &rule("two", second)));
-        let fault = "r.yaml:8:13: rule `two` can never match: `one` of `r` matches all its requests first (put it before r.yaml:7, or make that one narrower)";
-        let expected: &[&str] = if is_shadowed { &[fault] } else { &[] };
+        let error = "r.yaml:8:13: rule `two` can never match: `one` of `r` matches all its requests first (put it before r.yaml:7, or make that one narrower)";
+        let expected: &[&str] = if is_shadowed { &[error] } else { &[] };
         check_rules(&text, expected);
     }
 }
@@ -1087,7 +1087,7 @@ fn only_enforced_rules_on_the_same_cluster_shadow() {
         let dir = folder(&[("c.yaml", &clusters), ("r.yaml", &rules)]);
         let count = load_rules(dir.path())
             .err()
-            .map_or(0, |faults| faults.len());
+            .map_or(0, |errors| errors.len());
         assert_eq!(
             count,
             usize::from(is_shadowed),
@@ -1118,6 +1118,6 @@ fn global_rates_need_a_store_and_a_burst() {
     let process = format!("{PROCESS}rulesDir: .\n");
     let dir = folder(&[("g", &process), ("c.yaml", CLUSTER), ("r.yaml", &rule)]);
     let message = load(&dir.path().join("g")).unwrap_err().to_string();
-    let fault = "rule `a` is global, but the configuration file has no `globalLimits`";
-    assert!(message.contains(fault), "{message}");
+    let error = "rule `a` is global, but the configuration file has no `globalLimits`";
+    assert!(message.contains(error), "{message}");
 }

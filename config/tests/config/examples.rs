@@ -61,8 +61,8 @@ fn every_example_loads() {
     for entry in fs::read_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("examples")).unwrap() {
         let name = entry.unwrap().file_name().into_string().unwrap();
         let dir = prepare(&name);
-        if let Err(faults) = load(&dir.path().join("gateway.yaml")) {
-            panic!("{name}:\n{}", faults.render());
+        if let Err(errors) = load(&dir.path().join("gateway.yaml")) {
+            panic!("{name}:\n{}", errors.render());
         }
         count += 1;
     }

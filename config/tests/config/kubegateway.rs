@@ -165,7 +165,7 @@ fn printed(text: &str) -> (String, Vec<String>) {
 }
 
 fn rules_of(dir: &tempfile::TempDir) -> RuleSet {
-    load_rules(dir.path()).unwrap_or_else(|faults| panic!("{}", faults.render()))
+    load_rules(dir.path()).unwrap_or_else(|errors| panic!("{}", errors.render()))
 }
 
 fn terms<T: std::fmt::Display>(list: &Option<Located<Vec<Located<Term<T>>>>>) -> String {
@@ -575,7 +575,7 @@ fn unsupported_field_is_an_error_with_its_location() {
         let prefix = format!("{}/c.yaml:", dir.path().display());
         let summary = match load_rules(dir.path()) {
             Ok(_) => "accepted".to_owned(),
-            Err(faults) => faults.to_string().replace(&prefix, ""),
+            Err(errors) => errors.to_string().replace(&prefix, ""),
         };
         if summary != expected {
             wrong += &format!("{text}\nsaid   {summary}\nwanted {expected}\n\n");
@@ -591,8 +591,8 @@ fn an_import_lists_all_faults_of_all_files() {
     ));
     fs::write(dir.path().join("d.yaml"), NATIVE).unwrap();
     let files = ["c.yaml", "d.yaml"].map(|name| dir.path().join(name));
-    let faults = import(&[&files[0], &files[1]], Path::new("keys")).unwrap_err();
-    let text = faults.to_string();
+    let errors = import(&[&files[0], &files[1]], Path::new("keys")).unwrap_err();
+    let text = errors.to_string();
     assert!(
         text.contains("`gett` is not a verb")
             && text.contains("`po/*` does not name a single subresource")

@@ -10,7 +10,7 @@ fn rules(text: &str) -> Result<RuleSet, String> {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("r.yaml"), text).unwrap();
     let prefix = format!("{}/", dir.path().display());
-    load_rules(dir.path()).map_err(|faults| faults.to_string().replace(&prefix, ""))
+    load_rules(dir.path()).map_err(|errors| errors.to_string().replace(&prefix, ""))
 }
 
 /// Requests, seconds and burst of each rule.
