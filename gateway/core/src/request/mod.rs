@@ -5,6 +5,7 @@
 //! Attributes are offsets into the URI, so a typical request needs no allocation. Resource names
 //! are not validated: `/api/v1/anything` is a resource request.
 
+mod error;
 mod path;
 mod query;
 mod selector;
@@ -22,6 +23,7 @@ use http::header::{CONNECTION, CONTENT_LENGTH, HOST, UPGRADE};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, Method, Uri};
 
+use self::error::ParseError;
 use self::path::Parts;
 use self::query::Query;
 use crate::status::{Refusal, Stage};
@@ -57,17 +59,17 @@ impl RequestInfo {
     /// 400 if the host, length, path or query is ambiguous, or the path has a verb but no resource.
     pub fn parse(method: &Method, uri: &Uri, headers: &HeaderMap) -> Result<Self, Refusal> {
         if method.as_str().len() > METHOD_BYTES_MAX {
-            return Err(refuse("method", "it is too long"));
+            return Err(refuse("method", ParseError::MethodTooLong));
         }
         check_host(uri, headers).map_err(|error| refuse("host", error))?;
         if headers.get_all(CONTENT_LENGTH).iter().nth(1).is_some() {
-            return Err(refuse("content-length", "more than one is given"));
+            return Err(refuse("content-length", ParseError::Repeated));
         }
         let uri = uri
             .path_and_query()
             .filter(|uri| uri.path().starts_with('/'))
             .cloned()
-            .ok_or_else(|| refuse("path", "it does not begin with a slash"))?;
+            .ok_or_else(|| refuse("path", ParseError::NoLeadingSlash))?;
         let decoded = path::decode(uri.path()).map_err(|error| refuse("path", error))?;
         let text = decoded.path.as_deref().unwrap_or(uri.path());
         let parts = path::resolve(method, text, &decoded).map_err(|error| refuse("path", error))?;
@@ -314,33 +316,33 @@ impl RequestInfo {
     }
 }
 
-fn refuse(part: &str, error: &str) -> Refusal {
+fn refuse(part: &str, error: ParseError) -> Refusal {
     Refusal::bad_request(Stage::Request, format!("ambiguous {part}: {error}"))
 }
 
 /// Checks that the request names one host: the URI's authority and `Host` must agree.
-fn check_host(uri: &Uri, headers: &HeaderMap) -> Result<(), &'static str> {
+fn check_host(uri: &Uri, headers: &HeaderMap) -> Result<(), ParseError> {
     let mut hosts = headers.get_all(HOST).iter();
     let (host, authority) = (hosts.next(), uri.authority());
     if hosts.next().is_some() {
-        return Err("more than one is given");
+        return Err(ParseError::Repeated);
     }
     let longest = host
         .map(http::HeaderValue::len)
         .max(authority.map(|it| it.as_str().len()));
     if longest > Some(HOST_BYTES_MAX) {
-        return Err("it is longer than a host name may be");
+        return Err(ParseError::HostTooLong);
     }
     if let Some(authority) = authority {
         if authority.as_str().contains('@') {
-            return Err("it contains user information");
+            return Err(ParseError::UserInfo);
         }
         let is_same = |host: &http::HeaderValue| {
             host.as_bytes()
                 .eq_ignore_ascii_case(authority.as_str().as_bytes())
         };
         if !host.is_none_or(is_same) {
-            return Err("the Host header does not match the request target or `:authority`");
+            return Err(ParseError::HostMismatch);
         }
     }
     Ok(())

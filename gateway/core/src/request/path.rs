@@ -7,6 +7,7 @@
 
 use http::Method;
 
+use super::error::ParseError;
 use super::text::{Span, percent_decode};
 use super::verb::Verb;
 
@@ -43,7 +44,7 @@ pub(super) struct Decoded {
 ///
 /// # Errors
 /// An escape is malformed.
-pub(super) fn decode(raw: &str) -> Result<Decoded, &'static str> {
+pub(super) fn decode(raw: &str) -> Result<Decoded, ParseError> {
     if !raw.contains('%') {
         return Ok(Decoded {
             path: None,
@@ -54,8 +55,7 @@ pub(super) fn decode(raw: &str) -> Result<Decoded, &'static str> {
     let mut first_ambiguous = None;
     for (index, segment) in raw.strip_prefix('/').unwrap_or(raw).split('/').enumerate() {
         out.push('/');
-        let bytes =
-            percent_decode(segment, false).ok_or("a percent sign without two hex digits")?;
+        let bytes = percent_decode(segment, false).ok_or(ParseError::InvalidEscape)?;
         match String::from_utf8(bytes) {
             Ok(text) => {
                 if text.contains('/') {
@@ -79,11 +79,7 @@ pub(super) fn decode(raw: &str) -> Result<Decoded, &'static str> {
 ///
 /// # Errors
 /// The reason why the path is rejected.
-pub(super) fn resolve(
-    method: &Method,
-    path: &str,
-    decoded: &Decoded,
-) -> Result<Parts, &'static str> {
+pub(super) fn resolve(method: &Method, path: &str, decoded: &Decoded) -> Result<Parts, ParseError> {
     let mut found = [Span::default(); SEGMENTS_MAX];
     let mut count = 0;
     let mut at = 1;
@@ -92,7 +88,7 @@ pub(super) fn resolve(
         // A trailing slash does not start a segment.
         if !(segment.is_empty() && end == path.len()) {
             if let Some(slot) = found.get_mut(count) {
-                *slot = Span::new(at, end).ok_or("the URI is too long")?;
+                *slot = Span::new(at, end).ok_or(ParseError::UriTooLong)?;
             }
             count += 1;
         }
@@ -104,12 +100,12 @@ pub(super) fn resolve(
     match (decoded.first_ambiguous, parts.proxied_from) {
         (None, _) => Ok(parts),
         (Some(ambiguous), Some(from)) if ambiguous >= from => Ok(parts),
-        (Some(_), _) => Err("an encoded slash or a byte that is not UTF-8"),
+        (Some(_), _) => Err(ParseError::EncodedSlashOrNonUtf8),
     }
 }
 
 /// The path's attributes. Mirrors `NewRequestInfo` of kube-apiserver, special case by special case.
-fn attributes(method: &Method, path: &str, segments: &[Span]) -> Result<Parts, &'static str> {
+fn attributes(method: &Method, path: &str, segments: &[Span]) -> Result<Parts, ParseError> {
     let none = Span::default();
     let mut parts = Parts {
         verb: Verb::of_path(method),
@@ -142,7 +138,7 @@ fn attributes(method: &Method, path: &str, segments: &[Span]) -> Result<Parts, &
         && let Some(verb) = verb_word(text(word))
     {
         if after.is_empty() {
-            return Err("a verb in the path and no resource after it");
+            return Err(ParseError::VerbWithoutResource);
         }
         parts.verb = verb;
         parts.verb_in_path = true;
@@ -183,7 +179,7 @@ fn verb_word(segment: &str) -> Option<Verb> {
 }
 
 /// Rejects ambiguous segments. `name` is the object's name, as a slice of `path`.
-fn check_segments(path: &str, name: &str, proxied_from: Option<usize>) -> Result<(), &'static str> {
+fn check_segments(path: &str, name: &str, proxied_from: Option<usize>) -> Result<(), ParseError> {
     let body = path.get(1..).unwrap_or_default();
     let last = body.bytes().filter(|byte| *byte == b'/').count();
     let proxied_start = proxied_from.unwrap_or(usize::MAX);
@@ -193,7 +189,7 @@ fn check_segments(path: &str, name: &str, proxied_from: Option<usize>) -> Result
         let bare = segment.split(';').next().unwrap_or_default();
         if index >= proxied_start {
             match bare {
-                ".." => depth = depth.checked_sub(1).ok_or("it escapes the proxied root")?,
+                ".." => depth = depth.checked_sub(1).ok_or(ParseError::EscapesProxiedRoot)?,
                 "" | "." => {}
                 _ => depth += 1,
             }
@@ -203,10 +199,10 @@ fn check_segments(path: &str, name: &str, proxied_from: Option<usize>) -> Result
             if index == last {
                 continue;
             }
-            return Err("an empty segment");
+            return Err(ParseError::EmptySegment);
         }
         if matches!(bare, "." | "..") {
-            return Err("a dot segment");
+            return Err(ParseError::DotSegment);
         }
         // RBAC objects have names like `CORP\alice`, and kube-apiserver gives a backslash no meaning.
         let may_have_backslash = std::ptr::eq(segment, name)
@@ -215,9 +211,9 @@ fn check_segments(path: &str, name: &str, proxied_from: Option<usize>) -> Result
             byte.is_ascii_control() || *byte == b'%' || (*byte == b'\\' && !may_have_backslash)
         }) {
             return Err(match invalid {
-                b'\\' => "a backslash",
-                b'%' => "double percent-encoding",
-                _ => "a control character",
+                b'\\' => ParseError::Backslash,
+                b'%' => ParseError::DoubleEncoding,
+                _ => ParseError::ControlCharacter,
             });
         }
     }

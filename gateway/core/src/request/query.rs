@@ -7,6 +7,7 @@
 use std::borrow::Cow;
 use std::num::NonZeroU64;
 
+use super::error::ParseError;
 use super::text::{Span, Text, percent_decode};
 
 /// With more pairs, counting empty ones, Go drops the whole query and its selectors
@@ -35,19 +36,19 @@ pub(super) struct Query {
 ///
 /// # Errors
 /// The reason why the query is rejected.
-pub(super) fn parse(raw: &str) -> Result<Query, &'static str> {
+pub(super) fn parse(raw: &str) -> Result<Query, ParseError> {
     let mut query = Query::default();
     // A first value of 0 leaves the field unset, so track separately whether there was one.
     let (mut limit_seen, mut timeout_seen) = (false, false);
     let mut start = 0;
     for (index, pair) in raw.split('&').enumerate() {
         if index == PAIRS_MAX {
-            return Err("more than 10,000 parameters");
+            return Err(ParseError::TooManyParameters);
         }
         let at = start;
         start += pair.len() + 1;
         if pair.contains(';') {
-            return Err("a bare semicolon; write %3B");
+            return Err(ParseError::BareSemicolon);
         }
         let (raw_key, raw_value) = pair.split_once('=').unwrap_or((pair, ""));
         let key = decode(raw_key)?;
@@ -95,11 +96,11 @@ pub(super) fn value<'a>(raw: &'a str, key: &str) -> Option<Cow<'a, str>> {
     })
 }
 
-fn set_first(slot: &mut Text, raw: &str, at: usize) -> Result<(), &'static str> {
+fn set_first(slot: &mut Text, raw: &str, at: usize) -> Result<(), ParseError> {
     if slot.is_absent() {
         *slot = match decode(raw)? {
             Cow::Borrowed(_) => {
-                Text::Raw(Span::new(at, at + raw.len()).ok_or("the URI is too long")?)
+                Text::Raw(Span::new(at, at + raw.len()).ok_or(ParseError::UriTooLong)?)
             }
             Cow::Owned(text) => Text::Owned(text.into_boxed_str()),
         };
@@ -107,33 +108,33 @@ fn set_first(slot: &mut Text, raw: &str, at: usize) -> Result<(), &'static str> 
     Ok(())
 }
 
-fn set_first_bool(slot: &mut Option<bool>, raw: &str) -> Result<(), &'static str> {
+fn set_first_bool(slot: &mut Option<bool>, raw: &str) -> Result<(), ParseError> {
     if slot.is_none() {
         let value = decode(raw)?;
         // Go's case folding matches a long s (U+017F) with the s in "false".
         if !value.is_ascii() {
-            return Err("a boolean that is not ASCII");
+            return Err(ParseError::NonAsciiBoolean);
         }
         *slot = Some(value != "0" && !value.eq_ignore_ascii_case("false"));
     }
     Ok(())
 }
 
-fn decode(raw: &str) -> Result<Cow<'_, str>, &'static str> {
+fn decode(raw: &str) -> Result<Cow<'_, str>, ParseError> {
     match decode_bytes(raw)? {
         None => Ok(Cow::Borrowed(raw)),
         Some(bytes) => String::from_utf8(bytes)
             .map(Cow::Owned)
-            .map_err(|_| "bytes that are not UTF-8"),
+            .map_err(|_| ParseError::NonUtf8),
     }
 }
 
 /// `None` when there is nothing to decode.
-fn decode_bytes(raw: &str) -> Result<Option<Vec<u8>>, &'static str> {
+fn decode_bytes(raw: &str) -> Result<Option<Vec<u8>>, ParseError> {
     if !raw.contains(['%', '+']) {
         return Ok(None);
     }
     percent_decode(raw, true)
         .map(Some)
-        .ok_or("a percent sign without two hex digits")
+        .ok_or(ParseError::InvalidEscape)
 }

@@ -4,7 +4,7 @@
 //!   running --leave--> leaving --start(budget)--> draining --timeout--> ending --grace--> cut
 //!              not ready,           no new                watches close      the rest is
 //!              still serving        connections,          between events     dropped
-//!                                   GOAWAY, paced      boundary
+//!                                   paced GOAWAYs
 //! ```
 //! The listener starts the drain and tracks connections. Tunnels and watches keep a
 //! [`ConnectionDrain`]. Closes are spread over the budget, which is the drain timeout, so that
