@@ -329,7 +329,18 @@ async fn deletions_are_checked_in_every_form(rig: &Rig) {
             .status,
         404
     );
+    // Options in the query reach the apiserver, also those that guards cannot read.
+    for (target, status) in [
+        ("/b?dryRun=%FF", 422),
+        ("/b?uid=other", 409),
+        ("?labelSelector=app%3Dloose&dryRun=%FF", 422),
+        ("?labelSelector=app%3Dloose&dryRun=All", 200),
+    ] {
+        let response = admin.once("DELETE", &format!("{MAPS}{target}"), "").await;
+        assert_eq!(response.unwrap().status, status, "{target}");
+    }
     let loose = format!("{MAPS}?labelSelector=app%3Dloose");
+    assert_eq!(rig.count(&loose, is_alive).await, 2);
     assert_eq!(admin.once("DELETE", &loose, "").await.unwrap().status, 200);
     assert_eq!(rig.count(&loose, is_alive).await, 0);
     let observed = rig.ok("kubectl delete configmap trial 2>&1");

@@ -1,5 +1,6 @@
 //! Deletions, evictions and collection deletes.
 
+use bytes::Bytes;
 use http::{Response, StatusCode};
 use serde_json::Value;
 use sluice_core::body::Body;
@@ -17,6 +18,9 @@ use crate::rules::{Decision, Deletion, List, Operation, ReadError, Reader as _, 
 
 /// The objects of one collection that are held for a decision.
 const COLLECTION_MAX: usize = 20_000;
+
+/// Parameters of a collection delete that are certainly no `DeleteOptions`.
+const LIST_OPTIONS: &[&str] = &["labelSelector", "fieldSelector", "limit", "timeout"];
 
 /// What a deletion would remove.
 struct Targets {
@@ -99,20 +103,37 @@ fn slim(guards: &ClusterGuards, op: &Operation<'_>, mut object: Value) -> Value 
 /// The request, restricted to what was read where that is possible, and whether that added a
 /// precondition.
 fn pinned(call: &Call<'_>, op: &Operation<'_>, options: &Options, pin: &Pin) -> (Variant, bool) {
-    let mut request = call.original();
-    if !call.guards.table.enforces(op) || options.body.is_empty() {
+    let (mut request, mut query) = (call.original(), call.query.clone());
+    if !call.guards.table.enforces(op) || op.is_eviction() {
         return (request, false);
     }
-    let body = options.pinned(pin).filter(|_| !op.is_collection());
-    let is_pinned = body.is_some();
-    request.body = body.unwrap_or_else(|| options.body.clone());
-    request.media_type = call.body.is_empty().then_some(JSON);
-    if op.is_collection() && call.info.continue_token().is_empty() && !pin.version.is_empty() {
-        let query = request.query.insert(call.query.clone());
-        query.set("resourceVersion", &pin.version);
+    let has_body = !call.body.is_empty();
+    if op.is_collection() {
+        // Without a body, the version would also be a precondition for each item. An added body
+        // would replace the options in the query.
+        let is_possible = has_body || query == query.only(LIST_OPTIONS);
+        if !is_possible || !call.info.continue_token().is_empty() || pin.version.is_empty() {
+            return (request, false);
+        }
+        if !has_body {
+            (request.body, request.media_type) = (Bytes::from_static(b"{}"), Some(JSON));
+        }
         query.set("resourceVersionMatch", "Exact");
+    } else if has_body {
+        let body = options.pinned(pin);
+        let is_pinned = body.is_some();
+        request.body = body.unwrap_or(request.body);
+        return (request, is_pinned);
+    } else if query.get("uid").or(query.get("resourceVersion")).is_some() {
+        return (request, false);
+    } else {
+        query.set("uid", &pin.uid);
     }
-    (request, is_pinned)
+    if !pin.version.is_empty() {
+        query.set("resourceVersion", &pin.version);
+    }
+    request.query = Some(query);
+    (request, !op.is_collection())
 }
 
 /// Reads what the request would delete, and decides. `None` if nothing is left to check.

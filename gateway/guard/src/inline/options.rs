@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use prost::encoding;
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 use sluice_objects::protobuf::{self, TypeMeta, wire};
 
 use super::body::{self, JSON};
@@ -28,8 +28,7 @@ pub(super) struct Options {
     pub(super) orphans: bool,
     /// The UID that the deletion requires, or nothing.
     pub(super) uid: String,
-    /// The client's body. For a DELETE without one, the options of its query as JSON.
-    pub(super) body: Bytes,
+    body: Bytes,
     is_protobuf: bool,
     /// Whether the body is DeleteOptions without preconditions.
     takes_pin: bool,
@@ -41,11 +40,15 @@ impl Options {
         let decode = |api_version, kind| {
             body::decode_small(media_type, body, TypeMeta { api_version, kind })
         };
-        let is_in_query = body.is_empty() && !op.is_eviction();
         let options = if op.is_eviction() {
             decode("policy/v1", "Eviction").and_then(|it| it.get("deleteOptions").cloned())
-        } else if is_in_query {
-            from_query(op, query)
+        } else if body.is_empty() {
+            let is_true = |it: &str| it == "1" || it.eq_ignore_ascii_case("true");
+            Some(json!({
+                "dryRun": [query.get("dryRun")],
+                "orphanDependents": query.get("orphanDependents").map(is_true),
+                "propagationPolicy": query.get("propagationPolicy"),
+            }))
         } else {
             // In protobuf, another kind gives the same field numbers another meaning.
             decode("v1", "DeleteOptions")
@@ -59,13 +62,10 @@ impl Options {
                 || (op.is_eviction() && query.is_dry_run()),
             orphans: by_field.unwrap_or(text(&options, "/propagationPolicy") == "Orphan"),
             uid: text(&options, "/preconditions/uid").to_owned(),
-            body: match is_in_query && options.is_object() {
-                true => options.to_string().into(),
-                false => body.clone(),
-            },
-            is_protobuf: !is_in_query && media_type == protobuf::MEDIA_TYPE,
+            body: body.clone(),
+            is_protobuf: media_type == protobuf::MEDIA_TYPE,
             takes_pin: !op.is_eviction()
-                && (is_in_query || matches!(media_type, JSON | protobuf::MEDIA_TYPE))
+                && matches!(media_type, JSON | protobuf::MEDIA_TYPE)
                 && (options.as_object()).is_some_and(|it| !it.contains_key("preconditions")),
         }
     }
@@ -106,46 +106,6 @@ pub(super) fn harmless() -> Bytes {
     options.to_string().into()
 }
 
-fn from_query(op: &Operation<'_>, query: &Query) -> Option<Value> {
-    let is_true = |it: &str| it != "0" && !it.eq_ignore_ascii_case("false");
-    let flag = |key| (key, query.get(key).map(|it| is_true(it).into()));
-    let grace = query.get("gracePeriodSeconds").map(str::parse::<i64>);
-    // For a collection, `resourceVersion` belongs to the list.
-    let keys = ["uid"].into_iter();
-    let keys = keys.chain((!op.is_collection()).then_some("resourceVersion"));
-    let preconditions: Map<_, _> = keys
-        .filter_map(|key| {
-            Some((
-                key.to_owned(),
-                query.get(key).filter(|it| !it.is_empty())?.into(),
-            ))
-        })
-        .collect();
-    let fields: [(&str, Option<Value>); 6] = [
-        (
-            "gracePeriodSeconds",
-            grace.transpose().ok()?.map(Value::from),
-        ),
-        (
-            "preconditions",
-            (!preconditions.is_empty()).then(|| preconditions.into()),
-        ),
-        (
-            "propagationPolicy",
-            query.get("propagationPolicy").map(Value::from),
-        ),
-        ("dryRun", query.get("dryRun").map(|it| json!([it]))),
-        flag("orphanDependents"),
-        flag("ignoreStoreReadErrorWithClusterBreakingPotential"),
-    ];
-    Some(
-        fields
-            .into_iter()
-            .filter_map(|(key, it)| Some((key, it?)))
-            .collect(),
-    )
-}
-
 #[cfg(test)]
 mod tests {
     use sluice_core::identity::UserInfo;
@@ -174,11 +134,9 @@ mod tests {
 
     #[test]
     fn a_body_replaces_the_options_in_the_query() {
-        let query = "dryRun=All&gracePeriodSeconds=0&uid=u&resourceVersion=";
-        assert_eq!(
-            serde_json::from_slice::<Value>(&read("", query, JSON, b"").body).unwrap(),
-            json!({"dryRun": ["All"], "gracePeriodSeconds": 0, "preconditions": {"uid": "u"}})
-        );
+        let query = "dryRun=All&orphanDependents=True";
+        let options = read("", query, JSON, b"");
+        assert!(options.orphans && options.is_dry_run);
         let options = read("", query, JSON, br#"{"propagationPolicy": "Orphan"}"#);
         assert!(options.orphans && !options.is_dry_run && options.uid.is_empty());
     }
@@ -186,11 +144,7 @@ mod tests {
     #[test]
     fn a_pin_follows_the_clients_own_bytes() {
         let added = r#""preconditions":{"resourceVersion":"7","uid":"u"}}"#;
-        for (body, kept) in [
-            ("", "{"),
-            ("{ }\n", "{ "),
-            (r#"{"new": 1e3}"#, r#"{"new": 1e3,"#),
-        ] {
+        for (body, kept) in [("{ }\n", "{ "), (r#"{"new": 1e3}"#, r#"{"new": 1e3,"#)] {
             let pinned = read("", "", JSON, body.as_bytes()).pinned(&pin());
             assert_eq!(pinned.unwrap(), format!("{kept}{added}"));
         }

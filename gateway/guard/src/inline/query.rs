@@ -16,7 +16,7 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'
 
 /// The first value of each parameter, which is the one that an apiserver uses. Unknown parameters
 /// stay, because a newer apiserver may narrow a deletion by one.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Query(BTreeMap<Vec<u8>, Vec<u8>>);
 
 impl Query {
