@@ -55,15 +55,15 @@ pub(super) fn the_manuals_label_survives_a_takeover(rig: &Rig) {
 
 /// The webhook rejects every dry run, and every eviction as KubeVirt's does.
 pub(super) async fn a_failed_dry_run_neither_stops_nor_admits(rig: &Rig) {
-    let real = Arc::new(Mutex::new(Vec::new()));
-    let (pki, seen) = (&rig.stack.pki, Arc::clone(&real));
+    let reviews = Arc::new(Mutex::new(Vec::new()));
+    let (pki, seen) = (&rig.stack.pki, Arc::clone(&reviews));
     let webhook = Fake::start(0, &pki.serving, move |request| {
         let seen = Arc::clone(&seen);
         async move {
             let body = request.into_body().collect().await.unwrap().to_bytes();
             let review: Value = serde_json::from_slice(&body).unwrap();
             let (is_real, operation) = (at(&review, "/request/dryRun") != true, at(&review, "/request/operation"));
-            seen.lock().extend(is_real.then(|| operation.clone()));
+            seen.lock().push(format!("{} {is_real}", at(&review, "/request/kind/kind").as_str().unwrap()));
             let response = json!({
                 "uid": at(&review, "/request/uid"), "allowed": is_real && operation != "CREATE",
                 "status": {"code": 429, "message": "try again"},
@@ -74,9 +74,10 @@ pub(super) async fn a_failed_dry_run_neither_stops_nor_admits(rig: &Rig) {
     })
     .await;
     let ca = base64::prelude::BASE64_STANDARD.encode(std::fs::read(&pki.authority.ca).unwrap());
-    let rule = json!({"operations": ["CREATE", "UPDATE"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps", "pods/eviction"]});
+    let rule = json!({"operations": ["CREATE", "UPDATE"], "apiGroups": ["", "apps"], "apiVersions": ["v1"], "resources": ["configmaps", "deployments", "pods/eviction"]});
     rig.create(&[
         pod("machine", &labels("machine", true), ""),
+        workload("Deployment", "machine", true),
         json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "machine", "labels": labels("machine", true)}}),
         json!({
             "apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingWebhookConfiguration",
@@ -97,28 +98,69 @@ pub(super) async fn a_failed_dry_run_neither_stops_nor_admits(rig: &Rig) {
     let eviction =
         json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "machine"}});
     let relabel = |key: &str| json!({"metadata": {"labels": {key: "false"}}});
-    for (method, part, body, status) in [
-        ("POST", "pods/machine/eviction", eviction, 429),
-        ("PATCH", "configmaps/machine", relabel("other"), 200),
-        (
-            "PATCH",
-            "configmaps/machine",
-            relabel("sluice.io/critical"),
-            429,
-        ),
-    ] {
-        let response = admin
-            .once(method, &format!("{DEFAULT}/{part}"), body.to_string())
-            .await;
+    let scale = |replicas: u8| json!({"spec": {"replicas": replicas}});
+    let evict = format!("{DEFAULT}/pods/machine/eviction");
+    let map = format!("{DEFAULT}/configmaps/machine");
+    let deployment = "/apis/apps/v1/namespaces/default/deployments/machine";
+    // The reviews that each request causes, with whether they are real.
+    #[rustfmt::skip]
+    let steps = [
+        ("POST", evict.as_str(), eviction, 429, "Eviction true"),
+        ("PATCH", &map, relabel("other"), 200, "ConfigMap true"),
+        ("PATCH", &map, relabel("sluice.io/critical"), 429, "ConfigMap false"),
+        ("PATCH", deployment, scale(4), 200, "Deployment false, Deployment true"),
+        ("PATCH", deployment, scale(1), 429, "Deployment false"),
+    ];
+    for (method, path, body, status, expected) in steps {
+        reviews.lock().clear();
+        let response = admin.once(method, path, body.to_string()).await;
         assert_eq!(response.unwrap().status, status, "{body}");
+        assert_eq!(reviews.lock().join(", "), expected, "{body}");
     }
-    assert_eq!(*real.lock(), ["CREATE", "UPDATE"]);
     rig.ok("kubectl delete validatingwebhookconfiguration mover");
     rig.until(
         "the webhook to go",
         "kubectl label configmap machine a=b --dry-run=server",
     )
     .await;
+}
+
+/// The server ignores both dry runs and media types.
+pub(super) async fn an_aggregated_server_gets_each_update_once(rig: &Rig) {
+    let object = json!({"metadata": {"name": "a", "labels": labels("a", true)}}).to_string();
+    let updates = Arc::new(Mutex::new(0));
+    let (stored, seen) = (object.clone(), Arc::clone(&updates));
+    let server = Fake::start(0, &rig.stack.pki.serving, move |request| {
+        let (stored, seen) = (stored.clone(), Arc::clone(&seen));
+        async move {
+            let is_update = request.method() == "PUT";
+            let body = request.into_body().collect().await.unwrap().to_bytes();
+            if is_update && body.is_empty() {
+                return answer(400, "no object".to_owned());
+            }
+            *seen.lock() += u8::from(is_update);
+            answer(200, stored)
+        }
+    })
+    .await;
+    let service = json!({"namespace": "default", "name": "extension", "port": server.port});
+    rig.ok("kubectl create service externalname extension --external-name localhost");
+    rig.create(&[json!({
+        "apiVersion": "apiregistration.k8s.io/v1", "kind": "APIService",
+        "metadata": {"name": "v1.extension.example.com"},
+        "spec": {
+            "group": "extension.example.com", "version": "v1", "groupPriorityMinimum": 100,
+            "versionPriority": 1, "insecureSkipTLSVerify": true, "service": service,
+        },
+    })]);
+    let path = "/apis/extension.example.com/v1/things/a";
+    rig.until("the server", &format!("kubectl get --raw {path}"))
+        .await;
+    let response = rig.admin().once("PUT", path, object).await.unwrap();
+    assert_eq!((response.status.as_u16(), *updates.lock()), (200, 1));
+    rig.ok("kubectl delete apiservice v1.extension.example.com");
+    let is_gone = "! grep -q extension.example.com <(kubectl get --raw /apis)";
+    rig.until("the group to go", is_gone).await;
 }
 
 pub(super) async fn secrets_are_checked_without_a_feed(rig: &Rig) {

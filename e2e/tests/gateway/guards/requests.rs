@@ -57,6 +57,7 @@ async fn guards_check_every_form_of_request() {
     operators::a_controller_deletes_its_own_copies(&rig);
     operators::the_manuals_label_survives_a_takeover(&rig);
     operators::a_failed_dry_run_neither_stops_nor_admits(&rig).await;
+    operators::an_aggregated_server_gets_each_update_once(&rig).await;
     operators::secrets_are_checked_without_a_feed(&rig).await;
     restore::a_deleted_crd_comes_back_alone(&rig).await;
     a_failed_read_denies_until_overridden(&rig).await;

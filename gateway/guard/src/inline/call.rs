@@ -19,7 +19,9 @@ use super::body::{self, ANY_TYPE, JSON};
 use super::query::Query;
 use super::{Upstream, options};
 use crate::live::{LiveReader, ReadQueue};
-use crate::rules::{Decision, Denial, Operation, Reader as _, Receipt, is_terminating, uid};
+use crate::rules::{
+    Action, Decision, Denial, Operation, Reader as _, Receipt, is_terminating, uid,
+};
 use crate::{ClusterGuards, webhook};
 
 /// A kube-apiserver's own limits.
@@ -28,6 +30,9 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// No server decodes this, and kube-apiserver says so only after it has authorized the caller.
 const PROBE: &str = "application/vnd.sluice.authorization-probe";
+
+/// Set by Priority and Fairness, after which only authorization precedes the handler.
+const FLOW_SCHEMA: &str = "x-kubernetes-pf-flowschema-uid";
 
 /// What to send in place of the client's query and body.
 pub(super) struct Variant {
@@ -170,10 +175,13 @@ impl<'a> Call<'a> {
         })?;
         let response = self.upstream.dry_run(request).await?;
         // Only a handler returns these. Any other status may come from a filter before it.
-        if matches!(
-            response.status().as_u16(),
-            200..300 | 404 | 405 | 409 | 415 | 422
-        ) {
+        let is_authorized = match response.status().as_u16() {
+            200..300 | 404 | 405 | 409 | 415 | 422 => true,
+            // An aggregated server that ignores the media type has missed the object.
+            400 => op.action == Action::Update && response.headers().contains_key(FLOW_SCHEMA),
+            _ => false,
+        };
+        if is_authorized {
             // Reading it to the end keeps the connection usable.
             let _ = response.into_body().collect_up_to(BODY_BYTES_MAX).await;
             return Ok(None);

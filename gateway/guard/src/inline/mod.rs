@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   not a guarded write, or the cache shows an unprotected object ... no check
-//!   else: authorize -> read the object live -> dry run of an update -> decide -> send
+//!   else: authorize -> read the object live -> preview an update -> decide -> send
 //! ```
 //! A caller without the right to the request gets the apiserver's own response, causes no read and
 //! learns nothing. What is sent is the client's own body; only a deletion gains preconditions.

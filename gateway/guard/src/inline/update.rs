@@ -1,8 +1,7 @@
-//! Updates and patches. A dry run shows the result, and then the client's own request is sent.
+//! Updates and patches. The body or a dry run shows the result, and then the client's own request is sent.
 
 use bytes::Bytes;
 use http::Response;
-use serde_json::Value;
 use sluice_core::body::Body;
 use sluice_core::json::{Budget, Share};
 use sluice_core::status::Refusal;
@@ -70,48 +69,65 @@ fn keeps_labels(call: &Call<'_>) -> bool {
 async fn check(call: &mut Call<'_>, op: &Operation<'_>) -> Result<Outcome, ReadError> {
     let (guards, manager) = (call.guards, call.field_manager());
     let table = &guards.table;
-    let accept = match table.checks_only_labels(op) {
-        true => METADATA,
-        false => JSON,
-    };
+    let only_labels = table.checks_only_labels(op);
+    let accept = if only_labels { METADATA } else { JSON };
     let mut attempts = 0;
     loop {
         attempts += 1;
         let Some(old) = read_protected(call, op, accept).await? else {
             return Ok(Outcome::Unprotected);
         };
+        // A dry run would wait for the admission webhooks, and some aggregated servers execute it.
+        if only_labels && let Some(decision) = decide_by_body(call, op, &old).await? {
+            return Ok(Outcome::Decided(decision));
+        }
         let (head, result) = call.dry_run(accept).await?.into_parts();
         let Ok(result) = result.collect_up_to(RESULT_BYTES_MAX).await else {
             return Err(ReadError::DryRun);
         };
+        if !head.status.is_success() {
+            // A webhook may treat the real request differently, so it is sent if that is safe.
+            if table.checks_only_labels_and_replicas(op)
+                && let Some(decision) = decide_by_body(call, op, &old).await?
+            {
+                return Ok(Outcome::Decided(decision));
+            }
+            return Ok(Outcome::Rejected(Response::from_parts(head, result)));
+        }
         let share = Share::default();
         let old = call.reader(&share).decode(op.object(), &old).await?;
-        let new = match head.status.is_success() {
-            true => Some(share.read(&result).await?.map_err(|_| ReadError::DryRun)?),
-            // A webhook may treat the real request differently, so it is sent if that is safe.
-            false if table.checks_only_labels_and_replicas(op) => {
-                let (media_type, bytes) = (call.media_type(), &call.body);
-                let decode = |budget: &Budget| body::decode(&media_type, bytes, ANY_TYPE, budget);
-                let body = share.decode(bytes.len(), decode).await?;
-                body.and_then(|it| estimate::result(&media_type, it, &old))
-            }
-            false => None,
-        };
-        let examine = |new| table.examine_update(op, Some(&manager), (&old, new), guards.now());
+        let new = share.read(&result).await?.map_err(|_| ReadError::DryRun)?;
+        let case = table.examine_update(op, Some(&manager), (&old, &new), guards.now());
         // Another writer's change between the read and the dry run is not the caller's.
-        let is_stale = |new: &Value| text(new, VERSION) != text(&old, VERSION);
-        match new.as_ref().map(|it| (examine(it), is_stale(it))) {
-            Some((case, true))
-                if head.status.is_success() && case.has_findings() && attempts < ATTEMPTS => {}
-            Some((case, _)) if head.status.is_success() || !case.has_findings() => {
-                return Ok(Outcome::Decided(guards.decide(case).await));
-            }
-            _ => return Ok(Outcome::Rejected(Response::from_parts(head, result))),
+        let is_stale = text(&new, VERSION) != text(&old, VERSION);
+        if !is_stale || !case.has_findings() || attempts == ATTEMPTS {
+            return Ok(Outcome::Decided(guards.decide(case).await));
         }
     }
 }
 
-/// The object if it is protected. It stays encoded, because a dry run follows.
+/// `None` unless the body shows that the labels and replicas of the result pass the guards.
+async fn decide_by_body(
+    call: &mut Call<'_>,
+    op: &Operation<'_>,
+    old: &[u8],
+) -> Result<Option<Decision>, ReadError> {
+    let (guards, manager, share) = (call.guards, call.field_manager(), Share::default());
+    let old = call.reader(&share).decode(op.object(), old).await?;
+    let (media_type, bytes) = (call.media_type(), &call.body);
+    let decode = |budget: &Budget| body::decode(&media_type, bytes, ANY_TYPE, budget);
+    let body = share.decode(bytes.len(), decode).await?;
+    let Some(new) = body.and_then(|it| estimate::result(&media_type, it, &old)) else {
+        return Ok(None);
+    };
+    let case = (guards.table).examine_update(op, Some(&manager), (&old, &new), guards.now());
+    match case.has_findings() {
+        true => Ok(None),
+        false => Ok(Some(guards.decide(case).await)),
+    }
+}
+
+/// The object if it is protected. It stays encoded, because a dry run may follow.
 async fn read_protected(
     call: &mut Call<'_>,
     op: &Operation<'_>,
