@@ -27,6 +27,8 @@ pub(super) enum Cause {
     Direct,
     /// Its owner was deleted, which no guard had to check.
     Unchecked,
+    /// Its owner was a controller's copy, so further copies may follow.
+    Copied,
     /// Its owner was protected or overridden, or its namespace was allowed to go.
     Deliberate,
 }
@@ -129,25 +131,33 @@ impl Guards {
             return;
         }
         for &(object, cause) in causes {
-            // A collector adds no intent of its own, and hands on what it was given.
-            let is_deliberate = is_overridden
-                || cause == Cause::Deliberate
-                || (!op.is_by_controller(COLLECTORS) && self.has_checked(op, object));
-            book.allow_owner(uid(object), is_deliberate, now, &mut decision.receipt);
+            let next = match is_overridden || cause == Cause::Deliberate {
+                true => Cause::Deliberate,
+                false => self.cause_for_dependents(op, object),
+            };
+            book.allow_owner(uid(object), next, now, &mut decision.receipt);
         }
     }
 
-    /// Whether the deletion had to satisfy a guard that protects the object. A limit only counts,
-    /// and a controller may delete its own copy unchecked.
-    fn has_checked(&self, op: &Operation<'_>, object: &Value) -> bool {
-        !is_finished(op.resource, object)
-            && self.guards.iter().any(|guard| {
-                guard.mode == Mode::Enforce
-                    && guard.rule.restricts(Action::Delete)
-                    && !matches!(guard.rule, Rule::DeletionLimit(_))
-                    && guard.scope.covers(op)
-                    && guard.scope.protects(op.resource, object)
-                    && !(op.is_by_program() && copier(&guard.scope, op.resource, object).is_some())
-            })
+    /// Deliberate if the deletion had to satisfy a guard that protects the object. A limit only
+    /// counts, a controller may delete its own copy, and a collector adds no intent of its own.
+    fn cause_for_dependents(&self, op: &Operation<'_>, object: &Value) -> Cause {
+        let protecting = self.guards.iter().filter(|guard| {
+            guard.mode == Mode::Enforce
+                && guard.rule.restricts(Action::Delete)
+                && !matches!(guard.rule, Rule::DeletionLimit(_))
+                && guard.scope.covers(op)
+                && guard.scope.protects(op.resource, object)
+        });
+        let causes = protecting.map(|guard| {
+            if op.is_by_program() && copier(&guard.scope, op.resource, object).is_some() {
+                Cause::Copied
+            } else if op.is_by_controller(COLLECTORS) || is_finished(op.resource, object) {
+                Cause::Unchecked
+            } else {
+                Cause::Deliberate
+            }
+        });
+        causes.max().unwrap_or(Cause::Unchecked)
     }
 }

@@ -11,14 +11,19 @@ use super::operation::{Operation, Resource};
 use super::scope::Scope;
 
 /// How the field managers of clients begin that write manifests as they were given, and so copy
-/// nothing. Most tools are recognized without this, because they apply.
+/// nothing. Most tools are recognized without this, because they apply. `Mozilla` is a
+/// person in a browser.
 #[rustfmt::skip]
 const TOOLS: &[&str] = &[
-    "argocd", "curl", "flux", "hashicorp", "helm", "kapp", "kubectl", "kustomize",
+    "argocd", "curl", "flux", "hashicorp", "helm", "kapp", "kubectl", "kustomize", "mozilla",
     "openapi-generator", "pulumi", "terraform",
 ];
 
-const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+/// What client-side apply and the Helm library leave on an object, whichever program runs them.
+const MANIFEST_ANNOTATIONS: &[&str] = &[
+    "kubectl.kubernetes.io/last-applied-configuration",
+    "meta.helm.sh/release-name",
+];
 
 /// Whether the caller is the controller that created the object together with its labels.
 /// `manager` is the field manager of the request, which an admission review does not show.
@@ -33,11 +38,13 @@ pub(super) fn is_callers_copy(
             .is_some_and(|it| manager == Some(it) || is_named_after(&op.user.name, it))
 }
 
-/// Whether a user's name has the first word of a field manager, as `velero:velero` has that of
-/// `velero-server`.
+/// Whether an account's name, without its namespace, has the first word of a field manager, as
+/// `velero` has that of `velero-server`. The controller manager has an account for each controller.
 fn is_named_after(user: &str, manager: &str) -> bool {
-    let word = manager.split('-').next();
-    user.split([':', '-']).any(|it| Some(it) == word)
+    let (word, account) = (manager.split('-').next(), user.rsplit(':').next());
+    account.is_some_and(|name| name.split('-').any(|it| Some(it) == word))
+        || (manager == "kube-controller-manager"
+            && user.starts_with("system:serviceaccount:kube-system:"))
 }
 
 /// The field manager that alone wrote the object's protecting labels, if it looks like a controller.
@@ -64,8 +71,8 @@ pub(super) fn copier<'a>(
     let has_owner = fields.get("f:metadata")?.get("f:ownerReferences").is_some();
     // Whoever only labels an object has not created it.
     let has_contents = (fields.keys()).any(|it| it != "f:metadata" && it != "f:status");
-    let is_applied =
-        text(entry, "/operation") == "Apply" || annotation(object, LAST_APPLIED).is_some();
+    let is_applied = text(entry, "/operation") == "Apply"
+        || (MANIFEST_ANNOTATIONS.iter()).any(|it| annotation(object, it).is_some());
     let name = manager.to_ascii_lowercase();
     let is_copy = keys.iter().all(|key| has(entry, key))
         && (has_owner || (has_contents && !is_applied))

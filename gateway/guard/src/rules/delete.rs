@@ -10,9 +10,10 @@ use sluice_core::mode::Mode;
 use sluice_core::status::Refusal;
 
 use super::budget;
+use super::cascade::Cause;
 use super::case::{Case, Charge};
 use super::contents;
-use super::copies::is_callers_copy;
+use super::copies::{copier, is_callers_copy};
 use super::ledger::millis;
 use super::limit;
 use super::object::{Labelled as _, annotation, is_terminating, replicas, scaling_deletes_claims};
@@ -53,10 +54,13 @@ impl<'a> Deletion<'a> {
         Deletion { manager, ..self }
     }
 
-    /// Whether a guard of single objects lets the caller clean up after itself.
-    fn is_cleanup(&self, guard: &Guard, object: &Value) -> bool {
+    /// Whether a guard of single objects lets a controller, or the collector after it, clean up.
+    fn is_cleanup(&self, guard: &Guard, object: &Value, cause: Cause) -> bool {
         matches!(guard.rule, Rule::CascadingDelete | Rule::ScaleBeforeDelete)
-            && is_callers_copy(&guard.scope, self.op, self.manager, object)
+            && match cause {
+                Cause::Copied => copier(&guard.scope, self.op.resource, object).is_some(),
+                _ => is_callers_copy(&guard.scope, self.op, self.manager, object),
+            }
     }
 }
 
@@ -78,8 +82,8 @@ impl Guards {
             for guard in self.covering(op) {
                 let checked: Vec<&Value> = (causes.iter())
                     .filter(|(_, cause)| !cause.passes(guard, op.resource))
+                    .filter(|(object, cause)| !deletion.is_cleanup(guard, object, *cause))
                     .map(|(object, _)| *object)
-                    .filter(|it| !deletion.is_cleanup(guard, it))
                     .collect();
                 let gathered = self
                     .gather(guard, deletion, &checked, reader, &mut case)

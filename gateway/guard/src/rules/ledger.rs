@@ -48,6 +48,9 @@ struct Saved {
     /// The owners whose deletion was deliberate.
     #[serde(default)]
     deliberate: HashSet<String>,
+    /// The owners that were a controller's copy.
+    #[serde(default, skip_serializing_if = "HashSet::is_empty")]
+    copies: HashSet<String>,
     /// By UID, a confirmation of replicas that no longer counts, and since when.
     #[serde(default)]
     stale: HashMap<String, (i64, u64)>,
@@ -377,13 +380,7 @@ impl Book {
         }
     }
 
-    pub(super) fn allow_owner(
-        &mut self,
-        uid: &str,
-        is_deliberate: bool,
-        now: u64,
-        receipt: &mut Receipt,
-    ) {
+    pub(super) fn allow_owner(&mut self, uid: &str, cause: Cause, now: u64, receipt: &mut Receipt) {
         if uid.is_empty() {
             return;
         }
@@ -392,7 +389,10 @@ impl Book {
         if self.saved.owners.insert(uid.to_owned(), now).is_none() {
             receipt.owners.push(uid.to_owned());
         }
-        if is_deliberate && self.saved.deliberate.insert(uid.to_owned()) {
+        if cause == Cause::Copied {
+            self.saved.copies.insert(uid.to_owned());
+        }
+        if cause == Cause::Deliberate && self.saved.deliberate.insert(uid.to_owned()) {
             receipt.deliberate.push(uid.to_owned());
         }
     }
@@ -409,6 +409,7 @@ impl Book {
         *at = now;
         match self.saved.deliberate.contains(owner) {
             true => Cause::Deliberate,
+            false if self.saved.copies.contains(owner) => Cause::Copied,
             false => Cause::Unchecked,
         }
     }
@@ -489,6 +490,7 @@ impl Book {
         self.saved.owners.retain(|_, at| *at > since);
         let owners = &self.saved.owners;
         self.saved.deliberate.retain(|it| owners.contains_key(it));
+        self.saved.copies.retain(|it| owners.contains_key(it));
         self.saved.overrides.expire(now);
         self.saved.local_overrides.expire(now);
         self.reservations.expire(now);

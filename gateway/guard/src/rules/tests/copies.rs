@@ -52,6 +52,7 @@ fn a_controller_deletes_what_it_created_and_a_tool_does_not() {
         ("helm-controller", "Update", &["spec"], false),
         ("kubectl-create", "Update", &["owner", "spec"], false),
         ("Terraform", "Update", &["spec"], false),
+        ("Mozilla", "Update", &["spec"], false),
     ] {
         let object = written(workload(2), manager, operation, parts);
         for resource in [MAPS, DEPLOYMENTS] {
@@ -73,7 +74,10 @@ fn a_copy_is_protected_from_others_and_data_from_everybody() {
     }
     let confirmed = written(copy.clone(), "sluice", "Apply", &[]);
     let key = "metadata/annotations/kubectl.kubernetes.io~last-applied-configuration";
-    for object in [confirmed, with(copy.clone(), key, json!("{}")), workload(2)] {
+    let applied = with(copy.clone(), key, json!("{}"));
+    let key = "metadata/annotations/meta.helm.sh~release-name";
+    let installed = with(copy.clone(), key, json!("shop"));
+    for object in [confirmed, applied, installed, workload(2)] {
         assert!(!passes(&rig, "backup", MAPS, &object), "{object}");
     }
     rig.user = user("admin");
@@ -84,7 +88,9 @@ fn a_copy_is_protected_from_others_and_data_from_everybody() {
 fn without_a_field_manager_the_accounts_name_decides() {
     let (rig, copy) = (rig(), |it| written(workload(2), it, "Update", &["owner"]));
     allowed(rig.delete(MAPS, &copy("acme-server")));
-    denied(rig.delete(MAPS, &copy("backup")), "is protected");
+    for manager in ["backup", "ops-operator", "system-upgrade-controller"] {
+        denied(rig.delete(MAPS, &copy(manager)), "is protected");
+    }
     let unlabelled = with(workload(2), "metadata/labels", json!({}));
     allowed(rig.update(&copy("acme-server"), &unlabelled));
     denied(
@@ -94,13 +100,21 @@ fn without_a_field_manager_the_accounts_name_decides() {
 }
 
 #[test]
-fn the_deletion_of_a_copy_takes_no_protected_claim_with_it() {
+fn the_deletion_of_a_copy_takes_only_copies_with_it() {
     let mut rig = rig();
     allowed(rig.delete(
         DEPLOYMENTS,
         &written(workload(2), "acme", "Update", &["owner"]),
     ));
     rig.user = user(COLLECTOR);
-    let claim = owned(critical(object("shop", "data")), "StatefulSet", "web");
-    denied(rig.delete(CLAIMS, &claim), "is protected");
+    let dependent = |name, owner| owned(critical(object("shop", name)), "Any", owner);
+    let copy = |name, owner| written(dependent(name, owner), "acme", "Update", &["owner"]);
+    denied(rig.delete(CLAIMS, &copy("data", "web")), "is protected");
+    denied(rig.delete(MAPS, &dependent("own", "web")), "is protected");
+    allowed(rig.delete(MAPS, &copy("order", "web")));
+    allowed(rig.delete(MAPS, &copy("challenge", "order")));
+
+    // An owner that had no label gave none to copy.
+    allowed(rig.delete(MAPS, &object("shop", "plain")));
+    denied(rig.delete(MAPS, &copy("db", "plain")), "is protected");
 }
