@@ -2,7 +2,7 @@
 //! What a real apiserver takes ill is in the end-to-end suite, `faults/spoilers.rs`.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use http::{Response, StatusCode};
 use parking_lot::Mutex;
@@ -58,6 +58,22 @@ async fn the_anonymous_have_connections_of_their_own() {
     text(rig.http2().await.get("/version").await).await;
     let connections = connections.lock();
     assert_ne!(connections[0], connections[1]);
+}
+
+#[tokio::test]
+async fn an_anonymous_request_outlasts_the_refusals_of_a_burst() {
+    let attempts = AtomicU32::new(0);
+    let refusing = script(move |mut exchange| {
+        if attempts.fetch_add(1, Ordering::Relaxed) < 10 {
+            exchange.respond.send_reset(h2::Reason::REFUSED_STREAM);
+        }
+        answer(exchange, StatusCode::OK, "{}")
+    });
+    let fake = Fake::start(Options::default(), refusing).await;
+    let mut spec = ClusterSpec::new("test", [fake.url()]);
+    spec.identity = IdentityMode::FrontProxy;
+    let rig = Rig::with(spec, UserInfo::anonymous()).await;
+    assert_eq!(rig.http2().await.get("/version").await.status(), 200);
 }
 
 /// Has not read its roles, and says this to probes.

@@ -78,6 +78,10 @@ pub use sluice_core::tenure::{Tenure, Traffic};
 /// endpoints are shutting down.
 const ATTEMPTS_MAX: u32 = 5;
 
+/// The same for anonymous requests. An apiserver sends GOAWAY after each one, which refuses the
+/// others on that connection. In a burst, about half of their attempts end that way.
+const ANONYMOUS_ATTEMPTS_MAX: u32 = 30;
+
 /// Retries of a request that may have been executed.
 const REPLAYS_MAX: u32 = 1;
 
@@ -491,7 +495,12 @@ impl Outgoing {
 
     /// Whether to retry an attempt that got no response.
     fn should_retry_failure(&mut self, cluster: &Cluster, view: &View, failure: &Failure) -> bool {
-        if self.attempts >= ATTEMPTS_MAX {
+        let is_unprocessed = matches!(failure, Failure::NeverSent | Failure::Refused);
+        let attempts_max = match self.shape.is_anonymous && is_unprocessed {
+            true => ANONYMOUS_ATTEMPTS_MAX,
+            false => ATTEMPTS_MAX,
+        };
+        if self.attempts >= attempts_max {
             return false;
         }
         match failure {
