@@ -37,6 +37,11 @@ async fn guards_check_every_form_of_request() {
     let hour = (std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() / 3600 + 12) % 24;
     let examples = examples
         .replace("cluster: prod", "cluster: main")
+        // Of Deployments, guards then check only labels and replicas, as with the defaults.
+        .replace(
+            "changeWindow:",
+            "match: {resources: [statefulsets]}\n    changeWindow:",
+        )
         .replace("Europe/Berlin", "UTC")
         .replace("16:00", &format!("{hour}:01"))
         .replace("09:00", &format!("{hour}:00"));
