@@ -53,8 +53,8 @@ impl Budget {
     /// By how much the objects exceed their share. A feed that is loading passes the bytes that it
     /// is about to add; one that is serving passes `None`, and need not give way to any load.
     pub(crate) fn object_excess(&self, to_load: Option<u64>) -> u64 {
-        let loading = to_load.map_or(0, |it| it + self.loading.load(Relaxed));
-        (self.objects.load(Relaxed) + loading).saturating_sub(self.object_share())
+        let loading = to_load.map_or(0, |it| it.saturating_add(self.loading.load(Relaxed)));
+        (loading.saturating_add(self.objects.load(Relaxed))).saturating_sub(self.object_share())
     }
 
     pub(crate) fn object_share(&self) -> u64 {

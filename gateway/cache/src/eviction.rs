@@ -113,8 +113,16 @@ impl Cache {
             .iter()
             .filter(|it| it.key != feed.key && it.contents().is_some());
         let loaded = others.map(|it| (Rank::of(it, now), it.bytes(), Arc::clone(it)));
-        let excess = self.shared.budget.object_excess(to_load);
-        choose(Rank::of(feed, now), loaded.collect(), excess)
+        let (rank, loaded): (_, Vec<_>) = (Rank::of(feed, now), loaded.collect());
+        let budget = &self.shared.budget;
+        let excess = budget.object_excess(to_load);
+        // Nothing gives way to a page of a list whose other pages would not fit.
+        if excess > 0 {
+            let unread = feed.bytes().saturating_sub(feed.known_bytes());
+            let whole = to_load.map(|it| it.saturating_add(unread));
+            choose(rank, loaded.clone(), budget.object_excess(whole))?;
+        }
+        choose(rank, loaded, excess)
     }
 
     /// As `secrets (protobuf, about 85 MiB)`.

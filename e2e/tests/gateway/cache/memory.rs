@@ -1,7 +1,7 @@
 //! A full cache keeps the feeds with the most use per byte. Needs the large ConfigMaps and Secrets
 //! of the earlier memory checks: 8 MB and 2.7 MB, of which 10.3 MB fit.
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::cluster::{Cluster, RESOURCES};
 use super::operations::audited;
@@ -68,4 +68,33 @@ pub(super) async fn use_per_byte(cluster: &Cluster) {
     gateway.cached(&maps).await;
     cluster.await_feed("secrets", Json, is_ready).await;
     cluster.set_policy(RESOURCES, "").await;
+}
+
+/// A resource that cannot fit displaces nothing, however much it is used.
+pub(super) async fn no_eviction_in_vain(cluster: &Cluster) {
+    cluster.set_policy("pods", "").await;
+    // More than one page, so that the first alone would fit in place of the ConfigMaps.
+    for n in 0..400 {
+        let data = json!({"x": "x".repeat(24_000)});
+        let secret = json!({"metadata": {"name": format!("many-{n}")}, "stringData": data});
+        cluster.write("POST", SECRETS, &secret).await;
+    }
+    cluster
+        .set_policy("configmaps, secrets", "memoryLimit: 16MiB")
+        .await;
+    let gateway = &cluster.reader.gateway;
+    let _kept = gateway
+        .cached_watch(&format!("{MAPS}?{NOTHING}&watch=1"))
+        .await;
+    let _watches = gateway
+        .watch_together(&format!("{SECRETS}?{NOTHING}&watch=1"), 30)
+        .await;
+    cluster
+        .await_feed("secrets", Json, |it| it["state"] == "tooLarge")
+        .await;
+    let feeds = cluster.feeds().await;
+    let is_kept = |it: &Value| it["resource"] == "configmaps" && it["watchers"] == 1;
+    assert!(feeds.iter().any(is_kept), "{feeds:?}");
+    cluster.set_policy(RESOURCES, "").await;
+    cluster.write("DELETE", SECRETS, &json!({})).await;
 }
