@@ -2,13 +2,16 @@
 
 use futures_util::future::join_all;
 use serde_json::json;
+use tokio::sync::Notify;
+use tokio::time::timeout;
 
-use super::cluster::{Cluster, RESOURCES};
+use super::cluster::{Cluster, LIMIT, RESOURCES};
 use super::objects::PODS;
 use super::operations::audited;
 use super::quiet::STREAMING;
 
 const MAPS: &str = "/api/v1/namespaces/a/configmaps";
+const ACCOUNTS: &str = "/api/v1/namespaces/b/serviceaccounts";
 
 /// Needs the large ConfigMaps of the memory check.
 pub(super) async fn never_wait(cluster: &Cluster) {
@@ -51,4 +54,30 @@ pub(super) async fn never_wait(cluster: &Cluster) {
     );
     assert!(failed.iter().all(|it| it.status == 504), "{failed:?}");
     assert_forwarded(102).await;
+
+    // Nor does another client's crowd, which the cache goes on serving.
+    let (busy, nothing) = (
+        cluster.user("busy", &["system:masters"]).await.gateway,
+        format!("{MAPS}?labelSelector=absent"),
+    );
+    let waited = Notify::new();
+    let loops = join_all((0..16).map(|_| async {
+        loop {
+            let other = json!({"metadata": {"generateName": "other-"}});
+            cluster.write("POST", ACCOUNTS, &other).await;
+            if busy.get(&nothing).await.is_cached() {
+                waited.notify_one();
+            }
+        }
+    }));
+    let lone = async {
+        for n in 103..106 {
+            timeout(LIMIT, waited.notified()).await.unwrap();
+            assert_forwarded(n).await;
+        }
+    };
+    tokio::select! {
+        _ = loops => {}
+        () = lone => {}
+    }
 }

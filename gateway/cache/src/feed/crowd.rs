@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use foldhash::HashMap;
 use parking_lot::Mutex;
 use sluice_core::body::Witness;
+use sluice_core::identity::UserInfo;
 
 /// A read stops counting after this long, so that stalled clients make nobody wait. It is as long
 /// as a read waits for a proof.
@@ -14,8 +16,23 @@ const COUNTED_FOR: Duration = Duration::from_secs(3);
 #[derive(Default)]
 struct State {
     next_id: u64,
-    /// When each read in progress arrived. Older ones have lower ids.
-    arrivals: BTreeMap<u64, Instant>,
+    /// When each read in progress arrived, and whose it is. Older ones have lower ids.
+    arrivals: BTreeMap<u64, (Instant, Arc<UserInfo>)>,
+    /// The number of each caller's arrivals.
+    callers: HashMap<Arc<UserInfo>, usize>,
+}
+
+impl State {
+    fn remove(&mut self, id: u64) {
+        if let Some((_, caller)) = self.arrivals.remove(&id)
+            && let Some(reads) = self.callers.get_mut(&caller)
+        {
+            *reads -= 1;
+            if *reads == 0 {
+                self.callers.remove(&caller);
+            }
+        }
+    }
 }
 
 #[derive(Default)]
@@ -28,30 +45,34 @@ pub(crate) struct Member {
 }
 
 impl Crowd {
-    pub(crate) fn join(self: &Arc<Self>, now: Instant) -> Member {
+    pub(crate) fn join(self: &Arc<Self>, caller: &Arc<UserInfo>, now: Instant) -> Member {
         let state = &mut *self.0.lock();
         state.next_id += 1;
-        state.arrivals.insert(state.next_id, now);
+        state
+            .arrivals
+            .insert(state.next_id, (now, Arc::clone(caller)));
+        *state.callers.entry(Arc::clone(caller)).or_default() += 1;
         Member {
             crowd: Arc::clone(self),
             id: state.next_id,
         }
     }
 
-    pub(crate) fn size(&self, now: Instant) -> usize {
-        let arrivals = &mut self.0.lock().arrivals;
-        while let Some(oldest) = arrivals.first_entry()
-            && now > *oldest.get() + COUNTED_FOR
+    /// The caller's own reads, and one for each other caller, so that no client makes others wait.
+    pub(crate) fn size(&self, caller: &UserInfo, now: Instant) -> usize {
+        let state = &mut *self.0.lock();
+        while let Some((&oldest, (arrived, _))) = state.arrivals.first_key_value()
+            && now > *arrived + COUNTED_FOR
         {
-            oldest.remove();
+            state.remove(oldest);
         }
-        arrivals.len()
+        state.callers.len() + state.callers.get(caller).map_or(0, |reads| reads - 1)
     }
 }
 
 impl Member {
     fn leave(&self) {
-        self.crowd.0.lock().arrivals.remove(&self.id);
+        self.crowd.0.lock().remove(self.id);
     }
 }
 
@@ -73,17 +94,37 @@ impl Drop for Member {
 mod tests {
     use super::*;
 
+    fn user(name: &str) -> Arc<UserInfo> {
+        Arc::new(UserInfo {
+            name: name.into(),
+            ..UserInfo::default()
+        })
+    }
+
     #[test]
     fn only_reads_that_overlap_are_a_crowd() {
-        let (crowd, now) = (Arc::new(Crowd::default()), Instant::now());
+        let (crowd, now, ann) = (Arc::new(Crowd::default()), Instant::now(), user("ann"));
         for _ in 0..100 {
-            let _alone = crowd.join(now);
-            assert_eq!(crowd.size(now), 1);
+            let _alone = crowd.join(&ann, now);
+            assert_eq!(crowd.size(&ann, now), 1);
         }
-        let _stalled: Vec<_> = (0..20).map(|_| crowd.join(now)).collect();
-        assert_eq!(crowd.size(now + COUNTED_FOR), 20);
+        let _stalled: Vec<_> = (0..20).map(|_| crowd.join(&ann, now)).collect();
+        assert_eq!(crowd.size(&ann, now + COUNTED_FOR), 20);
         let later = now + COUNTED_FOR * 2;
-        let _alone = crowd.join(later);
-        assert_eq!(crowd.size(later), 1);
+        let _alone = crowd.join(&ann, later);
+        assert_eq!(crowd.size(&ann, later), 1);
+    }
+
+    #[test]
+    fn each_other_caller_counts_once() {
+        let (crowd, now) = (Arc::new(Crowd::default()), Instant::now());
+        let (busy, ann) = (user("busy"), user("ann"));
+        let loops: Vec<_> = (0..20).map(|_| crowd.join(&busy, now)).collect();
+        let _lone = crowd.join(&ann, now);
+        assert_eq!((crowd.size(&ann, now), crowd.size(&busy, now)), (2, 21));
+        drop(loops);
+        let nodes = (0..10).map(|n| crowd.join(&user(&format!("node-{n}")), now));
+        let _nodes: Vec<_> = nodes.collect();
+        assert_eq!(crowd.size(&ann, now), 11);
     }
 }

@@ -78,9 +78,9 @@ impl Attempt<'_> {
             return (Wait::Never, None);
         }
         // A read of a future version stays for seconds, so one client could keep up a crowd.
-        let now = clock::now();
-        let member = (self.read.version == Version::Latest).then(|| feed.crowd.join(now));
-        let readers = feed.crowd.size(now).max(1);
+        let (caller, now) = (&self.context.user, clock::now());
+        let member = (self.read.version == Version::Latest).then(|| feed.crowd.join(caller, now));
+        let readers = feed.crowd.size(caller, now).max(1);
         let pays_alone = || self.is_slow_to_forward(contents, readers) || is_short_of_capacity();
         let wait = Wait::of(readers, self.info.is_watch(), self.is_narrow, pays_alone);
         (wait, member)
