@@ -5,10 +5,12 @@
 mod access;
 mod causes;
 mod connect;
+mod system_cas;
 pub mod tikv;
 mod watch;
 
 pub use access::{Access, AccessError, Address, TlsFiles};
 pub use causes::causes;
 pub use connect::{ConnectError, connect};
+pub use system_cas::system_ca_bundle;
 pub use watch::one_watch;

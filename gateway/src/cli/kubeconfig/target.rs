@@ -9,20 +9,13 @@ use http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use serde_json::json;
 use sluice_config::EndpointUrl;
 use sluice_core::net::material::Material;
+use sluice_metastore_client::system_ca_bundle;
 use sluice_proxy::upstream::{ClusterSpec, CredentialsSpec};
 
 use super::connection::{Connection, ConnectionError, Route};
 use super::exec::PluginError;
 use super::{Context, Files};
 use crate::cli::admin_client::{AdminClientError, Source};
-
-/// Where Debian, Red Hat, SUSE and the BSDs keep their CAs.
-const SYSTEM_BUNDLES: [&str; 4] = [
-    "/etc/ssl/certs/ca-certificates.crt",
-    "/etc/pki/tls/certs/ca-bundle.crt",
-    "/etc/ssl/ca-bundle.pem",
-    "/etc/ssl/cert.pem",
-];
 
 #[derive(Debug, thiserror::Error)]
 pub(in crate::cli) enum TargetError {
@@ -115,7 +108,10 @@ impl Target {
             Some(ca) => vec![ca.clone()],
             None => {
                 let files = default_ca.map(Path::to_owned).into_iter();
-                files.chain(system_bundle()).map(Material::from).collect()
+                files
+                    .chain(system_ca_bundle())
+                    .map(Material::from)
+                    .collect()
             }
         };
         let Some(ca) = authorities.first().cloned() else {
@@ -184,12 +180,6 @@ fn headers(pairs: &[(String, String)]) -> Option<HeaderMap> {
         Some((name.parse::<HeaderName>().ok()?, value))
     };
     pairs.iter().map(header).collect()
-}
-
-fn system_bundle() -> Option<PathBuf> {
-    let named = std::env::var_os("SSL_CERT_FILE").filter(|it| !it.is_empty());
-    let installed = || (SYSTEM_BUNDLES.iter().map(PathBuf::from)).find(|it| it.exists());
-    named.map(PathBuf::from).or_else(installed)
 }
 
 /// As in kubectl, missing files in a list are skipped.

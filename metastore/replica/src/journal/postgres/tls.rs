@@ -3,7 +3,7 @@
 //! Unlike webpki, psql accepts a self-signed CA certificate as the server's own, certificates of
 //! version 1, and a host name in the common name. PostgreSQL's manual creates all three.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -16,20 +16,13 @@ use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
 };
 use sluice_metastore::etcd::{load_identity, x509_v1};
-use sluice_metastore_client::TlsFiles;
+use sluice_metastore_client::{TlsFiles, system_ca_bundle};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
 
 use crate::ReplicaError;
 use crate::journal::Outcome;
-
-/// Where Debian and Alpine, Red Hat, and SUSE keep the public CAs.
-const SYSTEM_BUNDLES: [&str; 3] = [
-    "/etc/ssl/certs/ca-certificates.crt",
-    "/etc/pki/tls/certs/ca-bundle.crt",
-    "/etc/ssl/ca-bundle.pem",
-];
 
 /// What is checked of the server's certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,16 +86,7 @@ impl Tls {
         let missing = "verifying PostgreSQL's certificate needs a CA file: set the engine's CA file, or add sslrootcert=FILE or sslrootcert=system to the URL";
         let mut path = self.files.cacert.clone().ok_or_else(|| invalid(missing))?;
         if is_system(&path) {
-            let installed = || {
-                SYSTEM_BUNDLES
-                    .iter()
-                    .map(PathBuf::from)
-                    .find(|it| it.exists())
-            };
-            let bundle = std::env::var_os("SSL_CERT_FILE")
-                .map(PathBuf::from)
-                .or_else(installed);
-            path = bundle.ok_or_else(|| {
+            path = system_ca_bundle().ok_or_else(|| {
                 invalid("this system has no CA bundle: name a file in sslrootcert")
             })?;
         }
