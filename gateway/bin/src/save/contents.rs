@@ -9,7 +9,7 @@ use sluice_objects::raw;
 use super::dependents::{self, Owners};
 use super::job::{Job, Role};
 use crate::error::SaveError;
-use crate::object::{DEFINITIONS, Metadata, NAMESPACES, Resource};
+use crate::object::{CLAIMS, DEFINITIONS, Metadata, NAMESPACES, Resource};
 use crate::reader::{List, READ_TIMEOUT, Reader, Selection};
 
 /// Lists of one deletion that run at once, so that a slow API does not hold up the rest.
@@ -100,7 +100,19 @@ pub(super) async fn save(job: &Job<'_>, container: &Container) -> Result<(), Sav
 }
 
 async fn namespace(job: &Job<'_>, namespace: &str) -> Result<(), SaveError> {
-    let discovery = discover(job, namespace, job.reader.part(2)).await;
+    // First, because a volume is retained only if its claim is seen before time or space runs out.
+    let settings = &job.bin.settings;
+    let has_claims = settings.retains_volumes && settings.scope.has_resource(CLAIMS);
+    if has_claims {
+        let claims = Resource::new(CLAIMS.0, "v1", CLAIMS.1);
+        match objects(job, &claims, namespace).await {
+            Err(error) if !error.is_local() => return Err(error),
+            Err(error) => job.fail(&claims, namespace, "*", error).await,
+            Ok(()) => {}
+        }
+    }
+    let mut discovery = discover(job, namespace, job.reader.part(2)).await;
+    (discovery.resources).retain(|it| !(has_claims && (&*it.group, &*it.plural) == CLAIMS));
     for api in &discovery.unread {
         let path = match api.version.as_str() {
             "" => "/apis".to_owned(),

@@ -288,14 +288,28 @@ impl<'a> Job<'a> {
         name: &str,
         error: SaveError,
     ) {
-        let mut state = self.state.lock().await;
-        if let Some(draft) = self.draft(&mut state, &Metadata::default()) {
-            draft.note(&Entry {
-                not_saved: Some(error.to_string()),
-                ..named(resource, namespace, name)
-            });
-            state.failure.get_or_insert(error);
+        if self.note(resource, namespace, name, &error).await {
+            self.state.lock().await.failure.get_or_insert(error);
         }
+    }
+
+    /// As [`Job::fail`], without a warning or a denial. False if the deletion is not saved at all.
+    pub(super) async fn note(
+        &self,
+        resource: &Resource,
+        namespace: &str,
+        name: &str,
+        error: &SaveError,
+    ) -> bool {
+        let mut state = self.state.lock().await;
+        let Some(draft) = self.draft(&mut state, &Metadata::default()) else {
+            return false;
+        };
+        draft.note(&Entry {
+            not_saved: Some(error.to_string()),
+            ..named(resource, namespace, name)
+        });
+        true
     }
 
     pub(super) async fn finish(self) -> Outcome {

@@ -21,6 +21,9 @@ use crate::target::Target;
 use job::{Job, Role};
 pub(crate) use outcome::Outcome;
 
+/// The apiserver abandons a webhook after ten seconds, and then nothing would be saved.
+const WEBHOOK_VOLUMES_WAIT: Duration = Duration::from_secs(2);
+
 /// An authorized request to delete.
 pub(crate) struct Deletion<'a> {
     pub(crate) target: Target,
@@ -70,7 +73,11 @@ pub(crate) async fn save(
             .await;
     }
     // With time of its own: the data matters more than whatever was slow to read.
-    let reader = Reader::new(&*bin.cluster, Duration::ZERO, max_wait);
+    let budget = match deletion.reviewed {
+        Some(_) => job.reader.remaining() + WEBHOOK_VOLUMES_WAIT,
+        None => max_wait,
+    };
+    let reader = Reader::new(&*bin.cluster, Duration::ZERO, budget);
     Box::pin(job.retain_volumes(&reader)).await;
     job.finish().await
 }

@@ -1,7 +1,8 @@
 //! The dependents of one owner that no controller can make again as they were.
 //!
 //! They are saved with the owner, because the garbage collector often bypasses the gateway. To
-//! keep a deletion cheap, the search reads metadata from the apiserver's cache, and is best effort.
+//! keep a deletion cheap, the search reads metadata from the apiserver's cache. If it fails, the
+//! batch says so and the deletion goes ahead.
 
 use std::collections::HashSet;
 
@@ -13,7 +14,7 @@ use super::dependents::{Candidate, doomed};
 use super::job::{Job, Role};
 use crate::error::SaveError;
 use crate::object::{Head, Resource};
-use crate::reader::{Items, Reader};
+use crate::reader::{Items, List, Reader, Selection};
 use crate::recent::Key;
 
 /// The group and plural of a resource in version `v1`.
@@ -23,17 +24,20 @@ const CLAIMS: Id = ("", "persistentvolumeclaims");
 const STATEFUL_SETS: Id = ("apps", "statefulsets");
 const REVISIONS: Id = ("apps", "controllerrevisions");
 
-/// Where to look for the dependents of an object of this resource.
+/// Dependents that are read at the same time.
+const READS_AT_ONCE: usize = 8;
+
+/// Where to look for the dependents of an object of this resource. Claims matter most, and are first.
 pub(super) fn resources_for(owner: &Resource) -> &'static [Id] {
     match owner.id() {
         ("apps", "deployments") => &[("apps", "replicasets")],
-        STATEFUL_SETS => &[REVISIONS, CLAIMS],
+        STATEFUL_SETS => &[CLAIMS, REVISIONS],
         (group, _) if group.contains('.') && !group.ends_with(".k8s.io") => &[
+            CLAIMS,
             ("", "secrets"),
             ("", "configmaps"),
             STATEFUL_SETS,
             REVISIONS,
-            CLAIMS,
         ],
         _ => &[],
     }
@@ -50,11 +54,17 @@ pub(super) async fn save(job: &Job<'_>, owners: HashSet<Key>) -> Result<(), Save
     let resources: Vec<_> = ids.map(|it| Resource::new(it.0, "v1", it.1)).collect();
     let (search, mut lists) = (job.reader.part(2), Vec::new());
     for resource in &resources {
-        lists.push(owned_objects(&search, resource, &target.namespace));
+        lists.push(metadata(&search, resource, &target.namespace));
     }
-    let (mut candidates, mut places) = (Vec::new(), Vec::new());
+    let (mut candidates, mut places, mut totals) = (Vec::new(), Vec::new(), Vec::new());
     for (resource, heads) in resources.iter().zip(join_all(lists).await) {
-        for object in heads.into_iter().flatten().map(|it| it.metadata) {
+        if let Err(error) = &heads {
+            job.note(resource, &target.namespace, "*", error).await;
+        }
+        let heads = heads.unwrap_or_default();
+        totals.push(heads.len());
+        let objects = heads.into_iter().map(|it| it.metadata);
+        for object in objects.filter(|it| it.owners().next().is_some()) {
             candidates.push(Candidate {
                 uid: Key::of(&object.uid),
                 owners: object.owners().map(Key::of).collect(),
@@ -64,31 +74,68 @@ pub(super) async fn save(job: &Job<'_>, owners: HashSet<Key>) -> Result<(), Save
         }
     }
     let (uids, found) = doomed(owners, candidates);
-    let mut reads = Vec::new();
-    for (resource, name) in found.into_iter().filter_map(|it| places.get(it)) {
-        reads.push((*resource, resource.collection(&target.namespace).join(name)));
-    }
-    for (resource, path) in reads {
-        let mut objects = Vec::from_iter(job.reader.get(path).await?);
-        let is_doomed = |it: Head| uids.contains(&Key::of(&it.metadata.uid));
-        objects.retain(|it| raw::typed(it).is_ok_and(is_doomed));
-        let kind = String::new();
-        job.add(resource, &Items { kind, objects }, Role::Content)
-            .await?;
+    for (resource, total) in resources.iter().zip(totals) {
+        let found = found.iter().filter_map(|it| places.get(*it));
+        let names: Vec<_> = found
+            .filter(|it| it.0 == resource)
+            .map(|it| &*it.1)
+            .collect();
+        read(job, resource, (&names, total), &uids).await?;
     }
     Ok(())
 }
 
-async fn owned_objects(
+/// Saves the objects with these `names`, of the `total` that the namespace has.
+async fn read(
+    job: &Job<'_>,
+    resource: &Resource,
+    (names, total): (&[&str], usize),
+    uids: &HashSet<Key>,
+) -> Result<(), SaveError> {
+    let collection = resource.collection(&job.deletion.target.namespace);
+    let only_doomed = |mut items: Items| {
+        let is_doomed = |it: Head| uids.contains(&Key::of(&it.metadata.uid));
+        (items.objects).retain(|it| raw::typed(it).is_ok_and(is_doomed));
+        items
+    };
+    // A list is faster than many GETs, unless it is mostly of other objects.
+    if names.len() > 2 * READS_AT_ONCE && names.len() >= total / 4 {
+        let mut list = List::new(collection, &Selection::default());
+        while let Some(items) = list.next(&job.reader).await? {
+            job.add(resource, &only_doomed(items), Role::Content)
+                .await?;
+        }
+        return Ok(());
+    }
+    for names in names.chunks(READS_AT_ONCE) {
+        let mut reads = Vec::new();
+        for name in names {
+            reads.push(job.reader.get(collection.clone().join(name)));
+        }
+        for object in join_all(reads).await {
+            let (kind, objects) = (String::new(), Vec::from_iter(object?));
+            job.add(
+                resource,
+                &only_doomed(Items { kind, objects }),
+                Role::Content,
+            )
+            .await?;
+        }
+    }
+    Ok(())
+}
+
+async fn metadata(
     reader: &Reader<'_>,
     resource: &Resource,
     namespace: &str,
-) -> Option<Vec<Head>> {
+) -> Result<Vec<Head>, SaveError> {
     // A consistent list could wait 100 ms for the cache, and the collector's view is no newer.
-    let request = Request::get(resource.collection(namespace)).param("resourceVersion", 0);
+    let path = resource.collection(namespace);
+    let request = Request::get(path.clone()).param("resourceVersion", 0);
     let response = reader.client().send(request.accept(METADATA_LIST)).await;
-    let list = raw::list(Encoding::Json, &response.ok()?.success().ok()?.body).ok()?;
+    let list = response.and_then(|it| Ok(raw::list(Encoding::Json, &it.success()?.body)?));
+    let list = list.map_err(|error| SaveError::read(path, &error))?;
     let heads = list.items.iter().filter_map(|it| raw::typed(it).ok());
-    let has_owner = |it: &Head| it.metadata.owners().next().is_some();
-    Some(heads.filter(has_owner).collect())
+    Ok(heads.collect())
 }

@@ -200,3 +200,56 @@ pub(super) async fn a_volume_is_retained_until_its_batch_expires(rig: &Rig) {
     .await;
     rig.set(WITH_KEY).await;
 }
+
+pub(super) async fn claims_are_saved_before_the_space_runs_out(rig: &Rig) {
+    rig.set("retainVolumes: true, maxSize: 1Mi").await;
+    rig.create(NAMESPACES, json!({"metadata": {"name": "full"}}))
+        .await;
+    let namespace = format!("{NAMESPACES}/full");
+    let map = json!({"metadata": {"name": "large"}, "data": {"a": "x".repeat(900_000)}});
+    rig.create(&format!("{namespace}/configmaps"), map).await;
+    let small = json!({"metadata": {"name": "a-small"}});
+    rig.create(&format!("{namespace}/configmaps"), small).await;
+    let size = json!({"requests": {"storage": "1Gi"}});
+    let spec = json!({"accessModes": ["ReadWriteOnce"], "resources": size});
+    let claim = json!({"metadata": {"name": "data"}, "spec": spec});
+    rig.create(&format!("{namespace}/persistentvolumeclaims"), claim)
+        .await;
+    let warning = delete(&rig.person("fay"), &namespace).await.unwrap();
+    assert!(warning.contains("raise maxSize"), "{warning}");
+    let lines = rig.lines_of("fay").await;
+    let names: Vec<_> = lines.iter().map(|it| text(it, "/name")).collect();
+    assert_eq!(names, ["full", "data", "a-small", "full"]);
+    rig.set(WITH_KEY).await;
+}
+
+pub(super) async fn many_dependents_are_read_in_one_list(rig: &Rig) {
+    let labels = json!({"app": "wide"});
+    let pod = json!({"containers": [{"name": "main", "image": "app"}]});
+    let spec = json!({"selector": {"matchLabels": labels}, "template": {"metadata": {"labels": labels}, "spec": pod}});
+    let apps = "/apis/apps/v1/namespaces/default";
+    let (deployments, sets) = (format!("{apps}/deployments"), format!("{apps}/replicasets"));
+    let owner = json!({"metadata": {"name": "wide"}, "spec": spec});
+    let owner = rig.create(&deployments, owner).await;
+    for n in 0..40 {
+        let metadata = at(&owned(&format!("wide-{n}"), &[&owner]), "/metadata").clone();
+        rig.create(&sets, json!({"metadata": metadata, "spec": spec}))
+            .await;
+    }
+    eventually("the apiserver's cache", LIMIT, || async {
+        let path = format!("{sets}?resourceVersion=0");
+        let list = send(rig.apiserver(), "GET", &path, "")
+            .await
+            .json()
+            .to_string();
+        list.contains("wide-39").then_some(()).ok_or(list)
+    })
+    .await;
+    let reads = rig.calls("GET", "replicasets").await;
+    assert_eq!(
+        delete(&rig.person("walt"), &format!("{deployments}/wide")).await,
+        None
+    );
+    assert_eq!(rig.saved_by("walt").await.len(), 41);
+    assert_eq!(rig.calls("GET", "replicasets").await, reads);
+}
