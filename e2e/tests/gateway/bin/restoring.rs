@@ -7,6 +7,7 @@
 )]
 
 mod commands;
+mod incomplete;
 mod workloads;
 
 use std::path::Path;
@@ -55,6 +56,11 @@ async fn deletions_are_undone_with_one_command() {
             Box::pin(workloads::an_owner_has_its_secret_and_a_finished_run_stays_finished(c)),
             Box::pin(workloads::a_webhook_does_not_hold_back_its_backend(c)),
             Box::pin(workloads::a_lost_address_needs_attention(c)),
+            Box::pin(incomplete::a_partly_saved_namespace_is_a_failure(c)),
+            Box::pin(incomplete::a_stateful_set_waits_for_a_claim_in_another_batch(c)),
+            Box::pin(incomplete::a_claim_in_use_warns_of_its_volume(c)),
+            Box::pin(incomplete::a_workload_that_cannot_start_needs_attention(c)),
+            Box::pin(incomplete::a_namespace_made_by_hand_lacks_its_labels(c)),
             Box::pin(commands::the_manual_works_in_order(c)),
             Box::pin(commands::another_cluster_is_refused_and_format_one_restores(c)),
             Box::pin(commands::a_dry_run_asks_the_apiserver(c)),

@@ -95,6 +95,9 @@ pub(super) struct Record {
     #[serde(rename = "clusterID")]
     pub(super) cluster_id: Option<String>,
     pub(super) not_saved: Option<String>,
+    /// Whether the entry stands for objects that the gateway could not read or store.
+    #[serde(skip)]
+    pub(super) is_gap: bool,
     /// Stays text, because a tree takes ten times the memory.
     object: Option<Box<RawValue>>,
 }
@@ -105,8 +108,10 @@ impl Entry {
             key: serde_json::from_slice(line).map_err(|_| ReadError::Invalid)?,
             record: serde_json::from_slice(line).map_err(|_| ReadError::Invalid)?,
         };
-        // The entry stands for a whole resource or group that could not be read.
+        // The entry stands for a resource, a group, or the rest of a namespace, CRD or owner.
         if entry.key.kind.is_empty() {
+            // A volume that could not be retained is no loss if it still exists.
+            entry.record.is_gap = entry.record.resource != "persistentvolumes";
             let name = format!("{}.{}", entry.record.resource, entry.key.group);
             name.trim_matches('.').clone_into(&mut entry.key.kind);
         }

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::batch::Entry;
-use super::compare::changes;
+use super::compare::{Change, changes};
 use super::owners::adoption;
 use super::plan::{ACCOUNT, CLAIM, SECRET, Step};
 use super::prepare::{self, Skip, is_controlled, is_terminating};
@@ -24,12 +24,15 @@ fn obstacle(live: &Value) -> String {
         .collect();
     let messages = Vec::from_iter(conditions.iter().map(|it| text(it, "/message"))).join("; ");
     let lacks_api = |it: &&Value| text(it, "/type") == "NamespaceDeletionDiscoveryFailure";
-    let finalizers = strings(live, "/metadata/finalizers").join(", ");
+    let finalizers = strings(live, "/metadata/finalizers");
     if conditions.iter().any(lacks_api) {
         format!("{messages}; repair that API, or save and delete its APIService")
     } else if !messages.is_empty() {
         format!("{messages}; check those objects")
+    } else if finalizers.contains(&"kubernetes.io/pvc-protection") {
+        "it stays while a pod uses it; scale that pod's workload to zero".to_owned()
     } else if !finalizers.is_empty() {
+        let finalizers = finalizers.join(", ");
         format!("check the controllers of its finalizers {finalizers}")
     } else {
         "it may only need more time".to_owned()
@@ -107,7 +110,16 @@ impl Run<'_> {
         let mut saved = saved.clone();
         helm::reinstate(&mut saved, &self.plan.deployed);
         let all = changes(key, &saved, live).into_iter();
-        let mut fields = Vec::from_iter(all.filter(|it| !it.is_metadata()).map(|it| it.field));
+        let (mut metadata, contents): (Vec<_>, Vec<_>) = all.partition(Change::is_metadata);
+        // Controllers add and update labels and annotations, but a namespace made by hand lacks them.
+        metadata.retain(|it| it.live.is_null());
+        let has_same_contents = contents.is_empty();
+        let changed = if has_same_contents {
+            metadata
+        } else {
+            contents
+        };
+        let mut fields = Vec::from_iter(changed.into_iter().map(|it| it.field));
         if fields.len() > FIELDS_SHOWN {
             fields.truncate(FIELDS_SHOWN);
             fields.push("...".to_owned());
@@ -115,9 +127,12 @@ impl Run<'_> {
         let fields = Some(fields.join(", ")).filter(|it| !it.is_empty())?;
         // A controller can derive anything again, except data.
         let has_data = matches!(key.group_kind(), SECRET | CLAIM | ("", "ConfigMap"));
-        Some(match is_controlled(live) && !has_data {
-            true => Note::Regenerated(fields),
-            false => Note::Differs(fields),
-        })
+        Some(
+            match is_controlled(live) && (has_same_contents || !has_data) {
+                true => Note::Regenerated(fields),
+                false if has_same_contents => Note::LacksMetadata(fields),
+                false => Note::Differs(fields),
+            },
+        )
     }
 }

@@ -15,11 +15,13 @@ mod owners;
 mod plan;
 mod prepare;
 mod print;
+mod references;
 mod report;
 mod restore;
 mod rollout;
 mod service;
 mod session;
+mod startup;
 mod step;
 mod volume;
 

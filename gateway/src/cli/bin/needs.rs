@@ -6,6 +6,8 @@ use serde_json::Value;
 
 use super::batch::{Entry, Key};
 use super::plan::{ACCOUNT, CLAIM, CRD, NAMESPACE, SECRET, STATEFUL_SET, Step, VOLUME};
+use super::references::POD_SPECS;
+use super::rollout::ordinals;
 use crate::direct_api::{items, text};
 
 /// Generations of owners. Real chains have two or three, and a cycle must end.
@@ -32,7 +34,7 @@ impl<'a> Known<'a> {
         Known { keys, numbered }
     }
 
-    /// Those that the object itself refers to.
+    /// Those that the object itself refers to, and a StatefulSet's claims even if they are not known.
     pub(super) fn needed_by(&self, Entry { key, record }: &Entry, object: &Value) -> Vec<Key> {
         let of = |(group, kind), namespace, name: &str| Key::new(group, kind, namespace, name);
         let namespace = key.namespace.as_str();
@@ -53,22 +55,25 @@ impl<'a> Known<'a> {
             }
             _ => {}
         }
-        let templates = ["", "/spec/template", "/spec/jobTemplate/spec/template"];
-        for template in templates {
-            for volume in items(object, &format!("{template}/spec/volumes")) {
+        for spec in POD_SPECS {
+            for volume in items(object, &format!("{spec}/volumes")) {
                 let claim = text(volume, "/persistentVolumeClaim/claimName");
                 needs.push(of(CLAIM, namespace, claim));
             }
         }
+        needs.retain(|it| !it.name.is_empty() && self.keys.contains(it));
         // Without its claims, a StatefulSet would create empty ones under their names.
         if key.group_kind() == STATEFUL_SET || super::plan::is_custom(&key.group) {
             for template in items(object, "/spec/volumeClaimTemplates") {
                 let stem = format!("{}-{}", text(template, "/metadata/name"), key.name);
                 let claims = self.numbered.get(&(namespace, stem.as_str()));
                 needs.extend(claims.into_iter().flatten().map(|it| (*it).clone()));
+                if key.group_kind() == STATEFUL_SET {
+                    let names = ordinals(object).map(|it| format!("{stem}-{it}"));
+                    needs.extend(names.map(|it| of(CLAIM, namespace, &it)));
+                }
             }
         }
-        needs.retain(|it| !it.name.is_empty() && self.keys.contains(it));
         needs
     }
 }

@@ -9,6 +9,7 @@ use serde_json::Value;
 use super::BinError;
 use super::batch::{Entry, Key};
 use super::prepare::Skip;
+use super::references::{self, Reference};
 use super::{helm, needs, owners, prepare, rollout};
 use crate::direct_api::items;
 
@@ -96,8 +97,10 @@ pub(super) fn check_selectors(entries: &[Entry], only: &[Selector]) -> Result<()
 /// One object to restore.
 pub(super) struct Step {
     pub(super) entry: Entry,
-    /// The objects in the plan without which it must not be created.
+    /// The objects without which it must not be created. Only claims may be outside the plan.
     pub(super) needs: Vec<Key>,
+    /// What its pods refer to. That may be created after it.
+    pub(super) references: Vec<Reference>,
     /// Its owners in the plan.
     pub(super) owners: Vec<Key>,
     /// It gets its owner references at the end.
@@ -122,6 +125,7 @@ impl Step {
         let is_running = revision_of.is_some() && rollout::has_replicas(object);
         Step {
             needs: Vec::new(),
+            references: references::of(key, object),
             precedes_owners: is_running || precedes_owners(key),
             skip: prepare::skip(key, object).filter(|_| !is_named),
             is_named,
@@ -179,7 +183,9 @@ impl Plan {
         let mut keys = HashSet::new();
         while let Some(step) = open.pop() {
             if keys.insert(step.entry.key.clone()) {
-                open.extend(step.needs.iter().filter_map(|it| by_key.get(it)));
+                let references = step.references.iter().map(|it| &it.key);
+                let all = step.needs.iter().chain(references);
+                open.extend(all.filter_map(|it| by_key.get(it)));
             }
         }
         steps.retain(|it| keys.contains(&it.entry.key));

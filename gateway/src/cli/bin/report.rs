@@ -62,10 +62,24 @@ pub(super) enum Note {
     #[error("had the address {0}; check that it gets the same, or update DNS")]
     AddressMayChange(String),
     #[error(
-        "exists with other contents ({0}); compare with `sluice bin diff`, and for the saved \
-         version delete it and repeat the command"
+        "exists with other contents ({0}); compare with `sluice bin diff` and edit it, or delete it \
+         with all that it holds and repeat the command"
     )]
     Differs(String),
+    #[error("exists without {0}; add what `sluice bin diff` shows")]
+    LacksMetadata(String),
+    #[error(
+        "its pods need {0}, which is neither in the batch nor in the cluster; look for it with \
+         `sluice bin list --name {name}`",
+        name = .0.name
+    )]
+    Lacks(Key),
+    #[error("has no pods yet: {0}")]
+    NoPods(String),
+    #[error(
+        "gets a new, empty claim {0}; `sluice bin list --name {0}` shows whether the bin has the old one"
+    )]
+    EmptyClaim(String),
     #[error("its controller has created it again, with other contents ({0})")]
     Regenerated(String),
     #[error(
@@ -100,6 +114,10 @@ impl Note {
                 | Note::Uninstalled { .. }
                 | Note::AddressLost(_)
                 | Note::Differs(_)
+                | Note::LacksMetadata(_)
+                | Note::Lacks(_)
+                | Note::NoPods(_)
+                | Note::EmptyClaim(_)
                 | Note::Paused
                 | Note::NewestTemplate
         )
@@ -111,6 +129,13 @@ impl Note {
 pub(super) enum Failure {
     #[error("it was not saved: {0}")]
     NotSaved(String),
+    #[error("it was not saved completely, so take the rest from your manifests or a backup: {0}")]
+    Gap(String),
+    #[error(
+        "its claim {0} is gone and not in the batch; add the ID from `sluice bin list --name {0}` to \
+         the command, or name this object with --only to start it with an empty volume"
+    )]
+    ClaimMissing(String),
     #[error("it needs {0}, which could not be restored")]
     Needs(Key),
     #[error("it is still being deleted: {0}")]
@@ -135,7 +160,7 @@ pub(super) enum Failure {
     #[error("its volume {0} belongs to another claim")]
     VolumeTaken(String),
     #[error(
-        "the volume {0} still exists, but its reclaim policy is about to erase it; run this at once: \
+        "the volume {0} still exists, but its reclaim policy is about to erase it; run this now: \
          kubectl patch pv {0} -p '{{\"spec\":{{\"persistentVolumeReclaimPolicy\":\"Retain\"}}}}'"
     )]
     VolumeAtRisk(String),
@@ -201,7 +226,7 @@ impl Item {
         self.uid.is_some() && !matches!(self.outcome, Outcome::Skipped(_))
     }
 
-    fn needs_attention(&self) -> bool {
+    pub(super) fn needs_attention(&self) -> bool {
         matches!(self.outcome, Outcome::Skipped(Skip::Reclaimed))
             || self.notes.iter().any(Note::needs_attention)
     }

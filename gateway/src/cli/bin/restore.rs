@@ -17,7 +17,7 @@ use super::prepare::Skip;
 use super::report::{self, Failure, Item, Note, Outcome, Report};
 use super::session::Session;
 use super::step::{CONCURRENCY, Run};
-use super::{BinError, RestoreArgs, batch, helm, identity};
+use super::{BinError, RestoreArgs, batch, helm, identity, startup};
 use crate::cli::fleet::Fleet;
 
 /// A busy garbage collector deletes twenty objects a second, so a batch that has not grown for this
@@ -45,7 +45,7 @@ pub(super) async fn run(fleet: &Fleet, args: &RestoreArgs) -> Result<Report, Bin
     loop {
         Box::pin(execute(&session, &plan, &mut report)).await;
         if !only.is_empty() {
-            return Ok(report);
+            break;
         }
         // The cascade may not have ended when the batches were read.
         tokio::time::sleep(QUIET).await;
@@ -59,14 +59,14 @@ pub(super) async fn run(fleet: &Fleet, args: &RestoreArgs) -> Result<Report, Bin
         let is_late = first_ended.get_or_insert_with(Instant::now).elapsed() > args.timeout;
         match Box::pin(grown).await {
             Ok(Some(all)) if !is_late => plan = Plan::new(all, only),
-            Ok(None) => return Ok(report),
+            Ok(None) => break,
             Ok(Some(_)) => {
                 report.doubt = Some("the batch is still growing".to_owned());
-                return Ok(report);
+                break;
             }
             Err(error) => {
                 report.doubt = Some(format!("cannot check for late deletions: {error}"));
-                return Ok(report);
+                break;
             }
         }
         announce(
@@ -76,6 +76,12 @@ pub(super) async fn run(fleet: &Fleet, args: &RestoreArgs) -> Result<Report, Bin
             "The garbage collector has deleted more:",
         );
     }
+    Box::pin(startup::note_missing(&session, &plan, &mut report)).await;
+    // After a failure, pods may be waiting for what has failed, and the timeout has passed once.
+    if report.failures() == 0 {
+        Box::pin(startup::wait_for_pods(&session, &plan, &mut report)).await;
+    }
+    Ok(report)
 }
 
 /// The waves of the steps that have no result in `report`.
@@ -112,6 +118,7 @@ async fn preview(session: &Session<'_>, plan: &Plan) -> Report {
     Box::pin(pass(session, plan, &mut report, BTreeMap::new())).await;
     session.progress.end();
     helm::note_uninstalled(session, plan, &mut report).await;
+    Box::pin(startup::note_missing(session, plan, &mut report)).await;
     report
 }
 

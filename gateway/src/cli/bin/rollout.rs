@@ -4,6 +4,8 @@
 //! revision only from its status. So one with a partition is first created with the earlier template
 //! and only the pods below the partition, and is then updated.
 
+use std::ops::Range;
+
 use serde_json::Value;
 use sluice_kube::Resource;
 
@@ -23,6 +25,17 @@ fn number(object: &Value, pointer: &str) -> u64 {
 
 pub(super) fn has_replicas(object: &Value) -> bool {
     number(object, "/spec/replicas") > 0
+}
+
+pub(super) fn has_pods(object: &Value) -> bool {
+    number(object, "/status/replicas") > 0
+}
+
+/// The ordinals of the pods that a StatefulSet had.
+pub(super) fn ordinals(set: &Value) -> Range<u64> {
+    let first = number(set, "/spec/ordinals/start");
+    let count = number(set, "/spec/replicas").min(number(set, "/status/replicas"));
+    first..first.saturating_add(count)
 }
 
 pub(super) fn is_paused(object: &Value) -> bool {

@@ -66,7 +66,13 @@ impl Run<'_> {
     /// `notes` are those of an earlier attempt that created the object.
     pub(super) async fn start(&self, step: &Step, notes: Vec<Note>) -> (Item, State) {
         let mut state = State::default();
-        let result = Box::pin(self.restore(step, &mut state)).await;
+        let mut result = Box::pin(self.restore(step, &mut state)).await;
+        // The data goes when the wait ends, so the warning cannot wait for that.
+        if matches!(result, Err(Failure::Terminating(_) | Failure::Needs(_)))
+            && let Some(risk) = Box::pin(self.risk_to_volume(&step.entry)).await
+        {
+            result = Err(risk);
+        }
         let new = std::mem::replace(&mut state.notes, notes);
         for note in new {
             if !state.notes.contains(&note) {
@@ -103,9 +109,13 @@ impl Run<'_> {
             return Ok(Outcome::Skipped(skip));
         }
         let Some(saved) = entry.object() else {
+            let why = entry.record.not_saved.clone().unwrap_or_default();
+            // That a namespace exists again says nothing about its contents.
+            if entry.record.is_gap {
+                return Err(Failure::Gap(why));
+            }
             let live = self.session.get(entry.path()).await.ok().flatten();
             let live = live.filter(|it| !is_terminating(it));
-            let why = entry.record.not_saved.clone().unwrap_or_default();
             state.uid = Some(uid(&live.ok_or(Failure::NotSaved(why))?).to_owned());
             return Ok(Outcome::Skipped(Skip::Exists));
         };
@@ -190,6 +200,7 @@ impl Run<'_> {
         notes: &mut Vec<Note>,
     ) -> Result<Value, Failure> {
         let (key, mut object) = (&step.entry.key, saved.clone());
+        Box::pin(self.check_other_claims(step, notes)).await?;
         let owners = self.owners(key, saved).await?;
         notes.extend(owners.gone);
         notes.extend(helm::reinstate(&mut object, &self.plan.deployed));

@@ -163,6 +163,34 @@ fn a_workload_and_its_owner_need_its_claims() {
 }
 
 #[test]
+fn only_a_workload_includes_what_its_pods_refer_to() {
+    let secret = json!({"valueFrom": {"secretKeyRef": {"name": "password"}}});
+    let pod = json!({
+        "serviceAccountName": "robot",
+        "containers": [{"env": [secret], "envFrom": [{"configMapRef": {"name": "extra", "optional": true}}]}],
+        "volumes": [{"projected": {"sources": [{"configMap": {"name": "settings"}}]}}],
+    });
+    let web = json!({"spec": {"template": {"spec": pod}}});
+    let mut lines = vec![line("apps/Deployment/n/web", &[], web)];
+    for path in [
+        "/ServiceAccount/n/robot",
+        "/Secret/n/password",
+        "/ConfigMap/n/settings",
+        "/ConfigMap/n/extra",
+        "/ConfigMap/n/unused",
+    ] {
+        lines.push(line(path, &[], json!({})));
+    }
+    let plan = plan(&lines, &["Deployment/web"]);
+    assert_eq!(names(&plan), ["extra settings password robot", "web"]);
+    let references = plan.steps().flat_map(|it| &it.references);
+    let required = references
+        .filter(|it| it.is_required)
+        .map(|it| &it.key.name);
+    assert_eq!(Vec::from_iter(required), ["robot", "settings", "password"]);
+}
+
+#[test]
 fn finished_runs_and_what_a_pod_owns_are_left_out() {
     let skip = |path: &str, owners: &[&str], status: Value| {
         plan(&[line(path, owners, json!({"status": status}))], &[]).waves[0][0].skip

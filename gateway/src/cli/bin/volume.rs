@@ -8,7 +8,7 @@ use sluice_bin::volumes::{POLICY_ANNOTATION, RETAINED_LABEL, release_patch};
 use sluice_kube::Resource;
 
 use super::batch::{Entry, Key};
-use super::plan::{CLAIM, VOLUME};
+use super::plan::{CLAIM, Step, VOLUME};
 use super::prepare::{is_terminating, remove};
 use super::report::{Failure, Note, Outcome};
 use super::session::is_conflict;
@@ -16,6 +16,7 @@ use super::step::{ATTEMPTS_MAX, Run};
 use crate::direct_api::text;
 
 const VOLUMES: Resource<'static> = Resource::new("", "v1", "persistentvolumes");
+const CLAIMS: Resource<'static> = Resource::new("", "v1", "persistentvolumeclaims");
 const ANNOTATIONS: &str = "/metadata/annotations";
 const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
 
@@ -49,6 +50,34 @@ impl Run<'_> {
             }
             live => Ok(live.is_some()),
         }
+    }
+
+    /// The failure to report if the entry is a claim whose volume is erased once the claim is gone.
+    pub(super) async fn risk_to_volume(&self, entry: &Entry) -> Option<Failure> {
+        let claim = entry.object().filter(|_| entry.key.group_kind() == CLAIM)?;
+        let name = Some(text(&claim, "/spec/volumeName")).filter(|it| !it.is_empty())?;
+        let volume = self.session.get(VOLUMES.object("", name)).await.ok()??;
+        let is_its_own = text(&volume, "/spec/claimRef/uid") == text(&claim, "/metadata/uid");
+        (is_its_own && !is_retained(&volume)).then(|| Failure::VolumeAtRisk(name.to_owned()))
+    }
+
+    /// Fails if a StatefulSet would replace a claim that was deleted separately with an empty one.
+    pub(super) async fn check_other_claims(
+        &self,
+        step: &Step,
+        notes: &mut Vec<Note>,
+    ) -> Result<(), Failure> {
+        for claim in step.needs.iter().filter(|it| !self.plan.keys.contains(it)) {
+            let path = CLAIMS.object(&claim.namespace, &claim.name);
+            let live = self.session.get(path).await?;
+            if live.as_ref().is_none_or(is_terminating) {
+                if !step.is_named {
+                    return Err(Failure::ClaimMissing(claim.name.clone()));
+                }
+                notes.push(Note::EmptyClaim(claim.name.clone()));
+            }
+        }
+        Ok(())
     }
 
     /// Gives a volume that the bin has retained its own policy back. That is safe only once it is

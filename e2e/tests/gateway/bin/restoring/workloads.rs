@@ -24,7 +24,7 @@ pub(super) async fn until_gone(cluster: &Cluster, path: &str) {
 
 /// A StatefulSet on a `Delete` volume whose driver is down, so that the disk outlives its claim.
 /// Returns the paths of the set, the claim and the volume.
-async fn create_database(cluster: &Cluster, namespace: &str) -> [String; 3] {
+pub(super) async fn create_database(cluster: &Cluster, namespace: &str) -> [String; 3] {
     create_namespace(cluster, namespace).await;
     let (modes, size) = (["ReadWriteOnce"], json!({"storage": "1Gi"}));
     let annotations = json!({"pv.kubernetes.io/provisioned-by": "disk.example.com"});
@@ -73,16 +73,11 @@ pub(super) async fn a_workload_waits_for_its_claim(cluster: &Cluster) {
         .patch("/api/v1/persistentvolumes", "vault", &patch)
         .await;
     let (plan, report) = operator.fail_to_restore(&["--timeout=1s"]).await;
-    let advice = "run this at once: kubectl patch pv vault -p";
+    let advice = "run this now: kubectl patch pv vault -p";
     assert_has(plan.split("restoring:").next().unwrap(), &[advice]);
     assert_has(&report, &[advice, "StatefulSet/vault/db: it needs"]);
     assert_eq!(get(cluster, &set).await["code"], 404);
-    let command = report
-        .split_once("at once: kubectl ")
-        .unwrap()
-        .1
-        .lines()
-        .next();
+    let command = report.split_once("now: kubectl ").unwrap().1.lines().next();
     operator.kubectl(&command.unwrap().replace('\'', "")).await;
     operator.restore(&[]).await;
     until_bound(cluster, &claim).await;
