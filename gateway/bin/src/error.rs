@@ -24,10 +24,7 @@ pub(crate) enum SaveError {
     Disk(io::ErrorKind),
     #[error("the disk of stateDir is too slow")]
     SlowDisk,
-    #[error(
-        "the gateway cannot change the reclaim policy of a volume ({0}); retainVolumes needs the \
-         permission to patch persistentvolumes"
-    )]
+    #[error("the gateway cannot change the reclaim policy of a volume ({0})")]
     Retain(String),
 }
 
@@ -46,8 +43,11 @@ impl SaveError {
     }
 
     pub(crate) fn retain(error: &sluice_kube::Error) -> Self {
-        let status = error.status().map(|it| it.to_string());
-        SaveError::Retain(status.unwrap_or_else(|| error.to_string()))
+        SaveError::Retain(match error.status() {
+            Some(StatusCode::FORBIDDEN) => "403 Forbidden; grant its user patch".to_owned(),
+            Some(status) => status.to_string(),
+            None => error.to_string(),
+        })
     }
 
     /// An index into [`REASONS`].

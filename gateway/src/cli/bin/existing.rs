@@ -30,7 +30,7 @@ fn obstacle(live: &Value) -> String {
     } else if !messages.is_empty() {
         format!("{messages}; check those objects")
     } else if finalizers.contains(&"kubernetes.io/pvc-protection") {
-        "it stays while a pod uses it; scale that pod's workload to zero".to_owned()
+        "a pod uses it; make sure that its volume is set to Retain, then scale that pod's workload to zero".to_owned()
     } else if !finalizers.is_empty() {
         let finalizers = finalizers.join(", ");
         format!("check the controllers of its finalizers {finalizers}")
