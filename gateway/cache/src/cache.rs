@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
+use sluice_core::mode::Mode;
 use sluice_core::runtime::clock;
 use sluice_proxy::upstream::Cluster;
 use tokio::runtime::Handle;
@@ -16,6 +17,7 @@ use crate::aggregation::{Aggregation, Origin, is_built_in};
 use crate::barrier::Metastore;
 use crate::budget::{Budget, Charge, Use};
 use crate::codec::Encoding;
+use crate::comparisons::Comparisons;
 use crate::contents::Responses;
 use crate::feed::{Feed, FeedKey, Phase};
 use crate::leases::Leases;
@@ -78,6 +80,7 @@ pub struct Cache {
     pub(crate) shared: Arc<Shared>,
     pub(crate) access: Access,
     pub(crate) leases: Leases,
+    pub(crate) comparisons: Mutex<Comparisons>,
     /// Permits for large lists that are forwarded.
     pub(crate) forwarded_lists: ArcSwap<Semaphore>,
     pub(crate) aggregation: Arc<Aggregation>,
@@ -99,6 +102,7 @@ impl Cache {
             aggregation: Aggregation::new(),
             access: Access::new(),
             leases: Leases::default(),
+            comparisons: Mutex::default(),
             forwarded_lists: ArcSwap::from_pointee(Semaphore::new(settings.max_forwarded_lists)),
             resources: ArcSwap::default(),
             feeds: ArcSwap::default(),
@@ -189,6 +193,22 @@ impl Cache {
         let mut all: Vec<_> = self.feeds.load().iter().map(|it| it.status()).collect();
         all.sort_by_cached_key(|it| (it.resource.clone(), it.version.clone(), it.encoding.clone()));
         all
+    }
+
+    /// The mode of the policy; `Off` without one.
+    #[must_use]
+    pub fn mode(&self) -> Mode {
+        let settings = self.shared.settings.load();
+        match settings.resources.is_empty() {
+            true => Mode::Off,
+            false => settings.mode,
+        }
+    }
+
+    /// What observe mode has compared since the cache was created.
+    #[must_use]
+    pub fn comparisons(&self) -> Comparisons {
+        *self.comparisons.lock()
     }
 
     /// How reads are being authorized.

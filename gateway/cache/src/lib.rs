@@ -19,6 +19,7 @@ mod barrier;
 mod budget;
 mod cache;
 mod codec;
+mod comparisons;
 mod contents;
 mod eviction;
 mod feed;
@@ -37,6 +38,7 @@ pub use barrier::{Metastore, PrefixChanges, StoredValue};
 pub use cache::Cache;
 #[doc(hidden)]
 pub use codec::fuzzing;
+pub use comparisons::Comparisons;
 pub use contents::Change;
 pub use leases::{NO_LEASES_OR_EVENTS, Renewal};
 pub use object::Object;

@@ -2,12 +2,16 @@
 
 use std::time::Duration;
 
+use sluice_core::mode::Mode;
+
 use crate::budget::Budget;
 
 /// The cache settings of one cluster. The default caches nothing for clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Settings {
+    /// Whether reads are served, or only counted and compared.
+    pub mode: Mode,
     /// The resources whose reads are served.
     pub resources: Vec<CachedResource>,
     /// Bytes for everything that the cache holds or keeps alive.
@@ -34,6 +38,7 @@ pub struct Settings {
 impl Default for Settings {
     fn default() -> Self {
         Settings {
+            mode: Mode::Enforce,
             resources: Vec::new(),
             memory_limit: 1 << 30,
             stale_for: None,

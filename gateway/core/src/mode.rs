@@ -1,4 +1,4 @@
-//! Whether a rate rule or a guard is enforced.
+//! Whether a rate rule, a guard, an overload policy or the cache is enforced.
 
 /// Whether a rule acts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -89,14 +89,26 @@ pub struct Facts {
 pub struct Details {
     /// The trusted proxy that it came through; `Event::source` is the client.
     pub proxy: Option<IpAddr>,
-    /// For a read of a cached resource: `hit`, `stale`, or why the cache did not serve it.
+    /// For a read of a cached resource: `hit`, `stale`, `would_hit` in observe mode, or why the
+    /// cache did not serve it.
     pub cache: Option<&'static str>,
+    /// An overload policy in observe mode would have queued it. If it would then have shed it,
+    /// [`Facts::would_refuse`] has `overload/NAME` by the end of the request.
+    pub would_queue: bool,
     /// What it cost an apiserver, where overload protection has counted that.
     pub cost: Option<u64>,
     /// Whether the sinks were told of its start; set by `Recorder::started`.
     pub is_open: bool,
     /// What the response says of a created object or of an error.
     pub response: Option<Box<ResponseSummary>>,
+}
+
+impl Details {
+    /// Whether a cache in observe mode would have served the request.
+    #[must_use]
+    pub fn would_serve(&self) -> bool {
+        self.cache == Some("would_hit")
+    }
 }
 
 /// A change by an operator through the admin API.

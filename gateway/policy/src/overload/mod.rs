@@ -33,6 +33,7 @@ use foldhash::quality::{FixedState, RandomState};
 use http::StatusCode;
 use parking_lot::Mutex;
 use sluice_core::identity::UserInfo;
+use sluice_core::mode::Mode;
 use sluice_core::priority::{Lane, is_administrator, is_control_plane};
 use sluice_core::request::RequestInfo;
 use sluice_core::runtime::clock;
@@ -64,6 +65,8 @@ const RETRY_AFTER_MAX: u64 = 30;
 pub struct Settings {
     /// The policy's name.
     pub name: String,
+    /// Whether requests are queued and shed, or only counted.
+    pub mode: Mode,
     /// How long a request may wait.
     pub max_wait: Duration,
     /// When clients are stopped automatically.
@@ -78,6 +81,7 @@ impl Settings {
     pub fn new(name: &str, max_wait: Duration) -> Self {
         Settings {
             name: name.to_owned(),
+            mode: Mode::Enforce,
             max_wait,
             client_breakers: None,
             system_users: None,
