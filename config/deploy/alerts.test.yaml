@@ -48,6 +48,8 @@ tests:
     values: 0+1x30
   - series: 'sluice_cache_mismatches_total{job="sluice",instance="a",resource="pods"}'
     values: 0x10 1x19
+  - series: 'sluice_cache_differences_total{job="sluice",instance="a",cluster="main",kind="result"}'
+    values: 0x10 1x19
   - series: 'sluice_cache_authorization_fallback{job="sluice",instance="a",cluster="main"}'
     values: 0x10 1x19
   - series: 'sluice_token_reviews_total{job="sluice",instance="a",result="failed"}'
@@ -102,6 +104,7 @@ tests:
     - { labels: '{alertname="SluiceRecycleBinFailing"}', value: 1 }
     - { labels: '{alertname="SluiceCacheNotReady"}', value: 1 }
     - { labels: '{alertname="SluiceCacheMismatch"}', value: 1 }
+    - { labels: '{alertname="SluiceObservedDifference"}', value: 1 }
     - { labels: '{alertname="SluiceLocalAuthorizationMismatch"}', value: 1 }
     - { labels: '{alertname="SluiceTokenReviewsFailing"}', value: 1 }
     - { labels: '{alertname="SluiceConfigInvalid"}', value: 1 }
@@ -175,6 +178,8 @@ tests:
   - series: 'sluice_bin_failures_total{job="sluice",instance="a",cluster="a",reason="disk"}'
     values: 1x30
   - series: 'sluice_cache_mismatches_total{job="sluice",instance="a",resource="pods"}'
+    values: 1x30
+  - series: 'sluice_cache_differences_total{job="sluice",instance="a",cluster="main",kind="result"}'
     values: 1x30
   - series: 'sluice_cache_authorization_fallback{job="sluice",instance="a",cluster="main"}'
     values: 0x30

@@ -124,6 +124,13 @@ groups:
       summary: "The cache of {{ $labels.resource }} on {{ $labels.instance }} differed from the apiserver."
       runbook_url: docs/troubleshooting.md#sluicecachemismatch
 
+  - alert: SluiceObservedDifference
+    expr: increase(sluice_cache_differences_total[1h]) > 0
+    labels: { severity: warning }
+    annotations:
+      summary: "A {{ $labels.kind }} of the observing cache on {{ $labels.instance }} differed from the apiserver's."
+      runbook_url: docs/troubleshooting.md#sluiceobserveddifference
+
   - alert: SluiceLocalAuthorizationMismatch
     expr: sluice_cache_authorization_fallback == 1
     labels: { severity: warning }

@@ -5,6 +5,7 @@ use serde::Deserialize;
 
 use crate::cluster::Metadata;
 use crate::located::Located;
+use crate::rate::Mode;
 use crate::units::{ByteSize, Count, TimeSpan};
 
 /// The watch cache of one cluster.
@@ -30,6 +31,9 @@ pub struct CachePolicy {
 pub struct CachePolicySpec {
     /// The name of an `UpstreamCluster`.
     pub cluster: Located<String>,
+    /// With `observe`, every read is forwarded, and the cache only counts and compares.
+    #[serde(default)]
+    pub mode: Mode,
     /// Each is `plural` or `plural.group`.
     pub resources: Located<Vec<Located<String>>>,
     /// For everything that the cache holds or keeps alive.

@@ -83,7 +83,7 @@ pub use rate::{
     ByteRate, CostRate, InFlight, KeyField, ListShape, LongRunning, Match, Mode, Queue, Rate,
     RateRule, RateRules, RateRulesSpec, Refuse, SendTo,
 };
-pub use recycle_bin::{RecycleBin, RecycleBinMatch, RecycleBinSpec};
+pub use recycle_bin::{RecycleBin, RecycleBinMatch, RecycleBinMode, RecycleBinSpec};
 pub use replica::{ClusterState, Engine, EngineTls, EngineType, Replica};
 pub use schema::{schema, schema_kinds, schema_of_any_kind};
 pub use selector::{Glob, Part, ResourceName, Term, Terms, VerbName};

@@ -5,6 +5,7 @@ use serde::Deserialize;
 
 use crate::cluster::Metadata;
 use crate::located::Located;
+use crate::rate::Mode;
 use crate::selector::{Glob, Terms};
 use crate::units::{Count, TimeSpan};
 
@@ -31,6 +32,9 @@ pub struct OverloadPolicy {
 pub struct OverloadSpec {
     /// The name of an `UpstreamCluster`.
     pub cluster: Located<String>,
+    /// With `observe`, it only counts what it would have queued and shed.
+    #[serde(default)]
+    pub mode: Mode,
     /// How long a request may wait for its turn.
     #[serde(default = "default_max_wait")]
     pub max_wait: Located<TimeSpan>,

@@ -157,14 +157,14 @@ pub struct ByteRate {
     pub key: Located<Vec<KeyField>>,
 }
 
-/// Whether a limit refuses.
+/// Whether a rule or policy acts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub enum Mode {
     /// It does.
     #[default]
     Enforce,
-    /// It counts what it would have refused; requests go on to the next rule.
+    /// It only counts what it would have done; requests go on to the next rule.
     Observe,
     /// It does nothing; requests go on to the next rule.
     Off,

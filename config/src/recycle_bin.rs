@@ -32,6 +32,9 @@ pub struct RecycleBin {
 pub struct RecycleBinSpec {
     /// An upstream cluster's name, or `*` for each that has no bin of its own.
     pub cluster: Located<String>,
+    /// Whether it saves anything.
+    #[serde(default)]
+    pub mode: RecycleBinMode,
     /// How long a batch is kept.
     #[serde(default = "default_keep_for")]
     pub keep_for: Located<TimeSpan>,
@@ -52,6 +55,18 @@ pub struct RecycleBinSpec {
     /// Sets the volume of a deleted claim to `Retain` until the claim is restored or its batch expires.
     #[serde(default)]
     pub retain_volumes: bool,
+}
+
+/// Whether a recycle bin is in use. It cannot observe, because saving delays a deletion.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub enum RecycleBinMode {
+    /// It saves objects before they are deleted.
+    #[default]
+    Enforce,
+    /// The cluster has no bin.
+    Off,
 }
 
 /// Which deletions are saved. The lists are as in a rate rule's match.

@@ -21,6 +21,7 @@ use crate::comparisons::Comparisons;
 use crate::contents::Responses;
 use crate::feed::{Feed, FeedKey, Phase};
 use crate::leases::Leases;
+use crate::serve::Sampler;
 use crate::settings::{CachedResource, Settings};
 use crate::status::{FeedStatus, ReadCounts, RequestCount};
 use crate::view::View;
@@ -81,6 +82,7 @@ pub struct Cache {
     pub(crate) access: Access,
     pub(crate) leases: Leases,
     pub(crate) comparisons: Mutex<Comparisons>,
+    pub(crate) sampler: Sampler,
     /// Permits for large lists that are forwarded.
     pub(crate) forwarded_lists: ArcSwap<Semaphore>,
     pub(crate) aggregation: Arc<Aggregation>,
@@ -104,6 +106,7 @@ impl Cache {
             leases: Leases::default(),
             comparisons: Mutex::default(),
             forwarded_lists: ArcSwap::from_pointee(Semaphore::new(settings.max_forwarded_lists)),
+            sampler: Sampler::default(),
             resources: ArcSwap::default(),
             feeds: ArcSwap::default(),
             changing_feeds: Mutex::default(),
@@ -134,7 +137,11 @@ impl Cache {
     }
 
     /// Takes new settings. Feeds of resources that stay keep their contents and watches.
-    pub fn apply(&self, settings: Settings) {
+    pub fn apply(&self, mut settings: Settings) {
+        let is_observing = settings.mode == Mode::Observe;
+        if is_observing {
+            (settings.stale_for, settings.renews_node_leases) = (None, false);
+        }
         let old = self.resources.load();
         let counted = settings.resources.iter().map(|resource| {
             let counts = old.iter().find(|(it, _)| it == resource);
@@ -152,6 +159,11 @@ impl Cache {
         self.shared.settings.store(Arc::new(settings));
         self.access.apply(&self.shared);
         self.remove_unused_feeds();
+        if is_observing {
+            // Their clients resume, and are forwarded.
+            let feeds = self.feeds.load();
+            (feeds.iter().filter_map(|it| it.contents())).for_each(|it| it.end_watches());
+        }
     }
 
     /// A resource's objects as JSON, whether or not the policy names it. The first call starts the

@@ -16,3 +16,14 @@ pub struct Comparisons {
     /// Those that differed.
     pub decision_differences: u64,
 }
+
+/// A cache in observe mode, as the admin API shows it.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct ObservingStatus {
+    /// The cluster's name.
+    pub cluster: String,
+    /// The totals of this process.
+    #[serde(flatten)]
+    pub comparisons: Comparisons,
+}

@@ -38,11 +38,11 @@ pub use barrier::{Metastore, PrefixChanges, StoredValue};
 pub use cache::Cache;
 #[doc(hidden)]
 pub use codec::fuzzing;
-pub use comparisons::Comparisons;
+pub use comparisons::{Comparisons, ObservingStatus};
 pub use contents::Change;
 pub use leases::{NO_LEASES_OR_EVENTS, Renewal};
 pub use object::Object;
-pub use serve::{Forwarding, Outcome, Relay};
+pub use serve::{Forwarding, Observation, Outcome, Relay};
 pub use settings::{CachedResource, Settings};
 pub use sizes::estimate_sizes;
 pub use status::{FeedStatus, RequestCount};

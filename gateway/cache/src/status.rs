@@ -21,6 +21,8 @@ pub(crate) enum Miss {
     NotFound,
     Aggregated,
     Small,
+    /// In observe mode, the apiserver returned an error.
+    Failed,
     /// The caller's rights are unknown. It is reported as [`Miss::Access`].
     Unreviewed,
 }
@@ -31,14 +33,17 @@ pub(crate) enum ReadResult {
     Hit,
     Stale,
     Rejected,
+    /// In observe mode.
+    WouldHit,
     Forwarded(Miss),
 }
 
 /// Metric label values and audit annotations, in the order of [`ReadResult::index`].
-const NAMES: [&str; 17] = [
+const NAMES: [&str; 19] = [
     "hit",
     "stale",
     "rejected",
+    "would_hit",
     "format",
     "parameters",
     "unsupported",
@@ -53,6 +58,7 @@ const NAMES: [&str; 17] = [
     "not_found",
     "aggregated",
     "small",
+    "failed",
 ];
 
 impl ReadResult {
@@ -61,8 +67,9 @@ impl ReadResult {
             ReadResult::Hit => 0,
             ReadResult::Stale => 1,
             ReadResult::Rejected => 2,
-            ReadResult::Forwarded(Miss::Unreviewed) => 3 + Miss::Access as usize,
-            ReadResult::Forwarded(miss) => 3 + miss as usize,
+            ReadResult::WouldHit => 3,
+            ReadResult::Forwarded(Miss::Unreviewed) => 4 + Miss::Access as usize,
+            ReadResult::Forwarded(miss) => 4 + miss as usize,
         }
     }
 

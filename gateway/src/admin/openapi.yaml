@@ -386,6 +386,16 @@ components:
       properties:
         items: { type: array, items: { $ref: "#/components/schemas/Feed" } }
         authorization: { type: array, items: { $ref: "#/components/schemas/CacheAuthorization" } }
+        observing: { type: array, items: { $ref: "#/components/schemas/ObservingCache" } }
+    ObservingCache:
+      type: object
+      required: [cluster, results, resultDifferences, decisions, decisionDifferences]
+      properties:
+        cluster: *string
+        results: *integer
+        resultDifferences: *integer
+        decisions: *integer
+        decisionDifferences: *integer
     CacheAuthorization:
       type: object
       required: [cluster, state, allowedLocally, reviews]

@@ -5,7 +5,10 @@ use std::sync::Arc;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use sluice_cache::{AuthorizationStatus, FeedStatus, Metastore, PrefixChanges, StoredValue};
+use sluice_cache::{
+    AuthorizationStatus, Comparisons, FeedStatus, Metastore, ObservingStatus, PrefixChanges,
+    StoredValue,
+};
 use sluice_metastore::events::Watch;
 use sluice_metastore::read::{Projection, Range};
 use sluice_metastore::txn::{Compare, Op, Put, Relation, Target, Txn};
@@ -115,6 +118,12 @@ pub(super) fn authorization(snapshot: &RoutingSnapshot) -> Vec<AuthorizationStat
     caches.map(|(_, cache)| cache.authorization()).collect()
 }
 
+/// The caches that are in observe mode.
+pub(super) fn observing(snapshot: &RoutingSnapshot) -> Vec<ObservingStatus> {
+    let caches = snapshot.caches();
+    caches.filter_map(|(_, it)| it.observing()).collect()
+}
+
 pub(super) fn register_metrics(telemetry: &Telemetry, snapshot: Arc<ArcSwap<RoutingSnapshot>>) {
     telemetry.observe_cache(Arc::new(move |metric| readings(&snapshot.load(), metric)));
 }
@@ -127,6 +136,12 @@ fn readings(snapshot: &RoutingSnapshot, metric: CacheMetric) -> Vec<Reading> {
         CacheMetric::Reviews => return by_cluster(snapshot, |it| it.reviews),
         CacheMetric::AuthorizationFallback => {
             return by_cluster(snapshot, |it| u64::from(it.state == "fallback"));
+        }
+        CacheMetric::Comparisons => return by_kind(snapshot, |it| [it.results, it.decisions]),
+        CacheMetric::Differences => {
+            return by_kind(snapshot, |it| {
+                [it.result_differences, it.decision_differences]
+            });
         }
         CacheMetric::Ready => |it| u64::from(it.state == "ready"),
         CacheMetric::Objects => |it| it.objects,
@@ -156,6 +171,19 @@ fn by_cluster(snapshot: &RoutingSnapshot, value: fn(&AuthorizationStatus) -> u64
         labels: vec![("cluster", status.cluster)],
     };
     authorization(snapshot).into_iter().map(reading).collect()
+}
+
+fn by_kind(snapshot: &RoutingSnapshot, values: fn(Comparisons) -> [u64; 2]) -> Vec<Reading> {
+    let of_clusters = snapshot.caches().flat_map(|(cluster, cache)| {
+        let kinds = ["result", "decision"]
+            .into_iter()
+            .zip(values(cache.comparisons()));
+        kinds.map(move |(kind, value)| Reading {
+            value,
+            labels: vec![("cluster", cluster.to_owned()), ("kind", kind.to_owned())],
+        })
+    });
+    of_clusters.collect()
 }
 
 fn lease_renewals(snapshot: &RoutingSnapshot) -> Vec<Reading> {

@@ -120,6 +120,8 @@ fn readings(status: &Status, metric: OverloadMetric) -> Vec<Reading> {
         OverloadMetric::Waiting => of_lanes(|it| it.waiting),
         OverloadMetric::Queued => of_lanes(|it| it.queued),
         OverloadMetric::Rejected => of_lanes(|it| it.rejected),
+        OverloadMetric::WouldQueue => of_lanes(|it| it.would_queue),
+        OverloadMetric::WouldReject => of_lanes(|it| it.would_reject),
         _ => Vec::new(),
     }
 }

@@ -274,7 +274,11 @@ impl<'a> Parts<'a> {
         let (caches, guarded) = (Arc::clone(&snapshot), guards::clusters(&snapshot));
         let routes = admin::cache::routes(Arc::new(move || {
             let snapshot = caches.load();
-            (cache::status(&snapshot), cache::authorization(&snapshot))
+            admin::cache::Status {
+                items: cache::status(&snapshot),
+                authorization: cache::authorization(&snapshot),
+                observing: cache::observing(&snapshot),
+            }
         }));
         let routes = routes
             .merge(admin::explain::routes(Arc::clone(&snapshot)))

@@ -3,7 +3,7 @@
 use std::io::Write as _;
 
 use indicatif::BinaryBytes;
-use sluice_cache::{AuthorizationStatus, FeedStatus};
+use sluice_cache::{AuthorizationStatus, FeedStatus, ObservingStatus};
 
 use super::ConnectionArgs;
 use super::output::{OutputFormat, structured, table};
@@ -36,6 +36,9 @@ pub(super) async fn run(args: CacheArgs) -> Result<(), Box<dyn std::error::Error
             let clusters: Option<Vec<AuthorizationStatus>> = serde_json::from_value(clusters)?;
             let mut text = render(&serde_json::from_value::<Vec<FeedStatus>>(feeds)?);
             text.extend(clusters.iter().flatten().map(authorization_line));
+            let observing = response.get("observing").cloned().unwrap_or_default();
+            let observing: Option<Vec<ObservingStatus>> = serde_json::from_value(observing)?;
+            text.extend(observing.iter().flatten().map(observing_line));
             text
         }
     };
@@ -68,6 +71,14 @@ fn authorization_line(status: &AuthorizationStatus) -> String {
     format!(
         "{}: local authorization: {} ({} reads allowed locally, {} reviews){error}\n",
         status.cluster, status.state, status.allowed_locally, status.reviews
+    )
+}
+
+fn observing_line(status: &ObservingStatus) -> String {
+    let it = status.comparisons;
+    format!(
+        "{}: observing, so every read is forwarded; {} of {} results and {} of {} decisions differed\n",
+        status.cluster, it.result_differences, it.results, it.decision_differences, it.decisions
     )
 }
 

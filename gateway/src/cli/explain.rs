@@ -157,6 +157,9 @@ fn backend(explained: &Explanation) -> Vec<String> {
     let first = match (explained.backend.as_str(), &explained.cache) {
         ("embedded", _) => "the embedded API server".to_owned(),
         ("cache", _) => "the watch cache, or on a miss an apiserver".to_owned(),
+        (_, Some(result)) if result == "would_hit" => {
+            "an apiserver (the cache is observing, and would serve it)".to_owned()
+        }
         (_, Some(reason)) => format!("an apiserver (cache miss: {reason})"),
         (_, None) => "an apiserver".to_owned(),
     };

@@ -76,6 +76,13 @@ fn render(status: &Status) -> String {
             &lanes.collect::<Vec<_>>(),
         ),
     ];
+    if status.mode == "observe" {
+        let queued: u64 = status.lanes.iter().map(|it| it.would_queue).sum();
+        let shed: u64 = status.lanes.iter().map(|it| it.would_reject).sum();
+        parts.push(format!(
+            "observing: nothing waits; it would have queued {queued} requests, and shed {shed} of them\n"
+        ));
+    }
     if !status.clients.is_empty() {
         parts.push(table(
             ["CLIENT", "SEATS", "WAITING"],

@@ -4,7 +4,7 @@ use std::convert::Infallible;
 
 use futures_util::future::Either;
 use http::{Method, Response};
-use sluice_cache::Outcome;
+use sluice_cache::{Observation, Outcome};
 use sluice_core::body::Body;
 use sluice_policy::overload::Overload;
 use tower::{ServiceExt as _, service_fn};
@@ -15,11 +15,12 @@ use super::layer::ExchangeService;
 /// Serves reads of cached resources where it can, and passes everything else to `upstream`.
 pub(super) fn cached<S: ExchangeService>(upstream: S) -> impl ExchangeService {
     service_fn(move |exchange: Box<Exchange>| {
+        let cache = exchange
+            .cache
+            .as_ref()
+            .or(exchange.observing_cache.as_ref());
         let is_covered = exchange.request.method() == Method::GET
-            && exchange
-                .cache
-                .as_ref()
-                .is_some_and(|it| it.covers(exchange.info.get()));
+            && cache.is_some_and(|it| it.covers(exchange.info.get()));
         if is_covered {
             // Boxed, so that other requests do not carry the cache's future.
             Either::Left(Box::pin(read(exchange, upstream.clone())))
@@ -34,6 +35,7 @@ async fn read(
     upstream: impl ExchangeService,
 ) -> Result<Response<Body>, Infallible> {
     let Some(cache) = exchange.cache.take() else {
+        exchange.observation = observe(&exchange);
         return upstream.oneshot(exchange).await;
     };
     let context = exchange.context();
@@ -57,4 +59,14 @@ async fn read(
         }
         _ => Box::pin(upstream.oneshot(exchange)).await,
     }
+}
+
+/// What a cache in observe mode would do with the read.
+fn observe(exchange: &Exchange) -> Option<Box<Observation>> {
+    let cache = exchange.observing_cache.as_ref()?;
+    let (info, headers) = (exchange.info.get(), exchange.request.headers());
+    let overload = exchange.overload.as_deref();
+    let is_short_of_capacity = || overload.is_some_and(Overload::is_short_of_capacity);
+    let observation = cache.observe(&exchange.context(), info, headers, is_short_of_capacity);
+    Some(Box::new(observation))
 }

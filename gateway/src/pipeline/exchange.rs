@@ -7,7 +7,7 @@ use http::header::{ACCEPT, CONTENT_LENGTH, HeaderName};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http_body::Body as _;
 use sluice_bin::Bin;
-use sluice_cache::{Cache, Relay};
+use sluice_cache::{Cache, Observation, Relay};
 use sluice_core::body::Body;
 use sluice_core::context::{Connection, RequestContext, RequestId, Tether};
 use sluice_core::request::RequestInfo;
@@ -38,10 +38,14 @@ pub(super) struct Exchange {
     pub(super) info: Filled<RequestInfo>,
     /// Set by the route stage.
     pub(super) route: Filled<Arc<Route>>,
-    /// Set by the route stage for an upstream cluster.
+    /// Set by the route stage for an upstream cluster, unless its cache only observes.
     pub(super) cache: Option<Arc<Cache>>,
+    /// Set in place of `cache`, so that the other stages act as they do without one.
+    pub(super) observing_cache: Option<Arc<Cache>>,
     /// Set by the cache for a forwarded watch that it may take over.
     pub(super) relay: Option<Box<Relay>>,
+    /// Set by a cache in observe mode for a read that it covers.
+    pub(super) observation: Option<Box<Observation>>,
     /// Set by the route stage for a write to a cluster that has guards.
     pub(super) guards: Option<Arc<ClusterGuards>>,
     /// Set by the route stage for a write to a cluster that has a recycle bin.
@@ -102,7 +106,9 @@ impl Exchange {
             info: Filled(None),
             route: Filled(None),
             cache: None,
+            observing_cache: None,
             relay: None,
+            observation: None,
             guards: None,
             bin: None,
             overload: None,
@@ -139,6 +145,10 @@ impl Exchange {
     pub(super) fn respond(mut self, mut response: Response<Body>) -> Response<Body> {
         if let Some(relay) = self.relay.take() {
             response = relay.attach(response);
+        }
+        if let Some(observation) = self.observation.take() {
+            let result = observation.finish(self.info.get(), &mut response);
+            self.trace.set_observed_cache_result(result);
         }
         response
             .headers_mut()

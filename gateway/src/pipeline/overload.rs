@@ -36,6 +36,9 @@ impl<B: Backend> Backend for Queued<B> {
             caller.subset = exchange.admission.subset();
             caller.is_exempt = exchange.admission.is_exempt();
             let entry = overload.enter(exchange.info.get(), caller, arrived);
+            if let Some(would_queue) = entry.would_queue() {
+                (exchange.trace).set_would_queue(&overload.settings().name, would_queue);
+            }
             let waits = entry.is_queued();
             let admitted = overload.wait(entry).await;
             if waits {

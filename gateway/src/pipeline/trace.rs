@@ -23,7 +23,7 @@ use sluice_observe::audit::{
 };
 use sluice_observe::telemetry::{RequestMetrics, RequestSpan, ServedAs, Serving};
 use sluice_policy::authn::Verdict;
-use sluice_policy::overload::Price;
+use sluice_policy::overload::{Price, WouldQueue};
 use sluice_policy::rules::Admission;
 use sluice_proxy::forward::{Attempts, Served, Tenure, Traffic};
 
@@ -74,6 +74,8 @@ pub(super) struct Trace {
     attempts_recorded: u32,
     served: Option<Served>,
     price: Option<Price>,
+    /// With the name of the overload policy, if that only observes.
+    would_queue: Option<Box<(String, WouldQueue)>>,
     /// The beginning of a response body that the audit event summarizes.
     prefix: Option<ResponsePrefix>,
 }
@@ -120,6 +122,7 @@ impl Trace {
             attempts_recorded: 0,
             served: None,
             price: None,
+            would_queue: None,
             prefix: None,
         }
     }
@@ -132,6 +135,17 @@ impl Trace {
     pub(super) fn set_cache_result(&mut self, outcome: &Outcome) {
         self.details.cache = Some(outcome.name());
         self.is_cache_hit = matches!(outcome, Outcome::Served(..));
+    }
+
+    /// Records what a cache in observe mode would have done with the request.
+    pub(super) fn set_observed_cache_result(&mut self, result: &'static str) {
+        self.details.cache = Some(result);
+    }
+
+    /// Records that an overload policy in observe mode would have queued the request.
+    pub(super) fn set_would_queue(&mut self, policy: &str, would_queue: &WouldQueue) {
+        self.details.would_queue = true;
+        self.would_queue = Some(Box::new((policy.to_owned(), would_queue.clone())));
     }
 
     pub(super) fn set_renewed_locally(&mut self) {
@@ -459,6 +473,10 @@ impl Witness for Trace {
         if let Some(mut event) = self.event.take() {
             event.took = now.saturating_duration_since(self.started);
             event.broken = !whole;
+            if let Some((policy, _)) = self.would_queue.as_deref().filter(|it| it.1.is_shed()) {
+                let rule = format!("overload/{policy}");
+                event.facts.would_refuse.push(rule.into());
+            }
             self.details.cost = self.price.map(|it| it.units(event.sent));
             if let Some(span) = self.span.take() {
                 span::end(&span, &event, (self.started, now));

@@ -190,6 +190,13 @@ impl Local {
         is_valid
     }
 
+    /// Whether the copies allow the read, whatever reviews have said of its class.
+    pub(super) fn grants(&self, question: &Question) -> bool {
+        let now = clock::now();
+        let basis = self.basis(question, now);
+        basis.is_some_and(|it| it.is_valid(|until| now < until))
+    }
+
     /// Whether the read is allowed until a time that `accepts`. It causes no proof and no sample.
     pub(super) fn allowed_while(
         &self,

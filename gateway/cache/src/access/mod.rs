@@ -4,6 +4,7 @@
 //! Only a yes has an effect. Every other read is forwarded, so a denial is the apiserver's own.
 
 mod authorizers;
+mod compare;
 mod follow;
 mod local;
 mod node;
@@ -30,6 +31,7 @@ use crate::cache::Shared;
 use local::Local;
 
 pub use authorizers::Authorizers;
+pub(crate) use compare::{Agreement, Suspects};
 pub use local::AuthorizationStatus;
 pub(crate) use node::node_name;
 
@@ -101,6 +103,10 @@ impl Question {
             verb: info.verb(),
             attributes: attributes.map(Box::from),
         })
+    }
+
+    pub(crate) fn user_name(&self) -> &str {
+        &self.user.name
     }
 
     fn weight(&self) -> u32 {

@@ -42,6 +42,9 @@ const RECONNECT_WAIT: Duration = Duration::from_secs(10);
 /// A response, and whether it is stale.
 pub(super) type Served = (Response<Body>, bool);
 
+/// What a read is served from, and whether it must pass the barrier first.
+type Prepared<'a> = (&'a Arc<Contents>, &'a Arc<Barrier>, Selector, bool);
+
 pub(super) struct Attempt<'a> {
     pub(super) cache: &'a Cache,
     pub(super) context: &'a RequestContext,
@@ -147,34 +150,7 @@ impl Attempt<'_> {
             link = feed.link.borrow().clone();
         }
         let is_stale = link.serves_stale(self.cache.shared.settings.load().stale_for);
-        let (contents, barrier) = match (link.phase, &link.data) {
-            (Phase::Ready, Some(data)) if !data.1.is_behind() => data,
-            (Phase::Reconnecting, Some(data)) if is_stale => data,
-            (Phase::Ready | Phase::Reconnecting, _) => return Err(Some(Miss::Lagging)),
-            (Phase::Loading, _) => return Err(Some(Miss::Cold)),
-            (Phase::TooLarge, _) => return Err(Some(Miss::TooLarge)),
-            (Phase::Unavailable, _) => return Err(Some(Miss::Unavailable)),
-        };
-        let selector = self.selector(contents).ok_or(Miss::Parameters)?;
-        let needs_barrier = self.needs_barrier(contents);
-        if needs_barrier && is_stale {
-            return Err(Some(Miss::Lagging));
-        }
-        if needs_barrier
-            && self.is_narrow
-            && self.wait != Wait::InCrowd
-            && !barrier.uses_metastore()
-        {
-            return Err(Some(Miss::Narrow));
-        }
-        // Before the review, which would be in vain.
-        if self.resumes_from().is_some_and(|it| {
-            it < contents.oldest_revision()
-                && feed.gap_after(it).is_none()
-                && !feed.is_wrong_at(contents, it)
-        }) {
-            return Err(Some(Miss::History));
-        }
+        let (contents, barrier, selector, needs_barrier) = self.prepare(feed, &link, is_stale)?;
         self.authorize(is_stale.then_some(link.since)).await?;
         if needs_barrier {
             let passing = Box::pin(self.in_time(self.pass(contents, barrier)));
@@ -196,6 +172,44 @@ impl Attempt<'_> {
         let warning = HeaderValue::try_from(warning).expect("the text is ASCII");
         response.headers_mut().append(WARNING, warning);
         Ok((response, true))
+    }
+
+    /// The checks that need no apiserver.
+    pub(super) fn prepare<'l>(
+        &self,
+        feed: &Feed,
+        link: &'l Link,
+        is_stale: bool,
+    ) -> Result<Prepared<'l>, Miss> {
+        let (contents, barrier) = match (link.phase, &link.data) {
+            (Phase::Ready, Some(data)) if !data.1.is_behind() => data,
+            (Phase::Reconnecting, Some(data)) if is_stale => data,
+            (Phase::Ready | Phase::Reconnecting, _) => return Err(Miss::Lagging),
+            (Phase::Loading, _) => return Err(Miss::Cold),
+            (Phase::TooLarge, _) => return Err(Miss::TooLarge),
+            (Phase::Unavailable, _) => return Err(Miss::Unavailable),
+        };
+        let selector = self.selector(contents).ok_or(Miss::Parameters)?;
+        let needs_barrier = self.needs_barrier(contents);
+        if needs_barrier && is_stale {
+            return Err(Miss::Lagging);
+        }
+        if needs_barrier
+            && self.is_narrow
+            && self.wait != Wait::InCrowd
+            && !barrier.uses_metastore()
+        {
+            return Err(Miss::Narrow);
+        }
+        // Before the review, which would be in vain.
+        if self.resumes_from().is_some_and(|it| {
+            it < contents.oldest_revision()
+                && feed.gap_after(it).is_none()
+                && !feed.is_wrong_at(contents, it)
+        }) {
+            return Err(Miss::History);
+        }
+        Ok((contents, barrier, selector, needs_barrier))
     }
 
     fn resumes_from(&self) -> Option<u64> {

@@ -3,6 +3,7 @@
 mod attempt;
 mod forward;
 mod list;
+mod observe;
 mod relay;
 mod wait;
 mod watch;
@@ -15,6 +16,7 @@ use std::time::{Duration, Instant};
 use http::{HeaderMap, Response, StatusCode};
 use sluice_core::body::Body;
 use sluice_core::context::RequestContext;
+use sluice_core::mode::Mode;
 use sluice_core::request::{RequestInfo, Verb};
 use sluice_core::runtime::clock;
 use sluice_core::status::{Refusal, Stage};
@@ -33,6 +35,8 @@ use attempt::{Attempt, Served};
 use wait::{Wait, stay_in_crowd};
 
 pub use forward::Forwarding;
+pub use observe::Observation;
+pub(crate) use observe::Sampler;
 pub use relay::Relay;
 
 /// The size of one piece of a body. A response in flight holds about two.
@@ -107,7 +111,10 @@ impl Cache {
             }
             Err(miss) => miss,
             Ok(_) if is_ready(Encoding::Json) || is_ready(Encoding::Protobuf) => {
-                return ReadResult::Hit.name();
+                return match self.mode() {
+                    Mode::Observe => ReadResult::WouldHit.name(),
+                    Mode::Enforce | Mode::Off => ReadResult::Hit.name(),
+                };
             }
             Ok(_) => Miss::Cold,
         };

@@ -16,6 +16,7 @@ use http::{Response, StatusCode};
 use http_body::{Body as HttpBody, Frame};
 use sluice_core::body::{Body, BodyError};
 use sluice_core::context::RequestContext;
+use sluice_core::mode::Mode;
 use sluice_core::runtime::clock;
 use sluice_kube::Framer;
 use sluice_objects::raw::{self, Event};
@@ -206,7 +207,7 @@ impl Follower {
     /// The rest of the watch, if the cache has all events above `revision`.
     fn take_over(&self, revision: u64) -> Option<Body> {
         let (relay, key) = (&self.relay, &self.relay.key);
-        let cache = relay.cache.upgrade()?;
+        let cache = (relay.cache.upgrade()).filter(|it| it.mode() == Mode::Enforce)?;
         cache.counts(&key.group, &key.resource)?;
         let feed = cache.feed(&key.group, &key.version, &key.resource, key.encoding)?;
         feed.usage.note_read(clock::now());

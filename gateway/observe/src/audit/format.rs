@@ -259,6 +259,9 @@ struct Annotations<'a> {
     #[serde(rename = "sluice.io/would-refuse")]
     #[serde(skip_serializing_if = "Option::is_none")]
     would_refuse: Option<String>,
+    #[serde(rename = "sluice.io/would-queue")]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    would_queue: Option<&'static str>,
     #[serde(rename = "sluice.io/broken-off")]
     #[serde(skip_serializing_if = "Option::is_none")]
     broken_off: Option<&'static str>,
@@ -291,6 +294,7 @@ impl<'a> Annotations<'a> {
             trace_id: facts.trace.map(Text),
             attempts: (facts.attempts > 1).then_some(Text(facts.attempts)),
             would_refuse: (!facts.would_refuse.is_empty()).then(|| facts.would_refuse.join(",")),
+            would_queue: details.would_queue.then_some("true"),
             broken_off: event.broken.then_some("true"),
             queue_seconds: facts.waited.map(Seconds),
             request_bytes: (facts.content_bytes > 0).then_some(Text(facts.content_bytes)),

@@ -37,6 +37,10 @@ pub enum CacheMetric {
     AuthorizationFallback,
     /// Renewals of node Leases, by result.
     LeaseRenewals,
+    /// Comparisons with an apiserver's response, in observe mode.
+    Comparisons,
+    /// Those that found a difference.
+    Differences,
 }
 
 /// Returns the current values of a metric.
@@ -56,6 +60,8 @@ pub(super) fn register(meter: &Meter, source: &CacheSource) {
         (CacheMetric::AllowedLocally, names::CACHE_ALLOWED_LOCALLY),
         (CacheMetric::LeaseRenewals, names::CACHE_LEASE_RENEWALS),
         (CacheMetric::Reviews, names::CACHE_REVIEWS),
+        (CacheMetric::Comparisons, names::CACHE_COMPARISONS),
+        (CacheMetric::Differences, names::CACHE_DIFFERENCES),
         (
             CacheMetric::AuthorizationFallback,
             names::CACHE_AUTHORIZATION_FALLBACK,

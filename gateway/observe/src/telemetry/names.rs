@@ -150,6 +150,10 @@ pub(super) const CACHE_SLOW_WATCHES: &str = "sluice_cache_slow_watches_closed_to
 pub(super) const CACHE_RELISTS: &str = "sluice_cache_relists_total";
 /// Times that a feed differed from its source.
 pub(super) const CACHE_MISMATCHES: &str = "sluice_cache_mismatches_total";
+/// Comparisons of the cache with an apiserver's response, in observe mode.
+pub(super) const CACHE_COMPARISONS: &str = "sluice_cache_comparisons_total";
+/// Those that found a difference.
+pub(super) const CACHE_DIFFERENCES: &str = "sluice_cache_differences_total";
 /// Cached reads that were allowed without a review.
 pub(super) const CACHE_ALLOWED_LOCALLY: &str = "sluice_cache_allowed_locally_total";
 /// Renewals of node Leases, by whether the gateway wrote them or why it forwarded them.
@@ -170,6 +174,10 @@ pub(super) const OVERLOAD_WAITING: &str = "sluice_overload_waiting_requests";
 pub(super) const OVERLOAD_QUEUED: &str = "sluice_overload_queued_total";
 /// Requests that overload protection rejected.
 pub(super) const OVERLOAD_REJECTED: &str = "sluice_overload_rejected_total";
+/// Requests that a policy in observe mode would have queued.
+pub(super) const OVERLOAD_WOULD_QUEUE: &str = "sluice_overload_would_queue_total";
+/// Requests that a policy in observe mode would have rejected.
+pub(super) const OVERLOAD_WOULD_REJECT: &str = "sluice_overload_would_reject_total";
 /// Objects that the recycle bin saved.
 pub(super) const BIN_SAVED_OBJECTS: &str = "sluice_bin_saved_objects_total";
 /// Deletions that the recycle bin did not save completely.

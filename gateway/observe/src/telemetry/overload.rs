@@ -23,6 +23,10 @@ pub enum OverloadMetric {
     Queued,
     /// Requests of a lane that were rejected.
     Rejected,
+    /// Requests of a lane that would have had to wait, in observe mode.
+    WouldQueue,
+    /// Requests of a lane that would have been rejected, in observe mode.
+    WouldReject,
 }
 
 /// Returns the current values of a metric.
@@ -36,6 +40,8 @@ pub(super) fn register(meter: &Meter, source: &OverloadSource) {
         (OverloadMetric::Waiting, names::OVERLOAD_WAITING),
         (OverloadMetric::Queued, names::OVERLOAD_QUEUED),
         (OverloadMetric::Rejected, names::OVERLOAD_REJECTED),
+        (OverloadMetric::WouldQueue, names::OVERLOAD_WOULD_QUEUE),
+        (OverloadMetric::WouldReject, names::OVERLOAD_WOULD_REJECT),
     ] {
         let source = Arc::clone(source);
         register_one(meter, name, name.ends_with("_total"), move || {

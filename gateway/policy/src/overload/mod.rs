@@ -11,6 +11,7 @@ mod aggregated;
 mod body;
 mod endpoints;
 mod limit;
+mod observe;
 mod permit;
 mod pool;
 mod probes;
@@ -42,6 +43,7 @@ use tokio::sync::oneshot;
 
 use crate::matching::terms::Terms;
 use aggregated::AggregatedApis;
+pub use observe::WouldQueue;
 pub use permit::Permit;
 use pool::{Arrival, Joined, Pool, Ranks};
 pub use sluice_core::cost::{CostModel, ListCost, Price};
@@ -216,6 +218,7 @@ pub struct Overload {
 pub struct Entry {
     permit: Permit,
     woken: Option<oneshot::Receiver<()>>,
+    would_queue: Option<WouldQueue>,
 }
 
 impl Entry {
@@ -223,6 +226,12 @@ impl Entry {
     #[must_use]
     pub fn is_queued(&self) -> bool {
         self.woken.is_some()
+    }
+
+    /// Set if it would have to wait, but the policy only observes.
+    #[must_use]
+    pub fn would_queue(&self) -> Option<&WouldQueue> {
+        self.would_queue.as_ref()
     }
 }
 
@@ -302,12 +311,14 @@ impl Overload {
             return Entry {
                 permit,
                 woken: None,
+                would_queue: None,
             };
         }
         let list = self.costs.estimate(&self.cluster, info, now);
         let lane = self.lane(info, caller.user, caller.impersonator.map(Arc::as_ref));
         // Acting under many names must not multiply a caller's share.
         let real = caller.impersonator.unwrap_or(caller.user);
+        let is_observed = self.is_observing();
         let arrival = Arrival {
             user: real,
             client: self.hasher.hash_one(&real.name),
@@ -324,6 +335,7 @@ impl Overload {
                 self.hasher.hash_one(resource)
             }),
             is_exempt: caller.is_exempt,
+            is_observed,
         };
         // The same on every replica, since a client's requests may reach several.
         let ranks = || {
@@ -337,11 +349,12 @@ impl Overload {
         let mut pool = shared.lock();
         let (id, joined) = pool.join(arrival, ranks, now);
         // Small requests keep the balancer's choice, which knows about zones and cached reads.
-        let preferred = list.as_ref().and_then(|_| pool.preference(id));
+        let preferred = (list.as_ref().filter(|_| !is_observed)).and_then(|_| pool.preference(id));
         drop(pool);
-        let woken = match joined {
-            Joined::Running => None,
-            Joined::Waiting(woken) => Some(woken),
+        let (woken, would_queue) = match joined {
+            Joined::Running => (None, None),
+            Joined::Waiting(woken) => (Some(woken), None),
+            Joined::WouldWait(would_queue) => (None, Some(would_queue)),
         };
         let permit = Permit {
             pool: shared,
@@ -349,7 +362,11 @@ impl Overload {
             list,
             preferred,
         };
-        Entry { permit, woken }
+        Entry {
+            permit,
+            woken,
+            would_queue,
+        }
     }
 
     /// Waits for the request's turn, if it is queued.
@@ -357,7 +374,9 @@ impl Overload {
     /// # Errors
     /// 429 with `Retry-After` when the request is shed or has waited for `max_wait`.
     pub async fn wait(&self, entry: Entry) -> Result<Permit, Refusal> {
-        let Entry { mut permit, woken } = entry;
+        let Entry {
+            mut permit, woken, ..
+        } = entry;
         let (Some(woken), Some(id)) = (woken, permit.id) else {
             return Ok(permit);
         };
@@ -408,17 +427,18 @@ impl Overload {
 
     /// Whether the cluster's apiservers have no capacity to spare, so that extra work should be
     /// avoided: each has recently had its limit lowered, or a storm is being held back. It takes
-    /// one short lock, and may be called for each request.
+    /// one short lock, and may be called for each request. It is false in observe mode.
     #[must_use]
     pub fn is_short_of_capacity(&self) -> bool {
-        self.main.lock().is_short_of_capacity(clock::now())
+        !self.is_observing() && self.main.lock().is_short_of_capacity(clock::now())
     }
 
     /// Workload clients that have asked for far more than their share through a lasting overload,
     /// with the multiple of that share. Each is returned once. To be called about once a second.
     #[must_use]
     pub fn excessive_clients(&self, now: Instant) -> Vec<(Arc<UserInfo>, u64)> {
-        let Some(breakers) = self.settings.load().client_breakers else {
+        let breakers = self.settings.load().client_breakers;
+        let Some(breakers) = breakers.filter(|_| !self.is_observing()) else {
             return Vec::new();
         };
         let mut found = Vec::new();
@@ -450,6 +470,10 @@ impl Overload {
             }
         }
         found
+    }
+
+    fn is_observing(&self) -> bool {
+        self.settings.load().mode == Mode::Observe
     }
 
     fn pool(&self, subset: Option<&str>, now: Instant) -> SharedPool {

@@ -12,6 +12,7 @@ use tokio::sync::oneshot;
 use super::activity::{Activity, Phase, WaitingLists};
 use super::body::Progress;
 use super::endpoints::Endpoints;
+use super::observe::WouldQueue;
 use super::queue::{FairQueue, Position};
 use super::transfers::Transfer;
 use super::{ByLane, SEATS_MAX};
@@ -54,6 +55,8 @@ pub(super) struct Arrival<'a> {
     /// For a list, a hash of its resource and version.
     pub(super) resource: u64,
     pub(super) is_exempt: bool,
+    /// It is sent on whether or not it gets seats.
+    pub(super) is_observed: bool,
 }
 
 /// The order in which a herd is served: by client, and within a client by source.
@@ -68,6 +71,8 @@ pub(super) enum Joined {
     Running,
     /// The channel is closed when the request starts or is shed.
     Waiting(oneshot::Receiver<()>),
+    /// It is in the queue, but observed.
+    WouldWait(WouldQueue),
 }
 
 #[derive(Debug)]
@@ -86,6 +91,14 @@ struct Request {
 }
 
 impl Request {
+    /// Set while it is in the queue although it has been sent on.
+    fn observed(&self) -> Option<&WouldQueue> {
+        match &self.state {
+            State::Waiting { observed, .. } => observed.as_ref(),
+            State::Running { .. } => None,
+        }
+    }
+
     /// The cost by what is known now. `cost` stays what the fair queue was charged.
     fn revised_cost(&self, now: Instant) -> u64 {
         self.list
@@ -99,6 +112,7 @@ enum State {
     Waiting {
         position: Position,
         _wake: oneshot::Sender<()>,
+        observed: Option<WouldQueue>,
     },
     Running {
         endpoint: u64,
@@ -131,6 +145,8 @@ pub(super) struct Counts {
     pub(super) admitted: u64,
     pub(super) queued: u64,
     pub(super) rejected: u64,
+    pub(super) would_queue: u64,
+    pub(super) would_reject: u64,
 }
 
 #[derive(Debug)]
@@ -277,7 +293,11 @@ impl Pool {
             return (id, Joined::Running);
         }
         entry.waiting_seats += seats;
-        counts.queued += 1;
+        let observed = arrival.is_observed.then(WouldQueue::default);
+        match observed {
+            Some(_) => counts.would_queue += 1,
+            None => counts.queued += 1,
+        }
         let (ranks, (wake, woken)) = (ranks(), oneshot::channel());
         let position = (ranks.source, id);
         let rank = (seats > SMALL_SEATS_MAX).then_some(ranks.client);
@@ -287,10 +307,14 @@ impl Pool {
         let state = State::Waiting {
             position,
             _wake: wake,
+            observed: observed.clone(),
         };
         self.requests.insert(id, request(state));
         self.shed(lane, flow, id, now);
-        (id, Joined::Waiting(woken))
+        (
+            id,
+            observed.map_or(Joined::Waiting(woken), Joined::WouldWait),
+        )
     }
 
     /// Rejects what no longer fits now that request `id` has joined a queue.
@@ -333,7 +357,14 @@ impl Pool {
 
     fn reject(&mut self, id: u64, now: Instant) {
         if let Some(request) = self.requests.get(&id) {
-            self.counts.get_mut(request.lane).rejected += 1;
+            let counts = self.counts.get_mut(request.lane);
+            match request.observed() {
+                Some(observed) => {
+                    observed.shed();
+                    counts.would_reject += 1;
+                }
+                None => counts.rejected += 1,
+            }
         }
         self.finish(id, None, now);
     }
@@ -488,6 +519,16 @@ impl Pool {
         }
         self.starts.update(now);
         self.start_waiting(now);
+        self.expire_observed(now);
+    }
+
+    /// Other requests time out by themselves.
+    fn expire_observed(&mut self, now: Instant) {
+        let is_due = |it: &Request| it.observed().is_some() && now >= it.since + self.max_wait;
+        let due = self.requests.iter().filter(|(_, it)| is_due(it));
+        for id in due.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.reject(id, now);
+        }
     }
 
     /// Gives each running request the seats that it needs now. Returns the lists that have expired.

@@ -23,6 +23,9 @@ pub struct Status {
     pub cluster: String,
     /// The name of its `OverloadPolicy`.
     pub policy: String,
+    /// `enforce` or `observe`.
+    #[serde(default)]
+    pub mode: String,
     /// Whether requests have recently waited for half of `maxWait` and some still wait.
     pub overloaded: bool,
     /// The usable endpoints.
@@ -54,6 +57,7 @@ pub struct EndpointStatus {
 
 /// The requests of one lane.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
 #[schemars(rename = "OverloadLane")]
 #[non_exhaustive]
 pub struct LaneStatus {
@@ -69,6 +73,12 @@ pub struct LaneStatus {
     pub queued: u64,
     /// Requests rejected so far.
     pub rejected: u64,
+    /// Requests that would have had to wait, in observe mode.
+    #[serde(default)]
+    pub would_queue: u64,
+    /// Requests that would have been rejected, in observe mode.
+    #[serde(default)]
+    pub would_reject: u64,
 }
 
 /// The demand of one client.
@@ -95,6 +105,7 @@ impl Overload {
         let mut status = Status {
             cluster: self.cluster.to_string(),
             policy: self.settings.load().name.clone(),
+            mode: self.settings.load().mode.as_str().to_owned(),
             lanes: Lane::ALL.map(lane).into(),
             ..Status::default()
         };
@@ -120,6 +131,8 @@ impl Overload {
                 sum.admitted += counts.admitted;
                 sum.queued += counts.queued;
                 sum.rejected += counts.rejected;
+                sum.would_queue += counts.would_queue;
+                sum.would_reject += counts.would_reject;
             }
             flows.extend(pool.flows.iter().map(|(id, it)| {
                 let waiting = pool.queues.get(it.lane).len_of(*id) as u64;

@@ -1,6 +1,7 @@
 //! The pool under a simulated clock, and the permit with real response bodies.
 
 mod capacity;
+mod observing;
 
 use std::net::Ipv4Addr;
 
@@ -83,6 +84,7 @@ impl Simulation {
             list: None,
             resource: self.resource,
             is_exempt: false,
+            is_observed: false,
         };
         match self
             .pool
@@ -93,6 +95,7 @@ impl Simulation {
                 self.waiting.push((id, woken));
                 (id, false)
             }
+            (_, Joined::WouldWait(_)) => unreachable!("the request is not observed"),
         }
     }
 
@@ -230,6 +233,7 @@ fn a_million_clients_leave_nothing_behind_and_the_queue_is_bounded() {
             list: None,
             resource: 0,
             is_exempt: false,
+            is_observed: false,
         };
         sim.pool.join(arrival, || Ranks { client, source: 0 }, now);
     }

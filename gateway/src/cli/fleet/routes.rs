@@ -179,9 +179,18 @@ const AUTHORIZATION: Rows = rows(
     Order::AsReported,
 );
 
+const OBSERVING: Rows = rows(
+    "cluster",
+    &[(
+        "results resultDifferences decisions decisionDifferences",
+        Sum,
+    )],
+    Order::AsReported,
+);
+
 const SEATS: Fields = &[
     (
-        "limit inUse running waiting admitted queued rejected seats",
+        "limit inUse running waiting admitted queued rejected wouldQueue wouldReject seats",
         Sum,
     ),
     ("slowPercent", Max),
@@ -193,6 +202,7 @@ const OVERLOAD: Rows = rows(
     "cluster",
     &[
         ("overloaded", Any),
+        ("mode", Unless("enforce")),
         ("endpoints", Rule::Rows(&SEATS_BY_ENDPOINT)),
         ("lanes", Rule::Rows(&SEATS_BY_LANE)),
         ("clients", Rule::Rows(&SEATS_BY_CLIENT)),
@@ -208,6 +218,7 @@ fn rule(route: &str) -> Option<Rule> {
         "cache" => Object(&[
             ("items", Rule::Rows(&FEEDS)),
             ("authorization", Rule::Rows(&AUTHORIZATION)),
+            ("observing", Rule::Rows(&OBSERVING)),
         ]),
         "client" => Object(CLIENT),
         "clients" => Object(CLIENTS),

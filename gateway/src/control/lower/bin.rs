@@ -1,14 +1,15 @@
 //! `kind: RecycleBin`.
 
 use sluice_bin::{Bounds, Keys, Scope, ScopeSpec, Settings};
-use sluice_config::{Diagnostics, RuleSet};
+use sluice_config::{Diagnostics, RecycleBinMode, RuleSet};
 
 use super::rate::entries;
 
 /// The settings of a cluster's bin; `None` if it has none. Blocking: it reads the key file.
 pub(crate) fn lower_bin(rules: &RuleSet, cluster: &str) -> Result<Option<Settings>, Diagnostics> {
     let named = |name: &str| rules.bins.iter().find(|it| *it.spec.cluster == name);
-    let Some(bin) = named(cluster).or_else(|| named("*")) else {
+    let bin = named(cluster).or_else(|| named("*"));
+    let Some(bin) = bin.filter(|it| it.spec.mode != RecycleBinMode::Off) else {
         return Ok(None);
     };
     let (spec, matches) = (&bin.spec, &bin.spec.matches);

@@ -1,7 +1,9 @@
 //! From a `CachePolicy` to the cache's settings.
 
 use sluice_cache::{CachedResource, Settings};
-use sluice_config::RuleSet;
+use sluice_config::{Mode, RuleSet};
+
+use super::rate::lower_mode;
 
 /// Without a policy, the cache serves no client.
 pub(in crate::control) fn lower_cache(rules: &RuleSet, cluster: &str) -> Settings {
@@ -10,7 +12,8 @@ pub(in crate::control) fn lower_cache(rules: &RuleSet, cluster: &str) -> Setting
         .caches
         .iter()
         .find(|it| it.spec.cluster.as_str() == cluster);
-    if let Some(spec) = policy.map(|it| &it.spec) {
+    if let Some(spec) = policy.map(|it| &it.spec).filter(|it| it.mode != Mode::Off) {
+        settings.mode = lower_mode(spec.mode);
         settings.resources = spec
             .resources
             .iter()

@@ -1,22 +1,23 @@
 //! From an `OverloadPolicy` to its settings.
 
-use sluice_config::RuleSet;
+use sluice_config::{Mode, RuleSet};
 use sluice_policy::overload::{ClientBreakers, Settings};
 use sluice_policy::rules::SpecFault;
 
-use super::rate::entries;
+use super::rate::{entries, lower_mode};
 
-/// `None` for a cluster without a policy.
+/// `None` for a cluster without a policy, or whose policy is off.
 pub(in crate::control) fn lower_overload(
     rules: &RuleSet,
     cluster: &str,
 ) -> Result<Option<Settings>, SpecFault> {
-    let mut policies = rules.overloads.iter();
+    let mut policies = (rules.overloads.iter()).filter(|it| it.spec.mode != Mode::Off);
     let Some(policy) = policies.find(|it| it.spec.cluster.as_str() == cluster) else {
         return Ok(None);
     };
     let (name, spec) = (policy.metadata.name.as_str(), &policy.spec);
     let mut settings = Settings::new(name, spec.max_wait.get());
+    settings.mode = lower_mode(spec.mode);
     settings.client_breakers = spec.client_breakers.as_ref().map(|it| {
         let factor = it.factor.get().get().into();
         ClientBreakers::new(

@@ -91,7 +91,7 @@ async fn identify(exchange: &mut Exchange) -> Result<Verdict, Refusal> {
     exchange.trace.set_impersonation(&verdict);
     // Only an apiserver knows whether it still allows anonymous callers or constrained impersonation.
     if verdict.impersonator.is_some() && (credential == Credential::None || is_constrained) {
-        exchange.cache = None;
+        (exchange.cache, exchange.observing_cache) = (None, None);
     }
     Ok(verdict)
 }
@@ -130,7 +130,7 @@ fn sends_real_caller(exchange: &Exchange) -> bool {
 /// For a request that could not be reviewed. Its `Impersonate-*` headers are forwarded, but within
 /// the gateway the caller acts as itself, so that it cannot use another's limits or exemptions.
 fn leave_to_apiserver(exchange: &mut Exchange, caller: Arc<UserInfo>) -> Verdict {
-    exchange.cache = None;
+    (exchange.cache, exchange.observing_cache) = (None, None);
     exchange.is_unverified = true;
     let target = exchange.request.headers().get("impersonate-user");
     let is_impersonating = target.is_some_and(|it| !it.is_empty());

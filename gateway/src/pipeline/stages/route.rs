@@ -6,6 +6,7 @@ use arc_swap::ArcSwap;
 use http::StatusCode;
 use http::header::HOST;
 use http::uri::Authority;
+use sluice_core::mode::Mode;
 use sluice_core::net::via;
 use sluice_core::status::{Refusal, Stage};
 use sluice_proxy::upstream::APISERVERS_ONLY;
@@ -44,6 +45,7 @@ impl RequestStage for Route {
             }
         }
         exchange.cache = snapshot.cache(&route.name).cloned();
+        exchange.observing_cache = exchange.cache.take_if(|it| it.mode() == Mode::Observe);
         exchange.overload = snapshot.overload(&route.name).cloned();
         if !exchange.request.method().is_safe() {
             exchange.guards = snapshot.guards(&route.name).cloned();

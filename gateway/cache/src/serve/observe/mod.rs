@@ -1,0 +1,157 @@
+//! Observe mode: every read is forwarded, and the cache notes what it would have done.
+//!
+//! Nothing here makes a request wait. The apiserver's status stands in for the review, and a proof
+//! is assumed to arrive in time. Tasks compare a bounded sample of the responses (`sample`) with
+//! the cache's own results (`results`) and decisions.
+
+mod copy;
+mod results;
+mod sample;
+
+use std::sync::Arc;
+
+use futures_util::FutureExt as _;
+use http::header::CONTENT_TYPE;
+use http::{HeaderMap, Response, StatusCode};
+use sluice_core::body::Body;
+use sluice_core::context::RequestContext;
+use sluice_core::mode::Mode;
+use sluice_core::request::RequestInfo;
+use sluice_core::runtime::clock;
+
+use super::attempt::Attempt;
+use super::wait::{Wait, stay_in_crowd};
+use crate::access::Question;
+use crate::cache::Cache;
+use crate::codec::Encoding;
+use crate::comparisons::ObservingStatus;
+use crate::feed::{Feed, FeedKey, Member};
+use crate::status::{Miss, ReadResult};
+use results::Expected;
+
+pub(crate) use sample::Sampler;
+
+/// A read that the caller must forward, and whose response it passes to [`Observation::finish`].
+pub struct Observation {
+    cache: Arc<Cache>,
+    /// Why the cache would have forwarded it even if the caller has the right.
+    miss: Option<Miss>,
+    question: Option<Arc<Question>>,
+    feed: Option<Arc<Feed>>,
+    /// The feed that is missing.
+    start: Option<FeedKey>,
+    member: Option<Member>,
+    /// Set if a result may be compared next.
+    expected: Option<Box<Expected>>,
+}
+
+impl Cache {
+    /// The totals of its comparisons, if it is in observe mode.
+    #[must_use]
+    pub fn observing(&self) -> Option<ObservingStatus> {
+        (self.mode() == Mode::Observe).then(|| ObservingStatus {
+            cluster: self.shared.cluster.name(),
+            comparisons: self.comparisons(),
+        })
+    }
+
+    /// Takes the place of [`Cache::read_with`] in observe mode.
+    #[must_use]
+    pub fn observe(
+        self: &Arc<Self>,
+        context: &RequestContext,
+        info: &RequestInfo,
+        headers: &HeaderMap,
+        is_short_of_capacity: impl Fn() -> bool,
+    ) -> Observation {
+        let mut observation = Observation {
+            cache: Arc::clone(self),
+            miss: None,
+            question: None,
+            feed: None,
+            start: None,
+            member: None,
+            expected: None,
+        };
+        let is_local = (self.aggregation).is_local(&self.shared, info.group(), info.version());
+        let attempt = match is_local.now_or_never() {
+            Some(true) => self.attempt(context, info, headers),
+            Some(false) | None => Err(Miss::Aggregated),
+        };
+        let result = attempt.and_then(|it| observation.predict(it, is_short_of_capacity));
+        observation.miss = result.err();
+        observation
+    }
+}
+
+impl Observation {
+    fn predict(
+        &mut self,
+        mut attempt: Attempt<'_>,
+        is_short_of_capacity: impl Fn() -> bool,
+    ) -> Result<(), Miss> {
+        if !attempt.could_be_served() {
+            return Err(Miss::Narrow);
+        }
+        self.question = Some(Arc::clone(&attempt.question));
+        let Some(feed) = attempt.feed() else {
+            self.start = Some(attempt.feed_key());
+            return Err(Miss::Cold);
+        };
+        let feed = self.feed.insert(feed);
+        (attempt.wait, self.member) = attempt.choose_wait(feed, is_short_of_capacity);
+        // Also for a read that would be forwarded, since the comparisons need a feed that is checked.
+        feed.usage.note_read(clock::now());
+        let sampler = &self.cache.sampler;
+        if sampler.wants_result() {
+            self.expected = Expected::of(&attempt, feed).map(Box::new);
+        }
+        match attempt.wait {
+            Wait::Allowed | Wait::InCrowd => {
+                let link = feed.link.borrow().clone();
+                attempt.prepare(feed, &link, false).map(drop)
+            }
+            Wait::Never if attempt.is_narrow => Err(Miss::Narrow),
+            Wait::Never if !feed.is_ready() => Err(Miss::Lagging),
+            Wait::Never if sampler.is_quiet(feed) => Ok(()),
+            Wait::Never => Err(Miss::Small),
+        }
+    }
+
+    /// Counts the read, and returns `would_hit` or the reason for forwarding. The client gets the
+    /// same response as without this.
+    pub fn finish(self, info: &RequestInfo, response: &mut Response<Body>) -> &'static str {
+        let (cache, status) = (self.cache, response.status());
+        let miss = self.miss.or(match status {
+            StatusCode::OK => cache
+                .sampler
+                .are_reviews_failing()
+                .then_some(Miss::Unreviewed),
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Some(Miss::Access),
+            StatusCode::NOT_FOUND => Some(Miss::NotFound),
+            // The client tries again, and the cache would have served only one of the attempts.
+            _ => Some(Miss::Failed),
+        });
+        if let Some(question) = self.question {
+            sample::compare_decision(&cache, question, info, status);
+        }
+        if status == StatusCode::OK {
+            // As when enforcing, only a successful read starts a feed.
+            let encoding = response.headers().get(CONTENT_TYPE).and_then(Encoding::of);
+            let started = (self.start.zip(encoding))
+                .and_then(|(key, encoding)| cache.start_feed(FeedKey { encoding, ..key }, false));
+            if let Some(feed) = started.or(self.feed) {
+                feed.usage.note_use(info.is_watch());
+            }
+            if let Some(expected) = self.expected {
+                sample::compare_result(&cache, *expected, response);
+            }
+            *response = stay_in_crowd(self.member, info.is_watch(), std::mem::take(response));
+        }
+        let result = miss.map_or(ReadResult::WouldHit, ReadResult::Forwarded);
+        if let Some(counts) = cache.counts(info.group(), info.resource()) {
+            counts.add(result);
+        }
+        result.name()
+    }
+}
