@@ -181,7 +181,9 @@ pub(super) async fn run(
         let (pin, decision) = match check(call, &op, &options, retry).await {
             Ok(Some(checked)) => checked,
             Ok(None) => break,
-            Err(ReadError::Shed(refusal)) => return Err(*refusal),
+            Err(ReadError::Shed(refusal)) if call.guards.table.enforces(&op) => {
+                return Err(*refusal);
+            }
             Err(why) => return call.unverified(&op, &why.to_string()).await,
         };
         let (request, is_pinned) = pinned(call, &op, &options, &pin);

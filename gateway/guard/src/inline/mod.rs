@@ -102,7 +102,10 @@ pub async fn check_and_send(
     upstream: &mut dyn Upstream,
     queue: Option<&dyn ReadQueue>,
 ) -> Result<Response<Body>, Refusal> {
-    let Some(op) = operation(info, user) else {
+    // Guards that only observe must not reject a query that they cannot handle.
+    let is_checkable = || query::Query::parse(info.uri().query().unwrap_or_default()).is_ok();
+    let op = operation(info, user).filter(|_| guards.table.enforces_any() || is_checkable());
+    let Some(op) = op else {
         return upstream.send(request).await;
     };
     let mut call = Call::new(guards, queue, info, request, upstream).await?;

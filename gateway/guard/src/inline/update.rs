@@ -54,7 +54,7 @@ pub(super) async fn run(
             call.unverified(op, "its dry run failed").await
         }
         Ok(Outcome::Rejected(response)) => call.rejected(op, response).await,
-        Err(ReadError::Shed(refusal)) => Err(*refusal),
+        Err(ReadError::Shed(refusal)) if guards.table.enforces(op) => Err(*refusal),
         Err(why) => call.unverified(op, &why.to_string()).await,
     }
 }
