@@ -36,6 +36,11 @@ cluster:
 #   --set-file rules.cache=site/rules/cache.yaml
 rules: {}
 
+# As `sluice init --observe`, for the chart's own rules in mode inCluster: they only count what they
+# would do. To turn them on one at a time, list those that still observe, as in [overload, guards].
+# Files in `rules` keep the mode that they have.
+observe: false
+
 # Only for mode inCluster.
 inCluster:
   # Which files of the chart's rules directory to use. Your own file of the same name replaces one,

@@ -77,6 +77,8 @@ fn helm_lints_the_chart_and_rejects_wrong_values() {
         ("mode=managed", "inCluster"),
         ("mode=inCluster,publishService=true", "mode=controlPlane"),
         ("mode=inCluster,inCluster.gatewayCA=ca.crt", "gatewayCA"),
+        ("observe=true", "init --observe"),
+        ("mode=inCluster,observe={bin}", "observe"),
         ("service.clusterIP=None", "clusterIP"),
     ] {
         fails_with(&mut helm("template", values), expected);
@@ -90,7 +92,7 @@ fn helm_chooses_the_workload_and_its_rights_from_the_values() {
     let cache = "---\nkind: CachePolicy\nspec: {resources: [widgets.example.com]}\n";
     fs::write(dir.path().join("own.yaml"), cache).unwrap();
     let (every_taint, not_ready) = (r#"[{"operator":"Exists"}]"#, "node.kubernetes.io/not-ready");
-    let cases: [(&str, &[&str], &[&str]); 7] = [
+    let cases: [(&str, &[&str], &[&str]); 9] = [
         (
             "--set=publishService=true",
             &["DaemonSet", every_taint, "sharedGuardState"],
@@ -122,6 +124,16 @@ fn helm_chooses_the_workload_and_its_rights_from_the_values() {
             "--set=mode=inCluster",
             &["hostNetwork: false", "kind: Guards"],
             &["control-plane", "impersonate"],
+        ),
+        (
+            "--set=mode=inCluster,observe=true",
+            &["mode: observe\n      resources", "roots, mode: observe"],
+            &["mode: enforce"],
+        ),
+        (
+            "--set=mode=inCluster,observe={guards}",
+            &["mode: enforce\n      resources", "roots, mode: observe"],
+            &["mode: enforce,"],
         ),
         (
             "--set=mode=inCluster,inCluster.defaultRules={cache} --set-file=rules.own=own.yaml",

@@ -63,6 +63,9 @@ pub(super) struct InitArgs {
     /// Only renew the certificates in --out, with the same names, keys and CAs
     #[arg(long, conflicts_with_all = ["force", "identity", "server_cert", "client_cert", "token_file"])]
     renew: bool,
+    /// Forward every request, and only count what the cache, guards and overload policy would do
+    #[arg(long, conflicts_with = "renew")]
+    observe: bool,
     /// Keep Secrets out of the watch cache, and so out of the gateway's memory
     #[arg(long, conflicts_with = "renew")]
     no_cache_secrets: bool,
@@ -199,6 +202,12 @@ fn summary(args: &InitArgs, name: &str, survey: &Survey) -> String {
     let (rbac, config) = (path("rbac.yaml"), path("sluice.yaml"));
     let (out, endpoints) = (args.out.display(), survey.endpoints.join(", "));
     let mut notes = survey.notes.clone();
+    if args.observe {
+        notes.push(format!(
+            "every feature only observes, and the recycle bin is off; to turn one on, set `mode: enforce` in its file in {}",
+            path("rules")
+        ));
+    }
     if !args.no_cache_secrets {
         notes.push(
             "the watch cache holds every Secret in the gateway's memory; leave them out with --no-cache-secrets".to_owned(),

@@ -22,7 +22,7 @@ pub(super) fn files(
     identity: &Identity,
 ) -> Vec<File> {
     let name = json!(name).to_string();
-    let of_cluster = |template: &str| template.replace("CLUSTER", &name);
+    let of_cluster = |template: &str| with_modes(template, args).replace("CLUSTER", &name);
     vec![
         File::public("sluice.yaml", process(args, &name)),
         File::public("rules/cluster.yaml", cluster(args, &name, survey, identity)),
@@ -32,6 +32,20 @@ pub(super) fn files(
         File::public("rules/guards.yaml", of_cluster(GUARDS)),
         File::public("admin.kubeconfig", admin_kubeconfig(args)),
     ]
+}
+
+/// Fills in the places for `mode`, which is written only with `--observe`.
+fn with_modes(template: &str, args: &InitArgs) -> String {
+    let modes = [
+        ("POLICY_MODE\n", "  mode: observe\n"),
+        ("BIN_MODE\n", "  mode: off    # saving delays deletions\n"),
+        ("GUARD_MODE ", "mode: observe, "),
+    ];
+    modes
+        .iter()
+        .fold(template.to_owned(), |text, (place, mode)| {
+            text.replace(place, if args.observe { mode } else { "" })
+        })
 }
 
 fn address(address: ListenAddress) -> String {
@@ -197,6 +211,7 @@ fn cache(args: &InitArgs, name: &str, survey: &Survey) -> String {
         true => "  - servicecidrs.networking.k8s.io\n",
         false => "",
     };
+    let mode = with_modes("POLICY_MODE\n", args);
     let is_local = survey.has_only_node_and_rbac;
     format!(
         "\
@@ -207,7 +222,7 @@ kind: CachePolicy
 metadata: {{name: default}}
 spec:
   cluster: {name}
-  resources:    # what kubelets and kube-proxy watch, and namespaces
+{mode}  resources:    # what kubelets and kube-proxy watch, and namespaces
   - pods
   - nodes
   - namespaces
@@ -232,6 +247,7 @@ kind: RecycleBin
 metadata: {name: default}
 spec:
   cluster: CLUSTER
+BIN_MODE
   secretsKeyFile: ../tls/bin.key    # without it, Secrets are not saved
 ";
 
@@ -242,6 +258,7 @@ kind: OverloadPolicy
 metadata: {name: default}
 spec:
   cluster: CLUSTER
+POLICY_MODE
 ";
 
 const GUARDS: &str = "\
@@ -252,10 +269,10 @@ spec:
   cluster: CLUSTER
   guards:
   # These protect only objects with the label sluice.io/critical=true.
-  - {name: roots, cascadingDelete: {}}
-  - {name: replicas, explicitReplicas: {allowIncrease: true, exemptAutoscalers: true}}
-  - {name: workloads, scaleBeforeDelete: {}}
-  - {name: pods, explicitPodDeletion: {}}
+  - {name: roots, GUARD_MODE cascadingDelete: {}}
+  - {name: replicas, GUARD_MODE explicitReplicas: {allowIncrease: true, exemptAutoscalers: true}}
+  - {name: workloads, GUARD_MODE scaleBeforeDelete: {}}
+  - {name: pods, GUARD_MODE explicitPodDeletion: {}}
   # Only warns, because autoscalers delete nodes. Remove `mode` once the numbers fit your cluster.
   - name: nodes
     mode: observe

@@ -1,3 +1,4 @@
+{{- $mode := include "sluice.ruleMode" (list . "guards") -}}
 apiVersion: sluice.io/v1alpha1
 kind: Guards
 metadata: {name: default}
@@ -5,10 +6,10 @@ spec:
   cluster: {{ .Values.cluster.name | quote }}
   guards:
   # These protect only objects with the label sluice.io/critical=true.
-  - {name: roots, cascadingDelete: {}}
-  - {name: replicas, explicitReplicas: {allowIncrease: true, exemptAutoscalers: true}}
-  - {name: workloads, scaleBeforeDelete: {}}
-  - {name: pods, explicitPodDeletion: {}}
+  - {name: roots, mode: {{ $mode }}, cascadingDelete: {}}
+  - {name: replicas, mode: {{ $mode }}, explicitReplicas: {allowIncrease: true, exemptAutoscalers: true}}
+  - {name: workloads, mode: {{ $mode }}, scaleBeforeDelete: {}}
+  - {name: pods, mode: {{ $mode }}, explicitPodDeletion: {}}
   # Only warns, because autoscalers delete nodes.
   - name: nodes
     mode: observe

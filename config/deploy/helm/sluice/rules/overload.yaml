@@ -3,3 +3,4 @@ kind: OverloadPolicy
 metadata: {name: default}
 spec:
   cluster: {{ .Values.cluster.name | quote }}
+  mode: {{ include "sluice.ruleMode" (list . "overload") }}

@@ -109,6 +109,15 @@ spec:
 {{- toJson (dict "items" $objects) }}
 {{- end }}
 
+{{/* The mode of one of the chart's own rule files. Takes the root context and the file's name. */}}
+{{- define "sluice.ruleMode" -}}
+{{- $observe := (first .).Values.observe | default false }}
+{{- if kindIs "slice" $observe }}
+{{- $observe = has (last .) $observe }}
+{{- end }}
+{{- ternary "observe" "enforce" $observe }}
+{{- end }}
+
 {{/* The rules directory, by file name. */}}
 {{- define "sluice.rules" -}}
 {{- $files := dict "cluster.yaml" (include "sluice.cluster" .) }}

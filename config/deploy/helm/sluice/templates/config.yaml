@@ -5,6 +5,9 @@
 {{- if and $inCluster .Values.publishService }}
 {{- fail "publishService needs mode=controlPlane; in mode inCluster, label namespaces with sluice.io/gateway=on" }}
 {{- end }}
+{{- if and .Values.observe (not $inCluster) }}
+{{- fail "observe needs mode=inCluster; otherwise the chart has no rules of its own, so pass those of `sluice init --observe`" }}
+{{- end }}
 {{- if and .Values.publishService (not .Values.hostNetwork) }}
 {{- fail "publishService needs hostNetwork=true, because the pod network itself uses the kubernetes Service" }}
 {{- end }}
