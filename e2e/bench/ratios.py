@@ -49,6 +49,9 @@ BESIDE = [
 APISERVER = ["apiserver GET", "apiserver LIST", "apiserver watch"]
 APISERVER_MAX, APISERVER_GOAL = 1.2, 1.0
 
+# The CPU of a gateway that observes, over one that only forwards: at most.
+OBSERVING_MAX = 1.5
+
 # Latency that Sluice adds in front of the nginx origin: case, over whom, field, name.
 ADDED = [
     ("h2 at 5000/s", "haproxy", P50, "p50 over haproxy"),
@@ -238,8 +241,21 @@ def storms() -> None:
         print("\nOverload protection:", *lines, sep="\n  ")
 
 
+def observing() -> None:
+    lines = []
+    for case, who in rows:
+        if who == "forwarding" and (found := ratio(case, who, CPU)):
+            verdict = "over" if found[0] > OBSERVING_MAX else "ok"
+            if any(values(case, who, "errors") + values(case, "sluice", "errors")):
+                verdict = "invalid, the run had errors"
+            lines.append(f"{case:<26}{found[0]:.2f}x ({found[1]:.2f}-{found[2]:.2f})   at most {OBSERVING_MAX}x: {verdict}")
+    if lines:
+        print("\nThe gateway's CPU per operation when observing, over plain forwarding:", *lines, sep="\n  ")
+
+
 table()
 storms()
+observing()
 if any((case, "direct") in rows for case, _, _ in CACHE):
     cache_reads()
 cache_limits()

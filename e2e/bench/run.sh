@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Measures Sluice beside its peers in one run and prints one JSON line a row, then the ratios.
 #
-# usage: run.sh [fleet|kubemark|store|replicas|lists|apiserver|cache|commands|overload|guards|bin|profiles|gateway]...   default: PART, or all; the store takes about ten minutes
+# usage: run.sh [fleet|kubemark|store|replicas|lists|apiserver|cache|commands|overload|observe|guards|bin|profiles|gateway]...   default: PART, or all; the store takes about ten minutes
 #   ROUNDS=5 SECONDS_EACH=8 run.sh      more rounds, longer rows
 #   RATES=0,1000 run.sh gateway         requests a second, 0 for as fast as it goes
 #   PEERS=haproxy run.sh gateway        beside these alone
@@ -56,6 +56,8 @@ fi
 . $HERE/apiserver.sh
 # shellcheck source=e2e/bench/overload.sh
 . $HERE/overload.sh
+# shellcheck source=e2e/bench/observe.sh
+. $HERE/observe.sh
 # shellcheck source=e2e/bench/guards.sh
 . $HERE/guards.sh
 # shellcheck source=e2e/bench/bin.sh
@@ -191,9 +193,9 @@ bench_kubemark() {
 }
 
 : >"$ROWS"
-[ $# -gt 0 ] || set -- ${PART:-fleet kubemark store replicas lists apiserver cache commands overload guards bin profiles gateway}
+[ $# -gt 0 ] || set -- ${PART:-fleet kubemark store replicas lists apiserver cache commands overload observe guards bin profiles gateway}
 for part in "$@"; do
-    declare -F "bench_$part" >/dev/null || { say "unknown part '$part': use fleet, kubemark, store, replicas, lists, apiserver, cache, commands, overload, guards, bin, profiles or gateway"; exit 2; }
+    declare -F "bench_$part" >/dev/null || { say "unknown part '$part': use fleet, kubemark, store, replicas, lists, apiserver, cache, commands, overload, observe, guards, bin, profiles or gateway"; exit 2; }
 done
 for part in "$@"; do "bench_$part"; done
 [ ! -s "$ROWS" ] || python3 $HERE/ratios.py "$ROWS"
