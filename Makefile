@@ -9,7 +9,7 @@ RELEASED ?= d96eefa 7d7fb07 5c1ec90
 export TEST_BUILD = --locked --workspace --features sluice-gateway/injected-faults
 
 .DEFAULT_GOAL := help
-.PHONY: help run demo rollout build test test-unit test-tikv test-build compat verify verify-deps verify-scripts verify-fmt verify-lint verify-docs verify-tidy fix-fmt bench fuzz parts conformance robustness faults audit dist reproduce
+.PHONY: help run demo rollout build test test-unit test-observe test-tikv test-build compat verify verify-deps verify-scripts verify-fmt verify-lint verify-docs verify-tidy fix-fmt bench fuzz parts conformance robustness faults audit dist reproduce
 
 help: ## show this
 	@awk -F':.*## ' '/^[a-z-]+:.*## /{printf "  make %-12s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -35,6 +35,9 @@ test: ## all suites, ARGS= to filter; real parts are built once into a cache out
 
 test-unit: ## the tests that need no real parts, ARGS= to filter
 	e2e/test.sh unit $(ARGS)
+
+test-observe: test-build ## the ordinary day with the site of `init --observe` (needs Go and helm)
+	$(CARGO) test $(TEST_BUILD) --test gateway an_observing_gateway_responds_to_nothing_itself -- --ignored --nocapture
 
 # The TiKV client brings a second network stack, which the other targets need not compile.
 test-tikv: TEST_BUILD := $(TEST_BUILD),sluice-gateway/tikv,sluice-e2e/tikv

@@ -67,6 +67,7 @@ pub(crate) struct Cluster {
     kubelets: Vec<Kubelet>,
     controllers: [Component; 2],
     gateway: Option<Gateway>,
+    is_observing: bool,
     apiserver: Apiserver,
     _store: Store,
     parts: Parts,
@@ -78,6 +79,15 @@ pub(crate) struct Cluster {
 
 impl Cluster {
     pub(crate) async fn start(has_gateway: bool) -> Cluster {
+        Cluster::start_with(has_gateway, false).await
+    }
+
+    /// With the site of `sluice init --observe`.
+    pub(super) async fn start_observing() -> Cluster {
+        Cluster::start_with(true, true).await
+    }
+
+    async fn start_with(has_gateway: bool, is_observing: bool) -> Cluster {
         let (parts, dir) = (Parts::require(&PARTS), tempfile::tempdir().unwrap());
         let pki = ClusterPki::new(dir.path(), &[]);
         let (store, apiserver) = start_apiserver(&parts, dir.path(), &pki).await;
@@ -89,7 +99,7 @@ impl Cluster {
         let (mut server, mut gateway) = (kit.direct(&apiserver), None);
         if has_gateway {
             server.port = ports::free();
-            gateway = Some(start_gateway(&kit, &direct, server.port).await);
+            gateway = Some(start_gateway(&kit, &direct, server.port, is_observing).await);
         }
         let controllers = start_controllers(&kit, server);
         let mut kubelets = Vec::new();
@@ -105,6 +115,7 @@ impl Cluster {
             kubelets,
             controllers,
             gateway,
+            is_observing,
             apiserver,
             _store: store,
             parts,
@@ -158,8 +169,17 @@ impl Cluster {
         self.controllers[0].start();
     }
 
-    pub(super) fn has_gateway(&self) -> bool {
-        self.gateway.is_some()
+    pub(super) fn is_enforcing(&self) -> bool {
+        self.gateway.is_some() && !self.is_observing
+    }
+
+    /// The gateway's metrics whose names begin so.
+    pub(super) async fn metrics(&self, prefix: &str) -> Vec<String> {
+        let admin = &self.gateway.as_ref().unwrap().admin;
+        let body = admin.once("GET", "/metrics", "").await.unwrap().body;
+        let text = String::from_utf8_lossy(&body);
+        let series = text.lines().filter(|it| it.starts_with(prefix));
+        series.map(str::to_owned).collect()
     }
 
     pub(super) fn kubelet(&self, node: &str) -> &Kubelet {
@@ -285,7 +305,7 @@ async fn start_apiserver(parts: &Parts, dir: &Path, pki: &ClusterPki) -> (Store,
 }
 
 /// Follows the steps that `init` prints.
-async fn start_gateway(kit: &Kit<'_>, direct: &Kubectl, port: u16) -> Gateway {
+async fn start_gateway(kit: &Kit<'_>, direct: &Kubectl, port: u16, is_observing: bool) -> Gateway {
     let (site, admin_port) = (kit.dir.join("site"), ports::free());
     let authority = &kit.pki.authority;
     std::fs::write(kit.dir.join("ca.key"), authority.key_pem()).unwrap();
@@ -296,8 +316,13 @@ async fn start_gateway(kit: &Kit<'_>, direct: &Kubectl, port: u16) -> Gateway {
         .arg(format!("--kubeconfig={}", direct.config.display()))
         .arg(format!("--listen=127.0.0.1:{port}"))
         .arg(format!("--admin-listen=127.0.0.1:{admin_port}"));
+    let mut budgets = BUDGET_GUARD.to_owned();
+    if is_observing {
+        init.arg("--observe");
+        budgets = budgets.replace("pods,", "pods, mode: observe,");
+    }
     succeeds(init).await;
-    std::fs::write(site.join("rules/budgets.yaml"), BUDGET_GUARD).unwrap();
+    std::fs::write(site.join("rules/budgets.yaml"), budgets).unwrap();
     direct.ok(&["apply", "-f", site.join("rbac.yaml").to_str().unwrap()]);
 
     let operator = Leaf {

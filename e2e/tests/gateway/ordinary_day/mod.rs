@@ -22,18 +22,48 @@ use self::cluster::{Cluster, DYING};
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs helm"]
 async fn an_ordinary_day_ends_as_without_the_gateway() {
-    ordinary_day(Cluster::start(true).await).await;
+    ordinary_day(&mut Cluster::start(true).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "the control run, which checks the expectations; run it after changing a scenario"]
 async fn control_run_without_the_gateway() {
-    ordinary_day(Cluster::start(false).await).await;
+    ordinary_day(&mut Cluster::start(false).await).await;
 }
 
-async fn ordinary_day(mut cluster: Cluster) {
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a second whole day; run it with `make test-observe`"]
+async fn an_observing_gateway_responds_to_nothing_itself() {
+    let mut cluster = Cluster::start_observing().await;
+    ordinary_day(&mut cluster).await;
+
+    // A response with `x-sluice-origin` is either from the cache or a refusal.
+    let is_counted = |series: &&String| !series.ends_with(" 0");
+    let reads = cluster.metrics("sluice_cache_requests_total").await;
+    println!("{}", reads.join("\n"));
+    let has = |result: &str| {
+        let label = format!("result=\"{result}\"");
+        reads
+            .iter()
+            .filter(is_counted)
+            .any(|it| it.contains(&label))
+    };
+    assert!(has("would_hit") && !has("hit") && !has("stale"));
+    let audit = std::fs::read_to_string(cluster.dir.path().join("site/state/audit.log")).unwrap();
+    assert!(audit.contains("would_hit"));
+    for mark in ["sluice.io/refused-by", "sluice.io/queue-seconds"] {
+        assert_eq!(audit.lines().find(|it| it.contains(mark)), None);
+    }
+    let compared = cluster.metrics("sluice_cache_comparisons_total").await;
+    println!("{}", compared.join("\n"));
+    assert_eq!(compared.iter().filter(is_counted).count(), 2);
+    let differences = cluster.metrics("sluice_cache_differences_total").await;
+    assert_eq!(differences.iter().find(is_counted), None);
+}
+
+async fn ordinary_day(cluster: &mut Cluster) {
     let leaders = cluster.leaders().await;
-    let c = &cluster;
+    let c = &*cluster;
     let mut failed = run(vec![
         ("autoscaler", scenarios::autoscale(c).boxed_local()),
         ("Deployment", scenarios::roll_deployment(c).boxed_local()),
@@ -44,7 +74,7 @@ async fn ordinary_day(mut cluster: Cluster) {
         ("Helm", scenarios::upgrade_release(c).boxed_local()),
     ])
     .await;
-    let trip = scenarios::trip_and_recover(&mut cluster).boxed_local();
+    let trip = scenarios::trip_and_recover(cluster).boxed_local();
     failed.extend(run(vec![("trip", trip)]).await);
 
     assert_eq!(cluster.nodes_that_turned_not_ready().await, [DYING]);

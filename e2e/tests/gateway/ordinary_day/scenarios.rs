@@ -37,7 +37,7 @@ pub(super) async fn roll_deployment(cluster: &Cluster) {
 pub(super) async fn roll_stateful_set(cluster: &Cluster) {
     let app = "db";
     deploy(cluster, STATEFUL_SETS, app, 1, STEADY).await;
-    if cluster.has_gateway() {
+    if cluster.is_enforcing() {
         // The day proves nothing unless the guards are active.
         cluster
             .assert_denied(PODS, "db-0", "disruptionBudget")
@@ -114,13 +114,13 @@ pub(super) async fn upgrade_release(cluster: &Cluster) {
 pub(super) async fn trip_and_recover(cluster: &mut Cluster) {
     let app = "resumed";
     deploy(cluster, DEPLOYMENTS, app, 1, STEADY).await;
-    let has_gateway = cluster.has_gateway();
-    if has_gateway {
+    let is_enforcing = cluster.is_enforcing();
+    if is_enforcing {
         cluster.breaker("trip").await;
         cluster.restart_gateway().await;
     }
     cluster.patch(DEPLOYMENTS, app, &objects::new_image()).await;
-    if has_gateway {
+    if is_enforcing {
         tokio::time::sleep(GRACE + Duration::from_secs(2)).await;
         assert_eq!(cluster.kubelet(STEADY).list_pods().await, 429);
         cluster.breaker("reset").await;
