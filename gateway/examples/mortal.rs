@@ -6,6 +6,7 @@
 //! ```
 //!
 //! `sluice_metastore::faults::die_at` says what steps there are; without one it is `sluice`.
+//! `SLUICE_CORRUPT_TEXT` and `SLUICE_PROMOTE_USER` turn on the errors of `sluice_cache::faults`.
 
 use std::process::ExitCode;
 
@@ -20,6 +21,12 @@ fn main() -> ExitCode {
     if let Err(error) = planned {
         eprintln!("mortal: {error}");
         return ExitCode::FAILURE;
+    }
+    if let Ok(text) = std::env::var("SLUICE_CORRUPT_TEXT") {
+        sluice_cache::faults::corrupt_text(text);
+    }
+    if let Ok(name) = std::env::var("SLUICE_PROMOTE_USER") {
+        sluice_cache::faults::promote_user(name);
     }
     sluice_gateway::cli::main()
 }

@@ -22,6 +22,8 @@ mod codec;
 mod comparisons;
 mod contents;
 mod eviction;
+#[cfg(feature = "injected-faults")]
+pub mod faults;
 mod feed;
 mod leases;
 mod object;

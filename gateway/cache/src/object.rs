@@ -37,6 +37,8 @@ pub struct Object {
 impl Object {
     pub(crate) fn new(bytes: &[u8], found: &Item<'_>) -> Result<Arc<Self>, Malformed> {
         static SERIALS: AtomicU64 = AtomicU64::new(0);
+        #[cfg(feature = "injected-faults")]
+        let bytes = crate::faults::corrupted(bytes);
         let mut labels = String::new();
         for (key, value) in &found.labels {
             if key.contains([',', '=']) || value.contains(',') {

@@ -147,6 +147,10 @@ impl Local {
     }
 
     fn basis(&self, question: &Question, now: Instant) -> Option<Basis<'_>> {
+        #[cfg(feature = "injected-faults")]
+        if crate::faults::is_promoted(&question.user.name) {
+            return Some(Basis::Masters);
+        }
         if !self.flags.permits_local_decisions() {
             None
         } else if question.user.is_member(MASTERS) {
