@@ -231,7 +231,10 @@ const MODULES: [(&str, &str); 6] = [
         "gateway/guard",
         "rules live shared store cluster webhook inline admin",
     ),
-    ("gateway/observe", "audit profile audit_log telemetry"),
+    (
+        "gateway/observe",
+        "audit profile report audit_log telemetry",
+    ),
     (
         "gateway/policy",
         "matching rejection authn overload breakers rules",

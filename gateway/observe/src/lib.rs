@@ -1,9 +1,10 @@
-//! What is recorded about requests: the [`audit`] log, client [`profile`]s, and [`telemetry`].
-//! [`audit_log`] reads such logs back, and those of kube-apiservers.
+//! What is recorded about requests: the [`audit`] log, client [`profile`]s, the [`report`], and
+//! [`telemetry`]. [`audit_log`] reads such logs back, and those of kube-apiservers.
 //!
 //! This crate is internal. Programs use the paths that `sluice-gateway` re-exports.
 
 pub mod audit;
 pub mod audit_log;
 pub mod profile;
+pub mod report;
 pub mod telemetry;

@@ -97,6 +97,14 @@ pub struct Details {
     pub would_queue: bool,
     /// What it cost an apiserver, where overload protection has counted that.
     pub cost: Option<u64>,
+    /// A rate rule in observe mode would have rejected it.
+    pub would_limit: bool,
+    /// Whether its client accepts a table, as plain `kubectl get` does.
+    pub wants_table: bool,
+    /// From its arrival until the forwarder got it.
+    pub before_forwarding: Option<Duration>,
+    /// Dry runs that guards sent for it.
+    pub dry_runs: u32,
     /// Whether the sinks were told of its start; set by `Recorder::started`.
     pub is_open: bool,
     /// What the response says of a created object or of an error.

@@ -144,6 +144,8 @@ fn outcome(event: &Record, at: Duration, info: &RequestInfo) -> Outcome {
         is_error: !is_rejected && (event.code >= 500 || event.is_broken_off),
         is_rejected,
         would_reject: event.would_refuse,
+        code: event.code.try_into().unwrap_or(0),
+        is_cached: false,
     };
     outcome.priced(event.counted_cost, Some(&event.cache))
 }

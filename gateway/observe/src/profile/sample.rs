@@ -42,12 +42,17 @@ pub struct Outcome {
     pub is_rejected: bool,
     /// A rule in observe mode would have rejected it.
     pub would_reject: bool,
+    /// The status code, or 0 if it is unknown.
+    pub(crate) code: u16,
+    /// The gateway served it in an apiserver's place.
+    pub(crate) is_cached: bool,
 }
 
 impl Outcome {
     /// Sets the cost from the rest, unless it was `counted` already.
     pub(crate) fn priced(mut self, counted: Option<u64>, cache: Option<&str>) -> Self {
-        self.cost = if self.is_rejected || matches!(cache, Some("hit" | "stale" | "renewed")) {
+        self.is_cached = matches!(cache, Some("hit" | "stale" | "renewed"));
+        self.cost = if self.is_rejected || self.is_cached {
             0
         } else {
             counted.unwrap_or_else(|| cost::of_bytes(self.bytes.unwrap_or(0)))
@@ -80,7 +85,7 @@ pub struct Sample<'a> {
 
 impl<'a> Sample<'a> {
     /// `None` without a user or a readable request.
-    pub(super) fn of_event(event: &'a Event, details: &Details) -> Option<Self> {
+    pub(crate) fn of_event(event: &'a Event, details: &Details) -> Option<Self> {
         let phase = match (event.stage, details.is_open) {
             (EventStage::Started, true) => Phase::Start,
             // Its end will not be marked, and counts as the whole request.
@@ -97,6 +102,8 @@ impl<'a> Sample<'a> {
             is_error: !is_rejected && (event.code >= 500 || event.broken),
             is_rejected,
             would_reject: !event.facts.would_refuse.is_empty(),
+            code: event.code,
+            is_cached: false,
         };
         Some(Sample {
             client: &event.impersonator.as_ref().or(event.user.as_ref())?.name,
@@ -139,7 +146,7 @@ impl<'a> Sample<'a> {
     }
 
     /// Updates a count of open watches.
-    pub(super) fn track_watch(&self, open: &mut u64) {
+    pub(crate) fn track_watch(&self, open: &mut u64) {
         match self.phase {
             Phase::Start if self.info.is_watch() => *open += 1,
             Phase::End if self.info.is_watch() => *open = open.saturating_sub(1),

@@ -1,0 +1,79 @@
+//! Chooses the next feature to turn on.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use sluice_core::mode::Mode;
+
+use super::page::{Feature, Report};
+
+/// The next feature to turn on.
+#[derive(Clone, Debug, Deserialize, Serialize, JsonSchema)]
+#[non_exhaustive]
+pub struct Next {
+    /// Which feature.
+    pub feature: Feature,
+    /// In which cluster.
+    pub cluster: String,
+    /// False if the period shows a reason to wait, or something to check first.
+    pub ready: bool,
+    /// What to do, in a sentence or two.
+    pub advice: String,
+}
+
+impl Next {
+    /// The first feature that is observed, else the bin if it is off. Any other feature that is off
+    /// has no counts that could speak for it.
+    #[must_use]
+    pub fn of(report: &Report) -> Option<Next> {
+        let candidates = report.features.iter().filter(|it| match it.feature {
+            Feature::Bin => it.mode == Mode::Off.as_str(),
+            _ => it.mode == Mode::Observe.as_str(),
+        });
+        let first = candidates.min_by_key(|it| it.feature)?;
+        let (name, step) = match first.feature {
+            Feature::Cache => ("the cache", "set `mode: enforce` in its CachePolicy"),
+            Feature::Overload => (
+                "overload protection",
+                "set `mode: enforce` in its OverloadPolicy",
+            ),
+            Feature::Guards => ("the guards", "set `mode: enforce` on each guard"),
+            Feature::RateRules => ("the rate rules", "set `mode: enforce` on each rule"),
+            Feature::Bin => (
+                "the recycle bin",
+                "set `mode: enforce` in its RecycleBin, or add one",
+            ),
+        };
+        let (cluster, objection) = (&first.cluster, objection(first.feature, report));
+        Some(Next {
+            feature: first.feature,
+            cluster: cluster.clone(),
+            ready: objection.is_none(),
+            advice: match objection {
+                None => format!("Turn on {name} of cluster {cluster}: {step}."),
+                Some(why) => format!("Before you turn on {name} of cluster {cluster}, {why}."),
+            },
+        })
+    }
+}
+
+fn objection(feature: Feature, report: &Report) -> Option<&'static str> {
+    let (compared, stopped) = (report.comparisons, &report.protection);
+    match feature {
+        Feature::Cache if compared.differences > 0 => Some(
+            "find out why it differed from the apiservers; the gateway's log has each difference",
+        ),
+        Feature::Cache if compared.total == 0 => {
+            Some("let it observe more reads; it has compared none with the apiservers yet")
+        }
+        Feature::Overload if stopped.would_shed > 0 => {
+            Some("check that the clients that it would have shed can retry")
+        }
+        Feature::Guards if stopped.would_deny > 0 => {
+            Some("check what they would have denied; `sluice guard list` names the guards")
+        }
+        Feature::RateRules if stopped.would_limit > 0 => {
+            Some("check that the clients that they would have limited should be")
+        }
+        _ => None,
+    }
+}

@@ -1,0 +1,215 @@
+//! Counts the events of a running gateway, and the totals that its parts keep themselves.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use super::counts::{Counter, Counts, HOUR, Hours, merge_hours, millis};
+use super::page::Share;
+use super::reads::{self, Source, UNCACHED};
+use super::usage::Usage;
+use crate::audit::{AdminChange, Details, Event, Sink};
+use crate::profile::{Phase, Sample};
+
+/// How the rule of an overload policy's rejection begins.
+const OVERLOAD: &str = "overload/";
+
+/// A longer time between two readings is a step of the clock or a suspended process.
+const READING_GAP_MAX: Duration = Duration::from_secs(60);
+
+/// The counts that are not saved yet. Clones share them. Requests never take its lock: the audit
+/// thread does, and a report or a save for as long as a copy takes.
+#[derive(Clone)]
+pub struct Tally(Arc<Mutex<State>>);
+
+#[derive(Default)]
+struct State {
+    hours: Hours,
+    watches: Share,
+    last: Readings,
+    last_at: Duration,
+}
+
+/// What the parts of the gateway show at one moment.
+#[derive(Default)]
+pub struct Readings {
+    totals: BTreeMap<(Counter, String), u64>,
+    cached_watches: u64,
+    usage: Usage,
+}
+
+impl Readings {
+    /// Starts with the CPU time and memory of this process.
+    #[must_use]
+    pub fn of_process() -> Self {
+        let mut readings = Readings {
+            usage: Usage::read(),
+            ..Readings::default()
+        };
+        readings.add(Counter::CpuMillis, "", readings.usage.cpu_millis);
+        readings
+    }
+
+    /// Adds the total that the part `name` has counted since it was created.
+    pub fn add(&mut self, counter: Counter, name: &str, total: u64) {
+        self.totals.insert((counter, name.to_owned()), total);
+    }
+
+    /// Adds watches that a cache is serving. Events do not show those that it took over.
+    pub fn add_cached_watches(&mut self, count: u64) {
+        self.cached_watches += count;
+    }
+}
+
+impl Tally {
+    /// Counts what is added to `first` from `now` on.
+    #[must_use]
+    pub fn new(first: Readings, now: Duration) -> Self {
+        Tally(Arc::new(Mutex::new(State {
+            last: first,
+            last_at: now,
+            ..State::default()
+        })))
+    }
+
+    /// Counts what has changed since the last call.
+    pub(super) fn record(&self, readings: Readings, now: Duration) {
+        let state = &mut *self.0.lock();
+        state.watches.served = readings.cached_watches.min(state.watches.total);
+        let elapsed = millis(now.saturating_sub(state.last_at).min(READING_GAP_MAX));
+        let counts = hour(&mut state.hours, now);
+        for (key, total) in &readings.totals {
+            let before = state.last.totals.get(key).copied().unwrap_or(0);
+            // A smaller total belongs to a part that a reload has replaced.
+            counts.add(key.0, total.checked_sub(before).unwrap_or(*total));
+        }
+        let open = state.watches;
+        counts.add(Counter::WatchMillis, open.total * elapsed);
+        counts.add(Counter::WatchMillisServed, open.served * elapsed);
+        counts.add(Counter::WatchMillisWouldServe, open.would_serve * elapsed);
+        let peak = readings.usage.peak_since(&state.last.usage);
+        counts.peak_memory_bytes = counts.peak_memory_bytes.max(peak);
+        (state.last, state.last_at) = (readings, now);
+    }
+
+    pub(super) fn open_watches(&self) -> Share {
+        self.0.lock().watches
+    }
+
+    pub(super) fn copy_since(&self, start: u64) -> Vec<Counts> {
+        let state = self.0.lock();
+        state.hours.range(start..).map(|it| it.1.clone()).collect()
+    }
+
+    pub(super) fn take(&self) -> Hours {
+        std::mem::take(&mut self.0.lock().hours)
+    }
+
+    pub(super) fn put_back(&self, hours: &Hours) {
+        merge_hours(&mut self.0.lock().hours, hours);
+    }
+
+    /// Bounds the hours that cannot be saved.
+    pub(super) fn trim(&self, oldest: u64, now: Duration) {
+        let hours = &mut self.0.lock().hours;
+        hours.retain(|hour, _| *hour >= oldest);
+        let past = hours.range_mut(..now.as_secs().saturating_sub(HOUR));
+        past.for_each(|(_, it)| it.compact());
+    }
+}
+
+fn hour(hours: &mut Hours, at: Duration) -> &mut Counts {
+    let second = at.as_secs();
+    let counts = hours.entry(second - second % HOUR).or_default();
+    counts.first = Some(counts.first.map_or(second, |it| it.min(second)));
+    counts
+}
+
+impl Sink for Tally {
+    fn event(&mut self, event: &Event) {
+        self.detailed_event(event, &Details::default());
+    }
+
+    fn detailed_event(&mut self, event: &Event, details: &Details) {
+        let Some(sample) = Sample::of_event(event, details) else {
+            return;
+        };
+        let state = &mut *self.0.lock();
+        let counts = hour(&mut state.hours, sample.at);
+        if let Some(source) = source(&sample, event, details) {
+            // The operator can remove these reasons, by a policy, its memory limit or its rights.
+            let could_gain = matches!(
+                source,
+                Source::Apiserver(UNCACHED | "too_large" | "unavailable")
+            );
+            reads::count(counts, &sample, source, could_gain);
+            sample.track_watch(&mut state.watches.total);
+            if source == Source::WouldBeCache {
+                sample.track_watch(&mut state.watches.would_serve);
+            }
+        }
+        if let Some(latency) = details
+            .before_forwarding
+            .filter(|_| sample.phase != Phase::End)
+        {
+            counts.add_latency(latency);
+        }
+        if sample.phase != Phase::Start {
+            counts.add(Counter::OwnRequests, details.dry_runs.into());
+            count_protection(counts, reads::client(&sample), event, details);
+        }
+    }
+
+    fn stream_started(&mut self, event: &Event, details: &Details) {
+        self.detailed_event(event, details);
+    }
+
+    fn admin(&mut self, _change: &AdminChange) {}
+
+    fn flush(&mut self) {}
+}
+
+/// `None` unless it is a read that an apiserver served, or the cache in its place.
+fn source(sample: &Sample<'_>, event: &Event, details: &Details) -> Option<Source> {
+    if !reads::is_read(sample) {
+        return None;
+    }
+    if sample.outcome.is_cached {
+        return Some(Source::Cache);
+    }
+    event.facts.endpoint.as_ref()?;
+    if details.would_serve() {
+        return Some(Source::WouldBeCache);
+    }
+    let reason = (details.cache)
+        .or_else(|| reads::obstacle(sample.info))
+        .or(details.wants_table.then_some("format"));
+    Some(Source::Apiserver(reason.unwrap_or(UNCACHED)))
+}
+
+fn count_protection(counts: &mut Counts, client: &str, event: &Event, details: &Details) {
+    let facts = &event.facts;
+    let is_overload = |rule: &Arc<str>| rule.starts_with(OVERLOAD);
+    // The cache sheds large lists that have waited too long for a permit.
+    let is_shed = facts.rule.as_ref().is_some_and(is_overload) || details.cache == Some("rejected");
+    let stopped = match facts.refused_by {
+        Some("memory") => Some(Counter::Shed),
+        Some("limit") if is_shed => Some(Counter::Shed),
+        Some("limit" | "breaker") => Some(Counter::Limited),
+        _ => None,
+    };
+    if let Some(counter) = stopped {
+        counts.add(counter, 1);
+        counts.stopped.add(client, 1, 0);
+    }
+    let would_shed = details.would_queue && facts.would_refuse.iter().any(is_overload);
+    counts.add(Counter::Queued, facts.waited.is_some().into());
+    counts.add(Counter::WouldQueue, details.would_queue.into());
+    counts.add(Counter::WouldShed, would_shed.into());
+    counts.add(Counter::WouldLimit, details.would_limit.into());
+    if would_shed || details.would_limit {
+        counts.would_stop.add(client, 1, 0);
+    }
+}

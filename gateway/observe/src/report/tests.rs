@@ -1,0 +1,393 @@
+//! Counting, the files that processes share, and the next step.
+
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use http::{HeaderMap, Method};
+use serde_json::{Value, json};
+use sluice_core::context::RequestId;
+use sluice_core::identity::UserInfo;
+use sluice_core::mode::Mode;
+use sluice_core::request::RequestInfo;
+
+use super::counts::{DAY, HOUR};
+use super::files::Files;
+use super::*;
+use crate::audit::{Details, Event, EventStage, Facts, Sink as _};
+use crate::profile::Sample;
+
+const FIXTURE: &str = include_str!("day-v1.json");
+const FILE: &str = "2026-03-02.v1.json";
+
+/// 2026-03-02T10:30:00Z, in the hour of the fixture.
+const START: u64 = 1_772_447_400;
+const PODS: &str = "/api/v1/pods?resourceVersion=0";
+
+/// A process with its own clock, and one guard.
+struct Gateway {
+    tally: Tally,
+    archive: Archive,
+    now: Arc<AtomicU64>,
+    denied: Arc<AtomicU64>,
+}
+
+impl Gateway {
+    fn start(directory: Option<&Path>) -> Self {
+        let (now, denied) = (Arc::new(AtomicU64::new(START)), Arc::<AtomicU64>::default());
+        let tally = Tally::new(Readings::default(), Duration::from_secs(START));
+        let (clock, guard) = (Arc::clone(&now), Arc::clone(&denied));
+        let read = move || {
+            let mut readings = Readings::default();
+            readings.add(Counter::Denied, "guard", guard.load(Relaxed));
+            (readings, Duration::from_secs(clock.load(Relaxed)))
+        };
+        Gateway {
+            archive: Archive::new(tally.clone(), directory.map(Path::to_owned), read),
+            tally,
+            now,
+            denied,
+        }
+    }
+
+    fn send(&self, user: &str, uri: &str, change: impl FnOnce(&mut Event, &mut Details)) {
+        let (mut event, mut details) =
+            (event(user, uri, self.now.load(Relaxed)), Details::default());
+        change(&mut event, &mut details);
+        self.tally.clone().detailed_event(&event, &details);
+    }
+
+    fn read(&self) {
+        self.send("jane", PODS, |_, _| {});
+    }
+
+    fn wait(&self, seconds: u64) {
+        self.now.fetch_add(seconds, Relaxed);
+    }
+
+    fn report(&self, hours: u64) -> Report {
+        self.archive.report(Duration::from_secs(hours * HOUR))
+    }
+
+    fn reads(&self, hours: u64) -> u64 {
+        self.report(hours).offload.reads.total
+    }
+}
+
+/// A forwarded read of 100 bytes.
+fn event(user: &str, uri: &str, at: u64) -> Event {
+    let info = RequestInfo::parse(&Method::GET, &uri.parse().unwrap(), &HeaderMap::new());
+    Event {
+        stage: EventStage::Complete,
+        id: RequestId(1),
+        received: Duration::from_secs(at),
+        took: Duration::ZERO,
+        head_took: Duration::ZERO,
+        info: Some(info.unwrap()),
+        raw: None,
+        user: Some(Arc::new(UserInfo {
+            name: user.to_owned(),
+            ..UserInfo::default()
+        })),
+        impersonator: None,
+        source: ([127, 0, 0, 1], 1).into(),
+        user_agent: None,
+        code: 200,
+        sent: 100,
+        taken: 0,
+        broken: false,
+        facts: Facts {
+            endpoint: Some("https://a".into()),
+            ..Facts::default()
+        },
+    }
+}
+
+fn names(list: &[Ranked]) -> Vec<(&str, u64)> {
+    list.iter().map(|it| (&*it.name, it.count)).collect()
+}
+
+fn share(total: u64, served: u64, would_serve: u64) -> Share {
+    Share {
+        total,
+        served,
+        would_serve,
+    }
+}
+
+#[test]
+fn the_share_is_of_all_reads_and_only_cacheable_ones_are_ranked() {
+    let it = Gateway::start(None);
+    it.send("jane", PODS, |_, details| details.cache = Some("hit"));
+    it.send("jane", PODS, |_, details| details.cache = Some("would_hit"));
+    it.send("jane", PODS, |_, details| details.cache = Some("format"));
+    it.send("jane", "/api/v1/nodes", |_, it| it.wants_table = true);
+    it.send("jane", "/apis", |_, _| {});
+    it.send("jane", "/api/v1/events", |_, _| {});
+    it.send("jane", "/api/v1/nodes/a", |_, _| {});
+    it.send("jane", "/api/v1/typos", |event, _| event.code = 404);
+    it.send("system:node:a", "/api/v1/services", |_, _| {});
+    it.send("system:node:b", "/api/v1/services", |_, _| {});
+    it.send("joe", "/apis/apps/v1/deployments", |it, _| {
+        it.sent = 900_000
+    });
+    // The embedded API server, which is no apiserver.
+    it.send("jane", PODS, |event, _| event.facts.endpoint = None);
+    let offload = it.report(1).offload;
+    assert_eq!(offload.reads, share(11, 1, 1));
+    assert_eq!(offload.bytes, share(901_000, 100, 100));
+    let resources = [("deployments.apps", 1), ("services", 2)];
+    assert_eq!(names(&offload.resources), resources);
+    assert_eq!(names(&offload.clients), [("joe", 1), ("system:node:*", 2)]);
+    assert_eq!(
+        names(&offload.forwarded)[..2],
+        [("uncached", 4), ("format", 2)]
+    );
+}
+
+#[test]
+fn a_watch_counts_once_and_for_the_time_that_it_is_open() {
+    let it = Gateway::start(None);
+    let watch = |stage| {
+        it.send("jane", "/api/v1/pods?watch=1", |event, details| {
+            (event.stage, details.is_open) = (stage, true);
+            details.cache = Some("would_hit");
+        });
+    };
+    watch(EventStage::Started);
+    it.wait(10);
+    assert_eq!(it.report(1).offload.open_watches, share(1, 0, 1));
+    watch(EventStage::Complete);
+    it.wait(10);
+    let offload = it.report(1).offload;
+    assert_eq!(offload.open_watches, share(0, 0, 0));
+    assert_eq!(offload.watch_seconds, share(10, 0, 10));
+    assert_eq!(offload.reads, share(1, 0, 1));
+    assert_eq!(offload.bytes, share(100, 0, 100));
+}
+
+#[test]
+fn rejections_are_counted_by_cause_and_are_no_reads() {
+    let it = Gateway::start(None);
+    for (user, stage, rule) in [
+        ("a", "limit", "overload/default"),
+        ("a", "memory", "limits/all"),
+        ("a", "limit", "limits/lists"),
+        ("b", "breaker", "limits/lists"),
+        ("c", "forward", "limits/lists"),
+    ] {
+        it.send(user, PODS, |event, _| {
+            (event.facts.refused_by, event.facts.rule) = (Some(stage), Some(rule.into()));
+        });
+    }
+    assert_eq!(it.reads(1), 0);
+    it.send("d", PODS, |event, details| {
+        event.facts.would_refuse.push("overload/default".into());
+        details.would_queue = true;
+    });
+    it.send("d", PODS, |_, details| details.would_limit = true);
+    // A reload replaces the guard, whose total starts again.
+    for total in [5, 7, 1] {
+        it.denied.store(total, Relaxed);
+        it.archive.sample();
+    }
+    let found = it.report(1).protection;
+    assert_eq!([found.shed, found.limited, found.denied], [2, 2, 8]);
+    let would = [found.would_shed, found.would_queue, found.would_limit];
+    assert_eq!(would, [1, 1, 1]);
+    assert_eq!(names(&found.clients), [("a", 3), ("b", 1)]);
+    assert_eq!(names(&found.would_stop_clients), [("d", 2)]);
+}
+
+#[test]
+fn latency_percentiles_are_rounded_up_by_at_most_an_eighth() {
+    let it = Gateway::start(None);
+    for micros in 1..=1000 {
+        let latency = Some(Duration::from_micros(micros));
+        it.send("a", PODS, |_, details| details.before_forwarding = latency);
+    }
+    let found = it.report(1).cost.added_latency_seconds;
+    assert_eq!(found, Some([0.000_512, 0.001_024]));
+}
+
+#[test]
+fn a_file_of_version_1_opens_whole_and_is_added_to() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join(FILE), FIXTURE).unwrap();
+    let it = Gateway::start(Some(dir.path()));
+    assert!(it.archive.save());
+    let saved = fs::read_to_string(dir.path().join(FILE)).unwrap();
+    assert_eq!(
+        saved.parse::<Value>().unwrap(),
+        FIXTURE.parse::<Value>().unwrap()
+    );
+    it.read();
+    let report = it.report(24);
+    assert_eq!(report.from, 1_772_445_660);
+    assert_eq!(report.offload.reads, share(32, 1, 2));
+    assert_eq!(report.offload.watch_seconds, share(9, 4, 2));
+    let cost = json!({"cpuSeconds": 1.5, "peakMemoryBytes": 50_000_000, "ownRequests": 12,
+        "addedLatencySeconds": [0.000_04, 0.002_048]});
+    assert_eq!(json!(report.cost), cost);
+    assert!(report.warnings[0].starts_with("2 audit events were dropped"));
+}
+
+#[test]
+fn two_processes_add_to_one_file_and_wait_for_each_other() {
+    let dir = tempfile::tempdir().unwrap();
+    let [old, new] = [(); 2].map(|()| Gateway::start(Some(dir.path())));
+    for it in [&old, &new, &old] {
+        it.read();
+        assert!(it.archive.save());
+    }
+    let lock = Files(dir.path().to_owned()).lock().unwrap().unwrap();
+    new.read();
+    assert!(!new.archive.save());
+    assert_eq!([old.reads(1), new.reads(1)], [3, 4]);
+    drop(lock);
+    assert!(new.archive.save());
+    assert_eq!([old.reads(1), new.reads(1)], [4, 4]);
+}
+
+#[test]
+fn damaged_and_newer_files_are_named_and_never_overwritten() {
+    let newer = FIXTURE.replace("\"version\":1", "\"version\":2");
+    let unknown = FIXTURE.replace("\"first\"", "\"future\"");
+    for (name, text, message) in [
+        (FILE, &FIXTURE[..100], "is damaged: EOF"),
+        (FILE, "", "is damaged"),
+        (FILE, &unknown, "is damaged: unknown field `future`"),
+        (FILE, &newer, "has format version 2"),
+        ("2026-03-02.v2.json", &newer, "has format version 2"),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join(name), text).unwrap();
+        let it = Gateway::start(Some(dir.path()));
+        let warnings = it.report(1).warnings;
+        assert!(
+            warnings[0].contains(&format!("{name} {message}")),
+            "{warnings:?}"
+        );
+        it.read();
+        assert!(it.archive.save());
+        let report = Gateway::start(Some(dir.path())).report(1);
+        assert_eq!((report.offload.reads.total, report.warnings.len()), (1, 1));
+        it.wait(40 * DAY);
+        assert!(it.archive.save());
+        let mut files = fs::read_dir(dir.path()).unwrap();
+        assert!(files.any(|file| {
+            let path = file.unwrap().path();
+            !path.ends_with("lock") && fs::read_to_string(path).unwrap() == text
+        }));
+    }
+}
+
+#[test]
+fn counts_that_cannot_be_saved_stay_until_they_can() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::create_dir(dir.path().join(FILE)).unwrap();
+    let it = Gateway::start(Some(dir.path()));
+    it.read();
+    assert!(it.archive.save());
+    let report = it.report(1);
+    assert_eq!(report.offload.reads.total, 1);
+    assert!(
+        report
+            .warnings
+            .iter()
+            .any(|it| it.starts_with("cannot save"))
+    );
+    fs::remove_dir(dir.path().join(FILE)).unwrap();
+    assert!(it.archive.save());
+    assert!(it.report(1).warnings.is_empty());
+    assert_eq!(Gateway::start(Some(dir.path())).reads(1), 1);
+}
+
+#[test]
+fn a_period_has_whole_hours_and_old_days_are_removed() {
+    let dir = tempfile::tempdir().unwrap();
+    for directory in [Some(dir.path()), None] {
+        let it = Gateway::start(directory);
+        for _ in 0..40 {
+            it.wait(DAY);
+            it.read();
+            assert!(it.archive.save());
+        }
+        it.wait(29 * 60);
+        assert_eq!([it.reads(23), it.reads(24), it.reads(100 * 24)], [1, 2, 32]);
+    }
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 32 + 1);
+}
+
+#[test]
+fn many_names_take_bounded_space_and_the_heaviest_stays() {
+    let dir = tempfile::tempdir().unwrap();
+    let it = Gateway::start(Some(dir.path()));
+    for n in 0..5000 {
+        it.send(&format!("{n}{}", "x".repeat(1000)), PODS, |_, _| {});
+        it.read();
+    }
+    assert!(it.archive.save());
+    assert!(fs::metadata(dir.path().join(FILE)).unwrap().len() < 10_000);
+    let offload = it.report(1).offload;
+    assert_eq!(names(&offload.clients)[0], ("jane", 5000));
+    assert_eq!(offload.reads.total, 10_000);
+}
+
+#[test]
+fn the_next_feature_follows_the_order_and_the_counts() {
+    use Feature::{Bin, Cache, Guards, Overload};
+    use Mode::{Enforce, Observe, Off};
+    let next = |modes: [Mode; 4], total, differences| {
+        let features = [Cache, Overload, Guards, Bin].into_iter().zip(modes);
+        let mut report = Report {
+            features: Vec::from_iter(features.map(|(it, mode)| FeatureMode::new("a", it, mode))),
+            comparisons: Comparisons { total, differences },
+            ..Report::default()
+        };
+        report.protection.would_deny = 1;
+        Next::of(&report).map(|it| (it.feature, it.ready))
+    };
+    let observed = [Observe, Observe, Observe, Off];
+    assert_eq!(next(observed, 0, 0), Some((Cache, false)));
+    assert_eq!(next(observed, 9, 1), Some((Cache, false)));
+    assert_eq!(next(observed, 9, 0), Some((Cache, true)));
+    assert_eq!(
+        next([Off, Observe, Observe, Off], 0, 0),
+        Some((Overload, true))
+    );
+    assert_eq!(
+        next([Enforce, Off, Observe, Off], 0, 0),
+        Some((Guards, false))
+    );
+    assert_eq!(next([Enforce, Off, Enforce, Off], 0, 0), Some((Bin, true)));
+    assert_eq!(next([Enforce; 4], 0, 0), None);
+}
+
+#[test]
+fn a_log_separates_certain_reads_from_consistent_lists() {
+    let mut estimate = LogEstimate::default();
+    let mut record = |uri: &str, at, stage, is_open| {
+        let (mut event, mut details) = (event("jane", uri, at), Details::default());
+        (event.stage, details.is_open) = (stage, is_open);
+        estimate.record(&Sample::of_event(&event, &details).unwrap());
+    };
+    for uri in [PODS, "/api/v1/pods", "/api/v1/nodes/a", "/version"] {
+        record(uri, START, EventStage::Complete, false);
+    }
+    record("/api/v1/pods?watch=1", START, EventStage::Started, true);
+    record("/api/v1/events?watch=1", START, EventStage::Started, true);
+    record(
+        "/api/v1/events?watch=1",
+        START + 4,
+        EventStage::Complete,
+        true,
+    );
+    let found = estimate.finish(Duration::from_secs(START + 10));
+    assert_eq!(found.consistent_lists, 1);
+    assert_eq!(found.offload.reads, share(6, 0, 2));
+    assert_eq!(found.offload.watch_seconds, share(14, 0, 10));
+    assert_eq!(names(&found.offload.resources), [("pods", 3)]);
+}
