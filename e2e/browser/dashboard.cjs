@@ -94,7 +94,7 @@ async function visit(page, view, text) {
 async function handleFlood(page) {
   const [flooder, scheduler, jane] = settings.clients;
   const bystanders = [
-    startClient(scheduler, { uri: '/api/v1/configmaps', userAgent: 'kube-scheduler/v1.36.2', pauseMs: 250 }),
+    startClient(scheduler, { uri: '/api/v1/configmaps?resourceVersion=0', userAgent: 'kube-scheduler/v1.36.2', pauseMs: 250 }),
     startClient(jane, { uri: '/api/v1/namespaces/default', userAgent: MARKUP, pauseMs: 500 }),
   ];
   await page.goto(settings.page);
@@ -156,6 +156,23 @@ async function sortAndTap(page) {
 }
 
 /** @param {Page} page */
+async function readReport(page) {
+  await visit(page, 'Overview', 'Taken off the apiservers');
+  const card = page.getByRole('region', { name: 'Last 24 hours' });
+  const line = (/** @type {string} */ label) => card.locator(`dt:text-is("${label}") + dd`).innerText();
+  await until('the report shows cached reads', async () => /^[1-9]\d?% of [\d,]+$/.test((await line('Reads served')).trim()));
+  assert.match(await line('Would gain'), /^pods/);
+  assert.match(await line('Limited'), /^[1-9]/);
+  assert.match(await line('Would have limited'), /^[1-9]/);
+  assert.equal(await line('Denied by guards'), '1');
+  assert.match(await line('Peak memory'), /^[1-9][\d,]* MiB$/);
+  assert.match(await line('Added latency, p50'), / ms$/);
+  await card.getByText('Next: Turn on the recycle bin of cluster prod').waitFor();
+  await card.getByRole('link', { name: settings.clients[0].name }).click();
+  await page.getByRole('heading', { name: settings.clients[0].name }).waitFor();
+}
+
+/** @param {Page} page */
 async function resetLatch(page) {
   await visit(page, 'Overview', 'Guard bulk/secrets of cluster prod is latched');
   await page.getByRole('button', { name: 'Reset latch' }).click();
@@ -183,6 +200,7 @@ async function visitAllViews(page) {
     await screenshot(page, view.toLowerCase().replaceAll(' ', '-'));
   }
   await resetLatch(page);
+  await screenshot(page, 'overview-unlatched');
   await visit(page, 'Breakers', 'lists pods in a loop');
   await page.getByRole('button', { name: 'Reset' }).click();
   await submit(page, 'Reset', {});
@@ -235,6 +253,7 @@ async function main() {
     try {
       await handleFlood(page);
       await sortAndTap(page);
+      await readReport(page);
       await visitAllViews(page);
     } catch (error) {
       console.error(problems, (await page.locator('body').innerText()).replaceAll(/\s+/g, ' '));

@@ -183,6 +183,46 @@ export interface Feed {
   relists: number;
 }
 
+export interface ResourceReads {
+  cluster: string;
+  resource: string;
+  hits: number;
+  total: number;
+}
+
+export interface Share {
+  total: number;
+  served: number;
+  wouldServe: number;
+}
+
+export interface Ranked {
+  name: string;
+  count: number;
+}
+
+export interface Report {
+  from: number;
+  to: number;
+  features: { cluster: string; feature: string; mode: string }[];
+  offload: { reads: Share; bytes: Share; openWatches: Share; resources: Ranked[] };
+  protection: {
+    shed: number;
+    wouldShed: number;
+    limited: number;
+    wouldLimit: number;
+    denied: number;
+    wouldDeny: number;
+    binBatches: number;
+    clients: Ranked[];
+    wouldStopClients: Ranked[];
+  };
+  comparisons: { total: number; differences: number };
+  cost: { cpuSeconds: number; peakMemoryBytes: number; ownRequests: number; addedLatencySeconds: number[] | null };
+  next: { ready: boolean; advice: string } | null;
+  warnings: string[];
+}
+
 export interface TapEntry {
   replica?: string;
   time: string;
@@ -244,7 +284,7 @@ export interface Batch {
 export interface Routes {
   bin: { items: Batch[] };
   breakers: { items: Breaker[] };
-  cache: { items: Feed[] };
+  cache: { items: Feed[]; reads?: ResourceReads[] };
   client: ClientDetail;
   clients: { total: number; items: Client[] };
   config: { generation: number; lastError?: string; rulesDiffer?: boolean };
@@ -253,6 +293,7 @@ export interface Routes {
   guards: { items: Guard[]; overrides: Override[]; sharedErrors?: Record<string, string> };
   metastore: { store: Store | null; replica?: string };
   overload: { items: Overload[] };
+  report: Report;
   traffic: Traffic;
 }
 

@@ -19,6 +19,7 @@ mod overload;
 mod profiles;
 mod protobuf;
 mod replicas;
+mod report;
 mod setup;
 mod traces;
 mod upgrade;

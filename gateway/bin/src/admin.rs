@@ -145,6 +145,17 @@ pub async fn search(bins: &Bins, filter: &Filter) -> io::Result<Vec<Item>> {
     Ok(items.into_iter().map(|it| it.1).collect())
 }
 
+/// The batches with a deletion at or after this Unix second, and their objects. It reads no file.
+#[must_use]
+pub fn count_since(bin: &Bin, second: u64) -> (u64, u64) {
+    let index = bin.store.index.lock();
+    let batches = index.catalog.batches().map(|it| it.1);
+    let recent = batches.filter(|it| it.last_micros / 1_000_000 >= second);
+    recent.fold((0, 0), |(batches, objects), it| {
+        (batches + 1, objects + it.objects())
+    })
+}
+
 fn item(id: String, cluster: &str, batch: &Batch) -> Item {
     let (origin, summary) = (batch.header.origin.clone(), batch.summary());
     Item {

@@ -30,6 +30,7 @@ mod openapi;
 pub(crate) mod overload;
 mod places;
 mod query;
+pub(crate) mod report;
 mod roles;
 pub(crate) mod rules;
 mod serve;

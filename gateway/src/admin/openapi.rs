@@ -7,7 +7,7 @@ use axum::response::Response;
 use schemars::JsonSchema as _;
 use schemars::generate::SchemaSettings;
 use serde_json::{Value, json};
-use sluice_observe::profile;
+use sluice_observe::{profile, report};
 use sluice_policy::overload;
 
 use super::{answer, explain, metastore, tap};
@@ -24,6 +24,7 @@ static DOCUMENT: LazyLock<Value> = LazyLock::new(|| {
     generator.subschema_for::<profile::ClientList>();
     generator.subschema_for::<profile::ClientDetail>();
     generator.subschema_for::<profile::Traffic>();
+    generator.subschema_for::<report::Report>();
     // Its Rust name is that of the Kubernetes Status.
     let overload = overload::Status::json_schema(&mut generator);
     if let Some(Value::Object(schemas)) = document.pointer_mut("/components/schemas") {

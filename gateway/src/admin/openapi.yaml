@@ -130,6 +130,13 @@ paths:
       responses:
         "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/OverloadList" } } } }
         default: *error
+  /admin/v1/report:
+    get:
+      summary: What the gateway took off the apiservers, stopped and cost in a period
+      parameters: [{ name: since, in: query, description: Up to 31d. It starts on the hour., schema: { type: string, default: 24h } }]
+      responses:
+        "200": { description: OK, content: { application/json: { schema: { $ref: "#/components/schemas/Report" } } } }
+        default: *error
   /admin/v1/rules:
     get:
       summary: The text of the active rule files
@@ -386,6 +393,12 @@ components:
       properties:
         items: { type: array, items: { $ref: "#/components/schemas/Feed" } }
         authorization: { type: array, items: { $ref: "#/components/schemas/CacheAuthorization" } }
+        reads:
+          type: array
+          items:
+            type: object
+            required: [cluster, resource, hits, total]
+            properties: { cluster: *string, resource: *string, hits: *integer, total: *integer }
         observing: { type: array, items: { $ref: "#/components/schemas/ObservingCache" } }
     ObservingCache:
       type: object

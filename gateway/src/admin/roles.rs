@@ -31,6 +31,7 @@ const READ_ONLY_ROUTES: &[&str] = &[
     "/admin/v1/openapi.json",
     "/admin/v1/overload",
     "/admin/v1/profiles",
+    "/admin/v1/report",
     "/admin/v1/traffic",
     "/ui",
 ];

@@ -51,6 +51,7 @@ const FILES: &[(&str, &[u8])] = files![
     "views/clients.js",
     "views/metastore.js",
     "views/overview.js",
+    "views/report.js",
     "views/rules.js",
     "views/tap.js",
 ];

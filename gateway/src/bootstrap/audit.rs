@@ -1,10 +1,11 @@
-//! Starts the audit writer with its sinks: the profiles, the tap and the log file.
+//! Starts the audit writer with its sinks: the profiles, the tap, the report and the log file.
 
 use std::path::Path;
 
 use sluice_config::{Audit, AuditFailure, GatewayConfig};
 use sluice_observe::audit::{self, FileOptions, FileSink, Policy, Recorder, Sink};
 use sluice_observe::profile::Profiles;
+use sluice_observe::report::Tally;
 
 use super::BootstrapError;
 use crate::admin::tap::Tap;
@@ -13,6 +14,7 @@ pub(super) fn start(
     config: &GatewayConfig,
     profiles: &Profiles,
     tap: &Tap,
+    tally: &Tally,
 ) -> Result<Recorder, BootstrapError> {
     let mut sinks: Vec<Box<dyn Sink>> = Vec::new();
     if config.profiles.enabled {
@@ -20,6 +22,7 @@ pub(super) fn start(
     }
     if config.admin.is_some() {
         sinks.push(Box::new(tap.clone()));
+        sinks.push(Box::new(tally.clone()));
     }
     let mut blocks = false;
     if let Some(audit) = &config.audit {

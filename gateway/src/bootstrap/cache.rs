@@ -15,6 +15,7 @@ use sluice_metastore::txn::{Compare, Op, Put, Relation, Target, Txn};
 use sluice_metastore::{KeyRange, LeaseId, Record, Revision, Store};
 use sluice_observe::telemetry::{CacheMetric, Reading, Telemetry};
 
+use crate::admin::cache::{ResourceReads, Status};
 use crate::snapshot::RoutingSnapshot;
 
 /// Batches of 512 changes that one read looks at. A feed that is further behind uses a probe.
@@ -104,6 +105,17 @@ impl Metastore for LocalStore {
     }
 }
 
+pub(super) fn admin_status(snapshot: &RoutingSnapshot) -> Status {
+    let caches = snapshot.caches();
+    let reads = caches.flat_map(|(name, it)| ResourceReads::of(name, &it.request_counts()));
+    Status {
+        items: status(snapshot),
+        authorization: authorization(snapshot),
+        observing: observing(snapshot),
+        reads: reads.collect(),
+    }
+}
+
 /// The feeds of all clusters.
 pub(super) fn status(snapshot: &RoutingSnapshot) -> Vec<FeedStatus> {
     snapshot
@@ -113,13 +125,13 @@ pub(super) fn status(snapshot: &RoutingSnapshot) -> Vec<FeedStatus> {
 }
 
 /// How each cluster's cache authorizes reads.
-pub(super) fn authorization(snapshot: &RoutingSnapshot) -> Vec<AuthorizationStatus> {
+fn authorization(snapshot: &RoutingSnapshot) -> Vec<AuthorizationStatus> {
     let caches = snapshot.caches();
     caches.map(|(_, cache)| cache.authorization()).collect()
 }
 
 /// The caches that are in observe mode.
-pub(super) fn observing(snapshot: &RoutingSnapshot) -> Vec<ObservingStatus> {
+fn observing(snapshot: &RoutingSnapshot) -> Vec<ObservingStatus> {
     let caches = snapshot.caches();
     caches.filter_map(|(_, it)| it.observing()).collect()
 }

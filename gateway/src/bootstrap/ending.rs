@@ -166,6 +166,7 @@ impl Process {
         let recorder = self.recorder;
         tokio::task::spawn_blocking(move || recorder.flush(AUDIT_FLUSH_MAX)).await?;
         self.profiles.save().await;
+        self.report.save().await;
         close_traces(self.traces).await;
         self.telemetry.close();
         if let Some(store) = self.store {
@@ -237,6 +238,7 @@ impl Process {
             self.drain.finish(self.pace.drain).await;
             let recorder = self.recorder;
             let _ = tokio::task::spawn_blocking(move || recorder.flush(AUDIT_FLUSH_MAX)).await;
+            self.report.save().await;
             close_traces(self.traces).await;
             self.telemetry.close();
         })

@@ -28,6 +28,7 @@ mod overload;
 pub(crate) mod preflight;
 mod process;
 mod profiles;
+mod report;
 mod service;
 mod signals;
 mod sockets;

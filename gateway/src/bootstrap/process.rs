@@ -14,6 +14,7 @@ use sluice_core::runtime::memory::Memory;
 use sluice_metastore::backup::schedule;
 use sluice_metastore::store::Store;
 use sluice_observe::audit::Recorder;
+use sluice_observe::report::Tally;
 use sluice_observe::telemetry::{Telemetry, Traces};
 use sluice_policy::breakers::Manual;
 use sluice_policy::rules::LiveState;
@@ -26,6 +27,7 @@ use super::breakers::{self, Breakers};
 use super::ending::Pace;
 use super::handover::{Giver, HandoverError, Taking};
 use super::profiles::KeptProfiles;
+use super::report::{self, SavedReport};
 use super::sockets::Sockets;
 use super::{BootstrapError, access, bin, cache, gauges, guards, monitoring, operate};
 use crate::admin;
@@ -58,6 +60,7 @@ pub(super) struct Process {
     pub(super) serves_api: bool,
     pub(super) recorder: Recorder,
     pub(super) profiles: KeptProfiles,
+    pub(super) report: SavedReport,
     pub(super) telemetry: Arc<Telemetry>,
     pub(super) traces: Option<Traces>,
     /// An operator's wish, by the admin API.
@@ -181,6 +184,7 @@ struct Parts<'a> {
     limits: Limits,
     profiles: KeptProfiles,
     tap: admin::tap::Tap,
+    tally: Tally,
     recorder: Recorder,
     telemetry: Arc<Telemetry>,
     traces: Option<Traces>,
@@ -191,12 +195,13 @@ struct Parts<'a> {
 impl<'a> Parts<'a> {
     fn start(config: &'a GatewayConfig, limits: Option<Limits>) -> Result<Self, BootstrapError> {
         let (profiles, stop_rest) = (KeptProfiles::open(config), CancellationToken::new());
-        let tap = admin::tap::Tap::default();
+        let (tap, tally) = (admin::tap::Tap::default(), report::tally());
         Ok(Parts {
             config,
-            recorder: super::audit::start(config, &profiles.profiles, &tap)?,
+            recorder: super::audit::start(config, &profiles.profiles, &tap, &tally)?,
             profiles,
             tap,
+            tally,
             limits: limits.map_or_else(|| new_limits(config), Ok)?,
             telemetry: Arc::new(Telemetry::new()?),
             traces: super::start_traces(config)?,
@@ -218,6 +223,7 @@ impl<'a> Parts<'a> {
             limits,
             profiles,
             tap,
+            tally,
             recorder,
             telemetry,
             traces,
@@ -274,13 +280,12 @@ impl<'a> Parts<'a> {
         let (caches, guarded) = (Arc::clone(&snapshot), guards::clusters(&snapshot));
         let routes = admin::cache::routes(Arc::new(move || {
             let snapshot = caches.load();
-            admin::cache::Status {
-                items: cache::status(&snapshot),
-                authorization: cache::authorization(&snapshot),
-                observing: cache::observing(&snapshot),
-            }
+            cache::admin_status(&snapshot)
         }));
+        let (report, report_routes) =
+            SavedReport::serve(config, tally, &snapshot, &recorder, &stop_rest);
         let routes = routes
+            .merge(report_routes)
             .merge(admin::explain::routes(Arc::clone(&snapshot)))
             .merge(admin::rules::routes(Arc::clone(&snapshot)))
             .merge(admin::metastore::routes(store.clone()));
@@ -336,6 +341,7 @@ impl<'a> Parts<'a> {
             serves_api: false,
             recorder,
             profiles,
+            report,
             telemetry,
             traces,
             asked_to_end,

@@ -7,6 +7,7 @@ use sluice_cache::{AuthorizationStatus, FeedStatus, ObservingStatus};
 
 use super::ConnectionArgs;
 use super::output::{OutputFormat, structured, table};
+use crate::admin::cache::ResourceReads;
 
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct CacheArgs {
@@ -34,7 +35,10 @@ pub(super) async fn run(args: CacheArgs) -> Result<(), Box<dyn std::error::Error
             let feeds = response.get("items").cloned().unwrap_or_default();
             let clusters = response.get("authorization").cloned().unwrap_or_default();
             let clusters: Option<Vec<AuthorizationStatus>> = serde_json::from_value(clusters)?;
-            let mut text = render(&serde_json::from_value::<Vec<FeedStatus>>(feeds)?);
+            let reads = response.get("reads").cloned().unwrap_or_default();
+            let reads: Option<Vec<ResourceReads>> = serde_json::from_value(reads)?;
+            let feeds: Vec<FeedStatus> = serde_json::from_value(feeds)?;
+            let mut text = render(&feeds, &reads.unwrap_or_default());
             text.extend(clusters.iter().flatten().map(authorization_line));
             let observing = response.get("observing").cloned().unwrap_or_default();
             let observing: Option<Vec<ObservingStatus>> = serde_json::from_value(observing)?;
@@ -45,7 +49,7 @@ pub(super) async fn run(args: CacheArgs) -> Result<(), Box<dyn std::error::Error
     Ok(std::io::stdout().write_all(text.as_bytes())?)
 }
 
-fn render(feeds: &[FeedStatus]) -> String {
+fn render(feeds: &[FeedStatus], reads: &[ResourceReads]) -> String {
     if feeds.is_empty() {
         return "nothing is cached yet; a resource in a CachePolicy is loaded at its first read\n"
             .to_owned();
@@ -54,7 +58,7 @@ fn render(feeds: &[FeedStatus]) -> String {
         "CLUSTER", "RESOURCE", "VERSION", "ENCODING", "STATE", "OBJECTS", "MEMORY", "LAG",
         "WATCHERS", "HIT RATE",
     ];
-    let rows: Vec<_> = feeds.iter().map(cells).collect();
+    let rows: Vec<_> = feeds.iter().map(|it| cells(it, reads)).collect();
     let errors = feeds.iter().filter_map(|feed| {
         let error = feed.error.as_ref()?.replace(char::is_control, " ");
         Some(format!(
@@ -82,8 +86,18 @@ fn observing_line(status: &ObservingStatus) -> String {
     )
 }
 
-fn cells(feed: &FeedStatus) -> [String; 10] {
-    let percent = (feed.hits * 100).checked_div(feed.hits + feed.misses);
+fn cells(feed: &FeedStatus, reads: &[ResourceReads]) -> [String; 10] {
+    // A policy may name a resource without its group.
+    let plural = feed.resource.split('.').next().unwrap_or_default();
+    let is_own = |it: &&ResourceReads| {
+        it.cluster == feed.cluster && (it.resource == feed.resource || it.resource == plural)
+    };
+    // An earlier release reports only the reads of each feed.
+    let (hits, total) = (reads.iter().find(is_own))
+        .map_or((feed.hits, feed.hits + feed.misses), |it| {
+            (it.hits, it.total)
+        });
+    let percent = (hits * 100).checked_div(total);
     [
         feed.cluster.clone(),
         feed.resource.clone(),

@@ -18,6 +18,7 @@ mod output;
 mod overload;
 mod profile;
 mod progress;
+mod report;
 mod run;
 mod schema;
 mod tap;
@@ -71,6 +72,8 @@ enum Command {
     Guard(guard::GuardArgs),
     /// Find, compare, restore and purge deleted objects in the recycle bin
     Bin(bin::BinArgs),
+    /// Show what a running gateway took off the apiservers, stopped and cost in a period
+    Report(report::ReportArgs),
     /// Open the dashboard of a running gateway in a browser
     Dashboard(dashboard::DashboardArgs),
     /// Print the requests of a running gateway as they happen
@@ -110,6 +113,7 @@ pub fn main() -> ExitCode {
         Command::Overload(args) => call_admin(overload::run(args)),
         Command::Guard(args) => guard::run(args),
         Command::Bin(args) => call_admin(bin::run(args)),
+        Command::Report(args) => call_admin(report::run(args)),
         Command::Dashboard(args) => call_admin(dashboard::run(args)),
         Command::Tap(args) => call_admin(tap::run(args)),
         Command::Explain(args) => call_admin(explain::run(args)),

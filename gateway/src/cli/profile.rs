@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use serde_json::{from_value, json};
 use sluice_observe::profile::{ClientDetail, Phase, Profiles, Settings, SourceCounts};
+use sluice_observe::report::LogEstimate;
 
 use super::admin_client::with_query;
 use super::fleet::{self, Fleet};
@@ -107,6 +108,7 @@ pub(super) fn close(profiles: &Profiles, last_second: Option<u64>) -> Duration {
 
 fn report(args: &ProfileArgs) -> Result<String, String> {
     let (profiles, mut sources) = (for_log(1), SourceCounts::default());
+    let mut estimate = LogEstimate::default();
     let log = audit_files::read(&args.audit, &mut |entry| {
         let sample = if args.impersonated {
             entry.as_impersonated()
@@ -114,6 +116,7 @@ fn report(args: &ProfileArgs) -> Result<String, String> {
             entry.sample
         };
         profiles.record(&sample);
+        estimate.record(&sample);
         let is_shown = args.client.as_deref().is_none_or(|it| it == sample.client);
         if let Some(address) = sample
             .source
@@ -137,8 +140,10 @@ fn report(args: &ProfileArgs) -> Result<String, String> {
         return Ok(text.unwrap_or_else(|| render::client(&client, args.limit()) + &sources));
     }
     let (clients, traffic) = (profiles.clients(end, args.limit()), profiles.traffic(end));
+    let offload = estimate.finish(end);
     let report = json!({
         "log": log,
+        "offload": offload,
         "total": clients.total,
         "evicted": clients.evicted,
         "items": clients.items,
@@ -147,6 +152,9 @@ fn report(args: &ProfileArgs) -> Result<String, String> {
         "history": traffic.history,
         "forecast": traffic.forecast,
     });
-    Ok(structured(args.output, &report)
-        .unwrap_or_else(|| render::report(&log, &clients, &traffic, &sources)))
+    Ok(structured(args.output, &report).unwrap_or_else(|| {
+        let seconds = end.as_secs().saturating_sub(log.from.unwrap_or(0));
+        let offload = super::report::render::log(&offload, seconds);
+        render::report(&log, &offload, &clients, &traffic, &sources)
+    }))
 }

@@ -67,6 +67,7 @@ impl Backend for Forward {
             extensions.insert(AuthenticateUpstream::default());
         }
         let (info, subset) = (exchange.info.get(), exchange.admission.subset());
+        exchange.trace.record_forwarding(exchange.is_probe);
         let served = exchange.trace.served_by();
         let response = forward_to(cluster, &context, info, subset, request, served).await?;
         if response.status() == StatusCode::UNAUTHORIZED

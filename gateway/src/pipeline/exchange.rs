@@ -154,6 +154,7 @@ impl Exchange {
             .headers_mut()
             .entry(AUDIT_ID)
             .or_insert_with(|| self.audit_id());
+        self.trace.set_accept(self.accept.as_ref());
         let response = without_body_if(self.is_head, response);
         let response = self.admission.meter(response, self.trace.is_cache_hit());
         let response = self.admission.release_after_initial_events(response);

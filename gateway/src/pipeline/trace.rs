@@ -292,6 +292,7 @@ impl Trace {
         let facts = &mut self.event_mut().facts;
         facts.rule = admission.rule().map(Arc::clone);
         facts.would_refuse = admission.would_refuse().map(Arc::clone).collect();
+        self.details.would_limit = !facts.would_refuse.is_empty();
     }
 
     /// Records the guards that would have denied the request, and one that an override bypassed.
@@ -315,6 +316,22 @@ impl Trace {
     /// Counts the request for memory load shedding until it ends.
     pub(super) fn set_newcomer(&mut self, newcomer: Option<Newcomer>) {
         self.newcomer = newcomer;
+    }
+
+    /// Records that the forwarder gets the request now, or a guard's dry run of it.
+    pub(super) fn record_forwarding(&mut self, is_dry_run: bool) {
+        if is_dry_run {
+            self.details.dry_runs += 1;
+        } else {
+            let elapsed = clock::now().saturating_duration_since(self.started);
+            self.details.before_forwarding = Some(elapsed);
+        }
+    }
+
+    pub(super) fn set_accept(&mut self, accept: Option<&HeaderValue>) {
+        // This is how kubectl and client-go write it.
+        let rest = accept.and_then(|it| it.as_bytes().strip_prefix(b"application/json;as=Table"));
+        self.details.wants_table = rest.is_some();
     }
 
     /// Where the forwarder stores the endpoint of its last attempt.

@@ -8,6 +8,7 @@ import { Card, Heading, alarming, badge, bar, clientLink, empty, loaded, notice,
 import { count, duration, percent, sum } from '../format.js';
 import { latchNotice } from '../guard-controls.js';
 import { table } from '../table.js';
+import { ReportCard } from './report.js';
 
 /** @import { Polled } from '../api.js' */
 /** @import { Breaker, Endpoint, Overload, Point, Routes } from '../types.js' */
@@ -38,6 +39,7 @@ export function Overview({ breakers }) {
         <${Card} title="Requests per second" note="up to 5 minutes">${requestChart(data.recent.points)}<//>
         <${Card} title="Latency" note="without watches">${latencyChart(sinceFirstRequest(data.recent.points))}<//>
       </div>`)}
+    <${ReportCard} />
     <${Apiservers} breakers=${breakers.data?.items} />
     <div class="columns">
       <${Card} title="Overload protection">

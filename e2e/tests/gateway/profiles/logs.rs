@@ -189,6 +189,33 @@ fn a_flood_raises_no_limit_and_its_sources_are_named() {
 }
 
 #[test]
+fn a_log_shows_what_the_cache_would_have_served() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = [
+        ("agent", ("list", "/api/v1/pods?resourceVersion=0"), 6),
+        ("jane", ("list", "/apis/apps/v1/deployments"), 3),
+        ("jane", ("get", "/api/v1/nodes/a"), 1),
+        ("jane", ("create", "/api/v1/nodes"), 5),
+    ];
+    let log = log.map(|(user, request, rate)| requests(user, request, MINUTE, 0..1, rate));
+    let log = write(dir.path(), "audit.log", &log.concat());
+    let text = sluice(&["profile", "--audit", &log]);
+    for line in [
+        "reads: 6 of 10 (60%)",
+        "3 of 10 (30%) are consistent lists",
+        "deployments.apps (3)",
+    ] {
+        assert!(text.contains(line), "{line} is not in {text}");
+    }
+    let offload = &sluice_json(&["profile", "--audit", &log])["offload"];
+    assert_eq!(
+        offload["reads"],
+        json!({"total": 10, "served": 0, "wouldServe": 6})
+    );
+    assert_eq!(offload["clients"][0]["name"], "agent");
+}
+
+#[test]
 #[ignore = "needs jq, zip, unzip, xz, bzip2 and zstd"]
 fn the_conversion_that_an_error_names_works() {
     let log = requests("jane", LIST, MINUTE, 0..3, 1);

@@ -113,6 +113,10 @@ pub(crate) struct Batch {
 }
 
 impl Batch {
+    pub(crate) fn objects(&self) -> u64 {
+        self.parts.values().map(|it| it.objects).sum()
+    }
+
     pub(crate) fn summary(&self) -> Summary {
         let (mut all, mut objects) = (Summary::default(), 0);
         let mut parts = Vec::from_iter(self.parts.values());

@@ -268,6 +268,7 @@ impl View {
             endpoint
                 .address
                 .request(call.method.clone(), call.path.clone(), headers, body);
+        super::own_requests::count();
         let response = lease
             .send(request)
             .await

@@ -102,6 +102,7 @@ impl Direct {
         };
         let address = &self.endpoint.address;
         let request = address.request(parts.method, path, headers, body);
+        super::own_requests::count();
         Ok(self.sender.send(request).await?.map(Body::boxed))
     }
 }

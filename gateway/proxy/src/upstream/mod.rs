@@ -14,6 +14,7 @@ mod discover;
 mod endpoint;
 mod health;
 mod own;
+mod own_requests;
 mod pool;
 mod retry_budget;
 mod spec;
@@ -31,6 +32,7 @@ pub use endpoint::{EndpointView, GateView};
 pub use health::failure::ProbeFailure;
 pub use health::peer::{APISERVERS_ONLY, Access};
 pub use health::probe::ProbeState;
+pub use own_requests::own_requests;
 pub use pool::connect::ConnectError;
 pub use spec::{
     BreakerSpec, ClusterSpec, CredentialsSpec, DiscoverySpec, EjectionSpec, EndpointSpec,

@@ -42,6 +42,7 @@ fn compared(route: &str) -> &'static [Compared] {
         "flows" => &[("rule", "items", &["cluster", "rule"])],
         "guards" => &[("shared guard state of", "shared", &[])],
         "overload" => &[("overload policy of", "items", &["cluster"])],
+        "report" => &[("feature", "features", &["cluster", "feature", "mode"])],
         _ => &[],
     }
 }

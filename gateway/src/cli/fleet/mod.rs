@@ -7,6 +7,7 @@ mod change;
 mod differences;
 mod merge;
 mod replica;
+mod report;
 mod routes;
 mod service;
 mod tap;

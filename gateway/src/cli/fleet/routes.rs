@@ -169,6 +169,12 @@ const FEEDS: Rows = rows(
     Order::AsReported,
 );
 
+const CACHE_READS: Rows = rows(
+    "cluster resource",
+    &[("hits total", Sum)],
+    Order::AsReported,
+);
+
 const AUTHORIZATION: Rows = rows(
     "cluster",
     &[
@@ -219,6 +225,7 @@ fn rule(route: &str) -> Option<Rule> {
             ("items", Rule::Rows(&FEEDS)),
             ("authorization", Rule::Rows(&AUTHORIZATION)),
             ("observing", Rule::Rows(&OBSERVING)),
+            ("reads", Rule::Rows(&CACHE_READS)),
         ]),
         "client" => Object(CLIENT),
         "clients" => Object(CLIENTS),
@@ -228,6 +235,7 @@ fn rule(route: &str) -> Option<Rule> {
         "flows" => Object(&[("items", Rule::Rows(&FLOWS))]),
         "guards" => Object(GUARDS),
         "overload" => Object(&[("items", Rule::Rows(&OVERLOAD))]),
+        "report" => Custom(super::report::merge),
         "traffic" => Object(TRAFFIC),
         _ => return None,
     })

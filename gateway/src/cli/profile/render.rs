@@ -179,6 +179,7 @@ fn more(total: u64, shown: usize) -> String {
 
 pub(super) fn report(
     log: &LogSummary,
+    offload: &str,
     clients: &ClientList,
     traffic: &Traffic,
     sources: &str,
@@ -223,7 +224,7 @@ pub(super) fn report(
     }));
     notes.extend([String::new(), traffic.forecast.summary.clone()]);
     format!(
-        "{}, by {}\n\n{}{}{sources}{}",
+        "{}, by {}\n{offload}\n{}{}{sources}{}",
         describe(log),
         plural(clients.total, "client"),
         table(columns, &rows),

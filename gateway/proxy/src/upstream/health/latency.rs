@@ -71,6 +71,7 @@ async fn measure(endpoint: &Endpoint, view: &View) -> Option<Duration> {
     let request = endpoint
         .address
         .request(Method::GET, path, headers, SendBody::Empty);
+    crate::upstream::own_requests::count();
     let sent = clock::now();
     let body = Body::boxed(sender.send(request).await.ok()?.into_body());
     body.collect_up_to(RESPONSE_BYTES_MAX).await.ok()?;

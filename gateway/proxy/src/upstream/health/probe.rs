@@ -375,6 +375,7 @@ async fn request(
     let request = endpoint
         .address
         .request(Method::GET, path, headers, SendBody::Empty);
+    crate::upstream::own_requests::count();
     let response = sender
         .send(request)
         .await

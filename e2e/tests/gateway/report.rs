@@ -1,0 +1,341 @@
+//! `sluice report` against known traffic to a real apiserver: on two replicas, across a restart and
+//! an in-place upgrade.
+#![expect(
+    clippy::unwrap_used,
+    clippy::indexing_slicing,
+    reason = "tests fail loudly"
+)]
+
+use std::fs;
+use std::process::Output;
+use std::time::Duration;
+
+use http_body_util::Full;
+use serde_json::{Value, json};
+use sluice_e2e::client::{Answer, Client};
+use sluice_e2e::etcd::Etcd;
+use sluice_e2e::parts::Parts;
+use sluice_e2e::pki::Leaf;
+use sluice_e2e::ports;
+use sluice_e2e::process::eventually;
+use sluice_e2e::sluice::{Gateway, run};
+use sluice_e2e::stack::{Stack, StackOptions, Store};
+
+const LIMIT: Duration = Duration::from_secs(60);
+const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+const CACHED: &str = "/api/v1/configmaps?resourceVersion=0";
+const UNCACHED: &str = "/apis/rbac.authorization.k8s.io/v1/clusterroles?resourceVersion=0";
+const JSON: &str = "application/json";
+const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io,application/json";
+
+const RULES: &str = "\
+apiVersion: sluice.io/v1alpha1
+kind: CachePolicy
+metadata: { name: default }
+spec: { cluster: main, resources: [configmaps] }
+---
+apiVersion: sluice.io/v1alpha1
+kind: RateRules
+metadata: { name: limits }
+spec:
+  cluster: main
+  rules:
+  - { name: trial, mode: observe, match: { resources: [clusterroles] }, rate: { perSecond: 0.002, burst: 1 } }
+  - { name: secrets, match: { resources: [secrets] }, rate: { perSecond: 0.002, burst: 1 } }
+---
+apiVersion: sluice.io/v1alpha1
+kind: Guards
+metadata: { name: default }
+spec:
+  cluster: main
+  guards: [{ name: maps, deletionLimit: { resources: [configmaps], max: 1, per: 1h } }]
+---
+apiVersion: sluice.io/v1alpha1
+kind: RecycleBin
+metadata: { name: default }
+spec: { cluster: main }
+";
+
+/// What the clients saw.
+#[derive(Default)]
+struct Seen {
+    reads: usize,
+    served: usize,
+    bytes: usize,
+    served_bytes: usize,
+}
+
+impl Seen {
+    async fn read(&mut self, client: &Client, path: &str, accept: &str) -> Answer {
+        let request = client.request("GET", path).header("accept", accept);
+        let connection = client.http2().await.unwrap();
+        let response = connection.exchange(request.body(Full::default()).unwrap());
+        let response = response.await.unwrap();
+        if response.status != 429 {
+            assert_eq!(response.status, 200, "{path}");
+            let (served, bytes) = (usize::from(is_cached(&response)), response.body.len());
+            self.reads += 1;
+            self.bytes += bytes;
+            self.served += served;
+            self.served_bytes += served * bytes;
+        }
+        response
+    }
+
+    /// Reads until the cache has served once.
+    async fn warm(&mut self, client: &Client) {
+        for _ in 0..600 {
+            if is_cached(&self.read(client, CACHED, JSON).await) {
+                return;
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        panic!("the cache serves nothing");
+    }
+}
+
+fn is_cached(response: &Answer) -> bool {
+    let origin = response.headers.get("x-sluice-origin");
+    origin.is_some_and(|it| it == "cache")
+}
+
+/// The stack's gateway is the first replica.
+struct Replicas {
+    stack: Stack,
+    second: Gateway,
+    second_front: u16,
+}
+
+impl Replicas {
+    async fn start(mut stack: Stack) -> Self {
+        let dir = stack.dir.clone();
+        let config = fs::read_to_string(dir.join("sluice.yaml")).unwrap();
+        fs::write(dir.join("sluice.yaml"), format!("{config}stateDir: a\n")).unwrap();
+        let (front, admin) = (ports::free(), ports::free());
+        let port = stack.gateway.admin.address().rsplit(':').next().unwrap();
+        let config = config
+            .replace(&format!(":{}\n", stack.front), &format!(":{front}\n"))
+            .replace(&format!(":{port}\n"), &format!(":{admin}\n"))
+            .replace("audit.log", "b.log")
+            .replace("upgrade.sock", "b.sock");
+        fs::write(dir.join("b.yaml"), config + "stateDir: b\n").unwrap();
+        fs::create_dir(dir.join("b")).unwrap();
+        let operator = Leaf {
+            cert: dir.join("operator.crt"),
+            key: dir.join("operator.key"),
+            public_key: dir.join("operator.pub"),
+        };
+        let admin = Client::new(admin, &stack.front_ca, Some(&operator));
+        let mut second = Gateway::new(&dir.join("b"), &dir.join("b.yaml"), admin);
+        stack.start().await;
+        second.start();
+        second.ready().await;
+        Replicas {
+            stack,
+            second,
+            second_front: front,
+        }
+    }
+
+    /// One user at each replica.
+    fn user(&self, name: &str) -> [Client; 2] {
+        let leaf = (self.stack.pki.authority).issue(name, &["system:masters"], &[]);
+        let fronts = [self.stack.front, self.second_front];
+        fronts.map(|port| Client::new(port, &self.stack.front_ca, Some(&leaf)))
+    }
+
+    fn run(&self, line: &str) -> Output {
+        let dir = self.stack.dir.display();
+        let [a, b] = [&self.stack.gateway, &self.second].map(|it| it.admin.address());
+        let flags = [
+            format!("--server=https://{a},https://{b}"),
+            format!("--certificate-authority={}", self.stack.front_ca.display()),
+            format!("--client-certificate={dir}/operator.crt"),
+            format!("--client-key={dir}/operator.key"),
+        ];
+        run(&Vec::from_iter(
+            line.split(' ').chain(flags.iter().map(String::as_str)),
+        ))
+    }
+
+    fn text(&self, line: &str) -> String {
+        let output = self.run(line);
+        assert!(output.status.success(), "{output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    /// The report, once it has exactly these reads and so many open watches, all at the cache.
+    async fn report_of(&self, seen: &Seen, watches: u64) -> Value {
+        let share = |total, served| json!({"total": total, "served": served, "wouldServe": 0});
+        let expected = json!([
+            share(seen.reads, seen.served),
+            share(seen.bytes, seen.served_bytes),
+            {"total": watches, "served": watches, "wouldServe": 0},
+        ]);
+        eventually(&format!("the counts {expected}"), LIMIT, || async {
+            let report: Value = self.text("report -o json").parse().unwrap();
+            let it = &report["offload"];
+            let found = json!([it["reads"], it["bytes"], it["openWatches"]]);
+            (found == expected)
+                .then_some(report)
+                .ok_or(found.to_string())
+        })
+        .await
+    }
+}
+
+fn ranked(list: &Value) -> Vec<(&str, u64)> {
+    let items = list.as_array().unwrap().iter();
+    let pairs = items.map(|it| (it["name"].as_str().unwrap(), it["count"].as_u64().unwrap()));
+    pairs.collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_report_counts_known_traffic_across_replicas_and_restarts() {
+    let parts = Parts::require(&["kube-apiserver", "etcd"]);
+    let dir = tempfile::tempdir().unwrap();
+    let etcd = Etcd::start_with(&parts, dir.path(), &["--unsafe-no-fsync"]).await;
+    let options = StackOptions {
+        store: Store::Etcd(etcd.url.clone()),
+        apiservers: 1,
+        rules: Some(RULES),
+        ..StackOptions::default()
+    };
+    let mut it = Replicas::start(Stack::new(&parts, dir.path(), &options)).await;
+    let mut seen = Seen::default();
+    send_traffic(&it, &mut seen).await;
+    let before = it.report_of(&seen, 0).await;
+    check_counts(&it, &seen, &before);
+
+    it.stack.stop_gateway(LIMIT);
+    it.stack.gateway.start();
+    it.stack.gateway.ready().await;
+    it.second.hand_over(LIMIT).await;
+    let after = it.report_of(&seen, 0).await;
+    assert_eq!(after["protection"], before["protection"]);
+    assert_eq!(after["from"], before["from"]);
+    let own = |report: &Value| report["cost"]["ownRequests"].as_u64().unwrap();
+    assert!(own(&after) > own(&before));
+
+    let jane = it.user("jane");
+    for client in &jane {
+        seen.warm(client).await;
+    }
+    it.report_of(&seen, 0).await;
+    check_watch(&it, &mut seen, &jane[1]).await;
+    check_errors(&it);
+}
+
+async fn send_traffic(it: &Replicas, seen: &mut Seen) {
+    let (jane, joe) = (it.user("jane"), it.user("joe"));
+    let direct = &it.stack.apiservers[0].direct;
+    for name in ["a", "b"] {
+        let body = json!({"metadata": {"name": name}}).to_string();
+        eventually("the default namespace", LIMIT, || async {
+            let status = direct
+                .once("POST", MAPS, body.clone())
+                .await
+                .unwrap()
+                .status;
+            (status == 201).then_some(()).ok_or(status.to_string())
+        })
+        .await;
+    }
+    for (name, status) in [("a", 200), ("b", 403)] {
+        let deleted = jane[0].once("DELETE", &format!("{MAPS}/{name}"), "").await;
+        assert_eq!(deleted.unwrap().status, status);
+    }
+    for (jane, joe) in jane.iter().zip(&joe) {
+        seen.warm(jane).await;
+        for _ in 0..15 {
+            seen.read(jane, CACHED, TABLE).await;
+        }
+        for _ in 0..4 {
+            seen.read(jane, UNCACHED, JSON).await;
+        }
+        for status in [200, 429, 429] {
+            assert_eq!(
+                seen.read(joe, "/api/v1/secrets", TABLE).await.status,
+                status
+            );
+        }
+        // Events are counted in order, so the rejections are once this read is.
+        seen.read(jane, "/version", JSON).await;
+    }
+}
+
+fn check_counts(it: &Replicas, seen: &Seen, report: &Value) {
+    let (offload, protection) = (&report["offload"], &report["protection"]);
+    let roles = "clusterroles.rbac.authorization.k8s.io";
+    assert_eq!(ranked(&offload["resources"]), [(roles, 8)]);
+    assert_eq!(ranked(&offload["clients"]), [("jane", 8)]);
+    assert!(
+        ranked(&offload["forwarded"]).contains(&("format", 32)),
+        "{offload}"
+    );
+    for (field, count) in [
+        ("limited", 4),
+        ("wouldLimit", 6),
+        ("shed", 0),
+        ("denied", 1),
+        ("binBatches", 1),
+        ("binObjects", 1),
+    ] {
+        assert_eq!(protection[field], count, "{field} in {protection}");
+    }
+    assert_eq!(ranked(&protection["clients"]), [("joe", 4)]);
+    for field in [
+        "cpuSeconds",
+        "peakMemoryBytes",
+        "ownRequests",
+        "addedLatencySeconds/0",
+    ] {
+        let value = report["cost"].pointer(&format!("/{field}"));
+        assert!(value.unwrap().as_f64().unwrap() > 0.0, "{field}");
+    }
+    assert_eq!(report["warnings"], json!([]));
+
+    let text = it.text("report --since 7d");
+    println!("{text}");
+    let reads = format!("reads: 2 of {} ({}%)", seen.reads, 200 / seen.reads);
+    for part in [
+        &reads,
+        "on 2 of 2 replicas",
+        "Would have limited",
+        "joe (4)",
+    ] {
+        assert!(text.contains(part), "{part} is not in {text}");
+    }
+    // All reads but those of other resources.
+    let rate = format!("  {}%\n", 200 / (seen.reads - 12));
+    let status = it.text("cache status");
+    assert!(status.contains(&rate), "{rate} is not in {status}");
+}
+
+async fn check_watch(it: &Replicas, seen: &mut Seen, client: &Client) {
+    let request = client.request("GET", &format!("{CACHED}&watch=1"));
+    let connection = client.http2().await.unwrap();
+    let watch = connection.open(request.body(Full::default()).unwrap());
+    let watch = watch.await.unwrap();
+    seen.reads += 1;
+    seen.served += usize::from(watch.headers().contains_key("x-sluice-origin"));
+    it.report_of(seen, 1).await;
+}
+
+fn check_errors(it: &Replicas) {
+    let stderr = |output: Output| String::from_utf8(output.stderr).unwrap();
+    let invalid = it.run("report --since 90d");
+    assert_eq!(invalid.status.code(), Some(2));
+    assert!(stderr(invalid).contains("at most 31 days"));
+    let files = fs::read_dir(it.stack.dir.join("b/report")).unwrap();
+    let mut files = files.map(|file| file.unwrap().path());
+    let file = files.find(|it| it.extension().is_some_and(|it| it == "json"));
+    let newer = file.unwrap().display().to_string().replace(".v1.", ".v2.");
+    fs::write(newer, "").unwrap();
+    let warning = stderr(it.run("report"));
+    let replica = format!("warning: replica {}: ", it.second.admin.address());
+    assert!(
+        warning.contains(&replica) && warning.contains("format version 2"),
+        "{warning}"
+    );
+}

@@ -1,0 +1,71 @@
+//! `GET /admin/v1/report`: what the gateway did in a period.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::State;
+use axum::http::{HeaderMap, Uri};
+use axum::response::Response;
+use axum::routing::get;
+use jiff::{Span, SpanRelativeTo};
+use sluice_core::status::{Refusal, Stage};
+use sluice_observe::report::{KEPT_DAYS, Report};
+
+use super::answer::{bad_request, json, refusal};
+use super::{AdminHandles, query};
+
+const DAY: Duration = Duration::from_secs(24 * 3600);
+
+/// Makes the report of a period. It blocks.
+pub(crate) type Reporter = Arc<dyn Fn(Duration) -> Report + Send + Sync>;
+
+pub(crate) fn routes(reporter: Reporter) -> Router<AdminHandles> {
+    Router::new()
+        .route("/admin/v1/report", get(handle))
+        .with_state(reporter)
+}
+
+async fn handle(State(reporter): State<Reporter>, uri: Uri, headers: HeaderMap) -> Response {
+    match report(reporter, &uri).await {
+        Ok(report) => json(&report),
+        Err(error) => refusal(error, &headers),
+    }
+}
+
+async fn report(reporter: Reporter, uri: &Uri) -> Result<Report, Refusal> {
+    let mut period = DAY;
+    for (key, value) in query::pairs(uri)? {
+        if key != "since" {
+            return Err(query::unknown(&key));
+        }
+        period = parse_period(&value).map_err(|it| bad_request(format!("since: {it}")))?;
+    }
+    let made = tokio::task::spawn_blocking(move || reporter(period)).await;
+    made.map_err(|_| Refusal::unavailable(Stage::Admin, "the process is stopping"))
+}
+
+/// Reads a period such as `24h` or `7d`.
+pub(crate) fn parse_period(text: &str) -> Result<Duration, String> {
+    let span = text.parse::<Span>();
+    let period = span.and_then(|it| it.to_duration(SpanRelativeTo::days_are_24_hours()));
+    let period = period.ok().and_then(|it| Duration::try_from(it).ok());
+    let is_kept = |it: &Duration| !it.is_zero() && it.as_secs() <= KEPT_DAYS * DAY.as_secs();
+    period.filter(is_kept).ok_or_else(|| {
+        format!("{text:?} is not a period of at most {KEPT_DAYS} days; write 1h, 24h or 7d")
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_period_is_positive_and_at_most_a_month() {
+        assert_eq!(parse_period("24h"), Ok(DAY));
+        assert_eq!(parse_period("31d"), Ok(31 * DAY));
+        for text in ["", "soon", "7", "0s", "-1h", "32d", "1mo"] {
+            assert!(parse_period(text).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! Connects the report to the process: the totals of its parts, their modes, and `stateDir`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use axum::Router;
+use sluice_config::GatewayConfig;
+use sluice_core::mode::Mode;
+use sluice_core::runtime::clock;
+use sluice_observe::audit::Recorder;
+use sluice_observe::report::{
+    Archive, Counter, Feature, FeatureMode, Next, Readings, Report, Tally,
+};
+use tokio::task::spawn_blocking;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use crate::admin::{self, AdminHandles};
+use crate::snapshot::{RoutingSnapshot, Target};
+
+const DIRECTORY: &str = "report";
+
+const SAMPLE_EVERY: Duration = Duration::from_secs(10);
+
+/// A crash loses the counts of at most a minute.
+const SAMPLES_PER_SAVE: u32 = 6;
+
+/// Another process holds the files for milliseconds. One that is frozen must not delay a shutdown.
+const SAVE_ATTEMPTS: u32 = 40;
+const SAVE_RETRY: Duration = Duration::from_millis(50);
+
+/// The counts of a process. `None` without an admin API, where nobody could read them.
+#[derive(Clone)]
+pub(super) struct SavedReport(Option<Arc<Archive>>);
+
+pub(super) fn tally() -> Tally {
+    Tally::new(process_readings(), clock::wall())
+}
+
+impl SavedReport {
+    /// Starts sampling and saving, and returns the admin route too.
+    pub(super) fn serve(
+        config: &GatewayConfig,
+        tally: Tally,
+        snapshot: &Arc<ArcSwap<RoutingSnapshot>>,
+        recorder: &Recorder,
+        stop: &CancellationToken,
+    ) -> (Self, Router<AdminHandles>) {
+        if config.admin.is_none() {
+            return (SavedReport(None), Router::new());
+        }
+        let directory = config.state_dir.as_ref();
+        let directory = directory.map(|it| it.as_path().join(DIRECTORY));
+        let (active, recorder) = (Arc::clone(snapshot), recorder.clone());
+        let read = move || (readings(&active.load(), &recorder), clock::wall());
+        let archive = Arc::new(Archive::new(tally, directory, read));
+        let saved = SavedReport(Some(Arc::clone(&archive)));
+        let running = saved.clone().run(Arc::clone(&archive));
+        tokio::spawn(stop.child_token().run_until_cancelled_owned(running));
+        let active = Arc::clone(snapshot);
+        let reporter = move |period| complete(archive.report(period), &active.load());
+        (saved, admin::report::routes(Arc::new(reporter)))
+    }
+
+    async fn run(self, archive: Arc<Archive>) {
+        loop {
+            for _ in 0..SAMPLES_PER_SAVE {
+                let archive = Arc::clone(&archive);
+                // It fails only when the runtime is shutting down.
+                let _ = spawn_blocking(move || archive.sample()).await;
+                sleep(SAMPLE_EVERY).await;
+            }
+            self.save().await;
+        }
+    }
+
+    pub(super) async fn save(&self) {
+        let Some(archive) = &self.0 else { return };
+        for _ in 0..SAVE_ATTEMPTS {
+            let archive = Arc::clone(archive);
+            if spawn_blocking(move || archive.save()).await.unwrap_or(true) {
+                return;
+            }
+            sleep(SAVE_RETRY).await;
+        }
+        tracing::warn!("cannot save the report's counts: another process has locked their files");
+    }
+}
+
+fn process_readings() -> Readings {
+    let mut readings = Readings::of_process();
+    let own_requests = sluice_proxy::upstream::own_requests();
+    readings.add(Counter::OwnRequests, "", own_requests);
+    readings
+}
+
+fn readings(snapshot: &RoutingSnapshot, recorder: &Recorder) -> Readings {
+    let mut readings = process_readings();
+    readings.add(Counter::LostEvents, "", recorder.dropped());
+    for (cluster, cache) in snapshot.caches() {
+        let it = cache.comparisons();
+        readings.add(Counter::Comparisons, cluster, it.results + it.decisions);
+        let differences = it.result_differences + it.decision_differences;
+        readings.add(Counter::Differences, cluster, differences);
+        readings.add_cached_watches(cache.status().iter().map(|it| it.watchers).sum());
+    }
+    // Their own totals include the decisions of the webhook, which has no request events.
+    for (cluster, guards) in snapshot.all_guards() {
+        for guard in guards.table().status() {
+            let name = format!("{cluster}/{}", guard.name);
+            readings.add(Counter::Denied, &name, guard.denied);
+            readings.add(Counter::WouldDeny, &name, guard.would_deny);
+        }
+    }
+    readings
+}
+
+/// Adds what the active configuration shows.
+fn complete(mut report: Report, snapshot: &RoutingSnapshot) -> Report {
+    for bin in snapshot.bins().values() {
+        let (batches, objects) = sluice_bin::admin::count_since(bin, report.from);
+        report.protection.bin_batches += batches;
+        report.protection.bin_objects += objects;
+    }
+    for route in snapshot.routes() {
+        let Target::Upstream(_) = route.target else {
+            continue;
+        };
+        let name = &*route.name;
+        let guards = snapshot.guards(name).map(|it| it.table().status());
+        let guards = strictest(guards.iter().flatten().map(|it| it.mode.as_str()));
+        let modes = [
+            (Feature::Cache, snapshot.cache(name).map(|it| it.mode())),
+            (
+                Feature::Overload,
+                snapshot.overload(name).map(|it| it.settings().mode),
+            ),
+            (Feature::Guards, guards),
+            (
+                Feature::RateRules,
+                strictest(route.flows.flows().iter().map(|it| it.mode)),
+            ),
+            (
+                Feature::Bin,
+                snapshot.bins().get(name).map(|_| Mode::Enforce),
+            ),
+        ];
+        let modes = modes.map(|(it, mode)| FeatureMode::new(name, it, mode.unwrap_or(Mode::Off)));
+        report.features.extend(modes);
+    }
+    report.next = Next::of(&report);
+    report
+}
+
+fn strictest<'a>(modes: impl Iterator<Item = &'a str> + Clone) -> Option<Mode> {
+    let mut all = [Mode::Enforce, Mode::Observe].into_iter();
+    all.find(|mode| modes.clone().any(|it| it == mode.as_str()))
+}

@@ -1,0 +1,44 @@
+//! `sluice report`: what a running gateway did in a period, and what that cost.
+
+pub(super) mod render;
+
+use std::io::Write as _;
+
+use sluice_observe::report::Report;
+
+use super::admin_client::with_query;
+use super::audit_files::warn;
+use super::output::{OutputFormat, structured};
+use super::{ConnectionArgs, fleet};
+use crate::admin::report::parse_period;
+
+#[derive(Clone, Debug, clap::Args)]
+pub(super) struct ReportArgs {
+    /// The period, up to 31d. It starts on the hour.
+    #[arg(long, value_name = "PERIOD", default_value = "24h", value_parser = period)]
+    since: String,
+    /// Output format.
+    #[arg(short, long, value_enum, default_value_t)]
+    output: OutputFormat,
+    #[command(flatten)]
+    connection: ConnectionArgs,
+}
+
+fn period(text: &str) -> Result<String, String> {
+    parse_period(text).map(|_| text.to_owned())
+}
+
+pub(super) async fn run(args: ReportArgs) -> Result<(), Box<dyn std::error::Error>> {
+    let path = with_query("/admin/v1/report", [("since", args.since.as_str())]);
+    let response = args.connection.open_all()?.get(&path).await?;
+    let text = match structured(args.output, &response) {
+        Some(text) => text,
+        None => {
+            let replicas = fleet::coverage(&response);
+            let report: Report = serde_json::from_value(response)?;
+            report.warnings.iter().for_each(|it| warn(it));
+            render::report(&report, replicas.as_deref())
+        }
+    };
+    Ok(std::io::stdout().write_all(text.as_bytes())?)
+}
