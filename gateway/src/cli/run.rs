@@ -56,6 +56,12 @@ pub(super) fn run(args: RunArgs) -> ExitCode {
         admin_port,
         dashboard_port,
     } = args;
+    // `make run` puts its binary where `make build` does.
+    if option_env!("SLUICE_BUILD_UNOPTIMIZED").is_some() {
+        eprintln!(
+            "note: this build is not optimized; use `make build` for benchmarks and production"
+        );
+    }
     if let Some(config) = config {
         return super::ended(bootstrap::run(&config, upgrade, None));
     }
