@@ -4,6 +4,8 @@
 //! pages make.
 #![expect(clippy::unwrap_used, reason = "tests fail loudly")]
 
+mod roll_out;
+
 use std::collections::VecDeque;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -50,7 +52,7 @@ struct Reader {
 }
 
 impl Reader {
-    fn new(dir: &Path, parts: &Parts, port: u16) -> Self {
+    fn new(dir: &Path, parts: &Parts, port: u16, pages: &[&str]) -> Self {
         let bin = dir.join("bin");
         fs::create_dir(&bin).unwrap();
         std::os::unix::fs::symlink(sluice_e2e::sluice::binary(), bin.join("sluice")).unwrap();
@@ -61,10 +63,7 @@ impl Reader {
         );
         Reader {
             dir: dir.to_owned(),
-            blocks: ["getting-started.md", "incident.md"]
-                .into_iter()
-                .flat_map(blocks)
-                .collect(),
+            blocks: (pages.iter().copied()).flat_map(blocks).collect(),
             replacements: vec![
                 ("/etc/kubernetes", dir.display().to_string()),
                 (":8443", format!(":{port}")),
@@ -204,7 +203,7 @@ async fn getting_started_and_the_runbook_work_in_order() {
     let agent = pki.authority.issue(AGENT, &[], &[]);
     let agent = Client::new(port, &pki.authority.ca, Some(&agent));
 
-    let mut reader = Reader::new(dir, &parts, port);
+    let mut reader = Reader::new(dir, &parts, port, &["getting-started.md", "incident.md"]);
     let first_terminal = reader.next("sluice run");
     let _gateway = Process::start("gateway", dir, &mut reader.shell(&first_terminal));
     until_listed(&admin, 200, "PodList").await;

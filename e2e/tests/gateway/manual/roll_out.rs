@@ -1,0 +1,182 @@
+//! The commands of Roll out, in order, and what each stage promises.
+#![expect(clippy::indexing_slicing, reason = "tests fail loudly")]
+
+mod comparisons;
+mod traffic;
+
+use std::fs;
+use std::path::Path;
+
+use serde_json::{Value, json};
+use sluice_e2e::apiserver::{Apiserver, ClusterPki, Storage};
+use sluice_e2e::client::{Client, Http2};
+use sluice_e2e::parts::Parts;
+use sluice_e2e::ports;
+use sluice_e2e::process::{Process, eventually};
+use sluice_e2e::sluice::without_panic;
+use sluice_e2e::store::Store;
+
+use super::{AGENT, LIMIT, Reader, set_up_node, until_listed};
+use traffic::{CONFIG_MAPS, ORIGIN, Traffic};
+
+const AUDIT_POLICY: &str =
+    "apiVersion: audit.k8s.io/v1\nkind: Policy\nrules: [{level: Metadata}]\n";
+
+impl Reader {
+    fn json(&self, command: &str) -> Value {
+        serde_json::from_str(&self.output(&format!("{command} -o json"))).unwrap()
+    }
+
+    /// The sum of the gateway's series that contain all of `words`.
+    fn metric(&self, words: &[&str]) -> u64 {
+        let text = self.output("kubectl --kubeconfig site/admin.kubeconfig get --raw /metrics");
+        let series = text.lines().filter(|it| !it.starts_with('#'));
+        let series = series.filter(|line| words.iter().all(|it| line.contains(it)));
+        let value = |line: &str| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap();
+        series.map(value).sum()
+    }
+
+    async fn until_json(&self, command: &str, is_done: impl Fn(&Value) -> bool) {
+        let is_done = |text: &str| is_done(&serde_json::from_str(text).unwrap());
+        self.until(&format!("{command} -o json"), is_done).await;
+    }
+}
+
+/// The gateway closes a connection whose first request is late.
+async fn connect(client: &Client) -> Http2 {
+    let connection = client.http2().await.unwrap();
+    connection.send("GET", "/version", "").await.unwrap();
+    connection
+}
+
+async fn start_apiserver(parts: &Parts, dir: &Path, pki: &ClusterPki) -> (Store, Apiserver) {
+    let mut store = Store::new(dir, None);
+    store.start(&[]).await;
+    let storage = Storage {
+        url: store.url(),
+        tls: None,
+    };
+    fs::write(dir.join("audit.yaml"), AUDIT_POLICY).unwrap();
+    let flags = [
+        format!("--audit-policy-file={}/audit.yaml", dir.display()),
+        format!(
+            "--audit-log-path={}/kube-apiserver-audit.log",
+            dir.display()
+        ),
+    ];
+    let mut apiserver = Apiserver::new("apiserver", parts, dir, pki, &storage, &flags);
+    apiserver.replace_flag("--authorization-mode=Node,RBAC");
+    apiserver.start();
+    apiserver.ready().await;
+    set_up_node(dir, parts, pki, apiserver.port);
+    (store, apiserver)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn roll_out_works_in_order() {
+    let parts = Parts::require(&["kube-apiserver", "kubectl"]);
+    let home = tempfile::tempdir().unwrap();
+    let (dir, port) = (home.path(), ports::free());
+    let pki = ClusterPki::new(dir, &[]);
+    let (_store, apiserver) = start_apiserver(&parts, dir, &pki).await;
+    let client = |user: &str| {
+        let leaf = pki.authority.issue(user, &[], &[]);
+        Client::new(port, &pki.authority.ca, Some(&leaf))
+    };
+    let admin = Client::new(port, &pki.authority.ca, Some(&pki.admin));
+    let mut reader = Reader::new(dir, &parts, port, &["roll-out.md"]);
+
+    reader.run("sluice profile", &["system:apiserver"]);
+
+    let first_terminal = comparisons::with_faults(&reader.next("init --observe"));
+    // This cluster publishes no endpoints, and `init` turns local authorization on only if it has some.
+    let named = format!("--observe --apiserver https://127.0.0.1:{}", apiserver.port);
+    let first_terminal = first_terminal.replace("--observe", &named);
+    let _gateway = Process::start("gateway", dir, &mut reader.shell(&first_terminal));
+    until_listed(&admin, 200, "PodList").await;
+    let admin = connect(&admin).await;
+    let traffic = Traffic::new(&apiserver.direct, client(AGENT)).await;
+    reader.run("sluice report", &["Next:"]);
+    comparisons::every_shape_agrees(&reader, &traffic).await;
+    let would_serve = observe(&reader, &traffic).await;
+    let deleted = delete_protected_deployment(&admin, "observed").await;
+    assert!(deleted.status == 200 && !deleted.headers.contains_key(ORIGIN));
+    assert!(deleted.headers.contains_key("warning"));
+    assert_eq!(reader.metric(&["sluice_cache_differences_total"]), 0);
+
+    reader.run("cache.yaml", &["configmaps", "ready"]);
+    let is_observing = |status: &Value| status["observing"].is_array();
+    (reader.until_json("sluice cache status", |it| !is_observing(it))).await;
+    let served = traffic.run().await;
+    println!("would have served {would_serve}, and served {served}");
+    assert!(served > 0 && served.abs_diff(would_serve) * 10 <= served);
+
+    reader.run("overload.yaml", &["LANE"]);
+    (reader.until_json("sluice overload", |it| it["items"][0]["mode"] == "enforce")).await;
+
+    reader.run("guards.yaml", &["default/nodes"]);
+    let observing = |guards: &Value| {
+        let guards = guards["items"].as_array().unwrap().iter();
+        guards.filter(|it| it["mode"] == "observe").count()
+    };
+    (reader.until_json("sluice guard list", |it| observing(it) == 1)).await;
+    let denied = delete_protected_deployment(&admin, "enforced").await;
+    assert!(denied.status == 403 && denied.headers.contains_key(ORIGIN));
+
+    reader.run("bin.yaml", &[]);
+    eventually("a saved ConfigMap", LIMIT, || async {
+        let object = json!({"metadata": {"name": "saved"}}).to_string();
+        admin.send("POST", CONFIG_MAPS, object).await.unwrap();
+        let path = format!("{CONFIG_MAPS}/saved");
+        assert_eq!(admin.send("DELETE", &path, "").await.unwrap().status, 200);
+        let listed = reader.output("sluice bin list 2>&1 || true");
+        assert!(!listed.contains("observed"), "the bin was on: {listed}");
+        listed.contains("ConfigMap").then_some(()).ok_or(listed)
+    })
+    .await;
+
+    let watch = traffic.cached_watch().await;
+    reader.run("mode: observe", &[]);
+    let ended = tokio::time::timeout(LIMIT, http_body_util::BodyExt::collect(watch)).await;
+    ended.unwrap().unwrap();
+    reader.until_json("sluice cache status", is_observing).await;
+    assert_eq!(reader.blocks, [""; 0], "the test does not run these");
+
+    comparisons::both_faults_are_reported(&reader, &traffic, &admin, &client).await;
+    without_panic(&dir.join("gateway.log"));
+}
+
+/// Runs the traffic, and returns how many of its reads the cache would have served.
+async fn observe(reader: &Reader, traffic: &Traffic) -> u64 {
+    let would_hit = || reader.metric(&["sluice_cache_requests_total", "would_hit"]);
+    let before = would_hit();
+    assert_eq!(traffic.run().await, 0, "responses with {ORIGIN}");
+    let after = would_hit();
+    let is_reported = |it: &Value| it["offload"]["reads"]["wouldServe"] == after;
+    reader.until_json("sluice report", is_reported).await;
+
+    assert!(reader.metric(&["sluice_overload_would_queue_total"]) > 0);
+    assert_eq!(reader.metric(&["sluice_overload_queued_total"]), 0);
+    let audit = "grep -c sluice.io/would-queue site/state/audit.log || true";
+    reader.until(audit, |it| it.trim() != "0").await;
+    after - before
+}
+
+async fn delete_protected_deployment(admin: &Http2, name: &str) -> sluice_e2e::client::Answer {
+    let (path, labels) = (
+        "/apis/apps/v1/namespaces/default/deployments",
+        json!({"app": name}),
+    );
+    let pod = json!({"containers": [{"name": "web", "image": "web"}]});
+    let deployment = json!({
+        "metadata": {"name": name, "labels": {"sluice.io/critical": "true"}},
+        "spec": {
+            "selector": {"matchLabels": labels},
+            "template": {"metadata": {"labels": labels}, "spec": pod},
+        },
+    });
+    let created = admin.send("POST", path, deployment.to_string()).await;
+    assert_eq!(created.unwrap().status, 201);
+    let path = format!("{path}/{name}");
+    admin.send("DELETE", &path, "").await.unwrap()
+}
