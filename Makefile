@@ -15,15 +15,16 @@ help: ## show this
 	@awk -F':.*## ' '/^[a-z-]+:.*## /{printf "  make %-12s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 # Optimization takes most of a build's time, and a first look does not need it.
+UNOPTIMIZED = $(foreach crate,config migrate,--config profile.release.package.sluice-$(crate).opt-level=0)
 run demo: export CARGO_PROFILE_RELEASE_OPT_LEVEL = 0
 run demo: export CARGO_PROFILE_RELEASE_LTO = off
 run demo: export CARGO_PROFILE_RELEASE_CODEGEN_UNITS = 16
 run demo: export SLUICE_BUILD_UNOPTIMIZED = 1
 run: ## all-in-one on the embedded engine: prints a kubeconfig and the dashboard's address
-	$(CARGO) run --locked --release --bin sluice -- run --dev $(ARGS)
+	$(CARGO) run --locked --release $(UNOPTIMIZED) --bin sluice -- run --dev $(ARGS)
 
 demo: ## a real control plane behind the gateway, with a misbehaving client; SLUICE= to use a built binary (needs Go)
-	$(if $(SLUICE),,$(CARGO) build --locked --release --bin sluice)
+	$(if $(SLUICE),,$(CARGO) build --locked --release $(UNOPTIMIZED) --bin sluice)
 	@SLUICE="$(or $(SLUICE),target/release/sluice)" e2e/demo.sh
 
 build: ## the release binary, target/release/sluice; FEATURES=tikv adds TiKV
