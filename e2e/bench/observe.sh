@@ -15,6 +15,8 @@ contexts: [{ name: origin, context: { cluster: origin, user: load } }]
 clusters: [{ name: origin, cluster: { server: "$2", certificate-authority: pki/ca.crt } }]
 users: [{ name: load, user: { client-certificate: pki/load.crt, client-key: pki/load.key } }]
 YAML
+    # An apiserver serves requests some seconds before it is ready, which `init` requires.
+    as_client "$dir" --retry 60 --retry-delay 1 -o /dev/null "$2/readyz"
     "$SLUICE" init --observe --kubeconfig "$dir/kubeconfig" --out "$dir/site" \
         --ca-cert "$dir/pki/ca.crt" --ca-key "$dir/pki/ca.key" >/dev/null
 }
