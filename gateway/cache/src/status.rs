@@ -169,3 +169,13 @@ pub struct FeedStatus {
     /// How consistent reads are verified: `probe` or `metastore`.
     pub barrier: String,
 }
+
+impl FeedStatus {
+    pub(crate) const READY: &str = "ready";
+
+    /// Whether the feed is loaded, connected and up to date.
+    #[must_use]
+    pub fn is_ready(&self) -> bool {
+        self.state == Self::READY
+    }
+}

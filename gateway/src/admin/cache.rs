@@ -49,7 +49,7 @@ impl ResourceReads {
 pub(crate) fn routes(source: Source<Status>) -> Router<AdminHandles> {
     let handler = async move || {
         let mut status = source();
-        status.authorization.retain(|it| it.state != "off");
+        status.authorization.retain(|it| !it.is_off());
         json(&status)
     };
     Router::new().route("/admin/v1/cache", get(handler))

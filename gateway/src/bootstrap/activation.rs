@@ -1,11 +1,10 @@
-//! Listening sockets that a supervisor has opened, by systemd's protocol of socket activation.
+//! systemd socket activation: takes the listening sockets that a supervisor has opened.
 //!
-//! `LISTEN_PID` says for which process they are, `LISTEN_FDS` how many, from descriptor 3 on, and
-//! `LISTEN_FDNAMES` what each is called. A name of a listener (see [`Role`]) is for that listener;
-//! where there is no such name among them, as systemd names sockets after their unit, they are for
-//! the listeners in order. What cannot be used is a fault with its number and name, and nothing is
-//! served: a process that binds an address of its own instead would surprise. Has to be asked before
-//! the process has threads, since it takes the variables away.
+//! `LISTEN_PID` names the process that they are for, `LISTEN_FDS` gives their number, starting at
+//! descriptor 3, and `LISTEN_FDNAMES` gives their names. A socket with the name of a [`Role`] goes
+//! to that listener. If none has such a name (by default systemd uses the unit's name), they are
+//! assigned to the listeners in order. An unusable socket fails the start, because binding another
+//! address instead would surprise the operator.
 
 use std::net::TcpListener;
 
@@ -14,57 +13,57 @@ use rustix::net::sockopt::socket_acceptconn;
 
 use super::sockets::Role;
 
-/// The variables, none of which is a child's business.
+/// The protocol's environment variables, which child processes must not inherit.
 pub(super) const VARIABLES: [&str; 3] = ["LISTEN_PID", "LISTEN_FDS", "LISTEN_FDNAMES"];
 
-/// The descriptor of the first.
-const FIRST: usize = 3;
+/// The file descriptor of the first socket.
+const FIRST_FD: usize = 3;
 
 /// Why the supervisor's sockets cannot be used.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ActivationError {
-    /// How many there are is not said.
+    /// `LISTEN_FDS` is missing or not a number.
     #[error(
         "LISTEN_FDS={said:?} is not a number of sockets; the supervisor sets it with LISTEN_PID"
     )]
     Count {
-        /// What is said instead.
+        /// Its value.
         said: String,
     },
-    /// There is nothing to serve by it.
+    /// There are more sockets than listeners.
     #[error(
         "the supervisor passed {count} sockets, but the configuration file has {} listeners: {}; remove the others from the socket units, or add `admin` or `metastore.etcd`",
         known.len(),
         known.join(", ")
     )]
     TooMany {
-        /// Sockets.
+        /// The number of sockets.
         count: usize,
-        /// Listeners.
+        /// The names of the configured listeners.
         known: Vec<&'static str>,
     },
-    /// A name that is nobody's beside one that is somebody's.
+    /// Some sockets have a listener's name, but this one does not.
     #[error(
         "descriptor {number} of the supervisor is called {name:?}; name each socket `gateway`, `admin`, `etcd` or `webhook` (FileDescriptorName=), or none"
     )]
     Name {
-        /// Its number.
+        /// The file descriptor.
         number: usize,
-        /// Its name.
+        /// The socket's name.
         name: String,
     },
-    /// A listener that the process file does not have.
+    /// A socket is named after a listener that is not configured.
     #[error(
         "descriptor {number} of the supervisor is for {name:?}, which the configuration file does not have"
     )]
     NotServed {
-        /// Its number.
+        /// The file descriptor.
         number: usize,
-        /// Its name.
+        /// The socket's name.
         name: &'static str,
     },
-    /// One listener has one address.
+    /// Two sockets are named after the same listener.
     #[error(
         "the supervisor passed two sockets called {name:?}, but there is only one such listener"
     )]
@@ -72,64 +71,72 @@ pub enum ActivationError {
         /// Their name.
         name: &'static str,
     },
-    /// Something else.
+    /// A descriptor is not a listening TCP socket.
     #[error(
         "descriptor {number} of the supervisor ({name:?}) is not a listening TCP socket: {why}; use ListenStream= with an address and Accept=no"
     )]
     Kind {
-        /// Its number.
+        /// The file descriptor.
         number: usize,
-        /// Its name.
+        /// The socket's name.
         name: String,
-        /// What it is.
+        /// What is wrong with it.
         why: String,
     },
 }
 
-/// Takes what the environment offers to this process, for the listeners that it has.
+/// Takes the supervisor's sockets for the listeners in `roles`. It removes environment variables,
+/// so it must be called before any thread is started.
 pub(super) fn take(roles: &[Role]) -> Result<Vec<(Role, TcpListener)>, ActivationError> {
-    let own = std::process::id().to_string();
-    if std::env::var("LISTEN_PID").ok().as_deref() != Some(&own) {
+    let pid = std::process::id().to_string();
+    // The variables may have been inherited from a parent that they were meant for.
+    if std::env::var("LISTEN_PID").ok().as_deref() != Some(&pid) {
         return Ok(Vec::new());
     }
-    let said = std::env::var("LISTEN_FDS").unwrap_or_default();
-    let count: usize = match said.parse() {
+    let value = std::env::var("LISTEN_FDS").unwrap_or_default();
+    let count: usize = match value.parse() {
         Ok(count) => count,
-        Err(_) => return Err(ActivationError::Count { said }),
+        Err(_) => return Err(ActivationError::Count { said: value }),
     };
     let names = std::env::var("LISTEN_FDNAMES").unwrap_or_default();
     let names: Vec<&str> = names.split(':').collect();
     let assigned = assign(&names, count, roles)?;
-    let mut offered = ListenFd::from_env();
+    let mut descriptors = ListenFd::from_env();
     let mut taken = Vec::new();
-    for (place, role) in assigned.into_iter().enumerate() {
-        let socket = adopt(&mut offered, place).map_err(|why| ActivationError::Kind {
-            number: FIRST + place,
-            name: (*names.get(place).unwrap_or(&"")).to_owned(),
-            why,
+    for (index, role) in assigned.into_iter().enumerate() {
+        let socket = adopt(&mut descriptors, index).map_err(|error| ActivationError::Kind {
+            number: FIRST_FD + index,
+            name: (*names.get(index).unwrap_or(&"")).to_owned(),
+            why: error.to_string(),
         })?;
         taken.push((role, socket));
     }
     Ok(taken)
 }
 
-/// The socket at a place, made as those that the process opens itself.
-fn adopt(offered: &mut ListenFd, place: usize) -> Result<TcpListener, String> {
-    let socket = offered.take_tcp_listener(place);
-    let socket = socket.map_err(|error| error.to_string())?;
-    let socket = socket.ok_or("it is not open")?;
-    match socket_acceptconn(&socket) {
-        Ok(true) => {}
-        Ok(false) => return Err("it does not listen".to_owned()),
-        Err(error) => return Err(error.to_string()),
+/// Why a descriptor is not a listening TCP socket.
+#[derive(Debug, thiserror::Error)]
+enum DescriptorError {
+    #[error("it is not open")]
+    NotOpen,
+    #[error("it does not listen")]
+    NotListening,
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+}
+
+/// Takes the socket at `index`, checks that it is listening, and makes it non-blocking.
+fn adopt(descriptors: &mut ListenFd, index: usize) -> Result<TcpListener, DescriptorError> {
+    let socket = descriptors.take_tcp_listener(index)?;
+    let socket = socket.ok_or(DescriptorError::NotOpen)?;
+    if !socket_acceptconn(&socket).map_err(std::io::Error::from)? {
+        return Err(DescriptorError::NotListening);
     }
-    socket
-        .set_nonblocking(true)
-        .map_err(|error| error.to_string())?;
+    socket.set_nonblocking(true)?;
     Ok(socket)
 }
 
-/// Whose each of `count` sockets is.
+/// Assigns each of `count` sockets to a listener.
 fn assign(names: &[&str], count: usize, roles: &[Role]) -> Result<Vec<Role>, ActivationError> {
     if count > roles.len() {
         let known = roles.iter().map(|role| role.name()).collect();
@@ -141,9 +148,9 @@ fn assign(names: &[&str], count: usize, roles: &[Role]) -> Result<Vec<Role>, Act
         return Ok(roles.iter().copied().take(count).collect());
     }
     let mut assigned = Vec::new();
-    for place in 0..count {
-        let number = FIRST + place;
-        let name = names.get(place).copied().unwrap_or_default();
+    for index in 0..count {
+        let number = FIRST_FD + index;
+        let name = names.get(index).copied().unwrap_or_default();
         let Some(role) = Role::named(name) else {
             let name = name.to_owned();
             return Err(ActivationError::Name { number, name });
@@ -165,13 +172,13 @@ mod tests {
     use super::*;
     use Role::{Admin, Etcd, Gateway};
 
-    fn assigned(names: &str, count: usize, roles: &[Role]) -> Result<Vec<Role>, String> {
+    fn assigned(names: &str, count: usize, roles: &[Role]) -> Result<Vec<Role>, ActivationError> {
         let names: Vec<&str> = names.split(':').collect();
-        assign(&names, count, roles).map_err(|error| error.to_string())
+        assign(&names, count, roles)
     }
 
     #[test]
-    fn names_of_listeners_pick_them_and_other_names_leave_it_to_the_order() {
+    fn sockets_are_assigned_by_listener_name_or_else_in_order() {
         let all = [Gateway, Admin, Etcd];
         for (names, count, expected) in [
             ("", 0, &[][..]),
@@ -181,7 +188,7 @@ mod tests {
             ("unknown", 2, &[Gateway, Admin]),
             ("admin:gateway", 2, &[Admin, Gateway]),
             ("etcd", 1, &[Etcd]),
-            // What is beyond the number is not looked at.
+            // Names beyond the count are ignored.
             ("x:admin", 1, &[Gateway]),
         ] {
             assert_eq!(assigned(names, count, &all).unwrap(), expected, "{names}");
@@ -191,8 +198,8 @@ mod tests {
     }
 
     #[test]
-    fn what_fits_no_listener_is_said() {
-        for (names, count, says) in [
+    fn socket_without_a_matching_listener_is_an_error() {
+        for (names, count, expected) in [
             ("", 3, "has 2 listeners: gateway, admin"),
             (
                 "gateway:sluice.socket",
@@ -211,8 +218,10 @@ mod tests {
             ),
             ("admin:admin", 2, "two sockets called \"admin\""),
         ] {
-            let said = assigned(names, count, &[Gateway, Admin]).unwrap_err();
-            assert!(said.contains(says), "{names}: {said}");
+            let message = assigned(names, count, &[Gateway, Admin])
+                .unwrap_err()
+                .to_string();
+            assert!(message.contains(expected), "{names}: {message}");
         }
     }
 }

@@ -20,6 +20,7 @@ pub(super) fn start(
     if config.profiles.enabled {
         sinks.push(Box::new(profiles.sink()));
     }
+    // The tap and the report can be read only through the admin API.
     if config.admin.is_some() {
         sinks.push(Box::new(tap.clone()));
         sinks.push(Box::new(tally.clone()));

@@ -9,7 +9,7 @@ use sluice_observe::telemetry::{BinMetric, Reading, Telemetry};
 use crate::admin::Peer;
 use crate::snapshot::RoutingSnapshot;
 
-/// The bins of whichever snapshot is active.
+/// Returns a function that lists the bins of the active snapshot.
 pub(super) fn bins(snapshot: &Arc<ArcSwap<RoutingSnapshot>>) -> Bins {
     let snapshot = Arc::clone(snapshot);
     Arc::new(move || snapshot.load().bins().clone())

@@ -16,7 +16,7 @@ use sluice_proxy::upstream::GateView;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
-use super::operate::show_gate;
+use super::admin_handles::breaker_state;
 use super::{BootstrapError, gauges};
 use crate::admin::{AdminChange, EndpointBreakers};
 use crate::control::ConfigState;
@@ -25,6 +25,7 @@ use crate::snapshot::RoutingSnapshot;
 
 type Snapshot = Arc<ArcSwap<RoutingSnapshot>>;
 
+/// Restores the manual breakers from `stateDir`.
 pub(super) fn open(
     config: &GatewayConfig,
     live: &Arc<LiveState>,
@@ -40,7 +41,8 @@ pub(super) fn open(
     })
 }
 
-/// Starts to share, and waits briefly so that a new replica does not serve a tripped client.
+/// Starts to share breakers with the other replicas. Waits briefly for the first sync, so that a
+/// new replica does not serve a client whose breaker is open.
 pub(super) async fn start_sharing(
     manual: &Arc<Manual>,
     replicas: Option<&Arc<Replicas>>,
@@ -57,7 +59,7 @@ pub(super) async fn start_sharing(
 }
 
 /// The audit record of an automatic trip or release.
-pub(super) fn audited(change: AutomaticChange) -> AdminChange {
+pub(super) fn to_admin_change(change: AutomaticChange) -> AdminChange {
     AdminChange {
         who: Arc::new(UserInfo {
             name: AutomaticChange::AUTHOR.to_owned(),
@@ -93,7 +95,7 @@ impl Breakers {
         endpoints.reconcile();
         let (reconciled, mut reloads) = (Arc::clone(&endpoints), config.subscribe());
         tokio::spawn(stop.clone().run_until_cancelled_owned(async move {
-            // An error means that the configuration is gone, and with it the process.
+            // Reconcile periodically and after each reload. The channel closes only at shutdown.
             while !matches!(
                 timeout(Endpoints::RECONCILE_EVERY, reloads.changed()).await,
                 Ok(Err(_))
@@ -110,7 +112,7 @@ impl Breakers {
         }
     }
 
-    pub(super) fn of_endpoints(&self) -> Arc<dyn EndpointBreakers> {
+    pub(super) fn endpoint_breakers(&self) -> Arc<dyn EndpointBreakers> {
         Arc::clone(&self.endpoints) as _
     }
 
@@ -137,6 +139,7 @@ impl Breakers {
         observe(IncidentMetric::EndpointDiverted, Breakers::diverted);
     }
 
+    /// Whether reads and writes are being diverted from each endpoint.
     fn diverted(&self) -> Vec<Reading> {
         let mut readings = Vec::new();
         for cluster in gauges::clusters(&self.snapshot.load()) {
@@ -157,6 +160,7 @@ impl Breakers {
     }
 }
 
+/// The clusters, rules and endpoints of the active snapshot, which a breaker can name.
 struct ActiveTargets(Snapshot);
 
 impl Targets for ActiveTargets {
@@ -181,7 +185,7 @@ impl Targets for ActiveTargets {
                 ];
                 let open = gates.into_iter().find(|it| it.1 != GateView::Admitting);
                 let mut state = EndpointState::new(&it.id, it.admitting_percent);
-                state.ejection = open.map(|(what, gate)| (what, show_gate(gate)));
+                state.ejection = open.map(|(what, gate)| (what, breaker_state(gate)));
                 all.entry(cluster.name()).or_default().push(state);
             }
         }

@@ -18,10 +18,10 @@ use sluice_observe::telemetry::{CacheMetric, Reading, Telemetry};
 use crate::admin::cache::{ResourceReads, Status};
 use crate::snapshot::RoutingSnapshot;
 
-/// Batches of 512 changes that one read looks at. A feed that is further behind uses a probe.
+/// The most batches of 512 changes that one read scans. A feed that is further behind uses a probe.
 const BATCHES_MAX: usize = 8;
 
-/// The store of this process, which is its only writer.
+/// Gives the cache direct access to the store. This process must be the store's only writer.
 pub(super) struct LocalStore(pub(super) Store);
 
 impl LocalStore {
@@ -96,6 +96,7 @@ impl Metastore for LocalStore {
             failure: Vec::new(),
         };
         Box::pin(async move {
+            // The etcd listener refuses writes during this alarm, and this path bypasses it.
             if self.0.has_corrupt_alarm() {
                 return None;
             }
@@ -147,7 +148,7 @@ fn readings(snapshot: &RoutingSnapshot, metric: CacheMetric) -> Vec<Reading> {
         CacheMetric::AllowedLocally => return by_cluster(snapshot, |it| it.allowed_locally),
         CacheMetric::Reviews => return by_cluster(snapshot, |it| it.reviews),
         CacheMetric::AuthorizationFallback => {
-            return by_cluster(snapshot, |it| u64::from(it.state == "fallback"));
+            return by_cluster(snapshot, |it| u64::from(it.is_fallback()));
         }
         CacheMetric::Comparisons => return by_kind(snapshot, |it| [it.results, it.decisions]),
         CacheMetric::Differences => {
@@ -155,7 +156,7 @@ fn readings(snapshot: &RoutingSnapshot, metric: CacheMetric) -> Vec<Reading> {
                 [it.result_differences, it.decision_differences]
             });
         }
-        CacheMetric::Ready => |it| u64::from(it.state == "ready"),
+        CacheMetric::Ready => |it| u64::from(it.is_ready()),
         CacheMetric::Objects => |it| it.objects,
         CacheMetric::Bytes => |it| it.held_bytes + it.history_bytes + it.compressed_bytes,
         CacheMetric::Lag => |it| it.lag_seconds,
@@ -186,7 +187,7 @@ fn by_cluster(snapshot: &RoutingSnapshot, value: fn(&AuthorizationStatus) -> u64
 }
 
 fn by_kind(snapshot: &RoutingSnapshot, values: fn(Comparisons) -> [u64; 2]) -> Vec<Reading> {
-    let of_clusters = snapshot.caches().flat_map(|(cluster, cache)| {
+    let readings = snapshot.caches().flat_map(|(cluster, cache)| {
         let kinds = ["result", "decision"]
             .into_iter()
             .zip(values(cache.comparisons()));
@@ -195,11 +196,11 @@ fn by_kind(snapshot: &RoutingSnapshot, values: fn(Comparisons) -> [u64; 2]) -> V
             labels: vec![("cluster", cluster.to_owned()), ("kind", kind.to_owned())],
         })
     });
-    of_clusters.collect()
+    readings.collect()
 }
 
 fn lease_renewals(snapshot: &RoutingSnapshot) -> Vec<Reading> {
-    let of_clusters = snapshot.caches().flat_map(|(cluster, cache)| {
+    let readings = snapshot.caches().flat_map(|(cluster, cache)| {
         let counts = cache.renewal_counts().into_iter();
         counts.map(move |(result, value)| Reading {
             value,
@@ -209,11 +210,11 @@ fn lease_renewals(snapshot: &RoutingSnapshot) -> Vec<Reading> {
             ],
         })
     });
-    of_clusters.collect()
+    readings.collect()
 }
 
 fn requests(snapshot: &RoutingSnapshot) -> Vec<Reading> {
-    let of_clusters = snapshot.caches().flat_map(|(cluster, cache)| {
+    let readings = snapshot.caches().flat_map(|(cluster, cache)| {
         cache.request_counts().into_iter().map(move |it| Reading {
             value: it.count,
             labels: vec![
@@ -223,5 +224,5 @@ fn requests(snapshot: &RoutingSnapshot) -> Vec<Reading> {
             ],
         })
     });
-    of_clusters.collect()
+    readings.collect()
 }

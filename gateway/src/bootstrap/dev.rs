@@ -1,9 +1,8 @@
-//! The development directory: an authority, certificates, a process file and a kubeconfig, made
-//! once and found again, so that `make run` needs nothing that is not in the binary.
+//! The directory of `sluice run --dev`: a CA, certificates, a configuration file and a kubeconfig.
+//! They are generated, so that a first run needs nothing but the binary.
 //!
-//! Not for production: the authority's key lies beside everything else.
-//!
-//! One process a directory: the second would write its ports into the files of the first.
+//! It is not for production, because the CA's key is stored with the other files. Only one process
+//! can use a directory, because a second would overwrite the ports in the first one's files.
 
 use std::fs;
 use std::io::Write as _;
@@ -17,7 +16,7 @@ use rcgen::{
 use x509_parser::oid_registry::OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER;
 use x509_parser::pem::parse_x509_pem;
 
-/// Where, and on which ports of 127.0.0.1.
+/// The development directory, and the ports to listen on at 127.0.0.1.
 #[derive(Clone, Debug)]
 pub struct DevOptions {
     /// The directory.
@@ -30,7 +29,7 @@ pub struct DevOptions {
     pub admin_port: u16,
 }
 
-/// Names the process that uses the directory, and is locked while it does.
+/// The lock file. It contains the PID of the process that uses the directory.
 const LOCK: &str = "dev.lock";
 
 const SAMPLE_RULES: &str = include_str!("sample-rules.yaml");
@@ -38,10 +37,10 @@ const SAMPLE_RULES: &str = include_str!("sample-rules.yaml");
 /// The common name of the generated CA.
 const CA_NAME: &str = "sluice development authority";
 
-/// What is in the directory, which is this process's for as long as the value lives.
+/// The generated files. The directory stays locked until this value is dropped.
 #[derive(Debug)]
 pub struct DevFiles {
-    /// The process file.
+    /// The configuration file.
     pub config: PathBuf,
     /// A kubeconfig whose user is in `system:masters`.
     pub kubeconfig: PathBuf,
@@ -51,51 +50,51 @@ pub struct DevFiles {
 /// Why the directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum DevError {
-    /// A file or folder refuses.
+    /// A file or directory cannot be read or written.
     #[error(
         "cannot write {path}: {source}; choose another directory with --dir, or fix its permissions"
     )]
     Io {
-        /// Which.
+        /// Its path.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// Another process runs on it.
+    /// Another process has locked the directory.
     #[error(
         "{dir} is in use by another `sluice run --dev`{process}; stop it, or choose another directory with --dir"
     )]
     Held {
         /// The directory.
         dir: PathBuf,
-        /// Its process id in words, when it could be read.
+        /// That process's PID as text for the message, or empty if it is unknown.
         process: String,
     },
-    /// A certificate cannot be made, or what is there cannot be read.
+    /// A certificate cannot be generated, or an existing one cannot be parsed.
     #[error(
         "cannot create or read certificates in {path}: {reason}; remove that directory to regenerate them"
     )]
     Pki {
-        /// Where.
+        /// The certificate directory.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         reason: String,
     },
 }
 
-/// Makes what is missing, and writes the files that depend on the ports.
+/// Creates any missing files, and rewrites those that depend on the ports.
 ///
 /// # Errors
-/// When the directory cannot be written, or what lies in it cannot be read.
+/// If the directory is locked or not writable, or its files cannot be read.
 pub fn prepare(options: &DevOptions) -> Result<DevFiles, DevError> {
-    // Kubeconfigs and process files name their files absolutely.
+    // The generated files must work from any working directory.
     let dir = std::path::absolute(&options.dir).unwrap_or_else(|_| options.dir.clone());
     let pki = dir.join("pki");
     let rules = dir.join("rules");
     let is_first_start = !rules.exists();
-    for folder in [&dir, &pki, &rules] {
-        fs::create_dir_all(folder).map_err(|source| DevError::Io {
-            path: folder.clone(),
+    for directory in [&dir, &pki, &rules] {
+        fs::create_dir_all(directory).map_err(|source| DevError::Io {
+            path: directory.clone(),
             source,
         })?;
     }
@@ -110,12 +109,12 @@ pub fn prepare(options: &DevOptions) -> Result<DevFiles, DevError> {
         config: dir.join("sluice.yaml"),
         kubeconfig: dir.join("kubeconfig"),
     };
-    write(&files.config, &process_file(&dir, options), 0o644)?;
+    write(&files.config, &config_file(&dir, options), 0o644)?;
     write(&files.kubeconfig, &kubeconfig(&pki, options), 0o600)?;
     Ok(files)
 }
 
-/// The system lets go of the lock with the process, however that ends.
+/// Locks the directory. The system releases the lock when the process exits, even after a crash.
 fn lock(dir: &Path) -> Result<fs::File, DevError> {
     let path = dir.join(LOCK);
     let io = |source| DevError::Io {
@@ -166,15 +165,16 @@ fn write(path: &Path, text: &str, mode: u32) -> Result<(), DevError> {
     file.write_all(text.as_bytes()).map_err(io)
 }
 
+/// Generates the CA and any certificate that is missing or outdated.
 fn make_certificates(pki: &Path) -> Result<(), DevError> {
-    let fault = |e: rcgen::Error| DevError::Pki {
+    let pki_error = |e: rcgen::Error| DevError::Pki {
         path: pki.to_owned(),
         reason: e.to_string(),
     };
     let (ca_cert, ca_key) = (pki.join("ca.crt"), pki.join("ca.key"));
     if !ca_cert.exists() || !ca_key.exists() {
-        let key = KeyPair::generate().map_err(fault)?;
-        let cert = authority().self_signed(&key).map_err(fault)?;
+        let key = KeyPair::generate().map_err(pki_error)?;
+        let cert = ca_params().self_signed(&key).map_err(pki_error)?;
         write(&ca_key, &key.serialize_pem(), 0o600)?;
         write(&ca_cert, &cert.pem(), 0o644)?;
     }
@@ -184,8 +184,8 @@ fn make_certificates(pki: &Path) -> Result<(), DevError> {
             source,
         })
     };
-    let key = KeyPair::from_pem(&read(&ca_key)?).map_err(fault)?;
-    let issuer = Issuer::from_ca_cert_pem(&read(&ca_cert)?, key).map_err(fault)?;
+    let key = KeyPair::from_pem(&read(&ca_key)?).map_err(pki_error)?;
+    let issuer = Issuer::from_ca_cert_pem(&read(&ca_cert)?, key).map_err(pki_error)?;
     for (name, common_name, group, algorithm) in [
         ("server", "sluice", "", &PKCS_ECDSA_P256_SHA256),
         // The fabric8 Java client reads every PKCS #8 key in a kubeconfig as RSA.
@@ -197,25 +197,25 @@ fn make_certificates(pki: &Path) -> Result<(), DevError> {
             pki.join(format!("{name}.key")),
         );
         // Removed first, so that a crash cannot leave the old certificate with the new key. If the
-        // folder is read-only, the old files stay in use.
+        // directory is read-only, the old files stay in use.
         if is_outdated(&cert_path) && fs::remove_file(&cert_path).is_ok() {
             let _ = fs::remove_file(&key_path);
         }
         if cert_path.exists() && key_path.exists() {
             continue;
         }
-        let key = KeyPair::generate_for(algorithm).map_err(fault)?;
-        let cert = leaf(common_name, group)
+        let key = KeyPair::generate_for(algorithm).map_err(pki_error)?;
+        let cert = leaf_params(common_name, group)
             .signed_by(&key, &issuer)
-            .map_err(fault)?;
+            .map_err(pki_error)?;
         write(&key_path, &key.serialize_pem(), 0o600)?;
         write(&cert_path, &cert.pem(), 0o644)?;
     }
     Ok(())
 }
 
-/// Whether Sluice generated this certificate without the authority key identifier that [`leaf`]
-/// adds. The issuer and the default expiry date tell it from one that the user put there.
+/// Whether Sluice generated this certificate without the authority key identifier that [`leaf_params`]
+/// adds. The issuer and the default expiry date distinguish it from one that the user put there.
 fn is_outdated(path: &Path) -> bool {
     let bytes = fs::read(path).unwrap_or_default();
     let Ok((_, pem)) = parse_x509_pem(&bytes) else {
@@ -231,7 +231,7 @@ fn is_outdated(path: &Path) -> bool {
         && !extensions.any(|it| it.oid == OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER)
 }
 
-fn authority() -> CertificateParams {
+fn ca_params() -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::CommonName, CA_NAME);
@@ -240,7 +240,7 @@ fn authority() -> CertificateParams {
     params
 }
 
-fn leaf(common_name: &str, group: &str) -> CertificateParams {
+fn leaf_params(common_name: &str, group: &str) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
     params
@@ -275,7 +275,7 @@ fn leaf(common_name: &str, group: &str) -> CertificateParams {
     params
 }
 
-fn process_file(dir: &Path, options: &DevOptions) -> String {
+fn config_file(dir: &Path, options: &DevOptions) -> String {
     let DevOptions {
         dir: _,
         api_port,
@@ -325,7 +325,7 @@ fn kubeconfig(pki: &Path, options: &DevOptions) -> String {
         "apiVersion": "v1",
         "kind": "Config",
         "current-context": "sluice",
-        // Admin commands look for the second.
+        // Admin commands use the `sluice-admin` context.
         "contexts": [context("sluice"), context("sluice-admin")],
         "clusters": [cluster("sluice", options.api_port), cluster("sluice-admin", options.admin_port)],
         "users": [{"name": "sluice-admin", "user": {
@@ -336,7 +336,7 @@ fn kubeconfig(pki: &Path, options: &DevOptions) -> String {
     format!("{text:#}\n")
 }
 
-/// What a newcomer is told once everything listens.
+/// The message that is printed once all listeners are serving.
 #[must_use]
 pub fn greeting(files: &DevFiles, options: &DevOptions) -> String {
     let page = format!("https://127.0.0.1:{}/ui/", options.admin_port);
@@ -447,7 +447,7 @@ mod tests {
         make_certificates(pki).unwrap();
         let ca = read(pki, "ca.crt");
         for name in ["server", "admin", "etcd-client"] {
-            write_old_style(pki, name, leaf(name, ""));
+            write_old_style(pki, name, leaf_params(name, ""));
         }
         make_certificates(pki).unwrap();
         assert_clients_can_load(pki);
@@ -455,11 +455,11 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_from_the_user_is_kept() {
+    fn user_supplied_certificate_is_not_replaced() {
         let dir = tempfile::tempdir().unwrap();
         let pki = dir.path();
         make_certificates(pki).unwrap();
-        let mut params = leaf("custom", "");
+        let mut params = leaf_params("custom", "");
         params.not_after = rcgen::date_time_ymd(2100, 1, 1);
         write_old_style(pki, "server", params);
         let custom = read(pki, "server.crt");

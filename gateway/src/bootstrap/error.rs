@@ -1,34 +1,34 @@
-//! Why the process cannot start. Each text names the thing and says what to do, since it is all
-//! that an operator sees.
+//! Startup errors. The message is all that an operator sees, so it names the cause and, where
+//! possible, the fix.
 
-/// Why the process cannot start, or had to end.
+/// An error that prevents the process from starting, or forces it to exit.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum BootstrapError {
-    /// The files operators write have faults.
+    /// The configuration file or the rules are invalid.
     #[error("{0}")]
     Config(#[from] sluice_config::Diagnostics),
-    /// The rules have faults, and those last in force cannot stand in for them.
+    /// The rules are invalid, and the last known good rules cannot be loaded.
     #[error("{faults}\n{also}")]
     Rules {
-        /// Of the rules folder.
+        /// The errors in the rules directory.
         faults: sluice_config::Diagnostics,
-        /// Why the others cannot be had.
+        /// Why the last known good rules cannot be loaded.
         also: sluice_config::KeptError,
     },
-    /// What they say cannot be put to work.
+    /// The configuration is valid but cannot be applied.
     #[error("{0}")]
     Control(#[from] crate::control::AssembleError),
-    /// An address cannot be listened on.
+    /// An address cannot be bound.
     #[error("{0}")]
     Bind(#[from] sluice_proxy::listener::BindError),
     /// The supervisor's sockets cannot be used.
     #[error("{0}")]
     Activation(#[from] super::ActivationError),
-    /// A process cannot take over from another, or be taken over from.
+    /// The handover between an old and a new process failed.
     #[error("{0}")]
     Handover(#[from] super::HandoverError),
-    /// The etcd listener cannot be had.
+    /// The etcd listener cannot be started.
     #[error("{0}")]
     Etcd(#[from] sluice_metastore::etcd::ListenError),
     /// The store cannot be opened.
@@ -37,19 +37,19 @@ pub enum BootstrapError {
     /// A certificate cannot be used.
     #[error("{what}: {source}")]
     Tls {
-        /// Whose.
+        /// What the certificate is for.
         what: &'static str,
-        /// Why.
+        /// The underlying error.
         source: sluice_proxy::listener::TlsError,
     },
     /// A file cannot be read or written.
     #[error("{what} {path}: {source}")]
     File {
-        /// What it is for.
+        /// The operation that failed, or the configuration key.
         what: &'static str,
-        /// Which.
+        /// The file's path.
         path: std::path::PathBuf,
-        /// Why.
+        /// The underlying error.
         source: std::io::Error,
     },
     /// Metrics cannot be set up.
@@ -58,13 +58,13 @@ pub enum BootstrapError {
     /// Traces cannot be set up.
     #[error("{0}")]
     Traces(#[from] sluice_observe::telemetry::TraceFault),
-    /// The log level cannot be read.
+    /// The log level is invalid.
     #[error("{0}")]
     Log(String),
-    /// The operating system refuses something every process needs.
+    /// A system call failed.
     #[error("operating system error: {0}")]
     System(#[from] std::io::Error),
-    /// A task of the process's own ended badly.
+    /// An internal task panicked or was cancelled.
     #[error("an internal task failed: {0}")]
     Task(#[from] tokio::task::JoinError),
 }

@@ -1,4 +1,4 @@
-//! Reads the values that parts keep anyway, for the metrics.
+//! Reads metric values from the counters that the components already maintain.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,7 +18,7 @@ use crate::control::ControlHandle;
 use crate::global_limits::Replicas;
 use crate::snapshot::{RoutingSnapshot, Target};
 
-/// Where the values are.
+/// The components that the values are read from.
 pub(super) struct Sources {
     pub(super) listener: Arc<ListenerCounters>,
     pub(super) live: Arc<LiveState>,
@@ -35,7 +35,7 @@ pub(super) fn source(sources: Sources) -> GaugeSource {
     Arc::new(move |gauge| sources.read(gauge))
 }
 
-/// The upstream clusters in force.
+/// The upstream clusters of a snapshot.
 pub(super) fn clusters(snapshot: &RoutingSnapshot) -> Vec<Arc<Cluster>> {
     snapshot
         .routes()
@@ -49,8 +49,8 @@ pub(super) fn clusters(snapshot: &RoutingSnapshot) -> Vec<Arc<Cluster>> {
 impl Sources {
     fn read(&self, gauge: Gauge) -> Vec<Reading> {
         match gauge {
-            Gauge::Connections => one(self.listener.accepted.load(Ordering::Relaxed)),
-            Gauge::ConnectionsGivenUp => self.given_up(),
+            Gauge::Connections => unlabelled(self.listener.accepted.load(Ordering::Relaxed)),
+            Gauge::ConnectionsGivenUp => self.dropped_connections(),
             Gauge::RuleAdmitted => self.rules(|counts| counts.admitted),
             Gauge::RuleRefused => self.rules(|counts| {
                 counts.refused_rate
@@ -61,8 +61,8 @@ impl Sources {
             Gauge::RuleWouldRefuse => self.rules(|counts| counts.would_refuse),
             Gauge::RuleWaited => self.rules(|counts| counts.waited),
             Gauge::RuleWaiting => self.rules(|counts| counts.waiting),
-            Gauge::GlobalInTouch => self.replicas(|it| one(u64::from(it.is_in_touch()))),
-            Gauge::GlobalReports => self.replicas(|it| by("kind", &it.reports())),
+            Gauge::GlobalInTouch => self.replicas(|it| unlabelled(u64::from(it.is_in_touch()))),
+            Gauge::GlobalReports => self.replicas(|it| by_label("kind", &it.reports())),
             Gauge::BreakerOpen => self.breakers(),
             Gauge::EndpointReady => {
                 self.endpoints(|view| u64::from(view.probe == ProbeState::Ready))
@@ -74,17 +74,17 @@ impl Sources {
                 self.endpoints(|view| (view.in_flight + view.long_running) as u64)
             }
             Gauge::EndpointRequests => self.endpoints(|view| view.served),
-            Gauge::Retries => self.each_cluster(|it| {
-                by(
+            Gauge::Retries => self.per_cluster(|it| {
+                by_label(
                     "outcome",
                     &[("sent", &it.retries), ("over_budget", &it.retries_refused)],
                 )
             }),
             Gauge::TunnelsOpen => {
-                self.each_cluster(|it| one(it.tunnels_open.load(Ordering::Relaxed)))
+                self.per_cluster(|it| unlabelled(it.tunnels_open.load(Ordering::Relaxed)))
             }
-            Gauge::TunnelBytes => self.each_cluster(|it| {
-                by(
+            Gauge::TunnelBytes => self.per_cluster(|it| {
+                by_label(
                     "direction",
                     &[("up", &it.tunnel_bytes_up), ("down", &it.tunnel_bytes_down)],
                 )
@@ -93,10 +93,10 @@ impl Sources {
             Gauge::MemoryLimit => self.memory(|memory| memory.limit().unwrap_or_default()),
             Gauge::MemoryLevel => self.memory(|memory| memory.level() as u64),
             Gauge::MemoryShed => self.memory_shed(),
-            Gauge::AuditDropped => one(self.recorder.dropped()),
-            Gauge::ConfigGeneration => one(self.control.state().view().generation),
-            Gauge::ConfigFaulty => one(u64::from(!self.control.state().is_good())),
-            Gauge::ConfigRefused => one(self.control.state().view().refused),
+            Gauge::AuditDropped => unlabelled(self.recorder.dropped()),
+            Gauge::ConfigGeneration => unlabelled(self.control.state().view().generation),
+            Gauge::ConfigFaulty => unlabelled(u64::from(!self.control.state().is_good())),
+            Gauge::ConfigRefused => unlabelled(self.control.state().view().refused),
             Gauge::StoreSize => self.store(|store| store.size().on_disk),
             Gauge::StoreInUse => self.store(|store| store.size().in_use),
             Gauge::StoreRevision => self.store(|store| store.revision().get()),
@@ -107,11 +107,11 @@ impl Sources {
         }
     }
 
-    /// Nothing without a limit.
+    /// Returns no readings if there is no memory limit.
     fn memory(&self, value: impl Fn(&Memory) -> u64) -> Vec<Reading> {
         let limited = self.memory.limit().is_some();
         if limited {
-            one(value(&self.memory))
+            unlabelled(value(&self.memory))
         } else {
             Vec::new()
         }
@@ -126,7 +126,8 @@ impl Sources {
         limited.into_iter().flatten().collect()
     }
 
-    fn given_up(&self) -> Vec<Reading> {
+    /// Connections that the listener closed, by reason.
+    fn dropped_connections(&self) -> Vec<Reading> {
         let counters = &self.listener;
         let all = [
             ("handshake_failed", &counters.handshake_failures),
@@ -134,10 +135,10 @@ impl Sources {
             ("proxy_header", &counters.headers_refused),
             ("hasty_resets", &counters.closed_for_hurry),
         ];
-        by("reason", &all)
+        by_label("reason", &all)
     }
 
-    /// Nothing without global limits.
+    /// Returns no readings if global limits are not configured.
     fn replicas(&self, read: impl Fn(&Replicas) -> Vec<Reading>) -> Vec<Reading> {
         self.replicas.as_deref().map(read).unwrap_or_default()
     }
@@ -183,7 +184,7 @@ impl Sources {
         readings
     }
 
-    fn each_cluster(&self, read: impl Fn(&ClusterCounters) -> Vec<Reading>) -> Vec<Reading> {
+    fn per_cluster(&self, read: impl Fn(&ClusterCounters) -> Vec<Reading>) -> Vec<Reading> {
         let mut readings = Vec::new();
         for cluster in clusters(&self.snapshot.load()) {
             for mut reading in read(cluster.counters()) {
@@ -197,23 +198,24 @@ impl Sources {
     fn store(&self, value: impl Fn(&Store) -> u64) -> Vec<Reading> {
         self.store
             .as_ref()
-            .map(|store| one(value(store)))
+            .map(|store| unlabelled(value(store)))
             .unwrap_or_default()
     }
 }
 
-fn one(value: u64) -> Vec<Reading> {
+/// A single reading without labels.
+fn unlabelled(value: u64) -> Vec<Reading> {
     vec![Reading {
         value,
         labels: Vec::new(),
     }]
 }
 
-/// Counters that differ in one label.
-fn by(label: &'static str, counts: &[(&str, &AtomicU64)]) -> Vec<Reading> {
-    let reading = |&(word, count): &(&str, &AtomicU64)| Reading {
+/// One reading per counter, distinguished by `label`.
+fn by_label(label: &'static str, counts: &[(&str, &AtomicU64)]) -> Vec<Reading> {
+    let reading = |&(label_value, count): &(&str, &AtomicU64)| Reading {
         value: count.load(Ordering::Relaxed),
-        labels: vec![(label, word.to_owned())],
+        labels: vec![(label, label_value.to_owned())],
     };
     counts.iter().map(reading).collect()
 }

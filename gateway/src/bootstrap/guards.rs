@@ -11,7 +11,7 @@ use super::BootstrapError;
 use crate::admin::Peer;
 use crate::snapshot::RoutingSnapshot;
 
-/// The guards of whichever snapshot is active.
+/// Returns a function that lists the guards of the active snapshot.
 pub(super) fn clusters(snapshot: &Arc<ArcSwap<RoutingSnapshot>>) -> Clusters {
     let snapshot = Arc::clone(snapshot);
     Arc::new(move || {
@@ -29,7 +29,7 @@ pub(super) fn webhook(snapshot: &Arc<ArcSwap<RoutingSnapshot>>) -> axum::Router 
     })
 }
 
-/// Creates `stateDir`, so that a wrong path stops the start and does not lose a latch later.
+/// Creates `stateDir`, so that a wrong path fails the start instead of losing a latch later.
 pub(super) fn create_state_dir(config: &GatewayConfig) -> Result<(), BootstrapError> {
     let Some(path) = config.state_dir.as_ref().map(|it| it.as_path()) else {
         return Ok(());
@@ -48,7 +48,7 @@ pub(super) fn register_metrics(telemetry: &Telemetry, snapshot: Arc<ArcSwap<Rout
 }
 
 fn readings(snapshot: &RoutingSnapshot, metric: GuardMetric) -> Vec<Reading> {
-    let of_clusters = |value: fn(&ClusterGuards) -> u64| {
+    let per_cluster = |value: fn(&ClusterGuards) -> u64| {
         let readings = snapshot.all_guards().map(|(name, guards)| Reading {
             value: value(guards),
             labels: vec![("cluster", name.to_owned())],
@@ -56,13 +56,13 @@ fn readings(snapshot: &RoutingSnapshot, metric: GuardMetric) -> Vec<Reading> {
         readings.collect()
     };
     match metric {
-        GuardMetric::StateUnavailable => of_clusters(|it| it.shared_error().is_some().into()),
-        GuardMetric::StateFailures => of_clusters(ClusterGuards::shared_failures),
-        _ => of_guards(snapshot, metric),
+        GuardMetric::StateUnavailable => per_cluster(|it| it.shared_error().is_some().into()),
+        GuardMetric::StateFailures => per_cluster(ClusterGuards::shared_failures),
+        _ => per_guard(snapshot, metric),
     }
 }
 
-fn of_guards(snapshot: &RoutingSnapshot, metric: GuardMetric) -> Vec<Reading> {
+fn per_guard(snapshot: &RoutingSnapshot, metric: GuardMetric) -> Vec<Reading> {
     let all = snapshot
         .all_guards()
         .flat_map(|(_, it)| it.table().status());

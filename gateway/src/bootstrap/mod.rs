@@ -1,35 +1,35 @@
-//! The composition root: loads the files, builds the parts in order, runs them, and ends them in
-//! order. The only module that knows all others.
+//! Starts the process: loads the configuration, builds the components in order, runs them and shuts
+//! them down. This is the only module that depends on all the others.
 //!
 //! ```text
-//! start: files -> log -> store, etcd listener -> Kubernetes API -> rules -> listeners -> ready
-//! end:   not ready -> listeners drain -> etcd listener -> audit -> store
+//! start:    files -> log -> store, etcd listener -> embedded API server -> rules -> listeners -> ready
+//! shutdown: not ready -> listeners drain -> etcd listener -> audit -> store
 //! ```
-//! Addresses are bound before anything slow is done, so that a taken port is said at once. The etcd
-//! listener serves before the rules' clusters are probed: in store mode the apiservers behind the
-//! gateway cannot become ready without it.
+//! Addresses are bound before any slow step, so that a port conflict is reported at once. The etcd
+//! listener does not wait for the clusters to become ready, because apiservers that use the
+//! metastore cannot become ready without it.
 
-mod access;
 mod activation;
+mod admin_handles;
 mod audit;
 mod bin;
 mod breakers;
 mod cache;
 pub mod dev;
-mod ending;
 mod error;
+mod etcd_access;
 mod gauges;
 mod guards;
 mod handover;
 mod monitoring;
 mod notify;
-mod operate;
 mod overload;
 pub(crate) mod preflight;
 mod process;
 mod profiles;
 mod report;
 mod service;
+mod shutdown;
 mod signals;
 mod sockets;
 mod store;
@@ -48,32 +48,32 @@ use sluice_observe::telemetry::{LogFormat, TraceOptions, Traces, init_logs};
 use tokio::runtime::Handle;
 use tokio_util::sync::CancellationToken;
 
-use self::ending::Over;
-use self::handover::{Handed, Taking};
+use self::handover::{HandoverClient, PassedSocket};
 use self::notify::notify;
 use self::process::Process;
+use self::shutdown::ServeOutcome;
 use self::sockets::{Role, Sockets};
 use crate::control;
 
 pub use activation::ActivationError;
-pub use ending::Ended;
 pub use error::BootstrapError;
 pub use handover::HandoverError;
-pub(crate) use signals::EndSignals;
+pub use shutdown::Ended;
+pub(crate) use signals::ShutdownSignals;
 pub use store::{ServeSpec, StoreSpec, serve_store};
 
-/// Runs the gateway by its process file until a signal ends it. `greeting` is printed once
-/// everything listens. With `upgrade` it takes over from the running process, if there is one. Says
-/// how it ended.
+/// Runs the gateway with the configuration file `config` until it is shut down, and returns how it
+/// stopped. `greeting` is printed once all listeners are serving. With `upgrade`, it takes over
+/// from the running process, if there is one.
 ///
 /// # Errors
-/// Why it cannot start; nothing is left running then.
+/// If the gateway cannot start. Nothing is left running in that case.
 pub fn run(
     config: &Path,
     upgrade: bool,
     greeting: Option<String>,
 ) -> Result<Ended, BootstrapError> {
-    // One provider for the process; a second call finds it set.
+    // This fails only if a provider is already installed.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let loaded = load(config)?;
     let log = &loaded.process.log;
@@ -85,92 +85,103 @@ pub fn run(
     for expired in control::expired(&loaded.process, clock::wall()) {
         tracing::warn!("{expired}");
     }
-    // Before there are threads: the variables that say so are taken away.
-    let offered = activation::take(&Role::of(&loaded.process))?;
+    // This removes environment variables, which is safe only before other threads exist.
+    let activated = activation::take(&Role::of(&loaded.process))?;
     let runtime = gateway_runtime(&loaded.process)?;
-    let served = runtime.block_on(until_ended(config, loaded, (upgrade, offered), greeting));
-    ending::shut_down(runtime, &served);
-    served
+    let result = runtime.block_on(run_until_shutdown(
+        config,
+        loaded,
+        (upgrade, activated),
+        greeting,
+    ));
+    shutdown::shut_down(runtime, &result);
+    result
 }
 
-/// Starts everything and serves; anew when a process that was to take over has failed after it was
-/// given the data directory.
-async fn until_ended(
+/// Starts the components and serves until shutdown. Starts them again if an upgrade fails after
+/// this process has released the data directory.
+async fn run_until_shutdown(
     config: &Path,
     loaded: Loaded,
-    (upgrade, offered): (bool, Vec<(Role, TcpListener)>),
+    (upgrade, activated): (bool, Vec<(Role, TcpListener)>),
     greeting: Option<String>,
 ) -> Result<Ended, BootstrapError> {
-    let mut signals = EndSignals::listen()?;
+    let mut signals = ShutdownSignals::listen()?;
     let mut upgrades = signals::upgrade()?;
-    let (mut taking, given): (_, Vec<Handed>) = match (upgrade, &loaded.process.upgrade_socket) {
-        (false, _) => (None, Vec::new()),
-        (true, None) => return Err(HandoverError::NoSocket.into()),
-        (true, Some(path)) => match Taking::begin(path.as_path()).await? {
-            Some((taking, given)) => (Some(taking), given),
-            None => (None, Vec::new()),
-        },
-    };
-    let mut sockets = Sockets::bind(&loaded.process, given, offered)?;
+    let (mut takeover, inherited): (_, Vec<PassedSocket>) =
+        match (upgrade, &loaded.process.upgrade_socket) {
+            (false, _) => (None, Vec::new()),
+            (true, None) => return Err(HandoverError::NoSocket.into()),
+            (true, Some(path)) => match HandoverClient::begin(path.as_path()).await? {
+                Some((takeover, inherited)) => (Some(takeover), inherited),
+                None => (None, Vec::new()),
+            },
+        };
+    let mut sockets = Sockets::bind(&loaded.process, inherited, activated)?;
     tokio::spawn(memory::give_back());
     let mut greeting = greeting;
-    let (mut now, mut limits) = (loaded.clone(), None);
-    let mut retired = Vec::new();
+    let (mut current, mut limits) = (loaded.clone(), None);
+    let mut draining_tasks = Vec::new();
     loop {
-        // Boxed: it is large, and moved into the select.
+        // `Process::start` consumes the sockets, so keep duplicates for a restart.
         let spare = sockets.try_clone()?;
-        let starting = Box::pin(Process::start(now, sockets, taking.take(), limits));
+        // Boxed because the future is large.
+        let starting = Box::pin(Process::start(current, sockets, takeover.take(), limits));
         let process = tokio::select! {
-            biased; // nothing is served yet that a signal could tear
+            biased; // nothing is being served yet, so there is nothing to drain
             signal = signals.next() => return Ok(Ended::Cut(signal)),
             process = starting => process?,
         };
+        // A restart must not refill rate limits or reset breakers.
         limits = Some(process.limits.clone());
         notify("READY=1");
         if let Some(greeting) = greeting.take() {
             println!("{greeting}");
         }
         match process.serve(&mut signals, &mut upgrades, spare).await? {
-            Over::Ended(cut @ Ended::Cut(_)) => return Ok(cut),
-            Over::Ended(ended) => {
+            ServeOutcome::Ended(cut @ Ended::Cut(_)) => return Ok(cut),
+            ServeOutcome::Ended(ended) => {
+                // Connections from before a restart may still be draining.
                 return Ok(tokio::select! {
-                    biased; // a second wish comes before all that it cuts short
-                    signal = signals.next(), if !retired.is_empty() => Ended::Cut(signal),
-                    _ = futures_util::future::join_all(&mut retired) => ended,
+                    biased; // a second signal interrupts the wait
+                    signal = signals.next(), if !draining_tasks.is_empty() => Ended::Cut(signal),
+                    _ = futures_util::future::join_all(&mut draining_tasks) => ended,
                 });
             }
-            Over::Again(spare, draining) => {
-                retired.push(draining);
+            ServeOutcome::Restart(spare, draining) => {
+                draining_tasks.push(draining);
                 sockets = spare;
                 tracing::error!(
                     "the new process failed after taking the data directory; this process resumes serving"
                 );
-                now = load(config).unwrap_or_else(|_| loaded.clone());
+                // The upgrade may have failed because the files on disk are invalid.
+                current = load(config).unwrap_or_else(|_| loaded.clone());
             }
         }
     }
 }
 
-/// The runtime of a gateway. With one core there is nobody to share work with: one thread that
-/// gives every task its turn gathers more requests for each write, and wakes nobody.
-/// With more, requests that are only forwarded keep to lanes; the API of our own has long work to do
-/// for some, which others must be able to pass.
+/// Builds the gateway's runtime for the number of available cores.
 fn gateway_runtime(config: &GatewayConfig) -> Result<tokio::runtime::Runtime, BootstrapError> {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     if cores > 1 {
+        // Lanes are single-threaded runtimes, which suit requests that are only forwarded. The
+        // embedded API server has slow requests, which would block the others on their lane.
         if config.api.is_none() {
             sluice_core::runtime::lanes::open(cores)?;
         }
         return runtime();
     }
+    // On one core, a single thread batches more requests per write and needs no cross-thread
+    // wake-ups.
     Ok(tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .thread_name("sluice")
         .build()?)
 }
 
-/// Reads the files; where only the rules are faulty and those last in force are kept, these. What is
-/// wrong with the rules is said when they are put into force.
+/// Loads the configuration. If only the rules are invalid, falls back to the last known good rules;
+/// `Control::open` logs the errors later.
 fn load(config: &Path) -> Result<Loaded, BootstrapError> {
     let faults = match sluice_config::load(config) {
         Ok(loaded) => return Ok(loaded),
@@ -183,7 +194,7 @@ fn load(config: &Path) -> Result<Loaded, BootstrapError> {
     }
 }
 
-/// The runtime all tasks of the process share.
+/// Builds a multi-threaded runtime.
 fn runtime() -> Result<tokio::runtime::Runtime, BootstrapError> {
     Ok(tokio::runtime::Builder::new_multi_thread()
         .enable_all()
@@ -191,6 +202,7 @@ fn runtime() -> Result<tokio::runtime::Runtime, BootstrapError> {
         .build()?)
 }
 
+/// Converts `metastore.etcd` to the etcd listener's options.
 fn lower_etcd(config: &sluice_config::Etcd) -> EtcdOptions {
     let sluice_config::Etcd {
         address,
@@ -202,7 +214,9 @@ fn lower_etcd(config: &sluice_config::Etcd) -> EtcdOptions {
     let mut options = EtcdOptions::new(address.value.get());
     options.insecure_loopback = *insecure_loopback;
     options.progress_interval = watch_progress_notify_interval.value.get();
-    options.access = access.as_ref().map(|access| access::lower(&access.value));
+    options.access = access
+        .as_ref()
+        .map(|access| etcd_access::lower(&access.value));
     options.tls = tls.as_ref().map(|tls| {
         let sluice_config::MutualTls {
             cert_file,
@@ -219,19 +233,19 @@ fn lower_etcd(config: &sluice_config::Etcd) -> EtcdOptions {
     options
 }
 
-/// Opens the store, if there is one: from what was read ahead of it, if anything was.
+/// Opens the store, if one is configured. `preloaded` is what [`preload_store`] has already read.
 async fn open_store(
     config: &GatewayConfig,
-    ahead: Option<StoreAhead>,
+    preloaded: Option<StoreAhead>,
 ) -> Result<Option<Store>, BootstrapError> {
     let Some(spec) = store_spec(config) else {
         return Ok(None);
     };
-    if let Some(replica) = store::replica_of(config) {
+    if let Some(replica) = store::replica_options(config) {
         return Ok(Some(store::open_replica(&spec, replica).await?));
     }
-    let open = move || match ahead {
-        Some(ahead) => Ok(ahead.open()?),
+    let open = move || match preloaded {
+        Some(preloaded) => Ok(preloaded.open()?),
         None => store::open(&spec),
     };
     let store = tokio::task::spawn_blocking(open).await??;
@@ -239,16 +253,16 @@ async fn open_store(
     Ok(Some(store))
 }
 
-/// Reads the store, if there is one, while the running process still has it.
-async fn read_store_ahead(config: &GatewayConfig) -> Result<Option<StoreAhead>, BootstrapError> {
-    let Some(spec) = store_spec(config).filter(|_| store::replica_of(config).is_none()) else {
+/// Reads the embedded store, if one is configured, while the old process still has it open.
+async fn preload_store(config: &GatewayConfig) -> Result<Option<StoreAhead>, BootstrapError> {
+    let Some(spec) = store_spec(config).filter(|_| store::replica_options(config).is_none()) else {
         return Ok(None);
     };
-    let ahead = tokio::task::spawn_blocking(move || store::read_ahead(&spec)).await??;
-    if let Some(revision) = ahead.revision() {
+    let preloaded = tokio::task::spawn_blocking(move || store::preload(&spec)).await??;
+    if let Some(revision) = preloaded.revision() {
         tracing::info!(%revision, "preloaded the metastore while the running process serves it");
     }
-    Ok(Some(ahead))
+    Ok(Some(preloaded))
 }
 
 fn store_spec(config: &GatewayConfig) -> Option<StoreSpec> {
@@ -267,7 +281,7 @@ fn store_spec(config: &GatewayConfig) -> Option<StoreSpec> {
     })
 }
 
-/// When and where snapshots are taken, if they are.
+/// The snapshot schedule, if one is configured.
 fn snapshots(config: &GatewayConfig) -> Option<Schedule> {
     let metastore = &config.metastore.as_ref()?.value;
     let sluice_config::Snapshots {
@@ -283,7 +297,7 @@ fn snapshots(config: &GatewayConfig) -> Option<Schedule> {
     })
 }
 
-/// Begins to watch the memory, if it has a limit: the one that is written, or the system's.
+/// Starts to monitor memory usage against `memoryLimit`, or else against the cgroup's limit.
 fn watch_memory(
     config: &GatewayConfig,
     stop: CancellationToken,
@@ -301,14 +315,14 @@ fn watch_memory(
     let Some(source) = source else {
         return Ok(Memory::boundless());
     };
-    let (limit_mib, of) = (source.limit() >> 20, source.name());
-    tracing::info!(limit_mib, "memory limit applies to the {of}");
+    let (limit_mib, scope) = (source.limit() >> 20, source.name());
+    tracing::info!(limit_mib, "memory limit applies to the {scope}");
     let memory = Memory::of(source.limit());
     memory::watch(Arc::clone(&memory), source, Handle::current(), stop)?;
     Ok(memory)
 }
 
-/// Begins to trace requests, if that is wanted.
+/// Starts the trace exporter, if tracing is configured.
 fn start_traces(config: &GatewayConfig) -> Result<Option<Traces>, BootstrapError> {
     let Some(tracing) = &config.tracing else {
         return Ok(None);
@@ -318,11 +332,12 @@ fn start_traces(config: &GatewayConfig) -> Result<Option<Traces>, BootstrapError
         ca_file,
         samples_per_million,
     } = tracing;
-    let authorities = match ca_file {
+    let ca_pem = match ca_file {
         None => Vec::new(),
         Some(path) => {
             let path = path.as_path();
             let read = std::fs::read(path).and_then(|text| {
+                // Parsed here only so that an error can name the file.
                 let roots = sluice_core::net::tls::Pem {
                     file: path,
                     text: &text,
@@ -340,7 +355,7 @@ fn start_traces(config: &GatewayConfig) -> Result<Option<Traces>, BootstrapError
     };
     let options = TraceOptions {
         endpoint: endpoint.value.clone(),
-        authorities,
+        authorities: ca_pem,
         samples_per_million: samples_per_million.value,
     };
     Ok(Some(Traces::start(&options, Handle::current())?))

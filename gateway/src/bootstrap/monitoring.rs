@@ -1,4 +1,4 @@
-//! Connects monitoring to the process: who else may use the admin API, and credential metrics.
+//! Connects monitoring to the process: read-only access to the admin API, and credential metrics.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -66,6 +66,7 @@ fn token_times(snapshot: &RoutingSnapshot, time: fn(Lifetime) -> i64) -> Vec<Rea
     readings.collect()
 }
 
+/// Whether each cluster rejects the gateway's credential, or denies it the TokenReviews it needs.
 fn lockouts(snapshot: &RoutingSnapshot, statuses: &Statuses) -> Vec<Reading> {
     let reading = |cluster: String, reason: &str, is_locked_out: bool| Reading {
         value: is_locked_out.into(),

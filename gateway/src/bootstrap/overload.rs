@@ -14,10 +14,10 @@ use tokio_util::sync::CancellationToken;
 use crate::admin::AuditSink;
 use crate::snapshot::RoutingSnapshot;
 
-/// A probe that takes this long counts as slow. With one for each tick, ten can be in flight.
+/// A probe that takes this long counts as slow. One starts per tick, so ten can be in flight.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Drives the policies of all clusters until `stop`.
+/// Runs the overload policies of all clusters until `stop` is cancelled.
 pub(super) async fn run(
     snapshot: Arc<ArcSwap<RoutingSnapshot>>,
     live: Arc<LiveState>,
@@ -27,7 +27,7 @@ pub(super) async fn run(
     let mut breakers = AutomaticBreakers::new(live.breakers_handle());
     let polling = Box::pin(crate::aggregated_apis::poll(Arc::clone(&snapshot)));
     tokio::spawn(stop.clone().run_until_cancelled_owned(polling));
-    let mut reviewed = clock::now();
+    let mut last_review = clock::now();
     while stop
         .run_until_cancelled(tokio::time::sleep(TICK))
         .await
@@ -40,11 +40,11 @@ pub(super) async fn run(
                 tokio::spawn(probe(Arc::clone(&snapshot), index, endpoint));
             }
         }
-        if now.saturating_duration_since(reviewed) >= Duration::from_secs(1) {
-            reviewed = now;
-            learn_sizes(&snapshot, &live, now);
+        if now.saturating_duration_since(last_review) >= Duration::from_secs(1) {
+            last_review = now;
+            update_resource_sizes(&snapshot, &live, now);
             for change in breakers.review(snapshot.overloads().map(|it| it.1), now) {
-                audit.record(&super::breakers::audited(change));
+                audit.record(&super::breakers::to_admin_change(change));
             }
         }
     }
@@ -55,15 +55,17 @@ async fn probe(snapshot: Arc<RoutingSnapshot>, index: usize, endpoint: Arc<str>)
     let Some((cluster, overload)) = snapshot.overloads().nth(index) else {
         return;
     };
-    if let Some(took) = cluster.measure_latency(&endpoint, PROBE_TIMEOUT).await {
-        overload.record_probe(&endpoint, took, clock::now());
+    if let Some(latency) = cluster.measure_latency(&endpoint, PROBE_TIMEOUT).await {
+        overload.record_probe(&endpoint, latency, clock::now());
     }
 }
 
-fn learn_sizes(snapshot: &RoutingSnapshot, live: &LiveState, now: Instant) {
+/// Passes the size of each cached resource to the cost model, which estimates the cost of lists.
+fn update_resource_sizes(snapshot: &RoutingSnapshot, live: &LiveState, now: Instant) {
+    // A feed that is not ready may hold only part of its objects.
     for feed in super::cache::status(snapshot)
         .iter()
-        .filter(|it| it.state == "ready")
+        .filter(|it| it.is_ready())
     {
         let (resource, group) = feed
             .resource
@@ -92,7 +94,7 @@ pub(super) fn register_metrics(telemetry: &Telemetry, snapshot: Arc<ArcSwap<Rout
 
 fn readings(status: &Status, metric: OverloadMetric) -> Vec<Reading> {
     let cluster = || ("cluster", status.cluster.clone());
-    let of_endpoints = |value: fn(&EndpointStatus) -> u64| {
+    let per_endpoint = |value: fn(&EndpointStatus) -> u64| {
         let reading = |it: &EndpointStatus| Reading {
             value: value(it),
             labels: vec![
@@ -103,7 +105,7 @@ fn readings(status: &Status, metric: OverloadMetric) -> Vec<Reading> {
         };
         status.endpoints.iter().map(reading).collect()
     };
-    let of_lanes = |value: fn(&LaneStatus) -> u64| {
+    let per_lane = |value: fn(&LaneStatus) -> u64| {
         let reading = |it: &LaneStatus| Reading {
             value: value(it),
             labels: vec![cluster(), ("lane", it.lane.clone())],
@@ -115,13 +117,13 @@ fn readings(status: &Status, metric: OverloadMetric) -> Vec<Reading> {
             value: status.overloaded.into(),
             labels: vec![cluster()],
         }],
-        OverloadMetric::Limit => of_endpoints(|it| it.limit),
-        OverloadMetric::InUse => of_endpoints(|it| it.in_use),
-        OverloadMetric::Waiting => of_lanes(|it| it.waiting),
-        OverloadMetric::Queued => of_lanes(|it| it.queued),
-        OverloadMetric::Rejected => of_lanes(|it| it.rejected),
-        OverloadMetric::WouldQueue => of_lanes(|it| it.would_queue),
-        OverloadMetric::WouldReject => of_lanes(|it| it.would_reject),
+        OverloadMetric::Limit => per_endpoint(|it| it.limit),
+        OverloadMetric::InUse => per_endpoint(|it| it.in_use),
+        OverloadMetric::Waiting => per_lane(|it| it.waiting),
+        OverloadMetric::Queued => per_lane(|it| it.queued),
+        OverloadMetric::Rejected => per_lane(|it| it.rejected),
+        OverloadMetric::WouldQueue => per_lane(|it| it.would_queue),
+        OverloadMetric::WouldReject => per_lane(|it| it.would_reject),
         _ => Vec::new(),
     }
 }

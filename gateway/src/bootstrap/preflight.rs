@@ -1,28 +1,61 @@
-//! Finds what would make a start fail, for `sluice check`. It writes nothing and connects to nothing.
+//! Finds problems that would make a start fail, for `sluice check`. It writes nothing and connects
+//! to nothing.
 //!
-//! Covers what is set up here; `control::unusable` covers the rules and the HTTP listeners.
+//! It covers what `bootstrap` sets up; `control::unusable` covers the rules and the HTTP listeners.
 
 use std::io::ErrorKind;
 use std::net::UdpSocket;
 use std::os::unix::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rustix::fs::Access;
 use sluice_config::GatewayConfig;
 use sluice_metastore::engine::embedded::{is_harmless, marks_data_directory};
+use sluice_metastore::etcd::ListenError;
+use sluice_replica::ReplicaError;
 
-/// One message for each thing that a start would fail on.
+use super::BootstrapError;
+
+/// A problem with one configuration key.
+#[derive(Debug, thiserror::Error)]
+enum PreflightError {
+    #[error("{} is not a directory; choose another path", .0.display())]
+    NotADirectory(PathBuf),
+    #[error("{} is a directory; add a file name", .0.display())]
+    IsADirectory(PathBuf),
+    #[error("{} contains {entry} and is not a data directory; choose an empty or new directory", dir.display())]
+    NotADataDirectory { dir: PathBuf, entry: String },
+    #[error("{} must be empty at the first start; move {} out of it", dir.display(), file.display())]
+    FileInDataDirectory { dir: PathBuf, file: PathBuf },
+    #[error("{} is too long for a Unix socket; use at most 100 bytes", .0.display())]
+    SocketPathTooLong(PathBuf),
+    #[error("cannot write to {}: {source}; fix its permissions, or run the check as the gateway's user", path.display())]
+    NotWritable {
+        path: PathBuf,
+        source: rustix::io::Errno,
+    },
+    #[error(transparent)]
+    Runtime(std::io::Error),
+    #[error(transparent)]
+    Replica(#[from] ReplicaError),
+    #[error(transparent)]
+    EtcdTls(#[from] ListenError),
+    #[error(transparent)]
+    Startup(#[from] BootstrapError),
+}
+
+/// One message for each problem that would make a start fail.
 pub(crate) fn errors(config: &GatewayConfig) -> Vec<String> {
-    let mut results = vec![("tracing", tracing(config))];
+    let mut results = vec![("tracing", check_tracing(config))];
     if let Some(metastore) = &config.metastore {
         let dir = metastore.data_dir.as_path();
-        match super::store::replica_of(config) {
-            None => results.push(("metastore.dataDir", data_directory(config, dir))),
+        match super::store::replica_options(config) {
+            None => results.push(("metastore.dataDir", check_data_directory(config, dir))),
             Some(replica) => results.extend([
-                ("metastore.dataDir", directory(dir)),
+                ("metastore.dataDir", check_directory(dir)),
                 (
                     "metastore.engine",
-                    replica.validate().map_err(|it| it.to_string()),
+                    replica.validate().map_err(PreflightError::from),
                 ),
             ]),
         }
@@ -30,33 +63,34 @@ pub(crate) fn errors(config: &GatewayConfig) -> Vec<String> {
         if let Some(tls) = etcd.and_then(|options| options.tls) {
             results.push((
                 "metastore.etcd.tls",
-                tls.validate().map_err(|it| it.to_string()),
+                tls.validate().map_err(PreflightError::from),
             ));
         }
     }
     if let Some(path) = &config.state_dir {
-        results.push(("stateDir", directory(path.as_path())));
+        results.push(("stateDir", check_directory(path.as_path())));
     }
     if let Some(audit) = config.audit.as_ref().filter(|it| !it.is_stdout()) {
-        results.push(("audit.path", file(audit.path.as_path())));
+        results.push(("audit.path", check_appendable(audit.path.as_path())));
     }
     if let Some(path) = config.audit.as_ref().and_then(|it| it.policy_file.as_ref()) {
         let policy = super::audit::read_policy(path.as_path());
         results.push((
             "audit.policyFile",
-            policy.map(drop).map_err(|it| it.to_string()),
+            policy.map(drop).map_err(PreflightError::from),
         ));
     }
     if let Some(path) = &config.upgrade_socket {
-        results.push(("upgradeSocket", socket(path.as_path())));
+        results.push(("upgradeSocket", check_socket_path(path.as_path())));
     }
-    let message =
-        |(key, result): (&str, Result<(), String>)| Some(format!("{key}: {}", result.err()?));
+    let message = |(key, result): (&str, Result<(), PreflightError>)| {
+        Some(format!("{key}: {}", result.err()?))
+    };
     results.into_iter().filter_map(message).collect()
 }
 
-/// What does not have to stop a start: an address may come from systemd or be assigned later, and
-/// some files are only written while running.
+/// Problems that need not prevent a start: an address may come from systemd or be assigned later,
+/// and some files are only written while running.
 pub(crate) fn warnings(config: &GatewayConfig) -> Vec<String> {
     let metastore = config.metastore.as_ref();
     let etcd = metastore.and_then(|it| it.etcd.as_ref());
@@ -72,54 +106,53 @@ pub(crate) fn warnings(config: &GatewayConfig) -> Vec<String> {
             .as_ref()
             .map(|it| ("guardWebhook.address", it.address)),
     ];
-    let mut found = Vec::new();
+    let mut warnings = Vec::new();
     for (key, address) in addresses.into_iter().flatten() {
         let ip = address.get().ip();
+        // Port 0 tests the address alone, so a running gateway does not cause a conflict.
         if UdpSocket::bind((ip, 0)).is_err_and(|it| it.kind() == ErrorKind::AddrNotAvailable) {
-            found.push(format!(
+            warnings.push(format!(
                 "{key}: this host does not have the address {ip}, so Sluice cannot listen on it"
             ));
         }
     }
-    if let Some(Err(error)) = super::snapshots(config).map(|it| directory(&it.dir)) {
-        found.push(format!("metastore.snapshots.dir: {error}"));
+    if let Some(Err(error)) = super::snapshots(config).map(|it| check_directory(&it.dir)) {
+        warnings.push(format!("metastore.snapshots.dir: {error}"));
     }
     if let Some(Err(error)) = config
         .last_good_file
         .as_ref()
-        .map(|it| replaced(it.as_path()))
+        .map(|it| check_replaceable(it.as_path()))
     {
-        found.push(format!("lastGoodFile: {error}"));
+        warnings.push(format!("lastGoodFile: {error}"));
     }
-    found
+    warnings
 }
 
-fn tracing(config: &GatewayConfig) -> Result<(), String> {
+fn check_tracing(config: &GatewayConfig) -> Result<(), PreflightError> {
     let runtime = tokio::runtime::Builder::new_current_thread().build();
-    let runtime = runtime.map_err(|it| it.to_string())?;
-    let _inside = runtime.enter();
+    let runtime = runtime.map_err(PreflightError::Runtime)?;
+    // The exporter needs a runtime. This one is never driven, so nothing is sent.
+    let _guard = runtime.enter();
     super::start_traces(config)
         .map(drop)
-        .map_err(|it| it.to_string())
+        .map_err(PreflightError::from)
 }
 
-/// Whether the directory is writable, or can be created.
-fn directory(path: &Path) -> Result<(), String> {
+/// Checks that the directory is writable, or can be created.
+fn check_directory(path: &Path) -> Result<(), PreflightError> {
     let mut ancestors = path.ancestors();
     let existing = ancestors.find(|it| it.symlink_metadata().is_ok());
     let existing = existing.unwrap_or(Path::new("."));
     if !existing.is_dir() {
-        return Err(format!(
-            "{} is not a directory; choose another path",
-            existing.display()
-        ));
+        return Err(PreflightError::NotADirectory(existing.to_owned()));
     }
-    writable(existing, Access::WRITE_OK | Access::EXEC_OK)
+    check_writable(existing, Access::WRITE_OK | Access::EXEC_OK)
 }
 
-/// The store initializes only a directory that is empty when it opens.
-fn data_directory(config: &GatewayConfig, path: &Path) -> Result<(), String> {
-    directory(path)?;
+/// Checks that `path` is a data directory, or will still be empty when the store initializes it.
+fn check_data_directory(config: &GatewayConfig, path: &Path) -> Result<(), PreflightError> {
+    check_directory(path)?;
     let entries = std::fs::read_dir(path).into_iter().flatten().flatten();
     let names: Vec<_> = entries
         .map(|it| it.file_name().to_string_lossy().into_owned())
@@ -127,11 +160,11 @@ fn data_directory(config: &GatewayConfig, path: &Path) -> Result<(), String> {
     if names.iter().any(|name| marks_data_directory(name)) {
         return Ok(());
     }
-    let shown = path.display();
     if let Some(name) = names.iter().find(|name| !is_harmless(name)) {
-        return Err(format!(
-            "{shown} contains {name} and is not a data directory; choose an empty or new directory"
-        ));
+        return Err(PreflightError::NotADataDirectory {
+            dir: path.to_owned(),
+            entry: name.clone(),
+        });
     }
     // With `api`, the rules are saved only after the store has opened.
     let last_good = config
@@ -140,45 +173,40 @@ fn data_directory(config: &GatewayConfig, path: &Path) -> Result<(), String> {
         .filter(|_| config.api.is_none());
     let mut written_first = config.audit.iter().map(|it| &it.path).chain(last_good);
     match written_first.find(|file| file.as_path().starts_with(path)) {
-        Some(file) => Err(format!(
-            "{shown} must be empty at the first start; move {} out of it",
-            file.as_path().display()
-        )),
+        Some(file) => Err(PreflightError::FileInDataDirectory {
+            dir: path.to_owned(),
+            file: file.as_path().to_owned(),
+        }),
         None => Ok(()),
     }
 }
 
-/// Whether the file can be appended to, or created.
-fn file(path: &Path) -> Result<(), String> {
+/// Checks that the file can be appended to, or created.
+fn check_appendable(path: &Path) -> Result<(), PreflightError> {
     if path.exists() && !path.is_dir() {
-        return writable(path, Access::WRITE_OK);
+        return check_writable(path, Access::WRITE_OK);
     }
-    replaced(path)
+    check_replaceable(path)
 }
 
-/// Whether a new file can be put at the path.
-fn replaced(path: &Path) -> Result<(), String> {
+/// Checks that a file can be created or replaced at `path`.
+fn check_replaceable(path: &Path) -> Result<(), PreflightError> {
     if path.is_dir() || path.as_os_str().as_encoded_bytes().ends_with(b"/") {
-        return Err(format!(
-            "{} is a directory; add a file name",
-            path.display()
-        ));
+        return Err(PreflightError::IsADirectory(path.to_owned()));
     }
-    path.parent().map_or(Ok(()), directory)
+    path.parent().map_or(Ok(()), check_directory)
 }
 
-fn socket(path: &Path) -> Result<(), String> {
+fn check_socket_path(path: &Path) -> Result<(), PreflightError> {
     if SocketAddr::from_pathname(path).is_err() {
-        return Err(format!(
-            "{} is too long for a Unix socket; use at most 100 bytes",
-            path.display()
-        ));
+        return Err(PreflightError::SocketPathTooLong(path.to_owned()));
     }
-    replaced(path)
+    check_replaceable(path)
 }
 
-fn writable(path: &Path, access: Access) -> Result<(), String> {
-    rustix::fs::access(path, access).map_err(|error| {
-        format!("cannot write to {}: {error}; fix its permissions, or run the check as the gateway's user", path.display())
+fn check_writable(path: &Path, access: Access) -> Result<(), PreflightError> {
+    rustix::fs::access(path, access).map_err(|error| PreflightError::NotWritable {
+        path: path.to_owned(),
+        source: error,
     })
 }

@@ -1,7 +1,8 @@
-//! Everything that runs, put together in order.
+//! Builds and starts the components of a gateway process.
 //!
-//! What needs no store comes before it, and what takes over from a running process asks for the
-//! store last, and reads it before that: while the data directory changes hands, requests wait.
+//! Components that do not need the store start first. In an upgrade, requests wait while the data
+//! directory is handed over, so the new process preloads the store and asks for it as late as
+//! possible.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,51 +25,52 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::breakers::{self, Breakers};
-use super::ending::Pace;
-use super::handover::{Giver, HandoverError, Taking};
-use super::profiles::KeptProfiles;
+use super::handover::{HandoverClient, HandoverError, HandoverServer};
+use super::profiles::SavedProfiles;
 use super::report::{self, SavedReport};
+use super::shutdown::ShutdownTimeouts;
 use super::sockets::Sockets;
-use super::{BootstrapError, access, bin, cache, gauges, guards, monitoring, operate};
+use super::{BootstrapError, admin_handles, bin, cache, etcd_access, gauges, guards, monitoring};
 use crate::admin;
 use crate::control::{self, AssembleError, Control, ControlOptions};
 use crate::global_limits::Replicas;
 use crate::pipeline::Gateway;
 use crate::snapshot::Target;
 
-/// How often keys nobody uses are swept from limits and breakers.
+/// How often unused keys are removed from limits and breakers.
 const SWEEP_EVERY: Duration = Duration::from_secs(10);
 
-/// How long a process that takes over may need for its clusters' first probes: the slowest of them
-/// times out in seconds, and whoever is not there by then is down.
-const PROBED_MAX: Duration = Duration::from_secs(30);
+/// How long a new process waits for its clusters to become usable during an upgrade. A probe times
+/// out within seconds, so a cluster that takes longer is down.
+const FIRST_PROBES_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// From one look at the probes to the next.
-const PROBED_LOOK: Duration = Duration::from_millis(20);
+/// How often the probe results are checked during that wait.
+const FIRST_PROBES_POLL: Duration = Duration::from_millis(20);
 
-/// Everything that runs.
+/// The running components, and the handles that stop them.
 pub(super) struct Process {
     pub(super) drain: Drain,
-    pub(super) pace: Pace,
-    pub(super) front: JoinHandle<()>,
+    pub(super) timeouts: ShutdownTimeouts,
+    /// The task of the Kubernetes API listener.
+    pub(super) gateway: JoinHandle<()>,
     pub(super) admin: Option<JoinHandle<()>>,
     pub(super) stop_admin: CancellationToken,
     pub(super) etcd: Option<JoinHandle<()>>,
     pub(super) stop_etcd: CancellationToken,
     pub(super) store: Option<Store>,
-    /// Requests are answered from the store, and not only apiservers'.
+    /// Whether the embedded API server is enabled, so that client requests use the store directly.
     pub(super) serves_api: bool,
     pub(super) recorder: Recorder,
-    pub(super) profiles: KeptProfiles,
+    pub(super) profiles: SavedProfiles,
     pub(super) report: SavedReport,
     pub(super) telemetry: Arc<Telemetry>,
     pub(super) traces: Option<Traces>,
-    /// An operator's wish, by the admin API.
-    pub(super) asked_to_end: CancellationToken,
-    /// Ends what runs beside the listeners.
-    pub(super) stop_rest: CancellationToken,
-    /// Hears the next process.
-    pub(super) giver: Option<Giver>,
+    /// Cancelled when the admin API requests a shutdown.
+    pub(super) shutdown_requested: CancellationToken,
+    /// Stops the background tasks.
+    pub(super) stop_background: CancellationToken,
+    /// Listens on the upgrade socket.
+    pub(super) handover: Option<HandoverServer>,
     pub(super) limits: Limits,
     pub(super) health: Arc<admin::HealthChecks>,
     /// Keeps this replica in the `kubernetes` Service.
@@ -76,42 +78,44 @@ pub(super) struct Process {
 }
 
 impl Process {
-    /// Starts everything on `sockets`; takes over from a running process, if there is one. `limits`
-    /// are those of an earlier start in this process.
+    /// Starts all components on `sockets`. With `takeover`, it takes over from the running process.
+    /// `limits` carries state over from an earlier start in this process.
     pub(super) async fn start(
         loaded: Loaded,
         sockets: Sockets,
-        mut taking: Option<Taking>,
+        mut takeover: Option<HandoverClient>,
         limits: Option<Limits>,
     ) -> Result<Self, BootstrapError> {
         let config = loaded.process.value.clone();
-        let to_hand_on = sockets.try_clone()?;
+        let for_successor = sockets.try_clone()?;
         let listeners = sockets.open(&config).await?;
         guards::create_state_dir(&config)?;
-        let parts = Parts::start(&config, limits)?;
-        let (live, recorder) = (&parts.limits.live, &parts.recorder);
-        let takes_over = taking.is_some();
+        let base = BaseComponents::start(&config, limits)?;
+        let (live, recorder) = (&base.limits.live, &base.recorder);
+        let takes_over = takeover.is_some();
         let serves_api = config.api.is_some();
-        let early = if serves_api {
+        // The embedded API server needs the store. Without it, the rules are applied first, so that
+        // invalid rules fail an upgrade before the old process has released anything.
+        let early_control = if serves_api {
             None
         } else {
             Some(open_control(&loaded, live, None).await?)
         };
-        let mut ahead = None;
-        if let Some(taking) = &mut taking {
-            if let Some(control) = &early {
-                until_probed(control).await?;
+        let mut preloaded = None;
+        if let Some(takeover) = &mut takeover {
+            if let Some(control) = &early_control {
+                wait_for_clusters(control).await?;
             }
-            ahead = super::read_store_ahead(&config).await?;
+            preloaded = super::preload_store(&config).await?;
             if config.metastore.is_some() {
-                taking.data_directory().await?;
+                takeover.acquire_data_directory().await?;
             }
         }
-        let store = super::open_store(&config, ahead).await?;
+        let store = super::open_store(&config, preloaded).await?;
         let stop_etcd = CancellationToken::new();
         let etcd = match (&store, listeners.etcd) {
             (Some(store), Some(listener)) => {
-                let log = access::Audited(recorder.clone());
+                let log = etcd_access::AuditAccessLog(recorder.clone());
                 let listener = listener.with_access_log(Arc::new(log));
                 tracing::info!(address = %listener.local_addr(), "the etcd API is served");
                 let serving = listener.serve(store.clone(), stop_etcd.clone());
@@ -119,32 +123,37 @@ impl Process {
             }
             _ => None,
         };
-        let control = match early {
+        let control = match early_control {
             Some(control) => control,
             None => {
                 let api = start_api(store.as_ref()).await?;
                 open_control(&loaded, live, api).await?
             }
         };
-        let (manual, stop) = (&parts.limits.manual, &parts.stop_rest);
-        breakers::start_sharing(manual, parts.limits.replicas.as_ref(), stop).await;
-        if let Some(taking) = taking {
-            taking.ready().await?;
+        let (manual, stop) = (&base.limits.manual, &base.stop_background);
+        breakers::start_sharing(manual, base.limits.replicas.as_ref(), stop).await;
+        if let Some(takeover) = takeover {
+            takeover.ready().await?;
             // The old process may have changed a breaker since this one started.
             let _ = manual.save().await;
         }
-        // Nothing may fail from here on: nobody else serves any more.
+        // After a takeover nothing below may fail, because the old process has stopped accepting.
         let (snapshot, webhook_tls) = (control.snapshot(), control.webhook_tls());
         let serves_pods = control.serves_pods();
-        let mut process = parts.serve(control, store, listeners.front, listeners.admin);
-        process.publish(&config, to_hand_on.front_address(), &snapshot, serves_pods);
+        let mut process = base.serve(control, store, listeners.gateway, listeners.admin);
+        process.publish(
+            &config,
+            for_successor.gateway_address(),
+            &snapshot,
+            serves_pods,
+        );
         guards::register_metrics(&process.telemetry, Arc::clone(&snapshot));
         tokio::spawn(sluice_guard::maintain(
             guards::clusters(&snapshot),
-            process.stop_rest.child_token(),
+            process.stop_background.child_token(),
         ));
         bin::register_metrics(&process.telemetry, bin::bins(&snapshot));
-        let stop = process.stop_rest.child_token();
+        let stop = process.stop_background.child_token();
         tokio::spawn(sluice_bin::maintain(bin::bins(&snapshot), stop));
         if let Some((listener, tls)) = listeners.webhook.zip(webhook_tls) {
             let (tls, router) = (Arc::new(move || tls.current()), guards::webhook(&snapshot));
@@ -159,18 +168,18 @@ impl Process {
         process.etcd = etcd;
         process.stop_etcd = stop_etcd;
         if let Some(path) = &config.upgrade_socket {
-            match Giver::listen(path.as_path(), to_hand_on.into_all()) {
+            match HandoverServer::listen(path.as_path(), for_successor.into_passed()) {
                 Err(error) if takes_over => {
                     tracing::error!(%error, "cannot listen on the upgrade socket; upgrades are unavailable")
                 }
-                giver => process.giver = Some(giver?),
+                handover => process.handover = Some(handover?),
             }
         }
         Ok(process)
     }
 }
 
-/// The state of all limits and breakers, and what keeps it in step with other replicas'.
+/// The state of all limits and breakers, and its synchronization with other replicas.
 #[derive(Clone)]
 pub(super) struct Limits {
     live: Arc<LiveState>,
@@ -178,25 +187,25 @@ pub(super) struct Limits {
     replicas: Option<Arc<Replicas>>,
 }
 
-/// What serving is made of and needs neither rules nor store.
-struct Parts<'a> {
+/// The components that need neither the rules nor the store.
+struct BaseComponents<'a> {
     config: &'a GatewayConfig,
     limits: Limits,
-    profiles: KeptProfiles,
+    profiles: SavedProfiles,
     tap: admin::tap::Tap,
     tally: Tally,
     recorder: Recorder,
     telemetry: Arc<Telemetry>,
     traces: Option<Traces>,
     memory: Arc<Memory>,
-    stop_rest: CancellationToken,
+    stop_background: CancellationToken,
 }
 
-impl<'a> Parts<'a> {
+impl<'a> BaseComponents<'a> {
     fn start(config: &'a GatewayConfig, limits: Option<Limits>) -> Result<Self, BootstrapError> {
-        let (profiles, stop_rest) = (KeptProfiles::open(config), CancellationToken::new());
+        let (profiles, stop_background) = (SavedProfiles::open(config), CancellationToken::new());
         let (tap, tally) = (admin::tap::Tap::default(), report::tally());
-        Ok(Parts {
+        Ok(BaseComponents {
             config,
             recorder: super::audit::start(config, &profiles.profiles, &tap, &tally)?,
             profiles,
@@ -205,20 +214,20 @@ impl<'a> Parts<'a> {
             limits: limits.map_or_else(|| new_limits(config), Ok)?,
             telemetry: Arc::new(Telemetry::new()?),
             traces: super::start_traces(config)?,
-            memory: super::watch_memory(config, stop_rest.child_token())?,
-            stop_rest,
+            memory: super::watch_memory(config, stop_background.child_token())?,
+            stop_background,
         })
     }
 
-    /// Follows the files, and accepts.
+    /// Registers metrics, starts the background tasks, and serves the gateway and admin listeners.
     fn serve(
         self,
         control: Control,
         store: Option<Store>,
-        front: Listener,
+        gateway: Listener,
         admin: Option<TcpListener>,
     ) -> Process {
-        let Parts {
+        let BaseComponents {
             config,
             limits,
             profiles,
@@ -228,7 +237,7 @@ impl<'a> Parts<'a> {
             telemetry,
             traces,
             memory,
-            stop_rest,
+            stop_background,
         } = self;
         let Limits {
             live,
@@ -237,8 +246,8 @@ impl<'a> Parts<'a> {
         } = limits.clone();
         let snapshot = control.snapshot();
         let (tls, admin_tls) = (control.tls(), control.admin_tls());
-        let asked_to_end = CancellationToken::new();
-        let front = front.paced_by(Arc::clone(&memory));
+        let shutdown_requested = CancellationToken::new();
+        let gateway = gateway.paced_by(Arc::clone(&memory));
         // A follower may not have the newest writes yet.
         if let Some(store) = store.as_ref().filter(|it| !it.is_replicated()) {
             control.use_metastore(Arc::new(cache::LocalStore(store.clone())));
@@ -246,16 +255,16 @@ impl<'a> Parts<'a> {
         cache::register_metrics(&telemetry, Arc::clone(&snapshot));
         super::overload::register_metrics(&telemetry, Arc::clone(&snapshot));
         monitoring::register_metrics(&telemetry, Arc::clone(&snapshot), control.check_statuses());
-        let control = control.spawn(stop_rest.child_token());
-        let breakers = Breakers::start(&manual, &snapshot, control.state(), &stop_rest);
+        let control = control.spawn(stop_background.child_token());
+        let breakers = Breakers::start(&manual, &snapshot, control.state(), &stop_background);
         breakers.register_metrics(&telemetry);
         super::store::register_metrics(&telemetry, store.as_ref());
         if let (Some(store), Some(schedule)) = (&store, super::snapshots(config)) {
-            let stop = stop_rest.child_token();
+            let stop = stop_background.child_token();
             tokio::spawn(schedule::run(store.clone(), schedule, stop));
         }
         telemetry.observe(gauges::source(gauges::Sources {
-            listener: front.counters(),
+            listener: gateway.counters(),
             live: Arc::clone(&live),
             manual: Arc::clone(&manual),
             snapshot: Arc::clone(&snapshot),
@@ -267,7 +276,7 @@ impl<'a> Parts<'a> {
         }));
         let roles = monitoring::roles(config, &snapshot);
         let requests = telemetry.requests();
-        let gateway = Gateway::tracing(
+        let pipeline = Gateway::tracing(
             Arc::clone(&snapshot),
             recorder.clone(),
             requests,
@@ -275,7 +284,7 @@ impl<'a> Parts<'a> {
             memory,
         );
         let drain = Drain::new();
-        let front = tokio::spawn(front.serve(tls, gateway.handler(), drain.clone()));
+        let gateway = tokio::spawn(gateway.serve(tls, pipeline.handler(), drain.clone()));
         let bins = bin::bins(&snapshot);
         let (caches, guarded) = (Arc::clone(&snapshot), guards::clusters(&snapshot));
         let routes = admin::cache::routes(Arc::new(move || {
@@ -283,7 +292,7 @@ impl<'a> Parts<'a> {
             cache::admin_status(&snapshot)
         }));
         let (report, report_routes) =
-            SavedReport::serve(config, tally, &snapshot, &recorder, &stop_rest);
+            SavedReport::serve(config, tally, &snapshot, &recorder, &stop_background);
         let routes = routes
             .merge(report_routes)
             .merge(admin::explain::routes(Arc::clone(&snapshot)))
@@ -292,7 +301,7 @@ impl<'a> Parts<'a> {
         let (protected, reported) = (Arc::clone(&snapshot), Arc::clone(&snapshot));
         let status = Arc::new(move || super::overload::status(&reported.load()));
         let routes = routes.merge(admin::overload::routes(status));
-        let handles = operate::handles(operate::Parts {
+        let handles = admin_handles::handles(admin_handles::Sources {
             config,
             live: Arc::clone(&live),
             breakers,
@@ -303,18 +312,18 @@ impl<'a> Parts<'a> {
             telemetry: Arc::clone(&telemetry),
             store: store.clone(),
             drain: drain.clone(),
-            asked_to_end: asked_to_end.clone(),
+            shutdown_requested: shutdown_requested.clone(),
         });
         let routes = routes.merge(admin::guards::routes(guarded, Arc::clone(&handles.audit)));
         let routes = routes.merge(admin::bin::routes(bins, Arc::clone(&handles.audit)));
-        let (audit, stop) = (Arc::clone(&handles.audit), stop_rest.child_token());
+        let (audit, stop) = (Arc::clone(&handles.audit), stop_background.child_token());
         tokio::spawn(super::overload::run(
             protected,
             Arc::clone(&live),
             audit,
             stop,
         ));
-        let routes = routes.merge(profiles.serve(&telemetry, &stop_rest));
+        let routes = routes.merge(profiles.serve(&telemetry, &stop_background));
         let health = Arc::clone(&handles.health);
         let stop_admin = CancellationToken::new();
         let routes = routes.merge(admin::tap::routes(tap, stop_admin.clone()));
@@ -325,14 +334,14 @@ impl<'a> Parts<'a> {
             );
             tokio::spawn(admin::serve(listener, tls, router, stop_admin.clone()))
         });
-        tend_limits(live, replicas, &stop_rest);
+        spawn_limit_tasks(live, replicas, &stop_background);
         Process {
             drain,
-            pace: Pace {
+            timeouts: ShutdownTimeouts {
                 delay: config.shutdown_delay.get(),
                 drain: config.drain_timeout.get(),
             },
-            front,
+            gateway,
             admin,
             stop_admin,
             etcd: None,
@@ -344,9 +353,9 @@ impl<'a> Parts<'a> {
             report,
             telemetry,
             traces,
-            asked_to_end,
-            stop_rest,
-            giver: None,
+            shutdown_requested,
+            stop_background,
+            handover: None,
             health,
             publisher: None,
             limits,
@@ -354,7 +363,7 @@ impl<'a> Parts<'a> {
     }
 }
 
-/// Puts the files into force; blocking work, off the runtime's own threads.
+/// Applies the configuration. This reads files, so it runs on a blocking thread.
 async fn open_control(
     loaded: &Loaded,
     live: &Arc<LiveState>,
@@ -363,16 +372,18 @@ async fn open_control(
     let (loaded, live) = (loaded.clone(), Arc::clone(live));
     let handle = tokio::runtime::Handle::current();
     let opened = tokio::task::spawn_blocking(move || {
-        let _inside = handle.enter();
+        // New clusters spawn their health probes on the runtime.
+        let _guard = handle.enter();
         Control::open(loaded, &live, api.as_ref(), ControlOptions::default())
     });
     Ok(opened.await??)
 }
 
+/// Starts the embedded API server on the store.
 async fn start_api(store: Option<&Store>) -> Result<Option<Target>, BootstrapError> {
     let Some(store) = store else { return Ok(None) };
     let api = ApiServer::open(store.clone(), ApiOptions::default())?;
-    // The first request tries again, and is told why when that fails too.
+    // Not fatal: the first request retries, and gets the error if that also fails.
     if let Err(refusal) = api.start().await {
         tracing::error!(
             reason = refusal.message,
@@ -382,23 +393,25 @@ async fn start_api(store: Option<&Store>) -> Result<Option<Target>, BootstrapErr
     Ok(Some(Target::Api(api)))
 }
 
-/// Waits until the clusters could serve, as the running process's do.
-async fn until_probed(control: &Control) -> Result<(), HandoverError> {
+/// Waits until the clusters pass the readiness check, so that an upgrade does not replace a working
+/// process with one that cannot serve.
+async fn wait_for_clusters(control: &Control) -> Result<(), HandoverError> {
     let snapshot = control.snapshot();
-    let until = clock::now() + PROBED_MAX;
+    let deadline = clock::now() + FIRST_PROBES_TIMEOUT;
     loop {
-        let Err(why) = operate::clusters_serve(&snapshot.load(), false) else {
+        let Err(error) = admin_handles::check_clusters(&snapshot.load(), false) else {
             return Ok(());
         };
-        if clock::now() >= until {
-            let after = PROBED_MAX;
+        if clock::now() >= deadline {
+            let (after, why) = (FIRST_PROBES_TIMEOUT, error.to_string());
             return Err(HandoverError::NotReady { after, why });
         }
-        tokio::time::sleep(PROBED_LOOK).await;
+        tokio::time::sleep(FIRST_PROBES_POLL).await;
     }
 }
 
 fn new_limits(config: &GatewayConfig) -> Result<Limits, BootstrapError> {
+    // The PID gives different seeds to processes that start at the same time.
     let seed = u64::from(clock::wall().subsec_nanos()) ^ u64::from(std::process::id());
     let live = match &config.global_limits {
         Some(limits) => LiveState::among(limits.replicas.get(), clock::now(), seed),
@@ -412,7 +425,11 @@ fn new_limits(config: &GatewayConfig) -> Result<Limits, BootstrapError> {
     })
 }
 
-fn tend_limits(live: Arc<LiveState>, replicas: Option<Arc<Replicas>>, stop: &CancellationToken) {
+fn spawn_limit_tasks(
+    live: Arc<LiveState>,
+    replicas: Option<Arc<Replicas>>,
+    stop: &CancellationToken,
+) {
     tokio::spawn(sweep(live, stop.child_token()));
     if let Some(replicas) = replicas {
         tokio::spawn(replicas.run(stop.child_token()));

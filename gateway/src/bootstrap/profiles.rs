@@ -1,4 +1,5 @@
-//! Connects client profiles to the process: their settings, their clock and their file in `stateDir`.
+//! Connects client profiles to the process: their settings, their timer and their file in
+//! `stateDir`.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -18,44 +19,44 @@ use crate::admin::{self, AdminHandles};
 
 const FILE: &str = "profiles.json";
 
-/// The history that a crash or a live upgrade can lose.
+/// A crash or a live upgrade loses at most this much history.
 const SAVE_EVERY: Duration = Duration::from_secs(300);
 
 const TICK_EVERY: Duration = Duration::from_millis(500);
 
-/// Events reach the profiles in batches, and should still find their second open.
+/// Events arrive in batches, so each one-second bucket is closed this much later.
 const TICK_LAG: Duration = Duration::from_millis(250);
 
-/// The profiles of a process.
+/// The client profiles, and the file that they are saved in.
 #[derive(Clone)]
-pub(super) struct KeptProfiles {
+pub(super) struct SavedProfiles {
     pub(super) profiles: Profiles,
     is_enabled: bool,
-    /// Locked while it is written.
+    /// The lock prevents concurrent saves.
     file: Option<Arc<Mutex<PathBuf>>>,
 }
 
-impl KeptProfiles {
+impl SavedProfiles {
     pub(super) fn open(config: &GatewayConfig) -> Self {
-        let written = &config.profiles;
+        let configured = &config.profiles;
         let mut settings = Settings::default();
-        settings.factor = written.anomaly.factor.get().get() as f32;
-        settings.min_load = written.anomaly.min_load.get().get() as f32;
-        settings.capacity = written.capacity.map(|it| f64::from(it.get().get()));
+        settings.factor = configured.anomaly.factor.get().get() as f32;
+        settings.min_load = configured.anomaly.min_load.get().get() as f32;
+        settings.capacity = configured.capacity.map(|it| f64::from(it.get().get()));
         let profiles = Profiles::with_settings(settings);
-        let directory = config.state_dir.as_ref().filter(|_| written.enabled);
+        let directory = config.state_dir.as_ref().filter(|_| configured.enabled);
         let file = directory.map(|it| it.as_path().join(FILE));
         if let Some(file) = &file {
             restore(&profiles, file);
         }
-        KeptProfiles {
+        SavedProfiles {
             profiles,
-            is_enabled: written.enabled,
+            is_enabled: configured.enabled,
             file: file.map(|it| Arc::new(Mutex::new(it))),
         }
     }
 
-    /// Starts the clock and the metrics, and returns the admin routes.
+    /// Starts the timer, registers the metrics, and returns the admin routes.
     pub(super) fn serve(
         &self,
         telemetry: &Telemetry,
@@ -102,7 +103,8 @@ impl KeptProfiles {
     }
 }
 
-/// History is not worth refusing to start. A file that cannot be used is set aside, not overwritten.
+/// Loads the saved history. An unreadable file does not prevent the start, and is renamed so that
+/// it is not overwritten.
 fn restore(profiles: &Profiles, path: &Path) {
     let restored = match std::fs::read(path) {
         Ok(saved) => profiles.restore(&saved, clock::wall()),

@@ -1,4 +1,4 @@
-//! Connects the report to the process: the totals of its parts, their modes, and `stateDir`.
+//! Connects the report to the process: the components' counters and modes, and `stateDir`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,11 +26,12 @@ const SAMPLE_EVERY: Duration = Duration::from_secs(10);
 /// A crash loses the counts of at most a minute.
 const SAMPLES_PER_SAVE: u32 = 6;
 
-/// Another process holds the files for milliseconds. One that is frozen must not delay a shutdown.
+/// Another process normally locks the files for milliseconds. The retries are bounded so that a
+/// frozen one cannot delay a shutdown.
 const SAVE_ATTEMPTS: u32 = 40;
 const SAVE_RETRY: Duration = Duration::from_millis(50);
 
-/// The counts of a process. `None` without an admin API, where nobody could read them.
+/// The report's counters. `None` without an admin API, because nothing could read them.
 #[derive(Clone)]
 pub(super) struct SavedReport(Option<Arc<Archive>>);
 
@@ -59,7 +60,7 @@ impl SavedReport {
         let running = saved.clone().run(Arc::clone(&archive));
         tokio::spawn(stop.child_token().run_until_cancelled_owned(running));
         let active = Arc::clone(snapshot);
-        let reporter = move |period| complete(archive.report(period), &active.load());
+        let reporter = move |period| complete_report(archive.report(period), &active.load());
         (saved, admin::report::routes(Arc::new(reporter)))
     }
 
@@ -105,7 +106,7 @@ fn readings(snapshot: &RoutingSnapshot, recorder: &Recorder) -> Readings {
         readings.add(Counter::Differences, cluster, differences);
         readings.add_cached_watches(cache.status().iter().map(|it| it.watchers).sum());
     }
-    // Their own totals include the decisions of the webhook, which has no request events.
+    // Use the guards' own counters: they include webhook decisions, which have no audit events.
     for (cluster, guards) in snapshot.all_guards() {
         for guard in guards.table().status() {
             let name = format!("{cluster}/{}", guard.name);
@@ -116,8 +117,8 @@ fn readings(snapshot: &RoutingSnapshot, recorder: &Recorder) -> Readings {
     readings
 }
 
-/// Adds what the active configuration shows.
-fn complete(mut report: Report, snapshot: &RoutingSnapshot) -> Report {
+/// Adds the recycle bin totals, each feature's mode and the suggested next step.
+fn complete_report(mut report: Report, snapshot: &RoutingSnapshot) -> Report {
     for bin in snapshot.bins().values() {
         let (batches, objects) = sluice_bin::admin::count_since(bin, report.from);
         report.protection.bin_batches += batches;
@@ -129,7 +130,7 @@ fn complete(mut report: Report, snapshot: &RoutingSnapshot) -> Report {
         };
         let name = &*route.name;
         let guards = snapshot.guards(name).map(|it| it.table().status());
-        let guards = strictest(guards.iter().flatten().map(|it| it.mode.as_str()));
+        let guards = strictest_mode(guards.iter().flatten().map(|it| it.mode.as_str()));
         let modes = [
             (Feature::Cache, snapshot.cache(name).map(|it| it.mode())),
             (
@@ -139,7 +140,7 @@ fn complete(mut report: Report, snapshot: &RoutingSnapshot) -> Report {
             (Feature::Guards, guards),
             (
                 Feature::RateRules,
-                strictest(route.flows.flows().iter().map(|it| it.mode)),
+                strictest_mode(route.flows.flows().iter().map(|it| it.mode)),
             ),
             (
                 Feature::Bin,
@@ -153,7 +154,7 @@ fn complete(mut report: Report, snapshot: &RoutingSnapshot) -> Report {
     report
 }
 
-fn strictest<'a>(modes: impl Iterator<Item = &'a str> + Clone) -> Option<Mode> {
+fn strictest_mode<'a>(modes: impl Iterator<Item = &'a str> + Clone) -> Option<Mode> {
     let mut all = [Mode::Enforce, Mode::Observe].into_iter();
     all.find(|mode| modes.clone().any(|it| it == mode.as_str()))
 }

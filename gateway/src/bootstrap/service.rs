@@ -24,20 +24,23 @@ impl Process {
         let Some(service) = &config.kubernetes_service else {
             return;
         };
-        let written = service.advertise_address.as_ref().map(|it| it.get());
+        let advertised = service.advertise_address.as_ref().map(|it| it.get());
         let (name, snapshot) = (service.cluster.value.clone(), Arc::clone(snapshot));
         let health = Arc::clone(&self.health);
         let replica = Replica {
-            address: written.or(bound).unwrap_or(config.listen.address.get()),
+            address: advertised.or(bound).unwrap_or(config.listen.address.get()),
             cluster: Box::new(move || {
-                let mut all = gauges::clusters(&snapshot.load()).into_iter();
-                all.find(|it| it.name() == name)
+                let mut clusters = gauges::clusters(&snapshot.load()).into_iter();
+                clusters.find(|it| it.name() == name)
             }),
             is_ready: Box::new(move || {
                 serves_pods.load(Ordering::Relaxed) && health.failures().is_empty()
             }),
             drain: self.drain.clone(),
         };
-        self.publisher = Some(Publisher::spawn(replica, self.stop_rest.child_token()));
+        self.publisher = Some(Publisher::spawn(
+            replica,
+            self.stop_background.child_token(),
+        ));
     }
 }

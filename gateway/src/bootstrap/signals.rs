@@ -1,33 +1,32 @@
-//! What the operating system asks of the process.
+//! Signal handlers for shutdown and upgrade.
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// SIGUSR2, which asks for the next process; without a receiver it would end this one.
+/// Listens for SIGUSR2, which starts an upgrade. Without a handler it would terminate the process.
 pub(super) fn upgrade() -> std::io::Result<Signal> {
     signal(SignalKind::user_defined2())
 }
 
-/// SIGTERM and SIGINT, from the moment it is made: none that comes in between is lost.
-pub(crate) struct EndSignals {
+/// Receives SIGTERM and SIGINT. A signal that arrives between calls to `next` is not lost.
+pub(crate) struct ShutdownSignals {
     terminate: Signal,
     interrupt: Signal,
 }
 
-impl EndSignals {
+impl ShutdownSignals {
     pub(crate) fn listen() -> std::io::Result<Self> {
-        Ok(EndSignals {
+        Ok(ShutdownSignals {
             terminate: signal(SignalKind::terminate())?,
             interrupt: signal(SignalKind::interrupt())?,
         })
     }
 
-    /// Waits for the next one, and says its number.
+    /// Waits for the next signal and returns its number.
     ///
-    /// # Cancellation
-    /// Loses nothing.
+    /// Cancel safe.
     pub(crate) async fn next(&mut self) -> u8 {
         tokio::select! {
-            biased; // in no order that matters
+            biased; // the order does not matter
             _ = self.terminate.recv() => 15,
             _ = self.interrupt.recv() => 2,
         }

@@ -1,9 +1,10 @@
-//! The addresses of a process, all taken before anything slow is done, and handed on as they are at
-//! an upgrade.
+//! The listening sockets. They are bound before any slow step, and passed to the new process in an
+//! upgrade.
 //!
-//! A socket comes from the process that is taken over from, else from the supervisor, else from the
-//! process file's address. The supervisor's stay what they are over upgrades, wherever they listen:
-//! they are known by their listener's name, the others by their address.
+//! Each socket comes from the old process if it has one, else from the supervisor, else it is bound
+//! to the configured address. A supervisor's socket may listen on a different address than the
+//! configured one, so across upgrades it is matched by its listener's name. The others are matched
+//! by address.
 
 use std::net::{Ipv6Addr, SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -13,21 +14,21 @@ use sluice_core::net::networks::Networks;
 use sluice_proxy::listener::{BindError, Listener, ListenerOptions};
 use tokio::net::TcpSocket;
 
-use super::handover::Handed;
+use super::handover::PassedSocket;
 use super::{BootstrapError, lower_etcd};
 
-/// Connections that wait to be accepted: what comes while nobody accepts, at an upgrade, is a few
-/// thousand reconnects. The kernel's own bound (`net.core.somaxconn`, 4096) holds as well.
+/// The listen backlog. It must hold the few thousand reconnects that can arrive during an upgrade.
+/// The kernel caps it at `net.core.somaxconn`, 4096 by default.
 const BACKLOG: u32 = 4096;
 
-/// What a socket is for.
+/// The listener that a socket belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
-    /// The front: Kubernetes' clients.
+    /// The Kubernetes API.
     Gateway,
     Admin,
     Etcd,
-    /// The admission webhook of guards.
+    /// The admission webhook of the guards and the recycle bin.
     Webhook,
 }
 
@@ -46,7 +47,7 @@ impl Role {
         all.into_iter().find(|role| role.name() == name)
     }
 
-    /// The listeners that a process file has, in their order.
+    /// The configured listeners, in the order in which unnamed supervisor sockets are assigned.
     pub(super) fn of(config: &GatewayConfig) -> Vec<Role> {
         let admin = config.admin.is_some().then_some(Role::Admin);
         let etcd = config.metastore.as_ref().and_then(|it| it.etcd.as_ref());
@@ -59,55 +60,57 @@ impl Role {
     }
 }
 
-/// A socket, and whether it is the supervisor's.
-struct Held {
+/// A listening socket, and whether it came from the supervisor.
+struct BoundSocket {
     socket: TcpListener,
-    is_supervisors: bool,
+    is_from_supervisor: bool,
 }
 
-impl Held {
+impl BoundSocket {
     fn try_clone(&self) -> std::io::Result<Self> {
-        Ok(Held {
+        Ok(BoundSocket {
             socket: self.socket.try_clone()?,
-            is_supervisors: self.is_supervisors,
+            is_from_supervisor: self.is_from_supervisor,
         })
     }
 
-    fn hand_on(self, role: Role) -> Handed {
-        Handed {
-            name: self.is_supervisors.then(|| role.name().to_owned()),
+    fn into_passed(self, role: Role) -> PassedSocket {
+        PassedSocket {
+            name: self.is_from_supervisor.then(|| role.name().to_owned()),
             socket: self.socket,
         }
     }
 }
 
-/// Listening, not accepting.
+/// Bound sockets. Connections wait in the backlog until the listeners accept them.
 pub(super) struct Sockets {
-    front: Held,
-    admin: Option<Held>,
-    etcd: Option<Held>,
-    webhook: Option<Held>,
+    gateway: BoundSocket,
+    admin: Option<BoundSocket>,
+    etcd: Option<BoundSocket>,
+    webhook: Option<BoundSocket>,
 }
 
-/// Ready to accept.
+/// The listeners, ready to accept connections.
 pub(super) struct Listeners {
-    pub(super) front: Listener,
+    pub(super) gateway: Listener,
     pub(super) admin: Option<tokio::net::TcpListener>,
     pub(super) etcd: Option<sluice_metastore::etcd::Listener>,
     pub(super) webhook: Option<tokio::net::TcpListener>,
 }
 
 impl Sockets {
-    /// Takes what the process before has `given` and the supervisor has `offered`, and binds the rest.
+    /// Uses the sockets `inherited` from the old process or `activated` by the supervisor, and
+    /// binds the rest.
     pub(super) fn bind(
         config: &GatewayConfig,
-        mut given: Vec<Handed>,
-        mut offered: Vec<(Role, TcpListener)>,
+        mut inherited: Vec<PassedSocket>,
+        mut activated: Vec<(Role, TcpListener)>,
     ) -> Result<Self, BootstrapError> {
-        let mut take = |role, address| hold(role, resolve(address), &mut given, &mut offered);
+        let mut take =
+            |role, address| acquire(role, resolve(address), &mut inherited, &mut activated);
         let etcd = config.metastore.as_ref().and_then(|it| it.etcd.as_ref());
         Ok(Sockets {
-            front: take(Role::Gateway, config.listen.address)?,
+            gateway: take(Role::Gateway, config.listen.address)?,
             admin: match &config.admin {
                 Some(admin) => Some(take(Role::Admin, admin.address)?),
                 None => None,
@@ -123,47 +126,48 @@ impl Sockets {
         })
     }
 
-    /// The same sockets once more; they listen until the last one is closed.
+    /// Duplicates the sockets. Each keeps listening until its last duplicate is closed.
     pub(super) fn try_clone(&self) -> std::io::Result<Self> {
-        let clone = |held: &Option<Held>| held.as_ref().map(Held::try_clone).transpose();
+        let clone =
+            |bound: &Option<BoundSocket>| bound.as_ref().map(BoundSocket::try_clone).transpose();
         Ok(Sockets {
-            front: self.front.try_clone()?,
+            gateway: self.gateway.try_clone()?,
             admin: clone(&self.admin)?,
             etcd: clone(&self.etcd)?,
             webhook: clone(&self.webhook)?,
         })
     }
 
-    /// Where the front listens.
-    pub(super) fn front_address(&self) -> Option<SocketAddr> {
-        self.front.socket.local_addr().ok()
+    /// The address of the Kubernetes API listener.
+    pub(super) fn gateway_address(&self) -> Option<SocketAddr> {
+        self.gateway.socket.local_addr().ok()
     }
 
-    /// All of them, to be handed on.
-    pub(super) fn into_all(self) -> Vec<Handed> {
+    /// Converts the sockets for a handover to a new process.
+    pub(super) fn into_passed(self) -> Vec<PassedSocket> {
         let Sockets {
-            front,
+            gateway,
             admin,
             etcd,
             webhook,
         } = self;
-        let front = Some(front.hand_on(Role::Gateway));
-        let admin = admin.map(|held| held.hand_on(Role::Admin));
-        let etcd = etcd.map(|held| held.hand_on(Role::Etcd));
-        let webhook = webhook.map(|held| held.hand_on(Role::Webhook));
-        [front, admin, etcd, webhook]
+        let gateway = Some(gateway.into_passed(Role::Gateway));
+        let admin = admin.map(|bound| bound.into_passed(Role::Admin));
+        let etcd = etcd.map(|bound| bound.into_passed(Role::Etcd));
+        let webhook = webhook.map(|bound| bound.into_passed(Role::Webhook));
+        [gateway, admin, etcd, webhook]
             .into_iter()
             .flatten()
             .collect()
     }
 
-    /// Makes listeners of them.
+    /// Creates the listeners on these sockets.
     pub(super) async fn open(self, config: &GatewayConfig) -> Result<Listeners, BootstrapError> {
-        let front = Listener::over(self.front.socket, lower_listen(&config.listen))?;
-        tracing::info!(address = %front.address(), "the Kubernetes API is served");
+        let gateway = Listener::over(self.gateway.socket, lower_listen(&config.listen))?;
+        tracing::info!(address = %gateway.address(), "the Kubernetes API is served");
         let admin = match self.admin {
-            Some(held) => {
-                let socket = tokio::net::TcpListener::from_std(held.socket)?;
+            Some(bound) => {
+                let socket = tokio::net::TcpListener::from_std(bound.socket)?;
                 tracing::info!(address = %socket.local_addr()?, "the admin API is served");
                 Some(socket)
             }
@@ -172,8 +176,8 @@ impl Sockets {
         let metastore = config.metastore.as_ref();
         let etcd = metastore.and_then(|store| store.value.etcd.as_ref());
         let etcd = match (etcd, self.etcd) {
-            (Some(etcd), Some(held)) => {
-                let socket = tokio::net::TcpListener::from_std(held.socket)?;
+            (Some(etcd), Some(bound)) => {
+                let socket = tokio::net::TcpListener::from_std(bound.socket)?;
                 let options = lower_etcd(&etcd.value);
                 Some(sluice_metastore::etcd::Listener::over(options, vec![socket]).await?)
             }
@@ -181,13 +185,13 @@ impl Sockets {
         };
         let webhook = self
             .webhook
-            .map(|held| tokio::net::TcpListener::from_std(held.socket))
+            .map(|bound| tokio::net::TcpListener::from_std(bound.socket))
             .transpose()?;
         if let Some(socket) = &webhook {
             tracing::info!(address = %socket.local_addr()?, "the guard webhook is served");
         }
         Ok(Listeners {
-            front,
+            gateway,
             admin,
             etcd,
             webhook,
@@ -195,26 +199,26 @@ impl Sockets {
     }
 }
 
-/// The socket of a listener, in the order of those who may have it.
-fn hold(
+/// Finds or binds the socket for one listener, in the order that the module describes.
+fn acquire(
     role: Role,
     address: SocketAddr,
-    given: &mut Vec<Handed>,
-    offered: &mut Vec<(Role, TcpListener)>,
-) -> Result<Held, BindError> {
-    let is_it = |handed: &Handed| match &handed.name {
+    inherited: &mut Vec<PassedSocket>,
+    activated: &mut Vec<(Role, TcpListener)>,
+) -> Result<BoundSocket, BindError> {
+    let is_match = |passed: &PassedSocket| match &passed.name {
         Some(name) => name == role.name(),
-        None => handed.socket.local_addr().is_ok_and(|at| at == address),
+        None => passed.socket.local_addr().is_ok_and(|at| at == address),
     };
-    if let Some(place) = given.iter().position(is_it) {
-        let Handed { name, socket } = given.swap_remove(place);
-        return Ok(Held {
+    if let Some(index) = inherited.iter().position(is_match) {
+        let PassedSocket { name, socket } = inherited.swap_remove(index);
+        return Ok(BoundSocket {
             socket,
-            is_supervisors: name.is_some(),
+            is_from_supervisor: name.is_some(),
         });
     }
-    if let Some(place) = offered.iter().position(|(of, _)| *of == role) {
-        let (_, socket) = offered.swap_remove(place);
+    if let Some(index) = activated.iter().position(|(other, _)| *other == role) {
+        let (_, socket) = activated.swap_remove(index);
         let at = socket.local_addr().ok();
         if at != Some(address) {
             let listener = role.name();
@@ -224,15 +228,15 @@ fn hold(
                 "using the supervisor's socket instead of the address in the configuration file"
             );
         }
-        return Ok(Held {
+        return Ok(BoundSocket {
             socket,
-            is_supervisors: true,
+            is_from_supervisor: true,
         });
     }
     let socket = listen(address)?;
-    Ok(Held {
+    Ok(BoundSocket {
         socket,
-        is_supervisors: false,
+        is_from_supervisor: false,
     })
 }
 
@@ -251,6 +255,7 @@ fn listen(address: SocketAddr) -> Result<TcpListener, BindError> {
             SocketAddr::V4(_) => TcpSocket::new_v4(),
             SocketAddr::V6(_) => TcpSocket::new_v6(),
         }?;
+        // Allows a restart while old connections are in TIME_WAIT.
         socket.set_reuseaddr(true)?;
         socket.bind(address)?;
         socket.listen(BACKLOG)?.into_std()

@@ -1,4 +1,5 @@
-//! The store in this process: opened from its directory or as a replica, and served to kube-apiservers.
+//! Opens the metastore, from its data directory or as a replica, and serves it without a gateway
+//! for `sluice metastore serve`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -15,35 +16,36 @@ use sluice_observe::telemetry::Telemetry;
 use sluice_replica::{EngineKind, EngineOptions, ReplicaOptions, TlsFiles};
 use tokio_util::sync::CancellationToken;
 
-use super::access::AuditLines;
-use super::ending::{self, Ended};
+use super::etcd_access::ProcessAccessLog;
 use super::notify::notify;
-use super::{BootstrapError, EndSignals, runtime};
+use super::shutdown::{self, Ended};
+use super::{BootstrapError, ShutdownSignals, runtime};
 
-/// The segment being written is never given back: were it as large as the quota, a store that has
-/// filled it could never get below again, and as large as the disk, it would never fit.
-const SEGMENTS_AT_LEAST: u64 = 8;
+/// The minimum number of segments that must fit in the quota and on the disk. The active segment is
+/// never reclaimed, so with a single one a full store could never get back below its quota.
+const SEGMENTS_MIN: u64 = 8;
 
-/// What is set aside for deletes and compaction on a full disk: tens of thousands of them.
+/// Disk space reserved for deletes and compaction on a full disk. It fits tens of thousands of
+/// them.
 const RESERVE_BYTES: u64 = 4 << 20;
 
-/// Where the store is and how large it may become.
+/// The store's location and limits.
 #[derive(Clone, Debug)]
 pub struct StoreSpec {
-    /// Its directory, made when absent.
+    /// The data directory. It is created if it does not exist.
     pub dir: PathBuf,
-    /// Bytes on disk above which puts are refused.
+    /// The size on disk above which puts are rejected.
     pub quota_bytes: u64,
-    /// Bytes of values that may stay in memory; `None` is all.
+    /// The most bytes of values to keep in memory. `None` keeps all of them.
     pub memory_limit_bytes: Option<u64>,
-    /// Operations a transaction may have.
+    /// The most operations in one transaction.
     pub txn_ops_max: usize,
-    /// Bytes a request may have.
+    /// The maximum size of a request.
     pub request_bytes_max: usize,
 }
 
 impl StoreSpec {
-    /// A store of this size there, with etcd's own limits of requests.
+    /// A store in `dir` with this quota and etcd's default request limits.
     #[must_use]
     pub fn new(dir: PathBuf, quota_bytes: u64) -> Self {
         let defaults = StoreOptions::default();
@@ -82,7 +84,7 @@ impl StoreSpec {
             quota_bytes: self.quota_bytes,
             txn_ops_max: self.txn_ops_max,
             request_bytes_max: self.request_bytes_max,
-            // More than can be addressed is no limit.
+            // A limit that exceeds the address space is the same as no limit.
             memory_limit_bytes: self
                 .memory_limit_bytes
                 .and_then(|limit| usize::try_from(limit).ok()),
@@ -91,66 +93,67 @@ impl StoreSpec {
     }
 }
 
-/// A store that is served by itself.
+/// The settings of a metastore that runs without a gateway.
 #[derive(Clone, Debug)]
 pub struct ServeSpec {
     /// The store.
     pub store: StoreSpec,
     /// Its listener.
     pub etcd: EtcdOptions,
-    /// When and where snapshots are taken, if they are.
+    /// The snapshot schedule, if any.
     pub snapshots: Option<Schedule>,
-    /// What is kept of history; `None` keeps all until somebody compacts.
+    /// How much history automatic compaction keeps. With `None`, only clients compact.
     pub retention: Option<Retention>,
 }
 
-/// What a segment may have of what is wanted, so that some fit.
-fn segment_bytes(wanted: u64, quota: u64, disk: Option<u64>) -> u64 {
-    let room = disk.map_or(quota, |disk| disk.min(quota));
-    wanted.min(room / SEGMENTS_AT_LEAST)
+/// Reduces the segment size so that [`SEGMENTS_MIN`] segments fit in the quota and on the
+/// disk.
+fn segment_bytes(preferred: u64, quota: u64, disk: Option<u64>) -> u64 {
+    let capacity = disk.map_or(quota, |disk| disk.min(quota));
+    preferred.min(capacity / SEGMENTS_MIN)
 }
 
-/// Size of the disk that a directory is on or will be on, where the file system says.
+/// The size of the file system that holds `dir`, or will once it is created. `None` if unknown.
 fn disk_bytes(dir: &Path) -> Option<u64> {
     let dir = std::path::absolute(dir).ok()?;
-    let there = dir.ancestors().find(|dir| dir.exists())?;
-    let disk = rustix::fs::statvfs(there).ok()?;
+    let existing = dir.ancestors().find(|dir| dir.exists())?;
+    let disk = rustix::fs::statvfs(existing).ok()?;
     Some(disk.f_blocks.saturating_mul(disk.f_frsize)).filter(|bytes| *bytes > 0)
 }
 
-/// Opens the store: takes its lock and reads its log back. Blocks.
+/// Locks the data directory and replays the store's log. Blocking.
 ///
 /// # Errors
-/// When the directory is another's, cannot be read, or is damaged; each text says what to do.
+/// If the directory is locked by another process, unreadable or corrupt.
 pub(super) fn open(spec: &StoreSpec) -> Result<Store, BootstrapError> {
-    let (engine, options) = parts(spec)?;
+    let (engine, options) = engine_and_options(spec)?;
     Ok(Store::open(engine, options)?)
 }
 
 /// The replica that the configuration file describes, if it names an external engine.
-pub(super) fn replica_of(config: &GatewayConfig) -> Option<ReplicaOptions> {
+pub(super) fn replica_options(config: &GatewayConfig) -> Option<ReplicaOptions> {
     let metastore = config.metastore.as_ref()?;
-    let written = metastore.engine.as_ref()?;
+    let configured = metastore.engine.as_ref()?;
     let path = |file: &FilePath| file.as_path().to_owned();
-    let kind = match written.r#type {
+    let kind = match configured.r#type {
         EngineType::Etcd => EngineKind::Etcd,
         EngineType::Postgres => EngineKind::Postgres,
         EngineType::Tikv => EngineKind::Tikv,
     };
-    let endpoints: Vec<&str> = written.endpoints.iter().map(|it| it.as_str()).collect();
+    let endpoints: Vec<&str> = configured.endpoints.iter().map(|it| it.as_str()).collect();
     let mut engine = EngineOptions::new(kind, endpoints.join(","));
-    if let Some(store) = &written.store {
+    if let Some(store) = &configured.store {
         engine.store.clone_from(store);
     }
-    if let Some(tls) = &written.tls {
+    if let Some(tls) = &configured.tls {
         engine.tls = TlsFiles {
             cacert: Some(path(&tls.ca_file)),
             cert: tls.cert_file.as_ref().map(path),
             key: tls.key_file.as_ref().map(path),
         };
     }
-    engine.user = written.user.as_deref().cloned();
-    engine.password_file = written.password_file.as_ref().map(path);
+    engine.user = configured.user.as_deref().cloned();
+    engine.password_file = configured.password_file.as_ref().map(path);
     let etcd = super::lower_etcd(metastore.etcd.as_ref()?);
     let mut options = super::store_spec(config)?.replica(engine, &etcd);
     if let Some(replica) = &metastore.replica {
@@ -182,7 +185,7 @@ pub(super) fn replica_of(config: &GatewayConfig) -> Option<ReplicaOptions> {
 /// Joins the replicated store, and waits until this replica is up to date.
 ///
 /// # Errors
-/// When the engine is unavailable, or holds another store.
+/// If the engine is unavailable, or contains a different store.
 pub(super) async fn open_replica(
     spec: &StoreSpec,
     replica: ReplicaOptions,
@@ -207,16 +210,16 @@ pub(super) fn register_metrics(telemetry: &Telemetry, store: Option<&Store>) {
     }
 }
 
-/// Reads the store that another process has open, for it to be opened once that lets go. Blocks.
+/// Reads a store that another process has open, so that it opens quickly once released. Blocking.
 ///
 /// # Errors
-/// When the directory cannot be had.
-pub(super) fn read_ahead(spec: &StoreSpec) -> Result<StoreAhead, BootstrapError> {
-    let (engine, options) = parts(spec)?;
+/// If the directory cannot be accessed.
+pub(super) fn preload(spec: &StoreSpec) -> Result<StoreAhead, BootstrapError> {
+    let (engine, options) = engine_and_options(spec)?;
     Ok(StoreAhead::read(engine, options))
 }
 
-fn parts(spec: &StoreSpec) -> Result<(Arc<dyn Engine>, StoreOptions), BootstrapError> {
+fn engine_and_options(spec: &StoreSpec) -> Result<(Arc<dyn Engine>, StoreOptions), BootstrapError> {
     let mut engine = EmbeddedOptions::new(&spec.dir);
     let disk = disk_bytes(&spec.dir);
     engine.segment_bytes = segment_bytes(engine.segment_bytes, spec.quota_bytes, disk);
@@ -225,10 +228,10 @@ fn parts(spec: &StoreSpec) -> Result<(Arc<dyn Engine>, StoreOptions), BootstrapE
     Ok((engine, spec.options()))
 }
 
-/// Serves the store alone, until a signal to end; a second one ends it at once.
+/// Serves the store without a gateway until SIGTERM or SIGINT. A second signal skips the drain.
 ///
 /// # Errors
-/// When the address or the store cannot be had.
+/// If the address cannot be bound or the store cannot be opened.
 pub fn serve_store(spec: ServeSpec) -> Result<Ended, BootstrapError> {
     serve(spec, None)
 }
@@ -249,9 +252,9 @@ fn serve(spec: ServeSpec, replica: Option<ReplicaOptions>) -> Result<Ended, Boot
     } = spec;
     let runtime = runtime()?;
     let served = runtime.block_on(async {
-        // First, so that a taken port is said before a long recovery.
+        // Bind first, so that a port conflict is reported before a long recovery.
         let listener = Listener::bind(options).await?;
-        let listener = listener.with_access_log(Arc::new(AuditLines));
+        let listener = listener.with_access_log(Arc::new(ProcessAccessLog));
         let store = match replica {
             Some(replica) => open_replica(&spec, replica).await?,
             None => tokio::task::spawn_blocking(move || open(&spec)).await??,
@@ -268,7 +271,7 @@ fn serve(spec: ServeSpec, replica: Option<ReplicaOptions>) -> Result<Ended, Boot
             let stop = shutdown.child_token();
             tokio::spawn(schedule::run(store.clone(), snapshots, stop));
         }
-        let mut signals = EndSignals::listen()?;
+        let mut signals = ShutdownSignals::listen()?;
         let serving = tokio::spawn(listener.serve(store.clone(), shutdown.clone()));
         // etcd's stock systemd unit is `Type=notify`.
         notify("READY=1");
@@ -276,14 +279,14 @@ fn serve(spec: ServeSpec, replica: Option<ReplicaOptions>) -> Result<Ended, Boot
         notify("STOPPING=1");
         shutdown.cancel();
         tokio::select! {
-            biased; // a second wish comes before what it cuts short
+            biased; // a second signal interrupts the drain
             signal = signals.next() => return Ok(Ended::Cut(signal)),
             served = serving => served?,
         }
         store.close().await;
         Ok(Ended::Drained)
     });
-    ending::shut_down(runtime, &served);
+    shutdown::shut_down(runtime, &served);
     served
 }
 
@@ -300,11 +303,11 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_is_known_before_the_directory_is_made() {
+    fn disk_size_is_found_before_the_directory_exists() {
         let dir = tempfile::tempdir().unwrap();
-        let there = disk_bytes(dir.path());
-        assert!(there.is_some_and(|bytes| bytes > 0), "{there:?}");
-        assert_eq!(disk_bytes(&dir.path().join("not/yet")), there);
+        let size = disk_bytes(dir.path());
+        assert!(size.is_some_and(|bytes| bytes > 0), "{size:?}");
+        assert_eq!(disk_bytes(&dir.path().join("not/yet")), size);
         assert!(disk_bytes(Path::new("relative")).is_some());
     }
 }

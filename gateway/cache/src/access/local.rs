@@ -56,6 +56,23 @@ pub struct AuthorizationStatus {
     pub reviews: u64,
 }
 
+impl AuthorizationStatus {
+    pub(super) const OFF: &str = "off";
+    const FALLBACK: &str = "fallback";
+
+    /// Whether local authorization is not configured.
+    #[must_use]
+    pub fn is_off(&self) -> bool {
+        self.state == Self::OFF
+    }
+
+    /// Whether local authorization has fallen back to reviews.
+    #[must_use]
+    pub fn is_fallback(&self) -> bool {
+        self.state == Self::FALLBACK
+    }
+}
+
 /// What allows a read.
 #[derive(Clone, Copy)]
 enum Basis<'a> {
@@ -131,9 +148,9 @@ impl Local {
             .iter()
             .all(|it| it.progress.lock().proven_at.is_some());
         match (fallback, self.flags.obstacle(), error) {
-            (Some(why), ..) => ("fallback", Some(why)),
+            (Some(why), ..) => (AuthorizationStatus::FALLBACK, Some(why)),
             (_, Some(why @ Obstacle::OtherAuthorizers(..)), _) => {
-                ("fallback", Some(why.to_string()))
+                (AuthorizationStatus::FALLBACK, Some(why.to_string()))
             }
             (.., Some(error)) => ("unavailable", Some(error)),
             (_, Some(why), _) => ("unavailable", Some(why.to_string())),

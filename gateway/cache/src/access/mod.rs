@@ -204,7 +204,9 @@ impl Access {
 
     pub(crate) fn status(&self, cluster: &str) -> AuthorizationStatus {
         let local = self.local.load();
-        let (state, error) = local.as_ref().map_or(("off", None), |it| it.state());
+        let (state, error) = local
+            .as_ref()
+            .map_or((AuthorizationStatus::OFF, None), |it| it.state());
         AuthorizationStatus {
             cluster: cluster.to_owned(),
             state: state.to_owned(),

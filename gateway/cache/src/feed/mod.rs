@@ -470,7 +470,7 @@ impl Feed {
         let lagging = lag.map(|it| it.since);
         let (state, behind_since) = match link.phase {
             Phase::Ready if lagging.is_some() => ("lagging", lagging),
-            Phase::Ready => ("ready", None),
+            Phase::Ready => (FeedStatus::READY, None),
             Phase::Reconnecting => ("reconnecting", lagging.or(Some(link.since))),
             Phase::Loading => ("loading", None),
             Phase::TooLarge => ("tooLarge", None),

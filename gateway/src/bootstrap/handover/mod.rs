@@ -1,88 +1,91 @@
-//! One process hands its listening sockets, and then its data directory, to the next one.
+//! The upgrade protocol: the old process passes its listening sockets, and then its data directory,
+//! to the new one.
 //!
 //! ```text
 //!  new                                  old
-//!   | hello ------------------------->   | serves on
+//!   | hello ------------------------->   | keeps serving
 //!   | <------------- sockets (SCM_RIGHTS)|
 //!   | reads files, probes clusters       |
-//!   | reads the store ahead              | writes on
-//!   | store? ------------------------>   | lets the store's clients end, closes the store
+//!   | preloads the store                 | keeps writing
+//!   | store? ------------------------>   | drains the store's clients, closes the store
 //!   | <------------------------- store!  |
-//!   | reads the rest of it, and opens it |
-//!   | ready ------------------------->   | accepts no more
-//!   | <------------------------ leaving  | drains, ends
+//!   | reads the remainder, opens it      |
+//!   | ready ------------------------->   | stops accepting
+//!   | <------------------------ leaving  | drains, exits
 //! ```
-//! Sockets that have names go by them: their names follow the word, each as a word, `-` where there is
-//! none. Without a name among them there is the word alone, as it was before there were names.
-//! Over a Unix socket that only the same user may open. The listening sockets are never closed:
-//! whoever connects while nobody accepts waits in the kernel's queue. Until it is ready the new
-//! process may fail at any point: the old one hears its line break, and serves on, after it has
-//! opened its store again where that was let go. Without a store the old one never stops.
-//! Knows nothing of what is served.
+//! The processes talk over a Unix socket that only their user can open. If any listening socket has
+//! a name, `sockets` is followed by one name per socket, with `-` for an unnamed one. Otherwise it
+//! is sent alone, as older releases expect.
+//!
+//! The listening sockets are never closed, so clients wait in the kernel's backlog while neither
+//! process accepts. The new process may fail at any point before `ready`. The old one then sees the
+//! connection close and keeps serving, after reopening the store if it had released it. Without a
+//! store, serving is never interrupted.
 
-mod give;
-mod line;
-mod take;
+mod channel;
+mod client;
+mod server;
 
 use std::net::TcpListener;
 use std::path::PathBuf;
 
-pub(super) use give::{Asked, Giver, spawn_successor};
-pub(super) use take::Taking;
+pub(super) use client::HandoverClient;
+pub(super) use server::{HandoverRequest, HandoverServer, spawn_successor};
 
-/// The first word of a new process; changes with the words.
+/// The new process's first message. Its number is the protocol version.
 const HELLO: &str = "sluice-upgrade-1";
 const SOCKETS: &str = "sockets";
-const STORE_WANTED: &str = "store?";
-const STORE_FREE: &str = "store!";
+const RELEASE_STORE: &str = "store?";
+const STORE_RELEASED: &str = "store!";
 const READY: &str = "ready";
 const LEAVING: &str = "leaving";
 
-/// A socket on its way to the next process.
+/// A listening socket that is passed to the new process.
 #[derive(Debug)]
-pub(super) struct Handed {
-    /// What it is called; by where it listens where it is not.
+pub(super) struct PassedSocket {
+    /// The listener's name, if the socket came from the supervisor. Other sockets are matched by
+    /// address.
     pub(super) name: Option<String>,
     pub(super) socket: TcpListener,
 }
 
-/// A socket without a name, where others have one.
-const NAMELESS: &str = "-";
+/// The placeholder for an unnamed socket in a list of names.
+const UNNAMED: &str = "-";
 
-/// Why a process cannot take over, or cannot be taken over.
+/// An error on either side of a handover.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum HandoverError {
-    /// The socket cannot be used.
+    /// The upgrade socket cannot be used.
     #[error("upgrade socket {}: {source}; use a path in a directory owned by the user of this process", path.display())]
     Socket {
-        /// Which.
+        /// The socket's path.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// The process file names none.
+    /// `upgradeSocket` is not configured.
     #[error(
         "--upgrade needs `upgradeSocket` in the configuration file of both the running and the new process"
     )]
     NoSocket,
-    /// The other one speaks otherwise.
+    /// The running process sent an unexpected reply.
     #[error(
         "the running process is incompatible (it replied {said:?}); stop it and start this one without --upgrade"
     )]
     Strange {
-        /// Its words.
+        /// The reply.
         said: String,
     },
-    /// The line broke.
+    /// The connection between the processes failed.
     #[error("the connection to the other process failed: {0}")]
     Line(#[from] std::io::Error),
-    /// What is needed to serve is not there.
+    /// The new process did not become ready in time.
     #[error("not ready within {after:?}, so the running process keeps serving: {why}")]
     NotReady {
-        /// How long it was waited for.
+        /// The timeout.
         after: std::time::Duration,
-        /// What is missing.
+        /// The reason why it is not ready.
         why: String,
     },
 }
@@ -91,105 +94,102 @@ pub enum HandoverError {
 mod tests {
     use super::*;
 
-    fn listening() -> Handed {
+    fn unnamed() -> PassedSocket {
         let socket = TcpListener::bind("127.0.0.1:0").unwrap();
         socket.set_nonblocking(true).unwrap();
-        Handed { name: None, socket }
+        PassedSocket { name: None, socket }
     }
 
-    fn called(name: &str) -> Handed {
-        Handed {
+    fn named(name: &str) -> PassedSocket {
+        PassedSocket {
             name: Some(name.to_owned()),
-            ..listening()
+            ..unnamed()
         }
     }
 
     #[tokio::test]
-    async fn sockets_and_store_change_hands() {
+    async fn sockets_and_store_are_handed_over_after_failed_attempts() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("upgrade.sock");
-        let nobody = Taking::begin(&path).await.unwrap();
-        assert!(nobody.is_none(), "nobody is there");
-        let sockets = vec![listening(), listening()];
+        let absent = HandoverClient::begin(&path).await.unwrap();
+        assert!(absent.is_none(), "no process is listening yet");
+        let sockets = vec![unnamed(), unnamed()];
         let addresses: Vec<_> = sockets
             .iter()
             .map(|it| it.socket.local_addr().unwrap())
             .collect();
-        let mut giver = Giver::listen(&path, sockets).unwrap();
+        let mut server = HandoverServer::listen(&path, sockets).unwrap();
         let old = tokio::spawn(async move {
-            let mut heard = Vec::new();
+            let mut requests = Vec::new();
             loop {
-                match giver.next().await {
-                    Asked::Store(done) => {
-                        heard.push("store");
+                match server.next().await {
+                    HandoverRequest::ReleaseStore(done) => {
+                        requests.push("store");
                         done.send(()).unwrap();
                     }
-                    Asked::Leave { left, .. } => {
-                        heard.push("leave");
-                        left.send(()).unwrap();
-                        return heard;
+                    HandoverRequest::StopAccepting { stopped, .. } => {
+                        requests.push("leave");
+                        stopped.send(()).unwrap();
+                        return requests;
                     }
-                    Asked::Gone => heard.push("gone"),
+                    HandoverRequest::Aborted => requests.push("gone"),
                 }
             }
         });
-        // The first one fails after it was given the store, the second one before.
-        let (mut first, given) = Taking::begin(&path).await.unwrap().unwrap();
-        let given: Vec<_> = given
+        // The first new process fails after it gets the store, and the second before it asks.
+        let (mut first, inherited) = HandoverClient::begin(&path).await.unwrap().unwrap();
+        let inherited: Vec<_> = inherited
             .iter()
             .map(|it| it.socket.local_addr().unwrap())
             .collect();
-        assert_eq!(given, addresses);
-        first.data_directory().await.unwrap();
+        assert_eq!(inherited, addresses);
+        first.acquire_data_directory().await.unwrap();
         drop(first);
-        drop(Taking::begin(&path).await.unwrap().unwrap());
-        let (mut third, _) = Taking::begin(&path).await.unwrap().unwrap();
-        third.data_directory().await.unwrap();
+        drop(HandoverClient::begin(&path).await.unwrap().unwrap());
+        let (mut third, _) = HandoverClient::begin(&path).await.unwrap().unwrap();
+        third.acquire_data_directory().await.unwrap();
         third.ready().await.unwrap();
         assert_eq!(old.await.unwrap(), ["store", "gone", "store", "leave"]);
     }
 
     #[tokio::test]
-    async fn names_go_along_with_their_sockets() {
+    async fn socket_names_are_passed_with_the_sockets() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("upgrade.sock");
         for (sockets, expected) in [
-            (vec![listening(), listening()], [None, None]),
-            (vec![listening(), called("admin")], [None, Some("admin")]),
-            (
-                vec![called("gateway"), listening()],
-                [Some("gateway"), None],
-            ),
+            (vec![unnamed(), unnamed()], [None, None]),
+            (vec![unnamed(), named("admin")], [None, Some("admin")]),
+            (vec![named("gateway"), unnamed()], [Some("gateway"), None]),
         ] {
-            let _giver = Giver::listen(&path, sockets).unwrap();
-            let (_taking, given) = Taking::begin(&path).await.unwrap().unwrap();
-            let names: Vec<Option<&str>> = given.iter().map(|it| it.name.as_deref()).collect();
+            let _server = HandoverServer::listen(&path, sockets).unwrap();
+            let (_client, inherited) = HandoverClient::begin(&path).await.unwrap().unwrap();
+            let names: Vec<Option<&str>> = inherited.iter().map(|it| it.name.as_deref()).collect();
             assert_eq!(names, expected);
         }
     }
 
     #[tokio::test]
-    async fn a_stranger_is_hung_up_on() {
+    async fn unknown_greeting_closes_the_connection() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("upgrade.sock");
-        let _giver = Giver::listen(&path, vec![listening()]).unwrap();
+        let _server = HandoverServer::listen(&path, vec![unnamed()]).unwrap();
         let stream = tokio::net::UnixStream::connect(&path).await.unwrap();
-        let mut stranger = line::Line::new(stream);
-        stranger.say("GET / HTTP/1.1", &[]).await.unwrap();
-        assert!(stranger.hear().await.unwrap().is_none());
-        // And the next one is heard.
-        assert!(Taking::begin(&path).await.unwrap().is_some());
+        let mut peer = channel::Channel::new(stream);
+        peer.send("GET / HTTP/1.1", &[]).await.unwrap();
+        assert!(peer.receive().await.unwrap().is_none());
+        // The server still accepts the next connection.
+        assert!(HandoverClient::begin(&path).await.unwrap().is_some());
     }
 
     #[tokio::test]
-    async fn an_old_one_that_dies_leaves_everything() {
+    async fn takeover_succeeds_if_the_old_process_dies() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("upgrade.sock");
-        let giver = Giver::listen(&path, vec![listening()]).unwrap();
-        let (mut taking, given) = Taking::begin(&path).await.unwrap().unwrap();
-        assert_eq!(given.len(), 1);
-        drop(giver);
-        taking.data_directory().await.unwrap();
-        taking.ready().await.unwrap();
+        let server = HandoverServer::listen(&path, vec![unnamed()]).unwrap();
+        let (mut client, inherited) = HandoverClient::begin(&path).await.unwrap().unwrap();
+        assert_eq!(inherited.len(), 1);
+        drop(server);
+        client.acquire_data_directory().await.unwrap();
+        client.ready().await.unwrap();
     }
 }

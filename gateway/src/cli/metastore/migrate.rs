@@ -137,7 +137,7 @@ async fn work(job: Job) -> Result<Done, MigrateError> {
 
 /// The first signal asks for an end, the second one is it: all that is done can be gone on with.
 async fn end_on_signal(stop: CancellationToken) {
-    let Ok(mut signals) = crate::bootstrap::EndSignals::listen() else {
+    let Ok(mut signals) = crate::bootstrap::ShutdownSignals::listen() else {
         return;
     };
     signals.next().await;

@@ -1,4 +1,5 @@
-//! What the admin API is handed: the process as operators see and move it.
+//! Builds the handles through which the admin API inspects and controls the process, including the
+//! health checks.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,8 +25,8 @@ use crate::snapshot::RoutingSnapshot;
 
 type Snapshot = Arc<ArcSwap<RoutingSnapshot>>;
 
-/// The parts that operators see and move.
-pub(super) struct Parts<'a> {
+/// The components that the admin API needs.
+pub(super) struct Sources<'a> {
     pub(super) config: &'a GatewayConfig,
     pub(super) live: Arc<LiveState>,
     pub(super) breakers: Breakers,
@@ -36,11 +37,11 @@ pub(super) struct Parts<'a> {
     pub(super) telemetry: Arc<Telemetry>,
     pub(super) store: Option<Store>,
     pub(super) drain: Drain,
-    pub(super) asked_to_end: CancellationToken,
+    pub(super) shutdown_requested: CancellationToken,
 }
 
-pub(super) fn handles(parts: Parts<'_>) -> AdminHandles {
-    let Parts {
+pub(super) fn handles(sources: Sources<'_>) -> AdminHandles {
+    let Sources {
         config,
         live,
         breakers,
@@ -51,8 +52,8 @@ pub(super) fn handles(parts: Parts<'_>) -> AdminHandles {
         telemetry,
         store,
         drain,
-        asked_to_end,
-    } = parts;
+        shutdown_requested,
+    } = sources;
     let access = config
         .admin
         .as_ref()
@@ -66,7 +67,7 @@ pub(super) fn handles(parts: Parts<'_>) -> AdminHandles {
     AdminHandles {
         access: Arc::new(ArcSwap::from_pointee(access)),
         live,
-        endpoint_breakers: breakers.of_endpoints(),
+        endpoint_breakers: breakers.endpoint_breakers(),
         flows: Arc::new(move || {
             flows
                 .load()
@@ -74,9 +75,10 @@ pub(super) fn handles(parts: Parts<'_>) -> AdminHandles {
                 .flat_map(|route| route.flows.flows())
                 .collect()
         }),
-        endpoints: Arc::new(move || show_endpoints(&endpoints.load())),
+        endpoints: Arc::new(move || endpoints_json(&endpoints.load())),
         profiles: Arc::new(move || json!(profiles.view(clock::wall()))),
         metrics: Arc::new(move || {
+            // A counter must exist at zero for its first errors to show as an increase.
             for route in clusters.load().routes() {
                 telemetry.start_cluster(&route.name);
             }
@@ -85,18 +87,19 @@ pub(super) fn handles(parts: Parts<'_>) -> AdminHandles {
                 .unwrap_or_else(|e| format!("# metrics cannot be read: {e}\n"))
         }),
         health: Arc::new(health(&snapshot, &control, store, &drain)),
-        control: Arc::new(Operator {
+        control: Arc::new(ProcessControl {
             control,
             snapshot,
-            asked_to_end,
+            shutdown_requested,
             runtime: tokio::runtime::Handle::current(),
         }),
-        audit: Arc::new(Written(recorder)),
+        audit: Arc::new(AdminAudit(recorder)),
     }
 }
 
-/// Alive: the store can still write. Ready: configuration applied, each cluster probed and one of
-/// them usable, and no drain under way.
+/// The checks behind `/livez` and `/readyz`. The process is live while its store can write. It is
+/// ready when the configuration is applied, every cluster has been probed, one is usable, and no
+/// shutdown has started.
 fn health(
     snapshot: &Snapshot,
     control: &ControlHandle,
@@ -111,7 +114,7 @@ fn health(
         });
     }
     if let Some(store) = store {
-        // A restart cures no stopped replica, and it may hold the only copy of lost writes.
+        // A restart does not fix a stopped replica, and it may hold the only copy of lost writes.
         let probe = if store.is_replicated() {
             Probe::Ready
         } else {
@@ -140,7 +143,8 @@ fn health(
     let snapshot = Arc::clone(snapshot);
     let was_ready = AtomicBool::new(false);
     checks.register("clusters", Probe::Ready, move || {
-        clusters_serve(&snapshot.load(), was_ready.load(Ordering::Relaxed))?;
+        check_clusters(&snapshot.load(), was_ready.load(Ordering::Relaxed))
+            .map_err(|error| error.to_string())?;
         was_ready.store(true, Ordering::Relaxed);
         Ok(())
     });
@@ -148,12 +152,16 @@ fn health(
     checks
 }
 
-/// Whether the clusters of a snapshot are there to be served from. Once the process was ready none is
-/// waited for: a reload that adds one reaches all replicas at once.
-pub(super) fn clusters_serve(snapshot: &RoutingSnapshot, was_ready: bool) -> Result<(), String> {
+/// Checks that the snapshot's clusters can serve requests. After the process has been ready once,
+/// it no longer waits for first probes: a reload that adds a cluster would make all replicas
+/// unready at the same time.
+pub(super) fn check_clusters(
+    snapshot: &RoutingSnapshot,
+    was_ready: bool,
+) -> Result<(), ClustersNotReady> {
     let clusters = gauges::clusters(snapshot);
     let has_api = snapshot.routes().count() > clusters.len();
-    let found = clusters.iter().map(|cluster| Found {
+    let cluster_health = clusters.iter().map(|cluster| ClusterHealth {
         name: cluster.name(),
         is_probed: was_ready || cluster.is_probed(),
         is_usable: cluster.is_ready()
@@ -161,50 +169,59 @@ pub(super) fn clusters_serve(snapshot: &RoutingSnapshot, was_ready: bool) -> Res
                 .cache(&cluster.name())
                 .is_some_and(|it| it.can_serve_stale()),
     });
-    can_serve(has_api, &found.collect::<Vec<_>>())
+    can_serve(has_api, &cluster_health.collect::<Vec<_>>())
 }
 
-/// What probes say of a cluster.
-struct Found {
+/// Why the clusters cannot serve requests. Each variant lists the names of the clusters.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum ClustersNotReady {
+    #[error("no endpoint has been probed yet in: {0}")]
+    Unprobed(String),
+    #[error("no endpoint is ready in: {0}")]
+    Down(String),
+}
+
+/// The health of one cluster.
+struct ClusterHealth {
     name: String,
     is_probed: bool,
     is_usable: bool,
 }
 
-/// Whether requests make sense here. One cluster's outage must not take the others' gateway away:
-/// its own requests are told 503. Only where nothing is usable another replica may do better.
-fn can_serve(has_api: bool, clusters: &[Found]) -> Result<(), String> {
-    let names = |picked: &dyn Fn(&&Found) -> bool| {
-        let names = clusters.iter().filter(picked).map(|it| &*it.name);
+/// Fails if a cluster has not been probed, or if nothing is usable. One cluster's outage must not
+/// make the gateway unready for the others; that cluster's requests get 503.
+fn can_serve(has_api: bool, clusters: &[ClusterHealth]) -> Result<(), ClustersNotReady> {
+    let names = |filter: &dyn Fn(&&ClusterHealth) -> bool| {
+        let names = clusters.iter().filter(filter).map(|it| &*it.name);
         names.collect::<Vec<_>>().join(", ")
     };
     let unprobed = names(&|it| !it.is_probed);
     if !unprobed.is_empty() {
-        return Err(format!("no endpoint has been probed yet in: {unprobed}"));
+        return Err(ClustersNotReady::Unprobed(unprobed));
     }
     if has_api || clusters.is_empty() || clusters.iter().any(|it| it.is_usable) {
         Ok(())
     } else {
-        Err(format!("no endpoint is ready in: {}", names(&|_| true)))
+        Err(ClustersNotReady::Down(names(&|_| true)))
     }
 }
 
-fn show_endpoints(snapshot: &RoutingSnapshot) -> Value {
-    let mut shown = Vec::new();
+fn endpoints_json(snapshot: &RoutingSnapshot) -> Value {
+    let mut items = Vec::new();
     for cluster in gauges::clusters(snapshot) {
         let name = cluster.name();
-        shown.extend(
+        items.extend(
             cluster
                 .endpoints()
                 .iter()
                 .zip(cluster.endpoint_use())
-                .map(|(view, used)| show_endpoint(&name, view, &used)),
+                .map(|(view, usage)| endpoint_json(&name, view, &usage)),
         );
     }
-    json!(shown)
+    json!(items)
 }
 
-fn show_endpoint(cluster: &str, view: &EndpointView, used: &EndpointUse) -> Value {
+fn endpoint_json(cluster: &str, view: &EndpointView, usage: &EndpointUse) -> Value {
     let EndpointView {
         id,
         probe,
@@ -228,10 +245,10 @@ fn show_endpoint(cluster: &str, view: &EndpointView, used: &EndpointUse) -> Valu
             ProbeState::Refusing => "refusing",
         },
         "probeFault": probe_fault.as_deref(),
-        "breaker": show_gate(*gate),
-        "reads": show_gate(used.reads),
-        "writes": show_gate(used.writes),
-        "admittingPercent": used.admitting_percent,
+        "breaker": breaker_state(*gate),
+        "reads": breaker_state(usage.reads),
+        "writes": breaker_state(usage.writes),
+        "admittingPercent": usage.admitting_percent,
         "inFlight": in_flight,
         "longRunning": long_running,
         "served": served,
@@ -241,8 +258,8 @@ fn show_endpoint(cluster: &str, view: &EndpointView, used: &EndpointUse) -> Valu
     })
 }
 
-/// An endpoint's gate in the words of breakers.
-pub(super) fn show_gate(gate: GateView) -> &'static str {
+/// The circuit breaker state that corresponds to an endpoint's outlier detection state.
+pub(super) fn breaker_state(gate: GateView) -> &'static str {
     match gate {
         GateView::Admitting => "closed",
         GateView::Ejected => "open",
@@ -250,15 +267,15 @@ pub(super) fn show_gate(gate: GateView) -> &'static str {
     }
 }
 
-/// The process as an operator moves it.
-struct Operator {
+/// Carries out the admin API's reload and drain requests.
+struct ProcessControl {
     control: ControlHandle,
     snapshot: Snapshot,
-    asked_to_end: CancellationToken,
+    shutdown_requested: CancellationToken,
     runtime: tokio::runtime::Handle,
 }
 
-impl crate::admin::Control for Operator {
+impl crate::admin::Control for ProcessControl {
     fn config(&self) -> ConfigView {
         let view = self.control.state().view();
         ConfigView {
@@ -270,7 +287,7 @@ impl crate::admin::Control for Operator {
     fn reload(&self) -> Result<ConfigView, String> {
         match self.runtime.block_on(self.control.reload()) {
             Some(Reloaded::Applied(_) | Reloaded::Unchanged(_)) => Ok(self.config()),
-            Some(Reloaded::Refused(why)) => Err(why),
+            Some(Reloaded::Refused(error)) => Err(error),
             None => Err("the process is stopping".to_owned()),
         }
     }
@@ -280,7 +297,7 @@ impl crate::admin::Control for Operator {
     }
 
     fn drain(&self) {
-        self.asked_to_end.cancel();
+        self.shutdown_requested.cancel();
     }
 
     fn clusters(&self) -> Vec<String> {
@@ -292,10 +309,10 @@ impl crate::admin::Control for Operator {
     }
 }
 
-/// Writes operators' changes into the audit.
-struct Written(Recorder);
+/// Records changes made through the admin API in the audit log.
+struct AdminAudit(Recorder);
 
-impl AuditSink for Written {
+impl AuditSink for AdminAudit {
     fn record(&self, change: &crate::admin::AdminChange) {
         let crate::admin::AdminChange {
             who,
@@ -321,7 +338,7 @@ impl AuditSink for Written {
             target,
             reason: match outcome {
                 Ok(()) => reason.clone(),
-                Err(why) => format!("{reason} (refused: {why})"),
+                Err(error) => format!("{reason} (refused: {error})"),
             },
             code: if outcome.is_ok() { 200 } else { 409 },
         });
@@ -333,21 +350,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_clusters_outage_does_not_take_the_others_gateway_away() {
-        let found = |name: &str, is_probed, is_usable| Found {
+    fn gateway_stays_ready_while_any_cluster_is_usable() {
+        let cluster_health = |name: &str, is_probed, is_usable| ClusterHealth {
             name: name.to_owned(),
             is_probed,
             is_usable,
         };
-        let (up, down) = (found("up", true, true), found("down", true, false));
+        let (up, down) = (
+            cluster_health("up", true, true),
+            cluster_health("down", true, false),
+        );
         assert_eq!(can_serve(false, &[up, down]), Ok(()));
-        let down = || found("down", true, false);
-        let said = can_serve(false, &[down()]).unwrap_err();
-        assert!(said.contains("down"), "{said}");
+        let down = || cluster_health("down", true, false);
+        let message = can_serve(false, &[down()]).unwrap_err().to_string();
+        assert!(message.contains("down"), "{message}");
         assert_eq!(can_serve(true, &[down()]), Ok(()), "the API is served");
-        let early = [found("up", true, true), found("new", false, false)];
-        let said = can_serve(true, &early).unwrap_err();
-        assert!(said.contains("new") && !said.contains("up,"), "{said}");
+        let early = [
+            cluster_health("up", true, true),
+            cluster_health("new", false, false),
+        ];
+        let message = can_serve(true, &early).unwrap_err().to_string();
+        assert!(
+            message.contains("new") && !message.contains("up,"),
+            "{message}"
+        );
         assert_eq!(can_serve(false, &[]), Ok(()));
     }
 }

@@ -1,5 +1,5 @@
-//! Words, one a line, and sockets with them, over a Unix socket. Each side waits for the other's
-//! word before its own next one, so that the two never overlap.
+//! Sends one-line messages, with file descriptors attached, over a Unix socket. The two sides
+//! strictly alternate, so a read never contains more than one message.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
@@ -12,24 +12,24 @@ use rustix::net::{
 use tokio::io::Interest;
 use tokio::net::UnixStream;
 
-/// Sockets in one word: a process has three addresses.
+/// The most sockets in one message. A process has at most four listeners.
 const SOCKETS_MAX: usize = 8;
 
-/// The longest word; a stranger's is not read on.
-const WORD_MAX: usize = 256;
+/// The longest message, in bytes. A longer one is treated as a disconnect.
+const MESSAGE_BYTES_MAX: usize = 256;
 
-pub(super) struct Line {
+pub(super) struct Channel {
     stream: UnixStream,
 }
 
-impl Line {
+impl Channel {
     pub(super) fn new(stream: UnixStream) -> Self {
-        Line { stream }
+        Channel { stream }
     }
 
-    /// Says a word, and hands sockets over with it.
-    pub(super) async fn say(&self, word: &str, sockets: &[BorrowedFd<'_>]) -> io::Result<()> {
-        let text = format!("{word}\n");
+    /// Sends a message with `sockets` attached.
+    pub(super) async fn send(&self, message: &str, sockets: &[BorrowedFd<'_>]) -> io::Result<()> {
+        let text = format!("{message}\n");
         let send = || {
             let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(SOCKETS_MAX))];
             let mut control = SendAncillaryBuffer::new(&mut space);
@@ -52,22 +52,23 @@ impl Line {
         }
     }
 
-    /// The other side's next word with its sockets; `None` when it has gone.
-    pub(super) async fn hear(&mut self) -> io::Result<Option<(String, Vec<OwnedFd>)>> {
+    /// Receives the next message and its sockets. Returns `None` if the peer has disconnected.
+    pub(super) async fn receive(&mut self) -> io::Result<Option<(String, Vec<OwnedFd>)>> {
         let mut text = Vec::new();
         let mut sockets = Vec::new();
         while !text.ends_with(b"\n") {
-            let mut piece = [0; WORD_MAX];
+            let mut buffer = [0; MESSAGE_BYTES_MAX];
             let mut receive = || {
                 let mut space =
                     [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(SOCKETS_MAX))];
                 let mut control = RecvAncillaryBuffer::new(&mut space);
-                let mut parts = [IoSliceMut::new(&mut piece)];
+                let mut parts = [IoSliceMut::new(&mut buffer)];
+                // Child processes must not inherit the received sockets.
                 let flags = RecvFlags::CMSG_CLOEXEC;
                 let received = recvmsg(&self.stream, &mut parts, &mut control, flags)?;
-                for message in control.drain() {
-                    if let RecvAncillaryMessage::ScmRights(given) = message {
-                        sockets.extend(given);
+                for ancillary in control.drain() {
+                    if let RecvAncillaryMessage::ScmRights(descriptors) = ancillary {
+                        sockets.extend(descriptors);
                     }
                 }
                 Ok(received.bytes)
@@ -77,23 +78,23 @@ impl Line {
                 Err(error) if error.kind() == io::ErrorKind::ConnectionReset => 0,
                 Err(error) => return Err(error),
             };
-            if count == 0 || text.len() + count > WORD_MAX {
+            if count == 0 || text.len() + count > MESSAGE_BYTES_MAX {
                 return Ok(None);
             }
-            text.extend_from_slice(piece.get(..count).unwrap_or_default());
+            text.extend_from_slice(buffer.get(..count).unwrap_or_default());
         }
-        let word = String::from_utf8_lossy(&text).trim_end().to_owned();
-        Ok(Some((word, sockets)))
+        let message = String::from_utf8_lossy(&text).trim_end().to_owned();
+        Ok(Some((message, sockets)))
     }
 
-    /// The other side's process, where the system says.
-    pub(super) fn process(&self) -> Option<i32> {
+    /// The peer's PID, if the system reports it.
+    pub(super) fn peer_pid(&self) -> Option<i32> {
         self.stream.peer_cred().ok()?.pid()
     }
 
-    /// Whether the other side is the same user.
-    pub(super) fn is_own(&self) -> bool {
-        let own = rustix::process::geteuid().as_raw();
-        self.stream.peer_cred().is_ok_and(|who| who.uid() == own)
+    /// Whether the peer runs as the same user as this process.
+    pub(super) fn is_same_user(&self) -> bool {
+        let uid = rustix::process::geteuid().as_raw();
+        self.stream.peer_cred().is_ok_and(|peer| peer.uid() == uid)
     }
 }

@@ -1,5 +1,6 @@
-//! Access to the etcd listener by name, and where its broken glass is written down: in the gateway's
-//! audit, or, where the store is served by itself, as lines of the log under a target of their own.
+//! Access control for the etcd listener: converts its settings, and records the use of break-glass
+//! mode. A gateway records it in the audit log and the process log; a standalone metastore only in
+//! the process log.
 
 use std::fmt;
 use std::time::SystemTime;
@@ -8,12 +9,12 @@ use sluice_core::runtime::clock;
 use sluice_metastore::etcd::{AccessEvent, AccessLog, BreakGlass, EtcdAccess};
 use sluice_observe::audit::{AdminChange, Recorder};
 
-/// What stands in an audit event for the setting.
+/// The target of the audit events.
 const SETTING: &str = "metastore.etcd.access.breakGlass";
-/// Of the audit events; the listener has no paths.
+/// The path of the audit events. The etcd listener has no URL paths of its own.
 const PATH: &str = "/metastore/etcd";
 
-/// The setting as the listener takes it.
+/// Converts `metastore.etcd.access` to the listener's settings.
 pub(super) fn lower(config: &sluice_config::EtcdAccess) -> EtcdAccess {
     let sluice_config::EtcdAccess {
         writers,
@@ -36,15 +37,15 @@ pub(super) fn lower(config: &sluice_config::EtcdAccess) -> EtcdAccess {
     }
 }
 
-/// Lines of the process's log, all of the target `audit`.
+/// Writes access events to the process log, with the target `audit`.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct AuditLines;
+pub(super) struct ProcessAccessLog;
 
-impl AccessLog for AuditLines {
+impl AccessLog for ProcessAccessLog {
     fn note(&self, event: &AccessEvent<'_>) {
         match event {
             AccessEvent::Broken { glass } => {
-                let until = glass.until.and_then(text);
+                let until = glass.until.and_then(rfc3339);
                 tracing::warn!(
                     target: "audit",
                     verb = "break-glass",
@@ -65,24 +66,24 @@ impl AccessLog for AuditLines {
     }
 }
 
-fn text(at: SystemTime) -> Option<String> {
+fn rfc3339(at: SystemTime) -> Option<String> {
     let seconds = at.duration_since(SystemTime::UNIX_EPOCH).ok()?.as_secs();
-    let moment = jiff::Timestamp::from_second(i64::try_from(seconds).ok()?).ok()?;
-    Some(moment.to_string())
+    let timestamp = jiff::Timestamp::from_second(i64::try_from(seconds).ok()?).ok()?;
+    Some(timestamp.to_string())
 }
 
-/// Events of the gateway's audit.
-pub(super) struct Audited(pub(super) Recorder);
+/// Writes access events to both the process log and the audit log.
+pub(super) struct AuditAccessLog(pub(super) Recorder);
 
-impl fmt::Debug for Audited {
+impl fmt::Debug for AuditAccessLog {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Audited")
+        f.write_str("AuditAccessLog")
     }
 }
 
-impl AccessLog for Audited {
+impl AccessLog for AuditAccessLog {
     fn note(&self, event: &AccessEvent<'_>) {
-        AuditLines.note(event);
+        ProcessAccessLog.note(event);
         let (glass, verb, user, source) = match event {
             AccessEvent::Broken { glass } => (glass, "break-glass", "", None),
             AccessEvent::Admitted { glass, name, peer } => {
@@ -114,9 +115,9 @@ mod tests {
     use sluice_observe::audit::{self, Event, Sink};
 
     #[derive(Clone, Default)]
-    struct Kept(Arc<Mutex<Vec<AdminChange>>>);
+    struct RecordingSink(Arc<Mutex<Vec<AdminChange>>>);
 
-    impl Sink for Kept {
+    impl Sink for RecordingSink {
         fn event(&mut self, _event: &Event) {}
 
         fn admin(&mut self, change: &AdminChange) {
@@ -127,14 +128,14 @@ mod tests {
     }
 
     #[test]
-    fn broken_glass_stands_in_the_audit() {
-        let kept = Kept::default();
-        let recorder = audit::spawn(vec![Box::new(kept.clone())]).unwrap();
+    fn break_glass_events_are_audited() {
+        let sink = RecordingSink::default();
+        let recorder = audit::spawn(vec![Box::new(sink.clone())]).unwrap();
         let glass = BreakGlass {
             reason: "the CA was lost".to_owned(),
             until: None,
         };
-        let log = Audited(recorder.clone());
+        let log = AuditAccessLog(recorder.clone());
         log.note(&AccessEvent::Broken { glass: &glass });
         log.note(&AccessEvent::Admitted {
             glass: &glass,
@@ -142,7 +143,7 @@ mod tests {
             peer: ([127, 0, 0, 1], 9).into(),
         });
         recorder.flush(Duration::from_secs(10));
-        let written: Vec<String> = kept
+        let written: Vec<String> = sink
             .0
             .lock()
             .iter()
