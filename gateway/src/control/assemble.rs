@@ -1,9 +1,9 @@
-//! From valid rules to a routing snapshot: first everything is made that can fail, then the live
-//! parts are moved over, then the caller swaps the pointer.
+//! Builds a routing snapshot from valid rules, in two phases: first it prepares everything that can
+//! fail, and then it updates the running components. The caller publishes the snapshot.
 //!
-//! Clusters are found by name and keep their endpoints' state; authenticators stay while nothing
-//! about them has changed, and with them their verdicts. Bounded by what operators write. Blocking:
-//! it reads certificates. Needs a tokio runtime around it, for new clusters' probes.
+//! Clusters are matched by name across reloads and keep their endpoints' state. An authenticator is
+//! reused, with its cached results, if its settings and files are unchanged. This module blocks
+//! while it reads certificates, and needs a tokio runtime for new clusters' probes.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
@@ -21,9 +21,9 @@ use sluice_policy::rules::{FlowTable, LiveState, SpecFault};
 use sluice_proxy::listener::{ClientCertificates, ServerIdentity, TlsError, TlsSource, TlsSpec};
 use sluice_proxy::upstream::{Cluster, DiscoverySpec, UpstreamError};
 
-use super::clients::{self, ClientsFault};
-use super::content::Digest;
-use super::guards::Stores;
+use super::authenticator::{self, AuthenticatorError};
+use super::digest::Digest;
+use super::guards::GuardStores;
 use super::lower::{
     AuthnPlan, ClusterPlan, TlsPlan, lower_admin, lower_api, lower_bin, lower_cache, lower_cluster,
     lower_extras, lower_guard_webhook, lower_listen, lower_overload, lower_rates, lower_replicas,
@@ -31,95 +31,95 @@ use super::lower::{
 use crate::global_limits::Replicas;
 use crate::snapshot::{Route, RoutingSnapshot, Target};
 
-/// Why valid files could not be put into force; nothing has changed then.
+/// Why a configuration could not be applied. The active configuration is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum AssembleError {
-    /// The rule files have become faulty since they were loaded.
+    /// The rule files are invalid, for example because they changed after they were loaded.
     #[error(transparent)]
     Faulty(#[from] Diagnostics),
-    /// A cluster's own parts.
+    /// A cluster's upstream settings cannot be used.
     #[error("cluster {name}: {source}")]
     Cluster {
-        /// Which cluster.
+        /// The cluster's name.
         name: String,
-        /// What does not fit.
+        /// The underlying error.
         source: UpstreamError,
     },
-    /// What clients are known by.
+    /// A cluster's client authentication settings cannot be used.
     #[error("clients of cluster {name}: {source}")]
     Clients {
-        /// Which cluster.
+        /// The cluster's name.
         name: String,
-        /// What does not fit.
-        source: ClientsFault,
+        /// The underlying error.
+        source: AuthenticatorError,
     },
-    /// A limit.
+    /// A rule cannot be compiled.
     #[error(transparent)]
     Rule(#[from] SpecFault),
-    /// A rate beyond what a bucket can hold.
+    /// A rate is too high for a token bucket.
     #[error("{0}; lower it")]
     Rate(String),
-    /// A cluster's certificate towards clients.
+    /// A cluster's serving certificate cannot be used.
     #[error("certificate for clients of cluster {name}: {source}")]
     Serving {
-        /// Which cluster.
+        /// The cluster's name.
         name: String,
-        /// What does not fit.
+        /// The underlying error.
         source: TlsError,
     },
-    /// A listener's certificate.
+    /// A listener's certificate cannot be used.
     #[error("listener: {0}")]
     Tls(#[from] TlsError),
-    /// A file of a listener's certificate.
+    /// A certificate, key or state file cannot be read.
     #[error("{}: cannot be read: {source}", path.display())]
     File {
-        /// Which file.
+        /// The file's path.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// The way to where replicas count together.
+    /// The connection settings of `globalLimits` cannot be used.
     #[error("globalLimits: {0}")]
     Replicas(#[from] sluice_migrate::etcd::AccessError),
-    /// The process file has an `api` and nobody serves it.
+    /// `api` is configured, but no embedded API server was passed in.
     #[error(
         "the configuration file has an `api` section, but the embedded API server was not started"
     )]
     NoApi,
 }
 
-/// Handles to live parts, by name.
+/// Builds snapshots, and holds the components that outlive a reload, by cluster name.
 pub(super) struct Assembler {
     live: Arc<LiveState>,
     local: Option<Target>,
     clusters: HashMap<String, Arc<Cluster>>,
-    authenticators: HashMap<String, Known>,
+    authenticators: HashMap<String, AuthenticatorEntry>,
     caches: BTreeMap<String, Arc<Cache>>,
     overloads: BTreeMap<String, Arc<Overload>>,
     bins: BTreeMap<String, Arc<Bin>>,
-    guard_stores: Stores,
+    guard_stores: GuardStores,
     /// Set once the store is open, which can be after the first snapshot.
     pub(super) metastore: Arc<OnceLock<Arc<dyn Metastore>>>,
 }
 
-/// An authenticator and what it was made of.
+/// An authenticator with the inputs that it was built from, to decide whether it can be reused.
 #[derive(Clone)]
-struct Known {
+struct AuthenticatorEntry {
     plan: AuthnPlan,
-    /// Who answers its questions; none for the API of our own.
+    /// The endpoints that serve its reviews. Empty for the embedded API server.
     endpoints: Vec<String>,
-    /// What its files hold.
+    /// The digest of all its files.
     files: Digest,
-    files_of_issuers: Digest,
+    issuer_files: Digest,
     authenticator: Arc<Authenticator>,
 }
 
-/// A cluster that is ready to be moved over.
-struct Prepared {
+/// A cluster whose new settings have been checked but not applied.
+struct PreparedCluster {
     plan: ClusterPlan,
     cluster: Arc<Cluster>,
     is_new: bool,
-    known: Known,
+    authn: AuthenticatorEntry,
     flows: Arc<FlowTable>,
 }
 
@@ -133,52 +133,54 @@ impl Assembler {
             caches: BTreeMap::new(),
             overloads: BTreeMap::new(),
             bins: BTreeMap::new(),
-            guard_stores: Stores::default(),
+            guard_stores: GuardStores::default(),
             metastore: Arc::default(),
         }
     }
 
-    /// Makes the snapshot of a generation, and moves clusters and listener over to it.
+    /// Builds the snapshot for `generation`, and applies the new settings to the clusters and to
+    /// `tls`.
     pub(super) fn assemble(
         &mut self,
         generation: u64,
-        process: &GatewayConfig,
+        config: &GatewayConfig,
         rules: &RuleSet,
         tls: &TlsSource,
     ) -> Result<RoutingSnapshot, AssembleError> {
         let flows = lower_rates(rules.rates.iter().map(|rates| &rates.value))
-            .map_err(|fault| AssembleError::Rate(fault.to_string()))?;
+            .map_err(|error| AssembleError::Rate(error.to_string()))?;
         let extras = lower_extras(rules.rates.iter().map(|rates| &rates.value));
         let (mut overloads, mut bins) = (Vec::new(), Vec::new());
         let (mut prepared, mut tables) = (Vec::new(), HashMap::new());
         for cluster in &rules.clusters {
-            let plan = lower_cluster(cluster, zone(process));
+            let plan = lower_cluster(cluster, zone(config));
             let flows = FlowTable::compile_with(&flows, &extras, &plan.name, &self.live)?;
             overloads.extend(lower_overload(rules, &plan.name)?.map(|it| (plan.name.clone(), it)));
             bins.extend(lower_bin(rules, &plan.name)?.map(|it| (plan.name.clone(), it)));
-            if let Some(guards) = self.guard_stores.prepare(process, rules, &plan.name)? {
+            if let Some(guards) = self.guard_stores.prepare(config, rules, &plan.name)? {
                 tables.insert(plan.name.clone(), guards);
             }
             prepared.push(self.prepare(plan, Arc::new(flows))?);
         }
-        let api = self.prepare_api(process, &flows, &extras)?;
-        let tls_spec = listen_spec(process, rules)?;
+        let api = self.prepare_api(config, &flows, &extras)?;
+        let tls_spec = listen_spec(config, rules)?;
 
-        // From here on live parts change. Each step was tried above, so that only a file that
-        // changed in between can still fail one.
+        // From here on, running components change. Each step was checked above, so it can fail only
+        // if a file has changed since.
         tls.replace(&tls_spec)?;
-        for ready in prepared.iter().filter(|ready| !ready.is_new) {
-            let applied = ready
+        for next in prepared.iter().filter(|next| !next.is_new) {
+            let applied = next
                 .cluster
-                .apply_with_ping(ready.plan.upstream.clone(), ready.plan.ping);
-            applied.map_err(|source| in_cluster(&ready.plan, source))?;
+                .apply_with_ping(next.plan.upstream.clone(), next.plan.ping);
+            applied.map_err(|source| cluster_error(&next.plan, source))?;
         }
-        for ready in &prepared {
-            ready.cluster.pass_tokens(ready.plan.passes_tokens);
+        for next in &prepared {
+            next.cluster.pass_tokens(next.plan.passes_tokens);
         }
+        // This compares against the old authenticators' endpoints, so it precedes their removal.
         self.caches = prepared
             .iter()
-            .map(|ready| (ready.plan.name.clone(), self.cache(ready, rules)))
+            .map(|next| (next.plan.name.clone(), self.cache(next, rules)))
             .collect();
         self.overloads = overloads
             .into_iter()
@@ -187,33 +189,31 @@ impl Assembler {
         self.clusters.clear();
         self.authenticators.clear();
         let mut routes = Vec::new();
-        for ready in prepared {
-            let name = ready.plan.name;
+        for next in prepared {
+            let name = next.plan.name;
             let route = Route {
                 name: name.as_str().into(),
-                target: Target::Upstream(Arc::clone(&ready.cluster)),
-                authenticator: Arc::clone(&ready.known.authenticator),
-                flows: ready.flows,
+                target: Target::Upstream(Arc::clone(&next.cluster)),
+                authenticator: Arc::clone(&next.authn.authenticator),
+                flows: next.flows,
             };
-            routes.push((route, ready.plan.hosts, ready.plan.is_default));
-            self.clusters.insert(name.clone(), ready.cluster);
-            self.authenticators.insert(name, ready.known);
+            routes.push((route, next.plan.hosts, next.plan.is_default));
+            self.clusters.insert(name.clone(), next.cluster);
+            self.authenticators.insert(name, next.authn);
         }
-        if let Some((route, hosts, is_default, known)) = api {
-            self.authenticators.insert(LOCAL_CLUSTER.to_owned(), known);
+        if let Some((route, hosts, is_default, authn)) = api {
+            self.authenticators.insert(LOCAL_CLUSTER.to_owned(), authn);
             routes.push((route, hosts, is_default));
         }
         self.bins = (bins.into_iter())
-            .filter_map(|(name, settings)| {
-                Some((name.clone(), self.bin(process, &name, settings)?))
-            })
+            .filter_map(|(name, settings)| Some((name.clone(), self.bin(config, &name, settings)?)))
             .collect();
         let guards = tables.into_iter().filter_map(|(name, (table, store))| {
             let (cluster, cache) = (self.cluster(&name)?, Arc::clone(self.caches.get(&name)?));
             Some((name, ClusterGuards::new(table, store, cluster, cache)))
         });
         let snapshot = RoutingSnapshot::new(generation, routes).with_caches(self.caches.clone());
-        let snapshot = snapshot.with_certificates(super::certificates::list(process, rules));
+        let snapshot = snapshot.with_certificates(super::certificates::list(config, rules));
         let snapshot = snapshot.with_overloads(self.overloads.clone());
         let snapshot = snapshot.with_bins(self.bins.clone());
         Ok(snapshot.with_guards(guards.collect()))
@@ -222,15 +222,15 @@ impl Assembler {
     /// A cluster's recycle bin with its new settings. It keeps its batches.
     fn bin(
         &self,
-        process: &GatewayConfig,
+        config: &GatewayConfig,
         cluster: &str,
         mut settings: sluice_bin::Settings,
     ) -> Option<Arc<Bin>> {
         let previous = self.bins.get(cluster).map(Arc::as_ref);
         let store = match previous {
             Some(previous) => Arc::clone(previous.store()),
-            // Validation has made sure of `stateDir`.
-            None => sluice_bin::Store::new(process.state_dir.as_ref()?.as_path(), cluster),
+            // Validation requires `stateDir` for a recycle bin.
+            None => sluice_bin::Store::new(config.state_dir.as_ref()?.as_path(), cluster),
         };
         let cluster = self.cluster(cluster)?;
         settings.inventory = Arc::clone(cluster.inventory());
@@ -251,19 +251,19 @@ impl Assembler {
     }
 
     /// A cluster's cache with its new settings. It keeps its contents while the cluster is the same.
-    fn cache(&self, ready: &Prepared, rules: &RuleSet) -> Arc<Cache> {
-        let name = &ready.plan.name;
-        let before = self.authenticators.get(name);
+    fn cache(&self, next: &PreparedCluster, rules: &RuleSet) -> Arc<Cache> {
+        let name = &next.plan.name;
+        let previous = self.authenticators.get(name);
         let is_same =
-            before.is_some_and(|it| is_same_cluster(&it.endpoints, &ready.known.endpoints));
+            previous.is_some_and(|it| is_same_cluster(&it.endpoints, &next.authn.endpoints));
         let cache = self.caches.get(name).filter(|_| is_same).cloned();
         let cache = cache
-            .unwrap_or_else(|| Cache::new(Arc::clone(&ready.cluster), Arc::clone(&self.metastore)));
+            .unwrap_or_else(|| Cache::new(Arc::clone(&next.cluster), Arc::clone(&self.metastore)));
         cache.apply(lower_cache(rules, name));
         cache
     }
 
-    /// The clusters in force, by name.
+    /// The active upstream clusters.
     pub(super) fn clusters(&self) -> Vec<Arc<Cluster>> {
         self.clusters.values().map(Arc::clone).collect()
     }
@@ -273,51 +273,58 @@ impl Assembler {
     }
 
     pub(super) fn client_cas(&self, name: &str) -> Option<Arc<ClientCas>> {
-        let known = self.authenticators.get(name)?;
-        known.authenticator.client_cas().cloned()
+        let authn = self.authenticators.get(name)?;
+        authn.authenticator.client_cas().cloned()
     }
 
-    fn prepare(&self, plan: ClusterPlan, flows: Arc<FlowTable>) -> Result<Prepared, AssembleError> {
+    /// Checks a cluster's new settings, or starts the cluster if it is new.
+    fn prepare(
+        &self,
+        plan: ClusterPlan,
+        flows: Arc<FlowTable>,
+    ) -> Result<PreparedCluster, AssembleError> {
         let existing = self.clusters.get(&plan.name).map(Arc::clone);
         let is_new = existing.is_none();
         let cluster = match existing {
             Some(cluster) => Cluster::check(plan.upstream.clone()).map(|()| cluster),
             None => Cluster::spawn_with_ping(plan.upstream.clone(), plan.ping),
         };
-        let cluster = cluster.map_err(|source| in_cluster(&plan, source))?;
+        let cluster = cluster.map_err(|source| cluster_error(&plan, source))?;
         let endpoints = plan.upstream.endpoints.iter();
-        let named = match &plan.upstream.discovery {
+        let dns_url = match &plan.upstream.discovery {
             Some(DiscoverySpec::Dns { url, .. }) => Some(url.clone()),
             Some(DiscoverySpec::Kubernetes { .. }) | None => None,
         };
         let endpoints = endpoints.map(|endpoint| endpoint.url.clone());
-        let endpoints = endpoints.chain(named).collect();
-        let known = self.authenticator(&plan.name, &plan.authn, Some(&cluster), endpoints)?;
-        Ok(Prepared {
+        let endpoints = endpoints.chain(dns_url).collect();
+        let authn = self.authenticator(&plan.name, &plan.authn, Some(&cluster), endpoints)?;
+        Ok(PreparedCluster {
             plan,
             cluster,
             is_new,
-            known,
+            authn,
             flows,
         })
     }
 
+    /// The embedded API server's route, its hosts, whether it is the default, and its
+    /// authenticator.
     #[expect(clippy::type_complexity, reason = "the parts of one route, used once")]
     fn prepare_api(
         &self,
-        process: &GatewayConfig,
+        config: &GatewayConfig,
         flows: &sluice_policy::rules::FlowSpec,
         extras: &sluice_policy::rules::Extras,
-    ) -> Result<Option<(Route, Vec<String>, bool, Known)>, AssembleError> {
-        let Some(plan) = lower_api(process) else {
+    ) -> Result<Option<(Route, Vec<String>, bool, AuthenticatorEntry)>, AssembleError> {
+        let Some(plan) = lower_api(config) else {
             return Ok(None);
         };
         let target = self.local.clone().ok_or(AssembleError::NoApi)?;
-        let known = self.authenticator(LOCAL_CLUSTER, &plan.authn, None, Vec::new())?;
+        let authn = self.authenticator(LOCAL_CLUSTER, &plan.authn, None, Vec::new())?;
         let route = Route {
             name: LOCAL_CLUSTER.into(),
             target,
-            authenticator: Arc::clone(&known.authenticator),
+            authenticator: Arc::clone(&authn.authenticator),
             flows: Arc::new(FlowTable::compile_with(
                 flows,
                 extras,
@@ -325,145 +332,150 @@ impl Assembler {
                 &self.live,
             )?),
         };
-        Ok(Some((route, plan.hosts, plan.is_default, known)))
+        Ok(Some((route, plan.hosts, plan.is_default, authn)))
     }
 
-    /// The authenticator of a cluster; the one in force when nothing about it has changed.
+    /// Builds a cluster's authenticator, or reuses the active one if nothing about it has changed.
     fn authenticator(
         &self,
         name: &str,
         plan: &AuthnPlan,
         cluster: Option<&Arc<Cluster>>,
         endpoints: Vec<String>,
-    ) -> Result<Known, AssembleError> {
+    ) -> Result<AuthenticatorEntry, AssembleError> {
         let files = Digest::of(plan.files());
         let existing = self
             .authenticators
             .get(name)
-            .filter(|known| is_same_cluster(&known.endpoints, &endpoints));
-        let files_of_issuers = Digest::of(plan.files_of_issuers());
-        if let Some(known) = existing
-            && known.files == files
-            && known.plan == *plan
+            .filter(|authn| is_same_cluster(&authn.endpoints, &endpoints));
+        let issuer_files = Digest::of(plan.issuer_files());
+        if let Some(authn) = existing
+            && authn.files == files
+            && authn.plan == *plan
         {
-            return Ok(Known {
+            return Ok(AuthenticatorEntry {
                 endpoints,
-                ..known.clone()
+                ..authn.clone()
             });
         }
-        let made = clients::authenticator(plan, cluster);
-        let mut authenticator = made.map_err(|source| of_clients(name, source))?;
-        // A new revocation list must not make strangers of all who come by token.
-        if let Some(known) = existing
-            && known.files_of_issuers == files_of_issuers
-            && (&known.plan.issuers, &known.plan.tokens) == (&plan.issuers, &plan.tokens)
-            && known.plan.tokens_recent_for == plan.tokens_recent_for
+        let built = authenticator::build(plan, cluster);
+        let mut authenticator = built.map_err(|source| authenticator_error(name, source))?;
+        // If only certificate settings changed, such as the revocation list, keep the cached tokens
+        // and keys.
+        if let Some(authn) = existing
+            && authn.issuer_files == issuer_files
+            && (&authn.plan.issuers, &authn.plan.tokens) == (&plan.issuers, &plan.tokens)
+            && authn.plan.tokens_recent_for == plan.tokens_recent_for
         {
-            authenticator.keep_tokens_of(&known.authenticator);
+            authenticator.keep_tokens_of(&authn.authenticator);
         }
         let previous = existing.and_then(|it| it.authenticator.client_cas());
         if let Some((cas, previous)) = authenticator.client_cas().zip(previous) {
             cas.continue_from(previous);
         }
-        Ok(Known {
+        Ok(AuthenticatorEntry {
             plan: plan.clone(),
             endpoints,
             files,
-            files_of_issuers,
+            issuer_files,
             authenticator: Arc::new(authenticator),
         })
     }
 }
 
-/// Whether a name stands for the cluster that it stood for. Without an endpoint in common it may be
-/// another one, whose users the verdicts of the old one do not speak of.
+/// Whether two endpoint lists belong to the same cluster. Without a common endpoint it may be a
+/// different one, for which cached authentication results and objects are not valid.
 fn is_same_cluster(old: &[String], new: &[String]) -> bool {
     old == new || old.iter().any(|url| new.contains(url))
 }
 
-/// What in well-written files cannot be used: every complaint that a start or a reload would make,
-/// and more than one. Blocking; touches nothing that lives.
+/// Returns a message for each error that a start or reload would hit with these valid files.
+/// Blocking; it does not affect a running gateway.
 #[must_use]
-pub fn unusable(process: &GatewayConfig, rules: &RuleSet) -> Vec<String> {
-    let mut found: Vec<AssembleError> = Vec::new();
+pub fn unusable(config: &GatewayConfig, rules: &RuleSet) -> Vec<String> {
+    let mut errors: Vec<AssembleError> = Vec::new();
     let live = LiveState::new(sluice_core::runtime::clock::now(), 0);
     let flows = lower_rates(rules.rates.iter().map(|rates| &rates.value));
     let flows = match flows {
         Ok(flows) => flows,
-        Err(fault) => {
-            found.push(AssembleError::Rate(fault.to_string()));
+        Err(error) => {
+            errors.push(AssembleError::Rate(error.to_string()));
             sluice_policy::rules::FlowSpec::default()
         }
     };
-    found.extend(
+    errors.extend(
         FlowTable::compile(&flows, LOCAL_CLUSTER, &live)
             .err()
             .map(AssembleError::from),
     );
-    let mut known_by = Vec::new();
+    let mut authn_plans = Vec::new();
     for cluster in &rules.clusters {
-        let plan = lower_cluster(cluster, zone(process));
+        let plan = lower_cluster(cluster, zone(config));
         let checked = Cluster::check(plan.upstream.clone());
-        found.extend(checked.err().map(|source| in_cluster(&plan, source)));
-        found.extend(serving(&plan).err());
-        found.extend(Stores::default().prepare(process, rules, &plan.name).err());
-        found.extend(lower_bin(rules, &plan.name).err().map(AssembleError::from));
-        known_by.push((plan.name, plan.authn));
+        errors.extend(checked.err().map(|source| cluster_error(&plan, source)));
+        errors.extend(serving_identity(&plan).err());
+        errors.extend(
+            GuardStores::default()
+                .prepare(config, rules, &plan.name)
+                .err(),
+        );
+        errors.extend(lower_bin(rules, &plan.name).err().map(AssembleError::from));
+        authn_plans.push((plan.name, plan.authn));
     }
-    known_by.extend(lower_api(process).map(|api| (LOCAL_CLUSTER.to_owned(), api.authn)));
-    for (name, plan) in known_by {
-        let made = clients::authenticator(&plan, None);
-        found.extend(made.err().map(|source| of_clients(&name, source)));
+    authn_plans.extend(lower_api(config).map(|api| (LOCAL_CLUSTER.to_owned(), api.authn)));
+    for (name, plan) in authn_plans {
+        let built = authenticator::build(&plan, None);
+        errors.extend(built.err().map(|source| authenticator_error(&name, source)));
     }
     // The listener also uses the clusters' files, whose errors would be reported twice.
     let no_rules = RuleSet::default();
-    let listener = listen_spec(process, if found.is_empty() { rules } else { &no_rules });
+    let listener = listen_spec(config, if errors.is_empty() { rules } else { &no_rules });
     let listener = listener.and_then(|spec| {
         TlsSource::new(&spec)?;
         Ok(())
     });
-    found.extend(listener.err());
-    for plan in lower_admin(process)
+    errors.extend(listener.err());
+    for plan in lower_admin(config)
         .into_iter()
-        .chain(lower_guard_webhook(process))
+        .chain(lower_guard_webhook(config))
     {
-        found.extend(admin_spec(&plan).err());
+        errors.extend(mutual_tls_spec(&plan).err());
     }
-    if let Some(spec) = lower_replicas(process) {
-        found.extend(Replicas::new(spec, &live).err().map(AssembleError::from));
+    if let Some(spec) = lower_replicas(config) {
+        errors.extend(Replicas::new(spec, &live).err().map(AssembleError::from));
     }
-    found.iter().map(ToString::to_string).collect()
+    errors.iter().map(ToString::to_string).collect()
 }
 
-/// Where the process stands.
-fn zone(process: &GatewayConfig) -> Option<&str> {
-    process.zone.as_ref().map(|zone| zone.as_str())
+/// The zone that this gateway runs in.
+fn zone(config: &GatewayConfig) -> Option<&str> {
+    config.zone.as_ref().map(|zone| zone.as_str())
 }
 
-fn in_cluster(plan: &ClusterPlan, source: UpstreamError) -> AssembleError {
+fn cluster_error(plan: &ClusterPlan, source: UpstreamError) -> AssembleError {
     AssembleError::Cluster {
         name: plan.name.clone(),
         source,
     }
 }
 
-fn of_clients(name: &str, source: ClientsFault) -> AssembleError {
+fn authenticator_error(name: &str, source: AuthenticatorError) -> AssembleError {
     AssembleError::Clients {
         name: name.to_owned(),
         source,
     }
 }
 
-/// What the Kubernetes listener shows, and the authorities that it asks clients for: the union over
-/// all clusters. Which of them a certificate is good for is judged later.
+/// The TLS settings of the Kubernetes API listener, with the serving certificates and client CAs of
+/// all clusters.
 pub(super) fn listen_spec(
-    process: &GatewayConfig,
+    config: &GatewayConfig,
     rules: &RuleSet,
 ) -> Result<TlsSpec, AssembleError> {
-    let plan = lower_listen(process);
+    let plan = lower_listen(config);
     let mut authorities: Vec<Material> = plan.client_ca_file.iter().cloned().collect();
-    let of_clusters = rules.clusters.iter().map(|c| lower_cluster(c, None).authn);
-    for authn in of_clusters.chain(lower_api(process).map(|api| api.authn)) {
+    let cluster_plans = rules.clusters.iter().map(|c| lower_cluster(c, None).authn);
+    for authn in cluster_plans.chain(lower_api(config).map(|api| api.authn)) {
         for authority in authn.authorities() {
             if !authorities.contains(authority) {
                 authorities.push(authority.clone());
@@ -473,15 +485,16 @@ pub(super) fn listen_spec(
     let mut spec = tls_spec(&plan, &authorities)?;
     for cluster in &rules.clusters {
         spec.identities
-            .extend(serving(&lower_cluster(cluster, None))?);
+            .extend(serving_identity(&lower_cluster(cluster, None))?);
     }
-    // By the authenticator of the cluster that a request is for.
+    // The cluster is known only once a request arrives, so its authenticator verifies the
+    // certificate.
     spec.client_certificates = ClientCertificates::JudgedLater;
     Ok(spec)
 }
 
-/// A cluster's own certificate towards clients, tried out.
-fn serving(plan: &ClusterPlan) -> Result<Option<ServerIdentity>, AssembleError> {
+/// Reads and checks a cluster's serving certificate, if it has one.
+fn serving_identity(plan: &ClusterPlan) -> Result<Option<ServerIdentity>, AssembleError> {
     let Some((cert_file, key_file)) = &plan.serving else {
         return Ok(None);
     };
@@ -490,7 +503,7 @@ fn serving(plan: &ClusterPlan) -> Result<Option<ServerIdentity>, AssembleError> 
         key_pem: read(key_file)?,
         names: plan.hosts.clone(),
     };
-    match try_identity(&identity, cert_file, key_file) {
+    match check_identity(&identity, cert_file, key_file) {
         Ok(()) => Ok(Some(identity)),
         Err(source) => Err(AssembleError::Serving {
             name: plan.name.clone(),
@@ -499,8 +512,9 @@ fn serving(plan: &ClusterPlan) -> Result<Option<ServerIdentity>, AssembleError> 
     }
 }
 
-/// What the admin listener shows and asks for, tried out: it may be put into force at the very end.
-pub(super) fn admin_spec(plan: &TlsPlan) -> Result<TlsSpec, AssembleError> {
+/// The TLS settings of the admin or webhook listener. They are checked here because a reload
+/// applies them last, when it can no longer be undone.
+pub(super) fn mutual_tls_spec(plan: &TlsPlan) -> Result<TlsSpec, AssembleError> {
     let authorities: Vec<Material> = plan.client_ca_file.iter().cloned().collect();
     let spec = tls_spec(plan, &authorities)?;
     TlsSource::new(&spec)?;
@@ -514,7 +528,7 @@ fn tls_spec(plan: &TlsPlan, authorities: &[Material]) -> Result<TlsSpec, Assembl
         key_pem: read(&plan.key_file)?,
         names: Vec::new(),
     };
-    try_identity(&identity, &plan.cert_file, &plan.key_file)?;
+    check_identity(&identity, &plan.cert_file, &plan.key_file)?;
     let client_cas_pem: Vec<_> = authorities.iter().map(read).collect::<Result<_, _>>()?;
     for (file, text) in authorities.iter().map(Material::place).zip(&client_cas_pem) {
         Pem { file, text }
@@ -532,7 +546,7 @@ fn tls_spec(plan: &TlsPlan, authorities: &[Material]) -> Result<TlsSpec, Assembl
 }
 
 /// Checks a certificate and its key alone, so that an error can name their files.
-fn try_identity(
+fn check_identity(
     identity: &ServerIdentity,
     cert: &Material,
     key: &Material,

@@ -1,7 +1,8 @@
 //! Lists the configured certificates, for the expiry metric.
 //!
-//! Those that a reload applies are copied, so that a renewed file does not hide the expiry of the
-//! certificate in use while reloads fail. The others follow their files, and are read at each scrape.
+//! Certificates that only a reload applies are copied, so that a renewed file does not hide the
+//! expiry of the one in use while reloads fail. The others are reloaded by the components that use
+//! them, so their files are read at each scrape.
 
 use sluice_config::{ClusterSpec, FilePath, GatewayConfig, RuleSet};
 use sluice_core::net::material::Material;
@@ -9,19 +10,20 @@ use sluice_core::net::material::Material;
 use super::lower::material;
 use crate::snapshot::Certificate;
 
-/// Whether a reload applies a file, or its user follows it.
+/// Whether a file takes effect at a reload, or as soon as it changes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Read {
     AtReload,
     Live,
 }
 
-type Named<'a> = (&'static str, Option<&'a FilePath>, Read);
+/// A configuration key, its file if it is set, and when that file is read.
+type ConfiguredFile<'a> = (&'static str, Option<&'a FilePath>, Read);
 
-/// Blocking.
-pub(super) fn list(process: &GatewayConfig, rules: &RuleSet) -> Vec<Certificate> {
+/// Lists the certificates of the gateway and of every cluster. Blocking.
+pub(super) fn list(config: &GatewayConfig, rules: &RuleSet) -> Vec<Certificate> {
     let mut all = Vec::new();
-    let mut add = |cluster: &str, (key, file, read): Named<'_>| {
+    let mut add = |cluster: &str, (key, file, read): ConfiguredFile<'_>| {
         let Some(mut pem) = file.map(material) else {
             return;
         };
@@ -33,26 +35,26 @@ pub(super) fn list(process: &GatewayConfig, rules: &RuleSet) -> Vec<Certificate>
         let cluster = cluster.to_owned();
         all.push(Certificate { cluster, key, pem });
     };
-    for named in of_process(process) {
-        add("", named);
+    for file in gateway_files(config) {
+        add("", file);
     }
     for cluster in &rules.clusters {
-        for named in of_cluster(&cluster.spec) {
-            add(&cluster.metadata.name, named);
+        for file in cluster_files(&cluster.spec) {
+            add(&cluster.metadata.name, file);
         }
     }
     all
 }
 
 #[rustfmt::skip]
-fn of_process(process: &GatewayConfig) -> Vec<Named<'_>> {
+fn gateway_files(config: &GatewayConfig) -> Vec<ConfiguredFile<'_>> {
     use Read::{AtReload, Live};
-    let listen = &process.listen.tls;
-    let admin = process.admin.as_ref().map(|it| &it.tls);
-    let webhook = process.guard_webhook.as_ref().map(|it| &it.tls);
-    let api = process.api.as_ref();
-    let limits = process.global_limits.as_ref().and_then(|it| it.tls.as_ref());
-    let store = process.metastore.as_ref();
+    let listen = &config.listen.tls;
+    let admin = config.admin.as_ref().map(|it| &it.tls);
+    let webhook = config.guard_webhook.as_ref().map(|it| &it.tls);
+    let api = config.api.as_ref();
+    let limits = config.global_limits.as_ref().and_then(|it| it.tls.as_ref());
+    let store = config.metastore.as_ref();
     let etcd = store.and_then(|it| it.etcd.as_ref()?.tls.as_ref());
     let engine = store.and_then(|it| it.engine.as_ref()?.tls.as_ref());
     let replica = store.and_then(|it| it.replica.as_ref()?.tls.as_ref());
@@ -76,16 +78,16 @@ fn of_process(process: &GatewayConfig) -> Vec<Named<'_>> {
 }
 
 #[rustfmt::skip]
-fn of_cluster(spec: &ClusterSpec) -> Vec<Named<'_>> {
+fn cluster_files(spec: &ClusterSpec) -> Vec<ConfiguredFile<'_>> {
     use Read::{AtReload, Live};
-    let own = spec.credentials.as_ref().and_then(|it| it.client_cert_file.as_ref());
+    let client_cert = spec.credentials.as_ref().and_then(|it| it.client_cert_file.as_ref());
     let token = spec.credentials.as_ref().and_then(|it| it.token_file.as_ref());
     let front_proxy = spec.clients.front_proxy.as_ref();
     vec![
         ("spec.serving.certFile", spec.serving.as_ref().map(|it| &it.cert_file), AtReload),
         ("spec.clients.clientCAFile", spec.clients.client_ca_file.as_ref(), AtReload),
         ("spec.clients.frontProxy.caFile", front_proxy.map(|it| &it.ca_file), AtReload),
-        ("spec.credentials.clientCertFile", own, Live),
+        ("spec.credentials.clientCertFile", client_cert, Live),
         (Certificate::TOKEN, token, Live),
         ("spec.clients.servingCAFile", spec.clients.serving_ca_file.as_ref(), Live),
         ("spec.tls.caFile", spec.tls.as_ref().map(|it| &it.ca_file), Live),

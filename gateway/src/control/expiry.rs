@@ -1,8 +1,8 @@
-//! Certificates of the process's own that are out of date.
+//! Detects expired certificates of the gateway's own listeners.
 //!
-//! They are told, by a start and by `sluice check`, and hold nothing up: a process that serves with
-//! an expired certificate can still be mended by a reload, and one that did not start can not.
-//! Files that cannot be read or parsed are the business of whoever uses them.
+//! They are reported at startup and by `sluice check`, but do not prevent a start, because a
+//! running gateway picks up the renewed certificate by itself. Files that cannot be read or parsed
+//! are reported by the code that loads them.
 
 use std::path::Path;
 use std::time::Duration;
@@ -13,13 +13,13 @@ use sluice_config::GatewayConfig;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer as _;
 
-/// A sentence for each certificate that clients refuse at `wall`, time since the Unix epoch.
+/// A warning for each certificate that has expired at `wall`, the time since the Unix epoch.
 #[must_use]
-pub fn expired(process: &GatewayConfig, wall: Duration) -> Vec<String> {
-    let mut files = vec![("listen", process.listen.tls.cert_file.as_path())];
-    let admin = process.admin.as_ref();
+pub fn expired(config: &GatewayConfig, wall: Duration) -> Vec<String> {
+    let mut files = vec![("listen", config.listen.tls.cert_file.as_path())];
+    let admin = config.admin.as_ref();
     files.extend(admin.map(|admin| ("admin", admin.tls.cert_file.as_path())));
-    let etcd = process.metastore.as_ref().and_then(|store| {
+    let etcd = config.metastore.as_ref().and_then(|store| {
         let etcd = store.value.etcd.as_ref()?;
         let tls = etcd.value.tls.as_ref()?;
         Some(("metastore.etcd", tls.cert_file.as_path()))
@@ -27,21 +27,21 @@ pub fn expired(process: &GatewayConfig, wall: Duration) -> Vec<String> {
     files.extend(etcd);
     files
         .into_iter()
-        .filter_map(|(whose, file)| {
-            let until = ended(file, wall)?;
+        .filter_map(|(listener, file)| {
+            let not_after = expired_at(file, wall)?;
             Some(format!(
-                "{whose}.tls.certFile: the certificate in {} has expired at {until}; clients reject it until it is renewed",
+                "{listener}.tls.certFile: the certificate in {} has expired at {not_after}; clients reject it until it is renewed",
                 file.display()
             ))
         })
         .collect()
 }
 
-/// When the leaf in this file ended, if that is past.
-fn ended(file: &Path, wall: Duration) -> Option<String> {
+/// The expiry time of the file's leaf certificate, if it has passed.
+fn expired_at(file: &Path, wall: Duration) -> Option<String> {
     let leaf = CertificateDer::from_pem_file(file).ok()?;
     let (_, leaf) = X509Certificate::from_der(&leaf).ok()?;
-    let until = leaf.validity().not_after;
-    let seconds = u64::try_from(until.timestamp()).unwrap_or(0);
-    (Duration::from_secs(seconds) < wall).then(|| until.to_string())
+    let not_after = leaf.validity().not_after;
+    let seconds = u64::try_from(not_after.timestamp()).unwrap_or(0);
+    (Duration::from_secs(seconds) < wall).then(|| not_after.to_string())
 }

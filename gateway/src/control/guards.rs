@@ -11,21 +11,22 @@ use super::lower::{allowing_increases, lower_guard, lower_guards};
 
 /// The state of each cluster that has had guards in this process.
 #[derive(Default)]
-pub(super) struct Stores(HashMap<String, Arc<Store>>);
+pub(super) struct GuardStores(HashMap<String, Arc<Store>>);
 
-impl Stores {
-    /// The guards of a cluster over their state; `None` if it has none. Blocking; writes nothing.
+impl GuardStores {
+    /// Compiles a cluster's guards, and returns them with their state; `None` if it has none.
+    /// Blocking, but writes nothing.
     pub(super) fn prepare(
         &mut self,
-        process: &GatewayConfig,
+        config: &GatewayConfig,
         rules: &RuleSet,
         cluster: &str,
     ) -> Result<Option<(Guards, Arc<Store>)>, AssembleError> {
         if lower_guards(rules, cluster).is_empty() {
             return Ok(None);
         }
-        let state_dir = process.state_dir.as_ref().map(|it| it.as_path());
-        let shared = process.shared_guard_state.as_ref();
+        let state_dir = config.state_dir.as_ref().map(|it| it.as_path());
+        let shared = config.shared_guard_state.as_ref();
         let shared = shared.map(|it| SharedSpec::new(&it.namespace, &it.name, it.timeout.get()));
         let store = match self.0.get(cluster) {
             Some(store) => Arc::clone(store),
@@ -38,12 +39,13 @@ impl Stores {
     }
 }
 
-/// The guards of one cluster.
+/// Compiles the guards of one cluster.
 pub(crate) fn compile_guards(
     rules: &RuleSet,
     cluster: &str,
     ledger: Arc<Ledger>,
 ) -> Result<Guards, Diagnostics> {
+    // Checked one by one first, so that an error points to its place in the file.
     check_guards(rules)?;
     let guards = Guards::compile(cluster, &lower_guards(rules, cluster), ledger);
     let guards = guards.expect("each guard has just compiled");
@@ -53,7 +55,7 @@ pub(crate) fn compile_guards(
         .fold(guards, |guards, id| guards.allow_increase(id)))
 }
 
-/// Checks what the loader cannot: expressions and time zones.
+/// Checks the CEL expressions and time zones, which the loader cannot validate.
 pub(crate) fn check_guards(rules: &RuleSet) -> Result<(), Diagnostics> {
     for object in &rules.guards {
         for guard in object.spec.guards.iter() {
@@ -69,10 +71,10 @@ pub(crate) fn check_guards(rules: &RuleSet) -> Result<(), Diagnostics> {
 }
 
 /// A warning if a restart would clear latches.
-pub(crate) fn volatile_latches(process: &GatewayConfig, rules: &RuleSet) -> Option<String> {
+pub(crate) fn volatile_latches(config: &GatewayConfig, rules: &RuleSet) -> Option<String> {
     let mut guards = rules.guards.iter().flat_map(|it| it.spec.guards.iter());
     let has_limit = guards.any(|it| it.deletion_limit.is_some());
-    let is_stored = process.state_dir.is_some() || process.shared_guard_state.is_some();
+    let is_stored = config.state_dir.is_some() || config.shared_guard_state.is_some();
     (has_limit && !is_stored).then(|| {
         "guard latches are kept in memory, so a restart clears them; set stateDir".to_owned()
     })

@@ -1,7 +1,7 @@
-//! Fetches the keys that tokens are judged by: from a cluster, or from an issuer by discovery.
+//! Fetches token verification keys, from a cluster or from an issuer through OIDC discovery.
 //!
-//! One short HTTPS exchange a document, bounded in time and size, without following redirects: an
-//! answer from elsewhere would decide who may come in. The caller bounds how often.
+//! Each request is limited in time and size. Redirects are not followed, because the response
+//! decides which tokens are accepted. The caller limits how often keys are fetched.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Request, StatusCode, Uri, header};
 use serde::Deserialize;
-use sluice_core::net::http_client::{HttpClient, Limits};
+use sluice_core::net::http_client::{HttpClient, HttpError, Limits};
 use sluice_core::net::tls::{self, Pem};
 use sluice_policy::authn::jwt::{KeySource, KeysFuture, KeysOutage};
 use sluice_proxy::upstream::{CallOptions, Cluster};
@@ -17,12 +17,12 @@ use sluice_proxy::upstream::{CallOptions, Cluster};
 #[cfg(test)]
 mod tests;
 
-/// The largest document read: key sets have a few KiB.
-const DOCUMENT_MAX: usize = 256 * 1024;
+/// The largest response that is read. Key sets are a few KiB.
+const DOCUMENT_BYTES_MAX: usize = 256 * 1024;
 
 const LIMITS: Limits = Limits {
     timeout: Duration::from_secs(5),
-    body_bytes: DOCUMENT_MAX,
+    body_bytes: DOCUMENT_BYTES_MAX,
 };
 
 /// kube-apiserver serves its key set only as the second type.
@@ -38,7 +38,7 @@ impl KeySource for ClusterKeys {
     fn fetch(&self) -> KeysFuture<'_> {
         Box::pin(async {
             let options = CallOptions {
-                answer_max: DOCUMENT_MAX,
+                answer_max: DOCUMENT_BYTES_MAX,
                 ..CallOptions::default()
             };
             match self.0.read(CLUSTER_KEYS, options).await {
@@ -50,18 +50,18 @@ impl KeySource for ClusterKeys {
     }
 }
 
-/// Why an issuer cannot be asked.
+/// Why OIDC discovery cannot be set up for an issuer.
 #[derive(Debug, thiserror::Error)]
-pub enum DiscoveryFault {
-    /// Its name is no URL.
+pub enum DiscoveryError {
+    /// The issuer is not an `https` URL.
     #[error("it is not an https URL; write one, or give its keys in a file")]
     Url,
-    /// The authorities of its certificate.
+    /// The issuer's CA file cannot be used.
     #[error("its caFile contains no usable certificates: {0}")]
     Authorities(String),
 }
 
-/// The keys of an issuer that says where they are.
+/// The keys of an issuer, found through its discovery document.
 pub(super) struct DiscoveredKeys {
     issuer: String,
     document: Uri,
@@ -74,15 +74,24 @@ struct Document {
     jwks_uri: String,
 }
 
-type Fetched = Result<Bytes, Box<dyn std::error::Error + Send + Sync>>;
+/// Why a document could not be fetched.
+#[derive(Debug, thiserror::Error)]
+enum FetchError {
+    #[error(transparent)]
+    Request(#[from] http::Error),
+    #[error(transparent)]
+    Client(#[from] HttpError),
+    #[error("it returned {0}")]
+    Status(StatusCode),
+}
 
 impl DiscoveredKeys {
-    /// Asks `issuer`, whose certificate has to be of one of the CAs in `ca`.
-    pub(super) fn new(issuer: &str, ca: Pem<'_>) -> Result<Self, DiscoveryFault> {
+    /// Creates the key source for `issuer`, whose certificate must be signed by a CA in `ca`.
+    pub(super) fn new(issuer: &str, ca: Pem<'_>) -> Result<Self, DiscoveryError> {
         let document = format!("{}{DISCOVERY}", issuer.trim_end_matches('/'));
-        let document = https(&document).ok_or(DiscoveryFault::Url)?;
+        let document = parse_https_url(&document).ok_or(DiscoveryError::Url)?;
         let tls = tls::client_config(ca, None)
-            .map_err(|error| DiscoveryFault::Authorities(error.to_string()))?;
+            .map_err(|error| DiscoveryError::Authorities(error.to_string()))?;
         Ok(DiscoveredKeys {
             issuer: issuer.to_owned(),
             document,
@@ -91,30 +100,30 @@ impl DiscoveredKeys {
     }
 
     async fn fetch_all(&self) -> Result<Bytes, KeysOutage> {
-        let outage = |uri: &Uri, why: String| KeysOutage(format!("{uri}: {why}"));
+        let outage = |uri: &Uri, reason: String| KeysOutage(format!("{uri}: {reason}"));
         let text = self.get(&self.document).await;
         let text = text.map_err(|error| outage(&self.document, error.to_string()))?;
         let document: Document = serde_json::from_slice(&text)
             .map_err(|error| outage(&self.document, error.to_string()))?;
-        // Else one issuer's server could speak for another's tokens.
+        // Otherwise one issuer's keys could be accepted for another's tokens.
         if document.issuer != self.issuer {
-            let why = format!("the discovery document is for issuer {:?}", document.issuer);
-            return Err(outage(&self.document, why));
+            let reason = format!("the discovery document is for issuer {:?}", document.issuer);
+            return Err(outage(&self.document, reason));
         }
-        let Some(keys) = https(&document.jwks_uri) else {
-            let why = format!("jwks_uri {:?} is not an https URL", document.jwks_uri);
-            return Err(outage(&self.document, why));
+        let Some(keys) = parse_https_url(&document.jwks_uri) else {
+            let reason = format!("jwks_uri {:?} is not an https URL", document.jwks_uri);
+            return Err(outage(&self.document, reason));
         };
         let text = self.get(&keys).await;
         text.map_err(|error| outage(&keys, error.to_string()))
     }
 
-    async fn get(&self, uri: &Uri) -> Fetched {
+    async fn get(&self, uri: &Uri) -> Result<Bytes, FetchError> {
         let request = Request::get(uri).header(header::ACCEPT, ACCEPTED);
         let response = self.client.send(request.body(Bytes::new())?).await?;
         match response.status() {
             StatusCode::OK => Ok(response.into_body()),
-            status => Err(format!("it returned {status}").into()),
+            status => Err(FetchError::Status(status)),
         }
     }
 }
@@ -125,7 +134,7 @@ impl KeySource for DiscoveredKeys {
     }
 }
 
-fn https(text: &str) -> Option<Uri> {
+fn parse_https_url(text: &str) -> Option<Uri> {
     let uri: Uri = text.parse().ok()?;
     let is_https = uri.scheme_str() == Some("https") && uri.host().is_some();
     is_https.then_some(uri)

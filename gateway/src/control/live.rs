@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicBool;
 use futures_util::future::join_all;
 use sluice_config::{FilePath, GatewayConfig, RuleSet, Sourced, UpstreamCluster};
 use sluice_core::runtime::clock;
-use sluice_proxy::upstream::{Cluster, ClusterSpec, DiscoverySpec, IdentityMode};
+use sluice_proxy::upstream::{Cluster, ClusterSpec, DiscoverySpec, IdentityMode, UpstreamError};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::assemble::Assembler;
@@ -20,6 +20,32 @@ use crate::live::status::{Status, Statuses};
 use crate::live::{self, Finding, Needs, PodEntry, Report, identity};
 use crate::publish::LEASE;
 
+/// Why a cluster's requirements or RBAC objects cannot be determined.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CheckError {
+    #[error("there is no UpstreamCluster named `{name}`; the configuration has: {known}")]
+    UnknownCluster { name: String, known: String },
+    #[error("the apiservers do not accept the gateway's credential")]
+    CredentialRejected,
+    #[error("cannot find the gateway's user: {0}")]
+    UserLookup(#[from] UserLookupError),
+    #[error(transparent)]
+    Manifest(Box<dyn std::error::Error + Send + Sync>),
+}
+
+/// Why an apiserver did not return the gateway's user name.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum UserLookupError {
+    #[error(transparent)]
+    Cluster(#[from] UpstreamError),
+    #[error("there is no endpoint")]
+    NoEndpoint,
+    #[error(transparent)]
+    Request(#[from] sluice_kube::Error),
+    #[error("a token needs Kubernetes 1.28 or newer")]
+    Unsupported,
+}
+
 /// The checks of a running gateway. Dropping it stops them.
 #[derive(Default)]
 pub(super) struct Checks {
@@ -29,22 +55,23 @@ pub(super) struct Checks {
 }
 
 impl Checks {
-    /// Starts over with new rules. Blocking.
+    /// Restarts the checks for new rules. Blocking.
     pub(super) fn restart(
         &mut self,
-        process: &Sourced<GatewayConfig>,
+        config: &Sourced<GatewayConfig>,
         rules: &RuleSet,
         assembler: &Assembler,
     ) {
-        let logged = super::expired(process, clock::wall());
-        for finding in certificates::check_all(&listener_files(process), clock::wall()) {
+        // Startup has already logged these, so they are not repeated.
+        let logged = super::expired(config, clock::wall());
+        for finding in certificates::check_all(&listener_files(config), clock::wall()) {
             if !logged.iter().any(|it| it.starts_with(&finding.subject)) {
                 finding.log();
             }
         }
         let mut statuses = Vec::new();
         let tasks = rules.clusters.iter().filter_map(|it| {
-            let (needs, serves_pods) = (needs(process, rules, it), Arc::clone(&self.serves_pods));
+            let (needs, serves_pods) = (needs(config, rules, it), Arc::clone(&self.serves_pods));
             let status = Arc::<Status>::default();
             statuses.push((needs.spec.name.clone(), Arc::clone(&status)));
             let name = &needs.spec.name;
@@ -58,14 +85,14 @@ impl Checks {
 }
 
 /// Checks every cluster once. The configuration must have passed [`super::unusable`].
-pub(crate) async fn check(process: &Sourced<GatewayConfig>, rules: &RuleSet) -> Report {
+pub(crate) async fn check(config: &Sourced<GatewayConfig>, rules: &RuleSet) -> Report {
     let mut report = Report {
-        findings: certificates::check_all(&listener_files(process), clock::wall()),
+        findings: certificates::check_all(&listener_files(config), clock::wall()),
         ..Report::default()
     };
-    report.findings.extend(distrust(process, rules));
+    report.findings.extend(distrust(config, rules));
     let checks = rules.clusters.iter().map(|it| async move {
-        let needs = needs(process, rules, it);
+        let needs = needs(config, rules, it);
         let cluster = Cluster::spawn(needs.spec.clone()).ok()?;
         Some(live::check(&cluster, &needs).await)
     });
@@ -77,13 +104,13 @@ pub(crate) async fn check(process: &Sourced<GatewayConfig>, rules: &RuleSet) -> 
 }
 
 /// A finding for each cluster whose clients would reject the gateway's certificate.
-pub(crate) fn distrust(process: &GatewayConfig, rules: &RuleSet) -> Vec<Finding> {
+pub(crate) fn distrust(config: &GatewayConfig, rules: &RuleSet) -> Vec<Finding> {
     let findings = rules.clusters.iter().filter_map(|cluster| {
         let spec = &cluster.spec;
-        let own = spec.serving.as_ref().map(|it| &it.cert_file);
+        let serving = spec.serving.as_ref().map(|it| &it.cert_file);
         certificates::check_trust(
             cluster.metadata.name.as_str(),
-            &material(own.unwrap_or(&process.listen.tls.cert_file)),
+            &material(serving.unwrap_or(&config.listen.tls.cert_file)),
             spec.clients.serving_ca_file.as_ref().map(material).as_ref(),
             spec.tls.as_ref().map(|it| material(&it.ca_file)).as_ref(),
             clock::wall(),
@@ -92,64 +119,62 @@ pub(crate) fn distrust(process: &GatewayConfig, rules: &RuleSet) -> Vec<Finding>
     findings.collect()
 }
 
-/// What the configuration relies on in the cluster of this name.
+/// What the configuration requires of the cluster with this name.
 pub(crate) fn needs_of(
-    process: &Sourced<GatewayConfig>,
+    config: &Sourced<GatewayConfig>,
     rules: &RuleSet,
     name: &str,
-) -> Result<Needs, String> {
+) -> Result<Needs, CheckError> {
     let mut clusters = rules.clusters.iter();
     let Some(cluster) = clusters.find(|it| it.metadata.name.as_str() == name) else {
         let names = rules.clusters.iter().map(|it| it.metadata.name.as_str());
         let names = names.collect::<Vec<_>>().join(", ");
-        return Err(format!(
-            "there is no UpstreamCluster named `{name}`; the configuration has: {names}"
-        ));
+        return Err(CheckError::UnknownCluster {
+            name: name.to_owned(),
+            known: names,
+        });
     };
-    Ok(needs(process, rules, cluster))
+    Ok(needs(config, rules, cluster))
 }
 
 /// The RBAC objects for one cluster. It is contacted only to learn the user of a token.
 pub(crate) async fn rbac(
-    process: &Sourced<GatewayConfig>,
+    config: &Sourced<GatewayConfig>,
     rules: &RuleSet,
     name: &str,
-) -> Result<String, String> {
-    let needs = needs_of(process, rules, name)?;
+) -> Result<String, CheckError> {
+    let needs = needs_of(config, rules, name)?;
     let user = match identity::expected_user(&needs.spec) {
         Some(user) => user,
         None => ask_for_user(&needs.spec)
             .await?
-            .ok_or("the apiservers do not accept the gateway's credential")?,
+            .ok_or(CheckError::CredentialRejected)?,
     };
-    rights::manifest(&needs.roles, &user)
+    rights::manifest(&needs.roles, &user).map_err(|error| CheckError::Manifest(error.into()))
 }
 
-/// The gateway's user at an apiserver; `None` if that does not accept the credential.
-pub(crate) async fn ask_for_user(spec: &ClusterSpec) -> Result<Option<String>, String> {
-    let asked = async {
-        let cluster = Cluster::spawn(spec.clone()).map_err(|error| error.to_string())?;
+/// Asks an apiserver for the gateway's user name. `None` if it does not accept the credential.
+pub(crate) async fn ask_for_user(spec: &ClusterSpec) -> Result<Option<String>, CheckError> {
+    let lookup = async {
+        let cluster = Cluster::spawn(spec.clone())?;
         live::until_probed(&cluster).await;
         let endpoints = cluster.endpoints_by_preference();
-        let endpoint = endpoints.first().ok_or("there is no endpoint")?;
-        let review =
-            async { identity::who_am_i(&Api::connect(&cluster, endpoint).await?, spec).await };
-        review.await.map_err(|error| error.to_string())
+        let endpoint = endpoints.first().ok_or(UserLookupError::NoEndpoint)?;
+        let api = Api::connect(&cluster, endpoint).await?;
+        Ok::<_, UserLookupError>(identity::who_am_i(&api, spec).await?)
     };
-    let failed = |error: String| format!("cannot find the gateway's user: {error}");
-    let Some(info) = asked.await.map_err(failed)? else {
+    let Some(info) = lookup.await? else {
         return Ok(None);
     };
     let user = match text(&info, "/username") {
-        "" => identity::expected_user(spec)
-            .ok_or_else(|| failed("a token needs Kubernetes 1.28 or newer".to_owned()))?,
+        "" => identity::expected_user(spec).ok_or(UserLookupError::Unsupported)?,
         user => user.to_owned(),
     };
     let is_front_proxy = spec.identity == IdentityMode::FrontProxy;
     Ok(Some(user).filter(|it| !is_front_proxy || it == identity::FRONT_PROXY_USER))
 }
 
-/// A path as one word of a shell command that a user may copy.
+/// Quotes a path for a shell command that a user may copy.
 pub(crate) fn shell_word(path: &Path) -> String {
     let text = path.display().to_string();
     let is_plain = |it: char| it.is_ascii_alphanumeric() || "/._-".contains(it);
@@ -159,18 +184,18 @@ pub(crate) fn shell_word(path: &Path) -> String {
     }
 }
 
-fn needs(process: &Sourced<GatewayConfig>, rules: &RuleSet, cluster: &UpstreamCluster) -> Needs {
+fn needs(config: &Sourced<GatewayConfig>, rules: &RuleSet, cluster: &UpstreamCluster) -> Needs {
     let plan = lower_cluster(cluster, None);
-    let service = process.kubernetes_service.as_ref();
+    let service = config.kubernetes_service.as_ref();
     let is_published = service.is_some_and(|it| *it.cluster == plan.name);
     let mut roles = roles(rules, cluster, &plan.upstream);
     roles.extend(is_published.then(|| Role::service(LEASE)));
-    if let Some(shared) = &process.shared_guard_state
+    if let Some(shared) = &config.shared_guard_state
         && !lower_guards(rules, &plan.name).is_empty()
     {
         roles.push(Role::shared_guard_state(&shared.namespace, &shared.name));
     }
-    let file = shell_word(process.file());
+    let file = shell_word(config.file());
     let mut caches = rules.caches.iter();
     Needs {
         roles,
@@ -183,7 +208,7 @@ fn needs(process: &Sourced<GatewayConfig>, rules: &RuleSet, cluster: &UpstreamCl
         cache: lower_cache(rules, &plan.name),
         certificates: cluster_files(cluster),
         pods: is_published.then(|| PodEntry {
-            certificate: material(&process.listen.tls.cert_file),
+            certificate: material(&config.listen.tls.cert_file),
             is_default: plan.is_default,
             hosts: plan.hosts,
         }),
@@ -192,6 +217,7 @@ fn needs(process: &Sourced<GatewayConfig>, rules: &RuleSet, cluster: &UpstreamCl
     }
 }
 
+/// The RBAC roles that the cluster's enabled features need.
 fn roles(rules: &RuleSet, cluster: &UpstreamCluster, spec: &ClusterSpec) -> Vec<Role> {
     let name = spec.name.as_str();
     let mut roles = vec![Role::gateway(&spec.health.path)];
@@ -230,18 +256,19 @@ fn roles(rules: &RuleSet, cluster: &UpstreamCluster, spec: &ClusterSpec) -> Vec<
     let guards: Vec<_> = objects.flat_map(|it| it.spec.guards.iter()).collect();
     if !guards.is_empty() {
         let mut guards = guards.iter();
-        let is_wide = guards.any(|it| {
+        let needs_all_resources = guards.any(|it| {
             it.cascading_delete.is_some()
                 || (it.deletion_limit.is_none() && it.matches.resources.is_none())
         });
-        roles.push(Role::guards(is_wide));
+        roles.push(Role::guards(needs_all_resources));
     }
     roles
 }
 
-type Named<'a> = (&'a str, Option<&'a FilePath>, Usage);
+/// A configuration key, its file if it is set, and what the file is used for.
+type ConfiguredFile<'a> = (&'a str, Option<&'a FilePath>, Usage);
 
-fn files(prefix: &str, named: &[Named<'_>]) -> Vec<CertificateFile> {
+fn files(prefix: &str, named: &[ConfiguredFile<'_>]) -> Vec<CertificateFile> {
     let configured = named.iter().filter_map(|&(key, file, usage)| {
         Some(CertificateFile {
             key: format!("{prefix}{key}"),
@@ -252,18 +279,18 @@ fn files(prefix: &str, named: &[Named<'_>]) -> Vec<CertificateFile> {
     configured.collect()
 }
 
-fn listener_files(process: &GatewayConfig) -> Vec<CertificateFile> {
-    let admin = process.admin.as_ref().map(|it| &it.tls);
+fn listener_files(config: &GatewayConfig) -> Vec<CertificateFile> {
+    let admin = config.admin.as_ref().map(|it| &it.tls);
     let admin_ca = admin.map(|it| &it.client_ca_file);
     let admin = admin.map(|it| &it.cert_file);
-    let webhook = process.guard_webhook.as_ref().map(|it| &it.tls.cert_file);
-    let etcd = process.metastore.as_ref().and_then(|it| it.etcd.as_ref());
+    let webhook = config.guard_webhook.as_ref().map(|it| &it.tls.cert_file);
+    let etcd = config.metastore.as_ref().and_then(|it| it.etcd.as_ref());
     let etcd = etcd.and_then(|it| Some(&it.tls.as_ref()?.cert_file));
-    let listen = Some(&process.listen.tls.cert_file);
-    let listen_ca = process.listen.tls.client_ca_file.as_ref();
-    let webhook_ca = process.guard_webhook.as_ref();
+    let listen = Some(&config.listen.tls.cert_file);
+    let listen_ca = config.listen.tls.client_ca_file.as_ref();
+    let webhook_ca = config.guard_webhook.as_ref();
     let webhook_ca = webhook_ca.map(|it| &it.tls.client_ca_file);
-    let etcd_ca = process.metastore.as_ref().and_then(|it| it.etcd.as_ref());
+    let etcd_ca = config.metastore.as_ref().and_then(|it| it.etcd.as_ref());
     let etcd_ca = etcd_ca.and_then(|it| Some(&it.tls.as_ref()?.client_ca_file));
     let named = [
         ("listen.tls.certFile", listen, Usage::Server),
@@ -289,16 +316,16 @@ fn listener_files(process: &GatewayConfig) -> Vec<CertificateFile> {
 fn cluster_files(cluster: &UpstreamCluster) -> Vec<CertificateFile> {
     let spec = &cluster.spec;
     let serving = spec.serving.as_ref().map(|it| &it.cert_file);
-    let own = spec.credentials.as_ref();
-    let token = own.and_then(|it| it.token_file.as_ref());
+    let credentials = spec.credentials.as_ref();
+    let token = credentials.and_then(|it| it.token_file.as_ref());
     let proxy_ca = spec.clients.front_proxy.as_ref().map(|it| &it.ca_file);
     let serving_ca = spec.clients.serving_ca_file.as_ref();
-    let own = own.and_then(|it| it.client_cert_file.as_ref());
+    let client_cert = credentials.and_then(|it| it.client_cert_file.as_ref());
     let upstream_ca = spec.tls.as_ref().map(|it| &it.ca_file);
     let client_ca = spec.clients.client_ca_file.as_ref();
     let named = [
         ("serving.certFile", serving, Usage::Server),
-        ("credentials.clientCertFile", own, Usage::Client),
+        ("credentials.clientCertFile", client_cert, Usage::Client),
         ("credentials.tokenFile", token, Usage::Token),
         ("clients.frontProxy.caFile", proxy_ca, Usage::Authorities),
         ("clients.servingCAFile", serving_ca, Usage::Authorities),

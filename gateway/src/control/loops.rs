@@ -1,28 +1,28 @@
-//! Endpoints that are this gateway itself, as far as their address says so.
+//! Detects endpoints whose address is this gateway's own. Host names are not resolved.
 //!
-//! Told by a start, a reload and `sluice check`, and no fault: other endpoints may serve, and a request
-//! that comes back is refused anyway. No name is resolved.
+//! This is only a warning at startup, on reload and in `sluice check`: the other endpoints may
+//! work, and a request that loops back is rejected anyway.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use sluice_config::{EndpointUrl, GatewayConfig, RuleSet};
 
-/// A sentence for each endpoint at the gateway's own address.
+/// A warning for each endpoint that points to the gateway's own address.
 #[must_use]
-pub fn looping(process: &GatewayConfig, rules: &RuleSet) -> Vec<String> {
-    let own = process.listen.address.get();
-    let mut found = Vec::new();
+pub fn looping(config: &GatewayConfig, rules: &RuleSet) -> Vec<String> {
+    let own = config.listen.address.get();
+    let mut warnings = Vec::new();
     for cluster in &rules.clusters {
         let name = &*cluster.metadata.name;
         let urls = cluster.spec.endpoints.iter().map(|it| &*it.url);
-        found.extend(urls.filter(|url| leads_to(url, own)).map(|url| {
+        warnings.extend(urls.filter(|url| points_to(url, own)).map(|url| {
             format!("endpoint {url} of cluster {name} is this gateway itself; name an apiserver")
         }));
     }
-    found
+    warnings
 }
 
-fn leads_to(url: &EndpointUrl, own: SocketAddr) -> bool {
+fn points_to(url: &EndpointUrl, own: SocketAddr) -> bool {
     let address = match url.host() {
         "localhost" => Ok(IpAddr::V4(Ipv4Addr::LOCALHOST)),
         host => host.parse(),
@@ -45,8 +45,8 @@ mod tests {
             ("https://127.0.0.1:6444", "0.0.0.0:6443", false),
             ("https://10.0.0.2:6443", "0.0.0.0:6443", false),
         ] {
-            let leads = leads_to(&url.parse().unwrap(), own.parse().unwrap());
-            assert_eq!(leads, expected, "{url} and {own}");
+            let is_loop = points_to(&url.parse().unwrap(), own.parse().unwrap());
+            assert_eq!(is_loop, expected, "{url} and {own}");
         }
     }
 }

@@ -1,21 +1,21 @@
-//! Publishes what operators write: loads it, checks it, makes a routing snapshot of it, and follows
-//! the files while the process runs.
+//! Applies and reloads the configuration: loads the rule files, builds a routing snapshot from
+//! them, and watches the files for changes.
 //!
-//! All or nothing: a content that is faulty anywhere changes nothing, and the last good one stays
-//! in force. A change is noticed by a watch on folders, by polling, by SIGHUP, or because somebody
-//! asks; whether there is one is decided by what the files hold. A faulty content is logged once and
-//! shown by [`ConfigState`] until it is mended. The process file itself is read at the start only;
-//! a later change of it is reported and takes a restart.
+//! A reload is all or nothing. If any file is invalid, the last good configuration stays active,
+//! and the error is logged once and reported by [`ConfigState`] until it is fixed. A reload is
+//! triggered by a directory watch, by polling, by SIGHUP or by the admin API, and does something
+//! only if the files' contents have changed. The configuration file itself is read only at startup;
+//! changing it requires a restart.
 
-mod active;
+mod active_rules;
 mod assemble;
+mod authenticator;
 mod certificates;
-mod clients;
-mod content;
+mod digest;
 mod expiry;
 mod guards;
 mod issuer;
-mod kept;
+mod last_good;
 pub(crate) mod live;
 mod loops;
 mod lower;
@@ -37,7 +37,7 @@ use sluice_config::{Diagnostics, GatewayConfig, KeptError, Loaded, RuleSet, Sour
 use sluice_core::net::material::Material;
 use sluice_core::runtime::clock;
 use sluice_policy::rules::LiveState;
-use sluice_proxy::listener::TlsSource;
+use sluice_proxy::listener::{TlsError, TlsSource};
 use sluice_proxy::upstream::Cluster;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
@@ -45,35 +45,43 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use self::assemble::Assembler;
-use self::content::Digest;
-use self::watch::FolderWatch;
+use self::digest::Digest;
+use self::watch::DirectoryWatch;
 use crate::snapshot::{RoutingSnapshot, Target};
 
 pub use self::assemble::{AssembleError, unusable};
-pub use self::clients::ClientsFault;
+pub use self::authenticator::AuthenticatorError;
 pub use self::expiry::expired;
-pub use self::issuer::DiscoveryFault;
-pub use self::state::{ConfigFault, ConfigState, ConfigView};
+pub use self::issuer::DiscoveryError;
+pub use self::state::{ConfigError, ConfigState, ConfigView};
 pub(crate) use guards::{check_guards, compile_guards, volatile_latches};
 pub use loops::looping;
-pub(crate) use lower::{lower_bin, lower_replicas};
+pub(crate) use lower::{RateError, lower_bin, lower_replicas};
 pub(crate) use offline::flow_spec;
 
-/// Requests to reload that wait at once; more are answered as soon as there is room.
-const ASKING_MAX: usize = 16;
+/// The former name of [`AuthenticatorError`].
+pub use AuthenticatorError as ClientsFault;
+/// The former name of [`ConfigError`].
+pub use ConfigError as ConfigFault;
+/// The former name of [`DiscoveryError`].
+pub use DiscoveryError as DiscoveryFault;
 
-/// How often the rules are read for one reload while they change under it: an editor or a swap is
-/// done by the second.
-const READS_MAX: usize = 4;
+/// The capacity of the reload queue. Further callers wait for a slot.
+const RELOAD_QUEUE_CAPACITY: usize = 16;
 
-/// When to look at the files.
+/// The most times that one reload reads rules that keep changing. An editor's save or a ConfigMap
+/// update has finished by the second.
+const READ_ATTEMPTS_MAX: usize = 4;
+
+/// When to check the files for changes.
 #[derive(Clone, Copy, Debug)]
 pub struct ControlOptions {
-    /// How long the folders must be quiet: longer than a `kubectl cp` or a ConfigMap swap takes.
+    /// How long to wait after the last file event. It should outlast a `kubectl cp` or a ConfigMap
+    /// update.
     pub debounce: Duration,
-    /// The longest that unrest puts a reload off.
+    /// The longest that continuous file events can delay a reload.
     pub debounce_max: Duration,
-    /// How often the files are read whatever the watch says.
+    /// How often the files are checked even without an event.
     pub poll: Duration,
 }
 
@@ -87,24 +95,36 @@ impl Default for ControlOptions {
     }
 }
 
-/// What a reload came to.
+/// The result of a reload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reloaded {
-    /// A new generation is in force.
+    /// This new generation is now active.
     Applied(u64),
-    /// The files hold what is in force already.
+    /// The files match this active generation.
     Unchanged(u64),
-    /// The files are faulty; the last good generation stays in force.
+    /// The files are invalid, with this message. The last good generation stays active.
     Refused(String),
 }
 
-/// The configuration in force and what it takes to replace it.
+/// Why a reload failed.
+#[derive(Debug, thiserror::Error)]
+enum ReloadError {
+    #[error(transparent)]
+    Assemble(#[from] AssembleError),
+    #[error("admin {0}")]
+    AdminTls(TlsError),
+    #[error("guardWebhook {0}")]
+    WebhookTls(TlsError),
+}
+
+/// The active configuration, and the state needed to reload it.
 pub struct Control {
-    process: Sourced<GatewayConfig>,
-    process_digest: Digest,
-    /// Rule files and every file that the last good rules name.
+    config: Sourced<GatewayConfig>,
+    config_digest: Digest,
+    /// The rule files, and every file that the active configuration refers to.
     files: Vec<PathBuf>,
-    in_force: Digest,
+    /// The digest of the files that the active generation was built from.
+    active_digest: Digest,
     generation: u64,
     assembler: Assembler,
     tls: Arc<TlsSource>,
@@ -118,88 +138,102 @@ pub struct Control {
 }
 
 impl Control {
-    /// Puts a loaded configuration into force as generation 1; where the rules cannot be used, those
-    /// last in force, if they are kept. `local` serves the API of the metastore, where there is one.
-    /// Blocking; needs a tokio runtime around it.
+    /// Applies a loaded configuration as generation 1. If the rules cannot be used, falls back to
+    /// the last known good rules, if any were saved. `local` is the embedded API server, if there
+    /// is one. Blocking, and must be called within a tokio runtime.
     ///
     /// # Errors
-    /// What in the files cannot be used, although it is well written.
+    /// If the rules cannot be applied and there is no usable fallback.
     pub fn open(
         loaded: Loaded,
         live: &Arc<LiveState>,
         local: Option<&Target>,
         options: ControlOptions,
     ) -> Result<Self, AssembleError> {
-        let Loaded { process, rules } = loaded;
-        let known = files_of(&process, &rules);
-        let made = read_rules(&process, &known)
+        let Loaded {
+            process: config,
+            rules,
+        } = loaded;
+        // The rules are read again so that their digest matches what is applied.
+        let known = referenced_files(&config, &rules);
+        let result = read_rules(&config, &known)
             .map_err(AssembleError::from)
-            .and_then(|(rules, read)| {
-                Control::with(process.clone(), &rules, read, (live, local), options)
+            .and_then(|(rules, digest)| {
+                Control::build(config.clone(), &rules, digest, (live, local), options)
             });
-        let faults = match made {
+        let error = match result {
             Ok(control) => return Ok(control),
-            Err(faults) => faults,
+            Err(error) => error,
         };
-        let kept = match sluice_config::load_kept_rules(&process) {
-            Ok(kept) => kept,
-            Err(KeptError::NotKept) => return Err(faults),
-            Err(also) => {
-                tracing::error!("{also}");
-                return Err(faults);
+        let last_good_rules = match sluice_config::load_kept_rules(&config) {
+            Ok(last_good_rules) => last_good_rules,
+            Err(KeptError::NotKept) => return Err(error),
+            Err(fallback_error) => {
+                tracing::error!("{fallback_error}");
+                return Err(error);
             }
         };
-        // Nothing on disk is what is in force: each look at the files tries them anew.
-        let unlike_any = Digest::of([]);
-        match Control::with(process, &kept, unlike_any, (live, local), options) {
+        // The active rules are not those on disk. An empty digest matches no files, so that every
+        // reload tries the files again.
+        let empty_digest = Digest::of([]);
+        match Control::build(
+            config,
+            &last_good_rules,
+            empty_digest,
+            (live, local),
+            options,
+        ) {
             Ok(control) => {
-                let message = faults.to_string();
+                let message = error.to_string();
                 tracing::error!(
                     "started with the last known good rules, because the rules directory is invalid: {message}"
                 );
-                control.state.refused(&message, clock::wall());
+                control.state.record_rejected(&message, clock::wall());
                 Ok(control)
             }
-            Err(also) => {
-                tracing::error!("the last known good rules cannot be used either: {also}");
-                Err(faults)
+            Err(fallback_error) => {
+                tracing::error!(
+                    "the last known good rules cannot be used either: {fallback_error}"
+                );
+                Err(error)
             }
         }
     }
 
-    fn with(
-        process: Sourced<GatewayConfig>,
+    /// Builds generation 1 from `rules`.
+    fn build(
+        config: Sourced<GatewayConfig>,
         rules: &RuleSet,
-        in_force: Digest,
+        active_digest: Digest,
         (live, local): (&Arc<LiveState>, Option<&Target>),
         options: ControlOptions,
     ) -> Result<Self, AssembleError> {
-        let tls = TlsSource::new(&assemble::listen_spec(&process, rules)?)?;
-        let admin_tls = match lower::lower_admin(&process) {
-            Some(plan) => Some(TlsSource::new(&assemble::admin_spec(&plan)?)?),
+        let tls = TlsSource::new(&assemble::listen_spec(&config, rules)?)?;
+        let admin_tls = match lower::lower_admin(&config) {
+            Some(plan) => Some(TlsSource::new(&assemble::mutual_tls_spec(&plan)?)?),
             None => None,
         };
-        let webhook_tls = match lower::lower_guard_webhook(&process) {
-            Some(plan) => Some(TlsSource::new(&assemble::admin_spec(&plan)?)?),
+        let webhook_tls = match lower::lower_guard_webhook(&config) {
+            Some(plan) => Some(TlsSource::new(&assemble::mutual_tls_spec(&plan)?)?),
             None => None,
         };
-        let files = files_of(&process, rules);
+        let files = referenced_files(&config, rules);
         let mut assembler = Assembler::new(Arc::clone(live), local.cloned());
-        let snapshot = assembler.assemble(1, &process, rules, &tls)?;
-        let snapshot = snapshot.with_rules(active::rules(rules));
-        kept::keep(&process, rules);
-        tell_oddities(&process, rules);
+        let snapshot = assembler.assemble(1, &config, rules, &tls)?;
+        let snapshot = snapshot.with_rules(active_rules::of(rules));
+        last_good::save(&config, rules);
+        log_warnings(&config, rules);
         let state = ConfigState::default();
-        state.applied(1, in_force.short(), clock::wall());
+        state.record_applied(1, active_digest.short(), clock::wall());
         let mut live_checks = live::Checks::default();
-        live_checks.restart(&process, rules, &assembler);
+        live_checks.restart(&config, rules, &assembler);
         Ok(Control {
             live_checks,
             resource_checks: resources::spawn_checks(rules, |name| assembler.cluster(name)),
-            process_digest: Digest::of([process.file()]),
-            process,
+            config_digest: Digest::of([config.file()]),
+            config,
             files,
-            in_force,
+            active_digest,
             generation: 1,
             assembler,
             tls,
@@ -211,36 +245,36 @@ impl Control {
         })
     }
 
-    /// The process file as it was at the start.
+    /// The configuration file as it was at startup.
     #[must_use]
     pub fn process(&self) -> &GatewayConfig {
-        &self.process
+        &self.config
     }
 
-    /// Where the snapshot in force is found; each request takes it once.
+    /// The active snapshot. Each request loads it once.
     #[must_use]
     pub fn snapshot(&self) -> Arc<ArcSwap<RoutingSnapshot>> {
         Arc::clone(&self.published)
     }
 
-    /// What the Kubernetes listener shows; follows the files.
+    /// The TLS settings of the Kubernetes API listener. Reloads update them.
     #[must_use]
     pub fn tls(&self) -> Arc<TlsSource> {
         Arc::clone(&self.tls)
     }
 
-    /// What the admin listener shows; follows the files.
+    /// The TLS settings of the admin listener. Reloads update them.
     #[must_use]
     pub fn admin_tls(&self) -> Option<Arc<TlsSource>> {
         self.admin_tls.clone()
     }
 
-    /// The TLS settings of the guards' webhook; they follow the files.
+    /// The TLS settings of the webhook listener. Reloads update them.
     pub(crate) fn webhook_tls(&self) -> Option<Arc<TlsSource>> {
         self.webhook_tls.clone()
     }
 
-    /// What became of the configuration.
+    /// The reload status.
     #[must_use]
     pub fn state(&self) -> ConfigState {
         self.state.clone()
@@ -260,56 +294,59 @@ impl Control {
         Arc::clone(&self.live_checks.serves_pods)
     }
 
-    /// The clusters in force.
+    /// The active upstream clusters.
     #[must_use]
     pub fn clusters(&self) -> Vec<Arc<Cluster>> {
         self.assembler.clusters()
     }
 
-    /// Follows the files until `stop`, and reloads when the handle asks for it.
+    /// Starts the task that reloads on changes, until `stop` is cancelled.
     #[must_use]
     pub fn spawn(self, stop: CancellationToken) -> ControlHandle {
-        let (ask, asked) = mpsc::channel(ASKING_MAX);
+        let (requests, receiver) = mpsc::channel(RELOAD_QUEUE_CAPACITY);
         let handle = ControlHandle {
-            ask,
+            requests,
             state: self.state.clone(),
         };
-        // The task holds a handle of its own, so that it goes on when all others are gone.
-        tokio::spawn(follow(self, (handle.clone(), asked), stop));
+        // The task keeps a handle itself, so that the channel stays open when all others are
+        // dropped.
+        tokio::spawn(run_reloads(self, (handle.clone(), receiver), stop));
         handle
     }
 
-    /// Reads the files, and puts them into force if they hold something new and good. Blocking.
+    /// Reads the files, and applies them if they have changed and are valid. Blocking.
     fn reload(&mut self) -> Reloaded {
         let wall = clock::wall();
-        let process_now = Digest::of([self.process.file()]);
+        let config_digest_now = Digest::of([self.config.file()]);
         if self
             .state
-            .process_changed(process_now != self.process_digest)
+            .set_restart_needed(config_digest_now != self.config_digest)
         {
             tracing::warn!(
-                file = %self.process.file().display(),
+                file = %self.config.file().display(),
                 "the configuration file has changed; restart to apply it"
             );
         }
-        let now = digest(&self.process, &self.files);
-        if now == self.in_force {
-            self.state.settled();
+        let now = digest_files(&self.config, &self.files);
+        if now == self.active_digest {
+            self.state.clear_error();
             return Reloaded::Unchanged(self.generation);
         }
         match self.replace() {
             Ok(()) => {
-                let content = self.in_force.short();
+                let content = self.active_digest.short();
                 tracing::info!(
                     generation = self.generation,
                     content,
                     "configuration applied"
                 );
-                self.state.applied(self.generation, content, wall);
+                self.state.record_applied(self.generation, content, wall);
                 Reloaded::Applied(self.generation)
             }
-            Err(message) => {
-                if self.state.refused(&message, wall) {
+            Err(error) => {
+                let message = error.to_string();
+                // Polling retries invalid files, so log each distinct error only once.
+                if self.state.record_rejected(&message, wall) {
                     tracing::error!(
                         generation = self.generation,
                         "configuration refused, the last good one stays active: {message}"
@@ -320,67 +357,66 @@ impl Control {
         }
     }
 
-    /// Loads, makes and publishes.
-    fn replace(&mut self) -> Result<(), String> {
-        let (rules, read) =
-            read_rules(&self.process, &self.files).map_err(|faults| faults.to_string())?;
-        let admin = match lower::lower_admin(&self.process) {
-            Some(plan) => Some(assemble::admin_spec(&plan).map_err(|e| e.to_string())?),
+    /// Loads the rules, and builds and publishes the next snapshot.
+    fn replace(&mut self) -> Result<(), ReloadError> {
+        let (rules, digest) = read_rules(&self.config, &self.files).map_err(AssembleError::from)?;
+        // Check these listeners' certificates first, so that a bad one changes nothing.
+        let admin = match lower::lower_admin(&self.config) {
+            Some(plan) => Some(assemble::mutual_tls_spec(&plan)?),
             None => None,
         };
-        let webhook = lower::lower_guard_webhook(&self.process);
-        let webhook = webhook.map(|plan| assemble::admin_spec(&plan)).transpose();
-        let webhook = webhook.map_err(|e| e.to_string())?;
+        let webhook = lower::lower_guard_webhook(&self.config);
+        let webhook = webhook
+            .map(|plan| assemble::mutual_tls_spec(&plan))
+            .transpose()?;
         let generation = self.generation + 1;
         let snapshot = self
             .assembler
-            .assemble(generation, &self.process, &rules, &self.tls)
-            .map_err(|error| error.to_string())?;
-        let snapshot = snapshot.with_rules(active::rules(&rules));
+            .assemble(generation, &self.config, &rules, &self.tls)?;
+        let snapshot = snapshot.with_rules(active_rules::of(&rules));
         self.published.store(Arc::new(snapshot));
-        kept::keep(&self.process, &rules);
-        tell_oddities(&self.process, &rules);
+        last_good::save(&self.config, &rules);
+        log_warnings(&self.config, &rules);
         self.resource_checks = resources::spawn_checks(&rules, |name| self.assembler.cluster(name));
         self.live_checks
-            .restart(&self.process, &rules, &self.assembler);
+            .restart(&self.config, &rules, &self.assembler);
         self.generation = generation;
         if let (Some(source), Some(spec)) = (&self.admin_tls, admin) {
-            source.replace(&spec).map_err(|e| format!("admin {e}"))?;
+            source.replace(&spec).map_err(ReloadError::AdminTls)?;
         }
         if let (Some(source), Some(spec)) = (&self.webhook_tls, webhook) {
-            source
-                .replace(&spec)
-                .map_err(|e| format!("guardWebhook {e}"))?;
+            source.replace(&spec).map_err(ReloadError::WebhookTls)?;
         }
-        self.files = files_of(&self.process, &rules);
-        self.in_force = read;
+        self.files = referenced_files(&self.config, &rules);
+        self.active_digest = digest;
         Ok(())
     }
 }
 
-/// Reads the rules between two equal digests of all that matters, so that what is in force is known
-/// to be what the digest says. Under constant change it settles for the last try, whose digest is
-/// then old, and the next look finds a difference.
+/// Reads the rules, and returns them with the digest of the files that they came from.
+///
+/// It retries until the digest is the same before and after the read. If the files keep changing,
+/// it returns the last attempt with an outdated digest, so the next reload reads them again.
 fn read_rules(
-    process: &Sourced<GatewayConfig>,
+    config: &Sourced<GatewayConfig>,
     known: &[PathBuf],
 ) -> Result<(RuleSet, Digest), Diagnostics> {
-    let mut before = digest(process, known);
-    let mut rules = sluice_config::load_rules_of(process)?;
-    for _ in 1..READS_MAX {
-        let after = digest(process, &files_of(process, &rules));
+    let mut before = digest_files(config, known);
+    let mut rules = sluice_config::load_rules_of(config)?;
+    for _ in 1..READ_ATTEMPTS_MAX {
+        let after = digest_files(config, &referenced_files(config, &rules));
         if after == before {
             break;
         }
         before = after;
-        rules = sluice_config::load_rules_of(process)?;
+        rules = sluice_config::load_rules_of(config)?;
     }
     Ok((rules, before))
 }
 
-/// What the files that matter hold: the rule files that are there, and those known by name.
-fn digest(process: &GatewayConfig, known: &[PathBuf]) -> Digest {
-    let listed = process
+/// The digest of the files now in the rules directory, and of the `known` files.
+fn digest_files(config: &GatewayConfig, known: &[PathBuf]) -> Digest {
+    let listed = config
         .rules_dir
         .as_ref()
         .and_then(|dir| sluice_config::rule_files(dir.as_path()).ok())
@@ -391,14 +427,14 @@ fn digest(process: &GatewayConfig, known: &[PathBuf]) -> Digest {
     Digest::of(files.into_iter().map(PathBuf::as_path))
 }
 
-/// Rule files, what they name, and the certificates of the process's own listeners.
-fn files_of(process: &GatewayConfig, rules: &RuleSet) -> Vec<PathBuf> {
+/// The rule files, the files that they refer to, and the listeners' certificates.
+fn referenced_files(config: &GatewayConfig, rules: &RuleSet) -> Vec<PathBuf> {
     let mut files = rules.files.clone();
-    let listen = lower::lower_listen(process);
+    let listen = lower::lower_listen(config);
     for plan in [
         Some(listen),
-        lower::lower_admin(process),
-        lower::lower_guard_webhook(process),
+        lower::lower_admin(config),
+        lower::lower_guard_webhook(config),
     ] {
         let Some(lower::TlsPlan {
             cert_file,
@@ -411,16 +447,16 @@ fn files_of(process: &GatewayConfig, rules: &RuleSet) -> Vec<PathBuf> {
         let named = [Some(cert_file), Some(key_file), client_ca_file];
         files.extend(named.iter().flatten().filter_map(file_of));
     }
-    let of_api = lower::lower_api(process).and_then(|api| api.authn.client_ca_file);
-    files.extend(of_api.iter().filter_map(file_of));
+    let api_ca = lower::lower_api(config).and_then(|api| api.authn.client_ca_file);
+    files.extend(api_ca.iter().filter_map(file_of));
     files
 }
 
-/// What is in force and may not be what was meant.
-fn tell_oddities(process: &GatewayConfig, rules: &RuleSet) {
-    let sentences = looping(process, rules).into_iter();
-    for sentence in sentences.chain(volatile_latches(process, rules)) {
-        tracing::warn!("{sentence}");
+/// Logs warnings about settings that are valid but probably unintended.
+fn log_warnings(config: &GatewayConfig, rules: &RuleSet) {
+    let messages = looping(config, rules).into_iter();
+    for message in messages.chain(volatile_latches(config, rules)) {
+        tracing::warn!("{message}");
     }
     for warning in &rules.warnings {
         tracing::warn!("{warning}; {}", warning.help.as_deref().unwrap_or_default());
@@ -438,108 +474,109 @@ fn file_of(material: &Material) -> Option<PathBuf> {
     material.file().map(Path::to_owned)
 }
 
-/// Asks the task that follows the files.
+/// Requests reloads from the task started by [`Control::spawn`].
 #[derive(Clone, Debug)]
 pub struct ControlHandle {
-    ask: mpsc::Sender<oneshot::Sender<Reloaded>>,
+    requests: mpsc::Sender<oneshot::Sender<Reloaded>>,
     state: ConfigState,
 }
 
 impl ControlHandle {
-    /// Reads the files now. `None` when the process is stopping.
+    /// Reloads now. Returns `None` if the process is shutting down.
     ///
     /// # Cancellation
-    /// The reload goes on.
+    /// Dropping the future does not cancel the reload.
     pub async fn reload(&self) -> Option<Reloaded> {
-        let (answer, answered) = oneshot::channel();
-        self.ask.send(answer).await.ok()?;
-        answered.await.ok()
+        let (reply, response) = oneshot::channel();
+        self.requests.send(reply).await.ok()?;
+        response.await.ok()
     }
 
-    /// What became of the configuration.
+    /// The reload status.
     #[must_use]
     pub fn state(&self) -> &ConfigState {
         &self.state
     }
 }
 
-async fn follow(
+/// Reloads whenever a file event, the poll timer, SIGHUP or a handle triggers it.
+async fn run_reloads(
     control: Control,
-    (_handle, mut asked): (ControlHandle, mpsc::Receiver<oneshot::Sender<Reloaded>>),
+    (_handle, mut receiver): (ControlHandle, mpsc::Receiver<oneshot::Sender<Reloaded>>),
     stop: CancellationToken,
 ) {
     let options = control.options;
-    let stirred = Arc::new(Notify::new());
-    let mut watch = FolderWatch::new(Arc::clone(&stirred));
+    let changed = Arc::new(Notify::new());
+    let mut watch = DirectoryWatch::new(Arc::clone(&changed));
     let mut control = Some(control);
-    let mut hang_up = hang_ups();
-    // What changed before the watch stood is found by the first look.
-    let mut answer = None;
+    let mut sighup = listen_for_sighup();
+    // The loop starts with a reload, which finds changes made before the watch was set up.
+    let mut reply = None;
     loop {
-        let Some(mut taken) = control.take() else {
+        let Some(mut owned) = control.take() else {
             return;
         };
         let reloading = tokio::task::spawn_blocking(move || {
-            let dir = taken.process.rules_dir.as_ref().map(|dir| dir.as_path());
-            let files = taken.files.iter().map(PathBuf::as_path);
-            watch.arm(dir, files.chain([taken.process.file()]));
-            let outcome = taken.reload();
-            (taken, watch, outcome)
+            let dir = owned.config.rules_dir.as_ref().map(|dir| dir.as_path());
+            let files = owned.files.iter().map(PathBuf::as_path);
+            // Watch before reading, so that a change during the reload triggers another.
+            watch.watch_directories(dir, files.chain([owned.config.file()]));
+            let outcome = owned.reload();
+            (owned, watch, outcome)
         });
-        let Ok((back, watching, outcome)) = reloading.await else {
+        let Ok((returned, returned_watch, outcome)) = reloading.await else {
             tracing::error!(
                 "reloading has stopped permanently; restart to apply configuration changes"
             );
             return;
         };
-        (control, watch) = (Some(back), watching);
-        if let Some(answer) = answer.take() {
-            // Whoever asked may have gone.
-            let _: Result<(), Reloaded> = oneshot::Sender::send(answer, outcome);
+        (control, watch) = (Some(returned), returned_watch);
+        if let Some(reply) = reply.take() {
+            // The caller may have stopped waiting.
+            let _: Result<(), Reloaded> = oneshot::Sender::send(reply, outcome);
         }
         let poll = Instant::now() + options.poll;
         tokio::select! {
-            // Stopping first; then those who wait for an answer; the clock last.
+            // Shutdown comes first, then callers that wait for a reply, and the timer last.
             biased;
             () = stop.cancelled() => return,
-            next = asked.recv() => answer = next,
-            () = hang_up.recv() => tracing::info!("reloading on SIGHUP"),
-            () = stirred.notified() => quiet(&stirred, options).await,
+            next = receiver.recv() => reply = next,
+            () = sighup.recv() => tracing::info!("reloading on SIGHUP"),
+            () = changed.notified() => debounce(&changed, options).await,
             () = sleep_until(poll) => {}
         }
     }
 }
 
-/// Waits until the folders are quiet, or have been restless for too long.
-async fn quiet(stirred: &Notify, options: ControlOptions) {
-    let last = Instant::now() + options.debounce_max;
+/// Waits until there has been no file event for `debounce`, but at most `debounce_max`.
+async fn debounce(changed: &Notify, options: ControlOptions) {
+    let deadline = Instant::now() + options.debounce_max;
     loop {
-        let until = (Instant::now() + options.debounce).min(last);
+        let until = (Instant::now() + options.debounce).min(deadline);
         tokio::select! {
             biased;
             () = sleep_until(until) => return,
-            () = stirred.notified() => {}
+            () = changed.notified() => {}
         }
     }
 }
 
-/// SIGHUPs, where they can be had.
-struct HangUps(Option<tokio::signal::unix::Signal>);
+/// Receives SIGHUP, or nothing if the handler could not be installed.
+struct Sighup(Option<tokio::signal::unix::Signal>);
 
-fn hang_ups() -> HangUps {
+fn listen_for_sighup() -> Sighup {
     let kind = tokio::signal::unix::SignalKind::hangup();
     match tokio::signal::unix::signal(kind) {
-        Ok(signal) => HangUps(Some(signal)),
+        Ok(signal) => Sighup(Some(signal)),
         Err(error) => {
             tracing::warn!(%error, "cannot handle SIGHUP; reload through the admin API");
-            HangUps(None)
+            Sighup(None)
         }
     }
 }
 
-impl HangUps {
-    /// # Cancellation
-    /// Loses nothing.
+impl Sighup {
+    /// Cancel safe.
     async fn recv(&mut self) {
         match &mut self.0 {
             Some(signal) => {

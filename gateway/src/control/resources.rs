@@ -1,4 +1,4 @@
-//! Warns of resources that rules name and the cluster does not serve.
+//! Warns about resources that rules name but the cluster does not serve.
 //!
 //! Runs in the background after each start and reload, and only for clusters whose rules name a
 //! resource that is not built in. It never changes which rules are active.
@@ -16,11 +16,11 @@ use tokio_util::task::AbortOnDropHandle;
 /// The delay before the second attempt; it doubles with each further one.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
-/// About ten minutes in all, for a cluster that starts after its gateway.
+/// The attempts span about ten minutes, for a cluster that starts after its gateway.
 const ATTEMPTS_MAX: u32 = 7;
 
 /// A rule's ID and a resource that it names.
-type Named = (String, ResourceName);
+type RuleResource = (String, ResourceName);
 
 /// Starts the checks; dropping the handles stops them.
 pub(super) fn spawn_checks(
@@ -36,7 +36,7 @@ pub(super) fn spawn_checks(
     checks.collect()
 }
 
-async fn check(name: String, cluster: Arc<Cluster>, named: Vec<Named>) {
+async fn check(name: String, cluster: Arc<Cluster>, named: Vec<RuleResource>) {
     for attempt in 0..ATTEMPTS_MAX {
         let read = |path: String| {
             let cluster = &cluster;
@@ -106,7 +106,7 @@ fn parse<T: DeserializeOwned>(body: Result<Vec<u8>, Failure>) -> Result<T, Failu
     serde_json::from_slice(&body?).map_err(|_| Failure::Permanent)
 }
 
-fn may_be_in(name: &ResourceName, group: &str) -> bool {
+fn may_be_in_group(name: &ResourceName, group: &str) -> bool {
     match &name.group {
         Part::Any => true,
         Part::Is(it) => it == group,
@@ -115,7 +115,7 @@ fn may_be_in(name: &ResourceName, group: &str) -> bool {
 
 /// Reads the discovery documents one at a time, until every name has been found.
 async fn warnings<F>(
-    mut missing: Vec<Named>,
+    mut missing: Vec<RuleResource>,
     read: impl Fn(String) -> F,
 ) -> Result<Vec<String>, Failure>
 where
@@ -131,7 +131,10 @@ where
     }
     let (mut served, mut unreadable) = (Vec::new(), Vec::new());
     for (group, path) in documents {
-        if !missing.iter().any(|(_, name)| may_be_in(name, &group)) {
+        if !missing
+            .iter()
+            .any(|(_, name)| may_be_in_group(name, &group))
+        {
             continue;
         }
         // An aggregated API that is down must not silence the warnings about all other groups.
@@ -144,18 +147,20 @@ where
             served.push((group.clone(), resource));
         }
     }
-    let warning = |(rule, name): &Named| {
-        let is_meant = |(group, resource): &&(String, Resource)| {
+    let warning = |(rule, name): &RuleResource| {
+        let is_alias = |(group, resource): &&(String, Resource)| {
             let mut aliases = resource
                 .singular_name
                 .iter()
                 .chain(resource.short_names.iter().flatten());
             aliases.any(|alias| name.matches_discovered(group, alias))
         };
-        let meant = served.iter().find(is_meant);
+        let intended = served.iter().find(is_alias);
         let advice = match (
-            meant,
-            unreadable.iter().find(|(group, _)| may_be_in(name, group)),
+            intended,
+            unreadable
+                .iter()
+                .find(|(group, _)| may_be_in_group(name, group)),
         ) {
             (Some((group, resource)), _) => format!("write `{}.{group}`", resource.name),
             (None, Some((_, path))) => format!("it may be in {path}, which could not be read"),
@@ -188,7 +193,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_names_that_discovery_lacks_are_reported() {
+    async fn only_resources_missing_from_discovery_are_reported() {
         let names = [
             "widgets",
             "widgets.example.com/status",

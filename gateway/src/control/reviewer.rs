@@ -1,4 +1,5 @@
-//! Lets `authn` put its questions to an upstream cluster, without either knowing the other.
+//! Sends `authn`'s TokenReviews and SubjectAccessReviews to an upstream cluster, so that neither
+//! module depends on the other.
 
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use sluice_proxy::upstream::{CallOptions, Cluster};
 /// A `TokenReview` response repeats the token, of up to 1 MiB, and adds the groups in it.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
-/// Asks a cluster with the gateway's own credential.
+/// Sends reviews to a cluster with the gateway's own credential.
 pub(super) struct ClusterReviewer(pub(super) Arc<Cluster>);
 
 impl Reviewer for ClusterReviewer {
@@ -20,16 +21,17 @@ impl Reviewer for ClusterReviewer {
                 answer_max: RESPONSE_BYTES_MAX,
                 ..CallOptions::default()
             };
-            let answer = self.0.call(path, review, options).await;
-            match answer {
-                Ok((status, answer)) if status.is_success() => {
-                    // A no is kept and acted on, and may be of one that knows nobody yet.
-                    if self.0.is_starting() && !is_yes(&answer) {
+            let response = self.0.call(path, review, options).await;
+            match response {
+                Ok((status, response)) if status.is_success() => {
+                    // A denial is cached and acted on, so do not trust one from an apiserver that
+                    // may not have loaded its RBAC rules yet.
+                    if self.0.is_starting() && !is_positive(&response) {
                         return Err(ReviewerOutage("the apiserver is still starting".to_owned()));
                     }
-                    Ok(answer)
+                    Ok(response)
                 }
-                // A refusal of the gateway's own credential is an outage too, and no verdict.
+                // If the gateway's own credential is rejected, that says nothing about the user.
                 Ok((status, _)) => Err(ReviewerOutage(format!("{path} returned {status}"))),
                 Err(error) => Err(ReviewerOutage(error.to_string())),
             }
@@ -37,9 +39,9 @@ impl Reviewer for ClusterReviewer {
     }
 }
 
-/// Of a `TokenReview` or a `SubjectAccessReview`.
-fn is_yes(answer: &[u8]) -> bool {
-    let answer: Value = serde_json::from_slice(answer).unwrap_or_default();
-    let says = |field| answer.pointer(field) == Some(&Value::Bool(true));
-    says("/status/authenticated") || says("/status/allowed")
+/// Whether a `TokenReview` authenticated the token, or a `SubjectAccessReview` allowed the request.
+fn is_positive(response: &[u8]) -> bool {
+    let response: Value = serde_json::from_slice(response).unwrap_or_default();
+    let is_true = |field| response.pointer(field) == Some(&Value::Bool(true));
+    is_true("/status/authenticated") || is_true("/status/allowed")
 }

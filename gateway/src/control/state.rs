@@ -1,4 +1,4 @@
-//! What became of the configuration: for the admin API, metrics and readiness.
+//! The reload status, for the admin API, metrics and readiness.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,60 +6,60 @@ use std::time::Duration;
 use serde::Serialize;
 use tokio::sync::watch;
 
-/// What became of the configuration. Cloning it gives another handle to the same.
+/// The reload status. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub struct ConfigState(Arc<watch::Sender<ConfigView>>);
 
-/// The state at one moment.
+/// The reload status at one moment.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ConfigView {
-    /// Grows with each reload that was applied; the first is 1.
+    /// The active generation. It starts at 1, and increases with each applied reload.
     pub generation: u64,
-    /// When that was, as time since the Unix epoch.
+    /// When it was applied, as time since the Unix epoch.
     pub loaded_at: Duration,
-    /// What the files held then, as a short digest.
+    /// A short digest of the files that it came from.
     pub content: String,
-    /// Reloads that were applied, the first load included.
+    /// The number of applied reloads, including the first load.
     pub applied: u64,
-    /// Reloads that were refused; one a distinct content, however often it was tried.
+    /// The number of rejected reloads. Consecutive attempts with the same error count once.
     pub refused: u64,
-    /// Why the newest content is not in force; `None` when it is.
-    pub fault: Option<ConfigFault>,
-    /// Whether the process file has changed since the start: it takes a restart to follow it.
+    /// Why the files on disk are not active, or `None` if they are.
+    pub fault: Option<ConfigError>,
+    /// Whether the configuration file has changed since startup, which requires a restart.
     pub restart_needed: bool,
 }
 
-/// Why a content was refused.
+/// Why a reload was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct ConfigFault {
-    /// When it was first seen, as time since the Unix epoch.
+pub struct ConfigError {
+    /// When the error first occurred, as time since the Unix epoch.
     pub since: Duration,
-    /// Every fault with file, line, column and advice.
+    /// Every error, with its file, line, column and suggested fix.
     pub message: String,
 }
 
 impl ConfigState {
-    /// The state now.
+    /// The current status.
     #[must_use]
     pub fn view(&self) -> ConfigView {
         self.0.borrow().clone()
     }
 
-    /// The state now and whenever it changes.
+    /// Subscribes to changes of the status.
     #[must_use]
     pub fn subscribe(&self) -> watch::Receiver<ConfigView> {
         self.0.subscribe()
     }
 
-    /// Whether the newest content is in force.
+    /// Whether the files on disk are the active configuration.
     #[must_use]
     pub fn is_good(&self) -> bool {
         self.0.borrow().fault.is_none()
     }
 
-    pub(super) fn applied(&self, generation: u64, content: String, wall: Duration) {
+    pub(super) fn record_applied(&self, generation: u64, content: String, wall: Duration) {
         self.0.send_modify(|view| {
             view.generation = generation;
             view.loaded_at = wall;
@@ -69,14 +69,14 @@ impl ConfigState {
         });
     }
 
-    /// Notes a refusal; `true` when it is news.
-    pub(super) fn refused(&self, message: &str, wall: Duration) -> bool {
+    /// Records a rejected reload. Returns whether the error is new.
+    pub(super) fn record_rejected(&self, message: &str, wall: Duration) -> bool {
         self.0.send_if_modified(|view| {
             if view.fault.as_ref().is_some_and(|f| f.message == message) {
                 return false;
             }
             view.refused += 1;
-            view.fault = Some(ConfigFault {
+            view.fault = Some(ConfigError {
                 since: wall,
                 message: message.to_owned(),
             });
@@ -84,16 +84,17 @@ impl ConfigState {
         })
     }
 
-    /// The content in force is back on disk: there is nothing to mend any more.
-    pub(super) fn settled(&self) {
+    /// Clears the error, because the files match the active configuration again.
+    pub(super) fn clear_error(&self) {
         self.0.send_if_modified(|view| view.fault.take().is_some());
     }
 
-    /// Notes whether the process file differs from the one at the start; `true` when it has come to.
-    pub(super) fn process_changed(&self, is_changed: bool) -> bool {
-        let is_news = self.0.send_if_modified(|view| {
+    /// Records whether the configuration file differs from the one at startup. Returns true only
+    /// when it starts to differ.
+    pub(super) fn set_restart_needed(&self, is_changed: bool) -> bool {
+        let is_new = self.0.send_if_modified(|view| {
             std::mem::replace(&mut view.restart_needed, is_changed) != is_changed
         });
-        is_news && is_changed
+        is_new && is_changed
     }
 }

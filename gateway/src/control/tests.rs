@@ -1,4 +1,5 @@
-//! Files change in all the ways that files change; what is in force is the last good content.
+//! Tests that every kind of file change triggers a reload, and that invalid files leave the last
+//! good configuration active.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -19,11 +20,11 @@ spec:
   clients: { anonymous: true }
 ";
 
-/// The longest that a test waits for what must come; nothing waits for it to run out.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// The timeout for an expected event. No passing test waits this long.
+const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// No poll comes within a test.
-const WATCHING: ControlOptions = ControlOptions {
+/// Options under which no poll happens during a test.
+const NO_POLLING: ControlOptions = ControlOptions {
     debounce: Duration::from_millis(20),
     debounce_max: Duration::from_millis(200),
     poll: Duration::from_secs(3600),
@@ -33,7 +34,7 @@ fn cluster(name: &str) -> String {
     CLUSTER.replace("NAME", name)
 }
 
-/// A cluster whose clients the gateway impersonates, with a token beside the process file.
+/// A cluster that impersonates its clients, with a token file next to the configuration file.
 fn with_credentials(name: &str) -> String {
     cluster(name).replace("passThrough", "impersonate").replace(
         "  clients:",
@@ -41,23 +42,23 @@ fn with_credentials(name: &str) -> String {
     )
 }
 
-/// A process file with certificates, and `rules/a.yaml` with cluster `a`.
-fn folder() -> TempDir {
+/// A directory with a configuration file, certificates, and cluster `a` in `rules/a.yaml`.
+fn config_dir() -> TempDir {
     let dir = tempfile::tempdir().unwrap();
-    let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-    fs::write(dir.path().join("server.crt"), made.cert.pem()).unwrap();
+    let generated = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+    fs::write(dir.path().join("server.crt"), generated.cert.pem()).unwrap();
     fs::write(
         dir.path().join("server.key"),
-        made.signing_key.serialize_pem(),
+        generated.signing_key.serialize_pem(),
     )
     .unwrap();
-    let process = "\
+    let config = "\
 apiVersion: sluice.io/v1alpha1
 kind: GatewayConfig
 listen: { address: 127.0.0.1:0, tls: { certFile: server.crt, keyFile: server.key } }
 rulesDir: rules
 ";
-    fs::write(dir.path().join("gateway.yaml"), process).unwrap();
+    fs::write(dir.path().join("gateway.yaml"), config).unwrap();
     fs::create_dir(dir.path().join("rules")).unwrap();
     fs::write(dir.path().join("rules/a.yaml"), cluster("a")).unwrap();
     dir
@@ -69,31 +70,31 @@ fn open(dir: &TempDir, options: ControlOptions) -> Control {
     Control::open(loaded, &live, None, options).unwrap()
 }
 
-/// A control that follows its files.
-struct Following {
+/// A [`Control`] whose reload task is running.
+struct Running {
     handle: ControlHandle,
     published: Arc<ArcSwap<RoutingSnapshot>>,
     _stop: tokio_util::sync::DropGuard,
 }
 
-impl Following {
-    /// Returns once the folders are watched and the first look is over.
+impl Running {
+    /// Returns once the directories are watched and the first reload has finished.
     async fn start(control: Control) -> Self {
         let stop = CancellationToken::new();
         let published = control.snapshot();
         let handle = control.spawn(stop.clone());
         assert_eq!(handle.reload().await, Some(Reloaded::Unchanged(1)));
-        Following {
+        Running {
             handle,
             published,
             _stop: stop.drop_guard(),
         }
     }
 
-    async fn wait(&self, what: &str, is_there: impl FnMut(&ConfigView) -> bool) -> ConfigView {
+    async fn wait(&self, what: &str, condition: impl FnMut(&ConfigView) -> bool) -> ConfigView {
         let mut views = self.handle.state().subscribe();
-        let waiting = views.wait_for(is_there);
-        match tokio::time::timeout(PATIENCE, waiting).await {
+        let waiting = views.wait_for(condition);
+        match tokio::time::timeout(TIMEOUT, waiting).await {
             Ok(view) => view.unwrap().clone(),
             Err(_) => panic!("waited for {what}: {:?}", self.handle.state().view()),
         }
@@ -111,7 +112,7 @@ impl Following {
     }
 }
 
-/// As careful tools write: nobody ever reads half of it.
+/// Replaces a file atomically.
 fn replace_by_rename(path: &Path, text: &str) {
     let new = path.with_extension("new");
     fs::write(&new, text).unwrap();
@@ -119,76 +120,72 @@ fn replace_by_rename(path: &Path, text: &str) {
 }
 
 #[tokio::test]
-async fn edit_in_place_is_noticed() {
-    let dir = folder();
-    let following = Following::start(open(&dir, WATCHING)).await;
-    assert_eq!(following.names(), ["a"]);
+async fn edit_in_place_triggers_a_reload() {
+    let dir = config_dir();
+    let running = Running::start(open(&dir, NO_POLLING)).await;
+    assert_eq!(running.names(), ["a"]);
     fs::write(dir.path().join("rules/a.yaml"), cluster("b")).unwrap();
-    following
-        .wait("the edit", |view| view.generation >= 2)
-        .await;
-    assert_eq!(following.names(), ["b"]);
+    running.wait("the edit", |view| view.generation >= 2).await;
+    assert_eq!(running.names(), ["b"]);
 }
 
 #[tokio::test]
-async fn rename_over_a_file_is_noticed_each_time() {
-    let dir = folder();
-    let following = Following::start(open(&dir, WATCHING)).await;
+async fn each_rename_over_a_file_triggers_a_reload() {
+    let dir = config_dir();
+    let running = Running::start(open(&dir, NO_POLLING)).await;
     for (generation, name) in [(2, "b"), (3, "c"), (4, "d")] {
         replace_by_rename(&dir.path().join("rules/a.yaml"), &cluster(name));
-        following
+        running
             .wait("the rename", |view| view.generation >= generation)
             .await;
-        assert_eq!(following.names(), [name]);
+        assert_eq!(running.names(), [name]);
     }
 }
 
 #[tokio::test]
-async fn files_that_come_and_go_are_noticed() {
-    let dir = folder();
-    let following = Following::start(open(&dir, WATCHING)).await;
+async fn added_and_removed_files_trigger_a_reload() {
+    let dir = config_dir();
+    let running = Running::start(open(&dir, NO_POLLING)).await;
     replace_by_rename(&dir.path().join("rules/b.yml"), &cluster("b"));
-    following
+    running
         .wait("a new file", |view| view.generation >= 2)
         .await;
-    assert_eq!(following.names(), ["a", "b"]);
+    assert_eq!(running.names(), ["a", "b"]);
     fs::remove_file(dir.path().join("rules/a.yaml")).unwrap();
-    following
-        .wait("a removal", |view| view.generation >= 3)
-        .await;
-    assert_eq!(following.names(), ["b"]);
+    running.wait("a removal", |view| view.generation >= 3).await;
+    assert_eq!(running.names(), ["b"]);
 }
 
-/// Kubernetes swaps a mounted ConfigMap by renaming a link over `..data`; the files are links
-/// through it and never change themselves.
+/// Kubernetes updates a mounted ConfigMap by renaming a link over `..data`. The files are links
+/// through it, and never change themselves.
 #[tokio::test]
-async fn config_map_swaps_are_noticed_each_time() {
-    let dir = folder();
+async fn each_config_map_update_triggers_a_reload() {
+    let dir = config_dir();
     let rules = dir.path().join("rules");
     fs::remove_file(rules.join("a.yaml")).unwrap();
     let swap = |version: &str, name: &str| {
-        let folder = rules.join(format!("..{version}"));
-        fs::create_dir(&folder).unwrap();
-        fs::write(folder.join("a.yaml"), cluster(name)).unwrap();
+        let data = rules.join(format!("..{version}"));
+        fs::create_dir(&data).unwrap();
+        fs::write(data.join("a.yaml"), cluster(name)).unwrap();
         symlink(format!("..{version}"), rules.join("..data_tmp")).unwrap();
         fs::rename(rules.join("..data_tmp"), rules.join("..data")).unwrap();
     };
     swap("one", "a");
     symlink("..data/a.yaml", rules.join("a.yaml")).unwrap();
-    let following = Following::start(open(&dir, WATCHING)).await;
-    assert_eq!(following.names(), ["a"]);
+    let running = Running::start(open(&dir, NO_POLLING)).await;
+    assert_eq!(running.names(), ["a"]);
     for (generation, version, name) in [(2, "two", "b"), (3, "three", "c")] {
         swap(version, name);
-        following
+        running
             .wait("the swap", |view| view.generation >= generation)
             .await;
-        assert_eq!(following.names(), [name]);
+        assert_eq!(running.names(), [name]);
     }
 }
 
 #[tokio::test]
-async fn replaced_rules_folder_is_noticed_each_time() {
-    let dir = folder();
+async fn each_swap_of_the_rules_directory_triggers_a_reload() {
+    let dir = config_dir();
     for (version, name) in [("one", "a"), ("two", "b"), ("three", "c")] {
         fs::create_dir(dir.path().join(version)).unwrap();
         fs::write(dir.path().join(version).join("a.yaml"), cluster(name)).unwrap();
@@ -199,114 +196,109 @@ async fn replaced_rules_folder_is_noticed_each_time() {
     };
     fs::remove_dir_all(dir.path().join("rules")).unwrap();
     swap("one");
-    let following = Following::start(open(&dir, WATCHING)).await;
+    let running = Running::start(open(&dir, NO_POLLING)).await;
     for (generation, version, name) in [(2, "two", "b"), (3, "three", "c")] {
         swap(version);
-        following
+        running
             .wait("the swap", |view| view.generation >= generation)
             .await;
-        assert_eq!(following.names(), [name]);
+        assert_eq!(running.names(), [name]);
     }
 }
 
 #[tokio::test]
-async fn faulty_content_changes_nothing_and_is_told_once() {
-    let dir = folder();
+async fn invalid_rules_are_rejected_and_counted_once() {
+    let dir = config_dir();
     let file = dir.path().join("rules/a.yaml");
-    let following = Following::start(open(&dir, WATCHING)).await;
-    let before = following.published.load_full();
+    let running = Running::start(open(&dir, NO_POLLING)).await;
+    let before = running.published.load_full();
 
     replace_by_rename(&file, &cluster("a").replace("hosts:", "host:"));
-    let view = following
-        .wait("the fault", |view| view.fault.is_some())
-        .await;
+    let view = running.wait("the error", |view| view.fault.is_some()).await;
     let message = view.fault.unwrap().message;
     assert!(
         message.contains("a.yaml:5:3: unknown field `host`"),
         "{message}"
     );
     assert_eq!((view.generation, view.applied), (1, 1));
-    assert!(Arc::ptr_eq(&before, &following.published.load_full()));
+    assert!(Arc::ptr_eq(&before, &running.published.load_full()));
 
     for _ in 0..3 {
-        let outcome = following.handle.reload().await;
+        let outcome = running.handle.reload().await;
         assert!(matches!(outcome, Some(Reloaded::Refused(_))), "{outcome:?}");
     }
-    assert_eq!(following.handle.state().view().refused, 1);
+    assert_eq!(running.handle.state().view().refused, 1);
 
-    // One good file beside a faulty one does not get through either.
+    // A valid file is not applied while another is invalid.
     fs::write(dir.path().join("rules/b.yaml"), cluster("b")).unwrap();
-    following.handle.reload().await;
-    assert_eq!(following.names(), ["a"]);
+    running.handle.reload().await;
+    assert_eq!(running.names(), ["a"]);
     fs::remove_file(dir.path().join("rules/b.yaml")).unwrap();
 
     replace_by_rename(&file, &cluster("a"));
-    let view = following
-        .wait("the mending", |view| view.fault.is_none())
-        .await;
-    assert_eq!(view.generation, 1, "the content in force is back");
-    assert!(Arc::ptr_eq(&before, &following.published.load_full()));
+    let view = running.wait("the fix", |view| view.fault.is_none()).await;
+    assert_eq!(
+        view.generation, 1,
+        "the files match the active generation again"
+    );
+    assert!(Arc::ptr_eq(&before, &running.published.load_full()));
 }
 
-/// Between the emptying and the writing of a file somebody may look.
+/// A reload can happen between the truncation of a file and its rewrite.
 #[tokio::test]
-async fn an_emptied_file_ends_nothing() {
-    let dir = folder();
+async fn truncated_rule_file_keeps_the_active_clusters() {
+    let dir = config_dir();
     let file = dir.path().join("rules/a.yaml");
-    let following = Following::start(open(&dir, WATCHING)).await;
+    let running = Running::start(open(&dir, NO_POLLING)).await;
     fs::write(&file, "").unwrap();
-    let outcome = following.handle.reload().await;
+    let outcome = running.handle.reload().await;
     assert!(matches!(outcome, Some(Reloaded::Refused(_))), "{outcome:?}");
-    assert_eq!(following.names(), ["a"]);
+    assert_eq!(running.names(), ["a"]);
     fs::write(&file, cluster("a")).unwrap();
-    let outcome = following.handle.reload().await;
+    let outcome = running.handle.reload().await;
     assert_eq!(outcome, Some(Reloaded::Unchanged(1)));
 }
 
-/// What is well written may still name files that hold the wrong thing.
+/// Valid rules can refer to files with invalid contents.
 #[tokio::test]
-async fn unusable_files_change_nothing() {
-    let dir = folder();
+async fn invalid_ca_file_is_rejected_until_it_is_fixed() {
+    let dir = config_dir();
     fs::write(dir.path().join("bad.crt"), "not a certificate").unwrap();
-    let mut control = open(&dir, WATCHING);
+    let mut control = open(&dir, NO_POLLING);
     let text = with_credentials("z").replace("anonymous: true", "clientCAFile: ../bad.crt");
     fs::write(dir.path().join("token"), "secret").unwrap();
     fs::write(dir.path().join("rules/z.yaml"), text).unwrap();
     let Reloaded::Refused(message) = control.reload() else {
-        panic!("taken");
+        panic!("the reload was not rejected");
     };
     assert!(message.contains("clients of cluster z"), "{message}");
     assert_eq!(control.generation, 1);
     assert_eq!(control.clusters().len(), 1);
-    // Mended by the contents of the file alone.
-    let made = rcgen::generate_simple_self_signed(["ca".to_owned()]).unwrap();
-    fs::write(dir.path().join("bad.crt"), made.cert.pem()).unwrap();
+    // Fixing the certificate is enough; the rules do not have to change.
+    let generated = rcgen::generate_simple_self_signed(["ca".to_owned()]).unwrap();
+    fs::write(dir.path().join("bad.crt"), generated.cert.pem()).unwrap();
     assert_eq!(control.reload(), Reloaded::Applied(2));
     assert_eq!(control.reload(), Reloaded::Unchanged(2));
 }
 
-/// A folder that nobody watches: only a signal or the clock makes the gateway look there again.
-async fn mend_out_of_sight(options: ControlOptions, nudge: impl FnOnce()) {
-    let dir = folder();
-    let following = Following::start(open(&dir, options)).await;
+/// Fixes an error with a file in an unwatched directory, calls `trigger`, and expects a reload.
+async fn fix_in_unwatched_directory(options: ControlOptions, trigger: impl FnOnce()) {
+    let dir = config_dir();
+    let running = Running::start(open(&dir, options)).await;
     let text = with_credentials("b").replace("../token", "../away/token");
     replace_by_rename(&dir.path().join("rules/b.yaml"), &text);
-    following
-        .wait("the fault", |view| view.fault.is_some())
-        .await;
+    running.wait("the error", |view| view.fault.is_some()).await;
     let outside = tempfile::tempdir().unwrap();
     fs::write(outside.path().join("token"), "secret").unwrap();
     symlink(outside.path(), dir.path().join("away")).unwrap();
-    nudge();
-    following
-        .wait("the mending", |view| view.generation >= 2)
-        .await;
-    assert_eq!(following.names(), ["a", "b"]);
+    trigger();
+    running.wait("the fix", |view| view.generation >= 2).await;
+    assert_eq!(running.names(), ["a", "b"]);
 }
 
 #[tokio::test]
-async fn hang_up_signal_reloads() {
-    mend_out_of_sight(WATCHING, || {
+async fn sighup_triggers_a_reload() {
+    fix_in_unwatched_directory(NO_POLLING, || {
         rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::HUP)
             .unwrap();
     })
@@ -314,18 +306,18 @@ async fn hang_up_signal_reloads() {
 }
 
 #[tokio::test]
-async fn polling_finds_what_no_event_tells() {
+async fn polling_finds_changes_in_unwatched_directories() {
     let options = ControlOptions {
         poll: Duration::from_millis(50),
-        ..WATCHING
+        ..NO_POLLING
     };
-    mend_out_of_sight(options, || {}).await;
+    fix_in_unwatched_directory(options, || {}).await;
 }
 
 #[tokio::test]
-async fn live_parts_outlive_reloads_that_do_not_concern_them() {
-    let dir = folder();
-    let mut control = open(&dir, WATCHING);
+async fn reload_reuses_clusters_and_unchanged_authenticators() {
+    let dir = config_dir();
+    let mut control = open(&dir, NO_POLLING);
     let route = |control: &Control, host: &str| {
         let snapshot = control.published.load_full();
         snapshot.route(None, Some(host)).map(Arc::clone).ok()
@@ -349,7 +341,7 @@ async fn live_parts_outlive_reloads_that_do_not_concern_them() {
     let urls: Vec<&str> = endpoints.iter().map(|e| &*e.id).collect();
     assert_eq!(urls, ["http://127.0.0.1:1", "http://127.0.0.1:2"]);
 
-    // Other clients, another authenticator; the cluster is the same.
+    // New client settings replace the authenticator, but not the cluster.
     let text = with_credentials("a").replace("anonymous: true", "clientCAFile: ../server.crt");
     fs::write(dir.path().join("token"), "secret").unwrap();
     fs::write(dir.path().join("rules/a.yaml"), text).unwrap();
@@ -364,9 +356,9 @@ async fn live_parts_outlive_reloads_that_do_not_concern_them() {
     assert_eq!(control.clusters().len(), 1);
 }
 
-/// Limits are found by name: taking a rule over a reload does not refill its bucket.
+/// Limits are matched by name across reloads.
 #[tokio::test]
-async fn buckets_are_not_refilled_by_a_reload() {
+async fn reload_does_not_refill_buckets() {
     use sluice_core::identity::UserInfo;
     use sluice_core::request::RequestInfo;
 
@@ -377,9 +369,9 @@ async fn buckets_are_not_refilled_by_a_reload() {
              rate: {{ perSecond: {per_second}, burst: 2 }}\n"
         )
     };
-    let dir = folder();
+    let dir = config_dir();
     fs::write(dir.path().join("rules/r.yaml"), rules(1)).unwrap();
-    let mut control = open(&dir, WATCHING);
+    let mut control = open(&dir, NO_POLLING);
     let now = clock::now();
     let uri = "/api/v1/pods".parse().unwrap();
     let info = RequestInfo::parse(&http::Method::GET, &uri, &http::HeaderMap::new()).unwrap();
@@ -399,9 +391,9 @@ async fn buckets_are_not_refilled_by_a_reload() {
 }
 
 #[tokio::test]
-async fn changed_process_file_takes_a_restart() {
-    let dir = folder();
-    let mut control = open(&dir, WATCHING);
+async fn changed_configuration_file_requires_a_restart() {
+    let dir = config_dir();
+    let mut control = open(&dir, NO_POLLING);
     let file = dir.path().join("gateway.yaml");
     let text = fs::read_to_string(&file).unwrap();
     fs::write(&file, format!("{text}drainTimeout: 1s\n")).unwrap();
@@ -413,25 +405,25 @@ async fn changed_process_file_takes_a_restart() {
 }
 
 #[tokio::test]
-async fn renewed_server_certificate_is_shown_to_new_clients() {
-    let dir = folder();
-    let mut control = open(&dir, WATCHING);
-    let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-    // The key does not fit yet: half a renewal.
-    fs::write(dir.path().join("server.crt"), made.cert.pem()).unwrap();
+async fn renewed_certificate_is_applied_once_its_key_matches() {
+    let dir = config_dir();
+    let mut control = open(&dir, NO_POLLING);
+    let generated = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+    // Halfway through a renewal, the key does not match the certificate.
+    fs::write(dir.path().join("server.crt"), generated.cert.pem()).unwrap();
     assert!(matches!(control.reload(), Reloaded::Refused(_)));
     fs::write(
         dir.path().join("server.key"),
-        made.signing_key.serialize_pem(),
+        generated.signing_key.serialize_pem(),
     )
     .unwrap();
     assert_eq!(control.reload(), Reloaded::Applied(2));
 }
 
 #[tokio::test]
-async fn a_name_that_moves_to_other_endpoints_forgets_verdicts_on_users() {
-    let dir = folder();
-    let mut control = open(&dir, WATCHING);
+async fn replacing_all_endpoints_replaces_the_authenticator() {
+    let dir = config_dir();
+    let mut control = open(&dir, NO_POLLING);
     let authenticator = |control: &Control| {
         let snapshot = control.published.load_full();
         let route = snapshot.route(None, Some("a.example.com")).map(Arc::clone);
@@ -444,72 +436,76 @@ async fn a_name_that_moves_to_other_endpoints_forgets_verdicts_on_users() {
     assert!(!Arc::ptr_eq(&before, &authenticator(&control)));
 }
 
-/// A folder whose process keeps its rules, after it has run once.
-fn with_kept_rules(text: &str) -> TempDir {
-    let dir = folder();
-    let process = fs::read_to_string(dir.path().join("gateway.yaml")).unwrap();
+/// A directory with `lastGoodFile`, after one start has saved these rules.
+fn with_last_good_rules(text: &str) -> TempDir {
+    let dir = config_dir();
+    let config = fs::read_to_string(dir.path().join("gateway.yaml")).unwrap();
     fs::write(
         dir.path().join("gateway.yaml"),
-        process + "lastGoodFile: last-good.json\n",
+        config + "lastGoodFile: last-good.json\n",
     )
     .unwrap();
     fs::write(dir.path().join("token"), "t").unwrap();
     fs::write(dir.path().join("rules/a.yaml"), text).unwrap();
-    open(&dir, WATCHING);
+    open(&dir, NO_POLLING);
     dir
 }
 
-/// Starts as the process does when the rules cannot be loaded.
-fn start_by_kept(dir: &TempDir) -> Result<Control, String> {
+/// Starts the way `bootstrap` does when the rules cannot be loaded.
+fn start_with_last_good(dir: &TempDir) -> Result<Control, AssembleError> {
     let path = dir.path().join("gateway.yaml");
-    let faults = sluice_config::load(&path).unwrap_err();
-    let loaded = sluice_config::load_kept(&path).map_err(|_| faults.to_string())?;
+    let errors = sluice_config::load(&path).unwrap_err();
+    let loaded = sluice_config::load_kept(&path).map_err(|_| errors)?;
     let live = LiveState::new(clock::now(), 1);
-    Control::open(loaded, &live, None, WATCHING).map_err(|faults| faults.to_string())
+    Control::open(loaded, &live, None, NO_POLLING)
 }
 
 #[tokio::test]
-async fn a_start_on_faulty_rules_serves_by_those_last_in_force() {
-    // Its token is named relative to the rules folder.
-    let dir = with_kept_rules(&with_credentials("a"));
+async fn start_with_invalid_rules_uses_the_last_good_rules() {
+    // The token's path is relative to the rules directory.
+    let dir = with_last_good_rules(&with_credentials("a"));
     fs::write(
         dir.path().join("rules/a.yaml"),
         "apiVersion: sluice.io/v1alpha1\nkind: Nonsense\n",
     )
     .unwrap();
-    let control = start_by_kept(&dir).unwrap();
+    let control = start_with_last_good(&dir).unwrap();
     let view = control.state().view();
     assert_eq!(view.generation, 1);
     assert!(view.fault.unwrap().message.contains("Nonsense"));
     let stop = CancellationToken::new();
-    let following = Following {
+    let running = Running {
         published: control.snapshot(),
         handle: control.spawn(stop.clone()),
         _stop: stop.drop_guard(),
     };
-    assert_eq!(following.names(), ["a"]);
-    let again = following.handle.reload().await;
+    assert_eq!(running.names(), ["a"]);
+    let again = running.handle.reload().await;
     assert!(matches!(again, Some(Reloaded::Refused(_))), "{again:?}");
-    assert_eq!(following.handle.state().view().refused, 1, "told once");
-    // What was kept is what was in force, and not what was refused.
+    assert_eq!(
+        running.handle.state().view().refused,
+        1,
+        "the error is counted once"
+    );
+    // The saved rules are the active ones, not the rejected ones.
     assert!(sluice_config::load_kept(&dir.path().join("gateway.yaml")).is_ok());
     fs::write(dir.path().join("rules/a.yaml"), cluster("b")).unwrap();
-    following
-        .wait("the mended rules", |view| view.generation == 2)
+    running
+        .wait("the fixed rules", |view| view.generation == 2)
         .await;
-    assert_eq!(following.names(), ["b"]);
-    assert!(following.handle.state().is_good());
+    assert_eq!(running.names(), ["b"]);
+    assert!(running.handle.state().is_good());
 }
 
 #[tokio::test]
-async fn rules_that_are_well_written_and_of_no_use_give_way_to_those_last_in_force() {
-    let dir = with_kept_rules(&cluster("a"));
+async fn start_with_an_invalid_ca_file_uses_the_last_good_rules() {
+    let dir = with_last_good_rules(&cluster("a"));
     fs::write(dir.path().join("ca.crt"), "no certificate").unwrap();
     let unusable = cluster("b")
         .replace("http:", "https:")
         .replace("  identity:", "  tls: { caFile: ../ca.crt }\n  identity:");
     fs::write(dir.path().join("rules/a.yaml"), unusable).unwrap();
-    let control = open(&dir, WATCHING);
+    let control = open(&dir, NO_POLLING);
     let names: Vec<_> = control
         .published
         .load()
@@ -529,43 +525,43 @@ async fn rules_that_are_well_written_and_of_no_use_give_way_to_those_last_in_for
 }
 
 #[tokio::test]
-async fn kept_rules_are_their_owners_and_follow_each_reload() {
+async fn last_good_file_is_private_and_updated_by_reloads() {
     use std::os::unix::fs::PermissionsExt as _;
-    let dir = with_kept_rules(&cluster("a"));
-    let kept = dir.path().join("last-good.json");
-    let mode = fs::metadata(&kept).unwrap().permissions().mode();
+    let dir = with_last_good_rules(&cluster("a"));
+    let last_good = dir.path().join("last-good.json");
+    let mode = fs::metadata(&last_good).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
-    let following = Following::start(open(&dir, WATCHING)).await;
+    let running = Running::start(open(&dir, NO_POLLING)).await;
     fs::write(dir.path().join("rules/a.yaml"), cluster("b")).unwrap();
-    following
-        .wait("the edit", |view| view.generation == 2)
-        .await;
+    running.wait("the edit", |view| view.generation == 2).await;
     fs::write(dir.path().join("rules/a.yaml"), "{").unwrap();
-    following
-        .wait("the fault", |view| view.fault.is_some())
-        .await;
-    assert!(fs::read_to_string(&kept).unwrap().contains("b.example.com"));
-    let beside = fs::read_dir(dir.path()).unwrap().count();
-    assert_eq!(beside, 6, "nothing half-written is left");
+    running.wait("the error", |view| view.fault.is_some()).await;
+    assert!(
+        fs::read_to_string(&last_good)
+            .unwrap()
+            .contains("b.example.com")
+    );
+    let entries = fs::read_dir(dir.path()).unwrap().count();
+    assert_eq!(entries, 6, "no temporary file is left");
 }
 
 #[tokio::test]
-async fn what_was_kept_and_is_damaged_leaves_the_start_refused_for_the_rules_faults() {
-    let dir = with_kept_rules(&cluster("a"));
+async fn start_with_a_corrupt_last_good_file_reports_the_rule_errors() {
+    let dir = with_last_good_rules(&cluster("a"));
     fs::write(
         dir.path().join("rules/a.yaml"),
         "apiVersion: sluice.io/v1alpha1\nkind: Nonsense\n",
     )
     .unwrap();
-    let kept = dir.path().join("last-good.json");
-    let whole = fs::read(&kept).unwrap();
-    let cut = whole.split_at(whole.len() / 2).0.to_vec();
-    let foreign = br#"{"form":"sluice.io/last-good/v9","files":[]}"#.to_vec();
-    for content in [cut, foreign, Vec::new(), vec![0xff; 64]] {
-        fs::write(&kept, content).unwrap();
-        let faults = start_by_kept(&dir).err().unwrap();
-        assert!(faults.contains("Nonsense"), "{faults}");
+    let last_good = dir.path().join("last-good.json");
+    let intact = fs::read(&last_good).unwrap();
+    let truncated = intact.split_at(intact.len() / 2).0.to_vec();
+    let unknown_version = br#"{"form":"sluice.io/last-good/v9","files":[]}"#.to_vec();
+    for content in [truncated, unknown_version, Vec::new(), vec![0xff; 64]] {
+        fs::write(&last_good, content).unwrap();
+        let errors = start_with_last_good(&dir).err().unwrap().to_string();
+        assert!(errors.contains("Nonsense"), "{errors}");
     }
-    fs::remove_file(&kept).unwrap();
-    assert!(start_by_kept(&dir).is_err());
+    fs::remove_file(&last_good).unwrap();
+    assert!(start_with_last_good(&dir).is_err());
 }

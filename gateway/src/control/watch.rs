@@ -1,9 +1,10 @@
-//! Notices that something may have changed on disk; what has changed is for the reader to find.
+//! Watches the file system for events that may mean a configuration change. The reload decides
+//! whether anything has changed.
 //!
-//! Folders are watched, never files: a watch on a file ends with the first rename over it, and
-//! mounted ConfigMaps change by swapping a symbolic link beside the files. What the file system
-//! says of an event is ignored. No notice is reliable (queues overflow, network file systems are
-//! silent, folders are replaced), so whoever uses this polls as well.
+//! It watches directories instead of files, because a watch on a file ends when another is renamed
+//! over it, and a mounted ConfigMap is updated by swapping a symbolic link. Events are unreliable
+//! (queues overflow, network file systems send none, directories get replaced), so the caller must
+//! also poll.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -11,62 +12,66 @@ use std::sync::Arc;
 use notify::{RecursiveMode, Watcher as _};
 use tokio::sync::Notify;
 
-/// The most folders watched; the rest are left to polling. Certificates of some dozen tenants in a
-/// folder each, and far below the limits that systems set on watches.
-const FOLDERS_MAX: usize = 128;
+/// The most directories to watch; the rest are only polled. It covers dozens of clusters with a
+/// certificate directory each, and is far below the system's limit on watches.
+const DIRECTORIES_MAX: usize = 128;
 
-/// A set of watched folders. Dropping it ends the watching.
-pub(super) struct FolderWatch {
+/// A set of watched directories. Dropping it stops the watches.
+pub(super) struct DirectoryWatch {
     watcher: Option<notify::RecommendedWatcher>,
-    stirred: Arc<Notify>,
+    changed: Arc<Notify>,
 }
 
-impl FolderWatch {
-    /// Watches nothing yet; `stirred` is notified of events.
-    pub(super) fn new(stirred: Arc<Notify>) -> Self {
-        FolderWatch {
+impl DirectoryWatch {
+    /// Creates an empty set that will notify `changed` of events.
+    pub(super) fn new(changed: Arc<Notify>) -> Self {
+        DirectoryWatch {
             watcher: None,
-            stirred,
+            changed,
         }
     }
 
-    /// Watches the folders of these files, and of `dir` itself, anew: a folder that was replaced
-    /// has lost its watch. Blocking.
-    pub(super) fn arm<'a>(&mut self, dir: Option<&'a Path>, files: impl Iterator<Item = &'a Path>) {
-        // A rules folder that is itself a link is swapped in the folder above.
-        let first = dir.into_iter().chain(dir.and_then(Path::parent));
-        let mut folders: Vec<&Path> = Vec::new();
-        for folder in first.chain(files.filter_map(Path::parent)) {
-            if !folders.contains(&folder) && folders.len() < FOLDERS_MAX {
-                folders.push(folder);
+    /// Watches `dir` and the directories of `files`. All watches are recreated, because a directory
+    /// that was replaced has lost its watch. Blocking.
+    pub(super) fn watch_directories<'a>(
+        &mut self,
+        dir: Option<&'a Path>,
+        files: impl Iterator<Item = &'a Path>,
+    ) {
+        // If the rules directory is a symbolic link, a swap shows only in its parent.
+        let rules_dirs = dir.into_iter().chain(dir.and_then(Path::parent));
+        let mut directories: Vec<&Path> = Vec::new();
+        for directory in rules_dirs.chain(files.filter_map(Path::parent)) {
+            if !directories.contains(&directory) && directories.len() < DIRECTORIES_MAX {
+                directories.push(directory);
             }
         }
-        let stirred = Arc::clone(&self.stirred);
-        let made = notify::recommended_watcher(move |event: notify::Result<notify::Event>| {
-            // Our own reading of the files is an event too, and none that matters.
+        let changed = Arc::clone(&self.changed);
+        let created = notify::recommended_watcher(move |event: notify::Result<notify::Event>| {
+            // Ignore access events, or each reload would trigger the next.
             if !matches!(&event, Ok(event) if event.kind.is_access()) {
-                stirred.notify_one();
+                changed.notify_one();
             }
         });
-        let mut watcher = match made {
+        let mut watcher = match created {
             Ok(watcher) => watcher,
             Err(error) => {
                 tracing::warn!(%error, "cannot watch files; polling instead");
                 return;
             }
         };
-        for folder in folders {
+        for directory in directories {
             // An empty path is the working directory.
-            let place = if folder.as_os_str().is_empty() {
+            let path = if directory.as_os_str().is_empty() {
                 Path::new(".")
             } else {
-                folder
+                directory
             };
-            if let Err(error) = watcher.watch(place, RecursiveMode::NonRecursive) {
-                tracing::debug!(folder = %place.display(), %error, "cannot watch this path; polling instead");
+            if let Err(error) = watcher.watch(path, RecursiveMode::NonRecursive) {
+                tracing::debug!(folder = %path.display(), %error, "cannot watch this path; polling instead");
             }
         }
-        // The old one ends only now, so that nothing between the two is missed.
+        // Drop the old watcher only now, so that no event is missed in between.
         self.watcher = Some(watcher);
     }
 }

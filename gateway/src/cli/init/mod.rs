@@ -171,8 +171,11 @@ async fn validate(args: &InitArgs, dir: &Path, name: &str, mode: Mode) -> Result
     if !unusable.is_empty() {
         return Err(invalid(unusable.join("\n")));
     }
-    let needs = control::live::needs_of(&process, &rules, name)?;
-    let Some(user) = control::live::ask_for_user(&needs.spec).await? else {
+    let needs = control::live::needs_of(&process, &rules, name).map_err(|it| it.to_string())?;
+    let Some(user) = control::live::ask_for_user(&needs.spec)
+        .await
+        .map_err(|it| it.to_string())?
+    else {
         let cause = if mode == Mode::FrontProxy {
             "--client-cert must be signed by their --requestheader-client-ca-file, for one of their --requestheader-allowed-names"
         } else if args.token_file.is_some() {

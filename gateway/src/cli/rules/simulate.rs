@@ -56,7 +56,7 @@ struct Item {
 pub(super) fn run(args: &SimulateArgs) -> Result<String, String> {
     let rules =
         sluice_config::lint_rules(&args.dir).map_err(|it| complaints(&it).trim_end().to_owned())?;
-    let (mut spec, extras) = crate::control::flow_spec(&rules)?;
+    let (mut spec, extras) = crate::control::flow_spec(&rules).map_err(|it| it.to_string())?;
     if spec.rules.is_empty() {
         return Err(format!(
             "{} has no RateRules; `sluice rules suggest` writes some",

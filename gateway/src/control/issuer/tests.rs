@@ -1,4 +1,4 @@
-//! An issuer over real TLS, which answers as it is told.
+//! Tests of OIDC discovery against a scripted issuer over real TLS.
 
 use std::convert::Infallible;
 
@@ -12,19 +12,20 @@ use tower::util::BoxCloneSyncService;
 
 use super::*;
 
-/// Answers the path with a status and a text; `URL` in it is where it is.
-async fn issuer(answers: Vec<(&'static str, u16, String)>) -> (String, String) {
-    issuer_with(answers, |_| ()).await
+/// Starts an issuer that serves a status and body for each path, and returns its URL and
+/// certificate. `URL` in a body is replaced with that URL.
+async fn issuer(responses: Vec<(&'static str, u16, String)>) -> (String, String) {
+    issuer_with(responses, |_| ()).await
 }
 
-/// The same, with changes to its self-signed certificate.
+/// Like [`issuer`], with changes to the self-signed certificate.
 async fn issuer_with(
-    answers: Vec<(&'static str, u16, String)>,
+    responses: Vec<(&'static str, u16, String)>,
     adjust: fn(&mut CertificateParams),
 ) -> (String, String) {
     let key = rcgen::KeyPair::generate().unwrap();
     let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).unwrap();
-    // What `openssl req -x509` makes.
+    // `openssl req -x509` marks its certificates as CAs too.
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     adjust(&mut params);
     let certificate = params.self_signed(&key).unwrap().pem();
@@ -40,15 +41,15 @@ async fn issuer_with(
         .await
         .unwrap();
     let url = format!("https://{}", listener.address());
-    let own = url.clone();
+    let base_url = url.clone();
     let handler = BoxCloneSyncService::new(tower::service_fn(move |request: Request<Body>| {
-        let found = answers
+        let found = responses
             .iter()
             .find(|(path, _, _)| *path == request.uri().path());
         let (status, text) = found.map_or((404, ""), |(_, status, text)| (*status, text));
-        let mut response = Response::new(Body::from(text.replace("URL", &own).into_bytes()));
+        let mut response = Response::new(Body::from(text.replace("URL", &base_url).into_bytes()));
         *response.status_mut() = StatusCode::from_u16(status).unwrap();
-        let location = http::HeaderValue::from_str(&format!("{own}/elsewhere")).unwrap();
+        let location = http::HeaderValue::from_str(&format!("{base_url}/elsewhere")).unwrap();
         response.headers_mut().insert(header::LOCATION, location);
         async move { Ok::<_, Infallible>(response) }
     }));
@@ -69,7 +70,7 @@ fn document(issuer: &str, keys: &str) -> String {
 }
 
 #[tokio::test]
-async fn keys_are_found_by_discovery_and_nowhere_else() {
+async fn discovery_fetches_keys_and_rejects_bad_responses() {
     let good = document("URL", "URL/keys");
     let rows = [
         (good.clone(), 200, "{}".to_owned(), 200, ""),
@@ -100,22 +101,22 @@ async fn keys_are_found_by_discovery_and_nowhere_else() {
         (
             good,
             200,
-            " ".repeat(DOCUMENT_MAX + 1),
+            " ".repeat(DOCUMENT_BYTES_MAX + 1),
             200,
             "length limit exceeded",
         ),
     ];
-    for (document, status, keys, keys_status, fault) in rows {
-        let answers = vec![(DISCOVERY, status, document), ("/keys", keys_status, keys)];
-        let (url, authority) = issuer(answers).await;
+    for (document, status, keys, keys_status, expected_error) in rows {
+        let responses = vec![(DISCOVERY, status, document), ("/keys", keys_status, keys)];
+        let (url, authority) = issuer(responses).await;
         let source = DiscoveredKeys::new(&url, ca(&authority)).unwrap();
         match source.fetch().await {
-            Ok(keys) => assert_eq!((&*keys, fault), (&b"{}"[..], "")),
+            Ok(keys) => assert_eq!((&*keys, expected_error), (&b"{}"[..], "")),
             Err(outage) => {
                 let text = outage.to_string();
                 assert!(
-                    !fault.is_empty() && text.contains(fault),
-                    "{text}: not {fault:?}"
+                    !expected_error.is_empty() && text.contains(expected_error),
+                    "{text}: not {expected_error:?}"
                 );
             }
         }
@@ -123,7 +124,7 @@ async fn keys_are_found_by_discovery_and_nowhere_else() {
 }
 
 #[tokio::test]
-async fn an_issuer_of_another_authority_is_not_believed() {
+async fn issuer_with_an_untrusted_certificate_is_rejected() {
     let (url, _) = issuer(vec![(DISCOVERY, 200, document("URL", "URL/keys"))]).await;
     let (_, other) = issuer(Vec::new()).await;
     let source = DiscoveredKeys::new(&url, ca(&other)).unwrap();
@@ -138,13 +139,13 @@ async fn an_issuer_of_another_authority_is_not_believed() {
         (&url, ""),
         (&url, "x"),
     ] {
-        let refused = DiscoveredKeys::new(issuer, ca(authorities));
-        assert!(refused.is_err(), "{issuer} {authorities}");
+        let result = DiscoveredKeys::new(issuer, ca(authorities));
+        assert!(result.is_err(), "{issuer} {authorities}");
     }
 }
 
 #[tokio::test]
-async fn a_certificate_from_the_ca_file_is_still_validated() {
+async fn certificate_from_the_ca_file_is_still_validated() {
     type Adjust = fn(&mut CertificateParams);
     let rows: [(Adjust, &str); 4] = [
         (

@@ -1,4 +1,4 @@
-//! `kind: RecycleBin`.
+//! Converts `kind: RecycleBin`.
 
 use sluice_bin::{Bounds, Keys, Scope, ScopeSpec, Settings};
 use sluice_config::{Diagnostics, RecycleBinMode, RuleSet};
@@ -8,6 +8,7 @@ use super::rate::entries;
 /// The settings of a cluster's bin; `None` if it has none. Blocking: it reads the key file.
 pub(crate) fn lower_bin(rules: &RuleSet, cluster: &str) -> Result<Option<Settings>, Diagnostics> {
     let named = |name: &str| rules.bins.iter().find(|it| *it.spec.cluster == name);
+    // A bin for this cluster overrides the one for `*`, even if it is off.
     let bin = named(cluster).or_else(|| named("*"));
     let Some(bin) = bin.filter(|it| it.spec.mode != RecycleBinMode::Off) else {
         return Ok(None);

@@ -1,11 +1,11 @@
-//! From a `CachePolicy` to the cache's settings.
+//! Converts `kind: CachePolicy`.
 
 use sluice_cache::{CachedResource, Settings};
 use sluice_config::{Mode, RuleSet};
 
 use super::rate::lower_mode;
 
-/// Without a policy, the cache serves no client.
+/// The settings of a cluster's cache. Without a policy, the cache serves no client.
 pub(in crate::control) fn lower_cache(rules: &RuleSet, cluster: &str) -> Settings {
     let mut settings = Settings::default();
     let policy = rules

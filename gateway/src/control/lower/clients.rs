@@ -1,4 +1,4 @@
-//! `spec.clients`: who may come in to a cluster, and how they are known.
+//! Converts `spec.clients`: how a cluster's clients are authenticated.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -17,27 +17,27 @@ use super::cluster::material;
 /// An apiserver caches a token for ten seconds itself, so a revocation takes effect within 15.
 const TOKENS_RECENT_FOR: Duration = Duration::from_secs(4);
 
-/// Who may come in to a cluster.
+/// A cluster's client authentication settings. Reloads compare them to reuse the authenticator.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(in crate::control) struct AuthnPlan {
     pub(in crate::control) client_ca_file: Option<Material>,
-    /// Certificates and their keys.
+    /// Pairs of certificate and key, used to test which CAs the apiservers still accept.
     pub(in crate::control) client_ca_probes: Vec<(Material, Material)>,
     pub(in crate::control) crl_file: Option<Material>,
     pub(in crate::control) front_proxies: Option<FrontProxiesPlan>,
     pub(in crate::control) tokens: Option<TokenReviewsOptions>,
-    /// How old a review may be when the gateway acts for a token's user.
+    /// The maximum age of a cached TokenReview when the gateway acts for the token's user.
     pub(in crate::control) tokens_recent_for: Duration,
     pub(in crate::control) issuers: Vec<IssuerPlan>,
-    /// Whether the gateway judges `--as` itself; else the headers go on to whoever serves.
-    pub(in crate::control) judges_impersonation: bool,
+    /// Whether the gateway authorizes impersonation (`--as`). Otherwise it forwards the headers.
+    pub(in crate::control) authorizes_impersonation: bool,
     pub(in crate::control) constrained_impersonation: bool,
     pub(in crate::control) anonymous: bool,
     pub(in crate::control) skips_reauthentication: bool,
     pub(in crate::control) rights: Option<RightsOptions>,
 }
 
-/// Front proxies before the gateway.
+/// Authenticating proxies in front of the gateway.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::control) struct FrontProxiesPlan {
     pub(in crate::control) ca_file: Material,
@@ -58,11 +58,11 @@ pub(in crate::control) struct IssuerPlan {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::control) enum KeysPlan {
     Files(Vec<PathBuf>),
-    /// The cluster itself.
+    /// The cluster's service account key endpoint.
     Cluster {
         stale_for: Duration,
     },
-    /// Discovery below the issuer's own URL.
+    /// OIDC discovery at the issuer's URL.
     Discovery {
         url: String,
         ca_file: PathBuf,
@@ -70,7 +70,7 @@ pub(in crate::control) enum KeysPlan {
     },
 }
 
-/// Whose tokens they are.
+/// The kind of token that an issuer signs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::control) enum TokensPlan {
     ServiceAccounts { confirm: bool },
@@ -78,35 +78,35 @@ pub(in crate::control) enum TokensPlan {
 }
 
 impl AuthnPlan {
-    /// Every file that it is made of.
+    /// Every file that the authenticator is built from.
     pub(in crate::control) fn files(&self) -> impl Iterator<Item = &Path> {
         let probes = self.client_ca_probes.iter();
-        let of_certificates = self
+        let certificate_files = self
             .authorities()
             .chain(probes.flat_map(|(certificate, key)| [certificate, key]))
             .chain(&self.crl_file)
             .filter_map(Material::file);
-        of_certificates.chain(self.files_of_issuers())
+        certificate_files.chain(self.issuer_files())
     }
 
-    /// Those that tokens are judged by.
-    pub(in crate::control) fn files_of_issuers(&self) -> impl Iterator<Item = &Path> {
-        let of_issuers = self.issuers.iter().flat_map(|issuer| match &issuer.keys {
+    /// The files that token verification depends on.
+    pub(in crate::control) fn issuer_files(&self) -> impl Iterator<Item = &Path> {
+        let files = self.issuers.iter().flat_map(|issuer| match &issuer.keys {
             KeysPlan::Files(files) => files.as_slice(),
             KeysPlan::Cluster { .. } => &[],
             KeysPlan::Discovery { ca_file, .. } => std::slice::from_ref(ca_file),
         });
-        of_issuers.map(PathBuf::as_path)
+        files.map(PathBuf::as_path)
     }
 
-    /// The authorities of client certificates.
+    /// The CA files for client certificates, including those of front proxies.
     pub(in crate::control) fn authorities(&self) -> impl Iterator<Item = &Material> {
-        let of_proxies = self.front_proxies.iter().map(|proxies| &proxies.ca_file);
-        self.client_ca_file.iter().chain(of_proxies)
+        let proxy_cas = self.front_proxies.iter().map(|proxies| &proxies.ca_file);
+        self.client_ca_file.iter().chain(proxy_cas)
     }
 }
 
-/// The headers of front proxies; the names were found to be such.
+/// Converts the front proxy header names. Validation has already rejected invalid ones.
 pub(super) fn request_headers(headers: &config::RequestHeaders) -> RequestHeaders {
     let config::RequestHeaders {
         username,
@@ -147,7 +147,9 @@ pub(super) fn authn(
         reauthorize,
     } = clients;
     let tokens = token_review.as_ref().map(token_reviews);
-    let accounts = service_accounts.as_ref().map(|it| service_accounts_of(it));
+    let accounts = service_accounts
+        .as_ref()
+        .map(|it| service_account_issuer(it));
     let front_proxies = front_proxy.as_ref().map(|proxy| {
         let config::FrontProxy {
             ca_file,
@@ -179,8 +181,8 @@ pub(super) fn authn(
             .into_iter()
             .chain(oidc.iter().map(|issuer| oidc_issuer(issuer)))
             .collect(),
-        // A caller's own token carries the caller's own `--as`: the apiserver judges it.
-        judges_impersonation: identity != IdentityMode::PassThrough,
+        // In pass-through mode the apiserver sees the caller's token, and authorizes `--as` itself.
+        authorizes_impersonation: identity != IdentityMode::PassThrough,
         constrained_impersonation: *constrained_impersonation,
         anonymous: *anonymous,
         skips_reauthentication: !reauthenticate,
@@ -188,15 +190,18 @@ pub(super) fn authn(
     }
 }
 
-fn probe(written: &config::ClientCaProbe) -> (Material, Material) {
-    (material(&written.cert_file), material(&written.key_file))
+fn probe(configured: &config::ClientCaProbe) -> (Material, Material) {
+    (
+        material(&configured.cert_file),
+        material(&configured.key_file),
+    )
 }
 
-fn rights(written: &config::Reauthorize, acting: Acting) -> RightsOptions {
+fn rights(configured: &config::Reauthorize, acting: Acting) -> RightsOptions {
     let config::Reauthorize {
         max_per_second,
         except_groups,
-    } = written;
+    } = configured;
     RightsOptions {
         per_second: max_per_second.get(),
         except_groups: except_groups.clone(),
@@ -226,7 +231,7 @@ fn token_reviews(review: &config::TokenReview) -> TokenReviewsOptions {
     }
 }
 
-fn service_accounts_of(accounts: &config::ServiceAccounts) -> IssuerPlan {
+fn service_account_issuer(accounts: &config::ServiceAccounts) -> IssuerPlan {
     let config::ServiceAccounts {
         issuers,
         audiences,
@@ -236,6 +241,7 @@ fn service_accounts_of(accounts: &config::ServiceAccounts) -> IssuerPlan {
     } = accounts;
     let names: Vec<String> = issuers.iter().map(|issuer| issuer.value.clone()).collect();
     IssuerPlan {
+        // Like kube-apiserver, default the audiences to the issuers.
         audiences: if audiences.is_empty() {
             names.clone()
         } else {
@@ -270,7 +276,7 @@ fn oidc_issuer(oidc: &config::Oidc) -> IssuerPlan {
             ca_file: path(ca_file),
             stale_for: keys_stale_for.get(),
         },
-        // Exactly one of the two is given.
+        // Validation ensures that exactly one of the two is set.
         (_, file) => KeysPlan::Files(file.iter().map(path).collect()),
     };
     let config::ClaimName { claim, prefix } = username;

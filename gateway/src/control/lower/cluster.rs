@@ -1,4 +1,4 @@
-//! `kind: UpstreamCluster`.
+//! Converts `kind: UpstreamCluster`.
 
 use std::sync::Arc;
 
@@ -12,13 +12,13 @@ use sluice_proxy::upstream::{
 use super::AuthnPlan;
 use super::clients::{authn, request_headers};
 
-/// A cluster as it will be.
+/// The settings of one cluster.
 #[derive(Clone, Debug)]
 pub(in crate::control) struct ClusterPlan {
     pub(in crate::control) name: String,
     pub(in crate::control) hosts: Vec<String>,
     pub(in crate::control) is_default: bool,
-    /// Certificate and key shown under its hosts.
+    /// The certificate and key that are presented for its hosts.
     pub(in crate::control) serving: Option<(Material, Material)>,
     pub(in crate::control) upstream: ClusterSpec,
     pub(in crate::control) ping: PingSpec,
@@ -26,7 +26,7 @@ pub(in crate::control) struct ClusterPlan {
     pub(in crate::control) authn: AuthnPlan,
 }
 
-/// `zone` is the gateway's own.
+/// Converts a cluster. `zone` is the gateway's own zone.
 pub(in crate::control) fn lower_cluster(
     cluster: &config::UpstreamCluster,
     zone: Option<&str>,
@@ -67,25 +67,25 @@ pub(in crate::control) fn lower_cluster(
         name: name.value.clone(),
         hosts: hosts.iter().map(|host| host.as_str().to_owned()).collect(),
         is_default: **default,
-        serving: serving.as_deref().map(shown),
+        serving: serving.as_deref().map(serving_files),
         upstream: ClusterSpec {
             name: name.value.clone(),
             endpoints: endpoints.iter().map(endpoint).collect(),
-            discovery: discovery.as_ref().and_then(|it| finder(it)),
+            discovery: discovery.as_ref().and_then(|it| discovery_spec(it)),
             subsets: subsets.iter().map(subset).collect(),
             zone: zone.map(str::to_owned),
             slow_start: slow_start.get(),
             tls: tls.as_ref().map(upstream_tls).unwrap_or_default(),
             credentials: credentials
                 .as_ref()
-                .map(|credentials| own_credentials(credentials))
+                .map(|credentials| credentials_spec(credentials))
                 .unwrap_or_default(),
             identity,
             request_headers: Arc::clone(&names),
-            health: probes(health),
-            ejection: ejections(ejection),
+            health: health_spec(health),
+            ejection: ejection_spec(ejection),
             breaker: endpoint_breaker(breaker),
-            timeouts: waits(timeouts),
+            timeouts: timeout_spec(timeouts),
             allows_local_proxy: *allow_local_proxy,
             tunnels_max: max.get(),
             tunnel_idle_max: idle_timeout.as_ref().map(|idle| idle.get()),
@@ -96,16 +96,16 @@ pub(in crate::control) fn lower_cluster(
     }
 }
 
-/// A file, or the text that stands for one.
+/// Converts a file reference, which is either a path or inline content.
 pub(in crate::control) fn material(file: &config::FilePath) -> Material {
-    let place = file.as_path().to_owned();
+    let path = file.as_path().to_owned();
     match file.as_inline() {
-        Some(text) => Material::inline(place, Arc::clone(text)),
-        None => Material::from(place),
+        Some(text) => Material::inline(path, Arc::clone(text)),
+        None => Material::from(path),
     }
 }
 
-fn shown(serving: &config::Serving) -> (Material, Material) {
+fn serving_files(serving: &config::Serving) -> (Material, Material) {
     let config::Serving {
         cert_file,
         key_file,
@@ -130,8 +130,8 @@ fn endpoint(endpoint: &config::Endpoint) -> EndpointSpec {
     }
 }
 
-/// Validation leaves one of the two.
-fn finder(discovery: &config::Discovery) -> Option<DiscoverySpec> {
+/// Validation ensures that exactly one of `dns` and `kubernetes` is set.
+fn discovery_spec(discovery: &config::Discovery) -> Option<DiscoverySpec> {
     let config::Discovery { dns, kubernetes } = discovery;
     if let Some(config::Dns { url, interval }) = dns {
         return Some(DiscoverySpec::Dns {
@@ -146,7 +146,7 @@ fn finder(discovery: &config::Discovery) -> Option<DiscoverySpec> {
     })
 }
 
-/// Validation leaves a subset with either listed endpoints or labels.
+/// Validation ensures that a subset has either endpoints or labels.
 fn subset(subset: &config::Subset) -> SubsetSpec {
     let config::Subset {
         name,
@@ -177,7 +177,7 @@ fn upstream_tls(tls: &config::UpstreamTls) -> UpstreamTlsSpec {
     }
 }
 
-fn own_credentials(credentials: &config::Credentials) -> CredentialsSpec {
+fn credentials_spec(credentials: &config::Credentials) -> CredentialsSpec {
     let config::Credentials {
         client_cert_file,
         client_key_file,
@@ -198,7 +198,7 @@ fn identity(mode: config::IdentityMode) -> IdentityMode {
     }
 }
 
-fn probes(health: &config::Health) -> HealthSpec {
+fn health_spec(health: &config::Health) -> HealthSpec {
     let config::Health {
         path,
         interval,
@@ -215,7 +215,7 @@ fn probes(health: &config::Health) -> HealthSpec {
     }
 }
 
-fn ejections(ejection: &config::Ejection) -> EjectionSpec {
+fn ejection_spec(ejection: &config::Ejection) -> EjectionSpec {
     let config::Ejection {
         consecutive_failures,
         base_time,
@@ -237,7 +237,7 @@ fn endpoint_breaker(breaker: &config::Breaker) -> BreakerSpec {
     }
 }
 
-fn waits(timeouts: &config::Timeouts) -> TimeoutSpec {
+fn timeout_spec(timeouts: &config::Timeouts) -> TimeoutSpec {
     let config::Timeouts {
         connect,
         head,

@@ -1,4 +1,4 @@
-//! `kind: Guards`, and `guardWebhook` of the configuration file.
+//! Converts `kind: Guards`, and `guardWebhook` of the configuration file.
 
 use sluice_config as config;
 use sluice_guard::{Action, GuardSpec, LimitSpec, Protects, RuleSpec, ScopeSpec, WindowSpec};
@@ -8,7 +8,7 @@ use super::cluster::material;
 use super::rate::{entries, lower_mode};
 
 /// The guards of one cluster, in the order of their files.
-fn of_cluster<'a>(
+fn cluster_guards<'a>(
     rules: &'a config::RuleSet,
     cluster: &'a str,
 ) -> impl Iterator<Item = (&'a config::Guards, &'a config::Guard)> {
@@ -18,7 +18,7 @@ fn of_cluster<'a>(
 }
 
 pub(in crate::control) fn lower_guards(rules: &config::RuleSet, cluster: &str) -> Vec<GuardSpec> {
-    let guards = of_cluster(rules, cluster);
+    let guards = cluster_guards(rules, cluster);
     guards.map(|(object, it)| lower_guard(object, it)).collect()
 }
 
@@ -30,7 +30,7 @@ pub(in crate::control) fn allowing_increases(
     let allows = |guard: &config::Guard| {
         (guard.explicit_replicas.as_ref()).is_some_and(|it| it.allow_increase)
     };
-    let guards = of_cluster(rules, cluster).filter(|(_, it)| allows(it));
+    let guards = cluster_guards(rules, cluster).filter(|(_, it)| allows(it));
     guards.map(|(object, it)| id(object, it)).collect()
 }
 
@@ -71,7 +71,7 @@ fn scope(guard: &config::Guard) -> ScopeSpec {
     }
 }
 
-/// Validation has made sure that there is exactly one type.
+/// Validation ensures that exactly one guard type is set.
 fn rule(guard: &config::Guard) -> RuleSpec {
     if let Some(replicas) = &guard.explicit_replicas {
         RuleSpec::ExplicitReplicas {
@@ -121,8 +121,8 @@ fn window(window: &config::Window) -> WindowSpec {
     }
 }
 
-pub(in crate::control) fn lower_guard_webhook(process: &config::GatewayConfig) -> Option<TlsPlan> {
-    let tls = &process.guard_webhook.as_ref()?.tls;
+pub(in crate::control) fn lower_guard_webhook(gateway: &config::GatewayConfig) -> Option<TlsPlan> {
+    let tls = &gateway.guard_webhook.as_ref()?.tls;
     Some(TlsPlan {
         cert_file: material(&tls.cert_file),
         key_file: material(&tls.key_file),

@@ -1,4 +1,4 @@
-//! From an `OverloadPolicy` to its settings.
+//! Converts `kind: OverloadPolicy`.
 
 use sluice_config::{Mode, RuleSet};
 use sluice_policy::overload::{ClientBreakers, Settings};

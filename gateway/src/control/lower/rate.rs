@@ -1,4 +1,4 @@
-//! `kind: RateRules`.
+//! Converts `kind: RateRules`.
 
 use std::num::NonZeroU64;
 
@@ -10,18 +10,18 @@ use sluice_policy::rules::{
 };
 use sluice_ratelimit::{Quota, QuotaError};
 
-/// A rate that no bucket can hold.
+/// A rate that is too high for a token bucket.
 #[derive(Debug, thiserror::Error)]
 #[error("rule {rule}: {source}")]
-pub(in crate::control) struct RateFault {
+pub(crate) struct RateError {
     rule: String,
     source: QuotaError,
 }
 
-/// All rules in the order in which they are tried.
+/// Converts all rules, in the order in which they are matched.
 pub(in crate::control) fn lower_rates<'a>(
     all: impl Iterator<Item = &'a config::RateRules>,
-) -> Result<FlowSpec, RateFault> {
+) -> Result<FlowSpec, RateError> {
     let mut rules = Vec::new();
     for object in all {
         let config::RateRules {
@@ -31,15 +31,15 @@ pub(in crate::control) fn lower_rates<'a>(
             spec:
                 config::RateRulesSpec {
                     cluster,
-                    rules: written,
+                    rules: configured,
                 },
         } = object;
         let cluster = (cluster.as_str() != "*").then(|| cluster.value.clone());
-        for written in written.iter() {
-            let id = format!("{}/{}", **name, *written.name);
-            let mut rule = rule(id, cluster.clone(), written)?;
-            // A rule's name cannot have the colon, so that no rule counts here by accident.
-            let share = written.share.as_ref();
+        for configured in configured.iter() {
+            let id = format!("{}/{}", **name, *configured.name);
+            let mut rule = rule(id, cluster.clone(), configured)?;
+            // Rule names cannot contain a colon, so this ID cannot collide with a rule's.
+            let share = configured.share.as_ref();
             rule.share = share.map(|share| format!("{}/share:{}", **name, **share));
             rules.push(rule);
         }
@@ -50,13 +50,13 @@ pub(in crate::control) fn lower_rates<'a>(
 fn rule(
     id: String,
     cluster: Option<String>,
-    written: &config::RateRule,
-) -> Result<RuleSpec, RateFault> {
+    configured: &config::RateRule,
+) -> Result<RuleSpec, RateError> {
     let config::RateRule {
         name: _,
         matches,
         mode,
-        // Validation leaves an exempt rule without limits: it matches and admits.
+        // An exempt rule has no limits, so it admits whatever it matches.
         exempt: _,
         refuse,
         share: _,
@@ -68,9 +68,9 @@ fn rule(
         message: _,
         cost: _,
         bytes: _,
-    } = written;
+    } = configured;
     let rate = match rate {
-        Some(rate) => Some(lower_rate(rate).map_err(|source| RateFault {
+        Some(rate) => Some(lower_rate(rate).map_err(|source| RateError {
             rule: id.clone(),
             source,
         })?),
@@ -158,6 +158,7 @@ fn lower_key(key: &[config::KeyField]) -> Vec<KeyField> {
             config::KeyField::Verb => Some(KeyField::Verb),
             config::KeyField::Resource => Some(KeyField::Resource),
             config::KeyField::Namespace => Some(KeyField::Namespace),
+            // `client_key` handles these.
             config::KeyField::SourceAddress | config::KeyField::UserAgent => None,
         })
         .collect()
@@ -170,7 +171,7 @@ fn client_key(key: &[config::KeyField]) -> ClientKey {
     client
 }
 
-/// The settings that [`lower_rates`] has no place for.
+/// Converts the rule settings that [`FlowSpec`] has no fields for.
 pub(in crate::control) fn lower_extras<'a>(
     all: impl Iterator<Item = &'a config::RateRules>,
 ) -> Extras {
@@ -208,16 +209,16 @@ fn extras(rule: &config::RateRule) -> RuleExtras {
         volume(it.per_second.get().into(), burst, &it.key)
     });
     extras.bytes = rule.bytes.as_ref().map(|it| {
-        // Validation has refused zero.
+        // Validation rejects zero.
         let per_second = NonZeroU64::new(it.per_second.bytes()).unwrap_or(NonZeroU64::MIN);
         volume(per_second, it.burst.map(config::ByteSize::bytes), &it.key)
     });
-    extras.list_shape = rule.matches.list_shape.map(|written| {
+    extras.list_shape = rule.matches.list_shape.map(|configured| {
         let mut shape = ShapeMatch::default();
-        shape.unpaged = written.unpaged;
-        shape.cluster_wide = written.cluster_wide;
-        shape.no_selector = written.no_selector;
-        shape.read_through = written.read_through;
+        shape.unpaged = configured.unpaged;
+        shape.cluster_wide = configured.cluster_wide;
+        shape.no_selector = configured.no_selector;
+        shape.read_through = configured.read_through;
         shape
     });
     extras.sources = rule.matches.source_networks.as_ref().map(|terms| {
@@ -232,7 +233,7 @@ fn extras(rule: &config::RateRule) -> RuleExtras {
     extras
 }
 
-/// Without a burst, ten seconds' worth: one list is often more than one second's.
+/// The default burst is ten seconds' worth, because one list often exceeds one second's.
 fn volume(per_second: NonZeroU64, burst: Option<u64>, key: &[config::KeyField]) -> VolumeSpec {
     let burst = burst.unwrap_or(per_second.get().saturating_mul(10));
     VolumeSpec::new(per_second, burst, lower_key(key), client_key(key))
@@ -264,8 +265,8 @@ fn lower_match(matches: &config::Match) -> MatchSpec {
     }
 }
 
-/// The entries as text; none for an absent list, which selects everything, as an empty one does to
-/// the flow table. Validation has refused lists that were written empty.
+/// The entries as strings. An absent list gives none, which matches everything. Validation rejects
+/// explicitly empty lists.
 pub(super) fn entries<T: std::fmt::Display>(
     list: &Option<config::Located<config::Terms<T>>>,
 ) -> Vec<String> {

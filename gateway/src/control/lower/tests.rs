@@ -1,4 +1,4 @@
-//! From YAML to decisions: what a list in a file means when a request comes.
+//! Tests that rate rules written in YAML lead to the documented decisions.
 
 use http::{HeaderMap, Method};
 use sluice_core::identity::UserInfo;
@@ -8,14 +8,14 @@ use sluice_policy::rules::{Entry, FlowTable, LiveState};
 
 use super::{lower_extras, lower_rates};
 
-/// A table of one rule that refuses everything it matches but the first request of a second.
+/// A table with one rule, which admits one matching request per second.
 fn table(matches: &str) -> FlowTable {
     table_of(&format!(
         "  - name: one\n    match: {matches}\n    rate: {{ perSecond: 1, key: [] }}\n"
     ))
 }
 
-/// A table of these rules.
+/// A table with these rules.
 fn table_of(rules: &str) -> FlowTable {
     let text = format!(
         "apiVersion: sluice.io/v1alpha1\nkind: RateRules\nmetadata: {{ name: r }}\nspec:\n  \
@@ -36,7 +36,7 @@ fn table_of_file(text: &str) -> FlowTable {
     FlowTable::compile_with(&spec, &lower_extras(rates()), "c", &live).unwrap()
 }
 
-/// What becomes of a GET by alice: the code and the wait of a refusal.
+/// Admits a GET by alice, or returns the status code and `Retry-After` of the rejection.
 fn get(
     table: &FlowTable,
     path: &str,
@@ -51,7 +51,7 @@ fn get(
 }
 
 #[test]
-fn rules_that_share_count_together() {
+fn rules_with_the_same_share_use_one_limit() {
     let table = table_of(
         "  - { name: a, match: { resources: [pods] }, share: s, inFlight: { max: 2, key: [] } }\n  \
          - { name: b, match: { resources: [secrets] }, share: s, inFlight: { max: 2, key: [] } }\n  \
@@ -68,12 +68,12 @@ fn rules_that_share_count_together() {
     drop(secrets);
     assert!(get(&table, "/api/v1/pods").is_ok());
     drop(pods);
-    // What is counted together is no rule of its own to whoever looks at the counters.
+    // The shared limit is not listed as a rule of its own.
     assert_eq!(table.flows().len(), 3);
 }
 
 #[test]
-fn refusing_rules_refuse_in_their_own_way_and_only_when_enforced() {
+fn refuse_rules_return_their_status_only_when_enforced() {
     let table = table_of(
         "  - { name: watch, match: { resources: [nodes] }, mode: observe, refuse: forbidden }\n  \
          - { name: never, match: { resources: [secrets] }, refuse: forbidden }\n  \
@@ -92,7 +92,7 @@ fn refusing_rules_refuse_in_their_own_way_and_only_when_enforced() {
     assert_eq!(refused, [0, 1, 1]);
 }
 
-/// Whether the rule is about a request, told by a second one being refused.
+/// Whether the rule matches a request. If it does, a second such request is rejected.
 fn matches(rule: &str, path: &str, groups: &[&str]) -> bool {
     let table = table(rule);
     let info = RequestInfo::parse(&Method::GET, &path.parse().unwrap(), &HeaderMap::new());
@@ -111,7 +111,7 @@ fn matches(rule: &str, path: &str, groups: &[&str]) -> bool {
 }
 
 #[test]
-fn lists_mean_what_the_reference_says() {
+fn match_lists_select_the_documented_requests() {
     let pods = "/api/v1/namespaces/ns/pods";
     let deployments = "/apis/apps/v1/deployments";
     for (rule, path, expected) in [
@@ -205,7 +205,7 @@ fn excluded_group_excludes_its_members() {
 }
 
 #[test]
-fn the_manuals_starting_rules_do_not_hold_back_a_healthy_cluster() {
+fn documented_starting_rules_admit_a_healthy_cluster() {
     let manual = include_str!("../../../../docs/rate-limits.md");
     let section = manual.split_once("## A starting set of rules").unwrap().1;
     let yaml = section

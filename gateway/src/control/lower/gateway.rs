@@ -1,5 +1,6 @@
-//! The parts of `kind: GatewayConfig` that control itself acts on: certificates whose contents
-//! change, and the Kubernetes API's place among the routes. The rest is for bootstrap.
+//! Converts the parts of `kind: GatewayConfig` that a reload or `sluice check` needs: the
+//! listeners' certificates, the embedded API server's route and `globalLimits`. `bootstrap` handles
+//! the rest.
 
 use sluice_config as config;
 use sluice_core::net::material::Material;
@@ -9,7 +10,7 @@ use super::AuthnPlan;
 use super::cluster::material;
 use crate::global_limits::ReplicasSpec;
 
-/// The files of a listener's certificate.
+/// The TLS files of a listener.
 #[derive(Clone, Debug)]
 pub(in crate::control) struct TlsPlan {
     pub(in crate::control) cert_file: Material,
@@ -17,7 +18,7 @@ pub(in crate::control) struct TlsPlan {
     pub(in crate::control) client_ca_file: Option<Material>,
 }
 
-/// The Kubernetes API of our own, as a route.
+/// The route of the embedded API server.
 #[derive(Clone, Debug)]
 pub(in crate::control) struct ApiPlan {
     pub(in crate::control) hosts: Vec<String>,
@@ -25,7 +26,7 @@ pub(in crate::control) struct ApiPlan {
     pub(in crate::control) authn: AuthnPlan,
 }
 
-pub(in crate::control) fn lower_listen(process: &config::GatewayConfig) -> TlsPlan {
+pub(in crate::control) fn lower_listen(gateway: &config::GatewayConfig) -> TlsPlan {
     let config::Listen {
         address: _,
         tls,
@@ -33,7 +34,7 @@ pub(in crate::control) fn lower_listen(process: &config::GatewayConfig) -> TlsPl
         forwarded_for_from: _,
         max_header_size: _,
         http2: _,
-    } = &process.listen;
+    } = &gateway.listen;
     let config::ServerTls {
         cert_file,
         key_file,
@@ -46,7 +47,7 @@ pub(in crate::control) fn lower_listen(process: &config::GatewayConfig) -> TlsPl
     }
 }
 
-pub(in crate::control) fn lower_admin(process: &config::GatewayConfig) -> Option<TlsPlan> {
+pub(in crate::control) fn lower_admin(gateway: &config::GatewayConfig) -> Option<TlsPlan> {
     let config::Admin {
         address: _,
         tls,
@@ -55,7 +56,7 @@ pub(in crate::control) fn lower_admin(process: &config::GatewayConfig) -> Option
         read_only_groups: _,
         read_only_users: _,
         token_review: _,
-    } = process.admin.as_ref()?;
+    } = gateway.admin.as_ref()?;
     let config::MutualTls {
         cert_file,
         key_file,
@@ -68,13 +69,13 @@ pub(in crate::control) fn lower_admin(process: &config::GatewayConfig) -> Option
     })
 }
 
-pub(in crate::control) fn lower_api(process: &config::GatewayConfig) -> Option<ApiPlan> {
+pub(in crate::control) fn lower_api(gateway: &config::GatewayConfig) -> Option<ApiPlan> {
     let config::Api {
         hosts,
         default,
         client_ca_file,
-    } = &**process.api.as_ref()?;
-    let listen_ca = process.listen.tls.client_ca_file.as_ref();
+    } = &**gateway.api.as_ref()?;
+    let listen_ca = gateway.listen.tls.client_ca_file.as_ref();
     Some(ApiPlan {
         hosts: hosts.iter().map(|host| host.as_str().to_owned()).collect(),
         is_default: **default,
@@ -85,14 +86,14 @@ pub(in crate::control) fn lower_api(process: &config::GatewayConfig) -> Option<A
     })
 }
 
-pub(crate) fn lower_replicas(process: &config::GatewayConfig) -> Option<ReplicasSpec> {
+pub(crate) fn lower_replicas(gateway: &config::GatewayConfig) -> Option<ReplicasSpec> {
     let config::GlobalLimits {
         endpoints,
         tls,
         key,
         replicas: _,
         share_breakers: _,
-    } = process.global_limits.as_ref()?;
+    } = gateway.global_limits.as_ref()?;
     let urls: Vec<String> = endpoints.iter().map(|url| url.to_string()).collect();
     let tls = tls.as_ref().map(|tls| TlsFiles {
         cacert: Some(tls.ca_file.as_path().to_owned()),

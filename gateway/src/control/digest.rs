@@ -1,5 +1,5 @@
-//! Whether files have changed, by what is in them: times and sizes lie on network file systems and
-//! under the symbolic links of mounted ConfigMaps.
+//! Detects file changes by hashing the contents. Modification times and sizes are unreliable on
+//! network file systems and behind the symbolic links of mounted ConfigMaps.
 
 use std::fs::File;
 use std::io::Read;
@@ -7,10 +7,10 @@ use std::path::Path;
 
 use sha2::{Digest as _, Sha256};
 
-/// Read of one file at most; the loader refuses larger ones, so a change beyond does not matter.
+/// The most bytes read from one file. The loader rejects larger files, so the rest cannot matter.
 const FILE_BYTES_MAX: u64 = 8 << 20;
 
-/// What some files hold at one moment. A file that cannot be read counts by its name and the fact.
+/// A hash of the names and contents of some files. An unreadable file is hashed as a marker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Digest([u8; 32]);
 
@@ -20,6 +20,7 @@ impl Digest {
         let mut hasher = Sha256::new();
         for file in files {
             let name = file.as_os_str().as_encoded_bytes();
+            // Length prefixes keep the boundaries between names and contents unambiguous.
             hasher.update(name.len().to_be_bytes());
             hasher.update(name);
             match read(file) {
@@ -33,7 +34,7 @@ impl Digest {
         Digest(hasher.finalize().into())
     }
 
-    /// As many digits as tell two contents apart for a person.
+    /// The first 12 hex digits, for logs and the admin API.
     pub(super) fn short(&self) -> String {
         let mut out = String::new();
         for byte in self.0.iter().take(6) {

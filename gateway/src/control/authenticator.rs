@@ -1,7 +1,7 @@
-//! Makes the authenticator of a cluster from its plan: reads authorities and key files, and puts
-//! those questions that need somebody to the cluster or to an issuer.
+//! Builds a cluster's authenticator from its plan: reads the CA and key files, and connects reviews
+//! and key fetching to the cluster or the token issuer.
 //!
-//! Blocking: it reads files. They are read again when a reload finds them changed.
+//! It blocks while it reads the files. A reload builds a new authenticator when they change.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,47 +14,47 @@ use sluice_policy::authn::{
 };
 use sluice_proxy::upstream::Cluster;
 
-use super::issuer::{ClusterKeys, DiscoveredKeys, DiscoveryFault};
+use super::issuer::{ClusterKeys, DiscoveredKeys, DiscoveryError};
 use super::lower::{AuthnPlan, FrontProxiesPlan, IssuerPlan, KeysPlan, TokensPlan};
 use super::reviewer::ClusterReviewer;
 
-/// Why nobody could be known by the files that a cluster names.
+/// Why a cluster's authenticator cannot be built.
 #[derive(Debug, thiserror::Error)]
-pub enum ClientsFault {
-    /// The authorities of client certificates.
+pub enum AuthenticatorError {
+    /// A client CA file or revocation list cannot be used.
     #[error(transparent)]
     Authority(#[from] ClientAuthorityError),
     /// A file cannot be read.
     #[error("{}: cannot be read: {source}", path.display())]
     File {
-        /// Which file.
+        /// The file's path.
         path: PathBuf,
-        /// Why.
+        /// The underlying error.
         source: std::io::Error,
     },
-    /// Keys that tokens are judged by.
+    /// A file of token verification keys is invalid.
     #[error("{}: {source}", path.display())]
     Keys {
-        /// Which file.
+        /// The file's path.
         path: PathBuf,
-        /// What does not fit.
+        /// The underlying error.
         source: KeysFault,
     },
-    /// An issuer that is asked for its keys.
+    /// OIDC discovery cannot be set up for an issuer.
     #[error("issuer {url}: {source}")]
     Discovery {
-        /// The issuer.
+        /// The issuer's URL.
         url: String,
-        /// What does not fit.
-        source: DiscoveryFault,
+        /// The underlying error.
+        source: DiscoveryError,
     },
 }
 
-/// Makes it. Without a cluster nobody can be asked, and whatever needs somebody is left out.
-pub(super) fn authenticator(
+/// Builds the authenticator. Without a `cluster`, the methods that need to call one are left out.
+pub(super) fn build(
     plan: &AuthnPlan,
     cluster: Option<&Arc<Cluster>>,
-) -> Result<Authenticator, ClientsFault> {
+) -> Result<Authenticator, AuthenticatorError> {
     let authority = match &plan.client_ca_file {
         Some(file) => Some(Arc::new(ClientAuthority::revoking(
             file,
@@ -76,7 +76,7 @@ pub(super) fn authenticator(
     };
     let mut issuers = Vec::new();
     for issuer in &plan.issuers {
-        issuers.extend(judge_of(issuer, cluster)?);
+        issuers.extend(build_issuer(issuer, cluster)?);
     }
     let reviewer = |cluster: &Arc<Cluster>| Arc::new(ClusterReviewer(Arc::clone(cluster)));
     let tokens = cluster
@@ -84,7 +84,7 @@ pub(super) fn authenticator(
         .map(|(cluster, options)| TokenReviews::new(reviewer(cluster), options))
         .map(|it| Arc::new(it.with_recent_for(plan.tokens_recent_for)));
     let impersonation = cluster
-        .filter(|_| plan.judges_impersonation)
+        .filter(|_| plan.authorizes_impersonation)
         .map(|cluster| {
             Impersonation::new(reviewer(cluster)).with_constrained(plan.constrained_impersonation)
         });
@@ -108,10 +108,11 @@ pub(super) fn authenticator(
     Ok(authenticator.with_reauthentication(!plan.skips_reauthentication))
 }
 
-fn judge_of(
+/// Builds the verifier for one token issuer. `None` if its keys come from a missing `cluster`.
+fn build_issuer(
     plan: &IssuerPlan,
     cluster: Option<&Arc<Cluster>>,
-) -> Result<Option<Issuer>, ClientsFault> {
+) -> Result<Option<Issuer>, AuthenticatorError> {
     let IssuerPlan {
         names,
         audiences,
@@ -138,7 +139,7 @@ fn judge_of(
                     text: &read(ca_file)?,
                 },
             );
-            let source = source.map_err(|source| ClientsFault::Discovery {
+            let source = source.map_err(|source| AuthenticatorError::Discovery {
                 url: url.clone(),
                 source,
             })?;
@@ -158,19 +159,19 @@ fn judge_of(
     }))
 }
 
-fn read_keys(files: &[PathBuf]) -> Result<KeySet, ClientsFault> {
+fn read_keys(files: &[PathBuf]) -> Result<KeySet, AuthenticatorError> {
     let texts: Vec<Vec<u8>> = files
         .iter()
         .map(|file| read(file))
         .collect::<Result<_, _>>()?;
-    KeySet::read_all(&texts).map_err(|(at, source)| ClientsFault::Keys {
-        path: files.get(at).cloned().unwrap_or_default(),
+    KeySet::read_all(&texts).map_err(|(index, source)| AuthenticatorError::Keys {
+        path: files.get(index).cloned().unwrap_or_default(),
         source,
     })
 }
 
-fn read(path: &Path) -> Result<Vec<u8>, ClientsFault> {
-    std::fs::read(path).map_err(|source| ClientsFault::File {
+fn read(path: &Path) -> Result<Vec<u8>, AuthenticatorError> {
+    std::fs::read(path).map_err(|source| AuthenticatorError::File {
         path: path.to_owned(),
         source,
     })
