@@ -1,7 +1,8 @@
-//! The compiled configuration a request is served from: one immutable value, taken once.
+//! The compiled configuration that a request is served from. It is immutable, and each request
+//! loads it once.
 //!
-//! It holds what operators wrote, lowered, and handles to live parts found by stable name. A
-//! reload builds another and swaps the pointer; requests that hold the old one finish with it.
+//! It holds the converted settings, and handles to the components that outlive a reload. A reload
+//! builds a new snapshot and swaps the pointer; requests in flight finish with the old one.
 
 mod certificate;
 mod rules;
@@ -21,12 +22,12 @@ use sluice_proxy::upstream::Cluster;
 pub(crate) use certificate::Certificate;
 pub(crate) use rules::ActiveRules;
 
-/// Who answers a cluster's requests.
+/// What serves a cluster's requests.
 #[derive(Clone)]
 pub enum Target {
     /// Real kube-apiservers.
     Upstream(Arc<Cluster>),
-    /// The Kubernetes API of our own.
+    /// The embedded API server.
     Api(Arc<ApiServer>),
 }
 
@@ -34,33 +35,33 @@ pub enum Target {
 pub struct Route {
     /// The cluster's name.
     pub name: Arc<str>,
-    /// Who answers.
+    /// What serves its requests.
     pub target: Target,
-    /// Who may come in, and how they are known.
+    /// Authenticates its clients.
     pub authenticator: Arc<Authenticator>,
-    /// Which limits and breakers hold.
+    /// The limits and breakers that apply to it.
     pub flows: Arc<FlowTable>,
 }
 
 /// All routes of one generation.
 #[derive(Default)]
 pub struct RoutingSnapshot {
-    /// Grows with each reload that was applied.
+    /// Increases with each applied reload.
     pub generation: u64,
     rules: ActiveRules,
     routes: Vec<Arc<Route>>,
     by_host: HashMap<Box<str>, Arc<Route>, foldhash::quality::RandomState>,
-    /// Some host is a pattern.
+    /// Whether any host is a wildcard.
     has_patterns: bool,
     default: Option<Arc<Route>>,
     certificates: Vec<Certificate>,
-    /// Of each upstream cluster, by name.
+    /// The cache of each upstream cluster, by name.
     caches: BTreeMap<String, Arc<Cache>>,
-    /// Of each cluster that has guards, by name.
+    /// The guards of each cluster that has any, by name.
     guards: BTreeMap<String, Arc<ClusterGuards>>,
-    /// Of each cluster that has a `RecycleBin`, by name.
+    /// The bin of each cluster that has a `RecycleBin`, by name.
     bins: BTreeMap<String, Arc<Bin>>,
-    /// Of each cluster that has an `OverloadPolicy`, by name.
+    /// The state of each cluster that has an `OverloadPolicy`, by name.
     overloads: BTreeMap<String, Arc<Overload>>,
 }
 
@@ -69,12 +70,13 @@ pub struct RoutingSnapshot {
 pub enum Misrouted {
     /// No cluster has that host, and there is no default.
     Unknown,
-    /// The TLS handshake was for another cluster than the request.
+    /// The TLS server name and the request's host belong to different clusters.
     Mismatch,
 }
 
 impl RoutingSnapshot {
-    /// Puts routes together; each comes with its hosts, lower-case, and whether it is the default.
+    /// Creates a snapshot. Each route comes with its lower-case hosts, and whether it is the
+    /// default.
     #[must_use]
     pub fn new(generation: u64, routes: Vec<(Route, Vec<String>, bool)>) -> Self {
         let mut snapshot = RoutingSnapshot {
@@ -164,8 +166,8 @@ impl RoutingSnapshot {
         self.guards.iter().map(|(name, it)| (name.as_str(), it))
     }
 
-    /// The route of a request by the server name of its handshake and the host it names. A name
-    /// that no cluster has stands for the default.
+    /// Finds a request's route by its TLS server name and its host. If neither belongs to a
+    /// cluster, the default route is used.
     ///
     /// # Errors
     /// [`Misrouted::Mismatch`] when the two name different clusters: a connection that was
@@ -189,7 +191,7 @@ impl RoutingSnapshot {
         self.routes.iter()
     }
 
-    /// The exact name, else the pattern that stands for names one label longer.
+    /// Finds the exact host, or else a wildcard that matches its first label.
     fn find(&self, host: &str) -> Option<&Arc<Route>> {
         if self.by_host.is_empty() {
             return None;
@@ -234,7 +236,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a31_hosts_and_server_names_find_their_cluster_or_the_default() {
+    async fn host_or_server_name_selects_the_cluster_or_the_default() {
         let hosts = |list: &[&str]| list.iter().map(|h| (*h).to_owned()).collect::<Vec<_>>();
         let snapshot = RoutingSnapshot::new(
             1,

@@ -55,7 +55,7 @@ async fn one_request_comes_through() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a17_ten_thousand_requests_of_one_connection_are_halved() {
+async fn requests_of_one_connection_are_spread_over_both_endpoints() {
     let fakes = [
         Fake::start(Options::default(), fine()).await,
         Fake::start(Options::default(), fine()).await,

@@ -228,7 +228,7 @@ async fn goaways_are_noticed_by_nobody() {
 }
 
 #[tokio::test]
-async fn a07_request_that_cannot_be_sent_goes_elsewhere() {
+async fn unsent_request_is_retried_on_another_endpoint() {
     let gone = Fake::start(Options::default(), fine()).await;
     let stays = Fake::start(Options::default(), fine()).await;
     let mut spec = ClusterSpec::new("test", [gone.url(), stays.url()]);
@@ -420,7 +420,7 @@ async fn failing_endpoint_is_left_out_and_others_answer() {
 }
 
 #[tokio::test]
-async fn a18_when_all_are_out_one_is_tried_anyway() {
+async fn ejected_endpoint_is_used_when_no_other_is_left() {
     let is_sick = Arc::new(AtomicBool::new(true));
     let sick = Arc::clone(&is_sick);
     let flapping = script(move |exchange| {

@@ -102,7 +102,7 @@ fn attacked(path: &str) -> Request<Full<Bytes>> {
 }
 
 #[tokio::test]
-async fn a03_client_copies_die_and_the_callers_identity_is_told() {
+async fn client_identity_headers_are_replaced_with_the_authenticated_user() {
     let dir = tempfile::tempdir().unwrap();
     let (fake, heads) = recorder().await;
     let rows: [(IdentityMode, &[&str]); 2] = [
@@ -299,7 +299,7 @@ async fn nameless_user_is_never_sent_as_the_gateway_itself() {
 }
 
 #[tokio::test]
-async fn a09_uri_reaches_the_upstream_byte_for_byte() {
+async fn uri_reaches_the_upstream_byte_for_byte() {
     let (fake, heads) = recorder().await;
     let rig = Rig::of([fake.url()]).await;
     let mut client = rig.http2().await;
@@ -324,7 +324,7 @@ async fn a09_uri_reaches_the_upstream_byte_for_byte() {
 }
 
 #[tokio::test]
-async fn a23_answers_pass_with_warnings_and_trailers() {
+async fn responses_keep_their_warnings_and_trailers() {
     let answering = script(|mut exchange| async move {
         let response = http::Response::builder()
             .header("audit-id", "from-upstream")

@@ -1,4 +1,4 @@
-//! The peer's defects, each as a case by its number, with its own objects where they matter.
+//! Rules in KubeGateway's format, in the cases that KubeGateway itself gets wrong.
 
 use std::fs;
 use std::path::Path;
@@ -142,7 +142,7 @@ const SERVICES: (Method, &str) = (Method::GET, "/api/v1/services");
 const HEALTHZ: (Method, &str) = (Method::GET, "/healthz");
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a01_inverted_rules_exclude() {
+async fn inverted_rules_exclude_their_entries() {
     let rules = InForce::new(
         "",
         "{ rules: [{ verbs: ['*'], apiGroups: ['*'], resources: ['-pods', '-deployments'] }] }, \
@@ -173,7 +173,7 @@ async fn a01_inverted_rules_exclude() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a02_the_first_match_decides_and_what_none_matches_is_403() {
+async fn first_matching_policy_applies_and_unmatched_requests_get_403() {
     let rules = InForce::new(
         "{ name: s, tokenBucket: { qps: 1, burst: 1 } }",
         "{ flowControlSchemaName: s, rules: [{ verbs: [list], apiGroups: [''], resources: [secrets] }] }, \
@@ -193,7 +193,7 @@ async fn a02_the_first_match_decides_and_what_none_matches_is_403() {
 
 /// Policies of one schema and rules of one policy have one bucket.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a15_a_schema_is_one_limit_wherever_it_is_named() {
+async fn policies_with_the_same_schema_share_one_limit() {
     let rules = InForce::new(
         "{ name: s, tokenBucket: { qps: 2, burst: 2 } }",
         "{ flowControlSchemaName: s, rules: [{ verbs: ['*'], apiGroups: [''], resources: [pods] }, \
@@ -215,11 +215,11 @@ async fn a15_a_schema_is_one_limit_wherever_it_is_named() {
     assert!(passed <= 1, "{passed} of 3 after a resize");
 }
 
-/// How often a13 changes the version: enough to meet every step of a reload under two readers.
+/// The number of reloads in the consistency test: enough for two readers to meet every step of one.
 const VERSIONS: usize = 10;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a13_a_request_is_judged_by_one_whole_version() {
+async fn request_sees_one_consistent_version_during_reloads() {
     let version = |name: &str, before: &str| {
         (
             format!("{{ name: {name}, tokenBucket: {{ qps: 1000000, burst: 1000000 }} }}"),
@@ -269,7 +269,7 @@ async fn a13_a_request_is_judged_by_one_whole_version() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a14_the_breaker_ends_in_each_of_three_ways() {
+async fn deny_all_requests_stops_however_the_feature_gate_is_removed() {
     let policies =
         "{ rules: [{ verbs: ['*'], apiGroups: ['*'], resources: ['*'], nonResourceURLs: ['*'] }] }";
     let rules = InForce::new("", policies).await;
@@ -323,12 +323,12 @@ async fn refused_with(line: (&'static str, &'static str)) -> u16 {
 }
 
 #[tokio::test]
-async fn a28_a_lone_uid_is_400() {
+async fn impersonated_uid_without_a_user_gets_400() {
     assert_eq!(refused_with(("impersonate-uid", "0")).await, 400);
 }
 
 #[tokio::test]
-async fn a30_stray_impersonation_headers_are_400() {
+async fn impersonated_group_or_extra_without_a_user_gets_400() {
     assert_eq!(
         refused_with(("impersonate-group", "system:masters")).await,
         400

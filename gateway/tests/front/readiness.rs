@@ -156,7 +156,7 @@ async fn writes_leave_an_endpoint_that_fails_them_and_reads_stay() {
 }
 
 #[tokio::test]
-async fn a18_when_none_is_ready_all_share_the_requests() {
+async fn all_endpoints_share_requests_when_none_is_ready() {
     let script = || Says::new(500, 200).script();
     let first = Fake::start(Options::default(), script()).await;
     let second = Fake::start(Options::default(), script()).await;
@@ -169,7 +169,7 @@ async fn a18_when_none_is_ready_all_share_the_requests() {
 }
 
 #[tokio::test]
-async fn a11_who_does_not_know_the_gateway_costs_no_read_and_is_left_out() {
+async fn endpoint_that_rejects_the_gateway_is_excluded_without_failing_reads() {
     let says = Says::new(200, 401);
     let stranger = Fake::start(Options::default(), says.script()).await;
     let knows = Fake::start(Options::default(), fine()).await;

@@ -125,7 +125,7 @@ async fn stranger_and_wrong_name_are_refused() {
 }
 
 #[tokio::test]
-async fn a11_rotated_certificate_is_used_for_the_next_request() {
+async fn rotated_certificate_is_used_for_the_next_request() {
     let upstream = Upstream::start().await;
     let mut spec = upstream.spec(IdentityMode::Impersonate);
     let rig = Rig::with(spec.clone(), alice()).await;

@@ -47,7 +47,7 @@ async fn a_pods_answer_breaks_no_connection_of_the_api() {
     assert_eq!(rig.cluster.endpoints()[0].failed, 0);
 }
 
-/// An apiserver ends each connection on which it has served one (kubernetes-semantics 2.9).
+/// An apiserver ends each connection on which it has served one.
 #[tokio::test]
 async fn the_anonymous_have_connections_of_their_own() {
     let (fake, connections) = noting().await;

@@ -40,7 +40,7 @@ fn bare(builder: http::request::Builder) -> Request<Full<Bytes>> {
 }
 
 #[tokio::test]
-async fn a27_spdy_and_websocket_echo() {
+async fn spdy_and_websocket_tunnels_carry_data_both_ways() {
     let dir = tempfile::tempdir().unwrap();
     let token = dir.path().join("token");
     std::fs::write(&token, "own").unwrap();
@@ -334,7 +334,7 @@ async fn echoing(protocol: &str, idle_max: Option<Duration>) -> (Fake, Rig, Toki
 }
 
 #[tokio::test]
-async fn a10_content_keeps_a_tunnel_open_and_pings_do_not() {
+async fn data_keeps_a_tunnel_open_and_pings_do_not() {
     const IDLE_MAX: Duration = Duration::from_secs(2);
     let run = async |protocol, content: &[u8], ping: &[u8]| {
         let (_fake, _rig, mut tunnel) = echoing(protocol, Some(IDLE_MAX)).await;

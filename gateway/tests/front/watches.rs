@@ -52,7 +52,7 @@ const WATCH: &str = "/api/v1/pods?watch=true";
 const PROTOBUF: &str = "application/vnd.kubernetes.protobuf;stream=watch";
 
 #[tokio::test]
-async fn a08_broken_upstream_ends_a_watch_between_two_events_and_resets_the_rest() {
+async fn upstream_failure_closes_watches_between_events_and_resets_other_responses() {
     struct Row {
         path: &'static str,
         media: &'static str,
@@ -142,7 +142,7 @@ async fn clean_end_passes_every_byte() {
 }
 
 #[tokio::test]
-async fn a20_drain_says_goodbye_and_ends_watches_between_events() {
+async fn drain_sends_goaway_and_closes_watches_between_events() {
     let endless = script(|exchange| async move {
         let mut stream = head(exchange, "application/json");
         stream
