@@ -26,8 +26,8 @@ func startAgents(ca tls.Certificate) {
 				Host: *server, UserAgent: "agent/v1", BearerToken: token.Status.Token,
 				TLSClientConfig: rest.TLSClientConfig{CAFile: *caCert}, Dial: dial,
 			}))
-			for _, path := range []string{fmt.Sprint("/api/v1/pods?fieldSelector=spec.nodeName%3Dnode-", i, "&"),
-				"/api/v1/nodes?", "/api/v1/namespaces?", "/api/v1/services?", "/apis/discovery.k8s.io/v1/endpointslices?"} {
+			for _, path := range []string{fmt.Sprint("/api/v1/pods?fieldSelector=spec.nodeName%3Dnode-", *first+i),
+				"/api/v1/nodes", "/api/v1/namespaces", "/api/v1/services", "/apis/discovery.k8s.io/v1/endpointslices"} {
 				follow(background, client, path, nil)
 			}
 		})

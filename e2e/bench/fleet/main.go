@@ -15,6 +15,7 @@ import (
 	"crypto/x509/pkix"
 	"encoding/json"
 	"encoding/pem"
+	"errors"
 	"flag"
 	"fmt"
 	"math/big"
@@ -27,16 +28,19 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/go-logr/logr"
 	"k8s.io/client-go/rest"
+	"k8s.io/klog/v2"
 )
 
 var (
 	server = flag.String("server", "", "URL of the apiserver or gateway")
 	others = flag.String("others", "", "further addresses of --server, as host:port separated by commas")
-	direct = flag.String("direct", "", "URL of an apiserver, with which the watches are compared")
+	direct = flag.String("direct", "", "URL of an apiserver, with which \"verify\" compares the watches")
 	caCert = flag.String("ca", "ca.crt", "the cluster's CA certificate")
 	caKey  = flag.String("ca-key", "ca.key", "its key, which signs each node's certificate")
 	nodes  = flag.Int("nodes", 500, "number of nodes")
+	first  = flag.Int("first", 0, "number of the first node, if another process runs those before it")
 	spread = flag.Duration("spread", 20*time.Second, "time over which the nodes start")
 )
 
@@ -120,17 +124,25 @@ func report() {
 
 func main() {
 	flag.Parse()
+	// Failures are counted. A restart would log one for each watch.
+	klog.SetLogger(logr.Discard())
 	stats.errors = map[string]int{}
 	ca := must(tls.LoadX509KeyPair(*caCert, *caKey))
-	reference := followDirectly(ca)
+	var reference *rest.RESTClient
+	if *direct != "" {
+		reference = followDirectly(ca)
+	}
 	for i := range *nodes {
-		time.AfterFunc(*spread*time.Duration(i)/time.Duration(*nodes), func() { runNode(ca, i) })
+		time.AfterFunc(*spread*time.Duration(i)/time.Duration(*nodes), func() { runNode(ca, *first+i) })
 	}
 	for input := bufio.NewScanner(os.Stdin); input.Scan(); {
 		switch input.Text() {
 		case "agents":
 			startAgents(ca)
 		case "verify":
+			if reference == nil {
+				must(0, errors.New("verify needs --direct"))
+			}
 			verify(reference)
 		default:
 			report()

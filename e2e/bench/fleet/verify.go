@@ -4,17 +4,15 @@ import (
 	"crypto/tls"
 	"fmt"
 	"hash/maphash"
-	"io"
-	"iter"
 	"net"
-	"net/http"
 	"os"
 	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
 
-	"google.golang.org/protobuf/encoding/protowire"
+	meta "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/watch"
 	"k8s.io/client-go/rest"
 )
 
@@ -46,34 +44,8 @@ type firstReceipt struct {
 	at     time.Time
 }
 
-// fields yields the length-delimited fields of a message that have this number.
-func fields(message []byte, number protowire.Number) iter.Seq[[]byte] {
-	return func(yield func([]byte) bool) {
-		for len(message) > 0 {
-			found, kind, size := protowire.ConsumeField(message)
-			must(0, protowire.ParseError(size))
-			if found == number && kind == protowire.BytesType {
-				value, _ := protowire.ConsumeBytes(message[protowire.SizeTag(found):])
-				if !yield(value) {
-					return
-				}
-			}
-			message = message[size:]
-		}
-	}
-}
-
-func field(message []byte, number protowire.Number) []byte {
-	for value := range fields(message, number) {
-		return value
-	}
-	return nil
-}
-
-// identify reads metadata.uid and metadata.resourceVersion, and decodes nothing else.
-func identify(object []byte) objectVersion {
-	metadata := field(object, 1)
-	return objectVersion{maphash.Bytes(seed, field(metadata, 5)), must(strconv.ParseUint(string(field(metadata, 6)), 10, 64))}
+func identify(object meta.Object) objectVersion {
+	return objectVersion{maphash.String(seed, string(object.GetUID())), must(strconv.ParseUint(object.GetResourceVersion(), 10, 64))}
 }
 
 func newMirror(path string) *mirror {
@@ -88,13 +60,12 @@ func (m *mirror) clear() {
 	clear(m.versions)
 }
 
-func (m *mirror) apply(eventType string, object []byte) {
+func (m *mirror) apply(eventType watch.EventType, now objectVersion) {
 	m.Lock()
 	defer m.Unlock()
 	events.Add(1)
-	now := identify(object)
 	before, known := m.versions[now.uid]
-	inOrder := known == (eventType != "ADDED") && before < now.version
+	inOrder := known == (eventType != watch.Added) && before < now.version
 	if inOrder && known {
 		stored, _ := receipts.LoadOrStore(now, firstReceipt{before, time.Now()})
 		first := stored.(firstReceipt)
@@ -106,7 +77,7 @@ func (m *mirror) apply(eventType string, object []byte) {
 	if !inOrder && lostEvents.Add(1) <= 10 {
 		fmt.Fprintln(os.Stderr, m.path, "received", eventType, "of version", now.version, "after", before)
 	}
-	if eventType == "DELETED" {
+	if eventType == watch.Deleted {
 		delete(m.versions, now.uid)
 	} else {
 		m.versions[now.uid] = now.version
@@ -127,33 +98,27 @@ func (m *mirror) has(objects []objectVersion) bool {
 
 // followDirectly watches the resources that change at --direct, so that an event which every other
 // watch loses is noticed too.
-func followDirectly(ca tls.Certificate) *http.Client {
+func followDirectly(ca tls.Certificate) *rest.RESTClient {
 	admin := config(ca, "fleet", "fleet", "system:masters")
 	admin.Dial = (&net.Dialer{}).DialContext
 	client := must(rest.HTTPClientFor(admin))
-	for _, path := range []string{"/api/v1/pods?", "/api/v1/nodes?", "/api/v1/services?", "/apis/discovery.k8s.io/v1/endpointslices?"} {
+	for _, path := range []string{"/api/v1/pods", "/api/v1/nodes", "/api/v1/services", "/apis/discovery.k8s.io/v1/endpointslices"} {
 		followAt(background, client, *direct, path, nil)
 	}
-	return client
+	return readClient(client, *direct, metadataCodecs)
 }
 
-func listDirectly(client *http.Client, path string) (objects []objectVersion) {
-	request := must(http.NewRequest("GET", *direct+path, nil))
-	request.Header.Set("Accept", protobuf)
-	response := must(client.Do(request))
-	defer response.Body.Close()
-	if response.StatusCode != http.StatusOK {
-		must(0, fmt.Errorf("listing %s returned %s", path, response.Status))
-	}
-	for item := range fields(field(must(io.ReadAll(response.Body))[4:], 2), 2) {
-		objects = append(objects, identify(item))
+func listDirectly(client *rest.RESTClient, path string) (objects []objectVersion) {
+	list := must(client.Get().RequestURI(path).Do(background).Get()).(*meta.PartialObjectMetadataList)
+	for i := range list.Items {
+		objects = append(objects, identify(&list.Items[i]))
 	}
 	return objects
 }
 
 // verify prints how many events came out of sequence, and how many watches differ from a direct
 // list. No object may be created or deleted meanwhile.
-func verify(client *http.Client) {
+func verify(client *rest.RESTClient) {
 	lists := map[string][]objectVersion{}
 	var all []*mirror
 	for key := range mirrors.Range {

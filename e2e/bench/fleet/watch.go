@@ -1,17 +1,20 @@
 package main
 
 import (
-	"bufio"
 	"context"
-	"encoding/binary"
 	"fmt"
-	"io"
-	"math/rand/v2"
 	"net/http"
-	"strconv"
+	"strings"
+	"sync/atomic"
 	"time"
 
+	core "k8s.io/api/core/v1"
 	meta "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime"
+	"k8s.io/apimachinery/pkg/watch"
+	"k8s.io/client-go/kubernetes/scheme"
+	"k8s.io/client-go/rest"
+	"k8s.io/client-go/tools/cache"
 )
 
 const (
@@ -19,98 +22,132 @@ const (
 	accept   = protobuf + ",application/json"
 )
 
-// object returns the message inside an event's "k8s\0" envelope.
-func object(event *meta.WatchEvent) []byte {
-	return field(event.Object.Raw[4:], 2)
+// podHandler receives each change of a watch of pods.
+type podHandler func(change watch.EventType, pod *core.Pod)
+
+// follower is the source and the store of one client-go reflector, which decides when to list,
+// resume and back off.
+type follower struct {
+	client *rest.RESTClient
+	path   string
+	seen   *mirror
+	handle podHandler
+	// Whether it has listed and its watch is open.
+	isCurrent atomic.Bool
 }
 
-// follow sends what a client-go informer sends: a streaming list, then watches from the last
-// version, and a new list after an error event or a 410. It decodes only what handle asks for.
-// path ends in "?" or "&".
-func follow(ctx context.Context, client *http.Client, path string, handle func(*meta.WatchEvent)) {
+// follow watches a path at --server until ctx ends. Without a handler, it decodes only metadata.
+func follow(ctx context.Context, client *http.Client, path string, handle podHandler) {
 	followAt(ctx, client, *server, path, handle)
 }
 
-func followAt(ctx context.Context, client *http.Client, host, path string, handle func(*meta.WatchEvent)) {
+func followAt(ctx context.Context, client *http.Client, host, path string, handle podHandler) {
+	codecs := metadataCodecs
+	if handle != nil {
+		codecs = scheme.Codecs.WithoutConversion()
+	}
+	f := &follower{client: readClient(client, host, codecs), path: path, seen: newMirror(path), handle: handle}
+	options := cache.ReflectorOptions{Name: path}
+	// Only volumes are watched within a namespace, and the kubelet gives those a longer timeout.
+	if strings.HasPrefix(path, "/api/v1/namespaces/") {
+		options.MinWatchTimeout = 30 * time.Minute
+	}
+	source := &cache.ListWatch{ListWithContextFunc: f.list, WatchFuncWithContext: f.watch}
 	stats.wanted.Add(1)
-	seen := newMirror(path)
 	go func() {
-		defer stats.wanted.Add(-1)
-		defer mirrors.Delete(seen)
-		for version := ""; ctx.Err() == nil; {
-			began := time.Now()
-			version = watchOnce(ctx, client, host+path, version, seen, handle)
-			if time.Since(began) < 5*time.Minute { // not the watch's own timeout
-				time.Sleep(800*time.Millisecond + rand.N(800*time.Millisecond))
-			}
-		}
+		cache.NewReflectorWithOptions(source, nil, f, options).RunWithContext(ctx)
+		f.setCurrent(false)
+		mirrors.Delete(f.seen)
+		stats.wanted.Add(-1)
 	}()
 }
 
-// watchOnce returns the version to resume from, or "" if the next request must list.
-func watchOnce(ctx context.Context, client *http.Client, url, version string, seen *mirror, handle func(*meta.WatchEvent)) string {
-	seconds := 300 + rand.N(300)
-	query := fmt.Sprintf("watch=true&allowWatchBookmarks=true&timeout=%ds&timeoutSeconds=%d&", seconds, seconds)
-	if version == "" {
-		query += "sendInitialEvents=true&resourceVersionMatch=NotOlderThan"
-	} else {
-		query += "resourceVersion=" + version
+// readClient lists and watches any path over the connection of client.
+func readClient(client *http.Client, host string, codecs runtime.NegotiatedSerializer) *rest.RESTClient {
+	content := rest.ContentConfig{
+		ContentType: protobuf, AcceptContentTypes: accept, GroupVersion: &core.SchemeGroupVersion, NegotiatedSerializer: codecs,
 	}
-	request := must(http.NewRequestWithContext(ctx, "GET", url+query, nil))
-	request.Header.Set("Accept", accept)
-	response, err := client.Do(request)
-	if err != nil {
-		return version
-	}
-	defer response.Body.Close()
-	if response.StatusCode != http.StatusOK {
-		failed(fmt.Sprint("watch ", response.StatusCode))
-		if response.StatusCode == http.StatusGone {
-			return ""
+	counted := &http.Client{Transport: rejectionCounter{client.Transport}}
+	return must(rest.RESTClientForConfigAndClient(&rest.Config{Host: host, QPS: -1, ContentConfig: content}, counted))
+}
+
+// rejectionCounter counts at the transport, because client-go retries a 429 without reporting it.
+type rejectionCounter struct{ next http.RoundTripper }
+
+func (c rejectionCounter) RoundTrip(request *http.Request) (*http.Response, error) {
+	response, err := c.next.RoundTrip(request)
+	if err == nil && response.StatusCode != http.StatusOK {
+		verb := "list"
+		if request.URL.Query().Has("watch") {
+			verb = "watch"
 		}
-		seconds, _ := strconv.Atoi(response.Header.Get("Retry-After"))
-		response.Body.Close()
-		time.Sleep(time.Duration(seconds) * time.Second)
-		return version
+		failed(fmt.Sprint(verb, " ", response.StatusCode))
 	}
-	synced := version != ""
-	if synced {
+	return response, err
+}
+
+func (f *follower) setCurrent(isCurrent bool) {
+	switch {
+	case f.isCurrent.Swap(isCurrent) == isCurrent:
+	case isCurrent:
 		stats.synced.Add(1)
-	} else {
-		stats.lists.Add(1)
-		seen.clear()
+	default:
+		stats.synced.Add(-1)
 	}
-	var last meta.WatchEvent
-	var frame []byte
-	for body := bufio.NewReaderSize(response.Body, 512); last.Type != "ERROR"; {
-		var size uint32
-		if binary.Read(body, binary.BigEndian, &size) != nil {
-			break
+}
+
+func (f *follower) request(options meta.ListOptions) *rest.Request {
+	return f.client.Get().RequestURI(f.path).VersionedParams(&options, scheme.ParameterCodec)
+}
+
+func (f *follower) list(ctx context.Context, options meta.ListOptions) (runtime.Object, error) {
+	return f.request(options).Do(ctx).Get()
+}
+
+func (f *follower) watch(ctx context.Context, options meta.ListOptions) (watch.Interface, error) {
+	f.setCurrent(false)
+	options.Watch = true
+	events, err := f.request(options).Timeout(time.Duration(*options.TimeoutSeconds) * time.Second).Watch(ctx)
+	if err != nil {
+		return nil, err
+	}
+	// A streaming list becomes current in Replace.
+	f.setCurrent(options.SendInitialEvents == nil)
+	return openWatch{events, f}, nil
+}
+
+// openWatch tells its follower when the reflector stops it, which it does however a watch ends.
+type openWatch struct {
+	watch.Interface
+	follower *follower
+}
+
+func (w openWatch) Stop() {
+	w.follower.setCurrent(false)
+	w.Interface.Stop()
+}
+
+func (f *follower) Add(object any) error    { return f.receive(watch.Added, object) }
+func (f *follower) Update(object any) error { return f.receive(watch.Modified, object) }
+func (f *follower) Delete(object any) error { return f.receive(watch.Deleted, object) }
+func (f *follower) Resync() error           { return nil }
+
+func (f *follower) Replace(objects []any, _ string) error {
+	stats.lists.Add(1)
+	f.seen.clear()
+	for _, object := range objects {
+		if err := f.Add(object); err != nil {
+			return err
 		}
-		frame = append(frame[:0], make([]byte, size)...)
-		if _, err := io.ReadFull(body, frame); err != nil {
-			break
-		}
-		must(0, last.Unmarshal(frame))
-		if last.Type == "BOOKMARK" && !synced {
-			synced = true
-			stats.synced.Add(1)
-		} else if last.Type != "BOOKMARK" && last.Type != "ERROR" {
-			seen.apply(last.Type, object(&last))
-			if handle != nil {
-				handle(&last)
-			}
-		}
 	}
-	if !synced {
-		return ""
+	f.setCurrent(true)
+	return nil
+}
+
+func (f *follower) receive(change watch.EventType, object any) error {
+	f.seen.apply(change, identify(object.(meta.Object)))
+	if f.handle != nil {
+		f.handle(change, object.(*core.Pod))
 	}
-	stats.synced.Add(-1)
-	switch last.Type {
-	case "":
-		return version
-	case "ERROR":
-		return ""
-	}
-	return strconv.FormatUint(identify(object(&last)).version, 10)
+	return nil
 }
