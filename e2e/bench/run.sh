@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Measures Sluice beside its peers in one run and prints one JSON line a row, then the ratios.
 #
-# usage: run.sh [fleet|kubemark|store|replicas|lists|apiserver|cache|commands|overload|observe|guards|bin|profiles|gateway]...   default: PART, or all; the store takes about ten minutes
+# usage: run.sh [fleet|capacity|kubemark|store|replicas|lists|apiserver|cache|commands|overload|observe|guards|bin|profiles|gateway]...   default: PART, or all but capacity; the store takes about ten minutes
 #   ROUNDS=5 SECONDS_EACH=8 run.sh      more rounds, longer rows
 #   RATES=0,1000 run.sh gateway         requests a second, 0 for as fast as it goes
 #   PEERS=haproxy run.sh gateway        beside these alone
@@ -182,6 +182,15 @@ bench_fleet() {
     SLUICE=$SLUICE $HERE/fleet/run.py --rounds "$ROUNDS" "${arguments[@]}"
 }
 
+# CAPACITY holds the sizes to try; see fleet/README.md.
+bench_capacity() {
+    need go python3 openssl || return 0
+    local arguments
+    read -ra arguments <<<"${CAPACITY:-}"
+    ulimit -Sn "$(ulimit -Hn)"
+    SLUICE=$SLUICE $HERE/fleet/capacity.py --rounds "$ROUNDS" "${arguments[@]}"
+}
+
 bench_commands() {
     need go python3 openssl || return 0
     SLUICE=$SLUICE $HERE/fleet/commands.py --rounds "$ROUNDS"
@@ -195,7 +204,7 @@ bench_kubemark() {
 : >"$ROWS"
 [ $# -gt 0 ] || set -- ${PART:-fleet kubemark store replicas lists apiserver cache commands overload observe guards bin profiles gateway}
 for part in "$@"; do
-    declare -F "bench_$part" >/dev/null || { say "unknown part '$part': use fleet, kubemark, store, replicas, lists, apiserver, cache, commands, overload, observe, guards, bin, profiles or gateway"; exit 2; }
+    declare -F "bench_$part" >/dev/null || { say "unknown part '$part': use fleet, capacity, kubemark, store, replicas, lists, apiserver, cache, commands, overload, observe, guards, bin, profiles or gateway"; exit 2; }
 done
 for part in "$@"; do "bench_$part"; done
 [ ! -s "$ROWS" ] || python3 $HERE/ratios.py "$ROWS"

@@ -49,7 +49,7 @@ def watches_at_apiserver(plane: Plane, api: int) -> dict[str, int]:
 def check_watches(plane: Plane) -> bool:
     api = plane.start_apiserver("apiserver", plane.start_store(is_metastore=False))
     gateway = plane.start_gateway([api])
-    plane.start_controllers(gateway)
+    plane.start_controllers(gateway, node_grace_seconds=120)
     names = [f"hollow-{i}" for i in range(NODES)]
     for name in names:
         start_node(plane, gateway, name)

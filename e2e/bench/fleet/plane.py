@@ -198,10 +198,11 @@ class Plane:
         self.wait_ready("gateway", port)
         return port
 
-    def start_controllers(self, port: int) -> None:
+    def start_controllers(self, port: int, node_grace_seconds: int | None = None) -> None:
         common = ["--secure-port=0", "--leader-elect=false"]
+        grace = [f"--node-monitor-grace-period={node_grace_seconds}s"] if node_grace_seconds else []
         self.start("manager", part("kube-controller-manager"), f"--kubeconfig={self.kubeconfig(port, 'manager')}", *common,
-                   "--use-service-account-credentials", "--root-ca-file=ca.crt", "--kube-api-qps=100", "--node-monitor-grace-period=120s")
+                   "--use-service-account-credentials", "--root-ca-file=ca.crt", "--kube-api-qps=100", *grace)
         self.start("scheduler", part("kube-scheduler"), f"--kubeconfig={self.kubeconfig(port, 'scheduler')}", *common)
         for path in ("configmaps/kube-root-ca.crt", "serviceaccounts/default"):
             self.wait_exists(port, f"/api/v1/namespaces/default/{path}")
