@@ -86,9 +86,19 @@ pub(super) async fn upgrade(cluster: &mut Cluster) {
     assert_eq!(feed["relists"], 0, "{feed}");
 }
 
-/// The only apiserver stops, and returns with a key that cannot read a Secret.
+/// All apiservers stop, and one returns with a key that cannot read a Secret.
 pub(super) async fn outage_and_unready_apiserver(cluster: &mut Cluster) {
     cluster.stack.apiservers[1].kill();
+    // No endpoint will be ready, so the feed must find the one that works among many that are down.
+    let rules = std::fs::read_to_string(cluster.stack.rules.join("cluster.yaml")).unwrap();
+    let line = |url: String| format!("  - url: {url}\n");
+    let stopped = line(cluster.endpoint(1));
+    let more = (0..5).map(|_| line(format!("https://127.0.0.1:{}", sluice_e2e::ports::free())));
+    let many: String = more.chain([stopped.clone()]).collect();
+    assert!(rules.contains(&stopped), "{rules}");
+    cluster
+        .set_rules("cluster.yaml", &rules.replace(&stopped, &many))
+        .await;
     cluster.set_policy("configmaps", "staleFor: 10m").await;
     let mut map = watch_new_map(cluster, "unchanged").await;
     // After the feed's version, so that the restarted apiserver cannot resume it.
@@ -139,12 +149,23 @@ pub(super) async fn outage_and_unready_apiserver(cluster: &mut Cluster) {
         .await_feed("configmaps", Json, |it| it["watchers"] == 1)
         .await;
     assert_sees_change(cluster, &mut map, "unchanged").await;
+    let admin = &cluster.stack.gateway.admin;
+    eventually("a probe to reach it", LIMIT, || async {
+        let endpoints = admin.once("GET", "/admin/v1/endpoints", "").await.unwrap();
+        let text = endpoints.json().to_string();
+        text.contains("returned 500").then_some(()).ok_or(text)
+    })
+    .await;
+    for _ in 0..50 {
+        assert_eq!(gateway.get("/api/v1/namespaces").await.status, 200);
+    }
     let ready = cluster.stack.apiservers[0]
         .direct
         .once("GET", "/readyz", "")
         .await;
     assert_eq!(ready.unwrap().status, 500);
     let log = cluster.gateway_log();
+    assert!(!log.contains("is loaded: no endpoint responded"), "{log}");
     assert!(
         !log.lines()
             .any(|it| it.contains("may not read it") && it.contains("configmaps")),

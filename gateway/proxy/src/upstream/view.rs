@@ -234,6 +234,7 @@ impl View {
         let is_diverted = |it: Access| !endpoint.outcomes(it.class).outlier.is_available(now);
         match endpoint.probe_status.get() {
             _ if endpoint.allowance.is_drained() => Tier::Drained,
+            ProbeState::Unready if endpoint.probe_status.is_down() => Tier::Down,
             ProbeState::Unready => Tier::Unready,
             ProbeState::Refusing => Tier::Refusing,
             _ if !endpoint.outlier.is_available(now)

@@ -24,8 +24,10 @@ pub(in crate::upstream) enum Tier {
     Ejected,
     /// It may return 401 or 403 to everyone.
     Refusing,
-    /// It fails probes.
+    /// It fails probes, but may well serve requests.
     Unready,
+    /// It fails probes, and the last one could not reach it.
+    Down,
     /// Drained by an operator.
     Drained,
     /// Tried already by this request.

@@ -88,6 +88,8 @@ pub(in crate::upstream) struct ProbeStatus {
     may_have_restarted: watch::Sender<bool>,
     /// The newest probe got 401.
     is_unauthorized: AtomicBool,
+    /// The newest probe could not connect, or lost its connection. A timeout does not count.
+    is_down: AtomicBool,
     pub(in crate::upstream) peer: Peer,
     pub(super) latency: LatencyConnection,
 }
@@ -137,6 +139,10 @@ impl ProbeStatus {
         self.is_unauthorized.load(Ordering::Relaxed)
     }
 
+    pub(in crate::upstream) fn is_down(&self) -> bool {
+        self.is_down.load(Ordering::Relaxed)
+    }
+
     /// Records the result of a probe.
     fn record(&self, response: &Result<StatusCode, ProbeError>, path: &str) {
         let starting = match response {
@@ -160,6 +166,8 @@ impl ProbeStatus {
         self.is_unauthorized
             .store(is_unauthorized, Ordering::Relaxed);
         self.starting.store(starting, Ordering::Relaxed);
+        let is_down = !matches!(response, Ok(_) | Err(ProbeError::Timeout(_)));
+        self.is_down.store(is_down, Ordering::Relaxed);
         let failure = match response {
             Ok(status) => ProbeFailure::Status(*status),
             Err(ProbeError::Connect(error)) => ProbeFailure::of_connect(error),
