@@ -222,13 +222,8 @@ mod tests {
             ("namespaces", &["n", "n*", "-n", "m", "\"\""]),
             ("names", &["x", "x*", "*x*", "-x"]),
         ];
-        let mut state = seed;
-        let mut draw = |below: usize| {
-            state = state
-                .wrapping_mul(6_364_136_223_846_793_005)
-                .wrapping_add(1);
-            usize::try_from(state >> 33).unwrap() % below
-        };
+        let mut rng = fastrand::Rng::with_seed(seed);
+        let mut draw = |below: usize| rng.usize(..below);
         let mut text = "apiVersion: sluice.io/v1alpha1\nkind: RateRules\nmetadata: { name: r }\n\
                         spec:\n  cluster: \"*\"\n  rules:\n"
             .to_owned();

@@ -133,32 +133,19 @@ impl Writer {
     }
 }
 
-/// Numbers that look random.
-struct Dice(u64);
-
-impl Dice {
-    fn below(&mut self, count: u64) -> u64 {
-        self.0 = self
-            .0
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1);
-        (self.0 >> 33) % count
-    }
-
-    /// Something that a writer does; whether it was a checkpoint.
-    fn step(&mut self, writer: &mut Writer) -> bool {
-        match self.below(8) {
-            0 if writer.last > 1 => {
-                writer.checkpoint();
-                if self.below(2) == 0 {
-                    writer.engine.trim().unwrap();
-                }
-                true
+/// Appends or checkpoints at random, and returns whether it was a checkpoint.
+fn random_step(rng: &mut fastrand::Rng, writer: &mut Writer) -> bool {
+    match rng.u8(..8) {
+        0 if writer.last > 1 => {
+            writer.checkpoint();
+            if rng.bool() {
+                writer.engine.trim().unwrap();
             }
-            _ => {
-                writer.append(1 + self.below(12));
-                false
-            }
+            true
+        }
+        _ => {
+            writer.append(rng.u64(1..=12));
+            false
         }
     }
 }
@@ -167,14 +154,14 @@ impl Dice {
 fn what_is_read_ahead_and_the_rest_are_the_whole() {
     let (mut gone_on, mut anew) = (0, 0);
     for seed in 0..SEEDS {
-        let mut dice = Dice(seed);
+        let mut rng = fastrand::Rng::with_seed(seed);
         let disk = FaultyDisk::new();
-        let spares = usize::try_from(dice.below(2)).unwrap();
+        let spares = rng.usize(..2);
         let mut writer = Writer::over(&disk, spares);
-        for _ in 0..dice.below(12) {
-            dice.step(&mut writer);
+        for _ in 0..rng.u8(..12) {
+            random_step(&mut rng, &mut writer);
         }
-        if dice.below(4) == 0 {
+        if rng.u8(..4) == 0 {
             // Another epoch, with a segment of its own.
             drop(writer);
             writer = Writer::over(&disk, spares);
@@ -184,8 +171,8 @@ fn what_is_read_ahead_and_the_rest_are_the_whole() {
         let mut heard = Heard::default();
         assert!(heard.ahead(&reader), "seed {seed}");
         let mut was_checkpointed = false;
-        for _ in 0..dice.below(6) {
-            was_checkpointed |= dice.step(&mut writer);
+        for _ in 0..rng.u8(..6) {
+            was_checkpointed |= random_step(&mut rng, &mut writer);
         }
         let last = writer.last;
         drop(writer);

@@ -57,12 +57,8 @@ fn name(number: usize) -> Bytes {
 
 /// A value that tells whose it is and cannot be guessed from another's.
 fn value(number: usize, round: usize) -> Bytes {
-    let mut bytes = Vec::with_capacity(VALUE_BYTES + 8);
-    let mut word = (number as u64) << 20 | (round as u64 + 1);
-    while bytes.len() < VALUE_BYTES {
-        word = word.wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(17) ^ number as u64;
-        bytes.extend_from_slice(&word.to_le_bytes());
-    }
+    let mut bytes = vec![0; VALUE_BYTES];
+    fastrand::Rng::with_seed((number as u64) << 20 | round as u64).fill(&mut bytes);
     Bytes::from(bytes)
 }
 

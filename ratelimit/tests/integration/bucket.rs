@@ -133,13 +133,11 @@ fn thundering_herd_is_served_within_a_minute() {
     // Hints are whole seconds, so a burst of less than a second's worth would idle in between.
     let quota = per_second(100, 100);
     let bucket = Bucket::new(&quota);
-    let mut noise = 7_u64;
+    let mut rng = fastrand::Rng::with_seed(7);
     let mut due: BinaryHeap<Reverse<u64>> = (0..1000).map(|_| Reverse(SECOND)).collect();
     let (mut tries, mut last) = (0, 0);
     while let Some(Reverse(now)) = due.pop() {
-        noise = noise
-            .wrapping_mul(6_364_136_223_846_793_005)
-            .wrapping_add(1);
+        let noise = rng.u64(..);
         tries += 1;
         last = now;
         if let Err(rejection) = bucket.check(&quota, Moment::from_nanos(now), noise) {

@@ -16,7 +16,7 @@ pub(super) struct Rig {
     pub(super) contents: Arc<Contents>,
     pub(super) now: Instant,
     batch_for: Option<Duration>,
-    random: u64,
+    random: fastrand::Rng,
 }
 
 impl Rig {
@@ -29,16 +29,12 @@ impl Rig {
             contents,
             now,
             batch_for: None,
-            random: seed,
+            random: fastrand::Rng::with_seed(seed),
         }
     }
 
     fn draw(&mut self, below: u64) -> u64 {
-        self.random = self
-            .random
-            .wrapping_mul(6364136223846793005)
-            .wrapping_add(1442695040888963407);
-        (self.random >> 33) % below
+        self.random.u64(..below)
     }
 
     pub(super) fn write(&self, namespace: &str, name: &str, app: u64, node: u64, deletes: bool) {

@@ -234,38 +234,22 @@ fn what_is_too_deep_is_refused() {
     assert!(!raw(DEPTH_MAX));
 }
 
-/// Numbers that are the same in every run (xorshift).
-struct Dice(u64);
-
-impl Dice {
-    fn below(&mut self, bound: usize) -> usize {
-        self.0 ^= self.0 << 13;
-        self.0 ^= self.0 >> 7;
-        self.0 ^= self.0 << 17;
-        usize::try_from(self.0 >> 33).expect("31 bits") % bound
-    }
-
-    fn byte(&mut self) -> u8 {
-        u8::try_from(self.below(256)).expect("a byte")
-    }
-
-    /// Breaks a message in one of the ways that matter: bytes changed, taken away, or doubled.
-    fn damage(&mut self, bytes: &mut Vec<u8>) {
-        let (from, length) = (self.below(bytes.len()), 1 + self.below(8));
-        let to = (from + length).min(bytes.len());
-        match self.below(6) {
-            0 => bytes.truncate(from),
-            1 => drop(bytes.drain(from..to)),
-            2 => bytes.extend_from_within(from..to),
-            _ => bytes[from] = self.byte(),
-        }
+/// Truncates a message, or removes, repeats or changes some of its bytes.
+fn damage(rng: &mut fastrand::Rng, bytes: &mut Vec<u8>) {
+    let (from, length) = (rng.usize(..bytes.len()), rng.usize(1..=8));
+    let to = (from + length).min(bytes.len());
+    match rng.u8(..6) {
+        0 => bytes.truncate(from),
+        1 => drop(bytes.drain(from..to)),
+        2 => bytes.extend_from_within(from..to),
+        _ => bytes[from] = rng.u8(..),
     }
 }
 
 /// Whatever comes, it is read or refused, and what is read can be read again from the store.
 #[test]
 fn damaged_messages_do_no_harm() {
-    let mut dice = Dice(0x005e_ed0f_5e1f);
+    let mut rng = fastrand::Rng::with_seed(0x005e_ed0f_5e1f);
     let (mut read, mut refused) = (0, 0);
     let mut check = |bytes: &[u8]| match decode(bytes, UNSAID) {
         Ok(object) => {
@@ -278,17 +262,17 @@ fn damaged_messages_do_no_harm() {
     for (_, sample) in samples() {
         for _ in 0..150 {
             let mut bytes = sample.clone();
-            dice.damage(&mut bytes);
+            damage(&mut rng, &mut bytes);
             check(&bytes);
             if !bytes.is_empty() {
-                dice.damage(&mut bytes);
+                damage(&mut rng, &mut bytes);
             }
             check(&bytes);
         }
     }
     for kind in ["Pod", "Event", "Service"] {
         for length in 0..200 {
-            let message: Vec<_> = (0..length).map(|_| dice.byte()).collect();
+            let message: Vec<_> = (0..length).map(|_| rng.u8(..)).collect();
             check(&envelope("v1", kind, message));
         }
     }

@@ -83,21 +83,15 @@ async fn content_is_not_trusted_for_its_checksum() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("forged");
     let whole = snapshot(dir.path()).await;
-    let mut seed = 0x9e37_79b9_7f4a_7c15_u64;
-    let mut next = move || {
-        seed ^= seed << 13;
-        seed ^= seed >> 7;
-        seed ^= seed << 17;
-        seed
-    };
+    let mut rng = fastrand::Rng::with_seed(1);
     let (mut refused, mut taken) = (0, 0);
     for round in 0..400 {
         let mut forged = whole[..whole.len() - 32].to_vec();
-        for _ in 0..=next() % 4 {
+        for _ in 0..=rng.u8(..4) {
             // Headers and elements mostly, where a number can mislead.
-            let page = usize::try_from(next()).unwrap_or(0) % (forged.len() / 4096);
-            let place = page * 4096 + usize::try_from(next() % 300).unwrap();
-            forged[place] = u8::try_from(next() & 0xff).unwrap();
+            let page = rng.usize(..forged.len() / 4096);
+            let place = page * 4096 + rng.usize(..300);
+            forged[place] = rng.u8(..);
         }
         let sha = Sha256::digest(&forged);
         forged.extend_from_slice(&sha);

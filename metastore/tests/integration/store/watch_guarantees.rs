@@ -61,13 +61,8 @@ struct Seen {
 
 /// Writes until told to stop; every third write touches several keys, some delete.
 async fn write(store: Store, truth: Arc<Truth>, seed: u64, rounds: u64) {
-    let mut state = seed;
-    let mut random = move |below: u64| {
-        state = state
-            .wrapping_mul(6364136223846793005)
-            .wrapping_add(1442695040888963407);
-        (state >> 33) % below
-    };
+    let mut rng = fastrand::Rng::with_seed(seed);
+    let mut random = move |below: u64| rng.u64(..below);
     for round in 0..rounds {
         let names = [
             "/registry/pods/",
