@@ -1,4 +1,4 @@
-# Many faults, each with its place.
+# Many errors, each with its position.
 apiVersion: sluice.io/v1alpha1
 kind: RateRules
 metadata: { name: "Bad Name" }

@@ -1,20 +1,20 @@
-//! Bodies of requests to the Kubernetes API: whatever comes, the answer is JSON and no failure of
-//! the server's, a dry run writes nothing, and what was made of an object is made of it again.
+//! Request bodies for the embedded API server. Every response is JSON and no 5xx, a dry run writes
+//! nothing, and submitting a returned object again yields the same object.
 //!
-//! An input is a line `METHOD resource media-type` and the body behind it.
+//! An input is the line `METHOD resource media-type`, followed by the body.
 
 use http::{Method, StatusCode};
 use serde_json::Value;
 
 use crate::harness::{Target, Verdict};
-use crate::mutate::Shape;
+use crate::mutate::InputFormat;
 
 pub(crate) use self::server::Server;
 
 mod server;
 
-const SHAPE: Shape = Shape {
-    cuts: b"{}[]:,\" \n",
+const FORMAT: InputFormat = InputFormat {
+    separators: b"{}[]:,\" \n",
     words: &[
         "POST",
         "PUT",
@@ -64,14 +64,14 @@ const SHAPE: Shape = Shape {
         "*a",
         "- ",
     ],
-    bytes_max: 4000,
+    max_bytes: 4000,
 };
 
 pub(crate) fn target() -> Target {
     let server = Server::start();
     Target {
         name: "bodies",
-        shape: SHAPE,
+        format: FORMAT,
         seeds: Vec::new(),
         check: Box::new(move |input| check(&server, input)),
     }
@@ -82,34 +82,35 @@ fn check(server: &Server, input: &[u8]) -> Result<Verdict, String> {
         .iter()
         .position(|byte| *byte == b'\n')
         .unwrap_or(input.len());
-    let head = String::from_utf8_lossy(&input[..end]).into_owned();
+    let first_line = String::from_utf8_lossy(&input[..end]).into_owned();
     let body = input.get(end + 1..).unwrap_or_default();
-    let mut words = head.split(' ');
+    let mut words = first_line.split(' ');
     let (method, resource) = (
         words.next().unwrap_or_default(),
         words.next().unwrap_or_default(),
     );
     let media = words.next().unwrap_or_default();
     let Some(uri) = uri(method, resource) else {
-        return Ok(Verdict::Refused);
+        return Ok(Verdict::Rejected);
     };
     let method = Method::from_bytes(method.as_bytes()).unwrap();
-    let Some(answer) = server.ask(&method, &uri, media, body)? else {
-        return Ok(Verdict::Refused);
+    let Some(response) = server.dry_run(&method, &uri, media, body)? else {
+        return Ok(Verdict::Rejected);
     };
-    if answer.code != StatusCode::CREATED || resource.ends_with("reviews") {
-        return Ok(verdict(answer.code));
+    if response.code != StatusCode::CREATED || resource.ends_with("reviews") {
+        return Ok(verdict(response.code));
     }
-    // A generated name is another one each time.
-    let mut first = answer.json;
+    // The server has applied its defaults, so a second pass must change nothing. Only the UID and
+    // the timestamps may differ.
+    let mut first = response.json;
     let text = first.to_string();
-    let again = server.ask(&method, &uri, "application/json", text.as_bytes())?;
-    let mut second = again.ok_or("its own answer cannot be sent")?.json;
+    let again = server.dry_run(&method, &uri, "application/json", text.as_bytes())?;
+    let mut second = again.ok_or("the returned object cannot be sent")?.json;
     for object in [&mut first, &mut second] {
         if let Some(metadata) = object["metadata"].as_object_mut() {
             metadata.retain(|field, _| field != "uid" && field != "creationTimestamp");
         }
-        // A second may have passed between the two.
+        // The clock may have reached the next second between the two requests.
         let conditions = object
             .pointer_mut("/status/conditions")
             .and_then(Value::as_array_mut);
@@ -123,20 +124,20 @@ fn check(server: &Server, input: &[u8]) -> Result<Verdict, String> {
     }
     match first == second {
         true => Ok(Verdict::Accepted),
-        false => Err(format!("{first}\nmade anew is {second}")),
+        false => Err(format!("{first}\nsubmitted again becomes {second}")),
     }
 }
 
 pub(crate) fn verdict(code: StatusCode) -> Verdict {
     match code.is_success() {
         true => Verdict::Accepted,
-        false => Verdict::Refused,
+        false => Verdict::Rejected,
     }
 }
 
-/// Where a resource is, and the object there; always as a dry run.
+/// The dry-run URI of a collection for POST, or of an existing object for PUT and PATCH.
 fn uri(method: &str, resource: &str) -> Option<String> {
-    let place = match resource {
+    let prefix = match resource {
         "configmaps" | "secrets" | "pods" | "services" => "/api/v1/namespaces/default",
         "namespaces" => "/api/v1",
         "deployments" => "/apis/apps/v1/namespaces/default",
@@ -151,11 +152,11 @@ fn uri(method: &str, resource: &str) -> Option<String> {
         ("PUT" | "PATCH", _) => "/a",
         _ => return None,
     };
-    Some(format!("{place}/{resource}{name}?dryRun=All"))
+    Some(format!("{prefix}/{resource}{name}?dryRun=All"))
 }
 
-/// Whether an answer is one that clients can read.
-fn check_answer(code: StatusCode, json: &Value) -> Result<(), String> {
+/// Checks that a success carries an object, and that a failure is a 4xx with a matching `Status`.
+fn check_response(code: StatusCode, json: &Value) -> Result<(), String> {
     if code.is_server_error() {
         return Err(format!("{code}: {json}"));
     }

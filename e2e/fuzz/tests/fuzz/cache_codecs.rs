@@ -15,7 +15,7 @@ use sluice_objects::raw;
 
 use crate::corpus;
 use crate::harness::{Target, Verdict};
-use crate::mutate::Shape;
+use crate::mutate::InputFormat;
 
 /// Longer than the resource versions of the seeds, so that replacing them changes every length.
 const REVISION: u64 = 1_234_567_890_123;
@@ -44,10 +44,10 @@ pub(crate) fn target() -> Target {
     let pod = pod.unwrap();
     Target {
         name: "cache_codecs",
-        shape: Shape {
-            cuts: b"{}[]:,",
+        format: InputFormat {
+            separators: b"{}[]:,",
             words: WORDS,
-            bytes_max: 4096,
+            max_bytes: 4096,
         },
         seeds: vec![wire::open(&pod).unwrap().1.to_vec(), pod],
         check: Box::new(check),
@@ -71,13 +71,13 @@ fn check(input: &[u8]) -> Result<Verdict, String> {
         None => (Encoding::Protobuf, protobuf_event("ADDED", &input)),
     };
     let [frame] = &frames(encoding, &stream, usize::MAX)[..] else {
-        return Ok(Verdict::Refused);
+        return Ok(Verdict::Rejected);
     };
     let Ok(Ok(event @ Event::Added(_))) = raw::event(encoding, frame) else {
-        return Ok(Verdict::Refused);
+        return Ok(Verdict::Rejected);
     };
     let Some(served) = serve_pod(encoding, &event, REVISION) else {
-        return Ok(Verdict::Refused);
+        return Ok(Verdict::Rejected);
     };
     match encoding {
         Encoding::Json => check_json(frame, &served),
@@ -106,7 +106,7 @@ fn check_json(upstream: &[u8], served: &Responses) -> Result<Verdict, String> {
     // The cache skips what it does not need, such as a number that is out of range.
     let mut pod = match read(upstream).get("object") {
         Some(pod) => pod.clone(),
-        None => return Ok(Verdict::Refused),
+        None => return Ok(Verdict::Rejected),
     };
     same("the GET", &read(&served.object), &pod)?;
     let mut list = read(&served.list);
@@ -217,7 +217,7 @@ fn check_protobuf(item: &[u8], served: &Responses) -> Result<Verdict, String> {
     same("ADDED", &events[0].1[..], item)?;
     // The cache skips what it does not need, such as a spec of the wrong wire type.
     let Ok(mut pod) = decode::<Pod>(item) else {
-        return Ok(Verdict::Refused);
+        return Ok(Verdict::Rejected);
     };
     pod.metadata.resource_version = REVISION.to_string();
     same("DELETED", decode::<Pod>(&events[1].1)?, pod)?;

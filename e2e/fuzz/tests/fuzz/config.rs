@@ -1,5 +1,5 @@
-//! Configuration files: whatever is wrong with one is told with its place, and a remark put before
-//! the first line of one that is not empty moves every place down by a line and changes nothing else.
+//! Configuration files. Every error has a valid position, and a comment inserted at the top of a
+//! non-empty file moves every position down by one line and changes nothing else.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,10 +9,10 @@ use sluice_gateway::control;
 
 use crate::corpus::repository;
 use crate::harness::{Target, Verdict};
-use crate::mutate::Shape;
+use crate::mutate::InputFormat;
 
-const SHAPE: Shape = Shape {
-    cuts: b"\n:",
+const FORMAT: InputFormat = InputFormat {
+    separators: b"\n:",
     words: &[
         "apiVersion: sluice.io/v1alpha1",
         "kind: GatewayConfig",
@@ -47,7 +47,7 @@ const SHAPE: Shape = Shape {
         " 2562047h",
         " 99999999999999999999",
     ],
-    bytes_max: 4000,
+    max_bytes: 4000,
 };
 
 pub(crate) fn target() -> Target {
@@ -57,27 +57,27 @@ pub(crate) fn target() -> Target {
     prepare(&examples, dir.path(), &mut seeds);
     Target {
         name: "config",
-        shape: SHAPE,
+        format: FORMAT,
         seeds,
         check: Box::new(move |input| check(dir.path(), input)),
     }
 }
 
-/// Reads every example file, and makes the files of certificates that they name.
+/// Adds every example file to `seeds`, and creates the certificate files that the examples name.
 fn prepare(from: &Path, dir: &Path, seeds: &mut Vec<Vec<u8>>) {
     fs::create_dir_all(dir.join("rules")).unwrap();
     fs::create_dir_all(dir.join("tls")).unwrap();
-    let mut places: Vec<PathBuf> = fs::read_dir(from)
+    let mut paths: Vec<PathBuf> = fs::read_dir(from)
         .unwrap()
         .map(|e| e.unwrap().path())
         .collect();
-    places.sort();
-    for place in places {
-        if place.is_dir() {
-            prepare(&place, dir, seeds);
+    paths.sort();
+    for path in paths {
+        if path.is_dir() {
+            prepare(&path, dir, seeds);
             continue;
         }
-        let text = fs::read_to_string(place).unwrap();
+        let text = fs::read_to_string(path).unwrap();
         for word in text.split([' ', ',', '}', '\n']) {
             let file = word.trim_start_matches("../");
             if file.starts_with("tls/") {
@@ -89,46 +89,50 @@ fn prepare(from: &Path, dir: &Path, seeds: &mut Vec<Vec<u8>>) {
 }
 
 fn check(dir: &Path, input: &[u8]) -> Result<Verdict, String> {
-    let is_process = input.windows(13).any(|window| window == b"GatewayConfig");
-    let file = match is_process {
+    let is_gateway_config = input.windows(13).any(|window| window == b"GatewayConfig");
+    let file = match is_gateway_config {
         true => dir.join("gateway.yaml"),
         false => dir.join("rules/rules.yaml"),
     };
-    let first = read(dir, &file, is_process, input)?;
-    let is_text = std::str::from_utf8(input);
-    let is_empty = is_text.is_ok_and(|text| {
+    let first = read(dir, &file, is_gateway_config, input)?;
+    let utf8 = std::str::from_utf8(input);
+    let is_empty = utf8.is_ok_and(|text| {
         let text = text.trim_start_matches('\u{feff}');
         text.trim().is_empty()
     });
     if is_empty && first.is_ok() {
-        return Err("an empty file is taken".to_owned());
+        return Err("an empty file was accepted".to_owned());
     }
-    let remarked = [b"# a remark\n", input].concat();
-    // A mark of the byte order is one at the beginning only; and a remark is not nothing.
-    if is_text.is_ok() && !is_empty && !input.starts_with(b"\xef\xbb\xbf") {
-        let moved = read(dir, &file, is_process, &remarked)?;
-        let moved_back = moved.map_err(|faults| {
-            let back = |mut fault: Diagnostic| {
-                fault.at.line = fault.at.line.saturating_sub(1);
-                fault.message = a_line_up(&fault.message, &file);
-                fault.help = fault.help.map(|help| a_line_up(&help, &file));
-                fault
+    let commented = [b"# a comment\n", input].concat();
+    // A byte order mark is valid only at the start, and a file with a comment is no longer empty.
+    if utf8.is_ok() && !is_empty && !input.starts_with(b"\xef\xbb\xbf") {
+        let moved = read(dir, &file, is_gateway_config, &commented)?;
+        let moved_back = moved.map_err(|diagnostics| {
+            let back = |mut diagnostic: Diagnostic| {
+                diagnostic.at.line = diagnostic.at.line.saturating_sub(1);
+                diagnostic.message = decrement_line_numbers(&diagnostic.message, &file);
+                diagnostic.help = diagnostic
+                    .help
+                    .map(|help| decrement_line_numbers(&help, &file));
+                diagnostic
             };
-            faults.into_iter().map(back).collect::<Vec<_>>()
+            diagnostics.into_iter().map(back).collect::<Vec<_>>()
         });
         if moved_back != first {
-            return Err(format!("{first:#?}\n and behind a remark {moved_back:#?}"));
+            return Err(format!(
+                "{first:#?}\n but after a leading comment {moved_back:#?}"
+            ));
         }
     }
     fs::remove_file(&file).unwrap();
     Ok(match first {
         Ok(()) => Verdict::Accepted,
-        Err(_) => Verdict::Refused,
+        Err(_) => Verdict::Rejected,
     })
 }
 
-/// A text with each place in `file` that it names one line up.
-fn a_line_up(text: &str, file: &Path) -> String {
+/// Subtracts one from the line number of each `file:line` reference in a message.
+fn decrement_line_numbers(text: &str, file: &Path) -> String {
     let named = format!("{}:", file.display());
     let pieces = text.split(&named).enumerate().map(|(number, piece)| {
         let rest = piece.trim_start_matches(|c: char| c.is_ascii_digit());
@@ -140,60 +144,67 @@ fn a_line_up(text: &str, file: &Path) -> String {
     pieces.collect::<Vec<_>>().join(&named)
 }
 
-/// Loads one text, and checks each fault's place against it.
+/// Loads one file, and checks the position of each diagnostic against its text.
 fn read(
     dir: &Path,
     file: &Path,
-    is_process: bool,
+    is_gateway_config: bool,
     text: &[u8],
 ) -> Result<Result<(), Vec<Diagnostic>>, String> {
     fs::write(file, text).unwrap();
-    let faults = match is_process {
+    let diagnostics = match is_gateway_config {
         true => match load(file) {
             Ok(loaded) => {
-                // Certificates are empty files, so there are complaints.
-                let complaints = control::unusable(&loaded.process, &loaded.rules);
-                if complaints.iter().any(String::is_empty) {
-                    return Err(format!("a complaint says nothing: {complaints:?}"));
+                // The certificate files are empty, so problems are expected. Each needs a message.
+                let problems = control::unusable(&loaded.process, &loaded.rules);
+                if problems.iter().any(String::is_empty) {
+                    return Err(format!("a problem has no message: {problems:?}"));
                 }
                 Ok(())
             }
-            Err(faults) => Err(faults),
+            Err(diagnostics) => Err(diagnostics),
         },
         false => load_rules(&dir.join("rules")).map(drop),
     };
-    let Err(faults) = faults else {
+    let Err(diagnostics) = diagnostics else {
         return Ok(Ok(()));
     };
-    check_places(file, text, &faults)?;
-    Ok(Err(faults.iter().cloned().collect()))
+    check_positions(file, text, &diagnostics)?;
+    Ok(Err(diagnostics.iter().cloned().collect()))
 }
 
-fn check_places(file: &Path, text: &[u8], faults: &Diagnostics) -> Result<(), String> {
-    if faults.len() == 0 {
-        return Err("refused without a fault".to_owned());
+fn check_positions(file: &Path, text: &[u8], diagnostics: &Diagnostics) -> Result<(), String> {
+    if diagnostics.len() == 0 {
+        return Err("rejected without a diagnostic".to_owned());
     }
     let text = String::from_utf8_lossy(text);
-    // To YAML a carriage return alone ends a line; editors, and the excerpts, count line feeds.
-    let is_counted_otherwise = text.replace("\r\n", "").contains('\r');
-    for fault in faults.iter() {
-        let shown = fault.to_string();
-        if fault.message.is_empty() || !fault.file.is_absolute() {
-            return Err(format!("a fault says too little: {shown:?}"));
+    // YAML treats a lone carriage return as a line break, but editors and the excerpts do not.
+    let has_lone_cr = text.replace("\r\n", "").contains('\r');
+    for diagnostic in diagnostics.iter() {
+        let rendered = diagnostic.to_string();
+        if diagnostic.message.is_empty() || !diagnostic.file.is_absolute() {
+            return Err(format!(
+                "a diagnostic lacks a message or an absolute path: {rendered:?}"
+            ));
         }
-        // Others are named by what the text says, such as a folder of rules.
-        if fault.file != file || fault.at.line == 0 || is_counted_otherwise {
+        // A diagnostic may refer to another path that the text names, such as the rules directory.
+        if diagnostic.file != file || diagnostic.at.line == 0 || has_lone_cr {
             continue;
         }
-        let index = usize::try_from(fault.at.line - 1).unwrap();
+        let index = usize::try_from(diagnostic.at.line - 1).unwrap();
         let line = text.lines().nth(index).unwrap_or_default();
         let is_inside = index <= text.lines().count();
-        // Of a long line a part is shown, with dots for the rest.
-        let is_part = line.chars().count() > 160 && line.contains(fault.line.trim_matches('.'));
-        let is_line = fault.line.is_empty() || is_part || fault.line.trim_end() == line.trim_end();
-        let column = usize::try_from(fault.at.column).unwrap();
+        // The excerpt of a long line is shortened with dots.
+        let is_excerpt =
+            line.chars().count() > 160 && line.contains(diagnostic.line.trim_matches('.'));
+        let is_line = diagnostic.line.is_empty()
+            || is_excerpt
+            || diagnostic.line.trim_end() == line.trim_end();
+        let column = usize::try_from(diagnostic.at.column).unwrap();
         if !is_inside || !is_line || column == 0 || column > line.chars().count() + 1 {
-            return Err(format!("a fault is misplaced: {shown:?} in {line:?}"));
+            return Err(format!(
+                "a diagnostic has the wrong position: {rendered:?} in {line:?}"
+            ));
         }
     }
     Ok(())

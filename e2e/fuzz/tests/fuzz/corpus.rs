@@ -1,16 +1,15 @@
-//! Inputs that are kept: `e2e/fuzz/corpus/<target>/`, in the order of the files' names.
+//! The saved inputs in `e2e/fuzz/corpus/<target>/`, read in file name order.
 //!
-//! A `.txt` file holds one input a line, bytes beyond printable ASCII written as in Rust (`\n`,
-//! `\xff`, `\\`); blank lines and lines that begin with `#` are passed over. Any other file is one
-//! input as it stands.
+//! A `.txt` file holds one input per line, with Rust's escapes (`\n`, `\xff`, `\\`). Blank lines
+//! and lines that start with `#` are skipped. Any other file is a single input, read verbatim.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// A place of the repository.
-pub(crate) fn repository(place: &str) -> PathBuf {
+/// Resolves a path relative to the repository's root.
+pub(crate) fn repository(path: &str) -> PathBuf {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
-    here.join("../..").join(place)
+    here.join("../..").join(path)
 }
 
 /// The inputs of a target.
@@ -39,7 +38,7 @@ pub(crate) fn of(target: &str) -> Vec<Vec<u8>> {
 /// An input as one line of a corpus file.
 pub(crate) fn escape(input: &[u8]) -> String {
     let line = input.escape_ascii().to_string();
-    // Would be passed over as a remark.
+    // A leading `#` would turn the line into a comment.
     match line.strip_prefix('#') {
         Some(rest) => format!("\\x23{rest}"),
         None => line,
@@ -72,7 +71,7 @@ fn unescape(line: &str, file: &Path) -> Vec<u8> {
 }
 
 #[test]
-fn escaped_inputs_come_back() {
+fn escaping_round_trips_every_byte() {
     let all: Vec<u8> = (0..=255).collect();
     for input in [&all[..], b"#\\x'\"", b""] {
         assert_eq!(unescape(&escape(input), Path::new("none")), input);

@@ -1,5 +1,6 @@
-//! Field selectors: a plain one means what a second reader makes of it. And whatever name a request
-//! is authorised for because its selector requires it, no object of another name is selected.
+//! Field selectors. A simple selector matches the same objects as in a reference parser. If a
+//! request is authorized for one name because of its selector, it selects no object with another
+//! name.
 
 use std::sync::Arc;
 
@@ -9,10 +10,10 @@ use sluice_gateway::api::selectors::FieldSelector;
 use sluice_gateway::request::RequestInfo;
 
 use crate::harness::{Target, Verdict};
-use crate::mutate::Shape;
+use crate::mutate::InputFormat;
 
-const SHAPE: Shape = Shape {
-    cuts: b",=!\\",
+const FORMAT: InputFormat = InputFormat {
+    separators: b",=!\\",
     words: &[
         "metadata.name",
         "metadata.namespace",
@@ -34,14 +35,14 @@ const SHAPE: Shape = Shape {
         "%",
         " ",
     ],
-    bytes_max: 300,
+    max_bytes: 300,
 };
 
 pub(crate) fn target() -> Target {
     let pods = Registry::new().resolve("", "v1", "pods").unwrap();
     Target {
         name: "fields",
-        shape: SHAPE,
+        format: FORMAT,
         seeds: Vec::new(),
         check: Box::new(move |input| check(&pods, input)),
     }
@@ -56,18 +57,18 @@ const FIELDS: [&str; 4] = [
 
 fn check(pods: &Arc<ResourceKind>, input: &[u8]) -> Result<Verdict, String> {
     let Ok(text) = std::str::from_utf8(input) else {
-        return Ok(Verdict::Refused);
+        return Ok(Verdict::Rejected);
     };
-    let plain = plain(text);
-    let selector = match (FieldSelector::parse(pods, text), &plain) {
+    let reference = parse_simple(text);
+    let selector = match (FieldSelector::parse(pods, text), &reference) {
         (Ok(selector), _) => selector,
-        (Err(_), None) => return Ok(Verdict::Refused),
-        (Err(why), Some(_)) => return Err(format!("refused: {why}")),
+        (Err(_), None) => return Ok(Verdict::Rejected),
+        (Err(why), Some(_)) => return Err(format!("rejected: {why}")),
     };
-    let authorised = authorised_name(text)?;
+    let authorized = authorized_name(text)?;
     let mut words: Vec<String> = text.split([',', '=', '!']).map(str::to_owned).collect();
     words.push("other".to_owned());
-    // As a selector writes them, and as they are.
+    // Try each word both escaped and unescaped.
     words.extend(words.clone().iter().map(|word| word.replace('\\', "")));
     for (n, name) in words.iter().enumerate() {
         let word = |distance: usize| words[(n + distance) % words.len()].as_str();
@@ -78,35 +79,38 @@ fn check(pods: &Arc<ResourceKind>, input: &[u8]) -> Result<Verdict, String> {
             "spec": {"nodeName": pod[2]}, "status": {"phase": pod[3]},
         });
         let selects = selector.select((pod[0], pod[1]), stored.to_string().as_bytes());
-        if selects && authorised.as_ref().is_some_and(|only| only != name) {
-            return Err(format!("authorised for {authorised:?}, selects {name:?}"));
+        if selects && authorized.as_ref().is_some_and(|only| only != name) {
+            return Err(format!(
+                "authorized for {authorized:?}, but selects {name:?}"
+            ));
         }
-        let holds = |(field, is_negated, value): &(usize, bool, String)| {
+        let term_matches = |(field, is_negated, value): &(usize, bool, String)| {
             (pod[*field] == value) != *is_negated
         };
-        if let Some(plain) = &plain
-            && plain.iter().all(holds) != selects
+        if let Some(reference) = &reference
+            && reference.iter().all(term_matches) != selects
         {
             return Err(format!(
-                "selects={selects} of {pod:?}, a second reader differs"
+                "selects={selects} for {pod:?}, but the reference parser disagrees"
             ));
         }
     }
     Ok(Verdict::Accepted)
 }
 
-/// The name that a list with this selector is authorised for.
-fn authorised_name(text: &str) -> Result<Option<String>, String> {
+/// The name that a list with this selector is authorized for.
+fn authorized_name(text: &str) -> Result<Option<String>, String> {
     let encoded: String = text.bytes().map(|byte| format!("%{byte:02X}")).collect();
     let uri = format!("/api/v1/namespaces/ns/pods?fieldSelector={encoded}");
     let uri: Uri = uri.parse().unwrap();
     let info = RequestInfo::parse(&Method::GET, &uri, &HeaderMap::new())
-        .map_err(|refusal| format!("the list is refused: {}", refusal.message))?;
+        .map_err(|refusal| format!("the list is rejected: {}", refusal.message))?;
     Ok(Some(info.name().to_owned()).filter(|name| !name.is_empty()))
 }
 
-/// Terms of plain words: which field, whether it is negated, the value.
-fn plain(text: &str) -> Option<Vec<(usize, bool, String)>> {
+/// The reference parser. Returns the index in `FIELDS`, the negation and the value of each term, or
+/// `None` for a selector that is not simple.
+fn parse_simple(text: &str) -> Option<Vec<(usize, bool, String)>> {
     let mut terms = Vec::new();
     for term in text.split(',').filter(|term| !term.is_empty()) {
         let (left, right) = term.split_once('=')?;
@@ -118,11 +122,11 @@ fn plain(text: &str) -> Option<Vec<(usize, bool, String)>> {
             true => right,
             false => right.strip_prefix('=').unwrap_or(right),
         };
-        let is_plain = value
+        let is_simple = value
             .bytes()
             .all(|b| b.is_ascii_alphanumeric() || b == b'-');
-        let place = FIELDS.iter().position(|known| *known == field)?;
-        terms.push(is_plain.then(|| (place, is_negated, value.to_owned()))?);
+        let index = FIELDS.iter().position(|known| *known == field)?;
+        terms.push(is_simple.then(|| (index, is_negated, value.to_owned()))?);
     }
     Some(terms)
 }

@@ -25,7 +25,7 @@ use sluice_kube::ResponseFuture;
 
 use crate::bodies::Server;
 use crate::harness::{Target, Verdict};
-use crate::mutate::Shape;
+use crate::mutate::InputFormat;
 
 const JSON: &str = "application/json";
 const YAML: &str = "application/yaml";
@@ -79,10 +79,10 @@ fn target_in(mode: Mode) -> Target {
     }
     Target {
         name: "guard_bodies",
-        shape: Shape {
-            cuts: b"{}[]:,\n",
+        format: InputFormat {
+            separators: b"{}[]:,\n",
             words: WORDS,
-            bytes_max: 2048,
+            max_bytes: 2048,
         },
         seeds: Vec::new(),
         check: Box::new(move |input| {
@@ -210,11 +210,11 @@ async fn check(local: Local<'_>, guards: &ClusterGuards, input: &[u8]) -> Result
     let body = lines.next().unwrap_or_default();
     let (name, query) = line.split_once('?').unwrap_or((&line, ""));
     let Some(&(_, method, path, media_type)) = FORMS.iter().find(|it| it.0 == name) else {
-        return Ok(Verdict::Refused);
+        return Ok(Verdict::Rejected);
     };
     let to = |path: &str| request(method, &format!("{path}?{query}"), media_type, body);
     let Some(request) = to(path) else {
-        return Ok(Verdict::Refused);
+        return Ok(Verdict::Rejected);
     };
     let before = local.0.revision();
     let result = local.guarded(guards, request).await;
@@ -236,7 +236,7 @@ async fn check(local: Local<'_>, guards: &ClusterGuards, input: &[u8]) -> Result
     match status.is_success() || status == StatusCode::FORBIDDEN {
         true => Ok(Verdict::Accepted),
         false if status.is_server_error() => Err(format!("the response is {status}")),
-        false => Ok(Verdict::Refused),
+        false => Ok(Verdict::Rejected),
     }
 }
 

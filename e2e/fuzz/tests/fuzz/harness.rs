@@ -1,7 +1,8 @@
 //! Runs one target: its corpus, then random inputs for its share of the time.
 //!
-//! A check that fails or panics, here or on a thread that it started, ends the run with the input
-//! cut down. An input that takes longer than [`HANG`] ends the process, since nothing can end it.
+//! If a check fails or panics, also on a thread that it started, the test fails with a minimized
+//! input. An input that runs longer than [`HANG_TIMEOUT`] exits the process, because a thread cannot
+//! be interrupted.
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -10,45 +11,45 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::sync::{Arc, Mutex, Once};
 use std::time::{Duration, Instant};
 
-use crate::dice::Dice;
-use crate::mutate::{self, Shape};
+use crate::mutate::{self, InputFormat};
 use crate::{TARGETS, corpus};
 
-/// How often a run says how far it is.
-const PROGRESS: Duration = Duration::from_secs(5);
+/// How often a run prints its progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Thousands of times what the slowest input takes, on however busy a machine.
-const HANG: Duration = Duration::from_secs(60);
+/// Thousands of times longer than the slowest input takes, even on a busy machine.
+const HANG_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// What became of an input that was well.
+/// The result of an input that passed its check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// It was read, and the oracle looked at what came out.
+    /// It was parsed, and the oracle checked the result.
     Accepted,
-    /// It was refused in order.
-    Refused,
+    /// It was rejected with a proper error.
+    Rejected,
 }
 
-/// Says what is wrong with what an input did.
+/// Runs one input. An error describes the bug that it found.
 type Check = Box<dyn FnMut(&[u8]) -> Result<Verdict, String>>;
 
-/// What is tried.
+/// A fuzz target.
 pub(crate) struct Target {
-    /// Names its folder of the corpus.
+    /// The name of its corpus directory.
     pub(crate) name: &'static str,
-    pub(crate) shape: Shape,
-    /// Inputs from elsewhere in the repository, beside the corpus.
+    pub(crate) format: InputFormat,
+    /// Inputs from elsewhere in the repository, in addition to the corpus.
     pub(crate) seeds: Vec<Vec<u8>>,
     pub(crate) check: Check,
 }
 
-/// Panics on threads that checks started; they may be blamed on another target than their own.
+/// Counts panics on threads that checks started. It is shared by all targets in the process, so a
+/// panic may be attributed to the wrong one.
 static PANICS: AtomicU64 = AtomicU64::new(0);
 
 thread_local! {
-    /// Its panics are caught.
+    /// Set on a target's own thread, whose panics `catch_unwind` reports.
     static IS_CHECKING: Cell<bool> = const { Cell::new(false) };
-    /// A failure is being cut down: its panics have been shown.
+    /// Set while a failing input is minimized, so that its panic is printed only once.
     static IS_QUIET: Cell<bool> = const { Cell::new(false) };
 }
 
@@ -67,7 +68,7 @@ fn count_panics() {
     });
 }
 
-/// What the thread that looks on sees.
+/// The state that the watchdog thread reads.
 #[derive(Default)]
 struct Progress {
     inputs: AtomicU64,
@@ -75,13 +76,13 @@ struct Progress {
     current: Mutex<Option<(Instant, Vec<u8>)>>,
 }
 
-/// Makes and runs a target, and fails with the least input that fails it.
+/// Builds and runs a target. On failure, panics with the smallest failing input that it finds.
 pub(crate) fn run(make: fn() -> Target) {
     count_panics();
     IS_CHECKING.set(true);
     let Target {
         name,
-        shape,
+        format,
         seeds,
         mut check,
     } = make();
@@ -89,26 +90,27 @@ pub(crate) fn run(make: fn() -> Target) {
     let share = share(number("SLUICE_FUZZ_SECONDS"));
     let progress = Arc::new(Progress::default());
     let (done, is_done) = channel();
-    let onlooker = {
+    let watchdog = {
         let progress = Arc::clone(&progress);
-        std::thread::spawn(move || look_on(name, &progress, &is_done))
+        std::thread::spawn(move || run_watchdog(name, &progress, &is_done))
     };
     let mut inputs = corpus::of(name);
     inputs.extend(seeds);
     for (n, input) in inputs.iter().enumerate() {
-        try_one(&mut check, input, &progress)
-            .unwrap_or_else(|why| fail(name, &format!("kept input {n}"), &why, input, &mut check));
+        try_one(&mut check, input, &progress).unwrap_or_else(|why| {
+            fail(name, &format!("corpus input {n}"), &why, input, &mut check)
+        });
     }
-    let kept = progress.inputs.load(Ordering::Relaxed);
-    let good = progress.accepted.load(Ordering::Relaxed);
+    let corpus_size = progress.inputs.load(Ordering::Relaxed);
+    let accepted = progress.accepted.load(Ordering::Relaxed);
     assert!(
-        good > 0,
-        "{name}: no kept input is accepted: the oracle never looked"
+        accepted > 0,
+        "{name}: no corpus input was accepted, so the oracle never ran"
     );
     let start = Instant::now();
     let mut n = 0;
     while start.elapsed() < share {
-        let input = mutate::next(&mut Dice::of(seed, n), shape, &inputs);
+        let input = mutate::next(&mut mutate::rng_for(seed, n), format, &inputs);
         try_one(&mut check, &input, &progress).unwrap_or_else(|why| {
             fail(
                 name,
@@ -121,14 +123,14 @@ pub(crate) fn run(make: fn() -> Target) {
         n += 1;
     }
     drop(done);
-    onlooker.join().unwrap();
-    let good = progress.accepted.load(Ordering::Relaxed);
-    println!("{name}: seed={seed} kept={kept} random={n} accepted={good}");
+    watchdog.join().unwrap();
+    let accepted = progress.accepted.load(Ordering::Relaxed);
+    println!("{name}: seed={seed} corpus={corpus_size} random={n} accepted={accepted}");
 }
 
 fn try_one(check: &mut Check, input: &[u8], progress: &Progress) -> Result<(), String> {
     *progress.current.lock().unwrap() = Some((Instant::now(), input.to_vec()));
-    let verdict = guarded(check, input)?;
+    let verdict = run_check(check, input)?;
     *progress.current.lock().unwrap() = None;
     progress.inputs.fetch_add(1, Ordering::Relaxed);
     if verdict == Verdict::Accepted {
@@ -137,47 +139,47 @@ fn try_one(check: &mut Check, input: &[u8], progress: &Progress) -> Result<(), S
     Ok(())
 }
 
-fn guarded(check: &mut Check, input: &[u8]) -> Result<Verdict, String> {
+fn run_check(check: &mut Check, input: &[u8]) -> Result<Verdict, String> {
     let before = PANICS.load(Ordering::Relaxed);
     match catch_unwind(AssertUnwindSafe(|| check(input))) {
         Err(_) => Err("it panicked, as shown above".to_owned()),
         Ok(_) if PANICS.load(Ordering::Relaxed) > before => {
-            Err("a thread panicked meanwhile, as shown above".to_owned())
+            Err("another thread panicked, as shown above".to_owned())
         }
-        Ok(answer) => answer,
+        Ok(result) => result,
     }
 }
 
 fn fail(name: &str, which: &str, why: &str, input: &[u8], check: &mut Check) -> ! {
     IS_QUIET.set(true);
-    let least = mutate::shrink(input, |less| guarded(check, less).is_err());
-    let why = guarded(check, &least)
+    let minimal = mutate::shrink(input, |candidate| run_check(check, candidate).is_err());
+    let why = run_check(check, &minimal)
         .err()
         .unwrap_or_else(|| why.to_owned());
     IS_QUIET.set(false);
     panic!(
         "{name}, {which}: {why}\nto keep it, add this line to e2e/fuzz/corpus/{name}/found.txt:\n{}\n",
-        corpus::escape(&least)
+        corpus::escape(&minimal)
     );
 }
 
-/// Tells how far it is, and ends the process when an input does not end.
-fn look_on(name: &str, progress: &Progress, is_done: &Receiver<()>) {
-    while is_done.recv_timeout(PROGRESS) == Err(RecvTimeoutError::Timeout) {
+/// Prints progress, and exits the process if an input hangs.
+fn run_watchdog(name: &str, progress: &Progress, is_done: &Receiver<()>) {
+    while is_done.recv_timeout(PROGRESS_INTERVAL) == Err(RecvTimeoutError::Timeout) {
         let inputs = progress.inputs.load(Ordering::Relaxed);
         let accepted = progress.accepted.load(Ordering::Relaxed);
         println!("{name}: {inputs} inputs, {accepted} accepted");
         let current = progress.current.lock().unwrap().clone();
         if let Some((since, input)) = current
-            && since.elapsed() > HANG
+            && since.elapsed() > HANG_TIMEOUT
         {
-            eprintln!("{name} does not end on:\n{}", corpus::escape(&input));
+            eprintln!("{name} hangs on:\n{}", corpus::escape(&input));
             std::process::exit(101);
         }
     }
 }
 
-/// A target's part of the time: targets run on as many threads as there are cores.
+/// One target's share of the total time, given that one target runs on each core.
 fn share(seconds: Option<u64>) -> Duration {
     let Some(seconds) = seconds else {
         return Duration::from_secs(1);

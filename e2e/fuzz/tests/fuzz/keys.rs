@@ -1,37 +1,40 @@
-//! Ranges of keys, against comparing prefixes; and the places of objects, which must be told apart.
+//! Key ranges, compared with plain prefix matching, and the storage keys of objects, which must be
+//! unambiguous.
 
 use bytes::Bytes;
 use sluice_gateway::api::keys;
 use sluice_gateway::api::resource::Registry;
 use sluice_metastore::KeyRange;
 
-use crate::feed::Feed;
+use crate::choices::Choices;
 use crate::harness::{Target, Verdict};
-use crate::mutate::Shape;
+use crate::mutate::InputFormat;
 
 pub(crate) fn target() -> Target {
     Target {
         name: "keys",
-        shape: Shape::program(64),
+        format: InputFormat::program(64),
         seeds: vec![Vec::new()],
         check: Box::new(check),
     }
 }
 
-/// Bytes at which carrying and ending go wrong.
+/// Bytes that expose carry and boundary errors.
 const EDGES: [u8; 6] = [0, 1, b'/', b'a', 0xfe, 0xff];
 
-fn key(feed: &mut Feed<'_>) -> Vec<u8> {
-    (0..feed.below(6)).map(|_| feed.pick(&EDGES)).collect()
+fn key(choices: &mut Choices<'_>) -> Vec<u8> {
+    (0..choices.below(6))
+        .map(|_| choices.pick(&EDGES))
+        .collect()
 }
 
 fn check(input: &[u8]) -> Result<Verdict, String> {
-    let mut feed = Feed::new(input);
-    let prefix = key(&mut feed);
+    let mut choices = Choices::new(input);
+    let prefix = key(&mut choices);
     let range = KeyRange::prefix(&prefix);
-    while !feed.is_empty() {
-        let mut key = key(&mut feed);
-        if feed.below(2) == 0 {
+    while !choices.is_empty() {
+        let mut key = key(&mut choices);
+        if choices.below(2) == 0 {
             key = [prefix.clone(), key].concat();
         }
         let contains = range.contains(&key);
@@ -41,16 +44,16 @@ fn check(input: &[u8]) -> Result<Verdict, String> {
         let is_between = range.start() <= &key[..] && range.end().is_none_or(|end| &key[..] < end);
         if contains != is_between {
             return Err(format!(
-                "{range:?} contains={contains} {key:x?}, by its ends not"
+                "{range:?} contains={contains} {key:x?}, which contradicts its bounds"
             ));
         }
         check_after(&range, &key)?;
     }
-    check_places(&mut Feed::new(input))?;
+    check_object_keys(&mut Choices::new(input))?;
     Ok(Verdict::Accepted)
 }
 
-/// A list goes on behind a key: exactly the later ones are left.
+/// A list that continues after a key covers exactly the later keys.
 fn check_after(range: &KeyRange, last: &[u8]) -> Result<(), String> {
     let KeyRange::Between(..) = range else {
         return Ok(());
@@ -61,29 +64,31 @@ fn check_after(range: &KeyRange, last: &[u8]) -> Result<(), String> {
         let expected = range.contains(&key) && key.as_slice() > last;
         if rest.contains(&key) != expected {
             return Err(format!(
-                "{range:?} behind {last:x?} is {rest:?}, with {key:x?}"
+                "{range:?} after {last:x?} is {rest:?}, which is wrong for {key:x?}"
             ));
         }
     }
     Ok(())
 }
 
-/// No object lies in the range of another namespace, and each is found again by its key.
-fn check_places(feed: &mut Feed<'_>) -> Result<(), String> {
+/// An object's key parses back to its name, and is in the range of no other namespace.
+fn check_object_keys(choices: &mut Choices<'_>) -> Result<(), String> {
     let pods = Registry::new().resolve("", "v1", "pods").unwrap();
     let mut name = || {
-        let text = feed.text(&["a", "b", "-", ".", "0"], 4);
+        let text = choices.text(&["a", "b", "-", ".", "0"], 4);
         format!("a{text}z")
     };
     let (namespace, other, name) = (name(), name(), name());
     let key = keys::object(&pods, &namespace, &name);
     let found = keys::parse(&pods, &keys::prefix(&pods), &key);
     if found != Some((&namespace, &name)) {
-        return Err(format!("{namespace}/{name} is found as {found:?}"));
+        return Err(format!("{namespace}/{name} is parsed as {found:?}"));
     }
     let range = keys::range(&keys::prefix_in(&pods, &other));
     if range.contains(&key) != (namespace == other) {
-        return Err(format!("{namespace}/{name} lies in the range of {other}"));
+        return Err(format!(
+            "the range of {other} is wrong for {namespace}/{name}"
+        ));
     }
     Ok(())
 }

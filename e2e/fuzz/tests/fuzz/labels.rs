@@ -1,16 +1,15 @@
-//! Label selectors: one that is plain means what a second reader makes of it, and any that is
-//! accepted means the same with another requirement joined to it.
+//! Label selectors. A simple selector matches the same labels as in a reference parser, and every
+//! accepted selector keeps its meaning when another requirement is appended.
 
 use std::collections::BTreeMap;
 
 use sluice_gateway::api::selectors::LabelSelector;
 
-use crate::dice::Dice;
 use crate::harness::{Target, Verdict};
-use crate::mutate::Shape;
+use crate::mutate::InputFormat;
 
-const SHAPE: Shape = Shape {
-    cuts: b" ,()=!<>",
+const FORMAT: InputFormat = InputFormat {
+    separators: b" ,()=!<>",
     words: &[
         "a",
         "b",
@@ -33,13 +32,13 @@ const SHAPE: Shape = Shape {
         "!a",
         "a>1",
     ],
-    bytes_max: 300,
+    max_bytes: 300,
 };
 
 pub(crate) fn target() -> Target {
     Target {
         name: "labels",
-        shape: SHAPE,
+        format: FORMAT,
         seeds: Vec::new(),
         check: Box::new(check),
     }
@@ -49,13 +48,13 @@ type Labels = BTreeMap<String, String>;
 
 fn check(input: &[u8]) -> Result<Verdict, String> {
     let Ok(text) = std::str::from_utf8(input) else {
-        return Ok(Verdict::Refused);
+        return Ok(Verdict::Rejected);
     };
-    let plain = plain(text);
-    let selector = match (LabelSelector::parse(text), &plain) {
+    let reference = parse_simple(text);
+    let selector = match (LabelSelector::parse(text), &reference) {
         (Ok(selector), _) => selector,
-        (Err(_), None) => return Ok(Verdict::Refused),
-        (Err(why), Some(_)) => return Err(format!("refused: {why}")),
+        (Err(_), None) => return Ok(Verdict::Rejected),
+        (Err(why), Some(_)) => return Err(format!("rejected: {why}")),
     };
     let joined = match selector.is_empty() {
         true => "zz".to_owned(),
@@ -65,33 +64,36 @@ fn check(input: &[u8]) -> Result<Verdict, String> {
     for labels in samples(text) {
         let label = |key: &str| labels.get(key).map(String::as_str);
         let selects = selector.select(label);
-        if let Some(plain) = &plain
-            && plain.iter().all(|term| holds(term, &labels)) != selects
+        if let Some(reference) = &reference
+            && reference.iter().all(|term| term_matches(term, &labels)) != selects
         {
             return Err(format!(
-                "selects={selects} of {labels:?}, a second reader differs"
+                "selects={selects} for {labels:?}, but the reference parser disagrees"
             ));
         }
         if joined.select(label) != (selects && labels.contains_key("zz")) {
             return Err(format!(
-                "selects={selects} of {labels:?}, but not so with ,zz"
+                "selects={selects} for {labels:?}, but appending ,zz changes the meaning"
             ));
         }
     }
     Ok(Verdict::Accepted)
 }
 
-/// Labels made of the selector's own words.
+/// Label sets built from the selector's own words, so that some of them match.
 fn samples(text: &str) -> Vec<Labels> {
     let is_word = |c: char| c.is_ascii_alphanumeric() || "-_./".contains(c);
     let mut words: Vec<&str> = text.split(|c| !is_word(c)).collect();
     words.extend(["zz", "0", "7"]);
-    let mut dice = Dice::of(0, u64::try_from(text.len()).unwrap());
+    let mut rng = fastrand::Rng::with_seed(u64::try_from(text.len()).unwrap());
     let mut sample = || {
         let mut labels = Labels::new();
         for word in &words {
-            if dice.once_in(2) {
-                labels.insert((*word).to_owned(), (*dice.pick(&words)).to_owned());
+            if rng.bool() {
+                labels.insert(
+                    (*word).to_owned(),
+                    (*rng.choice(&words).unwrap()).to_owned(),
+                );
             }
         }
         labels
@@ -99,15 +101,16 @@ fn samples(text: &str) -> Vec<Labels> {
     (0..8).map(|_| sample()).collect()
 }
 
-/// A requirement of plain words.
+/// One requirement of a simple selector.
 struct Term {
     key: String,
     operator: String,
     values: Vec<String>,
 }
 
-/// Reads a selector of lower-case words, without blanks but around `in` and behind commas.
-fn plain(text: &str) -> Option<Vec<Term>> {
+/// The reference parser. It reads selectors of lower-case words that have spaces only around `in`,
+/// `notin` and commas, and returns `None` for all others.
+fn parse_simple(text: &str) -> Option<Vec<Term>> {
     let mut terms = Vec::new();
     let (mut depth, mut start) = (0, 0);
     let mut pieces = Vec::new();
@@ -124,15 +127,15 @@ fn plain(text: &str) -> Option<Vec<Term>> {
     }
     pieces.push(&text[start..]);
     for piece in pieces {
-        terms.push(plain_term(piece.trim_matches(' '))?);
+        terms.push(parse_term(piece.trim_matches(' '))?);
     }
     Some(terms)
 }
 
-fn plain_term(piece: &str) -> Option<Term> {
+fn parse_term(piece: &str) -> Option<Term> {
     let term = |key: &str, operator: &str, values: Vec<&str>| {
-        let is_key = is_plain(key) && key.starts_with(|c: char| c.is_ascii_lowercase());
-        // Words that are operators in another place are left to the unit tests.
+        let is_key = is_simple(key) && key.starts_with(|c: char| c.is_ascii_lowercase());
+        // Keys named like operators are left to the unit tests.
         (is_key && key != "in" && key != "notin").then(|| Term {
             key: key.to_owned(),
             operator: operator.to_owned(),
@@ -146,31 +149,31 @@ fn plain_term(piece: &str) -> Option<Term> {
         if let Some((key, list)) = piece.split_once(operator) {
             let list = list.strip_prefix('(')?.strip_suffix(')')?;
             let values: Vec<&str> = list.split(',').map(|v| v.trim_matches(' ')).collect();
-            let are_plain = values.iter().all(|v| v.is_empty() || is_plain(v));
-            return are_plain.then(|| term(key, operator.trim(), values))?;
+            let are_simple = values.iter().all(|v| v.is_empty() || is_simple(v));
+            return are_simple.then(|| term(key, operator.trim(), values))?;
         }
     }
     for operator in ["!=", "==", "="] {
         if let Some((key, value)) = piece.split_once(operator) {
-            let is_fit = value.is_empty() || is_plain(value);
-            return is_fit.then(|| term(key, operator, vec![value]))?;
+            let is_valid = value.is_empty() || is_simple(value);
+            return is_valid.then(|| term(key, operator, vec![value]))?;
         }
     }
     for operator in [">", "<"] {
         if let Some((key, value)) = piece.split_once(operator) {
-            let is_number = value.bytes().all(|b| b.is_ascii_digit()) && is_plain(value);
+            let is_number = value.bytes().all(|b| b.is_ascii_digit()) && is_simple(value);
             return (is_number && value.len() < 10).then(|| term(key, operator, vec![value]))?;
         }
     }
     term(piece, "", Vec::new())
 }
 
-fn is_plain(text: &str) -> bool {
-    let fits = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
-    (1..=20).contains(&text.len()) && text.bytes().all(fits)
+fn is_simple(text: &str) -> bool {
+    let is_allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
+    (1..=20).contains(&text.len()) && text.bytes().all(is_allowed)
 }
 
-fn holds(term: &Term, labels: &Labels) -> bool {
+fn term_matches(term: &Term, labels: &Labels) -> bool {
     let value = labels.get(&term.key);
     let number = |text: &String| text.parse::<i64>().ok();
     match term.operator.as_str() {
@@ -182,6 +185,6 @@ fn holds(term: &Term, labels: &Labels) -> bool {
         "<" => value
             .and_then(number)
             .is_some_and(|n| Some(n) < number(&term.values[0])),
-        other => panic!("{other} is no operator"),
+        other => panic!("unknown operator {other}"),
     }
 }

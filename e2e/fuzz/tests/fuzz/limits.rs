@@ -1,5 +1,5 @@
-//! Rates and numbers at once, against whole numbers: what is admitted, that a refusal takes nothing,
-//! and that no hint comes before the wait.
+//! Rate and concurrency limits, compared with an integer model. The same requests are admitted, a
+//! rejection consumes nothing, and `Retry-After` is never shorter than the real wait.
 
 use std::num::NonZeroU32;
 use std::sync::Arc;
@@ -7,30 +7,33 @@ use std::time::Duration;
 
 use sluice_ratelimit::{Bucket, Decision, InFlight, Moment, Permit, Quota, Reason, decide};
 
-use crate::feed::Feed;
+use crate::choices::Choices;
 use crate::harness::{Target, Verdict};
-use crate::mutate::Shape;
+use crate::mutate::InputFormat;
 
 pub(crate) fn target() -> Target {
     Target {
         name: "limits",
-        shape: Shape::program(300),
+        format: InputFormat::program(300),
         seeds: vec![Vec::new()],
         check: Box::new(check),
     }
 }
 
-/// Hints end this much after the wait, and are spread by a quarter.
-const ROW: Duration = Duration::from_secs(32);
+/// The most that `Retry-After` exceeds the real wait by, before up to 25 % of jitter is added.
+const MAX_EXTRA_WAIT: Duration = Duration::from_secs(32);
 
-fn quota(feed: &mut Feed<'_>) -> Quota {
+fn quota(choices: &mut Choices<'_>) -> Quota {
     let number = |n: u32| NonZeroU32::new(n).unwrap();
-    let (count, burst) = (number(1 + feed.number(2000)), number(1 + feed.number(60)));
-    let period = Duration::from_millis(1 + u64::from(feed.number(5000)));
+    let (count, burst) = (
+        number(1 + choices.number(2000)),
+        number(1 + choices.number(60)),
+    );
+    let period = Duration::from_millis(1 + u64::from(choices.number(5000)));
     Quota::new(count, period, burst).unwrap_or_else(|_| Quota::per_second(count, burst).unwrap())
 }
 
-/// The bucket as nanoseconds of refill at the present rate, and how many permits are out.
+/// The token bucket, as nanoseconds of refill at the current rate.
 struct Model {
     quota: Quota,
     left: u128,
@@ -42,7 +45,7 @@ impl Model {
         Model { quota, left }
     }
 
-    fn pass(&mut self, span: Duration) {
+    fn advance(&mut self, span: Duration) {
         self.left = (self.left + span.as_nanos()).min(Model::full(self.quota).left);
     }
 
@@ -55,26 +58,26 @@ impl Model {
 }
 
 fn check(input: &[u8]) -> Result<Verdict, String> {
-    let mut feed = Feed::new(input);
-    let mut model = Model::full(quota(&mut feed));
+    let mut choices = Choices::new(input);
+    let mut model = Model::full(quota(&mut choices));
     let bucket = Bucket::new(&model.quota);
     let in_flight = Arc::new(InFlight::default());
     let mut now = Moment::from_nanos(1_000_000_000);
-    let mut max = feed.number(8);
+    let mut max = choices.number(8);
     let mut held: Vec<Permit> = Vec::new();
-    while !feed.is_empty() {
-        match feed.below(8) {
+    while !choices.is_empty() {
+        match choices.below(8) {
             0 => {
-                let span = Duration::from_micros(u64::try_from(feed.below(3_000_000)).unwrap());
+                let span = Duration::from_micros(u64::try_from(choices.below(3_000_000)).unwrap());
                 now = now + span;
-                model.pass(span);
+                model.advance(span);
             }
-            1 => max = feed.number(8),
+            1 => max = choices.number(8),
             2 => drop(held.pop()),
             3 => {
-                // A bucket learns of a quota when it is asked by it.
-                model.resize(quota(&mut feed));
-                ask(
+                // A bucket adopts a new quota only when it is checked with it.
+                model.resize(quota(&mut choices));
+                check_decision(
                     &bucket,
                     &in_flight,
                     &mut model,
@@ -84,12 +87,12 @@ fn check(input: &[u8]) -> Result<Verdict, String> {
                 )?;
             }
             _ => {
-                let noise = u64::from(feed.byte()) << 24;
-                ask(
+                let jitter = u64::from(choices.byte()) << 24;
+                check_decision(
                     &bucket,
                     &in_flight,
                     &mut model,
-                    (now, noise),
+                    (now, jitter),
                     max,
                     &mut held,
                 )?;
@@ -97,7 +100,9 @@ fn check(input: &[u8]) -> Result<Verdict, String> {
         }
         if usize::try_from(in_flight.held()).unwrap() != held.len() {
             let (counted, held) = (in_flight.held(), held.len());
-            return Err(format!("{counted} permits are counted and {held} held"));
+            return Err(format!(
+                "{counted} permits are counted, but {held} are held"
+            ));
         }
         if bucket.is_full(now) != (model.left == Model::full(model.quota).left) {
             return Err(format!(
@@ -110,20 +115,20 @@ fn check(input: &[u8]) -> Result<Verdict, String> {
     Ok(Verdict::Accepted)
 }
 
-fn ask(
+fn check_decision(
     bucket: &Bucket,
     in_flight: &Arc<InFlight>,
     model: &mut Model,
-    (now, noise): (Moment, u64),
+    (now, jitter): (Moment, u64),
     max: u32,
     held: &mut Vec<Permit>,
 ) -> Result<(), String> {
-    let rate = || bucket.check(&model.quota, now, noise);
+    let rate = || bucket.check(&model.quota, now, jitter);
     let interval = model.quota.interval().as_nanos();
-    let has_room = held.len() < usize::try_from(max).unwrap();
-    match decide(Some((in_flight, max)), rate, now, noise) {
+    let has_capacity = held.len() < usize::try_from(max).unwrap();
+    match decide(Some((in_flight, max)), rate, now, jitter) {
         Decision::Admit(permit) => {
-            if !has_room || model.left < interval {
+            if !has_capacity || model.left < interval {
                 return Err(format!(
                     "admitted with {} held and {} left",
                     held.len(),
@@ -134,14 +139,14 @@ fn ask(
             held.push(permit);
         }
         Decision::Reject(rejection) => match rejection.reason {
-            Reason::InFlight if !has_room => {}
-            Reason::Rate if has_room && model.left < interval => {
+            Reason::InFlight if !has_capacity => {}
+            Reason::Rate if has_capacity && model.left < interval => {
                 let wait = u64::try_from(interval - model.left).unwrap();
                 let wait = Duration::from_nanos(wait);
-                let most = (wait + ROW) + (wait + ROW) / 4;
-                if !(wait..=most).contains(&rejection.retry_after) {
+                let upper_bound = (wait + MAX_EXTRA_WAIT) + (wait + MAX_EXTRA_WAIT) / 4;
+                if !(wait..=upper_bound).contains(&rejection.retry_after) {
                     return Err(format!(
-                        "{wait:?} to wait, told {:?}",
+                        "the wait is {wait:?}, but Retry-After is {:?}",
                         rejection.retry_after
                     ));
                 }

@@ -1,11 +1,11 @@
-//! Random inputs against what reads outside data, each with an oracle that can fail.
+//! Fuzz tests of the code that reads untrusted data. Each target checks its results with an oracle.
 //!
-//! `make fuzz SECONDS= SEED=` shares the seconds between the targets; without them each replays its
-//! corpus and one second of random inputs. An input is a text of bytes and all that happens follows
-//! from it, so a failure is told as one line to be put into `e2e/fuzz/corpus/<target>/`, from where it
-//! is replayed first. Input n of a seed is always the same one, as long as corpus and generator are.
+//! `make fuzz SECONDS= SEED=` divides the time between the targets. In `make test`, each target
+//! runs its corpus and one second of random inputs. An input is a byte string that determines the
+//! whole run, so a failure is printed as one line to add to `e2e/fuzz/corpus/<target>/`. Input n of
+//! a seed stays the same until the corpus or the generator changes.
 //!
-//! It knows only what is public of the crates; what a target proves stands at its head.
+//! The targets use only the crates' public APIs. Each module's documentation states what it checks.
 
 #![expect(
     clippy::unwrap_used,
@@ -15,11 +15,10 @@
 
 mod bodies;
 mod cache_codecs;
+mod choices;
 mod config;
 mod corpus;
-mod dice;
 mod etcd;
-mod feed;
 mod fields;
 mod guard_bodies;
 mod harness;
@@ -36,7 +35,7 @@ mod request;
 mod rules;
 mod snapshot;
 
-/// How many tests share the seconds.
+/// How many targets share the time.
 const TARGETS: u32 = 17;
 
 #[test]

@@ -1,189 +1,200 @@
-//! New inputs out of old ones: pieces are moved, bytes are broken.
+//! Generates inputs by mutating the corpus, and minimizes failing inputs.
 //!
-//! An input is cut where its language cuts it, so that most of what comes out still means something
-//! and gets past the first check of what reads it.
+//! Text is split at the separators of its syntax and mutated token by token, so that most results
+//! get past the parser's first checks.
 
-use crate::dice::Dice;
+use fastrand::Rng;
 
 /// What the inputs of a target look like.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Shape {
-    /// Bytes at which it falls into pieces; without any, it is bytes alone.
-    pub(crate) cuts: &'static [u8],
-    /// Pieces worth putting in.
+pub(crate) struct InputFormat {
+    /// The bytes that separate tokens. If empty, only single bytes are mutated.
+    pub(crate) separators: &'static [u8],
+    /// Tokens to insert.
     pub(crate) words: &'static [&'static str],
-    /// The most bytes.
-    pub(crate) bytes_max: usize,
+    /// Longer inputs are truncated.
+    pub(crate) max_bytes: usize,
 }
 
-impl Shape {
-    /// A program for [`crate::feed::Feed`].
-    pub(crate) const fn program(bytes_max: usize) -> Self {
-        Shape {
-            cuts: b"",
+impl InputFormat {
+    /// The format of a program for [`crate::choices::Choices`].
+    pub(crate) const fn program(max_bytes: usize) -> Self {
+        InputFormat {
+            separators: b"",
             words: &[],
-            bytes_max,
+            max_bytes,
         }
     }
 }
 
-/// Bytes on which readers stumble.
-const ODD: &[u8] = b"\0\x01\t\n\r \"#%&'(),./:;<=>?[\\]{|}~\x7f\x80\xbf\xc0\xe2\xed\xfe\xff";
+/// Bytes that often trip up parsers.
+const SPECIAL_BYTES: &[u8] =
+    b"\0\x01\t\n\r \"#%&'(),./:;<=>?[\\]{|}~\x7f\x80\xbf\xc0\xe2\xed\xfe\xff";
 
-/// The next input.
-pub(crate) fn next(dice: &mut Dice, shape: Shape, corpus: &[Vec<u8>]) -> Vec<u8> {
-    // Any bytes are a program; a text that is thrown together is hardly ever one that is read.
-    let is_fresh = match shape.words {
-        [] => !dice.once_in(4),
-        _ => dice.once_in(16),
+/// The generator for input number `input` of a seed. It does not depend on the earlier inputs.
+pub(crate) fn rng_for(seed: u64, input: u64) -> Rng {
+    Rng::with_seed(Rng::with_seed(seed).u64(..) ^ input).fork()
+}
+
+/// Generates an input.
+pub(crate) fn next(rng: &mut Rng, format: InputFormat, corpus: &[Vec<u8>]) -> Vec<u8> {
+    // Any bytes are a valid program, but random text rarely parses, so text mostly starts from the
+    // corpus.
+    let is_fresh = match format.words {
+        [] => rng.u8(..4) != 0,
+        _ => rng.u8(..16) == 0,
     };
     let mut input = if corpus.is_empty() || is_fresh {
-        fresh(dice, shape)
+        fresh(rng, format)
     } else {
-        dice.pick(corpus).clone()
+        rng.choice(corpus).unwrap().clone()
     };
-    // Mostly one change, so that the rest of what reads it is reached.
-    let more = if dice.once_in(2) { dice.below(5) } else { 0 };
+    // Usually a single mutation, so that the input still reaches the parser's later stages.
+    let more = if rng.bool() { rng.usize(..5) } else { 0 };
     for _ in 0..=more {
-        if shape.cuts.is_empty() || dice.once_in(4) {
-            break_bytes(dice, &mut input);
+        if format.separators.is_empty() || rng.u8(..4) == 0 {
+            mutate_bytes(rng, &mut input);
         } else {
-            move_pieces(dice, shape, corpus, &mut input);
+            mutate_tokens(rng, format, corpus, &mut input);
         }
     }
-    input.truncate(shape.bytes_max);
+    input.truncate(format.max_bytes);
     input
 }
 
-fn fresh(dice: &mut Dice, shape: Shape) -> Vec<u8> {
-    if shape.words.is_empty() {
-        let length = dice.below(shape.bytes_max.min(256));
-        return (0..length).map(|_| dice.byte()).collect();
+fn fresh(rng: &mut Rng, format: InputFormat) -> Vec<u8> {
+    if format.words.is_empty() {
+        let length = rng.usize(..format.max_bytes.min(256));
+        return (0..length).map(|_| rng.u8(..)).collect();
     }
     let mut input = Vec::new();
-    for _ in 0..dice.below(12) {
-        input.extend_from_slice(dice.pick(shape.words).as_bytes());
-        if !shape.cuts.is_empty() && !dice.once_in(4) {
-            input.push(*dice.pick(shape.cuts));
+    for _ in 0..rng.usize(..12) {
+        input.extend_from_slice(rng.choice(format.words).unwrap().as_bytes());
+        if !format.separators.is_empty() && rng.u8(..4) != 0 {
+            input.push(*rng.choice(format.separators).unwrap());
         }
     }
     input
 }
 
-fn break_bytes(dice: &mut Dice, input: &mut Vec<u8>) {
-    let at = dice.below(input.len() + 1);
-    let until = (at + 1 + dice.below(8)).min(input.len());
-    match dice.below(6) {
+fn mutate_bytes(rng: &mut Rng, input: &mut Vec<u8>) {
+    let at = rng.usize(..=input.len());
+    let until = (at + 1 + rng.usize(..8)).min(input.len());
+    match rng.usize(..6) {
         0 => {
             if let Some(byte) = input.get_mut(at) {
-                *byte ^= 1 << dice.below(8);
+                *byte ^= 1 << rng.usize(..8);
             }
         }
-        1 => input.insert(at, *dice.pick(ODD)),
-        2 => input.insert(at, dice.byte()),
+        1 => input.insert(at, *rng.choice(SPECIAL_BYTES).unwrap()),
+        2 => input.insert(at, rng.u8(..)),
         3 if at < until => drop(input.drain(at..until)),
         4 if at < until => {
             let copy = input[at..until].to_vec();
-            let to = dice.below(input.len() + 1);
+            let to = rng.usize(..=input.len());
             input.splice(to..to, copy);
         }
         _ => {
             if let Some(byte) = input.get_mut(at) {
-                *byte = dice.byte();
+                *byte = rng.u8(..);
             }
         }
     }
 }
 
-fn move_pieces(dice: &mut Dice, shape: Shape, corpus: &[Vec<u8>], input: &mut Vec<u8>) {
-    let mut pieces = pieces(input, shape.cuts);
-    let at = dice.below(pieces.len() + 1);
-    let word = || shape.words.iter().map(|word| word.as_bytes().to_vec());
+fn mutate_tokens(rng: &mut Rng, format: InputFormat, corpus: &[Vec<u8>], input: &mut Vec<u8>) {
+    let mut tokens = tokens(input, format.separators);
+    let at = rng.usize(..=tokens.len());
+    let word = || format.words.iter().map(|word| word.as_bytes().to_vec());
     let words: Vec<Vec<u8>> = word().collect();
-    match dice.below(7) {
-        0 if at < pieces.len() => drop(pieces.remove(at)),
-        1 if at < pieces.len() => {
-            let times = 1 + dice.below(3);
-            let copy = pieces[at].clone();
-            pieces.splice(at..at, std::iter::repeat_n(copy, times));
+    match rng.usize(..7) {
+        0 if at < tokens.len() => drop(tokens.remove(at)),
+        1 if at < tokens.len() => {
+            let times = 1 + rng.usize(..3);
+            let copy = tokens[at].clone();
+            tokens.splice(at..at, std::iter::repeat_n(copy, times));
         }
-        2 if at < pieces.len() => {
-            let other = dice.below(pieces.len());
-            pieces.swap(at, other);
+        2 if at < tokens.len() => {
+            let other = rng.usize(..tokens.len());
+            tokens.swap(at, other);
         }
-        3 if at < pieces.len() && !words.is_empty() => pieces[at].clone_from(dice.pick(&words)),
-        4 if !shape.cuts.is_empty() => pieces.insert(at, vec![*dice.pick(shape.cuts)]),
+        3 if at < tokens.len() && !words.is_empty() => {
+            tokens[at].clone_from(rng.choice(&words).unwrap())
+        }
+        4 if !format.separators.is_empty() => {
+            tokens.insert(at, vec![*rng.choice(format.separators).unwrap()])
+        }
         5 if !corpus.is_empty() => {
-            let other = dice.pick(corpus).clone();
-            let tail = self::pieces(&other, shape.cuts);
-            let from = dice.below(tail.len() + 1);
-            pieces.truncate(at);
-            pieces.extend_from_slice(&tail[from..]);
+            let other = rng.choice(corpus).unwrap().clone();
+            let tail = self::tokens(&other, format.separators);
+            let from = rng.usize(..=tail.len());
+            tokens.truncate(at);
+            tokens.extend_from_slice(&tail[from..]);
         }
-        _ if !words.is_empty() => pieces.insert(at, dice.pick(&words).clone()),
+        _ if !words.is_empty() => tokens.insert(at, rng.choice(&words).unwrap().clone()),
         _ => {}
     }
-    *input = pieces.concat();
+    *input = tokens.concat();
 }
 
-/// What lies between cuts, and the cuts themselves.
-fn pieces(input: &[u8], cuts: &[u8]) -> Vec<Vec<u8>> {
-    let mut pieces: Vec<Vec<u8>> = Vec::new();
-    let mut is_open = false;
+/// Splits an input into tokens and separators.
+fn tokens(input: &[u8], separators: &[u8]) -> Vec<Vec<u8>> {
+    let mut tokens: Vec<Vec<u8>> = Vec::new();
+    let mut is_in_token = false;
     for byte in input {
-        let is_cut = cuts.contains(byte);
-        match pieces.last_mut() {
-            Some(last) if is_open && !is_cut => last.push(*byte),
-            _ => pieces.push(vec![*byte]),
+        let is_separator = separators.contains(byte);
+        match tokens.last_mut() {
+            Some(last) if is_in_token && !is_separator => last.push(*byte),
+            _ => tokens.push(vec![*byte]),
         }
-        is_open = !is_cut;
+        is_in_token = !is_separator;
     }
-    pieces
+    tokens
 }
 
-/// A failing input with as much taken out of it as lets it fail still.
+/// Removes as much as possible from an input while it still fails.
 pub(crate) fn shrink(input: &[u8], mut fails: impl FnMut(&[u8]) -> bool) -> Vec<u8> {
-    /// Enough for an input of some hundred bytes; a failure that is slow to show is shown longer.
-    const TRIES_MAX: usize = 2000;
-    let mut least = input.to_vec();
-    let mut tries = 0;
-    let mut size = least.len().div_ceil(2);
+    /// Enough for an input of a few hundred bytes. A longer one may stay partly minimized.
+    const MAX_ATTEMPTS: usize = 2000;
+    let mut minimal = input.to_vec();
+    let mut attempts = 0;
+    let mut size = minimal.len().div_ceil(2);
     while size > 0 {
         let mut at = 0;
-        while at < least.len() && tries < TRIES_MAX {
-            let mut less = least.clone();
-            less.drain(at..(at + size).min(least.len()));
-            tries += 1;
-            if fails(&less) {
-                least = less;
+        while at < minimal.len() && attempts < MAX_ATTEMPTS {
+            let mut candidate = minimal.clone();
+            candidate.drain(at..(at + size).min(minimal.len()));
+            attempts += 1;
+            if fails(&candidate) {
+                minimal = candidate;
             } else {
                 at += size;
             }
         }
         size /= 2;
     }
-    least
+    minimal
 }
 
 #[test]
-fn a_failing_input_is_cut_to_what_fails() {
-    let least = shrink(b"some a, some b and the rest of it", |input| {
+fn shrinking_keeps_only_the_bytes_that_fail() {
+    let minimal = shrink(b"some a, some b and the rest of it", |input| {
         input.contains(&b'b') && input.contains(&b',')
     });
-    assert_eq!(least, b",b");
+    assert_eq!(minimal, b",b");
 }
 
 #[test]
-fn a_seed_says_all_inputs() {
-    let shape = Shape {
-        cuts: b"/",
+fn seed_determines_all_inputs() {
+    let format = InputFormat {
+        separators: b"/",
         words: &["api", "v1"],
-        bytes_max: 100,
+        max_bytes: 100,
     };
     let corpus = vec![b"/api/v1/pods".to_vec(), b"/".to_vec()];
     let all = |seed| -> Vec<Vec<u8>> {
         (0..100)
-            .map(|n| next(&mut Dice::of(seed, n), shape, &corpus))
+            .map(|n| next(&mut rng_for(seed, n), format, &corpus))
             .collect()
     };
     assert_eq!(all(1), all(1));

@@ -1,5 +1,5 @@
-//! Stored objects: what is encoded is read back whole, spliced out whole, and what is read without
-//! parsing it is what parsing finds.
+//! Stored objects. Decoding and splicing both return what was encoded, and the shortcuts that read
+//! single fields agree with a full parse.
 
 use std::sync::Arc;
 
@@ -11,10 +11,10 @@ use sluice_gateway::api::seek;
 use sluice_metastore::Revision;
 
 use crate::harness::{Target, Verdict};
-use crate::mutate::Shape;
+use crate::mutate::InputFormat;
 
-const SHAPE: Shape = Shape {
-    cuts: b"{}[]:,\"",
+const FORMAT: InputFormat = InputFormat {
+    separators: b"{}[]:,\"",
     words: &[
         "\"metadata\"",
         "\"labels\"",
@@ -42,7 +42,7 @@ const SHAPE: Shape = Shape {
         "{\"a\":1}",
         "\",\\\"metadata\\\":{\"",
     ],
-    bytes_max: 1000,
+    max_bytes: 1000,
 };
 
 pub(crate) fn target() -> Target {
@@ -51,7 +51,7 @@ pub(crate) fn target() -> Target {
         .unwrap();
     Target {
         name: "object",
-        shape: SHAPE,
+        format: FORMAT,
         seeds: Vec::new(),
         check: Box::new(move |input| check(&kind, input)),
     }
@@ -59,22 +59,22 @@ pub(crate) fn target() -> Target {
 
 fn check(kind: &Arc<ResourceKind>, input: &[u8]) -> Result<Verdict, String> {
     let Ok(object) = serde_json::from_slice::<Map<String, Value>>(input) else {
-        return Ok(Verdict::Refused);
+        return Ok(Verdict::Rejected);
     };
     let stored = object::encode(kind, &object);
     let expected = expected(kind, object);
     let differs = |what: &str, found: &str| {
         let expected = Value::Object(expected.clone());
-        Err(format!("{what}: {found} and not {expected}"))
+        Err(format!("{what}: {found} instead of {expected}"))
     };
     let revision = Revision::new(7);
-    let decoded = object::decode(kind, &stored, revision).ok_or("it is not read back")?;
+    let decoded = object::decode(kind, &stored, revision).ok_or("the object cannot be decoded")?;
     if decoded != expected {
-        return differs("read back", &Value::Object(decoded).to_string());
+        return differs("decoded", &Value::Object(decoded).to_string());
     }
     let mut spliced = Vec::new();
     if !Opening::alone(kind).splice(&mut spliced, &stored, revision) {
-        return Err("it is not spliced".to_owned());
+        return Err("the object cannot be spliced".to_owned());
     }
     if serde_json::from_slice::<Map<String, Value>>(&spliced)
         .ok()
@@ -88,7 +88,7 @@ fn check(kind: &Arc<ResourceKind>, input: &[u8]) -> Result<Verdict, String> {
     Ok(Verdict::Accepted)
 }
 
-/// The object as it must come out.
+/// The object after a round trip through the store.
 fn expected(kind: &ResourceKind, mut object: Map<String, Value>) -> Map<String, Value> {
     let metadata = object.remove("metadata");
     let mut metadata = match metadata {
@@ -105,11 +105,11 @@ fn expected(kind: &ResourceKind, mut object: Map<String, Value>) -> Map<String, 
     object
 }
 
-/// Single values, against a parse of the whole.
+/// Compares single-field lookups with a full parse.
 fn check_seek(stored: &[u8]) -> Result<(), String> {
-    let whole: Map<String, Value> = serde_json::from_slice(stored).unwrap();
+    let parsed: Map<String, Value> = serde_json::from_slice(stored).unwrap();
     let mut paths = vec!["metadata.name".to_owned(), "spec.a.b".to_owned()];
-    for (key, value) in &whole {
+    for (key, value) in &parsed {
         paths.push(key.clone());
         let inner = value.as_object().into_iter().flatten();
         paths.extend(inner.map(|(inner, _)| format!("{key}.{inner}")));
@@ -118,24 +118,24 @@ fn check_seek(stored: &[u8]) -> Result<(), String> {
         let mut value = Some(&Value::Null);
         for (n, part) in path.split('.').filter(|part| !part.is_empty()).enumerate() {
             value = match n {
-                0 => whole.get(part),
+                0 => parsed.get(part),
                 _ => value.and_then(|value| value.as_object()?.get(part)),
             };
         }
         let text = match value {
             Some(Value::String(text)) => text.clone(),
-            Some(plain @ (Value::Bool(_) | Value::Number(_))) => plain.to_string(),
+            Some(scalar @ (Value::Bool(_) | Value::Number(_))) => scalar.to_string(),
             _ => String::new(),
         };
         let found = seek::text(stored, &seek::path(&path));
         if found != text {
-            return Err(format!("{path} reads {found:?} and is {text:?}"));
+            return Err(format!("{path} reads as {found:?} instead of {text:?}"));
         }
     }
     Ok(())
 }
 
-/// What selectors see, against the parsed metadata, where that has the types it must have.
+/// Compares the name and labels that selectors see with the parsed metadata, if it is well typed.
 fn check_peek(stored: &[u8], object: &Map<String, Value>) -> Result<(), String> {
     let metadata = &object["metadata"];
     let text = |field: &str| match metadata.get(field) {
@@ -159,7 +159,10 @@ fn check_peek(stored: &[u8], object: &Map<String, Value>) -> Result<(), String> 
     let mut labels = labels;
     labels.sort_unstable();
     if found != labels || peek.name != name {
-        return Err(format!("seen as {} with {found:?}: {metadata}", peek.name));
+        return Err(format!(
+            "selectors see {} with {found:?} in {metadata}",
+            peek.name
+        ));
     }
     Ok(())
 }

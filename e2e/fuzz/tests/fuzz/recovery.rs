@@ -1,9 +1,9 @@
-//! The log over files that were damaged: recovery says `Corrupt`, or hands back a beginning of what
-//! was written, each batch as it was, and can then be written on.
+//! Recovery of a damaged log. It either fails with `Corrupt`, or returns an unchanged prefix of the
+//! written batches and then accepts appends.
 //!
-//! An input is a program: what is written, how it ends (in order, or by a power cut), what is then
-//! done to the files. Where a single bit was turned, at most the last batch may be missing, and none
-//! where the log was closed in order.
+//! An input is a program that chooses the writes, a clean close or a power cut, and the damage to
+//! the files. After a single bit flip, at most the last batch may be missing, and none after a
+//! clean close.
 
 use std::sync::Arc;
 use std::sync::mpsc::channel;
@@ -15,24 +15,24 @@ use sluice_metastore::engine::embedded::{Embedded, EmbeddedOptions};
 use sluice_metastore::engine::{AppendOutcome, Batch, Engine, Epoch, Recovered};
 use sluice_metastore::{Error, ErrorKind, Revision};
 
-use crate::feed::Feed;
+use crate::choices::Choices;
 use crate::harness::{Target, Verdict};
-use crate::mutate::Shape;
+use crate::mutate::InputFormat;
 
 pub(crate) fn target() -> Target {
     Target {
         name: "recovery",
-        shape: Shape::program(200),
+        format: InputFormat::program(200),
         seeds: vec![Vec::new()],
         check: Box::new(check),
     }
 }
 
-/// What was written, all of it durable.
+/// What was written. All of it is durable.
 #[derive(Default)]
 struct Written {
     batches: Vec<Batch>,
-    /// At which revision, and after how many batches.
+    /// The revision of each checkpoint, and the number of batches before it.
     checkpoints: Vec<(Revision, usize)>,
 }
 
@@ -63,51 +63,54 @@ fn append(engine: &Embedded, epoch: Epoch, batch: &Batch) -> Result<(), String> 
     let outcome = receiver.recv_timeout(Duration::from_secs(60));
     match outcome.map_err(|_| "no outcome within a minute".to_owned())? {
         AppendOutcome::Durable => Ok(()),
-        other => Err(format!("an append came to {other:?}")),
+        other => Err(format!("an append returned {other:?}")),
     }
 }
 
-/// The one chunk of a checkpoint.
+/// The only chunk of the checkpoint at a revision.
 fn chunk(at: Revision) -> Bytes {
     Bytes::from(format!("all up to {at}"))
 }
 
 fn check(input: &[u8]) -> Result<Verdict, String> {
-    let mut feed = Feed::new(input);
+    let mut choices = Choices::new(input);
     let disk = FaultyDisk::new();
-    let (written, image, is_closed) = write(&mut feed, &disk)?;
-    let damages = feed.pick(&[0, 1, 1, 1, 2, 3]);
+    let (written, image, is_closed) = write(&mut choices, &disk)?;
+    let damages = choices.pick(&[0, 1, 1, 1, 2, 3]);
     let mut is_one_bit = true;
     for _ in 0..damages {
-        is_one_bit &= damage(&mut feed, &image);
+        is_one_bit &= damage(&mut choices, &image);
     }
     let found = match recover(&image) {
         Ok(found) => found,
         Err(error) if damages == 0 => return Err(format!("undamaged: {error}")),
-        Err(error) if error.kind() == ErrorKind::Corrupt => return Ok(Verdict::Refused),
-        Err(error) => return Err(format!("not Corrupt but {:?}: {error}", error.kind())),
+        Err(error) if error.kind() == ErrorKind::Corrupt => return Ok(Verdict::Rejected),
+        Err(error) => return Err(format!("expected Corrupt, got {:?}: {error}", error.kind())),
     };
     let missing = compare(&written, &found)?;
-    let may_miss = match damages {
+    let allowed_missing = match damages {
         0 => 0,
         1 if is_one_bit => usize::from(!is_closed),
         _ => usize::MAX,
     };
-    if missing > may_miss {
-        return Err(format!("{missing} batches are gone in silence"));
+    if missing > allowed_missing {
+        return Err(format!("{missing} batches were lost without an error"));
     }
-    go_on(&found)?;
+    check_append(&found)?;
     Ok(Verdict::Accepted)
 }
 
-fn write(feed: &mut Feed<'_>, disk: &FaultyDisk) -> Result<(Written, FaultyDisk, bool), String> {
+fn write(
+    choices: &mut Choices<'_>,
+    disk: &FaultyDisk,
+) -> Result<(Written, FaultyDisk, bool), String> {
     let (engine, epoch) = open(disk).map_err(|error| error.to_string())?;
     engine
         .recover(epoch, &mut |_| Ok(()))
         .map_err(|error| error.to_string())?;
     let mut written = Written::default();
-    for _ in 0..feed.below(40) {
-        match feed.below(8) {
+    for _ in 0..choices.below(40) {
+        match choices.below(8) {
             0 if !written.batches.is_empty() => {
                 let at = written.last();
                 engine
@@ -121,71 +124,71 @@ fn write(feed: &mut Feed<'_>, disk: &FaultyDisk) -> Result<(Written, FaultyDisk,
                 let batch = Batch {
                     previous,
                     last: if kind == 2 { previous } else { previous.next() },
-                    payload: payload(feed, written.batches.len()),
+                    payload: payload(choices, written.batches.len()),
                 };
                 append(&engine, epoch, &batch)?;
                 written.batches.push(batch);
             }
         }
     }
-    let is_closed = feed.below(2) == 1;
+    let is_closed = choices.below(2) == 1;
     if is_closed {
         engine.close();
     }
-    let survival = match feed.below(3) {
+    let survival = match choices.below(3) {
         0 => Survival::Nothing,
         1 => Survival::Everything,
-        _ => Survival::Sectors(u64::from(feed.byte())),
+        _ => Survival::Sectors(u64::from(choices.byte())),
     };
     Ok((written, disk.power_cut(survival), is_closed))
 }
 
-/// Bytes that no other batch has, some of which look like the log's own.
-fn payload(feed: &mut Feed<'_>, number: usize) -> Bytes {
+/// A unique payload, sometimes filled with the log's own magic bytes.
+fn payload(choices: &mut Choices<'_>, number: usize) -> Bytes {
     let mut payload = format!("batch {number} ").into_bytes();
-    let filler = feed.pick(&[&b"SLFR"[..], b"\0\0\0\0", b"SLUICELG", b"text"]);
-    for _ in 0..feed.below(400) {
+    let filler = choices.pick(&[&b"SLFR"[..], b"\0\0\0\0", b"SLUICELG", b"text"]);
+    for _ in 0..choices.below(400) {
         payload.extend_from_slice(filler);
     }
     Bytes::from(payload)
 }
 
-/// Does something to a file; whether it was the turning of one bit.
-fn damage(feed: &mut Feed<'_>, disk: &FaultyDisk) -> bool {
+/// Damages a file, and returns whether the damage is at most one flipped bit.
+fn damage(choices: &mut Choices<'_>, disk: &FaultyDisk) -> bool {
     let names = disk.names();
     if names.is_empty() {
         return true;
     }
-    let name = &names[feed.below(names.len())];
+    let name = &names[choices.below(names.len())];
     let mut content = disk.content(name).unwrap();
-    let kind = feed.below(12);
-    // Most of a segment is zeros: what was written is hit more often.
+    let kind = choices.below(12);
+    // Most of a segment is zeros, so aim at the written part.
     let end = content
         .iter()
         .rposition(|byte| *byte != 0)
         .map_or(0, |at| at + 1);
-    let at = feed.below(end.max(1));
-    let until = (at + 1 + feed.below(4096)).min(content.len());
+    let at = choices.below(end.max(1));
+    let until = (at + 1 + choices.below(4096)).min(content.len());
     match kind {
         0 => {
             disk.take_away(name);
             return false;
         }
         1 => {
-            let other = &names[feed.below(names.len())];
+            let other = &names[choices.below(names.len())];
             content = disk.content(other).unwrap();
         }
         2 => content.truncate(at),
         3 => content[at.min(until)..until].fill(0),
         4 => {
             let copy = content[at.min(until)..until].to_vec();
-            let to = feed.below(content.len() + 1) & !7;
+            let to = choices.below(content.len() + 1) & !7;
             content.splice(to..(to + copy.len()).min(content.len()), copy);
         }
         5 => content.extend_from_slice(b"SLFR and then something"),
         _ => {
             if let Some(byte) = content.get_mut(at) {
-                *byte ^= 1 << feed.below(8);
+                *byte ^= 1 << choices.below(8);
             }
         }
     }
@@ -193,7 +196,7 @@ fn damage(feed: &mut Feed<'_>, disk: &FaultyDisk) -> bool {
     kind > 5
 }
 
-/// What a recovery handed back.
+/// What recovery returned.
 #[derive(Default)]
 struct Found {
     disk: FaultyDisk,
@@ -223,9 +226,11 @@ fn is_same(a: &Batch, b: &Batch) -> bool {
     (a.previous, a.last, &a.payload) == (b.previous, b.last, &b.payload)
 }
 
-/// How many of the written batches are missing at the end; fails unless the rest is there.
+/// Checks that the recovered batches are a prefix of the written ones, and returns how many are
+/// missing.
 fn compare(written: &Written, found: &Found) -> Result<usize, String> {
-    // What the checkpoint stands for need not come back; housekeeping at its revision may.
+    // Batches that the checkpoint covers need not be returned. Those that do not advance the
+    // revision past it may be.
     let (covered, needed_from) = match found.at {
         None => (0, 0),
         Some(at) => {
@@ -234,8 +239,8 @@ fn compare(written: &Written, found: &Found) -> Result<usize, String> {
             if found.chunks != [chunk(at)] {
                 return Err(format!("the checkpoint at {at} holds {:?}", found.chunks));
             }
-            let behind = |batch: &Batch| batch.previous >= at;
-            let first = written.batches.iter().position(behind);
+            let is_after = |batch: &Batch| batch.previous >= at;
+            let first = written.batches.iter().position(is_after);
             (*covered, first.unwrap_or(written.batches.len()))
         }
     };
@@ -245,9 +250,9 @@ fn compare(written: &Written, found: &Found) -> Result<usize, String> {
         let is_prefix =
             rest.len() <= tail.len() && rest.iter().zip(tail).all(|(a, b)| is_same(a, b));
         if is_prefix {
-            // The longest covered beginning that fits is the one to be judged by.
-            let there = (from + rest.len()).max(covered);
-            return Ok(written.batches.len().saturating_sub(there));
+            // Batches that the checkpoint covers count as present.
+            let present = (from + rest.len()).max(covered);
+            return Ok(written.batches.len().saturating_sub(present));
         }
     }
     let revisions = |batches: &[Batch]| -> Vec<(u64, u64)> {
@@ -256,13 +261,13 @@ fn compare(written: &Written, found: &Found) -> Result<usize, String> {
     };
     let (found_revisions, all) = (revisions(rest), revisions(&written.batches));
     Err(format!(
-        "checkpoint {:?} and batches {found_revisions:?} of {all:?} came back",
+        "recovered checkpoint {:?} and batches {found_revisions:?} of {all:?}",
         found.at
     ))
 }
 
-/// Writes one more batch and finds it behind the others.
-fn go_on(found: &Found) -> Result<(), String> {
+/// Appends one more batch, and checks that it is recovered after the others.
+fn check_append(found: &Found) -> Result<(), String> {
     let text = |error: Error| error.to_string();
     let (engine, epoch) = open(&found.disk).map_err(text)?;
     let mut sink = |_| Ok(());
@@ -277,15 +282,15 @@ fn go_on(found: &Found) -> Result<(), String> {
     append(&engine, epoch, &batch)?;
     let image = found.disk.power_cut(Survival::Nothing);
     drop(engine);
-    let again = recover(&image).map_err(|error| format!("written on: {error}"))?;
-    let (last, before) = again.batches.split_last().ok_or("nothing came back")?;
-    let is_whole = before.len() == found.batches.len()
+    let again = recover(&image).map_err(|error| format!("recovery after an append: {error}"))?;
+    let (last, before) = again.batches.split_last().ok_or("no batch was recovered")?;
+    let is_unchanged = before.len() == found.batches.len()
         && before
             .iter()
             .zip(&found.batches)
             .all(|(a, b)| is_same(a, b));
-    if again.at != found.at || !is_whole || !is_same(last, &batch) {
-        return Err("after one more batch, the others differ".to_owned());
+    if again.at != found.at || !is_unchanged || !is_same(last, &batch) {
+        return Err("an append changed the recovered batches".to_owned());
     }
     Ok(())
 }

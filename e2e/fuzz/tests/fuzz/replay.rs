@@ -1,9 +1,9 @@
-//! A store over a log that is not what it wrote: it opens or says `Corrupt`, and one that opens can
-//! be read and written. Checksums keep this from happening to a damaged file; a fault of our own,
-//! or a log of another version, gets this far.
+//! A store that replays an altered log either fails with `Corrupt`, or opens and serves reads and
+//! writes. Checksums catch damaged files earlier, but a bug or a log of another version gets this
+//! far.
 //!
-//! Batches and a checkpoint are recorded from a store once. An input is a program that changes some
-//! of them; the empty one changes nothing, and must give the recorded state back.
+//! Batches and a checkpoint are recorded from a store once. An input is a program that alters some
+//! of them. The empty input alters nothing, and must restore the recorded state.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,25 +16,25 @@ use sluice_metastore::txn::{Delete, Put};
 use sluice_metastore::{Error, ErrorKind, KeyRange, LeaseId, Revision, Store, StoreOptions};
 use tokio::runtime::{Builder, Runtime};
 
-use crate::feed::Feed;
+use crate::choices::Choices;
 use crate::harness::{Target, Verdict};
-use crate::mutate::Shape;
+use crate::mutate::InputFormat;
 
 pub(crate) fn target() -> Target {
     let runtime = Builder::new_current_thread().enable_all().build().unwrap();
     let recorded = runtime.block_on(record());
-    let plain = open(&recorded).unwrap();
-    let state = state(&plain).unwrap();
-    assert!(state.len() > 10, "the recorded store is all but empty");
+    let unaltered = open(&recorded).unwrap();
+    let state = state(&unaltered).unwrap();
+    assert!(state.len() > 10, "the recorded store is almost empty");
     Target {
         name: "replay",
-        shape: Shape::program(64),
+        format: InputFormat::program(64),
         seeds: vec![Vec::new()],
         check: Box::new(move |input| check(&runtime, &recorded, &state, input)),
     }
 }
 
-/// What recovery hands back.
+/// An item that recovery returns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Part {
     Checkpoint(Revision),
@@ -42,7 +42,7 @@ enum Part {
     Batch(Revision, Revision, Bytes),
 }
 
-/// Runs a store through every kind of entry, with a checkpoint in the middle.
+/// Records a log with every kind of entry and a checkpoint in the middle.
 async fn record() -> Vec<Part> {
     let engine = Memory::new();
     let options = StoreOptions {
@@ -93,10 +93,10 @@ async fn record() -> Vec<Part> {
     parts
 }
 
-/// An engine that hands back what it is told to, and takes everything.
-struct Told(Vec<Part>);
+/// An engine that recovers the given parts, and acknowledges writes without storing them.
+struct ScriptedEngine(Vec<Part>);
 
-impl Engine for Told {
+impl Engine for ScriptedEngine {
     fn acquire(&self, _holder: &str) -> Result<Epoch, Error> {
         Ok(Epoch(1))
     }
@@ -150,11 +150,11 @@ impl Engine for Told {
 }
 
 fn open(parts: &[Part]) -> Result<Store, Error> {
-    let engine = Arc::new(Told(parts.to_vec()));
+    let engine = Arc::new(ScriptedEngine(parts.to_vec()));
     Store::open(engine, StoreOptions::default())
 }
 
-/// Every record, encoded, now and at the floor.
+/// Every record, encoded, at the latest revision and at the compact revision.
 fn state(store: &Store) -> Result<Vec<Bytes>, String> {
     let mut state = Vec::new();
     for at in [
@@ -165,17 +165,17 @@ fn state(store: &Store) -> Result<Vec<Bytes>, String> {
             at,
             ..Range::of(KeyRange::All)
         };
-        let answer = match store.range(&range) {
-            Ok(answer) => answer,
-            // A floor that was made up lies in the future.
+        let response = match store.range(&range) {
+            Ok(response) => response,
+            // An altered compact revision may be in the future.
             Err(error) if error.kind() == ErrorKind::OutOfRange && at != At::Latest => continue,
             Err(error) => return Err(format!("cannot be read at {at:?}: {error}")),
         };
-        let keys: Vec<&[u8]> = answer.records.iter().map(|record| record.key()).collect();
+        let keys: Vec<&[u8]> = response.records.iter().map(|record| record.key()).collect();
         if !keys.is_sorted_by(|a, b| a < b) {
             return Err(format!("keys out of order at {at:?}: {keys:?}"));
         }
-        state.extend(answer.records.iter().map(|record| record.encoded_bytes()));
+        state.extend(response.records.iter().map(|record| record.encoded_bytes()));
     }
     Ok(state)
 }
@@ -187,18 +187,18 @@ fn check(
     input: &[u8],
 ) -> Result<Verdict, String> {
     let mut parts = recorded.to_vec();
-    let mut feed = Feed::new(input);
-    for _ in 0..feed.pick(&[0, 1, 1, 1, 2, 4]) {
-        change(&mut feed, &mut parts);
+    let mut choices = Choices::new(input);
+    for _ in 0..choices.pick(&[0, 1, 1, 1, 2, 4]) {
+        change(&mut choices, &mut parts);
     }
     let store = match open(&parts) {
         Ok(store) => store,
-        Err(error) if error.kind() == ErrorKind::Corrupt => return Ok(Verdict::Refused),
-        Err(error) => return Err(format!("not Corrupt but {:?}: {error}", error.kind())),
+        Err(error) if error.kind() == ErrorKind::Corrupt => return Ok(Verdict::Rejected),
+        Err(error) => return Err(format!("expected Corrupt, got {:?}: {error}", error.kind())),
     };
     let found = state(&store)?;
     if parts == recorded && found != expected {
-        return Err("the recorded state did not come back".to_owned());
+        return Err("the recorded state was not restored".to_owned());
     }
     let before = store.revision();
     let put = Put {
@@ -207,23 +207,23 @@ fn check(
         lease: Some(LeaseId::NONE),
         want_previous: false,
     };
-    let answer = runtime.block_on(store.put(put));
-    let answer = answer.map_err(|error| format!("it takes no write: {error}"))?;
-    if answer.revision != before.next() {
-        return Err(format!("{} follows {before}", answer.revision));
+    let response = runtime.block_on(store.put(put));
+    let response = response.map_err(|error| format!("a write fails: {error}"))?;
+    if response.revision != before.next() {
+        return Err(format!("revision {} follows {before}", response.revision));
     }
     Ok(Verdict::Accepted)
 }
 
-fn change(feed: &mut Feed<'_>, parts: &mut Vec<Part>) {
+fn change(choices: &mut Choices<'_>, parts: &mut Vec<Part>) {
     if parts.is_empty() {
         return;
     }
-    let at = feed.below(parts.len());
-    match feed.below(8) {
+    let at = choices.below(parts.len());
+    match choices.below(8) {
         0 => drop(parts.remove(at)),
         1 => {
-            let other = feed.below(parts.len());
+            let other = choices.below(parts.len());
             parts.swap(at, other);
         }
         2 => {
@@ -235,14 +235,14 @@ fn change(feed: &mut Feed<'_>, parts: &mut Vec<Part>) {
                 return;
             };
             let mut bytes = payload.to_vec();
-            let place = feed.below(bytes.len() + 1);
-            match feed.below(4) {
-                0 => bytes.insert(place, feed.byte()),
-                1 => bytes.truncate(place),
-                2 => drop(bytes.drain(..place)),
+            let offset = choices.below(bytes.len() + 1);
+            match choices.below(4) {
+                0 => bytes.insert(offset, choices.byte()),
+                1 => bytes.truncate(offset),
+                2 => drop(bytes.drain(..offset)),
                 _ => {
-                    if let Some(byte) = bytes.get_mut(place) {
-                        *byte = feed.byte();
+                    if let Some(byte) = bytes.get_mut(offset) {
+                        *byte = choices.byte();
                     }
                 }
             }

@@ -23,9 +23,9 @@ use tokio::runtime::Builder;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
-use crate::feed::Feed;
+use crate::choices::Choices;
 use crate::harness::{Target, Verdict};
-use crate::mutate::Shape;
+use crate::mutate::InputFormat;
 
 /// A hundred times what a start takes on a busy machine.
 const DEADLINE: Duration = Duration::from_secs(20);
@@ -37,7 +37,7 @@ pub(crate) fn target() -> Target {
     let stores = [false, true].map(|has_checkpoint| runtime.block_on(record(has_checkpoint)));
     Target {
         name: "replica_format",
-        shape: Shape::program(16),
+        format: InputFormat::program(16),
         seeds: vec![vec![0], vec![1], vec![2], vec![3]],
         check: Box::new(move |input| {
             let checked = async { timeout(DEADLINE, Box::pin(check(&stores, input))).await };
@@ -149,14 +149,14 @@ async fn record(has_checkpoint: bool) -> Recorded {
 }
 
 async fn check(stores: &[Recorded; 2], input: &[u8]) -> Result<Verdict, String> {
-    let mut feed = Feed::new(input);
-    let choice = feed.below(4);
+    let mut choices = Choices::new(input);
+    let choice = choices.below(4);
     let (recorded, has_marker) = (&stores[choice % 2], choice >= 2);
-    let (mut rows, is_damaged) = (recorded.rows.clone(), !feed.is_empty());
+    let (mut rows, is_damaged) = (recorded.rows.clone(), !choices.is_empty());
     // More damage would hide the first behind an earlier error.
     for _ in 0..2 {
-        if !feed.is_empty() {
-            damage(&mut feed, &mut rows);
+        if !choices.is_empty() {
+            damage(&mut choices, &mut rows);
         }
     }
     let (engine, dir) = (Engine::start().await, tempfile::tempdir().unwrap());
@@ -168,7 +168,7 @@ async fn check(stores: &[Recorded; 2], input: &[u8]) -> Result<Verdict, String> 
     }
     let opened = sluice_replica::open(engine.replica(dir.path()), StoreOptions::default());
     let verdict = match opened.await {
-        Err(_) if is_damaged => Ok(Verdict::Refused),
+        Err(_) if is_damaged => Ok(Verdict::Rejected),
         Err(error) => Err(format!("an undamaged store does not open: {error}")),
         Ok(replica) => {
             let found = contents(&replica);
@@ -189,24 +189,24 @@ async fn check(stores: &[Recorded; 2], input: &[u8]) -> Result<Verdict, String> 
     verdict
 }
 
-fn damage(feed: &mut Feed<'_>, rows: &mut Vec<(Vec<u8>, Vec<u8>)>) {
+fn damage(choices: &mut Choices<'_>, rows: &mut Vec<(Vec<u8>, Vec<u8>)>) {
     let head = rows.iter().position(|it| it.0.ends_with(b"/head"));
     // The head has most of the fields, so it is chosen half of the time.
-    let at = match feed.below(rows.len() * 2) {
+    let at = match choices.below(rows.len() * 2) {
         at if at < rows.len() => at,
         _ => head.unwrap_or_default(),
     };
-    match feed.below(8) {
+    match choices.below(8) {
         0 => drop(rows.remove(at)),
-        1 => rows[at].1 = rows[feed.below(rows.len())].1.clone(),
-        2 => flip(feed, &mut rows[at].1),
-        _ => damage_field(feed, &mut rows[at].1),
+        1 => rows[at].1 = rows[choices.below(rows.len())].1.clone(),
+        2 => flip(choices, &mut rows[at].1),
+        _ => damage_field(choices, &mut rows[at].1),
     }
 }
 
-fn flip(feed: &mut Feed<'_>, bytes: &mut [u8]) {
+fn flip(choices: &mut Choices<'_>, bytes: &mut [u8]) {
     if !bytes.is_empty() {
-        bytes[feed.below(bytes.len())] ^= 1 << feed.below(8);
+        bytes[choices.below(bytes.len())] ^= 1 << choices.below(8);
     }
 }
 
@@ -223,15 +223,15 @@ fn fields(message: &[u8]) -> Option<Vec<(u32, WireType, std::ops::Range<usize>)>
 }
 
 /// Removes or changes one field at any depth, and keeps the message well formed.
-fn damage_field(feed: &mut Feed<'_>, message: &mut Vec<u8>) {
+fn damage_field(choices: &mut Choices<'_>, message: &mut Vec<u8>) {
     let Some(fields) = fields(message) else {
-        return flip(feed, message);
+        return flip(choices, message);
     };
-    let (number, wire_type, span) = fields[feed.below(fields.len())].clone();
+    let (number, wire_type, span) = fields[choices.below(fields.len())].clone();
     let (mut content, mut field) = (&message[span.clone()], Vec::new());
     decode_key(&mut content).unwrap();
     encode_key(number, wire_type, &mut field);
-    match (wire_type, feed.below(6)) {
+    match (wire_type, choices.below(6)) {
         (WireType::Varint, choice) => {
             let old = decode_varint(&mut content).unwrap();
             let (less, more) = (old.wrapping_sub(1), old.wrapping_add(1));
@@ -241,7 +241,7 @@ fn damage_field(feed: &mut Feed<'_>, message: &mut Vec<u8>) {
         (WireType::LengthDelimited, 1..) => {
             decode_varint(&mut content).unwrap();
             let mut inner = content.to_vec();
-            damage_field(feed, &mut inner);
+            damage_field(choices, &mut inner);
             encode_varint(inner.len() as u64, &mut field);
             field.extend(inner);
         }

@@ -1,18 +1,18 @@
-//! Request attributes: a path means what a second reader makes of it, and what its own attributes
-//! spell means the same again.
+//! Request attributes. A path yields the same attributes as in a reference parser, and a path
+//! rebuilt from the attributes yields them again.
 //!
-//! An input is `METHOD URI` and, on further lines, headers. The second reader knows plain paths
-//! only; of those it must agree on what is refused, too.
+//! An input is `METHOD URI`, followed by header lines. The reference parser handles only simple
+//! paths. For those, both parsers must also reject the same requests.
 
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri};
 use sluice_gateway::request::{RequestInfo, Verb};
 
 use crate::corpus::repository;
 use crate::harness::{Target, Verdict};
-use crate::mutate::Shape;
+use crate::mutate::InputFormat;
 
-const SHAPE: Shape = Shape {
-    cuts: b" /?&=\n;%",
+const FORMAT: InputFormat = InputFormat {
+    separators: b" /?&=\n;%",
     words: &[
         "GET",
         "POST",
@@ -53,7 +53,7 @@ const SHAPE: Shape = Shape {
         "Connection: upgrade",
         "Upgrade: websocket",
     ],
-    bytes_max: 400,
+    max_bytes: 400,
 };
 
 pub(crate) fn target() -> Target {
@@ -63,7 +63,7 @@ pub(crate) fn target() -> Target {
     let seeds = rows.filter_map(|row| Some(row.split_once(" | ")?.0.as_bytes().to_vec()));
     Target {
         name: "request",
-        shape: SHAPE,
+        format: FORMAT,
         seeds: seeds.collect(),
         check: Box::new(check),
     }
@@ -71,27 +71,31 @@ pub(crate) fn target() -> Target {
 
 fn check(input: &[u8]) -> Result<Verdict, String> {
     let Some((method, uri, headers)) = read(input) else {
-        return Ok(Verdict::Refused);
+        return Ok(Verdict::Rejected);
     };
-    let plain = Plain::read(&method, &uri);
+    let reference = Attributes::read(&method, &uri);
     let info = match RequestInfo::parse(&method, &uri, &headers) {
         Ok(info) => info,
         Err(refusal) if refusal.code != StatusCode::BAD_REQUEST => {
-            return Err(format!("refused with {} and not 400", refusal.code));
+            return Err(format!("rejected with {} instead of 400", refusal.code));
         }
         Err(refusal) => {
-            return match plain {
-                Some(Some(plain)) => Err(format!("refused ({}): {plain:?}", refusal.message)),
-                _ => Ok(Verdict::Refused),
+            return match reference {
+                Some(Some(reference)) => {
+                    Err(format!("rejected ({}): {reference:?}", refusal.message))
+                }
+                _ => Ok(Verdict::Rejected),
             };
         }
     };
-    let found = Plain::of(&info);
-    match plain {
-        Some(Some(plain)) if plain != found => {
-            return Err(format!("read as {found:?}, a second reader says {plain:?}"));
+    let found = Attributes::of(&info);
+    match reference {
+        Some(Some(reference)) if reference != found => {
+            return Err(format!(
+                "parsed as {found:?}, but the reference is {reference:?}"
+            ));
         }
-        Some(None) => return Err(format!("read as {found:?}, a second reader refuses")),
+        Some(None) => return Err(format!("parsed as {found:?}, but the reference rejects it")),
         _ => {}
     }
     if Some(info.uri()) != uri.path_and_query() {
@@ -101,7 +105,7 @@ fn check(input: &[u8]) -> Result<Verdict, String> {
         check_segments(info.path(), info.name())?;
     }
     check_query(&info)?;
-    check_again(&method, &info, &found)?;
+    check_round_trip(&method, &info, &found)?;
     Ok(Verdict::Accepted)
 }
 
@@ -121,26 +125,27 @@ fn read(input: &[u8]) -> Option<(Method, Uri, HeaderMap)> {
     Some((method, uri.parse().ok()?, headers))
 }
 
-/// No segment may be there that another reader could resolve, decode or split once more.
+/// Checks that no segment remains that another parser could resolve, decode or split again.
 fn check_segments(path: &str, name: &str) -> Result<(), String> {
     let inner = path.strip_suffix('/').unwrap_or(path);
     for segment in inner.split('/').skip(1) {
-        let odd = |c: char| c.is_ascii_control() || c == '%' || (c == '\\' && segment != name);
+        let is_forbidden =
+            |c: char| c.is_ascii_control() || c == '%' || (c == '\\' && segment != name);
         let is_dots = matches!(segment.split(';').next(), Some("." | ".."));
-        if segment.is_empty() || is_dots || segment.contains(odd) {
-            return Err(format!("the path {path:?} was let through"));
+        if segment.is_empty() || is_dots || segment.contains(is_forbidden) {
+            return Err(format!("the path {path:?} was accepted"));
         }
     }
     Ok(())
 }
 
-/// The first value of each parameter, decoded as a form is.
+/// Compares the list options with the first form-decoded value of each query parameter.
 fn check_query(info: &RequestInfo) -> Result<(), String> {
-    let asks_many = matches!(
+    let is_collection = matches!(
         info.verb(),
         Verb::List | Verb::Watch | Verb::DeleteCollection
     );
-    if !asks_many || info.is_proxied() || is_verb_in_path(info) {
+    if !is_collection || info.is_proxied() || is_verb_in_path(info) {
         return Ok(());
     }
     for (key, found) in [
@@ -156,7 +161,7 @@ fn check_query(info: &RequestInfo) -> Result<(), String> {
             .map(|(_, value)| form_decode(value))
             .unwrap_or_default();
         if value != found {
-            return Err(format!("{key} is {found:?} and not {value:?}"));
+            return Err(format!("{key} is {found:?} instead of {value:?}"));
         }
     }
     Ok(())
@@ -174,8 +179,8 @@ fn form_decode(text: &str) -> String {
     String::from_utf8(bytes).unwrap_or_default()
 }
 
-/// Spells the attributes out as a path and reads that.
-fn check_again(method: &Method, info: &RequestInfo, found: &Plain) -> Result<(), String> {
+/// Rebuilds a path from the attributes, and checks that it parses to the same attributes.
+fn check_round_trip(method: &Method, info: &RequestInfo, found: &Attributes) -> Result<(), String> {
     let mut path = String::new();
     if info.is_resource() {
         match info.group() {
@@ -186,7 +191,7 @@ fn check_again(method: &Method, info: &RequestInfo, found: &Plain) -> Result<(),
         if is_verb_in_path(info) {
             path += &format!("/{}", info.verb_name());
         }
-        // The namespace's own path, which has few subresources: others would be resources in it.
+        // A namespace has only these subresources. Any other segment names a resource inside it.
         let is_namespace = info.resource() == "namespaces"
             && info.name() == info.namespace()
             && matches!(info.subresource(), "" | "status" | "finalize");
@@ -194,7 +199,7 @@ fn check_again(method: &Method, info: &RequestInfo, found: &Plain) -> Result<(),
             path += &format!("/namespaces/{}", encode(info.namespace()));
         }
         path += &format!("/{}", encode(info.resource()));
-        // A list's name comes out of its selector.
+        // The name of a list comes from its field selector, not from the path.
         if is_verb_in_path(info) || !matches!(info.verb(), Verb::List | Verb::Watch) {
             for part in [info.name(), info.subresource()] {
                 if !part.is_empty() {
@@ -211,10 +216,10 @@ fn check_again(method: &Method, info: &RequestInfo, found: &Plain) -> Result<(),
     }
     let uri: Uri = path.parse().map_err(|why| format!("{path:?}: {why}"))?;
     let again = RequestInfo::parse(method, &uri, &HeaderMap::new())
-        .map_err(|refusal| format!("{path} is refused: {}", refusal.message))?;
-    let again = Plain::of(&again);
+        .map_err(|refusal| format!("{path} is rejected: {}", refusal.message))?;
+    let again = Attributes::of(&again);
     if again != *found {
-        return Err(format!("{found:?}, spelt out as {path}, is {again:?}"));
+        return Err(format!("{found:?}, rebuilt as {path}, parses as {again:?}"));
     }
     Ok(())
 }
@@ -230,17 +235,17 @@ fn is_verb_in_path(info: &RequestInfo) -> bool {
 }
 
 fn encode(segment: &str) -> String {
-    let plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
-    let one = |byte: u8| match plain(byte) {
+    let is_unreserved = |byte: u8| byte.is_ascii_alphanumeric() || b"-._~".contains(&byte);
+    let one = |byte: u8| match is_unreserved(byte) {
         true => char::from(byte).to_string(),
         false => format!("%{byte:02X}"),
     };
     segment.bytes().map(one).collect()
 }
 
-/// What rules, RBAC and audit look at.
+/// The attributes that rules, RBAC and the audit log use.
 #[derive(Debug, PartialEq, Eq)]
-struct Plain {
+struct Attributes {
     is_resource: bool,
     verb: String,
     group: String,
@@ -251,9 +256,9 @@ struct Plain {
     subresource: String,
 }
 
-impl Plain {
+impl Attributes {
     fn of(info: &RequestInfo) -> Self {
-        Plain {
+        Attributes {
             is_resource: info.is_resource(),
             verb: info.verb_name().to_owned(),
             group: info.group().to_owned(),
@@ -265,13 +270,14 @@ impl Plain {
         }
     }
 
-    /// Reads a path of plain segments: `None` for one that is not, `Some(None)` for one to refuse.
+    /// The reference parser. Returns `None` if the path is not simple, and `Some(None)` if the
+    /// request must be rejected.
     fn read(method: &Method, uri: &Uri) -> Option<Option<Self>> {
         let host = uri.authority().map_or("", |it| it.as_str());
         if method.as_str().len() > 34 || host.len() > 260 || host.contains('@') {
             return Some(None);
         }
-        let is_plain = |text: &str| {
+        let is_simple = |text: &str| {
             let all = text
                 .bytes()
                 .all(|b| b.is_ascii_alphanumeric() || b"-.".contains(&b));
@@ -280,14 +286,14 @@ impl Plain {
         let (mut watches, mut selected) = (false, String::new());
         if let Some(query) = uri.query() {
             match query.strip_prefix("fieldSelector=metadata.name%3D") {
-                Some(name) if is_plain(name) => name.clone_into(&mut selected),
+                Some(name) if is_simple(name) => name.clone_into(&mut selected),
                 _ if matches!(query, "watch=1" | "watch=true" | "watch=") => watches = true,
                 _ if matches!(query, "watch=0" | "watch=false" | "limit=5") => {}
                 _ => return None,
             }
         }
         let segments: Vec<&str> = uri.path().strip_prefix('/')?.split('/').collect();
-        if !segments.iter().all(|segment| is_plain(segment)) {
+        if !segments.iter().all(|segment| is_simple(segment)) {
             return None;
         }
         let is_resource = match segments[0] {
@@ -295,7 +301,7 @@ impl Plain {
             "apis" => segments.len() > 3,
             _ => false,
         };
-        let mut plain = Plain {
+        let mut reference = Attributes {
             is_resource,
             verb: method.as_str().to_ascii_lowercase(),
             group: String::new(),
@@ -306,52 +312,52 @@ impl Plain {
             subresource: String::new(),
         };
         if !is_resource {
-            return Some(Some(plain));
+            return Some(Some(reference));
         }
-        let mut left = segments
+        let mut rest = segments
             .into_iter()
             .skip(1)
             .map(str::to_owned)
             .collect::<Vec<_>>();
         if uri.path().starts_with("/apis/") {
-            plain.group = left.remove(0);
+            reference.group = rest.remove(0);
         }
-        plain.version = left.remove(0);
-        let is_word = left[0] == "watch" || left[0] == "proxy";
-        if is_word {
-            plain.verb = left.remove(0);
-            if left.is_empty() {
+        reference.version = rest.remove(0);
+        let has_path_verb = rest[0] == "watch" || rest[0] == "proxy";
+        if has_path_verb {
+            reference.verb = rest.remove(0);
+            if rest.is_empty() {
                 return Some(None);
             }
         } else {
             let verbs = "GET=get HEAD=get POST=create PUT=update PATCH=patch DELETE=delete";
             let mut verbs = verbs.split([' ', '=']);
             let mut verb = verbs.by_ref().skip_while(|word| *word != method.as_str());
-            plain.verb = verb.nth(1).unwrap_or_default().to_owned();
+            reference.verb = verb.nth(1).unwrap_or_default().to_owned();
         }
-        if left[0] == "namespaces" && left.len() > 1 {
-            plain.namespace.clone_from(&left[1]);
-            if left.len() > 2 && left[2] != "status" && left[2] != "finalize" {
-                left.drain(..2);
+        if rest[0] == "namespaces" && rest.len() > 1 {
+            reference.namespace.clone_from(&rest[1]);
+            if rest.len() > 2 && rest[2] != "status" && rest[2] != "finalize" {
+                rest.drain(..2);
             }
         }
-        let mut left = left.into_iter();
-        plain.resource = left.next().unwrap_or_default();
-        plain.name = left.next().unwrap_or_default();
-        if plain.verb != "proxy" {
-            plain.subresource = left.next().unwrap_or_default();
+        let mut rest = rest.into_iter();
+        reference.resource = rest.next().unwrap_or_default();
+        reference.name = rest.next().unwrap_or_default();
+        if reference.verb != "proxy" {
+            reference.subresource = rest.next().unwrap_or_default();
         }
-        if plain.name.is_empty() {
-            plain.verb = match plain.verb.as_str() {
+        if reference.name.is_empty() {
+            reference.verb = match reference.verb.as_str() {
                 "get" if watches => "watch".to_owned(),
                 "get" => "list".to_owned(),
                 "delete" => "deletecollection".to_owned(),
                 other => other.to_owned(),
             };
-            if matches!(plain.verb.as_str(), "list" | "watch") && !is_word {
-                plain.name = selected;
+            if matches!(reference.verb.as_str(), "list" | "watch") && !has_path_verb {
+                reference.name = selected;
             }
         }
-        Some(Some(plain))
+        Some(Some(reference))
     }
 }

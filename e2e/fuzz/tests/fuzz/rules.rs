@@ -1,5 +1,5 @@
-//! Which rule decides a request, against the words of the reference: in each list an empty one
-//! admits everything, an entry with `-` or `!` excludes, the rest name; the first rule counts.
+//! Rule matching, compared with the documented semantics: an empty list matches everything, an
+//! entry with `-` or `!` excludes, other entries include, and the first matching rule wins.
 
 use std::time::Instant;
 
@@ -8,14 +8,14 @@ use sluice_gateway::flow::{FlowSpec, FlowTable, LiveState, MatchSpec, Mode, Rule
 use sluice_gateway::identity::UserInfo;
 use sluice_gateway::request::RequestInfo;
 
-use crate::feed::Feed;
+use crate::choices::Choices;
 use crate::harness::{Target, Verdict};
-use crate::mutate::Shape;
+use crate::mutate::InputFormat;
 
 pub(crate) fn target() -> Target {
     Target {
         name: "rules",
-        shape: Shape::program(400),
+        format: InputFormat::program(400),
         seeds: vec![Vec::new()],
         check: Box::new(check),
     }
@@ -37,7 +37,7 @@ const REQUESTS: [&str; 10] = [
     "POST /healthz/ab",
 ];
 
-/// Entries of lists of texts; a `*` is any text.
+/// Patterns for lists of strings. `*` matches any text.
 const TEXTS: [&str; 8] = ["a*", "*b", "ab", "b", "*", "a*b*", "kubectl*", "g*"];
 const VERBS: [&str; 6] = ["get", "list", "watch", "create", "*", "update"];
 const RESOURCES: [&str; 8] = [
@@ -52,65 +52,70 @@ const RESOURCES: [&str; 8] = [
 ];
 const PATHS: [&str; 3] = ["/healthz", "/healthz*", "*"];
 
-fn list(feed: &mut Feed<'_>, words: &[&str]) -> Vec<String> {
-    if feed.below(3) > 0 {
+fn list(choices: &mut Choices<'_>, words: &[&str]) -> Vec<String> {
+    if choices.below(3) > 0 {
         return Vec::new();
     }
-    let entry =
-        |feed: &mut Feed<'_>| format!("{}{}", feed.pick(&["", "", "-", "!"]), feed.pick(words));
-    (0..=feed.below(3)).map(|_| entry(feed)).collect()
+    let entry = |choices: &mut Choices<'_>| {
+        format!(
+            "{}{}",
+            choices.pick(&["", "", "-", "!"]),
+            choices.pick(words)
+        )
+    };
+    (0..=choices.below(3)).map(|_| entry(choices)).collect()
 }
 
 fn check(input: &[u8]) -> Result<Verdict, String> {
-    let mut feed = Feed::new(input);
+    let mut choices = Choices::new(input);
     let mut spec = FlowSpec::default();
-    for id in 0..=feed.below(4) {
+    for id in 0..=choices.below(4) {
         let matches = MatchSpec {
-            users: list(&mut feed, &TEXTS),
-            groups: list(&mut feed, &TEXTS),
-            verbs: list(&mut feed, &VERBS),
-            resources: list(&mut feed, &RESOURCES),
-            namespaces: list(&mut feed, &TEXTS),
-            names: list(&mut feed, &TEXTS),
-            user_agents: list(&mut feed, &TEXTS),
-            non_resource_paths: list(&mut feed, &PATHS),
+            users: list(&mut choices, &TEXTS),
+            groups: list(&mut choices, &TEXTS),
+            verbs: list(&mut choices, &VERBS),
+            resources: list(&mut choices, &RESOURCES),
+            namespaces: list(&mut choices, &TEXTS),
+            names: list(&mut choices, &TEXTS),
+            user_agents: list(&mut choices, &TEXTS),
+            non_resource_paths: list(&mut choices, &PATHS),
         };
         spec.rules.push(RuleSpec {
             matches,
-            mode: feed.pick(&[Mode::Enforce, Mode::Enforce, Mode::Observe, Mode::Off]),
+            mode: choices.pick(&[Mode::Enforce, Mode::Enforce, Mode::Observe, Mode::Off]),
             ..RuleSpec::new(format!("r/{id}"))
         });
     }
     let now = Instant::now();
     let live = LiveState::new(now, 7);
     let Ok(table) = FlowTable::compile(&spec, "c", &live) else {
-        return Ok(Verdict::Refused);
+        return Ok(Verdict::Rejected);
     };
     loop {
         let user = UserInfo {
-            name: feed.pick(&USERS).to_owned(),
-            groups: (0..feed.below(3))
-                .map(|_| feed.pick(&GROUPS).to_owned())
+            name: choices.pick(&USERS).to_owned(),
+            groups: (0..choices.below(3))
+                .map(|_| choices.pick(&GROUPS).to_owned())
                 .collect(),
             ..UserInfo::default()
         };
-        let agent = feed.pick(&AGENTS);
-        let request = feed.pick(&REQUESTS);
+        let agent = choices.pick(&AGENTS);
+        let request = choices.pick(&REQUESTS);
         let info = parse(request);
         let admission = table.admit(&info, &user, Some(agent), now);
-        let admission = admission.map_err(|refusal| format!("refused: {}", refusal.message))?;
+        let admission = admission.map_err(|refusal| format!("rejected: {}", refusal.message))?;
         let expected = spec.rules.iter().find(|rule| {
-            rule.mode == Mode::Enforce && is_about(&rule.matches, &info, &user, agent)
+            rule.mode == Mode::Enforce && rule_matches(&rule.matches, &info, &user, agent)
         });
         let expected = expected.map(|rule| rule.id.as_str());
         let found = admission.rule().map(|rule| &**rule);
         if found != expected {
             return Err(format!(
-                "{request} by {user:?} with {agent:?}: {found:?} decides and not {expected:?} of {:#?}",
+                "{request} by {user:?} with {agent:?} matched {found:?} instead of {expected:?} in {:#?}",
                 spec.rules
             ));
         }
-        if feed.is_empty() {
+        if choices.is_empty() {
             return Ok(Verdict::Accepted);
         }
     }
@@ -123,19 +128,21 @@ fn parse(request: &str) -> RequestInfo {
     RequestInfo::parse(&method, &uri, &HeaderMap::new()).unwrap()
 }
 
-fn is_about(matches: &MatchSpec, info: &RequestInfo, user: &UserInfo, agent: &str) -> bool {
-    let text = |entries: &[String], value: &str| admits(entries, |entry| fits(entry, value));
+fn rule_matches(matches: &MatchSpec, info: &RequestInfo, user: &UserInfo, agent: &str) -> bool {
+    let text =
+        |entries: &[String], value: &str| list_matches(entries, |entry| glob_matches(entry, value));
     let groups = || {
-        let names = |entry: &str| user.groups.iter().any(|group| fits(entry, group));
-        admits(&matches.groups, names)
+        let names = |entry: &str| user.groups.iter().any(|group| glob_matches(entry, group));
+        list_matches(&matches.groups, names)
     };
+    // A rule that lists only resources matches no other path, and the reverse.
     let target = match (
         matches.resources.is_empty(),
         matches.non_resource_paths.is_empty(),
     ) {
         (true, true) => true,
         (no_resources, no_paths) => match info.is_resource() {
-            true => !no_resources && admits(&matches.resources, |e| is_resource(e, info)),
+            true => !no_resources && list_matches(&matches.resources, |e| is_resource(e, info)),
             false => !no_paths && text(&matches.non_resource_paths, info.path()),
         },
     };
@@ -148,20 +155,20 @@ fn is_about(matches: &MatchSpec, info: &RequestInfo, user: &UserInfo, agent: &st
         && text(&matches.user_agents, agent)
 }
 
-fn admits(entries: &[String], names: impl Fn(&str) -> bool) -> bool {
+fn list_matches(entries: &[String], names: impl Fn(&str) -> bool) -> bool {
     let excluding = |entry: &&String| entry.starts_with(['-', '!']);
     let (excluded, wanted): (Vec<&String>, Vec<&String>) = entries.iter().partition(excluding);
-    let is_named = wanted.is_empty() || wanted.iter().any(|entry| names(entry));
-    is_named && !excluded.iter().any(|entry| names(&entry[1..]))
+    let is_included = wanted.is_empty() || wanted.iter().any(|entry| names(entry));
+    is_included && !excluded.iter().any(|entry| names(&entry[1..]))
 }
 
-/// Whether a text is the pattern with some text for each `*`.
-fn fits(pattern: &str, text: &str) -> bool {
+/// Matches a pattern in which `*` stands for any text.
+fn glob_matches(pattern: &str, text: &str) -> bool {
     match pattern.split_once('*') {
         None => pattern == text,
         Some((head, tail)) => match text.strip_prefix(head) {
             None => false,
-            Some(rest) => (0..=rest.len()).any(|at| fits(tail, &rest[at..])),
+            Some(rest) => (0..=rest.len()).any(|at| glob_matches(tail, &rest[at..])),
         },
     }
 }
@@ -175,7 +182,7 @@ fn is_resource(entry: &str, info: &RequestInfo) -> bool {
         Some((resource, group)) => (resource, group == info.group()),
         None => (resource, true),
     };
-    // All resources of a group are meant with their subresources.
+    // `*.group` also matches subresources.
     let is_subresource =
         subresource == info.subresource() || (resource == "*" && subresource.is_empty());
     is_group && is_subresource && (resource == "*" || resource == info.resource())

@@ -1,9 +1,9 @@
-//! Snapshot files that were damaged: reading says so, or what is restored of one is a store that
-//! opens, reads, counts what was promised and takes a write. A file whose checksum does not fit is
-//! never read; one whose checksum was made to fit again shows how the reader bears what it finds.
+//! Damaged snapshot files. Either they are rejected, or the restored store opens, has the reported
+//! keys and accepts a write. A file with a wrong checksum must always be rejected, so most inputs
+//! recompute the checksum to reach the parser behind it.
 //!
-//! A store's snapshot is taken once. An input is a program that damages it; the empty one does not,
-//! and must give the store back.
+//! A snapshot is taken once. An input is a program that damages it. The empty input does not, and
+//! must restore the original store.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -20,29 +20,29 @@ use sluice_metastore::{Error, ErrorKind, KeyRange, LeaseId, Revision, Store, Sto
 use tempfile::TempDir;
 use tokio::runtime::{Builder, Runtime};
 
-use crate::feed::Feed;
+use crate::choices::Choices;
 use crate::harness::{Target, Verdict};
-use crate::mutate::Shape;
+use crate::mutate::InputFormat;
 
-/// Bytes of the checksum at the end.
-const SHA: usize = 32;
-/// What the tree is cut into.
-const PAGE: usize = 4096;
+/// The length of the trailing SHA-256 checksum.
+const CHECKSUM_BYTES: usize = 32;
+/// The page size of the snapshot's B+tree.
+const PAGE_BYTES: usize = 4096;
 
 pub(crate) fn target() -> Target {
     let runtime = Builder::new_current_thread().enable_all().build().unwrap();
-    let (file, records) = runtime.block_on(taken());
+    let (file, records) = runtime.block_on(take_snapshot());
     let dir = tempfile::tempdir().unwrap();
     Target {
         name: "snapshot",
-        shape: Shape::program(80),
+        format: InputFormat::program(80),
         seeds: vec![Vec::new()],
         check: Box::new(move |input| check(&runtime, &dir, &file, &records, input)),
     }
 }
 
-/// A snapshot of a store with a past, leases and revisions that changed several keys.
-async fn taken() -> (Vec<u8>, Vec<Bytes>) {
+/// Returns the snapshot and the records of a store with history, leases and multi-key revisions.
+async fn take_snapshot() -> (Vec<u8>, Vec<Bytes>) {
     let store = Store::open(Memory::new(), StoreOptions::default()).unwrap();
     let minute = Duration::from_secs(60);
     store.lease_grant(LeaseId(77), minute).await.unwrap();
@@ -93,73 +93,76 @@ fn records(store: &Store) -> Result<Vec<Bytes>, Error> {
 fn check(
     runtime: &Runtime,
     dir: &TempDir,
-    whole: &[u8],
+    original: &[u8],
     expected: &[Bytes],
     input: &[u8],
 ) -> Result<Verdict, String> {
-    let mut feed = Feed::new(input);
-    let mut file = whole.to_vec();
-    for _ in 0..feed.pick(&[0, 1, 1, 1, 2, 4]) {
-        damage(&mut feed, &mut file);
+    let mut choices = Choices::new(input);
+    let mut file = original.to_vec();
+    for _ in 0..choices.pick(&[0, 1, 1, 1, 2, 4]) {
+        damage(&mut choices, &mut file);
     }
-    let is_refitted = feed.below(8) != 1 && file.len() > SHA;
-    if is_refitted {
-        let end = file.len() - SHA;
+    let fixes_checksum = choices.below(8) != 1 && file.len() > CHECKSUM_BYTES;
+    if fixes_checksum {
+        let end = file.len() - CHECKSUM_BYTES;
         let sum = Sha256::digest(&file[..end]);
         file[end..].copy_from_slice(&sum);
     }
     let path = dir.path().join("snapshot.db");
     std::fs::write(&path, &file).unwrap();
-    let mut nobody = |_, _| ();
-    let contents = match Contents::read(&path, HashCheck::Wanted, &mut nobody) {
+    let mut no_progress = |_, _| ();
+    let contents = match Contents::read(&path, HashCheck::Wanted, &mut no_progress) {
         Ok(contents) => contents,
-        Err(error) if file == whole => return Err(format!("undamaged: {error}")),
-        Err(error) => return refused(error, &[ErrorKind::Corrupt]),
+        Err(error) if file == original => return Err(format!("undamaged: {error}")),
+        Err(error) => return expect_error_kind(error, &[ErrorKind::Corrupt]),
     };
-    if file != whole && !is_refitted {
-        return Err("a file whose checksum does not fit was read".to_owned());
+    if file != original && !fixes_checksum {
+        return Err("a file with a wrong checksum was read".to_owned());
     }
     let text = |error: Error| error.to_string();
-    let digest = contents.digest(&mut nobody).map_err(text)?;
-    let place = dir.path().join("restored");
-    let restored = contents.restore(&place, "fuzz", Bump::default(), &mut nobody);
+    let digest = contents.digest(&mut no_progress).map_err(text)?;
+    let data_dir = dir.path().join("restored");
+    let restored = contents.restore(&data_dir, "fuzz", Bump::default(), &mut no_progress);
     let restored = match restored {
         Ok(restored) => restored,
-        Err(error) if file == whole => return Err(format!("undamaged: {error}")),
-        // What no store can have come to is found when one is made of it; nothing is left then.
+        Err(error) if file == original => return Err(format!("undamaged: {error}")),
+        // Some inconsistencies are found only while restoring. That must leave no files behind.
         Err(error) => {
-            let left = place.read_dir().map(Iterator::count).unwrap_or_default();
+            let left = data_dir.read_dir().map(Iterator::count).unwrap_or_default();
             if left > 0 {
-                return Err(format!(
-                    "{left} files are left of what was refused: {error}"
-                ));
+                return Err(format!("a failed restore left {left} files: {error}"));
             }
-            return refused(error, &[ErrorKind::Corrupt, ErrorKind::Invalid]);
+            return expect_error_kind(error, &[ErrorKind::Corrupt, ErrorKind::Invalid]);
         }
     };
-    let stands = (restored.revision, restored.compacted);
-    let opened = runtime.block_on(opened(&place, stands));
-    std::fs::remove_dir_all(&place).unwrap();
-    let found = opened.map_err(|why| format!("restored, and {why}"))?;
+    let revisions = (restored.revision, restored.compacted);
+    let opened = runtime.block_on(check_restored(&data_dir, revisions));
+    std::fs::remove_dir_all(&data_dir).unwrap();
+    let found = opened.map_err(|why| format!("the restored store: {why}"))?;
     if found.len() as u64 != restored.made.keys || digest != restored.made.digest {
         let (keys, made) = (found.len(), restored.made);
-        return Err(format!("{keys} keys and {digest:?} of what was {made:?}"));
+        return Err(format!(
+            "found {keys} keys and {digest:?}, but the restore reported {made:?}"
+        ));
     }
-    if file == whole && found != expected {
-        return Err("the store did not come back".to_owned());
+    if file == original && found != expected {
+        return Err("the restored records differ from the original".to_owned());
     }
     Ok(Verdict::Accepted)
 }
 
-fn refused(error: Error, kinds: &[ErrorKind]) -> Result<Verdict, String> {
+fn expect_error_kind(error: Error, kinds: &[ErrorKind]) -> Result<Verdict, String> {
     if kinds.contains(&error.kind()) {
-        return Ok(Verdict::Refused);
+        return Ok(Verdict::Rejected);
     }
-    Err(format!("not {kinds:?} but {:?}: {error}", error.kind()))
+    Err(format!(
+        "expected one of {kinds:?}, got {:?}: {error}",
+        error.kind()
+    ))
 }
 
-/// Opens what was restored; its records, after which it takes a write.
-async fn opened(dir: &Path, stands: (Revision, Revision)) -> Result<Vec<Bytes>, String> {
+/// Opens the restored store, reads its records, and checks that it accepts a write.
+async fn check_restored(dir: &Path, revisions: (Revision, Revision)) -> Result<Vec<Bytes>, String> {
     let text = |error: Error| error.to_string();
     let options = EmbeddedOptions {
         segment_bytes: 8 << 10,
@@ -167,17 +170,17 @@ async fn opened(dir: &Path, stands: (Revision, Revision)) -> Result<Vec<Bytes>, 
         ..EmbeddedOptions::new(dir)
     };
     let engine = Embedded::open(options).map_err(text)?;
-    // A lease that was read as one of no time must not end before it was looked at.
+    // Freeze the clock: a lease whose TTL was damaged to zero must not expire before the read.
     let now = std::time::Instant::now();
     let options = StoreOptions {
         now: Arc::new(move || now),
         ..StoreOptions::default()
     };
     let store = Store::open(engine, options).map_err(text)?;
-    if (store.revision(), store.compacted()) != stands {
-        let (revision, floor) = (store.revision(), store.compacted());
+    if (store.revision(), store.compacted()) != revisions {
+        let (revision, compacted) = (store.revision(), store.compacted());
         return Err(format!(
-            "it stands at {revision}, {floor} in place of {stands:?}"
+            "it is at {revision}, compacted at {compacted}, instead of {revisions:?}"
         ));
     }
     let found = records(&store).map_err(text)?;
@@ -187,46 +190,49 @@ async fn opened(dir: &Path, stands: (Revision, Revision)) -> Result<Vec<Bytes>, 
         lease: Some(LeaseId::NONE),
         want_previous: false,
     };
-    let answer = store.put(put).await.map_err(text)?;
+    let response = store.put(put).await.map_err(text)?;
     store.close().await;
-    if answer.revision != stands.0.next() {
-        return Err(format!("its next write is {}", answer.revision));
+    if response.revision != revisions.0.next() {
+        return Err(format!("its next write has revision {}", response.revision));
     }
     Ok(found)
 }
 
-fn damage(feed: &mut Feed<'_>, file: &mut Vec<u8>) {
-    let pages = file.len() / PAGE;
-    let at = match feed.below(3) {
-        // Heads of pages, where the tree says how it hangs together.
-        0 if pages > 0 => feed.below(pages) * PAGE + feed.below(64),
-        // And anywhere that is not empty.
+fn damage(choices: &mut Choices<'_>, file: &mut Vec<u8>) {
+    let pages = file.len() / PAGE_BYTES;
+    let at = match choices.below(3) {
+        // Page headers, which hold the tree's structure.
+        0 if pages > 0 => choices.below(pages) * PAGE_BYTES + choices.below(64),
+        // Any other non-zero byte.
         _ => {
-            let from = feed.below(file.len().max(1));
+            let from = choices.below(file.len().max(1));
             let filled = file.iter().skip(from).position(|byte| *byte != 0);
             from + filled.unwrap_or(0)
         }
     };
-    match feed.below(8) {
+    match choices.below(8) {
         0 => file.truncate(at),
         1 if pages > 1 => {
-            let (from, to) = (feed.below(pages) * PAGE, feed.below(pages) * PAGE);
-            file.copy_within(from..from + PAGE, to);
+            let (from, to) = (
+                choices.below(pages) * PAGE_BYTES,
+                choices.below(pages) * PAGE_BYTES,
+            );
+            file.copy_within(from..from + PAGE_BYTES, to);
         }
-        2 => file.extend(std::iter::repeat_n(feed.byte(), PAGE)),
+        2 => file.extend(std::iter::repeat_n(choices.byte(), PAGE_BYTES)),
         3 => {
-            let until = (at + 1 + feed.below(16)).min(file.len());
+            let until = (at + 1 + choices.below(16)).min(file.len());
             let from = at.min(until);
-            file[from..until].fill(feed.pick(&[0, 0xff]));
+            file[from..until].fill(choices.pick(&[0, 0xff]));
         }
         4 => {
             if let Some(byte) = file.get_mut(at) {
-                *byte = feed.byte();
+                *byte = choices.byte();
             }
         }
         _ => {
             if let Some(byte) = file.get_mut(at) {
-                *byte ^= 1 << feed.below(8);
+                *byte ^= 1 << choices.below(8);
             }
         }
     }

@@ -1,4 +1,4 @@
-//! An API server over a store in memory, asked in process.
+//! The embedded API server on an in-memory store, called without a network.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -17,17 +17,17 @@ use sluice_metastore::engine::memory::Memory;
 use sluice_metastore::{Revision, Store, StoreOptions};
 use tokio::runtime::{Builder, Runtime};
 
-use super::check_answer;
+use super::check_response;
 
-/// The server, with an object called `a` of the kinds that are asked about.
+/// The server, with an object named `a` of several kinds for updates and patches.
 pub(crate) struct Server {
     runtime: Runtime,
     api: Arc<ApiServer>,
     context: RequestContext,
 }
 
-/// An answer, read to its end.
-pub(crate) struct Answer {
+/// A response with its parsed body.
+pub(crate) struct JsonResponse {
     pub(crate) code: StatusCode,
     pub(crate) json: Value,
 }
@@ -65,15 +65,15 @@ impl Server {
             api,
             context,
         };
-        server.fill();
+        server.create_objects();
         server
     }
 
-    fn fill(&self) {
+    fn create_objects(&self) {
         let pod = json!({"containers": [{"name": "c", "image": "i"}], "volumes": [{"name": "v"}]});
         let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": pod});
         let core = "/api/v1/namespaces/default";
-        for (place, mut object) in [
+        for (collection, mut object) in [
             (format!("{core}/configmaps"), json!({"data": {"a": "1"}})),
             (format!("{core}/secrets"), json!({"data": {"a": "MQ=="}})),
             (format!("{core}/pods"), json!({"spec": pod})),
@@ -89,9 +89,14 @@ impl Server {
             object["metadata"] =
                 json!({"name": "a", "labels": {"a": "b"}, "finalizers": ["x.y/z"]});
             let text = object.to_string();
-            let answer = self.send(&Method::POST, &place, "application/json", text.as_bytes());
-            let answer = answer.unwrap().unwrap();
-            assert_eq!(answer.code, StatusCode::CREATED, "{}", answer.json);
+            let response = self.send(
+                &Method::POST,
+                &collection,
+                "application/json",
+                text.as_bytes(),
+            );
+            let response = response.unwrap().unwrap();
+            assert_eq!(response.code, StatusCode::CREATED, "{}", response.json);
         }
     }
 
@@ -109,24 +114,25 @@ impl Server {
         Ok(Box::pin(self.api.serve(&self.context, &info, request)).await)
     }
 
-    /// Asks without wanting anything written; `None` when it cannot be asked so.
-    pub(crate) fn ask(
+    /// Sends a dry run, and checks that it wrote nothing. `None` if `media` is no valid header
+    /// value.
+    pub(crate) fn dry_run(
         &self,
         method: &Method,
         uri: &str,
         media: &str,
         body: &[u8],
-    ) -> Result<Option<Answer>, String> {
+    ) -> Result<Option<JsonResponse>, String> {
         let before = self.revision();
-        let answer = self.send(method, uri, media, body)?;
+        let response = self.send(method, uri, media, body)?;
         let after = self.revision();
         if before != after {
             return Err(format!("a dry run has written revision {after}"));
         }
-        if let Some(answer) = &answer {
-            check_answer(answer.code, &answer.json)?;
+        if let Some(response) = &response {
+            check_response(response.code, &response.json)?;
         }
-        Ok(answer)
+        Ok(response)
     }
 
     fn send(
@@ -135,7 +141,7 @@ impl Server {
         uri: &str,
         media: &str,
         body: &[u8],
-    ) -> Result<Option<Answer>, String> {
+    ) -> Result<Option<JsonResponse>, String> {
         let Ok(media) = HeaderValue::from_str(media) else {
             return Ok(None);
         };
@@ -148,15 +154,16 @@ impl Server {
         let info = RequestInfo::parse(method, request.uri(), request.headers())
             .map_err(|refusal| format!("{uri}: {}", refusal.message))?;
         self.runtime.block_on(async {
-            let response = self.api.serve(&self.context, &info, request).await;
-            let code = response.status();
-            let body = response.into_body().collect().await;
+            let served = self.api.serve(&self.context, &info, request).await;
+            let code = served.status();
+            let body = served.into_body().collect().await;
             let bytes = body
-                .map_err(|error| format!("the answer broke: {error}"))?
+                .map_err(|error| format!("cannot read the response body: {error}"))?
                 .to_bytes();
-            let json = serde_json::from_slice(&bytes)
-                .map_err(|error| format!("{code} is no JSON ({error}): {bytes:?}"))?;
-            Ok(Some(Answer { code, json }))
+            let json = serde_json::from_slice(&bytes).map_err(|error| {
+                format!("the body of a {code} is not JSON ({error}): {bytes:?}")
+            })?;
+            Ok(Some(JsonResponse { code, json }))
         })
     }
 }

@@ -1,98 +1,110 @@
-//! The etcd wire, through the real listener and store, against the plainest model there is.
+//! The etcd API, through the real listener and store, compared with a simple model.
 //!
-//! A program is requests of every kind, some of them with bytes changed after they were encoded;
-//! watches are opened in the middle. What the generated code reads out of the bytes is what the model
-//! is asked, so the listener's own decoders are held against it too. Every answer must be the model's,
-//! errors by code and text, and each watch must show exactly what the model says changed.
+//! An input generates requests of every kind, and opens watches halfway through. Some requests are
+//! corrupted after encoding. The model receives what the generated code decodes from the bytes, so
+//! the listener's own decoders are tested too. Every response must equal the model's, including
+//! error codes and messages, and each watch must deliver exactly the model's changes.
 //!
-//! With `SLUICE_FUZZ_ETCD=http://...` the same programs run against that etcd, whose content goes:
-//! that is how the model itself was held against the real one.
+//! To validate the model itself, set `SLUICE_FUZZ_ETCD=http://...` to a real etcd. The inputs then
+//! run against that server, and **all its data is deleted**.
 
-mod answers;
-mod ask;
+mod connection;
 mod model;
-mod transact;
+mod requests;
+mod responses;
+mod transactions;
 mod watches;
-mod wire;
 
 use tokio::runtime::{Builder, Runtime};
 
-use self::ask::Ask;
+use self::connection::Connection;
 use self::model::Model;
+use self::requests::EtcdRequest;
 use self::watches::Watches;
-use self::wire::Wire;
-use crate::feed::Feed;
+use crate::choices::Choices;
 use crate::harness::{Target, Verdict};
-use crate::mutate::Shape;
+use crate::mutate::InputFormat;
 
-/// Requests of one program, on each side of where watches begin.
-const ASKS: usize = 24;
+/// The limit on requests before the watches are opened, and again after.
+const MAX_REQUESTS: usize = 24;
 
 pub(crate) fn target() -> Target {
     let runtime = Builder::new_current_thread().enable_all().build().unwrap();
-    // One server of real etcd for all inputs; one of ours for each.
+    // A real etcd is shared by all inputs. The metastore is started anew for each.
     let real = std::env::var("SLUICE_FUZZ_ETCD").ok();
-    let real = real.map(|url| runtime.block_on(Wire::connect(&url)));
+    let real = real.map(|url| runtime.block_on(Connection::connect(&url)));
     Target {
         name: "etcd",
-        shape: Shape::program(400),
+        format: InputFormat::program(400),
         seeds: vec![Vec::new()],
         check: Box::new(move |input| check(&runtime, real.as_ref(), input)),
     }
 }
 
-fn check(runtime: &Runtime, real: Option<&Wire>, input: &[u8]) -> Result<Verdict, String> {
-    let mut feed = Feed::new(input);
+fn check(runtime: &Runtime, real: Option<&Connection>, input: &[u8]) -> Result<Verdict, String> {
+    let mut choices = Choices::new(input);
     runtime.block_on(async {
-        if let Some(wire) = real {
-            let model = wire.emptied().await?;
-            let verdict = play(&mut feed, wire, model).await;
-            // etcd's check lets two shapes of transactions change a key twice; ours refuses those.
-            let is_known = |why: &String| why.contains(model::DUPLICATE_TAKEN);
-            return verdict
-                .or_else(|why| Some(Verdict::Refused).filter(|_| is_known(&why)).ok_or(why));
+        if let Some(connection) = real {
+            let model = connection.clear().await?;
+            let verdict = run_requests(&mut choices, connection, model).await;
+            // etcd misses two kinds of transactions that change a key twice. The metastore rejects
+            // them.
+            let is_known = |why: &String| why.contains(model::DUPLICATE_EXPECTED);
+            return verdict.or_else(|why| {
+                Some(Verdict::Rejected)
+                    .filter(|_| is_known(&why))
+                    .ok_or(why)
+            });
         }
-        let wire = Wire::start().await;
-        let verdict = play(&mut feed, &wire, Model::fresh()).await;
-        wire.stop().await;
+        let connection = Connection::start().await;
+        let verdict = run_requests(&mut choices, &connection, Model::fresh()).await;
+        connection.stop().await;
         verdict
     })
 }
 
-async fn play(feed: &mut Feed<'_>, wire: &Wire, mut model: Model) -> Result<Verdict, String> {
+async fn run_requests(
+    choices: &mut Choices<'_>,
+    connection: &Connection,
+    mut model: Model,
+) -> Result<Verdict, String> {
     let mut accepted = 0;
-    for _ in 0..feed.below(ASKS) {
-        accepted += u32::from(step(feed, wire, &mut model, true).await?);
+    for _ in 0..choices.below(MAX_REQUESTS) {
+        accepted += u32::from(step(choices, connection, &mut model, true).await?);
     }
-    let mut watches = Watches::open(feed, wire, &model).await?;
-    for _ in 0..feed.below(ASKS) {
-        // Which of a compaction and a watch comes first would be a race.
-        accepted += u32::from(step(feed, wire, &mut model, false).await?);
+    let mut watches = Watches::open(choices, connection, &model).await?;
+    for _ in 0..choices.below(MAX_REQUESTS) {
+        // No compactions from here on: they would race with the watches.
+        accepted += u32::from(step(choices, connection, &mut model, false).await?);
     }
     if let Some(watches) = &mut watches {
-        while watches.want_beyond(model.revision()) {
-            let put = Ask::filler();
-            accepted += u32::from(put.answered(wire, &mut model).await?);
+        // A watch on a future revision reports no progress until the store reaches it.
+        while watches.any_starts_after(model.revision()) {
+            let put = EtcdRequest::filler();
+            accepted += u32::from(put.send_and_check(connection, &mut model).await?);
         }
-        watches.all_agree(&model).await?;
+        watches.check_events(&model).await?;
     }
     if accepted == 0 {
-        return Ok(Verdict::Refused);
+        return Ok(Verdict::Rejected);
     }
     Ok(Verdict::Accepted)
 }
 
-/// One request; whether it was done.
+/// Runs one request, and returns whether it succeeded.
 async fn step(
-    feed: &mut Feed<'_>,
-    wire: &Wire,
+    choices: &mut Choices<'_>,
+    connection: &Connection,
     model: &mut Model,
     may_compact: bool,
 ) -> Result<bool, String> {
-    let ask = Ask::next(feed, model);
-    if matches!(ask, Ask::Compact(_)) && !may_compact {
+    let request = EtcdRequest::next(choices, model);
+    if matches!(request, EtcdRequest::Compact(_)) && !may_compact {
         return Ok(false);
     }
-    // A changed message is still of its kind.
-    ask.changed(feed).answered(wire, model).await
+    // Corruption keeps the gRPC path, so it cannot produce a compaction.
+    request
+        .encode_or_corrupt(choices)
+        .send_and_check(connection, model)
+        .await
 }

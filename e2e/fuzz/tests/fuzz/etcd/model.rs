@@ -1,7 +1,7 @@
-//! What an etcd is: the whole content at each revision, in a map.
+//! A model of etcd that keeps a full copy of the keys for each revision.
 //!
-//! Written from etcd's documentation and answers, in the words of the wire, without a look at the
-//! store: nothing here is shared with it but the generated messages.
+//! It follows etcd's documentation and observed responses, and shares only the generated messages
+//! with the store.
 
 use std::collections::BTreeMap;
 
@@ -11,12 +11,12 @@ use sluice_metastore::etcd::client::mvccpb::KeyValue;
 
 use pb::range_request::{SortOrder, SortTarget};
 
-/// Everything at one revision.
-pub(crate) type Content = BTreeMap<Bytes, KeyValue>;
+/// All keys at one revision.
+pub(crate) type Keyspace = BTreeMap<Bytes, KeyValue>;
 
-/// Why a request is refused: any of these texts will do, since several things may be wrong with it.
+/// The error messages that are acceptable for a request, which may be invalid in several ways.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Refusal(pub(crate) Vec<&'static str>);
+pub(crate) struct ExpectedError(pub(crate) Vec<&'static str>);
 
 pub(crate) const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 pub(crate) const FUTURE: &str = "etcdserver: mvcc: required revision is a future revision";
@@ -26,44 +26,45 @@ pub(crate) const VALUE_PROVIDED: &str = "etcdserver: value is provided";
 pub(crate) const LEASE_PROVIDED: &str = "etcdserver: lease is provided";
 pub(crate) const TOO_MANY_OPS: &str = "etcdserver: too many operations in txn request";
 pub(crate) const DUPLICATE: &str = "etcdserver: duplicate key given in txn request";
-/// How it shows when somebody looks further at what the model refuses as [`DUPLICATE`].
-pub(crate) const DUPLICATE_TAKEN: &str = "[\"etcdserver: duplicate key given in txn request\"]";
+/// How [`DUPLICATE`] appears in a failure message when the model expected it and the server did not
+/// return it.
+pub(crate) const DUPLICATE_EXPECTED: &str = "[\"etcdserver: duplicate key given in txn request\"]";
 pub(crate) const INVALID_SORT: &str = "etcdserver: invalid sort option";
 pub(crate) const NO_LEASE: &str = "etcdserver: requested lease not found";
 pub(crate) const LEASE_EXISTS: &str = "etcdserver: lease already exists";
 pub(crate) const TTL_TOO_LARGE: &str = "etcdserver: too large lease TTL";
 
-/// The longest time to live there is.
-const TTL_MOST: i64 = 9_000_000_000;
-/// The shortest, of an etcd with its default election timeout.
-const TTL_LEAST: i64 = 2;
+/// etcd's maximum lease TTL, in seconds.
+const MAX_TTL: i64 = 9_000_000_000;
+/// etcd's minimum lease TTL with the default election timeout.
+const MIN_TTL: i64 = 2;
 
-/// An etcd.
+/// The state of the modelled etcd.
 #[derive(Debug)]
 pub(crate) struct Model {
-    /// The revision of the first content.
+    /// The revision of the first entry of `contents`.
     base: i64,
-    contents: Vec<Content>,
-    /// The keys that each of them changed, in the order made.
+    contents: Vec<Keyspace>,
+    /// The keys that each revision changed, in order.
     changes: Vec<Vec<Bytes>>,
-    pub(crate) floor: i64,
+    pub(crate) compacted: i64,
     /// Time to live by id.
     pub(crate) leases: BTreeMap<i64, i64>,
 }
 
 impl Model {
-    /// One that was never written to.
+    /// A new store.
     pub(crate) fn fresh() -> Model {
         Model::at_base(1, 0)
     }
 
-    /// An empty one that stands at a revision.
-    pub(crate) fn at_base(base: i64, floor: i64) -> Model {
+    /// An empty store at revision `base`.
+    pub(crate) fn at_base(base: i64, compacted: i64) -> Model {
         Model {
             base,
-            contents: vec![Content::new()],
+            contents: vec![Keyspace::new()],
             changes: vec![Vec::new()],
-            floor,
+            compacted,
             leases: BTreeMap::new(),
         }
     }
@@ -76,88 +77,100 @@ impl Model {
         self.base + i64::try_from(self.contents.len()).unwrap() - 1
     }
 
-    pub(crate) fn now(&self) -> &Content {
+    pub(crate) fn now(&self) -> &Keyspace {
         self.contents.last().unwrap()
     }
 
-    fn place(&self, revision: i64) -> Option<usize> {
+    fn index(&self, revision: i64) -> Option<usize> {
         usize::try_from(revision - self.base).ok()
     }
 
-    /// The content at a revision that can be read.
-    pub(crate) fn at(&self, revision: i64) -> &Content {
-        &self.contents[self.place(revision).unwrap()]
+    /// The keys at a revision that the model has.
+    pub(crate) fn at(&self, revision: i64) -> &Keyspace {
+        &self.contents[self.index(revision).unwrap()]
     }
 
     /// The keys that a revision changed.
     pub(crate) fn changed(&self, revision: i64) -> &[Bytes] {
-        let place = self.place(revision);
-        place
-            .and_then(|place| self.changes.get(place))
+        let index = self.index(revision);
+        index
+            .and_then(|index| self.changes.get(index))
             .map_or(&[], Vec::as_slice)
     }
 
-    pub(crate) fn push(&mut self, content: Content, changes: Vec<Bytes>) {
+    pub(crate) fn push(&mut self, content: Keyspace, changes: Vec<Bytes>) {
         if !changes.is_empty() {
             self.contents.push(content);
             self.changes.push(changes);
         }
     }
 
-    /// What is wrong with reading at a revision.
+    /// The error for a read at this revision, if any.
     pub(crate) fn unreadable(&self, revision: i64) -> Option<&'static str> {
         match revision {
             at if at > self.revision() => Some(FUTURE),
-            at if at > 0 && at < self.floor => Some(COMPACTED),
+            at if at > 0 && at < self.compacted => Some(COMPACTED),
             _ => None,
         }
     }
 
-    pub(crate) fn range(&self, ask: &pb::RangeRequest) -> Result<pb::RangeResponse, Refusal> {
-        let wrong = range_faults(ask);
-        if !wrong.is_empty() {
-            return Err(Refusal(wrong));
+    pub(crate) fn range(
+        &self,
+        request: &pb::RangeRequest,
+    ) -> Result<pb::RangeResponse, ExpectedError> {
+        let errors = range_errors(request);
+        if !errors.is_empty() {
+            return Err(ExpectedError(errors));
         }
-        if let Some(why) = self.unreadable(ask.revision) {
-            return Err(Refusal(vec![why]));
+        if let Some(why) = self.unreadable(request.revision) {
+            return Err(ExpectedError(vec![why]));
         }
-        Ok(self.read(self.now(), ask))
+        Ok(self.read(self.now(), request))
     }
 
-    /// Reads what was checked; `now` is the content that a read without a revision sees.
-    pub(crate) fn read(&self, now: &Content, ask: &pb::RangeRequest) -> pb::RangeResponse {
-        let content = if ask.revision > 0 {
-            self.at(ask.revision)
+    /// Runs a validated read. `now` is what a read without a revision sees.
+    pub(crate) fn read(&self, now: &Keyspace, request: &pb::RangeRequest) -> pb::RangeResponse {
+        let content = if request.revision > 0 {
+            self.at(request.revision)
         } else {
             now
         };
-        let mut found: Vec<KeyValue> = within(content, &ask.key, &ask.range_end).cloned().collect();
+        let mut found: Vec<KeyValue> = within(content, &request.key, &request.range_end)
+            .cloned()
+            .collect();
+        // As in etcd, the count ignores the revision filters and the limit.
         let count = i64::try_from(found.len()).unwrap();
-        if ask.count_only {
+        if request.count_only {
             return pb::RangeResponse {
                 count,
                 ..Default::default()
             };
         }
-        let bounded = |least: i64, most: i64, number: i64| {
-            (most == 0 || number <= most) && (least == 0 || number >= least)
+        let bounded = |lower: i64, upper: i64, number: i64| {
+            (upper == 0 || number <= upper) && (lower == 0 || number >= lower)
         };
         found.retain(|kv| {
-            bounded(ask.min_mod_revision, ask.max_mod_revision, kv.mod_revision)
-                && bounded(
-                    ask.min_create_revision,
-                    ask.max_create_revision,
-                    kv.create_revision,
-                )
+            bounded(
+                request.min_mod_revision,
+                request.max_mod_revision,
+                kv.mod_revision,
+            ) && bounded(
+                request.min_create_revision,
+                request.max_create_revision,
+                kv.create_revision,
+            )
         });
-        sort(&mut found, ask);
-        let limit = usize::try_from(ask.limit).ok().filter(|limit| *limit > 0);
+        sort(&mut found, request);
+        let limit = usize::try_from(request.limit)
+            .ok()
+            .filter(|limit| *limit > 0);
         let more = limit.is_some_and(|limit| found.len() > limit);
         found.truncate(limit.unwrap_or(usize::MAX));
-        if ask.keys_only {
+        if request.keys_only {
             for kv in &mut found {
                 kv.value = Bytes::new();
-                // etcd 3.7 answers these from its index, which knows no leases; earlier ones say them.
+                // etcd 3.7 serves these from its index, which has no leases. Earlier versions and
+                // the metastore return the lease. Only a real etcd has a base above 1.
                 kv.lease = if self.base > 1 { 0 } else { kv.lease };
             }
         }
@@ -169,61 +182,62 @@ impl Model {
         }
     }
 
-    pub(crate) fn compact(&mut self, at: i64) -> Result<(), Refusal> {
+    pub(crate) fn compact(&mut self, at: i64) -> Result<(), ExpectedError> {
         if at > self.revision() {
-            return Err(Refusal(vec![FUTURE]));
+            return Err(ExpectedError(vec![FUTURE]));
         }
-        if at <= self.floor {
-            return Err(Refusal(vec![COMPACTED]));
+        if at <= self.compacted {
+            return Err(ExpectedError(vec![COMPACTED]));
         }
-        self.floor = at;
+        self.compacted = at;
         Ok(())
     }
 
-    /// Answers the time to live; `id` is the one that was chosen, where none was named.
-    pub(crate) fn grant(&mut self, ask: &pb::LeaseGrantRequest) -> Result<i64, Refusal> {
-        let mut wrong = Vec::new();
-        if ask.ttl > TTL_MOST {
-            wrong.push(TTL_TOO_LARGE);
+    /// Returns the TTL to expect. The caller records the lease, because the server may choose its
+    /// ID.
+    pub(crate) fn grant(&mut self, request: &pb::LeaseGrantRequest) -> Result<i64, ExpectedError> {
+        let mut errors = Vec::new();
+        if request.ttl > MAX_TTL {
+            errors.push(TTL_TOO_LARGE);
         }
-        if self.leases.contains_key(&ask.id) {
-            wrong.push(LEASE_EXISTS);
+        if self.leases.contains_key(&request.id) {
+            errors.push(LEASE_EXISTS);
         }
-        if !wrong.is_empty() {
-            return Err(Refusal(wrong));
+        if !errors.is_empty() {
+            return Err(ExpectedError(errors));
         }
-        Ok(ask.ttl.max(TTL_LEAST))
+        Ok(request.ttl.max(MIN_TTL))
     }
 
-    pub(crate) fn revoke(&mut self, id: i64) -> Result<(), Refusal> {
+    pub(crate) fn revoke(&mut self, id: i64) -> Result<(), ExpectedError> {
         if self.leases.remove(&id).is_none() {
-            return Err(Refusal(vec![NO_LEASE]));
+            return Err(ExpectedError(vec![NO_LEASE]));
         }
         let mut content = self.now().clone();
-        let gone: Vec<Bytes> = content
+        let deleted: Vec<Bytes> = content
             .extract_if(.., |_, kv| kv.lease == id)
             .map(|(key, _)| key)
             .collect();
-        self.push(content, gone);
+        self.push(content, deleted);
         Ok(())
     }
 }
 
-/// What a read is refused for, whatever the content.
-pub(crate) fn range_faults(ask: &pb::RangeRequest) -> Vec<&'static str> {
-    let mut wrong = Vec::new();
-    if ask.key.is_empty() {
-        wrong.push(EMPTY_KEY);
+/// The errors of a read that do not depend on the stored data.
+pub(crate) fn range_errors(request: &pb::RangeRequest) -> Vec<&'static str> {
+    let mut errors = Vec::new();
+    if request.key.is_empty() {
+        errors.push(EMPTY_KEY);
     }
-    if SortOrder::try_from(ask.sort_order).is_err()
-        || SortTarget::try_from(ask.sort_target).is_err()
+    if SortOrder::try_from(request.sort_order).is_err()
+        || SortTarget::try_from(request.sort_target).is_err()
     {
-        wrong.push(INVALID_SORT);
+        errors.push(INVALID_SORT);
     }
-    wrong
+    errors
 }
 
-/// Whether a key is among those that a key and a range end name.
+/// Whether a key is in an etcd range: an empty end means one key, and `\0` means no upper bound.
 pub(crate) fn is_within(key: &[u8], start: &[u8], end: &[u8]) -> bool {
     match end {
         [] => key == start,
@@ -233,7 +247,7 @@ pub(crate) fn is_within(key: &[u8], start: &[u8], end: &[u8]) -> bool {
 }
 
 pub(crate) fn within<'a>(
-    content: &'a Content,
+    content: &'a Keyspace,
     start: &'a [u8],
     end: &'a [u8],
 ) -> impl Iterator<Item = &'a KeyValue> {
@@ -242,11 +256,11 @@ pub(crate) fn within<'a>(
         .filter(move |kv| is_within(&kv.key, start, end))
 }
 
-/// Equals stay in the order of their keys.
-fn sort(found: &mut [KeyValue], ask: &pb::RangeRequest) {
-    let is_descending = ask.sort_order() == SortOrder::Descend;
+/// The sort is stable, so ties stay in key order.
+fn sort(found: &mut [KeyValue], request: &pb::RangeRequest) {
+    let is_descending = request.sort_order() == SortOrder::Descend;
     found.sort_by(|one, two| {
-        let order = match ask.sort_target() {
+        let order = match request.sort_target() {
             SortTarget::Key => one.key.cmp(&two.key),
             SortTarget::Version => one.version.cmp(&two.version),
             SortTarget::Create => one.create_revision.cmp(&two.create_revision),

@@ -1,13 +1,13 @@
-//! An input read as a program: each decision takes the next byte, and an end of bytes decides for
-//! the least. So any bytes are a program, and a shorter one does less.
+//! Reads an input as a program: each choice consumes the next byte, and gets zero once the input is
+//! exhausted. So any byte string is a valid program, and a shorter one does less.
 
-/// What is left of a program.
+/// The unread bytes of an input.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Feed<'a>(&'a [u8]);
+pub(crate) struct Choices<'a>(&'a [u8]);
 
-impl<'a> Feed<'a> {
+impl<'a> Choices<'a> {
     pub(crate) fn new(input: &'a [u8]) -> Self {
-        Feed(input)
+        Choices(input)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -24,7 +24,7 @@ impl<'a> Feed<'a> {
         }
     }
 
-    /// A number below `bound`, which is at least one; of one byte where that is enough.
+    /// A number below `bound`, which must not be zero. Consumes one to three bytes, as needed.
     pub(crate) fn below(&mut self, bound: usize) -> usize {
         let mut number = usize::from(self.byte());
         if bound > 256 {
@@ -44,9 +44,9 @@ impl<'a> Feed<'a> {
         from[self.below(from.len())]
     }
 
-    /// A text of at most `most` of these pieces.
-    pub(crate) fn text(&mut self, pieces: &[&str], most: usize) -> String {
-        let count = self.below(most + 1);
+    /// Concatenates up to `max_pieces` of these pieces.
+    pub(crate) fn text(&mut self, pieces: &[&str], max_pieces: usize) -> String {
+        let count = self.below(max_pieces + 1);
         (0..count).map(|_| self.pick(pieces)).collect()
     }
 }

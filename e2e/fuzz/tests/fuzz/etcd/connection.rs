@@ -1,4 +1,4 @@
-//! A member on a free port over an engine in memory, and bytes to and from it as they are.
+//! A gRPC connection that sends raw bytes, to an in-memory metastore or to a real etcd.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -19,15 +19,15 @@ use tonic::{Request, Status};
 
 use super::model::Model;
 
-/// A connection, and the server at its other end where that is ours.
-pub(crate) struct Wire {
+/// A connection, and the metastore behind it if the test started one.
+pub(crate) struct Connection {
     pub(crate) channel: Channel,
     member: Option<(Store, CancellationToken)>,
 }
 
-impl Wire {
-    /// A member of our own, whose clock stands still: no lease ends by itself.
-    pub(crate) async fn start() -> Wire {
+impl Connection {
+    /// Starts a metastore with a frozen clock, so that no lease expires.
+    pub(crate) async fn start() -> Connection {
         let options = EtcdOptions {
             insecure_loopback: true,
             progress_interval: Duration::from_secs(3600),
@@ -43,15 +43,15 @@ impl Wire {
         let store = Store::open(Memory::new(), options).unwrap();
         let shutdown = CancellationToken::new();
         tokio::spawn(listener.serve(store.clone(), shutdown.clone()));
-        let mut wire = Wire::connect(&format!("http://{address}")).await;
-        wire.member = Some((store, shutdown));
-        wire
+        let mut connection = Connection::connect(&format!("http://{address}")).await;
+        connection.member = Some((store, shutdown));
+        connection
     }
 
-    /// A member of somebody else's.
-    pub(crate) async fn connect(url: &str) -> Wire {
+    /// Connects to a running server.
+    pub(crate) async fn connect(url: &str) -> Connection {
         let endpoint = Endpoint::from_shared(url.to_owned()).unwrap();
-        Wire {
+        Connection {
             channel: endpoint.connect().await.unwrap(),
             member: None,
         }
@@ -64,21 +64,22 @@ impl Wire {
         }
     }
 
-    /// Empties a member of somebody else's; answers a model of what is left.
-    pub(crate) async fn emptied(&self) -> Result<Model, String> {
+    /// Deletes all leases, keys and history of the server, and returns a model of the result.
+    pub(crate) async fn clear(&self) -> Result<Model, String> {
         let text = |status: Status| status.message().to_owned();
-        let ask = pb::LeaseLeasesRequest {}.encode_to_vec();
-        let answer = self
-            .call("/etcdserverpb.Lease/LeaseLeases", ask.into())
+        let request = pb::LeaseLeasesRequest {}.encode_to_vec();
+        let response = self
+            .call("/etcdserverpb.Lease/LeaseLeases", request.into())
             .await;
-        let leases = pb::LeaseLeasesResponse::decode(answer.map_err(text)?).unwrap();
+        let leases = pb::LeaseLeasesResponse::decode(response.map_err(text)?).unwrap();
         for lease in leases.leases {
-            let ask = pb::LeaseRevokeRequest { id: lease.id }.encode_to_vec();
-            let gone = self
-                .call("/etcdserverpb.Lease/LeaseRevoke", ask.into())
+            let request = pb::LeaseRevokeRequest { id: lease.id }.encode_to_vec();
+            let revoked = self
+                .call("/etcdserverpb.Lease/LeaseRevoke", request.into())
                 .await;
-            gone.map_err(text)?;
+            revoked.map_err(text)?;
         }
+        // The put makes sure that the delete gets a new revision, which can then be compacted.
         let zero = Bytes::from_static(b"\0");
         let put = pb::PutRequest {
             key: zero.clone(),
@@ -93,85 +94,85 @@ impl Wire {
             range_end: zero,
             prev_kv: false,
         };
-        let ask = delete.encode_to_vec().into();
-        let answer = self.call("/etcdserverpb.KV/DeleteRange", ask).await;
-        let answer = pb::DeleteRangeResponse::decode(answer.map_err(text)?).unwrap();
-        let revision = answer.header.unwrap_or_default().revision;
+        let request = delete.encode_to_vec().into();
+        let response = self.call("/etcdserverpb.KV/DeleteRange", request).await;
+        let response = pb::DeleteRangeResponse::decode(response.map_err(text)?).unwrap();
+        let revision = response.header.unwrap_or_default().revision;
         let compact = pb::CompactionRequest {
             revision,
             physical: true,
         };
-        let ask = compact.encode_to_vec().into();
-        self.call("/etcdserverpb.KV/Compact", ask)
+        let request = compact.encode_to_vec().into();
+        self.call("/etcdserverpb.KV/Compact", request)
             .await
             .map_err(text)?;
         Ok(Model::at_base(revision, revision))
     }
 
-    /// One message there, one back.
+    /// Makes a unary call.
     pub(crate) async fn call(&self, path: &'static str, bytes: Bytes) -> Result<Bytes, Status> {
         let mut grpc = Grpc::new(self.channel.clone());
         grpc.ready()
             .await
             .map_err(|e| Status::unknown(e.to_string()))?;
         let path = PathAndQuery::from_static(path);
-        let answer = grpc.unary(Request::new(bytes), path, Plain).await?;
-        Ok(answer.into_inner())
+        let response = grpc.unary(Request::new(bytes), path, RawCodec).await?;
+        Ok(response.into_inner())
     }
 
-    /// One list there, several parts back, put together as a client does.
+    /// Calls `RangeStream`, and merges the parts into one `RangeResponse` as a client does.
     pub(crate) async fn stream(&self, path: &'static str, bytes: Bytes) -> Result<Bytes, Status> {
         let mut grpc = Grpc::new(self.channel.clone());
         grpc.ready()
             .await
             .map_err(|e| Status::unknown(e.to_string()))?;
         let path = PathAndQuery::from_static(path);
-        let answer = grpc
-            .server_streaming(Request::new(bytes), path, Plain)
+        let response = grpc
+            .server_streaming(Request::new(bytes), path, RawCodec)
             .await?;
-        let mut parts = answer.into_inner();
-        let mut whole = pb::RangeResponse::default();
-        let mut is_over = false;
+        let mut parts = response.into_inner();
+        let mut merged = pb::RangeResponse::default();
+        let mut saw_last_part = false;
         while let Some(part) = parts.message().await? {
             let part = pb::RangeStreamResponse::decode(part)
                 .map_err(|e| Status::unknown(e.to_string()))?;
             let part = part.range_response.unwrap_or_default();
-            if is_over {
+            if saw_last_part {
                 return Err(Status::unknown("a part follows the last one"));
             }
-            is_over = part.header.is_some();
-            if !is_over && (part.kvs.is_empty() || part.more || part.count != 0) {
+            saw_last_part = part.header.is_some();
+            if !saw_last_part && (part.kvs.is_empty() || part.more || part.count != 0) {
                 return Err(Status::unknown(
-                    "a part before the last has what only that has",
+                    "a part before the last is empty, or sets `more` or `count`",
                 ));
             }
-            whole.kvs.extend(part.kvs);
-            (whole.header, whole.more, whole.count) = (part.header, part.more, part.count);
+            merged.kvs.extend(part.kvs);
+            (merged.header, merged.more, merged.count) = (part.header, part.more, part.count);
         }
-        Ok(whole.encode_to_vec().into())
+        Ok(merged.encode_to_vec().into())
     }
 }
 
-/// Messages as bytes.
+/// A codec that passes messages through as bytes.
 #[derive(Clone, Copy)]
-struct Plain;
+struct RawCodec;
 
-impl Codec for Plain {
+impl Codec for RawCodec {
     type Encode = Bytes;
     type Decode = Bytes;
-    type Encoder = Plain;
-    type Decoder = Plain;
+    type Encoder = RawCodec;
+    type Decoder = RawCodec;
 
-    fn encoder(&mut self) -> Plain {
-        Plain
+    fn encoder(&mut self) -> RawCodec {
+        RawCodec
     }
 
-    fn decoder(&mut self) -> Plain {
-        Plain
+    fn decoder(&mut self) -> RawCodec {
+        RawCodec
     }
 }
 
-impl Encoder for Plain {
+impl Encoder for RawCodec {
     type Item = Bytes;
     type Error = Status;
 
@@ -181,7 +182,7 @@ impl Encoder for Plain {
     }
 }
 
-impl Decoder for Plain {
+impl Decoder for RawCodec {
     type Item = Bytes;
     type Error = Status;
 
