@@ -10,7 +10,7 @@ use crate::pki::{Authority, Leaf};
 use crate::ports;
 use crate::process::{Process, eventually};
 
-/// Where a kube-apiserver stores, and how it is let in there.
+/// A kube-apiserver's etcd endpoint and credentials.
 #[derive(Clone, Debug)]
 pub struct Storage {
     /// The etcd URL.
@@ -19,7 +19,7 @@ pub struct Storage {
     pub tls: Option<(PathBuf, Leaf)>,
 }
 
-/// What all apiservers of one cluster share.
+/// The certificates and tokens that all apiservers of one cluster share.
 pub struct ClusterPki {
     /// Signs serving and client certificates.
     pub authority: Authority,
@@ -29,12 +29,12 @@ pub struct ClusterPki {
     pub admin: Leaf,
     /// Signs and verifies service-account tokens.
     pub service_accounts: Leaf,
-    /// Lines of token, user, uid, "groups".
+    /// The file for `--token-auth-file`.
     pub tokens: PathBuf,
 }
 
 impl ClusterPki {
-    /// Makes it in `dir`, with a token for each `(token, user, groups)`.
+    /// Writes the files into `dir`, with a static token for each `(token, user, groups)`.
     ///
     /// # Panics
     /// When the files cannot be written.
@@ -51,7 +51,7 @@ impl ClusterPki {
             })
             .collect();
         let path = dir.join("tokens.csv");
-        // The file must hold a line: a server refuses an empty one.
+        // kube-apiserver rejects an empty token file.
         let lines = if lines.is_empty() {
             "unused,unused,unused\n".to_owned()
         } else {
@@ -82,7 +82,7 @@ pub struct Apiserver {
 }
 
 impl Apiserver {
-    /// Prepares one; `extra` are further flags.
+    /// Prepares an apiserver without starting it. `extra` are additional flags.
     ///
     /// # Panics
     /// When the directory is not writable.
@@ -145,39 +145,39 @@ impl Apiserver {
         }
     }
 
-    /// Gives it one more flag from its next start on.
+    /// Adds a flag for the next start.
     pub fn add_flag(&mut self, flag: &str) {
         self.args.push(flag.to_owned());
     }
 
-    /// As [`Apiserver::add_flag`], without the earlier values of that `--name=value`.
+    /// Like [`Apiserver::add_flag`], but removes earlier values of the same `--name=value` flag.
     pub fn replace_flag(&mut self, flag: &str) {
         let name = flag.split('=').next();
         self.args.retain(|arg| arg.split('=').next() != name);
         self.add_flag(flag);
     }
 
-    /// Starts it without waiting for anything.
+    /// Starts the process without waiting for it to be ready.
     pub fn start(&mut self) {
         let mut command = Command::new(&self.binary);
         command.args(&self.args);
         self.process = Some(Process::start(&self.name, &self.dir, &mut command));
     }
 
-    /// Waits until `/readyz` says ok.
+    /// Waits until `/readyz` returns 200.
     ///
     /// # Panics
-    /// When it does not within two minutes, or the process ended.
+    /// When that takes more than two minutes.
     pub async fn ready(&mut self) {
         let direct = self.direct.clone();
         let what = format!("{} to be ready", self.name);
         eventually(&what, Duration::from_secs(120), || async {
             match direct.once("GET", "/readyz", "").await {
-                Ok(answer) if answer.status == 200 => Ok(()),
-                Ok(answer) => Err(format!(
+                Ok(response) if response.status == 200 => Ok(()),
+                Ok(response) => Err(format!(
                     "{} {}",
-                    answer.status,
-                    String::from_utf8_lossy(&answer.body)
+                    response.status,
+                    String::from_utf8_lossy(&response.body)
                 )),
                 Err(e) => Err(e.to_string()),
             }
@@ -185,12 +185,12 @@ impl Apiserver {
         .await;
     }
 
-    /// The next start is of another version's binary, on the same port and data.
+    /// Uses the binary from `parts` at the next start, with the same port and data.
     pub fn change_version(&mut self, parts: &Parts) {
         parts.path("kube-apiserver").clone_into(&mut self.binary);
     }
 
-    /// Its log, over all starts.
+    /// The path of its log, which every start appends to.
     #[must_use]
     pub fn log(&self) -> PathBuf {
         self.dir.join(format!("{}.log", self.name))
@@ -201,35 +201,35 @@ impl Apiserver {
         self.process.as_mut()
     }
 
-    /// Ends it with SIGKILL.
+    /// Stops it with SIGKILL.
     pub fn kill(&mut self) {
         if let Some(mut process) = self.process.take() {
             process.kill();
         }
     }
 
-    /// Ends it with SIGTERM and waits for the end. With watches open it takes its time: a minute, as
-    /// long as a request may last.
+    /// Sends SIGTERM and waits for it to exit. With open watches that takes a minute, which is the
+    /// request timeout.
     ///
     /// # Panics
-    /// When it has not ended within two minutes.
+    /// When it does not exit within two minutes.
     pub fn terminate(&mut self) {
         if let Some(mut process) = self.process.take() {
             process.terminate(Duration::from_secs(120));
         }
     }
 
-    /// A counter of its own metrics, summed over the series whose line contains every `needle`.
+    /// Sums the series of a metric whose line contains all of `needles`.
     ///
     /// # Panics
     /// When its metrics cannot be read.
     pub async fn counter(&self, metric: &str, needles: &[&str]) -> f64 {
-        let answer = self
+        let response = self
             .direct
             .once("GET", "/metrics", "")
             .await
             .expect("metrics");
-        String::from_utf8_lossy(&answer.body)
+        String::from_utf8_lossy(&response.body)
             .lines()
             .filter(|line| line.starts_with(metric) && needles.iter().all(|n| line.contains(n)))
             .filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok())

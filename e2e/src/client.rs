@@ -1,5 +1,5 @@
-//! A plain HTTP client over one connection that the test can see: nothing is pooled, nothing is
-//! repeated behind the test's back.
+//! An HTTP client with explicit connections. It neither pools nor retries, so a test sees every
+//! failure.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -20,25 +20,25 @@ use tokio_rustls::TlsConnector;
 
 use crate::pki::Leaf;
 
-/// The window of each stream of a narrow client.
+/// The stream window of [`Client::http2_narrow`], in bytes.
 const NARROW_WINDOW: u32 = 1024;
 
-/// What went wrong; tests print it.
+/// Any client error. Tests only print it.
 pub type ClientError = Box<dyn std::error::Error + Send + Sync>;
 
-/// How to reach a server, and as whom.
+/// A server's address, and the credentials to use with it.
 #[derive(Clone)]
 pub struct Client {
     address: String,
     server_name: String,
     tls: Arc<rustls::ClientConfig>,
-    /// Sent with each request, if any.
+    /// The bearer token for every request, if any.
     pub token: Option<String>,
-    /// Sent before TLS, as a load balancer does.
+    /// Bytes sent before the TLS handshake, such as a PROXY protocol header.
     preface: Vec<u8>,
 }
 
-/// An answer, read whole.
+/// A response with its complete body.
 #[derive(Debug)]
 pub struct Answer {
     /// The status code.
@@ -50,7 +50,7 @@ pub struct Answer {
 }
 
 impl Answer {
-    /// The body as JSON; `null` when it is none.
+    /// The body as JSON, or `null` if it does not parse.
     #[must_use]
     pub fn json(&self) -> serde_json::Value {
         serde_json::from_slice(&self.body).unwrap_or(serde_json::Value::Null)
@@ -58,7 +58,7 @@ impl Answer {
 }
 
 impl Client {
-    /// A client of `127.0.0.1:port` that trusts `ca` and shows `leaf`, if any.
+    /// A client of `127.0.0.1:port` that trusts `ca` and presents `leaf`, if any.
     ///
     /// # Panics
     /// When the files cannot be read.
@@ -73,7 +73,7 @@ impl Client {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let builder = rustls::ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
-            .expect("the provider has them")
+            .expect("the provider supports the default versions")
             .with_root_certificates(roots);
         let tls = match leaf {
             None => builder.with_no_client_auth(),
@@ -83,10 +83,11 @@ impl Client {
                     .map(|c| c.expect("a PEM certificate"))
                     .collect();
                 let key = PrivateKeyDer::from_pem_file(&leaf.key).expect("a key file");
-                // Not compared with each other: what does not fit is the server's to find.
+                // The key is not checked against the certificate, so that tests can present a
+                // mismatched pair.
                 let key = any_supported_type(&key).expect("a usable key");
-                let shown = SingleCertAndKey::from(CertifiedKey::new(chain, key));
-                builder.with_client_cert_resolver(Arc::new(shown))
+                let resolver = SingleCertAndKey::from(CertifiedKey::new(chain, key));
+                builder.with_client_cert_resolver(Arc::new(resolver))
             }
         };
         Client {
@@ -98,28 +99,28 @@ impl Client {
         }
     }
 
-    /// The same client whose connections begin with these bytes, before TLS.
+    /// Sends these bytes on each connection before the TLS handshake.
     #[must_use]
     pub fn with_preface(mut self, bytes: &[u8]) -> Self {
         self.preface = bytes.to_owned();
         self
     }
 
-    /// The same client with a bearer token.
+    /// Sets the bearer token.
     #[must_use]
     pub fn with_token(mut self, token: &str) -> Self {
         self.token = Some(token.to_owned());
         self
     }
 
-    /// The same client connecting to another address.
+    /// Connects to another address.
     #[must_use]
     pub fn with_address(mut self, address: &str) -> Self {
         address.clone_into(&mut self.address);
         self
     }
 
-    /// The same client asking for another server name.
+    /// Sets the server name for SNI, certificate verification and the request's authority.
     #[must_use]
     pub fn with_server_name(mut self, name: &str) -> Self {
         name.clone_into(&mut self.server_name);
@@ -129,7 +130,7 @@ impl Client {
     /// Opens a TLS connection that offers one protocol (`h2` or `http/1.1`).
     ///
     /// # Errors
-    /// When it cannot be reached or trusted.
+    /// When the connection or the handshake fails.
     pub async fn connect_tls(
         &self,
         protocol: &str,
@@ -148,7 +149,7 @@ impl Client {
     /// Opens an HTTP/2 connection.
     ///
     /// # Errors
-    /// When it cannot be reached or trusted.
+    /// When the connection or the handshake fails.
     pub async fn http2(&self) -> Result<Http2, ClientError> {
         let stream = self.connect_tls("h2").await?;
         let (sender, driver) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
@@ -159,10 +160,11 @@ impl Client {
         })
     }
 
-    /// As [`Client::http2`], by a client that takes hardly anything of an answer unless it reads it.
+    /// Like [`Client::http2`], with a tiny stream window, so that an unread response soon blocks
+    /// the server.
     ///
     /// # Errors
-    /// When it cannot be reached or trusted.
+    /// When the connection or the handshake fails.
     pub async fn http2_narrow(&self) -> Result<Http2, ClientError> {
         let stream = TokioIo::new(self.connect_tls("h2").await?);
         let (sender, driver) = http2::Builder::new(TokioExecutor::new())
@@ -179,7 +181,7 @@ impl Client {
     /// Opens an HTTP/1.1 connection whose requests may upgrade it.
     ///
     /// # Errors
-    /// When it cannot be reached or trusted.
+    /// When the connection or the handshake fails.
     pub async fn http1(&self) -> Result<http1::SendRequest<Full<Bytes>>, ClientError> {
         let stream = self.connect_tls("http/1.1").await?;
         let (sender, driver) = http1::handshake(TokioIo::new(stream)).await?;
@@ -193,7 +195,7 @@ impl Client {
         &self.address
     }
 
-    /// A request to this server, with its token.
+    /// Starts building a request to this server, with the bearer token.
     #[must_use]
     pub fn request(&self, method: &str, path: &str) -> http::request::Builder {
         let mut builder = Request::builder()
@@ -205,10 +207,10 @@ impl Client {
         builder
     }
 
-    /// One request on a connection of its own.
+    /// Sends one request on a new connection.
     ///
     /// # Errors
-    /// When it cannot be sent or answered.
+    /// When the request fails without a complete response.
     pub async fn once(
         &self,
         method: &str,
@@ -227,17 +229,18 @@ pub struct Http2 {
 }
 
 impl Http2 {
-    /// Sends a request and reads the whole answer. A body is sent as JSON (a PATCH as merge patch).
+    /// Sends a request and reads the whole response. The body is sent as JSON, or as a merge patch
+    /// for PATCH.
     ///
     /// # Errors
-    /// When it cannot be sent or answered.
+    /// When the request fails without a complete response.
     pub async fn send(
         &self,
         method: &str,
         path: &str,
         body: impl Into<Bytes>,
     ) -> Result<Answer, ClientError> {
-        let content = if method == "PATCH" {
+        let content_type = if method == "PATCH" {
             "application/merge-patch+json"
         } else {
             "application/json"
@@ -245,14 +248,14 @@ impl Http2 {
         let request = self
             .client
             .request(method, path)
-            .header("content-type", content);
+            .header("content-type", content_type);
         self.exchange(request.body(Full::new(body.into()))?).await
     }
 
-    /// Sends a ready request and reads the whole answer.
+    /// Sends a prepared request and reads the whole response.
     ///
     /// # Errors
-    /// When it cannot be sent or answered.
+    /// When the request fails without a complete response.
     pub async fn exchange(&self, request: Request<Full<Bytes>>) -> Result<Answer, ClientError> {
         let (parts, body) = self.open(request).await?.into_parts();
         let body = body.collect().await?.to_bytes();
@@ -263,10 +266,10 @@ impl Http2 {
         })
     }
 
-    /// Sends a ready request and hands the body on as it comes.
+    /// Sends a prepared request and returns the response with its body unread.
     ///
     /// # Errors
-    /// When it cannot be sent.
+    /// When no response headers arrive.
     pub async fn open(
         &self,
         request: Request<Full<Bytes>>,

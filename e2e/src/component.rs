@@ -1,8 +1,8 @@
-//! The parts of a control plane that are clients of its apiservers: controller managers, a
-//! scheduler, and kwok in the place of nodes.
+//! The control plane components that are clients of the apiservers: controller managers, a
+//! scheduler, and kwok, which simulates nodes.
 //!
-//! Each has a kubeconfig of its own and is the user it is in a real cluster. Where that kubeconfig
-//! points to is all that a part knows of the servers.
+//! Each has its own kubeconfig, with the user that it has in a real cluster. Only that kubeconfig
+//! decides which server it talks to.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -17,12 +17,12 @@ use crate::parts::Parts;
 use crate::pki::Leaf;
 use crate::process::Process;
 
-/// The leases of `kube-system` by which leaders are known.
+/// The leader election leases in `kube-system`.
 pub const ELECTIONS: [&str; 2] = ["kube-controller-manager", "kube-scheduler"];
 
-/// A part that is a client of the apiservers.
+/// A control plane component that can be killed and started again.
 pub struct Component {
-    /// As its log is called.
+    /// Its name, which also names its log file.
     pub name: String,
     dir: PathBuf,
     binary: PathBuf,
@@ -31,10 +31,10 @@ pub struct Component {
 }
 
 impl Component {
-    /// Starts it without waiting for anything.
+    /// Starts the process without waiting for it to be ready.
     pub fn start(&mut self) {
         let mut command = Command::new(&self.binary);
-        // None of the machine's own settings.
+        // Keep the developer's kubeconfig and environment out of the test.
         command.env_clear().env("HOME", &self.dir).args(&self.args);
         self.process = Some(Process::start(&self.name, &self.dir, &mut command));
     }
@@ -44,51 +44,50 @@ impl Component {
         self.args.push(flag.to_owned());
     }
 
-    /// Ends it with SIGKILL.
+    /// Stops it with SIGKILL.
     pub fn kill(&mut self) {
         if let Some(mut process) = self.process.take() {
             process.kill();
         }
     }
 
-    /// Whether it was started and has ended by itself.
+    /// Whether it was started and has exited on its own.
     pub fn has_ended(&mut self) -> bool {
         self.process.as_mut().is_some_and(Process::has_ended)
     }
 
-    /// The next start is of another version's binary.
+    /// Uses the binary from `parts` at the next start.
     pub fn change_version(&mut self, parts: &Parts) {
         let name = self.binary.file_name().expect("a file").to_string_lossy();
         self.binary = parts.path(&name).to_owned();
     }
 }
 
-/// Where parts find the Kubernetes API.
+/// The Kubernetes API endpoint that a component connects to.
 #[derive(Clone, Copy, Debug)]
 pub struct Server<'a> {
     /// Its port on 127.0.0.1.
     pub port: u16,
-    /// Signed its certificate.
+    /// The CA of its serving certificate.
     pub ca: &'a Path,
 }
 
-/// What the parts' arguments and kubeconfigs are written from.
-pub struct Kit<'a> {
+/// Writes the kubeconfigs and builds the command lines of components.
+pub struct ComponentFactory<'a> {
     /// The binaries.
     pub parts: &'a Parts,
-    /// Where files go.
+    /// The directory for kubeconfigs and logs.
     pub dir: &'a Path,
-    /// Issues the parts' certificates.
+    /// Issues the components' client certificates.
     pub pki: &'a ClusterPki,
-    /// How long a leader's lease lasts; it gives up after 4/5 of it and renews each 1/10.
+    /// The leader lease duration. The renew deadline is 4/5 of it, and the retry period 1/10.
     pub lease: Duration,
-    /// Requests a second that a controller manager and a scheduler allow themselves, where not as
-    /// they are released.
+    /// `--kube-api-qps` of the controller managers and the scheduler; `None` keeps their defaults.
     pub qps: Option<u32>,
 }
 
-impl Kit<'_> {
-    /// The apiserver itself, with nothing in between.
+impl ComponentFactory<'_> {
+    /// The apiserver's own endpoint, bypassing the gateway.
     #[must_use]
     pub fn direct(&self, apiserver: &Apiserver) -> Server<'_> {
         Server {
@@ -97,14 +96,14 @@ impl Kit<'_> {
         }
     }
 
-    /// A kubectl of the administrator.
+    /// A kubectl with the administrator's certificate.
     #[must_use]
     pub fn kubectl(&self, server: Server<'_>) -> Kubectl {
         let name = format!("admin-{}", server.port);
         self.kubeconfig(&name, &self.pki.admin, server)
     }
 
-    /// A controller manager, whose controllers are service accounts of their own.
+    /// A controller manager in which each controller uses its own service account.
     #[must_use]
     pub fn manager(&self, n: usize, server: Server<'_>) -> Component {
         let user = "system:kube-controller-manager";
@@ -119,10 +118,10 @@ impl Kit<'_> {
             ),
             format!("--root-ca-file={}", self.pki.authority.ca.display()),
             "--use-service-account-credentials=true".to_owned(),
-            // Its own port serves nothing that a test asks for.
+            // No test uses its HTTPS port.
             "--secure-port=0".to_owned(),
         ];
-        args.extend(self.common());
+        args.extend(self.common_flags());
         self.component(&name, "kube-controller-manager", args)
     }
 
@@ -135,11 +134,11 @@ impl Kit<'_> {
             format!("--kubeconfig={}", config.display()),
             "--secure-port=0".to_owned(),
         ];
-        args.extend(self.common());
+        args.extend(self.common_flags());
         self.component("scheduler", "kube-scheduler", args)
     }
 
-    /// All kubelets in one.
+    /// A kwok that simulates the kubelets of all nodes.
     #[must_use]
     pub fn kwok(&self, server: Server<'_>) -> Component {
         let leaf = self.pki.authority.issue("kwok", &["system:masters"], &[]);
@@ -149,7 +148,7 @@ impl Kit<'_> {
             format!("--kubeconfig={}", config.display()),
             format!("--config={}", stages.display()),
             "--manage-all-nodes=true".to_owned(),
-            // As a kubelet's: renewed each 10 s.
+            // The kubelet's default, which means a renewal every 10 s.
             "--node-lease-duration-seconds=40".to_owned(),
             "--node-ip=127.0.0.1".to_owned(),
         ];
@@ -187,9 +186,9 @@ impl Kit<'_> {
         }
     }
 
-    fn common(&self) -> Vec<String> {
+    fn common_flags(&self) -> Vec<String> {
         let mut flags = vec![
-            // Says why a lease was not renewed.
+            // This level logs why a lease was not renewed.
             "--v=2".to_owned(),
             "--leader-elect=true".to_owned(),
             format!("--leader-elect-lease-duration={:?}", self.lease),
@@ -204,25 +203,25 @@ impl Kit<'_> {
     }
 }
 
-/// Who holds a lease of `kube-system`, and how often it has changed hands.
+/// The holder of a lease in `kube-system`, and its number of transitions.
 ///
 /// # Errors
-/// When nobody does, or it cannot be read.
+/// When the lease has no holder or cannot be read.
 pub async fn holder(client: &Client, lease: &str) -> Result<(String, u64), String> {
     let path = format!("/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/{lease}");
-    let answer = client.once("GET", &path, "").await;
-    let lease = answer.map_err(|e| e.to_string())?.json();
+    let response = client.once("GET", &path, "").await;
+    let lease = response.map_err(|e| e.to_string())?.json();
     let spec = lease.get("spec").unwrap_or(&Value::Null);
     match spec.get("holderIdentity").and_then(Value::as_str) {
         Some(who) if !who.is_empty() => {
             let changes = spec.get("leaseTransitions").and_then(Value::as_u64);
             Ok((who.to_owned(), changes.unwrap_or_default()))
         }
-        _ => Err(format!("nobody holds it: {lease}")),
+        _ => Err(format!("the lease has no holder: {lease}")),
     }
 }
 
-/// Who leads, and how often each lease of [`ELECTIONS`] has changed hands.
+/// The holder and the number of transitions of each lease in [`ELECTIONS`].
 ///
 /// # Panics
 /// When one of them has no holder.
@@ -233,3 +232,7 @@ pub async fn leaders(client: &Client) -> Vec<(String, u64)> {
     }
     all
 }
+
+// The name of earlier releases.
+#[doc(hidden)]
+pub use self::ComponentFactory as Kit;

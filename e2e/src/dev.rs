@@ -1,4 +1,4 @@
-//! `sluice run --dev`, as a newcomer starts it, in a directory of the test's own.
+//! Runs `sluice run --dev` in a test directory.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -12,12 +12,12 @@ use crate::ports;
 use crate::process::{Process, eventually};
 use crate::sluice::binary;
 
-/// What the process prints once everything listens.
-const GREETING: &str = "sluice is up";
-/// Generous: a machine that builds at the same time is slow to start anything.
-const START_MAX: Duration = Duration::from_secs(60);
+/// What the process prints once all listeners are up.
+const BANNER: &str = "sluice is up";
+/// Generous, because processes start slowly while the machine is also compiling.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// An all-in-one process that can be ended and started again on its directory and ports.
+/// A `sluice run --dev` process that can be restarted with the same directory and ports.
 pub struct Dev {
     home: PathBuf,
     /// The development directory.
@@ -29,11 +29,11 @@ pub struct Dev {
     /// The admin API's port.
     pub admin: u16,
     process: Option<Process>,
-    read: u64,
+    log_offset: u64,
 }
 
 impl Dev {
-    /// Prepares one below `home`; starts nothing.
+    /// Prepares a process with its files under `home`, without starting it.
     #[must_use]
     pub fn new(home: &Path) -> Self {
         Dev {
@@ -43,11 +43,11 @@ impl Dev {
             etcd: ports::free(),
             admin: ports::free(),
             process: None,
-            read: 0,
+            log_offset: 0,
         }
     }
 
-    /// Another one on the same directory, with ports of its own.
+    /// Prepares a second process with the same directory and other ports.
     #[must_use]
     pub fn another(&self) -> Self {
         Dev {
@@ -71,59 +71,60 @@ impl Dev {
         command
     }
 
-    /// Starts it and waits for its greeting, which it hands back with what came before.
+    /// Starts it, waits for the startup banner, and returns the output of this start.
     ///
     /// # Panics
-    /// When the greeting does not come in time.
+    /// When the banner does not appear in time.
     pub async fn start(&mut self) -> String {
         let process = Process::start("dev", &self.home, &mut self.command());
-        let (log, read) = (process.log.clone(), self.read);
+        let (log, offset) = (process.log.clone(), self.log_offset);
         self.process = Some(process);
-        eventually("sluice's greeting", START_MAX, || async {
-            let text = said_since(&log, read);
-            if text.contains(GREETING) && text.contains("the data stays") {
+        eventually("sluice's startup banner", START_TIMEOUT, || async {
+            let text = output_since(&log, offset);
+            // The second phrase ends the banner, which may arrive in pieces.
+            if text.contains(BANNER) && text.contains("the data stays") {
                 Ok(())
             } else {
                 Err(text)
             }
         })
         .await;
-        said_since(&log, read)
+        output_since(&log, offset)
     }
 
-    /// Sends a signal, waits for the end within `limit` and hands back the exit code.
+    /// Sends a signal, waits up to `limit` for the process to exit, and returns its exit code.
     ///
     /// # Panics
-    /// When it does not run or does not end in time.
+    /// When it is not running or does not exit in time.
     pub fn end(&mut self, signal: rustix::process::Signal, limit: Duration) -> Option<i32> {
         let mut process = self.process.take().expect("it was started");
         process.signal(signal);
         let status = process.wait_exit(limit);
-        self.read = std::fs::metadata(&process.log).map_or(0, |file| file.len());
+        self.log_offset = std::fs::metadata(&process.log).map_or(0, |file| file.len());
         status.code()
     }
 
-    /// Ends it as a power cut would, and starts it again.
+    /// Stops it with SIGKILL and starts it again.
     ///
     /// # Panics
-    /// When it does not run, or its greeting does not come in time.
+    /// When it is not running, or the banner does not appear in time.
     pub async fn kill_and_restart(&mut self) {
         let mut process = self.process.take().expect("it was started");
         process.kill();
-        self.read = std::fs::metadata(&process.log).map_or(0, |file| file.len());
+        self.log_offset = std::fs::metadata(&process.log).map_or(0, |file| file.len());
         self.start().await;
     }
 
     /// Its process id.
     ///
     /// # Panics
-    /// When it does not run.
+    /// When it is not running.
     #[must_use]
     pub fn id(&self) -> u32 {
         self.process.as_ref().expect("it was started").id()
     }
 
-    /// The end of its output.
+    /// The last lines of its output.
     #[must_use]
     pub fn log_tail(&self, lines: usize) -> String {
         self.process
@@ -131,13 +132,13 @@ impl Dev {
             .map_or_else(String::new, |process| process.log_tail(lines))
     }
 
-    /// A file in its directory of certificates.
+    /// The path of a file in its certificate directory.
     #[must_use]
     pub fn pki(&self, name: &str) -> PathBuf {
         self.dir.join("pki").join(name)
     }
 
-    /// One of the certificates it made for itself; there is no file of a public key alone.
+    /// One of the certificates that it generated. The `public_key` file does not exist.
     #[must_use]
     pub fn leaf(&self, name: &str) -> Leaf {
         Leaf {
@@ -147,21 +148,21 @@ impl Dev {
         }
     }
 
-    /// Its administrator as a plain client.
+    /// A client with the administrator's certificate.
     #[must_use]
     pub fn client(&self) -> Client {
         Client::new(self.api, &self.pki("ca.crt"), Some(&self.leaf("admin")))
     }
 
-    /// A kubectl on the kubeconfig it wrote.
+    /// A kubectl that uses the generated kubeconfig.
     #[must_use]
     pub fn kubectl(&self, parts: &Parts) -> Kubectl {
         Kubectl::with_config(parts, &self.home, &self.dir.join("kubeconfig"))
     }
 }
 
-fn said_since(log: &Path, read: u64) -> String {
+fn output_since(log: &Path, offset: u64) -> String {
     let bytes = std::fs::read(log).unwrap_or_default();
-    let from = usize::try_from(read).expect("logs of tests fit");
+    let from = usize::try_from(offset).expect("the log's size fits in usize");
     String::from_utf8_lossy(bytes.get(from..).unwrap_or_default()).into_owned()
 }

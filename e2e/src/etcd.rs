@@ -1,4 +1,4 @@
-//! A real etcd, one member, plain on loopback.
+//! A real single-member etcd on loopback, without TLS.
 
 use std::path::Path;
 use std::process::Command;
@@ -18,18 +18,18 @@ pub struct Etcd {
 }
 
 impl Etcd {
-    /// Starts it with its data under `dir` and waits until it takes connections.
+    /// Starts it with its data under `dir`, and waits until it accepts connections.
     ///
     /// # Panics
-    /// When it does not within 30 s.
+    /// When that takes more than 30 s.
     pub async fn start(parts: &Parts, dir: &Path) -> Etcd {
         Etcd::start_with(parts, dir, &[]).await
     }
 
-    /// As [`Etcd::start`], with more flags.
+    /// Like [`Etcd::start`], with additional flags.
     ///
     /// # Panics
-    /// When it does not take connections within 30 s.
+    /// When it does not accept connections within 30 s.
     pub async fn start_with(parts: &Parts, dir: &Path, flags: &[&str]) -> Etcd {
         let (client, peer) = (ports::free(), ports::free());
         let url = format!("http://127.0.0.1:{client}");
@@ -55,7 +55,7 @@ impl Etcd {
             .args(["--initial-cluster", &format!("one={peer_url}")]);
         let process = Process::start("etcd", dir, &mut command);
         eventually(
-            "etcd to take connections",
+            "etcd to accept connections",
             Duration::from_secs(30),
             || async {
                 TcpStream::connect(("127.0.0.1", client))

@@ -1,7 +1,7 @@
-//! A scripted kube-apiserver: where a real one cannot be made to do what a case needs (there is no
-//! kubelet behind it, and it does not answer wrongly when asked to).
+//! A scripted kube-apiserver, for behaviour that a real one cannot provide in a test, such as
+//! invalid responses or a kubelet's streams.
 //!
-//! TLS with HTTP/2 and HTTP/1.1 on one port, upgrades included; what it saw is kept.
+//! It serves HTTP/2 and HTTP/1.1 with upgrades on one TLS port, and records the requests.
 
 use std::convert::Infallible;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -26,12 +26,12 @@ use tokio_rustls::TlsAcceptor;
 
 use crate::pki::Leaf;
 
-/// What a script answers with.
+/// The response that a script returns.
 pub type Answer = Response<BoxBody<Bytes, Infallible>>;
-type Answering = Pin<Box<dyn Future<Output = Answer> + Send>>;
-type Script = Arc<dyn Fn(Request<Incoming>) -> Answering + Send + Sync>;
+type ResponseFuture = Pin<Box<dyn Future<Output = Answer> + Send>>;
+type Script = Arc<dyn Fn(Request<Incoming>) -> ResponseFuture + Send + Sync>;
 
-/// A body that is what a channel brings, as it comes.
+/// A body that streams the chunks from a channel.
 pub struct Streamed(pub UnboundedReceiver<Bytes>);
 
 impl hyper::body::Body for Streamed {
@@ -47,7 +47,7 @@ impl hyper::body::Body for Streamed {
     }
 }
 
-/// A head as it arrived.
+/// A recorded request, without its body.
 #[derive(Clone, Debug)]
 pub struct Seen {
     /// The path with its query.
@@ -56,7 +56,7 @@ pub struct Seen {
     pub headers: http::HeaderMap,
 }
 
-/// A running fake; it ends with this value.
+/// A running fake apiserver. Dropping it stops the server.
 pub struct Fake {
     /// Its port on 127.0.0.1.
     pub port: u16,
@@ -65,11 +65,11 @@ pub struct Fake {
 }
 
 impl Fake {
-    /// Serves `script` on `port` (0 picks one) with this certificate. `/readyz` is answered with ok
-    /// and not kept.
+    /// Serves `script` with this certificate on `port`, or on a free port if that is 0. Requests
+    /// for `/readyz` get 200 and are not recorded.
     ///
     /// # Panics
-    /// When the port or the certificate cannot be had.
+    /// When the port cannot be bound or the certificate cannot be read.
     pub async fn start<F, T>(port: u16, serving: &Leaf, script: F) -> Fake
     where
         F: Fn(Request<Incoming>) -> T + Send + Sync + 'static,
@@ -88,10 +88,10 @@ impl Fake {
         }
     }
 
-    /// Ends it, and waits until its port is free.
+    /// Stops the server, and waits until its port is free.
     pub async fn stop(mut self) {
         self.serving.abort();
-        // An error says that it was aborted.
+        // An aborted task returns an error.
         let _ = (&mut self.serving).await;
     }
 
@@ -108,10 +108,10 @@ impl Drop for Fake {
     }
 }
 
-/// A whole answer.
+/// A complete response with a JSON content type.
 ///
 /// # Panics
-/// When `status` is no status.
+/// When `status` is not a valid status code.
 #[must_use]
 pub fn answer(status: u16, body: impl Into<Bytes>) -> Answer {
     Response::builder()
@@ -130,7 +130,7 @@ fn acceptor(serving: &Leaf) -> TlsAcceptor {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let mut config = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
-        .expect("the provider has them")
+        .expect("the provider supports the default versions")
         .with_no_client_auth()
         .with_single_cert(chain, key)
         .expect("a matching key");
@@ -144,7 +144,7 @@ async fn accept(
     script: Script,
     seen: Arc<Mutex<Vec<Seen>>>,
 ) {
-    // Dropped with this task, and the connections with it.
+    // Dropping the set with this task closes all connections.
     let mut connections = JoinSet::new();
     while let Ok((stream, _)) = listener.accept().await {
         while connections.try_join_next().is_some() {}
@@ -163,7 +163,7 @@ async fn serve(
     script: Script,
     seen: Arc<Mutex<Vec<Seen>>>,
 ) {
-    // What a peer does to its connection is the case's business.
+    // Connection errors are ignored, because tests cause them on purpose.
     let _ = stream.set_nodelay(true);
     let Ok(stream) = acceptor.accept(stream).await else {
         return;

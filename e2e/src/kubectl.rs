@@ -1,4 +1,4 @@
-//! A real kubectl with a kubeconfig of the test's own and nothing of the machine's.
+//! A real kubectl that uses a test's kubeconfig and ignores the developer's environment.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
@@ -6,7 +6,7 @@ use std::process::{Command, Output, Stdio};
 use crate::parts::Parts;
 use crate::pki::Leaf;
 
-/// How a kubeconfig's user shows who it is.
+/// How a kubeconfig's user authenticates.
 #[derive(Clone, Debug)]
 pub enum Credential<'a> {
     /// A client certificate.
@@ -81,7 +81,7 @@ impl Kubectl {
         command
     }
 
-    /// Runs it and hands back whatever came of it.
+    /// Runs it and returns its output, whatever the exit status.
     ///
     /// # Panics
     /// When it cannot be started.
@@ -90,7 +90,7 @@ impl Kubectl {
         self.command(args).output().expect("kubectl starts")
     }
 
-    /// Runs it and hands back its standard output.
+    /// Runs it and returns its standard output.
     ///
     /// # Panics
     /// When it fails.
@@ -105,7 +105,7 @@ impl Kubectl {
         String::from_utf8_lossy(&output.stdout).into_owned()
     }
 
-    /// Runs it with `input` on its standard input and hands back its standard output.
+    /// Runs it with `input` on its standard input, and returns its standard output.
     ///
     /// # Panics
     /// When it fails.

@@ -1,10 +1,12 @@
-//! The suites' own tools: real parts, the real binary as a process, clients.
+//! The harness of the end-to-end tests: the `sluice` binary, real Kubernetes and etcd programs
+//! ("parts"), certificates and clients.
 //!
-//! Nothing here touches the developer's machine: free ports, temporary directories, no ambient
-//! kubeconfig. A process started here ends with the value that stands for it.
+//! Tests use free ports and temporary directories, and never the developer's kubeconfig. A process
+//! is stopped when the value that owns it is dropped.
 
 pub mod apiserver;
 pub mod client;
+mod compat;
 pub mod component;
 pub mod dev;
 pub mod etcd;

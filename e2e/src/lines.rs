@@ -1,4 +1,4 @@
-//! A body read line by line as it comes: watches and logs.
+//! Reads a streamed response, such as a watch or a log, line by line.
 
 use std::time::Duration;
 
@@ -10,32 +10,32 @@ use serde_json::Value;
 
 use crate::client::{Client, ClientError, Http2};
 
-/// How long a line that has to come may take; only reached when it does not come.
-const LINE_MAX: Duration = Duration::from_secs(60);
+/// How long to wait for a line. Only a failing test waits this long.
+const LINE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The lines of a body.
 pub struct Lines {
     body: Incoming,
-    read: BytesMut,
-    // The stream lives as long as its connection.
+    buffer: BytesMut,
+    // Keeps the stream's connection open.
     _connection: Option<Http2>,
 }
 
 impl Lines {
-    /// The lines of this answer.
+    /// Reads the body of this response.
     #[must_use]
     pub fn of(response: Response<Incoming>) -> Self {
         Lines {
             body: response.into_body(),
-            read: BytesMut::new(),
+            buffer: BytesMut::new(),
             _connection: None,
         }
     }
 
-    /// Opens `path` on a connection of its own.
+    /// Sends a GET for `path` on a new connection.
     ///
     /// # Errors
-    /// When it cannot be sent, or is not answered with 200.
+    /// When the request fails, or the status is not 200.
     pub async fn open(client: &Client, path: &str) -> Result<Self, ClientError> {
         let connection = client.http2().await?;
         let request = client.request("GET", path).body(Full::default())?;
@@ -51,41 +51,40 @@ impl Lines {
         })
     }
 
-    /// The next line without its end; `None` when the body has ended well.
+    /// The next line without its line ending, or `None` at the end of the body.
     ///
     /// # Errors
-    /// When the body breaks off, or ends within a line.
+    /// When the body fails, or ends in the middle of a line.
     ///
     /// # Panics
-    /// When neither comes in time.
+    /// When neither a line nor the end arrives in time.
     pub async fn next(&mut self) -> Result<Option<String>, ClientError> {
         loop {
-            if let Some(end) = self.read.iter().position(|byte| *byte == b'\n') {
-                let line = self.read.split_to(end + 1);
+            if let Some(end) = self.buffer.iter().position(|byte| *byte == b'\n') {
+                let line = self.buffer.split_to(end + 1);
                 return Ok(Some(String::from_utf8_lossy(&line).trim_end().to_owned()));
             }
-            let frame = tokio::time::timeout(LINE_MAX, self.body.frame()).await;
+            let frame = tokio::time::timeout(LINE_TIMEOUT, self.body.frame()).await;
             match frame.expect("waited for a line or the end of the body") {
                 Some(frame) => {
                     if let Ok(data) = frame?.into_data() {
-                        self.read.extend_from_slice(&data);
+                        self.buffer.extend_from_slice(&data);
                     }
                 }
-                None if self.read.is_empty() => return Ok(None),
+                None if self.buffer.is_empty() => return Ok(None),
                 None => return Err("the body ended within a line".into()),
             }
         }
     }
 
-    /// The next event of a watch: its type, the object's name and its version. Bookmarks are
-    /// passed by.
+    /// The type, object name and resource version of the next watch event. Skips bookmarks.
     ///
     /// # Panics
-    /// When the watch ends instead, or the line is no event.
+    /// When the watch ends, or the line is not an event.
     pub async fn event(&mut self) -> (String, String, u64) {
         loop {
             let line = self.next().await.expect("a whole line");
-            let line = line.expect("the watch goes on");
+            let line = line.expect("the watch stays open");
             let event: Value = serde_json::from_str(&line).expect("an event");
             let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
             let metadata = event.pointer("/object/metadata").unwrap_or(&Value::Null);

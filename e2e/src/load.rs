@@ -1,8 +1,7 @@
-//! Requests in the background, all the time: what happens beside them is noticed by nobody, or
-//! shows here.
+//! Continuous background requests, which show whether clients notice a reload, restart or upgrade.
 //!
-//! Each worker has a connection of its own, and opens another when it is told to leave (GOAWAY), as
-//! every client does; only what could not be sent is asked again.
+//! Each worker has its own connection, and reconnects after a GOAWAY as real clients do. It retries
+//! only requests that the server has not processed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -13,28 +12,28 @@ use tokio::task::JoinSet;
 use crate::client::{Answer, Client, ClientError, Http2};
 use crate::process::eventually;
 
-/// Requests that a load has on their way, unless it is told otherwise.
-const AT_ONCE: usize = 4;
+/// The default number of concurrent requests.
+const DEFAULT_CONCURRENCY: usize = 4;
 
-/// After so many bad answers a worker has shown enough.
-const BAD_MAX: usize = 50;
+/// A worker stops after this many failures.
+const MAX_FAILURES: usize = 50;
 
-/// A request of a load.
+/// A request that a [`Load`] sends.
 #[derive(Clone, Debug)]
-pub struct Ask {
+pub struct LoadRequest {
     /// Its method.
     pub method: &'static str,
     /// Its path.
     pub path: String,
-    /// Its body, JSON.
+    /// Its JSON body.
     pub body: String,
 }
 
-impl Ask {
-    /// Makes a ConfigMap named after the number, in the namespace `default`.
+impl LoadRequest {
+    /// Creates the ConfigMap `n<number>` in the namespace `default`.
     #[must_use]
-    pub fn made_configmap(number: usize) -> Self {
-        Ask {
+    pub fn create_configmap(number: usize) -> Self {
+        LoadRequest {
             method: "POST",
             path: "/api/v1/namespaces/default/configmaps".to_owned(),
             body: format!(
@@ -44,44 +43,45 @@ impl Ask {
     }
 }
 
-/// Asks in the background until told to stop; counts good answers (2xx) and keeps all others.
+/// Sends requests in the background until stopped. Counts 2xx responses, and records all other
+/// results.
 pub struct Load {
     stop: Arc<AtomicBool>,
-    answered: Arc<AtomicUsize>,
-    moved: Arc<AtomicUsize>,
+    succeeded: Arc<AtomicUsize>,
+    retried: Arc<AtomicUsize>,
     longest_micros: Arc<AtomicU64>,
     tasks: JoinSet<Vec<String>>,
 }
 
 impl Load {
-    /// Gets a path.
+    /// Sends GET requests for `path`.
     #[must_use]
     pub fn start(client: &Client, path: &str) -> Self {
         let path = path.to_owned();
-        Load::asking(client, AT_ONCE, move |_| Ask {
+        Load::with_requests(client, DEFAULT_CONCURRENCY, move |_| LoadRequest {
             method: "GET",
             path: path.clone(),
             body: String::new(),
         })
     }
 
-    /// Asks what `make` says, which is told a number of its own for each request.
+    /// Sends the requests that `make` builds. It is called with a unique number for each.
     #[must_use]
-    pub fn asking(
+    pub fn with_requests(
         client: &Client,
-        at_once: usize,
-        make: impl Fn(usize) -> Ask + Send + Sync + 'static,
+        concurrency: usize,
+        make: impl Fn(usize) -> LoadRequest + Send + Sync + 'static,
     ) -> Self {
-        let (stop, answered, moved) = <(Arc<AtomicBool>, Arc<AtomicUsize>, Arc<_>)>::default();
+        let (stop, succeeded, retried) = <(Arc<AtomicBool>, Arc<AtomicUsize>, Arc<_>)>::default();
         let longest_micros = Arc::<AtomicU64>::default();
         let (make, next) = (Arc::new(make), Arc::new(AtomicUsize::default()));
         let mut tasks = JoinSet::new();
-        for _ in 0..at_once {
+        for _ in 0..concurrency {
             let worker = Worker {
                 client: client.clone(),
                 stop: Arc::clone(&stop),
-                answered: Arc::clone(&answered),
-                moved: Arc::clone(&moved),
+                succeeded: Arc::clone(&succeeded),
+                retried: Arc::clone(&retried),
                 longest_micros: Arc::clone(&longest_micros),
                 next: Arc::clone(&next),
             };
@@ -90,22 +90,22 @@ impl Load {
         }
         Load {
             stop,
-            answered,
-            moved,
+            succeeded,
+            retried,
             longest_micros,
             tasks,
         }
     }
 
-    /// Waits until as many more answers have come.
+    /// Waits for `count` more successful responses.
     ///
     /// # Panics
-    /// When they do not within a minute.
+    /// When they do not arrive within a minute.
     pub async fn more(&self, count: usize) {
-        let until = self.answered.load(Ordering::Relaxed) + count;
+        let until = self.succeeded.load(Ordering::Relaxed) + count;
         let limit = Duration::from_secs(60);
-        eventually("more answers under load", limit, || async {
-            let now = self.answered.load(Ordering::Relaxed);
+        eventually("more responses under load", limit, || async {
+            let now = self.succeeded.load(Ordering::Relaxed);
             if now >= until {
                 Ok(())
             } else {
@@ -115,77 +115,87 @@ impl Load {
         .await;
     }
 
-    /// What the slowest answer so far took, connections that were told to leave included.
+    /// The highest latency so far, including reconnects after a GOAWAY.
     #[must_use]
     pub fn longest(&self) -> Duration {
         Duration::from_micros(self.longest_micros.load(Ordering::Relaxed))
     }
 
-    /// Ends it, and says how many answers were good.
+    /// Stops the load, and returns the number of successful responses.
     ///
     /// # Panics
-    /// When one was not.
+    /// When any request failed.
     pub async fn end(mut self, what: &str) -> usize {
         self.stop.store(true, Ordering::Relaxed);
-        let mut bad = Vec::new();
+        let mut failures = Vec::new();
         while let Some(done) = self.tasks.join_next().await {
-            bad.extend(done.expect("a worker does not panic"));
+            failures.extend(done.expect("a worker does not panic"));
         }
-        let answered = self.answered.load(Ordering::Relaxed);
-        let moved = self.moved.load(Ordering::Relaxed);
-        let count = bad.len();
-        println!("{what}: {answered} good answers, {moved} moved, {count} bad");
-        let first = bad.first();
-        assert!(bad.is_empty(), "{what}: {count} bad, the first: {first:?}");
-        answered
+        let succeeded = self.succeeded.load(Ordering::Relaxed);
+        let retried = self.retried.load(Ordering::Relaxed);
+        let count = failures.len();
+        println!("{what}: {succeeded} succeeded, {retried} retried, {count} failed");
+        let first = failures.first();
+        assert!(
+            failures.is_empty(),
+            "{what}: {count} failed, the first: {first:?}"
+        );
+        succeeded
     }
 }
 
 struct Worker {
     client: Client,
     stop: Arc<AtomicBool>,
-    answered: Arc<AtomicUsize>,
-    moved: Arc<AtomicUsize>,
+    succeeded: Arc<AtomicUsize>,
+    retried: Arc<AtomicUsize>,
     longest_micros: Arc<AtomicU64>,
     next: Arc<AtomicUsize>,
 }
 
 impl Worker {
-    async fn run(&self, make: &(dyn Fn(usize) -> Ask + Send + Sync)) -> Vec<String> {
-        let mut bad = Vec::new();
+    async fn run(&self, make: &(dyn Fn(usize) -> LoadRequest + Send + Sync)) -> Vec<String> {
+        let mut failures = Vec::new();
         let mut connection = None;
-        while !self.stop.load(Ordering::Relaxed) && bad.len() < BAD_MAX {
-            let ask = make(self.next.fetch_add(1, Ordering::Relaxed));
+        while !self.stop.load(Ordering::Relaxed) && failures.len() < MAX_FAILURES {
+            let request = make(self.next.fetch_add(1, Ordering::Relaxed));
             let began = Instant::now();
-            let answer = self.ask(&mut connection, &ask).await;
+            let response = self.send(&mut connection, &request).await;
             let micros = u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX);
             self.longest_micros.fetch_max(micros, Ordering::Relaxed);
-            match answer {
-                Ok(answer) if answer.status.is_success() => {
-                    self.answered.fetch_add(1, Ordering::Relaxed);
+            match response {
+                Ok(response) if response.status.is_success() => {
+                    self.succeeded.fetch_add(1, Ordering::Relaxed);
                 }
-                Ok(answer) => {
-                    let body = String::from_utf8_lossy(&answer.body);
-                    bad.push(format!("{ask:?}: {} {body}", answer.status));
+                Ok(response) => {
+                    let body = String::from_utf8_lossy(&response.body);
+                    failures.push(format!("{request:?}: {} {body}", response.status));
                 }
                 Err(error) => {
                     connection = None;
-                    bad.push(format!("{ask:?}: {error}: {error:?}"));
+                    failures.push(format!("{request:?}: {error}: {error:?}"));
                 }
             }
         }
-        bad
+        failures
     }
 
-    async fn ask(&self, connection: &mut Option<Http2>, ask: &Ask) -> Result<Answer, ClientError> {
+    async fn send(
+        &self,
+        connection: &mut Option<Http2>,
+        request: &LoadRequest,
+    ) -> Result<Answer, ClientError> {
         loop {
             let current = match connection.take() {
                 Some(current) => current,
                 None => self.client.http2().await?,
             };
-            match current.send(ask.method, &ask.path, ask.body.clone()).await {
-                Err(error) if is_unsent(&error) => {
-                    self.moved.fetch_add(1, Ordering::Relaxed);
+            match current
+                .send(request.method, &request.path, request.body.clone())
+                .await
+            {
+                Err(error) if is_unprocessed(&error) => {
+                    self.retried.fetch_add(1, Ordering::Relaxed);
                 }
                 done => {
                     *connection = Some(current);
@@ -196,9 +206,9 @@ impl Worker {
     }
 }
 
-/// Whether the connection had been told to end before the request was sent, or was told that it
-/// was not looked at: by RFC 9113 6.8 a GOAWAY says so of the streams above its last one.
-fn is_unsent(error: &ClientError) -> bool {
+/// Whether the server certainly did not process the request: it was never sent, or its stream is
+/// above the last stream ID of a GOAWAY (RFC 9113, section 6.8).
+fn is_unprocessed(error: &ClientError) -> bool {
     let Some(error) = error.downcast_ref::<hyper::Error>() else {
         return false;
     };
@@ -206,3 +216,7 @@ fn is_unsent(error: &ClientError) -> bool {
         std::error::Error::source(error).and_then(|cause| cause.downcast_ref::<h2::Error>());
     error.is_canceled() || cause.is_some_and(|cause| cause.is_go_away() && cause.is_remote())
 }
+
+// The name of earlier releases.
+#[doc(hidden)]
+pub use self::LoadRequest as Ask;

@@ -1,4 +1,5 @@
-//! Real parts by name: found in the cache outside the checkout, or built there once.
+//! Locates "parts": real programs such as kube-apiserver and etcd. `parts/build.sh` builds each
+//! once, into a cache outside the checkout.
 //!
 //! A test fails when a part that it requires is missing. Where parts cannot be built, `make test`
 //! leaves these tests out and reports them as skipped.
@@ -10,7 +11,7 @@ use std::process::{Command, Stdio};
 const MISSING: &str = "this test needs real parts: install Go to build them, or run `make test`, \
                        which skips such tests";
 
-/// Paths of the parts asked for.
+/// The paths of the requested parts.
 #[derive(Debug)]
 pub struct Parts(BTreeMap<String, PathBuf>);
 
@@ -24,7 +25,7 @@ impl Parts {
         Parts::find(names).expect(MISSING)
     }
 
-    /// As [`Parts::require`], with Kubernetes' own parts of this version.
+    /// Like [`Parts::require`], with this version of the Kubernetes programs.
     ///
     /// # Panics
     /// As [`Parts::require`].
@@ -37,14 +38,13 @@ impl Parts {
     /// Tests use [`Parts::require`], because returning early would count as a pass.
     ///
     /// # Panics
-    /// When a part is missing although this machine has what builds it, or the gate expects it
-    /// (`SLUICE_EXPECT_PARTS=1`).
+    /// When a part is missing although Go is installed, or `SLUICE_EXPECT_PARTS` is set.
     #[must_use]
     pub fn find(names: &[&str]) -> Option<Parts> {
         Parts::find_with(names, None)
     }
 
-    /// As [`Parts::find`], with Kubernetes' own parts of this version.
+    /// Like [`Parts::find`], with this version of the Kubernetes programs.
     ///
     /// # Panics
     /// As [`Parts::find`].
@@ -78,7 +78,7 @@ impl Parts {
             assert_eq!(
                 found.len(),
                 names.len(),
-                "{} answered {text:?}",
+                "{} printed {text:?}",
                 script.display()
             );
             return Some(Parts(found));
@@ -93,22 +93,22 @@ impl Parts {
         None
     }
 
-    /// These parts, and where both have one, those of `other`.
+    /// Merges two sets of parts. `other` wins where both have a part.
     #[must_use]
     pub fn with(mut self, other: Parts) -> Parts {
         self.0.extend(other.0);
         self
     }
 
-    /// The path of a part that was asked for.
+    /// The path of a requested part.
     ///
     /// # Panics
-    /// When it was not asked for.
+    /// When it was not requested.
     #[must_use]
     pub fn path(&self, name: &str) -> &Path {
         self.0
             .get(name)
-            .unwrap_or_else(|| panic!("part {name} was not asked for"))
+            .unwrap_or_else(|| panic!("part {name} was not requested"))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Certificate authorities and leaves for one test, in files.
+//! Certificate authorities and leaf certificates for one test, written to files.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
@@ -20,7 +20,7 @@ pub struct Authority {
     pub ca: PathBuf,
 }
 
-/// A leaf's two files.
+/// The files of a leaf certificate.
 #[derive(Clone, Debug)]
 pub struct Leaf {
     /// Certificate, PEM.
@@ -32,13 +32,13 @@ pub struct Leaf {
 }
 
 impl Authority {
-    /// Makes an authority called `name`; its files begin with that name.
+    /// Creates a root CA, and writes its certificate to `<name>.crt`.
     ///
     /// # Panics
     /// When the files cannot be written.
     #[must_use]
     pub fn new(dir: &Path, name: &str) -> Self {
-        Authority::made(dir, name, None)
+        Authority::create(dir, name, None)
     }
 
     /// Its private key, PEM.
@@ -47,24 +47,24 @@ impl Authority {
         self.issuer.key().serialize_pem()
     }
 
-    /// Makes an intermediate with this serial number.
+    /// Creates an intermediate CA with this serial number.
     ///
     /// # Panics
     /// When the files cannot be written.
     #[must_use]
     pub fn intermediate(&self, name: &str, serial: u64) -> Self {
-        Authority::made(&self.dir, name, Some((self, serial)))
+        Authority::create(&self.dir, name, Some((self, serial)))
     }
 
-    fn made(dir: &Path, name: &str, below: Option<(&Authority, u64)>) -> Self {
+    fn create(dir: &Path, name: &str, parent: Option<(&Authority, u64)>) -> Self {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let key = KeyPair::generate().expect("a key");
-        params.serial_number = below.map(|(_, serial)| serial.into());
-        let issuer = match below {
-            Some((above, _)) => CertifiedIssuer::signed_by(params, key, &above.issuer),
+        params.serial_number = parent.map(|(_, serial)| serial.into());
+        let issuer = match parent {
+            Some((parent, _)) => CertifiedIssuer::signed_by(params, key, &parent.issuer),
             None => CertifiedIssuer::self_signed(params, key),
         };
         let issuer = issuer.expect("a signed certificate");
@@ -77,8 +77,8 @@ impl Authority {
         }
     }
 
-    /// Issues a leaf for a client (`common_name` is the user, `groups` are its organisations) that
-    /// also serves 127.0.0.1, localhost and `dns_names`.
+    /// Issues a certificate for client and server use. `common_name` is the user, and `groups` are
+    /// its organizations. It is valid for 127.0.0.1, localhost and `dns_names`.
     ///
     /// # Panics
     /// When the files cannot be written.
@@ -87,7 +87,7 @@ impl Authority {
         self.issue_with(common_name, groups, dns_names, |_| ())
     }
 
-    /// A leaf of X.509 version 1, as `openssl x509 -req` makes them before OpenSSL 3.2.
+    /// Issues an X.509 version 1 certificate, as `openssl x509 -req` does before OpenSSL 3.2.
     ///
     /// # Panics
     /// When the files cannot be written.
@@ -103,25 +103,27 @@ impl Authority {
             params.extended_key_usages.clear();
             adjust(params);
         });
-        let third = CertificateDer::from_pem_file(&leaf.cert).expect("it was just written");
-        let (fields, rest) = first_value(first_value(&third).0);
-        let (_version, fields) = first_value(fields);
-        let signed = value(SEQUENCE, fields);
+        // rcgen writes only version 3. Without extensions, removing the version field and signing
+        // again gives version 1.
+        let version_three = CertificateDer::from_pem_file(&leaf.cert).expect("it was just written");
+        let (fields, rest) = split_der(split_der(&version_three).0);
+        let (_version, fields) = split_der(fields);
+        let signed = der_value(SEQUENCE, fields);
         let mut bits = vec![0];
         bits.extend(self.issuer.key().sign(&signed).expect("a signature"));
         let parts = [
             signed,
-            value(SEQUENCE, first_value(rest).0),
-            value(BIT_STRING, &bits),
+            der_value(SEQUENCE, split_der(rest).0),
+            der_value(BIT_STRING, &bits),
         ];
         let text =
-            base64::engine::general_purpose::STANDARD.encode(value(SEQUENCE, &parts.concat()));
+            base64::engine::general_purpose::STANDARD.encode(der_value(SEQUENCE, &parts.concat()));
         let pem = format!("-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n");
         std::fs::write(&leaf.cert, pem).expect("the directory is writable");
         leaf
     }
 
-    /// A revocation list of these serial numbers, PEM, long overdue.
+    /// A PEM revocation list of these serial numbers. Its `nextUpdate` is long past.
     ///
     /// # Panics
     /// When it cannot be signed.
@@ -145,7 +147,8 @@ impl Authority {
         list.pem().expect("its text")
     }
 
-    /// As [`Authority::issue`], with a last word on the parameters (an expired validity, say).
+    /// Like [`Authority::issue`], but `adjust` can change the parameters, such as the validity
+    /// period.
     ///
     /// # Panics
     /// When the files cannot be written.
@@ -202,16 +205,16 @@ impl Authority {
 const BIT_STRING: u8 = 0x03;
 const SEQUENCE: u8 = 0x30;
 
-/// The content of the first value of some DER, and what follows it.
-fn first_value(der: &[u8]) -> (&[u8], &[u8]) {
+/// Splits DER into the content of its first value and the remaining bytes.
+fn split_der(der: &[u8]) -> (&[u8], &[u8]) {
     match der {
         [_, 0x82, high, low, rest @ ..] => rest.split_at(u16::from_be_bytes([*high, *low]).into()),
         [_, 0x81, length, rest @ ..] | [_, length, rest @ ..] => rest.split_at((*length).into()),
-        _ => panic!("no DER"),
+        _ => panic!("invalid DER"),
     }
 }
 
-fn value(tag: u8, content: &[u8]) -> Vec<u8> {
+fn der_value(tag: u8, content: &[u8]) -> Vec<u8> {
     let length: &[u8] = match content.len().to_be_bytes() {
         [.., 0, short @ ..0x80] => &[short],
         [.., 0, low] => &[0x81, low],

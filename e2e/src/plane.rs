@@ -1,8 +1,8 @@
-//! A whole control plane on one store: kube-apiservers, controller managers, a scheduler, and kwok
-//! in the place of nodes. Only the kubelets' containers are made up; all else is what a cluster runs.
+//! A complete control plane on one store: kube-apiservers, controller managers, a scheduler, and
+//! kwok. Only the nodes are simulated.
 //!
-//! The store is `sluice metastore serve` over mutual TLS. Every part reaches an apiserver by a
-//! kubeconfig of its own and as the user it is in a real cluster.
+//! The store is `sluice metastore serve` with mutual TLS. Each component has its own kubeconfig,
+//! with the user that it has in a real cluster.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,14 +10,14 @@ use std::time::Duration;
 
 use crate::apiserver::{Apiserver, ClusterPki, Storage};
 use crate::client::Client;
-use crate::component::{Component, Kit, holder};
+use crate::component::{Component, ComponentFactory, holder};
 use crate::kubectl::Kubectl;
 use crate::parts::Parts;
 use crate::pki::{Authority, Leaf};
 use crate::process::eventually;
 use crate::store::Store;
 
-/// The parts a plane is made of, as `build.sh` names them.
+/// The programs of a control plane, as `parts/build.sh` names them.
 pub const PARTS: [&str; 6] = [
     "kube-apiserver",
     "kubectl",
@@ -27,29 +27,29 @@ pub const PARTS: [&str; 6] = [
     "etcdctl",
 ];
 
-/// How long a part may take to start; only reached when it does not.
-const START_MAX: Duration = Duration::from_secs(120);
+/// How long a component may take to start. Only a failing test waits this long.
+const START_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// How a plane is set up.
+/// The options of a control plane.
 #[derive(Clone, Debug)]
 pub struct PlaneOptions {
-    /// How many apiservers; controller managers and apiservers are paired.
+    /// The number of apiservers. Controller managers are assigned to them in turn.
     pub apiservers: usize,
-    /// How many controller managers, of which one leads.
+    /// The number of controller managers, of which one leads.
     pub managers: usize,
-    /// Further flags of the apiservers.
+    /// Additional flags for the apiservers.
     pub apiserver_flags: Vec<String>,
-    /// Further flags of the store.
+    /// Additional flags for the store.
     pub store_flags: Vec<String>,
-    /// How long a leader's lease lasts; it gives up after 4/5 of it and renews each 1/10.
+    /// The leader lease duration. The renew deadline is 4/5 of it, and the retry period 1/10.
     pub lease: Duration,
 }
 
-/// All parts, with their files in one directory.
+/// A control plane, with its files in one directory.
 pub struct Plane {
-    /// Everything's files.
+    /// The directory of all its files.
     pub dir: PathBuf,
-    /// Where all of it is kept.
+    /// The metastore.
     pub store: Store,
     /// Reads the store's metrics.
     pub store_client: Client,
@@ -59,7 +59,7 @@ pub struct Plane {
     pub managers: Vec<Component>,
     /// The scheduler.
     pub scheduler: Component,
-    /// The nodes' stand-in.
+    /// Simulates the nodes.
     pub kwok: Component,
     /// An administrator's kubectl for each apiserver.
     pub kubectl: Vec<Kubectl>,
@@ -75,13 +75,16 @@ impl Plane {
     /// When the directory is not writable.
     #[must_use]
     pub fn new(parts: &Parts, dir: &Path, options: &PlaneOptions) -> Plane {
-        let own = Authority::new(dir, "store-ca");
-        let store = Store::new(dir, Some((own.ca.clone(), own.issue("store", &[], &[]))));
-        let client = own.issue("apiserver-etcd-client", &[], &[]);
+        let store_ca = Authority::new(dir, "store-ca");
+        let store = Store::new(
+            dir,
+            Some((store_ca.ca.clone(), store_ca.issue("store", &[], &[]))),
+        );
+        let client = store_ca.issue("apiserver-etcd-client", &[], &[]);
         let pki = ClusterPki::new(dir, &[]);
         let storage = Storage {
             url: store.url(),
-            tls: Some((own.ca.clone(), client.clone())),
+            tls: Some((store_ca.ca.clone(), client.clone())),
         };
         let apiservers: Vec<Apiserver> = (0..options.apiservers)
             .map(|n| {
@@ -89,23 +92,26 @@ impl Plane {
                 Apiserver::new(&name, parts, dir, &pki, &storage, flags)
             })
             .collect();
-        let kit = Kit {
+        let factory = ComponentFactory {
             parts,
             dir,
             pki: &pki,
             lease: options.lease,
             qps: None,
         };
-        let of = |n: usize| kit.direct(apiservers.iter().cycle().nth(n).expect("an apiserver"));
-        let managers = (0..options.managers).map(|n| kit.manager(n, of(n)));
-        let kubectl = apiservers.iter().map(|one| kit.kubectl(kit.direct(one)));
+        let server_for =
+            |n: usize| factory.direct(apiservers.iter().cycle().nth(n).expect("an apiserver"));
+        let managers = (0..options.managers).map(|n| factory.manager(n, server_for(n)));
+        let kubectl = apiservers
+            .iter()
+            .map(|one| factory.kubectl(factory.direct(one)));
         Plane {
             dir: dir.to_owned(),
-            store_client: Client::new(store.port, &own.ca, Some(&client)),
-            store_access: (own.ca.clone(), client),
+            store_client: Client::new(store.port, &store_ca.ca, Some(&client)),
+            store_access: (store_ca.ca.clone(), client),
             managers: managers.collect(),
-            scheduler: kit.scheduler(of(1)),
-            kwok: kit.kwok(of(0)),
+            scheduler: factory.scheduler(server_for(1)),
+            kwok: factory.kwok(server_for(0)),
             kubectl: kubectl.collect(),
             store,
             apiservers,
@@ -114,10 +120,10 @@ impl Plane {
         }
     }
 
-    /// Starts all of it: the first controller manager leads.
+    /// Starts all components. The first controller manager becomes the leader.
     ///
     /// # Panics
-    /// When a part does not become ready in time.
+    /// When a component does not become ready in time.
     pub async fn start(&mut self) {
         self.start_store().await;
         for apiserver in &mut self.apiservers {
@@ -130,8 +136,9 @@ impl Plane {
         self.scheduler.start();
         for manager in &mut self.managers {
             manager.start();
+            // Waiting here lets the first manager take the lease before the next one starts.
             let first = &self.apiservers.first().expect("an apiserver").direct;
-            eventually("a controller manager to lead", START_MAX, || async {
+            eventually("a controller manager to lead", START_TIMEOUT, || async {
                 holder(first, "kube-controller-manager").await.map(drop)
             })
             .await;
@@ -141,22 +148,22 @@ impl Plane {
     /// Starts the store, or starts it again.
     ///
     /// # Panics
-    /// When it does not take connections in time.
+    /// When it does not accept connections in time.
     pub async fn start_store(&mut self) {
         let flags: Vec<&str> = self.store_flags.iter().map(String::as_str).collect();
         self.store.start(&flags).await;
     }
 
-    /// Ends the store with SIGKILL and starts it again.
+    /// Stops the store with SIGKILL and starts it again.
     ///
     /// # Panics
-    /// When it does not run, or does not start.
+    /// When it is not running, or does not start.
     pub async fn kill_store(&mut self) {
         self.store.process.as_mut().expect("it runs").kill();
         self.start_store().await;
     }
 
-    /// What a real etcdctl prints of the store.
+    /// Runs etcdctl against the store, and returns its standard output.
     ///
     /// # Panics
     /// When it fails.
@@ -172,17 +179,17 @@ impl Plane {
             .args(args)
             .output()
             .expect("etcdctl starts");
-        let said = String::from_utf8_lossy(&output.stdout).into_owned();
+        let printed = String::from_utf8_lossy(&output.stdout).into_owned();
         assert!(output.status.success(), "etcdctl {args:?}: {output:?}");
-        said
+        printed
     }
 
-    /// A series of the store's own metrics.
+    /// The value of one of the store's metric series.
     pub async fn store_metric(&self, name: &str) -> f64 {
         self.store.metric(&self.store_client, name).await
     }
 
-    /// The names of parts that ended by themselves.
+    /// The components that have exited on their own.
     pub fn ended(&mut self) -> Vec<String> {
         let apiservers = self.apiservers.iter_mut().filter_map(Apiserver::process);
         let mut ended: Vec<String> = apiservers

@@ -1,8 +1,8 @@
-//! Free ports, for processes that must be told theirs before they start.
+//! Allocates ports for processes that need theirs before they start.
 //!
-//! They lie below those that the system gives to connections, so that none is taken between here and
-//! there; and each is marked as given, by a UDP socket on it for as long as this process lives, so that
-//! no test that runs at the same time, in this process or another one, is given it too.
+//! The ports are below the ephemeral range, so no outgoing connection takes one in the meantime.
+//! Each is reserved by a UDP socket until this process exits, so concurrent tests never get the
+//! same port, even in other processes.
 
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::sync::atomic::{AtomicU16, Ordering};
@@ -12,33 +12,33 @@ use parking_lot::Mutex;
 const FIRST: u16 = 11_000;
 const COUNT: u16 = 8_000;
 
-/// Where to go on looking.
+/// The offset of the next port to try.
 static NEXT: AtomicU16 = AtomicU16::new(0);
 
-static GIVEN: Mutex<Vec<UdpSocket>> = Mutex::new(Vec::new());
+static RESERVED: Mutex<Vec<UdpSocket>> = Mutex::new(Vec::new());
 
-/// A port of 127.0.0.1 on which nobody listens, and that nobody else is given.
+/// Reserves a TCP port on 127.0.0.1 that has no listener.
 ///
 /// # Panics
 /// When there is none left.
 #[must_use]
 pub fn free() -> u16 {
-    // Processes begin at different places, so that they need not look for long.
+    // Each process starts at another offset, so it rarely meets ports that others have reserved.
     let begin = std::process::id().wrapping_mul(499) % u32::from(COUNT);
-    let begin = u16::try_from(begin).expect("a remainder is less");
-    let places = (0..COUNT).map(|_| NEXT.fetch_add(1, Ordering::Relaxed));
-    let mut ports = places.map(|place| FIRST + (begin + place % COUNT) % COUNT);
-    ports.find(|port| take(*port)).expect("a free port")
+    let begin = u16::try_from(begin).expect("the remainder is below COUNT");
+    let offsets = (0..COUNT).map(|_| NEXT.fetch_add(1, Ordering::Relaxed));
+    let mut ports = offsets.map(|offset| FIRST + (begin + offset % COUNT) % COUNT);
+    ports.find(|port| reserve(*port)).expect("a free port")
 }
 
-/// Marks it as given; false when it was, or somebody listens.
-fn take(port: u16) -> bool {
-    let Ok(mark) = UdpSocket::bind((Ipv4Addr::LOCALHOST, port)) else {
+/// Reserves a port. Returns false if it is already reserved or has a listener.
+fn reserve(port: u16) -> bool {
+    let Ok(reservation) = UdpSocket::bind((Ipv4Addr::LOCALHOST, port)) else {
         return false;
     };
     let is_free = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok();
     if is_free {
-        GIVEN.lock().push(mark);
+        RESERVED.lock().push(reservation);
     }
     is_free
 }
@@ -48,12 +48,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_port_is_given_twice_nor_one_that_is_taken() {
+    fn allocated_ports_are_unique_and_stay_reserved() {
         let port = free();
-        let _taken = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).expect("nobody listens");
+        let _taken =
+            TcpListener::bind((Ipv4Addr::LOCALHOST, port)).expect("the port has no listener");
         let more: Vec<u16> = (0..100).map(|_| free()).collect();
         assert!(!more.contains(&port), "{port}");
-        assert!(!take(port), "another process finds it marked");
+        assert!(!reserve(port), "a reserved port cannot be reserved again");
         let mut sorted = more.clone();
         sorted.sort_unstable();
         sorted.dedup();

@@ -1,4 +1,4 @@
-//! A child process whose output goes to a file and who ends with this value.
+//! A child process that logs to a file, and is killed when dropped.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -14,14 +14,14 @@ pub struct Process {
     pub log: PathBuf,
 }
 
-/// What a process has used of the machine.
+/// A process's resource usage.
 #[derive(Clone, Copy, Debug)]
 pub struct Usage {
-    /// Time on a processor.
+    /// User and system CPU time.
     pub cpu: Duration,
-    /// Bytes in memory now.
+    /// The current resident set size, in bytes.
     pub resident: u64,
-    /// The most bytes in memory at any time.
+    /// The peak resident set size, in bytes.
     pub resident_max: u64,
 }
 
@@ -33,15 +33,15 @@ impl Process {
     #[must_use]
     pub fn start(name: &str, dir: &Path, command: &mut Command) -> Self {
         let out = log(name, dir).1;
-        Process::start_given(name, dir, command.stdin(Stdio::null()).stdout(out))
+        Process::start_with_stdio(name, dir, command.stdin(Stdio::null()).stdout(out))
     }
 
-    /// As [`Process::start`], with the standard input and output that the command has.
+    /// Like [`Process::start`], but keeps the command's standard input and output.
     ///
     /// # Panics
     /// When it cannot be started.
     #[must_use]
-    pub fn start_given(name: &str, dir: &Path, command: &mut Command) -> Self {
+    pub fn start_with_stdio(name: &str, dir: &Path, command: &mut Command) -> Self {
         let (log, err) = log(name, dir);
         let child = command
             .stderr(err)
@@ -60,17 +60,17 @@ impl Process {
         self.child.id()
     }
 
-    /// Ends it with SIGKILL, as a power cut would, and waits until it is gone.
+    /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(&mut self) {
-        // An error means that it is gone already.
+        // An error means that it has already exited.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 
-    /// Sends SIGTERM and waits for the end.
+    /// Sends SIGTERM and waits for the process to exit.
     ///
     /// # Panics
-    /// When it has not ended within `limit`.
+    /// When it does not exit within `limit`.
     pub fn terminate(&mut self, limit: Duration) -> ExitStatus {
         self.signal(rustix::process::Signal::TERM);
         self.wait_exit(limit)
@@ -79,18 +79,18 @@ impl Process {
     /// Sends a signal.
     ///
     /// # Panics
-    /// When the process id cannot be a process id.
+    /// When the process ID is out of range.
     pub fn signal(&self, signal: rustix::process::Signal) {
         let id = i32::try_from(self.child.id()).expect("process ids fit");
         let pid = rustix::process::Pid::from_raw(id).expect("process ids are not zero");
-        // An error means that it is gone already.
+        // An error means that it has already exited.
         let _ = rustix::process::kill_process(pid, signal);
     }
 
-    /// Waits for the end.
+    /// Waits for the process to exit.
     ///
     /// # Panics
-    /// When it has not ended within `limit`.
+    /// When it does not exit within `limit`.
     pub fn wait_exit(&mut self, limit: Duration) -> ExitStatus {
         let started = Instant::now();
         loop {
@@ -99,7 +99,7 @@ impl Process {
             }
             assert!(
                 started.elapsed() < limit,
-                "{} has not ended within {limit:?}; its log ends with:\n{}",
+                "{} did not exit within {limit:?}; its log ends with:\n{}",
                 self.name,
                 self.log_tail(30)
             );
@@ -107,10 +107,10 @@ impl Process {
         }
     }
 
-    /// What it has used of the machine so far.
+    /// Its resource usage so far.
     ///
     /// # Panics
-    /// When it does not run, or the system does not say.
+    /// When it is not running, or `/proc` cannot be read.
     #[must_use]
     pub fn usage(&self) -> Usage {
         let read = |file: &str| {
@@ -119,26 +119,28 @@ impl Process {
         };
         let number = |text: Option<&str>| text.and_then(|t| t.parse::<u64>().ok());
         let stat = read("stat");
-        // The name comes before, in brackets, and may hold anything.
-        let (_, after) = stat.rsplit_once(") ").expect("a name in brackets");
+        // Skip the command name, which is in parentheses and may contain spaces.
+        let (_, after) = stat
+            .rsplit_once("a command name in parentheses")
+            .expect("a name in brackets");
         let mut fields = after.split(' ').skip(11);
         let ticks = number(fields.next()).zip(number(fields.next()));
-        let (user, system) = ticks.expect("times on a processor");
+        let (user, system) = ticks.expect("utime and stime");
         let status = read("status");
         let kib = |name: &str| {
             let line = status.lines().find_map(|line| line.strip_prefix(name));
             let kib = line.and_then(|rest| number(rest.split_whitespace().next()));
-            kib.expect("sizes in memory") << 10
+            kib.expect("a memory size") << 10
         };
         Usage {
-            // Linux counts in hundredths of a second wherever these suites run.
+            // Linux reports 100 ticks per second on every platform that these tests run on.
             cpu: Duration::from_millis((user + system) * 10),
             resident: kib("VmRSS:"),
             resident_max: kib("VmHWM:"),
         }
     }
 
-    /// Whether it has ended by itself.
+    /// Whether it has exited.
     pub fn has_ended(&mut self) -> bool {
         matches!(self.child.try_wait(), Ok(Some(_)))
     }
@@ -167,25 +169,25 @@ impl Drop for Process {
     }
 }
 
-/// A process's log, and a handle to its end.
+/// The path of a process's log, and the file opened for appending.
 fn log(name: &str, dir: &Path) -> (PathBuf, File) {
     let log = dir.join(format!("{name}.log"));
-    let end = File::options().create(true).append(true).open(&log);
-    (log, end.expect("a log file"))
+    let file = File::options().create(true).append(true).open(&log);
+    (log, file.expect("a log file"))
 }
 
-/// Asks again and again until the answer is yes.
+/// Polls `attempt` until it succeeds, and returns its value.
 ///
 /// # Panics
-/// When it is not within `limit`, saying what was waited for and how it stood last.
-pub async fn eventually<F, T, V>(what: &str, limit: Duration, mut ask: F) -> V
+/// When it does not succeed within `limit`. The message names `what` and the last error.
+pub async fn eventually<F, T, V>(what: &str, limit: Duration, mut attempt: F) -> V
 where
     F: FnMut() -> T,
     T: Future<Output = Result<V, String>>,
 {
     let started = Instant::now();
     loop {
-        match ask().await {
+        match attempt().await {
             Ok(found) => return found,
             Err(last) => {
                 assert!(

@@ -1,8 +1,8 @@
-//! An eye on every lease and every node of a cluster: how long leases went without being renewed,
-//! and which nodes were not ready at any look.
+//! Polls a cluster's leases and nodes, to find the longest gaps between renewals and the nodes that
+//! were ever not ready.
 //!
-//! What is measured is the time between two looks that saw another renewal, so that it holds what a
-//! kube-controller-manager would have waited at most; looks are a quarter of a second apart.
+//! A gap is the time between two polls that saw a new `renewTime`, which is also how
+//! kube-controller-manager observes it. Polls are 250 ms apart.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,43 +14,43 @@ use tokio::task::JoinHandle;
 
 use crate::client::{Client, Http2};
 
-/// From one look to the next.
-const LOOK: Duration = Duration::from_millis(250);
+/// The pause between two polls.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How often a lease was renewed, and the longest time between two renewals that were seen.
+/// The observed renewals of one lease.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Renewed {
-    /// How often.
+    /// The number of renewals.
     pub count: usize,
-    /// The longest time between two.
+    /// The longest gap between two renewals.
     pub apart_max: Duration,
 }
 
-/// What was seen.
+/// The result of the polling.
 #[derive(Debug, Default)]
 pub struct Seen {
-    /// Each lease by its name, but those of apiservers.
+    /// Each lease by name, except the apiservers' identity leases.
     pub leases: BTreeMap<String, Renewed>,
-    /// Names of nodes that were not ready, one for each look that saw it.
+    /// The names of nodes that were not ready, once for each poll that saw it.
     pub unready: Vec<String>,
 }
 
 impl Seen {
-    /// The leases of nodes: those whose name begins as theirs do.
+    /// The node leases, recognized by the prefix `node-`.
     #[must_use]
     pub fn of_nodes(&self) -> Vec<Renewed> {
         let nodes = self.leases.iter().filter(|(name, _)| is_node(name));
         nodes.map(|(_, renewed)| *renewed).collect()
     }
 
-    /// The longest time that a node's lease was not renewed.
+    /// The longest gap between two renewals of any node lease.
     #[must_use]
     pub fn nodes_apart_max(&self) -> Duration {
         let all = self.of_nodes();
         all.iter().map(|it| it.apart_max).max().unwrap_or_default()
     }
 
-    /// The leases by which leaders are known, and whatever else is no node's.
+    /// All other leases, such as those for leader election.
     pub fn of_leaders(&self) -> impl Iterator<Item = (&str, Renewed)> {
         let others = self.leases.iter().filter(|(name, _)| !is_node(name));
         others.map(|(name, renewed)| (name.as_str(), *renewed))
@@ -61,57 +61,57 @@ fn is_node(lease: &str) -> bool {
     lease.starts_with("node-")
 }
 
-/// Looks until told to stop.
+/// Polls in the background until stopped.
 pub struct Renewals {
     stop: Arc<AtomicBool>,
     task: JoinHandle<Seen>,
 }
 
 impl Renewals {
-    /// Begins. `age` is how old an answer may be, as lists are asked: `resourceVersion=0` comes
-    /// from an apiserver's cache and so also while its store does not answer.
+    /// Starts polling. `query` is added to the lists: with `resourceVersion=0` they come from the
+    /// apiserver's cache, and so also work while its store is down.
     #[must_use]
-    pub fn watch(client: &Client, age: &'static str) -> Renewals {
+    pub fn watch(client: &Client, query: &'static str) -> Renewals {
         let stop: Arc<AtomicBool> = Arc::default();
-        let task = tokio::spawn(look(client.clone(), age, Arc::clone(&stop)));
+        let task = tokio::spawn(poll(client.clone(), query, Arc::clone(&stop)));
         Renewals { stop, task }
     }
 
-    /// Ends, and tells what was seen.
+    /// Stops polling, and returns the result.
     ///
     /// # Panics
-    /// When the watching itself panicked.
+    /// When the polling task panicked.
     pub async fn stop(self) -> Seen {
         self.stop.store(true, Ordering::Relaxed);
-        self.task.await.expect("the eye stays open")
+        self.task.await.expect("the polling task does not panic")
     }
 }
 
-async fn look(client: Client, age: &'static str, stop: Arc<AtomicBool>) -> Seen {
+async fn poll(client: Client, query: &'static str, stop: Arc<AtomicBool>) -> Seen {
     let connection = client.http2().await.expect("a connection");
     let mut last: BTreeMap<String, (String, Instant)> = BTreeMap::new();
     let mut seen = Seen::default();
     while !stop.load(Ordering::Relaxed) {
-        let path = format!("/apis/coordination.k8s.io/v1/leases?{age}");
+        let path = format!("/apis/coordination.k8s.io/v1/leases?{query}");
         for lease in items(&connection, &path).await {
             let name = text(&lease, "/metadata/name");
-            // Of the apiservers: they are two of one machine's name and take it from each other.
+            // Apiservers on one host share an identity lease, and keep taking it from each other.
             if !name.starts_with("apiserver-") {
-                seen.note(name, text(&lease, "/spec/renewTime"), &mut last);
+                seen.record(name, text(&lease, "/spec/renewTime"), &mut last);
             }
         }
-        for node in items(&connection, &format!("/api/v1/nodes?{age}")).await {
+        for node in items(&connection, &format!("/api/v1/nodes?{query}")).await {
             if !is_ready(&node) {
                 seen.unready.push(text(&node, "/metadata/name"));
             }
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     seen
 }
 
 impl Seen {
-    fn note(
+    fn record(
         &mut self,
         name: String,
         renewed: String,
@@ -122,7 +122,8 @@ impl Seen {
             .entry(name.clone())
             .or_insert_with(|| (renewed.clone(), now));
         let entry = self.leases.entry(name).or_default();
-        // Times of one form, so that text order is theirs. An older one is another cache's.
+        // The timestamps have one format, so they sort as text. An older one comes from a stale
+        // cache.
         if renewed > before.0 {
             entry.count += 1;
             entry.apart_max = entry.apart_max.max(now - before.1);
@@ -142,11 +143,11 @@ fn text(value: &Value, pointer: &str) -> String {
     text.unwrap_or_default().to_owned()
 }
 
-/// Nothing while nobody has anything to say.
+/// The items of a list, or none if the request fails.
 async fn items(connection: &Http2, path: &str) -> Vec<Value> {
     match connection.send("GET", path, "").await {
-        Ok(answer) if answer.status == 200 => {
-            let mut list = answer.json();
+        Ok(response) if response.status == 200 => {
+            let mut list = response.json();
             match list.get_mut("items").map(Value::take) {
                 Some(Value::Array(items)) => items,
                 _ => Vec::new(),

@@ -1,5 +1,5 @@
-//! One gateway's files, authorities and ports in a temporary directory, for suites that need no real
-//! kube-apiserver: over a store of its own, or in front of scripted upstreams.
+//! A gateway's files, CAs and ports in a temporary directory, for tests that need no real
+//! kube-apiserver. The gateway serves its embedded API server, or proxies to scripted upstreams.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -11,14 +11,14 @@ use crate::ports;
 use crate::process::Process;
 use crate::sluice::{Gateway, binary};
 
-/// Generous: only reached by a command that should have ended and has not.
-const LIMIT: Duration = Duration::from_secs(60);
+/// How long a command may take to fail. Only a failing test waits this long.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Files, authorities and ports of one gateway. Paths in its files are relative.
+/// The files, CAs and ports of one gateway. Paths in its configuration are relative.
 pub struct Site {
-    /// Everything's folder.
+    /// The directory of all its files.
     pub dir: tempfile::TempDir,
-    /// Signs the gateway's certificates and operators'.
+    /// Signs the certificates of the gateway and its operators.
     pub own: Authority,
     /// Signs users' certificates.
     pub users: Authority,
@@ -26,15 +26,15 @@ pub struct Site {
     pub operator: Leaf,
     /// A user in `system:masters`.
     pub admin: Leaf,
-    /// The front's, the admin API's and the etcd API's port.
+    /// The ports of the client listener, the admin API and the etcd API.
     pub ports: [u16; 3],
 }
 
 impl Site {
-    /// Makes the files; the process file is that of [`Site::all_in_one`].
+    /// Writes the files, with [`Site::all_in_one`] as the configuration.
     ///
     /// # Panics
-    /// When the folder is not writable.
+    /// When the directory is not writable.
     #[must_use]
     pub fn make() -> Site {
         let dir = tempfile::tempdir().expect("a temporary directory");
@@ -44,7 +44,8 @@ impl Site {
         let _ = own.issue("sluice", &[], &names);
         let operator = own.issue("operator", &["system:masters"], &[]);
         let admin = users.issue("admin", &["system:masters"], &[]);
-        std::fs::create_dir(dir.path().join("rules")).expect("the folder is writable");
+        std::fs::create_dir(dir.path().join("the directory is writable"))
+            .expect("the folder is writable");
         let ports = [ports::free(), ports::free(), ports::free()];
         let site = Site {
             dir,
@@ -58,21 +59,21 @@ impl Site {
         site
     }
 
-    /// A path below the folder.
+    /// The path of a file in its directory.
     #[must_use]
     pub fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
-    /// Writes a file below the folder.
+    /// Writes a file into its directory.
     ///
     /// # Panics
-    /// When the folder is not writable.
+    /// When the directory is not writable.
     pub fn write(&self, name: &str, text: &str) {
-        std::fs::write(self.path(name), text).expect("the folder is writable");
+        std::fs::write(self.path(name), text).expect("the directory is writable");
     }
 
-    /// The process file of a gateway with nothing behind it but the rules.
+    /// The configuration of a gateway that only proxies to the clusters in its rules directory.
     #[must_use]
     pub fn front(&self) -> String {
         let [front, admin, _] = self.ports;
@@ -87,7 +88,7 @@ impl Site {
         )
     }
 
-    /// The same with the Kubernetes API and the etcd API over a store.
+    /// The configuration of [`Site::front`], plus a metastore and the embedded API server.
     #[must_use]
     pub fn all_in_one(&self) -> String {
         let etcd = self.ports[2];
@@ -98,10 +99,10 @@ impl Site {
         )
     }
 
-    /// A cluster of one endpoint that is verified by `ca`.
+    /// Writes an `UpstreamCluster` with one endpoint, whose certificate is verified against `ca`.
     ///
     /// # Panics
-    /// When the folder is not writable.
+    /// When the directory is not writable.
     pub fn cluster(&self, name: &str, port: u16, ca: &str, more: &str) {
         let text = format!(
             "apiVersion: sluice.io/v1alpha1\nkind: UpstreamCluster\nmetadata: {{ name: {name} }}\n\
@@ -120,22 +121,22 @@ impl Site {
         Gateway::new(self.dir.path(), &self.path("sluice.yaml"), admin)
     }
 
-    /// A client of the front with this certificate.
+    /// A client of the gateway with this certificate.
     #[must_use]
     pub fn client(&self, leaf: Option<&Leaf>) -> Client {
         Client::new(self.ports[0], &self.own.ca, leaf)
     }
 
-    /// The user in `system:masters`.
+    /// A client in `system:masters`.
     #[must_use]
     pub fn user(&self) -> Client {
         self.client(Some(&self.admin))
     }
 
-    /// What a command that has to fail said.
+    /// Runs a `sluice` command that must fail, and returns its output.
     ///
     /// # Panics
-    /// When it does not fail, or panics, or says too much for a person.
+    /// When it does not exit with code 1, panics, or prints too much to read.
     #[must_use]
     pub fn fails(&self, args: &[&str]) -> String {
         let mut command = Command::new(binary());
@@ -143,16 +144,19 @@ impl Site {
         let log = self.path("failing.log");
         let _ = std::fs::remove_file(&log);
         let code = Process::start("failing", self.dir.path(), &mut command)
-            .wait_exit(LIMIT)
+            .wait_exit(EXIT_TIMEOUT)
             .code();
-        let said = std::fs::read_to_string(&log).expect("its log");
-        assert!(!said.contains("panicked"), "{args:?}: {said}");
-        assert_eq!(code, Some(1), "{args:?}: {said}");
-        assert!(said.len() < 2500, "a text for a person: {said}");
-        said
+        let output = std::fs::read_to_string(&log).expect("its log");
+        assert!(!output.contains("panicked"), "{args:?}: {output}");
+        assert_eq!(code, Some(1), "{args:?}: {output}");
+        assert!(
+            output.len() < 2500,
+            "the error is too long to read: {output}"
+        );
+        output
     }
 
-    /// What `sluice run` said when it could not start.
+    /// The output of a `sluice run` that must fail to start.
     ///
     /// # Panics
     /// As [`Site::fails`].

@@ -33,7 +33,7 @@ pub fn binary() -> PathBuf {
     found.clone()
 }
 
-/// Runs a subcommand to its end.
+/// Runs a subcommand to completion.
 ///
 /// # Panics
 /// When it cannot be started.
@@ -45,34 +45,35 @@ pub fn run(args: &[&str]) -> Output {
         .expect("sluice starts")
 }
 
-/// A task that panics takes its stream along and nobody else, unless the build aborts: clients may
-/// have all they asked for by then, and a test would pass over what ends the process as released.
+/// Asserts that a `sluice` log contains no panic. In a test build, a panic stops only one task and
+/// clients may not notice, but a release build aborts the process.
 ///
 /// # Panics
-/// When this log of a `sluice` tells of a panic.
-pub fn without_panic(log: &Path) {
+/// When the log contains a panic.
+pub fn assert_no_panic(log: &Path) {
     let text = std::fs::read_to_string(log).unwrap_or_default();
-    let told = text.find("panicked at").and_then(|at| text.get(at..));
-    let told: Option<Vec<&str>> = told.map(|told| told.lines().take(40).collect());
+    let panic_lines = text.find("panicked at").and_then(|at| text.get(at..));
+    let panic_lines: Option<Vec<&str>> =
+        panic_lines.map(|panic_lines| panic_lines.lines().take(40).collect());
     assert!(
-        told.is_none(),
-        "{} tells of a panic: {}",
+        panic_lines.is_none(),
+        "{} contains a panic: {}",
         log.display(),
-        told.unwrap_or_default().join("\n")
+        panic_lines.unwrap_or_default().join("\n")
     );
 }
 
-/// A `sluice run` that can be killed and started again with the same file.
+/// A `sluice run` process that can be killed and started again with the same configuration.
 pub struct Gateway {
     dir: PathBuf,
     config: PathBuf,
     process: Option<Process>,
-    /// Its admin listener, as an operator.
+    /// An operator's client of its admin API.
     pub admin: Client,
 }
 
 impl Gateway {
-    /// Prepares one whose process file is `config`.
+    /// Prepares a gateway with the configuration file `config`.
     #[must_use]
     pub fn new(dir: &Path, config: &Path, admin: Client) -> Self {
         Gateway {
@@ -83,14 +84,14 @@ impl Gateway {
         }
     }
 
-    /// Starts it without waiting for anything.
+    /// Starts the process without waiting for it to be ready.
     pub fn start(&mut self) {
         let mut command = Command::new(binary());
         command.arg("run").arg("--config").arg(&self.config);
         self.process = Some(Process::start("sluice", &self.dir, &mut command));
     }
 
-    /// As [`Gateway::start`], from a shell that does this before, such as taking resources away.
+    /// Like [`Gateway::start`], but runs a shell command first, such as `ulimit`.
     pub fn start_after(&mut self, shell: &str) {
         let mut command = Command::new("sh");
         command
@@ -101,13 +102,14 @@ impl Gateway {
         self.process = Some(Process::start("sluice", &self.dir, &mut command));
     }
 
-    /// Starts another process of the same file beside this one, which is to take over from it.
+    /// Starts a second process with `--upgrade` and the same configuration, to take over from this
+    /// one.
     #[must_use]
     pub fn successor(&self) -> Process {
         self.successor_with(&self.config)
     }
 
-    /// As [`Gateway::successor`], with a process file of its own.
+    /// Like [`Gateway::successor`], with another configuration file.
     #[must_use]
     pub fn successor_with(&self, config: &Path) -> Process {
         let mut command = Command::new(binary());
@@ -119,15 +121,15 @@ impl Gateway {
         Process::start("successor", &self.dir, &mut command)
     }
 
-    /// Stands for this process from now on; hands back the one that it stood for.
+    /// Makes `process` the current process, and returns the previous one.
     pub fn replace(&mut self, process: Process) -> Option<Process> {
         self.process.replace(process)
     }
 
-    /// Has the next process take over, and waits until the old one is gone and the new one ready.
+    /// Upgrades in place, and waits until the old process has exited and the new one is ready.
     ///
     /// # Panics
-    /// When the old one does not end well within `limit`.
+    /// When the old process does not exit successfully within `limit`.
     pub async fn hand_over(&mut self, limit: Duration) {
         let next = self.successor();
         let mut old = self.replace(next).expect("it runs");
@@ -136,35 +138,35 @@ impl Gateway {
         self.ready().await;
     }
 
-    /// Waits until its `/readyz` says ok, apart from the check of its permissions, which many tests
-    /// grant later.
+    /// Waits until `/readyz` returns 200. The permission check is excluded, because many tests
+    /// grant the permissions later.
     ///
     /// # Panics
-    /// When it does not within a minute.
+    /// When that takes more than a minute.
     pub async fn ready(&mut self) {
-        self.answers("/readyz?exclude=access").await;
+        self.wait_for_ok("/readyz?exclude=access").await;
     }
 
-    /// Waits until its `/livez` says ok, which asks nothing of any upstream.
+    /// Waits until `/livez` returns 200, which does not depend on any upstream.
     ///
     /// # Panics
-    /// When it does not within a minute.
+    /// When that takes more than a minute.
     pub async fn live(&mut self) {
-        self.answers("/livez").await;
+        self.wait_for_ok("/livez").await;
     }
 
-    async fn answers(&mut self, path: &str) {
+    async fn wait_for_ok(&mut self, path: &str) {
         let admin = self.admin.clone();
         eventually(
             &format!("sluice's {path}"),
             Duration::from_secs(60),
             || async {
                 match admin.once("GET", path, "").await {
-                    Ok(answer) if answer.status == 200 => Ok(()),
-                    Ok(answer) => Err(format!(
+                    Ok(response) if response.status == 200 => Ok(()),
+                    Ok(response) => Err(format!(
                         "{} {}",
-                        answer.status,
-                        String::from_utf8_lossy(&answer.body)
+                        response.status,
+                        String::from_utf8_lossy(&response.body)
                     )),
                     Err(e) => Err(e.to_string()),
                 }
@@ -173,7 +175,7 @@ impl Gateway {
         .await;
     }
 
-    /// Ends it with SIGKILL.
+    /// Stops it with SIGKILL.
     pub fn kill(&mut self) {
         if let Some(mut process) = self.process.take() {
             process.kill();
@@ -185,17 +187,17 @@ impl Gateway {
         self.process.as_mut()
     }
 
-    /// The value of a series of its metrics: the first line that begins so.
+    /// The value of the first metric line that starts with `series`.
     ///
     /// # Panics
-    /// When they cannot be read, or have no such series.
+    /// When the metrics cannot be read, or have no such series.
     pub async fn metric(&self, series: &str) -> f64 {
-        let answer = self
+        let response = self
             .admin
             .once("GET", "/metrics", "")
             .await
             .expect("metrics");
-        let text = String::from_utf8_lossy(&answer.body).into_owned();
+        let text = String::from_utf8_lossy(&response.body).into_owned();
         let line = text.lines().find(|line| line.starts_with(series));
         let value = line.and_then(|line| line.rsplit(' ').next()?.parse().ok());
         value.unwrap_or_else(|| panic!("no series {series} in:\n{text}"))
@@ -205,7 +207,11 @@ impl Gateway {
 impl Drop for Gateway {
     fn drop(&mut self) {
         if !std::thread::panicking() {
-            without_panic(&self.dir.join("sluice.log"));
+            assert_no_panic(&self.dir.join("sluice.log"));
         }
     }
 }
+
+// The name of earlier releases.
+#[doc(hidden)]
+pub use self::assert_no_panic as without_panic;

@@ -11,10 +11,10 @@ use crate::pki::{Authority, Leaf};
 use crate::ports;
 use crate::sluice::Gateway;
 
-/// The gateway's own user towards the apiservers, where it impersonates.
+/// The user that the gateway authenticates as when it impersonates clients.
 pub const GATEWAY: &str = "sluice-gateway";
 
-/// Who stores for the apiservers.
+/// The apiservers' storage backend.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Store {
     /// The gateway's own metastore.
@@ -23,24 +23,24 @@ pub enum Store {
     Etcd(String),
 }
 
-/// What a stack is made of.
+/// The options of a stack.
 pub struct StackOptions<'a> {
-    /// Who stores.
+    /// The storage backend.
     pub store: Store,
-    /// How many apiservers.
+    /// The number of apiservers.
     pub apiservers: usize,
     /// `impersonate`, `frontProxy` or `passThrough`.
     pub identity: &'a str,
-    /// Groups of the gateway's own user towards the apiservers, where it impersonates: with none it
-    /// may do what it is granted and nothing else.
+    /// The groups of the [`GATEWAY`] user. Without any, it has only the permissions that the test
+    /// grants.
     pub groups: &'a [&'a str],
-    /// Bearer tokens the apiservers know: token, user, groups.
+    /// The apiservers' static tokens: token, user and groups.
     pub tokens: &'a [(&'a str, &'a str, &'a [&'a str])],
-    /// A rule file beside the cluster's, if any.
+    /// The text of an additional rule file, if any.
     pub rules: Option<&'a str>,
-    /// Further lines of the cluster's `spec.clients`, indented by four.
+    /// Additional lines for the cluster's `spec.clients`, indented by four spaces.
     pub clients: &'a str,
-    /// Further flags of the apiservers.
+    /// Additional flags for the apiservers.
     pub apiserver_flags: &'a [&'a str],
 }
 
@@ -59,9 +59,9 @@ impl Default for StackOptions<'_> {
     }
 }
 
-/// A gateway and what is behind it.
+/// A gateway and its apiservers.
 pub struct Stack {
-    /// Everything's files.
+    /// The directory of all its files.
     pub dir: PathBuf,
     /// The gateway.
     pub gateway: Gateway,
@@ -69,11 +69,11 @@ pub struct Stack {
     pub apiservers: Vec<Apiserver>,
     /// Their certificates and keys.
     pub pki: ClusterPki,
-    /// The front's port.
+    /// The port of the gateway's client listener.
     pub front: u16,
-    /// Signed the front's certificate.
+    /// The CA of the gateway's serving certificate.
     pub front_ca: PathBuf,
-    /// The folder of rule files.
+    /// The rules directory.
     pub rules: PathBuf,
     /// The audit file.
     pub audit: PathBuf,
@@ -87,10 +87,10 @@ impl Stack {
     #[must_use]
     pub fn new(parts: &Parts, dir: &Path, options: &StackOptions<'_>) -> Self {
         let pki = ClusterPki::new(dir, options.tokens);
-        let own = Authority::new(dir, "sluice-ca");
-        let serving = own.issue("sluice", &[], &["kubernetes"]);
-        let operator = own.issue("operator", &["system:masters"], &[]);
-        let etcd_client = own.issue("etcd-client", &[], &[]);
+        let gateway_ca = Authority::new(dir, "sluice-ca");
+        let serving = gateway_ca.issue("sluice", &[], &["kubernetes"]);
+        let operator = gateway_ca.issue("operator", &["system:masters"], &[]);
+        let etcd_client = gateway_ca.issue("etcd-client", &[], &[]);
         let (front, admin, etcd) = (ports::free(), ports::free(), ports::free());
         let storage = match &options.store {
             Store::Etcd(url) => Storage {
@@ -99,11 +99,11 @@ impl Stack {
             },
             Store::Own => Storage {
                 url: format!("https://127.0.0.1:{etcd}"),
-                tls: Some((own.ca.clone(), etcd_client)),
+                tls: Some((gateway_ca.ca.clone(), etcd_client)),
             },
         };
         let mut flags: Vec<String> = [
-            format!("--requestheader-client-ca-file={}", own.ca.display()),
+            format!("--requestheader-client-ca-file={}", gateway_ca.ca.display()),
             "--requestheader-allowed-names=sluice-proxy".to_owned(),
             "--requestheader-username-headers=X-Remote-User".to_owned(),
             "--requestheader-uid-headers=X-Remote-Uid".to_owned(),
@@ -124,7 +124,7 @@ impl Stack {
             })
             .collect();
         let credential = match options.identity {
-            "frontProxy" => own.issue("sluice-proxy", &[], &[]),
+            "frontProxy" => gateway_ca.issue("sluice-proxy", &[], &[]),
             _ => pki.authority.issue(GATEWAY, options.groups, &[]),
         };
         let rules = dir.join("rules");
@@ -132,11 +132,11 @@ impl Stack {
         let audit = dir.join("audit.log");
         let file = Files {
             dir,
-            own: &own,
+            gateway_ca: &gateway_ca,
             serving: &serving,
             pki: &pki,
         };
-        let config = file.process(
+        let config = file.write_config(
             front,
             admin,
             &audit,
@@ -147,24 +147,25 @@ impl Stack {
         if let Some(text) = options.rules {
             std::fs::write(rules.join("limits.yaml"), text).expect("the directory is writable");
         }
-        let admin = Client::new(admin, &own.ca, Some(&operator));
+        let admin = Client::new(admin, &gateway_ca.ca, Some(&operator));
         Stack {
             dir: dir.to_owned(),
             gateway: Gateway::new(dir, &config, admin),
             apiservers,
             pki,
             front,
-            front_ca: own.ca.clone(),
+            front_ca: gateway_ca.ca.clone(),
             rules,
             audit,
         }
     }
 
-    /// Starts all of it and waits until the gateway is ready.
+    /// Starts the gateway and the apiservers, and waits until all are ready.
     ///
     /// # Panics
-    /// When a part does not become ready in time.
+    /// When one does not become ready in time.
     pub async fn start(&mut self) {
+        // The gateway starts first, because it may be the apiservers' store.
         self.gateway.start();
         self.gateway.live().await;
         for apiserver in &mut self.apiservers {
@@ -176,19 +177,19 @@ impl Stack {
         self.gateway.ready().await;
     }
 
-    /// A client of the front with this certificate.
+    /// A client of the gateway with this certificate.
     #[must_use]
     pub fn client(&self, leaf: Option<&Leaf>) -> Client {
         Client::new(self.front, &self.front_ca, leaf)
     }
 
-    /// The cluster's administrator, through the front.
+    /// The cluster's administrator, through the gateway.
     #[must_use]
     pub fn admin(&self) -> Client {
         self.client(Some(&self.pki.admin))
     }
 
-    /// A kubectl that talks to the front.
+    /// A kubectl that talks to the gateway.
     #[must_use]
     pub fn kubectl(&self, parts: &Parts, name: &str, who: &Credential<'_>) -> Kubectl {
         Kubectl::new(parts, &self.dir, name, self.front, &self.front_ca, who)
@@ -200,10 +201,10 @@ impl Stack {
         self.gateway.start();
     }
 
-    /// Ends the gateway as an operator would.
+    /// Stops the gateway with SIGTERM.
     ///
     /// # Panics
-    /// When it has not ended within `limit`.
+    /// When it does not exit within `limit`.
     pub fn stop_gateway(&mut self, limit: Duration) {
         if let Some(process) = self.gateway.process() {
             process.terminate(limit);
@@ -211,33 +212,36 @@ impl Stack {
     }
 }
 
-/// What the gateway's files are written from.
+/// The inputs of the gateway's configuration files.
 struct Files<'a> {
     dir: &'a Path,
-    own: &'a Authority,
+    gateway_ca: &'a Authority,
     serving: &'a Leaf,
     pki: &'a ClusterPki,
 }
 
 impl Files<'_> {
-    fn process(&self, front: u16, admin: u16, audit: &Path, etcd: Option<u16>) -> PathBuf {
+    fn write_config(&self, front: u16, admin: u16, audit: &Path, etcd: Option<u16>) -> PathBuf {
         let tls = format!(
             "certFile: {}, keyFile: {}, clientCAFile: ",
             self.serving.cert.display(),
             self.serving.key.display()
         );
-        let (ours, theirs) = (self.own.ca.display(), self.pki.authority.ca.display());
+        let (gateway_ca, cluster_ca) = (
+            self.gateway_ca.ca.display(),
+            self.pki.authority.ca.display(),
+        );
         let metastore = etcd.map_or_else(String::new, |port| {
             format!(
-                "metastore:\n  dataDir: {}\n  etcd:\n    address: 127.0.0.1:{port}\n    tls: {{ {tls}{ours} }}\n",
+                "metastore:\n  dataDir: {}\n  etcd:\n    address: 127.0.0.1:{port}\n    tls: {{ {tls}{gateway_ca} }}\n",
                 self.dir.join("store").display()
             )
         });
         let text = format!(
             "apiVersion: sluice.io/v1alpha1\n\
              kind: GatewayConfig\n\
-             listen:\n  address: 127.0.0.1:{front}\n  tls: {{ {tls}{theirs} }}\n\
-             admin:\n  address: 127.0.0.1:{admin}\n  tls: {{ {tls}{ours} }}\n  allowedGroups: [\"system:masters\"]\n\
+             listen:\n  address: 127.0.0.1:{front}\n  tls: {{ {tls}{cluster_ca} }}\n\
+             admin:\n  address: 127.0.0.1:{admin}\n  tls: {{ {tls}{gateway_ca} }}\n  allowedGroups: [\"system:masters\"]\n\
              {metastore}\
              rulesDir: rules\n\
              audit:\n  path: {}\n  maxSize: 1GiB\n\

@@ -1,4 +1,4 @@
-//! `sluice metastore serve`, the store alone, in a directory of the test's own.
+//! Runs `sluice metastore serve` in a test directory.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -12,13 +12,13 @@ use crate::ports;
 use crate::process::{Process, eventually};
 use crate::sluice::binary;
 
-/// Generous: a machine that builds at the same time is slow to start anything.
-const START_MAX: Duration = Duration::from_secs(60);
+/// Generous, because processes start slowly while the machine is also compiling.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A store by itself that can be killed and started again on its directory and port.
+/// A standalone metastore that can be killed and started again with the same directory and port.
 pub struct Store {
     dir: PathBuf,
-    /// Where it listens on 127.0.0.1.
+    /// Its port on 127.0.0.1.
     pub port: u16,
     tls: Option<(PathBuf, Leaf)>,
     /// The process, once started.
@@ -26,8 +26,8 @@ pub struct Store {
 }
 
 impl Store {
-    /// Prepares one with its data under `dir`; with a client CA and a serving certificate it speaks
-    /// mutual TLS, else plain text.
+    /// Prepares a store with its data under `dir`. With a client CA and a serving certificate it
+    /// requires mutual TLS; otherwise it serves plain text.
     #[must_use]
     pub fn new(dir: &Path, tls: Option<(PathBuf, Leaf)>) -> Store {
         Store {
@@ -45,7 +45,7 @@ impl Store {
         format!("{scheme}://127.0.0.1:{}", self.port)
     }
 
-    /// The command that serves, not yet started; `more` are further flags.
+    /// The command that starts it, with the additional flags `more`.
     #[must_use]
     pub fn command(&self, more: &[&str]) -> Command {
         let mut command = Command::new(binary());
@@ -67,38 +67,38 @@ impl Store {
         command
     }
 
-    /// Starts it and waits until it takes connections.
+    /// Starts it and waits until it accepts connections.
     ///
     /// # Panics
-    /// When it does not within a minute.
+    /// When that takes more than a minute.
     pub async fn start(&mut self, more: &[&str]) {
         self.process = Some(Process::start("store", &self.dir, &mut self.command(more)));
-        eventually("the store to take connections", START_MAX, || async {
+        eventually("the store to accept connections", START_TIMEOUT, || async {
             let connected = TcpStream::connect(("127.0.0.1", self.port)).await;
             connected.map(drop).map_err(|e| e.to_string())
         })
         .await;
     }
 
-    /// Ends it with SIGKILL and starts it again without further flags.
+    /// Stops it with SIGKILL and starts it again without additional flags.
     ///
     /// # Panics
-    /// When it does not run, or does not start.
+    /// When it is not running, or does not start.
     pub async fn kill_and_restart(&mut self) {
         self.process.take().expect("it was started").kill();
         self.start(&[]).await;
     }
 
-    /// A series of its metrics, asked for as `client`; `name` is all that stands left of the value.
+    /// Reads one metric series through `client`. `name` must include the series' labels.
     ///
     /// # Panics
     /// When its metrics cannot be read, or have no such series.
     pub async fn metric(&self, client: &Client, name: &str) -> f64 {
-        let answer = client.once("GET", "/metrics", "").await.expect("metrics");
-        let text = String::from_utf8_lossy(&answer.body).into_owned();
+        let response = client.once("GET", "/metrics", "").await.expect("metrics");
+        let text = String::from_utf8_lossy(&response.body).into_owned();
         text.lines()
             .filter_map(|line| line.rsplit_once(' '))
-            .find(|(left, _)| *left == name)
+            .find(|(series, _)| *series == name)
             .and_then(|(_, value)| value.parse().ok())
             .unwrap_or_else(|| panic!("no {name} in {text}"))
     }

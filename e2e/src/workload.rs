@@ -1,5 +1,5 @@
-//! What is asked of a cluster that has controllers: nodes, a deployment's pods, and informers that
-//! look on while others write.
+//! Workloads for a cluster with controllers: nodes, a deployment's pods, and informers that watch
+//! concurrent writes.
 
 use std::path::Path;
 use std::process::Command;
@@ -12,47 +12,47 @@ use crate::kubectl::Kubectl;
 use crate::parts::Parts;
 use crate::process::{Process, eventually};
 
-/// How long anything that is waited for may take; only reached when it does not come.
-const LIMIT: Duration = Duration::from_secs(180);
+/// How long any wait may take. Only a failing test waits this long.
+const TIMEOUT: Duration = Duration::from_secs(180);
 
-/// POSTs an object that must not be there yet.
+/// Creates an object, and returns it.
 ///
 /// # Panics
-/// When it is not made.
+/// When the status is not 201.
 pub async fn make(client: &Client, path: &str, object: &Value) -> Value {
-    let answer = client.once("POST", path, object.to_string()).await;
-    let answer = answer.expect("an answer");
-    assert_eq!(answer.status, 201, "{path}: {}", answer.json());
-    answer.json()
+    let response = client.once("POST", path, object.to_string()).await;
+    let response = response.expect("a response");
+    assert_eq!(response.status, 201, "{path}: {}", response.json());
+    response.json()
 }
 
-/// Makes nodes `node-0` and so on, and waits until all nodes are ready.
+/// Creates the nodes `node-0`, `node-1` and so on, and waits until all nodes are ready.
 ///
 /// # Panics
-/// When they are not made, or not ready in time.
+/// When they cannot be created, or are not ready in time.
 pub async fn nodes_become_ready(client: &Client, kubectl: &Kubectl, count: usize) {
     let connection = client.http2().await.expect("a connection");
     for n in 0..count {
         let name = format!("node-{n}");
         let node = json!({"metadata": {"name": name, "labels": {"kubernetes.io/hostname": name}}});
-        let made = connection.send("POST", "/api/v1/nodes", node.to_string());
-        assert_eq!(made.await.expect("an answer").status, 201);
+        let created = connection.send("POST", "/api/v1/nodes", node.to_string());
+        assert_eq!(created.await.expect("a response").status, 201);
     }
-    let timeout = format!("--timeout={LIMIT:?}");
+    let timeout = format!("--timeout={TIMEOUT:?}");
     kubectl.ok(&["wait", "--for=condition=Ready", "nodes", "--all", &timeout]);
 }
 
-/// Waits until exactly `count` pods of the deployment `web` are there, of this image, each running
-/// on a node: those of an older image are gone.
+/// Waits until the deployment `web` has exactly `count` pods, all running on a node with this
+/// image.
 ///
 /// # Panics
-/// When they are not in time.
+/// When that takes too long.
 pub async fn running(client: &Client, image: &str, count: usize) {
     let what = format!("{count} pods of {image}");
-    eventually(&what, LIMIT, || async {
+    eventually(&what, TIMEOUT, || async {
         let path = "/api/v1/namespaces/default/pods?labelSelector=app%3Dweb";
-        let answer = client.once("GET", path, "").await;
-        let list = answer.map_err(|e| e.to_string())?.json();
+        let response = client.once("GET", path, "").await;
+        let list = response.map_err(|e| e.to_string())?.json();
         let pods = list.get("items").and_then(Value::as_array);
         let pods = pods.ok_or_else(|| list.to_string())?;
         let is_good = |pod: &&Value| {
@@ -69,14 +69,15 @@ pub async fn running(client: &Client, image: &str, count: usize) {
     .await;
 }
 
-/// client-go's informers beside writers of what they watch; ends well when they saw all of it.
-/// `config` is a kubeconfig, and `streams` says whether they stream their lists.
+/// Starts a client-go program that writes objects and follows them with informers. It exits with 0
+/// if the informers saw every write. `config` is a kubeconfig, and `streams` is the value of the
+/// `WatchListClient` feature gate.
 #[must_use]
 pub fn informer(
     parts: &Parts,
     home: &Path,
     config: &Path,
-    space: &str,
+    namespace: &str,
     streams: &str,
     writes: usize,
 ) -> Process {
@@ -84,54 +85,55 @@ pub fn informer(
     command
         .env("KUBE_FEATURE_WatchListClient", streams)
         .arg(format!("-kubeconfig={}", config.display()))
-        .arg(format!("-namespace={space}"))
+        .arg(format!("-namespace={namespace}"))
         .arg(format!("-writes={writes}"));
-    Process::start(space, home, &mut command)
+    Process::start(namespace, home, &mut command)
 }
 
-/// Waits until an informer's writers have made so many writes, a whole number of hundreds.
+/// Waits until the informer program has made `wanted` writes, which must be a multiple of 100.
 ///
 /// # Panics
-/// When they have not in time.
+/// When that takes too long.
 pub async fn written(client: &Process, wanted: usize) {
     let what = format!("{} to have {wanted} writes", client.log.display());
-    eventually(&what, LIMIT, || async {
-        let said = std::fs::read_to_string(&client.log).map_err(|e| e.to_string())?;
+    eventually(&what, TIMEOUT, || async {
+        let output = std::fs::read_to_string(&client.log).map_err(|e| e.to_string())?;
         let line = format!("written {wanted}\n");
-        said.contains(&line).then_some(()).ok_or(said)
+        output.contains(&line).then_some(()).ok_or(output)
     })
     .await;
 }
 
-/// What an informer's process has asked for, and how many of its writes were not answered.
+/// The requests that the informer program made.
 #[derive(Clone, Copy, Debug)]
-pub struct Asked {
+pub struct InformerCounts {
     /// Lists.
     pub lists: u64,
-    /// Watches without a list in them.
+    /// Watches without initial events.
     pub watches: u64,
-    /// Lists that came as a stream.
+    /// Streaming lists.
     pub streamed: u64,
-    /// Writes that failed and were made again.
+    /// Writes that failed and were retried.
     pub failures: u64,
 }
 
-/// Waits for the end of an informer's process: each informer's store became what a fresh list says.
+/// Waits for the informer program to exit, which confirms that each informer's store equals a fresh
+/// list.
 ///
 /// # Panics
-/// When it did not, or not in time.
-pub fn ended_well(client: &mut Process) -> Asked {
-    let status = client.wait_exit(LIMIT);
-    let said = client.log_tail(6);
-    assert!(status.success(), "{said}");
+/// When it fails, or does not exit in time.
+pub fn wait_for_informer(client: &mut Process) -> InformerCounts {
+    let status = client.wait_exit(TIMEOUT);
+    let output = client.log_tail(6);
+    assert!(status.success(), "{output}");
     let count = |name: &str| {
-        let rest = said.split(name).nth(1).unwrap_or_default();
+        let rest = output.split(name).nth(1).unwrap_or_default();
         let digits = rest.split_whitespace().next().unwrap_or_default();
         digits
             .parse()
-            .unwrap_or_else(|_| panic!("{name} in {said}"))
+            .unwrap_or_else(|_| panic!("{name} in {output}"))
     };
-    Asked {
+    InformerCounts {
         lists: count("lists="),
         watches: count("watches="),
         streamed: count("streamed="),
@@ -139,10 +141,10 @@ pub fn ended_well(client: &mut Process) -> Asked {
     }
 }
 
-/// The custom kind that informers look at, defined and served.
+/// Creates the CRD `gadgets.example.com`, which the informers watch.
 ///
 /// # Panics
-/// When it cannot be defined.
+/// When it cannot be created.
 pub async fn define_gadgets(client: &Client) {
     let schema = json!({"type": "object", "properties": {
         "spec": {"type": "object", "properties": {"size": {"type": "integer"}}}}});
@@ -156,3 +158,7 @@ pub async fn define_gadgets(client: &Client) {
     let path = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
     make(client, path, &definition).await;
 }
+
+// The names of earlier releases.
+#[doc(hidden)]
+pub use self::{InformerCounts as Asked, wait_for_informer as ended_well};

@@ -1,7 +1,7 @@
-//! The compacted floor as clients see it, and the words of refusals.
+//! Checks the compact revision as clients observe it, and the codes and messages of errors.
 //!
-//! A compaction that was acknowledged holds for whatever begins later; one that was asked for may
-//! hold from then on. In between both answers are right.
+//! An acknowledged compaction applies to every request that starts later. From the time it is sent
+//! until then, it may or may not apply, and both results are correct.
 
 use super::guarantee::{Guarantee, Report};
 use super::order::Reached;
@@ -14,42 +14,45 @@ const FUTURE: &str = "etcdserver: mvcc: required revision is a future revision";
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 const TOO_MANY: &str = "etcdserver: too many requests";
 
-/// gRPC's numbers.
+/// gRPC status codes.
 const INVALID: i32 = 3;
 const NOT_FOUND: i32 = 5;
 const EXHAUSTED: i32 = 8;
 const OUT_OF_RANGE: i32 = 11;
 
-/// What was compacted, and when.
-pub(super) struct Floors<'a>(Vec<&'a Call>);
+/// The compaction calls of a history.
+pub(super) struct Compactions<'a>(Vec<&'a Call>);
 
-impl<'a> Floors<'a> {
+impl<'a> Compactions<'a> {
     pub(super) fn of(history: &'a History) -> Self {
         let all = history.calls.iter();
-        Floors(all.filter(|call| compacts(call) > 0).collect())
+        Compactions(all.filter(|call| compact_revision(call) > 0).collect())
     }
 
-    /// The floor that surely held when something began.
-    pub(super) fn surely(&self, began: u64) -> i64 {
+    /// The highest compact revision that certainly applied at the time `began`.
+    pub(super) fn certain_at(&self, began: u64) -> i64 {
         let done = self
             .0
             .iter()
             .filter(|call| call.ended < began && call.reply().is_some());
-        done.map(|call| compacts(call)).max().unwrap_or(0)
+        done.map(|call| compact_revision(call)).max().unwrap_or(0)
     }
 
-    /// The floor that may have held when something ended.
-    pub(super) fn perhaps(&self, ended: u64) -> i64 {
+    /// The highest compact revision that may have applied at the time `ended`.
+    pub(super) fn possible_at(&self, ended: u64) -> i64 {
         let refused = |call: &Call| matches!(call.outcome, Outcome::Refused(_));
-        let asked = self
+        let requested = self
             .0
             .iter()
             .filter(|call| call.began < ended && !refused(call));
-        asked.map(|call| compacts(call)).max().unwrap_or(0)
+        requested
+            .map(|call| compact_revision(call))
+            .max()
+            .unwrap_or(0)
     }
 }
 
-fn compacts(call: &Call) -> i64 {
+fn compact_revision(call: &Call) -> i64 {
     match call.request {
         Request::Compact(at) => at,
         _ => 0,
@@ -57,48 +60,51 @@ fn compacts(call: &Call) -> i64 {
 }
 
 pub(super) fn check(history: &History, report: &mut Report) {
-    let floors = Floors::of(history);
+    let compactions = Compactions::of(history);
     let reached = Reached::of(history);
     for call in &history.calls {
-        // A compaction of what is compacted already is refused, a read of the floor is not.
-        let asked = match &call.request {
+        // Reading at the compact revision is allowed, but compacting to it again is not.
+        let requested = match &call.request {
             Request::Range(range) if range.revision > 0 => Some((range.revision, range.revision)),
             Request::Compact(at) => Some((*at, *at - 1)),
             _ => None,
         };
         match &call.outcome {
             Outcome::Answered(reply) => {
-                let Some((revision, least)) = asked else {
+                let Some((revision, oldest_needed)) = requested else {
                     continue;
                 };
-                let floor = floors.surely(call.began);
-                if least < floor {
-                    let what = format!("{call}: {floor} had been compacted before");
+                let compacted = compactions.certain_at(call.began);
+                if oldest_needed < compacted {
+                    let what = format!("{call}: revision {compacted} was already compacted");
                     report.add(Guarantee::CompactionFloor, what);
                 }
                 if revision > reply.revision {
-                    let what = format!("{call}: it is answered from the future");
+                    let what = format!("{call}: it succeeded for a future revision");
                     report.add(Guarantee::Responses, what);
                 }
             }
             Outcome::Refused(refusal) => {
-                if let (Some((_, least)), COMPACTED) = (asked, refusal.text.as_str()) {
-                    // Not itself: it was refused.
-                    let floor = floors.perhaps(call.ended);
-                    if least >= floor {
-                        let what = format!("{call}: no more than {floor} can be compacted");
+                if let (Some((_, oldest_needed)), COMPACTED) = (requested, refusal.text.as_str()) {
+                    // This call was rejected, so it does not count as a compaction itself.
+                    let compacted = compactions.possible_at(call.ended);
+                    if oldest_needed >= compacted {
+                        let what = format!("{call}: the compact revision is at most {compacted}");
                         report.add(Guarantee::CompactionFloor, what);
                     }
                 }
-                if let (Some((revision, _)), FUTURE) = (asked, refusal.text.as_str())
-                    && let Some((at, top, _)) = reached.before(call.began)
-                    && revision <= *top
+                if let (Some((revision, _)), FUTURE) = (requested, refusal.text.as_str())
+                    && let Some((at, highest, _)) = reached.before(call.began)
+                    && revision <= *highest
                 {
-                    let what = format!("{call}: the store was at {top} at {} ms", ms(*at));
+                    let what = format!("{call}: the store was at {highest} at {} ms", ms(*at));
                     report.add(Guarantee::Refusals, what);
                 }
-                if !may(&call.request, refusal) {
-                    report.add(Guarantee::Refusals, format!("{call}: no reason of etcd's"));
+                if !is_possible_error(&call.request, refusal) {
+                    report.add(
+                        Guarantee::Refusals,
+                        format!("{call}: etcd would not return this error"),
+                    );
                 }
             }
             Outcome::Unknown(_) => {}
@@ -106,15 +112,15 @@ pub(super) fn check(history: &History, report: &mut Report) {
     }
 }
 
-/// Whether such a request may be refused so.
-fn may(request: &Request, refusal: &Refusal) -> bool {
+/// Whether etcd can return this error for this kind of request.
+fn is_possible_error(request: &Request, refusal: &Refusal) -> bool {
     let writes = !matches!(
         request,
         Request::Range(_) | Request::KeepAlive { .. } | Request::TimeToLive { .. }
     );
     match (refusal.code, refusal.text.as_str()) {
         (OUT_OF_RANGE, COMPACTED | FUTURE) => match request {
-            // A stream that is overtaken says so.
+            // A compaction can overtake a range stream, even one that reads the latest revision.
             Request::Range(range) => range.revision > 0 || range.stream,
             Request::Compact(_) => true,
             _ => false,
@@ -124,24 +130,24 @@ fn may(request: &Request, refusal: &Refusal) -> bool {
             request => has_put(request, &|put| put.lease != 0),
         },
         (INVALID, KEY_NOT_FOUND) => has_put(request, &|put| put.ignore_value || put.ignore_lease),
-        // Where the disk itself is full and not only the quota, deletions may have no room either.
+        // If the disk itself is full, and not just the quota, deletes may fail too.
         (EXHAUSTED, NO_SPACE | TOO_MANY) => writes,
         _ => false,
     }
 }
 
-fn has_put(request: &Request, like: &dyn Fn(&Put) -> bool) -> bool {
+fn has_put(request: &Request, predicate: &dyn Fn(&Put) -> bool) -> bool {
     match request {
-        Request::Put(put) => like(put),
-        Request::Txn(txn) => txn_has_put(txn, like),
+        Request::Put(put) => predicate(put),
+        Request::Txn(txn) => txn_has_put(txn, predicate),
         _ => false,
     }
 }
 
-fn txn_has_put(txn: &Txn, like: &dyn Fn(&Put) -> bool) -> bool {
+fn txn_has_put(txn: &Txn, predicate: &dyn Fn(&Put) -> bool) -> bool {
     txn.then.iter().chain(&txn.otherwise).any(|op| match op {
-        Op::Put(put) => like(put),
-        Op::Txn(inner) => txn_has_put(inner, like),
+        Op::Put(put) => predicate(put),
+        Op::Txn(inner) => txn_has_put(inner, predicate),
         Op::Range(_) | Op::Delete(_) => false,
     })
 }

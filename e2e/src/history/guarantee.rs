@@ -1,13 +1,13 @@
-//! The guarantees by name, and what a report says of those that do not hold.
+//! The store's guarantees, and the report of their violations.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// Violations of one guarantee that are kept; further ones are only counted, since one fault
-/// breaks hundreds of answers.
-const KEPT_MAX: usize = 4;
+/// How many violations of one guarantee are stored. The rest are only counted, because one bug can
+/// affect hundreds of responses.
+const MAX_EXAMPLES: usize = 4;
 
-/// What the store promises; `Display` is the name, [`Guarantee::sentence`] the promise.
+/// A guarantee of the store. `Display` prints its name, and [`Guarantee::sentence`] describes it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[expect(missing_docs, reason = "the sentences are the documentation")]
 pub enum Guarantee {
@@ -39,7 +39,7 @@ pub enum Guarantee {
 }
 
 impl Guarantee {
-    /// All of them.
+    /// Every guarantee.
     pub const ALL: [Guarantee; 25] = [
         Guarantee::AcknowledgedWrites,
         Guarantee::RevisionUnique,
@@ -68,80 +68,77 @@ impl Guarantee {
         Guarantee::WatchCreate,
     ];
 
-    /// Its name and the promise.
+    /// Its name and its description.
     #[must_use]
     pub fn parts(self) -> (&'static str, &'static str) {
         match self {
             Guarantee::AcknowledgedWrites => (
                 "acknowledged-writes",
-                "an acknowledged write is in the history at its revision, whole",
+                "an acknowledged write is in the history, complete and at its revision",
             ),
             Guarantee::RevisionUnique => ("revision-unique", "no revision is given to two writes"),
             Guarantee::OwnRevision => (
                 "own-revision",
-                "the answer to a write carries the revision of that write",
+                "the response to a write carries the revision of that write",
             ),
             Guarantee::Dense => (
                 "dense",
-                "each effective write takes the next revision; reads and lost compares take none",
+                "each effective write takes the next revision; reads and failed compares take none",
             ),
             Guarantee::WriteOrigin => (
                 "write-origin",
-                "each revision is the work of one request or of one lease's end",
+                "each revision comes from one request or one lease expiry",
             ),
             Guarantee::Responses => (
                 "responses",
-                "an answer is what the model gives at the answer's revision",
+                "a response equals the model's at the response's revision",
             ),
             Guarantee::Paging => (
                 "paging",
-                "count is the whole range's, limit is obeyed, more says whether it cut",
+                "count covers the whole range, limit is obeyed, and more reports truncation",
             ),
             Guarantee::Refusals => (
                 "refusals",
-                "a request is refused for a reason that holds, in etcd's words",
+                "a request is rejected only for a valid reason, with etcd's code and message",
             ),
             Guarantee::RealTime => (
                 "real-time",
-                "no answer is older than one completed before it began",
+                "no response is older than one that completed before its request was sent",
             ),
             Guarantee::RestartRevision => (
                 "restart-revision",
-                "the revision never goes back over a restart",
+                "the revision never decreases across a restart",
             ),
             Guarantee::LeaseAtomic => (
                 "lease-atomic",
-                "the end of a lease deletes all its keys in one revision",
+                "an expired or revoked lease deletes all its keys in one revision",
             ),
             Guarantee::LeaseDetach => (
                 "lease-detach",
-                "a key put again goes with its new lease and not with the former one",
+                "a key that moves to another lease is not deleted with the former one",
             ),
-            Guarantee::LeaseEarly => (
-                "lease-early",
-                "no lease expires before its time to live is over",
-            ),
+            Guarantee::LeaseEarly => ("lease-early", "no lease expires before its TTL has passed"),
             Guarantee::LeaseEnds => (
                 "lease-ends",
-                "a lease that is not renewed ends soon after its time",
+                "a lease that is not renewed expires soon after its TTL",
             ),
             Guarantee::LeaseSurvives => ("lease-survives", "a lease survives a restart"),
             Guarantee::CompactionFloor => (
                 "compaction-floor",
-                "history is refused below the compacted revision alone, and the floor never falls",
+                "only reads below the compact revision are rejected, and it never decreases",
             ),
             Guarantee::WatchOrdered => (
                 "watch-ordered",
-                "events come by revision, and within one in the order made",
+                "events arrive in revision order, and in write order within a revision",
             ),
-            Guarantee::WatchUnique => ("watch-unique", "no event comes twice"),
+            Guarantee::WatchUnique => ("watch-unique", "no event arrives twice"),
             Guarantee::WatchAtomic => (
                 "watch-atomic",
-                "events of one revision come in one response",
+                "the events of one revision arrive in one response",
             ),
             Guarantee::WatchReliable => (
                 "watch-reliable",
-                "no event is left out between two that came",
+                "no event is skipped between two delivered events",
             ),
             Guarantee::WatchResumable => (
                 "watch-resumable",
@@ -149,24 +146,24 @@ impl Guarantee {
             ),
             Guarantee::WatchBookmarkable => (
                 "watch-bookmarkable",
-                "after a progress notice no event at or before its revision follows",
+                "a progress notification is followed by no event at or before its revision",
             ),
             Guarantee::WatchFilter => (
                 "watch-filter",
-                "only events of the range and of the kinds asked for come",
+                "only events of the requested range and types arrive",
             ),
             Guarantee::WatchPrevKv => (
                 "watch-prev-kv",
-                "the previous value is what was there before",
+                "the previous value is the key's value before the event",
             ),
             Guarantee::WatchCreate => (
                 "watch-create",
-                "create revision and version say exactly when the key's life began",
+                "create revision and version match the key's latest creation",
             ),
         }
     }
 
-    /// The promise.
+    /// Its description.
     #[must_use]
     pub fn sentence(self) -> &'static str {
         self.parts().1
@@ -179,45 +176,45 @@ impl fmt::Display for Guarantee {
     }
 }
 
-/// One thing that should not have happened, with the operations and revisions involved.
+/// One violation of a guarantee.
 #[derive(Clone, Debug)]
 pub struct Violation {
-    /// What was broken.
+    /// The violated guarantee.
     pub guarantee: Guarantee,
-    /// How.
+    /// The operations and revisions involved.
     pub what: String,
 }
 
-/// What a check found.
+/// The violations that a check found.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
-    kept: BTreeMap<Guarantee, Vec<Violation>>,
+    examples: BTreeMap<Guarantee, Vec<Violation>>,
     counts: BTreeMap<Guarantee, usize>,
 }
 
 impl Report {
     pub(super) fn add(&mut self, guarantee: Guarantee, what: impl Into<String>) {
         *self.counts.entry(guarantee).or_default() += 1;
-        let kept = self.kept.entry(guarantee).or_default();
-        if kept.len() < KEPT_MAX {
+        let examples = self.examples.entry(guarantee).or_default();
+        if examples.len() < MAX_EXAMPLES {
             let what = what.into();
-            kept.push(Violation { guarantee, what });
+            examples.push(Violation { guarantee, what });
         }
     }
 
-    /// Whether every guarantee held.
+    /// Whether there are no violations.
     #[must_use]
     pub fn is_clean(&self) -> bool {
         self.counts.is_empty()
     }
 
-    /// The guarantees that were broken.
+    /// The violated guarantees.
     #[must_use]
     pub fn broken(&self) -> Vec<Guarantee> {
         self.counts.keys().copied().collect()
     }
 
-    /// Whether this one was.
+    /// Whether this guarantee was violated.
     #[must_use]
     pub fn has(&self, guarantee: Guarantee) -> bool {
         self.counts.contains_key(&guarantee)
@@ -227,11 +224,11 @@ impl Report {
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.is_clean() {
-            return f.write_str("every guarantee held");
+            return f.write_str("no guarantee was violated");
         }
         for (guarantee, count) in &self.counts {
             writeln!(f, "{guarantee} ({}): {count} times", guarantee.sentence())?;
-            for violation in self.kept.get(guarantee).into_iter().flatten() {
+            for violation in self.examples.get(guarantee).into_iter().flatten() {
                 writeln!(f, "    {}", violation.what)?;
             }
         }

@@ -1,11 +1,11 @@
-//! What each revision did and whose work it was: acknowledgements and the recorder's events, made
-//! into one sequence.
+//! Merges acknowledged writes and the recorder's events into one sequence of revisions, each with
+//! its changes and its origin.
 //!
 //! ```text
-//! acknowledged, seen       they must be the same change
-//! acknowledged, not seen   the watches' fault if the recorder passed it, else it is lost
-//! not acknowledged, seen   the work of a request whose outcome is unknown, or a lease's end
-//! neither                  a revision that nothing took
+//! acknowledged, seen       both must describe the same change
+//! acknowledged, not seen   a watch bug if the recorder got past it, else a lost write
+//! not acknowledged, seen   a request with an unknown outcome, or a lease expiry
+//! neither                  a gap in the revisions
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -14,34 +14,34 @@ use super::guarantee::{Guarantee, Report};
 use super::model::Model;
 use super::record::{Answer, Call, Event, History, Op, Request, Txn};
 
-/// Whose work a revision is.
+/// What caused a revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Work {
-    /// Of the call at this place.
+pub(super) enum Origin {
+    /// The call at this index of the history.
     Call(usize),
-    /// The end of a lease, by its time or by a revocation nobody heard of.
+    /// A lease expired, or its revocation was not acknowledged.
     LeaseEnd(i64),
-    /// Said as a violation already.
-    Nobody,
+    /// No valid cause. This has been reported as a violation.
+    Unexplained,
 }
 
 /// One revision.
 #[derive(Clone, Debug)]
 pub(super) struct Entry {
     pub(super) revision: i64,
-    /// As they must be, with previous values.
+    /// The expected events, with previous values.
     pub(super) events: Vec<Event>,
-    pub(super) work: Work,
-    /// When the first watch was told of it.
+    pub(super) origin: Origin,
+    /// When the first watch received it.
     pub(super) seen_at: Option<u64>,
 }
 
-/// Every revision from the second on.
+/// Every revision from 2 on. Revision 1 is the empty store.
 #[derive(Debug, Default)]
 pub(super) struct Ledger {
     pub(super) entries: Vec<Entry>,
-    /// The revision of each acknowledged write that is accounted for.
-    pub(super) homes: HashMap<usize, i64>,
+    /// The revision of each write that was matched to one, by call index.
+    pub(super) write_revisions: HashMap<usize, i64>,
 }
 
 impl Ledger {
@@ -50,23 +50,23 @@ impl Ledger {
         self.entries.last().map_or(1, |entry| entry.revision)
     }
 
-    /// One revision.
+    /// The entry of a revision.
     pub(super) fn at(&self, revision: i64) -> Option<&Entry> {
-        let place = usize::try_from(revision.checked_sub(2)?).ok()?;
-        self.entries.get(place)
+        let index = usize::try_from(revision.checked_sub(2)?).ok()?;
+        self.entries.get(index)
     }
 
     pub(super) fn build(history: &History, report: &mut Report) -> Ledger {
         let mut builder = Builder::new(history, report);
-        builder.find_homes();
+        builder.index_writes();
         for revision in 2..=builder.last() {
-            builder.settle(revision);
+            builder.resolve(revision);
         }
         builder.ledger
     }
 }
 
-/// What the recorder was told of one revision.
+/// The recorder's events of one revision.
 struct Seen {
     events: Vec<Event>,
 }
@@ -75,20 +75,20 @@ struct Builder<'a> {
     history: &'a History,
     report: &'a mut Report,
     seen: BTreeMap<i64, Seen>,
-    /// When any watch first told of a revision.
+    /// When any watch first received each revision.
     seen_at: HashMap<i64, u64>,
-    /// Revisions at which a value was seen to be put.
+    /// The revisions at which the recorder saw each value put.
     values: HashMap<&'a str, Vec<i64>>,
-    /// How far the recorder got.
-    reach: i64,
+    /// The highest revision that the recorder reached.
+    recorder_revision: i64,
     acks: BTreeMap<i64, Vec<usize>>,
-    /// Acknowledged revocations by revision; whether they changed anything, the model tells.
+    /// Acknowledged revocations by revision. Only the model knows whether they deleted any keys.
     revokes: HashMap<i64, Vec<usize>>,
-    /// Calls with unknown outcome that no revision is the work of yet.
+    /// Calls with an unknown outcome that have not been matched to a revision yet.
     unknown: Vec<usize>,
     model: Model,
-    /// Leases that a key hung on before.
-    former: HashMap<String, BTreeSet<i64>>,
+    /// The leases that each key was attached to earlier.
+    former_leases: HashMap<String, BTreeSet<i64>>,
     ledger: Ledger,
 }
 
@@ -100,25 +100,27 @@ impl<'a> Builder<'a> {
             seen: BTreeMap::new(),
             seen_at: HashMap::new(),
             values: HashMap::new(),
-            reach: 1,
+            recorder_revision: 1,
             acks: BTreeMap::new(),
             revokes: HashMap::new(),
             unknown: Vec::new(),
             model: Model::default(),
-            former: HashMap::new(),
+            former_leases: HashMap::new(),
             ledger: Ledger::default(),
         };
-        builder.gather();
+        builder.index_events();
         builder
     }
 
-    /// Sorts what the watches were told by revision.
-    fn gather(&mut self) {
+    /// Indexes the watches' events by revision.
+    fn index_events(&mut self) {
         for log in &self.history.watches {
             for response in &log.responses {
                 if log.is_recorder && (response.is_progress() || !response.events.is_empty()) {
                     let last = response.events.iter().map(|event| event.kv.modified).max();
-                    self.reach = self.reach.max(last.unwrap_or(response.revision));
+                    self.recorder_revision = self
+                        .recorder_revision
+                        .max(last.unwrap_or(response.revision));
                 }
                 for event in &response.events {
                     let revision = event.kv.modified;
@@ -127,12 +129,12 @@ impl<'a> Builder<'a> {
                     if log.is_recorder {
                         let events = Vec::new();
                         let seen = self.seen.entry(revision).or_insert(Seen { events });
-                        // Told twice, it is the watch's fault and not the history's.
+                        // A duplicate event is a watch bug, which the watch check reports.
                         if !seen.events.iter().any(|known| known.kv.key == event.kv.key) {
                             seen.events.push(event.clone());
                             if !event.is_delete {
-                                let places = self.values.entry(&event.kv.value).or_default();
-                                places.push(revision);
+                                let revisions = self.values.entry(&event.kv.value).or_default();
+                                revisions.push(revision);
                             }
                         }
                     }
@@ -141,16 +143,16 @@ impl<'a> Builder<'a> {
         }
     }
 
-    /// Sorts acknowledged writes by the revision that they took, which had better be the one that
-    /// they were answered.
-    fn find_homes(&mut self) {
-        for (place, call) in self.history.calls.iter().enumerate() {
+    /// Indexes acknowledged writes by the revision at which they were seen, and reports those whose
+    /// response has another revision.
+    fn index_writes(&mut self) {
+        for (index, call) in self.history.calls.iter().enumerate() {
             if call.is_unknown() {
-                self.unknown.push(place);
+                self.unknown.push(index);
             }
             let Some(reply) = call.reply() else { continue };
             if matches!(call.request, Request::Revoke { .. }) {
-                self.revokes.entry(reply.revision).or_default().push(place);
+                self.revokes.entry(reply.revision).or_default().push(index);
             }
             if !reply.answer.is_effective() {
                 continue;
@@ -158,15 +160,15 @@ impl<'a> Builder<'a> {
             let seen = put_value(&call.request, &reply.answer)
                 .and_then(|value| self.values.get(value))
                 .filter(|seen| !seen.contains(&reply.revision));
-            let home = match seen.and_then(|seen| seen.first()) {
-                Some(home) => {
-                    let what = format!("{call}: the history has this write at {home}");
+            let actual = match seen.and_then(|seen| seen.first()) {
+                Some(actual) => {
+                    let what = format!("{call}: the history has this write at {actual}");
                     self.report.add(Guarantee::OwnRevision, what);
-                    *home
+                    *actual
                 }
                 None => reply.revision,
             };
-            self.acks.entry(home).or_default().push(place);
+            self.acks.entry(actual).or_default().push(index);
         }
     }
 
@@ -176,118 +178,118 @@ impl<'a> Builder<'a> {
         acknowledged.max(seen)
     }
 
-    fn call(&self, place: usize) -> Option<&'a Call> {
-        self.history.calls.get(place)
+    fn call(&self, index: usize) -> Option<&'a Call> {
+        self.history.calls.get(index)
     }
 
-    /// What a call would change now.
-    fn changes(&self, place: usize) -> Option<Vec<Event>> {
-        let (events, _) = self.model.run(&self.call(place)?.request)?;
+    /// The events that a call would produce on the model's current state.
+    fn changes(&self, index: usize) -> Option<Vec<Event>> {
+        let (events, _) = self.model.run(&self.call(index)?.request)?;
         Some(events)
     }
 
-    fn settle(&mut self, revision: i64) {
+    fn resolve(&mut self, revision: i64) {
         let mut acks = self.acks.remove(&revision).unwrap_or_default();
         if acks.is_empty() {
             let revokes = self.revokes.get(&revision).into_iter().flatten();
-            let did = |place: &usize| self.changes(*place).is_some_and(|all| !all.is_empty());
-            acks.extend(revokes.copied().find(did));
+            let has_effect =
+                |index: &usize| self.changes(*index).is_some_and(|all| !all.is_empty());
+            acks.extend(revokes.copied().find(has_effect));
         }
         let seen = self.seen.remove(&revision).map(|seen| seen.events);
-        let (events, work) = match (acks.as_slice(), seen) {
+        let (events, origin) = match (acks.as_slice(), seen) {
             ([], None) => {
-                let what = format!(
-                    "revision {revision} is nobody's: no write was acknowledged at it and no event came"
-                );
+                let what =
+                    format!("revision {revision} has neither an acknowledged write nor an event");
                 self.report.add(Guarantee::Dense, what);
-                (Vec::new(), Work::Nobody)
+                (Vec::new(), Origin::Unexplained)
             }
-            ([], Some(seen)) => self.unasked(revision, seen),
-            ([one], seen) => self.acknowledged(revision, *one, seen),
-            (many, seen) => self.contested(revision, many, seen),
+            ([], Some(seen)) => self.resolve_unacknowledged(revision, seen),
+            ([one], seen) => self.resolve_acknowledged(revision, *one, seen),
+            (many, seen) => self.resolve_conflict(revision, many, seen),
         };
         let events: Vec<Event> = events
             .iter()
             .map(|event| self.model.complete(event, revision))
             .collect();
         for prev in events.iter().filter_map(|event| event.prev.as_ref()) {
-            let former = self.former.entry(prev.key.clone()).or_default();
-            former.insert(prev.lease);
+            let former_leases = self.former_leases.entry(prev.key.clone()).or_default();
+            former_leases.insert(prev.lease);
         }
         self.model.apply(revision, &events);
-        if let Work::Call(place) = work {
-            self.ledger.homes.insert(place, revision);
+        if let Origin::Call(index) = origin {
+            self.ledger.write_revisions.insert(index, revision);
         }
         self.ledger.entries.push(Entry {
             revision,
             events,
-            work,
+            origin,
             seen_at: self.seen_at.get(&revision).copied(),
         });
     }
 
-    /// A revision that one write was acknowledged at.
-    fn acknowledged(
+    /// Resolves a revision at which exactly one write was acknowledged.
+    fn resolve_acknowledged(
         &mut self,
         revision: i64,
-        place: usize,
+        index: usize,
         seen: Option<Vec<Event>>,
-    ) -> (Vec<Event>, Work) {
-        let Some(call) = self.call(place) else {
-            return (seen.unwrap_or_default(), Work::Nobody);
+    ) -> (Vec<Event>, Origin) {
+        let Some(call) = self.call(index) else {
+            return (seen.unwrap_or_default(), Origin::Unexplained);
         };
-        let made = self.changes(place).filter(|events| !events.is_empty());
-        let Some(made) = made else {
+        let expected = self.changes(index).filter(|events| !events.is_empty());
+        let Some(expected) = expected else {
             let what = format!(
-                "{call}: on the state at {} it changes nothing",
+                "{call}: it changes nothing in the model at revision {}",
                 revision - 1
             );
             self.report.add(Guarantee::Responses, what);
-            return (seen.unwrap_or_default(), Work::Nobody);
+            return (seen.unwrap_or_default(), Origin::Unexplained);
         };
         let Some(seen) = seen else {
-            if revision > self.reach {
-                let reach = self.reach;
-                let what = format!("{call}: the store's history ends at {reach}");
+            if revision > self.recorder_revision {
+                let recorder_revision = self.recorder_revision;
+                let what = format!("{call}: the store's history ends at {recorder_revision}");
                 self.report.add(Guarantee::AcknowledgedWrites, what);
             }
-            // If the recorder went past it, that is found when its watch is judged.
-            return (made, Work::Call(place));
+            // If the recorder skipped it, the watch check reports that.
+            return (expected, Origin::Call(index));
         };
-        if same(&made, &seen) {
-            return (made, Work::Call(place));
+        if are_same_changes(&expected, &seen) {
+            return (expected, Origin::Call(index));
         }
         if let Request::Revoke { id } = call.request {
-            return self.odd_end(revision, Some(id), seen);
+            return self.report_bad_lease_end(revision, Some(id), seen);
         }
         let what = format!("{call}: the history has {}", list(&seen));
         self.report.add(Guarantee::AcknowledgedWrites, what);
-        if let Some(other) = self.asked(revision, &seen) {
+        if let Some(other) = self.find_unknown_call(revision, &seen) {
             let other = self.call(other).map(Call::to_string).unwrap_or_default();
             let what = format!("revision {revision} was given to {call} and to {other}");
             self.report.add(Guarantee::RevisionUnique, what);
         }
-        // What lacks something is the worse witness.
+        // If the watch saw only a part of the write, continue with the complete write.
         let is_part = seen
             .iter()
-            .all(|one| made.iter().any(|all| alike(one, all)));
+            .all(|one| expected.iter().any(|all| is_same_change(one, all)));
         if is_part {
-            (made, Work::Call(place))
+            (expected, Origin::Call(index))
         } else {
-            (seen, Work::Nobody)
+            (seen, Origin::Unexplained)
         }
     }
 
-    /// A revision that several writes were acknowledged at.
-    fn contested(
+    /// Resolves a revision at which several writes were acknowledged.
+    fn resolve_conflict(
         &mut self,
         revision: i64,
         acks: &[usize],
         seen: Option<Vec<Event>>,
-    ) -> (Vec<Event>, Work) {
+    ) -> (Vec<Event>, Origin) {
         let calls: Vec<String> = acks
             .iter()
-            .filter_map(|place| self.call(*place))
+            .filter_map(|index| self.call(*index))
             .map(Call::to_string)
             .collect();
         let what = format!(
@@ -295,58 +297,62 @@ impl<'a> Builder<'a> {
             calls.join(" and to ")
         );
         self.report.add(Guarantee::RevisionUnique, what);
-        let is_it = |place: &&usize| match (&seen, self.changes(**place)) {
-            (Some(seen), Some(made)) => same(&made, seen),
+        // Continue with the write that the events match, to avoid follow-up violations.
+        let is_match = |index: &&usize| match (&seen, self.changes(**index)) {
+            (Some(seen), Some(expected)) => are_same_changes(&expected, seen),
             _ => false,
         };
-        let winner = acks.iter().find(is_it).or(acks.first()).copied();
-        for place in acks.iter().filter(|place| Some(**place) != winner) {
-            let Some(call) = self.call(*place) else {
+        let winner = acks.iter().find(is_match).or(acks.first()).copied();
+        for index in acks.iter().filter(|index| Some(**index) != winner) {
+            let Some(call) = self.call(*index) else {
                 continue;
             };
             let value = call
                 .reply()
                 .and_then(|r| put_value(&call.request, &r.answer));
             if value.is_some_and(|value| !self.values.contains_key(value)) {
-                let what = format!("{call}: it is nowhere in the history");
+                let what = format!("{call}: it is missing from the history");
                 self.report.add(Guarantee::AcknowledgedWrites, what);
             }
         }
         match winner {
-            Some(winner) => self.acknowledged(revision, winner, seen),
-            None => (seen.unwrap_or_default(), Work::Nobody),
+            Some(winner) => self.resolve_acknowledged(revision, winner, seen),
+            None => (seen.unwrap_or_default(), Origin::Unexplained),
         }
     }
 
-    /// A revision that nobody was told is theirs.
-    fn unasked(&mut self, revision: i64, seen: Vec<Event>) -> (Vec<Event>, Work) {
-        if let Some(found) = self.asked(revision, &seen) {
-            self.unknown.retain(|place| *place != found);
-            return (seen, Work::Call(found));
+    /// Resolves a revision at which no write was acknowledged.
+    fn resolve_unacknowledged(&mut self, revision: i64, seen: Vec<Event>) -> (Vec<Event>, Origin) {
+        if let Some(found) = self.find_unknown_call(revision, &seen) {
+            self.unknown.retain(|index| *index != found);
+            return (seen, Origin::Call(found));
         }
         if seen.iter().all(|event| event.is_delete) {
             let lease = |event: &Event| self.model.get(&event.kv.key).map(|kv| kv.lease);
             let leases: BTreeSet<i64> = seen.iter().filter_map(lease).filter(|l| *l != 0).collect();
             for lease in leases {
                 if self.is_end_of(lease, &seen) {
-                    return (seen, Work::LeaseEnd(lease));
+                    return (seen, Origin::LeaseEnd(lease));
                 }
             }
-            return self.odd_end(revision, None, seen);
+            return self.report_bad_lease_end(revision, None, seen);
         }
-        let what = format!("revision {revision}, {}, is no request's work", list(&seen));
+        let what = format!("no request explains revision {revision}: {}", list(&seen));
         self.report.add(Guarantee::WriteOrigin, what);
-        (seen, Work::Nobody)
+        (seen, Origin::Unexplained)
     }
 
-    /// A request without an answer whose work these events can be.
-    fn asked(&self, revision: i64, seen: &[Event]) -> Option<usize> {
+    /// Finds a call with an unknown outcome that could have produced these events.
+    fn find_unknown_call(&self, revision: i64, seen: &[Event]) -> Option<usize> {
         let at = self.seen_at.get(&revision).copied().unwrap_or(u64::MAX);
-        let is_it = |place: &usize| {
-            let asked = self.call(*place).is_some_and(|call| call.began < at);
-            asked && self.changes(*place).is_some_and(|made| same(&made, seen))
+        let is_match = |index: &usize| {
+            let was_sent = self.call(*index).is_some_and(|call| call.began < at);
+            was_sent
+                && self
+                    .changes(*index)
+                    .is_some_and(|expected| are_same_changes(&expected, seen))
         };
-        self.unknown.iter().copied().find(is_it)
+        self.unknown.iter().copied().find(is_match)
     }
 
     fn is_end_of(&self, lease: i64, seen: &[Event]) -> bool {
@@ -355,37 +361,38 @@ impl<'a> Builder<'a> {
         keys.eq(seen.iter().map(|event| event.kv.key.as_str()))
     }
 
-    /// Deletes that are not quite the end of a lease: says what is wrong with them.
-    fn odd_end(
+    /// Reports deletes that do not match the keys of a lease exactly.
+    fn report_bad_lease_end(
         &mut self,
         revision: i64,
         lease: Option<i64>,
         seen: Vec<Event>,
-    ) -> (Vec<Event>, Work) {
-        let hangs_on = |event: &Event| self.model.get(&event.kv.key).map_or(0, |kv| kv.lease);
-        let hung_on = |event: &Event, lease: i64| {
-            let former = self.former.get(&event.kv.key);
-            hangs_on(event) != lease && former.is_some_and(|former| former.contains(&lease))
+    ) -> (Vec<Event>, Origin) {
+        let current_lease = |event: &Event| self.model.get(&event.kv.key).map_or(0, |kv| kv.lease);
+        let was_attached = |event: &Event, lease: i64| {
+            let former_leases = self.former_leases.get(&event.kv.key);
+            current_lease(event) != lease
+                && former_leases.is_some_and(|former_leases| former_leases.contains(&lease))
         };
-        let former = seen
+        let former_leases = seen
             .iter()
-            .filter_map(|event| self.former.get(&event.kv.key));
+            .filter_map(|event| self.former_leases.get(&event.kv.key));
         let candidates: BTreeSet<i64> = seen
             .iter()
-            .map(hangs_on)
-            .chain(former.flatten().copied())
+            .map(current_lease)
+            .chain(former_leases.flatten().copied())
             .chain(lease)
             .filter(|lease| *lease != 0)
             .collect();
         for lease in candidates {
-            let strays: Vec<&Event> = seen.iter().filter(|e| hangs_on(e) != lease).collect();
-            if !strays.is_empty() && strays.iter().all(|event| hung_on(event, lease)) {
+            let strays: Vec<&Event> = seen.iter().filter(|e| current_lease(e) != lease).collect();
+            if !strays.is_empty() && strays.iter().all(|event| was_attached(event, lease)) {
                 let stray = strays.first().map_or("", |event| event.kv.key.as_str());
                 let what = format!(
-                    "revision {revision} ends lease {lease} with {stray}, which hung on it no more"
+                    "revision {revision} ends lease {lease} and deletes {stray}, which was detached from it"
                 );
                 self.report.add(Guarantee::LeaseDetach, what);
-                return (seen, Work::LeaseEnd(lease));
+                return (seen, Origin::LeaseEnd(lease));
             }
             if strays.is_empty() {
                 let keys = self.model.on_lease(lease).len();
@@ -394,24 +401,28 @@ impl<'a> Builder<'a> {
                     list(&seen)
                 );
                 self.report.add(Guarantee::LeaseAtomic, what);
-                return (seen, Work::Nobody);
+                return (seen, Origin::Unexplained);
             }
         }
-        let what = format!("revision {revision}, {}, is no request's work", list(&seen));
+        let what = format!("no request explains revision {revision}: {}", list(&seen));
         self.report.add(Guarantee::WriteOrigin, what);
-        (seen, Work::Nobody)
+        (seen, Origin::Unexplained)
     }
 }
 
-/// Whether two events are the same change, whatever they say of the key's life.
-fn alike(one: &Event, two: &Event) -> bool {
+/// Whether two events are the same change, ignoring their revisions and versions.
+fn is_same_change(one: &Event, two: &Event) -> bool {
     one.is_delete == two.is_delete
         && one.kv.key == two.kv.key
         && (one.is_delete || (one.kv.value == two.kv.value && one.kv.lease == two.kv.lease))
 }
 
-fn same(one: &[Event], two: &[Event]) -> bool {
-    one.len() == two.len() && one.iter().zip(two).all(|(one, two)| alike(one, two))
+fn are_same_changes(one: &[Event], two: &[Event]) -> bool {
+    one.len() == two.len()
+        && one
+            .iter()
+            .zip(two)
+            .all(|(one, two)| is_same_change(one, two))
 }
 
 fn list(events: &[Event]) -> String {
@@ -419,7 +430,8 @@ fn list(events: &[Event]) -> String {
     format!("[{}]", events.join(", "))
 }
 
-/// The first value that a write put, given which branch it took; values are never used twice.
+/// The first value that a write put, in the branch that it took. Values are unique, so this
+/// identifies the write.
 fn put_value<'r>(request: &'r Request, answer: &Answer) -> Option<&'r str> {
     match request {
         Request::Put(put) if !put.ignore_value => Some(&put.value),

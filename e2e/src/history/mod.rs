@@ -1,25 +1,24 @@
-//! A checker of histories: what clients of an etcd-compatible store asked, heard and watched goes
-//! in, named violations come out.
+//! Checks a recorded history of an etcd-compatible store (requests, responses and watch events),
+//! and reports the guarantees that it violates.
 //!
-//! Each effective write has a revision of its own, so no search for a linear order is needed. One
-//! pass over the revisions decides all: the write acknowledged at a revision, run on the model as
-//! it stood before, must give the events that were seen there; every other answer must be what the
-//! model gives at the answer's header revision; and no answer may be older than one completed
-//! before it began. A request whose outcome is unknown (an error, a time-out, a kill) is settled by
-//! the events seen: some revision is its work, or it never happened.
+//! Each effective write has its own revision, so there is no need to search for a linearization.
+//! One pass over the revisions is enough. The write acknowledged at a revision must produce that
+//! revision's events when it runs on the model. Every other response must equal the model's at the
+//! revision in its header. No response may be older than one that completed before its request was
+//! sent. If a request's outcome is unknown (an error, a timeout, a kill), the events decide: either
+//! a revision matches it, or it had no effect.
 //!
 //! ```text
-//! calls ----+--> ledger: revision -> events, and whose work they are
+//! calls ----+--> ledger: revision -> events, and their origin
 //! watches --+      |
-//!                  +--> answers, real-time order, leases, compaction, each watch
+//!                  +--> responses, real-time order, leases, compaction, each watch
 //! ```
 //!
-//! The ledger leans on one watch that misses nothing, the *recorder's*: all keys, from the first
-//! revision, resumed over restarts, and never overtaken since traffic compacts only what it has.
-//! It is judged like every other watch. Time and memory grow with the history, which the run
-//! bounds; nothing here reads a clock, opens a socket or knows how the history was made.
+//! The ledger relies on one watch that misses nothing, the *recorder*. It covers all keys from the
+//! first revision and resumes after restarts. Compaction never overtakes it, because the traffic
+//! compacts only revisions that it has received. It is checked like every other watch. This module
+//! does no I/O and reads no clock; its time and memory grow with the history.
 
-mod answers;
 mod compaction;
 mod guarantee;
 mod leases;
@@ -27,6 +26,7 @@ mod ledger;
 mod model;
 mod order;
 mod record;
+mod responses;
 mod watches;
 
 #[cfg(test)]
@@ -39,12 +39,12 @@ pub use record::{
     Reply, Request, Target, Txn, WatchLog, WatchResponse, in_range,
 };
 
-/// Judges a history by every guarantee.
+/// Checks a history against every guarantee.
 #[must_use]
 pub fn check(history: &History) -> Report {
     let mut report = Report::default();
     let ledger = ledger::Ledger::build(history, &mut report);
-    answers::check(history, &ledger, &mut report);
+    responses::check(history, &ledger, &mut report);
     order::check(history, &mut report);
     leases::check(history, &ledger, &mut report);
     compaction::check(history, &mut report);

@@ -1,7 +1,7 @@
-//! The plainest store there is: a map, and what one request does to it.
+//! A minimal model of the store: a map, and the effect of one request on it.
 //!
-//! It runs requests on a state without changing it, and takes events as they are. It knows no
-//! leases beyond the number a key carries, no time and no compaction.
+//! Running a request does not change the model; applying events does. It has no clock and no
+//! compaction, and a lease is only an ID on a key.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -10,7 +10,7 @@ use super::record::{
     Answer, Compare, Delete, Event, Kv, Op, Put, Range, Relation, Request, Target, Txn, in_range,
 };
 
-/// What there is at one revision.
+/// The keys at one revision.
 #[derive(Clone, Debug)]
 pub struct Model {
     kvs: BTreeMap<String, Kv>,
@@ -27,32 +27,32 @@ impl Default for Model {
 }
 
 impl Model {
-    /// Where it stands.
+    /// The current revision.
     #[must_use]
     pub fn revision(&self) -> i64 {
         self.revision
     }
 
-    /// What a key holds.
+    /// The current value and metadata of a key.
     #[must_use]
     pub fn get(&self, key: &str) -> Option<&Kv> {
         self.kvs.get(key)
     }
 
-    /// The keys that hang on a lease, in order.
+    /// The keys attached to a lease, in order.
     #[must_use]
     pub fn on_lease(&self, lease: i64) -> Vec<&Kv> {
         let all = self.kvs.values();
         all.filter(|kv| lease != 0 && kv.lease == lease).collect()
     }
 
-    /// What a request would change, as the next revision, and what it would be answered; `None`
-    /// when it would be refused, or is not one about keys.
+    /// The events and the response that a request would produce as the next revision. `None` if it
+    /// would be rejected, or does not operate on keys.
     #[must_use]
     pub fn run(&self, request: &Request) -> Option<(Vec<Event>, Answer)> {
         let mut run = Run {
             base: self,
-            over: BTreeMap::new(),
+            overlay: BTreeMap::new(),
             events: Vec::new(),
             revision: self.revision + 1,
         };
@@ -62,7 +62,7 @@ impl Model {
             Request::Delete(delete) => run.delete(delete),
             Request::Txn(txn) => {
                 let mut plan = Vec::new();
-                run.settle(txn, &mut plan);
+                run.plan_branches(txn, &mut plan);
                 run.txn(txn, &mut plan.into_iter())?
             }
             Request::Revoke { id } => {
@@ -76,7 +76,7 @@ impl Model {
         Some((run.events, answer))
     }
 
-    /// Goes on to a revision that made these events.
+    /// Advances to `revision` by applying its events.
     pub fn apply(&mut self, revision: i64, events: &[Event]) {
         self.revision = revision;
         for event in events {
@@ -88,7 +88,7 @@ impl Model {
         }
     }
 
-    /// An event as it must be at the next revision, given what it says was done to which key.
+    /// Fills in the revisions, version and previous value that an event must have at `revision`.
     #[must_use]
     pub fn complete(&self, event: &Event, revision: i64) -> Event {
         let prev = self.get(&event.kv.key).cloned();
@@ -114,17 +114,17 @@ impl Model {
     }
 }
 
-/// A request on its way: what it has written lies over what was there.
+/// A request in progress, with its writes as an overlay on the model.
 struct Run<'a> {
     base: &'a Model,
-    over: BTreeMap<String, Option<Kv>>,
+    overlay: BTreeMap<String, Option<Kv>>,
     events: Vec<Event>,
     revision: i64,
 }
 
 impl Run<'_> {
     fn get(&self, key: &str) -> Option<&Kv> {
-        match self.over.get(key) {
+        match self.overlay.get(key) {
             Some(written) => written.as_ref(),
             None => self.base.get(key),
         }
@@ -140,7 +140,7 @@ impl Run<'_> {
             .take_while(|(name, _)| in_range(name, key, end))
             .map(|(name, kv)| (name.as_str(), kv))
             .collect();
-        for (name, written) in &self.over {
+        for (name, written) in &self.overlay {
             match written {
                 Some(kv) if in_range(name, key, end) => drop(found.insert(name, kv)),
                 _ => drop(found.remove(name.as_str())),
@@ -173,22 +173,22 @@ impl Run<'_> {
         if prev.is_none() && (put.ignore_value || put.ignore_lease) {
             return None;
         }
-        let kept = prev.as_ref();
+        let old = prev.as_ref();
         let kv = Kv {
             key: put.key.clone(),
-            value: match kept {
-                Some(kept) if put.ignore_value => kept.value.clone(),
+            value: match old {
+                Some(old) if put.ignore_value => old.value.clone(),
                 _ => put.value.clone(),
             },
-            lease: match kept {
-                Some(kept) if put.ignore_lease => kept.lease,
+            lease: match old {
+                Some(old) if put.ignore_lease => old.lease,
                 _ => put.lease,
             },
-            create: kept.map_or(self.revision, |kept| kept.create),
-            version: kept.map_or(1, |kept| kept.version + 1),
+            create: old.map_or(self.revision, |old| old.create),
+            version: old.map_or(1, |old| old.version + 1),
             modified: self.revision,
         };
-        self.over.insert(put.key.clone(), Some(kv.clone()));
+        self.overlay.insert(put.key.clone(), Some(kv.clone()));
         let is_delete = false;
         let event = Event {
             is_delete,
@@ -201,7 +201,7 @@ impl Run<'_> {
     }
 
     fn erase(&mut self, prev: Kv) {
-        self.over.insert(prev.key.clone(), None);
+        self.overlay.insert(prev.key.clone(), None);
         let kv = Kv {
             key: prev.key.clone(),
             modified: self.revision,
@@ -224,13 +224,16 @@ impl Run<'_> {
         Answer::Delete { deleted, prev }
     }
 
-    /// Which branches run is settled before anything is written.
-    fn settle(&self, txn: &Txn, plan: &mut Vec<bool>) {
-        let succeeded = txn.compares.iter().all(|compare| self.holds(compare));
+    /// Evaluates all compares before any write, also those of nested transactions, as etcd does.
+    fn plan_branches(&self, txn: &Txn, plan: &mut Vec<bool>) {
+        let succeeded = txn
+            .compares
+            .iter()
+            .all(|compare| self.compare_succeeds(compare));
         plan.push(succeeded);
         for op in branch(txn, succeeded) {
             if let Op::Txn(inner) = op {
-                self.settle(inner, plan);
+                self.plan_branches(inner, plan);
             }
         }
     }
@@ -247,16 +250,16 @@ impl Run<'_> {
         Some(Answer::Txn { succeeded, answers })
     }
 
-    fn holds(&self, compare: &Compare) -> bool {
+    fn compare_succeeds(&self, compare: &Compare) -> bool {
         let kv = self.get(&compare.key);
-        let number = |field: fn(&Kv) -> i64, given: i64| kv.map_or(0, field).cmp(&given);
+        let number = |field: fn(&Kv) -> i64, operand: i64| kv.map_or(0, field).cmp(&operand);
         let order = match &compare.target {
-            Target::Version(given) => number(|kv| kv.version, *given),
-            Target::Create(given) => number(|kv| kv.create, *given),
-            Target::Mod(given) => number(|kv| kv.modified, *given),
-            Target::Lease(given) => number(|kv| kv.lease, *given),
-            Target::Value(given) => match kv {
-                Some(kv) => kv.value.cmp(given),
+            Target::Version(operand) => number(|kv| kv.version, *operand),
+            Target::Create(operand) => number(|kv| kv.create, *operand),
+            Target::Mod(operand) => number(|kv| kv.modified, *operand),
+            Target::Lease(operand) => number(|kv| kv.lease, *operand),
+            Target::Value(operand) => match kv {
+                Some(kv) => kv.value.cmp(operand),
                 None => return false,
             },
         };

@@ -1,14 +1,14 @@
-//! Real time: what was known to be true before a request began must show in its answer.
+//! Checks real-time order: a response must reflect everything known before its request was sent.
 //!
-//! An answer, an event or a progress notice at revision R proves that the store had reached R when
-//! it came. Whatever began later must not stand below R, and a write must stand above it.
+//! A response, event or progress notification at revision R proves that the store had reached R
+//! when it arrived. A request sent later must return at least R, and a write must return more.
 
 use super::guarantee::{Guarantee, Report};
 use super::record::{History, Outcome, Request, ms};
 
-/// What the store was known to have reached, by time.
+/// The highest revision that the store was known to have reached, over time.
 pub(super) struct Reached {
-    /// Ascending in time and in revision.
+    /// Time, revision and evidence, ascending in both time and revision.
     points: Vec<(u64, i64, String)>,
 }
 
@@ -34,15 +34,18 @@ impl Reached {
         all.sort_by_key(|(at, ..)| *at);
         let mut points: Vec<(u64, i64, String)> = Vec::new();
         for (at, revision, proof) in all {
-            if points.last().is_none_or(|(_, top, _)| *top < revision) {
+            if points
+                .last()
+                .is_none_or(|(_, highest, _)| *highest < revision)
+            {
                 points.push((at, revision, proof.to_string()));
             }
         }
         Reached { points }
     }
 
-    /// When it was first known to have reached the most that was known before `at`, what that is,
-    /// and by what.
+    /// The highest revision known before `at`, with the time and the evidence of its first
+    /// sighting.
     pub(super) fn before(&self, at: u64) -> Option<&(u64, i64, String)> {
         let count = self.points.partition_point(|(when, ..)| *when < at);
         self.points.get(count.checked_sub(1)?)
@@ -65,24 +68,28 @@ impl std::fmt::Display for Proof<'_> {
 
 pub(super) fn check(history: &History, report: &mut Report) {
     let reached = Reached::of(history);
-    let mut judge = |began: u64, ended: u64, revision: i64, is_write: bool, who: &str| {
-        let Some((at, top, proof)) = reached.before(began) else {
+    let mut check_revision = |began: u64,
+                              ended: u64,
+                              revision: i64,
+                              is_write: bool,
+                              label: &str| {
+        let Some((at, highest, proof)) = reached.before(began) else {
             return;
         };
-        if revision > *top || (revision == *top && !is_write) {
+        if revision > *highest || (revision == *highest && !is_write) {
             return;
         }
-        let is_over_restart = history
+        let spans_restart = history
             .restarts
             .iter()
             .any(|when| (*at..ended).contains(when));
-        let guarantee = if is_over_restart {
+        let guarantee = if spans_restart {
             Guarantee::RestartRevision
         } else {
             Guarantee::RealTime
         };
         let what = format!(
-            "{who} stands at {revision}; at {} ms the store was at {top}: {proof}",
+            "{label} is at revision {revision}, but at {} ms the store was at {highest}: {proof}",
             ms(*at)
         );
         report.add(guarantee, what);
@@ -90,13 +97,13 @@ pub(super) fn check(history: &History, report: &mut Report) {
     for call in &history.calls {
         if let Some(reply) = call.reply() {
             let is_write = reply.answer.is_effective();
-            let who = call.to_string();
-            judge(call.began, call.ended, reply.revision, is_write, &who);
+            let label = call.to_string();
+            check_revision(call.began, call.ended, reply.revision, is_write, &label);
         }
     }
     for log in &history.watches {
         if let Some(created) = log.responses.iter().find(|one| one.created) {
-            judge(
+            check_revision(
                 log.opened,
                 created.at,
                 created.revision,

@@ -1,42 +1,42 @@
-//! A history as values: calls with their times and outcomes, watches with what they were told.
+//! The data of a history: calls with their times and outcomes, and watches with their responses.
 //!
-//! Times are nanoseconds since the run began, of one monotonic clock. Keys and values are text, so
-//! that a kept history can be read. Everything is written as JSON and read back the same.
+//! Times are nanoseconds since the start of the run, on one monotonic clock. Keys and values are
+//! strings, so that a history saved as JSON is readable.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// All that was recorded in a run.
+/// Everything that a run recorded.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct History {
     /// In any order.
     pub calls: Vec<Call>,
     /// In any order.
     pub watches: Vec<WatchLog>,
-    /// When the server was killed and a new one was ready to begin, or it was halted and went on.
+    /// When the server was restarted after a kill, or resumed after a pause.
     pub restarts: Vec<u64>,
-    /// When the run was over.
+    /// When the run finished.
     pub ended: u64,
 }
 
-/// One request of one client, which has one at a time.
+/// One request and its outcome. A client has one call in flight at a time.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Call {
-    /// Who asked.
+    /// The client's ID.
     pub client: u32,
-    /// Before it was sent.
+    /// A time just before it was sent.
     pub began: u64,
-    /// After its outcome was known.
+    /// A time just after its outcome was known.
     pub ended: u64,
-    /// What was asked.
+    /// The request.
     pub request: Request,
-    /// What came of it.
+    /// Its outcome.
     pub outcome: Outcome,
 }
 
 impl Call {
-    /// The answer, if there was one.
+    /// The response, if the call succeeded.
     #[must_use]
     pub fn reply(&self) -> Option<&Reply> {
         match &self.outcome {
@@ -45,7 +45,7 @@ impl Call {
         }
     }
 
-    /// Whether nobody knows what came of it.
+    /// Whether the outcome is unknown.
     #[must_use]
     pub fn is_unknown(&self) -> bool {
         matches!(self.outcome, Outcome::Unknown(_))
@@ -68,12 +68,12 @@ impl fmt::Display for Call {
     }
 }
 
-/// Milliseconds, for people.
+/// Converts nanoseconds to milliseconds for messages.
 pub(super) fn ms(nanos: u64) -> u64 {
     nanos / 1_000_000
 }
 
-/// What is asked.
+/// An etcd request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the names are etcd's")]
 pub enum Request {
@@ -98,7 +98,7 @@ pub struct Range {
     pub limit: i64,
     pub count_only: bool,
     pub keys_only: bool,
-    /// Asked for as a stream, which answers the same in parts.
+    /// Sent as `RangeStream`, which returns the same result in parts.
     #[serde(default)]
     pub stream: bool,
 }
@@ -152,7 +152,7 @@ pub struct Compare {
     pub relation: Relation,
 }
 
-/// What is compared, with what.
+/// The field that a compare reads, and its operand.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the names are etcd's")]
 pub enum Target {
@@ -163,7 +163,7 @@ pub enum Target {
     Value(String),
 }
 
-/// How.
+/// The operator of a compare.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the names are etcd's")]
 pub enum Relation {
@@ -173,27 +173,27 @@ pub enum Relation {
     Less,
 }
 
-/// What came of a request.
+/// The outcome of a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// It was done.
+    /// It succeeded.
     Answered(Reply),
-    /// The server said why it was not done.
+    /// The server rejected it, so it had no effect.
     Refused(Refusal),
-    /// It may have been done or not.
+    /// It may or may not have taken effect.
     Unknown(String),
 }
 
-/// Why the server did not do it.
+/// The error with which the server rejected a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Refusal {
     /// The gRPC code.
     pub code: i32,
-    /// The words.
+    /// The error message.
     pub text: String,
 }
 
-/// An answer with its header's revision.
+/// A response with the revision from its header.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the names are etcd's")]
 pub struct Reply {
@@ -201,7 +201,7 @@ pub struct Reply {
     pub answer: Answer,
 }
 
-/// An answer's body.
+/// The body of a response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the names are etcd's")]
 pub enum Answer {
@@ -221,21 +221,22 @@ pub enum Answer {
         succeeded: bool,
         answers: Vec<Answer>,
     },
-    /// Of a compaction or a revocation.
+    /// The response to a compaction or a revocation.
     Done,
-    /// Of a grant.
+    /// The response to a grant.
     Granted {
         id: i64,
         ttl: i64,
     },
-    /// Of a renewal or a question after a lease; not positive when there is no such lease.
+    /// The remaining TTL, from `KeepAlive` or `TimeToLive`. Not positive if the lease does not
+    /// exist.
     Left {
         ttl: i64,
     },
 }
 
 impl Answer {
-    /// Whether it says that something was written or deleted.
+    /// Whether it reports that a key was written or deleted.
     #[must_use]
     pub fn is_effective(&self) -> bool {
         match self {
@@ -247,7 +248,7 @@ impl Answer {
     }
 }
 
-/// A key with its value and what is known of its life.
+/// A key with its value and metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the names are etcd's")]
 pub struct Kv {
@@ -276,7 +277,7 @@ impl fmt::Display for Kv {
     }
 }
 
-/// A change of one key; of a deletion, `kv` has the key and the revision alone.
+/// A change of one key. For a deletion, `kv` has only the key and the revision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the names are etcd's")]
 pub struct Event {
@@ -295,28 +296,29 @@ impl fmt::Display for Event {
     }
 }
 
-/// One watch on one connection; resumed, it is another one.
+/// One watch on one connection. A resumed watch gets a new log.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the names are etcd's")]
 pub struct WatchLog {
     pub client: u32,
-    /// The watch that the ledger is made from; there may be several, one after the other.
+    /// Whether the ledger is built from this watch. The recorder has one log per connection.
     pub is_recorder: bool,
     pub key: String,
     pub end: String,
-    /// As asked for: zero is from now on.
+    /// The requested start revision. Zero starts after the current revision.
     pub start: i64,
     pub prev_kv: bool,
     pub no_put: bool,
     pub no_delete: bool,
-    /// When it was asked for.
+    /// When the create request was sent.
     pub opened: u64,
     pub responses: Vec<WatchResponse>,
-    /// It was open when the run ended and is owed everything up to here; zero when it was not.
+    /// The revision up to which it must have received all events, if it was open at the end of the
+    /// run. Otherwise zero.
     pub owed_until: i64,
 }
 
-/// What a watch was told in one response.
+/// One response on a watch.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the names are etcd's")]
 pub struct WatchResponse {
@@ -331,7 +333,7 @@ pub struct WatchResponse {
 }
 
 impl WatchResponse {
-    /// Whether it only says how far the watch is.
+    /// Whether it is a progress notification.
     #[must_use]
     pub fn is_progress(&self) -> bool {
         self.events.is_empty() && !self.created && !self.canceled
@@ -339,7 +341,7 @@ impl WatchResponse {
 }
 
 impl WatchLog {
-    /// Whether it wants such an event.
+    /// Whether the event matches the watch's range and filters.
     #[must_use]
     pub fn wants(&self, event: &Event) -> bool {
         let is_filtered = if event.is_delete {
@@ -350,7 +352,7 @@ impl WatchLog {
         !is_filtered && in_range(&event.kv.key, &self.key, &self.end)
     }
 
-    /// The first revision it is owed; `None` when it never began.
+    /// The first revision that it must deliver, or `None` if it was never created.
     #[must_use]
     pub fn first(&self) -> Option<i64> {
         let created = self.responses.iter().find(|one| one.created)?;
@@ -376,7 +378,7 @@ impl fmt::Display for WatchLog {
     }
 }
 
-/// Whether a key lies in a range of etcd's.
+/// Whether a key is in an etcd range: an empty end means one key, and `\0` means no upper bound.
 #[must_use]
 pub fn in_range(key: &str, start: &str, end: &str) -> bool {
     match end {

@@ -1,4 +1,4 @@
-//! A good history, and for each guarantee one that differs in what breaks it.
+//! A valid history, and for each guarantee a variant that violates it.
 
 use super::compaction::LEASE_NOT_FOUND;
 use super::*;
@@ -6,18 +6,18 @@ use super::*;
 const SECOND: u64 = 1_000_000_000;
 const COMPACTED: &str = "etcdserver: mvcc: required revision has been compacted";
 
-/// Makes histories: each call takes a millisecond and begins after the one before.
+/// Builds histories. Each call takes a millisecond, and starts after the previous one.
 #[derive(Default)]
-struct Maker {
+struct HistoryBuilder {
     history: History,
     model: Model,
-    /// As it stood at each revision from the first on.
+    /// The model at each earlier revision, starting with 1.
     past: Vec<Model>,
     now: u64,
     events: Vec<Event>,
 }
 
-impl Maker {
+impl HistoryBuilder {
     fn tick(&mut self) -> u64 {
         self.now += 1_000_000;
         self.now
@@ -35,8 +35,9 @@ impl Maker {
         self.history.calls.len() - 1
     }
 
-    /// What the store does right: answers by the model, and goes on when something changed.
-    fn ask(&mut self, request: Request) -> usize {
+    /// Records a correct call: the model provides the response, and advances if the call changed
+    /// keys.
+    fn call(&mut self, request: Request) -> usize {
         let model = match &request {
             Request::Range(range) if range.revision > 0 => {
                 &self.past[usize::try_from(range.revision - 1).unwrap()]
@@ -63,7 +64,7 @@ impl Maker {
     }
 
     fn put_on(&mut self, key: &str, value: &str, lease: i64) -> usize {
-        self.ask(Request::Put(Put {
+        self.call(Request::Put(Put {
             key: key.into(),
             value: value.into(),
             lease,
@@ -72,7 +73,7 @@ impl Maker {
     }
 
     fn get(&mut self, key: &str) -> usize {
-        self.ask(read(key, "", 0, 0))
+        self.call(read(key, "", 0, 0))
     }
 
     fn grant(&mut self, id: i64, ttl: i64) {
@@ -84,12 +85,12 @@ impl Maker {
         );
     }
 
-    /// Ends a lease, later.
+    /// Expires a lease after `after` nanoseconds.
     fn expire(&mut self, id: i64, after: u64) {
         self.now += after;
         let (events, _) = self.model.run(&Request::Revoke { id }).unwrap();
         self.advance(&events);
-        self.watch_rest();
+        self.deliver_events();
     }
 
     fn compact(&mut self, at: i64) {
@@ -106,8 +107,8 @@ impl Maker {
         self.push(request, Outcome::Refused(Refusal { code, text }));
     }
 
-    /// The recorder hears of what it does not know yet.
-    fn watch_rest(&mut self) {
+    /// Delivers the pending events to the recorder.
+    fn deliver_events(&mut self) {
         let at = self.tick();
         let revision = self.model.revision();
         if self.history.watches.is_empty() {
@@ -128,8 +129,8 @@ impl Maker {
         }
     }
 
-    fn done(mut self) -> History {
-        self.watch_rest();
+    fn finish(mut self) -> History {
+        self.deliver_events();
         self.history.ended = self.tick();
         self.history.watches[0].owed_until = self.model.revision();
         self.history
@@ -173,13 +174,14 @@ fn progress(revision: i64) -> WatchResponse {
     }
 }
 
-/// Three keys, updates, a transaction of two puts (revision 6), a delete (7), a page, a lost compare.
-fn good() -> Maker {
-    let mut maker = Maker::default();
-    maker.put("a", "1");
-    maker.put("b", "2");
-    maker.put("c", "3");
-    maker.put("a", "4");
+/// Three keys, an update, a transaction with two puts (revision 6), a delete (7), a page and a
+/// failed compare.
+fn valid_history() -> HistoryBuilder {
+    let mut builder = HistoryBuilder::default();
+    builder.put("a", "1");
+    builder.put("b", "2");
+    builder.put("c", "3");
+    builder.put("a", "4");
     let put = |key: &str, value: &str| {
         Op::Put(Put {
             key: key.into(),
@@ -187,17 +189,17 @@ fn good() -> Maker {
             ..Put::default()
         })
     };
-    maker.ask(Request::Txn(Txn {
+    builder.call(Request::Txn(Txn {
         compares: vec![],
         then: vec![put("b", "5"), put("a", "6")],
         otherwise: vec![],
     }));
-    maker.ask(Request::Delete(Delete {
+    builder.call(Request::Delete(Delete {
         key: "c".into(),
         ..Delete::default()
     }));
-    maker.ask(read("a", "z", 0, 1));
-    maker.ask(Request::Txn(Txn {
+    builder.call(read("a", "z", 0, 1));
+    builder.call(Request::Txn(Txn {
         compares: vec![Compare {
             key: "a".into(),
             target: Target::Mod(2),
@@ -209,67 +211,70 @@ fn good() -> Maker {
             ..Range::default()
         })],
     }));
-    maker
+    builder
 }
 
-fn reply(history: &mut History, place: usize) -> &mut Reply {
-    match &mut history.calls[place].outcome {
+fn reply(history: &mut History, index: usize) -> &mut Reply {
+    match &mut history.calls[index].outcome {
         Outcome::Answered(reply) => reply,
         other => panic!("{other:?}"),
     }
 }
 
 #[track_caller]
-fn finds(history: &History, guarantee: Guarantee) {
+fn assert_violates(history: &History, guarantee: Guarantee) {
     let report = check(history);
-    assert!(report.has(guarantee), "{guarantee} is not among: {report}");
+    assert!(
+        report.has(guarantee),
+        "{guarantee} was not reported: {report}"
+    );
     assert!(report.to_string().contains(guarantee.sentence()));
 }
 
 #[track_caller]
-fn finds_only(history: &History, guarantee: Guarantee) {
-    finds(history, guarantee);
+fn assert_violates_only(history: &History, guarantee: Guarantee) {
+    assert_violates(history, guarantee);
     assert_eq!(check(history).broken(), [guarantee], "{}", check(history));
 }
 
 #[track_caller]
-fn clean(history: &History) {
+fn assert_clean(history: &History) {
     let report = check(history);
     assert!(report.is_clean(), "{report}");
 }
 
 #[test]
-fn a_good_history_is_clean_and_names_are_unique() {
-    let mut maker = good();
-    maker.grant(7, 2);
-    maker.put_on("l1", "x1", 7);
-    maker.put_on("l2", "x2", 7);
-    maker.put_on("l1", "x3", 0);
-    maker.expire(7, 2 * SECOND);
-    maker.get("l1");
-    maker.compact(5);
-    maker.ask(read("a", "z", 5, 0));
-    maker.refused(read("a", "z", 4, 0), 11, COMPACTED);
-    clean(&maker.done());
+fn valid_history_passes_and_guarantee_names_are_unique() {
+    let mut builder = valid_history();
+    builder.grant(7, 2);
+    builder.put_on("l1", "x1", 7);
+    builder.put_on("l2", "x2", 7);
+    builder.put_on("l1", "x3", 0);
+    builder.expire(7, 2 * SECOND);
+    builder.get("l1");
+    builder.compact(5);
+    builder.call(read("a", "z", 5, 0));
+    builder.refused(read("a", "z", 4, 0), 11, COMPACTED);
+    assert_clean(&builder.finish());
     let names: std::collections::BTreeSet<String> =
         Guarantee::ALL.iter().map(ToString::to_string).collect();
     assert_eq!(names.len(), Guarantee::ALL.len());
 }
 
 #[test]
-fn a_history_is_read_back_as_it_was_written() {
-    let history = good().done();
+fn history_round_trips_through_json() {
+    let history = valid_history().finish();
     let text = serde_json::to_string(&history).unwrap();
     let again: History = serde_json::from_str(&text).unwrap();
     assert_eq!(format!("{history:?}"), format!("{again:?}"));
 }
 
 #[test]
-fn unknown_outcomes_are_settled_by_the_events() {
-    let mut maker = good();
-    let happened = maker.put("u", "u1");
-    maker.get("u");
-    let mut history = maker.done();
+fn events_resolve_unknown_outcomes() {
+    let mut builder = valid_history();
+    let happened = builder.put("u", "u1");
+    builder.get("u");
+    let mut history = builder.finish();
     history.calls[happened].outcome = Outcome::Unknown("unavailable".into());
     let (client, began, ended) = (2, 1, 2);
     history.calls.push(Call {
@@ -283,124 +288,124 @@ fn unknown_outcomes_are_settled_by_the_events() {
         }),
         outcome: Outcome::Unknown("unavailable".into()),
     });
-    clean(&history);
+    assert_clean(&history);
 }
 
 #[test]
-fn a_write_nobody_asked_for_has_no_origin() {
-    let mut maker = good();
-    let place = maker.put("u", "u1");
-    let mut history = maker.done();
-    history.calls.remove(place);
-    finds_only(&history, Guarantee::WriteOrigin);
+fn write_without_a_request_is_reported() {
+    let mut builder = valid_history();
+    let index = builder.put("u", "u1");
+    let mut history = builder.finish();
+    history.calls.remove(index);
+    assert_violates_only(&history, Guarantee::WriteOrigin);
 }
 
 #[test]
-fn a_write_done_twice_has_no_origin_the_second_time() {
-    let mut maker = good();
-    maker.put("u", "u1");
-    let place = maker.put("u", "u1");
-    let mut history = maker.done();
-    history.calls[place - 1].outcome = Outcome::Unknown("unavailable".into());
-    history.calls.remove(place);
-    finds_only(&history, Guarantee::WriteOrigin);
+fn write_applied_twice_is_reported() {
+    let mut builder = valid_history();
+    builder.put("u", "u1");
+    let index = builder.put("u", "u1");
+    let mut history = builder.finish();
+    history.calls[index - 1].outcome = Outcome::Unknown("unavailable".into());
+    history.calls.remove(index);
+    assert_violates_only(&history, Guarantee::WriteOrigin);
 }
 
 #[test]
-fn an_acknowledged_write_that_the_history_lacks_is_found() {
-    let mut maker = good();
-    let events = maker.events.clone();
-    maker.put("lost", "l1");
-    maker.events = events;
-    let mut history = maker.done();
+fn lost_acknowledged_write_is_reported() {
+    let mut builder = valid_history();
+    let events = builder.events.clone();
+    builder.put("lost", "l1");
+    builder.events = events;
+    let mut history = builder.finish();
     history.watches[0].owed_until = 0;
-    finds_only(&history, Guarantee::AcknowledgedWrites);
+    assert_violates_only(&history, Guarantee::AcknowledgedWrites);
 }
 
 #[test]
-fn an_acknowledged_write_that_became_another_is_found() {
-    let mut history = good().done();
+fn altered_acknowledged_write_is_reported() {
+    let mut history = valid_history().finish();
     let request = &mut history.calls[1].request;
     let Request::Put(put) = request else { panic!() };
     put.value = "9".into();
-    finds(&history, Guarantee::AcknowledgedWrites);
+    assert_violates(&history, Guarantee::AcknowledgedWrites);
 }
 
 #[test]
-fn a_revision_given_twice_is_found() {
-    let mut maker = good();
-    let place = maker.put("x", "x1");
-    let mut history = maker.done();
-    let mut again = history.calls[place].clone();
+fn duplicate_revision_is_reported() {
+    let mut builder = valid_history();
+    let index = builder.put("x", "x1");
+    let mut history = builder.finish();
+    let mut again = history.calls[index].clone();
     again.request = Request::Put(Put {
         key: "y".into(),
         value: "y1".into(),
         ..Put::default()
     });
     history.calls.push(again);
-    finds(&history, Guarantee::RevisionUnique);
-    finds(&history, Guarantee::AcknowledgedWrites);
+    assert_violates(&history, Guarantee::RevisionUnique);
+    assert_violates(&history, Guarantee::AcknowledgedWrites);
 }
 
 #[test]
-fn a_write_answered_with_its_batchs_last_revision_is_found() {
-    let mut history = good().done();
+fn write_with_the_last_revision_of_its_batch_is_reported() {
+    let mut history = valid_history().finish();
     reply(&mut history, 1).revision = 4;
-    finds(&history, Guarantee::OwnRevision);
+    assert_violates(&history, Guarantee::OwnRevision);
 }
 
 #[test]
-fn a_revision_that_nothing_took_is_found() {
-    let mut maker = good();
-    let revision = maker.model.revision() + 1;
-    maker.model.apply(revision, &[]);
-    maker.put("after", "x");
-    finds_only(&maker.done(), Guarantee::Dense);
-    let mut maker = good();
-    let place = maker.get("a");
-    let mut history = maker.done();
-    reply(&mut history, place).revision += 1;
-    finds(&history, Guarantee::Dense);
+fn revision_gap_is_reported() {
+    let mut builder = valid_history();
+    let revision = builder.model.revision() + 1;
+    builder.model.apply(revision, &[]);
+    builder.put("after", "x");
+    assert_violates_only(&builder.finish(), Guarantee::Dense);
+    let mut builder = valid_history();
+    let index = builder.get("a");
+    let mut history = builder.finish();
+    reply(&mut history, index).revision += 1;
+    assert_violates(&history, Guarantee::Dense);
 }
 
 #[test]
-fn wrong_answers_are_found() {
-    let mut maker = good();
-    let place = maker.get("a");
-    let mut history = maker.done();
-    let Answer::Range { kvs, .. } = &mut reply(&mut history, place).answer else {
+fn wrong_responses_are_reported() {
+    let mut builder = valid_history();
+    let index = builder.get("a");
+    let mut history = builder.finish();
+    let Answer::Range { kvs, .. } = &mut reply(&mut history, index).answer else {
         panic!()
     };
     kvs[0].version += 1;
-    finds_only(&history, Guarantee::Responses);
+    assert_violates_only(&history, Guarantee::Responses);
 
-    let mut history = good().done();
+    let mut history = valid_history().finish();
     let Answer::Txn { succeeded, .. } = &mut reply(&mut history, 7).answer else {
         panic!()
     };
     *succeeded = true;
-    finds_only(&history, Guarantee::Responses);
+    assert_violates_only(&history, Guarantee::Responses);
 }
 
 #[test]
-fn wrong_counts_limits_and_more_are_found() {
+fn wrong_count_limit_or_more_is_reported() {
     let damage: [fn(&mut Vec<Kv>, &mut i64, &mut bool); 3] = [
         |_, count, _| *count = 1,
         |_, _, more| *more = false,
         |kvs, _, _| kvs.clear(),
     ];
     for damage in damage {
-        let mut history = good().done();
+        let mut history = valid_history().finish();
         let Answer::Range { kvs, count, more } = &mut reply(&mut history, 6).answer else {
             panic!()
         };
         damage(kvs, count, more);
-        finds_only(&history, Guarantee::Paging);
+        assert_violates_only(&history, Guarantee::Paging);
     }
 }
 
 #[test]
-fn refusals_without_a_reason_are_found() {
+fn unjustified_errors_are_reported() {
     for (code, text) in [
         (11, "required revision has been compacted"),
         (3, COMPACTED),
@@ -410,124 +415,124 @@ fn refusals_without_a_reason_are_found() {
         ),
         (5, LEASE_NOT_FOUND),
     ] {
-        let mut maker = good();
-        maker.refused(read("a", "", 3, 0), code, text);
-        finds(&maker.done(), Guarantee::Refusals);
+        let mut builder = valid_history();
+        builder.refused(read("a", "", 3, 0), code, text);
+        assert_violates(&builder.finish(), Guarantee::Refusals);
     }
 }
 
 #[test]
-fn a_stale_read_is_found_and_over_a_restart_it_is_named_so() {
-    let mut maker = good();
-    let (_, stale) = maker.model.run(&read("a", "", 0, 0)).unwrap();
-    let revision = maker.model.revision();
-    maker.put("a", "new");
-    let place = maker.get("a");
-    let at = maker.now - 1_000_000;
-    let mut history = maker.done();
+fn stale_read_is_reported_as_real_time_or_restart_violation() {
+    let mut builder = valid_history();
+    let (_, stale) = builder.model.run(&read("a", "", 0, 0)).unwrap();
+    let revision = builder.model.revision();
+    builder.put("a", "new");
+    let index = builder.get("a");
+    let at = builder.now - 1_000_000;
+    let mut history = builder.finish();
     let answer = stale;
-    *reply(&mut history, place) = Reply { revision, answer };
-    finds_only(&history, Guarantee::RealTime);
+    *reply(&mut history, index) = Reply { revision, answer };
+    assert_violates_only(&history, Guarantee::RealTime);
     history.restarts.push(at);
-    finds_only(&history, Guarantee::RestartRevision);
+    assert_violates_only(&history, Guarantee::RestartRevision);
 }
 
 #[test]
-fn a_lease_that_ends_in_two_revisions_is_found() {
-    let mut maker = good();
-    maker.grant(7, 2);
-    maker.put_on("l1", "x1", 7);
-    maker.put_on("l2", "x2", 7);
-    maker.now += 2 * SECOND;
+fn lease_expiry_split_over_two_revisions_is_reported() {
+    let mut builder = valid_history();
+    builder.grant(7, 2);
+    builder.put_on("l1", "x1", 7);
+    builder.put_on("l2", "x2", 7);
+    builder.now += 2 * SECOND;
     for key in ["l1", "l2"] {
         let delete = Request::Delete(Delete {
             key: key.into(),
             ..Delete::default()
         });
-        let (events, _) = maker.model.run(&delete).unwrap();
-        maker.advance(&events);
+        let (events, _) = builder.model.run(&delete).unwrap();
+        builder.advance(&events);
     }
-    finds_only(&maker.done(), Guarantee::LeaseAtomic);
+    assert_violates_only(&builder.finish(), Guarantee::LeaseAtomic);
 }
 
 #[test]
-fn a_key_that_goes_with_its_former_lease_is_found() {
-    let mut maker = good();
-    maker.grant(7, 2);
-    maker.put_on("l1", "x1", 7);
-    maker.put_on("l2", "x2", 7);
-    maker.put_on("l1", "x3", 0);
-    maker.now += 2 * SECOND;
+fn key_deleted_with_its_former_lease_is_reported() {
+    let mut builder = valid_history();
+    builder.grant(7, 2);
+    builder.put_on("l1", "x1", 7);
+    builder.put_on("l2", "x2", 7);
+    builder.put_on("l1", "x3", 0);
+    builder.now += 2 * SECOND;
     let delete = Request::Delete(Delete {
         key: "l1".into(),
         end: "l3".into(),
         ..Delete::default()
     });
-    let (events, _) = maker.model.run(&delete).unwrap();
-    maker.advance(&events);
-    finds_only(&maker.done(), Guarantee::LeaseDetach);
+    let (events, _) = builder.model.run(&delete).unwrap();
+    builder.advance(&events);
+    assert_violates_only(&builder.finish(), Guarantee::LeaseDetach);
 }
 
 #[test]
-fn a_lease_that_ends_early_is_found() {
-    let mut maker = good();
-    maker.grant(7, 2);
-    maker.put_on("l1", "x1", 7);
-    maker.expire(7, SECOND);
-    finds_only(&maker.done(), Guarantee::LeaseEarly);
+fn early_lease_expiry_is_reported() {
+    let mut builder = valid_history();
+    builder.grant(7, 2);
+    builder.put_on("l1", "x1", 7);
+    builder.expire(7, SECOND);
+    assert_violates_only(&builder.finish(), Guarantee::LeaseEarly);
 
-    let mut maker = good();
-    maker.grant(7, 2);
-    maker.refused(Request::Revoke { id: 7 }, 5, LEASE_NOT_FOUND);
-    finds_only(&maker.done(), Guarantee::LeaseEarly);
+    let mut builder = valid_history();
+    builder.grant(7, 2);
+    builder.refused(Request::Revoke { id: 7 }, 5, LEASE_NOT_FOUND);
+    assert_violates_only(&builder.finish(), Guarantee::LeaseEarly);
 }
 
 #[test]
-fn a_lease_that_never_ends_is_found() {
-    let mut maker = good();
-    maker.grant(7, 2);
-    maker.put_on("l1", "x1", 7);
-    maker.now += 60 * SECOND;
-    finds_only(&maker.done(), Guarantee::LeaseEnds);
+fn lease_that_never_expires_is_reported() {
+    let mut builder = valid_history();
+    builder.grant(7, 2);
+    builder.put_on("l1", "x1", 7);
+    builder.now += 60 * SECOND;
+    assert_violates_only(&builder.finish(), Guarantee::LeaseEnds);
 }
 
 #[test]
-fn a_lease_that_a_restart_forgot_is_found() {
-    let mut maker = good();
-    maker.grant(7, 60);
-    let at = maker.tick();
-    maker.history.restarts.push(at);
-    let revision = maker.model.revision();
+fn lease_lost_in_a_restart_is_reported() {
+    let mut builder = valid_history();
+    builder.grant(7, 60);
+    let at = builder.tick();
+    builder.history.restarts.push(at);
+    let revision = builder.model.revision();
     let answer = Answer::Left { ttl: -1 };
-    maker.push(
+    builder.push(
         Request::TimeToLive { id: 7 },
         Outcome::Answered(Reply { revision, answer }),
     );
-    finds_only(&maker.done(), Guarantee::LeaseSurvives);
+    assert_violates_only(&builder.finish(), Guarantee::LeaseSurvives);
 }
 
 #[test]
-fn a_floor_that_went_back_is_found() {
-    let mut maker = good();
-    maker.compact(5);
-    maker.ask(read("c", "", 5, 0));
-    let place = maker.ask(read("zz", "", 0, 0));
-    let mut history = maker.done();
-    history.calls[place].request = read("zz", "", 3, 0);
-    finds_only(&history, Guarantee::CompactionFloor);
+fn read_served_below_the_compact_revision_is_reported() {
+    let mut builder = valid_history();
+    builder.compact(5);
+    builder.call(read("c", "", 5, 0));
+    let index = builder.call(read("zz", "", 0, 0));
+    let mut history = builder.finish();
+    history.calls[index].request = read("zz", "", 3, 0);
+    assert_violates_only(&history, Guarantee::CompactionFloor);
 }
 
 #[test]
-fn a_read_refused_above_the_floor_is_found() {
-    let mut maker = good();
-    maker.compact(5);
-    maker.refused(read("a", "", 5, 0), 11, COMPACTED);
-    finds_only(&maker.done(), Guarantee::CompactionFloor);
+fn read_rejected_at_the_compact_revision_is_reported() {
+    let mut builder = valid_history();
+    builder.compact(5);
+    builder.refused(read("a", "", 5, 0), 11, COMPACTED);
+    assert_violates_only(&builder.finish(), Guarantee::CompactionFloor);
 }
 
-/// A history with a second watch that is told the recorder's responses, changed.
-fn watched(change: impl FnOnce(&mut WatchLog)) -> History {
-    let mut history = good().done();
+/// A valid history with a second watch, whose log is the recorder's after `change`.
+fn with_second_watch(change: impl FnOnce(&mut WatchLog)) -> History {
+    let mut history = valid_history().finish();
     let mut log = history.watches[0].clone();
     log.is_recorder = false;
     change(&mut log);
@@ -536,9 +541,9 @@ fn watched(change: impl FnOnce(&mut WatchLog)) -> History {
 }
 
 #[test]
-fn a_second_watch_of_the_same_is_clean() {
-    clean(&watched(|_| {}));
-    clean(&watched(|log| {
+fn correct_second_watch_passes() {
+    assert_clean(&with_second_watch(|_| {}));
+    assert_clean(&with_second_watch(|log| {
         log.key = "b".into();
         log.end = "c".into();
         log.responses
@@ -551,7 +556,7 @@ fn a_second_watch_of_the_same_is_clean() {
 }
 
 #[test]
-fn watches_that_break_a_guarantee_are_found() {
+fn each_watch_violation_is_reported() {
     type Change = fn(&mut WatchLog);
     let cases: [(Guarantee, Change); 15] = [
         (Guarantee::WatchOrdered, |log| log.responses.swap(2, 3)),
@@ -596,24 +601,24 @@ fn watches_that_break_a_guarantee_are_found() {
         }),
     ];
     for (guarantee, change) in cases {
-        finds(&watched(change), guarantee);
+        assert_violates(&with_second_watch(change), guarantee);
     }
 }
 
 #[test]
-fn a_watch_on_the_future_is_told_nothing_before() {
-    let history = watched(|log| {
+fn progress_before_the_start_revision_is_reported() {
+    let history = with_second_watch(|log| {
         log.start = 6;
         log.responses.insert(1, progress(5));
         log.responses
             .retain(|one| one.created || one.events.iter().all(|e| e.kv.modified >= 6));
     });
-    finds_only(&history, Guarantee::WatchBookmarkable);
+    assert_violates_only(&history, Guarantee::WatchBookmarkable);
 }
 
 #[test]
-fn a_watch_canceled_for_a_compaction_nobody_asked_for_is_found() {
-    let history = watched(|log| {
+fn watch_canceled_without_a_compaction_is_reported() {
+    let history = with_second_watch(|log| {
         log.responses.truncate(2);
         log.owed_until = 0;
         log.responses.push(WatchResponse {
@@ -623,5 +628,5 @@ fn a_watch_canceled_for_a_compaction_nobody_asked_for_is_found() {
             ..WatchResponse::default()
         });
     });
-    finds_only(&history, Guarantee::CompactionFloor);
+    assert_violates_only(&history, Guarantee::CompactionFloor);
 }

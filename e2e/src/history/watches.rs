@@ -1,58 +1,58 @@
-//! Each watch against the ledger.
+//! Compares each watch with the ledger.
 //!
-//! The order of the questions matters: an event that comes twice is also out of order, and one
-//! below the start is also unknown; each is named for what it is first.
+//! The order of the checks matters. A duplicate event is also out of order, for example, and is
+//! reported only as a duplicate.
 
 use std::collections::HashSet;
 
-use super::compaction::Floors;
+use super::compaction::Compactions;
 use super::guarantee::{Guarantee, Report};
 use super::ledger::Ledger;
 use super::record::{Event, History, WatchLog, WatchResponse};
 
 pub(super) fn check(history: &History, ledger: &Ledger, report: &mut Report) {
-    let floors = Floors::of(history);
+    let compactions = Compactions::of(history);
     for log in &history.watches {
-        // A watch that never began promised nothing.
+        // A watch that was never created has no guarantees.
         let Some(first) = log.first() else { continue };
-        let mut judge = Judge {
+        let mut checker = WatchChecker {
             log,
             first,
             ledger,
-            floors: &floors,
+            compactions: &compactions,
             report: &mut *report,
             last: 0,
             progress: 0,
-            told: HashSet::new(),
-            got: Vec::new(),
-            open: None,
+            seen: HashSet::new(),
+            received: Vec::new(),
+            open_fragment: None,
         };
         for response in &log.responses {
-            judge.response(response);
+            checker.response(response);
         }
-        judge.completeness();
+        checker.check_complete();
     }
 }
 
-struct Judge<'a> {
+struct WatchChecker<'a> {
     log: &'a WatchLog,
-    /// The first revision it is owed.
+    /// The first revision that it must deliver.
     first: i64,
     ledger: &'a Ledger,
-    floors: &'a Floors<'a>,
+    compactions: &'a Compactions<'a>,
     report: &'a mut Report,
-    /// Revision of the last event.
+    /// The revision of the last event.
     last: i64,
-    /// Of the last notice.
+    /// The revision of the last progress notification.
     progress: i64,
-    told: HashSet<(i64, &'a str)>,
-    /// Every event that may have come, once, as it came.
-    got: Vec<&'a Event>,
-    /// The revision that the last response ended in, when more of it may follow.
-    open: Option<i64>,
+    seen: HashSet<(i64, &'a str)>,
+    /// The events that passed the filter, start and duplicate checks, in arrival order.
+    received: Vec<&'a Event>,
+    /// The last revision of the previous response, if that was a fragment.
+    open_fragment: Option<i64>,
 }
 
-impl<'a> Judge<'a> {
+impl<'a> WatchChecker<'a> {
     fn add(&mut self, guarantee: Guarantee, what: &str) {
         self.report.add(guarantee, format!("{}: {what}", self.log));
     }
@@ -62,27 +62,30 @@ impl<'a> Judge<'a> {
         for event in &response.events {
             self.event(event, response, before);
         }
-        self.open = response.fragment.then_some(self.last);
+        self.open_fragment = response.fragment.then_some(self.last);
         if response.is_progress() {
-            self.notice(response.revision);
+            self.check_progress(response.revision);
         }
-        let floor = response.compact_revision;
-        if response.canceled && floor > 0 {
-            let most = self.floors.perhaps(response.at);
+        let compacted = response.compact_revision;
+        if response.canceled && compacted > 0 {
+            // The cancellation is valid only if such a compaction was sent, and the watch was
+            // behind it.
+            let highest = self.compactions.possible_at(response.at);
             let next = self.first.max(self.last.max(self.progress) + 1);
-            if floor > most || next >= floor {
+            if compacted > highest || next >= compacted {
                 let what = format!(
-                    "canceled for compaction to {floor} when it stood at {next} and no more than {most} can have been compacted"
+                    "canceled for compaction to {compacted}, but it was at {next} and the compact revision is at most {highest}"
                 );
                 self.add(Guarantee::CompactionFloor, &what);
             }
         }
     }
 
-    fn notice(&mut self, revision: i64) {
-        // One from now on begins at the newest revision, which it may be told.
+    fn check_progress(&mut self, revision: i64) {
+        // Compare with the requested start, not with `first`: a watch without a start revision may
+        // get progress at the revision of its creation.
         if revision < self.log.start {
-            let what = format!("progress at {revision}, before it begins");
+            let what = format!("progress at {revision}, before its start revision");
             self.add(Guarantee::WatchBookmarkable, &what);
         } else if revision < self.progress || revision < self.last {
             let what = format!(
@@ -105,103 +108,120 @@ impl<'a> Judge<'a> {
         if !self.log.wants(event) {
             self.add(
                 Guarantee::WatchFilter,
-                &format!("{event} was not asked for"),
+                &format!("{event} does not match the watch"),
             );
             return;
         }
         if revision < self.first {
-            let what = format!("{event} lies before its start at {}", self.first);
+            let what = format!("{event} is before its start revision {}", self.first);
             self.add(Guarantee::WatchResumable, &what);
             return;
         }
-        if !self.told.insert((revision, event.kv.key.as_str())) {
-            self.add(Guarantee::WatchUnique, &format!("{event} came twice"));
+        if !self.seen.insert((revision, event.kv.key.as_str())) {
+            self.add(Guarantee::WatchUnique, &format!("{event} arrived twice"));
             return;
         }
         if revision < self.last {
-            let what = format!("{event} came after one at {}", self.last);
+            let what = format!("{event} arrived after an event at {}", self.last);
             self.add(Guarantee::WatchOrdered, &what);
         }
         if revision <= self.progress {
-            let what = format!("{event} came after progress at {}", self.progress);
+            let what = format!("{event} arrived after progress at {}", self.progress);
             self.add(Guarantee::WatchBookmarkable, &what);
         }
-        if revision == before && self.open != Some(revision) {
-            let what = format!("{event} came in another response than the rest of its revision");
+        if revision == before && self.open_fragment != Some(revision) {
+            let what = format!("{event} arrived separately from the rest of its revision");
             self.add(Guarantee::WatchAtomic, &what);
         }
         self.last = self.last.max(revision);
-        self.got.push(event);
-        self.content(event, response);
+        self.received.push(event);
+        self.check_content(event, response);
     }
 
-    fn content(&mut self, event: &Event, response: &WatchResponse) {
+    fn check_content(&mut self, event: &Event, response: &WatchResponse) {
         let entry = self.ledger.at(event.kv.modified);
-        let truth =
+        let expected =
             entry.and_then(|entry| entry.events.iter().find(|one| one.kv.key == event.kv.key));
-        let Some(truth) = truth else {
+        let Some(expected) = expected else {
             self.add(Guarantee::WatchReliable, &format!("{event} never happened"));
             return;
         };
-        let (kv, own) = (&event.kv, &truth.kv);
-        let is_same =
-            event.is_delete == truth.is_delete && kv.value == own.value && kv.lease == own.lease;
+        let (kv, expected_kv) = (&event.kv, &expected.kv);
+        let is_same = event.is_delete == expected.is_delete
+            && kv.value == expected_kv.value
+            && kv.lease == expected_kv.lease;
         if !is_same {
-            self.add(Guarantee::WatchReliable, &format!("{event} was {truth}"));
-        } else if (kv.create, kv.version) != (own.create, own.version) {
-            self.add(Guarantee::WatchCreate, &format!("{event} was {truth}"));
+            self.add(
+                Guarantee::WatchReliable,
+                &format!("{event} should be {expected}"),
+            );
+        } else if (kv.create, kv.version) != (expected_kv.create, expected_kv.version) {
+            self.add(
+                Guarantee::WatchCreate,
+                &format!("{event} should be {expected}"),
+            );
         }
-        self.previous(event, truth, response);
+        self.check_previous(event, expected, response);
     }
 
-    fn previous(&mut self, event: &Event, truth: &Event, response: &WatchResponse) {
+    fn check_previous(&mut self, event: &Event, expected: &Event, response: &WatchResponse) {
         let revision = event.kv.modified;
         let what = |why: &str| {
-            let shown = event.prev.as_ref().map(ToString::to_string);
-            let known = truth.prev.as_ref().map(ToString::to_string);
-            format!("{event} came with the previous value {shown:?}, {why} {known:?}")
+            let delivered = event.prev.as_ref().map(ToString::to_string);
+            let known = expected.prev.as_ref().map(ToString::to_string);
+            format!("{event} has the previous value {delivered:?}, {why} {known:?}")
         };
-        match (&event.prev, &truth.prev) {
+        match (&event.prev, &expected.prev) {
             (Some(_), _) if !self.log.prev_kv => {
-                self.add(Guarantee::WatchPrevKv, &what("not asked for; it is"));
+                self.add(
+                    Guarantee::WatchPrevKv,
+                    &what("which was not requested; the ledger has"),
+                );
             }
-            // At or below the floor that it began at, etcd has none to show.
-            (Some(_), _) if revision <= self.floors.surely(self.log.opened) => {
-                self.add(Guarantee::WatchPrevKv, &what("compacted before it began;"));
+            // etcd has no previous value at or below the revision that was compacted when the watch
+            // started.
+            (Some(_), _) if revision <= self.compactions.certain_at(self.log.opened) => {
+                self.add(
+                    Guarantee::WatchPrevKv,
+                    &what("which was already compacted; the ledger has"),
+                );
             }
-            (Some(shown), Some(known)) if shown == known => {}
-            (Some(_), _) => self.add(Guarantee::WatchPrevKv, &what("and it was")),
-            (None, Some(_)) if self.log.prev_kv && revision > self.floors.perhaps(response.at) => {
-                self.add(Guarantee::WatchPrevKv, &what("and it was"));
+            (Some(delivered), Some(known)) if delivered == known => {}
+            (Some(_), _) => self.add(Guarantee::WatchPrevKv, &what("but the ledger has")),
+            (None, Some(_))
+                if self.log.prev_kv && revision > self.compactions.possible_at(response.at) =>
+            {
+                self.add(Guarantee::WatchPrevKv, &what("but the ledger has"));
             }
             (None, _) => {}
         }
     }
 
-    /// Whether everything that it is owed came, up to where it certainly was.
-    fn completeness(&mut self) {
-        let reach = self.last.max(self.progress);
-        let end = reach.max(self.log.owed_until);
-        let mut got = self.got.iter().peekable();
+    /// Checks that all matching events arrived, up to the last revision that the watch must have
+    /// reached.
+    fn check_complete(&mut self) {
+        let reached = self.last.max(self.progress);
+        let end = reached.max(self.log.owed_until);
+        let mut received = self.received.iter().peekable();
         let entries = self.ledger.entries.iter();
-        let owed = entries.filter(|entry| (self.first..=end).contains(&entry.revision));
-        let owed = owed
+        let required = entries.filter(|entry| (self.first..=end).contains(&entry.revision));
+        let required = required
             .flat_map(|entry| &entry.events)
             .filter(|event| self.log.wants(event));
         let (mut missing, mut swapped) = (Vec::new(), None);
-        for event in owed {
-            let is_it =
+        for event in required {
+            let is_match =
                 |one: &&&Event| one.kv.modified == event.kv.modified && one.kv.key == event.kv.key;
-            if got.next_if(|one| is_it(one)).is_some() {
+            if received.next_if(|one| is_match(one)).is_some() {
                 continue;
             }
             if self
-                .told
+                .seen
                 .contains(&(event.kv.modified, event.kv.key.as_str()))
             {
-                // It came, and not in its place.
+                // The event arrived, but out of order.
                 swapped.get_or_insert(event);
-                while got
+                while received
                     .next_if(|one| one.kv.modified <= event.kv.modified)
                     .is_some()
                 {}
@@ -209,22 +229,28 @@ impl<'a> Judge<'a> {
                 missing.push(event);
             }
         }
-        let first_got = self.got.first().map_or(i64::MAX, |event| event.kv.modified);
+        let first_received = self
+            .received
+            .first()
+            .map_or(i64::MAX, |event| event.kv.modified);
         if let Some(event) = swapped {
             self.add(
                 Guarantee::WatchOrdered,
-                &format!("{event} came out of its place"),
+                &format!("{event} arrived out of order"),
             );
         }
         for event in missing {
-            let (guarantee, what) = if event.kv.modified > reach {
+            let (guarantee, what) = if event.kv.modified > reached {
                 (Guarantee::WatchReliable, "is still missing at the end")
-            } else if event.kv.modified < first_got {
-                (Guarantee::WatchResumable, "is missing at its beginning")
+            } else if event.kv.modified < first_received {
+                (Guarantee::WatchResumable, "is missing at the start")
             } else {
                 (Guarantee::WatchReliable, "is missing")
             };
-            self.add(guarantee, &format!("{event} {what}, it got to {reach}"));
+            self.add(
+                guarantee,
+                &format!("{event} {what}; the watch reached {reached}"),
+            );
         }
     }
 }

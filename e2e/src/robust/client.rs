@@ -1,4 +1,4 @@
-//! One client of the store: asks one thing at a time and has it written down.
+//! A store client that sends one request at a time, and records each in the history.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,28 +12,28 @@ use pb::kv_client::KvClient;
 use pb::lease_client::LeaseClient;
 use pb::maintenance_client::MaintenanceClient;
 
-use super::tape::Tape;
+use super::history_log::HistoryLog;
 use super::wire;
 use crate::history::{Answer, Outcome, Refusal, Reply, Request};
 
-/// After this a client gives up and does not know; kube-apiserver does after five seconds or more.
-const PATIENCE: Duration = Duration::from_secs(3);
-/// How long a refused connection is not tried again.
-const PAUSE: Duration = Duration::from_millis(10);
+/// After this, the outcome is recorded as unknown. kube-apiserver waits five seconds or more.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+/// The pause after an unknown outcome, which avoids a busy loop while the server is down.
+const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
-/// A client with a connection of its own.
+/// A client with its own connection.
 #[derive(Debug)]
 pub struct Client {
-    tape: Arc<Tape>,
+    tape: Arc<HistoryLog>,
     id: u32,
     target: watch::Receiver<String>,
     channel: Channel,
 }
 
-/// A connection to whatever the URL names, made when first used.
+/// A lazy connection to the current URL of `target`.
 ///
 /// # Panics
-/// When the URL is none, which is a fault of the test.
+/// When the URL is invalid.
 pub(super) fn connect(target: &mut watch::Receiver<String>) -> Channel {
     let url = target.borrow_and_update().clone();
     Endpoint::from_shared(url)
@@ -43,9 +43,9 @@ pub(super) fn connect(target: &mut watch::Receiver<String>) -> Channel {
 }
 
 impl Client {
-    /// Of the server that `target` names now or later.
+    /// A client that follows `target` when the server's URL changes.
     #[must_use]
-    pub fn new(tape: &Arc<Tape>, target: &watch::Receiver<String>) -> Self {
+    pub fn new(tape: &Arc<HistoryLog>, target: &watch::Receiver<String>) -> Self {
         let mut target = target.clone();
         Client {
             channel: connect(&mut target),
@@ -55,23 +55,24 @@ impl Client {
         }
     }
 
-    /// The history that it writes.
+    /// The history that it records to.
     #[must_use]
-    pub fn tape(&self) -> &Tape {
+    pub fn tape(&self) -> &HistoryLog {
         &self.tape
     }
 
-    /// Asks; the answer if there is one. What came of it is on the tape in any case.
+    /// Sends a request and records its outcome. Returns the response if it succeeded.
     pub async fn ask(&mut self, request: Request) -> Option<Reply> {
         if self.target.has_changed().unwrap_or(false) {
             self.channel = connect(&mut self.target);
         }
         let began = self.tape.now();
-        let asked = tokio::time::timeout(PATIENCE, send(self.channel.clone(), &request)).await;
-        let outcome = match asked {
+        let result =
+            tokio::time::timeout(REQUEST_TIMEOUT, send(self.channel.clone(), &request)).await;
+        let outcome = match result {
             Ok(Ok(reply)) => Outcome::Answered(reply),
-            Ok(Err(status)) => of_status(&status),
-            Err(_elapsed) => Outcome::Unknown(format!("no answer within {PATIENCE:?}")),
+            Ok(Err(status)) => outcome_of(&status),
+            Err(_elapsed) => Outcome::Unknown(format!("no response within {REQUEST_TIMEOUT:?}")),
         };
         if let Outcome::Answered(reply) = &outcome {
             match (&request, &reply.answer) {
@@ -85,7 +86,7 @@ impl Client {
             Outcome::Answered(reply) => Some(reply),
             Outcome::Refused(_) => None,
             Outcome::Unknown(_) => {
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RETRY_PAUSE).await;
                 None
             }
         }
@@ -93,18 +94,18 @@ impl Client {
 }
 
 impl Client {
-    /// Has the server write a checkpoint and let go what it stands for; not on the tape, since it
-    /// changes nothing that anybody sees.
+    /// Makes the server write a checkpoint and trim its log. This is not recorded, because it has
+    /// no visible effect.
     pub async fn checkpoint(&mut self) {
         let mut maintenance = MaintenanceClient::new(self.channel.clone());
-        let asked = maintenance.defragment(pb::DefragmentRequest {});
-        // A server that died in the midst of it has done what it was asked for.
-        let _answer = tokio::time::timeout(PATIENCE, asked).await;
+        let call = maintenance.defragment(pb::DefragmentRequest {});
+        // Errors are ignored, because tests crash the server during checkpoints on purpose.
+        let _result = tokio::time::timeout(REQUEST_TIMEOUT, call).await;
     }
 }
 
-/// What the server said, if it was the server.
-fn of_status(status: &Status) -> Outcome {
+/// Separates the errors that prove a request had no effect from those that leave it unknown.
+fn outcome_of(status: &Status) -> Outcome {
     let text = status.message().to_owned();
     match status.code() {
         Code::InvalidArgument
@@ -126,7 +127,7 @@ async fn send(channel: Channel, request: &Request) -> Result<Reply, Status> {
     let kv = || KvClient::new(channel.clone()).max_decoding_message_size(usize::MAX);
     let leases = || LeaseClient::new(channel.clone());
     Ok(match request {
-        Request::Range(range) if range.stream => streamed(kv(), wire::range(range)).await?,
+        Request::Range(range) if range.stream => range_stream(kv(), wire::range(range)).await?,
         Request::Range(range) => {
             let answer = kv().range(wire::range(range)).await?.into_inner();
             wire::reply(answer.header, wire::range_answer(answer))
@@ -169,9 +170,9 @@ async fn send(channel: Channel, request: &Request) -> Result<Reply, Status> {
                 keys: false,
             };
             let answer = leases().lease_time_to_live(request).await?.into_inner();
-            // A lease in its last second has none left in whole ones, and is there all the same.
-            let is_there = answer.granted_ttl > 0;
-            let ttl = if is_there {
+            // In its last second a lease reports a TTL of zero, although it still exists.
+            let exists = answer.granted_ttl > 0;
+            let ttl = if exists {
                 answer.ttl.max(1)
             } else {
                 answer.ttl
@@ -181,34 +182,38 @@ async fn send(channel: Channel, request: &Request) -> Result<Reply, Status> {
     })
 }
 
-/// A list in parts; the last one says what an answer in one piece would.
-async fn streamed(mut kv: KvClient<Channel>, request: pb::RangeRequest) -> Result<Reply, Status> {
+/// Calls `RangeStream` and merges the parts. Only the last has the header, `count` and `more`.
+async fn range_stream(
+    mut kv: KvClient<Channel>,
+    request: pb::RangeRequest,
+) -> Result<Reply, Status> {
     let mut parts = kv.range_stream(request).await?.into_inner();
-    let mut whole = pb::RangeResponse::default();
+    let mut merged = pb::RangeResponse::default();
     while let Some(part) = parts.message().await? {
         let part = part.range_response.unwrap_or_default();
-        let mut kvs = std::mem::take(&mut whole.kvs);
+        let mut kvs = std::mem::take(&mut merged.kvs);
         kvs.extend(part.kvs);
-        whole = pb::RangeResponse {
+        merged = pb::RangeResponse {
             header: part.header,
             count: part.count,
             more: part.more,
             kvs,
         };
     }
-    if whole.header.is_none() {
+    if merged.header.is_none() {
         return Err(Status::unavailable("the stream ended before its last part"));
     }
-    let header = whole.header.take();
-    Ok(wire::reply(header, wire::range_answer(whole)))
+    let header = merged.header.take();
+    Ok(wire::reply(header, wire::range_answer(merged)))
 }
 
-/// One renewal on a stream of its own.
+/// Renews a lease once, on a new stream.
 async fn renew(mut leases: LeaseClient<Channel>, id: i64) -> Result<Reply, Status> {
     let request = pb::LeaseKeepAliveRequest { id };
-    let asked = tokio_stream::once(request);
-    let mut answers = leases.lease_keep_alive(asked).await?.into_inner();
-    let answer = answers.message().await?;
-    let answer = answer.ok_or_else(|| Status::unavailable("the stream ended without an answer"))?;
+    let requests = tokio_stream::once(request);
+    let mut responses = leases.lease_keep_alive(requests).await?.into_inner();
+    let answer = responses.message().await?;
+    let answer =
+        answer.ok_or_else(|| Status::unavailable("the stream ended without a response"))?;
     Ok(wire::reply(answer.header, Answer::Left { ttl: answer.ttl }))
 }

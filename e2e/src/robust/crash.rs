@@ -1,8 +1,8 @@
-//! Crashes of a server in this process at a chosen step of what it does to its disk.
+//! Crashes an in-process server at a chosen disk operation.
 //!
-//! At that step the disk's image is taken as a crash would leave it, and whoever touches the disk
-//! from then on is held: so nothing is acknowledged that the image might not have. The server is
-//! taken away, then those held are let go, and the next one starts on the image.
+//! At that operation, the disk is copied as a power cut would leave it. From then on, every thread
+//! that touches the disk is blocked, so nothing is acknowledged that the copy might lack. The test
+//! then aborts the server, releases the threads, and starts a new server on the copy.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,10 +11,10 @@ use parking_lot::{Condvar, Mutex};
 use sluice_metastore::engine::embedded::faulty::{FaultyDisk, Survival};
 use tokio::sync::oneshot;
 
-/// How long a held thread is held at most: a test that failed must still end.
-const HELD_MAX: Duration = Duration::from_secs(30);
+/// How long a thread stays blocked at most, so that a failed test still finishes.
+const MAX_BLOCK: Duration = Duration::from_secs(30);
 
-/// A crash that is set up and has perhaps happened.
+/// A scheduled crash, which may already have happened.
 pub struct Crash {
     state: Arc<(Mutex<State>, Condvar)>,
     disk: FaultyDisk,
@@ -22,43 +22,46 @@ pub struct Crash {
 }
 
 struct State {
-    /// Steps to let pass.
-    left: u64,
+    /// The disk operations that remain before the crash.
+    remaining: u64,
     survivals: Vec<Survival>,
     images: Option<oneshot::Sender<Vec<FaultyDisk>>>,
-    is_over: bool,
+    is_released: bool,
 }
 
 impl Crash {
-    /// Sets one up at the step after the next `steps`: an image for each way to survive it.
+    /// Schedules a crash after `steps` more disk operations, with one disk image for each of
+    /// `survivals`.
     #[must_use]
     pub fn after(disk: &FaultyDisk, steps: u64, survivals: Vec<Survival>) -> Crash {
         let (sender, images) = oneshot::channel();
         let state = Arc::new((
             Mutex::new(State {
-                left: steps,
+                remaining: steps,
                 survivals,
                 images: Some(sender),
-                is_over: false,
+                is_released: false,
             }),
             Condvar::new(),
         ));
-        let held = Arc::clone(&state);
+        let shared = Arc::clone(&state);
         disk.observe(Some(Arc::new(move |disk: &FaultyDisk| {
-            let (state, over) = &*held;
+            let (state, released) = &*shared;
             let mut state = state.lock();
-            if state.left > 0 {
-                state.left -= 1;
+            if state.remaining > 0 {
+                state.remaining -= 1;
                 return;
             }
             if let Some(sender) = state.images.take() {
-                let ways = state.survivals.iter();
-                let images = ways.map(|survival| disk.power_cut(*survival)).collect();
-                // Whoever waited may have given up.
-                let _given_up = sender.send(images);
+                let survivals = state.survivals.iter();
+                let images = survivals
+                    .map(|survival| disk.power_cut(*survival))
+                    .collect();
+                // The receiver may have timed out.
+                let _unreceived = sender.send(images);
             }
-            while !state.is_over {
-                if over.wait_for(&mut state, HELD_MAX).timed_out() {
+            while !state.is_released {
+                if released.wait_for(&mut state, MAX_BLOCK).timed_out() {
                     return;
                 }
             }
@@ -70,28 +73,28 @@ impl Crash {
         }
     }
 
-    /// Waits for the crash.
+    /// Waits for the crash, and returns the disk images.
     ///
     /// # Panics
-    /// When the step has not come within `patience`.
-    pub async fn images(&mut self, patience: Duration) -> Vec<FaultyDisk> {
-        let images = tokio::time::timeout(patience, &mut self.images).await;
-        let images = images.expect("the store works on its disk while there is traffic");
+    /// When the crash does not happen within `timeout`.
+    pub async fn images(&mut self, timeout: Duration) -> Vec<FaultyDisk> {
+        let images = tokio::time::timeout(timeout, &mut self.images).await;
+        let images = images.expect("the store uses its disk while there is traffic");
         images.expect("the disk outlives the crash")
     }
 
-    /// Lets go whoever is held; the server must be gone by now.
-    pub fn let_go(self) {
+    /// Releases the blocked threads. The server must have been aborted first.
+    pub fn release(self) {
         self.disk.observe(None);
-        self.state.0.lock().is_over = true;
+        self.state.0.lock().is_released = true;
         self.state.1.notify_all();
     }
 }
 
-/// Has each step of the disk take this long from now on, until it is observed otherwise.
+/// Delays every disk operation by `time`, until the disk gets another observer.
 pub fn slow(disk: &FaultyDisk, time: Duration) {
     disk.observe(Some(Arc::new(move |_: &FaultyDisk| {
-        // Nobody notifies it: this is how a thread waits for time alone.
+        // Nothing notifies this condition variable, so the wait is a sleep.
         let nothing = Mutex::new(());
         Condvar::new().wait_for(&mut nothing.lock(), time);
     })));

@@ -1,24 +1,28 @@
 //! Runs a store under traffic and faults, and records what its clients see.
 //!
 //! ```text
-//!   traffic --> Client --\                      /-- a process: killed, halted
+//!   traffic --> Client --\                      /-- a process: killed, paused
 //!   watches --> Stream ---+-- etcd v3 wire -----+
 //!                  |                            \-- in this process, over a disk that fails
 //!                  v
-//!                Tape ----> History ----> crate::history::check
+//!                HistoryLog --> History --> crate::history::check
 //! ```
 //!
-//! Clients speak to the real listener with a generated client that shares no encoding with it, and
-//! find the server by a URL that changes when it is started again. Draws come from a seed; times do
-//! not, so a seed gives the same requests in another interleaving.
+//! Clients call the real listener through generated gRPC code that shares no encoding with it. They
+//! follow the server's URL, which may change on a restart. Requests are drawn from a seed but
+//! timing is not, so a seed repeats the requests in another interleaving.
 
 pub mod client;
 pub mod crash;
-pub mod dice;
+pub mod history_log;
 pub mod replicas;
+pub mod rng;
 pub mod run;
 pub mod server;
-pub mod tape;
 pub mod traffic;
 pub mod watcher;
 mod wire;
+
+// The module paths of earlier releases.
+#[doc(hidden)]
+pub use self::{history_log as tape, rng as dice};

@@ -1,8 +1,8 @@
-//! A run from its first request to the verdict.
+//! One robustness run, from the first request to the verdict.
 //!
-//! Traffic goes on while the caller does to the server what the test is about. Then it ends, leases
-//! that are left are revoked so that nothing moves any more, one read of everything says where the
-//! store stands, and every watch has to get there; last, a watch from the floor reads all again.
+//! Traffic runs while the test injects faults into the server. Then the traffic stops, and the
+//! remaining leases are revoked so that the revision no longer changes. A full read finds the final
+//! revision, which every watch must reach. Finally, a new watch replays the uncompacted history.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -13,46 +13,46 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::client::Client;
-use super::dice::Dice;
-use super::tape::Tape;
+use super::history_log::HistoryLog;
+use super::rng::SeededRng;
 use super::traffic;
-use super::watcher::{Manner, Spec, Stream};
+use super::watcher::{Spec, Stream, StreamOptions};
 use crate::history::{Answer, History, Outcome, Range, Report, Request, check};
 use crate::process::eventually;
 
-/// Within this all clients and watches have ended, each of which has a bound of its own.
-const END_MAX: Duration = Duration::from_secs(60);
-/// How often the last read is tried, on a server that has just been started.
-const LAST_TRIES: usize = 200;
+/// How long clients and watches may take to finish. Each also has its own, shorter timeout.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often the final read is attempted, since the server may have just restarted.
+const FINAL_READ_ATTEMPTS: usize = 200;
 
-/// Who takes part.
+/// The clients and watches of a run.
 #[derive(Clone, Debug)]
-pub struct Cast {
-    /// Draws come from here.
+pub struct RunOptions {
+    /// The seed of all random choices.
     pub seed: u64,
-    /// Clients with kube-apiserver's requests.
+    /// The number of clients that send kube-apiserver's requests.
     pub kubernetes: u64,
-    /// Clients with etcd's.
+    /// The number of clients that send etcd's other requests.
     pub etcd: u64,
-    /// Clients with leases.
+    /// The number of clients that use leases.
     pub leases: u64,
     /// Whether history is compacted.
     pub compacts: bool,
-    /// Watches on one stream that is read slowly.
+    /// The number of watches on an additional stream that is read slowly.
     pub crowd: u64,
-    /// Watches that are begun together, from now on, again and again.
+    /// The number of watches that are repeatedly created together, at the current revision.
     pub newcomers: u64,
-    /// Of how many values one is large; zero for none.
+    /// One value in this many is large. Zero disables large values.
     pub large_every: u64,
     /// The longest pause of a client between two requests.
     pub pace: Duration,
 }
 
-impl Cast {
-    /// Some of all.
+impl RunOptions {
+    /// A mix of all kinds of traffic.
     #[must_use]
     pub fn new(seed: u64) -> Self {
-        Cast {
+        RunOptions {
             seed,
             kubernetes: 3,
             etcd: 3,
@@ -66,25 +66,25 @@ impl Cast {
     }
 }
 
-/// A run that is under way.
+/// A run in progress.
 pub struct Run {
-    /// What it writes.
-    pub tape: Arc<Tape>,
+    /// The history that it records.
+    pub tape: Arc<HistoryLog>,
     /// Each client and each stream stays with one of these servers.
     urls: Vec<watch::Sender<String>>,
     next_url: AtomicUsize,
-    over: watch::Sender<bool>,
+    stop: watch::Sender<bool>,
     end: watch::Sender<i64>,
     traffic: JoinSet<()>,
     watches: JoinSet<()>,
-    cast: Cast,
+    options: RunOptions,
 }
 
-/// What came of it.
+/// The result of a run.
 pub struct Verdict {
-    /// All that happened.
+    /// The recorded history.
     pub history: History,
-    /// What was wrong with it.
+    /// The violations in it.
     pub report: Report,
     seed: u64,
 }
@@ -92,23 +92,23 @@ pub struct Verdict {
 impl Run {
     /// Starts traffic and watches against an empty server.
     #[must_use]
-    pub fn start(cast: Cast, url: &str) -> Run {
-        Run::start_on(cast, &[url])
+    pub fn start(options: RunOptions, url: &str) -> Run {
+        Run::start_on(options, &[url])
     }
 
-    /// As [`Run::start`], with the clients spread over the replicas of one store.
+    /// Like [`Run::start`], with the clients spread over the replicas of one store.
     #[must_use]
-    pub fn start_on(cast: Cast, urls: &[&str]) -> Run {
+    pub fn start_on(options: RunOptions, urls: &[&str]) -> Run {
         let urls = urls.iter().map(|&url| watch::Sender::new(url.to_owned()));
         let mut run = Run {
-            tape: Arc::new(Tape::new(cast.large_every)),
+            tape: Arc::new(HistoryLog::new(options.large_every)),
             urls: urls.collect(),
             next_url: AtomicUsize::new(0),
-            over: watch::Sender::new(false),
+            stop: watch::Sender::new(false),
             end: watch::Sender::new(0),
             traffic: JoinSet::new(),
             watches: JoinSet::new(),
-            cast,
+            options,
         };
         run.start_watches();
         run.start_traffic();
@@ -122,108 +122,114 @@ impl Run {
     }
 
     fn start_traffic(&mut self) {
-        let Cast { seed, pace, .. } = self.cast;
+        let RunOptions { seed, pace, .. } = self.options;
         let mut targets = self.urls.iter().map(watch::Sender::subscribe).cycle();
         let mut client = || Client::new(&self.tape, &targets.next().expect("a run has a server"));
-        let over = || self.over.subscribe();
-        for n in 0..self.cast.kubernetes {
-            let dice = Dice::new(seed, n);
+        let stop = || self.stop.subscribe();
+        for n in 0..self.options.kubernetes {
+            let rng = SeededRng::new(seed, n);
             self.traffic
-                .spawn(traffic::kubernetes(client(), dice, pace, over()));
+                .spawn(traffic::kubernetes(client(), rng, pace, stop()));
         }
-        for n in 0..self.cast.etcd {
-            let dice = Dice::new(seed, 100 + n);
+        for n in 0..self.options.etcd {
+            let rng = SeededRng::new(seed, 100 + n);
             self.traffic
-                .spawn(traffic::etcd(client(), dice, pace, over()));
+                .spawn(traffic::etcd(client(), rng, pace, stop()));
         }
-        for n in 0..self.cast.leases {
-            let dice = Dice::new(seed, 200 + n);
+        for n in 0..self.options.leases {
+            let rng = SeededRng::new(seed, 200 + n);
             self.traffic
-                .spawn(traffic::leases(client(), dice, pace, over()));
+                .spawn(traffic::leases(client(), rng, pace, stop()));
         }
-        if self.cast.compacts {
-            let dice = Dice::new(seed, 300);
-            self.traffic.spawn(traffic::compact(client(), dice, over()));
+        if self.options.compacts {
+            let rng = SeededRng::new(seed, 300);
+            self.traffic.spawn(traffic::compact(client(), rng, stop()));
         }
     }
 
-    fn stream(&mut self, manner: Manner, specs: Vec<Spec>) {
+    fn stream(&mut self, options: StreamOptions, specs: Vec<Spec>) {
         let (target, end) = (self.target(), self.end.subscribe());
-        let stream = Stream::new(&self.tape, &target, &end, manner, specs);
+        let stream = Stream::new(&self.tape, &target, &end, options, specs);
         self.watches.spawn(stream.run());
     }
 
-    /// Watches of every kind: all keys and one, from the beginning, from now and from the future,
-    /// filtered, reopened all the time, and slow.
+    /// Starts watches of every kind: on ranges and single keys; from the first, the current and a
+    /// future revision; filtered, frequently reopened, and slow.
     fn start_watches(&mut self) {
         let recorder = Stream::recorder(&self.tape, &self.target(), &self.end.subscribe());
         self.watches.spawn(recorder.run());
-        let of = |key: &str, end: &str, start: i64| Spec {
+        let spec = |key: &str, end: &str, start: i64| Spec {
             key: key.to_owned(),
             end: end.to_owned(),
             start,
             prev_kv: true,
             ..Spec::default()
         };
-        let calm = Manner::default();
-        let pods = of("/registry/pods/", "/registry/pods0", 1);
+        let steady = StreamOptions::default();
+        let pods = spec("/registry/pods/", "/registry/pods0", 1);
         let (no_put, no_delete) = (
             Spec {
                 no_put: true,
-                ..of("k", "l", 0)
+                ..spec("k", "l", 0)
             },
             Spec {
                 no_delete: true,
-                ..of("l", "m", 0)
+                ..spec("l", "m", 0)
             },
         );
-        let bare = Spec {
+        let fragmented = Spec {
             prev_kv: false,
             fragment: true,
-            ..of("k3", "", 0)
+            ..spec("k3", "", 0)
         };
         self.stream(
-            calm.clone(),
-            vec![pods.clone(), of("k", "l", 0), no_put, no_delete, bare],
+            steady.clone(),
+            vec![
+                pods.clone(),
+                spec("k", "l", 0),
+                no_put,
+                no_delete,
+                fragmented,
+            ],
         );
-        let hasty = Manner {
+        let reopening = StreamOptions {
             reopen_after: 5,
-            ..calm.clone()
+            ..steady.clone()
         };
-        self.stream(hasty.clone(), vec![of("\0", "\0", 1)]);
-        self.stream(hasty.clone(), vec![of("k", "l", 0)]);
-        let newcomers = (0..self.cast.newcomers).map(|_| of("k", "l", 0));
-        let newcomer = Manner {
+        self.stream(reopening.clone(), vec![spec("\0", "\0", 1)]);
+        self.stream(reopening.clone(), vec![spec("k", "l", 0)]);
+        let newcomers = (0..self.options.newcomers).map(|_| spec("k", "l", 0));
+        let newcomer = StreamOptions {
             is_forgetful: true,
-            reopen_after: usize::try_from(self.cast.newcomers * 2).unwrap_or(usize::MAX),
-            ..hasty
+            reopen_after: usize::try_from(self.options.newcomers * 2).unwrap_or(usize::MAX),
+            ..reopening
         };
         self.stream(newcomer.clone(), newcomers.collect());
-        let digger = Manner {
+        let from_compacted = StreamOptions {
             is_at_floor: true,
             reopen_after: 3,
             ..newcomer
         };
-        self.stream(digger, vec![of("\0", "\0", 1)]);
+        self.stream(from_compacted, vec![spec("\0", "\0", 1)]);
         for ahead in [40, 150] {
-            let patient = Manner {
+            let silent = StreamOptions {
                 is_silent: true,
-                ..calm.clone()
+                ..steady.clone()
             };
-            self.stream(patient.clone(), vec![of("k", "l", ahead)]);
-            self.stream(calm.clone(), vec![of("k", "l", ahead), pods.clone()]);
+            self.stream(silent.clone(), vec![spec("k", "l", ahead)]);
+            self.stream(steady.clone(), vec![spec("k", "l", ahead), pods.clone()]);
         }
-        let slow = Manner {
+        let slow = StreamOptions {
             pause: Duration::from_millis(250),
-            ..calm
+            ..steady
         };
         self.stream(
             slow.clone(),
-            vec![of("k", "l", 1), of("/registry/", "/registry0", 1)],
+            vec![spec("k", "l", 1), spec("/registry/", "/registry0", 1)],
         );
-        if self.cast.crowd > 0 {
-            let crowd = (0..self.cast.crowd).map(|_| of("k", "l", 1));
-            let slow = Manner {
+        if self.options.crowd > 0 {
+            let crowd = (0..self.options.crowd).map(|_| spec("k", "l", 1));
+            let slow = StreamOptions {
                 pause: Duration::from_millis(3),
                 ..slow
             };
@@ -231,13 +237,13 @@ impl Run {
         }
     }
 
-    /// One more client, for what the test itself has to ask.
+    /// An additional client for the test's own requests.
     #[must_use]
     pub fn client(&self) -> Client {
         Client::new(&self.tape, &self.target())
     }
 
-    /// The server is another one from now on, or the same started again.
+    /// Records a restart, and points all clients at `url`.
     pub fn moved(&self, url: &str) {
         self.tape.restarted();
         for target in &self.urls {
@@ -245,14 +251,14 @@ impl Run {
         }
     }
 
-    /// Waits until the recorder was told of so many more revisions, however long that takes on a
-    /// machine that does other things besides.
+    /// Waits until the recorder has received this many more revisions. Unlike a sleep, this gives
+    /// the same amount of traffic on a busy machine.
     ///
     /// # Panics
-    /// When it does not within a minute.
+    /// When that takes more than a minute.
     pub async fn advance(&self, revisions: i64) {
         let from = self.tape.reach();
-        eventually("traffic to go on", END_MAX, async || {
+        eventually("traffic to make progress", FINISH_TIMEOUT, async || {
             let reach = self.tape.reach();
             if reach - from >= revisions {
                 Ok(())
@@ -263,7 +269,7 @@ impl Run {
         .await;
     }
 
-    /// Asks for what was compacted last, and for what lies below.
+    /// Reads at the compact revision, and at the two revisions below it.
     pub async fn probe_floor(&self) {
         let mut client = self.client();
         let floor = self.tape.floor();
@@ -279,18 +285,18 @@ impl Run {
         }
     }
 
-    /// Ends traffic, lets everything settle and judges it.
+    /// Stops the traffic, waits for the watches to catch up, and checks the history.
     ///
     /// # Panics
-    /// When a client panicked, or the server does not answer one read within some seconds.
+    /// When a client panicked, or the server does not serve the final read.
     pub async fn finish(mut self) -> Verdict {
-        self.over.send_replace(true);
-        ended(&mut self.traffic, "clients").await;
+        self.stop.send_replace(true);
+        join_all(&mut self.traffic, "clients").await;
         let mut client = self.client();
-        let last = self.settle(&mut client).await;
+        let last = self.final_revision(&mut client).await;
         self.end.send_replace(last);
-        ended(&mut self.watches, "watches").await;
-        // All that can still be read, once more.
+        join_all(&mut self.watches, "watches").await;
+        // Replay all history that has not been compacted.
         let all = Spec {
             key: "\0".to_owned(),
             end: "\0".to_owned(),
@@ -298,27 +304,27 @@ impl Run {
             prev_kv: true,
             ..Spec::default()
         };
-        self.stream(Manner::default(), vec![all]);
-        ended(&mut self.watches, "watches").await;
+        self.stream(StreamOptions::default(), vec![all]);
+        join_all(&mut self.watches, "watches").await;
         let history = self.tape.finish();
         let report = check(&history);
         Verdict {
             history,
             report,
-            seed: self.cast.seed,
+            seed: self.options.seed,
         }
     }
 
-    /// Ends every lease, so that nothing moves any more; where the store stands then.
-    async fn settle(&self, client: &mut Client) -> i64 {
+    /// Revokes every lease so that the revision stops changing, and returns that revision.
+    async fn final_revision(&self, client: &mut Client) -> i64 {
         let mut last = 0;
-        for _ in 0..LAST_TRIES {
+        for _ in 0..FINAL_READ_ATTEMPTS {
             if let Some(reply) = client.ask(everything()).await {
                 last = reply.revision;
                 break;
             }
         }
-        assert!(last > 0, "the server answers no read at the end");
+        assert!(last > 0, "the server does not serve the final read");
         for id in self.tape.leases() {
             client.ask(Request::Revoke { id }).await;
         }
@@ -327,15 +333,18 @@ impl Run {
     }
 }
 
-/// Waits for all of them to end.
-async fn ended(tasks: &mut JoinSet<()>, what: &str) {
+/// Waits for all tasks to finish.
+async fn join_all(tasks: &mut JoinSet<()>, what: &str) {
     let waiting = async {
         while let Some(one) = tasks.join_next().await {
             one.expect("a client or a watch does not panic");
         }
     };
-    let waited = tokio::time::timeout(END_MAX, waiting).await;
-    assert!(waited.is_ok(), "{what} have not ended within {END_MAX:?}");
+    let waited = tokio::time::timeout(FINISH_TIMEOUT, waiting).await;
+    assert!(
+        waited.is_ok(),
+        "{what} did not finish within {FINISH_TIMEOUT:?}"
+    );
 }
 
 fn everything() -> Request {
@@ -347,7 +356,7 @@ fn everything() -> Request {
 }
 
 impl Verdict {
-    /// Numbers of what happened, for people and for the test's own sake.
+    /// Counts what happened, so that a test can assert that it exercised enough.
     #[must_use]
     pub fn counts(&self) -> Counts {
         let mut counts = Counts {
@@ -376,46 +385,47 @@ impl Verdict {
         counts
     }
 
-    /// Passes a history in which every guarantee held, and says what was in it.
+    /// Asserts that no guarantee was violated, and returns the counts.
     ///
     /// # Panics
-    /// When one did not: the report is printed, and the history kept and named.
+    /// On a violation, with the report and the path of the saved history.
     #[expect(
         clippy::must_use_candidate,
-        reason = "what counts is that it does not panic"
+        reason = "callers may want only the assertion"
     )]
-    pub fn hold(&self, name: &str) -> Counts {
+    pub fn assert_clean(&self, name: &str) -> Counts {
         let counts = self.counts();
         println!("{name} seed={}: {counts:?}", self.seed);
         if !self.report.is_clean() {
-            let kept = self.keep(name);
+            let saved = self.save(name);
             panic!(
-                "{name} with seed {} broke:\n{}\nhistory: {}\nagain: make robustness SEED={}",
+                "{name} with seed {} violated:\n{}\nhistory: {}\nto repeat: make robustness SEED={}",
                 self.seed,
                 self.report,
-                kept.display(),
+                saved.display(),
                 self.seed
             );
         }
         counts
     }
 
-    /// Writes the history down where it outlives the test.
-    fn keep(&self, name: &str) -> PathBuf {
+    /// Saves the history outside the test's temporary directory.
+    fn save(&self, name: &str) -> PathBuf {
         let dir = std::env::temp_dir().join("sluice-robustness");
         let path = dir.join(format!("{}-{}.json", name.replace(' ', "-"), self.seed));
         let text = serde_json::to_vec(&self.history).unwrap_or_default();
-        let kept = std::fs::create_dir_all(&dir).and_then(|()| std::fs::write(&path, text));
-        if let Err(error) = kept {
-            println!("the history could not be kept: {error}");
+        let saved = std::fs::create_dir_all(&dir).and_then(|()| std::fs::write(&path, text));
+        if let Err(error) = saved {
+            println!("cannot save the history: {error}");
         }
         path
     }
 }
 
-/// What was in a history.
+/// The totals of a history. `gone` counts responses about missing leases, `notices` progress
+/// notifications, and `overtaken` watches that compaction canceled.
 #[derive(Clone, Debug, Default)]
-#[expect(missing_docs, reason = "the names say it")]
+#[expect(missing_docs, reason = "described above")]
 pub struct Counts {
     pub answers: usize,
     pub writes: usize,
@@ -429,3 +439,7 @@ pub struct Counts {
     pub notices: usize,
     pub overtaken: usize,
 }
+
+// The name of earlier releases.
+#[doc(hidden)]
+pub use self::RunOptions as Cast;

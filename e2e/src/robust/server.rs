@@ -1,5 +1,5 @@
-//! Servers that can be lost: the real binary as a process, and a store with its listener in this
-//! process over files of the test's.
+//! Store servers to inject faults into: one inside the test process, on files that the test
+//! provides, and the real binary as a child process.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::process::ExitStatusExt as _;
@@ -18,34 +18,34 @@ use tokio_util::sync::CancellationToken;
 use crate::ports;
 use crate::process::{Process, eventually};
 
-/// Small, so that a second of traffic goes through many segments and checkpoints.
+/// Small, so that a second of traffic produces many segments and checkpoints.
 const SEGMENT_BYTES: u64 = 16 << 10;
 const CHECKPOINT_BYTES: u64 = 48 << 10;
-const PROGRESS_EVERY: Duration = Duration::from_millis(150);
-/// How often it is looked whether a process has ended.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(150);
+/// How often to check whether a process has exited.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What a store in this process may use.
+/// The resource limits of an in-process store.
 #[derive(Clone, Copy, Debug)]
-pub struct Room {
-    /// Bytes on the disk above which puts are refused.
+pub struct StoreLimits {
+    /// Puts are rejected above this many bytes on disk.
     pub quota_bytes: u64,
-    /// Bytes of values in memory; others are read back from the disk. `None` keeps all.
+    /// The bytes of values to hold in memory; the rest are read from disk. `None` holds all.
     pub memory_bytes: Option<usize>,
 }
 
-impl Default for Room {
+impl Default for StoreLimits {
     fn default() -> Self {
-        Room {
+        StoreLimits {
             quota_bytes: 8 << 30,
             memory_bytes: None,
         }
     }
 }
 
-/// A store and its listener on a runtime of their own, which can be taken away at any moment.
-pub struct Here {
-    /// Where clients find it.
+/// A store and its listener on their own runtime, so that they can be aborted at any moment.
+pub struct InProcessServer {
+    /// Its client URL.
     pub url: String,
     /// The store itself.
     pub store: Store,
@@ -53,12 +53,12 @@ pub struct Here {
     shutdown: CancellationToken,
 }
 
-impl Here {
-    /// Opens what the files hold and serves it.
+impl InProcessServer {
+    /// Opens the store in `files` and serves it.
     ///
     /// # Panics
-    /// When the files cannot be opened, which after a crash is what the test is about.
-    pub async fn start(files: Arc<dyn Files>, room: Room) -> Here {
+    /// When the store cannot be opened, for example because crash recovery fails.
+    pub async fn start(files: Arc<dyn Files>, limits: StoreLimits) -> InProcessServer {
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(2)
             .enable_all()
@@ -67,20 +67,20 @@ impl Here {
         let served = runtime.spawn(async move {
             let options = EtcdOptions {
                 insecure_loopback: true,
-                progress_interval: PROGRESS_EVERY,
+                progress_interval: PROGRESS_INTERVAL,
                 drain_timeout: Duration::ZERO,
                 ..EtcdOptions::new(SocketAddr::from((Ipv4Addr::LOCALHOST, 0)))
             };
             let listener = Listener::bind(options).await.expect("a free port");
             let url = format!("http://{}", listener.local_addr());
-            let store = tokio::task::spawn_blocking(move || open(files, room)).await;
+            let store = tokio::task::spawn_blocking(move || open(files, limits)).await;
             let store = store.expect("opening does not panic");
             let shutdown = CancellationToken::new();
             tokio::spawn(listener.serve(store.clone(), shutdown.clone()));
             (url, store, shutdown)
         });
         let (url, store, shutdown) = served.await.expect("the server starts");
-        Here {
+        InProcessServer {
             url,
             store,
             runtime: Some(runtime),
@@ -88,18 +88,18 @@ impl Here {
         }
     }
 
-    /// Takes it away as it stands: no answer leaves after this has returned.
-    pub async fn vanish(mut self) {
+    /// Stops the server without closing the store. No response is sent after this returns.
+    pub async fn abort(mut self) {
         if let Some(runtime) = self.runtime.take() {
             let ended = tokio::task::spawn_blocking(move || {
                 runtime.shutdown_timeout(Duration::from_secs(5));
             });
-            // A panic of a task has been printed already.
+            // A task's panic has already been printed.
             let _ended = ended.await;
         }
     }
 
-    /// Ends it as an operator would.
+    /// Shuts the server down gracefully.
     pub async fn close(mut self) {
         self.shutdown.cancel();
         self.store.clone().close().await;
@@ -109,7 +109,7 @@ impl Here {
     }
 }
 
-impl Drop for Here {
+impl Drop for InProcessServer {
     fn drop(&mut self) {
         if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
@@ -120,17 +120,17 @@ impl Drop for Here {
 /// Opens a store with small segments and frequent checkpoints.
 ///
 /// # Panics
-/// When it cannot be opened: after a crash it must.
+/// When it cannot be opened. Recovery from a crash must always succeed.
 #[must_use]
-pub fn open(files: Arc<dyn Files>, room: Room) -> Store {
-    try_open(files, room).expect("a store opens on what a crash left")
+pub fn open(files: Arc<dyn Files>, limits: StoreLimits) -> Store {
+    try_open(files, limits).expect("the store recovers from a crash")
 }
 
-/// The same where the files may be damaged.
+/// Like [`open`], for files that may be damaged.
 ///
 /// # Errors
 /// As [`Store::open`].
-pub fn try_open(files: Arc<dyn Files>, room: Room) -> Result<Store, Error> {
+pub fn try_open(files: Arc<dyn Files>, limits: StoreLimits) -> Result<Store, Error> {
     let engine = EmbeddedOptions {
         segment_bytes: SEGMENT_BYTES,
         ..EmbeddedOptions::new("")
@@ -138,17 +138,17 @@ pub fn try_open(files: Arc<dyn Files>, room: Room) -> Result<Store, Error> {
     let engine = Embedded::open_over(files, engine)?;
     let options = StoreOptions {
         checkpoint_every_bytes: CHECKPOINT_BYTES,
-        quota_bytes: room.quota_bytes,
-        memory_limit_bytes: room.memory_bytes,
+        quota_bytes: limits.quota_bytes,
+        memory_limit_bytes: limits.memory_bytes,
         lease_ttl_min: Duration::from_secs(1),
         ..StoreOptions::default()
     };
     Store::open(engine, options)
 }
 
-/// A server in a process of its own, which is killed and halted from outside.
-pub struct There {
-    /// Where clients find it, before and after a kill.
+/// A server in a child process, which the test can kill and pause.
+pub struct ChildServer {
+    /// Its client URL, which stays the same across restarts.
     pub url: String,
     dir: PathBuf,
     program: PathBuf,
@@ -156,19 +156,19 @@ pub struct There {
     process: Option<Process>,
 }
 
-impl There {
+impl ChildServer {
     /// The real binary's `metastore serve` on this directory.
     #[must_use]
-    pub fn sluice(dir: &Path) -> There {
-        There::serve(dir, crate::sluice::binary(), &[])
+    pub fn sluice(dir: &Path) -> ChildServer {
+        ChildServer::serve(dir, crate::sluice::binary(), &[])
     }
 
-    /// The same of another build of it, with more flags.
+    /// `metastore serve` of another build, with additional flags.
     #[must_use]
-    pub fn serve(dir: &Path, program: PathBuf, more: &[&str]) -> There {
+    pub fn serve(dir: &Path, program: PathBuf, more: &[&str]) -> ChildServer {
         let url = format!("http://127.0.0.1:{}", ports::free());
         let data = dir.join("data").display().to_string();
-        let progress = format!("{}ms", PROGRESS_EVERY.as_millis());
+        let progress = format!("{}ms", PROGRESS_INTERVAL.as_millis());
         let arguments = [
             "metastore",
             "serve",
@@ -183,7 +183,7 @@ impl There {
             "warn",
         ];
         let arguments = arguments.iter().chain(more);
-        There {
+        ChildServer {
             arguments: arguments.map(|&one| one.to_owned()).collect(),
             dir: dir.to_owned(),
             program,
@@ -192,15 +192,15 @@ impl There {
         }
     }
 
-    /// Another program with arguments of the caller's, on a free port that `arguments` is told.
+    /// Any other program. `arguments` receives a free address and the data directory.
     #[must_use]
     pub fn program(
         dir: &Path,
         program: PathBuf,
         arguments: impl FnOnce(SocketAddr, &Path) -> Vec<String>,
-    ) -> There {
+    ) -> ChildServer {
         let address = SocketAddr::from((Ipv4Addr::LOCALHOST, ports::free()));
-        There {
+        ChildServer {
             url: format!("http://{address}"),
             arguments: arguments(address, &dir.join("data")),
             dir: dir.to_owned(),
@@ -209,19 +209,20 @@ impl There {
         }
     }
 
-    /// Starts it to die by its own hand at a step, after passing that so many times; the binary is
-    /// the gateway's example `mortal`. It may be dead already when this returns.
-    pub fn start_to_die(&mut self, step: &str, passes: u64) {
+    /// Starts a server that kills itself at the crash point `step`, after passing it `passes`
+    /// times. The program must be the gateway's example `mortal`. It may have exited when this
+    /// returns.
+    pub fn start_with_crash_point(&mut self, step: &str, passes: u64) {
         let mut command = Command::new(&self.program);
         command.args(&self.arguments).env("SLUICE_DIE_AT", step);
         command.env("SLUICE_DIE_AFTER", passes.to_string());
         self.process = Some(Process::start("store", &self.dir, &mut command));
     }
 
-    /// Whether it has ended as by `kill -9`.
+    /// Whether it has been killed by SIGKILL.
     ///
     /// # Panics
-    /// When it ended otherwise.
+    /// When it exited in another way.
     #[must_use]
     pub fn is_dead(&mut self) -> bool {
         let Some(process) = &mut self.process else {
@@ -236,22 +237,22 @@ impl There {
         true
     }
 
-    /// Waits for that; `false` when it still lives after this time.
+    /// Waits for it to be killed. Returns `false` if it is still running after `within`.
     pub async fn dies(&mut self, within: Duration) -> bool {
         let began = Instant::now();
         while !self.is_dead() {
             if began.elapsed() > within {
                 return false;
             }
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         true
     }
 
-    /// Starts it and waits until it takes connections.
+    /// Starts it and waits until it accepts connections.
     ///
     /// # Panics
-    /// When it does not within twenty seconds.
+    /// When that takes more than 20 s.
     pub async fn start(&mut self) {
         let mut command = Command::new(&self.program);
         command.args(&self.arguments);
@@ -264,14 +265,14 @@ impl There {
         .await;
     }
 
-    /// Ends it without notice.
+    /// Stops it with SIGKILL.
     pub fn kill(&mut self) {
         if let Some(mut process) = self.process.take() {
             process.kill();
         }
     }
 
-    /// Halts it for a while.
+    /// Pauses it with SIGSTOP for `time`.
     pub async fn halt(&self, time: Duration) {
         if let Some(process) = &self.process {
             process.signal(rustix::process::Signal::STOP);
@@ -280,3 +281,7 @@ impl There {
         }
     }
 }
+
+// The names of earlier releases.
+#[doc(hidden)]
+pub use self::{ChildServer as There, InProcessServer as Here, StoreLimits as Room};

@@ -1,8 +1,8 @@
-//! Watches: several on one stream, resumed where they stood when the stream breaks.
+//! Runs several watches on one stream, and resumes them when the stream breaks.
 //!
-//! Every response is written down as it comes, with its time. A stream asks for progress now and
-//! then. When the run ends it keeps asking until each of its watches has got to the last revision,
-//! or for long enough that one that has not never will.
+//! Every response is recorded with its arrival time. A stream requests progress periodically. At
+//! the end of the run it continues until each watch has reached the final revision, or until a
+//! timeout.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,20 +17,20 @@ use pb::watch_client::WatchClient;
 use pb::watch_request::RequestUnion;
 
 use super::client::connect;
-use super::tape::Tape;
+use super::history_log::HistoryLog;
 use super::wire;
 use crate::history::WatchLog;
 
-/// How often a stream asks how far it is.
-const ASK_EVERY: Duration = Duration::from_millis(60);
-/// How long after the end of all traffic an event may take: far more than any does.
-const SETTLE_MAX: Duration = Duration::from_secs(10);
-/// How long a stream that broke waits before it tries again.
-const PAUSE: Duration = Duration::from_millis(10);
-/// Where the recorder begins: below it is only the empty store.
-const FIRST: i64 = 2;
+/// How often a stream requests progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(60);
+/// How long events may take to arrive after the traffic has stopped. Far more than they need.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(10);
+/// The pause before a stream reconnects.
+const RECONNECT_PAUSE: Duration = Duration::from_millis(10);
+/// The recorder's start revision. Revision 1 is the empty store.
+const FIRST_REVISION: i64 = 2;
 
-/// What a watch is of, and where it begins each time.
+/// The range, start revision and options of a watch.
 #[derive(Clone, Debug, Default)]
 #[expect(
     clippy::struct_excessive_bools,
@@ -39,63 +39,63 @@ const FIRST: i64 = 2;
 pub struct Spec {
     /// The first key.
     pub key: String,
-    /// As etcd has it.
+    /// The range end, as etcd defines it.
     pub end: String,
-    /// The first revision; zero is from now on.
+    /// The start revision. Zero starts after the current revision.
     pub start: i64,
-    /// With previous values.
+    /// Requests previous values.
     pub prev_kv: bool,
-    /// Without puts.
+    /// Filters out puts.
     pub no_put: bool,
-    /// Without deletions.
+    /// Filters out deletes.
     pub no_delete: bool,
-    /// Large responses may come in parts.
+    /// Allows large responses to be fragmented.
     pub fragment: bool,
 }
 
 /// How a stream behaves.
 #[derive(Clone, Debug, Default)]
-pub struct Manner {
-    /// It reads no more than one response in this time.
+pub struct StreamOptions {
+    /// The pause after each response, which simulates a slow reader.
     pub pause: Duration,
-    /// It never asks for progress before the end: a watch on the future would have no answer.
+    /// Requests no progress until the run ends. A watch on a future revision would get no response.
     pub is_silent: bool,
-    /// It is closed and resumed after so many responses; zero for never.
+    /// Reconnects after this many responses. Zero means never.
     pub reopen_after: usize,
-    /// It does not resume but begins where it was told to at first.
+    /// Restarts each watch at its original start revision instead of resuming it.
     pub is_forgetful: bool,
-    /// It begins at the compacted revision, wherever that is.
+    /// Restarts each watch at the current compact revision.
     pub is_at_floor: bool,
 }
 
-/// One watch with its place.
+/// One watch and its position.
 struct Watch {
     spec: Spec,
-    /// Where it is to go on.
+    /// The revision to resume from.
     next: i64,
     log: Option<WatchLog>,
 }
 
 /// Watches on one stream.
 pub struct Stream {
-    tape: Arc<Tape>,
+    tape: Arc<HistoryLog>,
     client: u32,
     target: watch::Receiver<String>,
-    /// The last revision, once traffic is over.
+    /// The final revision once the traffic has stopped, and zero until then.
     end: watch::Receiver<i64>,
-    manner: Manner,
+    options: StreamOptions,
     watches: BTreeMap<i64, Watch>,
     is_recorder: bool,
 }
 
 impl Stream {
-    /// Prepares a stream; it begins with [`Stream::run`].
+    /// Prepares a stream. [`Stream::run`] starts it.
     #[must_use]
     pub fn new(
-        tape: &Arc<Tape>,
+        tape: &Arc<HistoryLog>,
         target: &watch::Receiver<String>,
         end: &watch::Receiver<i64>,
-        manner: Manner,
+        options: StreamOptions,
         specs: Vec<Spec>,
     ) -> Self {
         let watches = specs.into_iter().map(|spec| Watch {
@@ -108,57 +108,57 @@ impl Stream {
             tape: Arc::clone(tape),
             target: target.clone(),
             end: end.clone(),
-            manner,
+            options,
             watches: (1..).zip(watches).collect(),
             is_recorder: false,
         }
     }
 
-    /// The watch that misses nothing.
+    /// The recorder: the watch on all keys that the ledger is built from.
     #[must_use]
     pub fn recorder(
-        tape: &Arc<Tape>,
+        tape: &Arc<HistoryLog>,
         target: &watch::Receiver<String>,
         end: &watch::Receiver<i64>,
     ) -> Self {
         let all = Spec {
             key: "\0".to_owned(),
             end: "\0".to_owned(),
-            start: FIRST,
+            start: FIRST_REVISION,
             prev_kv: true,
             ..Spec::default()
         };
-        let mut stream = Stream::new(tape, target, end, Manner::default(), vec![all]);
+        let mut stream = Stream::new(tape, target, end, StreamOptions::default(), vec![all]);
         stream.is_recorder = true;
         stream
     }
 
-    /// Watches until the run has ended and everything came.
+    /// Watches until the run has ended and all events have arrived.
     pub async fn run(mut self) {
         loop {
-            let over = self.session().await.unwrap_or(false);
+            let is_finished = self.session().await.unwrap_or(false);
             for watch in self.watches.values_mut() {
                 watch.close(&self.tape, 0);
-                // At the end it takes what is left, or it would be turned away for ever where a
-                // compaction that nobody heard of was done.
+                // At the end, always resume. Otherwise an unacknowledged compaction would cancel
+                // the restarted watch forever.
                 if *self.end.borrow() > 0 {
                     continue;
                 }
-                if self.manner.is_forgetful {
+                if self.options.is_forgetful {
                     watch.next = watch.spec.start;
                 }
-                if self.manner.is_at_floor {
+                if self.options.is_at_floor {
                     watch.next = self.tape.floor();
                 }
             }
-            if over {
+            if is_finished {
                 return;
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RECONNECT_PAUSE).await;
         }
     }
 
-    /// One connection; `true` when all is over.
+    /// Runs one connection. Returns `true` when the run is finished.
     async fn session(&mut self) -> Result<bool, Status> {
         let (requests, outgoing) = mpsc::channel(self.watches.len() + 8);
         let client = WatchClient::new(connect(&mut self.target));
@@ -177,28 +177,29 @@ impl Stream {
                 ..WatchLog::default()
             };
             let create = wire::watch(&log, *id, watch.spec.fragment);
-            ask(&requests, RequestUnion::CreateRequest(create)).await?;
+            send(&requests, RequestUnion::CreateRequest(create)).await?;
             watch.log = Some(log);
         }
         let outgoing = ReceiverStream::new(outgoing);
-        let answers = tokio::time::timeout(Duration::from_secs(3), client.watch(outgoing)).await;
-        let answers = answers.map_err(|_elapsed| Status::unavailable("no stream in time"))??;
-        self.listen(&requests, answers.into_inner()).await
+        let responses = tokio::time::timeout(Duration::from_secs(3), client.watch(outgoing)).await;
+        let responses =
+            responses.map_err(|_elapsed| Status::unavailable("timed out opening the stream"))??;
+        self.listen(&requests, responses.into_inner()).await
     }
 
     async fn listen(
         &mut self,
         requests: &mpsc::Sender<pb::WatchRequest>,
-        mut answers: Streaming<pb::WatchResponse>,
+        mut responses: Streaming<pb::WatchResponse>,
     ) -> Result<bool, Status> {
-        let mut ticks = tokio::time::interval(ASK_EVERY);
-        let mut over_since = None;
-        let mut heard = 0;
+        let mut ticks = tokio::time::interval(PROGRESS_INTERVAL);
+        let mut stopped_at = None;
+        let mut received = 0;
         loop {
             let last = *self.end.borrow();
             if last > 0 {
-                let since = *over_since.get_or_insert_with(Instant::now);
-                if self.is_through(last) || since.elapsed() > SETTLE_MAX {
+                let since = *stopped_at.get_or_insert_with(Instant::now);
+                if self.has_caught_up(last) || since.elapsed() > CATCH_UP_TIMEOUT {
                     for watch in self.watches.values_mut() {
                         watch.close(&self.tape, last);
                     }
@@ -206,62 +207,63 @@ impl Stream {
                 }
             }
             tokio::select! {
-                answer = answers.message() => {
-                    let Some(answer) = answer? else { return Ok(false) };
-                    self.heard(answer);
-                    heard += 1;
+                message = responses.message() => {
+                    let Some(message) = message? else { return Ok(false) };
+                    self.record(message);
+                    received += 1;
                     if self.watches.values().all(|watch| watch.log.is_none()) {
-                        // All were overtaken by compaction; they begin again where it stands.
+                        // Compaction has canceled every watch. They resume at the compact revision.
                         return Ok(false);
                     }
-                    if last == 0 && self.manner.reopen_after > 0 && heard >= self.manner.reopen_after {
+                    let reopen_after = self.options.reopen_after;
+                    if last == 0 && reopen_after > 0 && received >= reopen_after {
                         return Ok(false);
                     }
-                    if last == 0 && !self.manner.pause.is_zero() {
-                        tokio::time::sleep(self.manner.pause).await;
+                    if last == 0 && !self.options.pause.is_zero() {
+                        tokio::time::sleep(self.options.pause).await;
                     }
                 }
                 _ = ticks.tick() => {
                     if self.target.has_changed().unwrap_or(false) {
                         return Ok(false);
                     }
-                    if last > 0 || !self.manner.is_silent {
+                    if last > 0 || !self.options.is_silent {
                         let progress = pb::WatchProgressRequest {};
-                        ask(requests, RequestUnion::ProgressRequest(progress)).await?;
+                        send(requests, RequestUnion::ProgressRequest(progress)).await?;
                     }
                 }
             }
         }
     }
 
-    /// Whether every watch has got to the end; one on the future beyond it is owed nothing.
-    fn is_through(&self, last: i64) -> bool {
+    /// Whether every open watch has passed the final revision, or starts after it.
+    fn has_caught_up(&self, last: i64) -> bool {
         let mut open = self.watches.values().filter(|watch| watch.log.is_some());
         open.all(|watch| watch.next > last)
     }
 
-    fn heard(&mut self, answer: pb::WatchResponse) {
-        let id = answer.watch_id;
-        let response = wire::watch_response(answer, self.tape.now());
+    fn record(&mut self, message: pb::WatchResponse) {
+        let id = message.watch_id;
+        let response = wire::watch_response(message, self.tape.now());
         if id < 0 {
-            // Of the stream as a whole: each of its watches is that far.
+            // A progress notification without a watch ID applies to all watches of the stream.
             if response.is_progress() {
                 for watch in self.watches.values_mut() {
-                    watch.heard(response.clone(), &self.tape);
+                    watch.record(response.clone(), &self.tape);
                 }
             }
             return;
         }
         if let Some(watch) = self.watches.get_mut(&id) {
-            watch.heard(response, &self.tape);
+            watch.record(response, &self.tape);
         }
     }
 }
 
 impl Watch {
-    fn heard(&mut self, response: crate::history::WatchResponse, tape: &Tape) {
+    fn record(&mut self, response: crate::history::WatchResponse, tape: &HistoryLog) {
         let Some(log) = &mut self.log else { return };
-        let (floor, is_over) = (response.compact_revision, response.canceled);
+        let (floor, is_canceled) = (response.compact_revision, response.canceled);
         if response.created && self.next == 0 {
             self.next = response.revision + 1;
         }
@@ -269,7 +271,7 @@ impl Watch {
             self.next = self.next.max(response.revision + 1);
         }
         for event in &response.events {
-            // Of a part the last revision may go on.
+            // After a fragment, more events of the same revision may follow.
             let after = i64::from(!response.fragment);
             self.next = self.next.max(event.kv.modified + after);
             if log.is_recorder && event.is_delete {
@@ -280,14 +282,14 @@ impl Watch {
             tape.reached(self.next - 1);
         }
         log.responses.push(response);
-        if is_over {
+        if is_canceled {
             self.close(tape, 0);
-            // What is still there: the next session begins at the floor itself.
+            // The next session resumes at the compact revision, the oldest that is still available.
             self.next = self.next.max(floor);
         }
     }
 
-    fn close(&mut self, tape: &Tape, owed_until: i64) {
+    fn close(&mut self, tape: &HistoryLog, owed_until: i64) {
         if let Some(mut log) = self.log.take() {
             log.owed_until = owed_until;
             tape.watch(log);
@@ -295,7 +297,7 @@ impl Watch {
     }
 }
 
-async fn ask(
+async fn send(
     requests: &mpsc::Sender<pb::WatchRequest>,
     request: RequestUnion,
 ) -> Result<(), Status> {
@@ -305,3 +307,7 @@ async fn ask(
     let sent = requests.send(request).await;
     sent.map_err(|_gone| Status::unavailable("the stream ended"))
 }
+
+// The name of earlier releases.
+#[doc(hidden)]
+pub use self::StreamOptions as Manner;

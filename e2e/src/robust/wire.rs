@@ -1,4 +1,4 @@
-//! Requests of the history as messages, and answers back.
+//! Converts the history's requests to etcd messages, and etcd's responses back.
 
 use bytes::Bytes;
 use sluice_metastore::etcd::client::etcdserverpb as pb;
@@ -22,27 +22,27 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// What the tape writes as `v1+5` is `v1xxx` on the wire.
+/// Expands an abbreviated value: `v1+5` is sent as `v1xxx`.
 fn value_bytes(value: &str) -> Bytes {
     match value.split_once('+') {
-        Some((begin, bytes)) => {
+        Some((prefix, bytes)) => {
             let bytes = bytes.parse().unwrap_or(0);
-            let mut whole = begin.as_bytes().to_vec();
-            whole.resize(bytes, b'x');
-            whole.into()
+            let mut expanded = prefix.as_bytes().to_vec();
+            expanded.resize(bytes, b'x');
+            expanded.into()
         }
         None => bytes(value),
     }
 }
 
-/// And back, if every byte of it is right.
+/// Abbreviates a value again. A corrupted byte gives a different result.
 fn value_text(bytes: &[u8]) -> String {
     let filled = bytes.iter().rev().take_while(|byte| **byte == b'x').count();
-    let (begin, _fill) = bytes.split_at(bytes.len() - filled);
+    let (prefix, _fill) = bytes.split_at(bytes.len() - filled);
     if filled == 0 {
         text(bytes)
     } else {
-        format!("{}+{}", text(begin), bytes.len())
+        format!("{}+{}", text(prefix), bytes.len())
     }
 }
 
@@ -87,11 +87,14 @@ pub(super) fn txn(txn: &Txn) -> pb::TxnRequest {
 
 fn compare(compare: &Compare) -> pb::Compare {
     let (target, union) = match &compare.target {
-        Target::Version(given) => (CompareTarget::Version, TargetUnion::Version(*given)),
-        Target::Create(given) => (CompareTarget::Create, TargetUnion::CreateRevision(*given)),
-        Target::Mod(given) => (CompareTarget::Mod, TargetUnion::ModRevision(*given)),
-        Target::Lease(given) => (CompareTarget::Lease, TargetUnion::Lease(*given)),
-        Target::Value(given) => (CompareTarget::Value, TargetUnion::Value(value_bytes(given))),
+        Target::Version(operand) => (CompareTarget::Version, TargetUnion::Version(*operand)),
+        Target::Create(operand) => (CompareTarget::Create, TargetUnion::CreateRevision(*operand)),
+        Target::Mod(operand) => (CompareTarget::Mod, TargetUnion::ModRevision(*operand)),
+        Target::Lease(operand) => (CompareTarget::Lease, TargetUnion::Lease(*operand)),
+        Target::Value(operand) => (
+            CompareTarget::Value,
+            TargetUnion::Value(value_bytes(operand)),
+        ),
     };
     let result = match compare.relation {
         Relation::Equal => CompareResult::Equal,
@@ -120,7 +123,7 @@ fn op(op: &Op) -> pb::RequestOp {
     }
 }
 
-/// The request that begins a watch.
+/// The request that creates a watch.
 pub(super) fn watch(log: &WatchLog, id: i64, fragment: bool) -> pb::WatchCreateRequest {
     let filters = [
         (log.no_put, FilterType::Noput),
@@ -151,7 +154,7 @@ pub(super) fn kv(kv: mvccpb::KeyValue) -> Kv {
 }
 
 fn revision(header: Option<pb::ResponseHeader>) -> i64 {
-    // An answer without one stands below everything, which the checker does not pass over.
+    // A missing header becomes revision 0, which the checker reports as stale.
     header.map_or(0, |header| header.revision)
 }
 
@@ -195,7 +198,7 @@ pub(super) fn txn_answer(txn: pb::TxnResponse) -> Answer {
     }
 }
 
-/// A response of a watch, heard at `at`.
+/// Converts a watch response that arrived at the time `at`.
 pub(super) fn watch_response(response: pb::WatchResponse, at: u64) -> WatchResponse {
     let event = |event: mvccpb::Event| Event {
         is_delete: event.r#type == i32::from(mvccpb::event::EventType::Delete),

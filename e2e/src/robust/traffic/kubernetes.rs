@@ -1,62 +1,63 @@
-//! The requests of a kube-apiserver: four transactions, gets, paged lists, counts, and the read of
-//! the current revision.
+//! The requests of a kube-apiserver: conditional creates, updates and deletes, gets, paged lists,
+//! counts, and the read of the current revision.
 
 use std::time::Duration;
 
 use tokio::sync::watch;
 
 use super::super::client::Client;
-use super::super::dice::Dice;
-use super::go_on;
+use super::super::rng::SeededRng;
+use super::should_continue;
 use crate::history::{Answer, Compare, Delete, Op, Put, Range, Relation, Request, Target, Txn};
 
 const RESOURCES: [&str; 3] = ["pods", "configmaps", "leases"];
-/// Objects of a resource: few enough that clients meet.
+/// Objects per resource: few enough that clients conflict.
 const OBJECTS: u64 = 12;
 const PAGE: i64 = 4;
 
-/// Goes on until `over`.
+/// Sends requests until `stop` is set.
 pub async fn kubernetes(
     mut client: Client,
-    mut dice: Dice,
+    mut rng: SeededRng,
     pace: Duration,
-    over: watch::Receiver<bool>,
+    stop: watch::Receiver<bool>,
 ) {
-    // What it believes of the object it looked at last: as often wrong as right.
-    let mut believed = 0;
-    while go_on(&mut dice, &over, pace).await {
-        let resource = dice.pick(&RESOURCES).copied().unwrap_or("pods");
-        let key = format!("/registry/{resource}/ns/o{}", dice.below(OBJECTS));
-        match dice.below(100) {
+    // The revision of the object that was read last. It is often stale or another object's, so some
+    // compares fail.
+    let mut expected = 0;
+    while should_continue(&mut rng, &stop, pace).await {
+        let resource = rng.pick(&RESOURCES).copied().unwrap_or("pods");
+        let key = format!("/registry/{resource}/ns/o{}", rng.below(OBJECTS));
+        match rng.below(100) {
             0..20 => {
                 let value = client.tape().value();
-                let create = guarded(&key, 0, put(&key, value), false);
+                let create = conditional(&key, 0, put(&key, value), false);
                 client.ask(create).await;
             }
             20..50 => {
-                if dice.chance(80) {
-                    believed = seen(&mut client, &key).await;
+                if rng.chance(80) {
+                    expected = mod_revision(&mut client, &key).await;
                 }
                 let value = client.tape().value();
-                let update = guarded(&key, believed, put(&key, value), true);
+                let update = conditional(&key, expected, put(&key, value), true);
                 client.ask(update).await;
             }
             50..60 => {
-                believed = seen(&mut client, &key).await;
+                expected = mod_revision(&mut client, &key).await;
                 let delete = Op::Delete(Delete {
                     key: key.clone(),
                     prev_kv: true,
                     ..Delete::default()
                 });
-                client.ask(guarded(&key, believed, delete, true)).await;
+                client.ask(conditional(&key, expected, delete, true)).await;
             }
-            60..70 => believed = seen(&mut client, &key).await,
-            70..82 => pages(&mut client, &mut dice, resource, &over).await,
+            60..70 => expected = mod_revision(&mut client, &key).await,
+            70..82 => pages(&mut client, &mut rng, resource, &stop).await,
             82..88 => {
                 let Request::Range(range) = list(resource, 0, 0) else {
                     continue;
                 };
-                let stream = dice.chance(50);
+                let stream = rng.chance(50);
                 client.ask(Request::Range(Range { stream, ..range })).await;
             }
             88..92 => {
@@ -70,7 +71,7 @@ pub async fn kubernetes(
                 client.ask(count).await;
             }
             92..96 => {
-                let back = i64::try_from(dice.below(40)).unwrap_or(0);
+                let back = i64::try_from(rng.below(40)).unwrap_or(0);
                 let at = (client.tape().reach() - back).max(1);
                 client.ask(list(resource, at, PAGE)).await;
             }
@@ -87,8 +88,9 @@ fn put(key: &str, value: String) -> Op {
     })
 }
 
-/// An operation that is done if the key stands at a revision, and a read if it does not.
-fn guarded(key: &str, at: i64, op: Op, reads: bool) -> Request {
+/// A transaction that runs `op` if the key's mod revision is `at`. Otherwise it reads the key, if
+/// `reads` is set.
+fn conditional(key: &str, at: i64, op: Op, reads: bool) -> Request {
     let key = key.to_owned();
     let otherwise = Op::Range(Range {
         key: key.clone(),
@@ -115,7 +117,7 @@ fn list(resource: &str, revision: i64, limit: i64) -> Request {
     })
 }
 
-/// How kube-apiserver asks for the current revision.
+/// The request with which kube-apiserver reads the current revision.
 fn current(resource: &str) -> Request {
     Request::Range(Range {
         key: format!("/registry/{resource}"),
@@ -124,8 +126,8 @@ fn current(resource: &str) -> Request {
     })
 }
 
-/// The revision an object stands at; zero when there is none.
-async fn seen(client: &mut Client, key: &str) -> i64 {
+/// An object's mod revision, or zero if it does not exist or the read fails.
+async fn mod_revision(client: &mut Client, key: &str) -> i64 {
     let get = Range {
         key: key.to_owned(),
         ..Range::default()
@@ -140,8 +142,13 @@ async fn seen(client: &mut Client, key: &str) -> i64 {
     }
 }
 
-/// A list in pages, all of the first one's revision.
-async fn pages(client: &mut Client, dice: &mut Dice, resource: &str, over: &watch::Receiver<bool>) {
+/// Lists in pages, all at the revision of the first page.
+async fn pages(
+    client: &mut Client,
+    rng: &mut SeededRng,
+    resource: &str,
+    stop: &watch::Receiver<bool>,
+) {
     let Some(mut reply) = client.ask(list(resource, 0, PAGE)).await else {
         return;
     };
@@ -151,7 +158,7 @@ async fn pages(client: &mut Client, dice: &mut Dice, resource: &str, over: &watc
     } = &reply.answer
     {
         let Some(last) = kvs.last() else { return };
-        if !go_on(dice, over, Duration::ZERO).await {
+        if !should_continue(rng, stop, Duration::ZERO).await {
             return;
         }
         let next = Range {

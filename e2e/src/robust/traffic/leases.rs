@@ -1,43 +1,43 @@
-//! Leases: keys on them, renewals, revocations, keys that move to another, and time that passes.
+//! Lease traffic: grants, renewals, revocations, expiries, and keys that move between leases.
 
 use std::time::Duration;
 
 use tokio::sync::watch;
 
 use super::super::client::Client;
-use super::super::dice::Dice;
-use super::go_on;
+use super::super::rng::SeededRng;
+use super::should_continue;
 use crate::history::{Answer, Op, Put, Request, Txn};
 
-/// Names of keys: few enough that a key is put on one lease after the other.
-const NAMES: u64 = 6;
-/// Leases one client holds at a time.
-const HELD: usize = 4;
-/// What a short one is asked for, in seconds.
-const SHORT: i64 = 1;
-/// What one that must be revoked or renewed is asked for.
-const LONG: i64 = 60;
+/// The number of shared keys: few enough that they move from lease to lease.
+const SHARED_KEYS: u64 = 6;
+/// How many leases one client uses at a time.
+const MAX_LEASES: usize = 4;
+/// The TTL of a lease that expires during the run, in seconds.
+const SHORT_TTL: i64 = 1;
+/// The TTL of a lease that lasts until it is revoked.
+const LONG_TTL: i64 = 60;
 
-/// Goes on until `over`.
+/// Sends requests until `stop` is set.
 pub async fn leases(
     mut client: Client,
-    mut dice: Dice,
+    mut rng: SeededRng,
     pace: Duration,
-    over: watch::Receiver<bool>,
+    stop: watch::Receiver<bool>,
 ) {
     let mut held: Vec<i64> = Vec::new();
-    while go_on(&mut dice, &over, pace).await {
-        let lease = dice.pick(&held).copied();
-        match (dice.below(100), lease) {
+    while should_continue(&mut rng, &stop, pace).await {
+        let lease = rng.pick(&held).copied();
+        match (rng.below(100), lease) {
             (0..15, _) | (_, None) => {
-                let ttl = if dice.chance(60) { SHORT } else { LONG };
+                let ttl = if rng.chance(60) { SHORT_TTL } else { LONG_TTL };
                 let reply = client.ask(Request::Grant { id: 0, ttl }).await;
                 if let Some(Answer::Granted { id, .. }) = reply.map(|reply| reply.answer) {
                     held.push(id);
-                    if held.len() > HELD {
+                    if held.len() > MAX_LEASES {
                         held.remove(0);
                     }
-                    // Several at once, so that its end is of several.
+                    // Attach several keys, so that the lease's end must delete them atomically.
                     let ops = (0..3).map(|n| Op::Put(put(&client, format!("l{id}/{n}"), id)));
                     let txn = Txn {
                         then: ops.collect(),
@@ -47,12 +47,12 @@ pub async fn leases(
                 }
             }
             (15..55, Some(lease)) => {
-                let lease = if dice.chance(20) { 0 } else { lease };
-                let key = format!("l/shared{}", dice.below(NAMES));
+                let lease = if rng.chance(20) { 0 } else { lease };
+                let key = format!("l/shared{}", rng.below(SHARED_KEYS));
                 let put = put(&client, key, lease);
                 client.ask(Request::Put(put)).await;
             }
-            // One of its own keys leaves it.
+            // Detach one of the lease's own keys.
             (55..62, Some(lease)) => {
                 let put = put(&client, format!("l{lease}/1"), 0);
                 client.ask(Request::Put(put)).await;

@@ -1,4 +1,4 @@
-//! What clients do: the shapes of kube-apiserver, the whole of etcd's requests, leases, compaction.
+//! Traffic generators: kube-apiserver's requests, etcd's other requests, leases and compaction.
 
 mod etcd;
 mod kubernetes;
@@ -13,50 +13,55 @@ pub use kubernetes::kubernetes;
 pub use leases::leases;
 
 use super::client::Client;
-use super::dice::Dice;
+use super::rng::SeededRng;
 use crate::history::{Range, Request};
 
 /// How often history is compacted.
-const COMPACT_EVERY: Duration = Duration::from_millis(100);
+const COMPACT_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Waits up to `pace` between two requests; `false` when traffic is over.
-async fn go_on(dice: &mut Dice, over: &watch::Receiver<bool>, pace: Duration) -> bool {
+/// Sleeps for a random time of up to `pace`. Returns `false` once the traffic must stop.
+async fn should_continue(
+    rng: &mut SeededRng,
+    stop: &watch::Receiver<bool>,
+    pace: Duration,
+) -> bool {
     if !pace.is_zero() {
         let micros = u64::try_from(pace.as_micros()).unwrap_or(u64::MAX);
-        tokio::time::sleep(Duration::from_micros(dice.below(micros))).await;
+        tokio::time::sleep(Duration::from_micros(rng.below(micros))).await;
     }
-    !*over.borrow()
+    !*stop.borrow()
 }
 
-/// Compacts what the recorder has, at deletions as often as not.
-pub async fn compact(mut client: Client, mut dice: Dice, over: watch::Receiver<bool>) {
-    let mut floor = 0;
-    while !*over.borrow() {
-        tokio::time::sleep(COMPACT_EVERY).await;
-        if floor > 0 {
-            client.ask(everything_at(floor)).await;
+/// Compacts revisions that the recorder has received, often exactly at a delete.
+pub async fn compact(mut client: Client, mut rng: SeededRng, stop: watch::Receiver<bool>) {
+    let mut compacted = 0;
+    while !*stop.borrow() {
+        tokio::time::sleep(COMPACT_INTERVAL).await;
+        if compacted > 0 {
+            client.ask(everything_at(compacted)).await;
         }
         let reach = client.tape().reach();
         let deletes = client.tape().deletes();
-        let back = i64::try_from(dice.below(30)).unwrap_or(0);
-        let at = match dice.pick(&deletes) {
-            Some(delete) if dice.chance(60) => *delete,
+        let back = i64::try_from(rng.below(30)).unwrap_or(0);
+        let at = match rng.pick(&deletes) {
+            Some(delete) if rng.chance(60) => *delete,
             _ => reach - back,
         };
-        // Now and then what is compacted already, and what is not there yet.
-        let at = if dice.chance(5) { at + 1_000_000 } else { at };
-        if at > floor || dice.chance(10) {
+        // Sometimes request a future revision, or one that is already compacted.
+        let at = if rng.chance(5) { at + 1_000_000 } else { at };
+        if at > compacted || rng.chance(10) {
             let done = client.ask(Request::Compact(at.max(1))).await;
             if done.is_some() {
-                floor = floor.max(at);
-                // Itself it stays readable, now and when what lies below is gone.
-                client.ask(everything_at(floor)).await;
+                compacted = compacted.max(at);
+                // The compact revision must stay readable: now, and in the next round, when older
+                // data has been removed.
+                client.ask(everything_at(compacted)).await;
             }
         }
     }
 }
 
-/// In parts, which compaction may come between.
+/// Reads all keys as a stream, so that a compaction can happen between its parts.
 fn everything_at(revision: i64) -> Request {
     Request::Range(Range {
         key: "\0".to_owned(),

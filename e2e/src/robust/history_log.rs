@@ -1,4 +1,4 @@
-//! What a run writes down, and the little that its clients share.
+//! Records the history of a run, and holds the state that its clients share.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicI64, AtomicU32, AtomicU64, Ordering};
@@ -8,36 +8,36 @@ use parking_lot::Mutex;
 
 use crate::history::{Call, History, Outcome, Request, WatchLog};
 
-/// Revisions of deletions that are remembered, to compact and to watch at.
-const DELETES_KEPT: usize = 64;
+/// How many recent delete revisions are remembered, as targets for compaction.
+const MAX_DELETES: usize = 64;
 
-/// Bytes of values that are large, from the least on.
-const LARGE: (u64, u64) = (20_000, 150_000);
-/// Bytes of one in sixteen of them: close to what a request may have.
-const HUGE: u64 = 1_200_000;
+/// The size range of large values, in bytes.
+const LARGE_BYTES: (u64, u64) = (20_000, 150_000);
+/// The size of every sixteenth large value, which is close to the request size limit.
+const HUGE_BYTES: u64 = 1_200_000;
 
-/// The history being made.
+/// The history of a run in progress.
 #[derive(Debug)]
-pub struct Tape {
+pub struct HistoryLog {
     began: Instant,
     history: Mutex<History>,
-    /// How far the recorder has got: what may be compacted without losing it.
+    /// The recorder's revision. Compacting up to here cannot cancel it.
     reach: AtomicI64,
-    /// The newest compaction that was acknowledged.
+    /// The highest acknowledged compact revision.
     floor: AtomicI64,
     deletes: Mutex<VecDeque<i64>>,
     leases: Mutex<Vec<i64>>,
     values: AtomicU64,
-    /// Of how many values one is large; zero for none.
+    /// One value in this many is large. Zero disables large values.
     large_every: u64,
     clients: AtomicU32,
 }
 
-impl Tape {
-    /// An empty one.
+impl HistoryLog {
+    /// An empty log.
     #[must_use]
     pub fn new(large_every: u64) -> Self {
-        Tape {
+        HistoryLog {
             large_every,
             began: Instant::now(),
             history: Mutex::default(),
@@ -56,30 +56,30 @@ impl Tape {
         u64::try_from(self.began.elapsed().as_nanos()).unwrap_or(u64::MAX)
     }
 
-    /// A client that there was not yet.
+    /// Allocates a client ID.
     pub fn client(&self) -> u32 {
         self.clients.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// A value that was never put. A large one is written as its begin and its length.
+    /// A unique value. A large one is abbreviated as `prefix+length`, and expanded when it is sent.
     pub fn value(&self) -> String {
         let n = self.values.fetch_add(1, Ordering::Relaxed);
         if self.large_every == 0 || !n.is_multiple_of(self.large_every) {
             return format!("v{n}");
         }
         if n.is_multiple_of(self.large_every * 16) {
-            return self.large(HUGE);
+            return self.large(HUGE_BYTES);
         }
-        self.large(LARGE.0 + n * 7919 % (LARGE.1 - LARGE.0))
+        self.large(LARGE_BYTES.0 + n * 7919 % (LARGE_BYTES.1 - LARGE_BYTES.0))
     }
 
-    /// A value of so many bytes that was never put.
+    /// A unique value of this size.
     pub fn large(&self, bytes: u64) -> String {
         let n = self.values.fetch_add(1, Ordering::Relaxed);
         format!("v{n}+{bytes}")
     }
 
-    /// Writes down a call that is over.
+    /// Records a finished call.
     pub fn call(&self, client: u32, began: u64, request: Request, outcome: Outcome) {
         let ended = self.now();
         self.history.lock().calls.push(Call {
@@ -91,44 +91,44 @@ impl Tape {
         });
     }
 
-    /// Writes down a watch that is over.
+    /// Records a closed watch.
     pub fn watch(&self, log: WatchLog) {
         self.history.lock().watches.push(log);
     }
 
-    /// The server is started again, or goes on, from now on.
+    /// Records that the server restarts or resumes now.
     pub fn restarted(&self) {
         let now = self.now();
         self.history.lock().restarts.push(now);
     }
 
-    /// The recorder has everything up to here.
+    /// Notes that the recorder has received everything up to `revision`.
     pub fn reached(&self, revision: i64) {
         self.reach.fetch_max(revision, Ordering::AcqRel);
     }
 
-    /// How far the recorder has got.
+    /// The revision up to which the recorder has received everything.
     #[must_use]
     pub fn reach(&self) -> i64 {
         self.reach.load(Ordering::Acquire)
     }
 
-    /// A compaction was acknowledged.
+    /// Notes an acknowledged compaction.
     pub fn compacted(&self, revision: i64) {
         self.floor.fetch_max(revision, Ordering::AcqRel);
     }
 
-    /// The newest compaction that was acknowledged.
+    /// The highest acknowledged compact revision.
     #[must_use]
     pub fn floor(&self) -> i64 {
         self.floor.load(Ordering::Acquire)
     }
 
-    /// The recorder was told of a deletion.
+    /// Notes that the recorder received a delete event.
     pub fn deleted(&self, revision: i64) {
         let mut deletes = self.deletes.lock();
         deletes.push_back(revision);
-        if deletes.len() > DELETES_KEPT {
+        if deletes.len() > MAX_DELETES {
             deletes.pop_front();
         }
     }
@@ -139,7 +139,7 @@ impl Tape {
         self.deletes.lock().iter().copied().collect()
     }
 
-    /// A lease was granted; the run ends what is left of them.
+    /// Notes a granted lease, so that the run can revoke it at the end.
     pub fn granted(&self, id: i64) {
         self.leases.lock().push(id);
     }
@@ -150,7 +150,7 @@ impl Tape {
         self.leases.lock().clone()
     }
 
-    /// The history so far, which is over.
+    /// Ends the recording, and returns the history.
     #[must_use]
     pub fn finish(&self) -> History {
         let mut history = std::mem::take(&mut *self.history.lock());
@@ -158,3 +158,7 @@ impl Tape {
         history
     }
 }
+
+// The name of earlier releases.
+#[doc(hidden)]
+pub use self::HistoryLog as Tape;

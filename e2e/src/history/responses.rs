@@ -1,4 +1,4 @@
-//! Every answer against the model at the answer's revision.
+//! Compares every response with what the model returns at the response's revision.
 
 use std::collections::BTreeMap;
 
@@ -8,15 +8,16 @@ use super::model::Model;
 use super::record::{Answer, Call, History, Request};
 
 pub(super) fn check(history: &History, ledger: &Ledger, report: &mut Report) {
-    let mut due: BTreeMap<i64, Vec<&Call>> = BTreeMap::new();
-    for (place, call) in history.calls.iter().enumerate() {
-        if let Some(at) = stands_at(place, call, ledger) {
-            due.entry(at).or_default().push(call);
+    // Grouping the calls by revision lets one forward pass of the model check them all.
+    let mut by_revision: BTreeMap<i64, Vec<&Call>> = BTreeMap::new();
+    for (index, call) in history.calls.iter().enumerate() {
+        if let Some(at) = base_revision(index, call, ledger) {
+            by_revision.entry(at).or_default().push(call);
         }
     }
     let mut model = Model::default();
     let mut entries = ledger.entries.iter().peekable();
-    for (at, calls) in due {
+    for (at, calls) in by_revision {
         while let Some(entry) = entries.next_if(|entry| entry.revision <= at) {
             model.apply(entry.revision, &entry.events);
         }
@@ -37,21 +38,22 @@ pub(super) fn check(history: &History, ledger: &Ledger, report: &mut Report) {
             continue;
         }
         for call in calls {
-            judge(&model, call, report);
+            check_call(&model, call, report);
         }
     }
 }
 
-/// The revision of the state that a call was answered from; `None` when no model can tell.
-fn stands_at(place: usize, call: &Call, ledger: &Ledger) -> Option<i64> {
+/// The revision of the state that a call ran on, or `None` if the model cannot check the call.
+fn base_revision(index: usize, call: &Call, ledger: &Ledger) -> Option<i64> {
     let reply = call.reply()?;
     match &call.request {
         Request::Range(range) if range.revision > 0 => Some(range.revision),
         Request::Range(_) => Some(reply.revision),
         Request::Put(_) | Request::Delete(_) | Request::Txn(_) => {
             if reply.answer.is_effective() {
-                // Those that are accounted for nowhere were spoken of already.
-                ledger.homes.get(&place).map(|home| home - 1)
+                // A write ran on the state before its revision. If it has none, the ledger has
+                // already reported it.
+                ledger.write_revisions.get(&index).map(|home| home - 1)
             } else {
                 Some(reply.revision)
             }
@@ -60,22 +62,22 @@ fn stands_at(place: usize, call: &Call, ledger: &Ledger) -> Option<i64> {
     }
 }
 
-fn judge(model: &Model, call: &Call, report: &mut Report) {
+fn check_call(model: &Model, call: &Call, report: &mut Report) {
     let Some(reply) = call.reply() else { return };
     let at = model.revision();
     let Some((_, expected)) = model.run(&call.request) else {
-        let what = format!("{call}: on the state at {at} it is refused");
+        let what = format!("{call}: the model rejects it at revision {at}");
         report.add(Guarantee::Responses, what);
         return;
     };
-    if let Some(guarantee) = differs(&expected, &reply.answer) {
-        let what = format!("{call}: on the state at {at} the answer is {expected:?}");
+    if let Some(guarantee) = violated_guarantee(&expected, &reply.answer) {
+        let what = format!("{call}: at revision {at} the model returns {expected:?}");
         report.add(guarantee, what);
     }
 }
 
-/// What a wrong answer breaks.
-fn differs(expected: &Answer, got: &Answer) -> Option<Guarantee> {
+/// The guarantee that a wrong response violates, if it is wrong.
+fn violated_guarantee(expected: &Answer, got: &Answer) -> Option<Guarantee> {
     match (expected, got) {
         (
             Answer::Range { kvs, count, more },
@@ -86,6 +88,7 @@ fn differs(expected: &Answer, got: &Answer) -> Option<Guarantee> {
             },
         ) => {
             if count != got_count || more != got_more || kvs.len() != got.len() {
+                // The right keys in the wrong number are a paging error.
                 return Some(if kvs.iter().zip(got).all(|(one, two)| one == two) {
                     Guarantee::Paging
                 } else {
@@ -105,7 +108,7 @@ fn differs(expected: &Answer, got: &Answer) -> Option<Guarantee> {
                 return Some(Guarantee::Responses);
             }
             let mut pairs = answers.iter().zip(got);
-            pairs.find_map(|(expected, got)| differs(expected, got))
+            pairs.find_map(|(expected, got)| violated_guarantee(expected, got))
         }
         (expected, got) => (expected != got).then_some(Guarantee::Responses),
     }

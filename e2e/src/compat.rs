@@ -1,0 +1,64 @@
+//! The method names of earlier releases, whose tests `compat.sh` compiles against this crate.
+
+use std::path::Path;
+use std::process::Command;
+
+use crate::client::Client;
+use crate::load::{Load, LoadRequest};
+use crate::process::Process;
+use crate::robust::crash::Crash;
+use crate::robust::run::{Counts, Verdict};
+use crate::robust::server::{ChildServer, InProcessServer};
+
+impl Load {
+    #[doc(hidden)]
+    pub fn asking(
+        client: &Client,
+        concurrency: usize,
+        make: impl Fn(usize) -> LoadRequest + Send + Sync + 'static,
+    ) -> Self {
+        Load::with_requests(client, concurrency, make)
+    }
+}
+
+impl LoadRequest {
+    #[doc(hidden)]
+    pub fn made_configmap(number: usize) -> Self {
+        LoadRequest::create_configmap(number)
+    }
+}
+
+impl Process {
+    #[doc(hidden)]
+    pub fn start_given(name: &str, dir: &Path, command: &mut Command) -> Self {
+        Process::start_with_stdio(name, dir, command)
+    }
+}
+
+impl Crash {
+    #[doc(hidden)]
+    pub fn let_go(self) {
+        self.release();
+    }
+}
+
+impl Verdict {
+    #[doc(hidden)]
+    pub fn hold(&self, name: &str) -> Counts {
+        self.assert_clean(name)
+    }
+}
+
+impl InProcessServer {
+    #[doc(hidden)]
+    pub async fn vanish(self) {
+        self.abort().await;
+    }
+}
+
+impl ChildServer {
+    #[doc(hidden)]
+    pub fn start_to_die(&mut self, step: &str, passes: u64) {
+        self.start_with_crash_point(step, passes);
+    }
+}
