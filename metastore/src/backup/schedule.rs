@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime};
 
+use jiff::Timestamp;
 use tokio_util::sync::CancellationToken;
 
 use super::file::{PART, PartFile};
@@ -178,13 +179,9 @@ fn remove_parts(dir: &Path) -> Result<(), Error> {
 
 /// Returns a name like `sluice-20261130T061500Z-r4711.db`, which sorts by time.
 fn name(now: SystemTime, revision: u64) -> String {
-    let seconds = now.duration_since(SystemTime::UNIX_EPOCH);
-    let seconds = seconds.map_or(0, |since| since.as_secs());
-    let (year, month, day) = date(seconds / 86_400);
-    let (hour, minute, second) = (seconds / 3600 % 24, seconds / 60 % 60, seconds % 60);
-    format!(
-        "{PREFIX}{year:04}{month:02}{day:02}T{hour:02}{minute:02}{second:02}Z-r{revision}{SUFFIX}"
-    )
+    let now = Timestamp::try_from(now.max(SystemTime::UNIX_EPOCH)).unwrap_or(Timestamp::MAX);
+    let time = now.strftime("%Y%m%dT%H%M%SZ");
+    format!("{PREFIX}{time}-r{revision}{SUFFIX}")
 }
 
 fn is_snapshot_name(name: &str) -> bool {
@@ -199,24 +196,6 @@ fn is_snapshot_name(name: &str) -> bool {
         day.len() == 8 && clock.len() == 6 && digits(day) && digits(clock)
     };
     time.split_once('T').is_some_and(is_time) && digits(revision)
-}
-
-/// Converts days since 1970 to a Gregorian year, month and day.
-fn date(days: u64) -> (u64, u64, u64) {
-    // Count from March 1 of year 0, so that leap days come last in their year.
-    let days = days + 719_468;
-    let era = days / 146_097;
-    let of_era = days % 146_097;
-    let year = (of_era - of_era / 1460 + of_era / 36_524 - of_era / 146_096) / 365;
-    let of_year = of_era - (365 * year + year / 4 - year / 100);
-    let from_march = (5 * of_year + 2) / 153;
-    let day = of_year - (153 * from_march + 2) / 5 + 1;
-    let month = if from_march < 10 {
-        from_march + 3
-    } else {
-        from_march - 9
-    };
-    (year + era * 400 + u64::from(month <= 2), month, day)
 }
 
 fn failed(action: &str, path: &Path, source: io::Error) -> Error {
