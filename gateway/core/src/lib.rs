@@ -5,6 +5,7 @@
 
 pub mod atomic_file;
 pub mod body;
+pub mod buffer;
 pub mod causes;
 mod compat;
 pub mod context;

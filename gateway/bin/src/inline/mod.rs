@@ -14,6 +14,7 @@ use bytes::Bytes;
 use http::header::WARNING;
 use http::{HeaderValue, Request, Response, StatusCode};
 use sluice_core::body::Body;
+use sluice_core::buffer::buffer_body;
 use sluice_core::identity::UserInfo;
 use sluice_core::request::{RequestInfo, Verb};
 use sluice_core::runtime::clock;
@@ -143,7 +144,7 @@ impl<'a> Call<'a> {
         if self.info.verb() == Verb::Update {
             let mut step = None;
             if is_authorized == Some(true) {
-                step = self.release(&request::buffer(request).await?).await;
+                step = self.release(&buffer_body(request).await?).await;
             }
             return Ok(Pending(step.unwrap_or(Step::Nothing)));
         }
@@ -161,7 +162,7 @@ impl<'a> Call<'a> {
             verdict if is_required => return Err(self.deny(verdict, &SaveError::Unconfirmed)),
             _ => return Ok(Pending(Step::Unconfirmed)),
         }
-        let body = request::buffer(request).await?;
+        let body = buffer_body(request).await?;
         if request::is_dry_run(self.info, request.headers(), &body) {
             return Ok(Pending(Step::Nothing));
         }

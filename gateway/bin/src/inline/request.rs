@@ -1,23 +1,14 @@
 //! Reads what the bin needs from a client's request.
 
-use std::time::Duration;
-
-use bytes::Bytes;
-use http::header::{CONTENT_LENGTH, CONTENT_TYPE, EXPECT, TRANSFER_ENCODING};
-use http::{HeaderMap, Request, StatusCode};
+use http::HeaderMap;
+use http::header::CONTENT_TYPE;
 use serde_json::Value;
-use sluice_core::body::{Body, BodyError};
 use sluice_core::request::{RequestInfo, Verb};
-use sluice_core::status::{Refusal, Stage};
 use sluice_objects::protobuf::{self, TypeMeta};
 
 use crate::object::{NAMESPACES, Resource};
 use crate::reader::Selection;
 use crate::target::Target;
-
-/// A kube-apiserver's own limits.
-const BODY_BYTES_MAX: usize = 3 << 20;
-const BODY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Real DeleteOptions take a few hundred bytes. A tree of this size needs no share of the budget.
 const OPTIONS_BYTES_MAX: usize = 16 << 10;
@@ -56,36 +47,6 @@ pub(super) fn target(info: &RequestInfo) -> Target {
             _ => Selection::default(),
         },
     }
-}
-
-/// Reads the body, and puts it back.
-pub(super) async fn buffer(request: &mut Request<Body>) -> Result<Bytes, Refusal> {
-    let body = std::mem::take(request.body_mut()).collect_up_to(BODY_BYTES_MAX);
-    let (code, reason, problem) = match tokio::time::timeout(BODY_TIMEOUT, body).await {
-        Ok(Ok(body)) => {
-            let headers = request.headers_mut();
-            headers.remove(EXPECT);
-            headers.remove(TRANSFER_ENCODING);
-            if !body.is_empty() {
-                headers.insert(CONTENT_LENGTH, body.len().into());
-                *request.body_mut() = Body::from(body.clone());
-            }
-            return Ok(body);
-        }
-        Ok(Err(BodyError::Cut(_))) => (
-            StatusCode::PAYLOAD_TOO_LARGE,
-            "RequestEntityTooLarge",
-            "is larger than 3 MiB",
-        ),
-        Ok(Err(_)) => (StatusCode::BAD_REQUEST, "BadRequest", "is truncated"),
-        Err(_) => (
-            StatusCode::REQUEST_TIMEOUT,
-            "Timeout",
-            "did not arrive in time",
-        ),
-    };
-    let message = format!("the request body {problem}; the request was not executed");
-    Err(Refusal::new(Stage::Request, code, reason, message))
 }
 
 /// As in kube-apiserver, a body replaces the options in the query. Options that cannot be read

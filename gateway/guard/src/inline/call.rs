@@ -1,16 +1,13 @@
 //! A buffered request, which can be sent as it came, pinned, or as a dry run.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{
-    ACCEPT, ACCEPT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, EXPECT, TRANSFER_ENCODING, USER_AGENT,
-    WARNING,
-};
+use http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_LENGTH, CONTENT_TYPE, USER_AGENT, WARNING};
 use http::request::Parts;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
-use sluice_core::body::{Body, BodyError};
+use sluice_core::body::Body;
+use sluice_core::buffer::buffer_body;
 use sluice_core::json::Share;
 use sluice_core::request::RequestInfo;
 use sluice_core::status::{Refusal, Stage};
@@ -24,9 +21,8 @@ use crate::rules::{
 };
 use crate::{ClusterGuards, webhook};
 
-/// A kube-apiserver's own limits.
-const BODY_BYTES_MAX: usize = 3 << 20;
-const BODY_TIMEOUT: Duration = Duration::from_secs(60);
+/// The most that is read of a response that is discarded.
+const DISCARDED_BYTES_MAX: usize = 3 << 20;
 
 /// No server decodes this, and kube-apiserver says so only after it has authorized the caller.
 const PROBE: &str = "application/vnd.sluice.authorization-probe";
@@ -58,40 +54,12 @@ impl<'a> Call<'a> {
         guards: &'a ClusterGuards,
         queue: Option<&'a dyn ReadQueue>,
         info: &'a RequestInfo,
-        request: Request<Body>,
+        mut request: Request<Body>,
         upstream: &'a mut dyn Upstream,
     ) -> Result<Self, Refusal> {
         let query = Query::parse(info.uri().query().unwrap_or_default())?;
-        let (mut head, body) = request.into_parts();
-        let refuse = |code, reason, why: &str| {
-            let message = format!("the request body {why}; the request was not executed");
-            Refusal::new(Stage::Request, code, reason, message)
-        };
-        let body =
-            match tokio::time::timeout(BODY_TIMEOUT, body.collect_up_to(BODY_BYTES_MAX)).await {
-                Ok(Ok(body)) => body,
-                Ok(Err(BodyError::Cut(_))) => {
-                    let code = StatusCode::PAYLOAD_TOO_LARGE;
-                    return Err(refuse(
-                        code,
-                        "RequestEntityTooLarge",
-                        "is larger than 3 MiB",
-                    ));
-                }
-                Ok(Err(_)) => {
-                    return Err(refuse(
-                        StatusCode::BAD_REQUEST,
-                        "BadRequest",
-                        "is truncated",
-                    ));
-                }
-                Err(_) => {
-                    let code = StatusCode::REQUEST_TIMEOUT;
-                    return Err(refuse(code, "Timeout", "did not arrive in time"));
-                }
-            };
-        head.headers.remove(EXPECT);
-        head.headers.remove(TRANSFER_ENCODING);
+        let body = buffer_body(&mut request).await?;
+        let (head, _) = request.into_parts();
         Ok(Call {
             upstream,
             queue,
@@ -183,7 +151,10 @@ impl<'a> Call<'a> {
         };
         if is_authorized {
             // Reading it to the end keeps the connection usable.
-            let _ = response.into_body().collect_up_to(BODY_BYTES_MAX).await;
+            let _ = response
+                .into_body()
+                .collect_up_to(DISCARDED_BYTES_MAX)
+                .await;
             return Ok(None);
         }
         match self.guards.table.enforces(op) {
