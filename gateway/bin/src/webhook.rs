@@ -5,18 +5,14 @@
 
 use std::time::Duration;
 
-use axum::body::to_bytes;
-use axum::extract::{Path, Request, State};
-use axum::response::{IntoResponse as _, Response};
-use axum::routing::post;
-use axum::{Json, Router};
+use axum::Router;
 use bytes::Bytes;
-use http::{Extensions, StatusCode};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 use sluice_core::identity::UserInfo;
 use sluice_core::runtime::clock;
+use sluice_kube::admission::{self, IsAuthenticated, Webhook};
 use sluice_objects::raw;
 
 use crate::disk::format::Origin;
@@ -27,9 +23,6 @@ use crate::save::{Deletion, save};
 use crate::scope::{DERIVED, Scope, TRANSIENT};
 use crate::target::Target;
 use crate::{Bin, Bins};
-
-/// The JSON of a large object, and room for the rest.
-const BODY_BYTES_MAX: usize = 8 << 20;
 
 /// The apiserver's patience, and the part of it for reading contents.
 const TIMEOUT_SECONDS: u32 = 10;
@@ -70,35 +63,23 @@ struct User {
     groups: Option<Vec<String>>,
 }
 
-/// Tells from a request's extensions whether its client has presented a valid certificate.
-type IsAuthenticated = fn(&Extensions) -> bool;
-
 /// Serves `POST /clusters/NAME/bin` to authenticated clients.
 pub fn router(bins: Bins, is_authenticated: IsAuthenticated) -> Router {
-    Router::new()
-        .route("/clusters/{cluster}/bin", post(review))
-        .with_state((bins, is_authenticated))
+    admission::router(bins, is_authenticated)
 }
 
-async fn review(
-    State((bins, is_authenticated)): State<(Bins, IsAuthenticated)>,
-    Path(cluster): Path<String>,
-    request: Request,
-) -> Response {
-    if !is_authenticated(request.extensions()) {
-        let message = "the webhook requires a client certificate signed by its client CA";
-        return (StatusCode::UNAUTHORIZED, message).into_response();
+impl Webhook for Bin {
+    const ROUTE: &'static str = "/clusters/{cluster}/bin";
+    const NOT_FOUND: &'static str = "this cluster has no recycle bin";
+
+    fn admit(&self, body: &Bytes) -> impl Future<Output = Option<Value>> + Send {
+        review(self, body)
     }
-    let Some(bin) = bins().remove(&cluster) else {
-        return (StatusCode::NOT_FOUND, "this cluster has no recycle bin").into_response();
-    };
-    let body = to_bytes(request.into_body(), BODY_BYTES_MAX).await;
-    let body = body.unwrap_or_default();
-    let Ok(Review { request }) = raw::typed(&body) else {
-        let message = "the body is not an AdmissionReview of at most 8 MiB";
-        return (StatusCode::BAD_REQUEST, message).into_response();
-    };
-    let response = match admit(&bin, &request, &body).await {
+}
+
+async fn review(bin: &Bin, body: &Bytes) -> Option<Value> {
+    let Review { request } = raw::typed(body).ok()?;
+    let response = match admit(bin, &request, body).await {
         None => json!({"uid": request.uid, "allowed": true}),
         Some((error, false)) => {
             json!({"uid": request.uid, "allowed": true, "warnings": [error.warning()]})
@@ -106,8 +87,7 @@ async fn review(
         Some((error, true)) => json!({"uid": request.uid, "allowed": false,
             "status": {"code": 403, "reason": "Forbidden", "message": error.denial()}}),
     };
-    let (version, kind) = ("admission.k8s.io/v1", "AdmissionReview");
-    Json(json!({"apiVersion": version, "kind": kind, "response": response})).into_response()
+    Some(response)
 }
 
 /// Returns what failed, and whether that denies the request.

@@ -8,22 +8,16 @@
 
 use std::borrow::Cow;
 
-use axum::body::to_bytes;
-use axum::extract::{Path, Request, State};
-use axum::response::{IntoResponse as _, Response};
-use axum::routing::post;
-use axum::{Json, Router};
-use http::{Extensions, StatusCode};
+use axum::Router;
+use bytes::Bytes;
 use serde_json::{Value, json};
 use sluice_core::identity::UserInfo;
 use sluice_core::json::Share;
+use sluice_kube::admission::{self, IsAuthenticated, Webhook};
 use sluice_objects::seek;
 
 use crate::rules::{Action, Decision, Deletion, Operation, Reader as _, Resource, text};
 use crate::{ClusterGuards, Clusters};
-
-/// Two objects of the 3 MiB that an apiserver accepts, and room for the rest.
-const BODY_BYTES_MAX: usize = 8 << 20;
 
 /// Marks a denial among the causes of a `Status`, which the apiserver passes on to its client.
 const CAUSE: &str = "SluiceGuard";
@@ -35,48 +29,37 @@ pub(crate) fn denial_in(status: &Value) -> Option<(&str, &str)> {
     Some((text(cause, "/field"), text(cause, "/message")))
 }
 
-/// Tells from a request's extensions whether its client has presented a valid certificate.
-type IsAuthenticated = fn(&Extensions) -> bool;
-
 /// Serves `POST /clusters/NAME` to authenticated clients.
 pub fn router(clusters: Clusters, is_authenticated: IsAuthenticated) -> Router {
-    Router::new()
-        .route("/clusters/{cluster}", post(review))
-        .with_state((clusters, is_authenticated))
+    admission::router(clusters, is_authenticated)
 }
 
-async fn review(
-    State((clusters, is_authenticated)): State<(Clusters, IsAuthenticated)>,
-    Path(cluster): Path<String>,
-    request: Request,
-) -> Response {
-    if !is_authenticated(request.extensions()) {
-        let message = "the webhook requires a client certificate signed by its client CA";
-        return (StatusCode::UNAUTHORIZED, message).into_response();
+impl Webhook for ClusterGuards {
+    const ROUTE: &'static str = "/clusters/{cluster}";
+    const NOT_FOUND: &'static str = "this cluster has no guards";
+
+    fn admit(&self, body: &Bytes) -> impl Future<Output = Option<Value>> + Send {
+        review(self, body)
     }
-    let Some(guards) = clusters().remove(&cluster) else {
-        return (StatusCode::NOT_FOUND, "this cluster has no guards").into_response();
-    };
-    let bytes = to_bytes(request.into_body(), BODY_BYTES_MAX).await;
-    let (bytes, share) = (bytes.unwrap_or_default(), Share::default());
-    let review = match share.read(&bytes).await {
-        Ok(review) => review.ok(),
+}
+
+async fn review(guards: &ClusterGuards, bytes: &Bytes) -> Option<Value> {
+    let share = Share::default();
+    let review = match share.read(bytes).await {
+        Ok(review) => review.ok()?,
         // An HTTP error would let the request pass, because failures of this webhook are ignored.
         Err(busy) => {
             let status = json!({
                 "code": 429, "reason": "TooManyRequests", "message": busy.to_string(),
                 "details": {"retryAfterSeconds": 1},
             });
-            let uid = seek::text(&bytes, &seek::path("request.uid"));
+            let uid = seek::text(bytes, &seek::path("request.uid"));
             let is_allowed = !guards.table.enforces_any();
-            return respond(&json!({"uid": uid, "allowed": is_allowed, "status": status}));
+            return Some(json!({"uid": uid, "allowed": is_allowed, "status": status}));
         }
     };
-    let Some(request) = review.as_ref().and_then(|it| it.get("request")) else {
-        let message = "the body is not an AdmissionReview of at most 8 MiB";
-        return (StatusCode::BAD_REQUEST, message).into_response();
-    };
-    let decision = decide(&guards, request, &share).await;
+    let request = review.get("request")?;
+    let decision = decide(guards, request, &share).await;
     let status = decision.denial.as_ref().map(|denial| {
         let (code, reason) = match denial.is_temporary {
             true => (429, "TooManyRequests"),
@@ -94,18 +77,13 @@ async fn review(
         .iter()
         .map(|it| it.message.as_str())
         .collect();
-    respond(&json!({
+    Some(json!({
         "uid": text(request, "/uid"),
         "allowed": status.is_none(),
         "status": status,
         "warnings": warnings,
         "auditAnnotations": annotations,
     }))
-}
-
-fn respond(response: &Value) -> Response {
-    let (version, kind) = ("admission.k8s.io/v1", "AdmissionReview");
-    Json(json!({"apiVersion": version, "kind": kind, "response": response})).into_response()
 }
 
 async fn decide(guards: &ClusterGuards, request: &Value, share: &Share) -> Decision {

@@ -5,8 +5,11 @@
 //! the apiserver's bytes. Paths and queries are built from values and always escaped, and every
 //! response is read within the caller's [`Limits`].
 //!
+//! [`admission`] serves the calls in the other direction, from an apiserver to a webhook.
+//!
 //! This crate is internal, and must not depend on the proxy, which uses it to discover endpoints.
 
+pub mod admission;
 mod client;
 mod discovery;
 mod error;
