@@ -2,12 +2,12 @@
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
-use std::str::FromStr;
 
 use ipnet::IpNet;
 use serde::de::{Deserialize, Deserializer};
 
 use crate::units::from_text;
+use crate::value::{EndpointError, Parse, ValueError};
 
 /// A socket address to listen on, such as `0.0.0.0:6443`, `[::1]:0` or `:6443`; port 0 picks a
 /// free one.
@@ -42,15 +42,13 @@ impl ListenAddress {
     }
 }
 
-impl FromStr for ListenAddress {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
+impl Parse for ListenAddress {
+    fn parse(text: &str) -> Result<Self, ValueError> {
         let is_port_only = text.starts_with(':');
         let host = if is_port_only { "0.0.0.0" } else { "" };
-        let address = format!("{host}{text}").parse().map_err(|_| {
-            format!("`{text}` is not an IP address with a port, such as 0.0.0.0:6443")
-        })?;
+        let address = format!("{host}{text}")
+            .parse()
+            .map_err(|_| ValueError::ListenAddress(text.to_owned()))?;
         Ok(ListenAddress {
             address,
             is_port_only,
@@ -70,24 +68,18 @@ impl Network {
     }
 }
 
-impl FromStr for Network {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
+impl Parse for Network {
+    fn parse(text: &str) -> Result<Self, ValueError> {
         let one = text.parse::<IpAddr>().map(IpNet::from);
-        let network = one.or_else(|_| text.parse::<IpNet>()).map_err(|_| {
-            format!("`{text}` is not a network; write one such as 10.0.0.0/8, or an address")
-        })?;
+        let network = one
+            .or_else(|_| text.parse::<IpNet>())
+            .map_err(|_| ValueError::Network(text.to_owned()))?;
         if network != network.trunc() {
-            let meant = network.trunc();
-            return Err(format!(
-                "`{text}` is an address within a network; write {meant}, or the address alone"
-            ));
+            let (text, network) = (text.to_owned(), network.trunc());
+            return Err(ValueError::HostBits { text, network });
         }
         if network.prefix_len() == 0 {
-            return Err(format!(
-                "`{text}` matches every address; list only the networks of your own proxies"
-            ));
+            return Err(ValueError::ZeroPrefix(text.to_owned()));
         }
         Ok(Network(network))
     }
@@ -105,16 +97,14 @@ impl SourceNetwork {
     }
 }
 
-impl FromStr for SourceNetwork {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
+impl Parse for SourceNetwork {
+    fn parse(text: &str) -> Result<Self, ValueError> {
         let (v4, v6) = (IpNet::V4(Default::default()), IpNet::V6(Default::default()));
         Ok(SourceNetwork(match text {
             "*" => vec![v4, v6],
             "0.0.0.0/0" => vec![v4],
             "::/0" => vec![v6],
-            _ => vec![text.parse::<Network>()?.get()],
+            _ => vec![Network::parse(text)?.get()],
         }))
     }
 }
@@ -138,12 +128,10 @@ impl HostPattern {
     }
 }
 
-impl FromStr for HostPattern {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
+impl Parse for HostPattern {
+    fn parse(text: &str) -> Result<Self, ValueError> {
         if text.contains("://") {
-            return Err(format!("host `{text}` must be a name without scheme"));
+            return Err(ValueError::HostWithScheme(text.to_owned()));
         }
         let bare = text
             .strip_prefix('[')
@@ -152,13 +140,11 @@ impl FromStr for HostPattern {
             return Ok(HostPattern(ip.to_string()));
         }
         if text.contains(':') {
-            return Err(format!("host `{text}` must be a name without port"));
+            return Err(ValueError::HostWithPort(text.to_owned()));
         }
         let name = text.strip_prefix("*.").unwrap_or(text);
         if !is_dns_name(name) {
-            return Err(format!(
-                "`{text}` is not a DNS name, an IP address or `*.` and a DNS name"
-            ));
+            return Err(ValueError::Host(text.to_owned()));
         }
         Ok(HostPattern(text.to_ascii_lowercase()))
     }
@@ -207,25 +193,23 @@ impl EndpointUrl {
     }
 }
 
-impl FromStr for EndpointUrl {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let error = |why: &str| format!("endpoint `{text}` {why}; write https://host:port");
+impl Parse for EndpointUrl {
+    fn parse(text: &str) -> Result<Self, ValueError> {
+        let error = |why| ValueError::Endpoint(text.to_owned(), why);
         let (scheme, rest) = match text.split_once("://") {
             Some(("https", rest)) => (Scheme::Https, rest),
             Some(("http", rest)) => (Scheme::Http, rest),
-            _ => return Err(error("must begin with https://")),
+            _ => return Err(error(EndpointError::Scheme)),
         };
         let authority = rest.strip_suffix('/').unwrap_or(rest);
         if authority.contains(['/', '?', '#', '@']) {
-            return Err(error("must be scheme, host and port only"));
+            return Err(error(EndpointError::ExtraParts));
         }
-        let (host, port) = split_port(authority).ok_or_else(|| error("has no valid host"))?;
+        let (host, port) = split_port(authority).ok_or_else(|| error(EndpointError::Host))?;
         let port = match port {
             Some(port) => match port.parse() {
                 Ok(port) if port != 0 => port,
-                _ => return Err(error("has no valid port")),
+                _ => return Err(error(EndpointError::Port)),
             },
             None if scheme == Scheme::Https => 443,
             None => 80,
@@ -235,7 +219,7 @@ impl FromStr for EndpointUrl {
                 .parse::<IpAddr>()
                 .is_ok_and(|address| address.is_loopback());
         if scheme == Scheme::Http && !is_loopback {
-            return Err(error("would send credentials unencrypted"));
+            return Err(error(EndpointError::Unencrypted));
         }
         Ok(EndpointUrl {
             scheme,

@@ -24,6 +24,7 @@ use crate::process::GatewayConfig;
 use crate::rate::RateRules;
 use crate::recycle_bin::RecycleBin;
 use crate::suggest::nearest;
+use crate::value::message_and_help;
 
 /// The only version so far.
 pub const API_VERSION: &str = "sluice.io/v1alpha1";
@@ -437,11 +438,7 @@ fn diagnose(source: &Source, error: &Error) -> Diagnostic {
             format!("`{}` has the wrong type", written()),
             Some(format!("expected {}", describe_expected(expected))),
         ),
-        // `FromStr` errors have the form "message; advice".
-        Error::Message { msg, .. } => match msg.split_once("; ") {
-            Some((message, help)) => (message.to_owned(), Some(help.to_owned())),
-            None => (msg.clone(), None),
-        },
+        Error::Message { msg, .. } => message_and_help(msg),
         Error::NullIntoString { .. } => (
             "a value is missing".to_owned(),
             Some("write one, in quotes if it starts with `!`, `#` or `&`".to_owned()),

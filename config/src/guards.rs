@@ -1,7 +1,5 @@
 //! `kind: Guards`: rules that stop catastrophic deletions and updates.
 
-use std::str::FromStr;
-
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer};
 
@@ -10,6 +8,7 @@ use crate::located::Located;
 use crate::rate::Mode;
 use crate::selector::{Glob, ResourceName, Terms};
 use crate::units::{Count, TimeSpan, from_text};
+use crate::value::{Parse, ValueError};
 
 /// Guards for one upstream cluster or for all.
 #[derive(Clone, Debug, Deserialize, JsonSchema)]
@@ -201,10 +200,8 @@ pub struct Label {
     pub value: String,
 }
 
-impl FromStr for Label {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
+impl Parse for Label {
+    fn parse(text: &str) -> Result<Self, ValueError> {
         let is_made_of = |text: &str, extra: &str| {
             text.chars()
                 .all(|c| c.is_ascii_alphanumeric() || extra.contains(c))
@@ -216,7 +213,7 @@ impl FromStr for Label {
                 let (key, value) = (key.to_owned(), value.to_owned());
                 Ok(Label { key, value })
             }
-            _ => Err(format!("`{text}` is not a label; write key=value")),
+            _ => Err(ValueError::Label(text.to_owned())),
         }
     }
 }
@@ -239,18 +236,16 @@ impl Weekday {
     }
 }
 
-impl FromStr for Weekday {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
+impl Parse for Weekday {
+    fn parse(text: &str) -> Result<Self, ValueError> {
         let days = "monday tuesday wednesday thursday friday saturday sunday".split(' ');
         let lower = text.to_ascii_lowercase();
         let found = (0..)
             .zip(days)
             .find(|(_, day)| lower.len() >= 3 && day.starts_with(&lower));
-        found.map(|(number, _)| Weekday(number)).ok_or_else(|| {
-            format!("`{text}` is not a day of the week; list each day, as in [Mon, Tue]")
-        })
+        found
+            .map(|(number, _)| Weekday(number))
+            .ok_or_else(|| ValueError::Weekday(text.to_owned()))
     }
 }
 
@@ -272,17 +267,15 @@ impl TimeOfDay {
     }
 }
 
-impl FromStr for TimeOfDay {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
+impl Parse for TimeOfDay {
+    fn parse(text: &str) -> Result<Self, ValueError> {
         let read = || {
             let (hour, minute) = text.split_once(':').filter(|(_, it)| it.len() == 2)?;
             let (hour, minute) = (hour.parse::<u8>().ok()?, minute.parse::<u8>().ok()?);
             let minutes = u16::from(hour) * 60 + u16::from(minute);
             (minute < 60 && minutes <= 24 * 60).then_some(TimeOfDay(minutes))
         };
-        read().ok_or_else(|| format!("`{text}` is not a time of day; write 00:00 to 24:00"))
+        read().ok_or_else(|| ValueError::TimeOfDay(text.to_owned()))
     }
 }
 

@@ -42,6 +42,7 @@ mod suggest;
 mod texts;
 mod units;
 mod validate;
+mod value;
 
 pub use address::{EndpointUrl, HostPattern, ListenAddress, Network, Scheme, SourceNetwork};
 pub use balance::{Balance, Subset};

@@ -1,13 +1,13 @@
 //! A timestamp such as `2026-01-31T12:00:00Z`. Only UTC is accepted, so that it is unambiguous.
 
 use std::fmt;
-use std::str::FromStr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use jiff::civil::DateTime;
 use serde::de::{Deserialize, Deserializer};
 
 use crate::units::from_text;
+use crate::value::{Parse, ValueError};
 
 const EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
 
@@ -23,13 +23,11 @@ impl Moment {
     }
 }
 
-impl FromStr for Moment {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        read(text).map(Moment).ok_or_else(|| {
-            format!("`{text}` is not a timestamp; write it in UTC, such as 2026-01-31T12:00:00Z")
-        })
+impl Parse for Moment {
+    fn parse(text: &str) -> Result<Self, ValueError> {
+        read(text)
+            .map(Moment)
+            .ok_or_else(|| ValueError::Timestamp(text.to_owned()))
     }
 }
 

@@ -14,6 +14,7 @@ use serde::de::Deserializer;
 use crate::located::Located;
 use crate::suggest::nearest;
 use crate::units::from_text;
+use crate::value::{Parse, ValueError};
 
 /// The entries of one selector field.
 pub type Terms<T> = Vec<Located<Term<T>>>;
@@ -33,7 +34,7 @@ impl<T: FromStr<Err = String>> FromStr for Term<T> {
     fn from_str(text: &str) -> Result<Self, String> {
         let bare = text.strip_prefix(['-', '!']);
         if bare == Some("") {
-            return Err(format!("`{text}` excludes nothing; name what to exclude"));
+            return Err(ValueError::EmptyExclusion(text.to_owned()).into());
         }
         Ok(Term {
             excludes: bare.is_some(),
@@ -61,10 +62,8 @@ impl Glob {
     }
 }
 
-impl FromStr for Glob {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
+impl Parse for Glob {
+    fn parse(text: &str) -> Result<Self, ValueError> {
         Ok(Glob(text.to_owned()))
     }
 }
@@ -118,19 +117,16 @@ impl VerbName {
     }
 }
 
-impl FromStr for VerbName {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
+impl Parse for VerbName {
+    fn parse(text: &str) -> Result<Self, ValueError> {
         let words = || VERBS.iter().map(|(verb, _, _)| *verb);
         if let Some(verb) = words().find(|verb| *verb == text) {
             return Ok(VerbName(verb));
         }
-        let advice = nearest(text, words()).map_or_else(
-            || "the verbs are those of RBAC".to_owned(),
-            |verb| format!("did you mean `{verb}`?"),
-        );
-        Err(format!("`{text}` is not a verb; {advice}"))
+        Err(ValueError::Verb {
+            text: text.to_owned(),
+            nearest: nearest(text, words()),
+        })
     }
 }
 
@@ -171,19 +167,15 @@ pub struct ResourceName {
     pub subresource: Part,
 }
 
-impl FromStr for ResourceName {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let error = || match crate::builtin::correction(text) {
-            Some(correct) => format!("`{text}` is not a resource; write `{correct}`"),
-            None => format!("`{text}` is not a resource; write resource[.group][/subresource]"),
+impl Parse for ResourceName {
+    fn parse(text: &str) -> Result<Self, ValueError> {
+        let error = || ValueError::Resource {
+            text: text.to_owned(),
+            correction: crate::builtin::correction(text),
         };
         let (base, subresource) = match text.split_once('/') {
             Some((_, "*")) if crate::builtin::correction(text).is_none() => {
-                return Err(format!(
-                    "`{text}` does not name a single subresource; list each, or use `*`"
-                ));
+                return Err(ValueError::AnySubresource(text.to_owned()));
             }
             Some((base, word)) if is_word(word) => (base, Some(Part::Is(word.to_owned()))),
             Some(_) => return Err(error()),

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use serde::de::{Deserialize, Deserializer, Error, Visitor};
 
+use crate::value::{Parse, ValueError};
+
 /// A length of time, written as `200ms`, `1s`, `2m`, `1h` or a sum such as `1m30s`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TimeSpan(Duration);
@@ -25,13 +27,9 @@ impl TimeSpan {
     }
 }
 
-impl FromStr for TimeSpan {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let error = || {
-            format!("`{text}` is not a duration; write a number and ms, s, m or h, such as 200ms")
-        };
+impl Parse for TimeSpan {
+    fn parse(text: &str) -> Result<Self, ValueError> {
+        let error = || ValueError::Duration(text.to_owned());
         let mut total = Duration::ZERO;
         let mut rest = text;
         while !rest.is_empty() {
@@ -53,9 +51,7 @@ impl FromStr for TimeSpan {
         }
         // The `moka` caches panic on a lifetime of a thousand years.
         if total > Duration::from_hours(87_600) {
-            return Err(format!(
-                "`{text}` is longer than ten years; write 87600h at most"
-            ));
+            return Err(ValueError::DurationTooLong(text.to_owned()));
         }
         Ok(TimeSpan(total))
     }
@@ -86,20 +82,15 @@ impl ByteSize {
     }
 }
 
-impl FromStr for ByteSize {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let invalid =
-            || format!("`{text}` is not a size; write a number and a unit, such as 512Mi or 2Gi");
+impl Parse for ByteSize {
+    fn parse(text: &str) -> Result<Self, ValueError> {
+        let invalid = || ValueError::Size(text.to_owned());
         let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.');
         let (number, unit) = text.split_at(digits.unwrap_or(text.len()));
         let factor = size_factor(unit).ok_or_else(invalid)?;
         let bytes = scale(number, factor).ok_or_else(invalid)?;
         if unit.is_empty() && bytes < 1 << 20 {
-            return Err(format!(
-                "`{text}` has no unit; write {text}Mi, or {text}B if you mean bytes"
-            ));
+            return Err(ValueError::SizeWithoutUnit(text.to_owned()));
         }
         Ok(ByteSize(bytes))
     }
@@ -136,12 +127,10 @@ pub(crate) struct PerSecond {
 }
 
 impl FromStr for PerSecond {
-    type Err = String;
+    type Err = ValueError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
-        let invalid = || {
-            format!("`{text}` is not a valid rate; write a number above zero, such as 10 or 0.2")
-        };
+    fn from_str(text: &str) -> Result<Self, ValueError> {
+        let invalid = || ValueError::Rate(text.to_owned());
         // `Duration` serves as a checked conversion to fixed point.
         let fixed = text
             .parse()
@@ -197,13 +186,11 @@ impl Count {
     }
 }
 
-impl FromStr for Count {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
+impl Parse for Count {
+    fn parse(text: &str) -> Result<Self, ValueError> {
         text.parse()
             .map(Count)
-            .map_err(|_| format!("`{text}` is not a count; write a whole number, one or more"))
+            .map_err(|_| ValueError::Count(text.to_owned()))
     }
 }
 
@@ -223,7 +210,7 @@ struct FromText<T> {
     target: std::marker::PhantomData<T>,
 }
 
-impl<T: FromStr<Err = String>> Visitor<'_> for FromText<T> {
+impl<T: FromStr<Err: Into<String>>> Visitor<'_> for FromText<T> {
     type Value = T;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -231,14 +218,14 @@ impl<T: FromStr<Err = String>> Visitor<'_> for FromText<T> {
     }
 
     fn visit_str<E: Error>(self, text: &str) -> Result<T, E> {
-        text.parse().map_err(E::custom)
+        T::from_str(text).map_err(|error| E::custom(Into::<String>::into(error)))
     }
 }
 
 /// Deserializes a scalar through its `FromStr`. `what` describes the expected value in errors.
 pub(crate) fn from_text<'de, T, D>(deserializer: D, what: &'static str) -> Result<T, D::Error>
 where
-    T: FromStr<Err = String>,
+    T: FromStr<Err: Into<String>>,
     D: Deserializer<'de>,
 {
     deserializer.deserialize_str(FromText {

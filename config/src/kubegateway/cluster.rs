@@ -17,6 +17,7 @@ use crate::cluster::{
 use crate::located::{Located, Position};
 use crate::path::FilePath;
 use crate::units::Count;
+use crate::value::Parse as _;
 
 /// Returns `None`, after reporting why, if the cluster cannot be translated.
 pub(super) fn translate(
@@ -107,7 +108,7 @@ fn endpoints(
     let mut endpoints = Vec::new();
     for server in servers.iter() {
         let at = server.endpoint.at;
-        match server.endpoint.parse::<EndpointUrl>() {
+        match EndpointUrl::parse(&server.endpoint) {
             Ok(_) if server.disabled == Some(true) => {}
             Ok(value) => endpoints.push(Endpoint {
                 url: Located { value, at },
@@ -115,10 +116,7 @@ fn endpoints(
                 zone: None,
                 labels: Vec::new(),
             }),
-            Err(why) => {
-                let (message, help) = why.split_once("; ").unwrap_or((&why, ""));
-                findings.error(at, message, help);
-            }
+            Err(error) => findings.error(at, error.to_string(), &error.help()),
         }
     }
     if endpoints.is_empty() && findings.errors.is_empty() {

@@ -9,6 +9,7 @@ use super::input::Texts;
 use crate::address::is_dns_name;
 use crate::located::{Located, Position};
 use crate::selector::{Glob, Part, ResourceName, Term, Terms, VerbName};
+use crate::value::Parse;
 
 /// The most combinations of `apiGroups` and `resources` in one rule, far above any real policy.
 const PRODUCT_MAX: usize = 4096;
@@ -108,20 +109,19 @@ pub(super) fn globs(field: &str, list: &Texts, findings: &mut Findings<'_>) -> M
     Some(located(terms, halves.at))
 }
 
-fn term<T: std::str::FromStr<Err = String>>(
+fn term<T: Parse>(
     excludes: bool,
     text: &str,
     at: Position,
     findings: &mut Findings<'_>,
 ) -> Option<Located<Term<T>>> {
-    match text.parse() {
+    match T::parse(text) {
         Ok(pattern) => Some(Located {
             value: Term { excludes, pattern },
             at,
         }),
-        Err(why) => {
-            let (message, help) = why.split_once("; ").unwrap_or((&why, ""));
-            findings.error(at, message, help);
+        Err(error) => {
+            findings.error(at, error.to_string(), &error.help());
             None
         }
     }

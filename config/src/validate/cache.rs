@@ -12,6 +12,7 @@ use crate::load::{RuleSet, Sourced};
 use crate::located::Located;
 use crate::process::GatewayConfig;
 use crate::selector::{Part, ResourceName};
+use crate::value::{Parse as _, ValueError};
 
 /// Beyond this, the delay matters more than the writes that it saves.
 const BATCH_EVENTS_MAX: Duration = Duration::from_secs(1);
@@ -91,14 +92,22 @@ fn check_node_leases(spec: &CachePolicySpec, report: &mut Report<'_>) {
 }
 
 fn check_resource(resource: &Located<String>, report: &mut Report<'_>) {
-    match resource.parse::<ResourceName>() {
+    match ResourceName::parse(resource) {
         Ok(name) if name.resource != Part::Any && name.subresource == Part::Is(String::new()) => {}
         Ok(_) => {
             let message = format!("`{}` is not a single resource", **resource);
             let help = "name each resource, without `*` or a subresource";
             report.error(resource.at, message, help);
         }
-        Err(message) => report.error(resource.at, message.replace("[/subresource]", ""), ""),
+        // The usual help offers subresources, which are not allowed here.
+        Err(
+            error @ ValueError::Resource {
+                correction: None, ..
+            },
+        ) => {
+            report.error(resource.at, format!("{error}; write resource[.group]"), "");
+        }
+        Err(error) => report.error(resource.at, String::from(error), ""),
     }
 }
 
