@@ -14,7 +14,7 @@ use pb::maintenance_client::MaintenanceClient;
 use pb::watch_client::WatchClient;
 use rustls::ClientConfig;
 use sluice_metastore::etcd::client::etcdserverpb as pb;
-use sluice_metastore_client::{Access, Address, connect, one_watch};
+use sluice_metastore_client::{Access, Address, ConnectError, connect, one_watch};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::transport::Channel;
@@ -33,6 +33,15 @@ const PAUSE_FIRST: Duration = Duration::from_millis(100);
 const PAUSE_MOST: Duration = Duration::from_secs(5);
 /// A revision of 1.5 MiB asked for in parts, and what its server adds.
 const EVENTS_BYTES: usize = MESSAGE_BYTES;
+
+/// Why there is no connection.
+#[derive(Debug, thiserror::Error)]
+enum ChannelError {
+    #[error("no endpoint")]
+    NoEndpoint,
+    #[error(transparent)]
+    Connect(#[from] ConnectError),
+}
 
 /// What a revision was asked of, and where it stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,9 +105,9 @@ impl Remote {
         for _ in 0..remote.0.addresses.len() {
             match remote.channel().await {
                 Ok(_) => return Ok(remote),
-                Err(reason) => {
+                Err(error) => {
                     let connection = remote.0.connection.lock().await;
-                    last = Some(remote.unreachable(&connection, reason));
+                    last = Some(remote.unreachable(&connection, error.to_string()));
                 }
             }
             remote.leave().await;
@@ -127,7 +136,9 @@ impl Remote {
             count_only: true,
             ..Default::default()
         };
-        let mut client = KvClient::new(self.channel().await.map_err(Status::unavailable)?);
+        let channel = self.channel().await;
+        let channel = channel.map_err(|error| Status::unavailable(error.to_string()))?;
+        let mut client = KvClient::new(channel);
         let read = timeout(limit, client.range(request)).await;
         let late = |_| Status::unavailable(format!("no response within {limit:?}"));
         read.map_err(late)?.map(drop)
@@ -276,7 +287,7 @@ impl Remote {
                     Ok(Err(status)) => return Err(self.refused(call, &status).await),
                     Err(_elapsed) => format!("no response within {CALL_TIMEOUT:?}"),
                 },
-                Err(reason) => reason,
+                Err(error) => error.to_string(),
             };
             if started.elapsed() > RETRY_FOR {
                 let reason = format!("{reason} (tried to {call} for {RETRY_FOR:?})");
@@ -294,15 +305,14 @@ impl Remote {
     }
 
     /// The connection there is, or a new one.
-    async fn channel(&self) -> Result<Channel, String> {
+    async fn channel(&self) -> Result<Channel, ChannelError> {
         let mut connection = self.0.connection.lock().await;
         if let Some(channel) = &connection.channel {
             return Ok(channel.clone());
         }
         let at = connection.at % self.0.addresses.len();
-        let address = self.0.addresses.get(at).ok_or("no endpoint")?;
-        let channel = connect(address, self.0.tls.clone()).await;
-        let channel = channel.map_err(|error| error.to_string())?;
+        let address = self.0.addresses.get(at).ok_or(ChannelError::NoEndpoint)?;
+        let channel = connect(address, self.0.tls.clone()).await?;
         connection.channel = Some(channel.clone());
         Ok(channel)
     }

@@ -93,10 +93,11 @@ fn unhealthy_reason(shared: &Shared, excluded: &[&str], is_local: bool) -> Optio
             return Some(format!("ALARM {}", if is_known { name } else { "UNKNOWN" }));
         }
     }
-    if is_local {
-        return probes::local_read(shared).err();
-    }
-    probes::read(shared).err()
+    let outcome = match is_local {
+        true => probes::local_read(shared),
+        false => probes::read(shared),
+    };
+    outcome.err().map(|error| error.to_string())
 }
 
 /// Runs checks and formats them like etcd, with details if one fails or `verbose` is set.

@@ -16,6 +16,20 @@ const NON_LEARNER: &str = "non_learner";
 const LIVE: [&str; 1] = [LOCAL_READ];
 const READY: [&str; 4] = [DATA_CORRUPTION, LOCAL_READ, READ, NON_LEARNER];
 
+/// Why a check failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CheckError {
+    #[error("alarm activated: CORRUPT")]
+    Corrupt,
+    #[error("draining")]
+    Draining,
+    /// The store has failed, or its replica cannot serve.
+    #[error("{reason}")]
+    Unavailable { reason: String },
+    #[error(transparent)]
+    Read(#[from] crate::Error),
+}
+
 /// A set of checks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Probe {
@@ -44,7 +58,7 @@ impl Probe {
 ///
 /// # Errors
 /// The reason for the failure.
-pub(crate) fn check(shared: &Shared, probe: Probe, name: &'static str) -> Result<(), String> {
+pub(crate) fn check(shared: &Shared, probe: Probe, name: &'static str) -> Result<(), CheckError> {
     let outcome = match name {
         DATA_CORRUPTION => corruption(shared),
         LOCAL_READ => local_read(shared),
@@ -56,33 +70,33 @@ pub(crate) fn check(shared: &Shared, probe: Probe, name: &'static str) -> Result
     outcome
 }
 
-fn corruption(shared: &Shared) -> Result<(), String> {
+fn corruption(shared: &Shared) -> Result<(), CheckError> {
     let all = alarms::list(shared);
     let is_corrupt = all.iter().any(|one| one.alarm() == AlarmType::Corrupt);
     if is_corrupt {
-        return Err("alarm activated: CORRUPT".to_owned());
+        return Err(CheckError::Corrupt);
     }
     Ok(())
 }
 
 /// Checks that the local state can be read.
-pub(crate) fn local_read(shared: &Shared) -> Result<(), String> {
+pub(crate) fn local_read(shared: &Shared) -> Result<(), CheckError> {
     let query = Range {
         limit: Some(1),
         projection: Projection::KeysOnly,
         ..Range::of(KeyRange::All)
     };
-    let read = shared.store.range(&query);
-    read.map(drop).map_err(|error| error.to_string())
+    shared.store.range(&query)?;
+    Ok(())
 }
 
 /// Checks that the store is readable, current and accepting writes.
-pub(crate) fn read(shared: &Shared) -> Result<(), String> {
+pub(crate) fn read(shared: &Shared) -> Result<(), CheckError> {
     if shared.stopping.is_cancelled() {
-        return Err("draining".to_owned());
+        return Err(CheckError::Draining);
     }
     match shared.problem() {
-        Some(reason) => Err(reason),
+        Some(reason) => Err(CheckError::Unavailable { reason }),
         None => local_read(shared),
     }
 }

@@ -7,6 +7,19 @@ use super::super::seek;
 /// Terms that look into the object, which is read anew for each; names and namespaces are in the key.
 const SOUGHT_MAX: usize = 32;
 
+/// Why a field selector is invalid.
+#[derive(Debug, thiserror::Error)]
+enum FieldError {
+    #[error("invalid selector: '{selector}'; can't understand '{term}'")]
+    Syntax { selector: String, term: String },
+    #[error("field label \"{label}\" not supported for {kind}")]
+    Unsupported { label: String, kind: String },
+    #[error("field label not supported: {0}")]
+    UnsupportedOnCustomResource(String),
+    #[error("a field selector may have at most {SOUGHT_MAX} terms besides name and namespace")]
+    TooManyTerms,
+}
+
 /// A conjunction of terms; empty selects everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FieldSelector {
@@ -34,6 +47,10 @@ impl FieldSelector {
     /// # Errors
     /// Says what is wrong with it.
     pub fn parse(kind: &ResourceKind, text: &str) -> Result<Self, String> {
+        Self::read(kind, text).map_err(|error| error.to_string())
+    }
+
+    fn read(kind: &ResourceKind, text: &str) -> Result<Self, FieldError> {
         let mut terms = Vec::new();
         for term in split_terms(text) {
             if !term.is_empty() {
@@ -44,9 +61,7 @@ impl FieldSelector {
             .iter()
             .filter(|term| matches!(term.place, Place::Path(_)));
         if sought.count() > SOUGHT_MAX {
-            return Err(format!(
-                "a field selector may have at most {SOUGHT_MAX} terms besides name and namespace"
-            ));
+            return Err(FieldError::TooManyTerms);
         }
         Ok(FieldSelector { terms })
     }
@@ -99,8 +114,11 @@ fn split_terms(text: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-fn read_term(kind: &ResourceKind, whole: &str, term: &str) -> Result<Term, String> {
-    let invalid = || format!("invalid selector: '{whole}'; can't understand '{term}'");
+fn read_term(kind: &ResourceKind, whole: &str, term: &str) -> Result<Term, FieldError> {
+    let invalid = || FieldError::Syntax {
+        selector: whole.to_owned(),
+        term: term.to_owned(),
+    };
     let (label, value, is_negated) = split_term(term).ok_or_else(invalid)?;
     Ok(Term {
         label: label.to_owned(),
@@ -122,7 +140,7 @@ fn split_term(term: &str) -> Option<(&str, String, bool)> {
     })
 }
 
-fn place_of(kind: &ResourceKind, label: &str) -> Result<Place, String> {
+fn place_of(kind: &ResourceKind, label: &str) -> Result<Place, FieldError> {
     if label == "metadata.name" {
         return Ok(Place::Name);
     }
@@ -132,11 +150,11 @@ fn place_of(kind: &ResourceKind, label: &str) -> Result<Place, String> {
     let known = kind.field_labels.iter().find(|known| known.label == label);
     match known {
         Some(known) => Ok(Place::Path(seek::path(&known.path))),
-        None if kind.is_custom => Err(format!("field label not supported: {label}")),
-        None => Err(format!(
-            "field label \"{label}\" not supported for {}",
-            kind.kind
-        )),
+        None if kind.is_custom => Err(FieldError::UnsupportedOnCustomResource(label.to_owned())),
+        None => Err(FieldError::Unsupported {
+            label: label.to_owned(),
+            kind: kind.kind.to_string(),
+        }),
     }
 }
 

@@ -3,6 +3,28 @@
 
 use crate::names;
 
+/// Why a label selector is invalid.
+#[derive(Debug, thiserror::Error)]
+enum LabelError {
+    #[error("found '{found}', expected: {expected}")]
+    Unexpected {
+        found: String,
+        expected: &'static str,
+    },
+    #[error("'{0}' is not a label key")]
+    Key(String),
+    #[error("'{0}' is not a label value")]
+    Value(String),
+    #[error("'{0}' is not a number")]
+    Number(String),
+}
+
+/// `token` is `None` at the end of the selector.
+fn unexpected(token: Option<&str>, expected: &'static str) -> LabelError {
+    let found = token.unwrap_or_default().to_owned();
+    LabelError::Unexpected { found, expected }
+}
+
 /// A conjunction of requirements; empty selects everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LabelSelector {
@@ -32,6 +54,10 @@ impl LabelSelector {
     /// # Errors
     /// Says what is wrong with it.
     pub fn parse(text: &str) -> Result<Self, String> {
+        Self::read(text).map_err(|error| error.to_string())
+    }
+
+    fn read(text: &str) -> Result<Self, LabelError> {
         let mut tokens = Tokens { rest: text };
         let mut requirements = Vec::new();
         if tokens.peek().is_none() {
@@ -42,7 +68,7 @@ impl LabelSelector {
             match tokens.next() {
                 None => return Ok(LabelSelector { requirements }),
                 Some(",") => {}
-                Some(other) => return Err(format!("found '{other}', expected: ','")),
+                other => return Err(unexpected(other, "','")),
             }
         }
     }
@@ -84,7 +110,7 @@ impl LabelSelector {
     }
 }
 
-fn requirement(tokens: &mut Tokens<'_>) -> Result<Requirement, String> {
+fn requirement(tokens: &mut Tokens<'_>) -> Result<Requirement, LabelError> {
     let mut key = tokens.next();
     let negated = key == Some("!");
     if negated {
@@ -92,7 +118,7 @@ fn requirement(tokens: &mut Tokens<'_>) -> Result<Requirement, String> {
     }
     let key = word(key, "a label key")?.to_owned();
     if !names::is_qualified(&key.to_ascii_lowercase()) {
-        return Err(format!("'{key}' is not a label key"));
+        return Err(LabelError::Key(key));
     }
     let test = match tokens.peek() {
         _ if negated => Test::Absent,
@@ -105,7 +131,7 @@ fn requirement(tokens: &mut Tokens<'_>) -> Result<Requirement, String> {
     Ok(Requirement { key, test })
 }
 
-fn operation(operator: &str, tokens: &mut Tokens<'_>) -> Result<Test, String> {
+fn operation(operator: &str, tokens: &mut Tokens<'_>) -> Result<Test, LabelError> {
     Ok(match operator {
         "=" | "==" => Test::In(vec![value(tokens)?]),
         "!=" => Test::NotIn(vec![value(tokens)?]),
@@ -113,15 +139,12 @@ fn operation(operator: &str, tokens: &mut Tokens<'_>) -> Result<Test, String> {
         "notin" => Test::NotIn(values(tokens)?),
         ">" => Test::Above(number(tokens)?),
         "<" => Test::Below(number(tokens)?),
-        other => {
-            let expected = "in, notin, =, ==, !=, >, <";
-            return Err(format!("found '{other}', expected: {expected}"));
-        }
+        other => return Err(unexpected(Some(other), "in, notin, =, ==, !=, >, <")),
     })
 }
 
 /// A value, which is empty when a comma, a bracket or the end comes instead.
-fn value(tokens: &mut Tokens<'_>) -> Result<String, String> {
+fn value(tokens: &mut Tokens<'_>) -> Result<String, LabelError> {
     let text = match tokens.peek() {
         None | Some("," | ")") => "",
         Some(_) => word(tokens.next(), "a value")?,
@@ -129,19 +152,14 @@ fn value(tokens: &mut Tokens<'_>) -> Result<String, String> {
     if names::is_label_value(text) {
         Ok(text.to_owned())
     } else {
-        Err(format!("'{text}' is not a label value"))
+        Err(LabelError::Value(text.to_owned()))
     }
 }
 
-fn values(tokens: &mut Tokens<'_>) -> Result<Vec<String>, String> {
+fn values(tokens: &mut Tokens<'_>) -> Result<Vec<String>, LabelError> {
     match tokens.next() {
         Some("(") => {}
-        other => {
-            return Err(format!(
-                "found '{}', expected: '('",
-                other.unwrap_or_default()
-            ));
-        }
+        other => return Err(unexpected(other, "'('")),
     }
     let mut values = Vec::new();
     loop {
@@ -149,27 +167,21 @@ fn values(tokens: &mut Tokens<'_>) -> Result<Vec<String>, String> {
         match tokens.next() {
             Some(",") => {}
             Some(")") => return Ok(values),
-            other => {
-                let found = other.unwrap_or_default();
-                return Err(format!("found '{found}', expected: ',' or ')'"));
-            }
+            other => return Err(unexpected(other, "',' or ')'")),
         }
     }
 }
 
-fn number(tokens: &mut Tokens<'_>) -> Result<i64, String> {
+fn number(tokens: &mut Tokens<'_>) -> Result<i64, LabelError> {
     let text = word(tokens.next(), "a number")?;
     text.parse()
-        .map_err(|_| format!("'{text}' is not a number"))
+        .map_err(|_| LabelError::Number(text.to_owned()))
 }
 
-fn word<'t>(token: Option<&'t str>, what: &str) -> Result<&'t str, String> {
+fn word<'t>(token: Option<&'t str>, what: &'static str) -> Result<&'t str, LabelError> {
     match token {
         Some(text) if !text.starts_with(is_special) => Ok(text),
-        other => Err(format!(
-            "found '{}', expected: {what}",
-            other.unwrap_or_default()
-        )),
+        other => Err(unexpected(other, what)),
     }
 }
 

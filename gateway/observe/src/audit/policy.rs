@@ -114,28 +114,35 @@ impl Policy {
     }
 }
 
+/// Why a rule is invalid.
+#[derive(Debug, thiserror::Error)]
+enum RuleError {
+    #[error("nonResourceURLs cannot be combined with resources or namespaces; use two rules")]
+    UrlsWithResources,
+    #[error("{0:?} must start with `/`, and may have `*` only at its end")]
+    Url(String),
+    #[error("resourceNames needs at least one resource")]
+    NamesWithoutResource,
+    #[error("{0:?} is not an API group; leave out the version")]
+    GroupWithVersion(String),
+}
+
 impl Rule {
-    fn validate(&self) -> Result<(), String> {
+    fn validate(&self) -> Result<(), RuleError> {
         if !self.non_resource_urls.is_empty() && self.is_for_resources() {
-            let why =
-                "nonResourceURLs cannot be combined with resources or namespaces; use two rules";
-            return Err(why.to_owned());
+            return Err(RuleError::UrlsWithResources);
         }
         for url in self.non_resource_urls.iter().filter(|url| *url != "*") {
             if !url.starts_with('/') || url.strip_suffix('*').unwrap_or(url).contains('*') {
-                return Err(format!(
-                    "{url:?} must start with `/`, and may have `*` only at its end"
-                ));
+                return Err(RuleError::Url(url.clone()));
             }
         }
         for entry in &self.resources {
             if entry.resources.is_empty() && !entry.resource_names.is_empty() {
-                return Err("resourceNames needs at least one resource".to_owned());
+                return Err(RuleError::NamesWithoutResource);
             }
             if let Some(group) = entry.group.as_ref().filter(|it| it.contains('/')) {
-                return Err(format!(
-                    "{group:?} is not an API group; leave out the version"
-                ));
+                return Err(RuleError::GroupWithVersion(group.clone()));
             }
         }
         Ok(())

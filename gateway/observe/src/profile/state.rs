@@ -14,6 +14,15 @@ use super::history::History;
 
 const VERSION: u32 = 1;
 
+/// Why a saved state cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum StateError {
+    #[error(transparent)]
+    Malformed(#[from] serde_json::Error),
+    #[error("it has version {0}, and this release reads version {VERSION}")]
+    Version(u32),
+}
+
 #[derive(Serialize, Deserialize)]
 pub(super) struct State {
     version: u32,
@@ -56,18 +65,16 @@ impl State {
         }
     }
 
-    pub(super) fn parse(bytes: &[u8]) -> Result<Self, String> {
+    pub(super) fn parse(bytes: &[u8]) -> Result<Self, StateError> {
         #[derive(Deserialize)]
         struct Header {
             version: u32,
         }
-        let Header { version } = serde_json::from_slice(bytes).map_err(|it| it.to_string())?;
+        let Header { version } = serde_json::from_slice(bytes)?;
         if version != VERSION {
-            return Err(format!(
-                "it has version {version}, and this release reads version {VERSION}"
-            ));
+            return Err(StateError::Version(version));
         }
-        serde_json::from_slice(bytes).map_err(|it| it.to_string())
+        Ok(serde_json::from_slice(bytes)?)
     }
 
     pub(super) fn restore(self, engine: &mut Engine, now: u64) {

@@ -116,7 +116,8 @@ impl Profiles {
     /// # Errors
     /// Why it cannot be read. Nothing has changed then.
     pub fn restore(&self, saved: &[u8], now: Duration) -> Result<(), String> {
-        State::parse(saved)?.restore(&mut self.engine.lock(), now.as_secs());
+        let state = State::parse(saved).map_err(|error| error.to_string())?;
+        state.restore(&mut self.engine.lock(), now.as_secs());
         Ok(())
     }
 }

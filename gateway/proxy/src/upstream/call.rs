@@ -22,6 +22,7 @@ use super::cluster::Cluster;
 use super::endpoint::{LoadClass, PoolKind, Ticket};
 use super::health::outlier::Outcome;
 use super::pool::Lease;
+use super::pool::connect::ConnectError;
 use super::pool::send::{SendBody, SendFailure, is_connection_error};
 use super::spec::IdentityMode;
 use super::view::View;
@@ -146,7 +147,7 @@ impl Cluster {
         });
         let (mut tried, mut attempts) = (Tried::default(), 0);
         let mut pending = FuturesUnordered::new();
-        let mut last = Err(String::new());
+        let mut last = Err(CallError::Unavailable(String::new()));
         // An endpoint is tried twice only directly after a connection error.
         let mut may_repeat = true;
         loop {
@@ -163,8 +164,8 @@ impl Cluster {
             may_repeat = matches!(next, Ok(Some(Err(_))));
             match next {
                 Ok(Some(Ok(opened))) if !is_retryable(opened.status) => return Ok(opened),
-                Ok(Some(called)) => last = called,
-                Ok(None) => return last.map_err(CallError::Unavailable),
+                Ok(Some(called)) => last = called.map_err(CallError::from),
+                Ok(None) => return last,
                 Err(_silent) => {}
             }
         }
@@ -232,32 +233,62 @@ pub(super) struct Opened {
     pub(super) lease: Lease,
 }
 
+/// Why one endpoint gave no response.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum AttemptError {
+    #[error(transparent)]
+    Connect(#[from] ConnectError),
+    #[error(transparent)]
+    Send(#[from] SendFailure),
+    #[error(transparent)]
+    Body(#[from] BodyError),
+}
+
+impl AttemptError {
+    /// Only a failed connection counts against the endpoint.
+    fn outcome(&self) -> Outcome {
+        match self {
+            AttemptError::Connect(_) => Outcome::Failure,
+            AttemptError::Send(SendFailure::Broken(error)) if is_connection_error(error) => {
+                Outcome::Failure
+            }
+            AttemptError::Send(_) | AttemptError::Body(_) => Outcome::Neutral,
+        }
+    }
+}
+
+impl From<AttemptError> for CallError {
+    fn from(error: AttemptError) -> Self {
+        CallError::Unavailable(error.to_string())
+    }
+}
+
 impl View {
     /// Calls one endpoint, and lets the outcome count for or against it.
-    pub(super) async fn attempt(&self, ticket: Ticket, call: &Call) -> Result<Opened, String> {
+    pub(super) async fn attempt(
+        &self,
+        ticket: Ticket,
+        call: &Call,
+    ) -> Result<Opened, AttemptError> {
         let endpoint = Arc::clone(&ticket.endpoint);
         let called = self.call(ticket, call).await;
         let outcome = match &called {
             Ok(opened) if opened.status.is_server_error() => Outcome::Neutral,
             Ok(_) => Outcome::Success,
-            Err((outcome, _)) => *outcome,
+            Err(error) => error.outcome(),
         };
         endpoint.observe(outcome, &self.spec, clock::now());
-        called.map_err(|(_, reason)| reason)
+        called
     }
 
-    /// An error has the endpoint's outcome and a message.
-    async fn call(&self, ticket: Ticket, call: &Call) -> Result<Opened, (Outcome, String)> {
+    async fn call(&self, ticket: Ticket, call: &Call) -> Result<Opened, AttemptError> {
         let endpoint = &ticket.endpoint;
         let pool = if self.connector.generation == self.own_connector.generation {
             endpoint.pool(PoolKind::Ordinary)
         } else {
             &endpoint.own
         };
-        let lease = pool
-            .lease(&endpoint.address, &self.own_connector)
-            .await
-            .map_err(|error| (Outcome::Failure, error.to_string()))?;
+        let lease = pool.lease(&endpoint.address, &self.own_connector).await?;
         let body = call.json.clone().map_or(SendBody::Empty, SendBody::Full);
         let mut headers = self.own_headers();
         headers.extend(call.headers.clone());
@@ -269,15 +300,7 @@ impl View {
                 .address
                 .request(call.method.clone(), call.path.clone(), headers, body);
         super::own_requests::count();
-        let response = lease
-            .send(request)
-            .await
-            .map_err(|failure| match &failure {
-                SendFailure::Broken(error) if is_connection_error(error) => {
-                    (Outcome::Failure, failure.to_string())
-                }
-                _ => (Outcome::Neutral, failure.to_string()),
-            })?;
+        let response = lease.send(request).await?;
         let (parts, body) = response.into_parts();
         let mut body = Body::boxed(body);
         if let Reading::UpTo(limit) = call.reading {
@@ -287,7 +310,7 @@ impl View {
                 Err(error @ BodyError::Cut(_)) => {
                     Body::boxed(StreamBody::new(stream::iter([Err(error)])))
                 }
-                Err(error) => return Err((Outcome::Neutral, error.to_string())),
+                Err(error) => return Err(error.into()),
             };
         }
         Ok(Opened {

@@ -63,6 +63,6 @@ impl Cluster {
         let ticket = Ticket::new(Arc::clone(found), &PickCriteria::any(LoadClass::Long));
         let opened = tokio::time::timeout(timeout, view.attempt(ticket, call)).await;
         let opened = opened.map_err(|_| CallError::Timeout(timeout))?;
-        opened.map_err(CallError::Unavailable)
+        Ok(opened?)
     }
 }

@@ -40,7 +40,7 @@ use super::muting_waker::MutingWaker;
 use super::reading::{BodyReader, End, Share, SlowBody};
 use super::reply::{self, Caller};
 use super::unary::{self, WriteKind};
-use super::{ConnectionContext, HANDSHAKE_TIMEOUT};
+use super::{ConnectionContext, ConnectionError, HANDSHAKE_TIMEOUT};
 use crate::etcd::access::ReadOnly;
 use crate::etcd::admission::Budget;
 use crate::etcd::errors;
@@ -73,7 +73,7 @@ pub(super) async fn serve<S>(
     io: S,
     ahead: BytesMut,
     context: ConnectionContext,
-) -> Result<(), String>
+) -> Result<(), ConnectionError>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
@@ -86,7 +86,7 @@ where
     let Ok(http) = handshake_result else {
         return Ok(());
     };
-    let http = http.map_err(|error| error.to_string())?;
+    let http = http?;
     let shared_task = Arc::new(SharedTask {
         task: Mutex::new(Task::new(http, buffered, context)),
         runtime: Handle::current(),
@@ -244,7 +244,7 @@ where
     }
 
     /// Runs one round of the connection's work.
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), String>> {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ConnectionError>> {
         self.now = None;
         self.waker.clone_from(cx.waker());
         self.muting_waker.register(cx.waker());
@@ -255,7 +255,7 @@ where
             self.http.graceful_shutdown();
         }
         self.deliver(cx);
-        let is_over = self.accept(cx).map_err(|error| error.to_string())?;
+        let is_over = self.accept(cx)?;
         while let Poll::Ready(Some(read)) = self.slow.poll_next_unpin(cx) {
             if let Some((reading, end)) = read {
                 self.ended(reading, end);
@@ -277,7 +277,7 @@ where
             return Poll::Pending;
         }
         match self.buffered.poll_drain(cx) {
-            Poll::Ready(Err(error)) => Poll::Ready(Err(error.to_string())),
+            Poll::Ready(Err(error)) => Poll::Ready(Err(error.into())),
             Poll::Ready(Ok(())) | Poll::Pending => Poll::Pending,
         }
     }

@@ -44,6 +44,19 @@ use super::shared::Shared;
 /// The timeout for the TLS handshake, for protocol detection, and for HTTP/1.1 request headers.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// Why a connection closed abnormally.
+#[derive(Debug, thiserror::Error)]
+enum ConnectionError {
+    #[error("the client sent no data to detect its protocol")]
+    Silent,
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    #[error(transparent)]
+    Http1(#[from] hyper::Error),
+    #[error(transparent)]
+    Http2(#[from] h2::Error),
+}
+
 /// What is needed to serve a connection.
 #[derive(Clone)]
 pub(super) struct ConnectionContext {
@@ -73,15 +86,15 @@ where
     let outcome = match detected {
         Ok(Ok(true)) => http2::serve(io, ahead, context).await,
         Ok(Ok(false)) => http1(sniff::Rewound::new(ahead, io), context).await,
-        Ok(Err(error)) => Err(error.to_string()),
-        Err(_elapsed) => Err("the client sent no data to detect its protocol".to_owned()),
+        Ok(Err(error)) => Err(error.into()),
+        Err(_elapsed) => Err(ConnectionError::Silent),
     };
     if let Err(error) = outcome {
-        tracing::debug!(%peer, error, "an etcd client's connection failed");
+        tracing::debug!(%peer, error = error.to_string(), "an etcd client's connection failed");
     }
 }
 
-async fn http1<S>(io: S, context: ConnectionContext) -> Result<(), String>
+async fn http1<S>(io: S, context: ConnectionContext) -> Result<(), ConnectionError>
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
@@ -101,5 +114,5 @@ where
         }
         outcome = served.as_mut() => outcome,
     };
-    outcome.map_err(|error| error.to_string())
+    Ok(outcome?)
 }

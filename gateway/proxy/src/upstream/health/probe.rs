@@ -16,10 +16,10 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use http::header::USER_AGENT;
-use http::uri::PathAndQuery;
+use http::uri::{InvalidUri, PathAndQuery};
 use http::{HeaderValue, Method, StatusCode};
 use parking_lot::Mutex;
-use sluice_core::body::Body;
+use sluice_core::body::{Body, BodyError};
 use sluice_core::runtime::clock;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -31,7 +31,7 @@ use crate::upstream::cluster::Cluster;
 use crate::upstream::endpoint::Endpoint;
 use crate::upstream::pool::connect::ConnectError;
 use crate::upstream::pool::http2::Http2;
-use crate::upstream::pool::send::SendBody;
+use crate::upstream::pool::send::{SendBody, SendFailure};
 use crate::upstream::spec::{HealthSpec, IdentityMode};
 use crate::upstream::view::View;
 
@@ -71,8 +71,12 @@ enum ProbeError {
     #[error("no response within {0:?}")]
     Timeout(Duration),
     /// Typical of an apiserver that has stopped.
-    #[error("{0}")]
-    Unreachable(String),
+    #[error(transparent)]
+    Send(#[from] SendFailure),
+    #[error(transparent)]
+    Body(#[from] BodyError),
+    #[error(transparent)]
+    Path(#[from] InvalidUri),
     #[error(transparent)]
     Connect(#[from] ConnectError),
 }
@@ -151,7 +155,7 @@ impl ProbeStatus {
             Ok(_) | Err(ProbeError::Timeout(_)) => {
                 self.starting.load(Ordering::Relaxed).saturating_sub(1)
             }
-            Err(ProbeError::Unreachable(_) | ProbeError::Connect(_)) => REFUSALS_MIN,
+            Err(_) => REFUSALS_MIN,
         };
         let error = match response {
             Ok(status) if status.is_success() => None,
@@ -349,14 +353,10 @@ async fn send_probe(
     let is_chained = || endpoint.probe_status.peer.is_gateway() && !view.excludes(endpoint);
     let mut status = StatusCode::LOOP_DETECTED;
     if is_new || !is_chained() {
-        status = request(endpoint, view, &sender, true)
-            .await
-            .map_err(ProbeError::Unreachable)?;
+        status = request(endpoint, view, &sender, true).await?;
     }
     if is_chained() {
-        status = request(endpoint, view, &sender, false)
-            .await
-            .map_err(ProbeError::Unreachable)?;
+        status = request(endpoint, view, &sender, false).await?;
     }
     *connection = Some(Connection {
         sender,
@@ -372,9 +372,9 @@ async fn request(
     view: &View,
     sender: &Http2,
     identifies: bool,
-) -> Result<StatusCode, String> {
+) -> Result<StatusCode, ProbeError> {
     let path = view.spec.health.path.as_str();
-    let path = PathAndQuery::try_from(path).map_err(|error| error.to_string())?;
+    let path = PathAndQuery::try_from(path)?;
     let mut headers = view.own_headers();
     headers.insert(USER_AGENT, HeaderValue::from_static("sluice-probe"));
     if identifies {
@@ -384,10 +384,7 @@ async fn request(
         .address
         .request(Method::GET, path, headers, SendBody::Empty);
     crate::upstream::own_requests::count();
-    let response = sender
-        .send(request)
-        .await
-        .map_err(|failure| failure.to_string())?;
+    let response = sender.send(request).await?;
     let status = response.status();
     if identifies {
         endpoint
@@ -396,8 +393,7 @@ async fn request(
             .identify(status, response.headers());
     }
     let body = Body::boxed(response.into_body());
-    let read = body.collect_up_to(RESPONSE_BYTES_MAX).await;
-    read.map_err(|error| error.to_string())?;
+    body.collect_up_to(RESPONSE_BYTES_MAX).await?;
     Ok(status)
 }
 
@@ -477,7 +473,7 @@ mod tests {
         let probe_status = ProbeStatus::default();
         let after = |code: u16| {
             let response =
-                StatusCode::from_u16(code).map_err(|_| ProbeError::Unreachable(String::new()));
+                StatusCode::from_u16(code).map_err(|_| ProbeError::Send(SendFailure::NeverSent));
             probe_status.record(&response, "/readyz");
             probe_status.is_starting()
         };
