@@ -45,15 +45,20 @@ async fn report(reporter: Reporter, uri: &Uri) -> Result<Report, Refusal> {
     made.map_err(|_| Refusal::unavailable(Stage::Admin, "the process is stopping"))
 }
 
+/// The text is no period, or longer than reports are kept.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0:?} is not a period of at most {KEPT_DAYS} days; write 1h, 24h or 7d")]
+pub(crate) struct InvalidPeriod(String);
+
 /// Reads a period such as `24h` or `7d`.
-pub(crate) fn parse_period(text: &str) -> Result<Duration, String> {
+pub(crate) fn parse_period(text: &str) -> Result<Duration, InvalidPeriod> {
     let span = text.parse::<Span>();
     let period = span.and_then(|it| it.to_duration(SpanRelativeTo::days_are_24_hours()));
     let period = period.ok().and_then(|it| Duration::try_from(it).ok());
     let is_kept = |it: &Duration| !it.is_zero() && it.as_secs() <= KEPT_DAYS * DAY.as_secs();
-    period.filter(is_kept).ok_or_else(|| {
-        format!("{text:?} is not a period of at most {KEPT_DAYS} days; write 1h, 24h or 7d")
-    })
+    period
+        .filter(is_kept)
+        .ok_or_else(|| InvalidPeriod(text.to_owned()))
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use sluice_migrate::Report as _;
-use sluice_observe::audit_log::{BadLine, Entry, LogFiles, LogSummary, Ordered, Request};
+use sluice_observe::audit_log::{BadLine, Entry, LogError, LogFiles, LogSummary, Ordered, Request};
 
 use super::output::printable;
 use super::progress::Progress;
@@ -14,19 +14,32 @@ const QUIET_BYTES_MAX: u64 = 16 << 20;
 /// Files that are named in warnings of one kind.
 const FILES_NAMED_MAX: usize = 10;
 
+/// Why audit logs gave no requests.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum AuditError {
+    #[error(transparent)]
+    Read(#[from] LogError),
+    #[error(
+        "found no audit events; expected audit.k8s.io JSON lines, or an export of EKS (with @message), GKE, AKS or Loki"
+    )]
+    NoEvents,
+    #[error("found {}, but none with a user at stage ResponseStarted or ResponseComplete", plural(*events, "audit event"))]
+    NoRequests { events: u64 },
+}
+
 /// Reads requests in the order in which they were logged. Fails if there is none.
 pub(super) fn read(
     paths: &[PathBuf],
     visit: &mut dyn FnMut(&Entry<'_>),
-) -> Result<LogSummary, String> {
-    let files = LogFiles::open(paths).map_err(|it| it.to_string())?;
+) -> Result<LogSummary, AuditError> {
+    let files = LogFiles::open(paths)?;
     let (progress, size) = (Progress::new(), files.size());
     if size.is_none_or(|it| it > QUIET_BYTES_MAX) {
         progress.begin("reading", "MiB", size.map(|it| it >> 20));
     }
     let summary = files.read(&|bytes| progress.at(bytes >> 20, 0), visit);
     progress.end();
-    let summary = summary.map_err(|it| it.to_string())?;
+    let summary = summary?;
     let place = |it: &BadLine| format!("{}:{}: {}", it.file, it.line, it.error);
     if let Some(first) = &summary.first_bad_line {
         let lines = plural(summary.bad_lines, "bad line");
@@ -50,20 +63,17 @@ pub(super) fn read(
         ));
     }
     match (summary.requests, summary.events) {
-        (0, 0) => Err(
-            "found no audit events; expected audit.k8s.io JSON lines, or an export of EKS (with @message), GKE, AKS or Loki"
-                .to_owned(),
-        ),
-        (0, events) => Err(format!(
-            "found {}, but none with a user at stage ResponseStarted or ResponseComplete",
-            plural(events, "audit event")
-        )),
+        (0, 0) => Err(AuditError::NoEvents),
+        (0, events) => Err(AuditError::NoRequests { events }),
         _ => Ok(summary),
     }
 }
 
 /// As [`read`], in the order in which the requests arrived.
-pub(super) fn replay(paths: &[PathBuf], visit: impl FnMut(&Request)) -> Result<LogSummary, String> {
+pub(super) fn replay(
+    paths: &[PathBuf],
+    visit: impl FnMut(&Request),
+) -> Result<LogSummary, AuditError> {
     let mut ordered = Ordered::new(visit);
     let summary = read(paths, &mut |entry| ordered.push(entry))?;
     let late = ordered.finish();

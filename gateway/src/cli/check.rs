@@ -4,6 +4,7 @@
 //! used. Exit code 0 when a start would take it, 1 when not. Only `--live` and `--print-rbac`
 //! contact the clusters.
 
+use std::fmt::Display;
 use std::io::{self, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -29,26 +30,39 @@ pub struct CheckArgs {
     print_rbac: Option<String>,
 }
 
+/// Why a check failed. It displays as the whole text for standard error.
+#[derive(Debug, thiserror::Error)]
+enum CheckError {
+    #[error("{}", complaints(.0))]
+    Invalid(#[from] Diagnostics),
+    /// The configuration is valid, but a start would fail on what it names.
+    #[error("{}\n\n{}\n", errors.join("\n"), faults_word(errors.len()))]
+    Unusable { errors: Vec<String> },
+    #[error("{report}\n{}\n", faults_word(*errors))]
+    Live { report: String, errors: usize },
+    #[error("sluice: {0}\n")]
+    Rbac(control::live::CheckError),
+    #[error("sluice: {0}\n")]
+    Runtime(#[from] io::Error),
+}
+
 /// Runs the command.
 #[must_use]
 pub fn run(args: &CheckArgs) -> ExitCode {
     finish(check(args))
 }
 
-/// What is said on standard output, or the complaints for standard error.
-fn check(args: &CheckArgs) -> Result<String, String> {
-    let loaded = sluice_config::load(&args.config).map_err(|faults| complaints(&faults))?;
+/// Returns the text for standard output.
+fn check(args: &CheckArgs) -> Result<String, CheckError> {
+    let loaded = sluice_config::load(&args.config)?;
     let Loaded { process, rules } = &loaded;
     let mut unusable = control::unusable(process, rules);
     unusable.extend(preflight::errors(process));
     if !unusable.is_empty() {
-        let mut out = unusable.join("\n");
-        out += &format!("\n\n{}\n", faults_word(unusable.len()));
-        return Err(out);
+        return Err(CheckError::Unusable { errors: unusable });
     }
     if let Some(cluster) = &args.print_rbac {
-        return block_on(control::live::rbac(process, rules, cluster))?
-            .map_err(|error| format!("sluice: {error}\n"));
+        return block_on(control::live::rbac(process, rules, cluster))?.map_err(CheckError::Rbac);
     }
     let notes: String = control::expired(process, clock::wall())
         .into_iter()
@@ -69,7 +83,8 @@ fn check(args: &CheckArgs) -> Result<String, String> {
         (live, errors) = (report.to_string(), report.errors());
     }
     if errors > 0 {
-        return Err(format!("{notes}{live}\n{}\n", faults_word(errors)));
+        let report = notes + &live;
+        return Err(CheckError::Live { report, errors });
     }
     Ok(format!(
         "{}: ok\n{}{notes}{live}",
@@ -79,10 +94,9 @@ fn check(args: &CheckArgs) -> Result<String, String> {
 }
 
 /// Runs the part of a command that contacts clusters.
-pub(super) fn block_on<T>(work: impl Future<Output = T>) -> Result<T, String> {
+pub(super) fn block_on<T>(work: impl Future<Output = T>) -> io::Result<T> {
     let mut builder = tokio::runtime::Builder::new_current_thread();
-    let runtime = builder.enable_all().build();
-    let runtime = runtime.map_err(|error| format!("sluice: {error}\n"))?;
+    let runtime = builder.enable_all().build()?;
     let done = runtime.block_on(work);
     // A name lookup that has timed out may still be running.
     runtime.shutdown_background();
@@ -103,10 +117,13 @@ fn faults_word(count: usize) -> String {
 }
 
 /// Prints the outcome and turns it into an exit code.
-pub(super) fn finish(outcome: Result<String, String>) -> ExitCode {
+pub(super) fn finish(outcome: Result<String, impl Display>) -> ExitCode {
     let (written, code) = match outcome {
         Ok(text) => (io::stdout().write_all(text.as_bytes()), ExitCode::SUCCESS),
-        Err(text) => (io::stderr().write_all(text.as_bytes()), ExitCode::FAILURE),
+        Err(error) => (
+            io::stderr().write_all(error.to_string().as_bytes()),
+            ExitCode::FAILURE,
+        ),
     };
     // Nobody reads any more: the code is all there is left to say.
     written.map_or(ExitCode::FAILURE, |()| code)
@@ -173,7 +190,7 @@ tracing: { endpoint: 'https://127.0.0.1:1/v1/traces', caFile: ca.crt, samplesPer
             ("caFile: ca.crt", "caFile: token", "tracing: "),
             ("127.0.0.1:1", "127.0.0.1 1", "tracing: "),
         ] {
-            let output = check(&valid.replace(old, new)).unwrap_err();
+            let output = check(&valid.replace(old, new)).unwrap_err().to_string();
             assert!(output.starts_with(key), "{new}: {output}");
         }
     }
@@ -190,6 +207,7 @@ tracing: { endpoint: 'https://127.0.0.1:1/v1/traces', caFile: ca.crt, samplesPer
         assert!(
             check(&args)
                 .unwrap_err()
+                .to_string()
                 .contains("gateway.yaml: cannot be read")
         );
 
@@ -207,13 +225,13 @@ rulesDir: rules
         fs::write(at("token"), "secret").unwrap();
         fs::create_dir(at("rules")).unwrap();
         fs::write(at("rules/a.yaml"), RULES.replace("default:", "defalt:")).unwrap();
-        let said = check(&args).unwrap_err();
+        let said = check(&args).unwrap_err().to_string();
         assert!(said.contains("5 |   defalt: true\n"), "{said}");
         assert!(said.contains("did you mean `default`?") && said.ends_with("\n1 error\n"));
 
         // Well written, but two files hold the wrong thing.
         fs::write(at("rules/a.yaml"), RULES).unwrap();
-        let said = check(&args).unwrap_err();
+        let said = check(&args).unwrap_err().to_string();
         assert!(
             said.contains("cluster a: ") && said.contains("listener: "),
             "{said}"

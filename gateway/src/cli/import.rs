@@ -10,7 +10,7 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use sluice_config::{Diagnostic, Imported};
+use sluice_config::{Diagnostic, Diagnostics, Imported};
 
 use super::check::{complaints, finish};
 
@@ -38,6 +38,15 @@ enum From {
     },
 }
 
+/// Why nothing was imported. It displays as the whole text for standard error.
+#[derive(Debug, thiserror::Error)]
+enum ImportError {
+    #[error("{}", complaints(.0))]
+    Invalid(Diagnostics),
+    #[error("sluice: {}: {error}\n", dir.display())]
+    WriteSecrets { dir: PathBuf, error: std::io::Error },
+}
+
 /// Runs the command.
 #[must_use]
 pub fn run(args: &ImportArgs) -> ExitCode {
@@ -46,13 +55,11 @@ pub fn run(args: &ImportArgs) -> ExitCode {
         secrets,
         global_limits,
     } = &args.from;
-    match import(files, secrets.as_deref(), *global_limits) {
-        Ok((text, notes)) => {
-            eprint!("{notes}");
-            finish(Ok(text))
-        }
-        Err(faults) => finish(Err(faults)),
-    }
+    let imported = import(files, secrets.as_deref(), *global_limits);
+    finish(imported.map(|(text, notes)| {
+        eprint!("{notes}");
+        text
+    }))
 }
 
 /// The objects, and what there is to say of them.
@@ -60,19 +67,21 @@ fn import(
     files: &[PathBuf],
     secrets: Option<&Path>,
     is_global: bool,
-) -> Result<(String, String), String> {
+) -> Result<(String, String), ImportError> {
     let files: Vec<&Path> = files.iter().map(PathBuf::as_path).collect();
     let folder = secrets.unwrap_or(Path::new("secrets"));
     let imported = match is_global {
         true => sluice_config::import_global(&files, folder),
         false => sluice_config::import(&files, folder),
     };
-    let imported = imported.map_err(|faults| complaints(&faults))?;
+    let imported = imported.map_err(ImportError::Invalid)?;
     let mut notes = differences(&imported.differences);
     let count = imported.secrets.len();
     if secrets.is_some() {
-        write_secrets(&imported, folder)
-            .map_err(|error| format!("sluice: {}: {error}\n", folder.display()))?;
+        write_secrets(&imported, folder).map_err(|error| ImportError::WriteSecrets {
+            dir: folder.to_owned(),
+            error,
+        })?;
         notes += &format!("{count} files written to {}\n", folder.display());
     } else {
         notes += &format!(
@@ -150,7 +159,7 @@ spec:
         assert_eq!(mode & 0o777, 0o600);
 
         fs::write(&files[0], OBJECT.replace("10.0.0.1", "u@10.0.0.1")).unwrap();
-        let faults = import(&files, None, false).unwrap_err();
+        let faults = import(&files, None, false).unwrap_err().to_string();
         assert!(
             faults.contains("5 |   servers:") && faults.ends_with("\n1 error\n"),
             "{faults}"

@@ -13,6 +13,7 @@ use sluice_observe::profile::{ClientDetail, Phase, Profiles, Settings, SourceCou
 use sluice_observe::report::LogEstimate;
 
 use super::admin_client::with_query;
+use super::audit_files::AuditError;
 use super::fleet::{self, Fleet};
 use super::output::{OutputFormat, structured};
 use super::{ConnectionArgs, audit_files};
@@ -106,7 +107,15 @@ pub(super) fn close(profiles: &Profiles, last_second: Option<u64>) -> Duration {
     end
 }
 
-fn report(args: &ProfileArgs) -> Result<String, String> {
+#[derive(Debug, thiserror::Error)]
+enum ReportError {
+    #[error(transparent)]
+    Audit(#[from] AuditError),
+    #[error("client {0:?} is not in the log; leave out the name to list the clients")]
+    UnknownClient(String),
+}
+
+fn report(args: &ProfileArgs) -> Result<String, ReportError> {
     let (profiles, mut sources) = (for_log(1), SourceCounts::default());
     let mut estimate = LogEstimate::default();
     let log = audit_files::read(&args.audit, &mut |entry| {
@@ -129,9 +138,9 @@ fn report(args: &ProfileArgs) -> Result<String, String> {
     let top_sources = sources.heaviest(SOURCES_SHOWN);
     let sources = render::sources("Heaviest sources", &sources, SOURCES_SHOWN);
     if let Some(name) = &args.client {
-        let client = profiles.client(end, name).ok_or_else(|| {
-            format!("client {name:?} is not in the log; leave out the name to list the clients")
-        })?;
+        let client = profiles
+            .client(end, name)
+            .ok_or_else(|| ReportError::UnknownClient(name.clone()))?;
         let mut report = json!(client);
         if let Some(fields) = report.as_object_mut() {
             fields.insert("topSources".to_owned(), json!(top_sources));

@@ -10,7 +10,7 @@ use super::admin_client::with_query;
 use super::audit_files::warn;
 use super::output::{OutputFormat, structured};
 use super::{ConnectionArgs, fleet};
-use crate::admin::report::parse_period;
+use crate::admin::report::{InvalidPeriod, parse_period};
 
 #[derive(Clone, Debug, clap::Args)]
 pub(super) struct ReportArgs {
@@ -24,7 +24,7 @@ pub(super) struct ReportArgs {
     connection: ConnectionArgs,
 }
 
-fn period(text: &str) -> Result<String, String> {
+fn period(text: &str) -> Result<String, InvalidPeriod> {
     parse_period(text).map(|_| text.to_owned())
 }
 

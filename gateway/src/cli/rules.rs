@@ -8,7 +8,7 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use sluice_config::{LOCAL_CLUSTER, Match, Mode, RateRule, RuleSet};
+use sluice_config::{Diagnostics, LOCAL_CLUSTER, Match, Mode, RateRule, RuleSet};
 
 use super::check::{complaints, finish};
 use super::import::differences;
@@ -38,12 +38,11 @@ enum RulesCommand {
 #[must_use]
 pub fn run(args: &RulesArgs) -> ExitCode {
     match &args.command {
-        RulesCommand::Lint { dir } => finish(lint(dir)),
+        RulesCommand::Lint { dir } => finish(lint(dir).map_err(|it| complaints(&it))),
         RulesCommand::Suggest(args) => super::call_admin(async {
-            let text = suggest::run(args).await.map_err(|it| it.to_string())?;
-            std::io::stdout()
-                .write_all(text.as_bytes())
-                .map_err(|it| it.to_string())
+            let text = suggest::run(args).await?;
+            std::io::stdout().write_all(text.as_bytes())?;
+            Ok::<_, Box<dyn std::error::Error>>(())
         }),
         RulesCommand::Simulate(args) => {
             finish(simulate::run(args).map_err(|it| format!("sluice: {it}\n")))
@@ -51,9 +50,9 @@ pub fn run(args: &RulesArgs) -> ExitCode {
     }
 }
 
-fn lint(dir: &std::path::Path) -> Result<String, String> {
-    let rules = sluice_config::lint_rules(dir).map_err(|faults| complaints(&faults))?;
-    crate::control::check_guards(&rules).map_err(|faults| complaints(&faults))?;
+fn lint(dir: &std::path::Path) -> Result<String, Diagnostics> {
+    let rules = sluice_config::lint_rules(dir)?;
+    crate::control::check_guards(&rules)?;
     let mut out = format!("{}: ok\n{}", dir.display(), summary(&rules));
     let names_cluster = rules
         .rates
@@ -233,7 +232,7 @@ spec:
             text.replace("MODE", "maybe").replace("observe", "look"),
         )
         .unwrap();
-        let said = lint(dir.path()).unwrap_err();
+        let said = complaints(&lint(dir.path()).unwrap_err());
         assert!(
             said.contains("r.yaml:16:50: unknown value `look`"),
             "{said}"

@@ -19,6 +19,16 @@ pub(super) struct SchemaArgs {
     out: Option<PathBuf>,
 }
 
+#[derive(Debug, thiserror::Error)]
+enum SchemaError {
+    #[error("cannot print the schema: {0}")]
+    Print(std::io::Error),
+    #[error("cannot create {}: {}", .0.display(), .1)]
+    CreateDir(PathBuf, std::io::Error),
+    #[error("cannot write {}: {}", .0.display(), .1)]
+    Write(PathBuf, std::io::Error),
+}
+
 pub(super) fn run(args: &SchemaArgs) -> ExitCode {
     let done = match &args.out {
         Some(dir) => write_all(dir),
@@ -27,18 +37,18 @@ pub(super) fn run(args: &SchemaArgs) -> ExitCode {
     done.map_or_else(super::fail, |()| ExitCode::SUCCESS)
 }
 
-fn print(kind: Option<&str>) -> Result<(), String> {
+fn print(kind: Option<&str>) -> Result<(), SchemaError> {
     let schema = kind.and_then(schema).unwrap_or_else(schema_of_any_kind);
     match writeln!(std::io::stdout(), "{schema:#}") {
         Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
-            Err(format!("cannot print the schema: {error}"))
+            Err(SchemaError::Print(error))
         }
         _ => Ok(()),
     }
 }
 
-fn write_all(dir: &Path) -> Result<(), String> {
-    fs::create_dir_all(dir).map_err(|error| format!("cannot create {}: {error}", dir.display()))?;
+fn write_all(dir: &Path) -> Result<(), SchemaError> {
+    fs::create_dir_all(dir).map_err(|error| SchemaError::CreateDir(dir.to_owned(), error))?;
     let kinds = schema_kinds().filter_map(|kind| Some((kind, schema(kind)?)));
     for (name, schema) in kinds.chain([("sluice", schema_of_any_kind())]) {
         write(&dir.join(format!("{name}.json")), &schema)?;
@@ -46,7 +56,7 @@ fn write_all(dir: &Path) -> Result<(), String> {
     Ok(())
 }
 
-fn write(path: &Path, schema: &Value) -> Result<(), String> {
+fn write(path: &Path, schema: &Value) -> Result<(), SchemaError> {
     fs::write(path, format!("{schema:#}\n"))
-        .map_err(|error| format!("cannot write {}: {error}", path.display()))
+        .map_err(|error| SchemaError::Write(path.to_owned(), error))
 }

@@ -30,7 +30,7 @@ pub(crate) enum CheckError {
     #[error("cannot find the gateway's user: {0}")]
     UserLookup(#[from] UserLookupError),
     #[error(transparent)]
-    Manifest(Box<dyn std::error::Error + Send + Sync>),
+    Manifest(#[from] serde_saphyr::ser::Error),
 }
 
 /// Why an apiserver did not return the gateway's user name.
@@ -150,7 +150,7 @@ pub(crate) async fn rbac(
             .await?
             .ok_or(CheckError::CredentialRejected)?,
     };
-    rights::manifest(&needs.roles, &user).map_err(|error| CheckError::Manifest(error.into()))
+    Ok(rights::manifest(&needs.roles, &user)?)
 }
 
 /// Asks an apiserver for the gateway's user name. `None` if it does not accept the credential.

@@ -10,20 +10,13 @@ use sluice_policy::breakers::SharedStore;
 use tonic::transport::Channel;
 
 use super::Replicas;
+use super::session::SessionError;
 
 /// The key at one endpoint of the store.
 pub(crate) struct BreakerStore {
     replicas: Arc<Replicas>,
     address: Address,
     key: Bytes,
-}
-
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum StoreError {
-    #[error("{0}")]
-    Connect(String),
-    #[error("{}", .0.message())]
-    Call(#[from] tonic::Status),
 }
 
 impl Replicas {
@@ -40,23 +33,21 @@ impl Replicas {
 
 impl SharedStore for BreakerStore {
     type Connection = pb::kv_client::KvClient<Channel>;
-    type Error = StoreError;
+    type Error = SessionError;
 
     fn url(&self) -> &str {
         &self.address.url
     }
 
-    async fn connect(&self) -> Result<Self::Connection, StoreError> {
-        let channel = self.replicas.connect(&self.address).await;
-        channel
-            .map(Self::Connection::new)
-            .map_err(StoreError::Connect)
+    async fn connect(&self) -> Result<Self::Connection, SessionError> {
+        let channel = self.replicas.connect(&self.address).await?;
+        Ok(Self::Connection::new(channel))
     }
 
     async fn read(
         &self,
         connection: &mut Self::Connection,
-    ) -> Result<Option<(Bytes, i64)>, StoreError> {
+    ) -> Result<Option<(Bytes, i64)>, SessionError> {
         let range = pb::RangeRequest {
             key: self.key.clone(),
             ..Default::default()
@@ -70,7 +61,7 @@ impl SharedStore for BreakerStore {
         connection: &mut Self::Connection,
         revision: i64,
         value: Bytes,
-    ) -> Result<bool, StoreError> {
+    ) -> Result<bool, SessionError> {
         let request = put_if_unchanged(&self.key, revision, value);
         Ok(connection.txn(request).await?.into_inner().succeeded)
     }

@@ -23,6 +23,8 @@ use sluice_policy::rules::LiveState;
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Channel;
 
+use self::session::SessionError;
+
 /// Before the next endpoint is tried: short enough that the loss of one member costs no touch.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 
@@ -72,7 +74,7 @@ impl Replicas {
             let mut failures = 0_usize;
             for address in self.addresses.iter().cycle() {
                 let echoed = self.echoed.load(Ordering::Relaxed);
-                let Err(reason) = session::run(&self, address).await;
+                let Err(error) = session::run(&self, address).await;
                 // Two that came back were touch.
                 if self.echoed.load(Ordering::Relaxed) > echoed + 1 {
                     failures = 0;
@@ -82,7 +84,7 @@ impl Replicas {
                     let endpoint = &address.url;
                     tracing::warn!(
                         endpoint,
-                        reason,
+                        reason = error.to_string(),
                         "the store for global limits is unavailable; this replica enforces its own share until it is back"
                     );
                 }
@@ -92,15 +94,11 @@ impl Replicas {
         stop.run_until_cancelled(Box::pin(in_turn)).await;
     }
 
-    async fn connect(&self, address: &Address) -> Result<Channel, String> {
+    async fn connect(&self, address: &Address) -> Result<Channel, SessionError> {
         // Read each time: certificates are renewed.
         let (files, addresses) = (self.tls.clone(), self.addresses.clone());
-        let read = tokio::task::spawn_blocking(move || files.client(&addresses)).await;
-        let tls = read
-            .map_err(|e| e.to_string())?
-            .map_err(|e| e.to_string())?;
-        let channel = sluice_metastore_client::connect(address, tls).await;
-        channel.map_err(|e| e.to_string())
+        let tls = tokio::task::spawn_blocking(move || files.client(&addresses)).await??;
+        Ok(sluice_metastore_client::connect(address, tls).await?)
     }
 
     /// Whether global rates are counted together now.

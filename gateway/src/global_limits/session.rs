@@ -9,8 +9,10 @@ use std::time::Duration;
 
 use sluice_core::runtime::clock;
 use sluice_metastore::etcd::client::etcdserverpb as pb;
+use sluice_metastore_client::{AccessError, ConnectError};
 use sluice_migrate::etcd::{self, Address};
 use sluice_ratelimit::Moment;
+use tokio::task::JoinError;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
@@ -31,10 +33,35 @@ const BEGIN_MAX: Duration = Duration::from_secs(3);
 /// One answer of the watch: a second of the largest reports of twenty replicas.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
+/// Why the connection to the store failed, or a call on it.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SessionError {
+    #[error(transparent)]
+    Certificates(#[from] AccessError),
+    /// The task that reads the certificates did not finish.
+    #[error(transparent)]
+    Interrupted(#[from] JoinError),
+    #[error(transparent)]
+    Connect(#[from] ConnectError),
+    #[error("no response within {BEGIN_MAX:?}")]
+    StartTimeout,
+    #[error("{}", .0.message())]
+    Call(#[from] Status),
+    #[error("no report came back within {TOUCH_LASTS:?}")]
+    ReportTimeout,
+    #[error("the watch was cancelled: {reason}")]
+    WatchCancelled { reason: String },
+    #[error("the watch has ended")]
+    WatchEnded,
+}
+
 /// Ends only with the reason why.
-pub(super) async fn run(replicas: &Replicas, address: &Address) -> Result<Infallible, String> {
+pub(super) async fn run(
+    replicas: &Replicas,
+    address: &Address,
+) -> Result<Infallible, SessionError> {
     let begun = timeout(BEGIN_MAX, begin(replicas, address)).await;
-    let (channel, watch) = begun.map_err(|_| format!("no response within {BEGIN_MAX:?}"))??;
+    let (channel, watch) = begun.map_err(|_| SessionError::StartTimeout)??;
     if !replicas.is_in_touch() {
         replicas.live.global.tell(0); // left from before the outage
     }
@@ -47,7 +74,7 @@ pub(super) async fn run(replicas: &Replicas, address: &Address) -> Result<Infall
 async fn begin(
     replicas: &Replicas,
     address: &Address,
-) -> Result<(Channel, Streaming<pb::WatchResponse>), String> {
+) -> Result<(Channel, Streaming<pb::WatchResponse>), SessionError> {
     let channel = replicas.connect(address).await?;
     let create = pb::WatchCreateRequest {
         key: replicas.key.clone(),
@@ -55,17 +82,13 @@ async fn begin(
     };
     let client = pb::watch_client::WatchClient::new(channel.clone());
     let mut client = client.max_decoding_message_size(ANSWER_BYTES_MAX);
-    let mut watch = client
-        .watch(etcd::one_watch(create))
-        .await
-        .map_err(said)?
-        .into_inner();
+    let mut watch = client.watch(etcd::one_watch(create)).await?.into_inner();
     // Its first answer says that it stands: what is written from now on comes back.
     next(&mut watch).await?;
     Ok((channel, watch))
 }
 
-async fn tell(replicas: &Replicas, channel: Channel) -> Result<Infallible, String> {
+async fn tell(replicas: &Replicas, channel: Channel) -> Result<Infallible, SessionError> {
     let mut store = pb::kv_client::KvClient::new(channel);
     let mut ticks = interval(TELL_EVERY);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -81,14 +104,14 @@ async fn tell(replicas: &Replicas, channel: Channel) -> Result<Infallible, Strin
             value: report.encode(),
             ..Default::default()
         };
-        store.put(put).await.map_err(said)?;
+        store.put(put).await?;
     }
 }
 
 async fn hear(
     replicas: &Replicas,
     mut watch: Streaming<pb::WatchResponse>,
-) -> Result<Infallible, String> {
+) -> Result<Infallible, SessionError> {
     let global = &replicas.live.global;
     let mut due = now(replicas) + TOUCH_LASTS;
     let mut has_echoed = false;
@@ -97,7 +120,7 @@ async fn hear(
         let now = now(replicas);
         // By the clock, too: after a pause of this process its backlog is there at once.
         let (Ok(answer), true) = (answer, now < due) else {
-            return Err(format!("no report came back within {TOUCH_LASTS:?}"));
+            return Err(SessionError::ReportTimeout);
         };
         for version in answer?.events.into_iter().filter_map(|event| event.kv) {
             let kind = match Report::decode(&version.value) {
@@ -128,18 +151,16 @@ async fn hear(
     }
 }
 
-async fn next(watch: &mut Streaming<pb::WatchResponse>) -> Result<pb::WatchResponse, String> {
-    match watch.message().await.map_err(said)? {
+async fn next(watch: &mut Streaming<pb::WatchResponse>) -> Result<pb::WatchResponse, SessionError> {
+    match watch.message().await? {
         Some(answer) if !answer.canceled => Ok(answer),
-        Some(answer) => Err(format!("the watch was cancelled: {}", answer.cancel_reason)),
-        None => Err("the watch has ended".to_owned()),
+        Some(answer) => Err(SessionError::WatchCancelled {
+            reason: answer.cancel_reason,
+        }),
+        None => Err(SessionError::WatchEnded),
     }
 }
 
 fn now(replicas: &Replicas) -> Moment {
     replicas.live.moment(clock::now())
-}
-
-fn said(status: Status) -> String {
-    status.message().to_owned()
 }

@@ -405,7 +405,7 @@ fn flow_schema(name: &str, level: &str, precedence: u32, user: &str, verbs: &[&s
 }
 
 /// The roles, their bindings and the gateway's FlowSchemas, as commented YAML.
-pub(crate) fn manifest(roles: &[Role], user: &str) -> Result<String, String> {
+pub(crate) fn manifest(roles: &[Role], user: &str) -> Result<String, serde_saphyr::ser::Error> {
     let mut objects = Vec::new();
     for role in roles {
         let [object, binding] = role.objects(user);
@@ -428,7 +428,7 @@ pub(crate) fn manifest(roles: &[Role], user: &str) -> Result<String, String> {
     ));
     let mut text = String::new();
     for (comment, object) in objects {
-        let yaml = serde_saphyr::to_string(&object).map_err(|error| error.to_string())?;
+        let yaml = serde_saphyr::to_string(&object)?;
         text += &format!("---\n{comment}{yaml}");
     }
     Ok(text)

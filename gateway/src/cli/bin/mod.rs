@@ -30,9 +30,12 @@ mod tests;
 
 use std::io::Write as _;
 use std::path::PathBuf;
+use std::str::FromStr as _;
 use std::time::Duration;
 
+use clap::builder::TypedValueParser as _;
 use serde_json::json;
+use sluice_config::TimeSpan;
 
 use self::plan::Selector;
 use super::admin_client::with_query;
@@ -150,12 +153,8 @@ struct RestoreArgs {
     #[arg(long)]
     any_cluster: bool,
     /// How long to wait without progress, such as for a namespace that is still terminating.
-    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = parse_time)]
+    #[arg(long, value_name = "TIME", default_value = "5m", value_parser = TimeSpan::from_str.map(TimeSpan::get))]
     timeout: Duration,
-}
-
-fn parse_time(text: &str) -> Result<Duration, String> {
-    text.parse().map(sluice_config::TimeSpan::get)
 }
 
 #[derive(Debug, thiserror::Error)]

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
 
 use super::merge::{Part, put};
+use super::service::KubectlError;
 use crate::cli::admin_client::{AdminClient, AdminClientError};
 
 /// Until the response headers of a read. The other replicas' figures wait this long.
@@ -23,12 +24,12 @@ pub(in crate::cli) struct Replica {
     /// `HOST:PORT`, or the name of its pod.
     pub(in crate::cli) name: String,
     /// The error is why it has no address.
-    client: Result<AdminClient, String>,
+    client: Result<AdminClient, KubectlError>,
     timed_out_at: Mutex<Option<Instant>>,
 }
 
 impl Replica {
-    pub(super) fn new(name: String, client: Result<AdminClient, String>) -> Arc<Self> {
+    pub(super) fn new(name: String, client: Result<AdminClient, KubectlError>) -> Arc<Self> {
         Arc::new(Replica {
             name,
             client,
@@ -37,7 +38,9 @@ impl Replica {
     }
 
     pub(super) fn client(&self) -> Result<&AdminClient, AdminClientError> {
-        self.client.as_ref().map_err(|it| self.unreachable(it))
+        self.client
+            .as_ref()
+            .map_err(|it| self.unreachable(&it.to_string()))
     }
 
     pub(super) fn has_timed_out(&self) -> bool {

@@ -21,7 +21,7 @@ use tokio::time::timeout;
 use super::REPLICAS_MAX;
 use super::merge::{list, text};
 use super::replica::Replica;
-use crate::cli::admin_client::AdminClient;
+use crate::cli::admin_client::{AdminClient, AdminClientError};
 use crate::cli::output::printable;
 
 /// A login plugin can take several seconds.
@@ -65,7 +65,7 @@ impl FromStr for ServiceName {
 }
 
 #[derive(Debug, thiserror::Error)]
-enum KubectlError {
+pub(super) enum KubectlError {
     #[error("cannot run kubectl, which --service needs: {0}")]
     Run(#[from] std::io::Error),
     #[error("kubectl did not finish within {KUBECTL_TIMEOUT:?}")]
@@ -83,6 +83,9 @@ enum KubectlError {
     NoSuchPod(String, String),
     #[error("the Service has more than {REPLICAS_MAX} pods")]
     TooManyPods,
+    /// The admin client cannot use the forwarded address.
+    #[error(transparent)]
+    Address(AdminClientError),
 }
 
 impl KubectlError {
@@ -166,7 +169,7 @@ impl Service {
                 Err(error) => {
                     let ServiceName { namespace, name } = &self.name;
                     let name = format!("service/{name} in {namespace}");
-                    replicas.push(Replica::new(name, Err(error.to_string())));
+                    replicas.push(Replica::new(name, Err(error)));
                 }
             }
             replicas.extend(forwards.values().map(|it| Arc::clone(&it.replica)));
@@ -220,9 +223,9 @@ impl Service {
         let (client, kubectl) = match started.unwrap_or_else(|it| Err(it.into())) {
             Ok((address, kubectl)) => {
                 let client = self.client.at(&format!("https://{address}"));
-                (client.map_err(|it| it.to_string()), Some(kubectl))
+                (client.map_err(KubectlError::Address), Some(kubectl))
             }
-            Err(error) => (Err(error.to_string()), None),
+            Err(error) => (Err(error), None),
         };
         let replica = Replica::new(pod.to_owned(), client);
         Forward { replica, kubectl }

@@ -5,6 +5,7 @@
 
 mod authorizers;
 mod client_cas;
+mod error;
 mod identity;
 mod pki;
 mod render;
@@ -18,6 +19,7 @@ use std::process::ExitCode;
 use sluice_config::{EndpointUrl, LOCAL_CLUSTER, ListenAddress, Loaded};
 use sluice_core::net::material::Material;
 
+use self::error::InitError;
 use self::identity::Mode;
 use self::site::{File, Staged};
 use self::survey::Survey;
@@ -106,33 +108,28 @@ pub(super) struct InitArgs {
 
 pub(super) fn run(args: &InitArgs) -> ExitCode {
     let done = block_on(Box::pin(init(args)));
-    finish(done.and_then(|it| it.map_err(|error| format!("sluice: {}\n", error.trim_end()))))
+    let done = done.unwrap_or_else(|error| Err(InitError::Runtime(error)));
+    finish(done.map_err(|error| format!("sluice: {}\n", error.to_string().trim_end())))
 }
 
-async fn init(args: &InitArgs) -> Result<String, String> {
+async fn init(args: &InitArgs) -> Result<String, InitError> {
     pki::check_names(args)?;
     if args.renew {
         return renew::renew(args);
     }
     let authorities = pki::Authorities::read(args)?;
     if args.ca_cert.is_none() && args.client_cert.is_none() && args.token_file.is_none() {
-        return Err(
-            "give the cluster's CA with --ca-cert and --ca-key, or a credential for the gateway with --token-file or --client-cert".to_owned(),
-        );
+        return Err(InitError::NoCredential);
     }
     let (files, context) = (args.kubeconfig.as_deref(), args.context.as_deref());
-    let target = Target::load(files, context, args.ca_cert.as_deref());
-    let target = target.map_err(|error| error.to_string())?;
+    let target = Target::load(files, context, args.ca_cert.as_deref())?;
     let name = args.name.clone();
     let name = name.unwrap_or_else(|| cluster_name(&target.cluster));
-    let survey = Survey::take(args, target).await;
-    let mut survey = survey.map_err(|error| error.to_string())?;
-    let identity = identity::choose(args, &mut survey).await;
-    let identity = identity.map_err(|error| error.to_string())?;
+    let mut survey = Survey::take(args, target).await?;
+    let identity = identity::choose(args, &mut survey).await?;
     let mut files = Vec::new();
     if identity.mode != Mode::PassThrough {
-        let client_cas = client_cas::files(args, &authorities, &mut survey);
-        files = client_cas.map_err(|error| error.to_string())?;
+        files = client_cas::files(args, &authorities, &mut survey)?;
     }
     let certificate = identity.certificate.as_ref();
     files.extend(pki::files(args, authorities, &survey, certificate)?);
@@ -157,13 +154,16 @@ fn cluster_name(written: &str) -> String {
 }
 
 /// Loads the staged files as a start would, tries the credential, and returns the RBAC objects.
-async fn validate(args: &InitArgs, dir: &Path, name: &str, mode: Mode) -> Result<String, String> {
+async fn validate(
+    args: &InitArgs,
+    dir: &Path,
+    name: &str,
+    mode: Mode,
+) -> Result<String, InitError> {
     let invalid = |errors: String| {
         let (staged, out) = (dir.display().to_string(), args.out.display().to_string());
         let errors = errors.replace(&staged, &out);
-        format!(
-            "nothing was written, because these options give an invalid configuration:\n{errors}"
-        )
+        InitError::InvalidConfiguration { errors }
     };
     let loaded = sluice_config::load(&dir.join("sluice.yaml"));
     let Loaded { process, rules } = loaded.map_err(|it| invalid(complaints(&it)))?;
@@ -171,11 +171,8 @@ async fn validate(args: &InitArgs, dir: &Path, name: &str, mode: Mode) -> Result
     if !unusable.is_empty() {
         return Err(invalid(unusable.join("\n")));
     }
-    let needs = control::live::needs_of(&process, &rules, name).map_err(|it| it.to_string())?;
-    let Some(user) = control::live::ask_for_user(&needs.spec)
-        .await
-        .map_err(|it| it.to_string())?
-    else {
+    let needs = control::live::needs_of(&process, &rules, name)?;
+    let Some(user) = control::live::ask_for_user(&needs.spec).await? else {
         let cause = if mode == Mode::FrontProxy {
             "--client-cert must be signed by their --requestheader-client-ca-file, for one of their --requestheader-allowed-names"
         } else if args.token_file.is_some() {
@@ -187,17 +184,13 @@ async fn validate(args: &InitArgs, dir: &Path, name: &str, mode: Mode) -> Result
         } else {
             "--ca-cert must be in their --client-ca-file; if clients have a separate CA, add --client-ca-cert and --client-ca-key"
         };
-        return Err(format!(
-            "nothing was written, because the apiservers do not accept the gateway's credential: {cause}"
-        ));
+        return Err(InitError::CredentialRejected { cause });
     };
     let distrust = control::live::distrust(&process, &rules);
     if distrust.iter().any(|it| it.is_error) {
-        return Err(
-            "nothing was written, because the kubeconfig does not trust certificates from --ca-cert; give the CA of the apiservers' serving certificates, and a separate client CA with --client-ca-cert and --client-ca-key".to_owned(),
-        );
+        return Err(InitError::UntrustedCa);
     }
-    crate::live::rights::manifest(&needs.roles, &user)
+    Ok(crate::live::rights::manifest(&needs.roles, &user)?)
 }
 
 fn summary(args: &InitArgs, name: &str, survey: &Survey) -> String {

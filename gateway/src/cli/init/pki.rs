@@ -1,6 +1,7 @@
 //! Issues the gateway's certificates, or copies existing ones.
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -61,8 +62,55 @@ pub(super) struct Pair {
     pub(super) key: Vec<u8>,
 }
 
-fn read(flag: &str, path: &Path) -> Result<Vec<u8>, String> {
-    std::fs::read(path).map_err(|error| format!("{flag} {}: {error}", path.display()))
+/// Why a certificate or key cannot be used or issued.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum PkiError {
+    #[error("{0}: {1}")]
+    Read(FlagFile, std::io::Error),
+    #[error("{0} contains no PEM certificate")]
+    NoCertificate(FlagFile),
+    #[error("{0} contains no unencrypted PEM private key of a supported type")]
+    NoKey(FlagFile),
+    #[error("{key} is not the key of {}", certificate.display())]
+    WrongKey { key: FlagFile, certificate: PathBuf },
+    #[error("{0} is not a CA certificate")]
+    NotCa(FlagFile),
+    #[error("{0}: {1}")]
+    UnusableCa(FlagFile, rcgen::Error),
+    #[error("--ca-cert and --ca-key are required")]
+    NoCa,
+    #[error("--san {0:?} is not a host name or an IP address")]
+    InvalidSan(String),
+    #[error("cannot issue a certificate: {0}")]
+    Issue(#[from] rcgen::Error),
+    #[error("cannot get random bytes for a key")]
+    Random,
+}
+
+/// A file, with the flag that names it.
+#[derive(Clone, Debug)]
+pub(super) struct FlagFile {
+    flag: String,
+    path: PathBuf,
+}
+
+impl FlagFile {
+    fn new(flag: &str, path: &Path) -> Self {
+        FlagFile {
+            flag: flag.to_owned(),
+            path: path.to_owned(),
+        }
+    }
+
+    fn read(&self) -> Result<Vec<u8>, PkiError> {
+        std::fs::read(&self.path).map_err(|error| PkiError::Read(self.clone(), error))
+    }
+}
+
+impl fmt::Display for FlagFile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.flag, self.path.display())
+    }
 }
 
 pub(super) fn parse_key(pem: &[u8]) -> Option<KeyPair> {
@@ -91,7 +139,7 @@ pub(super) fn names_in(certificate: &X509Certificate<'_>) -> Vec<String> {
 }
 
 impl Authorities {
-    pub(super) fn read(args: &InitArgs) -> Result<Self, String> {
+    pub(super) fn read(args: &InitArgs) -> Result<Self, PkiError> {
         let read = |flag, cert: &Option<PathBuf>, key: &Option<PathBuf>| {
             let files = cert.as_ref().zip(key.as_ref());
             let read = files.map(|(cert, key)| Authority::read(flag, cert, key));
@@ -106,38 +154,35 @@ impl Authorities {
 
 impl Authority {
     /// `flag` is the start of the two options that name the files.
-    pub(super) fn read(flag: &str, cert_file: &Path, key_file: &Path) -> Result<Self, String> {
-        let all = certificates::parse(&read(&format!("{flag}-cert"), cert_file)?);
-        let key = read(&format!("{flag}-key"), key_file)?;
-        let file = cert_file.to_owned();
-        let (cert_file, key_file) = (cert_file.display(), key_file.display());
+    pub(super) fn read(flag: &str, cert_file: &Path, key_file: &Path) -> Result<Self, PkiError> {
+        let cert_file = FlagFile::new(&format!("{flag}-cert"), cert_file);
+        let key_file = FlagFile::new(&format!("{flag}-key"), key_file);
+        let all = certificates::parse(&cert_file.read()?);
+        let key = key_file.read()?;
         if all.is_empty() {
-            return Err(format!(
-                "{flag}-cert {cert_file} contains no PEM certificate"
-            ));
+            return Err(PkiError::NoCertificate(cert_file));
         }
-        let key = parse_key(&key).ok_or_else(|| {
-            format!(
-                "{flag}-key {key_file} contains no unencrypted PEM private key of a supported type"
-            )
-        })?;
+        let Some(key) = parse_key(&key) else {
+            return Err(PkiError::NoKey(key_file));
+        };
         // During a CA rotation the file is a bundle.
         let found = all.iter().find_map(|der| {
             let (_, parsed) = parse_x509_certificate(der).ok()?;
             is_key_of(&key, &parsed).then(|| (der, parsed.is_ca() || parsed.version().0 == 0))
         });
         match found {
-            None => Err(format!(
-                "{flag}-key {key_file} is not the key of {cert_file}"
-            )),
-            Some((_, false)) => Err(format!("{flag}-cert {cert_file} is not a CA certificate")),
+            None => Err(PkiError::WrongKey {
+                key: key_file,
+                certificate: cert_file.path,
+            }),
+            Some((_, false)) => Err(PkiError::NotCa(cert_file)),
             Some((der, true)) => match Issuer::from_ca_cert_der(der, key) {
                 Ok(issuer) => Ok(Authority {
-                    file,
+                    file: cert_file.path,
                     certificate: der.clone(),
                     issuer,
                 }),
-                Err(error) => Err(format!("{flag}-cert {cert_file}: {error}")),
+                Err(error) => Err(PkiError::UnusableCa(cert_file, error)),
             },
         }
     }
@@ -291,35 +336,33 @@ fn existing(
     flag: &str,
     certificate: Option<&PathBuf>,
     key: Option<&PathBuf>,
-) -> Result<Option<Pair>, String> {
+) -> Result<Option<Pair>, PkiError> {
     let Some((certificate, key)) = certificate.zip(key) else {
         return Ok(None);
     };
     Ok(Some(Pair {
-        certificate: read(&format!("{flag}-cert"), certificate)?,
-        key: read(&format!("{flag}-key"), key)?,
+        certificate: FlagFile::new(&format!("{flag}-cert"), certificate).read()?,
+        key: FlagFile::new(&format!("{flag}-key"), key).read()?,
     }))
 }
 
 /// A key that exists stays even with `--force`, because saved Secrets would be lost with it.
-fn bin_key(args: &InitArgs) -> Result<File, String> {
+fn bin_key(args: &InitArgs) -> Result<File, PkiError> {
     let path = args.out.join(BIN_KEY);
     if path.exists() {
-        return Ok(File::secret(BIN_KEY, read("--out", &path)?));
+        return Ok(File::secret(BIN_KEY, FlagFile::new("--out", &path).read()?));
     }
     let mut key = [0; 32];
     let random = rustls::crypto::aws_lc_rs::default_provider().secure_random;
     let filled = random.fill(&mut key);
-    filled.map_err(|_| "cannot get random bytes for a key")?;
+    filled.map_err(|_| PkiError::Random)?;
     Ok(File::secret(BIN_KEY, STANDARD.encode(key) + "\n"))
 }
 
-pub(super) fn check_names(args: &InitArgs) -> Result<(), String> {
+pub(super) fn check_names(args: &InitArgs) -> Result<(), PkiError> {
     let is_valid = |it: &&String| ServerName::try_from(it.trim_start_matches("*.")).is_ok();
     match args.san.iter().find(|it| !is_valid(it)) {
-        Some(name) => Err(format!(
-            "--san {name:?} is not a host name or an IP address"
-        )),
+        Some(name) => Err(PkiError::InvalidSan(name.clone())),
         None => Ok(()),
     }
 }
@@ -330,27 +373,26 @@ pub(super) fn files(
     authorities: Authorities,
     survey: &Survey,
     front_proxy: Option<&Pair>,
-) -> Result<Vec<File>, String> {
-    let failed = |error: rcgen::Error| format!("cannot issue a certificate: {error}");
+) -> Result<Vec<File>, PkiError> {
     let mut files = vec![File::public("tls/cluster-ca.crt", survey.ca.clone())];
     let (cert, key) = (args.client_cert.as_ref(), args.client_key.as_ref());
     if let Some(token) = &args.token_file {
-        let token = read("--token-file", token)?;
+        let token = FlagFile::new("--token-file", token).read()?;
         files.push(File::secret("tls/gateway.token", token));
     } else if let Some(pair) = existing("--client", cert, key)?.or(front_proxy.cloned()) {
         files.extend(pair.files("gateway"));
     } else {
         let authority = authorities.client.as_ref().or(authorities.server.as_ref());
-        let authority = authority.ok_or("--ca-cert and --ca-key are required")?;
-        let pair = authority.issue_client(GATEWAY, args.days).map_err(failed)?;
+        let authority = authority.ok_or(PkiError::NoCa)?;
+        let pair = authority.issue_client(GATEWAY, args.days)?;
         files.extend(pair.files("gateway"));
     }
     let (cert, key) = (args.server_cert.as_ref(), args.server_key.as_ref());
     match existing("--server", cert, key)? {
         Some(pair) => files.extend(pair.files("server")),
-        None => files.extend(server_files(args, survey, authorities.server).map_err(failed)?),
+        None => files.extend(server_files(args, survey, authorities.server)?),
     }
-    files.extend(admin_files(args, survey).map_err(failed)?);
+    files.extend(admin_files(args, survey)?);
     files.push(bin_key(args)?);
     Ok(files)
 }

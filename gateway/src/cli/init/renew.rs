@@ -11,7 +11,8 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::parse_x509_certificate;
 
 use super::client_cas::{PROBE, issuers_among, probe_issuer};
-use super::pki::{self, Authority, GATEWAY, SERVER};
+use super::error::InitError;
+use super::pki::{self, Authority, GATEWAY, PkiError, SERVER};
 use super::render::PROBE_SETTING;
 use super::site::{File, Staged};
 use super::{InitArgs, identity};
@@ -25,7 +26,7 @@ const CERTIFICATES: [(&str, ExtendedKeyUsagePurpose); 4] = [
 ];
 
 #[derive(Debug, thiserror::Error)]
-enum RenewError {
+pub(super) enum RenewError {
     #[error("{} contains no certificate; --out must be a directory that init wrote", .0.display())]
     NoCertificate(PathBuf),
     #[error("{} does not contain the key of its certificate", .0.display())]
@@ -39,7 +40,7 @@ enum RenewError {
     Issue(#[from] rcgen::Error),
 }
 
-pub(super) fn renew(args: &InitArgs) -> Result<String, String> {
+pub(super) fn renew(args: &InitArgs) -> Result<String, InitError> {
     let tls = args.out.join("tls");
     let given = pki::Authorities::read(args)?;
     let mut authorities: Vec<_> = given.server.into_iter().chain(given.client).collect();
@@ -55,8 +56,7 @@ pub(super) fn renew(args: &InitArgs) -> Result<String, String> {
         if stem != "server" && !file.exists() {
             continue;
         }
-        let renewed = reissue(args, &file, usage, &authorities);
-        let renewed = renewed.map_err(|error| format!("nothing was written: {error}"))?;
+        let renewed = reissue(args, &file, usage, &authorities)?;
         let (file, days) = (file.display(), args.days);
         report += &match renewed {
             Some(_) => format!("Renewed {file} for {days} days.\n"),
@@ -65,14 +65,14 @@ pub(super) fn renew(args: &InitArgs) -> Result<String, String> {
         files.extend(renewed.map(|pem| File::public(&format!("tls/{stem}.crt"), pem)));
     }
     if files.is_empty() {
-        return Err(format!("no certificate could be renewed\n{report}"));
+        return Err(InitError::NothingRenewed { report });
     }
     let trusted = read_chain(&tls.join("client-ca.crt"));
     if let Some(issuer) = probe_issuer(&authorities, &trusted)
         && issuers_among(&trusted, &read_chain(&tls.join(format!("{PROBE}.crt")))).is_empty()
     {
-        let probe = issuer.issue_probe().map_err(RenewError::Issue);
-        files.extend(probe.map_err(|error| error.to_string())?.files(PROBE));
+        let probe = issuer.issue_probe().map_err(PkiError::Issue)?;
+        files.extend(probe.files(PROBE));
         report += &format!(
             "Issued a probe for the client CA. spec.clients in rules/cluster.yaml must have:\n    {PROBE_SETTING}\n"
         );

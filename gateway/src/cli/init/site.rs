@@ -38,9 +38,29 @@ pub(super) struct Staged {
     names: Vec<String>,
 }
 
-fn cannot_write(path: &Path, error: &io::Error) -> String {
-    let path = path.display();
-    format!("cannot write {path}: {error}; choose another directory with --out")
+/// Why the files were not written.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum WriteError {
+    #[error("cannot write {}: {error}; choose another directory with --out", path.display())]
+    Io { path: PathBuf, error: io::Error },
+    #[error(
+        "nothing was written, because {} {}; choose another --out, or replace them with --force",
+        first.display(),
+        exist(*others)
+    )]
+    Exists { first: PathBuf, others: usize },
+}
+
+fn exist(others: usize) -> String {
+    match others {
+        0 => "exists".to_owned(),
+        more => format!("and {more} more of the files exist"),
+    }
+}
+
+fn cannot_write(path: &Path, error: io::Error) -> WriteError {
+    let path = path.to_owned();
+    WriteError::Io { path, error }
 }
 
 fn create_parent(path: &Path) -> io::Result<()> {
@@ -48,10 +68,10 @@ fn create_parent(path: &Path) -> io::Result<()> {
 }
 
 impl Staged {
-    pub(super) fn new(out: &Path, may_replace: bool) -> Result<Self, String> {
+    pub(super) fn new(out: &Path, may_replace: bool) -> Result<Self, WriteError> {
         let dir = out.join(format!(".init-{}", uuid::Uuid::new_v4().simple()));
         let is_new = !out.exists();
-        fs::create_dir_all(&dir).map_err(|error| cannot_write(out, &error))?;
+        fs::create_dir_all(&dir).map_err(|error| cannot_write(out, error))?;
         Ok(Staged {
             out: out.to_owned(),
             is_new,
@@ -65,7 +85,7 @@ impl Staged {
         &self.dir
     }
 
-    pub(super) fn write(&mut self, files: Vec<File>) -> Result<(), String> {
+    pub(super) fn write(&mut self, files: Vec<File>) -> Result<(), WriteError> {
         for File { name, bytes, mode } in files {
             let path = self.dir.join(&name);
             let written = create_parent(&path).and_then(|()| {
@@ -74,38 +94,32 @@ impl Staged {
                 file.write_all(&bytes)?;
                 file.sync_all()
             });
-            written.map_err(|error| cannot_write(&self.out.join(&name), &error))?;
+            written.map_err(|error| cannot_write(&self.out.join(&name), error))?;
             self.names.push(name);
         }
         Ok(())
     }
 
     /// Moves nothing if a file exists that may not be replaced.
-    pub(super) fn commit(self) -> Result<(), String> {
+    pub(super) fn commit(self) -> Result<(), WriteError> {
         let targets = || self.names.iter().map(|it| self.out.join(it));
         let existing: Vec<_> = targets()
             .filter(|it| it.symlink_metadata().is_ok())
             .collect();
         if let Some(first) = existing.first().filter(|_| !self.may_replace) {
-            let others = match existing.len() - 1 {
-                0 => "exists".to_owned(),
-                more => format!("and {more} more of the files exist"),
-            };
-            return Err(format!(
-                "nothing was written, because {} {others}; choose another --out, or replace them with --force",
-                first.display()
-            ));
+            let (first, others) = (first.clone(), existing.len() - 1);
+            return Err(WriteError::Exists { first, others });
         }
         for target in targets() {
             let checked = match target.is_dir() {
                 true => Err(io::ErrorKind::IsADirectory.into()),
                 false => create_parent(&target),
             };
-            checked.map_err(|error| cannot_write(&target, &error))?;
+            checked.map_err(|error| cannot_write(&target, error))?;
         }
         for (name, target) in self.names.iter().zip(targets()) {
             let moved = fs::rename(self.dir.join(name), &target);
-            moved.map_err(|error| cannot_write(&target, &error))?;
+            moved.map_err(|error| cannot_write(&target, error))?;
         }
         Ok(())
     }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
-use sluice_replica::{EngineKind, EngineOptions, ReplicaOptions, TlsFiles};
+use sluice_replica::{EngineKind, EngineOptions, ReplicaError, ReplicaOptions, TlsFiles};
 
 use crate::bootstrap::ServeSpec;
 
@@ -79,22 +79,39 @@ pub(super) struct ReplicaFlags {
     replica_checkpoint_bytes: Option<u64>,
 }
 
+/// Why the flags of an engine or a replica cannot be used.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum EngineError {
+    #[error("the {prefix}* flags need --engine etcd, postgres or tikv")]
+    NeedsEngine { prefix: &'static str },
+    #[error("this --engine needs --engine-endpoints")]
+    NoEndpoints,
+    #[error("--memory-limit-bytes needs the embedded engine: a replica keeps all values in memory")]
+    MemoryLimit,
+    #[error(transparent)]
+    Options(#[from] ReplicaError),
+}
+
 impl EngineFlags {
     pub(super) fn names_store(&self) -> bool {
         self.engine_store.is_some()
     }
 
     /// `None` for the embedded engine.
-    pub(super) fn lower(self) -> Result<Option<EngineOptions>, String> {
+    pub(super) fn lower(self) -> Result<Option<EngineOptions>, EngineError> {
         let kind = match self.engine {
             Engine::Etcd => EngineKind::Etcd,
             Engine::Postgres => EngineKind::Postgres,
             Engine::Tikv => EngineKind::Tikv,
             Engine::Embedded if self == EngineFlags::default() => return Ok(None),
-            Engine::Embedded => return Err(needs_engine("--engine-")),
+            Engine::Embedded => {
+                return Err(EngineError::NeedsEngine {
+                    prefix: "--engine-",
+                });
+            }
         };
         let endpoints = self.engine_endpoints;
-        let endpoints = endpoints.ok_or("this --engine needs --engine-endpoints")?;
+        let endpoints = endpoints.ok_or(EngineError::NoEndpoints)?;
         let mut options = EngineOptions::new(kind, endpoints);
         options.store = self.engine_store.unwrap_or(options.store);
         options.tls = TlsFiles {
@@ -104,7 +121,7 @@ impl EngineFlags {
         };
         options.user = self.engine_user;
         options.password_file = self.engine_password_file;
-        options.validate().map_err(|it| it.to_string())?;
+        options.validate()?;
         Ok(Some(options))
     }
 }
@@ -115,7 +132,7 @@ impl ReplicaFlags {
         mut self,
         engine: EngineFlags,
         spec: &ServeSpec,
-    ) -> Result<Option<ReplicaOptions>, String> {
+    ) -> Result<Option<ReplicaOptions>, EngineError> {
         let Some(engine) = engine.lower()? else {
             if self.initial_cluster_state.take().is_some() {
                 tracing::warn!(
@@ -123,12 +140,12 @@ impl ReplicaFlags {
                 );
             }
             let is_unused = self == ReplicaFlags::default();
-            return is_unused
-                .then_some(None)
-                .ok_or_else(|| needs_engine("--replica-"));
+            return is_unused.then_some(None).ok_or(EngineError::NeedsEngine {
+                prefix: "--replica-",
+            });
         };
         if spec.store.memory_limit_bytes.is_some() {
-            return Err("--memory-limit-bytes needs the embedded engine: a replica keeps all values in memory".to_owned());
+            return Err(EngineError::MemoryLimit);
         }
         let mut options = spec.store.replica(engine, &spec.etcd);
         options.url = self.replica_url.unwrap_or(options.url);
@@ -144,11 +161,7 @@ impl ReplicaFlags {
         options.checkpoint_bytes = self
             .replica_checkpoint_bytes
             .unwrap_or(options.checkpoint_bytes);
-        options.validate().map_err(|it| it.to_string())?;
+        options.validate()?;
         Ok(Some(options))
     }
-}
-
-fn needs_engine(prefix: &str) -> String {
-    format!("the {prefix}* flags need --engine etcd, postgres or tikv")
 }

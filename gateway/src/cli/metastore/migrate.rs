@@ -173,6 +173,27 @@ fn told(done: &Done) -> String {
     text
 }
 
+/// Why the flags do not describe a migration.
+#[derive(Debug, thiserror::Error)]
+enum FlagError {
+    #[error(
+        "name a source and a destination: --from and --data-dir (into a directory), \
+         --from and --to, or --data-dir and --to (into a live store)"
+    )]
+    NoDirection,
+    #[error(
+        "--follow and --until-idle go with --from and --data-dir; into a live store, run \
+         the same command again with --overwrite when the writers have stopped: it writes \
+         only what changed since"
+    )]
+    FollowIntoLive,
+    #[error(
+        "--prefix, --pad and --overwrite go with --to: migrating into a data directory \
+         always makes a complete, exact copy in an empty directory"
+    )]
+    PartialIntoDirectory,
+}
+
 impl MigrateArgs {
     fn access(&self, endpoints: &str, own: [&Option<PathBuf>; 3]) -> Access {
         let [cacert, cert, key] = own;
@@ -186,7 +207,7 @@ impl MigrateArgs {
         }
     }
 
-    fn lower(self) -> Result<Job, String> {
+    fn lower(self) -> Result<Job, FlagError> {
         let own = [&self.from_cacert, &self.from_cert, &self.from_key];
         if let (Some(endpoints), Some(dir)) = (&self.from_kubebrain, &self.data_dir) {
             let mut job = FromKubeBrain::new(self.access(endpoints, own), dir.clone());
@@ -201,21 +222,10 @@ impl MigrateArgs {
             (Some(from), None, Some(dir)) => return self.into_directory(from, dir),
             (Some(from), Some(to), None) => (Origin::Live(from), to),
             (None, Some(to), Some(dir)) => (Origin::Directory(dir), to),
-            _ => {
-                return Err(
-                    "name a source and a destination: --from and --data-dir (into a directory), \
-                     --from and --to, or --data-dir and --to (into a live store)"
-                        .to_owned(),
-                );
-            }
+            _ => return Err(FlagError::NoDirection),
         };
         if self.follow || self.until_idle.is_some() {
-            return Err(
-                "--follow and --until-idle go with --from and --data-dir; into a live store, run \
-                 the same command again with --overwrite when the writers have stopped: it writes \
-                 only what changed since"
-                    .to_owned(),
-            );
+            return Err(FlagError::FollowIntoLive);
         }
         let prefixes = self.prefix.into_iter().map(Bytes::from).collect();
         Ok(Job::Live(IntoLive {
@@ -229,13 +239,9 @@ impl MigrateArgs {
         }))
     }
 
-    fn into_directory(self, from: Access, dir: PathBuf) -> Result<Job, String> {
+    fn into_directory(self, from: Access, dir: PathBuf) -> Result<Job, FlagError> {
         if !self.prefix.is_empty() || self.pad || self.overwrite {
-            return Err(
-                "--prefix, --pad and --overwrite go with --to: migrating into a data directory \
-                 always makes a complete, exact copy in an empty directory"
-                    .to_owned(),
-            );
+            return Err(FlagError::PartialIntoDirectory);
         }
         let follow = (self.follow || self.until_idle.is_some()).then_some(Follow {
             until_idle: self.until_idle,
@@ -262,7 +268,7 @@ mod tests {
         args: MigrateArgs,
     }
 
-    fn lower(line: &str) -> Result<Job, String> {
+    fn lower(line: &str) -> Result<Job, FlagError> {
         let words = ["migrate"].into_iter().chain(line.split_whitespace());
         Line::try_parse_from(words).unwrap().args.lower()
     }
@@ -296,7 +302,7 @@ mod tests {
             ("--from a --data-dir d --pad", "go with --to"),
             ("--from a --data-dir d --prefix /x", "go with --to"),
         ] {
-            let error = lower(wrong).unwrap_err();
+            let error = lower(wrong).unwrap_err().to_string();
             assert!(error.contains(told), "{wrong}: {error}");
         }
     }

@@ -2,9 +2,11 @@
 
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
+use std::str::FromStr as _;
 use std::time::Duration;
 
 use clap::Args;
+use clap::builder::TypedValueParser as _;
 use sluice_config::TimeSpan;
 use sluice_metastore::backup::Schedule;
 
@@ -14,8 +16,8 @@ pub(in crate::cli) struct SnapshotFlags {
     #[arg(long, value_name = "DIR")]
     snapshots_dir: Option<PathBuf>,
     /// Interval between scheduled snapshots
-    #[arg(long, value_name = "TIME", default_value = "6h", value_parser = interval,
-          requires = "snapshots_dir")]
+    #[arg(long, value_name = "TIME", default_value = "6h", requires = "snapshots_dir",
+          value_parser = TimeSpan::from_str.try_map(interval))]
     snapshots_interval: Duration,
     /// Number of scheduled snapshots to keep
     #[arg(
@@ -39,10 +41,13 @@ impl SnapshotFlags {
     }
 }
 
-fn interval(text: &str) -> Result<Duration, String> {
-    let span: TimeSpan = text.parse()?;
+#[derive(Debug, thiserror::Error)]
+#[error("must be more than zero, such as 6h")]
+struct ZeroInterval;
+
+fn interval(span: TimeSpan) -> Result<Duration, ZeroInterval> {
     match span.get() {
-        Duration::ZERO => Err("must be more than zero, such as 6h".to_owned()),
+        Duration::ZERO => Err(ZeroInterval),
         interval => Ok(interval),
     }
 }

@@ -10,8 +10,9 @@ use sluice_metastore::backup::{Bump, Contents, HashCheck, PartFile, Summary};
 use sluice_metastore::engine::embedded::is_harmless;
 use sluice_metastore::{Error, Revision};
 use sluice_migrate::{Access, MigrateError, Report, TlsFiles, fetch_snapshot};
+use sluice_replica::ReplicaError;
 
-use super::engine::EngineFlags;
+use super::engine::{EngineError, EngineFlags};
 use crate::cli::fail;
 use crate::cli::output::table;
 use crate::cli::progress::Progress;
@@ -125,15 +126,25 @@ enum Failure {
     Store(#[from] Error),
     #[error(transparent)]
     Server(#[from] MigrateError),
-    #[error("{0}")]
-    Other(String),
+    #[error(transparent)]
+    Engine(#[from] EngineError),
+    #[error(transparent)]
+    Import(#[from] ReplicaError),
+    #[error(transparent)]
+    Runtime(std::io::Error),
+    #[error("{} is not empty: name an empty directory or a new one", .0.display())]
+    NotEmpty(PathBuf),
+    #[error("--endpoint {0}: a snapshot is taken from one server: name one")]
+    SeveralEndpoints(String),
+    #[error("the server closed the stream after {bytes} bytes, without a checksum: try again")]
+    Truncated { bytes: u64 },
 }
 
 fn runtime() -> Result<tokio::runtime::Runtime, Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build();
-    runtime.map_err(|e| Failure::Other(e.to_string()))
+    runtime.map_err(Failure::Runtime)
 }
 
 /// A directory that holds a restored snapshot on its way to an engine, and is removed afterwards.
@@ -143,10 +154,7 @@ impl Scratch {
     fn new(parent: &Path) -> Result<Self, Failure> {
         let mut entries = std::fs::read_dir(parent).into_iter().flatten().flatten();
         if entries.any(|it| !is_harmless(&it.file_name().to_string_lossy())) {
-            let parent = parent.display();
-            return Err(Failure::Other(format!(
-                "{parent} is not empty: name an empty directory or a new one"
-            )));
+            return Err(Failure::NotEmpty(parent.to_owned()));
         }
         Ok(Scratch(
             parent.join(format!("restore-{}", std::process::id())),
@@ -170,8 +178,7 @@ fn save(args: SaveArgs) -> Result<String, Failure> {
         file,
     } = args;
     if endpoint.contains(',') {
-        let text = format!("--endpoint {endpoint}: a snapshot is taken from one server: name one");
-        return Err(Failure::Other(text));
+        return Err(Failure::SeveralEndpoints(endpoint));
     }
     let access = Access {
         endpoints: endpoint,
@@ -208,10 +215,7 @@ async fn fetch(access: &Access, mut part: PartFile) -> Result<PartFile, Failure>
     .await?;
     progress.end();
     if done % SECTOR != WITH_CHECKSUM {
-        let text = format!(
-            "the server closed the stream after {done} bytes, without a checksum: try again"
-        );
-        return Err(Failure::Other(text));
+        return Err(Failure::Truncated { bytes: done });
     }
     Ok(part)
 }
@@ -224,7 +228,7 @@ fn restore(args: &RestoreArgs) -> Result<String, Failure> {
         mark_compacted: _,
         engine,
     } = args;
-    let engine = engine.clone().lower().map_err(Failure::Other)?;
+    let engine = engine.clone().lower()?;
     let scratch = engine
         .as_ref()
         .map(|_| Scratch::new(data_dir))
@@ -246,8 +250,7 @@ fn restore(args: &RestoreArgs) -> Result<String, Failure> {
     let (target, flags) = match &engine {
         None => (data_dir.display().to_string(), ""),
         Some(engine) => {
-            let imported = runtime()?.block_on(Box::pin(sluice_replica::import(engine, dir)));
-            imported.map_err(|e| Failure::Other(e.to_string()))?;
+            runtime()?.block_on(Box::pin(sluice_replica::import(engine, dir)))?;
             (
                 format!("the engine's store {}", engine.store),
                 " and the same engine flags",

@@ -7,12 +7,15 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 use serde_json::json;
+use sluice_config::Diagnostics;
 use sluice_core::runtime::clock;
 use sluice_observe::audit_log::{LogSummary, Request};
 use sluice_observe::profile::Phase;
-use sluice_policy::rules::{Admission, Entry, Extras, FlowSpec, FlowTable, LiveState, Mode};
+use sluice_policy::rules::{
+    Admission, Entry, Extras, FlowSpec, FlowTable, LiveState, Mode, SpecFault,
+};
 
-use crate::cli::audit_files::{self, describe, plural, timestamp, warn};
+use crate::cli::audit_files::{self, AuditError, describe, plural, timestamp, warn};
 use crate::cli::check::complaints;
 use crate::cli::output::{OutputFormat, structured, table};
 
@@ -41,6 +44,24 @@ pub(super) struct SimulateArgs {
     output: OutputFormat,
 }
 
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SimulateError {
+    #[error("{}", complaints(.0).trim_end())]
+    Invalid(#[from] Diagnostics),
+    #[error(transparent)]
+    Lower(#[from] crate::control::RateError),
+    #[error(transparent)]
+    Compile(#[from] SpecFault),
+    #[error("{} has no RateRules; `sluice rules suggest` writes some", .0.display())]
+    NoRules(PathBuf),
+    #[error("no rule applies to cluster {name}; the rules name {}", known.join(", "))]
+    UnknownCluster { name: String, known: Vec<String> },
+    #[error("the rules name several clusters ({}); choose one with --cluster", known.join(", "))]
+    AmbiguousCluster { known: Vec<String> },
+    #[error(transparent)]
+    Audit(#[from] AuditError),
+}
+
 #[derive(Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Item {
@@ -53,15 +74,11 @@ struct Item {
     rules: BTreeMap<String, u64>,
 }
 
-pub(super) fn run(args: &SimulateArgs) -> Result<String, String> {
-    let rules =
-        sluice_config::lint_rules(&args.dir).map_err(|it| complaints(&it).trim_end().to_owned())?;
-    let (mut spec, extras) = crate::control::flow_spec(&rules).map_err(|it| it.to_string())?;
+pub(super) fn run(args: &SimulateArgs) -> Result<String, SimulateError> {
+    let rules = sluice_config::lint_rules(&args.dir)?;
+    let (mut spec, extras) = crate::control::flow_spec(&rules)?;
     if spec.rules.is_empty() {
-        return Err(format!(
-            "{} has no RateRules; `sluice rules suggest` writes some",
-            args.dir.display()
-        ));
+        return Err(SimulateError::NoRules(args.dir.clone()));
     }
     let cluster = choose_cluster(&spec, args.cluster.as_deref())?;
     for rule in &mut spec.rules {
@@ -92,24 +109,21 @@ pub(super) fn run(args: &SimulateArgs) -> Result<String, String> {
     Ok(structured(args.output, &result).unwrap_or_else(|| render(&log, &items, rejected)))
 }
 
-fn choose_cluster(spec: &FlowSpec, given: Option<&str>) -> Result<String, String> {
+fn choose_cluster(spec: &FlowSpec, given: Option<&str>) -> Result<String, SimulateError> {
     let named: BTreeSet<&str> = spec
         .rules
         .iter()
         .filter_map(|it| it.cluster.as_deref())
         .collect();
-    let list = || named.iter().copied().collect::<Vec<_>>().join(", ");
+    let known = || named.iter().map(|it| (*it).to_owned()).collect();
     let has_general = spec.rules.iter().any(|it| it.cluster.is_none());
     match given {
         Some(name) if has_general || named.contains(name) => Ok(name.to_owned()),
-        Some(name) => Err(format!(
-            "no rule applies to cluster {name}; the rules name {}",
-            list()
-        )),
-        None if named.len() > 1 => Err(format!(
-            "the rules name several clusters ({}); choose one with --cluster",
-            list()
-        )),
+        Some(name) => Err(SimulateError::UnknownCluster {
+            name: name.to_owned(),
+            known: known(),
+        }),
+        None if named.len() > 1 => Err(SimulateError::AmbiguousCluster { known: known() }),
         None => Ok(named.first().copied().unwrap_or("default").to_owned()),
     }
 }
@@ -129,12 +143,11 @@ struct Simulation {
 }
 
 impl Simulation {
-    fn new(spec: &FlowSpec, extras: &Extras, cluster: &str) -> Result<Self, String> {
+    fn new(spec: &FlowSpec, extras: &Extras, cluster: &str) -> Result<Self, SpecFault> {
         let epoch = clock::now();
         let live = LiveState::new(epoch, 0);
         Ok(Simulation {
-            table: FlowTable::compile_with(spec, extras, cluster, &live)
-                .map_err(|it| it.to_string())?,
+            table: FlowTable::compile_with(spec, extras, cluster, &live)?,
             live,
             epoch,
             first: None,

@@ -7,6 +7,7 @@
 use clap::builder::ValueParser;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, Error, FromArgMatches};
 
+use super::error::FlagError;
 use super::grammar::variable;
 
 const NO_PEERS: &str = "the store has a single member and no peers";
@@ -216,7 +217,7 @@ impl Foreign {
     ///
     /// # Errors
     /// The first that is refused, with what to do instead.
-    pub(super) fn explain(&self) -> Result<Vec<String>, String> {
+    pub(super) fn explain(&self) -> Result<Vec<String>, FlagError> {
         let mut lines = Vec::new();
         for name in &self.given {
             let why = |table: &[(&str, &'static str)]| {
@@ -225,7 +226,11 @@ impl Foreign {
             };
             let variable = variable(name);
             if let Some(instead) = why(REFUSED) {
-                return Err(format!("--{name} ({variable}) is not supported: {instead}"));
+                return Err(FlagError::Unsupported {
+                    name,
+                    variable,
+                    instead,
+                });
             }
             if let Some(why) = why(IDLE) {
                 lines.push(format!("--{name} ({variable}) has no effect: {why}"));

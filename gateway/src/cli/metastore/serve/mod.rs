@@ -1,6 +1,7 @@
 //! `sluice metastore serve`: the store alone, under etcd's own flags, so that the unit file of a
 //! single etcd moves over with one word changed.
 
+mod error;
 mod flags;
 mod foreign;
 mod grammar;
@@ -17,6 +18,7 @@ use sluice_metastore::etcd::{
 };
 use sluice_observe::telemetry::{LogFormat, init_logs};
 
+use self::error::FlagError;
 use self::flags::{
     AccessFlags, MemberFlags, PROGRESS_INTERVAL_OF_ZERO, QUOTA_BYTES, SecurityFlags,
 };
@@ -95,7 +97,7 @@ fn level(name: &str) -> &str {
 ///
 /// # Errors
 /// What does not fit together, and what to write instead.
-fn lower(args: ServeArgs) -> Result<ServeSpec, String> {
+fn lower(args: ServeArgs) -> Result<ServeSpec, FlagError> {
     let ServeArgs {
         member,
         security,
@@ -125,7 +127,7 @@ fn lower(args: ServeArgs) -> Result<ServeSpec, String> {
         request_bytes_max: member.max_request_bytes,
     };
     let first = member.listen_client_urls.first();
-    let first = first.ok_or("--listen-client-urls names no URL")?.address;
+    let first = first.ok_or(FlagError::NoClientUrl)?.address;
     let etcd = EtcdOptions {
         sockets: sockets(&member),
         tls,
@@ -155,21 +157,17 @@ fn lower(args: ServeArgs) -> Result<ServeSpec, String> {
     })
 }
 
-fn check_cluster(member: &MemberFlags) -> Result<(), String> {
+fn check_cluster(member: &MemberFlags) -> Result<(), FlagError> {
     if member.name.is_empty() {
-        return Err("--name is empty: clients ignore a member without a name".to_owned());
+        return Err(FlagError::EmptyName);
     }
     let Some(cluster) = &member.initial_cluster else {
         return Ok(());
     };
     let members = values::members(cluster)?;
     if members.len() > 1 {
-        return Err(format!(
-            "--initial-cluster names {} members ({}): this store supports only one member; list \
-             only its own name, and use --engine for replicas",
-            members.len(),
-            members.join(", ")
-        ));
+        let names = members.into_iter().map(str::to_owned).collect();
+        return Err(FlagError::SeveralMembers { names });
     }
     Ok(())
 }
@@ -190,7 +188,7 @@ fn sockets(member: &MemberFlags) -> Vec<EtcdSocket> {
         .collect()
 }
 
-fn lower_tls(flags: &SecurityFlags, member: &MemberFlags) -> Result<Option<EtcdTls>, String> {
+fn lower_tls(flags: &SecurityFlags, member: &MemberFlags) -> Result<Option<EtcdTls>, FlagError> {
     let urls = member.listen_client_urls.iter();
     let urls = urls.chain(&member.listen_metrics_urls);
     let wanted = urls
@@ -199,33 +197,28 @@ fn lower_tls(flags: &SecurityFlags, member: &MemberFlags) -> Result<Option<EtcdT
     let is_given = flags.cert_file.is_some() || flags.key_file.is_some();
     let Some(wanted) = wanted else {
         if is_given || flags.trusted_ca_file.is_some() || flags.client_cert_auth {
-            return Err(
-                "certificates are given and no URL is https://: write https:// in \
-                 --listen-client-urls, or leave them out"
-                    .to_owned(),
-            );
+            return Err(FlagError::CertificatesWithoutHttps);
         }
         return Ok(None);
     };
     let (Some(cert_file), Some(key_file)) = (&flags.cert_file, &flags.key_file) else {
-        return Err(format!(
-            "https://{} needs --cert-file, --key-file and --trusted-ca-file",
-            wanted.address
-        ));
+        return Err(FlagError::HttpsWithoutCertificates(wanted.address));
     };
     if flags.client_cert_auth && flags.trusted_ca_file.is_none() {
-        return Err("--client-cert-auth needs --trusted-ca-file".to_owned());
+        return Err(FlagError::NeedsTrustedCa {
+            flag: "--client-cert-auth",
+        });
     }
     if flags.client_crl_file.is_some() && flags.trusted_ca_file.is_none() {
-        return Err("--client-crl-file needs --trusted-ca-file".to_owned());
+        return Err(FlagError::NeedsTrustedCa {
+            flag: "--client-crl-file",
+        });
     }
     let versions = match (
         flags.tls_min_version.as_str(),
         flags.tls_max_version.as_str(),
     ) {
-        ("TLS1.3", "TLS1.2") => {
-            return Err("--tls-min-version is above --tls-max-version".to_owned());
-        }
+        ("TLS1.3", "TLS1.2") => return Err(FlagError::TlsVersions),
         ("TLS1.3", _) => TlsVersions::Only13,
         (_, "TLS1.2") => TlsVersions::Only12,
         _ => TlsVersions::Both,
@@ -240,7 +233,7 @@ fn lower_tls(flags: &SecurityFlags, member: &MemberFlags) -> Result<Option<EtcdT
     }))
 }
 
-fn lower_access(flags: AccessFlags) -> Result<Option<EtcdAccess>, String> {
+fn lower_access(flags: AccessFlags) -> Result<Option<EtcdAccess>, FlagError> {
     let AccessFlags {
         access_writers,
         access_readers,
@@ -250,17 +243,9 @@ fn lower_access(flags: AccessFlags) -> Result<Option<EtcdAccess>, String> {
     let is_set = !access_writers.is_empty() || !access_readers.is_empty();
     let break_glass = match break_glass_reason {
         None => None,
-        Some(_) if !is_set => {
-            return Err(
-                "--break-glass-reason has no effect without --access-writers or \
-                 --access-readers: every certificate may write already"
-                    .to_owned(),
-            );
-        }
+        Some(_) if !is_set => return Err(FlagError::BreakGlassWithoutAccess),
         Some(reason) if reason.trim().is_empty() => {
-            return Err(
-                "--break-glass-reason is empty: give a reason for the audit log".to_owned(),
-            );
+            return Err(FlagError::EmptyBreakGlassReason);
         }
         Some(reason) => Some(BreakGlass { reason, until }),
     };

@@ -20,7 +20,7 @@ fn parse_with(args: &[&str], env: &[(&str, &str)]) -> Result<ServeArgs, clap::Er
     parse_as_etcd(command(), args.iter().map(OsString::from), env)
 }
 
-fn lowered(args: &[&str]) -> Result<ServeSpec, String> {
+fn lowered(args: &[&str]) -> Result<ServeSpec, FlagError> {
     lower(parse(args))
 }
 
@@ -140,7 +140,8 @@ fn what_cannot_be_served_is_said_with_what_to_write() {
     ] {
         let fault = lowered(args)
             .err()
-            .unwrap_or_else(|| panic!("{args:?} is taken"));
+            .unwrap_or_else(|| panic!("{args:?} is taken"))
+            .to_string();
         assert!(fault.contains(part), "{args:?}: {fault}");
     }
     for (flag, part) in [
@@ -148,7 +149,7 @@ fn what_cannot_be_served_is_said_with_what_to_write() {
         ("--config-file=x", "as a flag"),
         ("--discovery-srv=x", "one member"),
     ] {
-        let fault = parse(&[flag]).foreign.explain().unwrap_err();
+        let fault = parse(&[flag]).foreign.explain().unwrap_err().to_string();
         assert!(fault.contains(part), "{fault}");
     }
 }
@@ -179,14 +180,17 @@ fn every_variable_is_refused_or_logged_like_its_flag() {
         let by_flag = parse(&[&format!("--{name}=1")]).foreign.explain();
         let parsed = parse_with(&[], &[(&variable, "1")]).unwrap();
         assert_eq!(parsed.foreign.explain(), by_flag, "{variable}");
-        let message = by_flag.map_or_else(|error| error, |lines| lines.concat());
+        let message = by_flag.map_or_else(|error| error.to_string(), |lines| lines.concat());
         assert!(message.contains(&variable), "{variable}: {message}");
     }
     // "false" turns a switch off, but it is a value of any other flag.
     for host in ["apiserver.example", "false", "0"] {
         let env = [("ETCD_CLIENT_CERT_ALLOWED_HOSTNAME", host)];
         let error = parse_with(&[], &env).unwrap().foreign.explain();
-        assert!(error.unwrap_err().contains("--access-writers"), "{host}");
+        assert!(
+            error.unwrap_err().to_string().contains("--access-writers"),
+            "{host}"
+        );
     }
     let off = [("ETCD_AUTO_TLS", "False"), ("ETCD_CONFIG_FILE", "")];
     assert_eq!(parse_with(&[], &off).unwrap().foreign.explain(), Ok(vec![]));

@@ -5,9 +5,11 @@ use std::time::{Duration, SystemTime};
 
 use sluice_metastore::compactor::Retention;
 
+use super::error::{FlagError, InvalidDuration, RetentionError, TimestampError, UrlError};
+
 /// A time as Go writes it: `100ms`, `5s`, `1.5h`, `1h30m`; zero needs no unit.
-pub(in crate::cli::metastore) fn time(text: &str) -> Result<Duration, String> {
-    let fault = || format!("{text} is not a duration: write 100ms, 5s, 10m or 1h30m");
+pub(in crate::cli::metastore) fn time(text: &str) -> Result<Duration, InvalidDuration> {
+    let fault = || InvalidDuration(text.to_owned());
     if text == "0" {
         return Ok(Duration::ZERO);
     }
@@ -51,15 +53,15 @@ pub(super) struct Url {
 }
 
 /// An address to listen on, as etcd takes it: by IP or `localhost`.
-pub(super) fn listen_url(url: &str) -> Result<Url, String> {
+pub(super) fn listen_url(url: &str) -> Result<Url, UrlError> {
     let (scheme, rest) = url.split_once("://").unwrap_or_default();
     let is_tls = match scheme {
         "https" => true,
         "http" => false,
         _ => {
-            return Err(format!(
-                "{url}: write https://ADDRESS:PORT or http://ADDRESS:PORT"
-            ));
+            return Err(UrlError::Scheme {
+                url: url.to_owned(),
+            });
         }
     };
     let rest = rest.trim_end_matches('/');
@@ -67,31 +69,29 @@ pub(super) fn listen_url(url: &str) -> Result<Url, String> {
         Some(port) => format!("127.0.0.1:{port}"),
         None => rest.to_owned(),
     };
-    let address = rest
-        .parse()
-        .map_err(|e| format!("{url}: {rest} is not an IP address with a port: {e}"))?;
+    let address = rest.parse().map_err(|error| UrlError::Address {
+        url: url.to_owned(),
+        address: rest.clone(),
+        error,
+    })?;
     Ok(Url { address, is_tls })
 }
 
 /// How history is kept: by time in hours where no unit is given, or by number.
-pub(super) fn retention(mode: &str, kept: &str) -> Result<Option<Retention>, String> {
-    let fault = |help: &str| format!("--auto-compaction-retention {kept}: {help}");
+pub(super) fn retention(mode: &str, kept: &str) -> Result<Option<Retention>, FlagError> {
+    let fault = |why| FlagError::Retention(kept.to_owned(), why);
     let number = kept.parse::<u64>();
     let retention = match (mode, number) {
         ("periodic", Ok(hours)) => {
             let seconds = hours.checked_mul(3600);
             Retention::Time(Duration::from_secs(
-                seconds.ok_or_else(|| fault("too long"))?,
+                seconds.ok_or_else(|| fault(RetentionError::TooLong))?,
             ))
         }
-        ("periodic", Err(_)) => Retention::Time(time(kept).map_err(|e| fault(&e))?),
+        ("periodic", Err(_)) => Retention::Time(time(kept).map_err(|e| fault(e.into()))?),
         ("revision", Ok(revisions)) => Retention::Revisions(revisions),
-        ("revision", Err(_)) => return Err(fault("with mode revision write a whole number")),
-        _ => {
-            return Err(format!(
-                "--auto-compaction-mode {mode}: write periodic or revision"
-            ));
-        }
+        ("revision", Err(_)) => return Err(fault(RetentionError::NotRevisions)),
+        _ => return Err(FlagError::CompactionMode(mode.to_owned())),
     };
     let is_off = matches!(
         retention,
@@ -101,21 +101,25 @@ pub(super) fn retention(mode: &str, kept: &str) -> Result<Option<Retention>, Str
 }
 
 /// A moment such as `2026-11-30T12:00:00Z`.
-pub(super) fn moment(text: &str) -> Result<SystemTime, String> {
+pub(super) fn moment(text: &str) -> Result<SystemTime, TimestampError> {
     let read: jiff::Timestamp = text
         .parse()
-        .map_err(|e| format!("{text} is not a timestamp such as 2026-11-30T12:00:00Z: {e}"))?;
-    let seconds = u64::try_from(read.as_second()).map_err(|_| format!("{text} is before 1970"))?;
+        .map_err(|e| TimestampError::Invalid(text.to_owned(), e))?;
+    let seconds = u64::try_from(read.as_second())
+        .map_err(|_| TimestampError::BeforeEpoch(text.to_owned()))?;
     Ok(SystemTime::UNIX_EPOCH + Duration::from_secs(seconds))
 }
 
 /// The members of `--initial-cluster`: names, each as often as it has URLs.
-pub(super) fn members(cluster: &str) -> Result<Vec<&str>, String> {
+pub(super) fn members(cluster: &str) -> Result<Vec<&str>, FlagError> {
     let mut names = Vec::new();
     for member in cluster.split(',').filter(|member| !member.is_empty()) {
         let (name, _url) = member
             .split_once('=')
-            .ok_or_else(|| format!("--initial-cluster {cluster}: {member} is not NAME=URL"))?;
+            .ok_or_else(|| FlagError::InvalidMember {
+                cluster: cluster.to_owned(),
+                member: member.to_owned(),
+            })?;
         if !names.contains(&name) {
             names.push(name);
         }
@@ -177,7 +181,10 @@ mod tests {
             "https://::1",
             "",
         ] {
-            assert!(listen_url(wrong).unwrap_err().contains(wrong), "{wrong}");
+            assert!(
+                listen_url(wrong).unwrap_err().to_string().contains(wrong),
+                "{wrong}"
+            );
         }
     }
 
@@ -206,6 +213,6 @@ mod tests {
     fn members_are_counted_by_name() {
         assert_eq!(members("a=http://x:1,a=http://y:1"), Ok(vec!["a"]));
         assert_eq!(members("a=http://x:1,b=http://y:1").unwrap().len(), 2);
-        assert!(members("a").unwrap_err().contains("NAME=URL"));
+        assert!(members("a").unwrap_err().to_string().contains("NAME=URL"));
     }
 }
