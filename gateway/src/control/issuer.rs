@@ -11,8 +11,9 @@ use http::{Request, StatusCode, Uri, header};
 use serde::Deserialize;
 use sluice_core::net::http_client::{HttpClient, HttpError, Limits};
 use sluice_core::net::tls::{self, Pem};
+use sluice_kube::{self as kube, Path};
 use sluice_policy::authn::jwt::{KeySource, KeysFuture, KeysOutage};
-use sluice_proxy::upstream::{CallOptions, Cluster};
+use sluice_proxy::upstream::Cluster;
 
 #[cfg(test)]
 mod tests;
@@ -37,11 +38,13 @@ pub(super) struct ClusterKeys(pub(super) Arc<Cluster>);
 impl KeySource for ClusterKeys {
     fn fetch(&self) -> KeysFuture<'_> {
         Box::pin(async {
-            let options = CallOptions {
-                answer_max: DOCUMENT_BYTES_MAX,
-                ..CallOptions::default()
+            let limits = kube::Limits {
+                bytes: DOCUMENT_BYTES_MAX,
+                ..kube::Limits::SMALL
             };
-            match self.0.read(CLUSTER_KEYS, options).await {
+            let request = kube::Request::get(Path::fixed(CLUSTER_KEYS)).accept(ACCEPTED);
+            let response = kube::Client::new(&*self.0, limits).send(request).await;
+            match response.map(|it| (it.status, it.body)) {
                 Ok((status, keys)) if status.is_success() => Ok(keys),
                 Ok((status, _)) => Err(KeysOutage(format!("{CLUSTER_KEYS} returned {status}"))),
                 Err(error) => Err(KeysOutage(error.to_string())),

@@ -10,7 +10,8 @@ use http::StatusCode;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use sluice_config::{Part, ResourceName, RuleSet};
-use sluice_proxy::upstream::{CallOptions, Cluster};
+use sluice_kube::{Client, Limits, Path, Request};
+use sluice_proxy::upstream::Cluster;
 use tokio_util::task::AbortOnDropHandle;
 
 /// The delay before the second attempt; it doubles with each further one.
@@ -38,10 +39,11 @@ pub(super) fn spawn_checks(
 
 async fn check(name: String, cluster: Arc<Cluster>, named: Vec<RuleResource>) {
     for attempt in 0..ATTEMPTS_MAX {
-        let read = |path: String| {
-            let cluster = &cluster;
+        let read = |path: Path| {
+            let client = Client::new(&*cluster, Limits::SMALL);
             async move {
-                match cluster.read(&path, CallOptions::default()).await {
+                let response = client.send(Request::get(path)).await;
+                match response.map(|it| (it.status, it.body)) {
                     Ok((StatusCode::OK, body)) => Ok(body.to_vec()),
                     Ok((status, _)) if status.is_client_error() && status != 429 => {
                         Err(Failure::Permanent)
@@ -116,17 +118,17 @@ fn may_be_in_group(name: &ResourceName, group: &str) -> bool {
 /// Reads the discovery documents one at a time, until every name has been found.
 async fn warnings<F>(
     mut missing: Vec<RuleResource>,
-    read: impl Fn(String) -> F,
+    read: impl Fn(Path) -> F,
 ) -> Result<Vec<String>, Failure>
 where
     F: Future<Output = Result<Vec<u8>, Failure>>,
 {
-    let list: GroupList = parse(read("/apis".to_owned()).await)?;
-    let mut documents = vec![(String::new(), "/api/v1".to_owned())];
+    let list: GroupList = parse(read(Path::fixed("/apis")).await)?;
+    let mut documents = vec![(String::new(), Path::fixed("/api/v1"))];
     for Group { name, versions } in list.groups {
         let paths = versions
             .iter()
-            .map(|it| format!("/apis/{name}/{}", it.version));
+            .map(|it| Path::fixed("/apis").join(&name).join(&it.version));
         documents.extend(paths.map(|path| (name.clone(), path)));
     }
     let (mut served, mut unreadable) = (Vec::new(), Vec::new());
@@ -175,8 +177,8 @@ where
 mod tests {
     use super::*;
 
-    async fn read(path: String) -> Result<Vec<u8>, Failure> {
-        let body = match path.as_str() {
+    async fn read(path: Path) -> Result<Vec<u8>, Failure> {
+        let body = match path.to_string().as_str() {
             "/apis" => {
                 r#"{"groups":[{"name":"metrics.k8s.io","versions":[{"version":"v1beta1"}]},
                 {"name":"example.com","versions":[{"version":"v2"},{"version":"v1"}]}]}"#

@@ -4,9 +4,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use http::Method;
 use serde_json::Value;
+use sluice_kube::{Client, Limits, Path, Request};
 use sluice_policy::authn::{ReviewFuture, Reviewer, ReviewerOutage};
-use sluice_proxy::upstream::{CallOptions, Cluster};
+use sluice_proxy::upstream::Cluster;
 
 /// A `TokenReview` response repeats the token, of up to 1 MiB, and adds the groups in it.
 const RESPONSE_BYTES_MAX: usize = 4 << 20;
@@ -17,12 +19,14 @@ pub(super) struct ClusterReviewer(pub(super) Arc<Cluster>);
 impl Reviewer for ClusterReviewer {
     fn post(&self, path: &'static str, review: Bytes) -> ReviewFuture<'_> {
         Box::pin(async move {
-            let options = CallOptions {
-                answer_max: RESPONSE_BYTES_MAX,
-                ..CallOptions::default()
+            let limits = Limits {
+                bytes: RESPONSE_BYTES_MAX,
+                ..Limits::SMALL
             };
-            let response = self.0.call(path, review, options).await;
-            match response {
+            let request = Request::new(Method::POST, Path::fixed(path));
+            let request = request.body("application/json", review).repeatable();
+            let response = Client::new(&*self.0, limits).send(request).await;
+            match response.map(|it| (it.status, it.body)) {
                 Ok((status, response)) if status.is_success() => {
                     // A denial is cached and acted on, so do not trust one from an apiserver that
                     // may not have loaded its RBAC rules yet.
