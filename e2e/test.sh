@@ -139,7 +139,7 @@ all)
     has nginx && include nginx_and_the_gateway_see_the_same_requests
     has haproxy && include haproxy_and_the_gateway_see_the_same_requests
     can_mount && include a_full_disk_refuses_writes_until_there_is_room
-    can_make_cgroup && include fault_20_memory_cap
+    can_make_cgroup && include cgroup_memory_limit_sheds_load
     ;;
 *)
     echo "unknown scope '$scope': use all, unit, replicas, tikv or faults" >&2

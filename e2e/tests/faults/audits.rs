@@ -1,16 +1,16 @@
-//! What the audit says of requests that went ill, and what becomes of requests when it can say nothing.
+//! Audit events for queued and failed requests, and requests while the audit log is unwritable.
 
 use serde_json::Value;
 use sluice_e2e::process::eventually;
 
-use crate::rig::{CONFIGMAPS, Front, LIMIT, QUICK, SLOW};
+use crate::rig::{CONFIGMAPS, Front, QUICK, SLOW, TIMEOUT};
 
 const RULES: &str = "apiVersion: sluice.io/v1alpha1\nkind: RateRules\nmetadata: { name: limits }\nspec:\n\
                      \x20 cluster: main\n  rules:\n\
                      \x20 - { name: heartbeats, match: { resources: [leases] }, exempt: true }\n\
                      \x20 - { name: one, inFlight: { max: 1, key: [], queue: { max: 9, wait: 30s } } }\n";
 
-/// Not started.
+/// A gateway with an audit log, not yet started. `more` is appended to the `audit` settings.
 async fn audited(more: &str) -> Front {
     let front = Front::of(1).await;
     let audit = format!("audit: {{ path: audit.log{more} }}\n");
@@ -22,18 +22,19 @@ async fn audited(more: &str) -> Front {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a25_the_audit_says_wait_content_and_who_failed() {
+async fn audit_records_queue_time_body_size_and_endpoint() {
     let mut front = audited("").await;
     front.gateway.start();
     front.gateway.ready().await;
     let user = front.site.user().http2().await.unwrap();
+    // The rule allows one request in flight, so one of these two is queued.
     let (first, second) = tokio::join!(user.send("GET", SLOW, ""), user.send("GET", SLOW, ""));
     assert!(first.unwrap().status == 200 && second.unwrap().status == 200);
     front.upstreams[0].stop().await;
     let failed = user.send("POST", CONFIGMAPS, "{ }").await.unwrap();
     assert!(failed.status.is_server_error());
     let read = || std::fs::read_to_string(front.site.path("audit.log")).unwrap();
-    eventually("three events", LIMIT, || async {
+    eventually("three events", TIMEOUT, || async {
         (read().matches('\n').count() == 3)
             .then_some(())
             .ok_or_else(read)
@@ -41,19 +42,19 @@ async fn a25_the_audit_says_wait_content_and_who_failed() {
     .await;
     let parse = |line| serde_json::from_str::<Value>(line).unwrap()["annotations"].take();
     let text = read();
-    let told: Vec<Value> = text.lines().map(parse).collect();
-    let waited = told
+    let annotations: Vec<Value> = text.lines().map(parse).collect();
+    let waited = annotations
         .iter()
         .filter(|it| it["sluice.io/queue-seconds"].is_string());
     assert_eq!(waited.count(), 1, "{text}");
     let endpoint = format!("https://127.0.0.1:{}", front.upstreams[0].port);
-    assert_eq!(told[2]["sluice.io/endpoint"], endpoint);
-    assert_eq!(told[2]["sluice.io/request-bytes"], "3");
+    assert_eq!(annotations[2]["sluice.io/endpoint"], endpoint);
+    assert_eq!(annotations[2]["sluice.io/request-bytes"], "3");
 }
 
-/// The file is a device that is always full, until that is taken away.
+/// The log is a symlink to `/dev/full`. Removing the symlink makes it writable again.
 #[tokio::test(flavor = "multi_thread")]
-async fn threat_19_an_audit_that_fails_drops_or_blocks() {
+async fn unwritable_audit_log_drops_events_or_blocks_requests() {
     for (mode, expected) in [("drop", 200), ("block", 503)] {
         let mut front = audited(&format!(", onFailure: {mode}")).await;
         let file = front.site.path("audit.log");
@@ -62,17 +63,18 @@ async fn threat_19_an_audit_that_fails_drops_or_blocks() {
         front.gateway.ready().await;
         let user = front.site.user().http2().await.unwrap();
         let status = async |path: &str| user.send("GET", path, "").await.unwrap().status;
-        eventually("events to be lost", LIMIT, || async {
+        eventually("events to be lost", TIMEOUT, || async {
             status(QUICK).await;
             let lost = front.metric("sluice_audit_events_dropped_total").await;
             (lost > 0.0).then_some(()).ok_or_else(String::new)
         })
         .await;
         assert_eq!(status(QUICK).await, expected, "{mode}");
+        // Exempt requests are served in both modes.
         let lease = "/apis/coordination.k8s.io/v1/namespaces/n/leases/l";
         assert_eq!(status(lease).await, 200, "{mode}");
         std::fs::remove_file(&file).unwrap();
-        eventually("all to be served again", LIMIT, || async {
+        eventually("requests to succeed again", TIMEOUT, || async {
             (status(QUICK).await == 200)
                 .then_some(())
                 .ok_or_else(String::new)

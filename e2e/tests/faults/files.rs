@@ -1,4 +1,4 @@
-//! Files that are being written, and authorities that change.
+//! Half-written rule files and client CA rotation, under load.
 
 use std::time::Instant;
 
@@ -8,22 +8,22 @@ use sluice_e2e::load::Load;
 use sluice_e2e::pki::Authority;
 use sluice_e2e::process::eventually;
 
-use crate::rig::{Front, LIMIT, QUICK, WATCH, benchmark, full};
+use crate::rig::{Front, QUICK, TIMEOUT, WATCH, benchmark, full};
 
 async fn reload(front: &Front) -> u16 {
     let admin = &front.gateway.admin;
-    let answer = admin.once("POST", "/admin/v1/reload", "").await.unwrap();
-    answer.status.as_u16()
+    let response = admin.once("POST", "/admin/v1/reload", "").await.unwrap();
+    response.status.as_u16()
 }
 
 async fn generation(front: &Front) -> f64 {
     front.metric("sluice_config_generation").await
 }
 
-/// A rule file cut off anywhere, spoilt, gone and come back, under load: what runs is the last whole
-/// one, and the metric says so.
+/// A rule file is truncated, corrupted, deleted and restored. The last valid configuration stays
+/// active, and the metrics report the invalid file.
 #[tokio::test(flavor = "multi_thread")]
-async fn fault_16_config_half_written() {
+async fn invalid_rule_file_keeps_the_last_valid_configuration() {
     let front = Front::ready(1).await;
     let path = front.site.path("rules/limits.yaml");
     let rules = "apiVersion: sluice.io/v1alpha1\nkind: RateRules\nmetadata: { name: limits }\nspec:\n\
@@ -35,7 +35,7 @@ async fn fault_16_config_half_written() {
     load.more(20).await;
     let (mut refused, rounds) = (0, full(60, 1_000));
     for round in 0..rounds {
-        // From all over the file, and the same at each run.
+        // Deterministic offsets, spread over the whole file.
         let at = (round * 7919 + 13) % rules.len();
         let text = match round % 4 {
             0 => format!("{}\u{0}{}", &rules[..at], &rules[at..]),
@@ -46,16 +46,16 @@ async fn fault_16_config_half_written() {
         let before = generation(&front).await;
         std::fs::write(&path, text).unwrap();
         let status = reload(&front).await;
-        let is_faulty = front.metric("sluice_config_faulty").await > 0.5;
-        assert_eq!(status != 200, is_faulty, "round {round}: {status}");
-        if is_faulty {
+        let is_invalid = front.metric("sluice_config_faulty").await > 0.5;
+        assert_eq!(status != 200, is_invalid, "round {round}: {status}");
+        if is_invalid {
             refused += 1;
             assert!(
                 (generation(&front).await - before).abs() < 0.5,
                 "round {round}"
             );
         }
-        // As a ConfigMap's volume does it: whole, by a rename over the old one.
+        // Replace the file atomically, as the kubelet does in a ConfigMap volume.
         let next = front.site.path("next.yaml");
         std::fs::write(
             &next,
@@ -70,14 +70,14 @@ async fn fault_16_config_half_written() {
     assert_eq!(reload(&front).await, 200);
     let (before, written) = (generation(&front).await, Instant::now());
     std::fs::write(&path, rules).unwrap();
-    eventually("the file to be found unasked", LIMIT, || async {
+    eventually("the file watcher to reload", TIMEOUT, || async {
         (generation(&front).await > before)
             .then_some(())
             .ok_or(String::new())
     })
     .await;
-    benchmark("a good file in force", written.elapsed(), 1_000);
-    // More where the watcher has met a file while it was written.
+    benchmark("activating a valid file", written.elapsed(), 1_000);
+    // The count is higher if the file watcher also read a file in the middle of a write.
     let counted = front.metric("sluice_config_refused_total").await;
     assert!(
         (refused as f64..=refused as f64 * 1.1).contains(&counted),
@@ -89,17 +89,17 @@ async fn fault_16_config_half_written() {
     load.end("half-written files").await;
 }
 
-/// The CA of users goes from one to both to the other: whoever is valid is never refused, and whoever
-/// is not any more is refused by the first request after the reload, and its streams end.
+/// The client CA bundle goes from the old CA to both to the new one. Trusted clients never fail.
+/// Others get 401 from the first request after the reload, and their watches are closed.
 #[tokio::test(flavor = "multi_thread")]
-async fn fault_30_identity_churn() {
+async fn client_ca_rotation_rejects_only_untrusted_clients() {
     let front = Front::ready(1).await;
     let site = &front.site;
     let mut now = (
         site.admin.clone(),
         std::fs::read(site.path("users.crt")).unwrap(),
     );
-    let began = Instant::now();
+    let started = Instant::now();
     let mut streams = Vec::new();
     let rounds = full(6, 200);
     for round in 0..rounds {
@@ -110,11 +110,11 @@ async fn fault_30_identity_churn() {
             .issue("sluice", &[], &["a.test", "b.test", "c.test"]);
         assert!(
             serving.cert.ends_with("sluice.crt"),
-            "it serves the new one"
+            "the serving certificate is replaced"
         );
         let next_ca = std::fs::read(&next.ca).unwrap();
         let (old, new) = (site.client(Some(&now.0)), site.client(Some(&leaf)));
-        let standing = old.http2().await.unwrap();
+        let established = old.http2().await.unwrap();
         let watch = Lines::open(&old, WATCH).await.unwrap();
         let load = Load::start(&old, QUICK);
         load.more(10).await;
@@ -126,27 +126,31 @@ async fn fault_30_identity_churn() {
         let newer = Load::start(&new, QUICK);
         newer.more(10).await;
         load.more(10).await;
-        load.end("the old ones, while theirs counts").await;
+        load.end("old clients while their CA is trusted").await;
         assert_eq!(status(&old).await, 200);
         site.write("users.crt", &String::from_utf8(next_ca.clone()).unwrap());
         assert_eq!(reload(&front).await, 200);
-        // On the connection that stands, and on a new one.
-        let refused = standing.send("GET", QUICK, "").await.unwrap().status;
+        // Both an existing connection and a new one are rejected.
+        let refused = established.send("GET", QUICK, "").await.unwrap().status;
         assert_eq!(refused, 401, "round {round}");
         assert_eq!(status(&old).await, 401, "round {round}");
         newer.more(10).await;
-        newer.end("the new ones, before and after").await;
+        newer.end("new clients during the rotation").await;
         now = (leaf, next_ca);
         streams.push(watch);
     }
-    // A watch has been let go on for a moment: its user is judged again now and then.
+    // Open watches are re-authenticated periodically, so they close a little later.
     for mut watch in streams {
-        assert_eq!(watch.next().await.unwrap(), None, "whole");
+        assert_eq!(
+            watch.next().await.unwrap(),
+            None,
+            "the watch closes cleanly"
+        );
     }
-    println!("{rounds} authorities in {:?}", began.elapsed());
+    println!("{rounds} authorities in {:?}", started.elapsed());
 }
 
 async fn status(client: &Client) -> u16 {
-    let answer = client.once("GET", QUICK, "").await.unwrap();
-    answer.status.as_u16()
+    let response = client.once("GET", QUICK, "").await.unwrap();
+    response.status.as_u16()
 }

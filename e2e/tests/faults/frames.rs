@@ -1,13 +1,13 @@
-//! HTTP/2 clients that make work without asking for anything, at the real binary.
-//! The flood of each kind of frame by itself is in the gateway's own `front/floods.rs`.
+//! Abusive HTTP/2 frame sequences against the real binary. The gateway's own `front/floods.rs` also
+//! tests each frame type in process.
 
 use sluice_e2e::client::Client;
 use sluice_e2e::process::eventually;
 use sluice_e2e::threshold::at_most;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::neighbour::notices_nothing;
-use crate::rig::{Front, LIMIT, QUICK, full};
+use crate::neighbour::assert_unaffected;
+use crate::rig::{Front, QUICK, TIMEOUT, full};
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
@@ -21,17 +21,17 @@ const CONTINUATION: u8 = 9;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 
-/// A frame as it travels.
-fn frame(kind: u8, flags: u8, stream: u32, content: &[u8]) -> Vec<u8> {
-    let [_, a, b, c] = u32::try_from(content.len()).unwrap().to_be_bytes();
+/// Encodes an HTTP/2 frame.
+fn frame(kind: u8, flags: u8, stream: u32, body: &[u8]) -> Vec<u8> {
+    let [_, a, b, c] = u32::try_from(body.len()).unwrap().to_be_bytes();
     let mut bytes = vec![a, b, c, kind, flags];
     bytes.extend(stream.to_be_bytes());
-    bytes.extend(content);
+    bytes.extend(body);
     bytes
 }
 
-/// A request's head, each field spelt out.
-fn head(method: &str) -> Vec<u8> {
+/// Request headers as HPACK literals, without indexing.
+fn request_headers(method: &str) -> Vec<u8> {
     let fields = [
         (":method", method),
         (":scheme", "https"),
@@ -49,9 +49,9 @@ fn head(method: &str) -> Vec<u8> {
     block
 }
 
-/// Sends what `next` makes for each stream, and waits until the gateway has processed all of it or
-/// has closed the connection.
-async fn attack(user: &Client, mut next: impl FnMut(u32) -> Vec<u8>) {
+/// Sends the frames that `next` returns for each stream ID, and waits until the gateway has
+/// processed them or closed the connection.
+async fn send_frames(user: &Client, mut next: impl FnMut(u32) -> Vec<u8>) {
     let stream = user.connect_tls("h2").await.unwrap();
     let (mut reader, mut writer) = tokio::io::split(stream);
     let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
@@ -62,38 +62,39 @@ async fn attack(user: &Client, mut next: impl FnMut(u32) -> Vec<u8>) {
             .take(full(10_000, 500_000))
             .flat_map(&mut next),
     );
+    // The acknowledgement of this PING shows that all earlier frames were processed.
     bytes.extend(frame(PING, 0, 0, b"the last"));
     let reading = async {
         let mut head = [0; 9];
         while reader.read_exact(&mut head).await.is_ok() {
             let length = u32::from_be_bytes([0, head[0], head[1], head[2]]);
-            let mut content = vec![0; usize::try_from(length).unwrap()];
-            if reader.read_exact(&mut content).await.is_err() || content == b"the last" {
+            let mut body = vec![0; usize::try_from(length).unwrap()];
+            if reader.read_exact(&mut body).await.is_err() || body == b"the last" {
                 return;
             }
         }
     };
     let writing = async {
-        // It may be closed while this is being written.
+        // The gateway may close the connection during this write.
         let _ = writer.write_all(&bytes).await;
         let _ = writer.flush().await;
     };
     let both = async { tokio::join!(reading, writing) };
-    tokio::time::timeout(LIMIT, both).await.unwrap();
+    tokio::time::timeout(TIMEOUT, both).await.unwrap();
 }
 
-/// Requests that are reset at once, by the client or by what it makes the gateway do: few of them
-/// reach the upstream, and they leave no memory behind.
+/// Streams are reset right after they open, by the client or through a protocol error. Few of them
+/// reach the upstream, and memory does not grow.
 #[tokio::test(flavor = "multi_thread")]
-async fn fault_14_rapid_reset() {
-    let mut front = Front::weighed().await;
+async fn rapidly_reset_streams_rarely_reach_the_upstream() {
+    let mut front = Front::for_memory_test().await;
     let user = front.site.user();
     let neighbour = user.http2().await.unwrap();
     type Next = Box<dyn FnMut(u32) -> Vec<u8>>;
-    let get = || head("GET");
-    let attacks: [(&str, Next); 3] = [
+    let get = || request_headers("GET");
+    let cases: [(&str, Next); 3] = [
         (
-            "taken back",
+            "RST_STREAM",
             Box::new(move |stream| {
                 let mut bytes = frame(HEADERS, END_HEADERS | END_STREAM, stream, &get());
                 bytes.extend(frame(RST_STREAM, 0, stream, &8_u32.to_be_bytes()));
@@ -101,15 +102,15 @@ async fn fault_14_rapid_reset() {
             }),
         ),
         (
-            "a window that grows by nothing",
+            "WINDOW_UPDATE of zero",
             Box::new(|stream| {
-                let mut bytes = frame(HEADERS, END_HEADERS, stream, &head("POST"));
+                let mut bytes = frame(HEADERS, END_HEADERS, stream, &request_headers("POST"));
                 bytes.extend(frame(WINDOW_UPDATE, 0, stream, &[0; 4]));
                 bytes
             }),
         ),
         (
-            "content after the end",
+            "DATA after END_STREAM",
             Box::new(move |stream| {
                 let mut bytes = frame(HEADERS, END_HEADERS | END_STREAM, stream, &get());
                 bytes.extend(frame(DATA, 0, stream, b"x"));
@@ -117,26 +118,26 @@ async fn fault_14_rapid_reset() {
             }),
         ),
     ];
-    for (name, next) in attacks {
-        let (before, resident) = (seen(&front), front.resident());
-        attack(&user, next).await;
-        let reached = seen(&front) - before;
+    for (name, next) in cases {
+        let (before, resident) = (upstream_requests(&front), front.resident());
+        send_frames(&user, next).await;
+        let reached = upstream_requests(&front) - before;
         let grown = front.resident().saturating_sub(resident) >> 20;
         assert!(reached <= full(1_000, 50_000), "{name}: {reached}");
         at_most(&format!("{name}: growth in MiB"), grown, 32);
         assert_eq!(neighbour.send("GET", QUICK, "").await.unwrap().status, 200);
     }
-    notices_nothing(&front).await;
+    assert_unaffected(&front).await;
 }
 
-/// Frames that ask for nothing, each kind by itself.
+/// Floods of frames that carry no request, one frame type at a time.
 #[tokio::test(flavor = "multi_thread")]
-async fn fault_15_floods_cost_no_memory() {
-    let mut front = Front::weighed().await;
+async fn frame_floods_do_not_grow_memory() {
+    let mut front = Front::for_memory_test().await;
     let user = front.site.user();
     assert_eq!(user.once("GET", QUICK, "").await.unwrap().status, 200);
-    for (kind, stream, content) in [
-        (CONTINUATION, 1, &head("GET")[..]),
+    for (kind, stream, body) in [
+        (CONTINUATION, 1, &request_headers("GET")[..]),
         (SETTINGS, 0, &[]),
         (PING, 0, &[0; 8]),
         (DATA, 1, &[]),
@@ -145,27 +146,27 @@ async fn fault_15_floods_cost_no_memory() {
     ] {
         let before = front.resident();
         let flags = if kind == CONTINUATION { 0 } else { END_HEADERS };
-        attack(&user, |number| match number {
-            1 => frame(HEADERS, flags, 1, &head("POST")),
-            _ => frame(kind, 0, stream, content),
+        send_frames(&user, |number| match number {
+            1 => frame(HEADERS, flags, 1, &request_headers("POST")),
+            _ => frame(kind, 0, stream, body),
         })
         .await;
-        let most = front.gateway.process().unwrap().usage().resident_max;
-        at_most("peak resident bytes", most, before + (8 << 20));
+        let peak = front.gateway.process().unwrap().usage().resident_max;
+        at_most("peak resident bytes", peak, before + (8 << 20));
         assert_eq!(user.once("GET", QUICK, "").await.unwrap().status, 200);
     }
 }
 
-fn seen(front: &Front) -> usize {
-    let told = &front.upstreams[0].told;
-    let writes: usize = told.writes.lock().values().sum();
+fn upstream_requests(front: &Front) -> usize {
+    let state = &front.upstreams[0].state;
+    let writes: usize = state.writes.lock().values().sum();
     front.reads() + writes
 }
 
-/// One large field, said once and meant ten thousand times: it is never unfolded.
+/// One large header is put in the HPACK table and then referenced 10,000 times per request.
 #[tokio::test(flavor = "multi_thread")]
-async fn fault_15_header_bomb() {
-    let mut front = Front::weighed().await;
+async fn hpack_bomb_is_not_expanded() {
+    let mut front = Front::for_memory_test().await;
     let user = front.site.user();
     let neighbour = user.http2().await.unwrap();
     for _ in 0..50 {
@@ -174,15 +175,15 @@ async fn fault_15_header_bomb() {
     let mut stream = user.connect_tls("h2").await.unwrap();
     let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
     bytes.extend(frame(SETTINGS, 0, 0, &[]));
-    // To be remembered: a name of one letter and a value of 3,900 bytes, in HPACK's own numbers: 127,
-    // and the rest in pieces of seven bits.
-    let mut large = head("GET");
+    // A literal with incremental indexing: a one-letter name and a 3,900-byte value. HPACK encodes
+    // that length as 127, followed by the remainder in 7-bit groups.
+    let mut large = request_headers("GET");
     large.extend([0x40, 1, b'a', 0x7f, 0xbd, 0x1d]);
     large.extend([b'v'; 3900]);
     bytes.extend(frame(HEADERS, END_HEADERS | END_STREAM, 1, &large));
     stream.write_all(&bytes).await.unwrap();
-    // It was understood: what is meant again below is in the table.
-    eventually("the large field to arrive", LIMIT, || async {
+    // Once this request reaches the upstream, the header is in the dynamic table.
+    eventually("the large field to arrive", TIMEOUT, || async {
         let reads = front.reads();
         (reads == 51).then_some(()).ok_or_else(|| reads.to_string())
     })
@@ -190,8 +191,8 @@ async fn fault_15_header_bomb() {
     let before = front.resident();
     let mut bytes = Vec::new();
     for number in 1..100 {
-        let mut bomb = head("GET");
-        // The newest entry of the table, again and again: 40 MB if it were spelt out.
+        let mut bomb = request_headers("GET");
+        // 0xbe references the newest table entry. Expanded, these headers would take 40 MB.
         bomb.extend([0xbe; 10_000]);
         bytes.extend(frame(
             HEADERS,
@@ -200,11 +201,11 @@ async fn fault_15_header_bomb() {
             &bomb,
         ));
     }
-    // It may be closed while this is still being written.
+    // The gateway may close the connection during this write.
     let _ = stream.write_all(&bytes).await;
-    let mut answers = Vec::new();
-    let reading = stream.read_to_end(&mut answers);
-    let _ = tokio::time::timeout(LIMIT, reading).await.unwrap();
+    let mut responses = Vec::new();
+    let reading = stream.read_to_end(&mut responses);
+    let _ = tokio::time::timeout(TIMEOUT, reading).await.unwrap();
     let grown = front.resident().saturating_sub(before) >> 10;
     at_most("growth in KiB", grown, 8 << 10);
     assert!(

@@ -1,5 +1,5 @@
-//! A binary that takes over from another together with a large store: it reads all of it before it
-//! serves, and what comes meanwhile waits and does not fail.
+//! An in-place upgrade with a large store. The new process loads the whole store before it serves;
+//! requests that arrive in the meantime wait, and do not fail.
 
 use std::time::Instant;
 
@@ -9,27 +9,31 @@ use sluice_metastore::etcd::client::etcdserverpb as pb;
 use tokio::task::JoinSet;
 use tonic::transport::Endpoint;
 
-use crate::rig::{LIMIT, benchmark, full};
+use crate::rig::{TIMEOUT, benchmark, full};
 
 const CONFIGMAPS: &str = "/api/v1/namespaces/default/configmaps";
 
-/// Keys of one transaction.
-const AT_ONCE: usize = 100;
+/// Keys per transaction.
+const KEYS_PER_TXN: usize = 100;
 
-/// Transactions on their way.
+/// Concurrent transactions.
 const WRITERS: usize = 8;
 
 const VALUE_BYTES: usize = 512;
 
-/// Puts `keys` keys where no API looks.
+/// Writes `keys` keys under a prefix that the API server does not use.
 async fn fill(url: String, keys: usize) {
     let channel = Endpoint::from_shared(url).unwrap().connect().await.unwrap();
     let mut writers = JoinSet::new();
     for writer in 0..WRITERS {
         let mut client = pb::kv_client::KvClient::new(channel.clone());
         writers.spawn(async move {
-            for first in (0..keys).step_by(AT_ONCE).skip(writer).step_by(WRITERS) {
-                let puts = (first..first + AT_ONCE).map(put).collect();
+            for first in (0..keys)
+                .step_by(KEYS_PER_TXN)
+                .skip(writer)
+                .step_by(WRITERS)
+            {
+                let puts = (first..first + KEYS_PER_TXN).map(put).collect();
                 let request = pb::TxnRequest {
                     success: puts,
                     ..pb::TxnRequest::default()
@@ -53,7 +57,7 @@ fn put(number: usize) -> pb::RequestOp {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn fault_25_handover_of_a_large_store() {
+async fn handover_of_a_large_store_fails_no_request() {
     let keys = full(10_000, 1_000_000);
     let site = Site::make();
     let text = site.all_in_one();
@@ -70,18 +74,18 @@ async fn fault_25_handover_of_a_large_store() {
     let reads = Load::start(&site.user(), CONFIGMAPS);
     let writes = Load::asking(&site.user(), 2, Ask::made_configmap);
     writes.more(20).await;
-    let began = Instant::now();
-    gateway.hand_over(LIMIT).await;
-    let took = began.elapsed();
+    let started = Instant::now();
+    gateway.hand_over(TIMEOUT).await;
+    let took = started.elapsed();
     writes.more(20).await;
     reads.more(20).await;
     let (read, written) = (reads.longest(), writes.longest());
     println!(
-        "{keys} keys handed over within {took:?}; a read took {read:?} at most, a write {written:?}"
+        "{keys} keys handed over in {took:?}; slowest read {read:?}, slowest write {written:?}"
     );
     benchmark("the longest wait", read.max(written), 2_000);
-    writes.end("writes while a large store changes hands").await;
-    reads.end("reads while a large store changes hands").await;
+    writes.end("writes during the handover").await;
+    reads.end("reads during the handover").await;
 
     let endpoint = Endpoint::from_shared(etcd).unwrap();
     let mut client = pb::kv_client::KvClient::new(endpoint.connect().await.unwrap());

@@ -1,5 +1,5 @@
-//! client-go's reflectors by the thousand before a real kube-apiserver, while the gateway between them
-//! is replaced, drained and killed, or apiservers are. The reflectors are `clients/herd`.
+//! Many client-go reflectors (`clients/herd`) watch a real kube-apiserver through the gateway,
+//! while the gateway or the apiservers restart.
 
 use std::path::Path;
 use std::process::Command;
@@ -14,13 +14,13 @@ use sluice_e2e::process::{Process, eventually};
 use sluice_e2e::stack::{Stack, StackOptions, Store};
 use sluice_e2e::threshold::at_most;
 
-use crate::rig::{LIMIT, benchmark, full};
+use crate::rig::{TIMEOUT, benchmark, full};
 use crate::rolling::GRACEFUL;
 use crate::storms::{OBJECTS, fill};
 
 const PARTS: [&str; 4] = ["herd", "kube-apiserver", "kubectl", "etcd"];
 
-/// An apiserver's minute between two bookmarks, and etcd's time between two words of progress.
+/// The apiserver's one-minute bookmark interval, plus etcd's progress notification interval.
 const BETWEEN_RESTARTS: Duration = Duration::from_secs(75);
 
 #[derive(Clone, Copy, Debug)]
@@ -30,68 +30,68 @@ enum Restart {
     Kill,
 }
 
-/// All go on from where they were: the apiserver serves no list after the first.
+/// Every informer resumes its watch, so the apiserver serves no further list.
 #[tokio::test(flavor = "multi_thread")]
-async fn fault_19_informers_do_not_list_again() {
+async fn informers_do_not_relist_after_a_gateway_restart() {
     let parts = Parts::require(&PARTS);
     let (home, size) = (tempfile::tempdir().unwrap(), full(100, 5_000));
-    let (_etcd, mut stack, herd) = grazing(&parts, home.path(), 1, size).await;
+    let (_etcd, mut stack, herd) = start_with_informers(&parts, home.path(), 1, size).await;
     let before = lists(&stack).await;
     for restart in [Restart::Handover, Restart::Drain, Restart::Kill] {
-        let began = Instant::now();
+        let started = Instant::now();
         match restart {
-            Restart::Handover => stack.gateway.hand_over(LIMIT).await,
+            Restart::Handover => stack.gateway.hand_over(TIMEOUT).await,
             Restart::Drain => {
-                stack.stop_gateway(LIMIT);
+                stack.stop_gateway(TIMEOUT);
                 stack.gateway.start();
             }
             Restart::Kill => stack.kill_and_restart_gateway(),
         }
-        in_step(&stack, &herd, &format!("{restart:?}").to_lowercase()).await;
-        let (took, lists) = (began.elapsed(), lists(&stack).await - before);
-        let most = stack.gateway.process().unwrap().usage().resident_max >> 20;
-        println!(
-            "{restart:?}: {size} in step after {took:?}, {lists} lists anew, {most} MiB at most"
-        );
+        wait_for_sync(&stack, &herd, &format!("{restart:?}").to_lowercase()).await;
+        let (took, lists) = (started.elapsed(), lists(&stack).await - before);
+        let peak = stack.gateway.process().unwrap().usage().resident_max >> 20;
+        println!("{restart:?}: {size} synced after {took:?}, {lists} relists, peak {peak} MiB");
         assert_eq!(lists, 0.0, "{}", herd.log_tail(40));
-        at_most("peak MiB", most, 1024);
-        benchmark("all informers in step", took, 60_000);
+        at_most("peak MiB", peak, 1024);
+        benchmark("all informers synced", took, 60_000);
     }
 }
 
-/// Nothing is written of their kind, so that only bookmarks tell them of versions that an apiserver
-/// knows which has just started. The gate restarts one of two, and so waits for none.
+/// The watched resource gets no writes, so only bookmarks give the informers a resourceVersion that
+/// a restarted apiserver accepts. The short run restarts one of two apiservers, and need not wait
+/// for a bookmark.
 #[tokio::test(flavor = "multi_thread")]
-async fn fault_24_informers_of_a_quiet_kind_go_on() {
+async fn informers_of_an_idle_resource_survive_apiserver_restarts() {
     let parts = Parts::require(&PARTS);
     let (home, size) = (tempfile::tempdir().unwrap(), full(100, 1_000));
-    let (_etcd, mut stack, herd) = grazing(&parts, home.path(), full(2, 3), size).await;
-    for turn in 0..full(1, 3) {
-        if turn > 0 {
+    let (_etcd, mut stack, herd) =
+        start_with_informers(&parts, home.path(), full(2, 3), size).await;
+    for index in 0..full(1, 3) {
+        if index > 0 {
             tokio::time::sleep(BETWEEN_RESTARTS).await;
         }
-        let apiserver = &mut stack.apiservers[turn];
+        let apiserver = &mut stack.apiservers[index];
         let process = apiserver.process().unwrap();
-        process.signal(if turn == 1 {
+        process.signal(if index == 1 {
             Signal::KILL
         } else {
             Signal::TERM
         });
-        tokio::task::block_in_place(|| process.wait_exit(LIMIT));
+        tokio::task::block_in_place(|| process.wait_exit(TIMEOUT));
         apiserver.start();
         apiserver.ready().await;
     }
-    in_step(&stack, &herd, "last").await;
-    let again = std::fs::read_to_string(&herd.log)
+    wait_for_sync(&stack, &herd, "last").await;
+    let relists = std::fs::read_to_string(&herd.log)
         .unwrap()
         .matches("lists again")
         .count();
-    println!("{again} lists anew by {size}");
-    assert!(again * 100 <= size, "{}", herd.log_tail(20));
+    println!("{relists} relists by {size} informers");
+    assert!(relists * 100 <= size, "{}", herd.log_tail(20));
 }
 
-/// A cluster with a herd that is in step.
-async fn grazing(
+/// Starts a cluster and `size` informers, and waits until they have synced.
+async fn start_with_informers(
     parts: &Parts,
     home: &Path,
     apiservers: usize,
@@ -106,7 +106,7 @@ async fn grazing(
     };
     let mut stack = Stack::new(parts, home, &options);
     stack.start().await;
-    make(&stack, "first").await;
+    create_configmap(&stack, "first").await;
     fill(&stack.admin()).await;
     let config = stack
         .kubectl(parts, "admin", &Credential::Certificate(&stack.pki.admin))
@@ -116,12 +116,12 @@ async fn grazing(
         .arg(format!("-kubeconfig={}", config.display()))
         .arg(format!("-size={size}"));
     let herd = Process::start("herd", home, &mut command);
-    said(&herd, "started").await;
-    in_step(&stack, &herd, "begun").await;
+    wait_for_line(&herd, "started").await;
+    wait_for_sync(&stack, &herd, "begun").await;
     (etcd, stack, herd)
 }
 
-/// Lists of a namespace's ConfigMaps, as the apiserver has counted them.
+/// The apiserver's count of namespaced ConfigMap lists.
 async fn lists(stack: &Stack) -> f64 {
     let labels = [
         r#"verb="LIST""#,
@@ -133,25 +133,25 @@ async fn lists(stack: &Stack) -> f64 {
         .await
 }
 
-/// Waits until all have seen a new object.
-async fn in_step(stack: &Stack, herd: &Process, name: &str) {
-    make(stack, name).await;
-    said(herd, &format!("all saw {name}")).await;
+/// Creates an object and waits until every informer has seen it.
+async fn wait_for_sync(stack: &Stack, herd: &Process, name: &str) {
+    create_configmap(stack, name).await;
+    wait_for_line(herd, &format!("all saw {name}")).await;
 }
 
-/// As soon as the gateway and the namespace are there.
-async fn make(stack: &Stack, name: &str) {
+/// Creates a ConfigMap, retrying until the gateway is up and the namespace exists.
+async fn create_configmap(stack: &Stack, name: &str) {
     let object = json!({"metadata": {"name": name}}).to_string();
-    eventually("an object to be made", LIMIT, || async {
-        let made = stack.admin().once("POST", OBJECTS, object.clone()).await;
-        let status = made.map_err(|error| error.to_string())?.status;
+    eventually("an object to be created", TIMEOUT, || async {
+        let created = stack.admin().once("POST", OBJECTS, object.clone()).await;
+        let status = created.map_err(|error| error.to_string())?.status;
         (status == 201).then_some(()).ok_or(status.to_string())
     })
     .await;
 }
 
-async fn said(herd: &Process, line: &str) {
-    eventually(line, LIMIT, || async {
+async fn wait_for_line(herd: &Process, line: &str) {
+    eventually(line, TIMEOUT, || async {
         let all = std::fs::read_to_string(&herd.log).unwrap();
         all.lines()
             .any(|it| it == line)

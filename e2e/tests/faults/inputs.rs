@@ -1,5 +1,4 @@
-//! What is too large, what must not be written down, and files that would cost too much: those of the
-//! project's threats that want the real binary.
+//! Oversized requests, expensive configuration files, and secrets that must not reach the disk.
 
 use std::time::Instant;
 
@@ -12,9 +11,9 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::rig::{CONFIGMAPS, Front, QUICK, benchmark, full};
 
-/// A million headers are not read to their end; a hundred megabytes pass through in pieces.
+/// A request with a million headers is rejected early, and a very large body is streamed.
 #[tokio::test(flavor = "multi_thread")]
-async fn threat_13_oversize_input() {
+async fn oversized_requests_are_not_buffered() {
     let mut front = Front::ready(1).await;
     let user = front.site.user();
     assert_eq!(user.once("GET", QUICK, "").await.unwrap().status, 200);
@@ -26,26 +25,30 @@ async fn threat_13_oversize_input() {
         let _ = writer.write_all(head.as_bytes()).await;
         let lines = "x: y\r\n".repeat(1000);
         for _ in 0..1000 {
-            // Refused when it was enough.
+            // The gateway closes the connection once the header limit is reached.
             if writer.write_all(lines.as_bytes()).await.is_err() {
                 return;
             }
         }
     };
-    let mut answer = Vec::new();
-    let reading = reader.read_to_end(&mut answer);
+    let mut response = Vec::new();
+    let reading = reader.read_to_end(&mut response);
     let (_, _) = tokio::join!(writing, reading);
-    let line = String::from_utf8_lossy(&answer);
+    let line = String::from_utf8_lossy(&response);
     assert!(
-        answer.is_empty() || line.starts_with("HTTP/1.1 4"),
+        response.is_empty() || line.starts_with("HTTP/1.1 4"),
         "{line}"
     );
 
-    let content = "x".repeat(full(32, 100) << 20);
-    let answer = user
-        .once("POST", &format!("{CONFIGMAPS}/large"), content)
+    let body = "x".repeat(full(32, 100) << 20);
+    let response = user
+        .once("POST", &format!("{CONFIGMAPS}/large"), body)
         .await;
-    assert_eq!(answer.unwrap().status, 201, "the bound is the upstream's");
+    assert_eq!(
+        response.unwrap().status,
+        201,
+        "only the upstream limits the body size"
+    );
     let grown = front.resident().saturating_sub(before) >> 20;
     at_most("growth in MiB", grown, 48);
     assert_eq!(user.once("GET", QUICK, "").await.unwrap().status, 200);
@@ -53,9 +56,9 @@ async fn threat_13_oversize_input() {
 
 const CANARY: &str = "canary-5c1e77";
 
-/// What secrets hold is in no audit event and in no log, whatever is done with them.
+/// Covers accepted, rejected and malformed requests, at debug level.
 #[tokio::test(flavor = "multi_thread")]
-async fn threat_19_audit_of_secrets() {
+async fn secrets_appear_in_neither_audit_nor_log() {
     let site = Site::make();
     let text = site.all_in_one().replace("level: info", "level: debug");
     site.write(
@@ -83,7 +86,7 @@ async fn threat_19_audit_of_secrets() {
         ("GET", format!("{base}/secrets/s"), String::new(), 200),
         ("GET", format!("{base}/secrets"), String::new(), 200),
         ("PUT", format!("{base}/secrets/s"), secret(&encoded), 200),
-        // Refused, with the content at hand.
+        // Rejected requests, whose errors could quote the body.
         ("POST", format!("{base}/secrets"), secret(&encoded), 409),
         (
             "POST",
@@ -98,8 +101,8 @@ async fn threat_19_audit_of_secrets() {
             201,
         ),
     ] {
-        let answer = user.once(method, &path, body).await.unwrap();
-        assert_eq!(answer.status, expected, "{method} {path}");
+        let response = user.once(method, &path, body).await.unwrap();
+        assert_eq!(response.status, expected, "{method} {path}");
     }
     let path = "/apis/authentication.k8s.io/v1/tokenreviews";
     let _ = user.once("POST", path, review.to_string()).await.unwrap();
@@ -109,13 +112,13 @@ async fn threat_19_audit_of_secrets() {
         format!("https://me:{CANARY}@localhost/api"),
     ] {
         let mut stream = user.connect_tls("http/1.1").await.unwrap();
-        let said = format!("GET {target} HTTP/1.1\r\nhost: localhost\r\n\r\n");
-        stream.write_all(said.as_bytes()).await.unwrap();
+        let output = format!("GET {target} HTTP/1.1\r\nhost: localhost\r\n\r\n");
+        stream.write_all(output.as_bytes()).await.unwrap();
         stream.read_u8().await.unwrap();
     }
     let process = gateway.process().unwrap();
     let log = process.log.clone();
-    process.terminate(crate::rig::LIMIT);
+    process.terminate(crate::rig::TIMEOUT);
     let audit = std::fs::read_to_string(site.path("audit.log")).unwrap();
     assert!(audit.lines().count() >= 11, "{audit}");
     assert!(audit.contains("?access_token=REDACTED&limit=7"), "{audit}");
@@ -129,16 +132,17 @@ async fn threat_19_audit_of_secrets() {
     }
 }
 
-const HEAD: &str = "apiVersion: sluice.io/v1alpha1\nkind: RateRules\nmetadata: { name: limits }\nspec:\n\
+const RULES_PREFIX: &str = "apiVersion: sluice.io/v1alpha1\nkind: RateRules\nmetadata: { name: limits }\nspec:\n\
                     \x20 cluster: main\n  rules:\n";
 
-/// Files that are deep, unfold without end, or are very long: a reason, or an answer in good time.
+/// Deep nesting and exponential alias expansion get an error that names the file. A very long file
+/// is checked in reasonable time.
 #[tokio::test(flavor = "multi_thread")]
-async fn threat_23_denial_by_config() {
+async fn hostile_rule_files_do_not_hang_or_crash_check() {
     let front = Front::of(1).await;
     let config = front.site.path("sluice.yaml");
     let config = config.to_str().unwrap();
-    let deep = format!("{HEAD}  - {}", "[".repeat(64 << 10));
+    let deep = format!("{RULES_PREFIX}  - {}", "[".repeat(64 << 10));
     let laughs: String = (1..30)
         .map(|n| {
             format!(
@@ -148,15 +152,16 @@ async fn threat_23_denial_by_config() {
         })
         .collect();
     let laughs = format!("a0: &a0 [x, x]\n{laughs}");
-    for (what, text) in [("deep", deep), ("unfolding", laughs)] {
+    for (what, text) in [("deep", deep), ("aliases", laughs)] {
         front.site.write("rules/limits.yaml", &text);
-        let began = Instant::now();
+        let started = Instant::now();
         let output = sluice::run(&["check", "--config", config]);
-        let said = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-        let line = said.lines().next().unwrap_or_default();
-        println!("{what}, after {:?}: {line}", began.elapsed());
+        let message =
+            String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        let line = message.lines().next().unwrap_or_default();
+        println!("{what}, after {:?}: {line}", started.elapsed());
         assert_eq!(output.status.code(), Some(1), "{what}: {line}");
-        assert!(!said.contains("panicked"), "{what}: {said}");
+        assert!(!message.contains("panicked"), "{what}: {message}");
         assert!(line.contains("limits.yaml"), "{what}: {line}");
     }
     let rules: String = (0..full(3_000, 100_000))
@@ -168,23 +173,24 @@ async fn threat_23_denial_by_config() {
         .collect();
     front
         .site
-        .write("rules/limits.yaml", &format!("{HEAD}{rules}"));
-    let began = Instant::now();
+        .write("rules/limits.yaml", &format!("{RULES_PREFIX}{rules}"));
+    let started = Instant::now();
     let output = sluice::run(&["check", "--config", config]);
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
-    let wrong = String::from_utf8_lossy(&output.stderr).into_owned();
+    let message = String::from_utf8_lossy(&output.stdout).into_owned();
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     println!(
-        "many rules after {:?}: {} {said} {wrong}",
-        began.elapsed(),
+        "many rules after {:?}: {} {message} {stderr}",
+        started.elapsed(),
         output.status
     );
-    assert!(!wrong.contains("panicked"), "{wrong}");
-    benchmark("checking many rules", began.elapsed(), 10_000);
+    assert!(!stderr.contains("panicked"), "{stderr}");
+    benchmark("checking many rules", started.elapsed(), 10_000);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn threat_18_no_core_is_dumped() {
+async fn core_dumps_are_disabled() {
     let mut front = Front::of(1).await;
+    // Start with the highest limit allowed, so that a zero can only come from the gateway.
     front.gateway.start_after("ulimit -S -c $(ulimit -H -c)");
     front.gateway.ready().await;
     let id = front.gateway.process().unwrap().id();

@@ -1,18 +1,18 @@
-//! Clients on different threads of the gateway, and the upstream connections that they use.
+//! Each worker thread of the gateway (a lane) has its own upstream connection.
 
 use sluice_e2e::process::eventually;
 
-use crate::rig::{Front, LIMIT, QUICK};
+use crate::rig::{Front, QUICK, TIMEOUT};
 
 async fn opened(front: &Front) -> u64 {
-    let answer = front.gateway.admin.once("GET", "/admin/v1/endpoints", "");
-    let endpoints = answer.await.unwrap().json();
+    let response = front.gateway.admin.once("GET", "/admin/v1/endpoints", "");
+    let endpoints = response.await.unwrap().json();
     let opened = endpoints["items"][0]["connectionsOpened"].as_u64();
     opened.unwrap_or_else(|| panic!("{endpoints}"))
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn each_lane_comes_to_one_upstream_connection_of_its_own() {
+async fn each_lane_opens_one_upstream_connection() {
     const CLIENTS: u64 = 4;
     let lanes = CLIENTS.min(std::thread::available_parallelism().unwrap().get() as u64);
     let front = Front::ready(1).await;
@@ -26,7 +26,7 @@ async fn each_lane_comes_to_one_upstream_connection_of_its_own() {
         }
         opened(&front).await
     };
-    eventually("a connection a lane", LIMIT, || async {
+    eventually("one connection per lane", TIMEOUT, || async {
         let opened = round().await;
         (opened >= lanes).then_some(()).ok_or(opened.to_string())
     })

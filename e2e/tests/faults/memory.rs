@@ -1,5 +1,5 @@
-//! Load beyond a memory that has an end: what is beyond is told to wait, what is essential is served,
-//! nothing is killed, and after it all is as before.
+//! Overload against a memory limit: excess requests get 429, essential ones are served, the process
+//! is not killed, and it recovers afterwards.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use sluice_e2e::threshold::at_most;
 use tokio::task::JoinSet;
 
 use crate::neighbour;
-use crate::rig::{Front, LARGE, LARGE_BYTES, LIMIT, QUICK, WATCH, benchmark, full, huge_pages};
+use crate::rig::{Front, LARGE, LARGE_BYTES, QUICK, TIMEOUT, WATCH, benchmark, full, huge_pages};
 
 const LEASE: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/n";
 
@@ -25,20 +25,20 @@ const EXEMPT: &str = "apiVersion: sluice.io/v1alpha1\nkind: RateRules\nmetadata:
                       \x20 cluster: main\n  rules:\n  - name: vital\n    match: { namespaces: [vital] }\n\
                       \x20   exempt: true\n";
 
-/// Lists of one connection of the crowd; a connection may have more.
+/// Lists per client connection, below the gateway's stream limit.
 const STREAMS: usize = 100;
 
-/// The most pages of its own that a process had, looked at all the time.
-struct Pages {
-    most: Arc<AtomicUsize>,
-    looking: tokio::task::JoinHandle<()>,
+/// Samples a process's anonymous resident memory, and keeps the peak.
+struct PeakMemory {
+    peak: Arc<AtomicUsize>,
+    sampler: tokio::task::JoinHandle<()>,
 }
 
-impl Pages {
-    fn of(process: u32) -> Pages {
-        let most = Arc::new(AtomicUsize::new(0));
-        let seen = Arc::clone(&most);
-        let looking = tokio::spawn(async move {
+impl PeakMemory {
+    fn of(process: u32) -> PeakMemory {
+        let peak = Arc::new(AtomicUsize::new(0));
+        let seen = Arc::clone(&peak);
+        let sampler = tokio::spawn(async move {
             loop {
                 let text = std::fs::read_to_string(format!("/proc/{process}/status"));
                 let line = text.unwrap_or_default();
@@ -48,34 +48,34 @@ impl Pages {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         });
-        Pages { most, looking }
+        PeakMemory { peak, sampler }
     }
 }
 
-impl Drop for Pages {
+impl Drop for PeakMemory {
     fn drop(&mut self) {
-        self.looking.abort();
+        self.sampler.abort();
     }
 }
 
-/// Large lists that were answered and are not read.
-struct Crowd {
+/// Clients that request large lists and never read the bodies.
+struct StalledClients {
     unread: Vec<Response<Incoming>>,
     refused: usize,
     connections: Vec<Http2>,
 }
 
-impl Crowd {
-    fn new() -> Crowd {
-        Crowd {
+impl StalledClients {
+    fn new() -> StalledClients {
+        StalledClients {
             unread: Vec::new(),
             refused: 0,
             connections: Vec::new(),
         }
     }
 
-    /// More clients that each open a connection, ask for large lists, and read none of them.
-    async fn come(&mut self, user: &Client, clients: usize) {
+    /// Adds `clients` connections with [`STREAMS`] unread lists each.
+    async fn add(&mut self, user: &Client, clients: usize) {
         for _ in 0..clients {
             let connection = user.http2_narrow().await.unwrap();
             let mut all = JoinSet::new();
@@ -84,11 +84,11 @@ impl Crowd {
                 let connection = connection.clone();
                 all.spawn(async move { connection.open(request).await.unwrap() });
             }
-            for answer in all.join_all().await {
-                if answer.status() == 200 {
-                    self.unread.push(answer);
+            for response in all.join_all().await {
+                if response.status() == 200 {
+                    self.unread.push(response);
                 } else {
-                    told_to_wait(answer).await;
+                    assert_too_many_requests(response).await;
                     self.refused += 1;
                 }
             }
@@ -97,50 +97,50 @@ impl Crowd {
     }
 }
 
-/// A refusal as a kube-apiserver's clients want it.
-async fn told_to_wait(answer: Response<Incoming>) {
-    assert_eq!(answer.status(), 429);
-    let wait = answer.headers()["retry-after"].to_str().unwrap();
+/// Asserts a 429 in the form that Kubernetes clients expect.
+async fn assert_too_many_requests(response: Response<Incoming>) {
+    assert_eq!(response.status(), 429);
+    let wait = response.headers()["retry-after"].to_str().unwrap();
     assert!((1..=5).contains(&wait.parse::<u32>().unwrap()), "{wait}");
-    assert_eq!(answer.headers()["x-sluice-origin"], "memory");
-    let body = answer.into_body().collect().await.unwrap().to_bytes();
+    assert_eq!(response.headers()["x-sluice-origin"], "memory");
+    let body = response.into_body().collect().await.unwrap().to_bytes();
     let status: serde_json::Value = serde_json::from_slice(&body).unwrap();
     assert_eq!(status["reason"], "TooManyRequests", "{status}");
 }
 
-/// Serves what it did before, as quickly: the worst of a hundred reads, and a large list whole.
-async fn as_before(user: &Client) -> Result<Duration, String> {
+/// Checks that 100 reads and a large list succeed, and returns the latency of the slowest read.
+async fn check_service(user: &Client) -> Result<Duration, String> {
     let connection = user.http2().await.map_err(|e| e.to_string())?;
     let mut worst = Duration::ZERO;
     for _ in 0..100 {
-        let began = Instant::now();
-        let answer = connection.send("GET", QUICK, "").await;
-        let answer = answer.map_err(|e| e.to_string())?;
-        if answer.status != 200 {
-            return Err(answer.status.to_string());
+        let started = Instant::now();
+        let response = connection.send("GET", QUICK, "").await;
+        let response = response.map_err(|e| e.to_string())?;
+        if response.status != 200 {
+            return Err(response.status.to_string());
         }
-        worst = worst.max(began.elapsed());
+        worst = worst.max(started.elapsed());
     }
-    let answer = connection.send("GET", LARGE, "").await;
-    let answer = answer.map_err(|e| e.to_string())?;
-    if answer.status != 200 || answer.body.len() != LARGE_BYTES {
-        return Err(format!("a list: {}", answer.status));
+    let response = connection.send("GET", LARGE, "").await;
+    let response = response.map_err(|e| e.to_string())?;
+    if response.status != 200 || response.body.len() != LARGE_BYTES {
+        return Err(format!("a list: {}", response.status));
     }
     Ok(worst)
 }
 
-/// A memory cgroup of its own; gone with this value.
-struct Capped(PathBuf);
+/// A temporary memory cgroup, removed on drop.
+struct MemoryCgroup(PathBuf);
 
-impl Capped {
-    /// `None` where none can be made.
-    fn of(bytes: usize) -> Option<Capped> {
+impl MemoryCgroup {
+    /// Returns `None` if the cgroup cannot be created.
+    fn of(bytes: usize) -> Option<MemoryCgroup> {
         let name = format!("sluice-{}", std::process::id());
         let path = PathBuf::from("/sys/fs/cgroup/memory").join(name);
         std::fs::create_dir(&path).ok()?;
-        let capped = Capped(path);
-        std::fs::write(capped.0.join("memory.limit_in_bytes"), bytes.to_string()).ok()?;
-        Some(capped)
+        let cgroup = MemoryCgroup(path);
+        std::fs::write(cgroup.0.join("memory.limit_in_bytes"), bytes.to_string()).ok()?;
+        Some(cgroup)
     }
 
     fn read(&self, name: &str) -> String {
@@ -148,9 +148,9 @@ impl Capped {
     }
 }
 
-impl Drop for Capped {
+impl Drop for MemoryCgroup {
     fn drop(&mut self) {
-        // Refused while a process is in it, which is a failing test's then.
+        // This fails while a process is still in the cgroup, which happens only if the test failed.
         let _ = std::fs::remove_dir(&self.0);
     }
 }
@@ -159,7 +159,7 @@ fn in_mib(bytes: f64) -> String {
     format!("{:.0}", bytes / f64::from(1 << 20))
 }
 
-/// How many were refused for memory since the gateway began, at whatever level.
+/// Requests shed for memory since the gateway started, summed over all levels.
 async fn shed(front: &Front) -> f64 {
     let mut all = 0.0;
     for level in ["calm", "tight", "scarce", "spent"] {
@@ -169,82 +169,86 @@ async fn shed(front: &Front) -> f64 {
     all
 }
 
-async fn calm(front: &Front) {
-    eventually("memory to be calm", LIMIT, || async {
+async fn wait_for_calm(front: &Front) {
+    eventually("memory to be calm", TIMEOUT, || async {
         let level = front.metric("sluice_memory_level").await;
         (level < 1.0).then_some(()).ok_or(level.to_string())
     })
     .await;
 }
 
-/// A crowd beyond `limit_mib` comes, and goes. The most pages of its own that the gateway had.
+/// Overloads the gateway beyond `limit_mib`, and checks that it recovers. Returns its peak
+/// anonymous memory in MiB.
 async fn overload(front: &mut Front, limit_mib: usize, clients: usize) -> usize {
     let user = front.site.user();
-    calm(front).await;
-    let inside = user.http2().await.unwrap();
-    // A connection without a request has ten seconds.
-    assert_eq!(inside.send("GET", QUICK, "").await.unwrap().status, 200);
-    let alone = as_before(&user).await.unwrap();
-    let pages = Pages::of(front.gateway.process().unwrap().id());
+    wait_for_calm(front).await;
+    let established = user.http2().await.unwrap();
+    // The gateway closes a connection that sends no request within ten seconds.
+    assert_eq!(
+        established.send("GET", QUICK, "").await.unwrap().status,
+        200
+    );
+    let baseline = check_service(&user).await.unwrap();
+    let memory = PeakMemory::of(front.gateway.process().unwrap().id());
 
     let shed_before = shed(front).await;
-    let mut crowd = Crowd::new();
-    crowd.come(&user, clients).await;
-    // Those who wait come again: what is let in with each reading stays, until it is seen.
-    let began = Instant::now();
+    let mut stalled = StalledClients::new();
+    stalled.add(&user, clients).await;
+    // The gateway samples its memory periodically. Keep adding load until the level rises.
+    let started = Instant::now();
     while front.metric("sluice_memory_level").await < 1.0 {
-        assert!(began.elapsed() < LIMIT, "it is held and not seen");
-        crowd.come(&user, 1).await;
+        assert!(started.elapsed() < TIMEOUT, "the memory level never rose");
+        stalled.add(&user, 1).await;
     }
     let refused = shed(front).await - shed_before;
     let used = front.metric("sluice_memory_used_bytes").await;
     let level = front.metric("sluice_memory_level").await;
     println!(
         "{} served, {} refused, {} MiB used at level {level}",
-        crowd.unread.len(),
-        crowd.refused,
+        stalled.unread.len(),
+        stalled.refused,
         in_mib(used)
     );
-    assert!(crowd.refused > 0 && !crowd.unread.is_empty());
-    assert_eq!(format!("{refused:.0}"), crowd.refused.to_string());
+    assert!(stalled.refused > 0 && !stalled.unread.is_empty());
+    assert_eq!(format!("{refused:.0}"), stalled.refused.to_string());
     let limit = front.metric("sluice_memory_limit_bytes").await;
     assert_eq!(in_mib(limit), limit_mib.to_string());
-    // Whatever the level: what keeps the cluster alive, on old connections and new ones.
-    for connection in [inside, user.http2().await.unwrap()] {
+    // Lease renewals and health checks are served at every level, on old and new connections.
+    for connection in [established, user.http2().await.unwrap()] {
         for (method, path) in [("PUT", LEASE), ("GET", "/livez")] {
-            let answer = connection.send(method, path, "{}").await.unwrap();
-            let status = answer.status;
+            let response = connection.send(method, path, "{}").await.unwrap();
+            let status = response.status;
             assert!(status.is_success(), "{method} {path}: {status}");
         }
     }
-    let answer = user.once("GET", VITAL, "").await.unwrap();
-    assert_eq!(answer.status, 200, "a list that a rule exempts");
+    let response = user.once("GET", VITAL, "").await.unwrap();
+    assert_eq!(response.status, 200, "a list that a rule exempts");
     let request = user.request("GET", WATCH).body(Full::default()).unwrap();
     let watch = user.http2().await.unwrap().open(request).await.unwrap();
     if watch.status() != 200 {
-        told_to_wait(watch).await;
+        assert_too_many_requests(watch).await;
     }
 
-    drop(crowd);
+    drop(stalled);
     let ended = Instant::now();
     let worst = std::cell::Cell::new(Duration::ZERO);
-    eventually("all to be as before", LIMIT, || async {
-        as_before(&user).await.map(|it| worst.set(it))
+    eventually("the gateway to recover", TIMEOUT, || async {
+        check_service(&user).await.map(|it| worst.set(it))
     })
     .await;
     let (took, worst) = (ended.elapsed(), worst.get());
-    let most = pages.most.load(Ordering::Relaxed) >> 20;
-    println!("at most {most} of {limit_mib} MiB; as before {took:?} after");
-    println!("the worst of 100 reads: {alone:?} before, {worst:?} after");
+    let peak = memory.peak.load(Ordering::Relaxed) >> 20;
+    println!("peak {peak} of {limit_mib} MiB; recovered after {took:?}");
+    println!("the worst of 100 reads: {baseline:?} before, {worst:?} after");
     benchmark("recovery", took, 5_000);
     // Some lists pass while memory is still tight, and one more can raise the level again.
-    calm(front).await;
-    most
+    wait_for_calm(front).await;
+    peak
 }
 
-/// By the process file, which counts the process's own pages.
+/// The limit is `memoryLimit` in the configuration file, which applies to anonymous memory.
 #[tokio::test(flavor = "multi_thread")]
-async fn fault_20_memory_limit() {
+async fn configured_memory_limit_sheds_load() {
     let limit_mib = full(64, 512);
     let mut front = Front::of(1).await;
     let text = format!("{}memoryLimit: {limit_mib}MiB\n", front.site.front());
@@ -252,29 +256,29 @@ async fn fault_20_memory_limit() {
     front.site.write("rules/limits.yaml", EXEMPT);
     front.gateway.start_after(&huge_pages());
     front.gateway.ready().await;
-    let most = overload(&mut front, limit_mib, full(20, 200)).await;
-    at_most("peak MiB", most, limit_mib);
-    // Afterwards: as quick as a gateway that never had the load.
-    neighbour::notices_nothing(&front).await;
+    let peak = overload(&mut front, limit_mib, full(20, 200)).await;
+    at_most("peak MiB", peak, limit_mib);
+    // After the overload, latency matches that of a gateway that had none.
+    neighbour::assert_unaffected(&front).await;
 }
 
-/// By the control group that the gateway finds itself in: what is over there ends a process.
+/// The gateway detects the limit of its cgroup. Exceeding it would get the process killed.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs a cgroup v1 memory controller; `make test` runs it where there is one"]
-async fn fault_20_memory_cap() {
+async fn cgroup_memory_limit_sheds_load_without_an_oom_kill() {
     let limit_mib = full(64, 512);
-    let capped = Capped::of(limit_mib << 20).expect("the right to create a memory cgroup");
+    let cgroup = MemoryCgroup::of(limit_mib << 20).expect("the right to create a memory cgroup");
     let mut front = Front::of(1).await;
     front.site.write("rules/limits.yaml", EXEMPT);
-    let procs = capped.0.join("cgroup.procs");
+    let procs = cgroup.0.join("cgroup.procs");
     let enter = format!("echo $$ > {} && {}", procs.display(), huge_pages());
     front.gateway.start_after(&enter);
     front.gateway.ready().await;
-    // Ten minutes at length, of which each crowd takes some seconds.
+    // Each round takes several seconds, so the full run lasts about ten minutes.
     for _ in 0..full(1, 60) {
         overload(&mut front, limit_mib, full(20, 200)).await;
     }
-    let killed = capped.read("memory.oom_control");
+    let killed = cgroup.read("memory.oom_control");
     let is_none = !killed.contains("oom_kill ") || killed.contains("oom_kill 0");
     assert!(is_none, "{killed}");
     assert!(!front.gateway.process().unwrap().has_ended());

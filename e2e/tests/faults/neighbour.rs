@@ -1,25 +1,25 @@
-//! What an honest client notices of others' doings.
+//! Measures how abusive clients affect a well-behaved one.
 //!
-//! It asks in turn a gateway that is beset and one that is left alone: what the machine does meanwhile
-//! falls on both alike.
+//! Requests alternate between the loaded gateway and an idle one, so that noise on the machine
+//! affects both equally.
 
 use std::time::Instant;
 
 use crate::rig::{Front, QUICK, full, is_full};
 
 /// Every read succeeds; in `make faults`, the 99th percentile is also within 1.2x.
-pub(crate) async fn notices_nothing(beset: &Front) {
-    let alone = Front::ready(1).await;
+pub(crate) async fn assert_unaffected(loaded: &Front) {
+    let idle = Front::ready(1).await;
     let mut sides = Vec::new();
-    for front in [beset, &alone] {
+    for front in [loaded, &idle] {
         sides.push((front.site.user().http2().await.unwrap(), Vec::new()));
     }
     let reads = full(200, 5_000);
     for _ in 0..reads {
         for (connection, times) in &mut sides {
-            let began = Instant::now();
+            let started = Instant::now();
             assert_eq!(connection.send("GET", QUICK, "").await.unwrap().status, 200);
-            times.push(began.elapsed());
+            times.push(started.elapsed());
         }
     }
     let mut of = |side: usize| *sides[side].1.select_nth_unstable(reads * 99 / 100).1;

@@ -1,7 +1,7 @@
-//! What reloads cost those who ask meanwhile. That each takes effect is shown in `life/reloads.rs`.
+//! The effect of reloads on latency. `life/reloads.rs` tests that they take effect.
 //!
-//! Spans with a reload and spans without take turns under one steady load, so that what the machine
-//! does falls on both alike.
+//! Periods with and without a reload alternate under a steady load, so that noise on the machine
+//! affects both equally.
 
 use std::time::{Duration, Instant};
 
@@ -11,11 +11,11 @@ use tokio::task::JoinSet;
 
 use crate::rig::{Front, QUICK, WATCH, full, is_full};
 
-/// Longer than a reload and the look at the files that follows their change.
+/// Long enough for a reload and for the file watcher's check after the change.
 const SPAN: Duration = Duration::from_millis(500);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn fault_23_reloads_slow_nobody() {
+async fn reloads_do_not_slow_requests() {
     let mut front = Front::of(2).await;
     let both = std::fs::read_to_string(front.site.path("rules/main.yaml")).unwrap();
     let second = format!(
@@ -33,12 +33,12 @@ async fn fault_23_reloads_slow_nobody() {
         site.user().http2().await.unwrap(),
     ];
     let (rounds, rate) = (full(4, 100), full(200, 10_000));
-    let (mut beside, mut without, mut loaded) = (Vec::new(), Vec::new(), Duration::ZERO);
+    let (mut with_reload, mut without, mut loaded) = (Vec::new(), Vec::new(), Duration::ZERO);
     for round in 1..=rounds {
         site.write("rules/main.yaml", &clusters[round % 2]);
         site.write("rules/limits.yaml", &rules(round));
         drop(site.own.issue("sluice", &[], &[]));
-        let began = Instant::now();
+        let started = Instant::now();
         let reload = async {
             tokio::time::sleep(SPAN / 10).await;
             admin
@@ -49,37 +49,41 @@ async fn fault_23_reloads_slow_nobody() {
         };
         let (times, status) = tokio::join!(span(&users, rate), reload);
         assert_eq!(status, 200);
-        beside.extend(times);
+        with_reload.extend(times);
         without.extend(span(&users, rate).await);
-        loaded += began.elapsed();
+        loaded += started.elapsed();
     }
     assert!(front.metric("sluice_config_generation").await > rounds as f64);
-    front.upstreams[0].told.event(2);
-    assert_eq!(watch.event().await.2, 2, "the watch goes on");
-    let achieved = (beside.len() + without.len()) as f64 / loaded.as_secs_f64();
-    let at = beside.len() * 99 / 100;
-    let [beside, without] = [beside, without].map(|mut it| *it.select_nth_unstable(at).1);
-    println!("{achieved:.0} a second; p99 {beside:?} against {without:?}");
+    front.upstreams[0].state.event(2);
+    assert_eq!(watch.event().await.2, 2, "the watch is still open");
+    let achieved = (with_reload.len() + without.len()) as f64 / loaded.as_secs_f64();
+    let at = with_reload.len() * 99 / 100;
+    let [with_reload, without] = [with_reload, without].map(|mut it| *it.select_nth_unstable(at).1);
+    println!("{achieved:.0} a second; p99 {with_reload:?} against {without:?}");
     if is_full() {
-        assert!(achieved >= rate as f64 * 0.98, "the load was not kept up");
-        assert!(beside <= without.mul_f64(1.5));
+        assert!(
+            achieved >= rate as f64 * 0.98,
+            "the target rate was not reached"
+        );
+        assert!(with_reload <= without.mul_f64(1.5));
     }
 }
 
-/// Asks by the clock, whether answers come or not; what each took.
+/// Sends requests at a fixed rate for one [`SPAN`], without waiting for responses. Returns their
+/// latencies.
 async fn span(users: &[Http2], rate: usize) -> Vec<Duration> {
-    let apart = Duration::from_secs(1).div_f64(rate as f64);
-    let count = usize::try_from(SPAN.as_micros() / apart.as_micros()).unwrap();
-    let (mut ticks, mut asked) = (tokio::time::interval(apart), JoinSet::new());
+    let period = Duration::from_secs(1).div_f64(rate as f64);
+    let count = usize::try_from(SPAN.as_micros() / period.as_micros()).unwrap();
+    let (mut ticks, mut requests) = (tokio::time::interval(period), JoinSet::new());
     for user in users.iter().cycle().take(count) {
         ticks.tick().await;
-        let (user, began) = (user.clone(), Instant::now());
-        asked.spawn(async move {
+        let (user, started) = (user.clone(), Instant::now());
+        requests.spawn(async move {
             assert_eq!(user.send("GET", QUICK, "").await.unwrap().status, 200);
-            began.elapsed()
+            started.elapsed()
         });
     }
-    asked.join_all().await
+    requests.join_all().await
 }
 
 fn rules(round: usize) -> String {

@@ -1,4 +1,4 @@
-//! A gateway in front of scripted kube-apiservers that can be told to fail, and that count.
+//! A gateway in front of fake kube-apiservers that count requests and can be made to fail.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU16, AtomicUsize, Ordering};
@@ -26,25 +26,25 @@ pub(crate) const WATCH: &str = "/api/v1/namespaces/n/configmaps?watch=1&resource
 pub(crate) const SLOW: &str = "/api/v1/namespaces/n/configmaps?slow";
 pub(crate) const LARGE: &str = "/api/v1/namespaces/n/configmaps?large";
 
-/// Only reached when what is waited for does not come.
-pub(crate) const LIMIT: Duration = Duration::from_secs(90);
+/// The timeout of every wait. Only a failing test reaches it.
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// Bytes of a large list.
 pub(crate) const LARGE_BYTES: usize = 4 << 20;
 
-/// Shared, so that thousands which nobody reads are no load on this side.
+/// Shared, so that thousands of unread responses cost the test process no memory.
 static LIST: LazyLock<Bytes> = LazyLock::new(|| vec![b'x'; LARGE_BYTES].into());
 
 /// How long a slow list takes.
-pub(crate) const SLOW_TAKES: Duration = Duration::from_millis(100);
+pub(crate) const SLOW_LATENCY: Duration = Duration::from_millis(100);
 
-/// A shell line that allows huge pages only at full length: the short form's memory figures are as
-/// small as a few of them.
+/// A shell command that allows huge pages only in the full run. A few of them would dominate the
+/// short run's memory figures.
 pub(crate) fn huge_pages() -> String {
     format!("export MIMALLOC_ALLOW_THP={}", full(0, 1))
 }
 
-/// How much of a test is done: once in the gate, more by `make faults`.
+/// Selects a size: `smoke` in `make test`, `full` in `make faults`.
 pub(crate) fn full(smoke: usize, full: usize) -> usize {
     if is_full() { full } else { smoke }
 }
@@ -55,29 +55,29 @@ pub(crate) fn benchmark(what: &str, took: Duration, millis_max: usize) {
     at_most(what, took, Duration::from_millis(millis_max as u64));
 }
 
-/// One scripted kube-apiserver.
+/// One fake kube-apiserver.
 pub(crate) struct Upstream {
     pub(crate) port: u16,
-    pub(crate) told: Arc<Told>,
+    pub(crate) state: Arc<UpstreamState>,
     leaf: Leaf,
     running: Option<Fake>,
 }
 
-/// What an upstream is told, and what it has seen.
+/// An upstream's failure switch and request counters.
 #[derive(Default)]
-pub(crate) struct Told {
-    /// A status to answer everything with but the probe; none is 0.
+pub(crate) struct UpstreamState {
+    /// The status for every request except health probes, or 0 to respond normally.
     pub(crate) failing: AtomicU16,
     pub(crate) reads: AtomicUsize,
     pub(crate) writes: Mutex<HashMap<String, usize>>,
-    /// Slow lists under way, and the most there were.
+    /// The current and the peak number of slow lists in flight.
     slow: AtomicUsize,
-    pub(crate) slow_max: AtomicUsize,
+    pub(crate) slow_peak: AtomicUsize,
     watches: Mutex<Vec<UnboundedSender<Bytes>>>,
 }
 
-impl Told {
-    /// Says an event of this version on every watch that is open.
+impl UpstreamState {
+    /// Sends an event with this resourceVersion on every open watch.
     pub(crate) fn event(&self, version: u64) {
         let event = format!(
             "{{\"type\":\"ADDED\",\"object\":{{\"metadata\":{{\"name\":\"a\",\"resourceVersion\":\"{version}\"}}}}}}\n"
@@ -88,7 +88,7 @@ impl Told {
             .retain(|watch| watch.send(event.clone()).is_ok());
     }
 
-    /// Watches that somebody still reads.
+    /// The number of open watches.
     pub(crate) fn open(&self) -> usize {
         let mut watches = self.watches.lock();
         watches.retain(|watch| !watch.is_closed());
@@ -96,15 +96,15 @@ impl Told {
     }
 }
 
-async fn script(told: Arc<Told>, request: Request<Incoming>) -> Answer {
-    let failing = told.failing.load(Ordering::Relaxed);
+async fn script(state: Arc<UpstreamState>, request: Request<Incoming>) -> Answer {
+    let failing = state.failing.load(Ordering::Relaxed);
     if request.method() == Method::GET {
-        told.reads.fetch_add(1, Ordering::Relaxed);
+        state.reads.fetch_add(1, Ordering::Relaxed);
     } else {
         let path = request.uri().path().to_owned();
-        // All of it, so that the connection is left as it was.
+        // Read the whole body, so that the stream ends without a reset.
         let _ = request.into_body().collect().await;
-        *told.writes.lock().entry(path).or_default() += 1;
+        *state.writes.lock().entry(path).or_default() += 1;
         let status = if failing == 0 { 201 } else { failing };
         return fake::answer(status, "{}");
     }
@@ -115,14 +115,14 @@ async fn script(told: Arc<Told>, request: Request<Incoming>) -> Answer {
         query if query.contains("watch=1") => {
             let head = Response::builder().header("content-type", "application/json");
             let (send, events) = mpsc::unbounded_channel();
-            told.watches.lock().push(send);
+            state.watches.lock().push(send);
             head.body(Streamed(events).boxed()).unwrap()
         }
         "slow" => {
-            let under_way = told.slow.fetch_add(1, Ordering::SeqCst) + 1;
-            told.slow_max.fetch_max(under_way, Ordering::SeqCst);
-            tokio::time::sleep(SLOW_TAKES).await;
-            told.slow.fetch_sub(1, Ordering::SeqCst);
+            let in_flight = state.slow.fetch_add(1, Ordering::SeqCst) + 1;
+            state.slow_peak.fetch_max(in_flight, Ordering::SeqCst);
+            tokio::time::sleep(SLOW_LATENCY).await;
+            state.slow.fetch_sub(1, Ordering::SeqCst);
             fake::answer(
                 200,
                 r#"{"kind":"ConfigMapList","apiVersion":"v1","items":[]}"#,
@@ -137,19 +137,19 @@ impl Upstream {
     fn new(site: &Site, number: usize) -> Upstream {
         Upstream {
             port: ports::free(),
-            told: Arc::default(),
+            state: Arc::default(),
             leaf: site.own.issue(&format!("upstream-{number}"), &[], &[]),
             running: None,
         }
     }
 
     pub(crate) async fn start(&mut self) {
-        let told = Arc::clone(&self.told);
-        let script = move |request| script(Arc::clone(&told), request);
+        let state = Arc::clone(&self.state);
+        let script = move |request| script(Arc::clone(&state), request);
         self.running = Some(Fake::start(self.port, &self.leaf, script).await);
     }
 
-    /// With its connections, at once.
+    /// Stops the upstream and closes its connections immediately.
     pub(crate) async fn stop(&mut self) {
         if let Some(running) = self.running.take() {
             running.stop().await;
@@ -157,7 +157,7 @@ impl Upstream {
     }
 }
 
-/// A gateway, with upstreams that run.
+/// A gateway and its running upstreams.
 pub(crate) struct Front {
     pub(crate) site: Site,
     pub(crate) upstreams: Vec<Upstream>,
@@ -170,7 +170,7 @@ impl Front {
         Front::behind(upstreams, |port| port).await
     }
 
-    /// As [`Front::of`], with each upstream found at the port that `at` makes of its own.
+    /// Like [`Front::of`], but the gateway connects to `at(port)` instead of an upstream's port.
     pub(crate) async fn behind(upstreams: usize, mut at: impl FnMut(u16) -> u16) -> Front {
         let site = Site::make();
         site.write("sluice.yaml", &site.front());
@@ -196,7 +196,7 @@ impl Front {
         }
     }
 
-    /// As [`Front::of`], started and ready.
+    /// Like [`Front::of`], but starts the gateway and waits until it is ready.
     pub(crate) async fn ready(upstreams: usize) -> Front {
         let mut front = Front::of(upstreams).await;
         front.gateway.start();
@@ -204,24 +204,27 @@ impl Front {
         front
     }
 
-    /// As [`Front::ready`] with one upstream, for figures of memory.
-    pub(crate) async fn weighed() -> Front {
+    /// Like [`Front::ready`] with one upstream, set up for measuring memory.
+    pub(crate) async fn for_memory_test() -> Front {
         let mut front = Front::of(1).await;
         front.gateway.start_after(&huge_pages());
         front.gateway.ready().await;
         front
     }
 
-    /// Whether the gateway sends requests to an upstream while others can take them.
-    pub(crate) async fn is_in(&self, upstream: usize) -> bool {
+    /// Whether an upstream is ready and not ejected.
+    pub(crate) async fn is_in_rotation(&self, upstream: usize) -> bool {
         let port = self.upstreams[upstream].port;
-        let answer = self
+        let response = self
             .gateway
             .admin
             .once("GET", "/metrics", "")
             .await
             .unwrap();
-        let (text, endpoint) = (String::from_utf8_lossy(&answer.body), format!(":{port}\""));
+        let (text, endpoint) = (
+            String::from_utf8_lossy(&response.body),
+            format!(":{port}\""),
+        );
         let is = |series: &str| {
             let mut lines = text.lines();
             lines
@@ -232,10 +235,11 @@ impl Front {
         is("sluice_endpoint_ready") && !is("sluice_endpoint_ejected")
     }
 
-    /// Waits until [`Front::is_in`]: one upstream that is probed makes the gateway ready.
-    pub(crate) async fn until_in(&self, upstream: usize) {
-        eventually("an upstream to be probed", LIMIT, || async {
-            self.is_in(upstream)
+    /// Waits until [`Front::is_in_rotation`]. The gateway is ready as soon as one upstream passes its probe,
+    /// so the others may lag.
+    pub(crate) async fn wait_until_in_rotation(&self, upstream: usize) {
+        eventually("an upstream to be probed", TIMEOUT, || async {
+            self.is_in_rotation(upstream)
                 .await
                 .then_some(())
                 .ok_or_else(String::new)
@@ -243,29 +247,29 @@ impl Front {
         .await;
     }
 
-    /// Requests that reached the upstreams.
+    /// The number of reads that reached the upstreams.
     pub(crate) fn reads(&self) -> usize {
-        let reads = self.upstreams.iter().map(|one| &one.told.reads);
+        let reads = self.upstreams.iter().map(|one| &one.state.reads);
         reads.map(|reads| reads.load(Ordering::Relaxed)).sum()
     }
 
-    /// The most often that one write was carried out, over all upstreams.
-    pub(crate) fn repeats(&self) -> usize {
+    /// The highest number of writes to any one path, over all upstreams.
+    pub(crate) fn max_writes_per_path(&self) -> usize {
         let mut all = HashMap::<String, usize>::new();
         for one in &self.upstreams {
-            for (path, count) in one.told.writes.lock().iter() {
+            for (path, count) in one.state.writes.lock().iter() {
                 *all.entry(path.clone()).or_default() += count;
             }
         }
         all.into_values().max().unwrap_or_default()
     }
 
-    /// The value of a series of the gateway's metrics: the first line that begins so.
+    /// The value of the gateway's first metric line that starts with `series`.
     pub(crate) async fn metric(&self, series: &str) -> f64 {
         self.gateway.metric(series).await
     }
 
-    /// Bytes of memory that the gateway has now.
+    /// The gateway's resident memory in bytes.
     pub(crate) fn resident(&mut self) -> u64 {
         self.gateway.process().unwrap().usage().resident
     }

@@ -17,27 +17,27 @@ use crate::rig::full;
 
 const OBJECTS: &str = "/api/v1/namespaces/default/configmaps";
 
-/// Time for the gateway's probes to see that it is not ready any more.
+/// Gives the gateway's probes time to see that the apiserver is shutting down.
 pub(crate) const GRACEFUL: &[&str] = &[
     "--shutdown-delay-duration=3s",
     "--shutdown-watch-termination-grace-period=5s",
 ];
 
-/// Watchers, each of which sees all that is made.
+/// The number of watchers. Each must see every created object.
 const WATCHERS: usize = 20;
 
-/// What a watcher has been through.
+/// How often a watcher resumed, and how often an ERROR event would have forced a relist.
 #[derive(Debug, Default)]
-struct Seen {
+struct WatchStats {
     resumed: usize,
     relisted: usize,
 }
 
-/// Watches from version to version until an object called `last` is seen; all that is made before it
-/// has to come, in order and once.
-async fn watch(client: Client, mut version: u64, count: Arc<AtomicUsize>) -> Seen {
-    let mut seen = Seen::default();
-    let mut made = 0;
+/// Watches, resuming as needed, until it sees an object named `last`. Every earlier object must
+/// arrive exactly once and in order.
+async fn watch(client: Client, mut version: u64, count: Arc<AtomicUsize>) -> WatchStats {
+    let mut seen = WatchStats::default();
+    let mut created = 0;
     loop {
         let path = format!("{OBJECTS}?watch=1&resourceVersion={version}");
         let Ok(mut lines) = Lines::open(&client, &path).await else {
@@ -56,28 +56,32 @@ async fn watch(client: Client, mut version: u64, count: Arc<AtomicUsize>) -> See
             version = next;
             let name = meta["name"].as_str().unwrap();
             if name == "last" {
-                assert_eq!(made, count.load(Ordering::Relaxed), "all of them");
+                assert_eq!(
+                    created,
+                    count.load(Ordering::Relaxed),
+                    "every object was seen"
+                );
                 return seen;
             }
-            made += usize::from(name.starts_with("made-"));
+            created += usize::from(name.starts_with("made-"));
         }
         seen.resumed += 1;
     }
 }
 
-/// Makes objects one by one; those of an unknown outcome are said.
-struct Making {
+/// Creates objects one at a time, and records the statuses of writes with an unknown outcome.
+struct Creator {
     stop: Arc<AtomicBool>,
-    working: JoinHandle<(usize, Vec<u16>)>,
+    task: JoinHandle<(usize, Vec<u16>)>,
 }
 
-impl Making {
-    fn start(client: Client, how: &'static str) -> Making {
+impl Creator {
+    fn start(client: Client, how: &'static str) -> Creator {
         let stop = Arc::<AtomicBool>::default();
         let stopped = Arc::clone(&stop);
-        let working = tokio::spawn(async move {
+        let task = tokio::spawn(async move {
             let connection = client.http2().await.unwrap();
-            let (mut made, mut unknown) = (0, Vec::new());
+            let (mut created, mut unknown) = (0, Vec::new());
             for number in 0.. {
                 if stopped.load(Ordering::Relaxed) {
                     break;
@@ -86,33 +90,37 @@ impl Making {
                 let object = serde_json::json!({
                     "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name},
                 });
-                let answer = connection
+                let response = connection
                     .send("POST", OBJECTS, object.to_string())
                     .await
                     .unwrap();
-                match answer.status.as_u16() {
-                    201 => made += 1,
+                match response.status.as_u16() {
+                    201 => created += 1,
                     status => {
-                        assert!([503, 504].contains(&status), "{status}: {}", answer.json());
+                        assert!(
+                            [503, 504].contains(&status),
+                            "{status}: {}",
+                            response.json()
+                        );
                         unknown.push(status);
                     }
                 }
             }
-            (made, unknown)
+            (created, unknown)
         });
-        Making { stop, working }
+        Creator { stop, task }
     }
 
     async fn end(self) -> (usize, Vec<u16>) {
         self.stop.store(true, Ordering::Relaxed);
-        self.working.await.unwrap()
+        self.task.await.unwrap()
     }
 }
 
-/// Gracefully, then hard: no read fails, a write fails only where it was on its way and says so, and
-/// watches go on from where they were.
+/// Restarts are graceful first, then by SIGKILL. No read fails, only writes in flight during a kill
+/// fail (with 503 or 504), and watches resume without a gap.
 #[tokio::test(flavor = "multi_thread")]
-async fn fault_24_rolling_restart() {
+async fn rolling_restart_fails_no_read_and_loses_no_event() {
     let parts = Parts::require(&["kube-apiserver", "etcd"]);
     let dir = tempfile::tempdir().unwrap();
     let etcd = Etcd::start(&parts, dir.path()).await;
@@ -135,7 +143,7 @@ async fn fault_24_rolling_restart() {
     let reads = Load::start(&stack.admin(), &format!("{OBJECTS}?limit=1"));
     reads.more(50).await;
 
-    let making = Making::start(stack.admin(), "gracefully");
+    let creator = Creator::start(stack.admin(), "gracefully");
     for apiserver in &mut stack.apiservers {
         let process = apiserver.process().unwrap();
         process.signal(rustix::process::Signal::TERM);
@@ -145,11 +153,11 @@ async fn fault_24_rolling_restart() {
         apiserver.ready().await;
         reads.more(50).await;
     }
-    let (graceful, lost) = making.end().await;
+    let (graceful, lost) = creator.end().await;
     println!("graceful: {graceful} writes, others: {lost:?}");
-    assert_eq!(lost, [0_u16; 0], "graceful: none fails");
+    assert_eq!(lost, [0_u16; 0], "no write fails in a graceful restart");
 
-    let making = Making::start(stack.admin(), "hard");
+    let creator = Creator::start(stack.admin(), "hard");
     for apiserver in &mut stack.apiservers {
         apiserver.kill();
         reads.more(100).await;
@@ -157,29 +165,29 @@ async fn fault_24_rolling_restart() {
         apiserver.ready().await;
         reads.more(50).await;
     }
-    let (hard, lost) = making.end().await;
+    let (hard, lost) = creator.end().await;
     println!("hard: {hard} writes, others: {lost:?}");
-    // One for each connection that has not seen its end yet, of which each core has one.
+    // Each core has its own connection, and can lose one write before it notices a kill.
     let cores = std::thread::available_parallelism().unwrap().get();
     assert!(lost.len() <= stack.apiservers.len() * cores, "{lost:?}");
     reads.end("reads while apiservers are restarted").await;
 
-    // What was made although nobody could say so is made all the same.
+    // A write with an unknown outcome may have been applied, so count the objects that exist.
     let listed = stack.admin().once("GET", OBJECTS, "").await.unwrap().json();
     let items = listed["items"].as_array().unwrap().iter();
     let names = items.map(|item| item["metadata"]["name"].as_str().unwrap());
-    let there = names.filter(|name| name.starts_with("made-")).count();
-    println!("{there} are there");
-    count.store(there, Ordering::Relaxed);
+    let existing = names.filter(|name| name.starts_with("made-")).count();
+    println!("{existing} objects exist");
+    count.store(existing, Ordering::Relaxed);
     let last = serde_json::json!({
         "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "last"},
     });
-    let made = stack
+    let created = stack
         .admin()
         .once("POST", OBJECTS, last.to_string())
         .await
         .unwrap();
-    assert_eq!(made.status, 201);
+    assert_eq!(created.status, 201);
     let seen = watchers.join_all().await;
     let resumed: usize = seen.iter().map(|seen| seen.resumed).sum();
     let relisted: usize = seen.iter().map(|seen| seen.relisted).sum();

@@ -1,4 +1,4 @@
-//! From what an operator writes to where requests go, and as whom the gateway comes there.
+//! Endpoint selection, upstream credentials and loop detection, configured through files.
 
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -14,21 +14,21 @@ use sluice_e2e::process::eventually;
 use sluice_e2e::site::Site;
 use sluice_e2e::sluice::Gateway;
 
-use crate::rig::{Front, LIMIT, QUICK, WATCH, benchmark, full};
+use crate::rig::{Front, QUICK, TIMEOUT, WATCH, benchmark, full};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn subsets_weights_and_zones_are_as_written() {
+async fn requests_follow_subsets_weights_and_zones() {
     let mut front = Front::of(4).await;
     let mut cluster = std::fs::read_to_string(front.site.path("rules/main.yaml")).unwrap();
-    let words = [
+    let attributes = [
         "zone: a, weight: 3",
         "zone: a",
         "zone: b",
         "zone: b, labels: [big]",
     ];
-    for (upstream, words) in front.upstreams.iter().zip(words) {
+    for (upstream, attributes) in front.upstreams.iter().zip(attributes) {
         let port = upstream.port;
-        cluster = cluster.replace(&format!(":{port}\""), &format!(":{port}\", {words}"));
+        cluster = cluster.replace(&format!(":{port}\""), &format!(":{port}\", {attributes}"));
     }
     cluster += "  subsets: [{ name: big, labels: [big] }]\n";
     cluster += "---\napiVersion: sluice.io/v1alpha1\nkind: RateRules\nmetadata: { name: r }\n\
@@ -41,23 +41,23 @@ async fn subsets_weights_and_zones_are_as_written() {
     front.gateway.start();
     front.gateway.ready().await;
     for upstream in 0..4 {
-        front.until_in(upstream).await;
+        front.wait_until_in_rotation(upstream).await;
     }
     let user = front.site.user().http2().await.unwrap();
-    // Lists, whose times say nothing of an endpoint.
+    // Use lists, because the balancer ignores their latency when it ranks endpoints.
     for (path, count) in [("/api/v1/pods", 400), ("/api/v1/nodes", 7)] {
         for _ in 0..count {
             assert_eq!(user.send("GET", path, "").await.unwrap().status, 200);
         }
     }
-    let reads = |at: usize| front.upstreams[at].told.reads.load(Ordering::Relaxed);
+    let reads = |at: usize| front.upstreams[at].state.reads.load(Ordering::Relaxed);
     assert!((280..=320).contains(&reads(0)), "{} of 400", reads(0));
     assert_eq!([reads(0) + reads(1), reads(2), reads(3)], [400, 0, 7]);
 }
 
-/// Nobody asks for a reload: the files are followed.
+/// The test never requests a reload: the gateway watches the files.
 #[tokio::test(flavor = "multi_thread")]
-async fn a11_new_files_are_used_within_a_second_while_watches_run() {
+async fn rotated_upstream_credentials_apply_without_closing_watches() {
     let mut front = Front::of(1).await;
     let cluster = std::fs::read_to_string(front.site.path("rules/main.yaml")).unwrap();
     let own = "clientCertFile: ../operator.crt, clientKeyFile: ../operator.key";
@@ -91,32 +91,37 @@ async fn a11_new_files_are_used_within_a_second_while_watches_run() {
     }
     let load = Load::start(&front.site.user(), QUICK);
     load.more(20).await;
-    let began = Instant::now();
+    let started = Instant::now();
     replace(&front.site, "token", "new");
     let trusted = trusted + &std::fs::read_to_string(&next.ca).unwrap();
     replace(&front.site, "trusted.crt", &trusted);
-    eventually("the new token under the new authority", LIMIT, || async {
-        let is_new = |seen: &fake::Seen| seen.headers["authorization"] == "Bearer new";
-        newer
-            .seen()
-            .iter()
-            .any(is_new)
-            .then_some(())
-            .ok_or_else(String::new)
-    })
+    eventually(
+        "the new token to reach the new upstream",
+        TIMEOUT,
+        || async {
+            let is_new = |seen: &fake::Seen| seen.headers["authorization"] == "Bearer new";
+            newer
+                .seen()
+                .iter()
+                .any(is_new)
+                .then_some(())
+                .ok_or_else(String::new)
+        },
+    )
     .await;
-    benchmark("in use", began.elapsed(), 1_000);
+    benchmark("in use", started.elapsed(), 1_000);
     load.more(20).await;
     load.end("new credentials").await;
-    front.upstreams[0].told.event(2);
+    front.upstreams[0].state.event(2);
     for watch in &mut watches {
         assert_eq!(watch.event().await.2, 2);
     }
 }
 
-/// The only apiserver comes up, never gets ready, and knows one token.
+/// The only apiserver starts, never becomes ready, and knows one token. It may reject valid tokens
+/// while it starts, so a rejection gives 503 instead of 401.
 #[tokio::test(flavor = "multi_thread")]
-async fn of_an_apiserver_that_starts_only_a_yes_is_believed() {
+async fn only_positive_token_reviews_of_an_unready_apiserver_count() {
     let (site, port) = (Site::make(), sluice_e2e::ports::free());
     site.write("sluice.yaml", &site.front());
     site.cluster("main", port, "own.crt", "  default: true\n");
@@ -129,30 +134,30 @@ async fn of_an_apiserver_that_starts_only_a_yes_is_believed() {
     let mut gateway = site.gateway();
     gateway.start();
     gateway.live().await;
-    until_endpoints_say(&gateway, "cannot connect").await;
+    wait_for_endpoint_status(&gateway, "cannot connect").await;
     let leaf = site.own.issue("upstream", &[], &[]);
     let _starts = Fake::start(port, &leaf, |request: http::Request<Incoming>| async move {
         if request.uri().path() == "/never" {
             return fake::answer(500, "");
         }
-        let asked = request.into_body().collect().await.unwrap().to_bytes();
-        let holds = String::from_utf8_lossy(&asked).contains("known");
-        let status = json!({"authenticated": holds, "user": {"username": "bot"}});
+        let review = request.into_body().collect().await.unwrap().to_bytes();
+        let is_known = String::from_utf8_lossy(&review).contains("known");
+        let status = json!({"authenticated": is_known, "user": {"username": "bot"}});
         fake::answer(200, json!({ "status": status }).to_string())
     })
     .await;
     for (token, expected) in [("known", 200), ("other", 503)] {
-        let answer = site
+        let response = site
             .client(None)
             .with_token(token)
             .once("GET", QUICK, "")
             .await;
-        assert_eq!(answer.unwrap().status, expected, "{token}");
+        assert_eq!(response.unwrap().status, expected, "{token}");
     }
 }
 
-async fn until_endpoints_say(gateway: &Gateway, text: &str) {
-    eventually(text, LIMIT, || async {
+async fn wait_for_endpoint_status(gateway: &Gateway, text: &str) {
+    eventually(text, TIMEOUT, || async {
         let all = gateway.admin.once("GET", "/admin/v1/endpoints", "").await;
         let all = all.unwrap().json().to_string();
         all.contains(text).then_some(()).ok_or(all)
@@ -162,7 +167,7 @@ async fn until_endpoints_say(gateway: &Gateway, text: &str) {
 
 /// The gateway's only endpoint is the gateway.
 #[tokio::test(flavor = "multi_thread")]
-async fn a24_what_comes_back_is_508_at_once() {
+async fn forwarding_loop_returns_508() {
     let site = Site::make();
     site.write("sluice.yaml", &site.front());
     site.cluster("main", site.ports[0], "own.crt", "  default: true\n");
@@ -170,8 +175,8 @@ async fn a24_what_comes_back_is_508_at_once() {
     gateway.start();
     gateway.live().await;
     let user = site.user();
-    let asked = tokio::time::timeout(Duration::from_secs(30), user.once("GET", QUICK, ""));
-    let answer = asked.await.unwrap().unwrap();
-    assert_eq!(answer.status, 508, "{answer:?}");
-    until_endpoints_say(&gateway, "508 Loop Detected").await;
+    let pending = tokio::time::timeout(Duration::from_secs(30), user.once("GET", QUICK, ""));
+    let response = pending.await.unwrap().unwrap();
+    assert_eq!(response.status, 508, "{response:?}");
+    wait_for_endpoint_status(&gateway, "508 Loop Detected").await;
 }

@@ -1,6 +1,6 @@
-//! Clients that are slower than there is patience for: what each costs, and what a neighbour notices.
+//! Slow clients: how much memory each costs, and how they affect other clients.
 //!
-//! Each crowd meets a process of its own, since memory that another has left would hide its own.
+//! Each test starts its own gateway, because reuse of memory freed earlier would hide the cost.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -11,43 +11,44 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::task::JoinHandle;
 
 use crate::neighbour;
-use crate::rig::{Front, LARGE, LARGE_BYTES, LIMIT, QUICK, WATCH, benchmark, full};
+use crate::rig::{Front, LARGE, LARGE_BYTES, QUICK, TIMEOUT, WATCH, benchmark, full};
 
-/// In this time the gateway has given back what it needed only for a moment.
-const GIVEN_BACK: Duration = Duration::from_secs(7);
+/// Long enough for the gateway to release temporary allocations.
+const RELEASE_DELAY: Duration = Duration::from_secs(7);
 
-/// A gateway with a crowd of which each costs `kib_max` at most. The gate's is too small for a figure
-/// as exact: it has half as much again. Those who dribble never come to rest, and have no `pause`.
-async fn crowd<T>(
+/// Starts a gateway, connects many clients with `connect`, and checks that each costs at most
+/// `kib_max`. With a `pause`, memory is measured that long after the gateway goes idle. Clients
+/// that keep sending never let it go idle, and pass `None`.
+async fn measure_clients<T>(
     kib_max: u64,
     pause: Option<Duration>,
-    join: impl AsyncFn(&Client) -> T,
+    connect: impl AsyncFn(&Client) -> T,
 ) -> (Front, Vec<T>) {
-    let mut front = Front::weighed().await;
+    let mut front = Front::for_memory_test().await;
     let (user, counted) = (front.site.user(), full(300, 2_000));
-    let (mut members, mut resident) = (Vec::new(), Vec::new());
-    // The first are not counted: they bring in code, and fill the cache of TLS sessions.
+    let (mut clients, mut resident) = (Vec::new(), Vec::new());
+    // The first batch is a warm-up: it pages in code and fills the TLS session cache.
     for count in [full(100, 500), counted] {
         for _ in 0..count {
-            members.push(join(&user).await);
+            clients.push(connect(&user).await);
         }
         if let Some(pause) = pause {
-            at_rest(&mut front).await;
+            wait_until_idle(&mut front).await;
             tokio::time::sleep(pause).await;
         }
         resident.push(front.resident());
     }
     let each = resident[1].saturating_sub(resident[0]) / counted as u64;
     at_most("bytes per client", each, kib_max << 10);
-    (front, members)
+    (front, clients)
 }
 
-/// As client-go stops, whose connection is read whatever its callers do: by a window that stays shut.
-/// Each holds its upstream stream's window of 128 KiB, and what waits to be sent.
+/// A stalled client-go keeps reading its socket, but stops extending the stream's flow control
+/// window. Each such client costs the upstream stream's 128 KiB window, plus unsent data.
 #[tokio::test(flavor = "multi_thread")]
-async fn fault_11_unread_answers() {
+async fn unread_http2_responses_cost_bounded_memory() {
     const WINDOW: u32 = 512 * 1024;
-    let (front, mut unread) = crowd(320, Some(GIVEN_BACK), async |user| {
+    let (front, mut unread) = measure_clients(320, Some(RELEASE_DELAY), async |user| {
         let (mut sender, driver) = h2::client::Builder::new()
             .initial_window_size(WINDOW)
             .initial_connection_window_size(1 << 30)
@@ -56,32 +57,35 @@ async fn fault_11_unread_answers() {
             .unwrap();
         tokio::spawn(driver);
         let request = user.request("GET", LARGE).body(()).unwrap();
-        let (answer, _) = sender.send_request(request, true).unwrap();
-        let mut content = answer.await.unwrap().into_body();
-        // Each has stopped before the next comes: what is counted is held, and not on its way.
-        let mut came = 0;
-        while came < WINDOW as usize {
-            came += content.data().await.unwrap().unwrap().len();
+        let (response, _) = sender.send_request(request, true).unwrap();
+        let mut body = response.await.unwrap().into_body();
+        // Use up the window before the next client starts, so that no data in transit is measured.
+        let mut received = 0;
+        while received < WINDOW as usize {
+            received += body.data().await.unwrap().unwrap().len();
         }
-        content
+        body
     })
     .await;
-    let (mut content, mut came) = (unread.pop().unwrap(), WINDOW as usize);
-    content.flow_control().release_capacity(came).unwrap();
-    while let Some(data) = content.data().await {
+    let (mut body, mut received) = (unread.pop().unwrap(), WINDOW as usize);
+    body.flow_control().release_capacity(received).unwrap();
+    while let Some(data) = body.data().await {
         let bytes = data.unwrap().len();
-        content.flow_control().release_capacity(bytes).unwrap();
-        came += bytes;
+        body.flow_control().release_capacity(bytes).unwrap();
+        received += bytes;
     }
-    assert_eq!(came, LARGE_BYTES, "late is not never");
-    neighbour::notices_nothing(&front).await;
+    assert_eq!(
+        received, LARGE_BYTES,
+        "a stalled client can still read the whole body"
+    );
+    neighbour::assert_unaffected(&front).await;
 }
 
-/// A socket does not say how much it will take: what was asked of the apiserver for it has to be held,
-/// until the kernel gives the connection up. The rest waits there, and not in the kernel's buffers.
+/// HTTP/1.1 has no flow control window, so the gateway holds the data it has already received until
+/// the connection closes. The rest stays at the apiserver, not in kernel buffers.
 #[tokio::test(flavor = "multi_thread")]
-async fn fault_11_unread_sockets() {
-    let (front, mut unread) = crowd(704, Some(Duration::ZERO), async |user| {
+async fn unread_http1_responses_cost_bounded_memory() {
+    let (front, mut unread) = measure_clients(704, Some(Duration::ZERO), async |user| {
         let mut stream = user.connect_tls("http/1.1").await.unwrap();
         let head = format!("GET {LARGE} HTTP/1.1\r\nhost: localhost\r\n\r\n");
         stream.write_all(head.as_bytes()).await.unwrap();
@@ -95,54 +99,63 @@ async fn fault_11_unread_sockets() {
     let waiting: Vec<usize> = ports
         .filter_map(|port| waiting.get(&port).copied())
         .collect();
-    // Most, since the table may leave a row out; the gone would have cost nothing.
+    // Closed connections would cost nothing. Require only 95 %, as the table can miss rows.
     let open = waiting.len();
     assert!(open * 20 >= unread.len() * 19, "only {open} are open");
-    let most = waiting.into_iter().max().unwrap();
-    println!("at most {} KiB unsent in the kernel", most >> 10);
-    assert!((1..=256 << 10).contains(&most), "{most} bytes");
+    let largest = waiting.into_iter().max().unwrap();
+    println!("at most {} KiB unsent in the kernel", largest >> 10);
+    assert!((1..=256 << 10).contains(&largest), "{largest} bytes");
     let mut taken = vec![0; LARGE_BYTES];
     unread.pop().unwrap().read_exact(&mut taken).await.unwrap();
-    neighbour::notices_nothing(&front).await;
+    neighbour::assert_unaffected(&front).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn fault_11_slow_heads() {
-    let begun = format!("GET {QUICK} HTTP/1.1\r\nhost: localhost\r\nx-filler: ");
-    let (front, writers) = crowd(64, None, async |user| dribble(user, &begun).await).await;
+async fn slow_headers_cost_little_and_time_out() {
+    let prefix = format!("GET {QUICK} HTTP/1.1\r\nhost: localhost\r\nx-filler: ");
+    let (front, writers) =
+        measure_clients(64, None, async |user| send_slowly(user, &prefix).await).await;
     let gone = writers.iter().filter(|it| it.is_finished()).count();
     at_most("clients that left before they were counted", gone, 0);
-    neighbour::notices_nothing(&front).await;
+    neighbour::assert_unaffected(&front).await;
     let mut longest = Duration::ZERO;
     for writer in writers {
-        let lasted = tokio::time::timeout(LIMIT, writer).await.unwrap().unwrap();
+        let lasted = tokio::time::timeout(TIMEOUT, writer)
+            .await
+            .unwrap()
+            .unwrap();
         longest = longest.max(lasted);
     }
     benchmark("the longest incomplete request", longest, 10_500);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn fault_11_slow_contents() {
-    let begun = format!("POST {QUICK} HTTP/1.1\r\nhost: localhost\r\ncontent-length: 4096\r\n\r\n");
-    let (front, writers) = crowd(64, None, async |user| dribble(user, &begun).await).await;
-    assert!(!writers.last().unwrap().is_finished(), "it is waited for");
-    neighbour::notices_nothing(&front).await;
+async fn slow_http1_bodies_cost_bounded_memory() {
+    let prefix =
+        format!("POST {QUICK} HTTP/1.1\r\nhost: localhost\r\ncontent-length: 4096\r\n\r\n");
+    let (front, writers) =
+        measure_clients(64, None, async |user| send_slowly(user, &prefix).await).await;
+    assert!(
+        !writers.last().unwrap().is_finished(),
+        "the request is still open"
+    );
+    neighbour::assert_unaffected(&front).await;
 }
 
-/// Over HTTP/2 a request is served while its content comes.
+/// An HTTP/2 request is forwarded while its body is still arriving.
 #[tokio::test(flavor = "multi_thread")]
-async fn fault_11_slow_streams() {
-    let (front, writers) = crowd(96, None, async |user| {
+async fn slow_http2_bodies_cost_bounded_memory() {
+    let (front, writers) = measure_clients(96, None, async |user| {
         let stream = user.connect_tls("h2").await.unwrap();
         let (mut sender, driver) = h2::client::handshake(stream).await.unwrap();
         tokio::spawn(driver);
         let request = user.request("POST", QUICK).header("content-length", 4096);
-        let (mut answer, mut content) = sender
+        let (mut response, mut body) = sender
             .send_request(request.body(()).unwrap(), false)
             .unwrap();
         let writing = tokio::spawn(async move {
-            while content.send_data("x".into(), false).is_ok()
-                && tokio::time::timeout(Duration::from_secs(1), &mut answer)
+            while body.send_data("x".into(), false).is_ok()
+                && tokio::time::timeout(Duration::from_secs(1), &mut response)
                     .await
                     .is_err()
             {}
@@ -150,25 +163,32 @@ async fn fault_11_slow_streams() {
         writing.abort_handle()
     })
     .await;
-    assert!(!writers.last().unwrap().is_finished(), "it is waited for");
-    neighbour::notices_nothing(&front).await;
+    assert!(
+        !writers.last().unwrap().is_finished(),
+        "the request is still open"
+    );
+    neighbour::assert_unaffected(&front).await;
 }
 
-/// Chunks may be one side of a dialogue with a pod: their request is served while they come.
+/// A chunked body may be an interactive stream to a pod, so it is forwarded as it arrives.
 #[tokio::test(flavor = "multi_thread")]
-async fn fault_11_slow_chunks() {
-    let begun = format!(
+async fn slow_chunked_bodies_cost_bounded_memory() {
+    let prefix = format!(
         "POST {QUICK} HTTP/1.1\r\nhost: localhost\r\ntransfer-encoding: chunked\r\n\r\nfff\r\n"
     );
-    let (_front, writers) = crowd(96, None, async |user| dribble(user, &begun).await).await;
-    assert!(!writers.last().unwrap().is_finished(), "it is waited for");
+    let (_front, writers) =
+        measure_clients(96, None, async |user| send_slowly(user, &prefix).await).await;
+    assert!(
+        !writers.last().unwrap().is_finished(),
+        "the request is still open"
+    );
 }
 
-/// Connections are counted with their watches, of which each has as many as a kubelet.
+/// Includes the cost of the connection, which carries about as many watches as a kubelet's.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_idle_watch_holds_little_memory() {
     const WATCHES: u64 = 10;
-    let (front, all) = crowd(24 * WATCHES, Some(GIVEN_BACK), async |user| {
+    let (front, all) = measure_clients(24 * WATCHES, Some(RELEASE_DELAY), async |user| {
         let (connection, mut watches) = (user.http2().await.unwrap(), Vec::new());
         for _ in 0..WATCHES {
             let request = user.request("GET", WATCH).body(Default::default());
@@ -177,42 +197,45 @@ async fn an_idle_watch_holds_little_memory() {
         watches
     })
     .await;
-    assert_eq!(front.upstreams[0].told.open(), all.iter().flatten().count());
+    assert_eq!(
+        front.upstreams[0].state.open(),
+        all.iter().flatten().count()
+    );
 }
 
-/// Neither a stranger's long head nor the long reason against its certificate waits with a 401.
+/// An unread 401 retains neither the request's long URL nor the long certificate error.
 #[tokio::test(flavor = "multi_thread")]
-async fn fault_11_unread_refusals() {
-    let mut front = Front::weighed().await;
+async fn unread_401_responses_cost_bounded_memory() {
+    let mut front = Front::for_memory_test().await;
     let purpose = rcgen::ExtendedKeyUsagePurpose::Other([vec![1, 2], vec![127; 11_000]].concat());
     let leaf = front.site.own.issue_with("stranger", &[], &[], |it| {
         it.extended_key_usages = vec![purpose]
     });
-    let (stranger, before) = (front.site.client(Some(&leaf)), front.resident());
+    let (unauthenticated, before) = (front.site.client(Some(&leaf)), front.resident());
     let (path, mut unread) = (format!("{QUICK}?a={}", "a".repeat(40_000)), Vec::new());
     for _ in 0..5 {
         let (sender, driver) = h2::client::Builder::new()
             .initial_window_size(0)
-            .handshake::<_, bytes::Bytes>(stranger.connect_tls("h2").await.unwrap())
+            .handshake::<_, bytes::Bytes>(unauthenticated.connect_tls("h2").await.unwrap())
             .await
             .unwrap();
         tokio::spawn(driver);
         for _ in 0..200 {
-            let request = stranger.request("GET", &path).body(()).unwrap();
+            let request = unauthenticated.request("GET", &path).body(()).unwrap();
             let mut sender = sender.clone().ready().await.unwrap();
             unread.push(sender.send_request(request, true).unwrap().0.await.unwrap());
         }
     }
-    assert!(unread.iter().all(|answer| answer.status() == 401));
+    assert!(unread.iter().all(|response| response.status() == 401));
     let grown = front.resident().saturating_sub(before) >> 20;
     at_most("growth in MiB", grown, 25);
 }
 
-/// Each crumb comes by a read of its own, and all are kept for another attempt.
+/// Each fragment arrives in a separate read, and all of them are buffered for a retry.
 #[tokio::test(flavor = "multi_thread")]
-async fn fault_11_a_content_in_crumbs_costs_little() {
+async fn body_in_tiny_fragments_costs_bounded_memory() {
     const BYTES: usize = 20_000;
-    let mut front = Front::weighed().await;
+    let mut front = Front::for_memory_test().await;
     let user = front.site.user();
     assert_eq!(user.once("POST", QUICK, "{}").await.unwrap().status, 201);
     let mut stream = user.connect_tls("http/1.1").await.unwrap();
@@ -238,24 +261,24 @@ async fn fault_11_a_content_in_crumbs_costs_little() {
     at_most("peak growth in MiB", grown, 12);
 }
 
-/// Says `begun` and then a byte a second; ends with how long it was listened to.
-async fn dribble(user: &Client, begun: &str) -> JoinHandle<Duration> {
+/// Sends `prefix`, then one byte per second. The task returns how long the connection lasted.
+async fn send_slowly(user: &Client, prefix: &str) -> JoinHandle<Duration> {
     let mut stream = user.connect_tls("http/1.1").await.unwrap();
-    let began = Instant::now();
-    stream.write_all(begun.as_bytes()).await.unwrap();
+    let started = Instant::now();
+    stream.write_all(prefix.as_bytes()).await.unwrap();
     tokio::spawn(async move {
-        // Closed with or without a word; both are an end.
+        // Stop when the gateway responds or closes the connection.
         while tokio::time::timeout(Duration::from_secs(1), stream.read_u8())
             .await
             .is_err()
             && stream.write_all(b"x").await.is_ok()
         {}
-        began.elapsed()
+        started.elapsed()
     })
 }
 
-/// Of connections that were accepted on a port, by the peer's: the bytes that the kernel has and the
-/// peer has not. The table is no snapshot: rows come twice while other sockets come and go.
+/// The kernel's send queue length for each connection accepted on `port`, by peer port.
+/// `/proc/net/tcp` is not a snapshot: rows can repeat while other sockets open and close.
 fn unsent(port: u16) -> HashMap<u16, usize> {
     let table = std::fs::read_to_string("/proc/net/tcp").unwrap();
     let local = format!(":{port:04X}");
@@ -270,8 +293,8 @@ fn unsent(port: u16) -> HashMap<u16, usize> {
     rows.collect()
 }
 
-/// Waits until nothing moves any more.
-async fn at_rest(front: &mut Front) {
+/// Waits until the gateway's CPU time stops increasing.
+async fn wait_until_idle(front: &mut Front) {
     let mut before = Duration::MAX;
     for _ in 0..600 {
         let cpu = front.gateway.process().unwrap().usage().cpu;
@@ -281,5 +304,5 @@ async fn at_rest(front: &mut Front) {
         before = cpu;
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
-    panic!("the gateway is still at work");
+    panic!("the gateway never went idle");
 }

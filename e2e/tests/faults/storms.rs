@@ -1,4 +1,4 @@
-//! More at once than there is room for: informers that come back together.
+//! A relist storm: many informers reconnect at the same time.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,24 +13,24 @@ use sluice_e2e::threshold::at_most;
 use tokio::sync::Barrier;
 use tokio::task::JoinSet;
 
-use crate::rig::{LIMIT, full};
+use crate::rig::{TIMEOUT, full};
 
 pub(crate) const OBJECTS: &str = "/api/v1/namespaces/default/configmaps";
 
-/// Bytes of an object of the storm.
+/// The payload size of each object.
 const OBJECT_BYTES: usize = 5_000;
 
-/// What an informer takes from a list as it comes by: all of them together have no room for all of it.
-struct Listed {
+/// The facts that an informer keeps from a list. All the full bodies would not fit in memory.
+struct ListSummary {
     version: String,
     has_last: bool,
 }
 
-/// Bytes of each end of a list that are looked at: its version, and the first of its objects.
+/// Only this many bytes at the start and the end of a list are searched.
 const END_BYTES: usize = 16 * 1024;
 
-/// Lists until it is answered.
-async fn list(client: &Client, last: &str) -> Listed {
+/// Retries the list until it succeeds.
+async fn list(client: &Client, last: &str) -> ListSummary {
     loop {
         if let Some(listed) = try_list(client, last).await {
             return listed;
@@ -39,42 +39,43 @@ async fn list(client: &Client, last: &str) -> Listed {
     }
 }
 
-async fn try_list(client: &Client, last: &str) -> Option<Listed> {
+async fn try_list(client: &Client, last: &str) -> Option<ListSummary> {
     let request = client
         .request("GET", OBJECTS)
         .body(Full::default())
         .unwrap();
-    let answer = client.http2().await.ok()?.open(request).await.ok()?;
-    let status = answer.status().as_u16();
+    let response = client.http2().await.ok()?.open(request).await.ok()?;
+    let status = response.status().as_u16();
     if status != 200 {
         assert!([429, 503].contains(&status), "{status}");
         return None;
     }
     let (mut begins, mut ends) = (Vec::new(), Vec::new());
-    let mut body = answer.into_body();
+    let mut body = response.into_body();
     while let Some(frame) = body.frame().await {
         let Ok(data) = frame.ok()?.into_data() else {
             continue;
         };
-        let room = END_BYTES.saturating_sub(begins.len()).min(data.len());
-        begins.extend_from_slice(&data[..room]);
+        let remaining = END_BYTES.saturating_sub(begins.len()).min(data.len());
+        begins.extend_from_slice(&data[..remaining]);
         ends.extend_from_slice(&data);
         ends.drain(..ends.len().saturating_sub(END_BYTES));
     }
     let text = String::from_utf8_lossy(&[begins, ends].concat()).into_owned();
     let (_, list) = text.split_once("\"metadata\":{\"resourceVersion\":\"")?;
-    Some(Listed {
+    Some(ListSummary {
         version: list.split('"').next()?.to_owned(),
         has_last: text.contains(&format!("\"name\":\"{last}\"")),
     })
 }
 
-/// An informer: lists, watches on, and after a break lists again, until it has seen `last`.
-async fn inform(client: Client, synced: Arc<Barrier>, last: &'static str) -> usize {
+/// Lists and watches until it has seen `last`, with a relist after every interruption. Returns the
+/// number of lists.
+async fn run_informer(client: Client, synced: Arc<Barrier>, last: &'static str) -> usize {
     let mut lists = 0;
     let mut synced = Some(synced);
     loop {
-        let Listed { version, has_last } = list(&client, last).await;
+        let ListSummary { version, has_last } = list(&client, last).await;
         lists += 1;
         if has_last {
             return lists;
@@ -86,7 +87,7 @@ async fn inform(client: Client, synced: Arc<Barrier>, last: &'static str) -> usi
         if let Some(synced) = synced.take() {
             synced.wait().await;
         }
-        // The end, a break or an error event: as the worst of clients, it begins anew.
+        // Worst case: relist after any end of the watch, instead of resuming it.
         while let Ok(Some(line)) = watch.next().await {
             let event: Value = serde_json::from_str(&line).unwrap();
             if event["object"]["metadata"]["name"] == last {
@@ -99,7 +100,7 @@ async fn inform(client: Client, synced: Arc<Barrier>, last: &'static str) -> usi
     }
 }
 
-/// Makes the resource, 10 MB at full size; how many objects that is.
+/// Creates the ConfigMaps (10 MB in the full run), and returns their number.
 pub(crate) async fn fill(client: &Client) -> usize {
     let user = client.http2().await.unwrap();
     let objects = full(100, 2_000);
@@ -108,19 +109,19 @@ pub(crate) async fn fill(client: &Client) -> usize {
             "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": format!("o{number}")},
             "data": {"text": "x".repeat(OBJECT_BYTES)},
         });
-        let made = user
+        let created = user
             .send("POST", OBJECTS, object.to_string())
             .await
             .unwrap();
-        assert_eq!(made.status, 201);
+        assert_eq!(created.status, 201);
     }
     objects
 }
 
-/// The gateway dies under informers that all list again: each of them is in step soon after, and the
-/// memory stays within its bound.
+/// The gateway is killed, and every informer lists again. All of them sync, and memory stays
+/// bounded.
 #[tokio::test(flavor = "multi_thread")]
-async fn fault_19_relist_storm() {
+async fn relist_storm_completes_in_bounded_memory() {
     let site = Site::make();
     let mut gateway = site.gateway();
     gateway.start();
@@ -130,31 +131,31 @@ async fn fault_19_relist_storm() {
     let synced = Arc::new(Barrier::new(informers + 1));
     let mut all = JoinSet::new();
     for _ in 0..informers {
-        all.spawn(inform(site.user(), Arc::clone(&synced), "last"));
+        all.spawn(run_informer(site.user(), Arc::clone(&synced), "last"));
     }
-    // At full length 50 GB, which is no part of the fault.
-    let filled = LIMIT * u32::try_from(full(1, 5)).unwrap();
+    // The initial lists are only setup, but transfer 50 GB in the full run.
+    let filled = TIMEOUT * u32::try_from(full(1, 5)).unwrap();
     tokio::time::timeout(filled, synced.wait()).await.unwrap();
     gateway.kill();
     gateway.start();
     gateway.ready().await;
-    let began = Instant::now();
+    let started = Instant::now();
     let object = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "last"}});
     let object = object.to_string();
-    // Of thousands who come at once some are sent away before they have shown who they are.
-    eventually("a place among them", LIMIT, || async {
-        let made = site.user().once("POST", OBJECTS, object.clone()).await;
-        let status = made.map_err(|error| error.to_string())?.status;
-        let is_there = [201, 409].contains(&status.as_u16());
-        is_there.then_some(()).ok_or(status.to_string())
+    // Retry, because the gateway sheds some handshakes when thousands of clients connect at once.
+    eventually("the last object to be created", TIMEOUT, || async {
+        let created = site.user().once("POST", OBJECTS, object.clone()).await;
+        let status = created.map_err(|error| error.to_string())?.status;
+        let exists = [201, 409].contains(&status.as_u16());
+        exists.then_some(()).ok_or(status.to_string())
     })
     .await;
     let lists: usize = all.join_all().await.into_iter().sum();
-    let took = began.elapsed();
-    let most = gateway.process().unwrap().usage().resident_max >> 20;
+    let took = started.elapsed();
+    let peak = gateway.process().unwrap().usage().resident_max >> 20;
     println!(
-        "{informers} informers of {objects} objects: {lists} lists, all in sync {took:?} after the start, {most} MiB at most"
+        "{informers} informers of {objects} objects: {lists} lists, synced after {took:?}, peak {peak} MiB"
     );
-    assert!(lists > informers, "they did come back");
-    at_most("peak MiB", most, 1024);
+    assert!(lists > informers, "the informers listed again");
+    at_most("peak MiB", peak, 1024);
 }

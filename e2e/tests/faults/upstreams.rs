@@ -1,4 +1,4 @@
-//! Upstreams that come and go, fail, or fall silent.
+//! Upstreams that flap, return errors, or stop responding.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,55 +12,55 @@ use sluice_e2e::load::Load;
 use sluice_e2e::process::eventually;
 use tokio::task::JoinHandle;
 
-use crate::rig::{CONFIGMAPS, Front, LIMIT, QUICK, WATCH, benchmark, full};
-use crate::valve::Valve;
+use crate::freezable_proxy::FreezableProxy;
+use crate::rig::{CONFIGMAPS, Front, QUICK, TIMEOUT, WATCH, benchmark, full};
 
-/// Writes in the background, each under a name of its own and never twice; what was answered.
+/// Background writes, each to a unique path and never retried, counted by response status.
 struct Writes {
     stop: Arc<AtomicBool>,
-    answers: Arc<Mutex<BTreeMap<u16, usize>>>,
-    working: JoinHandle<()>,
+    statuses: Arc<Mutex<BTreeMap<u16, usize>>>,
+    task: JoinHandle<()>,
 }
 
 impl Writes {
     fn start(client: &Client) -> Writes {
         let stop = Arc::<AtomicBool>::default();
-        let answers = Arc::<Mutex<BTreeMap<u16, usize>>>::default();
-        let (client, stopped, counted) = (client.clone(), Arc::clone(&stop), Arc::clone(&answers));
-        let working = tokio::spawn(async move {
+        let statuses = Arc::<Mutex<BTreeMap<u16, usize>>>::default();
+        let (client, stopped, counted) = (client.clone(), Arc::clone(&stop), Arc::clone(&statuses));
+        let task = tokio::spawn(async move {
             let connection = client.http2().await.unwrap();
             for number in 0.. {
                 if stopped.load(Ordering::Relaxed) {
                     return;
                 }
                 let path = format!("{CONFIGMAPS}/w{number}");
-                let answer = connection.send("POST", &path, "{}").await.unwrap();
-                *counted.lock().entry(answer.status.as_u16()).or_default() += 1;
+                let response = connection.send("POST", &path, "{}").await.unwrap();
+                *counted.lock().entry(response.status.as_u16()).or_default() += 1;
             }
         });
         Writes {
             stop,
-            answers,
-            working,
+            statuses,
+            task,
         }
     }
 
     async fn end(self) -> BTreeMap<u16, usize> {
         self.stop.store(true, Ordering::Relaxed);
-        self.working.await.unwrap();
-        self.answers.lock().clone()
+        self.task.await.unwrap();
+        self.statuses.lock().clone()
     }
 }
 
-/// One of three is down at any time, each in its turn: no read fails, and no write is done twice.
+/// Three upstreams go down in rotation. No read fails, and no write is applied twice.
 #[tokio::test(flavor = "multi_thread")]
-async fn fault_10_endpoint_flap() {
+async fn flapping_endpoints_fail_no_read_and_repeat_no_write() {
     let mut front = Front::ready(3).await;
     let reads = Load::start(&front.site.user(), QUICK);
     let writes = Writes::start(&front.site.user());
     reads.more(50).await;
     front.upstreams[0].stop().await;
-    benchmark("left out", until_out(&front).await, 500);
+    benchmark("ejection", wait_for_ejection(&front).await, 500);
     front.upstreams[0].start().await;
     for round in 0..full(24, 1_500) {
         let upstream = &mut front.upstreams[round % 3];
@@ -71,70 +71,80 @@ async fn fault_10_endpoint_flap() {
     }
     reads.more(50).await;
     let read = reads.end("reads while endpoints flap").await;
-    let answers = writes.end().await;
-    println!("{read} reads, writes by answer: {answers:?}");
-    let written = answers.get(&201).copied().unwrap_or_default();
-    assert!(written > 0 && answers.keys().all(|code| [201, 503, 504].contains(code)));
-    assert_eq!(front.repeats(), 1, "no write twice");
+    let statuses = writes.end().await;
+    println!("{read} reads, writes by status: {statuses:?}");
+    let written = statuses.get(&201).copied().unwrap_or_default();
+    assert!(written > 0 && statuses.keys().all(|code| [201, 503, 504].contains(code)));
+    assert_eq!(front.max_writes_per_path(), 1, "no write twice");
 }
 
-/// One flaps, under reads and writes: the two others are never left out with it.
+/// One upstream flaps under reads and writes.
 #[tokio::test(flavor = "multi_thread")]
-async fn fault_10_the_sound_do_not_flap_along() {
+async fn flapping_endpoint_does_not_eject_healthy_ones() {
     let mut front = Front::ready(3).await;
-    front.until_in(1).await;
-    front.until_in(2).await;
+    front.wait_until_in_rotation(1).await;
+    front.wait_until_in_rotation(2).await;
     let reads = Load::start(&front.site.user(), QUICK);
     let writes = Writes::start(&front.site.user());
-    for turn in 0..full(10, 150) {
-        match turn % 2 {
+    for round in 0..full(10, 150) {
+        match round % 2 {
             0 => front.upstreams[0].stop().await,
             _ => front.upstreams[0].start().await,
         }
-        let began = Instant::now();
-        while began.elapsed() < Duration::from_millis(200) {
-            assert!(front.is_in(1).await && front.is_in(2).await, "turn {turn}");
+        let started = Instant::now();
+        while started.elapsed() < Duration::from_millis(200) {
+            assert!(
+                front.is_in_rotation(1).await && front.is_in_rotation(2).await,
+                "round {round}"
+            );
         }
     }
     reads.end("reads beside an endpoint that flaps").await;
     writes.end().await;
 }
 
-/// How long it takes until the first upstream is left out.
-async fn until_out(front: &Front) -> Duration {
-    let began = Instant::now();
-    eventually("an endpoint to be left out", LIMIT, || async {
-        (!front.is_in(0).await).then_some(()).ok_or(String::new())
+/// Waits until the first upstream is out of rotation, and returns how long that took.
+async fn wait_for_ejection(front: &Front) -> Duration {
+    let started = Instant::now();
+    eventually("an endpoint to be ejected", TIMEOUT, || async {
+        (!front.is_in_rotation(0).await)
+            .then_some(())
+            .ok_or(String::new())
     })
     .await;
-    began.elapsed()
+    started.elapsed()
 }
 
-/// Among writes too it is soon out and seldom tried, and the sound ones stay in.
+/// Under reads and writes, an endpoint that returns 503 is ejected quickly and then tried at most
+/// once per second.
 #[tokio::test(flavor = "multi_thread")]
-async fn fault_21_the_breaker_opens_for_one_alone() {
+async fn only_the_failing_endpoint_is_ejected() {
     let front = Front::ready(3).await;
     let (reads, writes) = (
         Load::start(&front.site.user(), QUICK),
         Writes::start(&front.site.user()),
     );
     reads.more(200).await;
-    let told = &front.upstreams[0].told;
-    told.failing.store(503, Ordering::Relaxed);
-    benchmark("left out", until_out(&front).await, 1_000);
+    let state = &front.upstreams[0].state;
+    state.failing.store(503, Ordering::Relaxed);
+    benchmark("ejection", wait_for_ejection(&front).await, 1_000);
     reads.more(50).await;
-    let asked = || told.reads.load(Ordering::Relaxed) + told.writes.lock().len();
-    let (before, began) = (asked(), Instant::now());
-    while began.elapsed().as_secs() < full(7, 40) as u64 {
+    let requests = || state.reads.load(Ordering::Relaxed) + state.writes.lock().len();
+    let (before, started) = (requests(), Instant::now());
+    while started.elapsed().as_secs() < full(7, 40) as u64 {
         reads.more(50).await;
-        assert!(!front.is_in(0).await && front.is_in(1).await && front.is_in(2).await);
+        assert!(
+            !front.is_in_rotation(0).await
+                && front.is_in_rotation(1).await
+                && front.is_in_rotation(2).await
+        );
     }
-    let tried = (asked() - before) as u64;
-    println!("tried {tried} times in {:?}", began.elapsed());
-    assert!((1..=began.elapsed().as_secs()).contains(&tried));
+    let tried = (requests() - before) as u64;
+    println!("tried {tried} times in {:?}", started.elapsed());
+    assert!((1..=started.elapsed().as_secs()).contains(&tried));
     reads.end("reads beside an endpoint that fails").await;
     writes.end().await;
-    assert_eq!(front.repeats(), 1, "no write twice");
+    assert_eq!(front.max_writes_per_path(), 1, "no write twice");
     assert!(
         front
             .metric(r#"sluice_retries_total{cluster="main",outcome="sent"}"#)
@@ -143,32 +153,32 @@ async fn fault_21_the_breaker_opens_for_one_alone() {
     );
 }
 
-/// One of three answers with errors: it is left out, and clients see few of them or none. All of them
-/// do: what is asked again stays below a fifth, and all is well soon after they are.
+/// If one of three upstreams returns 5xx, it is ejected and clients see almost no errors. If all
+/// do, retries stay within 20 % of requests, and service resumes soon after they recover.
 #[tokio::test(flavor = "multi_thread")]
-async fn fault_21_upstream_5xx_storm() {
+async fn upstream_5xx_storm_stays_within_the_retry_budget() {
     let front = Front::ready(3).await;
-    let more = full(600, 100_000);
+    let total = full(600, 100_000);
     for status in [503, 500] {
         let before = front.reads();
-        let failing = &front.upstreams[0].told.failing;
+        let failing = &front.upstreams[0].state.failing;
         failing.store(status, Ordering::Relaxed);
         let client = front.site.user().http2().await.unwrap();
         let mut bad = 0;
-        for _ in 0..more {
-            let answer = client.send("GET", QUICK, "").await.unwrap().status;
-            assert!([200, status].contains(&answer.as_u16()), "{answer}");
-            bad += usize::from(answer != 200);
+        for _ in 0..total {
+            let response = client.send("GET", QUICK, "").await.unwrap().status;
+            assert!([200, status].contains(&response.as_u16()), "{response}");
+            bad += usize::from(response != 200);
         }
         let extra = front.reads() - before;
-        println!("{status}: {extra} requests upstream for {more}, {bad} bad");
-        assert!(extra <= more * 6 / 5 + 8, "{extra} for {more}");
-        // Either is asked again elsewhere, and who gives them is left out, but for a look now and
-        // then.
-        assert!(bad <= more / 1_000, "{status}: {bad} of {more}");
+        println!("{status}: {extra} requests upstream for {total}, {bad} bad");
+        assert!(extra <= total * 6 / 5 + 8, "{extra} for {total}");
+        // Both statuses are retried on another endpoint, and the ejected one gets only occasional
+        // trial requests.
+        assert!(bad <= total / 1_000, "{status}: {bad} of {total}");
         failing.store(0, Ordering::Relaxed);
         let name = format!("127.0.0.1:{}", front.upstreams[0].port);
-        is_used_again(&front, &name).await;
+        wait_until_used_again(&front, &name).await;
     }
 
     for status in [503, 500] {
@@ -178,32 +188,35 @@ async fn fault_21_upstream_5xx_storm() {
 
 async fn all_fail_and_recover(front: &Front, status: u16) {
     for upstream in &front.upstreams {
-        upstream.told.failing.store(status, Ordering::Relaxed);
+        upstream.state.failing.store(status, Ordering::Relaxed);
     }
-    let (before, mut asked) = (front.reads(), 0);
+    let (before, mut requests) = (front.reads(), 0);
     let client = front.site.user().http2().await.unwrap();
-    let written = front.repeats();
+    let written = front.max_writes_per_path();
     for _ in 0..full(300, 20_000) {
-        let answer = client.send("GET", QUICK, "").await.unwrap();
-        assert_eq!(answer.status, status, "and no other story");
-        let answer = client
+        let response = client.send("GET", QUICK, "").await.unwrap();
+        assert_eq!(
+            response.status, status,
+            "the upstream's status is passed through"
+        );
+        let response = client
             .send("POST", &format!("{CONFIGMAPS}/once"), "{}")
             .await;
-        assert!(answer.unwrap().status.is_server_error());
-        asked += 1;
+        assert!(response.unwrap().status.is_server_error());
+        requests += 1;
     }
     let reached = front.reads() - before;
-    println!("all say {status}: {reached} reads upstream for {asked}");
-    // A budget of a fifth, and what it starts with.
-    assert!(reached <= asked * 6 / 5 + 20, "{reached} for {asked}");
-    let writes = front.repeats() - written;
-    assert!(writes <= asked, "a write for each that was asked");
+    println!("all return {status}: {reached} reads upstream for {requests}");
+    // The retry budget is 20 % of requests, plus an initial allowance.
+    assert!(reached <= requests * 6 / 5 + 20, "{reached} for {requests}");
+    let writes = front.max_writes_per_path() - written;
+    assert!(writes <= requests, "writes are not retried");
 
     let healed = Instant::now();
     for upstream in &front.upstreams {
-        upstream.told.failing.store(0, Ordering::Relaxed);
+        upstream.state.failing.store(0, Ordering::Relaxed);
     }
-    eventually("the storm to be over", LIMIT, || async {
+    eventually("the storm to be over", TIMEOUT, || async {
         for _ in 0..20 {
             let status = client.send("GET", QUICK, "").await.unwrap().status;
             if status != 200 {
@@ -213,15 +226,15 @@ async fn all_fail_and_recover(front: &Front, status: u16) {
         Ok(())
     })
     .await;
-    benchmark("well again", healed.elapsed(), 2_000);
+    benchmark("recovery", healed.elapsed(), 2_000);
 }
 
-/// Waits until an endpoint is given requests again.
-async fn is_used_again(front: &Front, port: &str) {
-    let reads = &front.upstreams[0].told.reads;
+/// Waits until the first upstream receives requests again.
+async fn wait_until_used_again(front: &Front, port: &str) {
+    let reads = &front.upstreams[0].state.reads;
     let before = reads.load(Ordering::Relaxed);
     let client = front.site.user().http2().await.unwrap();
-    eventually(&format!("{port} to be used again"), LIMIT, || async {
+    eventually(&format!("{port} to be used again"), TIMEOUT, || async {
         let _ = client.send("GET", QUICK, "").await.unwrap();
         let is_used = reads.load(Ordering::Relaxed) > before;
         is_used.then_some(()).ok_or_else(|| "not yet".to_owned())
@@ -229,15 +242,15 @@ async fn is_used_again(front: &Front, port: &str) {
     .await;
 }
 
-/// An endpoint that is there and says nothing any more: its watches end and go on elsewhere, and no
-/// read fails. A client that is gone without a word is noticed as well.
+/// When an endpoint stops responding without closing its connections, its watches close and resume
+/// on another endpoint, and no read fails. A half-open client connection is detected too.
 #[tokio::test(flavor = "multi_thread")]
-async fn fault_12_half_open() {
-    let mut valves = Vec::new();
+async fn half_open_connections_are_detected_on_both_sides() {
+    let mut proxies = Vec::new();
     let mut front = Front::behind(2, |port| {
-        let valve = Valve::to(port);
-        let port = valve.port;
-        valves.push(valve);
+        let proxy = FreezableProxy::to(port);
+        let port = proxy.port;
+        proxies.push(proxy);
         port
     })
     .await;
@@ -247,12 +260,12 @@ async fn fault_12_half_open() {
     front.gateway.start();
     front.gateway.ready().await;
     let mut watches = Vec::new();
-    while watches.len() < 4 || front.upstreams[0].told.open() == 0 {
+    while watches.len() < 4 || front.upstreams[0].state.open() == 0 {
         watches.push(Lines::open(&front.site.user(), WATCH).await.unwrap());
     }
     let open = watches.len();
     for upstream in &front.upstreams {
-        upstream.told.event(2);
+        upstream.state.event(2);
     }
     for watch in &mut watches {
         assert_eq!(watch.event().await.2, 2);
@@ -261,13 +274,13 @@ async fn fault_12_half_open() {
     reads.more(20).await;
 
     let frozen = Instant::now();
-    valves[0].freeze();
-    front.upstreams[1].told.event(3);
+    proxies[0].freeze();
+    front.upstreams[1].state.event(3);
     let mut moved = 0;
     for watch in &mut watches {
         let line = watch.next().await.unwrap();
         if line.is_none() {
-            // As a client does that has seen version 2.
+            // Reopen the watch, as a real client would.
             *watch = Lines::open(&front.site.user(), WATCH).await.unwrap();
             moved += 1;
         }
@@ -276,34 +289,38 @@ async fn fault_12_half_open() {
     benchmark("watches moved", frozen.elapsed(), 5_000);
     reads.more(50).await;
     reads.end("reads with a silent endpoint").await;
-    eventually("all watches to be at the other endpoint", LIMIT, || async {
-        let there = front.upstreams[1].told.open();
-        (there >= open)
-            .then_some(())
-            .ok_or_else(|| there.to_string())
-    })
+    eventually(
+        "all watches to be at the other endpoint",
+        TIMEOUT,
+        || async {
+            let count = front.upstreams[1].state.open();
+            (count >= open)
+                .then_some(())
+                .ok_or_else(|| count.to_string())
+        },
+    )
     .await;
-    front.upstreams[1].told.event(4);
+    front.upstreams[1].state.event(4);
     for watch in &mut watches {
         assert_eq!(watch.event().await.2, 4);
     }
 
-    // The other side: a client behind a valve that closes.
+    // Now the client side: freeze the connection between a client and the gateway.
     drop(watches);
-    let valve = Valve::to(front.site.ports[0]);
-    let client = Client::new(valve.port, &front.site.own.ca, Some(&front.site.admin));
-    eventually("the watches to be gone", LIMIT, || async {
-        let left = front.upstreams[1].told.open();
+    let proxy = FreezableProxy::to(front.site.ports[0]);
+    let client = Client::new(proxy.port, &front.site.own.ca, Some(&front.site.admin));
+    eventually("the watches to be gone", TIMEOUT, || async {
+        let left = front.upstreams[1].state.open();
         (left == 0).then_some(()).ok_or_else(|| left.to_string())
     })
     .await;
     let _watch = Lines::open(&client, WATCH).await.unwrap();
-    let told = &front.upstreams[1].told;
-    assert_eq!(told.open(), 1);
+    let state = &front.upstreams[1].state;
+    assert_eq!(state.open(), 1);
     let frozen = Instant::now();
-    valve.freeze();
-    eventually("the client to be noticed", LIMIT, || async {
-        (told.open() == 0)
+    proxy.freeze();
+    eventually("the client to be noticed", TIMEOUT, || async {
+        (state.open() == 0)
             .then_some(())
             .ok_or_else(|| "not yet".to_owned())
     })

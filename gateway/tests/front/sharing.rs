@@ -1,5 +1,5 @@
 //! Connections and endpoints are everybody's: what befalls one request does not befall the others.
-//! What a real apiserver takes ill is in the end-to-end suite, `faults/spoilers.rs`.
+//! `e2e/tests/faults/isolation.rs` has the requests that disturb a real apiserver.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};

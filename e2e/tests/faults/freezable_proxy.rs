@@ -1,21 +1,21 @@
-//! A forwarder between two parties that stops forwarding and closes nothing: both see a peer that is
-//! there and silent. (What the kernel acknowledges it still does; a dropped packet would not be.)
+//! A TCP proxy that can stop forwarding without closing its sockets, so that each side sees a
+//! silent peer. Unlike with packet loss, the kernel still acknowledges data.
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-/// See the module.
-pub(crate) struct Valve {
+/// A running proxy. It stops accepting connections on drop.
+pub(crate) struct FreezableProxy {
     pub(crate) port: u16,
     frozen: CancellationToken,
     forwarding: JoinHandle<()>,
 }
 
-impl Valve {
-    /// An open one in front of a port of this machine.
-    pub(crate) fn to(port: u16) -> Valve {
+impl FreezableProxy {
+    /// Starts forwarding to a loopback port.
+    pub(crate) fn to(port: u16) -> FreezableProxy {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         listener.set_nonblocking(true).unwrap();
         let listener = TcpListener::from_std(listener).unwrap();
@@ -27,20 +27,20 @@ impl Valve {
                 tokio::spawn(forward(near, port, stop.clone()));
             }
         });
-        Valve {
+        FreezableProxy {
             port: at,
             frozen,
             forwarding,
         }
     }
 
-    /// Nothing passes any more, on connections old and new.
+    /// Stops forwarding, on existing and new connections.
     pub(crate) fn freeze(&self) {
         self.frozen.cancel();
     }
 }
 
-impl Drop for Valve {
+impl Drop for FreezableProxy {
     fn drop(&mut self) {
         self.forwarding.abort();
     }
@@ -48,7 +48,7 @@ impl Drop for Valve {
 
 async fn forward(near: TcpStream, port: u16, frozen: CancellationToken) {
     if frozen.is_cancelled() {
-        // It was accepted, and that is all.
+        // Keep the accepted socket open, and never read it.
         std::future::pending::<()>().await;
     }
     let Ok(far) = TcpStream::connect(("127.0.0.1", port)).await else {

@@ -1,5 +1,5 @@
-//! What a user without any right can send that a real kube-apiserver takes ill. Directly that costs
-//! the sender's connection; behind a gateway it must not cost everybody's, nor the apiserver its place.
+//! Requests that any user can send to make a real kube-apiserver close the connection or return
+//! 504. Behind the gateway, they must not close shared connections or get the apiserver ejected.
 
 use std::time::{Duration, Instant};
 
@@ -15,17 +15,17 @@ use sluice_e2e::stack::{Stack, StackOptions, Store};
 const NAMESPACES: &str = "/api/v1/namespaces";
 
 #[derive(Clone, Copy, Debug)]
-enum Spoiler {
-    /// Go ends a connection on which a head goes on after a name that is no token.
+enum BadRequest {
+    /// Go closes the connection if more header frames follow an invalid header name.
     Names,
-    /// And one on which trailers come for a stream that it has answered and forgotten.
+    /// Go closes the connection if trailers arrive for a stream that it has already completed.
     Trailers,
-    /// It answers 504.
+    /// A tiny `timeout` parameter makes the apiserver return 504.
     Timeouts,
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_spoils_an_apiserver_for_the_others() {
+async fn one_users_bad_requests_do_not_affect_other_users() {
     let parts = Parts::require(&["kube-apiserver", "etcd"]);
     let home = tempfile::tempdir().unwrap();
     let etcd = Etcd::start(&parts, home.path()).await;
@@ -36,22 +36,26 @@ async fn nobody_spoils_an_apiserver_for_the_others() {
     };
     let mut stack = Stack::new(&parts, home.path(), &options);
     stack.start().await;
-    let nobody = stack.client(Some(&stack.pki.authority.issue("nobody", &[], &[])));
-    let mut spoilt = Vec::new();
-    for spoiler in [Spoiler::Names, Spoiler::Trailers, Spoiler::Timeouts] {
-        let name = format!("{spoiler:?}").to_lowercase();
+    let unprivileged = stack.client(Some(&stack.pki.authority.issue("nobody", &[], &[])));
+    let mut problems = Vec::new();
+    for kind in [
+        BadRequest::Names,
+        BadRequest::Trailers,
+        BadRequest::Timeouts,
+    ] {
+        let name = format!("{kind:?}").to_lowercase();
         let path =
             format!("{NAMESPACES}?watch=1&resourceVersion=0&fieldSelector=metadata.name%3D{name}");
-        // Enough to be on each lane's connection.
+        // Enough watches to use every lane's upstream connection.
         let mut watches = Vec::new();
         for _ in 0..8 {
             watches.push(Lines::open(&stack.admin(), &path).await.unwrap());
         }
         let before = failures(&stack).await;
-        match spoiler {
-            Spoiler::Names => names(&nobody).await,
-            Spoiler::Trailers => trailers(&nobody).await,
-            Spoiler::Timeouts => timeouts(&nobody).await,
+        match kind {
+            BadRequest::Names => send_invalid_header_names(&unprivileged).await,
+            BadRequest::Trailers => send_late_trailers(&unprivileged).await,
+            BadRequest::Timeouts => send_tiny_timeouts(&unprivileged).await,
         }
         let object = format!(r#"{{"metadata":{{"name":"{name}"}}}}"#);
         assert_eq!(
@@ -67,14 +71,15 @@ async fn nobody_spoils_an_apiserver_for_the_others() {
         for watch in &mut watches {
             ended += usize::from(watch.next().await.unwrap().is_none());
         }
-        let blamed = failures(&stack).await - before;
-        if ended > 0 || blamed > 0 {
-            spoilt.push(format!(
-                "{spoiler:?}: {ended} watches ended, {blamed} failures"
+        let new_failures = failures(&stack).await - before;
+        if ended > 0 || new_failures > 0 {
+            problems.push(format!(
+                "{kind:?}: {ended} watches ended, {new_failures} failures"
             ));
         }
     }
-    assert!(spoilt.is_empty(), "{spoilt:?}");
+    assert!(problems.is_empty(), "{problems:?}");
+    // The apiserver accepts X.509 version 1 client certificates, so the gateway must too.
     let old = stack.pki.authority.issue_version_one("old", |_| ());
     let direct = Client::new(
         stack.apiservers[0].port,
@@ -90,25 +95,25 @@ async fn nobody_spoils_an_apiserver_for_the_others() {
 }
 
 async fn failures(stack: &Stack) -> u64 {
-    let shown = stack
+    let endpoints = stack
         .gateway
         .admin
         .once("GET", "/admin/v1/endpoints", "")
         .await
         .unwrap()
         .json();
-    shown["items"][0]["failed"]
+    endpoints["items"][0]["failed"]
         .as_u64()
-        .unwrap_or_else(|| panic!("{shown}"))
+        .unwrap_or_else(|| panic!("{endpoints}"))
 }
 
-async fn names(client: &Client) {
+async fn send_invalid_header_names(client: &Client) {
     for name in (0..=u8::MAX).filter_map(|byte| HeaderName::from_lowercase(&[b'a', byte]).ok()) {
         let request = client.request("GET", "/version").header(name, "1");
         let request = request
             .header("x-pad", "x".repeat(30_000))
             .body(Full::default());
-        // Answered or reset, as the name deserves.
+        // The gateway responds or resets the stream, depending on the name.
         let _ = client
             .http2()
             .await
@@ -118,27 +123,27 @@ async fn names(client: &Client) {
     }
 }
 
-/// At all moments around the 403.
-async fn trailers(client: &Client) {
+/// Sends trailers at varying delays, to race with the 403.
+async fn send_late_trailers(client: &Client) {
     let stream = client.connect_tls("h2").await.unwrap();
     let (sender, driver) = h2::client::handshake(stream).await.unwrap();
     tokio::spawn(driver);
     for round in 0..400 {
         let request = client.request("POST", NAMESPACES).body(()).unwrap();
         let mut sender = sender.clone().ready().await.unwrap();
-        let (answer, mut content) = sender.send_request(request, false).unwrap();
-        // Either may find the stream answered.
-        let _ = content.send_data(Bytes::from_static(b"{"), false);
+        let (response, mut body) = sender.send_request(request, false).unwrap();
+        // Both sends fail if the response has already arrived.
+        let _ = body.send_data(Bytes::from_static(b"{"), false);
         let until = Instant::now() + Duration::from_micros(round * 5);
         while Instant::now() < until {
             tokio::task::yield_now().await; // a timer is too coarse
         }
-        let _ = content.send_trailers(HeaderMap::from_iter([(http::header::ETAG, 1.into())]));
-        let _ = answer.await;
+        let _ = body.send_trailers(HeaderMap::from_iter([(http::header::ETAG, 1.into())]));
+        let _ = response.await;
     }
 }
 
-async fn timeouts(client: &Client) {
+async fn send_tiny_timeouts(client: &Client) {
     let connection = client.http2().await.unwrap();
     for _ in 0..50 {
         let _ = connection

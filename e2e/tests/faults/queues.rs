@@ -1,4 +1,4 @@
-//! More work than there is room for, under a rule that lets some of it wait.
+//! Sustained overload under an in-flight limit with a queue.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,10 +10,10 @@ use sluice_e2e::lines::Lines;
 use sluice_e2e::threshold::at_least;
 use tokio::task::JoinSet;
 
-use crate::rig::{Front, SLOW, SLOW_TAKES, WATCH, benchmark, full};
+use crate::rig::{Front, SLOW, SLOW_LATENCY, WATCH, benchmark, full};
 
-/// Lists at once, those that may wait, and for how long.
-const ROOM: usize = 20;
+/// The in-flight limit and the queue timeout of [`RULES`].
+const MAX_IN_FLIGHT: usize = 20;
 const WAIT: Duration = Duration::from_secs(1);
 
 const RULES: &str = "apiVersion: sluice.io/v1alpha1\nkind: RateRules\nmetadata: { name: limits }\nspec:\n\
@@ -21,8 +21,8 @@ const RULES: &str = "apiVersion: sluice.io/v1alpha1\nkind: RateRules\nmetadata: 
                      \x20 - { name: heartbeats, match: { resources: [leases] }, exempt: true }\n\
                      \x20 - name: all\n    inFlight: { max: 20, key: [], queue: { max: 250, wait: 1s } }\n";
 
-/// kubegateway.md A16: nodes renew their leases while lists wait for their turn, lists wait as long as
-/// they are let and are then sent away, each for a time of its own, and watches take no turn.
+/// Exempt lease renewals bypass the queue. Lists wait up to the queue timeout, and then get a 429
+/// with a jittered Retry-After. Open watches hold no permit.
 #[tokio::test(flavor = "multi_thread")]
 async fn leases_are_renewed_while_lists_queue() {
     let mut front = Front::of(1).await;
@@ -31,7 +31,7 @@ async fn leases_are_renewed_while_lists_queue() {
     front.gateway.ready().await;
     let user = front.site.user();
     let mut watches = Vec::new();
-    for _ in 0..ROOM * 2 {
+    for _ in 0..MAX_IN_FLIGHT * 2 {
         watches.push(Lines::open(&user, WATCH).await.unwrap());
     }
     let stop = Arc::<AtomicBool>::default();
@@ -47,49 +47,52 @@ async fn leases_are_renewed_while_lists_queue() {
     benchmark("the slowest renewal", *renewals.last().unwrap(), 1_000);
     let median = renewals[renewals.len() / 2];
 
-    let said: Vec<Listed> = lists.join_all().await.into_iter().flatten().collect();
-    let served: Vec<Duration> = said
+    let results: Vec<ListResult> = lists.join_all().await.into_iter().flatten().collect();
+    let served: Vec<Duration> = results
         .iter()
         .filter(|it| it.wait.is_none())
         .map(|it| it.took)
         .collect();
-    let refused: Vec<Duration> = said
+    let refused: Vec<Duration> = results
         .iter()
         .filter(|it| it.wait.is_some())
         .map(|it| it.took)
         .collect();
     let longest = served.iter().max().unwrap();
-    let waits: BTreeSet<u32> = said.iter().filter_map(|it| it.wait).collect();
-    let most = front.upstreams[0].told.slow_max.load(Ordering::SeqCst);
+    let waits: BTreeSet<u32> = results.iter().filter_map(|it| it.wait).collect();
+    let peak = front.upstreams[0].state.slow_peak.load(Ordering::SeqCst);
     println!(
-        "{} lists served, the slowest after {longest:?}, {most} at once; {} refused, after at most {:?}, for {waits:?} s; {queued} waited",
+        "{} lists served, the slowest after {longest:?}, {peak} at once; {} refused, after at most {:?}, for {waits:?} s; {queued} waited",
         served.len(),
         refused.len(),
         refused.iter().max()
     );
-    assert_eq!(most, ROOM, "all the room is used, and no more");
+    assert_eq!(peak, MAX_IN_FLIGHT, "the limit is reached but not exceeded");
     let overtaken = served.iter().filter(|took| **took > median * 2).count();
     assert!(overtaken > 0, "renewals queue behind lists: {median:?}");
     at_least("lists overtaken by renewals", overtaken, served.len() / 2);
-    let late = longest.saturating_sub(WAIT + SLOW_TAKES);
+    let late = longest.saturating_sub(WAIT + SLOW_LATENCY);
     benchmark("the slowest list, beyond its queue timeout", late, 3_000);
-    assert!(*longest > SLOW_TAKES * 2, "some waited: {longest:?}");
+    assert!(*longest > SLOW_LATENCY * 2, "some waited: {longest:?}");
     let late = refused.iter().max().unwrap().saturating_sub(WAIT);
     benchmark("the slowest 429, beyond the queue timeout", late, 3_000);
     assert!(!refused.is_empty() && waits.len() > 3, "{waits:?}");
-    // Who was called has left the line, and is counted until it has woken.
-    assert!(queued > 0.0 && queued <= (250 + ROOM) as f64, "{queued}");
-    front.upstreams[0].told.event(2);
+    // A request that was granted a permit counts as waiting until its task wakes up.
+    assert!(
+        queued > 0.0 && queued <= (250 + MAX_IN_FLIGHT) as f64,
+        "{queued}"
+    );
+    front.upstreams[0].state.event(2);
     for watch in &mut watches {
         assert_eq!(watch.event().await.2, 2);
     }
     assert!(
         front.metric(waiting).await.abs() < 0.5,
-        "nobody is left behind"
+        "the queue is empty"
     );
 }
 
-/// Nodes that renew their leases all the time; how long each renewal took.
+/// Simulates nodes that keep renewing their leases. Each task returns its renewal latencies.
 async fn nodes(user: &Client, count: usize, stop: &Arc<AtomicBool>) -> JoinSet<Vec<Duration>> {
     let mut all = JoinSet::new();
     for node in 0..count {
@@ -99,10 +102,10 @@ async fn nodes(user: &Client, count: usize, stop: &Arc<AtomicBool>) -> JoinSet<V
                 format!("/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases/n{node}");
             let mut took = Vec::new();
             while !stop.load(Ordering::Relaxed) {
-                let began = Instant::now();
-                let answer = connection.send("PUT", &path, "{}").await.unwrap();
-                assert_eq!(answer.status, 201);
-                took.push(began.elapsed());
+                let started = Instant::now();
+                let response = connection.send("PUT", &path, "{}").await.unwrap();
+                assert_eq!(response.status, 201);
+                took.push(started.elapsed());
                 tokio::time::sleep(Duration::from_millis(250)).await;
             }
             took
@@ -111,14 +114,14 @@ async fn nodes(user: &Client, count: usize, stop: &Arc<AtomicBool>) -> JoinSet<V
     all
 }
 
-/// How long a list took, and for how long it was sent away.
-struct Listed {
+/// A list's latency, and its Retry-After if it got a 429.
+struct ListResult {
     took: Duration,
     wait: Option<u32>,
 }
 
-/// Clients that list, and list again; who is sent away stays away for a moment.
-async fn lists(user: &Client, count: usize, stop: &Arc<AtomicBool>) -> JoinSet<Vec<Listed>> {
+/// Starts clients that list in a loop, and pause briefly after a 429.
+async fn lists(user: &Client, count: usize, stop: &Arc<AtomicBool>) -> JoinSet<Vec<ListResult>> {
     let mut connections: Vec<Http2> = Vec::new();
     for _ in 0..count.div_ceil(50) {
         connections.push(user.http2().await.unwrap());
@@ -128,15 +131,15 @@ async fn lists(user: &Client, count: usize, stop: &Arc<AtomicBool>) -> JoinSet<V
         let connection = connections[number % connections.len()].clone();
         let stop = Arc::clone(stop);
         all.spawn(async move {
-            let mut said = Vec::new();
+            let mut results = Vec::new();
             while !stop.load(Ordering::Relaxed) {
-                let began = Instant::now();
-                let answer = connection.send("GET", SLOW, "").await.unwrap();
-                let took = began.elapsed();
-                let wait = match answer.status.as_u16() {
+                let started = Instant::now();
+                let response = connection.send("GET", SLOW, "").await.unwrap();
+                let took = started.elapsed();
+                let wait = match response.status.as_u16() {
                     200 => None,
                     429 => Some(
-                        answer.headers["retry-after"]
+                        response.headers["retry-after"]
                             .to_str()
                             .unwrap()
                             .parse()
@@ -144,12 +147,12 @@ async fn lists(user: &Client, count: usize, stop: &Arc<AtomicBool>) -> JoinSet<V
                     ),
                     other => panic!("{other}"),
                 };
-                said.push(Listed { took, wait });
+                results.push(ListResult { took, wait });
                 if wait.is_some() {
                     tokio::time::sleep(Duration::from_millis(300)).await;
                 }
             }
-            said
+            results
         });
     }
     all
